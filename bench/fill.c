@@ -47,6 +47,7 @@ static void *create_main(void *arg)
     char name[32];
     uint64_t index;
     (void)arg;
+
     while ((index = atomic_fetch_add(&fill.next, 1)) < fill.topics) {
         name_of(name, index);
         check(sti_admin_create_topic(fill.client, name, fill.partitions, fill.replication, NULL, 0,
@@ -62,6 +63,7 @@ static void *await_main(void *arg)
     char name[32];
     uint64_t index;
     (void)arg;
+
     while ((index = atomic_fetch_add(&fill.next, 1)) < fill.topics) {
         name_of(name, index);
         check(sti_admin_await_topic(fill.client, name, AWAIT_MS, &err), &err);
@@ -73,12 +75,14 @@ static void *await_main(void *arg)
 static void all_topics(void *(*run)(void *arg))
 {
     pthread_t threads[THREADS];
+
     for (int i = 0; i < THREADS; i++) {
         errno = pthread_create(&threads[i], NULL, run, NULL);
         if (errno != 0) {
             raw_die("thread");
         }
     }
+
     for (int i = 0; i < THREADS; i++) {
         (void)pthread_join(threads[i], NULL);
     }
@@ -98,15 +102,18 @@ static void write_all(void)
     struct sti_producer_config config;
     struct sti_producer *producer;
     struct sti_err err;
+
     sti_producer_config_init(&config);
     config.acks = STI_PRODUCER_ACKS_LEADER;
     config.on_delivery = on_delivery;
     check(sti_producer_new(&producer, fill.client, &config, &err), &err);
+
     for (uint64_t i = 0; i < fill.topics; i++) {
         struct sti_producer_topic *topic;
         char name[32];
         name_of(name, i);
         check(sti_producer_topic_open(&topic, producer, name, &err), &err);
+
         for (int32_t p = 0; p < fill.partitions; p++) {
             struct sti_producer_record record = {.partition = p,
                                                  .value = value,
@@ -115,8 +122,10 @@ static void write_all(void)
             check(sti_producer_send(topic, &record, &err), &err);
         }
     }
+
     check(sti_producer_flush(producer, config.delivery_timeout_ms, &err), &err);
     sti_producer_close(producer, 0);
+
     if (fill.failed != 0) {
         (void)fprintf(stderr, "error: %" PRIu64 " records failed\n", (uint64_t)fill.failed);
         exit(EXIT_FAILURE);
@@ -128,10 +137,12 @@ int main(int argc, char **argv)
     struct sti_client_config config;
     struct sti_err err;
     const char *what = argc == 5 || argc == 6 ? argv[4] : "";
+
     bool creates = strcmp(what, "create") == 0, awaits = strcmp(what, "await") == 0;
     if (!creates && !awaits && strcmp(what, "write") != 0) {
         raw_usage(usage);
     }
+
     sti_client_config_init(&config);
     config.servers = argv[1];
     config.client_id = "fill";
@@ -139,6 +150,7 @@ int main(int argc, char **argv)
     fill.partitions = (int32_t)raw_number(argv[3], 10000, usage);
     fill.replication = argc == 6 ? (int32_t)raw_number(argv[5], 32, usage) : 1;
     check(sti_client_new(&fill.client, &config, &err), &err);
+
     double begin = raw_now_s();
     if (creates || awaits) {
         all_topics(creates ? create_main : await_main);
@@ -146,6 +158,7 @@ int main(int argc, char **argv)
     if (!awaits) {
         write_all();
     }
+
     sti_client_free(fill.client);
     (void)printf("{\"seconds\":%.3f}\n", raw_now_s() - begin);
     return EXIT_SUCCESS;

@@ -50,6 +50,7 @@ static inline _Noreturn void raw_usage(const char *text)
 static inline uint64_t raw_number(const char *text, uint64_t max, const char *usage)
 {
     char *end = NULL;
+
     errno = 0;
     unsigned long long value = strtoull(text, &end, 10);
     if (errno != 0 || end == text || *end != '\0' || text[0] == '-' || value == 0 || value > max) {
@@ -63,6 +64,7 @@ static inline int raw_temporary(const char *folder)
 {
     char path[4096];
     int len = snprintf(path, sizeof path, "%s/raw-XXXXXX", folder);
+
     int fd = len < 0 || (size_t)len >= sizeof path ? -1 : mkstemp(path);
     if (fd < 0 || unlink(path) != 0) {
         raw_die(folder);
@@ -76,9 +78,11 @@ static inline uint8_t *raw_buffer(size_t len)
 {
     uint8_t *data = malloc(len);
     uint64_t state = 0x9e3779b97f4a7c15u;
+
     if (data == NULL) {
         raw_die("memory");
     }
+
     for (size_t i = 0; i < len; i++) {
         state ^= state << 13;
         state ^= state >> 7;

@@ -73,6 +73,7 @@ static void option(const char *key, const char *text)
 {
     char *end;
     int64_t value = strtoll(text, &end, 10);
+
     value *= *end == 'K' ? 1024 : *end == 'M' ? MB : *end == 'G' ? 1024LL * MB : 1;
     for (const struct sti_option *const *o = plugin->options; *o != NULL; o++) {
         if (strcmp((*o)->key, key) == 0) {
@@ -123,6 +124,7 @@ static int64_t wait_synced(int64_t beyond)
     while (synced.end <= beyond) {
         pthread_cond_wait(&synced.moved, &synced.mu);
     }
+
     int64_t end = synced.end;
     pthread_mutex_unlock(&synced.mu);
     return end;
@@ -147,6 +149,7 @@ static struct sti_storage_partition *part_open(const char *topic, int32_t index,
                                     .settings = &settings,
                                     .events = &events};
     struct sti_storage_partition *part = NULL;
+
     memcpy(id.topic_id, topic, strlen(topic) < 16 ? strlen(topic) : 16);
     if (api->open(self, &args, &part, state, &err) != STI_OK) {
         die("open", &err);
@@ -158,6 +161,7 @@ static void part_close(struct sti_storage_partition *part, const char *topic)
 {
     struct sti_err err = {0};
     struct sti_partition_id id = {.struct_size = sizeof id, .topic = topic};
+
     memcpy(id.topic_id, topic, strlen(topic) < 16 ? strlen(topic) : 16);
     if (api->close(part, &err) != STI_OK || api->remove(self, &id, &err) != STI_OK) {
         die("close", &err);
@@ -178,6 +182,7 @@ static void append(struct sti_storage_partition *part, int64_t offset, uint32_t 
     struct sti_slice slice =
         sti_slice_borrow(bytes + STI_BATCH_PATCH_LEN, len - STI_BATCH_PATCH_LEN);
     struct sti_append_batch rows[GROUP], *ptrs[GROUP];
+
     for (uint32_t i = 0; i < count; i++) {
         rows[i] = (struct sti_append_batch){.struct_size = sizeof *rows,
                                             .slice_count = 1,
@@ -189,6 +194,7 @@ static void append(struct sti_storage_partition *part, int64_t offset, uint32_t 
         sti_batch_patch(rows[i].head, offset + i, len, 0);
         ptrs[i] = &rows[i];
     }
+
     struct sti_storage_append op = {
         .struct_size = sizeof op, .batch_count = count, .batches = ptrs, .done = appended};
     if (api->append(part, &op) != STI_OK) {
@@ -205,6 +211,7 @@ static void make_batch(size_t len)
     bytes[34] = bytes[42] = 1;    /* timestamps */
     memset(bytes + 43, 0xff, 14); /* no producer */
     bytes[60] = 1;                /* one record */
+
     uint32_t crc = sti_crc32c(0, bytes + 21, len - 21);
     for (unsigned i = 0; i < 4; i++) {
         bytes[17 + i] = (uint8_t)(crc >> (24 - 8 * i));
@@ -227,6 +234,7 @@ static double quantile(double *times, uint64_t count, unsigned per_mille)
 static int bare_open(void)
 {
     char path[4096];
+
     (void)snprintf(path, sizeof path, "%s/bare", folder);
     int fd = open(path, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
     if (fd < 0 || unlink(path) != 0) {
@@ -254,10 +262,12 @@ static void appends(uint64_t count)
     double *ours = calloc(count, sizeof *ours), *bare = calloc(count, sizeof *bare);
     double ours_s = 0, bare_s = 0;
     int fd = bare_open();
+
     make_batch(MB);
     if (ours == NULL || bare == NULL) {
         raw_die("memory");
     }
+
     for (uint64_t i = 0; i < count; i++) {
         bool bare_turn = i / TURN % 2 == 0;
         for (int side = 0; side < 2; side++) { /* the two sides take turns going first */
@@ -273,6 +283,7 @@ static void appends(uint64_t count)
             }
         }
     }
+
     print("append_mb", (double)count * MB / 1e6 / ours_s);
     print("append_bare_mb", (double)count * MB / 1e6 / bare_s);
     print("append_p99_ms", quantile(ours, count, 990) * 1e3);
@@ -293,11 +304,14 @@ static void commit_single(uint64_t count)
         "single", 0, STI_STORAGE_CREATE, STI_FLUSH_COMMIT, (int64_t)SEGMENT_MB * MB, &state);
     double *ours = calloc(count, sizeof *ours), *bare = calloc(count, sizeof *bare);
     int fd = bare_open();
+
     if (ours == NULL || bare == NULL) {
         raw_die("memory");
     }
+
     synced.end = 0;
     make_batch(SMALL);
+
     for (uint64_t i = 0; i < count; i++) {
         double begin = raw_now_s();
         append(part, (int64_t)i, 1, SMALL);
@@ -305,11 +319,13 @@ static void commit_single(uint64_t count)
         ours[i] = raw_now_s() - begin;
         begin = raw_now_s();
         bare_write(fd, i * SMALL, SMALL);
+
         if (fdatasync(fd) != 0) {
             raw_die("fdatasync");
         }
         bare[i] = raw_now_s() - begin;
     }
+
     print("commit1_us", quantile(ours, count, 500) * 1e6);
     print("commit1_bare_us", quantile(bare, count, 500) * 1e6);
     (void)close(fd);
@@ -328,6 +344,7 @@ static void commit_group(uint64_t count)
     int64_t next = 0, end = 0;
     uint64_t calls = 0;
     int fd = bare_open();
+
     synced.end = 0;
     for (uint64_t i = 0; i < count; i++) {
         double begin = raw_now_s();
@@ -338,8 +355,10 @@ static void commit_group(uint64_t count)
             calls++;
             end = wait_synced(end);
         }
+
         ours_s += raw_now_s() - begin;
         begin = raw_now_s();
+
         for (int turn = 0; turn < TURN; turn++) {
             bare_write(fd, (i * TURN + (uint64_t)turn) * GROUP * SMALL, (size_t)GROUP * SMALL);
             if (fdatasync(fd) != 0) {
@@ -348,6 +367,7 @@ static void commit_group(uint64_t count)
         }
         bare_s += raw_now_s() - begin;
     }
+
     print("commit16_per_s", (double)next / ours_s);
     print("commit16_bare_per_s", (double)(count * TURN * GROUP) / bare_s);
     print("commit16_group", (double)next / (double)calls);
@@ -381,16 +401,20 @@ static void reads(uint64_t count)
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_storage_partition *part = part_open("read", 0, STI_STORAGE_CREATE, STI_FLUSH_ONROLL,
                                                    (int64_t)SEGMENT_MB * MB, &state);
+
     for (uint64_t i = 0; i < count; i++) {
         append(part, (int64_t)i, 1, MB);
     }
+
     double best_s = 0;
     uint64_t copied = 0, sliced = 0;
+
     /* The first round maps the files and faults them in. */
     for (int round = 0; round < 2; round++) {
         copied = metric("streamit_storage_read_copied_bytes_total");
         sliced = metric("streamit_storage_read_slice_bytes_total");
         double begin = raw_now_s();
+
         for (int64_t next = 0; next < (int64_t)count;) {
             struct reading r = {.op = {.struct_size = sizeof r.op,
                                        .flags = STI_READ_MEMORY,
@@ -403,15 +427,18 @@ static void reads(uint64_t count)
             if (api->read(part, &r.op) != STI_OK || r.op.bytes == 0 || r.slices[0].data == NULL) {
                 die("read refused", NULL);
             }
+
             next += (int64_t)(r.op.bytes / MB);
             for (uint32_t i = 0; i < r.op.slice_count; i++) {
                 sti_slice_release(&r.slices[i]);
             }
         }
+
         best_s = raw_now_s() - begin;
         copied = metric("streamit_storage_read_copied_bytes_total") - copied;
         sliced = metric("streamit_storage_read_slice_bytes_total") - sliced;
     }
+
     print("read_mb", (double)sliced / 1e6 / best_s);
     print("read_copied_per_million", (double)copied * 1e6 / (double)sliced);
     part_close(part, "read");
@@ -421,12 +448,14 @@ static double anon_bytes(void)
 {
     char line[256];
     double kb = 0;
+
     FILE *file = fopen("/proc/self/status", "re");
     while (file != NULL && fgets(line, sizeof line, file) != NULL) {
         if (strncmp(line, "RssAnon:", 8) == 0) {
             kb = strtod(line + 8, NULL);
         }
     }
+
     if (file != NULL) {
         (void)fclose(file);
     }
@@ -437,20 +466,25 @@ static void idle(uint64_t count)
 {
     struct sti_storage_partition **parts = calloc(count, sizeof(*parts));
     struct sti_storage_usage usage = {.struct_size = sizeof usage}, sum = usage;
+
     if (parts == NULL) {
         raw_die("memory");
     }
+
     make_batch(SMALL);
     double before = anon_bytes();
+
     for (uint64_t i = 0; i < count; i++) {
         struct sti_storage_state state = {.struct_size = sizeof state};
         parts[i] = part_open("idle", (int32_t)i, STI_STORAGE_CREATE, STI_FLUSH_ONROLL,
                              (int64_t)SEGMENT_MB * MB, &state);
         append(parts[i], 0, 1, SMALL);
     }
+
     for (int i = 0; i < 400 && metric("streamit_storage_open_segments") > 0; i++) {
         (void)usleep(50000);
     }
+
     double grown = anon_bytes() - before;
     for (uint64_t i = 0; i < count; i++) {
         usage = (struct sti_storage_usage){.struct_size = sizeof usage};
@@ -459,10 +493,12 @@ static void idle(uint64_t count)
         sum.maps += usage.maps;
         sum.memory_bytes += usage.memory_bytes;
     }
+
     print("idle_open_files", (double)sum.open_files);
     print("idle_maps", (double)sum.maps);
     print("idle_anon_each", grown / (double)count);
     print("idle_memory_each", (double)sum.memory_bytes / (double)count);
+
     for (uint64_t i = 0; i < count; i++) {
         (void)api->close(parts[i], NULL);
     }
@@ -474,10 +510,12 @@ static void many_segments(void)
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_storage_partition *part =
         part_open("many", 0, STI_STORAGE_CREATE, STI_FLUSH_ONROLL, SEGMENT_LEN, &state);
+
     make_batch(SEGMENT_LEN);
     for (int64_t i = 0; i < SEGMENTS; i++) {
         append(part, i, 1, SEGMENT_LEN);
     }
+
     (void)api->close(part, NULL);
     double begin = raw_now_s();
     part = part_open("many", 0, 0, STI_FLUSH_ONROLL, SEGMENT_LEN, &state);
@@ -492,24 +530,29 @@ int main(int argc, char **argv)
     if (argc < 6) {
         raw_usage(USAGE);
     }
+
     uint64_t counts[3];
     for (int i = 0; i < 3; i++) {
         counts[i] = strcmp(argv[3 + i], "0") == 0 ? 0 : raw_number(argv[3 + i], 1 << 20, USAGE);
     }
+
     void *so = dlopen(argv[1], RTLD_NOW | RTLD_LOCAL);
     plugin = so == NULL ? NULL : dlsym(so, "sti_plugin");
     if (plugin == NULL || plugin->conf_size > sizeof conf) {
         (void)fprintf(stderr, "error: %s: %s\n", argv[1], dlerror());
         return EXIT_FAILURE;
     }
+
     folder = argv[2];
     bytes = calloc(1, MB);
     th = test_host_new(folder, 4);
+
     for (const struct sti_option *const *o = plugin->options; *o != NULL; o++) {
         if ((*o)->def != NULL) {
             option((*o)->key, (*o)->def);
         }
     }
+
     option("idle_close_ms", "1000");
     for (int i = 6; i < argc; i++) {
         char *value = strchr(argv[i], '=');
@@ -519,20 +562,25 @@ int main(int argc, char **argv)
         *value = '\0';
         option(argv[i], value + 1);
     }
+
     api = (const struct sti_storage *)(const void *)plugin->provides[0];
     engine_start();
+
     if (counts[0] > 0) {
         appends(counts[0]);
         reads(counts[0] < 256 ? counts[0] : 256);
     }
+
     if (counts[1] > 0) {
         commit_single(counts[1]);
         commit_group((counts[1] + TURN - 1) / TURN);
     }
+
     if (counts[2] > 0) {
         idle(counts[2]);
         many_segments();
     }
+
     engine_stop();
     test_host_free(th);
     free(bytes);

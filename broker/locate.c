@@ -18,10 +18,12 @@ static int locate_partition(struct broker *broker, const struct catalog_image *i
                               topic->name)) {
         return STI_E_NOT_FOUND;
     }
+
     at->partition_count = topic->partition_count;
     if (at->index < 0 || at->index >= topic->partition_count) {
         return STI_E_NOT_FOUND;
     }
+
     at->node_id = topic->partitions[at->index].leader;
     return at->node_id < 0 ? STI_E_UNAVAILABLE : STI_OK;
 }
@@ -45,9 +47,11 @@ static int locate_node(const struct catalog_image *image, struct sti_location *a
             found = node;
         }
     }
+
     if (found == NULL) {
         return STI_E_NOT_FOUND;
     }
+
     at->node_id = found->id;
     (void)snprintf(at->peer, sizeof at->peer, "%s", found->address);
     return STI_OK;
@@ -58,8 +62,10 @@ int broker_locate(void *self, struct sti_location *location)
     struct broker *broker = self;
     const struct catalog_image *image = catalog_get(broker->catalog);
     int rc = STI_E_NOT_FOUND;
+
     location->node_id = -1;
     location->partition_count = 0;
+
     if (location->kind == STI_LOCATE_PARTITION) {
         rc = locate_partition(broker, image, location);
     } else if (location->kind == STI_LOCATE_GROUP) {
@@ -69,6 +75,7 @@ int broker_locate(void *self, struct sti_location *location)
     } else if (location->kind == STI_LOCATE_NODE) {
         rc = locate_node(image, location);
     }
+
     catalog_unref(image);
     return rc;
 }

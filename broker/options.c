@@ -385,6 +385,7 @@ static const char *option_text(const struct broker_conf *conf, const struct sti_
                                char number[UNITS_TEXT_MAX])
 {
     const void *at = (const char *)conf + option->offset;
+
     switch (option->type) {
     case STI_OPT_INT:
         units_text(NULL, *(const int64_t *)at, number);
@@ -408,6 +409,7 @@ static void option_describe(struct broker *broker, const struct sti_option *opti
         (const void *)((const char *)broker->defaults - offsetof(struct broker_conf, defaults));
     const char *value = option_text(conf, option, numbers[0]), *def = option->def;
     int64_t number;
+
     if (option->type == STI_OPT_INT && def != NULL && units_parse(option->unit, def, &number)) {
         if (option->offset == offsetof(struct broker_conf, topics.default_replication) &&
             conf->topics.default_replication == 0) { /* show what 0 stands for */
@@ -416,9 +418,11 @@ static void option_describe(struct broker *broker, const struct sti_option *opti
             catalog_unref(image);
             value = numbers[1];
         }
+
         units_text(NULL, number, numbers[1]);
         def = numbers[1];
     }
+
     bool is_set = value != NULL && (def == NULL || strcmp(value, def) != 0);
     *out = (struct sti_topic_config){
         .struct_size = sizeof *out,
@@ -435,10 +439,12 @@ int broker_describe_options(void *self, const struct sti_request *request,
 {
     struct broker *broker = self;
     uint32_t retry_after_ms;
+
     int rc = broker_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK) {
         rc = broker_authorize(broker, request, STI_OP_DESCRIBE_CONFIGS, "", err);
     }
+
     for (const struct sti_option *const *at = broker_options; rc == STI_OK && *at != NULL; at++) {
         char numbers[2][UNITS_TEXT_MAX];
         struct sti_topic_config option;
@@ -447,5 +453,6 @@ int broker_describe_options(void *self, const struct sti_request *request,
             visit(arg, &option);
         }
     }
+
     return rc;
 }

@@ -99,6 +99,7 @@ static uint64_t retained_total(struct broker *broker)
 static bool retained_init(struct broker *broker, const void *options)
 {
     (void)options;
+
     pool_init_shared(&broker->limits->retained, broker->host,
                      &(struct pool_limits){.resource = "retained_bytes",
                                            .what = "bytes of groups, offsets and transactional ids",
@@ -142,9 +143,11 @@ static int cluster_plugins_check(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     uint64_t metadata = 0, replication = 0;
+
     if (host->node->cluster_count == 0) {
         return STI_OK;
     }
+
     host->each(host->ctx, STI_METADATA_ID, caps_note, &metadata);
     host->each(host->ctx, STI_REPLICATION_ID, caps_note, &replication);
     const char *lacks = (metadata & STI_METADATA_REPLICATED) == 0   ? "metadata_raft"
@@ -302,18 +305,21 @@ static bool create_internal_topic(struct broker *broker, const char *name)
 {
     const struct catalog_image *image = catalog_get(broker->catalog);
     struct state_topic *state_topic = NULL;
+
     if (strcmp(name, CATALOG_OFFSETS_TOPIC) == 0) {
         state_topic = &broker->groups->coordinator.topic;
     } else if (strcmp(name, CATALOG_TRANSACTIONS_TOPIC) == 0 &&
                catalog_level_finalized(image, CATALOG_LEVEL_TRANSACTIONS)) {
         state_topic = &broker->transactions->coordinator.topic;
     }
+
     catalog_unref(image);
     if (state_topic != NULL) {
         int32_t index, leader;
         (void)state_topic_find(state_topic, "", &index, &leader,
                                NULL); /* creates a missing topic */
     }
+
     return state_topic != NULL;
 }
 
@@ -323,14 +329,17 @@ static bool create_internal_topic(struct broker *broker, const char *name)
 static struct broker *broker_alloc(void)
 {
     size_t pos[MODULES], len = sizeof(struct broker) + sizeof(struct catalog);
+
     for (int i = 0; i < MODULES; i++) {
         pos[i] = roundup(len, _Alignof(max_align_t));
         len = pos[i] + modules[i].state_size;
     }
+
     struct broker *broker = calloc(1, len);
     if (broker == NULL) {
         return NULL;
     }
+
     broker->catalog = (void *)(broker + 1);
     for (int i = 0; i < MODULES; i++) {
         void *state = (char *)broker + pos[i];
@@ -338,12 +347,14 @@ static struct broker *broker_alloc(void)
             memcpy((char *)broker + modules[i].state_at, (const void *)&state, sizeof state);
         }
     }
+
     return broker;
 }
 
 static void broker_destroy(void *self)
 {
     struct broker *broker = self;
+
     MODULES_CALL(REVERSE, fini, broker);
     catalog_unref(broker->catalog->image);
     pthread_mutex_destroy(&broker->catalog->mu);
@@ -359,11 +370,13 @@ static int broker_create(const struct sti_host *host, const void *options, void 
 {
     const struct broker_conf *conf = options;
     struct broker *broker = broker_alloc();
+
     *self = NULL;
     if (broker == NULL || (broker->catalog->image = catalog_image_copy(NULL, 0)) == NULL) {
         free(broker);
         return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
     }
+
     broker->host = host;
     broker->defaults = &conf->defaults;
     broker_fair_queues_init(&broker->fair_queues, host);
@@ -380,18 +393,22 @@ static int broker_create(const struct sti_host *host, const void *options, void 
     broker->groups->drop_queue = broker_queues_drop;
     broker->groups->resume_queue = broker_queues_resume;
     broker->topics->create_internal = create_internal_topic;
+
     bool ok = broker->pending != NULL;
     for (const struct broker_module *m = modules; m < modules + MODULES; m++) {
         ok = (m->init == NULL || m->init(broker, (const char *)conf + m->conf_at)) && ok;
     }
+
     int rc = ok ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
     for (int i = 0; rc == STI_OK && i < MODULES; i++) {
         rc = modules[i].check == NULL ? STI_OK : modules[i].check(broker, err);
     }
+
     if (rc != STI_OK) {
         broker_destroy(broker);
         return rc;
     }
+
     *self = broker;
     return STI_OK;
 }
@@ -400,6 +417,7 @@ static int broker_bind(struct broker *broker, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
     const struct broker_conf *conf = conf_of(broker);
+
     int rc = host->bind(host->ctx, STI_METADATA_ID, conf->metadata, STI_METADATA_MAJOR, 0,
                         &broker->metadata, err);
     if (rc == STI_OK) {
@@ -409,6 +427,7 @@ static int broker_bind(struct broker *broker, struct sti_err *err)
     if (rc == STI_OK) {
         broker->clustered = (broker->metadata.vtable->caps & STI_METADATA_REPLICATED) != 0;
     }
+
     for (int i = 0; rc == STI_OK && i < MODULES; i++) {
         rc = modules[i].bind == NULL ? STI_OK : modules[i].bind(broker, err);
     }
@@ -445,38 +464,46 @@ static int broker_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 static int broker_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct broker *broker = self;
+
     broker_cluster_stop(broker);
     quiesce(broker);
     atomic_store(&broker->state, BROKER_STOPPED);
     MODULES_CALL(REVERSE, stop, broker);
+
     bool all = broker_topics_close_all(broker, deadline_ms);
     for (int i = MODULES - 1; i >= 0; i--) {
         all = (modules[i].wait == NULL || modules[i].wait(broker, deadline_ms)) && all;
     }
+
     broker_timeouts_stop(&broker->timeouts);
     sti_metadata_of(&broker->metadata)->close(broker->metadata.self);
+
     all = broker_tiering_stopped(broker, deadline_ms) && all;
     if (!all) {
         return sti_err_set(err, STI_E_TIMED_OUT, "partitions were still being closed after %u ms",
                            deadline_ms);
     }
+
     /* Either error below makes the shutdown unclean, so the next start raises the leader epochs. */
     if (atomic_load(&broker->partitions->unsaved)) {
         return sti_err_set(err, STI_E_IO,
                            "the last records of a partition may be lost after a disk error: see "
                            "partition_poisoned and partition_close_failed in the log");
     }
+
     return broker_epoch_bump_check(broker, true, err);
 }
 
 static int broker_start(void *self, struct sti_err *err)
 {
     struct broker *broker = self;
+
     broker_metrics_register(broker);
     int rc = broker_bind(broker, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     rc = sti_metadata_of(&broker->metadata)->open(broker->metadata.self, &broker_fsm, broker, err);
     if (rc != STI_OK) {
         return rc;
@@ -487,6 +514,7 @@ static int broker_start(void *self, struct sti_err *err)
     if (rc == STI_OK) {
         rc = broker_locations_load(broker, err);
     }
+
     if (rc == STI_OK) {
         rc = broker_applied_index_load(broker, err);
     }
@@ -496,22 +524,27 @@ static int broker_start(void *self, struct sti_err *err)
     if (rc == STI_OK) {
         rc = broker_cluster_start(broker, err);
     }
+
     if (rc != STI_OK) {
         sti_metadata_of(&broker->metadata)->close(broker->metadata.self);
         return rc;
     }
+
     MODULES_CALL(FORWARD, start, broker);
     if (broker->clustered) {
         return STI_OK; /* on_joined continues the start */
     }
+
     broker_epoch_bump_start(broker);
     broker_topics_open_all(broker);
+
     rc = broker_declared_start(broker, err);
     if (rc != STI_OK) {
         struct sti_err stop;
         (void)broker_stop(broker, STOP_MS, &stop);
         return rc;
     }
+
     begin_serving(broker);
     return STI_OK;
 }

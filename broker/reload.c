@@ -40,6 +40,7 @@ static void address_add(void *arg, const struct sti_binding *binding)
         transport->endpoint(binding->self, &at, NULL) != STI_OK) {
         return;
     }
+
     /* The nodes of a cluster register a name. Only a standalone node can do without one. */
     const struct catalog_image *image = catalog_get(list->broker->catalog);
     bool named = address_advertised_host(list->host, sizeof list->host, at.host, "");
@@ -53,6 +54,7 @@ static void listing_visit(struct sti_plugins_call *inner, const struct sti_insta
     struct listing *list = STI_CONTAINER_OF(inner, struct listing, call);
     const struct sti_host *host = list->broker->host;
     struct sti_plugins_call *call = inner->user;
+
     list->info = *info;
     if (!list->broker->cluster->conf->controller_only) {
         host->each(host->ctx, STI_TRANSPORT_ID, address_add, list);
@@ -73,9 +75,11 @@ int broker_plugins(void *self, struct sti_plugins_call *call, struct sti_err *er
     struct broker *broker = self;
     bool lists = call->operation == STI_PLUGINS_LIST;
     uint32_t retry_after_ms;
+
     if (call->operation < STI_PLUGINS_LIST || call->operation > STI_PLUGINS_DRY_RUN) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "unknown operation %d", call->operation);
     }
+
     int rc =
         broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK) {
@@ -85,6 +89,7 @@ int broker_plugins(void *self, struct sti_plugins_call *call, struct sti_err *er
     if (rc == STI_OK && broker->kernel.submit == NULL) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "the host of this broker has no plugins");
     }
+
     struct listing list = {.call = *call, .broker = broker};
     list.call.visit = listing_visit;
     list.call.done = listing_done;
@@ -122,6 +127,7 @@ static struct providers providers_of(struct reload_bindings planned, const char 
             found.chosen = name == NULL || strcmp(row->name, name) == 0 ? row : found.chosen;
         }
     }
+
     found.chosen = name == NULL && found.count > 1 ? NULL : found.chosen;
     return found;
 }
@@ -184,11 +190,13 @@ static int prepare(void *self, const void *options, struct reload_bindings plann
     struct broker *broker = self;
     const struct broker_conf *conf = options;
     size_t transports = 0;
+
     broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, count_one, &transports);
     if (transports > 0 && providers_of(planned, STI_TRANSPORT_ID, NULL).count == 0) {
         return sti_err_set(err, STI_E_CONFIG,
                            "no listener for clients would be left: keep one, or restart the node");
     }
+
     int rc = storage_check(broker, conf->defaults.storage, planned, err);
     if (rc == STI_OK) {
         rc = assignment_check(broker, conf->groups.assignment, planned, err);
@@ -196,6 +204,7 @@ static int prepare(void *self, const void *options, struct reload_bindings plann
     if (rc == STI_OK) {
         rc = broker_validators_check_reload(broker, planned, err);
     }
+
     return rc == STI_OK ? objects_check(broker, conf->tiering.objects, planned, err) : rc;
 }
 
@@ -206,12 +215,14 @@ static void commit(void *self, const void *options)
     struct broker *broker = self;
     const struct broker_conf *conf = options;
     struct sti_err err;
+
     broker_validators_schedule_report(broker);
     int rc = broker_disks_bind(broker, &err);
     if (rc == STI_OK) {
         broker->defaults = &conf->defaults;
         rc = broker_groups_bind(broker, conf->groups.assignment, &err);
     }
+
     if (rc == STI_OK) {
         rc = broker_tiering_bind(broker, conf->tiering.objects, &err);
     }
@@ -231,6 +242,7 @@ static bool uses(void *self, const struct sti_binding *dropped)
     if (strcmp(iface, STI_STORAGE_ID) == 0) {
         return broker_disk_uses(self, dropped) || broker_storage_is_used(self, dropped->name);
     }
+
     return strcmp(iface, STI_ASSIGNMENT_ID) == 0 ? broker_groups_use(self, dropped)
            : strcmp(iface, STI_OBJECTS_ID) == 0  ? broker_tiering_uses(self, dropped)
                                                  : false;

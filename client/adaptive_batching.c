@@ -15,6 +15,7 @@ bool pace_holds(struct pace *pace, uint64_t now_us, uint64_t bytes, bool in_flig
     } else {
         pace->penalty = pace->penalty * 7 / 8;
     }
+
     pace->since_us = now_us;
     pace->bytes = 0;
     return false;

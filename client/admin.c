@@ -19,6 +19,7 @@ Streamit__V1__ConfigEntry **client_settings_rows(const struct sti_admin_setting 
     Streamit__V1__ConfigEntry **rows =
         calloc(count + 1, sizeof(void *) + sizeof(Streamit__V1__ConfigEntry));
     Streamit__V1__ConfigEntry *entries = (Streamit__V1__ConfigEntry *)(void *)(rows + count + 1);
+
     for (size_t i = 0; rows != NULL && i < count; i++) {
         streamit__v1__config_entry__init(&entries[i]);
         entries[i].key = (char *)(uintptr_t)settings[i].key;
@@ -33,6 +34,7 @@ struct sti_admin_config client_config_of(const Streamit__V1__TopicConfig *config
 {
     static const char *const sources[] = {"default", "node", "topic", "cluster", "group"};
     unsigned source = (unsigned)config->source;
+
     return (struct sti_admin_config){.key = config->key,
                                      .value = config->value,
                                      .source = sources[source > 4 ? 0 : source],
@@ -61,8 +63,10 @@ int sti_admin_create_topic(struct sti_client *client, const char *name, int32_t 
 {
     Streamit__V1__CreateTopicRequest request = STREAMIT__V1__CREATE_TOPIC_REQUEST__INIT;
     uint8_t id[16];
+
     /* The client chooses a part of the topic id, so that the server can recognize a retry. */
     bool repeatable = getentropy(id, sizeof id) == 0;
+
     id[6] = (uint8_t)((id[6] & 0x0f) | 0x40); /* RFC 4122 version 4 */
     id[8] = (uint8_t)((id[8] & 0x3f) | 0x80);
     struct client_request req = {.method = CLIENT_CREATE_TOPIC,
@@ -77,6 +81,7 @@ int sti_admin_create_topic(struct sti_client *client, const char *name, int32_t 
     request.timeout_ms = client->config.timeout_ms;
     request.n_config = count;
     request.config = client_settings_rows(settings, count);
+
     int rc = request.config == NULL ? client_no_memory(err) : client_request_run(client, &req, err);
     free(request.config);
     return rc;
@@ -96,15 +101,18 @@ int sti_admin_alter_topic_with(struct sti_client *client, const char *name, int3
     Streamit__V1__AlterTopicRequest request = STREAMIT__V1__ALTER_TOPIC_REQUEST__INIT;
     struct client_request req = {
         .method = CLIENT_ALTER_TOPIC, .message = &request.base, .idempotent = true};
+
     if (name != NULL) {
         request.name = (char *)(uintptr_t)name;
     }
+
     request.defaults = name == NULL;
     request.allow_data_loss = (flags & STI_ALTER_ALLOW_DATA_LOSS) != 0;
     request.partitions = partitions;
     request.timeout_ms = client->config.timeout_ms;
     request.n_config = count;
     request.config = client_settings_rows(settings, count);
+
     int rc = request.config == NULL ? client_no_memory(err) : client_request_run(client, &req, err);
     free(request.config);
     return rc;
@@ -134,6 +142,7 @@ static int list_parse(struct client_request *req)
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     for (size_t i = 0; i < m->n_topics; i++) {
         const Streamit__V1__TopicSummary *t = m->topics[i];
         block->rows[i] = (struct sti_admin_topic){
@@ -142,6 +151,7 @@ static int list_parse(struct client_request *req)
             memcpy(block->rows[i].topic_id, t->topic_id.data, 16);
         }
     }
+
     block->topics.count = m->n_topics;
     block->topics.topics = block->rows;
     return STI_OK;
@@ -156,6 +166,7 @@ int sti_admin_list_topics(struct sti_client *client, struct sti_admin_topics **o
                                  .idempotent = true,
                                  .parse = list_parse};
     int rc = client_request_run(client, &req, err);
+
     *out = req.result;
     return rc;
 }
@@ -180,6 +191,7 @@ static void partition_fill(struct sti_admin_partition *out, struct sti_admin_tie
                            const Streamit__V1__PartitionDescription *p)
 {
     bool failed = p->error != NULL && p->error->code != STREAMIT__V1__ERROR_CODE__OK;
+
     *out = (struct sti_admin_partition){.partition = p->partition,
                                         .leader = p->leader,
                                         .leader_epoch = p->leader_epoch,
@@ -210,27 +222,33 @@ static int describe_parse(struct client_request *req)
     if (t == NULL) {
         return client_malformed(req);
     }
+
     struct description_block *block = client_result_new(
         req, sizeof *block + t->n_partitions * (sizeof *block->partitions + sizeof *block->tiers) +
                  t->n_config * sizeof *block->config);
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     block->message = m;
     block->tiers = (void *)(block->partitions + t->n_partitions);
     block->config = (void *)(block->tiers + t->n_partitions);
+
     for (size_t i = 0; i < t->n_partitions; i++) {
         partition_fill(&block->partitions[i], &block->tiers[i], t->partitions[i]);
     }
+
     for (size_t i = 0; i < t->n_config; i++) {
         block->config[i] = client_config_of(t->config[i]);
     }
+
     block->description = (struct sti_admin_description){.name = t->name,
                                                         .replication = t->replication,
                                                         .partition_count = t->n_partitions,
                                                         .config_count = t->n_config,
                                                         .partitions = block->partitions,
                                                         .config = block->config};
+
     if (t->topic_id.len == 16) {
         memcpy(block->description.topic_id, t->topic_id.data, 16);
     }
@@ -250,6 +268,7 @@ static int describe(struct sti_client *client, const char *name, int32_t leader_
                                  .topic = leader_of < 0 ? NULL : client_topic_get(client, name),
                                  .partition = leader_of,
                                  .parse = describe_parse};
+
     request.name = (char *)(uintptr_t)name;
     int rc = client_request_run(client, &req, err);
     *due_us = req.due_us;
@@ -272,6 +291,7 @@ static void rows_take(struct description_block *block, struct description_block 
             block->tiers[i] = from->tiers[i];
         }
     }
+
     from->next = block->next;
     block->next = from;
 }
@@ -282,6 +302,7 @@ static void describe_from_leaders(struct sti_client *client, struct description_
 {
     struct client_topic *topic = client_topic_get(client, block->description.name);
     uint64_t due = client_due_us(LEADERS_WAIT_MS);
+
     for (size_t i = 0; topic != NULL && i < block->description.partition_count; i++) {
         const struct sti_admin_partition *row = &block->partitions[i];
         struct sti_admin_description *response = NULL;
@@ -289,6 +310,7 @@ static void describe_from_leaders(struct sti_client *client, struct description_
         for (size_t before = 0; !queried && before < i; before++) {
             queried = block->partitions[before].leader == row->leader;
         }
+
         uint64_t before_us = atomic_load(&topic->throttled_us);
         bool wanted = !queried && client_topic_ensure(topic, due, NULL) == STI_OK;
         due += atomic_load(&topic->throttled_us) - before_us;
@@ -346,6 +368,7 @@ void sti_admin_ask_replicas(struct sti_client *client, struct sti_admin_descript
     struct description_block *block = block_of(topic);
     Streamit__V1__DescribeTopicRequest request = STREAMIT__V1__DESCRIBE_TOPIC_REQUEST__INIT;
     uint64_t due = client_due_us(LEADERS_WAIT_MS);
+
     request.name = (char *)(uintptr_t)topic->name;
     for (size_t i = 0; i < block->message->n_nodes && client_now_us() < due; i++) {
         const Streamit__V1__NodeAddress *node = block->message->nodes[i];
@@ -357,6 +380,7 @@ void sti_admin_ask_replicas(struct sti_client *client, struct sti_admin_descript
                                      .parse = describe_parse};
         uint64_t first_due_us = req.due_us;
         char address[CLIENT_ADDRESS_SIZE];
+
         client_address_format(address, node->host, node->port);
         if (said_by(block, node->node_id) == NULL && is_in_sync(topic, node->node_id) &&
             (req.conn = client_conn_get(client, address)) != NULL &&
@@ -377,6 +401,7 @@ struct sti_admin_replica sti_admin_partition_replica(const struct sti_admin_desc
         said->partitions[index]->storage[0] == '\0') {
         return (struct sti_admin_replica){.storage = NULL};
     }
+
     return (struct sti_admin_replica){.storage = said->partitions[index]->storage,
                                       .bytes_to_move = said->partitions[index]->bytes_to_move};
 }
@@ -413,34 +438,41 @@ int sti_admin_await_topic(struct sti_client *client, const char *name, uint32_t 
     uint64_t due = client_due_us(timeout_ms);
     uint32_t cancels = atomic_load(&client->cancels);
     struct sti_err own;
+
     for (uint32_t tries = 0;; tries++) {
         struct sti_admin_description *topic = NULL;
         int rc = describe(client, name, -1, &due, &topic, &own);
         if (rc == STI_OK) {
             describe_from_leaders(client, block_of(topic));
         }
+
         if (rc == STI_OK && !topic_not_ready(topic, &own)) {
             sti_admin_description_free(topic);
             return STI_OK;
         }
+
         sti_admin_description_free(topic);
         if (rc == STI_E_UNKNOWN_TOPIC) {
             (void)sti_err_set(&own, STI_E_TIMED_OUT, "topic %.200s is not there yet", name);
         } else if (rc != STI_OK && rc != STI_E_UNAVAILABLE && rc != STI_E_TIMED_OUT) {
             break;
         }
+
         uint64_t wait = client_backoff_us(client, tries < 3 ? tries : 3, 0);
         if (atomic_load(&client->cancels) != cancels) {
             (void)sti_err_set(&own, STI_E_CANCELLED, "topic %.200s: the wait was cancelled", name);
             break;
         }
+
         if (client_now_us() + wait >= due) {
             break;
         }
+
         struct timespec pause = {.tv_sec = (time_t)(wait / 1000000u),
                                  .tv_nsec = (long)(wait % 1000000u) * 1000};
         (void)nanosleep(&pause, NULL);
     }
+
     if (err != NULL) {
         *err = own;
         err->traits &= ~STI_TRAIT_INDEFINITE; /* the call has no side effects */
@@ -454,6 +486,7 @@ static int leader_parse(struct client_request *req)
 {
     const Streamit__V1__FindLeaderResponse *m = req->response;
     struct sti_admin_leader *out = req->result;
+
     out->node_id = m->node_id;
     out->port = m->port;
     out->leader_epoch = m->leader_epoch;
@@ -470,6 +503,7 @@ int sti_admin_find_leader(struct sti_client *client, const char *topic, int32_t 
                                  .idempotent = true,
                                  .parse = leader_parse,
                                  .result = out};
+
     request.topic = (char *)(uintptr_t)topic;
     request.partition = partition;
     return client_request_run(client, &req, err);
@@ -481,11 +515,13 @@ static int offset_parse(struct client_request *req)
     if (m->n_partitions != 1) {
         return client_malformed(req);
     }
+
     const Streamit__V1__Error *error = m->partitions[0]->error;
     if (error != NULL && error->code != STREAMIT__V1__ERROR_CODE__OK) {
         client_failure_from_error(&req->failure, error);
         return req->failure.err.code;
     }
+
     *(int64_t *)req->result = m->partitions[0]->offset;
     return STI_OK;
 }
@@ -502,6 +538,7 @@ static int offset_request_run(struct sti_client *client, enum client_method meth
                                  .partition = partition,
                                  .parse = offset_parse,
                                  .result = offset};
+
     *offset = -1;
     return client_request_run(client, &req, err);
 }
@@ -512,6 +549,7 @@ int client_list_offset(struct sti_client *client, const char *topic, int32_t par
     Streamit__V1__ListOffsetsRequest request = STREAMIT__V1__LIST_OFFSETS_REQUEST__INIT;
     Streamit__V1__ListOffsetsPartition row = STREAMIT__V1__LIST_OFFSETS_PARTITION__INIT;
     Streamit__V1__ListOffsetsPartition *rows[] = {&row};
+
     row.topic = (char *)(uintptr_t)topic;
     row.partition = partition;
     row.timestamp_ms = timestamp_ms;
@@ -545,6 +583,7 @@ static int deletion_end(struct sti_client *client, const struct sti_assigned *be
     if (!time && before->offset >= 0) {
         return STI_OK;
     }
+
     int rc = sti_admin_list_stable_offset(client, before->topic, before->partition, STI_START_END,
                                           offset, err);
     if (rc == STI_OK && (time || before->offset != STI_START_END)) {
@@ -555,6 +594,7 @@ static int deletion_end(struct sti_client *client, const struct sti_assigned *be
     if (found >= 0) {
         *offset = found;
     }
+
     return rc;
 }
 
@@ -564,11 +604,13 @@ int sti_admin_delete_records(struct sti_client *client, const struct sti_assigne
     Streamit__V1__DeleteRecordsRequest request = STREAMIT__V1__DELETE_RECORDS_REQUEST__INIT;
     Streamit__V1__DeleteRecordsPartition row = STREAMIT__V1__DELETE_RECORDS_PARTITION__INIT;
     Streamit__V1__DeleteRecordsPartition *rows[] = {&row};
+
     row.topic = (char *)(uintptr_t)before->topic;
     row.partition = before->partition;
     request.n_partitions = 1;
     request.partitions = rows;
     *start = -1;
+
     int rc = deletion_end(client, before, &row.before_offset, err);
     return rc != STI_OK ? rc
                         : offset_request_run(client, CLIENT_DELETE_RECORDS, &request.base,

@@ -26,6 +26,7 @@ int sti_admin_create_user(struct sti_client *client, const char *name, const cha
                           bool replace, struct sti_err *err)
 {
     Streamit__V1__CreateUserRequest request = STREAMIT__V1__CREATE_USER_REQUEST__INIT;
+
     request.name = (char *)(uintptr_t)name;
     request.password = (char *)(uintptr_t)password;
     request.replace = replace;
@@ -45,8 +46,10 @@ static int acls_change(struct sti_client *client, enum client_method method,
 {
     Streamit__V1__AclsRequest request = STREAMIT__V1__ACLS_REQUEST__INIT;
     Streamit__V1__Acl *rows = calloc(count + 1, sizeof *rows);
+
     request.acls = calloc(count + 1, sizeof(void *));
     request.n_acls = count;
+
     bool made = rows != NULL && request.acls != NULL;
     for (size_t i = 0; made && i < count; i++) {
         streamit__v1__acl__init(&rows[i]);
@@ -57,6 +60,7 @@ static int acls_change(struct sti_client *client, enum client_method method,
         rows[i].deny = acls[i].deny;
         request.acls[i] = &rows[i];
     }
+
     int rc = made ? change(client, method, &request.base, err) : client_no_memory(err);
     free(request.acls);
     free(rows);
@@ -79,6 +83,7 @@ int sti_admin_alter_quota(struct sti_client *client, const struct sti_admin_quot
                           struct sti_err *err)
 {
     Streamit__V1__Quota request = STREAMIT__V1__QUOTA__INIT;
+
     request.name = (char *)(uintptr_t)quota->name;
     request.of_client_id = quota->of_client_id;
     request.producer_byte_rate = quota->rates[STI_ADMIN_PRODUCER_BYTE_RATE];
@@ -105,6 +110,7 @@ static int list_parse(struct client_request *req)
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     for (size_t i = 0; i < m->n_acls; i++) {
         block->acls[i] = (struct sti_admin_acl){.principal = m->acls[i]->principal,
                                                 .name = m->acls[i]->name,
@@ -112,10 +118,12 @@ static int list_parse(struct client_request *req)
                                                 .operation = (int)m->acls[i]->operation,
                                                 .deny = m->acls[i]->deny};
     }
+
     struct sti_admin_user *users = (struct sti_admin_user *)(void *)&block->acls[m->n_acls];
     for (size_t i = 0; i < m->n_users; i++) {
         users[i] = (struct sti_admin_user){m->users[i]->name, m->users[i]->superuser};
     }
+
     struct sti_admin_quota *quotas = (struct sti_admin_quota *)(void *)&users[m->n_users];
     for (size_t i = 0; i < m->n_quotas; i++) {
         const Streamit__V1__Quota *q = m->quotas[i];
@@ -125,6 +133,7 @@ static int list_parse(struct client_request *req)
                                      .rates = {q->producer_byte_rate, q->consumer_byte_rate,
                                                q->request_percentage, q->controller_mutation_rate}};
     }
+
     block->access = (struct sti_admin_access){.user_count = m->n_users,
                                               .acl_count = m->n_acls,
                                               .users = users,

@@ -19,6 +19,7 @@ static struct sti_admin_node node_of(const Streamit__V1__NodeDescription *n)
 {
     static const char *const states[] = {"up", "fenced", "draining"};
     unsigned state = (unsigned)n->state;
+
     return (struct sti_admin_node){.node_id = n->address->node_id,
                                    .port = n->address->port,
                                    .host = n->address->host,
@@ -38,9 +39,11 @@ static int describe_parse(struct client_request *req)
     for (size_t i = 0; good && i < m->n_nodes; i++) {
         good = m->nodes[i]->address != NULL;
     }
+
     if (!good) {
         return client_malformed(req);
     }
+
     size_t nodes = m->n_nodes, conditions = m->n_conditions;
     struct cluster_block *block = client_result_new(
         req, sizeof *block + nodes * sizeof block->nodes[0] +
@@ -48,19 +51,23 @@ static int describe_parse(struct client_request *req)
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     for (size_t i = 0; i < nodes; i++) {
         block->nodes[i] = node_of(m->nodes[i]);
     }
+
     block->conditions = (struct sti_admin_condition *)(void *)&block->nodes[nodes];
     for (size_t i = 0; i < conditions; i++) {
         block->conditions[i] = (struct sti_admin_condition){.name = m->conditions[i]->name,
                                                             .detail = m->conditions[i]->detail,
                                                             .level = m->conditions[i]->level};
     }
+
     block->impairments = (const char **)(void *)&block->conditions[conditions];
     for (size_t i = 0; i < nodes; i++) {
         block->impairments[i] = m->nodes[i]->impairment;
     }
+
     block->cluster = (struct sti_admin_cluster){.cluster_id = m->cluster_id,
                                                 .node_count = nodes,
                                                 .nodes = block->nodes,
@@ -88,6 +95,7 @@ int sti_admin_describe_cluster(struct sti_client *client, struct sti_admin_clust
                                  .idempotent = true,
                                  .parse = describe_parse};
     int rc = client_request_run(client, &req, err);
+
     *out = req.result;
     return rc;
 }
@@ -116,21 +124,26 @@ int sti_admin_change_cluster(struct sti_client *client, const struct sti_admin_c
                                  .idempotent = true, /* it states the target state */
                                  .parse = change_parse,
                                  .result = changed};
+
     *changed = 0;
     int rc = client_config_copy(&own, sizeof own, change, sizeof own, "cluster change", err);
     if (rc != STI_OK) {
         return rc;
     }
+
     request.operation = (Streamit__V1__ClusterOperation)own.operation;
     request.node_id = own.node;
+
     if (own.topic != NULL) {
         request.topic = (char *)(uintptr_t)own.topic;
     }
+
     if (own.partition >= 0) {
         request.known_partition_case =
             STREAMIT__V1__CHANGE_CLUSTER_REQUEST__KNOWN_PARTITION_PARTITION;
         request.partition = own.partition;
     }
+
     request.replication = own.replication;
     request.n_replicas = own.replica_count;
     request.replicas = (int32_t *)(uintptr_t)own.replicas;

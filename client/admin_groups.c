@@ -40,10 +40,12 @@ static struct groups_block *groups_gather(struct client_response *responses)
          response = response->next) {
         count += ((const Streamit__V1__ListGroupsResponse *)response->message)->n_groups;
     }
+
     struct groups_block *block = calloc(1, sizeof *block + (count + 1) * sizeof block->rows[0]);
     if (block == NULL) {
         return NULL;
     }
+
     count = 0;
     for (const struct client_response *response = responses; response != NULL;
          response = response->next) {
@@ -57,12 +59,14 @@ static struct groups_block *groups_gather(struct client_response *responses)
                 .is_queue = g->type == STREAMIT__V1__GROUP_TYPE__GROUP_QUEUE};
         }
     }
+
     qsort(block->rows, count, sizeof block->rows[0], by_name);
     for (size_t i = 0; i < count; i++) {
         if (kept == 0 || strcmp(block->rows[kept - 1].name, block->rows[i].name) != 0) {
             block->rows[kept++] = block->rows[i];
         }
     }
+
     block->responses = responses;
     block->groups = (struct sti_admin_groups){.count = kept, .groups = block->rows};
     return block;
@@ -74,11 +78,13 @@ int sti_admin_list_groups(struct sti_client *client, struct sti_admin_groups **o
     Streamit__V1__ListGroupsRequest request = STREAMIT__V1__LIST_GROUPS_REQUEST__INIT;
     struct client_response *responses;
     int rc = client_request_all_nodes(client, CLIENT_LIST_GROUPS, &request.base, &responses, err);
+
     struct groups_block *block = rc == STI_OK ? groups_gather(responses) : NULL;
     if (rc == STI_OK && block == NULL) {
         client_responses_free(responses);
         rc = client_no_memory(err);
     }
+
     *out = block == NULL ? NULL : &block->groups;
     return rc;
 }
@@ -123,6 +129,7 @@ static struct group_block *group_block_new(struct client_request *req, size_t me
         block->group.member_count = members;
         block->group.offset_count = offsets;
     }
+
     return block;
 }
 
@@ -151,9 +158,11 @@ static void causes_fill(struct group_block *block, const Streamit__V1__DescribeG
             .partition = from->partition,
             .partition_count = from->partitions};
     }
+
     block->causes.waits = block->waits;
     block->causes.wait_count = m->n_waits;
     block->causes.member_waits = m->member_waits != 0;
+
     if (m->rebalances != NULL) {
         block->causes.rebalances = m->rebalances->count;
         block->causes.first_ms = m->rebalances->first_ms;
@@ -173,9 +182,11 @@ static void queue_fill(struct group_block *block, const Streamit__V1__DescribeGr
                                                    .dead = from->dead};
         }
     }
+
     for (size_t i = 0; i < m->n_config; i++) {
         block->config[i] = client_config_of(m->config[i]);
     }
+
     block->queue = (struct sti_admin_queue){.partitions = block->progress,
                                             .config_count = m->n_config,
                                             .config = block->config,
@@ -206,24 +217,29 @@ static int describe_parse(struct client_request *req)
             return client_malformed(req);
         }
     }
+
     struct group_block *block =
         group_block_new(req, m->n_members, m->n_partitions, m->n_waits, m->n_config);
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     block->group.name = m->group;
     block->group.state = state_word(m->state);
     block->group.epoch = m->epoch;
     causes_fill(block, m);
+
     if (m->type == STREAMIT__V1__GROUP_TYPE__GROUP_QUEUE) {
         queue_fill(block, m);
     }
+
     for (size_t i = 0; i < m->n_members; i++) {
         block->members[i] = (struct sti_admin_member){.id = m->members[i]->member_id,
                                                       .instance_id = m->members[i]->instance_id,
                                                       .client_id = m->members[i]->client_id,
                                                       .host = m->members[i]->host};
     }
+
     for (size_t i = 0; i < m->n_partitions; i++) {
         struct sti_admin_group_offset *row = &block->offsets[i];
         *row = offset_of(m->partitions[i]->committed);
@@ -231,10 +247,12 @@ static int describe_parse(struct client_request *req)
         row->end = m->partitions[i]->end;
         row->read_status = -(int)m->partitions[i]->read_error;
         row->lag_ms = m->partitions[i]->lag_ms;
+
         if (row->end >= 0 && row->committed >= 0) {
             row->lag = lag_of(m->partitions[i], row->committed);
         }
     }
+
     return STI_OK;
 }
 
@@ -248,6 +266,7 @@ int sti_admin_describe_group(struct sti_client *client, const char *group,
                                  .idempotent = true,
                                  .coordinator = &coordinator,
                                  .parse = describe_parse};
+
     request.group = (char *)(uintptr_t)group;
     int rc = client_request_run(client, &req, err);
     *out = req.result;
@@ -293,10 +312,12 @@ static int reset_parse(struct client_request *req)
     if (rc != STI_OK) {
         return rc;
     }
+
     struct group_block *block = group_block_new(req, 0, m->n_partitions, 0, 0);
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     for (size_t i = 0; i < m->n_partitions; i++) {
         block->offsets[i] = offset_of(m->partitions[i]);
     }
@@ -314,25 +335,31 @@ int sti_admin_reset_offsets(struct sti_client *client, const char *group,
                                  .idempotent = true,
                                  .coordinator = &coordinator,
                                  .parse = reset_parse};
+
     request.group = (char *)(uintptr_t)group;
     request.topic = (char *)(uintptr_t)to->topic;
+
     if (to->partition >= 0) {
         request.known_partition_case =
             STREAMIT__V1__RESET_OFFSETS_REQUEST__KNOWN_PARTITION_PARTITION;
         request.partition = to->partition;
     }
+
     request.timestamp_ms = to->timestamp_ms >= 0 ? to->timestamp_ms : to->offset;
     if (to->timestamp_ms < 0 && to->offset >= 0) {
         request.known_offset_case = STREAMIT__V1__RESET_OFFSETS_REQUEST__KNOWN_OFFSET_OFFSET;
         request.offset = to->offset;
     }
+
     request.validate_only = dry_run;
     int rc = client_request_run(client, &req, err);
+
     if (out != NULL) {
         *out = req.result;
     } else {
         client_result_free(req.result);
     }
+
     return rc;
 }
 
@@ -345,6 +372,7 @@ int sti_admin_alter_group(struct sti_client *client, const char *group,
     Streamit__V1__AlterGroupRequest request = STREAMIT__V1__ALTER_GROUP_REQUEST__INIT;
     struct client_request req = {
         .method = CLIENT_ALTER_GROUP, .message = &request.base, .idempotent = true};
+
     request.group = (char *)(uintptr_t)group;
     request.n_config = count;
     request.config = client_settings_rows(settings, count);
@@ -371,17 +399,21 @@ int sti_admin_commit_offsets(struct sti_client *client, const char *group,
                                  .idempotent = true,
                                  .coordinator = &coordinator,
                                  .parse = commit_parse};
+
     if (count == 0) {
         return STI_OK;
     }
+
     /* The pointers follow the partitions. */
     Streamit__V1__GroupPartition *partitions = calloc(count, sizeof *partitions + sizeof(void *));
     if (partitions == NULL) {
         return client_no_memory(err);
     }
+
     request.group = (char *)(uintptr_t)group;
     request.partitions = (void *)(partitions + count);
     request.n_partitions = count;
+
     for (size_t i = 0; i < count; i++) {
         Streamit__V1__GroupPartition *to = request.partitions[i] = &partitions[i];
         streamit__v1__group_partition__init(to);
@@ -391,6 +423,7 @@ int sti_admin_commit_offsets(struct sti_client *client, const char *group,
         to->offset = rows[i].offset;
         to->metadata = (char *)(uintptr_t)(rows[i].metadata != NULL ? rows[i].metadata : "");
     }
+
     int rc = client_request_run(client, &req, err);
     free(partitions);
     return rc;
@@ -404,6 +437,7 @@ int sti_admin_delete_group(struct sti_client *client, const char *group, struct 
     struct client_coordinator coordinator = {.conn = NULL};
     struct client_request req = {
         .method = CLIENT_DELETE_GROUP, .message = &request.base, .coordinator = &coordinator};
+
     request.group = (char *)(uintptr_t)group;
     return client_request_run(client, &req, err);
 }
@@ -415,6 +449,7 @@ int sti_admin_delete_offsets(struct sti_client *client, const char *group, const
     struct client_coordinator coordinator = {.conn = NULL};
     struct client_request req = {
         .method = CLIENT_DELETE_OFFSETS, .message = &request.base, .coordinator = &coordinator};
+
     request.group = (char *)(uintptr_t)group;
     request.topic = (char *)(uintptr_t)topic;
     return client_request_run(client, &req, err);

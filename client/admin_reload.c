@@ -16,6 +16,7 @@ static int plugins_parse(struct client_request *req)
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     const struct sti_admin_instance **pointers = (void *)(block->rows + m->n_instances);
     for (size_t i = 0; i < m->n_instances; i++) {
         const Streamit__V1__PluginInstance *from = m->instances[i];
@@ -30,6 +31,7 @@ static int plugins_parse(struct client_request *req)
                                                      .port = from->port};
         pointers[i] = &block->rows[i];
     }
+
     block->result = (struct sti_admin_plugins){
         .node_id = m->node_id, .count = m->n_instances, .instances = pointers};
     return STI_OK;
@@ -46,6 +48,7 @@ static int plugins_run(struct sti_client *client, enum client_method method,
                                  .fixed = true,
                                  .parse = plugins_parse};
     int rc = client_request_run(client, &req, err);
+
     *out = req.result;
     return rc;
 }

@@ -38,6 +38,7 @@ static int upload_parse(struct client_request *req)
             client_failure_from_error(&req->failure, m->partitions[i]->error);
         }
     }
+
     if (req->failure.err.code == STI_OK && upload->ends[req->partition] < 0) {
         (void)client_malformed(req);
     }
@@ -59,6 +60,7 @@ static void upload_fill(struct upload *upload, int32_t count)
             n++;
         }
     }
+
     streamit__v1__upload_records_request__init(&upload->message);
     upload->message.partitions = upload->pointers;
     upload->message.n_partitions = n;
@@ -72,11 +74,13 @@ int sti_admin_upload_records(struct sti_client *client, const char *topic, int64
     if (known == NULL) {
         return client_no_memory(err);
     }
+
     int rc = client_topic_ensure(known, client_due_us(client->config.timeout_ms), err);
     for (int32_t p = 0; rc == STI_OK && p < count; p++) {
         if (remote_ends[p] >= 0) {
             continue;
         }
+
         uint64_t due_us = client_due_us(client->config.timeout_ms);
         upload.req = (struct client_request){.method = CLIENT_UPLOAD_RECORDS,
                                              .message = &upload.message.base,
@@ -89,6 +93,7 @@ int sti_admin_upload_records(struct sti_client *client, const char *topic, int64
         upload_fill(&upload, count);
         rc = client_request_run(client, &upload.req, err);
     }
+
     return rc;
 }
 
@@ -119,6 +124,7 @@ static struct sti_admin_remote_topic topic_of(const Streamit__V1__RemoteTopic *f
         .partition_count = from->partition_count,
         .setting_count = (uint32_t)from->n_settings,
         .settings = (const char *const *)from->settings};
+
     id_copy(topic.id, &from->log_id);
     return topic;
 }
@@ -126,6 +132,7 @@ static struct sti_admin_remote_topic topic_of(const Streamit__V1__RemoteTopic *f
 static struct sti_admin_remote_partition partition_of(const Streamit__V1__RemotePartition *from)
 {
     bool failed = is_error(from->error);
+
     return (struct sti_admin_remote_partition){.partition = from->partition,
                                                .status = failed ? -(int)from->error->code : STI_OK,
                                                .status_message =
@@ -148,6 +155,7 @@ static int remote_parse(struct client_request *req)
     if (req->method == CLIENT_RESTORE_TOPIC && m->n_topics != 1) {
         return client_malformed(req);
     }
+
     struct sti_admin_remote_partition *partitions;
     struct remote_block *block =
         client_result_new(req, sizeof *block + m->n_topics * sizeof *block->topics +
@@ -155,13 +163,16 @@ static int remote_parse(struct client_request *req)
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     partitions = (struct sti_admin_remote_partition *)(void *)(block->topics + m->n_topics);
     for (size_t i = 0; i < m->n_topics; i++) {
         block->topics[i] = topic_of(m->topics[i]);
     }
+
     for (size_t i = 0; i < m->n_partitions; i++) {
         partitions[i] = partition_of(m->partitions[i]);
     }
+
     qsort(partitions, m->n_partitions, sizeof *partitions, by_number);
     block->result = (struct sti_admin_remote){.topic_count = m->n_topics,
                                               .partition_count = m->n_partitions,
@@ -184,6 +195,7 @@ static int remote_run(struct sti_client *client, enum client_method method,
                                  .store_due_us = store_due_us,
                                  .parse = remote_parse};
     int rc = client_request_run(client, &req, err);
+
     *out = req.result;
     return rc;
 }
@@ -201,6 +213,7 @@ int sti_admin_verify_remote(struct sti_client *client, const char *topic, int32_
                             struct sti_err *err)
 {
     Streamit__V1__VerifyRemoteRequest request = STREAMIT__V1__VERIFY_REMOTE_REQUEST__INIT;
+
     request.topic = (char *)(uintptr_t)topic;
     request.known_partition_case = STREAMIT__V1__VERIFY_REMOTE_REQUEST__KNOWN_PARTITION_PARTITION;
     request.partition = partition;
@@ -212,6 +225,7 @@ int sti_admin_restore_topic(struct sti_client *client, const struct sti_admin_re
                             uint32_t timeout_ms, struct sti_admin_remote **out, struct sti_err *err)
 {
     Streamit__V1__RestoreTopicRequest request = STREAMIT__V1__RESTORE_TOPIC_REQUEST__INIT;
+
     request.name = (char *)(uintptr_t)restore->name;
     request.new_name = (char *)(uintptr_t)restore->new_name;
     request.log_id = (ProtobufCBinaryData){sizeof restore->id, (uint8_t *)(uintptr_t)restore->id};

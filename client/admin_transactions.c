@@ -22,10 +22,12 @@ described(const struct client_response *response, size_t *count)
 {
     const Streamit__V1__ListTransactionsResponse *list = (const void *)response->message;
     const Streamit__V1__DescribeTransactionResponse *one = (const void *)response->message;
+
     if (response->message->descriptor == &streamit__v1__list_transactions_response__descriptor) {
         *count = list->n_transactions;
         return list->transactions;
     }
+
     *count = one->transaction != NULL;
     return &one->transaction;
 }
@@ -34,10 +36,12 @@ static struct sti_admin_transaction row_of(const Streamit__V1__TransactionDescri
                                            struct sti_admin_transaction_partition *partitions)
 {
     static const char *const states[] = {"idle", "open", "committing", "aborting"};
+
     for (size_t i = 0; i < from->n_partitions; i++) {
         partitions[i].topic = from->partitions[i]->topic;
         partitions[i].partition = from->partitions[i]->partition;
     }
+
     return (struct sti_admin_transaction){.id = from->transaction->id,
                                           .state = (unsigned)from->state > 3 ? "unknown"
                                                                              : states[from->state],
@@ -67,6 +71,7 @@ static int transactions_gather(struct client_response *responses,
             partitions += from[i]->n_partitions;
         }
     }
+
     struct sti_admin_transaction_partition *next;
     struct transactions_block *block =
         calloc(1, sizeof *block + rows * sizeof *block->rows + partitions * sizeof *next);
@@ -74,8 +79,10 @@ static int transactions_gather(struct client_response *responses,
         client_responses_free(responses);
         return client_no_memory(err);
     }
+
     next = (void *)(block->rows + rows);
     rows = 0;
+
     for (const struct client_response *response = responses; response != NULL;
          response = response->next) {
         Streamit__V1__TransactionDescription *const *from = described(response, &count);
@@ -86,12 +93,14 @@ static int transactions_gather(struct client_response *responses,
             }
         }
     }
+
     qsort(block->rows, rows, sizeof *block->rows, by_id);
     for (size_t i = 0; i < rows; i++) {
         if (kept == 0 || by_id(&block->rows[kept - 1], &block->rows[i]) != 0) {
             block->rows[kept++] = block->rows[i];
         }
     }
+
     block->responses = responses;
     block->result = (struct sti_admin_transactions){.count = kept, .transactions = block->rows};
     *out = &block->result;
@@ -104,10 +113,12 @@ int sti_admin_list_transactions(struct sti_client *client, const char *topic,
 {
     Streamit__V1__ListTransactionsRequest request = STREAMIT__V1__LIST_TRANSACTIONS_REQUEST__INIT;
     struct client_response *responses;
+
     *out = NULL;
     if (topic != NULL) {
         request.topic = (char *)(uintptr_t)topic;
     }
+
     request.older_than_ms = older_than_ms;
     request.all = all;
     int rc =
@@ -126,17 +137,21 @@ int sti_admin_describe_transaction(struct sti_client *client, const char *id,
                                  .idempotent = true,
                                  .coordinator = &coordinator,
                                  .parse = client_parse_response};
+
     *out = NULL;
     request.id = (char *)(uintptr_t)id;
+
     int rc = client_request_run(client, &req, err);
     if (rc == STI_OK) {
         rc = transactions_gather(req.result, out, err);
     }
+
     if (*out != NULL && (*out)->count != 1) {
         sti_admin_transactions_free(*out);
         *out = NULL;
         rc = sti_err_set(err, STI_E_INTERNAL, "DescribeTransaction: malformed response");
     }
+
     return rc;
 }
 
@@ -156,6 +171,7 @@ int sti_admin_abort_transaction(struct sti_client *client, const char *id, struc
     struct client_coordinator coordinator = {.conn = NULL};
     struct client_request req = {
         .method = CLIENT_ABORT_TRANSACTION, .message = &request.base, .coordinator = &coordinator};
+
     request.id = (char *)(uintptr_t)id;
     return client_request_run(client, &req, err);
 }
@@ -175,6 +191,7 @@ static int producers_parse(struct client_request *req)
     if (block == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     for (size_t i = 0; i < m->n_producers; i++) {
         const Streamit__V1__ProducerDescription *from = m->producers[i];
         block->rows[i] = (struct sti_admin_producer){.producer_id = from->producer_id,
@@ -182,6 +199,7 @@ static int producers_parse(struct client_request *req)
                                                      .last_sequence = from->last_sequence,
                                                      .first_offset = from->first_offset};
     }
+
     block->result = (struct sti_admin_producers){m->n_producers, block->rows};
     return STI_OK;
 }
@@ -196,6 +214,7 @@ int sti_admin_describe_producers(struct sti_client *client, const char *topic, i
                                  .topic = client_topic_get(client, topic),
                                  .partition = partition,
                                  .parse = producers_parse};
+
     request.topic = (char *)(uintptr_t)topic;
     request.partition = partition;
     int rc = client_request_run(client, &req, err);

@@ -41,6 +41,7 @@ static int partition_find(struct sti_appender *appender, struct sti_err *err)
 {
     struct client_topic *topic = appender->topic;
     uint64_t due_us = client_due_us(appender->client->config.timeout_ms);
+
     int rc = appender->partition < atomic_load(&topic->count)
                  ? client_topic_ensure(topic, due_us, err)
                  : client_topic_refresh(topic, due_us, err);
@@ -49,6 +50,7 @@ static int partition_find(struct sti_appender *appender, struct sti_err *err)
         return sti_err_set(err, STI_E_UNKNOWN_PARTITION, "topic %.200s has no partition %d",
                            topic->name, appender->partition);
     }
+
     client_topic_id(topic, appender->topic_id);
     return rc;
 }
@@ -60,14 +62,17 @@ int sti_appender_new(struct sti_appender **out, struct sti_client *client, const
     if ((flags & ~STI_APPENDER_KEEP_OFFSETS) != 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "appender: unknown flags 0x%x", flags);
     }
+
     struct sti_appender *appender = calloc(1, sizeof *appender);
     if (appender == NULL || (appender->topic = client_topic_get(client, topic)) == NULL) {
         free(appender);
         return client_no_memory(err);
     }
+
     appender->client = client;
     appender->partition = partition;
     appender->keeps_offsets = flags != 0;
+
     int rc = partition_find(appender, err);
     if (rc == STI_OK && !appender->keeps_offsets) {
         Streamit__V1__InitProducerRequest request = STREAMIT__V1__INIT_PRODUCER_REQUEST__INIT;
@@ -78,10 +83,12 @@ int sti_appender_new(struct sti_appender **out, struct sti_client *client, const
                                      .result = appender};
         rc = client_request_run(client, &req, err);
     }
+
     if (rc != STI_OK) {
         free(appender);
         return rc;
     }
+
     pthread_mutex_init(&appender->mu, NULL);
     client_cond_init(&appender->ended);
     *out = appender;
@@ -95,6 +102,7 @@ static int append_parse(struct client_request *req)
     if (response->n_partitions != 1) {
         return client_malformed(req);
     }
+
     const Streamit__V1__ProduceResult *row = response->partitions[0];
     if (row->error != NULL && row->error->code != STREAMIT__V1__ERROR_CODE__OK &&
         row->error->code != STREAMIT__V1__ERROR_CODE__IDEMPOTENT_REPLAY) {
@@ -105,6 +113,7 @@ static int append_parse(struct client_request *req)
         req->failure.leader_epoch = row->leader_epoch;
         return req->failure.err.code;
     }
+
     if (row->base_offset != appender->expected_offset) {
         (void)sti_err_set(&req->failure.err, STI_E_UNSUPPORTED,
                           "%.80s-%d: the server has ignored the condition, and stored the batch at "
@@ -113,6 +122,7 @@ static int append_parse(struct client_request *req)
         req->failure.err.traits = STI_TRAIT_INDEFINITE;
         return STI_E_UNSUPPORTED;
     }
+
     appender->log_end = row->base_offset + appender->offset_count;
     return STI_OK;
 }
@@ -120,14 +130,18 @@ static int append_parse(struct client_request *req)
 static void append_done(struct client_request *req, const struct sti_err *err)
 {
     struct sti_appender *appender = STI_CONTAINER_OF(req, struct sti_appender, request);
+
     /* Only the committed batch of another writer proves that no earlier attempt is stored. */
     bool has_lost = !appender->keeps_offsets && appender->log_end > appender->expected_offset;
+
     pthread_mutex_lock(&appender->mu);
     sti_err_clear(&appender->result);
+
     if (err != NULL) {
         appender->result = *err;
         appender->result.traits |= req->in_doubt && !has_lost ? STI_TRAIT_INDEFINITE : 0;
     }
+
     appender->has_result = true;
     pthread_cond_signal(&appender->ended);
     pthread_mutex_unlock(&appender->mu);
@@ -137,6 +151,7 @@ static void append_send(struct sti_appender *appender, const uint8_t *batch, siz
 {
     Streamit__V1__ProduceRequest request = STREAMIT__V1__PRODUCE_REQUEST__INIT;
     Streamit__V1__ProducePartition row = STREAMIT__V1__PRODUCE_PARTITION__INIT, *rows[] = {&row};
+
     row.topic = appender->topic->name;
     row.topic_id =
         (ProtobufCBinaryData){.len = sizeof appender->topic_id, .data = appender->topic_id};
@@ -164,12 +179,14 @@ int sti_appender_start(struct sti_appender *appender, int64_t expected_offset, c
 {
     struct sti_batch_header header;
     uint8_t *numbered = NULL;
+
     if (appender->started) {
         return sti_err_set(err, STI_E_IN_USE, "appender: wait for the previous append first");
     }
     if (sti_batch_header_decode(batch, len, &header, NULL) != STI_OK || header.total_len != len) {
         return sti_err_set(err, STI_E_CORRUPT_BATCH, "appender: expected exactly one record batch");
     }
+
     appender->offset_count = (int64_t)header.last_offset_delta + 1;
     if (!appender->keeps_offsets) {
         if ((numbered = malloc(len)) == NULL) {
@@ -180,6 +197,7 @@ int sti_appender_start(struct sti_appender *appender, int64_t expected_offset, c
                          appender->producer_epoch, appender->sequence);
         appender->sequence = (int32_t)((appender->sequence + appender->offset_count) & INT32_MAX);
     }
+
     appender->expected_offset = expected_offset;
     appender->log_end = -1;
     appender->started = true;
@@ -197,12 +215,15 @@ int sti_appender_wait(struct sti_appender *appender, int64_t *log_end, struct st
     if (client_on_poll_thread(appender->client)) {
         return sti_err_set(err, STI_E_WOULD_BLOCK, "not from a callback: the call would wait");
     }
+
     pthread_mutex_lock(&appender->mu);
     while (!appender->has_result) {
         pthread_cond_wait(&appender->ended, &appender->mu);
     }
+
     appender->has_result = appender->started = false;
     pthread_mutex_unlock(&appender->mu);
+
     *log_end = appender->log_end;
     if (err != NULL && appender->result.code != STI_OK) {
         *err = appender->result;
@@ -234,10 +255,12 @@ void sti_appender_free(struct sti_appender *appender)
     if (appender == NULL) {
         return;
     }
+
     if (appender->started) {
         client_request_cancel(appender->client, &appender->request);
         (void)sti_appender_wait(appender, &log_end, NULL);
     }
+
     pthread_mutex_destroy(&appender->mu);
     pthread_cond_destroy(&appender->ended);
     free(appender);

@@ -19,17 +19,20 @@ bool client_assignment_update(struct client_assignment *assignment,
 {
     struct client_assignment_entry *rows = malloc((assignment->count + count + 1) * sizeof *rows);
     size_t old = 0, new = 0, out = 0;
+
     if (rows == NULL) {
         return false;
     }
     if (count > 0) {
         qsort(response, count, sizeof *response, compare);
     }
+
     while (old < assignment->count || new < count) {
         int order = old == assignment->count ? 1
                     : new == count           ? -1
                                              : compare(&assignment->rows[old], &response[new]);
         bool begun = order <= 0 && assignment->rows[old].state != ENTRY_ASSIGNED;
+
         if (begun) {
             rows[out] = assignment->rows[old];
             rows[out++].state = order == 0 ? ENTRY_READING : ENTRY_REVOKED;
@@ -38,9 +41,11 @@ bool client_assignment_update(struct client_assignment *assignment,
             rows[out].reader = NULL;
             rows[out++].state = ENTRY_ASSIGNED;
         }
+
         old += order <= 0;
         new += order >= 0;
     }
+
     free(assignment->rows);
     assignment->rows = rows;
     assignment->count = out;

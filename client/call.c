@@ -27,16 +27,19 @@ void client_failure_from_error(struct client_failure *out, const Streamit__V1__E
     const char *text = error->message != NULL && error->message[0] != '\0'
                            ? error->message
                            : sti_status_text((int)error->code);
+
     sti_err_set(&out->err, -(int)error->code, "%s", text);
     out->err.traits = (error->retriable ? STI_TRAIT_RETRIABLE : 0u) |
                       (error->outcome_unknown ? STI_TRAIT_INDEFINITE : 0u) |
                       (error->refresh ? STI_TRAIT_REFRESH : 0u) |
                       (sti_status_traits((int)error->code) & STI_TRAIT_FATAL);
     out->retry_after_ms = error->retry_after_ms;
+
     out->over_quota = error->over_quota && out->err.code == STI_E_THROTTLED;
     if (out->over_quota && out->retry_after_ms > THROTTLE_MAX_MS) {
         out->retry_after_ms = THROTTLE_MAX_MS;
     }
+
     out->leader_epoch = 0;
     out->has_response = !error->other_cluster;
     out->other_cluster = error->other_cluster;
@@ -48,6 +51,7 @@ struct sti_err client_refusal_update(struct client_refusal *refusal, const struc
                                      const struct client_failure *failure)
 {
     int code = failure->err.code;
+
     /* A server that only points to another one does not name the cause. */
     bool redirect = failure->leader_hint[0] != '\0' || code == STI_E_UNAUTHENTICATED;
     if (failure->has_response && !redirect) {
@@ -55,9 +59,11 @@ struct sti_err client_refusal_update(struct client_refusal *refusal, const struc
     } else if (failure->has_response || from == refusal->from) {
         refusal->from = NULL;
     }
+
     if (refusal->from == NULL) {
         return failure->err;
     }
+
     struct sti_err err = refusal->err;
     err.traits |= failure->err.traits & STI_TRAIT_INDEFINITE;
     return err;
@@ -92,6 +98,7 @@ void client_failure_from_status(struct client_failure *out, const char *address,
 {
     Streamit__V1__Error *error =
         trailer_len == 0 ? NULL : streamit__v1__error__unpack(NULL, trailer_len, trailer);
+
     *out = (struct client_failure){.retry_after_ms = 0};
     if (error != NULL && error->code != STREAMIT__V1__ERROR_CODE__OK) {
         client_failure_from_error(out, error);
@@ -102,14 +109,17 @@ void client_failure_from_status(struct client_failure *out, const char *address,
         int code = code_of_status(status);
         const char *name = sti_status_name(code), *reason = text;
         size_t len = strlen(name);
+
         (void)snprintf(text, sizeof text, "%.*s", (int)details_len, details);
         if (strncmp(text, name, len) == 0 && strncmp(text + len, ": ", 2) == 0) {
             reason += len + 2; /* do not repeat the name of the code */
         }
+
         sti_err_set(&out->err, code, "%.80s: %s%s", address, reason,
                     strcmp(reason, "this port requires TLS") == 0 ? ": set tls_ca (--tls-ca FILE)"
                                                                   : "");
     }
+
     if (error != NULL) {
         streamit__v1__error__free_unpacked(error, NULL);
     }
@@ -121,6 +131,7 @@ grpc_byte_buffer *client_pack(const ProtobufCMessage *message)
 {
     size_t len = protobuf_c_message_get_packed_size(message);
     grpc_slice slice = grpc_slice_malloc(len);
+
     (void)protobuf_c_message_pack(message, GRPC_SLICE_START_PTR(slice));
     grpc_byte_buffer *buffer = grpc_raw_byte_buffer_create(&slice, 1);
     grpc_slice_unref(slice);
@@ -131,17 +142,20 @@ uint8_t *client_gather(grpc_byte_buffer *buffer, size_t *len)
 {
     grpc_byte_buffer_reader reader;
     grpc_slice *slice;
+
     *len = grpc_byte_buffer_length(buffer);
     uint8_t *data = malloc(*len + 1);
     if (data == NULL || !grpc_byte_buffer_reader_init(&reader, buffer)) {
         free(data);
         return NULL;
     }
+
     size_t pos = 0;
     while (grpc_byte_buffer_reader_peek(&reader, &slice)) {
         memcpy(data + pos, GRPC_SLICE_START_PTR(*slice), GRPC_SLICE_LENGTH(*slice));
         pos += GRPC_SLICE_LENGTH(*slice);
     }
+
     grpc_byte_buffer_reader_destroy(&reader);
     return data;
 }
@@ -150,21 +164,25 @@ size_t client_metadata(grpc_metadata to[CLIENT_METADATA_MAX], const struct clien
 {
     const struct sti_client *client = connect->conn->client;
     size_t count = 0;
+
     memset(to, 0, CLIENT_METADATA_MAX * sizeof *to);
     to[count].key = grpc_slice_from_static_string("x-client-id");
     to[count++].value = grpc_slice_from_static_string(client->config.client_id);
     bool direct = connect->via == connect->conn;
     to[count].key = grpc_slice_from_static_string(direct ? "x-routing" : "x-node");
     to[count++].value = grpc_slice_from_static_string(direct ? "client" : connect->conn->address);
+
     if (client->config.trace_id != NULL) {
         to[count].key = grpc_slice_from_static_string("x-trace-id");
         to[count++].value = grpc_slice_from_static_string(client->config.trace_id);
     }
+
     const struct client_cluster *cluster = atomic_load(&client->cluster);
     if (cluster != NULL) {
         to[count].key = grpc_slice_from_static_string("x-cluster-id");
         to[count++].value = grpc_slice_from_static_string(cluster->id);
     }
+
     if (connect->token.since_us != 0) {
         to[count].key = grpc_slice_from_static_string("authorization");
         to[count++].value = connect->token.header;
@@ -175,6 +193,7 @@ size_t client_metadata(grpc_metadata to[CLIENT_METADATA_MAX], const struct clien
 const uint8_t *client_trailer(const grpc_metadata_array *trailing, size_t *len)
 {
     const uint8_t *data = NULL;
+
     *len = 0;
     for (size_t i = 0; i < trailing->count; i++) {
         if (grpc_slice_str_cmp(trailing->metadata[i].key, "streamit-error-bin") == 0) {
@@ -193,13 +212,16 @@ static void call_release(struct client_call *call)
     grpc_metadata_array_destroy(&call->trailing);
     grpc_slice_unref(call->details);
     struct sti_client *client = call->connect.conn->client;
+
     pthread_mutex_lock(&client->call_mu);
     grpc_call *handle = call->call;
     call->call = NULL;
     pthread_mutex_unlock(&client->call_mu);
+
     if (handle != NULL) {
         grpc_call_unref(handle);
     }
+
     if (call->out != NULL) {
         grpc_byte_buffer_destroy(call->out);
         call->out = NULL;
@@ -212,6 +234,7 @@ static void call_complete(struct client_tag *tag, bool ok)
     struct client_failure failure;
     grpc_byte_buffer *in = call->in;
     bool good = ok && call->status == GRPC_STATUS_OK && in != NULL;
+
     call->in = NULL;
     if (!good) {
         size_t trailer_len = 0;
@@ -221,9 +244,11 @@ static void call_complete(struct client_tag *tag, bool ok)
                                    GRPC_SLICE_LENGTH(call->details), trailer, trailer_len);
         client_auth_on_failure(&call->connect, &failure);
     }
+
     client_conn_record_status(call->connect.conn, good ? STI_OK : failure.err.code);
     call_release(call);
     call->done(call, good ? in : NULL, good ? NULL : &failure);
+
     if (in != NULL) {
         grpc_byte_buffer_destroy(in);
     }
@@ -241,20 +266,25 @@ static void call_connected(struct client_connect *connect, const struct client_f
 {
     struct client_call *call = STI_CONTAINER_OF(connect, struct client_call, connect);
     struct client_conn *conn = connect->conn;
+
     if (failure != NULL) {
         call_release(call);
         call->done(call, NULL, failure);
         return;
     }
+
     grpc_call *handle = client_connect_call(connect, call->method, client_deadline(call->due_us));
+
     pthread_mutex_lock(&conn->client->call_mu);
     call->call = handle;
     bool cancelled = call->cancelled;
     pthread_mutex_unlock(&conn->client->call_mu);
+
     if (cancelled) {
         call_fail(call, STI_E_CANCELLED, "the call was cancelled before it was sent");
         return;
     }
+
     grpc_op ops[6];
     memset(ops, 0, sizeof ops);
     ops[0].op = GRPC_OP_SEND_INITIAL_METADATA;
@@ -271,6 +301,7 @@ static void call_connected(struct client_connect *connect, const struct client_f
     ops[5].data.recv_status_on_client.trailing_metadata = &call->trailing;
     ops[5].data.recv_status_on_client.status = &call->status;
     ops[5].data.recv_status_on_client.status_details = &call->details;
+
     if (client_batch_start(handle, ops, 6, &call->tag) != GRPC_CALL_OK) {
         call_fail(call, STI_E_INTERNAL, "gRPC refuses the call");
     }
@@ -297,6 +328,7 @@ void client_call_cancel(struct sti_client *client, struct client_call *call)
 {
     pthread_mutex_lock(&client->call_mu);
     call->cancelled = true;
+
     if (call->call != NULL) {
         (void)grpc_call_cancel(call->call, NULL);
     }

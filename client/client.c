@@ -54,6 +54,7 @@ void client_wake(struct sti_client *client)
 static void *poll_main(void *arg)
 {
     struct sti_client *client = arg;
+
     polling = client;
     for (;;) {
         uint64_t due = client_timers_fire(client, client_now_us());
@@ -61,11 +62,13 @@ static void *poll_main(void *arg)
         if (event.type == GRPC_QUEUE_SHUTDOWN) {
             return NULL;
         }
+
         if (event.type == GRPC_OP_COMPLETE) {
             struct client_tag *tag = event.tag;
             TAG_TAKEN(tag);
             tag->complete(tag, event.success != 0);
         }
+
         if (client->throttled.over_quota) {
             client->throttled.over_quota = false;
             client->config.on_throttled(client->config.arg, client->throttled.err.msg,
@@ -144,12 +147,14 @@ static grpc_channel *channel_create(const struct sti_client *client, const char 
     uint32_t window = client->config.receive_window_bytes;
     static char name_key[] = "grpc.ssl_target_name_override", localhost[] = "localhost";
     char loopback[32];
+
     bool by_number =
         strncmp(address, "localhost:", sizeof localhost) == 0 && localhost_is_undefined();
     if (by_number) {
         (void)snprintf(loopback, sizeof loopback, "127.0.0.1:%s", address + sizeof localhost);
         address = loopback;
     }
+
     grpc_arg args[] = {
         /* This argument must be first: it is left out unless `by_number` has hidden the name that
          * the certificate must have. */
@@ -196,10 +201,12 @@ struct client_conn *client_conn_get(struct sti_client *client, const char *addre
     while (*at != NULL && strcmp((*at)->address, address) != 0) {
         at = &(*at)->next;
     }
+
     struct client_conn *conn = *at;
     if (conn == NULL && (conn = calloc(1, sizeof *conn)) != NULL) {
         conn->address = strdup(address);
         conn->client = client;
+
         conn->channel = conn->address == NULL ? NULL : channel_create(client, address);
         if (conn->channel == NULL) {
             free(conn->address);
@@ -349,24 +356,29 @@ static const struct {
 static void conn_record_failure(struct client_conn *conn, const char *details, size_t len)
 {
     char text[600], *last = text; /* large enough for the longest host name */
+
     (void)snprintf(text, sizeof text, "%.*s", (int)len, details);
     for (char *colon = text; (colon = strstr(colon, ": ")) != NULL;) {
         last = colon += 2;
     }
+
     const char *plain = last;
     for (size_t i = 0; i < sizeof reasons / sizeof *reasons; i++) {
         if (strstr(text, reasons[i].grpc) != NULL) {
             plain = reasons[i].plain;
         }
     }
+
     /* With TLS 1.3 a server refuses a client after the handshake, and gRPC drops the reason. */
     bool tls = conn->client->tls;
     if (tls && (plain == closed || strstr(text, "Endpoint read failed") != NULL)) {
         plain = "TLS: the server closed the connection; is the client certificate missing, "
                 "revoked or not trusted?";
     }
+
     pthread_mutex_lock(&conn->client->mu);
     (void)snprintf(conn->reason, sizeof conn->reason, "%.119s", plain);
+
     /* A timeout is not a refusal: a busy server responds late. Nor is a closed connection: Docker
      * accepts and closes connections for a container that does not listen yet. */
     conn->refused = plain != closed && strcasestr(text, "timed out") == NULL &&
@@ -380,7 +392,9 @@ static bool conns_failure_text(struct sti_client *client, char *text, size_t siz
 {
     bool all_refuse = true;
     size_t len = 0;
+
     text[0] = '\0';
+
     pthread_mutex_lock(&client->mu);
     for (const struct client_conn *conn = client->conns; conn != NULL; conn = conn->next) {
         all_refuse = all_refuse && conn->refused;
@@ -402,6 +416,7 @@ bool client_all_servers_refuse(struct sti_client *client, uint64_t since_us, str
         !conns_failure_text(client, text, sizeof text)) {
         return false;
     }
+
     (void)sti_err_set(err, STI_E_UNAVAILABLE, "%s", text);
     return true;
 }
@@ -457,10 +472,12 @@ static void connect_fail(struct client_connect *connect)
 {
     struct client_conn *via = connect->via;
     struct client_failure failure = {.retry_after_ms = 0};
+
     pthread_mutex_lock(&via->client->mu);
     (void)sti_err_set(&failure.err, STI_E_UNAVAILABLE, "%.120s: %s", via->address,
                       via->reason[0] == '\0' ? "cannot connect in time" : via->reason);
     pthread_mutex_unlock(&via->client->mu);
+
     client_conn_record_status(via, STI_E_UNAVAILABLE);
     connect->done(connect, &failure);
 }
@@ -478,13 +495,16 @@ static void detour_done(struct client_call *call, grpc_byte_buffer *in,
     struct sti_client *client = conn->client;
     char text[2 * CLIENT_ADDRESS_SIZE + 200];
     (void)in;
+
     free(call);
     if (failure != NULL) {
         connect_fail(connect);
         return;
     }
+
     atomic_store(&conn->via, via);
     atomic_store(&conn->detour_due_us, 0);
+
     if (client->config.on_forwarding != NULL &&
         !atomic_exchange(&client->forwarding_reported, true)) {
         (void)snprintf(
@@ -493,6 +513,7 @@ static void detour_done(struct client_call *call, grpc_byte_buffer *in,
             conn->address, via->address);
         client->config.on_forwarding(client->config.arg, text);
     }
+
     client_connect_start(connect, conn, connect->due_us);
 }
 
@@ -501,6 +522,7 @@ static bool detour_start(struct client_connect *connect)
 {
     struct client_conn *conn = connect->conn, *via = NULL;
     uint64_t now = client_now_us();
+
     pthread_mutex_lock(&conn->client->mu);
     for (struct client_conn *other = conn->client->conns; other != NULL; other = other->next) {
         if (atomic_load(&other->reached) && (via == NULL || atomic_load(&via->failing))) {
@@ -508,17 +530,21 @@ static bool detour_start(struct client_connect *connect)
         }
     }
     pthread_mutex_unlock(&conn->client->mu);
+
     if (via == NULL || conn->given || atomic_load(&conn->reached) || now >= connect->due_us ||
         now < atomic_load(&conn->detour_due_us)) {
         return false;
     }
+
     /* This call is cheap, needs no permission, and is answered by the node that it names. */
     Streamit__V1__ListTransactionsRequest request = STREAMIT__V1__LIST_TRANSACTIONS_REQUEST__INIT;
     request.older_than_ms = INT32_MAX;
+
     struct detour *detour = calloc(1, sizeof *detour);
     if (detour == NULL) {
         return false;
     }
+
     atomic_store(&conn->detour_due_us, now + DETOUR_US);
     *detour =
         (struct detour){.call = {.connect.trial = via, .done = detour_done}, .connect = connect};
@@ -530,6 +556,7 @@ static bool detour_start(struct client_connect *connect)
 static void connect_end(struct client_connect *connect, bool connected)
 {
     struct client_conn *conn = connect->conn, *via = connect->via;
+
     if (connected) {
         if (!atomic_load(&via->reached)) {
             atomic_store(&via->reached, true);
@@ -549,14 +576,17 @@ static void probe_complete(struct client_tag *tag, bool ok)
     struct client_connect *connect = STI_CONTAINER_OF(tag, struct client_connect, tag);
     bool failed = connect->status == GRPC_STATUS_UNAVAILABLE;
     (void)ok;
+
     if (failed) {
         conn_record_failure(connect->via, (const char *)GRPC_SLICE_START_PTR(connect->details),
                             GRPC_SLICE_LENGTH(connect->details));
     }
+
     grpc_slice_unref(connect->details);
     grpc_metadata_array_destroy(&connect->initial);
     grpc_metadata_array_destroy(&connect->trailing);
     grpc_call_unref(connect->probe);
+
     if (failed || client_now_us() >= connect->due_us) {
         connect_end(connect, false);
     } else { /* the channel has connected meanwhile */
@@ -572,6 +602,7 @@ static void connect_probe(struct client_connect *connect)
     grpc_op ops[3] = {{.op = GRPC_OP_SEND_INITIAL_METADATA},
                       {.op = GRPC_OP_RECV_STATUS_ON_CLIENT},
                       {.op = GRPC_OP_RECV_INITIAL_METADATA}};
+
     connect->tag.complete = probe_complete;
     connect->details = grpc_empty_slice();
     grpc_metadata_array_init(&connect->initial);
@@ -580,6 +611,7 @@ static void connect_probe(struct client_connect *connect)
     ops[1].data.recv_status_on_client.status = &connect->status;
     ops[1].data.recv_status_on_client.status_details = &connect->details;
     ops[2].data.recv_initial_metadata.recv_initial_metadata = &connect->initial;
+
     connect->probe = client_connect_call(connect, CLIENT_PROBE, client_deadline(connect->due_us));
     if (client_batch_start(connect->probe, ops, 3, &connect->tag) != GRPC_CALL_OK) {
         abort(); /* gRPC fails here only on API misuse */
@@ -654,13 +686,16 @@ char *client_address_normalise(const char *server, size_t len)
 {
     const char *colon = NULL;
     char *out = NULL;
+
     while (len > 0 && *server == ' ') {
         server++;
         len--;
     }
+
     while (len > 0 && server[len - 1] == ' ') {
         len--;
     }
+
     if (len > 0 && server[0] == '[') { /* [::1] or [::1]:8080 */
         const char *close = memchr(server, ']', len);
         if (close == NULL) {
@@ -670,21 +705,26 @@ char *client_address_normalise(const char *server, size_t len)
     } else {
         colon = memchr(server, ':', len);
     }
+
     if (len == 0 || colon == server || (colon != NULL && *colon != ':')) {
         return NULL;
     }
+
     if (colon != NULL) {
         size_t digits = len - (size_t)(colon + 1 - server);
         char port[8] = "";
+
         if (digits == 0 || digits > 5) {
             return NULL;
         }
+
         memcpy(port, colon + 1, digits);
         long number = strtol(port, NULL, 10);
         if (strspn(port, "0123456789") != digits || number < 1 || number > 65535) {
             return NULL;
         }
     }
+
     if (asprintf(&out, colon == NULL ? "%.*s:8080" : "%.*s", (int)len, server) < 0) {
         return NULL;
     }
@@ -708,11 +748,14 @@ static int servers_parse(struct sti_client *client, const char *servers, struct 
                                "to 65535",
                                (int)(len > 100 ? 100 : len), from);
         }
+
         struct client_conn *conn = client_conn_get(client, address);
         free(address);
+
         if (conn == NULL) {
             return client_no_memory(err);
         }
+
         conn->given = true;
         if (from[len] == '\0') {
             return STI_OK;
@@ -740,6 +783,7 @@ int client_config_copy(void *to, size_t size, const void *from, size_t size_min,
                        struct sti_err *err)
 {
     uint32_t given;
+
     memcpy(&given, from, sizeof given); /* struct_size is always the first field */
     if (given < size_min) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -747,6 +791,7 @@ int client_config_copy(void *to, size_t size, const void *from, size_t size_min,
                            "function?",
                            what, given, size_min);
     }
+
     memcpy(to, from, given < size ? given : size);
     return STI_OK;
 }
@@ -763,9 +808,11 @@ static int config_take(struct sti_client *client, const struct sti_client_config
     client->config.servers = NULL;
     client->config.tls_ca = client->config.tls_certificate = client->config.tls_key = NULL;
     client->config.user = client->config.password = client->config.token = NULL;
+
     if (rc != STI_OK) {
         return rc;
     }
+
     if (servers == NULL || client->config.backoff_min_ms == 0 ||
         client->config.backoff_max_ms < client->config.backoff_min_ms) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -773,11 +820,13 @@ static int config_take(struct sti_client *client, const struct sti_client_config
                            "the backoffs are %u and %u",
                            client->config.backoff_min_ms, client->config.backoff_max_ms);
     }
+
     client->config.client_id = strdup(id == NULL ? "libstreamit" : id);
     client->config.trace_id = trace == NULL ? NULL : strdup(trace);
     if (client->config.client_id == NULL || (trace != NULL && client->config.trace_id == NULL)) {
         return client_no_memory(err);
     }
+
     rc = client_tls_init(client, &given, err);
     if (rc == STI_OK) {
         rc = client_auth_init(client, &given, err);
@@ -789,10 +838,12 @@ int sti_client_new(struct sti_client **out, const struct sti_client_config *conf
                    struct sti_err *err)
 {
     struct sti_client *client = calloc(1, sizeof *client);
+
     *out = NULL;
     if (client == NULL) {
         return client_no_memory(err);
     }
+
     grpc_init();
     client->queue = grpc_completion_queue_create_for_next(NULL);
     client->wake_channel =
@@ -806,15 +857,18 @@ int sti_client_new(struct sti_client **out, const struct sti_client_config *conf
     pthread_mutex_init(&client->mu, NULL);
     pthread_mutex_init(&client->call_mu, NULL);
     client_cond_init(&client->idle);
+
     int rc = config_take(client, config, err);
     if (rc == STI_OK && pthread_create(&client->thread, NULL, poll_main, client) != 0) {
         rc = sti_err_set(err, STI_E_INTERNAL, "client: the poll thread cannot be started");
     }
+
     client->thread_started = rc == STI_OK;
     if (rc != STI_OK) {
         sti_client_free(client);
         return rc;
     }
+
     client_topics_watch(client);
     *out = client;
     return STI_OK;
@@ -844,9 +898,11 @@ void sti_client_free(struct sti_client *client)
     if (client == NULL) {
         return;
     }
+
     client_requests_cancel(client, true);
     grpc_call_unref(client->wake_call);
     grpc_completion_queue_shutdown(client->queue);
+
     if (client->thread_started) {
         pthread_join(client->thread, NULL);
     } else {
@@ -854,16 +910,19 @@ void sti_client_free(struct sti_client *client)
                    .type != GRPC_QUEUE_SHUTDOWN) {
         }
     }
+
     conns_free(client);
     client_auth_fini(client);
     grpc_channel_credentials_release(client->credentials);
     grpc_channel_destroy(client->wake_channel);
     grpc_completion_queue_destroy(client->queue);
     client_topics_free(client);
+
     for (struct client_cluster *cluster = client->cluster, *next; cluster != NULL; cluster = next) {
         next = cluster->previous;
         free(cluster);
     }
+
     free((char *)(uintptr_t)client->config.client_id);
     free((char *)(uintptr_t)client->config.trace_id);
     pthread_cond_destroy(&client->idle);

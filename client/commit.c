@@ -49,6 +49,7 @@ static struct commit *commit_new(struct member *m, size_t count)
 static void row_add(struct commit *commit, struct reader *r, int64_t offset, int32_t epoch)
 {
     struct commit_row *row = &commit->rows[commit->count++];
+
     *row = (struct commit_row){
         .topic = r->topic->name, .partition = r->partition, .epoch = epoch, .offset = offset};
     memcpy(row->topic_id, r->topic_id, sizeof row->topic_id);
@@ -77,10 +78,12 @@ static struct commit *commit_processed(struct member *m)
             row_add(commit, r, r->done, r->done_epoch);
         }
     }
+
     if (commit != NULL && commit->count == 0) {
         free(commit);
         commit = NULL;
     }
+
     if (commit != NULL) {
         commit->automatic = true;
     }
@@ -116,6 +119,7 @@ static int offsets_add(struct commit *commit, const struct sti_assigned *offsets
         }
         row_add(commit, r, offsets[i].offset, (int32_t)(offsets[i].epoch - 1u));
     }
+
     return STI_OK;
 }
 
@@ -127,6 +131,7 @@ static int commit_parse(struct client_request *req)
     struct commit *commit = STI_CONTAINER_OF(req, struct commit, req);
     const Streamit__V1__CommitOffsetsResponse *m = req->response;
     int rc = STI_OK;
+
     sti_err_clear(&commit->row_err);
     for (size_t i = 0; rc == STI_OK && i < m->n_partitions; i++) {
         const Streamit__V1__GroupPartition *row = m->partitions[i];
@@ -135,6 +140,7 @@ static int commit_parse(struct client_request *req)
             uint32_t traits = req->failure.err.traits;
             sti_err_wrap(&req->failure.err, req->failure.err.code, "group %s: %s-%d",
                          commit->member->config.group, row->topic, row->partition);
+
             /* In a transaction, one refused row cancels the others. */
             if (commit->row_err.code == STI_OK || commit->row_err.code == STI_E_CANCELLED) {
                 commit->row_err = req->failure.err;
@@ -142,6 +148,7 @@ static int commit_parse(struct client_request *req)
             rc = (traits & STI_TRAIT_RETRIABLE) != 0 ? req->failure.err.code : STI_OK;
         }
     }
+
     return rc;
 }
 
@@ -157,19 +164,23 @@ static Streamit__V1__GroupPartition **rows_pack(struct commit_row *from, size_t 
         streamit__v1__group_partition__init(row);
         row->topic = (char *)(uintptr_t)from->topic;
         row->partition = from->partition;
+
         if (memcmp(from->topic_id, no_id, sizeof no_id) != 0) {
             row->topic_id = (ProtobufCBinaryData){sizeof from->topic_id, from->topic_id};
         }
+
         if (from->offset >= 0) {
             row->known_offset_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_OFFSET_OFFSET;
             row->offset = from->offset;
         }
+
         if (from->epoch >= 0) {
             row->known_last_epoch_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
             row->last_epoch = from->epoch;
         }
         rows[i] = row;
     }
+
     return rows;
 }
 
@@ -177,15 +188,18 @@ static void commit_send(struct commit *commit)
 {
     struct sti_consumer *c = commit->member->consumer;
     Streamit__V1__CommitOffsetsRequest request = STREAMIT__V1__COMMIT_OFFSETS_REQUEST__INIT;
+
     request.n_partitions = MIN(commit->count - commit->sent, CALL_ROWS_MAX);
     request.partitions = rows_pack(commit->rows + commit->sent, request.n_partitions);
     commit->sent += request.n_partitions;
+
     if (request.partitions == NULL) {
         struct sti_err err;
         sti_err_set(&err, STI_E_NO_MEMORY, "group %s: out of memory", commit->member->config.group);
         commit_done(&commit->req, &err);
         return;
     }
+
     request.group = (char *)(uintptr_t)commit->member->config.group;
     request.member_id = commit->member_id;
     request.member_epoch = commit->member_epoch;
@@ -214,36 +228,46 @@ static void commit_done(struct client_request *req, const struct sti_err *err)
     struct commit *commit = STI_CONTAINER_OF(req, struct commit, req);
     struct member *m = commit->member;
     struct sti_consumer *c = m->consumer;
+
     if (err != NULL) {
         commit->err = *err;
     } else if (commit->err.code == STI_OK) {
         commit->err = commit->row_err;
     }
+
     if (err == NULL && commit->sent < commit->count) {
         commit_send(commit);
         return;
     }
+
     bool failed = commit->err.code != STI_OK;
     if (commit->done != NULL) {
         commit->done(commit->arg, failed ? &commit->err : NULL);
     }
+
     pthread_mutex_lock(&c->mu);
     m->commits = commit->next;
     m->commit_count--;
+
     if (failed) {
         mark_recommit(c);
     }
+
     if (failed && commit->automatic && !m->ended && should_report(commit->err.code)) {
         m->failure = commit->err;
         c->member_update = true;
     }
+
     struct commit *next = m->commits;
     commit->ended = true;
+
     if (!commit->waited) {
         free(commit);
     }
+
     pthread_cond_broadcast(&c->cond);
     pthread_mutex_unlock(&c->mu);
+
     if (next != NULL) { /* a queued commit keeps the member from being freed */
         commit_send(next);
     }
@@ -256,6 +280,7 @@ static bool commit_push(struct commit *commit)
     STI_ASSERT_LOCKED(&commit->member->consumer->mu);
     struct member *m = commit->member;
     bool first = m->commits == NULL;
+
     *(first ? &m->commits : &m->commits_last->next) = commit;
     m->commits_last = commit;
     m->commit_count++;
@@ -267,17 +292,21 @@ void commit_timer_fire(struct client_timer *timer, bool cancelled)
     struct member *m = STI_CONTAINER_OF(timer, struct member, commit_timer);
     struct sti_consumer *c = m->consumer;
     (void)cancelled;
+
     pthread_mutex_lock(&c->mu);
     struct commit *commit = m->ended || m->commits != NULL ? NULL : commit_processed(m);
     bool first = commit != NULL && commit_push(commit);
+
     if (!m->ended) {
         c->pending++;
         client_timer_start(c->client, timer, client_due_us(m->config.commit_interval_ms));
     }
     pthread_mutex_unlock(&c->mu);
+
     if (first) {
         commit_send(commit);
     }
+
     pthread_mutex_lock(&c->mu);
     consumer_pending_end(c);
 }
@@ -285,13 +314,16 @@ void commit_timer_fire(struct client_timer *timer, bool cancelled)
 void commit_finish(struct member *m)
 {
     struct sti_consumer *c = m->consumer;
+
     pthread_mutex_lock(&c->mu);
     struct commit *commit = m->config.commit_interval_ms == 0 ? NULL : commit_processed(m);
     bool first = commit != NULL && commit_push(commit);
     pthread_mutex_unlock(&c->mu);
+
     if (first) {
         commit_send(commit);
     }
+
     pthread_mutex_lock(&c->mu);
     while (m->commit_count > 0) {
         pthread_cond_wait(&c->cond, &c->mu);
@@ -317,7 +349,9 @@ static int commit_begin(struct sti_consumer *c, const struct sti_assigned *offse
 {
     struct member *m = c->member;
     int rc = STI_OK;
+
     *out = NULL;
+
     pthread_mutex_lock(&c->mu);
     if (m->id[0] == '\0' || m->lost.count > 0) {
         rc = sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %s: the consumer is no member now",
@@ -332,13 +366,16 @@ static int commit_begin(struct sti_consumer *c, const struct sti_assigned *offse
     } else {
         rc = offsets_add(*out, offsets, count, err);
     }
+
     if (rc != STI_OK) {
         mark_recommit(c);
     }
+
     if (*out != NULL && (rc != STI_OK || (*out)->count == 0)) {
         free(*out);
         *out = NULL;
     }
+
     if (*out != NULL) {
         (*out)->waited = given->waited;
         (*out)->transaction = given->transaction;
@@ -357,6 +394,7 @@ static int commit_run(struct sti_consumer *c, struct commit_transaction *transac
     const struct commit given = {.waited = true, .transaction = transaction};
     struct commit *commit = NULL;
     bool first = false;
+
     int rc = member_require(c, err);
     if (rc == STI_OK && client_on_poll_thread(c->client)) {
         rc = sti_err_set(err, STI_E_WOULD_BLOCK, "not from a callback: the call would wait");
@@ -367,22 +405,27 @@ static int commit_run(struct sti_consumer *c, struct commit_transaction *transac
     if (rc != STI_OK || commit == NULL) {
         return rc;
     }
+
     if (first) {
         commit_send(commit);
     }
+
     pthread_mutex_lock(&c->mu);
     while (!commit->ended) {
         pthread_cond_wait(&c->cond, &c->mu);
     }
     pthread_mutex_unlock(&c->mu);
+
     rc = commit->err.code;
     if (rc != STI_OK && err != NULL) {
         *err = commit->err;
     }
+
     if (transaction != NULL) {
         transaction->sent = true;
         transaction->in_doubt = commit->req.in_doubt;
     }
+
     free(commit);
     return rc;
 }
@@ -401,6 +444,7 @@ int commit_in_transaction(struct sti_consumer *c, struct commit_transaction *tra
                            "group %.120s: a partition was taken away after its records were read",
                            c->member->config.group);
     }
+
     /* A member that has not joined yet has nothing to commit. */
     return offsets == NULL && c->count == 0 ? STI_OK
                                             : commit_run(c, transaction, offsets, count, err);
@@ -413,10 +457,12 @@ int sti_consumer_commit_start(struct sti_consumer *c, const struct sti_assigned 
     const struct commit given = {.done = done, .arg = arg};
     struct commit *commit = NULL;
     bool first = false;
+
     int rc = member_require(c, err);
     if (rc == STI_OK) {
         rc = commit_begin(c, offsets, count, &given, &commit, &first, err);
     }
+
     if (first) {
         commit_send(commit);
     } else if (rc == STI_OK && commit == NULL && done != NULL) {
@@ -441,18 +487,21 @@ static int committed_parse(struct client_request *req)
     if (m->n_partitions != op->count) {
         return client_malformed(req);
     }
+
     int rc = STI_OK;
     for (size_t i = 0; rc == STI_OK && i < op->count; i++) {
         const Streamit__V1__GroupPartition *row = m->partitions[i];
         rc = row->error == NULL ? STI_OK : -(int)row->error->code;
         op->rows[i].offset = rc != STI_OK || row->known_offset_case == 0 ? -1 : row->offset;
         op->rows[i].epoch = row->known_last_epoch_case == 0 ? -1 : row->last_epoch;
+
         if (op->lenient && (rc == STI_E_UNKNOWN_TOPIC || rc == STI_E_UNKNOWN_PARTITION)) {
             rc = STI_OK;
         } else if (rc != STI_OK) {
             client_failure_from_error(&req->failure, row->error);
         }
     }
+
     return rc;
 }
 
@@ -470,6 +519,7 @@ static int committed_fetch(struct sti_consumer *c, struct commit_row *rows, size
                                    .rows = rows,
                                    .count = count,
                                    .lenient = lenient};
+
     request.group = (char *)(uintptr_t)c->member->config.group;
     request.partitions = rows_pack(rows, count);
     request.n_partitions = count;
@@ -488,6 +538,7 @@ int sti_consumer_committed(struct sti_consumer *c, const char *topic, int32_t pa
     if (rc == STI_OK) {
         rc = committed_fetch(c, &row, 1, false, err);
     }
+
     *offset = row.offset;
     return rc;
 }
@@ -497,27 +548,33 @@ int commit_rewind(struct sti_consumer *c, struct sti_err *err)
     size_t count = c->count; /* only this thread adds and removes partitions */
     struct commit_row *rows = calloc(count + 1, sizeof *rows);
     int rc = STI_OK;
+
     if (rows == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
     }
+
     for (size_t i = 0; i < count; i++) {
         const struct reader *r = c->readers[i];
         rows[i] = (struct commit_row){
             .topic = r->topic->name, .partition = r->partition, .epoch = -1, .offset = -1};
     }
+
     for (size_t i = 0; rc == STI_OK && i < count; i += CALL_ROWS_MAX) {
         rc = committed_fetch(c, rows + i, MIN(count - i, CALL_ROWS_MAX), true, err);
     }
+
     if (rc == STI_OK) {
         pthread_mutex_lock(&c->mu);
         for (size_t i = 0; i < count; i++) {
             consumer_rewind(c->readers[i], rows[i].offset, rows[i].epoch);
         }
+
         c->abandoned = false;
         consumer_receive(c);
         consumer_route(c);
         pthread_mutex_unlock(&c->mu);
     }
+
     free(rows);
     return rc;
 }
@@ -545,6 +602,7 @@ static int dead_letters_open(struct member *m, const char *topic, struct sti_pro
 {
     struct sti_producer_config config;
     int rc = STI_OK;
+
     if (m->dead_letters == NULL) {
         sti_producer_config_init(&config); /* acks quorum, idempotent */
         config.delivery_timeout_ms = m->consumer->config.timeout_ms;
@@ -575,10 +633,12 @@ static struct sti_record_header *dead_letter_headers(const struct member *m,
         calloc(record->header_count + (size_t)DEAD_LETTER_HEADERS, sizeof *headers);
     const uint8_t *pos = record->headers, *value;
     int64_t value_len;
+
     (void)snprintf(texts[0], 24, "%d", (int)records->partition);
     (void)snprintf(texts[1], 24, "%lld", (long long)record->offset);
     (void)snprintf(texts[2], 24, "%lld", (long long)record->timestamp);
     *count = 0;
+
     for (uint32_t i = 0; headers != NULL && i < record->header_count; i++) {
         struct sti_record_header *header = &headers[*count];
         if (sti_record_header_next(&pos, record->headers + record->headers_len, &header->name,
@@ -588,12 +648,14 @@ static struct sti_record_header *dead_letter_headers(const struct member *m,
             (*count)++;
         }
     }
+
     for (size_t i = 0; headers != NULL && i < DEAD_LETTER_HEADERS; i++) {
         headers[(*count)++] = (struct sti_record_header){.name = ours[i][0],
                                                          .name_len = (uint32_t)strlen(ours[i][0]),
                                                          .value = ours[i][1],
                                                          .value_len = (uint32_t)strlen(ours[i][1])};
     }
+
     return headers;
 }
 
@@ -604,11 +666,13 @@ static int dead_letter_send(struct member *m, struct sti_producer_topic *to,
     const struct sti_record *record = &records->records[index];
     char texts[3][24];
     size_t count;
+
     struct sti_record_header *headers =
         dead_letter_headers(m, records, record, message, texts, &count);
     if (headers == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", m->config.group);
     }
+
     struct sti_producer_record letter = {.partition = STI_PARTITION_ANY,
                                          .key = record->key,
                                          .value = record->value,
@@ -619,15 +683,18 @@ static int dead_letter_send(struct member *m, struct sti_producer_topic *to,
                                          .header_count = count};
     int rc = sti_producer_send(to, &letter, err);
     free(headers);
+
     if (rc == STI_OK) {
         rc = sti_producer_flush(m->dead_letters, UINT32_MAX, err); /* until the delivery timeout */
     }
+
     if (rc == STI_OK && m->dead_letter_err.code != STI_OK) {
         rc = m->dead_letter_err.code;
         if (err != NULL) {
             *err = m->dead_letter_err;
         }
     }
+
     return rc;
 }
 
@@ -646,9 +713,11 @@ int sti_consumer_dead_letter(struct sti_consumer *c, const char *topic,
     if (rc == STI_OK) {
         rc = dead_letter_send(c->member, to, records, index, message, err);
     }
+
     if (rc != STI_OK) {
         return rc;
     }
+
     struct sti_assigned behind = {.topic = records->topic,
                                   .partition = records->partition,
                                   .epoch = records->epoch,

@@ -55,11 +55,13 @@ void consumer_ready_push(struct reader *r, struct ready *ready)
 {
     STI_ASSERT_LOCKED(&r->consumer->mu);
     struct sti_consumer *c = r->consumer;
+
     ready->reader = r;
     ready->next = NULL;
     *(r->tail != NULL ? &r->tail->next : &r->head) = ready;
     r->tail = ready;
     c->buffered_bytes += ready->buffered_bytes;
+
     if (!r->queued) {
         reader_enqueue(r);
     }
@@ -69,6 +71,7 @@ void consumer_ready_push(struct reader *r, struct ready *ready)
 void consumer_stop(struct reader *r, const struct sti_err *err)
 {
     struct ready *ready = calloc(1, sizeof *ready);
+
     r->stopped = true;
     if (ready != NULL) {
         ready->err = *err;
@@ -105,9 +108,11 @@ bool consumer_diverge(struct reader *r, int64_t offset, int32_t epoch)
     if (marker == NULL) {
         return false;
     }
+
     for (struct ready *ready = r->head; ready != NULL; ready = ready->next) {
         ready_cut(ready, offset);
     }
+
     marker->diverging = true;
     marker->offset = r->fetch_offset = offset;
     marker->epoch = r->fetched_epoch = epoch;
@@ -150,6 +155,7 @@ static void diverge(struct reader *r, const struct ready *marker)
         }
         r->skipped = false;
     }
+
     if (marker->offset < r->next_offset) {
         r->next_offset = marker->offset;
         r->read_epoch = marker->epoch;
@@ -164,6 +170,7 @@ static void ready_drop(struct reader *r)
 {
     STI_ASSERT_LOCKED(&r->consumer->mu);
     struct sti_consumer *c = r->consumer;
+
     reader_dequeue(r);
     while (r->head != NULL) {
         struct ready *ready = r->head;
@@ -171,8 +178,10 @@ static void ready_drop(struct reader *r)
         c->buffered_bytes -= ready->buffered_bytes;
         ready_free(ready);
     }
+
     r->tail = NULL;
     r->notice_queued = false;
+
     if (c->current != NULL && c->current->reader == r) {
         c->current->reader = NULL;
     }
@@ -197,10 +206,12 @@ static int current_wait(struct sti_consumer *c, uint64_t due_us, struct sti_err 
 {
     bool in_time = true;
     int rc = STI_OK;
+
     pthread_mutex_lock(&c->mu);
     while (c->ready_head == NULL && !c->woken && !c->member_update && in_time) {
         in_time = client_cond_wait_until(&c->cond, &c->mu, due_us);
     }
+
     struct reader *r = c->ready_head;
     if (c->woken) {
         c->woken = false;
@@ -213,12 +224,14 @@ static int current_wait(struct sti_consumer *c, uint64_t due_us, struct sti_err 
         reader_dequeue(r);
         c->current = r->head;
         r->head = r->head->next;
+
         if (c->current->notice) {
             r->notice_queued = false;
             if (r->fetching.since_us == 0) { /* the partition has recovered meanwhile */
                 sti_err_clear(&c->current->err);
             }
         }
+
         if (r->head != NULL) {
             reader_enqueue(r);
         } else {
@@ -246,6 +259,7 @@ int consumer_header(const struct client_cursor *at, struct sti_batch_header *hea
     if (!client_cursor_copy(&copy, bytes, sizeof bytes)) {
         return sti_err_set(err, STI_E_CORRUPT_BATCH, "it is cut short");
     }
+
     int rc = sti_batch_header_decode(bytes, sizeof bytes, header, err);
     if (rc == STI_OK && header->total_len > at->left) {
         rc = sti_err_set(err, STI_E_CORRUPT_BATCH, "it is cut short");
@@ -282,6 +296,7 @@ static bool is_visible(struct ready *ready, const struct sti_batch_header *heade
            ready->aborted[ready->aborted_past].last_offset < header->base_offset) {
         ready->aborted_past++;
     }
+
     return sti_batch_is_visible(header, ready->aborted + ready->aborted_past,
                                 ready->aborted_count - ready->aborted_past);
 }
@@ -294,19 +309,23 @@ static int batch_open(struct sti_consumer *c, struct ready *ready, struct sti_er
     struct sti_err cause;
     struct client_cursor behind = ready->batches;
     size_t count = 0;
+
     int rc = consumer_header(&behind, &header, &cause);
     if (rc == STI_OK && !pieces_reserve(c, behind.count)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: no memory for a batch of %llu bytes",
                            r->topic->name, r->partition, (unsigned long long)header.total_len);
     }
+
     if (rc == STI_OK) {
         count = client_cursor_take(&behind, (size_t)header.total_len, c->pieces);
         rc = sti_batch_check(c->pieces, count, STI_CHECK_CRC, UINT64_MAX, &header, &cause);
     }
+
     if (rc == STI_OK && !consumer_follows(&header, r->next_offset, !ready->opened)) {
         rc = sti_err_set(&cause, STI_E_CORRUPT_BATCH, "it says that it holds %lld to %lld",
                          (long long)header.base_offset, (long long)sti_batch_last_offset(&header));
     }
+
     bool visible = rc == STI_OK && is_visible(ready, &header);
     if (visible) {
         rc = sti_batch_iter_init_slices(&c->iter, c->pieces, count,
@@ -315,9 +334,11 @@ static int batch_open(struct sti_consumer *c, struct ready *ready, struct sti_er
     if (rc != STI_OK) {
         return data_loss(r, r->next_offset, &cause, err);
     }
+
     ready->batches = behind;
     ready->opened = true;
     c->decoding = visible;
+
     if (!visible) {
         r->next_offset = sti_batch_last_offset(&header) + 1;
         r->read_epoch = header.leader_epoch;
@@ -335,20 +356,24 @@ static int batch_decode(struct sti_consumer *c, struct ready *ready, size_t *cou
     struct sti_err cause;
     size_t n = 0;
     int rc = STI_OK;
+
     while (n < RECORDS_MAX &&
            (rc = sti_batch_iter_next(&c->iter, &c->records[n], &cause)) == STI_OK) {
         n += c->records[n].offset >= r->next_offset ? 1u : 0u;
     }
+
     *count = n;
     if (rc != STI_OK && rc != STI_E_END && n == 0) {
         return data_loss(r, header->base_offset, &cause, err);
     }
+
     if (rc == STI_E_END) {
         c->decoding = false;
         r->next_offset = sti_batch_last_offset(header) + 1;
     } else if (n > 0) { /* if a corrupt record follows, the next poll reports it */
         r->next_offset = c->records[n - 1].offset + 1;
     }
+
     r->read_epoch = header->leader_epoch;
     return STI_OK;
 }
@@ -361,9 +386,11 @@ static bool current_fail(struct sti_consumer *c, int code)
 {
     struct reader *r = c->current->reader;
     bool report = true;
+
     if (c->current->notice) {
         return report;
     }
+
     pthread_mutex_lock(&c->mu);
     if (c->member != NULL && c->current->err.code == STI_OK) {
         reader_begin(r, r->next_offset, r->read_epoch);
@@ -375,6 +402,7 @@ static bool current_fail(struct sti_consumer *c, int code)
         ready_drop(r);
         consumer_drop(r, false);
     }
+
     consumer_receive(c);
     consumer_route(c);
     pthread_mutex_unlock(&c->mu);
@@ -387,11 +415,13 @@ static int current_read(struct sti_consumer *c, size_t *count, struct sti_err *e
 {
     struct ready *ready = c->current;
     struct reader *r = ready->reader;
+
     if (ready->diverging) {
         diverge(r, ready);
     } else if (ready->skipping) {
         skip(r, ready);
     }
+
     int rc = ready->err.code;
     if (rc != STI_OK) {
         *err = ready->err;
@@ -402,11 +432,13 @@ static int current_read(struct sti_consumer *c, size_t *count, struct sti_err *e
     if (rc == STI_OK && c->decoding) {
         rc = batch_decode(c, ready, count, err);
     }
+
     if (rc == STI_OK && !ready->notice && r->decoding.since_us != 0) {
         pthread_mutex_lock(&c->mu);
         r->decoding = (struct outage){.since_us = 0};
         pthread_mutex_unlock(&c->mu);
     }
+
     return rc;
 }
 
@@ -414,10 +446,12 @@ static int current_read(struct sti_consumer *c, size_t *count, struct sti_err *e
 static void mark_skipped_done(struct reader *r)
 {
     pthread_mutex_lock(&r->consumer->mu);
+
     /* The log has lost records, so the committed offset is invalid. */
     if (r->next_offset < r->done) {
         r->committed = -1;
     }
+
     r->done = r->next_offset;
     r->done_epoch = r->read_epoch;
     pthread_mutex_unlock(&r->consumer->mu);
@@ -433,6 +467,7 @@ static int records_poll(struct sti_consumer *c, uint64_t due, struct sti_records
             current_done(c);
             ready = NULL;
         }
+
         int rc = ready == NULL ? current_wait(c, due, err) : STI_OK;
         if (rc == STI_E_REBALANCE_IN_PROGRESS &&
             (rc = member_process_update(c->member, err)) == STI_OK) {
@@ -441,6 +476,7 @@ static int records_poll(struct sti_consumer *c, uint64_t due, struct sti_records
         if (rc != STI_OK) {
             return rc;
         }
+
         size_t count = 0;
         ready = c->current;
         struct reader *r = ready->reader;
@@ -452,17 +488,20 @@ static int records_poll(struct sti_consumer *c, uint64_t due, struct sti_records
                                     .lost_from = -1,
                                     .lost_end = -1,
                                     .high_watermark = ready->high_watermark};
+
         struct sti_err cause;
         rc = current_read(c, &count, &cause);
         if (rc != STI_OK && !current_fail(c, rc)) {
             continue;
         }
+
         if (rc != STI_OK) {
             if (err != NULL) {
                 *err = cause;
             }
             return rc;
         }
+
         if (count > 0) {
             out->count = count;
             out->epoch = (uint32_t)r->read_epoch + 1u;
@@ -474,6 +513,7 @@ static int records_poll(struct sti_consumer *c, uint64_t due, struct sti_records
             c->last = r;
             return STI_OK;
         }
+
         if (c->member != NULL) {
             mark_skipped_done(r);
         }
@@ -487,11 +527,13 @@ int sti_consumer_poll(struct sti_consumer *c, uint32_t timeout_ms, struct sti_re
     if (c->member == NULL) {
         return records_poll(c, due, out, err);
     }
+
     *out = (struct sti_records){.struct_size = sizeof *out, .partition = -1};
     int rc = member_enter(c->member, err);
     if (rc == STI_OK) {
         rc = records_poll(c, due, out, err);
     }
+
     member_exit(c->member);
     return rc;
 }
@@ -534,19 +576,23 @@ static int start_offset(struct sti_consumer *c, const struct sti_assigned *from,
     if (topic == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
     }
+
     int rc = client_topic_ensure(topic, client_due_us(c->config.timeout_ms), err);
     int32_t count = atomic_load(&topic->count);
     if (rc == STI_OK && from->partition >= count) { /* the topic may have grown */
         rc = client_topic_refresh(topic, client_due_us(c->config.timeout_ms), err);
         count = atomic_load(&topic->count);
     }
+
     if (rc == STI_OK && (from->partition < 0 || from->partition >= count)) {
         rc = sti_err_set(err, STI_E_UNKNOWN_PARTITION,
                          "topic %s has %d partitions; there is no partition %d", from->topic, count,
                          from->partition);
     }
+
     bool stable = !c->config.read_uncommitted;
     *offset = from->offset;
+
     if (rc == STI_OK && from->timestamp_ms >= 0) {
         rc = client_list_offset(c->client, from->topic, from->partition, from->timestamp_ms, stable,
                                 offset, err);
@@ -554,12 +600,14 @@ static int start_offset(struct sti_consumer *c, const struct sti_assigned *from,
             *offset = STI_START_END;
         }
     }
+
     if (rc == STI_OK && *offset < 0) {
         rc =
             client_list_offset(c->client, from->topic, from->partition,
                                *offset == STI_START_BEGINNING ? STI_START_BEGINNING : STI_START_END,
                                stable, offset, err);
     }
+
     return rc;
 }
 
@@ -570,9 +618,11 @@ static void reader_begin(struct reader *r, int64_t offset, int32_t epoch)
 {
     ready_drop(r);
     consumer_drop(r, false);
+
     if (r->backing_off) {
         client_timer_cancel(r->consumer->client, &r->retry);
     }
+
     r->fetch_offset = r->next_offset = offset;
     r->fetched_epoch = r->first_epoch = r->read_epoch = epoch;
     r->stopped = false;
@@ -590,7 +640,9 @@ static void reader_place(struct reader *r, const struct sti_assigned *to, int64_
     if (renew_id) {
         client_topic_id(r->topic, r->topic_id);
     }
+
     reader_begin(r, offset, given && to->epoch <= INT32_MAX ? (int32_t)to->epoch - 1 : -1);
+
     /* With an epoch, the application has also read the earlier records. */
     r->first_offset = r->read_epoch >= 0 ? 0 : offset;
     r->lost_from = r->lost_end = -1;
@@ -609,15 +661,18 @@ static struct reader *reader_new(struct sti_consumer *c, const struct sti_assign
             free(r);
             return NULL;
         }
+
         c->readers = grown;
         c->capacity = capacity;
     }
+
     if (r != NULL) {
         r->consumer = c;
         r->topic = client_topic_get(c->client, from->topic);
         r->partition = from->partition;
         c->readers[c->count++] = r;
     }
+
     return r;
 }
 
@@ -629,6 +684,7 @@ struct reader *consumer_add(struct sti_consumer *c, const char *topic, int32_t p
                                 .epoch = (uint32_t)epoch + 1u,
                                 .offset = offset,
                                 .timestamp_ms = -1};
+
     struct reader *r = reader_new(c, &from);
     if (r != NULL) {
         reader_place(r, &from, offset, false);
@@ -648,6 +704,7 @@ void consumer_rewind(struct reader *r, int64_t offset, int32_t epoch)
         reader_place(r, &to, to.offset, false);
         r->first_offset = 0;
     }
+
     r->committed = to.offset;
     r->uncommitted = false;
 }
@@ -655,17 +712,21 @@ void consumer_rewind(struct reader *r, int64_t offset, int32_t epoch)
 void consumer_remove(struct reader *r)
 {
     struct sti_consumer *c = r->consumer;
+
     c->abandoned = c->abandoned || (c->member != NULL && r->uncommitted);
     reader_begin(r, 0, -1);
     r->removed = true;
+
     if (c->last == r) {
         c->last = NULL;
     }
+
     for (size_t i = 0; i < c->count; i++) {
         if (c->readers[i] == r) {
             c->readers[i] = c->readers[--c->count];
         }
     }
+
     if (!r->backing_off) {
         free(r); /* otherwise its retry timer frees it */
     }
@@ -699,27 +760,33 @@ int sti_consumer_assign(struct sti_consumer *c, const struct sti_assigned *assig
     if (offsets == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
     }
+
     int rc = require_manual_assignment(c, err);
     if (rc == STI_OK) {
         rc = assigned_check(assigned, count, err);
     }
+
     for (size_t i = 0; rc == STI_OK && i < count; i++) {
         rc = start_offset(c, &assigned[i], &offsets[i], err);
     }
+
     pthread_mutex_lock(&c->mu);
     for (size_t i = 0; rc == STI_OK && i < count; i++) {
         struct reader *r = consumer_find(c, assigned[i].topic, assigned[i].partition);
         if (r == NULL) {
             r = reader_new(c, &assigned[i]);
         }
+
         if (r == NULL) {
             rc = sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
         } else {
             reader_place(r, &assigned[i], offsets[i], true);
         }
     }
+
     consumer_route(c);
     pthread_mutex_unlock(&c->mu);
+
     free(offsets);
     return rc;
 }
@@ -728,10 +795,12 @@ int sti_consumer_seek(struct sti_consumer *c, const struct sti_assigned *to, str
 {
     struct reader *r;
     int64_t offset = 0;
+
     int rc = reader_require(c, to->topic, to->partition, &r, err);
     if (rc == STI_OK) {
         rc = start_offset(c, to, &offset, err);
     }
+
     if (rc == STI_OK) {
         pthread_mutex_lock(&c->mu);
         reader_place(r, to, offset, r->stopped);
@@ -752,6 +821,7 @@ int sti_consumer_unassign(struct sti_consumer *c, const char *topic, int32_t par
     if (rc != STI_OK) {
         return rc;
     }
+
     pthread_mutex_lock(&c->mu);
     consumer_remove(r);
     consumer_receive(c);
@@ -771,11 +841,13 @@ static int pause_set(struct sti_consumer *c, const char *topic, int32_t partitio
             /* Drop the queued rows, which would take prefetch space from other partitions. */
             reader_begin(r, r->next_offset, r->read_epoch >= 0 ? r->read_epoch : r->first_epoch);
         }
+
         r->paused = paused;
         consumer_receive(c);
         consumer_route(c);
         pthread_mutex_unlock(&c->mu);
     }
+
     return rc;
 }
 
@@ -823,8 +895,10 @@ int sti_consumer_new(struct sti_consumer **out, struct sti_client *client,
                      size_t count, struct sti_err *err)
 {
     struct sti_consumer_config own;
+
     *out = NULL;
     sti_consumer_config_init(&own);
+
     int rc =
         client_config_copy(&own, sizeof own, config,
                            offsetof(struct sti_consumer_config, read_uncommitted), "consumer", err);
@@ -836,6 +910,7 @@ int sti_consumer_new(struct sti_consumer **out, struct sti_client *client,
                            "consumer: max_wait_ms %u, timeout_ms %u: none may be 0",
                            own.max_wait_ms, own.timeout_ms);
     }
+
     struct sti_consumer *c = calloc(1, sizeof *c);
     struct sti_record *records = calloc(RECORDS_MAX, sizeof *records);
     if (c == NULL || records == NULL) {
@@ -843,17 +918,20 @@ int sti_consumer_new(struct sti_consumer **out, struct sti_client *client,
         free(records);
         return sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
     }
+
     c->client = client;
     c->config = own;
     c->records = records;
     c->stream_readers_max = CALL_ROWS_MAX;
     pthread_mutex_init(&c->mu, NULL);
     client_cond_init(&c->cond);
+
     rc = sti_consumer_assign(c, assigned, count, err);
     if (rc != STI_OK) {
         sti_consumer_close(c);
         return rc;
     }
+
     *out = c;
     return STI_OK;
 }
@@ -866,16 +944,20 @@ void sti_consumer_close(struct sti_consumer *c)
     if (c->member != NULL) {
         member_close(c->member);
     }
+
     pthread_mutex_lock(&c->mu);
     consumer_streams_close(c);
+
     for (size_t i = 0; i < c->count; i++) {
         ready_drop(c->readers[i]);
         free(c->readers[i]);
     }
+
     if (c->current != NULL) {
         ready_free(c->current);
     }
     pthread_mutex_unlock(&c->mu);
+
     member_free(c->member);
     sti_batch_iter_fini(&c->iter);
     free(c->records);

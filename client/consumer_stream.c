@@ -48,6 +48,7 @@ static bool should_fetch(const struct reader *r)
 void consumer_drop(struct reader *r, bool by_server)
 {
     struct fstream *s = r->live ? r->stream : NULL;
+
     r->live = false;
     for (size_t i = 0; s != NULL && i < s->call_reader_count; i++) {
         if (s->call_readers[i] == r) {
@@ -63,6 +64,7 @@ static void route_fire(struct client_timer *timer, bool cancelled)
 {
     struct sti_consumer *c = STI_CONTAINER_OF(timer, struct sti_consumer, route);
     (void)cancelled;
+
     pthread_mutex_lock(&c->mu);
     c->routing = false;
     consumer_route(c);
@@ -74,8 +76,10 @@ static void reader_retry_fire(struct client_timer *timer, bool cancelled)
     struct reader *r = STI_CONTAINER_OF(timer, struct reader, retry);
     struct sti_consumer *c = r->consumer;
     (void)cancelled;
+
     pthread_mutex_lock(&c->mu);
     r->backing_off = false;
+
     if (r->removed) {
         free(r);
     } else if (!c->routing) {
@@ -103,6 +107,7 @@ static bool should_stop(const struct sti_consumer *c, const struct sti_err *err)
     if (client_may_retry(err->traits, true)) {
         return false;
     }
+
     switch (err->code) {
     case STI_E_UNKNOWN_TOPIC:
     case STI_E_UNKNOWN_PARTITION:
@@ -122,6 +127,7 @@ bool consumer_outage_add(const struct sti_consumer *c, struct outage *outage, in
     if (outage->since_us == 0) {
         *outage = (struct outage){.since_us = now, .report_due_us = next};
     }
+
     outage->code = code;
     bool due = (urgent && outage->reported != code) || now >= outage->report_due_us;
     if (due) {
@@ -141,6 +147,7 @@ static bool reader_report(struct reader *r, const struct client_failure *failure
         consumer_stop(r, &failure->err);
         return false;
     }
+
     if (failure->over_quota) { /* only the group learns of it, as a cause of lag */
         (void)consumer_outage_add(c, &r->fetching, failure->err.code, false);
         r->fetching.report_due_us =
@@ -148,11 +155,13 @@ static bool reader_report(struct reader *r, const struct client_failure *failure
         client_notify_throttled(c->client, failure);
         return true;
     }
+
     bool long_wait = failure->retry_after_ms >= c->config.timeout_ms;
     bool urgent = long_wait || !client_may_retry(failure->err.traits, true);
     if (consumer_outage_add(c, &r->fetching, failure->err.code, urgent)) {
         consumer_notice(r, &failure->err, !long_wait && failure->err.code == STI_E_THROTTLED);
     }
+
     return true;
 }
 
@@ -182,6 +191,7 @@ static uint64_t retry_wait_us(const struct sti_client *client, const struct clie
         /* Consumers that share a quota take turns: the one that was refused most often is first. */
         return (uint64_t)asked_ms * 1000u + FAIR_SLICE_US / failures;
     }
+
     return client_backoff_us(client, failures - 1, asked_ms) /
            (failure->err.code == STI_E_NOT_LEADER ? CLIENT_ELECTION_BACKOFF_DIVISOR : 1u);
 }
@@ -192,6 +202,7 @@ static uint64_t retry_due_us(const struct reader *r, const struct client_failure
 {
     struct sti_consumer *c = r->consumer;
     uint64_t now = client_now_us(), wait_us = retry_wait_us(c->client, failure, r->failures);
+
     if (wait_is_honoured(c->client, failure) && failure->err.code == STI_E_THROTTLED) {
         return now + wait_us;
     }
@@ -205,14 +216,17 @@ static uint64_t retry_due_us(const struct reader *r, const struct client_failure
 static void reader_failed(struct reader *r, const struct client_failure *failure)
 {
     struct sti_consumer *c = r->consumer;
+
     consumer_drop(r, true);
     if (failure->err.code == STI_E_UNKNOWN_TOPIC) {
         atomic_store(&r->topic->outdated, true);
     }
+
     r->failures++;
     struct client_failure effective = *failure;
     bool gone =
         failure->err.code == STI_E_UNKNOWN_TOPIC || failure->err.code == STI_E_UNKNOWN_PARTITION;
+
     /* In a group, retry: the coordinator revokes the partitions of a deleted topic. */
     if ((gone && c->member != NULL) ||
         client_topic_leader_is_stale(r->topic, failure->err.code, r->topic_id)) {
@@ -221,6 +235,7 @@ static void reader_failed(struct reader *r, const struct client_failure *failure
     if (!reader_report(r, &effective)) {
         return;
     }
+
     bool refresh = (failure->err.traits & STI_TRAIT_REFRESH) != 0;
     bool moved =
         refresh && client_topic_leader_moved(r->topic, r->partition, r->stream->conn, failure);
@@ -241,6 +256,7 @@ static bool reader_reset_offset(struct reader *r, const struct client_fetch_part
               : end >= 0 && end < r->fetch_offset && consumer_diverge(r, end, -1))) {
         return false;
     }
+
     consumer_drop(r, true);
     consumer_retry(r, 0, false);
     return true;
@@ -251,13 +267,16 @@ static void stream_retry_fire(struct client_timer *timer, bool cancelled)
     struct fstream *s = STI_CONTAINER_OF(timer, struct fstream, retry);
     struct sti_consumer *c = s->consumer;
     (void)cancelled;
+
     pthread_mutex_lock(&c->mu);
     s->backing_off = false;
+
     for (size_t i = 0; i < c->count; i++) {
         if (c->readers[i]->stream == s) {
             c->readers[i]->stream = NULL; /* the leader may have changed */
         }
     }
+
     consumer_route(c);
     consumer_pending_end(c);
 }
@@ -275,11 +294,13 @@ static void stream_failed(struct fstream *s, const struct client_failure *failur
         if (r->fetching.since_us == 0) {
             s->failures = 0; /* its earlier failures belong to another outage */
         }
+
         if (reader_report(r, failure) && r->topic != refreshed) {
             refreshed = r->topic;
             client_topic_refresh_start(r->topic);
         }
     }
+
     s->failures++;
     s->retry.fire = stream_retry_fire;
     s->retry.awaits_leader = true;
@@ -311,6 +332,7 @@ static struct reader *call_reader_find(struct fstream *s, const struct client_fe
 static int64_t offset_after(struct client_cursor at, int64_t offset, int32_t *epoch)
 {
     struct sti_batch_header header;
+
     for (bool first = true;
          consumer_header(&at, &header, NULL) == STI_OK && consumer_follows(&header, offset, first);
          first = false) {
@@ -335,15 +357,18 @@ static void row_take(void *arg, struct client_fetch_partition *row)
     if (r == NULL || !r->live) {
         return;
     }
+
     if (row->has_error) {
         if (!reader_reset_offset(r, row)) {
             reader_failed(r, &row->failure);
         }
         return;
     }
+
     if (r->fetched_epoch < 0 && !row->diverging) {
         r->fetched_epoch = r->first_epoch = row->leader_epoch;
     }
+
     bool kept = !row->diverging || consumer_diverge(r, row->next_offset, row->diverging_epoch);
     size_t aborted_bytes = row->aborted_count * sizeof(struct sti_aborted);
     struct ready *ready = row->batches.left == 0 ? NULL : calloc(1, sizeof *ready + aborted_bytes);
@@ -355,14 +380,17 @@ static void row_take(void *arg, struct client_fetch_partition *row)
         free(ready);
         return;
     }
+
     if (ready == NULL) {
         return;
     }
+
     int64_t after = offset_after(row->batches, r->fetch_offset, &r->fetched_epoch);
     if (after == r->fetch_offset) {
         consumer_drop(r, false); /* the poll reports the unreadable batch */
         r->stopped = true;
     }
+
     r->fetch_offset = after;
     ready->message = row_context->message;
     ready->message->refs++;
@@ -379,8 +407,10 @@ static void message_take(struct fstream *s, grpc_byte_buffer *buffer)
     struct message *message = calloc(1, sizeof *message);
     struct row_context row_context = {.s = s, .message = message};
     const grpc_slice_buffer *slices = &buffer->data.raw.slice_buffer;
+
     s->failures = 0;
     client_conn_record_status(s->conn, STI_OK);
+
     bool good = message != NULL;
     if (good) {
         message->buffer = buffer;
@@ -389,6 +419,7 @@ static void message_take(struct fstream *s, grpc_byte_buffer *buffer)
         good = client_decode_fetch(client_cursor_make(slices->slices, slices->count), row_take,
                                    &row_context);
     }
+
     /* The first message has the errors, so the partitions that remain in the call are served. */
     bool resumed = !s->has_response || s->silent_since_us != 0;
     for (size_t i = 0; good && resumed && i < s->call_reader_count; i++) {
@@ -396,13 +427,16 @@ static void message_take(struct fstream *s, grpc_byte_buffer *buffer)
             reader_recovered(s->call_readers[i]);
         }
     }
+
     s->has_response = true;
     s->silent_since_us = 0;
+
     if (!good) {
         s->state = FSTREAM_ENDING;
         (void)grpc_call_cancel_with_status(s->call, GRPC_STATUS_INTERNAL,
                                            "the response cannot be understood", NULL);
     }
+
     if (message == NULL || --message->refs == 0) {
         grpc_byte_buffer_destroy(buffer);
         free(message);
@@ -412,11 +446,13 @@ static void message_take(struct fstream *s, grpc_byte_buffer *buffer)
 static void receive(struct fstream *s)
 {
     grpc_op op = {.op = GRPC_OP_RECV_MESSAGE};
+
     op.data.recv_message.recv_message = &s->in;
     s->in = NULL;
     s->receiving = true;
     s->recv_since_us = client_now_us();
     s->ops++;
+
     if (client_batch_start(s->call, &op, 1, &s->recv_tag) != GRPC_CALL_OK) {
         abort(); /* gRPC fails here only on API misuse */
     }
@@ -443,6 +479,7 @@ static bool calls_shrink(const struct fstream *s, const struct sti_err *err)
         strstr(err->msg, "FetchRequest.partitions") == NULL) {
         return false;
     }
+
     c->stream_readers_max = MIN(c->stream_readers_max, s->call_reader_count / 2);
     return true;
 }
@@ -461,6 +498,7 @@ static void stream_ended(struct fstream *s)
     size_t trailer_len = 0;
     const uint8_t *trailer = client_trailer(&s->trailing, &trailer_len);
     bool ours = s->dirty || s->consumer->closing;
+
     if (s->overdue) {
         failure = silence_failure(s);
     } else {
@@ -469,6 +507,7 @@ static void stream_ended(struct fstream *s)
                                    GRPC_SLICE_LENGTH(s->details), trailer, trailer_len);
         client_auth_on_failure(&s->connect, &failure);
     }
+
     bool good = s->status == GRPC_STATUS_OK || failure.at_once ||
                 (ours && s->status == GRPC_STATUS_CANCELLED) || calls_shrink(s, &failure.err);
     grpc_metadata_array_destroy(&s->initial);
@@ -476,16 +515,19 @@ static void stream_ended(struct fstream *s)
     grpc_slice_unref(s->details);
     grpc_call_unref(s->call);
     s->call = NULL;
+
     for (size_t i = 0; i < s->call_reader_count; i++) {
         if (s->call_readers[i] != NULL) {
             s->call_readers[i]->live = false;
         }
     }
+
     free(s->call_readers);
     s->call_readers = NULL;
     s->call_reader_count = 0;
     s->state = FSTREAM_CLOSED;
     s->dirty = false;
+
     if (!good && !s->consumer->closing) {
         client_conn_record_status(s->conn, failure.err.code);
         stream_failed(s, &failure);
@@ -505,7 +547,9 @@ static void send_complete(struct client_tag *tag, bool ok)
 {
     struct fstream *s = STI_CONTAINER_OF(tag, struct fstream, send_tag);
     (void)ok;
+
     grpc_byte_buffer_destroy(s->out);
+
     pthread_mutex_lock(&s->consumer->mu);
     s->consumer->pending++;
     op_done(s);
@@ -515,11 +559,13 @@ static void recv_complete(struct client_tag *tag, bool ok)
 {
     struct fstream *s = STI_CONTAINER_OF(tag, struct fstream, recv_tag);
     struct sti_consumer *c = s->consumer;
+
     pthread_mutex_lock(&c->mu);
     c->pending++;
     grpc_byte_buffer *in = s->in;
     s->in = NULL;
     s->receiving = false;
+
     if (in != NULL && ok && s->state == FSTREAM_OPEN) {
         message_take(s, in);
         if (s->state == FSTREAM_OPEN && c->buffered_bytes < c->config.prefetch_bytes) {
@@ -529,6 +575,7 @@ static void recv_complete(struct client_tag *tag, bool ok)
     } else if (in != NULL) {
         grpc_byte_buffer_destroy(in);
     }
+
     op_done(s);
 }
 
@@ -536,6 +583,7 @@ static void status_complete(struct client_tag *tag, bool ok)
 {
     struct fstream *s = STI_CONTAINER_OF(tag, struct fstream, status_tag);
     (void)ok;
+
     pthread_mutex_lock(&s->consumer->mu);
     s->consumer->pending++;
     s->has_status = true;
@@ -547,6 +595,7 @@ static void status_complete(struct client_tag *tag, bool ok)
 static bool leader_moved(const struct fstream *s, bool silent)
 {
     static const struct client_failure no_hint;
+
     for (size_t i = 0; i < s->call_reader_count; i++) {
         const struct reader *r = s->call_readers[i];
         if (r != NULL &&
@@ -567,12 +616,14 @@ static uint64_t silence_max_us(const struct sti_consumer *c)
 static void stream_silent(struct fstream *s)
 {
     struct client_failure failure = silence_failure(s);
+
     client_conn_record_status(s->conn, failure.err.code);
     for (size_t i = 0; i < s->call_reader_count; i++) {
         if (s->call_readers[i] != NULL) {
             (void)reader_report(s->call_readers[i], &failure);
         }
     }
+
     uint64_t now = client_now_us();
     if (s->silent_since_us == 0) {
         s->silent_since_us = now;
@@ -596,13 +647,16 @@ static void watch_fire(struct client_timer *timer, bool cancelled)
     struct sti_consumer *c = s->consumer;
     uint64_t now = client_now_us();
     (void)cancelled;
+
     pthread_mutex_lock(&c->mu);
     s->watching = false;
+
     if (!c->closing && s->state == FSTREAM_OPEN) {
         bool silent = s->receiving && now >= s->recv_since_us + silence_max_us(c);
         if (silent) {
             stream_silent(s);
         }
+
         if (s->overdue || leader_moved(s, silent)) {
             s->dirty = s->dirty || !s->overdue;
             s->state = FSTREAM_ENDING;
@@ -611,6 +665,7 @@ static void watch_fire(struct client_timer *timer, bool cancelled)
             watch_arm(s, now);
         }
     }
+
     consumer_pending_end(c);
 }
 
@@ -623,30 +678,36 @@ static grpc_byte_buffer *request_make(struct fstream *s)
     Streamit__V1__FetchRequest request = STREAMIT__V1__FETCH_REQUEST__INIT;
     Streamit__V1__FetchPartition *rows = calloc(c->count + 1, sizeof *rows);
     Streamit__V1__FetchPartition **pointers = calloc(c->count + 1, sizeof(void *));
+
     s->call_readers = calloc(c->count + 1, sizeof(void *));
     s->call_reader_count = 0;
     grpc_byte_buffer *out = NULL;
+
     for (size_t i = 0; rows != NULL && pointers != NULL && s->call_readers != NULL && i < c->count;
          i++) {
         struct reader *r = c->readers[i];
         if (r->stream != s || !should_fetch(r)) {
             continue;
         }
+
         Streamit__V1__FetchPartition *row = &rows[s->call_reader_count];
         streamit__v1__fetch_partition__init(row);
         row->topic = r->topic->name;
         row->partition = r->partition;
         row->offset = r->fetch_offset;
         row->max_bytes = c->config.fetch_bytes;
+
         if (memcmp(r->topic_id, no_id, sizeof no_id) != 0) {
             row->topic_id = (ProtobufCBinaryData){.len = sizeof r->topic_id, .data = r->topic_id};
         }
+
         row->known_last_epoch_case = STREAMIT__V1__FETCH_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
         row->last_epoch = r->fetched_epoch; /* -1: the response has the epoch */
         pointers[s->call_reader_count] = row;
         s->call_readers[s->call_reader_count++] = r;
         r->live = true;
     }
+
     if (s->call_reader_count > 0) {
         request.max_wait_ms = c->config.max_wait_ms;
         request.min_bytes = 1;
@@ -659,6 +720,7 @@ static grpc_byte_buffer *request_make(struct fstream *s)
         free(s->call_readers);
         s->call_readers = NULL;
     }
+
     free(rows);
     free(pointers);
     return out;
@@ -671,12 +733,15 @@ static void stream_start(struct fstream *s)
                        {.op = GRPC_OP_SEND_CLOSE_FROM_CLIENT}};
     grpc_op recv[2] = {{.op = GRPC_OP_RECV_INITIAL_METADATA}, {.op = GRPC_OP_RECV_MESSAGE}};
     grpc_op status = {.op = GRPC_OP_RECV_STATUS_ON_CLIENT};
+
     s->state = FSTREAM_CLOSED;
     s->dirty = false;
+
     s->out = request_make(s);
     if (s->out == NULL) {
         return;
     }
+
     s->state = FSTREAM_OPEN;
     s->has_status = s->overdue = s->has_response = false;
     s->silent_since_us = 0;
@@ -698,6 +763,7 @@ static void stream_start(struct fstream *s)
     s->ops = 3;
     s->receiving = true;
     s->recv_since_us = client_now_us();
+
     if (client_batch_start(s->call, send, 3, &s->send_tag) != GRPC_CALL_OK ||
         client_batch_start(s->call, recv, 2, &s->recv_tag) != GRPC_CALL_OK ||
         client_batch_start(s->call, &status, 1, &s->status_tag) != GRPC_CALL_OK) {
@@ -712,6 +778,7 @@ static void stream_connected(struct client_connect *connect, const struct client
 {
     struct fstream *s = STI_CONTAINER_OF(connect, struct fstream, connect);
     struct sti_consumer *c = s->consumer;
+
     pthread_mutex_lock(&c->mu);
     if (failure != NULL && !c->closing) {
         s->state = FSTREAM_CLOSED;
@@ -726,6 +793,7 @@ static void stream_connected(struct client_connect *connect, const struct client
 static void stream_update(struct fstream *s)
 {
     struct sti_consumer *c = s->consumer;
+
     if (s->state == FSTREAM_OPEN && s->dirty) {
         s->state = FSTREAM_ENDING;
         (void)grpc_call_cancel(s->call, NULL);
@@ -747,6 +815,7 @@ static struct fstream *stream_get(struct sti_consumer *c, struct client_conn *co
     while (s != NULL && (s->conn != conn || s->reader_count >= c->stream_readers_max)) {
         s = s->next;
     }
+
     if (s == NULL && conn != NULL && (s = calloc(1, sizeof *s)) != NULL) {
         s->consumer = c;
         s->conn = conn;
@@ -758,6 +827,7 @@ static struct fstream *stream_get(struct sti_consumer *c, struct client_conn *co
         s->next = c->streams;
         c->streams = s;
     }
+
     return s;
 }
 
@@ -769,6 +839,7 @@ static void reader_attach(struct reader *r)
     uint32_t version = atomic_load(&r->topic->version);
     struct client_conn *leader =
         s != NULL && r->version == version ? s->conn : client_topic_leader(r->topic, r->partition);
+
     r->version = version;
     if (s != NULL && s->conn == leader && s->reader_count <= c->stream_readers_max) {
         return;
@@ -776,6 +847,7 @@ static void reader_attach(struct reader *r)
     if (s != NULL) {
         s->reader_count--;
     }
+
     r->stream = stream_get(c, leader);
     if (r->stream != NULL) {
         r->stream->reader_count++;
@@ -785,14 +857,17 @@ static void reader_attach(struct reader *r)
 void consumer_route(struct sti_consumer *c)
 {
     STI_ASSERT_LOCKED(&c->mu);
+
     for (struct fstream *s = c->streams; s != NULL; s = s->next) {
         s->reader_count = 0;
     }
+
     for (size_t i = 0; i < c->count; i++) {
         if (c->readers[i]->stream != NULL) {
             c->readers[i]->stream->reader_count++;
         }
     }
+
     for (size_t i = 0; i < c->count; i++) {
         struct reader *r = c->readers[i];
         if (r->live && !should_fetch(r)) {
@@ -804,6 +879,7 @@ void consumer_route(struct sti_consumer *c)
             }
         }
     }
+
     for (struct fstream *s = c->streams; s != NULL; s = s->next) {
         stream_update(s);
     }
@@ -823,21 +899,25 @@ void consumer_streams_close(struct sti_consumer *c)
             client_timer_cancel(c->client, &s->watch);
         }
     }
+
     for (size_t i = 0; i < c->count; i++) {
         if (c->readers[i]->backing_off) {
             client_timer_cancel(c->client, &c->readers[i]->retry);
         }
     }
+
     for (;;) {
         bool calls = false;
         for (const struct fstream *s = c->streams; s != NULL; s = s->next) {
             calls = calls || s->call != NULL;
         }
+
         if (!calls && c->pending == 0) {
             break;
         }
         pthread_cond_wait(&c->cond, &c->mu);
     }
+
     while (c->streams != NULL) {
         struct fstream *s = c->streams;
         c->streams = s->next;

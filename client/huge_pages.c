@@ -16,11 +16,14 @@ static uint8_t *map_huge_page(void)
     if (map == MAP_FAILED) {
         return NULL;
     }
+
     size_t before = -(uintptr_t)map % huge_page;
     uint8_t *page = map + before;
+
     if (before > 0) {
         (void)munmap(map, before);
     }
+
     (void)munmap(page + huge_page, huge_page - before);
     (void)madvise(page, huge_page, MADV_HUGEPAGE);
     memory_poison(page, huge_page);
@@ -30,6 +33,7 @@ static uint8_t *map_huge_page(void)
 uint8_t *block_new(uint8_t **spare)
 {
     uint8_t *block = *spare;
+
     *spare = NULL;
     if (block == NULL && (block = map_huge_page()) != NULL) {
         *spare = block + BLOCK_BYTES;

@@ -51,6 +51,7 @@ int client_secret_allowed(const struct sti_client *client, const char *what, str
     if (client->tls || (client->config.flags & STI_CLIENT_ALLOW_PLAINTEXT) != 0) {
         return STI_OK;
     }
+
     return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                        "a %s is not sent without TLS: use TLS (--tls or --tls-ca), or allow plain "
                        "text (--allow-plaintext, STI_CLIENT_ALLOW_PLAINTEXT)",
@@ -87,12 +88,14 @@ static int login_parse(struct client_request *req)
 {
     struct sti_admin_token *out = &STI_CONTAINER_OF(req, struct client_login, req)->response;
     const Streamit__V1__LoginResponse *m = req->response;
+
     bool good = token_valid(m->token, sizeof out->token - 1);
     if (good) {
         (void)snprintf(out->token, sizeof out->token, "%s", m->token);
         (void)snprintf(out->principal, sizeof out->principal, "%s", m->principal);
         out->expires_in_ms = m->expires_in_ms;
     }
+
     explicit_bzero(m->token, strlen(m->token));
     return good ? STI_OK : client_malformed(req);
 }
@@ -110,6 +113,7 @@ static void renew_at(struct sti_client *client, uint64_t due_us)
 {
     STI_ASSERT_LOCKED(&client->mu);
     struct client_auth *auth = &client->auth;
+
     auth->renew_us = due_us;
     if (auth->renewing) {
         client_timer_cancel(client, &auth->renew); /* renew_fire restarts it for the new time */
@@ -124,13 +128,16 @@ static void login_failed(struct client_login *login, const struct sti_err *err)
     struct sti_client *client = login->req.client;
     bool transient = client_may_retry(err->traits, true) || err->code == STI_E_CANCELLED;
     uint32_t retry_after_ms = login->req.failure.retry_after_ms;
+
     /* The waiting calls were not sent, so their outcome is never unknown. */
     int code = transient && err->code != STI_E_THROTTLED ? STI_E_UNAVAILABLE : err->code;
+
     (void)sti_err_set(&login->failure.err, code, "cannot log in as %.40s: %.185s",
                       client->auth.request.user, err->msg);
     login->failure.err.traits &= ~STI_TRAIT_INDEFINITE;
     login->failure.retry_after_ms = retry_after_ms;
     login->not_before_us = transient ? client_due_us(retry_after_ms) : client_now_us() + REFUSED_US;
+
     if (transient && !client->auth.renewing) {
         renew_at(client, login->not_before_us + REFUSED_US);
     }
@@ -140,8 +147,10 @@ static void login_done(struct client_request *req, const struct sti_err *err)
 {
     struct client_login *login = STI_CONTAINER_OF(req, struct client_login, req);
     struct sti_client *client = req->client;
+
     pthread_mutex_lock(&client->mu);
     login->running = false;
+
     if (err == NULL) {
         uint64_t life_ms = login->response.expires_in_ms;
         uint64_t use_us = (life_ms > LIFE_MS_MAX ? LIFE_MS_MAX : life_ms) * 1000u / 4u * 3u;
@@ -152,6 +161,7 @@ static void login_done(struct client_request *req, const struct sti_err *err)
     } else {
         login_failed(login, err);
     }
+
     for (struct client_connect *waiter = client->auth.waiters; waiter != NULL;
          waiter = waiter->next) {
         if (err == NULL || waiter->conn == req->conn) {
@@ -169,10 +179,12 @@ static struct client_request *login_prepare(struct client_conn *conn)
     if (conn->login == NULL) {
         conn->login = calloc(1, sizeof *conn->login);
     }
+
     struct client_login *login = conn->login;
     if (login == NULL || login->running || client_now_us() < login->not_before_us) {
         return NULL;
     }
+
     *login = (struct client_login){.req = login_request(conn->client), .running = true};
     login->req.conn = conn;
     login->req.fixed = login->req.once = true;
@@ -187,8 +199,10 @@ static void renew_fire(struct client_timer *timer, bool cancelled)
     struct client_conn *other = client_conn_any(client, NULL);
     struct client_request *req = NULL;
     (void)cancelled;
+
     pthread_mutex_lock(&client->mu);
     auth->renewing = false;
+
     if (client_now_us() < auth->renew_us) {
         renew_at(client, auth->renew_us);
     } else if (auth->token.since_us != 0) {
@@ -197,6 +211,7 @@ static void renew_fire(struct client_timer *timer, bool cancelled)
         req = login_prepare(atomic_load(&auth->issuer->failing) ? other : auth->issuer);
     }
     pthread_mutex_unlock(&client->mu);
+
     if (req != NULL) {
         client_request_start(client, req);
     }
@@ -209,8 +224,10 @@ static void connect_finish(struct client_connect *connect)
 {
     struct sti_client *client = connect->conn->client;
     grpc_slice header = grpc_slice_ref(client->auth.token.header);
+
     connect->token = client->auth.token;
     pthread_mutex_unlock(&client->mu);
+
     connect->done(connect, NULL);
     grpc_slice_unref(header); /* the call now has its own reference */
 }
@@ -222,16 +239,19 @@ static void wait_fire(struct client_timer *timer, bool cancelled)
     struct sti_client *client = conn->client;
     struct client_failure failure = {.retry_after_ms = 0};
     (void)cancelled;
+
     pthread_mutex_lock(&client->mu);
     struct client_connect **at = &client->auth.waiters;
     while (*at != connect) {
         at = &(*at)->next;
     }
+
     *at = connect->next;
     if (client->auth.token.since_us != 0) {
         connect_finish(connect);
         return;
     }
+
     if (conn->login == NULL) {
         (void)client_no_memory(&failure.err);
     } else if (conn->login->failure.err.code != STI_OK) {
@@ -241,6 +261,7 @@ static void wait_fire(struct client_timer *timer, bool cancelled)
                           conn->address);
     }
     pthread_mutex_unlock(&client->mu);
+
     client_conn_record_status(conn, failure.err.code);
     connect->done(connect, &failure);
 }
@@ -253,15 +274,18 @@ void client_auth_connected(struct client_connect *connect)
     if (!auth->logs_in) {
         connect->token = auth->token; /* none, or one that never changes */
     }
+
     if (!auth->logs_in || connect->anonymous) {
         connect->done(connect, NULL);
         return;
     }
+
     pthread_mutex_lock(&client->mu);
     if (auth->token.since_us != 0) {
         connect_finish(connect);
         return;
     }
+
     struct client_request *req = login_prepare(conn);
     uint64_t due = client_now_us() + (conn->login != NULL && conn->login->running ? WAIT_US : 0);
     connect->next = auth->waiters;
@@ -269,6 +293,7 @@ void client_auth_connected(struct client_connect *connect)
     connect->wait.fire = wait_fire;
     client_timer_start(client, &connect->wait, due < connect->due_us ? due : connect->due_us);
     pthread_mutex_unlock(&client->mu);
+
     if (req != NULL) {
         client_request_start(client, req);
     }
@@ -280,11 +305,13 @@ void client_auth_on_failure(const struct client_connect *connect, struct client_
     if (failure->err.code != STI_E_UNAUTHENTICATED || !client->auth.logs_in || connect->anonymous) {
         return;
     }
+
     pthread_mutex_lock(&client->mu);
     if (client->auth.token.since_us == connect->token.since_us) {
         token_set(&client->auth, NULL);
     }
     pthread_mutex_unlock(&client->mu);
+
     failure->err.traits = STI_TRAIT_RETRIABLE;
     failure->at_once = client_now_us() - connect->token.since_us >= FRESH_US;
 }
@@ -300,6 +327,7 @@ int client_auth_init(struct sti_client *client, const struct sti_client_config *
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "client: give either a user and a password, or a token");
     }
+
     if (config->token != NULL) {
         if (!token_valid(config->token, JWT_LEN_MAX)) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -308,9 +336,11 @@ int client_auth_init(struct sti_client *client, const struct sti_client_config *
         token_set(auth, config->token);
         return client_secret_allowed(client, "token", err);
     }
+
     if (config->user == NULL) {
         return STI_OK;
     }
+
     auth->logs_in = true;
     auth->renew.fire = renew_fire;
     streamit__v1__login_request__init(&auth->request);
@@ -324,10 +354,12 @@ int client_auth_init(struct sti_client *client, const struct sti_client_config *
 void client_auth_fini(struct sti_client *client)
 {
     struct client_auth *auth = &client->auth;
+
     token_set(auth, NULL);
     if (auth->request.password != NULL) {
         explicit_bzero(auth->request.password, strlen(auth->request.password));
     }
+
     free(auth->request.password);
     free(auth->request.user);
 }
@@ -335,6 +367,7 @@ void client_auth_fini(struct sti_client *client)
 int sti_admin_login(struct sti_client *client, struct sti_admin_token *out, struct sti_err *err)
 {
     struct client_login login = {.req = login_request(client)};
+
     login.req.idempotent = true;
     int rc = client->auth.logs_in
                  ? client_request_run(client, &login.req, err)

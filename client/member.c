@@ -35,6 +35,7 @@ static void arm(struct member *m, uint64_t due_us)
 static void poll_now(struct member *m)
 {
     struct sti_client *client = m->consumer->client;
+
     if (m->calling) {
         m->stale = true;
         client_call_cancel(client, &m->call);
@@ -78,8 +79,10 @@ static grpc_byte_buffer *request_make(const struct member *m)
         Streamit__V1__GroupPartition partition;
         Streamit__V1__Error error;
     } *rows = calloc(count + 1, sizeof *rows);
+
     request.owned = calloc(count + 1, sizeof(void *));
     grpc_byte_buffer *out = NULL;
+
     if (rows != NULL && request.owned != NULL) {
         for (size_t i = 0; i < count; i++) {
             Streamit__V1__GroupPartition *row = request.owned[i] = &rows[i].partition;
@@ -110,6 +113,7 @@ static grpc_byte_buffer *request_make(const struct member *m)
         start_fill(&request, config);
         out = client_pack(&request.base);
     }
+
     free(request.owned);
     free(rows);
     return out;
@@ -123,15 +127,18 @@ static void poll_fire(struct client_timer *timer, bool cancelled)
     struct member *m = STI_CONTAINER_OF(timer, struct member, poll_timer);
     struct sti_consumer *c = m->consumer;
     (void)cancelled;
+
     pthread_mutex_lock(&c->mu);
     m->armed = false;
     bool wanted = !m->ended && !m->poll_expired && !m->calling;
+
     grpc_byte_buffer *out = wanted ? request_make(m) : NULL;
     if (out != NULL) {
         uint64_t response_us =
             heartbeat_us(m) / 2 > RESPONSE_US ? heartbeat_us(m) / 2 : RESPONSE_US;
         struct client_conn *conn =
             client_coordinator_conn(c->client, &m->coordinator, m->call.connect.conn);
+
         memset(&m->call, 0, sizeof m->call);
         m->call.done = poll_done;
         m->calling = true;
@@ -139,12 +146,15 @@ static void poll_fire(struct client_timer *timer, bool cancelled)
         m->called_us = client_now_us();
         c->pending++;
         pthread_mutex_unlock(&c->mu);
+
         client_call_start(&m->call, conn, CLIENT_POLL_ASSIGNMENT, out,
                           m->called_us + heartbeat_us(m) + response_us);
+
         pthread_mutex_lock(&c->mu);
     } else if (wanted) {
         arm(m, client_now_us() + PAUSE_US);
     }
+
     consumer_pending_end(c);
 }
 
@@ -165,6 +175,7 @@ static void assignment_lost(struct member *m)
         m->lost = m->assignment;
         m->assignment = (struct client_assignment){.count = 0};
     }
+
     m->epoch = 0;
     notify_poll(m);
 }
@@ -187,6 +198,7 @@ static void on_refusal(struct member *m, const struct sti_err *err, uint64_t now
         m->failure = *err;
         m->failing_since_us = now;
     }
+
     if (err->code == STI_E_FENCED) {
         m->ended = true;
         member_lost(m);
@@ -202,6 +214,7 @@ static uint64_t on_failure(struct member *m, const struct client_failure *failur
         m->failures = 0; /* the token expired while the coordinator held the call */
         return now;
     }
+
     struct sti_consumer *c = m->consumer;
     if (failure->over_quota) {
         m->failures = 0; /* so the timeout starts with the next failure */
@@ -209,35 +222,42 @@ static uint64_t on_failure(struct member *m, const struct client_failure *failur
         uint64_t wait_us = client_backoff_us(c->client, 0, failure->retry_after_ms);
         return now + MIN(wait_us, heartbeat_us(m)); /* a refused call renews the session too */
     }
+
     bool removed = failure->err.code == STI_E_UNKNOWN_MEMBER;
     bool final = (failure->err.traits & (STI_TRAIT_RETRIABLE | STI_TRAIT_INDEFINITE)) == 0;
     bool moved =
         client_coordinator_update(c->client, &m->coordinator, m->call.connect.conn, failure);
     struct sti_err all_refuse = {.code = STI_OK};
+
     if ((removed || final) && m->busy) { /* the next call fails in the same way */
         m->missed = true;
         return now + heartbeat_us(m);
     }
+
     if (removed && m->id[0] != '\0') {
         member_lost(m);
         return now;
     }
+
     if (m->failures++ == 0) {
         m->failing_since_us = now;
         m->refusal.from = NULL;
         m->reported = STI_OK;
     }
+
     struct sti_err reason = client_refusal_update(&m->refusal, m->call.connect.conn, failure);
     if (final) {
         on_refusal(m, &failure->err, now);
         return now + client_backoff_us(c->client, CLIENT_BACKOFF_STEPS_ALL, 0);
     }
+
     if (now - m->failing_since_us >= (uint64_t)c->config.timeout_ms * 1000u ||
         client_all_servers_refuse(c->client, m->failing_since_us, &all_refuse)) {
         m->failure = all_refuse.code != STI_OK ? all_refuse : reason;
         m->failing_since_us = now;
         notify_poll(m);
     }
+
     /* The cause of a long wait may be removed earlier. */
     uint32_t asked_ms = MIN(failure->retry_after_ms, c->client->config.backoff_max_ms);
     return moved && m->failures <= IMMEDIATE_RETRIES_MAX
@@ -261,9 +281,11 @@ response_entries(struct sti_client *client, const Streamit__V1__PollAssignmentRe
             free(entries);
             return NULL;
         }
+
         if (topic != before && atomic_load(&topic->count) == 0) {
             client_topic_refresh_start(topic);
         }
+
         before = topic;
         entries[i] = (struct client_assignment_entry){
             .topic = topic->name,
@@ -274,6 +296,7 @@ response_entries(struct sti_client *client, const Streamit__V1__PollAssignmentRe
             memcpy(entries[i].topic_id, row->topic_id.data, sizeof entries[i].topic_id);
         }
     }
+
     return entries;
 }
 
@@ -286,6 +309,7 @@ static uint64_t on_assignment(struct member *m,
     (void)client_coordinator_update(m->consumer->client, &m->coordinator, m->call.connect.conn,
                                     NULL);
     (void)snprintf(m->id, sizeof m->id, "%s", response->member_id);
+
     if (response->unchanged) {
         if (now < m->called_us + PAUSE_US) {
             now += PAUSE_US;
@@ -298,6 +322,7 @@ static uint64_t on_assignment(struct member *m,
     } else {
         now += PAUSE_US;
     }
+
     /* While partitions wait to be released, only heartbeats are needed. */
     return m->busy || client_assignment_count(&m->assignment, ENTRY_REVOKED) > 0
                ? now + heartbeat_us(m)
@@ -312,12 +337,14 @@ static void poll_done(struct client_call *call, grpc_byte_buffer *in,
     Streamit__V1__PollAssignmentResponse *response = NULL;
     struct client_assignment_entry *entries = NULL;
     struct client_failure own = {.retry_after_ms = 0};
+
     if (failure == NULL) {
         size_t len = 0;
         uint8_t *data = client_gather(in, &len);
         response =
             data == NULL ? NULL : streamit__v1__poll_assignment_response__unpack(NULL, len, data);
         free(data);
+
         entries = response == NULL ? NULL : response_entries(c->client, response);
         if (entries == NULL) {
             sti_err_set(&own.err, STI_E_NO_MEMORY, "PollAssignment: no memory for the answer");
@@ -326,18 +353,22 @@ static void poll_done(struct client_call *call, grpc_byte_buffer *in,
     } else if (failure->other_cluster) {
         client_topics_refresh_start(c->client);
     }
+
     pthread_mutex_lock(&c->mu);
     uint64_t next = client_now_us();
     m->calling = false;
+
     if (!m->ended && !m->poll_expired && !m->stale) {
         next = failure != NULL ? on_failure(m, failure, next)
                                : on_assignment(m, response, entries, next);
     }
+
     if (!m->ended && !m->poll_expired) {
         arm(m, next);
     } else if (response != NULL) {
         (void)snprintf(m->id, sizeof m->id, "%s", response->member_id); /* LeaveGroup needs it */
     }
+
     free(entries);
     if (response != NULL) {
         streamit__v1__poll_assignment_response__free_unpacked(response, NULL);
@@ -354,16 +385,19 @@ static void watch_fire(struct client_timer *timer, bool cancelled)
     struct sti_consumer *c = m->consumer;
     uint64_t most_us = (uint64_t)m->config.max_poll_interval_ms * 1000u;
     (void)cancelled;
+
     pthread_mutex_lock(&c->mu);
     uint64_t now = client_now_us(), polled = atomic_load(&m->polled_us);
     if (polled == 0 || polled > now) {
         polled = now;
     }
+
     if (!m->ended && !m->poll_expired && now - polled >= most_us) {
         m->poll_expired = true;
         member_lost(m);
         poll_now(m); /* without calls, the coordinator removes the member */
     }
+
     if (!m->ended) {
         c->pending++;
         client_timer_start(c->client, timer, (m->poll_expired ? now : polled) + most_us);
@@ -388,6 +422,7 @@ static struct sti_assigned *rows_of(const struct client_assignment *assignment,
     for (size_t i = 0; rows != NULL && i < assignment->count; i++) {
         const struct client_assignment_entry *entry = &assignment->rows[i];
         const struct reader *r = entry->reader;
+
         if (entry->state == state) {
             rows[(*count)++] = (struct sti_assigned){
                 .topic = entry->topic,
@@ -397,6 +432,7 @@ static struct sti_assigned *rows_of(const struct client_assignment *assignment,
                 .timestamp_ms = -1};
         }
     }
+
     return rows;
 }
 
@@ -410,6 +446,7 @@ static void stop_reading(struct member *m, struct client_assignment *assignment,
             consumer_remove(assignment->rows[i].reader);
         }
     }
+
     client_assignment_remove(assignment, state);
     consumer_receive(m->consumer);
     consumer_route(m->consumer);
@@ -426,6 +463,7 @@ static int drop_lost_partitions(struct member *m, struct sti_err *err)
     size_t read = 0, taken = 0;
     struct sti_assigned *rows = rows_of(&m->lost, ENTRY_READING, &read);
     struct sti_assigned *more = rows_of(&m->lost, ENTRY_REVOKED, &taken);
+
     int rc = rows == NULL || more == NULL ? no_memory(m, err) : STI_OK;
     if (rc == STI_OK && read + taken > 0) {
         pthread_mutex_lock(&m->consumer->mu);
@@ -436,6 +474,7 @@ static int drop_lost_partitions(struct member *m, struct sti_err *err)
         notify_rebalance(m, STI_REBALANCE_LOST, rows, read);
         notify_rebalance(m, STI_REBALANCE_LOST, more, taken);
     }
+
     free(rows);
     free(more);
     return rc;
@@ -447,10 +486,12 @@ static int revoke_partitions(struct member *m, bool *revoked, struct sti_err *er
 {
     size_t count;
     struct sti_assigned *rows = rows_of(&m->assignment, ENTRY_REVOKED, &count);
+
     *revoked = count > 0;
     if (rows == NULL) {
         return no_memory(m, err);
     }
+
     if (count > 0) {
         notify_rebalance(m, STI_REBALANCE_REVOKED, rows, count);
         commit_finish(m);
@@ -458,6 +499,7 @@ static int revoke_partitions(struct member *m, bool *revoked, struct sti_err *er
         stop_reading(m, &m->assignment, ENTRY_REVOKED);
         pthread_mutex_unlock(&m->consumer->mu);
     }
+
     free(rows);
     return STI_OK;
 }
@@ -469,6 +511,7 @@ static int start_partitions(struct member *m, struct sti_err *err)
     size_t count;
     struct sti_assigned *rows = rows_of(&m->assignment, ENTRY_ASSIGNED, &count);
     int rc = rows == NULL ? no_memory(m, err) : STI_OK;
+
     pthread_mutex_lock(&c->mu);
     for (size_t i = 0; rc == STI_OK && i < m->assignment.count; i++) {
         struct client_assignment_entry *entry = &m->assignment.rows[i];
@@ -480,6 +523,7 @@ static int start_partitions(struct member *m, struct sti_err *err)
         }
     }
     pthread_mutex_unlock(&c->mu);
+
     if (rc == STI_OK && count > 0) {
         notify_rebalance(m, STI_REBALANCE_ASSIGNED, rows,
                          count); /* The callback may seek before anything is fetched. */
@@ -487,6 +531,7 @@ static int start_partitions(struct member *m, struct sti_err *err)
         consumer_route(c);
         pthread_mutex_unlock(&c->mu);
     }
+
     free(rows);
     return rc;
 }
@@ -495,10 +540,12 @@ int member_process_update(struct member *m, struct sti_err *err)
 {
     struct sti_consumer *c = m->consumer;
     bool revoked = false;
+
     pthread_mutex_lock(&c->mu);
     m->busy = true;
     c->member_update = false;
     pthread_mutex_unlock(&c->mu);
+
     int rc = drop_lost_partitions(m, err);
     if (rc == STI_OK) {
         rc = revoke_partitions(m, &revoked, err);
@@ -506,12 +553,15 @@ int member_process_update(struct member *m, struct sti_err *err)
     if (rc == STI_OK) {
         rc = start_partitions(m, err);
     }
+
     pthread_mutex_lock(&c->mu);
     m->busy = false;
+
     if (revoked || m->missed) {
         m->missed = false;
         poll_now(m);
     }
+
     if (rc == STI_OK && m->failure.code != STI_OK) {
         rc = m->failure.code;
         if (err != NULL) {
@@ -519,6 +569,7 @@ int member_process_update(struct member *m, struct sti_err *err)
         }
         m->failure.code = m->ended ? rc : STI_OK;
     }
+
     c->member_update = c->member_update || rc == STI_E_NO_MEMORY || m->ended;
     pthread_mutex_unlock(&c->mu);
     return rc;
@@ -527,7 +578,9 @@ int member_process_update(struct member *m, struct sti_err *err)
 int member_enter(struct member *m, struct sti_err *err)
 {
     struct sti_consumer *c = m->consumer;
+
     atomic_store(&m->polled_us, 0);
+
     pthread_mutex_lock(&c->mu);
     struct reader *last = c->last;
     if (last != NULL) {
@@ -535,12 +588,14 @@ int member_enter(struct member *m, struct sti_err *err)
         last->done_epoch = last->read_epoch;
         c->last = NULL;
     }
+
     if (m->poll_expired) {
         m->poll_expired = false;
         if (!m->calling && !m->armed) {
             arm(m, client_now_us());
         }
     }
+
     bool any = c->member_update;
     pthread_mutex_unlock(&c->mu);
     return any ? member_process_update(m, err) : STI_OK;
@@ -578,6 +633,7 @@ static bool topics_copy(struct sti_subscription *to)
     char **topics = calloc(to->topic_count, sizeof(void *));
     const char *const *from = to->topics;
     bool complete = topics != NULL;
+
     to->topics = (const char *const *)topics;
     for (uint32_t i = 0; complete && i < to->topic_count; i++) {
         topics[i] = strdup(from[i]);
@@ -602,6 +658,7 @@ static int subscription_check(const struct sti_subscription *s, struct sti_err *
                           : s->session_timeout_ms == 0               ? "session_timeout_ms"
                           : s->max_poll_interval_ms == 0             ? "max_poll_interval_ms"
                                                                      : NULL;
+
     return missing == NULL
                ? STI_OK
                : sti_err_set(err, STI_E_INVALID_ARGUMENT, "subscription: %s is missing", missing);
@@ -616,18 +673,22 @@ static int resubscribe(struct member *m, const struct sti_subscription *subscrip
         return sti_err_set(err, STI_E_PRECONDITION, "consumer: it is a member of group %s",
                            m->config.group);
     }
+
     if (!topics_copy(&topics)) {
         topics_free(&topics);
         return no_memory(m, err);
     }
+
     pthread_mutex_lock(&m->consumer->mu);
     struct sti_subscription old = m->config;
     m->config.topics = topics.topics;
     m->config.topic_count = topics.topic_count;
+
     if (m->id[0] != '\0') { /* do not cancel a join: its response has the member id */
         poll_now(m);
     }
     pthread_mutex_unlock(&m->consumer->mu);
+
     topics_free(&old);
     return STI_OK;
 }
@@ -636,6 +697,7 @@ int sti_consumer_subscribe(struct sti_consumer *c, const struct sti_subscription
                            struct sti_err *err)
 {
     struct sti_subscription own;
+
     sti_subscription_init(&own);
     int rc = client_config_copy(&own, sizeof own, subscription, sizeof own, "subscription", err);
     if (rc == STI_OK) {
@@ -647,13 +709,16 @@ int sti_consumer_subscribe(struct sti_consumer *c, const struct sti_subscription
     if (rc == STI_OK && c->count > 0) {
         rc = sti_err_set(err, STI_E_PRECONDITION, "consumer: partitions are assigned to it");
     }
+
     if (rc != STI_OK) {
         return rc;
     }
+
     struct member *m = calloc(1, sizeof *m);
     if (m == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "consumer: out of memory");
     }
+
     m->consumer = c;
     m->config = own;
     if (!texts_copy(&m->config)) {
@@ -661,15 +726,18 @@ int sti_consumer_subscribe(struct sti_consumer *c, const struct sti_subscription
         member_free(m);
         return rc;
     }
+
     m->poll_timer.fire = poll_fire;
     m->watch.fire = watch_fire;
     m->commit_timer.fire = commit_timer_fire;
     member_exit(m); /* max_poll_interval_ms starts now */
+
     pthread_mutex_lock(&c->mu);
     c->member = m;
     arm(m, client_now_us());
     c->pending++;
     client_timer_start(c->client, &m->watch, client_due_us(m->config.max_poll_interval_ms));
+
     if (m->config.commit_interval_ms > 0) {
         c->pending++;
         client_timer_start(c->client, &m->commit_timer,
@@ -689,6 +757,7 @@ static void leave(struct member *m, uint64_t due_us)
                                  .due_us = due_us,
                                  .closing = true,
                                  .coordinator = &m->coordinator};
+
     if (m->id[0] != '\0' && m->config.instance_id == NULL) {
         request.group = (char *)(uintptr_t)m->config.group;
         request.member_id = m->id;
@@ -701,19 +770,24 @@ void member_close(struct member *m)
     struct sti_consumer *c = m->consumer;
     uint64_t due = client_due_us(c->config.timeout_ms);
     bool revoked;
+
     pthread_mutex_lock(&c->mu);
     m->ended = true; /* from here on, only this thread uses `assignment` */
+
     uint64_t join_due = client_due_us(JOIN_MS);
     while (m->calling && m->id[0] == '\0' && client_cond_wait_until(&c->cond, &c->mu, join_due)) {
     }
+
     poll_now(m);
     client_timer_cancel(c->client, &m->watch);
     client_timer_cancel(c->client, &m->commit_timer);
+
     for (size_t i = 0; i < m->assignment.count; i++) {
         m->assignment.rows[i].state =
             m->assignment.rows[i].state == ENTRY_ASSIGNED ? ENTRY_ASSIGNED : ENTRY_REVOKED;
     }
     pthread_mutex_unlock(&c->mu);
+
     if (drop_lost_partitions(m, NULL) != STI_OK || revoke_partitions(m, &revoked, NULL) != STI_OK) {
         commit_finish(m); /* out of memory: commit without the callbacks */
     }
@@ -725,6 +799,7 @@ void member_free(struct member *m)
     if (m == NULL) {
         return;
     }
+
     dead_letters_close(m);
     client_assignment_free(&m->assignment);
     client_assignment_free(&m->lost);

@@ -28,6 +28,7 @@ void producer_sticky_move(struct sti_producer_topic *topic)
             best = best == NULL || other->load < best->load ? other : best;
         }
     }
+
     if (best != NULL) {
         topic->sticky = best->index;
     }
@@ -40,12 +41,15 @@ void producer_sticky_advance(struct partition *part, uint64_t bytes)
     if (topic->sticky != part->index) {
         return;
     }
+
     topic->sticky_bytes =
         bytes > STICKY_BYTES - topic->sticky_bytes ? STICKY_BYTES : topic->sticky_bytes + bytes;
     if (topic->sticky_bytes < STICKY_BYTES) {
         return;
     }
+
     producer_sticky_move(topic);
+
     /* Nothing is sent to a partition without a leader, so only a lookup shows its return. */
     if (topic->any_offline && client_now_us() >= topic->lookup_us) {
         topic->lookup_us = client_due_us(LOOKUP_MS + (uint32_t)topic->usable);
@@ -61,9 +65,11 @@ int producer_choose_partition(const struct sti_producer_topic *topic, int32_t wa
                            "topic %s has %d partitions; there is no partition %d",
                            topic->topic->name, topic->usable, wanted);
     }
+
     if (wanted >= 0) {
         return wanted;
     }
+
     return record->key != NULL ? sti_partition_of_key(record->key, record->key_len, topic->usable)
                                : topic->sticky;
 }

@@ -117,9 +117,11 @@ static struct batch *batch_get(struct partition *part, struct sti_err *err)
             return NULL;
         }
     }
+
     if (part->fills_blocks && b->block == NULL) {
         batch_add_block(producer, b);
     }
+
     memory_unpoison(b->block, b->block != NULL ? BLOCK_BYTES : 0);
     b->next = NULL;
     b->part = part;
@@ -151,6 +153,7 @@ static void batch_put(struct sti_producer *producer, struct batch *b)
         batch_unref(b);
         return;
     }
+
     memory_poison(b->block, b->block != NULL ? BLOCK_BYTES : 0);
     b->next = producer->spare;
     producer->spare = b;
@@ -168,6 +171,7 @@ static int batch_remember(struct batch *b, void *opaque)
         b->opaques = grown;
         b->opaque_capacity = capacity;
     }
+
     b->opaques[b->count++] = opaque;
     return STI_OK;
 }
@@ -176,6 +180,7 @@ void producer_batch_finish(struct batch *b)
 {
     const struct sti_producer_topic *topic = b->part->topic;
     uint64_t most = atomic_load(&topic->message_bytes_max);
+
     b->finish_status = sti_batch_builder_finish(b->builder, &b->data, &b->len, &b->last);
     if (b->finish_status == STI_OK && b->len > most + TOO_LARGE_SLACK) {
         b->finish_status =
@@ -192,12 +197,14 @@ void producer_batch_finish(struct batch *b)
 static void batch_account(struct batch *b)
 {
     struct sti_producer *producer = b->part->topic->producer;
+
     list_remove(&b->node);
     b->part->load -= b->window_bytes;
     b->part->backlog_due_us = 0;
     producer->window_used -= b->window_bytes;
     producer->window_count -= b->count;
     producer->outstanding--;
+
     if (producer->waiting > 0) {
         pthread_cond_broadcast(&producer->changed);
     }
@@ -212,6 +219,7 @@ static bool stop_on_failure(struct sti_producer *producer, const struct sti_err 
          err->code != STI_E_FENCED)) {
         return false;
     }
+
     producer->stopped = true;
     producer->stop_err =
         producer_is_transactional(producer) ? producer_transaction_failure(err) : *err;
@@ -237,6 +245,7 @@ void producer_batch_report(struct batch *b, const Streamit__V1__ProduceResult *r
                                     .lost_end = result == NULL ? -1 : producer_lost_end(b, result),
                                     .refused_record = b->refused_record};
     bool last = stop_on_failure(producer, err);
+
     if (producer->config.on_delivery != NULL) {
         producer->busy++;
         pthread_mutex_unlock(&producer->mu);
@@ -244,6 +253,7 @@ void producer_batch_report(struct batch *b, const Streamit__V1__ProduceResult *r
         pthread_mutex_lock(&producer->mu);
         producer->busy--; /* no wakeup is needed: the caller is also busy */
     }
+
     batch_account(b);
     if (last) {
         producer_fail_queued(producer, NULL);
@@ -256,12 +266,14 @@ void producer_batch_end(struct batch *b, const Streamit__V1__ProduceResult *resu
     struct partition *part = b->part;
     struct sti_producer *producer = part->topic->producer;
     struct sti_err reason;
+
     if (err != NULL) {
         reason = *err;
         reason.traits |= producer_in_doubt(b) ? STI_TRAIT_INDEFINITE : 0u;
         err = &reason;
         part->gap = part->gap || b->epoch == part->epoch;
     }
+
     if (b->reported) {
         batch_put(producer, b);
     } else if (client_on_poll_thread(producer->client)) {
@@ -282,8 +294,10 @@ static void ended_fire(struct client_timer *timer, bool cancelled)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, ended_timer);
     (void)cancelled;
+
     pthread_mutex_lock(&producer->mu);
     producer->ended_armed = false;
+
     while (producer->ended.head != NULL) {
         struct batch *b = producer->ended.head;
         struct sti_err err = b->last;
@@ -307,6 +321,7 @@ void producer_timer_start(struct sti_producer *producer, struct client_timer *ti
 void producer_busy_end(struct sti_producer *producer)
 {
     STI_ASSERT_LOCKED(&producer->mu);
+
     producer->busy--;
     if (producer->waiting > 0) {
         pthread_cond_broadcast(&producer->changed);
@@ -344,6 +359,7 @@ struct batch *producer_open_take(struct partition *part)
 {
     struct batch *b = part->open;
     size_t len = b == NULL ? 0 : sti_batch_builder_len(b->builder);
+
     part->fills_blocks = len > BLOCK_BYTES / 2 && len <= BLOCK_BYTES;
     part->open = NULL;
     list_remove(&part->linger_node);
@@ -355,6 +371,7 @@ struct batch *producer_open_take(struct partition *part)
 static void linger_release(struct sti_producer *producer, uint64_t until_us)
 {
     struct partition *part;
+
     while ((part = linger_first(producer)) != NULL && linger_due_us(part) <= until_us) {
         list_remove(&part->linger_node);
         (void)producer_enlist(part);
@@ -379,6 +396,7 @@ static void linger_fire(struct client_timer *timer, bool cancelled)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, linger);
     (void)cancelled;
+
     pthread_mutex_lock(&producer->mu);
     uint64_t now = client_now_us();
     linger_check_pause(producer, now);
@@ -438,6 +456,7 @@ struct batch *producer_take(struct partition *part)
         (void)batch_list_remove(&part->queue, b);
         return b;
     }
+
     b = producer_open_take(part);
     producer_sticky_advance(part, b->window_bytes);
     return b;
@@ -451,23 +470,29 @@ static void open_close(struct partition *part)
 {
     struct sti_producer *producer = part->topic->producer;
     struct batch *b = producer_open_take(part);
+
     b->state = BATCH_FINISHING;
     batch_list_push(&part->queue, b);
     producer_sticky_advance(part, UINT64_MAX);
     pace_reset(&producer->pace);
     producer->busy++;
     pthread_mutex_unlock(&producer->mu);
+
     producer_batch_finish(b);
+
     pthread_mutex_lock(&producer->mu);
     b->state = BATCH_READY;
+
     if (b->finish_status != STI_OK) {
         struct sti_err err = b->last;
         (void)batch_list_remove(&part->queue, b);
         producer_batch_end(b, NULL, &err);
     }
+
     if (producer->stopped) { /* a stop meanwhile could not fail this batch */
         producer_fail_queued(producer, NULL);
     }
+
     producer_kick(part);
     producer->busy--; /* no wakeup is needed: the caller is also busy */
 }
@@ -490,13 +515,16 @@ static int window_wait(struct sti_producer *producer, uint64_t bytes, bool no_wa
             linger_release(producer, UINT64_MAX);
             continue;
         }
+
         if (no_wait) {
             return sti_err_set(err, STI_E_WOULD_BLOCK, "the producer's window is full");
         }
+
         producer->waiting++;
         pthread_cond_wait(&producer->changed, &producer->mu);
         producer->waiting--;
     }
+
     return STI_OK;
 }
 
@@ -508,6 +536,7 @@ uint64_t producer_backlog_due_us(const struct partition *part, uint64_t batch_by
     if (part->queue.head == NULL || part->load <= bytes_max) {
         return 0;
     }
+
     const struct batch *oldest = LIST_OBJECT(list_first(&producer->unreported), struct batch, node);
     uint64_t progress_us = part->stream == NULL ? 0 : part->stream->progress_us;
     return MAX(progress_us, oldest->first_us) + STALL_US;
@@ -523,8 +552,10 @@ static void backlog_wait(struct partition *part, uint64_t batch_bytes)
     if (part->backlog_due_us == 0) {
         part->backlog_due_us = producer_backlog_due_us(part, batch_bytes);
     }
+
     uint64_t due_us = part->backlog_due_us;
     producer->waiting++;
+
     while (producer_backlog_due_us(part, batch_bytes) != 0 && client_now_us() < due_us &&
            !producer->closing && !producer->stopped) {
         (void)client_cond_wait_until(&producer->changed, &producer->mu, due_us);
@@ -544,6 +575,7 @@ static int64_t real_ms(void)
 static void open_begin(struct partition *part, struct batch *b)
 {
     struct sti_producer *producer = part->topic->producer;
+
     b->first_us = client_now_us();
     part->open = b;
     list_push_back(&producer->unreported, &b->node);
@@ -562,6 +594,7 @@ static int record_append(struct partition *part, const struct sti_producer_recor
     if (b == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     int64_t timestamp =
         record->timestamp_ms == STI_TIMESTAMP_NOW ? real_ms() : record->timestamp_ms;
     int rc = batch_remember(b, record->opaque);
@@ -573,15 +606,18 @@ static int record_append(struct partition *part, const struct sti_producer_recor
                                       record->header_count, err);
         b->count -= rc == STI_OK ? 0u : 1u;
     }
+
     if (rc != STI_OK) {
         if (b != part->open) {
             batch_put(producer, b);
         }
         return rc;
     }
+
     if (b != part->open) {
         open_begin(part, b);
     }
+
     b->window_bytes += bytes;
     part->load += bytes;
     producer->window_used += bytes;
@@ -596,6 +632,7 @@ static int check_accepting(const struct sti_producer_topic *topic, struct sti_er
     const struct sti_producer *producer = topic->producer;
     enum transaction_state state = producer->transaction.state;
     int rc = STI_OK;
+
     if (producer->stopped) {
         rc = sti_err_set(err, producer->stop_err.code, "%s", producer->stop_err.msg);
     } else if (producer->closing) {
@@ -605,6 +642,7 @@ static int check_accepting(const struct sti_producer_topic *topic, struct sti_er
         rc = sti_err_set(err, STI_E_NO_TRANSACTION, "topic %s: no transaction is open",
                          topic->topic->name);
     }
+
     if (rc != STI_OK && err != NULL) { /* the record was not accepted */
         err->traits = state == TRANSACTION_BROKEN ? STI_TRAIT_FATAL : 0;
     }
@@ -628,6 +666,7 @@ static int send_slow(struct sti_producer_topic *topic, const struct sti_producer
     bool no_wait =
         (record->flags & STI_SEND_NO_WAIT) != 0 || client_on_poll_thread(producer->client);
     bool full;
+
     do { /* closing a batch releases the lock, so other threads may fill the window */
         int rc = window_wait(producer, bytes, no_wait, err);
         if (rc == STI_OK) {
@@ -639,6 +678,7 @@ static int send_slow(struct sti_producer_topic *topic, const struct sti_producer
         if (rc < 0) {
             return rc;
         }
+
         part = topic->parts[rc];
         full = part->open != NULL && !open_accepts(part, bytes, limit);
         if (full) {
@@ -648,6 +688,7 @@ static int send_slow(struct sti_producer_topic *topic, const struct sti_producer
             backlog_wait(part, limit);
         }
     } while (full);
+
     int rc = record_append(part, record, bytes, err);
     if (rc == STI_OK) {
         producer_kick(part);
@@ -662,21 +703,26 @@ int sti_producer_send(struct sti_producer_topic *topic, const struct sti_produce
     int32_t wanted = record->partition;
     uint64_t bytes = sti_batch_record_len_max(record->key_len, record->value_len, record->headers,
                                               record->header_count);
+
     if (wanted < 0 && producer->config.partition != NULL) {
         wanted = producer->config.partition(producer->config.arg, topic->topic->name, record,
                                             atomic_load(&topic->topic->count));
     }
+
     pthread_mutex_lock(&producer->mu);
     if (topic->version != atomic_load(&topic->topic->version)) {
         producer_topic_update(topic);
     }
+
     uint64_t limit = atomic_load(&topic->message_bytes_max);
     limit = MIN(limit, producer->config.batch_bytes);
+
     int rc = producer_choose_partition(topic, wanted, record, err);
     if (rc < 0) {
         pthread_mutex_unlock(&producer->mu);
         return rc;
     }
+
     struct partition *part = topic->parts[rc];
     bool quick = part->open != NULL && !window_is_full(producer, bytes) && !producer->closing &&
                  !producer->stopped && producer->flushing == 0 && open_accepts(part, bytes, limit);
@@ -685,6 +731,7 @@ int sti_producer_send(struct sti_producer_topic *topic, const struct sti_produce
         pthread_mutex_unlock(&producer->mu);
         return rc;
     }
+
     producer->busy++;
     rc = send_slow(topic, record, wanted, bytes, limit, err);
     producer_busy_end(producer);
@@ -724,6 +771,7 @@ static int config_check(const struct sti_producer_config *config, struct sti_err
         return sti_err_set(err, STI_E_UNSUPPORTED, "producer: codec %d, expected 0 to 4",
                            config->codec);
     }
+
     if (config->max_in_flight == 0 || config->window_records == 0 ||
         config->delivery_timeout_ms == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -735,11 +783,13 @@ static int config_check(const struct sti_producer_config *config, struct sti_err
     if (config->idempotence == STI_IDEMPOTENCE_ON && config->acks != STI_PRODUCER_ACKS_QUORUM) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "producer: idempotence needs acks quorum");
     }
+
     if (is_idempotent(config) && config->max_in_flight > REMEMBERED_BATCHES) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "producer: max_in_flight %u: at most %d with idempotence",
                            config->max_in_flight, REMEMBERED_BATCHES);
     }
+
     const char *id = config->transactional_id;
     if (id != NULL &&
         (!is_idempotent(config) || id[0] == '\0' || strlen(id) > TRANSACTIONAL_ID_MAX)) {
@@ -752,6 +802,7 @@ static int config_check(const struct sti_producer_config *config, struct sti_err
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "producer: flags %#x are not known",
                            config->flags & ~STI_PRODUCER_STOP_AT_FAILURE);
     }
+
     return STI_OK;
 }
 
@@ -759,8 +810,10 @@ int sti_producer_new(struct sti_producer **out, struct sti_client *client,
                      const struct sti_producer_config *config, struct sti_err *err)
 {
     struct sti_producer_config own;
+
     *out = NULL;
     sti_producer_config_init(&own);
+
     int rc =
         client_config_copy(&own, sizeof own, config,
                            offsetof(struct sti_producer_config, max_in_flight), "producer", err);
@@ -770,19 +823,23 @@ int sti_producer_new(struct sti_producer **out, struct sti_client *client,
     if (rc != STI_OK) {
         return rc;
     }
+
     struct sti_producer *producer = calloc(1, sizeof *producer);
     if (producer == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "producer: out of memory");
     }
+
     producer->client = client;
     producer->config = own;
     producer->idempotent = is_idempotent(&own);
     producer->id = -1;
+
     if (own.transactional_id != NULL) {
         producer->transaction.state = TRANSACTION_IDLE;
         producer->config.transactional_id =
             memcpy(producer->transaction.id, own.transactional_id, strlen(own.transactional_id));
     }
+
     producer->expiry.fire = producer_expiry_fire;
     producer->linger.fire = linger_fire;
     producer->ended_timer.fire = ended_fire;
@@ -817,8 +874,10 @@ void producer_kick_all(struct sti_producer *producer)
 void producer_flush(struct sti_producer *producer, uint64_t due_us)
 {
     bool in_time = true;
+
     producer->flushing++;
     producer_kick_all(producer);
+
     while (producer->outstanding > 0 && in_time) {
         producer->waiting++;
         in_time = client_cond_wait_until(&producer->changed, &producer->mu, due_us);
@@ -833,14 +892,17 @@ int sti_producer_flush(struct sti_producer *producer, uint32_t timeout_ms, struc
     if (client_on_poll_thread(producer->client)) {
         return sti_err_set(err, STI_E_WOULD_BLOCK, "flush: not from a callback");
     }
+
     pthread_mutex_lock(&producer->mu);
     producer->busy++;
     producer_flush(producer, due);
     uint64_t left = producer->outstanding;
     producer_busy_end(producer);
+
     if (left == 0) {
         return STI_OK;
     }
+
     (void)sti_err_set(err, STI_E_TIMED_OUT, "flush: %llu batches are not acknowledged after %u ms",
                       (unsigned long long)left, timeout_ms);
     return STI_E_TIMED_OUT;
@@ -852,12 +914,14 @@ static void purge_list(struct partition *part, struct batch_list *list, enum bat
                        const struct sti_err *reason)
 {
     struct sti_err err;
+
     if (reason == NULL) {
         (void)sti_err_set(&err, STI_E_CANCELLED, "%s-%d: cancelled while it waited to be sent",
                           part->topic->topic->name, part->index);
         err.traits = 0;
         reason = &err;
     }
+
     for (struct batch *b = list->head, *next; b != NULL; b = next) {
         next = b->next;
         if (b->state == state) {
@@ -881,6 +945,7 @@ static void purge_queued(struct partition *part, const struct sti_err *reason)
 void producer_fail_queued(struct sti_producer *producer, const struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&producer->mu);
+
     for (struct sti_producer_topic *topic = producer->topics; topic != NULL; topic = topic->next) {
         for (int32_t i = 0; i < topic->count; i++) {
             purge_queued(topic->parts[i], err);
@@ -892,6 +957,7 @@ void sti_producer_purge(struct sti_producer *producer, uint32_t what)
 {
     pthread_mutex_lock(&producer->mu);
     producer->busy++;
+
     if ((what & STI_PURGE_QUEUED) != 0) {
         producer_fail_queued(producer, NULL);
     }
@@ -913,20 +979,24 @@ void sti_producer_close(struct sti_producer *producer, uint32_t timeout_ms)
     if (producer == NULL) {
         return;
     }
+
     if (producer_is_transactional(producer)) {
         producer_transaction_close(producer, timeout_ms);
     } else {
         (void)sti_producer_flush(producer, timeout_ms, NULL);
     }
+
     pthread_mutex_lock(&producer->mu);
     producer->closing = true;
     pthread_cond_broadcast(&producer->changed); /* waiting sends return */
     producer->waiting++;
+
     do {
         /* repeated, because batches can return to the queue */
         producer_fail_queued(producer, NULL);
         for_all(producer, cancel_retry);
         producer_streams_cancel(producer);
+
         if (producer->id_pending) {
             client_request_cancel(producer->client, &producer->id_request);
         }
@@ -934,8 +1004,10 @@ void sti_producer_close(struct sti_producer *producer, uint32_t timeout_ms)
             (void)client_cond_wait_until(&producer->changed, &producer->mu, client_due_us(10));
         }
     } while (producer->outstanding > 0);
+
     producer->waiting--;
     producer_streams_close(producer);
+
     if (producer->expiry_armed) {
         client_timer_cancel(producer->client, &producer->expiry);
     }
@@ -945,22 +1017,26 @@ void sti_producer_close(struct sti_producer *producer, uint32_t timeout_ms)
     if (producer->linger_armed) {
         client_timer_cancel(producer->client, &producer->linger);
     }
+
     producer->waiting++;
     while (producer->busy > 0) {
         pthread_cond_wait(&producer->changed, &producer->mu);
     }
     pthread_mutex_unlock(&producer->mu);
+
     while (producer->spare != NULL) {
         struct batch *b = producer->spare;
         producer->spare = b->next;
         batch_free(b);
     }
+
     block_free(producer->spare_block);
     while (producer->topics != NULL) {
         struct sti_producer_topic *topic = producer->topics;
         producer->topics = topic->next;
         producer_topic_free(topic);
     }
+
     producer_streams_free(producer);
     pthread_cond_destroy(&producer->changed);
     pthread_mutex_destroy(&producer->mu);

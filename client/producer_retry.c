@@ -48,6 +48,7 @@ int producer_id_parse(struct client_request *req)
     const Streamit__V1__InitProducerResponse *init = req->response;
     const Streamit__V1__EndTransactionResponse *end = req->response;
     bool ended = req->method == CLIENT_END_TRANSACTION;
+
     pthread_mutex_lock(&producer->mu);
     producer->id = ended ? end->producer_id : init->producer_id;
     producer->id_epoch = ended ? end->producer_epoch : init->producer_epoch;
@@ -70,10 +71,12 @@ static void id_check_throttled(struct sti_producer *producer)
 static void id_done(struct client_request *req, const struct sti_err *err)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(req, struct sti_producer, id_request);
+
     pthread_mutex_lock(&producer->mu);
     id_check_throttled(producer);
     atomic_store(&producer->id_throttled_us, 0);
     producer->id_pending = false;
+
     if (err != NULL && !client_may_retry(err->traits, true) && err->code != STI_E_CANCELLED) {
         struct sti_err reason = *err;
         (void)sti_err_wrap(&reason, err->code,
@@ -83,6 +86,7 @@ static void id_done(struct client_request *req, const struct sti_err *err)
                                : "no producer id for idempotence");
         producer_fail_queued(producer, &reason);
     }
+
     producer_kick_all(producer);
     producer_busy_end(producer);
 }
@@ -93,6 +97,7 @@ static void id_fire(struct client_timer *timer, bool cancelled)
     struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, id_timer);
     Streamit__V1__InitProducerRequest request = STREAMIT__V1__INIT_PRODUCER_REQUEST__INIT;
     (void)cancelled;
+
     producer->id_request.message = &request.base;
     producer->id_request.due_us = client_due_us(producer->config.delivery_timeout_ms);
     producer->id_request.throttled_us = &producer->id_throttled_us;
@@ -135,6 +140,7 @@ bool producer_can_assign_sequence(struct partition *part)
     if (!producer->idempotent || (next != NULL && producer_in_doubt(next))) {
         return true;
     }
+
     if (producer_is_transactional(producer)) {
         if (part->id != producer->id || part->epoch != producer->id_epoch) {
             part->id = producer->id;
@@ -144,6 +150,7 @@ bool producer_can_assign_sequence(struct partition *part)
         part->gap = false; /* a failure of this transaction would have stopped the producer */
         producer->transaction.used = true;
     }
+
     if (!part->gap) {
         return oldest == NULL || oldest->epoch != part->epoch ||
                part->numbered - oldest->ordinal < REMEMBERED_BATCHES;
@@ -151,23 +158,28 @@ bool producer_can_assign_sequence(struct partition *part)
     if (part->pending > 0) {
         return false;
     }
+
     if (part->epoch < EPOCH_MAX && !part->id_refused) {
         part->epoch++;
     } else {
         if (producer->id == part->id) { /* it is used up or refused, or there is no id yet */
             producer->id = -1;
         }
+
         if (producer->id < 0) {
             id_schedule(producer);
             return false;
         }
+
         part->id = producer->id;
         part->epoch = producer->id_epoch;
         part->id_refused = false;
+
         for (struct batch *b = part->queue.head; b != NULL; b = b->next) {
             b->epoch = -1; /* an epoch of the old id can equal the new one */
         }
     }
+
     part->sequence = 0;
     part->gap = false;
     return true;
@@ -183,6 +195,7 @@ void producer_assign_sequence(struct batch *b)
         b->ordinal = part->numbered++;
         part->sequence = (int32_t)(((uint32_t)b->sequence + b->count) & INT32_MAX);
     }
+
     if (!b->in_doubt) {
         b->acked_end = part->acked_end;
         b->losses = part->losses;
@@ -193,13 +206,16 @@ int64_t producer_lost_end(struct batch *b, const Streamit__V1__ProduceResult *re
 {
     struct partition *part = b->part;
     int64_t end = result->base_offset + b->count;
+
     if (result->base_offset < 0 || memcmp(b->topic_id, part->topic->id, sizeof b->topic_id) != 0) {
         return -1; /* with acks none, or the topic was deleted meanwhile */
     }
+
     if (!part->lost && (result->base_offset >= b->acked_end || b->losses != part->losses)) {
         part->acked_end = MAX(part->acked_end, end);
         return -1;
     }
+
     part->lost = false;
     part->losses++;
     part->acked_end = end;
@@ -220,6 +236,7 @@ static bool gap_found(struct batch *b, int code)
         (b->in_doubt && (part->gap || code == STI_E_UNKNOWN_PRODUCER))) {
         return false;
     }
+
     part->lost = part->lost || (code == STI_E_OUT_OF_ORDER_SEQUENCE && !part->gap);
     part->id_refused = part->id_refused || (code == STI_E_UNKNOWN_PRODUCER && b->sequence == 0);
     part->gap = true;
@@ -233,14 +250,17 @@ static bool should_retry(struct batch *b, const struct sti_err *err, bool *refus
 {
     const struct sti_producer *producer = b->part->topic->producer;
     int code = err->code;
+
     *refused = code == STI_E_PRECONDITION && (err->traits & STI_TRAIT_RETRIABLE) != 0;
     if (b->reported || producer->closing || producer->stopped || code == STI_E_CANCELLED) {
         return false;
     }
+
     if (code == STI_E_OUT_OF_ORDER_SEQUENCE || code == STI_E_UNKNOWN_PRODUCER) {
         *refused = gap_found(b, code);
         return *refused;
     }
+
     return client_may_retry(err->traits, true) ||
            client_topic_leader_is_stale(b->part->topic->topic, code, b->topic_id) ||
            (b->in_doubt && (code == STI_E_IO || code == STI_E_INTERNAL || code == STI_E_POISONED));
@@ -263,9 +283,11 @@ static uint64_t batch_since_us(const struct batch *b)
     const struct partition *part = b->part;
     const struct pstream *s = part->stream;
     uint64_t since = later(later(b->first_us, b->sent_us), part->since_us);
+
     if (part->stuck || s == NULL) {
         return since;
     }
+
     bool pending = b->state == BATCH_SENT && s->requests != NULL;
     return later(since, pending ? s->requests->since_us : s->progress_us);
 }
@@ -284,15 +306,18 @@ static bool row_failed(struct batch *b, const struct client_failure *failure)
     bool refresh = (failure->err.traits & STI_TRAIT_REFRESH) != 0;
     bool moved = refresh && client_topic_leader_moved(part->topic->topic, part->index,
                                                       part->stream->conn, failure);
+
     if (failure->err.code == STI_E_UNKNOWN_TOPIC) { /* a batch with a topic id creates no topic */
         client_topic_auto_create_start(part->topic->topic);
     }
+
     if ((failure->err.traits & STI_TRAIT_INDEFINITE) != 0) {
         if (!idempotent) {
             return false; /* this batch and later ones may be stored */
         }
         b->in_doubt = true;
     }
+
     part->failed = true;
     if (!idempotent && b->id > part->resume_id) {
         part->resume_id = b->id;
@@ -300,25 +325,30 @@ static bool row_failed(struct batch *b, const struct client_failure *failure)
     if (!should_retry(b, &failure->err, &refused)) {
         return false;
     }
+
     b->state = BATCH_FAILED;
     refused = refused || failure->at_once;
     if (!refused) {
         b->last = failure->err;
     }
+
     if (!refused && !part->stuck && failure->err.code != STI_E_THROTTLED) {
         producer_restart_timeout(part, batch_since_us(b));
         part->stuck = true;
     }
+
     if (failure->over_quota) {
         part->over_quota = true;
         client_notify_throttled(part->topic->producer->client, failure);
     }
+
     if (!refused && !moved) {
         part->wait = true;
         part->leaderless = refresh;
         part->elected = failure->err.code == STI_E_NOT_LEADER;
         part->retry_after_ms = MAX(part->retry_after_ms, failure->retry_after_ms);
     }
+
     return true;
 }
 
@@ -327,6 +357,7 @@ static void retry_fire(struct client_timer *timer, bool cancelled)
     struct partition *part = STI_CONTAINER_OF(timer, struct partition, retry);
     struct sti_producer *producer = part->topic->producer;
     (void)cancelled; /* a close cancels the timer, and fails the remaining batches */
+
     pthread_mutex_lock(&producer->mu);
     part->backing_off = false;
     producer_kick(part);
@@ -342,26 +373,32 @@ static void round_end(struct partition *part)
         wait = client_backoff_us(producer->client, part->failures, part->retry_after_ms) /
                (part->elected ? CLIENT_ELECTION_BACKOFF_DIVISOR : 1u);
     }
+
     if (again && part->over_quota) {
         uint64_t since_us = part->stuck ? batch_since_us(part->sent.head) : now;
         producer_restart_timeout(part, since_us + wait);
     }
+
     part->failures++;
     bool leaderless = part->leaderless;
     part->failed = part->wait = part->leaderless = part->elected = part->over_quota = false;
     part->retry_after_ms = 0;
+
     if (again) { /* move the failed batches to the front of the queue */
         struct batch_list back = part->sent;
         for (struct batch *b = back.head; b != NULL; b = b->next) {
             b->state = BATCH_READY;
         }
+
         back.tail->next = part->queue.head;
         part->queue.head = back.head;
+
         if (part->queue.tail == NULL) {
             part->queue.tail = back.tail;
         }
         part->sent = (struct batch_list){NULL, NULL};
     }
+
     /* Fail batches now whose delivery timeout would end during the backoff. */
     while (wait > 0 && part->queue.head != NULL && part->queue.head->last.code != STI_OK &&
            now + wait >= producer_batch_due_us(part->queue.head)) {
@@ -370,6 +407,7 @@ static void round_end(struct partition *part)
         (void)batch_list_remove(&part->queue, b);
         producer_batch_end(b, NULL, &err);
     }
+
     if (wait > 0 && !part->backing_off && part->queue.head != NULL) {
         part->backing_off = true;
         part->retry.fire = retry_fire;
@@ -477,6 +515,7 @@ static void expiry_reason(const struct batch *b, struct sti_err *err)
                           silent == NULL ? "" : silent->address,
                           silent == NULL ? "" : " does not respond");
     }
+
     err->traits &= ~STI_TRAIT_INDEFINITE; /* producer_batch_end sets it for a batch in doubt */
     if (producer_in_doubt(b) && err->code != b->last.code) {
         (void)sti_err_wrap(err, err->code, "%s-%d: no response, the records may be stored",
@@ -491,29 +530,35 @@ static bool batch_expire(struct batch *b)
     struct partition *part = b->part;
     const struct sti_producer *producer = part->topic->producer;
     struct sti_err err;
+
     if (b->state == BATCH_FINISHING || b->reported) {
         return false;
     }
+
     if (b->state == BATCH_SENT) {
         if (client_now_us() < producer_batch_due_us(b) + CLIENT_DEADLINE_SLACK_US) {
             return false; /* give the server time to report its own timeout */
         }
+
         (void)sti_err_set(&err, STI_E_TIMED_OUT, "%.100s-%d: no response from %.80s within %u ms",
                           part->topic->topic->name, part->index, part->stream->conn->address,
                           producer->config.delivery_timeout_ms);
         producer_batch_report(b, NULL, &err);
         b->reported = true; /* it stays in part->sent until its response arrives */
+
         if (producer->idempotent) {
             producer_stream_cancel(part->stream); /* so that later batches can be retried */
         }
         return true;
     }
+
     expiry_reason(b, &err);
     if (b->state == BATCH_OPEN) {
         (void)producer_open_take(part);
     } else if (!batch_list_remove(&part->queue, b)) {
         (void)batch_list_remove(&part->sent, b);
     }
+
     producer_batch_end(b, NULL, &err);
     return true;
 }
@@ -527,10 +572,12 @@ void producer_expiry_fire(struct client_timer *timer, bool cancelled)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, expiry);
     uint64_t timeout_us = (uint64_t)producer->config.delivery_timeout_ms * 1000u;
+
     pthread_mutex_lock(&producer->mu);
     producer->expiry_armed = false;
     id_check_throttled(producer);
     uint64_t now = client_now_us(), next = now + timeout_us;
+
     struct batch *b = cancelled ? NULL : batch_of(list_first(&producer->unreported));
     while (b != NULL && b->first_us + timeout_us <= now) {
         uint64_t due = producer_batch_due_us(b);
@@ -540,17 +587,21 @@ void producer_expiry_fire(struct client_timer *timer, bool cancelled)
             next = now + timeout_us;
             continue;
         }
+
         if (due <= now) {
             due = b->state == BATCH_SENT ? due + CLIENT_DEADLINE_SLACK_US : now + FINISH_WAIT_US;
         }
+
         next = MIN(next, due);
         b = batch_of(list_next(&producer->unreported, &b->node));
     }
+
     if (b != NULL && b->first_us + timeout_us < next) { /* newer batches time out later */
         next = b->first_us + timeout_us;
     }
     if (!cancelled && !list_is_empty(&producer->unreported)) {
         producer_expiry_arm(producer, next);
     }
+
     producer_busy_end(producer);
 }

@@ -46,6 +46,7 @@ static struct pstream *stream_get(struct sti_producer *producer, struct client_c
     while (s != NULL && s->conn != conn) {
         s = s->next;
     }
+
     if (s == NULL && conn != NULL && (s = calloc(1, sizeof *s)) != NULL) {
         s->producer = producer;
         s->conn = conn;
@@ -59,6 +60,7 @@ static struct pstream *stream_get(struct sti_producer *producer, struct client_c
         s->next = producer->streams;
         producer->streams = s;
     }
+
     return s;
 }
 
@@ -75,6 +77,7 @@ static struct pstream *stream_of(struct partition *part)
             producer_restart_timeout(part, part->stream == NULL ? 0 : part->stream->progress_us);
             part->resume_id = 0; /* request ids apply only to the old stream */
         }
+
         part->stream = s;
         part->version = version;
     }
@@ -85,6 +88,7 @@ static void ready_push(struct pstream *s, struct partition *part)
 {
     part->listed = true;
     part->ready_next = NULL;
+
     if (s->ready_tail != NULL) {
         s->ready_tail->ready_next = part;
     } else {
@@ -100,6 +104,7 @@ static struct partition *ready_pop(struct pstream *s)
     if (s->ready == NULL) {
         s->ready_tail = NULL;
     }
+
     part->listed = false;
     return part;
 }
@@ -124,6 +129,7 @@ struct pstream *producer_enlist(struct partition *part)
     if (part->listed || !may_send(part)) {
         return NULL; /* a listed partition is handled when its stream can write */
     }
+
     struct pstream *s = stream_of(part);
     if (s != NULL) {
         ready_push(s, part);
@@ -178,6 +184,7 @@ static void stream_retry_fire(struct client_timer *timer, bool cancelled)
 {
     struct pstream *s = STI_CONTAINER_OF(timer, struct pstream, retry);
     (void)cancelled;
+
     pthread_mutex_lock(&s->producer->mu);
     s->backing_off = false;
     s->not_before_us = 0;
@@ -193,18 +200,22 @@ static void stream_failed(struct pstream *s, const struct client_failure *failur
         !client_may_retry(failure->err.traits, true)) {
         producer_fail_queued(s->producer, &failure->err); /* do not wait for the timeout */
     }
+
     s->state = PSTREAM_CLOSED;
     if (failure == NULL || failure->at_once) {
         return;
     }
+
     s->last = failure->err;
     s->elections = atomic_load(&client->elections);
     s->not_before_us =
         client_now_us() + client_backoff_us(client, s->failures++, failure->retry_after_ms);
+
     if (failure->over_quota) {
         s->progress_us = s->not_before_us; /* the delivery timeouts start again then */
         client_notify_throttled(client, failure);
     }
+
     for (struct partition *part = s->ready; part != NULL; part = part->ready_next) {
         if (part == s->ready || part->topic != s->ready->topic) {
             client_topic_refresh_start(part->topic->topic); /* the leader may have changed */
@@ -217,6 +228,7 @@ static void stream_ops(struct pstream *s)
     grpc_op init = {.op = GRPC_OP_SEND_INITIAL_METADATA};
     grpc_op recv[2] = {{.op = GRPC_OP_RECV_INITIAL_METADATA}, {.op = GRPC_OP_RECV_MESSAGE}};
     grpc_op status = {.op = GRPC_OP_RECV_STATUS_ON_CLIENT};
+
     init.data.send_initial_metadata.count = client_metadata(s->metadata, &s->connect);
     init.data.send_initial_metadata.metadata = s->metadata;
     recv[0].data.recv_initial_metadata.recv_initial_metadata = &s->initial;
@@ -225,6 +237,7 @@ static void stream_ops(struct pstream *s)
     status.data.recv_status_on_client.status = &s->status;
     status.data.recv_status_on_client.status_details = &s->details;
     s->ops = 3;
+
     if (client_batch_start(s->call, &init, 1, &s->init_tag) != GRPC_CALL_OK ||
         client_batch_start(s->call, recv, 2, &s->recv_tag) != GRPC_CALL_OK ||
         client_batch_start(s->call, &status, 1, &s->status_tag) != GRPC_CALL_OK) {
@@ -236,6 +249,7 @@ static void stream_connected(struct client_connect *connect, const struct client
 {
     struct pstream *s = STI_CONTAINER_OF(connect, struct pstream, connect);
     struct sti_producer *producer = s->producer;
+
     pthread_mutex_lock(&producer->mu);
     if (failure != NULL || producer->closing) {
         stream_failed(s, failure);
@@ -255,6 +269,7 @@ static void stream_connected(struct client_connect *connect, const struct client
         stream_ops(s);
         stream_pump(s);
     }
+
     producer_busy_end(producer);
 }
 
@@ -264,17 +279,21 @@ static void stream_open(struct pstream *s)
     if (s->backing_off || producer->closing) {
         return;
     }
+
     if (client_now_us() < s->not_before_us &&
         s->elections == atomic_load(&producer->client->elections)) {
         s->backing_off = true;
         producer_timer_start(producer, &s->retry, s->not_before_us);
         return;
     }
+
     s->state = PSTREAM_CONNECTING;
     producer->busy++;
     pthread_mutex_unlock(&producer->mu);
+
     client_connect_start(&s->connect, s->conn,
                          client_due_us(MIN(producer->config.delivery_timeout_ms, CONNECT_MS)));
+
     pthread_mutex_lock(&producer->mu);
 }
 
@@ -298,15 +317,18 @@ static bool can_join_request(struct pstream *s, struct partition *part)
     if (!may_send(part)) {
         return false; /* it is kicked when that changes */
     }
+
     struct pstream *to = part->pending == 0 ? stream_of(part) : s;
     if (to == NULL) {
         return false; /* out of memory: the next record or response tries again */
     }
+
     if (to != s) { /* the leader has moved */
         ready_push(to, part);
         s->producer->moved = true;
         return false;
     }
+
     if (part->resume_id > stream_responded(s)) {
         ready_push(s, part); /* it waits for an outstanding response */
         return false;
@@ -317,6 +339,7 @@ static bool can_join_request(struct pstream *s, struct partition *part)
 static void request_add(struct request *req, struct partition *part, uint64_t id)
 {
     struct batch *b = producer_take(part);
+
     b->id = id;
     b->state = b->state == BATCH_READY ? BATCH_SENT : BATCH_FINISHING;
     part->resume_id = 0;
@@ -330,38 +353,48 @@ static struct request *request_gather(struct pstream *s)
 {
     uint64_t bytes = 0, most = MESSAGE_BYTES;
     struct partition *last = s->ready_tail; /* stop here: later entries were queued again */
+
     struct request *req = calloc(1, sizeof *req + MESSAGE_ROWS * sizeof(struct batch *));
     for (bool more = req != NULL; more && req->count < MESSAGE_ROWS;) {
         struct partition *part = ready_pop(s);
         more = part != last;
+
         if (!can_join_request(s, part)) {
             continue;
         }
+
         /* The whole message must stay within the smallest max.message.bytes of its topics. */
         uint64_t len = next_len(part) + CLIENT_PRODUCE_ROW_MAX;
         uint64_t limit = part->topic->message_bytes_max;
+
         most = MIN(most, limit);
         if (req->count > 0 && bytes + len > most) {
             ready_push(s, part);
             break;
         }
+
         request_add(req, part, s->last_id + 1);
         bytes += len;
+
         if (may_send(part)) {
             ready_push(s, part);
         }
     }
+
     if (req == NULL || req->count == 0) {
         free(req);
         return NULL;
     }
+
     req->id = ++s->last_id;
     req->since_us = client_now_us();
+
     if (s->requests_tail != NULL) {
         s->requests_tail->next = req;
     } else {
         s->requests = req;
     }
+
     s->requests_tail = req;
     return req;
 }
@@ -384,6 +417,7 @@ static size_t put_header(uint8_t to[STI_BATCH_HEADER_LEN], const struct batch *b
 static uint32_t request_timeout_ms(const struct request *req)
 {
     uint64_t now = client_now_us(), due = now;
+
     for (size_t i = 0; i < req->count; i++) {
         uint64_t mine = producer_batch_due_us(req->rows[i]);
         due = MAX(due, mine);
@@ -410,12 +444,14 @@ static grpc_byte_buffer *request_encode(const struct pstream *s, const struct re
                                        .replicas_min = config->replicas_min,
                                        .replicas_synced_min = config->replicas_synced_min};
     Streamit__V1__Transaction transaction = STREAMIT__V1__TRANSACTION__INIT;
+
     if (producer_is_transactional(s->producer)) {
         transaction.id = s->producer->transaction.id;
         transaction.producer_id = req->rows[0]->part->id;
         transaction.epoch = req->rows[0]->epoch;
         head.transaction = &transaction;
     }
+
     len = client_encode_produce_head(text, &head);
     for (size_t i = 0; i < req->count; i++) {
         struct batch *b = req->rows[i];
@@ -426,6 +462,7 @@ static grpc_byte_buffer *request_encode(const struct pstream *s, const struct re
         slices[count++] = producer_batch_slice(b);
         len = 0;
     }
+
     grpc_byte_buffer *out = grpc_raw_byte_buffer_create(slices, count);
     while (count > 0) {
         grpc_slice_unref(slices[--count]);
@@ -446,12 +483,15 @@ static bool request_finish(struct pstream *s, struct request *req)
             pthread_mutex_lock(&s->producer->mu);
         }
     }
+
     for (size_t i = 0; i < count; i++) {
         struct batch *b = req->rows[i];
         b->state = BATCH_SENT;
+
         if (b->sent_us == 0) {
             b->sent_us = req->since_us;
         }
+
         if (b->finish_status == STI_OK) {
             producer_assign_sequence(b);
             produce_window_enter(&b->part->in_flight, b->len, req->since_us);
@@ -465,6 +505,7 @@ static bool request_finish(struct pstream *s, struct request *req)
             producer_resume(part);
         }
     }
+
     req->count = kept;
     return kept > 0;
 }
@@ -476,6 +517,7 @@ static void request_unlink(struct pstream *s, struct request *req)
         before = *at;
         at = &before->next;
     }
+
     *at = req->next;
     if (before == NULL && req->next != NULL) {
         req->next->since_us = client_now_us();
@@ -494,6 +536,7 @@ static bool receive_claim(struct pstream *s)
     if (s->receiving || s->requests == NULL) {
         return false;
     }
+
     s->receiving = true;
     s->ops++;
     return true;
@@ -520,12 +563,15 @@ static bool stream_write(struct pstream *s)
 {
     struct sti_producer *producer = s->producer;
     uint64_t answered = stream_responded(s) > s->opened_id ? stream_responded(s) : 0;
+
     struct request *req = request_gather(s);
     if (req == NULL) {
         return false;
     }
+
     s->sending = true;
     s->ops++; /* keeps the call alive while the lock is released */
+
     if (!request_finish(s, req)) {
         request_unlink(s, req);
         free(req);
@@ -533,18 +579,22 @@ static bool stream_write(struct pstream *s)
         send_end(s);
         return true;
     }
+
     uint32_t timeout_ms = request_timeout_ms(req);
     bool receives = receive_claim(s);
     pthread_mutex_unlock(&producer->mu);
+
     grpc_op op = {.op = GRPC_OP_SEND_MESSAGE};
     s->out = request_encode(s, req, answered, timeout_ms);
     op.data.send_message.send_message = s->out;
+
     if (client_batch_start(s->call, &op, 1, &s->send_tag) != GRPC_CALL_OK) {
         abort(); /* gRPC fails here only on API misuse */
     }
     if (receives) {
         receive_start(s);
     }
+
     pthread_mutex_lock(&producer->mu);
     return true;
 }
@@ -554,18 +604,22 @@ static void stream_pump(struct pstream *s)
 {
     STI_ASSERT_LOCKED(&s->producer->mu);
     struct sti_producer *producer = s->producer;
+
     producer->busy++;
     if (s->state == PSTREAM_CLOSED && s->ready != NULL) {
         stream_open(s);
     }
+
     while (s->state == PSTREAM_OPEN && !s->sending && s->ready != NULL && stream_write(s)) {
     }
+
     while (producer->moved) {
         producer->moved = false;
         for (struct pstream *other = producer->streams; other != NULL; other = other->next) {
             stream_pump(other); /* also `s`: another thread may have moved a partition here */
         }
     }
+
     producer->busy--; /* no wakeup is needed: the caller is also busy */
 }
 
@@ -585,7 +639,9 @@ static void send_complete(struct client_tag *tag, bool ok)
 {
     struct pstream *s = STI_CONTAINER_OF(tag, struct pstream, send_tag);
     (void)ok;
+
     grpc_byte_buffer_destroy(s->out);
+
     pthread_mutex_lock(&s->producer->mu);
     s->producer->busy++;
     send_end(s);
@@ -604,17 +660,21 @@ static bool response_take(struct pstream *s, const Streamit__V1__ProduceStreamRe
         while (req != NULL && req->id < result->id) {
             req = req->next;
         }
+
         if (req == NULL || req->id != result->id || req->count != result->n_partitions) {
             return false;
         }
+
         request_unlink(s, req);
         s->failures = 0;
         s->has_response = true;
+
         for (size_t row = 0; row < req->count; row++) {
             producer_on_result(req->rows[row], result->partitions[row], NULL);
         }
         free(req);
     }
+
     return true;
 }
 
@@ -635,6 +695,7 @@ static void recv_complete(struct client_tag *tag, bool ok)
     grpc_byte_buffer *in = s->in;
     Streamit__V1__ProduceStreamResponse *m = NULL;
     bool good = ok && in != NULL;
+
     s->in = NULL;
     if (good) {
         size_t len = 0;
@@ -642,11 +703,14 @@ static void recv_complete(struct client_tag *tag, bool ok)
         m = data == NULL ? NULL : streamit__v1__produce_stream_response__unpack(NULL, len, data);
         free(data);
     }
+
     if (in != NULL) {
         grpc_byte_buffer_destroy(in);
     }
+
     pthread_mutex_lock(&producer->mu);
     producer->busy++;
+
     if (good) {
         s->receiving = false;
         if (producer->outstanding == 1) {
@@ -654,21 +718,26 @@ static void recv_complete(struct client_tag *tag, bool ok)
              * it wakes the server's CPU while the next request is built. */
             receive_next(s);
         }
+
         s->last_response_us = client_now_us();
         client_conn_record_status(s->conn, STI_OK);
         s->answering = true;
         bool understood = m != NULL && response_take(s, m);
         s->answering = false;
+
         if (!understood && s->state == PSTREAM_OPEN) {
             s->state = PSTREAM_ENDING;
             (void)grpc_call_cancel_with_status(s->call, GRPC_STATUS_INTERNAL,
                                                "the response cannot be understood", NULL);
         }
+
         stream_pump(s);
         receive_next(s);
     }
+
     stream_op_done(s);
     producer_busy_end(producer);
+
     if (m != NULL) {
         streamit__v1__produce_stream_response__free_unpacked(m, NULL);
     }
@@ -682,6 +751,7 @@ static void stream_silent(struct pstream *s)
 {
     static const struct client_failure no_hint;
     bool moved = false;
+
     client_conn_record_status(s->conn, STI_E_TIMED_OUT);
     for (const struct request *req = s->requests; req != NULL && !moved; req = req->next) {
         for (size_t row = 0; row < req->count && !moved; row++) {
@@ -689,6 +759,7 @@ static void stream_silent(struct pstream *s)
             moved = client_topic_leader_moved(part->topic->topic, part->index, s->conn, &no_hint);
         }
     }
+
     if (moved) {
         producer_stream_cancel(s);
     }
@@ -698,8 +769,10 @@ static void silence_fire(struct client_timer *timer, bool cancelled)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, silence);
     (void)cancelled;
+
     pthread_mutex_lock(&producer->mu);
     producer->silence_armed = false;
+
     for (struct pstream *s = producer->streams; s != NULL && !producer->closing; s = s->next) {
         uint64_t since = s->requests == NULL ? UINT64_MAX : s->requests->since_us;
         since = MAX(since, s->last_response_us);
@@ -709,6 +782,7 @@ static void silence_fire(struct client_timer *timer, bool cancelled)
             stream_release(s); /* there may be a new leader by now */
         }
     }
+
     if (producer->outstanding > 0) {
         producer_silence_watch(producer);
     }
@@ -733,10 +807,12 @@ static void stream_end_failure(struct pstream *s, struct client_failure *out)
 {
     size_t trailer_len = 0;
     const uint8_t *trailer = client_trailer(&s->trailing, &trailer_len);
+
     client_failure_from_status(out, s->conn->address, s->status,
                                (const char *)GRPC_SLICE_START_PTR(s->details),
                                GRPC_SLICE_LENGTH(s->details), trailer, trailer_len);
     client_auth_on_failure(&s->connect, out);
+
     /* A listener drains its streams when a reload replaces it, and its successor is ready then. The
      * delay that every UNAVAILABLE asks for applies only if the next stream delivers no result. */
     if (s->has_response && out->has_response && out->err.code == STI_E_UNAVAILABLE) {
@@ -753,6 +829,7 @@ static void stream_end_failure(struct pstream *s, struct client_failure *out)
 static const struct request *too_large(const struct request *list, const struct sti_err *err)
 {
     const struct request *largest = NULL;
+
     if (err->code == STI_E_MESSAGE_TOO_LARGE) {
         for (largest = list; list != NULL; list = list->next) {
             if (list->rows[0]->len > largest->rows[0]->len) {
@@ -769,17 +846,21 @@ static void requests_fail(struct pstream *s, const struct client_failure *failur
     struct request *list = s->requests;
     const struct request *refused = too_large(list, &failure->err);
     bool none_executed = failure->err.code == STI_E_UNAUTHENTICATED || failure->other_cluster;
+
     s->requests = s->requests_tail = NULL;
     while (list != NULL) {
         struct request *req = list;
         list = req->next;
+
         for (size_t row = 0; row < req->count; row++) {
             struct batch *b = req->rows[row];
             struct client_failure lost = *failure;
+
             if ((req == refused || none_executed) && !s->purged) {
                 producer_on_result(b, NULL, &lost); /* the batch is known not to be stored */
                 continue;
             }
+
             if (s->purged) {
                 (void)sti_err_set(&lost.err, STI_E_CANCELLED,
                                   "%s-%d: cancelled while it was under way",
@@ -790,6 +871,7 @@ static void requests_fail(struct pstream *s, const struct client_failure *failur
                                   "%s-%d: no response, the records may be stored: %.150s",
                                   b->part->topic->topic->name, b->part->index, failure->err.msg);
             }
+
             lost.err.traits |= STI_TRAIT_INDEFINITE;
             producer_on_result(b, NULL, &lost);
         }
@@ -801,16 +883,19 @@ static void stream_ended(struct pstream *s)
 {
     struct client_failure failure;
     bool in_order = s->producer->closing && s->requests == NULL;
+
     stream_end_failure(s, &failure);
     if (!s->purged && !s->producer->closing) {
         client_conn_record_status(s->conn, failure.err.code);
     }
+
     grpc_call *call = s->call;
     s->call = NULL;
     grpc_metadata_array_destroy(&s->initial);
     grpc_metadata_array_destroy(&s->trailing);
     grpc_slice_unref(s->details);
     grpc_call_unref(call);
+
     /* The state CONNECTING keeps the stream from reopening while batches are reported. */
     s->state = PSTREAM_CONNECTING;
     requests_fail(s, &failure);
@@ -839,6 +924,7 @@ static void status_complete(struct client_tag *tag, bool ok)
 {
     struct pstream *s = STI_CONTAINER_OF(tag, struct pstream, status_tag);
     (void)ok;
+
     pthread_mutex_lock(&s->producer->mu);
     s->has_status = true;
     s->state = PSTREAM_ENDING;
@@ -876,10 +962,12 @@ static bool all_closed(const struct sti_producer *producer)
 void producer_streams_close(struct sti_producer *producer)
 {
     uint64_t due = client_due_us(CLOSE_WAIT_MS);
+
     for (struct pstream *s = producer->streams; s != NULL; s = s->next) {
         if (s->backing_off) {
             client_timer_cancel(producer->client, &s->retry);
         }
+
         if (s->call != NULL && s->state == PSTREAM_OPEN && !s->sending) {
             grpc_op op = {.op = GRPC_OP_SEND_CLOSE_FROM_CLIENT};
             s->close_tag.complete = close_complete;
@@ -890,6 +978,7 @@ void producer_streams_close(struct sti_producer *producer)
             }
         }
     }
+
     producer->waiting++;
     while (!all_closed(producer)) {
         if (due != 0 && !client_cond_wait_until(&producer->changed, &producer->mu, due)) {
@@ -903,6 +992,7 @@ void producer_streams_close(struct sti_producer *producer)
             pthread_cond_wait(&producer->changed, &producer->mu);
         }
     }
+
     producer->waiting--;
 }
 

@@ -12,17 +12,20 @@ static bool topic_grow(struct sti_producer_topic *topic, int32_t count)
     if (grown == NULL) {
         return false;
     }
+
     topic->parts = grown;
     while (topic->count < count) {
         struct partition *part = calloc(1, sizeof *part);
         if (part == NULL) {
             return false;
         }
+
         part->topic = topic;
         part->index = topic->count;
         producer_partition_init(part);
         topic->parts[topic->count++] = part;
     }
+
     return true;
 }
 
@@ -32,6 +35,7 @@ static void topic_begin(struct sti_producer_topic *topic, const uint8_t id[16], 
     memcpy(topic->id, id, sizeof topic->id);
     topic->usable = count;
     topic->sticky = (int32_t)(client_now_us() % (uint64_t)count);
+
     for (int32_t i = 0; i < topic->count; i++) {
         topic->parts[i]->acked_end = 0; /* offsets start again, and that is no loss */
         topic->parts[i]->lost = false;
@@ -41,19 +45,24 @@ static void topic_begin(struct sti_producer_topic *topic, const uint8_t id[16], 
 void producer_topic_update(struct sti_producer_topic *topic)
 {
     struct client_topic *known = topic->topic;
+
     pthread_mutex_lock(&known->mu);
     int32_t count = atomic_load(&known->count);
     atomic_store(&topic->message_bytes_max, known->message_bytes_max);
+
     if (count > 0 && (count <= topic->count || topic_grow(topic, count))) {
         if (topic->usable == 0 || memcmp(topic->id, known->id, sizeof topic->id) != 0) {
             topic_begin(topic, known->id, count);
         }
+
         topic->usable = MAX(topic->usable, count); /* a server may not know new partitions yet */
         topic->any_offline = false;
+
         for (int32_t i = 0; i < count; i++) {
             topic->parts[i]->offline = known->leaders[i].conn == NULL;
             topic->any_offline = topic->any_offline || topic->parts[i]->offline;
         }
+
         if (topic->parts[topic->sticky]->offline) {
             producer_sticky_move(topic);
         }
@@ -67,9 +76,11 @@ void producer_topic_free(struct sti_producer_topic *topic)
     if (topic == NULL) {
         return;
     }
+
     for (int32_t i = 0; i < topic->count; i++) {
         free(topic->parts[i]);
     }
+
     free(topic->parts);
     free(topic);
 }
@@ -87,16 +98,20 @@ int sti_producer_topic_open(struct sti_producer_topic **out, struct sti_producer
                             const char *name, struct sti_err *err)
 {
     uint32_t timeout_ms = producer->config.delivery_timeout_ms;
+
     pthread_mutex_lock(&producer->mu);
     *out = topic_find(producer, name);
     pthread_mutex_unlock(&producer->mu);
+
     if (*out != NULL) {
         return STI_OK;
     }
+
     struct client_topic *known = client_topic_get(producer->client, name);
     if (known == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "producer: out of memory");
     }
+
     int rc = client_topic_refresh(known, client_due_us(timeout_ms), err);
     if (rc == STI_E_UNKNOWN_TOPIC &&
         client_topic_auto_create(known, client_due_us(timeout_ms), err) == STI_OK) {
@@ -105,16 +120,19 @@ int sti_producer_topic_open(struct sti_producer_topic **out, struct sti_producer
     if (rc != STI_OK) {
         return rc;
     }
+
     struct sti_producer_topic *topic = calloc(1, sizeof *topic);
     if (topic != NULL) {
         topic->producer = producer;
         topic->topic = known;
         producer_topic_update(topic);
     }
+
     if (topic == NULL || topic->usable == 0) {
         producer_topic_free(topic);
         return sti_err_set(err, STI_E_NO_MEMORY, "producer: out of memory");
     }
+
     pthread_mutex_lock(&producer->mu);
     *out = topic_find(producer, name); /* another thread may have been faster */
     if (*out == NULL) {
@@ -124,6 +142,7 @@ int sti_producer_topic_open(struct sti_producer_topic **out, struct sti_producer
         topic = NULL;
     }
     pthread_mutex_unlock(&producer->mu);
+
     producer_topic_free(topic);
     return STI_OK;
 }

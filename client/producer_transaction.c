@@ -37,6 +37,7 @@ struct sti_err producer_transaction_failure(const struct sti_err *cause)
         code == STI_E_UNKNOWN_MEMBER || code == STI_E_NO_TRANSACTION) {
         (void)sti_err_set(&err, STI_E_MUST_ABORT, "%s: %.220s", sti_status_name(code), cause->msg);
     }
+
     err.traits = 0;
     return err;
 }
@@ -69,6 +70,7 @@ static void retry_or_close(struct sti_producer *producer, struct sti_err *err)
         err->traits |= STI_TRAIT_RETRIABLE;
         return;
     }
+
     err->traits |= STI_TRAIT_FATAL | (producer->transaction.in_doubt ? STI_TRAIT_INDEFINITE : 0u);
     producer->transaction.state = TRANSACTION_BROKEN;
     stop(producer, err);
@@ -100,7 +102,9 @@ static int request_run(struct sti_producer *producer, enum client_method method,
                                 .parse = producer_id_parse};
     sti_err_clear(err);
     pthread_mutex_unlock(&producer->mu);
+
     int rc = client_request_run(producer->client, &producer->id_request, err);
+
     pthread_mutex_lock(&producer->mu);
     producer->transaction.used = producer->transaction.used && rc != STI_OK;
     return rc;
@@ -110,6 +114,7 @@ static int init(struct sti_producer *producer, struct sti_err *err)
 {
     Streamit__V1__InitProducerRequest request = STREAMIT__V1__INIT_PRODUCER_REQUEST__INIT;
     Streamit__V1__Transaction previous = current(producer);
+
     request.transactional_id = previous.id;
     request.timeout_ms = producer->config.transaction_timeout_ms;
     request.previous = producer->id < 0 ? NULL : &previous;
@@ -131,10 +136,12 @@ static int end(struct sti_producer *producer, bool commit, uint32_t timeout_ms, 
 static void begin(struct sti_producer *producer, struct sti_err *err)
 {
     struct transaction *t = &producer->transaction;
+
     if (producer->id < 0 && init(producer, err) != STI_OK) {
         retry_or_close(producer, err);
         return;
     }
+
     t->state = TRANSACTION_OPEN;
     t->offsets_in_doubt = false;
 }
@@ -144,10 +151,12 @@ static void send_offsets(struct sti_producer *producer, struct sti_consumer *con
 {
     struct transaction *t = &producer->transaction;
     struct commit_transaction commit = {.name = current(producer)};
+
     if (producer->stopped) {
         *err = producer->stop_err;
         return;
     }
+
     if (t->offsets_in_doubt) {
         (void)sti_err_set(err, STI_E_MUST_ABORT,
                           "a delayed attempt to send earlier offsets could replace these");
@@ -155,12 +164,14 @@ static void send_offsets(struct sti_producer *producer, struct sti_consumer *con
         producer->flushing++; /* the records are stored while the offsets are */
         producer_kick_all(producer);
         pthread_mutex_unlock(&producer->mu);
+
         (void)commit_in_transaction(consumer, &commit, offsets, count, err);
         pthread_mutex_lock(&producer->mu);
         producer->flushing--;
         t->used = t->used || commit.sent;
         t->offsets_in_doubt = commit.in_doubt;
     }
+
     if (err->code != STI_OK) {
         fail(producer, err);
     }
@@ -172,13 +183,16 @@ static void decide(struct sti_producer *producer, struct sti_err *err)
     int rc = end(producer, true, producer->config.delivery_timeout_ms, err);
     bool refused = rc == STI_E_FENCED || rc == STI_E_UNKNOWN_PRODUCER ||
                    rc == STI_E_PERMISSION_DENIED || rc == STI_E_UNAUTHENTICATED;
+
     t->in_doubt = t->in_doubt || !refused || producer->id_request.failures > 1;
     struct sti_err cause = *err;
     bool aborted = rc == STI_E_MUST_ABORT || rc == STI_E_NO_TRANSACTION;
+
     /* An id that the coordinator has forgotten says nothing about an earlier attempt. */
     if (rc == STI_E_FENCED || (rc == STI_E_UNKNOWN_PRODUCER && !t->in_doubt)) {
         aborted = init(producer, err) == STI_OK;
     }
+
     t->in_doubt = t->in_doubt && rc != STI_OK && !aborted;
     if (rc == STI_OK) {
         t->state = TRANSACTION_IDLE;
@@ -201,6 +215,7 @@ static void commit(struct sti_producer *producer, struct sti_err *err)
                    : t->used         ? TRANSACTION_DECIDING
                                      : TRANSACTION_IDLE;
     }
+
     if (t->state == TRANSACTION_DECIDING) {
         decide(producer, err);
     } else if (producer->stopped) {
@@ -232,27 +247,33 @@ static void abort_open(struct sti_producer *producer, struct sti_consumer *consu
                        struct sti_err *err)
 {
     struct transaction *t = &producer->transaction;
+
     stop_for_abort(producer);
     int rc = t->used ? end(producer, false, producer->config.delivery_timeout_ms, err) : STI_OK;
     if (rc == STI_E_FENCED || rc == STI_E_UNKNOWN_PRODUCER) {
         rc = init(producer, err);
     }
+
     /* Most responses have arrived by now. The others would be of no use. */
     producer_streams_cancel(producer);
     producer->waiting++;
+
     while (!is_quiet(producer)) {
         pthread_cond_wait(&producer->changed, &producer->mu);
     }
+
     producer->waiting--;
     if (rc == STI_OK && consumer != NULL) {
         pthread_mutex_unlock(&producer->mu);
         rc = commit_rewind(consumer, err);
         pthread_mutex_lock(&producer->mu);
     }
+
     if (rc != STI_OK) {
         retry_or_close(producer, err);
         return;
     }
+
     t->state = TRANSACTION_IDLE;
     producer->stopped = false;
 }
@@ -260,6 +281,7 @@ static void abort_open(struct sti_producer *producer, struct sti_consumer *consu
 void producer_transaction_close(struct sti_producer *producer, uint32_t timeout_ms)
 {
     struct sti_err err;
+
     pthread_mutex_lock(&producer->mu);
     if (producer->transaction.state != TRANSACTION_BROKEN) {
         producer->busy++;
@@ -289,7 +311,9 @@ static bool enter(struct sti_producer *producer, const struct sti_consumer *cons
         [TRANSACTION_DECIDING] = "the transaction may be committed: repeat the commit",
         [TRANSACTION_ABORTING] = "the transaction is being aborted: repeat the abort"};
     struct transaction *t = &producer->transaction;
+
     sti_err_clear(err);
+
     pthread_mutex_lock(&producer->mu);
     if (client_on_poll_thread(producer->client)) {
         (void)sti_err_set(err, STI_E_WOULD_BLOCK, "not from a callback: the call would wait");
@@ -323,6 +347,7 @@ static void leave(struct sti_producer *producer)
 int sti_producer_begin(struct sti_producer *producer, struct sti_err *err)
 {
     struct sti_err own;
+
     if (enter(producer, NULL, IN(IDLE), &own)) {
         begin(producer, &own);
         leave(producer);
@@ -337,6 +362,7 @@ int sti_producer_send_offsets(struct sti_producer *producer, struct sti_consumer
     if (consumer == NULL) {
         return sti_err_set(err, STI_E_PRECONDITION, "offsets need a consumer");
     }
+
     if (enter(producer, consumer, IN(OPEN), &own)) {
         send_offsets(producer, consumer, offsets, count, &own);
         leave(producer);
@@ -347,6 +373,7 @@ int sti_producer_send_offsets(struct sti_producer *producer, struct sti_consumer
 int sti_producer_commit(struct sti_producer *producer, struct sti_err *err)
 {
     struct sti_err own;
+
     if (enter(producer, NULL, IN(OPEN) | IN(DECIDING), &own)) {
         commit(producer, &own);
         leave(producer);
@@ -358,6 +385,7 @@ int sti_producer_abort(struct sti_producer *producer, struct sti_consumer *consu
                        struct sti_err *err)
 {
     struct sti_err own;
+
     if (enter(producer, consumer, IN(OPEN) | IN(ABORTING), &own)) {
         abort_open(producer, consumer, &own);
         leave(producer);

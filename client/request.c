@@ -29,10 +29,13 @@ static void attempt(struct client_request *req);
 static void request_end(struct client_request *req, const struct sti_err *err)
 {
     struct sti_client *client = req->client;
+
     grpc_slice_unref(req->packed);
+
     /* Call `done` before the count falls, so that sti_client_free also waits for any request that
      * `done` starts. */
     req->done(req, err);
+
     pthread_mutex_lock(&client->mu);
     if (--client->requests_active == 0) {
         pthread_cond_broadcast(&client->idle);
@@ -64,19 +67,23 @@ bool client_coordinator_update(struct sti_client *client, struct client_coordina
 {
     struct client_conn *next = from; /* a success or a final refusal comes from the coordinator */
     uint64_t now = client_now_us();
+
     if (failure != NULL && failure->err.code != STI_E_UNAUTHENTICATED &&
         (failure->err.traits & (STI_TRAIT_REFRESH | STI_TRAIT_RETRIABLE)) != 0) {
         next =
             failure->leader_hint[0] == '\0' ? NULL : client_conn_get(client, failure->leader_hint);
     }
+
     pthread_mutex_lock(&client->mu);
     if (failure != NULL && failure->err.code == STI_E_TIMED_OUT) {
         coordinator->silent = from;
         coordinator->silent_until_us = now + SILENT_US;
     }
+
     if (next != from && next == coordinator->silent && now < coordinator->silent_until_us) {
         next = NULL;
     }
+
     coordinator->conn = next;
     pthread_mutex_unlock(&client->mu);
     return next != NULL && next != from;
@@ -90,6 +97,7 @@ static uint64_t throttle(struct client_request *req)
 {
     uint64_t wait_us = client_backoff_us(req->client, 0, req->failure.retry_after_ms);
     uint64_t throttled_us = client_now_us() - req->attempt_us + wait_us;
+
     req->due_us += throttled_us;
     if (req->store_due_us != 0 && req->store_due_us != UINT64_MAX) {
         req->store_due_us += throttled_us;
@@ -97,6 +105,7 @@ static uint64_t throttle(struct client_request *req)
     if (req->throttled_us != NULL) {
         atomic_fetch_add(req->throttled_us, throttled_us);
     }
+
     client_notify_throttled(req->client, &req->failure);
     return wait_us;
 }
@@ -105,26 +114,32 @@ static uint64_t throttle(struct client_request *req)
 static bool may_repeat(struct client_request *req, uint64_t *wait_us)
 {
     const struct sti_err *err = &req->failure.err;
+
     if (req->once || req->failure.at_once) {
         *wait_us = 0;
         return !req->once;
     }
+
     if (req->failure.over_quota && !req->closing) {
         *wait_us = throttle(req);
         return true;
     }
+
     uint32_t tried = ++req->failures;
     bool moved = req->coordinator != NULL &&
                  client_coordinator_update(req->client, req->coordinator, req->conn, &req->failure);
     bool others = tried < atomic_load(&req->client->conn_count);
     bool unknown = err->code == STI_E_UNKNOWN_TOPIC || err->code == STI_E_UNKNOWN_PARTITION;
     bool better = req->coordinator == NULL ? err->code != STI_E_THROTTLED && !req->fixed : moved;
+
     if (req->topic != NULL && (err->traits & STI_TRAIT_REFRESH) != 0) {
         better = client_topic_leader_moved(req->topic, req->partition, req->conn, &req->failure);
     }
+
     *wait_us = others && better
                    ? 0
                    : client_backoff_us(req->client, tried - 1, req->failure.retry_after_ms);
+
     if (unknown && req->idempotent) {
         return req->topic != NULL ? client_topic_leader_is_stale(req->topic, err->code, NULL)
                                   : others;
@@ -137,12 +152,14 @@ static bool may_repeat(struct client_request *req, uint64_t *wait_us)
         !others && client_now_us() > req->began_us + STORE_RETRY_US) {
         return false;
     }
+
     /* The new coordinator of a queue group refuses these for a whole session timeout. */
     if (req->failure.has_response && err->code == STI_E_UNAVAILABLE &&
         (req->method == CLIENT_RESET_OFFSETS || req->method == CLIENT_DELETE_GROUP ||
          req->method == CLIENT_DELETE_OFFSETS)) {
         client_notify_refused(req->client, req->began_us, err->msg);
     }
+
     client_notify_waiting(req->client, req->began_us);
     return client_may_retry(err->traits, req->idempotent);
 }
@@ -150,11 +167,13 @@ static bool may_repeat(struct client_request *req, uint64_t *wait_us)
 static void request_failed(struct client_request *req)
 {
     uint64_t wait;
+
     req->in_doubt = req->in_doubt || (req->failure.err.traits & STI_TRAIT_INDEFINITE) != 0;
     bool useful = may_repeat(req, &wait);
     if (useful) {
         req->failure.err = client_refusal_update(&req->refusal, req->conn, &req->failure);
     }
+
     pthread_mutex_lock(&req->client->mu);
     bool cancelled = req->cancelled;
     bool again = !cancelled && useful && client_now_us() + wait < req->due_us;
@@ -162,12 +181,14 @@ static void request_failed(struct client_request *req)
         client_timer_start(req->client, &req->retry, client_now_us() + wait);
     }
     pthread_mutex_unlock(&req->client->mu);
+
     if (!again) {
         if (cancelled) {
             uint32_t unknown = req->failure.err.traits & STI_TRAIT_INDEFINITE;
             req->failure.err.code = STI_E_CANCELLED;
             req->failure.err.traits = unknown;
         }
+
         struct sti_err err = req->failure.err;
         request_unlink(req);
         request_end(req, &err);
@@ -177,6 +198,7 @@ static void request_failed(struct client_request *req)
 static void retry_fire(struct client_timer *timer, bool cancelled)
 {
     struct client_request *req = STI_CONTAINER_OF(timer, struct client_request, retry);
+
     if (cancelled) {
         request_failed(req);
     } else {
@@ -195,6 +217,7 @@ int client_response_parse(struct client_request *req, const uint8_t *data, size_
     if (req->parse == NULL) {
         return STI_OK;
     }
+
     req->response =
         protobuf_c_message_unpack(client_method_descriptor(req->method)->output, NULL, len, data);
     int rc = req->response == NULL ? client_malformed(req) : req->parse(req);
@@ -208,6 +231,7 @@ static void attempt_done(struct client_call *call, grpc_byte_buffer *in,
 {
     struct client_request *req = STI_CONTAINER_OF(call, struct client_request, call);
     size_t len = 0;
+
     memset(&req->failure, 0, sizeof req->failure);
     if (failure != NULL) {
         req->failure = *failure;
@@ -217,21 +241,26 @@ static void attempt_done(struct client_call *call, grpc_byte_buffer *in,
         request_failed(req);
         return;
     }
+
     uint8_t *data = client_gather(in, &len);
     int rc = data == NULL ? sti_err_set(&req->failure.err, STI_E_NO_MEMORY,
                                         "client: no memory for an answer of %zu bytes", len)
                           : client_response_parse(req, data, len);
+
     if (req->secret && data != NULL) {
         explicit_bzero(data, len);
     }
+
     free(data);
     if (rc != STI_OK) {
         request_failed(req);
         return;
     }
+
     if (req->coordinator != NULL) {
         (void)client_coordinator_update(req->client, req->coordinator, req->conn, NULL);
     }
+
     request_unlink(req);
     request_end(req, NULL);
 }
@@ -239,7 +268,9 @@ static void attempt_done(struct client_call *call, grpc_byte_buffer *in,
 static void attempt(struct client_request *req)
 {
     uint64_t due = req->due_us;
+
     req->attempt_us = client_now_us();
+
     /* After a refused token, stay with the same server: it accepts the token that it issues. */
     if (!req->fixed && req->failure.err.code != STI_E_UNAUTHENTICATED) {
         req->conn = req->topic != NULL ? client_topic_leader(req->topic, req->partition)
@@ -247,6 +278,7 @@ static void attempt(struct client_request *req)
                         ? client_coordinator_conn(req->client, req->coordinator, req->conn)
                         : client_conn_any(req->client, req->conn);
     }
+
     if (req->idempotent && atomic_load(&req->client->conn_count) > 1) {
         uint32_t doubled =
             /* A coordinator may wait for replicas. */
@@ -255,6 +287,7 @@ static void attempt(struct client_request *req)
             client_now_us() + ((uint64_t)ATTEMPT_MIN_US << (doubled < 16 ? doubled : 16));
         due = MIN(due, most);
     }
+
     req->call.done = attempt_done;
     req->call.response_due_us = req->store_due_us;
     client_call_start(&req->call, req->conn, req->method,
@@ -266,10 +299,12 @@ static void attempt(struct client_request *req)
 void client_request_start(struct sti_client *client, struct client_request *req)
 {
     size_t len = protobuf_c_message_get_packed_size(req->message);
+
     req->client = client;
     if (req->due_us == 0) {
         req->due_us = client_due_us(client->config.timeout_ms);
     }
+
     req->packed = req->secret ? client_secret_slice(len) : grpc_slice_malloc(len);
     (void)protobuf_c_message_pack(req->message, GRPC_SLICE_START_PTR(req->packed));
     memset(&req->call, 0, sizeof req->call);
@@ -280,13 +315,16 @@ void client_request_start(struct sti_client *client, struct client_request *req)
     req->failures = 0;
     req->refusal.from = NULL;
     req->failure.err.code = STI_OK;
+
     pthread_mutex_lock(&client->mu);
     client->requests_active++;
+
     bool refused = req->cancelled = req->cancelled || client->stopping;
     if (!refused) {
         list_push_front(&client->requests, &req->node);
     }
     pthread_mutex_unlock(&client->mu);
+
     if (refused) {
         struct sti_err err;
         sti_err_set(&err, STI_E_CANCELLED, "client: the call was cancelled before it was sent");
@@ -301,6 +339,7 @@ void client_request_start(struct sti_client *client, struct client_request *req)
 static void cancel(struct sti_client *client, struct client_request *req)
 {
     STI_ASSERT_LOCKED(&client->mu);
+
     req->cancelled = true;
     if (list_is_linked(&req->node)) { /* the request is active */
         client_call_cancel(client, &req->call);
@@ -319,9 +358,11 @@ void client_requests_cancel(struct sti_client *client, bool stop)
 {
     pthread_mutex_lock(&client->mu);
     client->stopping = client->stopping || stop;
+
     LIST_FOR_EACH (req, &client->requests, struct client_request, node) {
         cancel(client, req);
     }
+
     while (stop && client->requests_active > 0) {
         pthread_cond_wait(&client->idle, &client->mu);
     }
@@ -339,11 +380,14 @@ struct waiter {
 static void waiter_done(struct client_request *req, const struct sti_err *err)
 {
     struct waiter *w = req->arg;
+
     pthread_mutex_lock(&w->mu);
     w->rc = err == NULL ? STI_OK : err->code;
+
     if (err != NULL && w->err != NULL) {
         *w->err = *err;
     }
+
     w->done = true;
     pthread_cond_signal(&w->cond);
     pthread_mutex_unlock(&w->mu);
@@ -355,16 +399,19 @@ int client_request_run(struct sti_client *client, struct client_request *req, st
     if (client_on_poll_thread(client)) {
         return sti_err_set(err, STI_E_WOULD_BLOCK, "not from a callback: the call would wait");
     }
+
     pthread_mutex_init(&w.mu, NULL);
     client_cond_init(&w.cond);
     req->done = waiter_done;
     req->arg = &w;
     client_request_start(client, req);
+
     pthread_mutex_lock(&w.mu);
     while (!w.done) {
         pthread_cond_wait(&w.cond, &w.mu);
     }
     pthread_mutex_unlock(&w.mu);
+
     pthread_mutex_destroy(&w.mu);
     pthread_cond_destroy(&w.cond);
     return w.rc;
@@ -384,6 +431,7 @@ void *client_result_new(struct client_request *req, size_t size)
         (void)client_no_memory(&req->failure.err);
         return NULL;
     }
+
     result->response = req->response;
     req->response = NULL;
     req->result = result->bytes;
@@ -406,6 +454,7 @@ int client_parse_response(struct client_request *req)
     if (response == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     *response = newest;
     return STI_OK;
 }
@@ -445,6 +494,7 @@ static int ring_run(struct sti_client *client, struct client_request *any,
 {
     struct client_request req = *any;
     int rc = client_request_run(client, &req, err);
+
     any->due_us = req.due_us;
     while (rc == STI_OK && req.result != NULL && !ring_closed(req.result)) {
         const char *address = next_node(req.result);
@@ -453,6 +503,7 @@ static int ring_run(struct sti_client *client, struct client_request *any,
                              "a server is too old to list groups: upgrade servers before clients");
             break;
         }
+
         struct client_response *responses = req.result;
         req = *any;
         req.result = responses;
@@ -463,9 +514,11 @@ static int ring_run(struct sti_client *client, struct client_request *any,
         rc = req.conn == NULL ? client_no_memory(err) : client_request_run(client, &req, err);
         any->due_us += req.due_us - due_us;
     }
+
     if (rc != STI_OK) {
         client_responses_free(req.result);
     }
+
     *out = rc == STI_OK ? req.result : NULL;
     return rc;
 }
@@ -481,11 +534,13 @@ int client_request_all_nodes(struct sti_client *client, enum client_method metho
                                  .parse = client_parse_response};
     struct sti_err own;
     int rc;
+
     do { /* the next attempt skips a node that has failed */
         sti_err_clear(&own);
         rc = ring_run(client, &any, out, &own);
     } while (rc != STI_OK && rc != STI_E_WOULD_BLOCK && client_may_retry(own.traits, true) &&
              client_now_us() < any.due_us && atomic_load(&client->connected));
+
     if (rc != STI_OK && err != NULL) {
         *err = own;
     }

@@ -27,6 +27,7 @@ gpr_timespec client_deadline(uint64_t due_us)
     if (due_us == UINT64_MAX) {
         return gpr_inf_future(GPR_CLOCK_MONOTONIC);
     }
+
     return gpr_time_add(
         gpr_now(GPR_CLOCK_MONOTONIC),
         gpr_time_from_micros(due_us > now ? (int64_t)(due_us - now) : 0, GPR_TIMESPAN));
@@ -39,6 +40,7 @@ static uint64_t jitter(void)
     if (state == 0) {
         state = (client_now_us() ^ (uint64_t)(uintptr_t)&state) | 1u;
     }
+
     state ^= state << 13; /* xorshift64 */
     state ^= state >> 7;
     state ^= state << 17;
@@ -51,9 +53,11 @@ uint64_t client_backoff_us(const struct sti_client *client, uint32_t failures,
     uint64_t most = (uint64_t)client->config.backoff_max_ms * 1000u;
     uint64_t backoff = (uint64_t)client->config.backoff_min_ms * 1000u;
     uint64_t retry_after_us = (uint64_t)retry_after_ms * 1000u;
+
     while (failures-- > 0 && backoff < most) {
         backoff *= 2;
     }
+
     backoff = MIN(backoff, most);
     backoff = backoff / 2 + jitter() % (backoff / 2 + 1);
     return retry_after_us > backoff ? retry_after_us + jitter() % (retry_after_us / 8 + 1)
@@ -70,16 +74,20 @@ static struct client_timer *heap_join(struct client_timer *a, struct client_time
     if (a == NULL || b == NULL) {
         return a == NULL ? b : a;
     }
+
     if (b->due_us < a->due_us) {
         struct client_timer *first = b;
         b = a;
         a = first;
     }
+
     b->next = a->child;
     b->link = &a->child;
+
     if (b->next != NULL) {
         b->next->link = &b->next;
     }
+
     a->child = b;
     return a;
 }
@@ -92,19 +100,23 @@ static struct client_timer *heap_gather(struct client_timer *list)
         struct client_timer *a = list, *b = a->next;
         list = b == NULL ? NULL : b->next;
         a->next = NULL;
+
         if (b != NULL) {
             b->next = NULL;
         }
+
         a = heap_join(a, b);
         a->next = pairs;
         pairs = a;
     }
+
     while (pairs != NULL) {
         struct client_timer *a = pairs;
         pairs = a->next;
         a->next = NULL;
         all = heap_join(all, a);
     }
+
     return all;
 }
 
@@ -127,10 +139,12 @@ static void heap_add(struct sti_client *client, struct client_timer *timer)
 static void heap_remove(struct sti_client *client, struct client_timer *timer)
 {
     STI_ASSERT_LOCKED(&client->timer_mu);
+
     *timer->link = timer->next;
     if (timer->next != NULL) {
         timer->next->link = timer->link;
     }
+
     timer->next = NULL;
     timer->armed = false;
     heap_root(client, heap_join(client->timers, heap_gather(timer->child)));
@@ -145,8 +159,10 @@ void client_timer_start(struct sti_client *client, struct client_timer *timer, u
     timer->due_us = due_us;
     timer->cancelled = false;
     heap_add(client, timer);
+
     bool first = client->timers == timer;
     pthread_mutex_unlock(&client->timer_mu);
+
     if (first) {
         client_wake(client);
     }
@@ -163,6 +179,7 @@ void client_timer_cancel(struct sti_client *client, struct client_timer *timer)
         heap_add(client, timer);
     }
     pthread_mutex_unlock(&client->timer_mu);
+
     if (armed) {
         client_wake(client);
     }
@@ -171,18 +188,22 @@ void client_timer_cancel(struct sti_client *client, struct client_timer *timer)
 void client_timers_on_new_leader(struct sti_client *client)
 {
     atomic_fetch_add(&client->elections, 1);
+
     pthread_mutex_lock(&client->timer_mu);
     struct client_timer *all = client->timers;
     client->timers = NULL;
+
     while (all != NULL) {
         struct client_timer *timer = all;
         all = timer->next;
+
         while (timer->child != NULL) {
             struct client_timer *child = timer->child;
             timer->child = child->next;
             child->next = all;
             all = child;
         }
+
         if (timer->awaits_leader) {
             timer->due_us = 0;
         }
@@ -199,10 +220,12 @@ uint64_t client_timers_fire(struct sti_client *client, uint64_t until_us)
         uint64_t due = timer == NULL ? UINT64_MAX : timer->due_us;
         bool now = timer != NULL && due <= until_us;
         bool cancelled = now && timer->cancelled;
+
         if (now) {
             heap_remove(client, timer);
         }
         pthread_mutex_unlock(&client->timer_mu);
+
         if (!now) {
             return due;
         }

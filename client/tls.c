@@ -26,6 +26,7 @@ static FILE *file_open(const char *what, const char *path, struct sti_err *err)
 {
     struct stat st;
     bool special = stat(path, &st) == 0 && !S_ISREG(st.st_mode);
+
     FILE *file = special ? NULL : fopen(path, "re");
     if (file == NULL) {
         (void)file_refuse(what, path, special ? "not a regular file" : strerror(errno), err);
@@ -43,8 +44,10 @@ static X509 *certificate_read(const char *what, const char *path, struct sti_err
     if (file == NULL) {
         return NULL;
     }
+
     X509 *certificate = PEM_read_X509_AUX(file, NULL, NULL, no_passphrase);
     (void)fclose(file);
+
     if (certificate == NULL) {
         (void)file_refuse(what, path, "the file has no certificate in PEM format", err);
     }
@@ -57,14 +60,17 @@ static int key_check(const char *path, const X509 *certificate, struct sti_err *
     if (file == NULL) {
         return STI_E_INVALID_ARGUMENT;
     }
+
     EVP_PKEY *key = PEM_read_PrivateKey(file, NULL, NULL, no_passphrase);
     (void)fclose(file);
     int rc = STI_OK;
+
     if (key == NULL) {
         rc = file_refuse("key", path, "the file has no unencrypted private key in PEM format", err);
     } else if (X509_check_private_key(certificate, key) != 1) {
         rc = file_refuse("key", path, "the key does not match the certificate", err);
     }
+
     EVP_PKEY_free(key);
     return rc;
 }
@@ -75,6 +81,7 @@ static int files_check(const struct sti_client_config *config, struct sti_err *e
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "TLS: a client certificate and its key must be given together");
     }
+
     if (config->tls_ca != NULL) {
         X509 *ca = certificate_read("CA", config->tls_ca, err);
         if (ca == NULL) {
@@ -82,13 +89,16 @@ static int files_check(const struct sti_client_config *config, struct sti_err *e
         }
         X509_free(ca);
     }
+
     if (config->tls_certificate == NULL) {
         return STI_OK;
     }
+
     X509 *own = certificate_read("certificate", config->tls_certificate, err);
     if (own == NULL) {
         return STI_E_INVALID_ARGUMENT;
     }
+
     int rc = X509_cmp_current_time(X509_get0_notAfter(own)) < 0
                  ? file_refuse("certificate", config->tls_certificate, "it has expired", err)
                  : key_check(config->tls_key, own, err);
@@ -133,9 +143,11 @@ static grpc_channel_credentials *credentials_create(const struct sti_client_conf
     if (config->tls_ca != NULL || config->tls_key != NULL) {
         files_watch(options, config);
     }
+
     grpc_tls_certificate_verifier *names = grpc_tls_certificate_verifier_host_name_create();
     grpc_tls_credentials_options_set_certificate_verifier(options, names);
     grpc_tls_certificate_verifier_release(names);
+
     /* The handshake verifies the host name, and no call names another host. */
     grpc_tls_credentials_options_set_check_call_host(options, 0);
     return grpc_tls_credentials_create(options); /* takes the options */
@@ -150,10 +162,12 @@ int client_tls_init(struct sti_client *client, const struct sti_client_config *c
         client->credentials = grpc_insecure_credentials_create();
         return STI_OK;
     }
+
     /* Threads of gRPC can still use OpenSSL while the process exits. */
     (void)OPENSSL_init_crypto(OPENSSL_INIT_NO_ATEXIT, NULL);
     int rc = files_check(config, err);
     ERR_clear_error();
+
     if (rc != STI_OK) {
         return rc;
     }

@@ -52,6 +52,7 @@ static void lookup_fire(struct client_timer *timer, bool cancelled)
 {
     struct client_topic *topic = STI_CONTAINER_OF(timer, struct client_topic, lookup_timer);
     (void)cancelled;
+
     pthread_mutex_lock(&topic->mu);
     topic->lookup_armed = false;
     pthread_mutex_unlock(&topic->mu);
@@ -66,6 +67,7 @@ static bool refresh_apply(struct client_topic *topic, struct client_refresh *r)
     int32_t known =
         memcmp(topic->id, r->id, sizeof topic->id) == 0 ? atomic_load(&topic->count) : 0;
     bool was_known = atomic_load(&topic->count) > 0, changed = false, lacking = false;
+
     for (int32_t i = 0; i < r->count; i++) {
         struct client_leader *leader = &r->leaders[i];
         struct client_leader before =
@@ -73,6 +75,7 @@ static bool refresh_apply(struct client_topic *topic, struct client_refresh *r)
         if (leader->epoch < before.epoch) {
             *leader = before; /* the server has not seen the latest election yet */
         }
+
         leader->acked = before.acked;
         leader->acked_epoch = before.acked_epoch;
         bool same = leader->conn == before.conn && leader->epoch == before.epoch;
@@ -81,6 +84,7 @@ static bool refresh_apply(struct client_topic *topic, struct client_refresh *r)
         changed = changed || !same;
         lacking = lacking || leader->suspect || !reachable(leader->conn);
     }
+
     free(topic->leaders);
     topic->leaders = r->leaders;
     r->leaders = NULL;
@@ -91,6 +95,7 @@ static bool refresh_apply(struct client_topic *topic, struct client_refresh *r)
     atomic_fetch_add(&topic->version, 1);
     topic->lookups = lacking && !changed && topic->lookups < LOOKUPS_MAX ? topic->lookups + 1 : 0;
     topic->last_server = lacking ? r->req.conn : NULL; /* the next lookup goes to another server */
+
     if (lacking && !topic->lookup_armed && (changed || topic->lookups > 0)) {
         uint32_t pauses =
             topic->lookups / 3 < BACKOFF_STEPS_MAX ? topic->lookups / 3 : BACKOFF_STEPS_MAX;
@@ -100,6 +105,7 @@ static bool refresh_apply(struct client_topic *topic, struct client_refresh *r)
         topic->lookup_timer.fire = lookup_fire;
         client_timer_start(topic->client, &topic->lookup_timer, client_now_us() + pause);
     }
+
     return changed && was_known;
 }
 
@@ -107,19 +113,24 @@ static bool refresh_apply(struct client_topic *topic, struct client_refresh *r)
 static void refresh_end(struct client_refresh *r, const struct sti_err *err)
 {
     struct client_topic *topic = r->topic;
+
     pthread_mutex_lock(&topic->mu);
     sti_err_clear(&topic->last);
+
     if (err != NULL) {
         topic->last = *err;
     }
+
     bool changed = err == NULL && refresh_apply(topic, r);
     topic->running = NULL;
     topic->refreshes++;
     pthread_cond_broadcast(&topic->refreshed);
     pthread_mutex_unlock(&topic->mu);
+
     if (changed) {
         client_timers_on_new_leader(topic->client);
     }
+
     free(r->leaders);
     free(r);
 }
@@ -131,6 +142,7 @@ bool client_topic_leader_moved(struct client_topic *topic, int32_t partition,
     struct client_conn *hint = hinted ? client_conn_get(topic->client, failure->leader_hint) : NULL;
     int32_t epoch = failure == NULL ? 0 : failure->leader_epoch;
     bool moved = false;
+
     pthread_mutex_lock(&topic->mu);
     if (partition < atomic_load(&topic->count)) {
         struct client_leader *leader = &topic->leaders[partition];
@@ -149,6 +161,7 @@ bool client_topic_leader_moved(struct client_topic *topic, int32_t partition,
         leader->suspect = leader->suspect || (failure != NULL && !moved);
     }
     pthread_mutex_unlock(&topic->mu);
+
     if (!moved && failure != NULL) {
         client_topic_refresh_start(topic);
     }
@@ -165,6 +178,7 @@ void client_topic_leader_acked(struct client_topic *topic, int32_t partition,
             *leader = (struct client_leader){.conn = conn, .epoch = epoch};
             atomic_fetch_add(&topic->version, 1);
         }
+
         if (epoch > 0 && epoch >= leader->acked_epoch) {
             leader->acked = conn;
             leader->acked_epoch = epoch;
@@ -177,6 +191,7 @@ bool client_topic_leader_is_former(struct client_topic *topic, int32_t partition
                                    const struct client_conn *conn)
 {
     bool former = false;
+
     pthread_mutex_lock(&topic->mu);
     if (partition < atomic_load(&topic->count)) {
         const struct client_leader *leader = &topic->leaders[partition];
@@ -193,6 +208,7 @@ bool client_topic_leader_is_stale(struct client_topic *topic, int code, const ui
         atomic_load(&topic->client->conn_count) == 1) {
         return false;
     }
+
     pthread_mutex_lock(&topic->mu);
     bool lags = atomic_load(&topic->count) > 0 && topic->last.code == STI_OK &&
                 (id == NULL || memcmp(id, any, sizeof any) == 0 ||
@@ -210,6 +226,7 @@ int client_topic_auto_create(struct client_topic *topic, uint64_t due_us, struct
                                  .message = &request.base,
                                  .idempotent = true,
                                  .due_us = due_us};
+
     request.topic = topic->name;
     return client_request_run(topic->client, &req, err);
 }
@@ -217,9 +234,11 @@ int client_topic_auto_create(struct client_topic *topic, uint64_t due_us, struct
 static void create_done(struct client_request *req, const struct sti_err *err)
 {
     struct client_topic *topic = STI_CONTAINER_OF(req, struct client_topic, create);
+
     pthread_mutex_lock(&topic->mu);
     topic->creating = false;
     pthread_mutex_unlock(&topic->mu);
+
     if (err == NULL) {
         client_topic_refresh_start(topic);
     }
@@ -228,10 +247,12 @@ static void create_done(struct client_request *req, const struct sti_err *err)
 void client_topic_auto_create_start(struct client_topic *topic)
 {
     Streamit__V1__FindLeaderRequest request = STREAMIT__V1__FIND_LEADER_REQUEST__INIT;
+
     pthread_mutex_lock(&topic->mu);
     bool start = topic->last.code == STI_E_UNKNOWN_TOPIC && !topic->creating;
     topic->creating = topic->creating || start;
     pthread_mutex_unlock(&topic->mu);
+
     if (start) {
         request.topic = topic->name;
         topic->create =
@@ -253,10 +274,12 @@ static struct client_conn **nodes_connect(struct sti_client *client,
     for (size_t i = 0; conns != NULL && i < m->n_nodes; i++) {
         const Streamit__V1__NodeAddress *node = m->nodes[i];
         char address[CLIENT_ADDRESS_SIZE];
+
         bool needed = atomic_load(&client->conn_count) < SERVERS_ENOUGH;
         for (size_t p = 0; !needed && p < m->topic->n_partitions; p++) {
             needed = m->topic->partitions[p]->leader == node->node_id;
         }
+
         client_address_format(address, node->host, node->port);
         conns[i] = needed ? client_conn_get(client, address) : NULL;
     }
@@ -271,22 +294,27 @@ static int cluster_learn(struct client_refresh *r, const Streamit__V1__DescribeT
 {
     struct sti_client *client = r->topic->client;
     struct client_cluster *known = atomic_load(&client->cluster);
+
     size_t len = strlen(m->cluster_id);
     if (len != sizeof known->id - 1 || strspn(m->cluster_id, "0123456789abcdef") != len ||
         (known != NULL && strcmp(known->id, m->cluster_id) == 0)) {
         return STI_OK; /* an older server sends no id */
     }
+
     uint8_t id[16];
     client_topic_id(r->topic, id);
+
     const ProtobufCBinaryData *found = &m->topic->topic_id;
     if (known != NULL && (found->len != sizeof id || memcmp(found->data, id, sizeof id) != 0)) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "%.100s belongs to another cluster",
                            r->req.conn->address);
     }
+
     struct client_cluster *cluster = malloc(sizeof *cluster);
     if (cluster == NULL) {
         return client_no_memory(err);
     }
+
     cluster->previous = known;
     memcpy(cluster->id, m->cluster_id, sizeof cluster->id);
     atomic_store(&client->cluster, cluster);
@@ -300,15 +328,18 @@ static int describe_parse(struct client_request *req)
     if (m->topic == NULL || m->topic->n_partitions == 0 || m->topic->n_partitions >= INT32_MAX) {
         return client_malformed(req);
     }
+
     int rc = cluster_learn(r, m, &req->failure.err);
     if (rc != STI_OK) {
         return rc;
     }
+
     struct client_conn **conns = nodes_connect(req->client, m);
     r->count = (int32_t)m->topic->n_partitions;
     free(r->leaders); /* left by an attempt that ran out of memory */
     r->leaders = calloc(m->topic->n_partitions, sizeof *r->leaders);
     r->message_bytes_max = MESSAGE_BYTES_DEFAULT;
+
     for (size_t i = 0; conns != NULL && r->leaders != NULL && i < m->topic->n_partitions; i++) {
         const Streamit__V1__PartitionDescription *p = m->topic->partitions[i];
         size_t node = 0;
@@ -317,16 +348,20 @@ static int describe_parse(struct client_request *req)
         }
         r->leaders[i] = (struct client_leader){.conn = conns[node], .epoch = p->leader_epoch};
     }
+
     bool complete = conns != NULL && r->leaders != NULL;
     free(conns);
+
     if (m->topic->topic_id.len == sizeof r->id) {
         memcpy(r->id, m->topic->topic_id.data, sizeof r->id);
     }
+
     for (size_t i = 0; i < m->topic->n_config; i++) {
         if (strcmp(m->topic->config[i]->key, "max.message.bytes") == 0) {
             r->message_bytes_max = strtoull(m->topic->config[i]->value, NULL, 10);
         }
     }
+
     return complete ? STI_OK : client_no_memory(&req->failure.err);
 }
 
@@ -340,9 +375,11 @@ static void refresh_begin(struct client_topic *topic, uint64_t due_us)
 {
     Streamit__V1__DescribeTopicRequest request = STREAMIT__V1__DESCRIBE_TOPIC_REQUEST__INIT;
     struct client_refresh *r = calloc(1, sizeof *r);
+
     pthread_mutex_lock(&topic->mu);
     bool running = topic->running != NULL;
     struct client_conn *last_server = topic->last_server;
+
     if (!running && r != NULL) {
         topic->running = r;
     } else if (!running) {
@@ -350,10 +387,12 @@ static void refresh_begin(struct client_topic *topic, uint64_t due_us)
         topic->refreshes++;
     }
     pthread_mutex_unlock(&topic->mu);
+
     if (running || r == NULL) {
         free(r);
         return;
     }
+
     r->topic = topic;
     request.name = topic->name;
     uint8_t id[16];
@@ -376,10 +415,13 @@ int client_topic_refresh(struct client_topic *topic, uint64_t due_us, struct sti
     if (client_on_poll_thread(topic->client)) {
         return sti_err_set(err, STI_E_WOULD_BLOCK, "topic %s: not from a callback", topic->name);
     }
+
     pthread_mutex_lock(&topic->mu);
     uint64_t seen = topic->refreshes, before_us = atomic_load(&topic->throttled_us);
     pthread_mutex_unlock(&topic->mu);
+
     refresh_begin(topic, due_us);
+
     pthread_mutex_lock(&topic->mu);
     bool in_time = true;
     while (topic->refreshes == seen && in_time) {
@@ -388,6 +430,7 @@ int client_topic_refresh(struct client_topic *topic, uint64_t due_us, struct sti
         in_time = client_cond_wait_until(&topic->refreshed, &topic->mu, until_us) ||
                   atomic_load(&topic->throttled_us) != throttled_us;
     }
+
     int rc = STI_OK;
     if (topic->refreshes == seen) {
         rc = sti_err_set(err, STI_E_TIMED_OUT, "topic %s: timed out looking up the topic",
@@ -407,6 +450,7 @@ void client_topic_refresh_start(struct client_topic *topic)
     pthread_mutex_lock(&topic->mu);
     bool soon = topic->lookup_armed;
     pthread_mutex_unlock(&topic->mu);
+
     if (!soon) {
         refresh_begin(topic, client_due_us(topic->client->config.timeout_ms));
     }
@@ -430,6 +474,7 @@ struct client_conn *client_topic_leader(struct client_topic *topic, int32_t part
 {
     pthread_mutex_lock(&topic->mu);
     struct client_conn *conn = NULL;
+
     if (partition < atomic_load(&topic->count)) {
         const struct client_leader *leader = &topic->leaders[partition];
         conn = leader->conn == NULL && reachable(leader->acked) ? leader->acked : leader->conn;
@@ -447,6 +492,7 @@ struct client_topic *client_topic_get(struct sti_client *client, const char *nam
     while (topic != NULL && strcmp(topic->name, name) != 0) {
         topic = topic->next;
     }
+
     if (topic == NULL && (topic = calloc(1, sizeof *topic)) != NULL) {
         topic->client = client;
         topic->name = strdup(name);
@@ -469,6 +515,7 @@ void client_topics_refresh_start(struct sti_client *client)
     pthread_mutex_lock(&client->mu);
     struct client_topic *topic = client->topics;
     pthread_mutex_unlock(&client->mu);
+
     for (; topic != NULL; topic = topic->next) { /* safe: the list only grows at its head */
         if (atomic_load(&topic->count) > 0) {
             client_topic_refresh_start(topic);

@@ -29,11 +29,13 @@ size_t client_encode_produce_head(uint8_t to[CLIENT_PRODUCE_HEAD_MAX],
                                   const struct client_produce_head *head)
 {
     size_t n = put_number(to, 1, head->id);
+
     n += put_number(to + n, 2, (uint64_t)head->acks);
     n += put_number(to + n, 3, head->timeout_ms);
     n += put_number(to + n, 4, of_int32(head->replicas_min));
     n += put_number(to + n, 5, of_int32(head->replicas_synced_min));
     n += put_number(to + n, 6, head->answered);
+
     if (head->transaction != NULL) {
         to[n++] = 7 << 3 | 2;
         n += store_uvarint(to + n, streamit__v1__transaction__get_packed_size(head->transaction));
@@ -53,6 +55,7 @@ size_t client_encode_produce_partition(uint8_t to[CLIENT_PRODUCE_ROW_MAX], const
     size_t row = 1 + uvarint_len(topic_len) + topic_len +
                  put_number(scratch, 2, of_int32(partition)) + 1 + uvarint_len(batch_len) +
                  batch_len + (has_id ? 2 + sizeof no_id : 0);
+
     to[n++] = 15 << 3 | 2;
     n += store_uvarint(to + n, row);
     to[n++] = 1 << 3 | 2;
@@ -60,12 +63,14 @@ size_t client_encode_produce_partition(uint8_t to[CLIENT_PRODUCE_ROW_MAX], const
     memcpy(to + n, topic, topic_len);
     n += topic_len;
     n += put_number(to + n, 2, of_int32(partition));
+
     if (has_id) {
         to[n++] = 3 << 3 | 2;
         to[n++] = sizeof no_id;
         memcpy(to + n, topic_id, sizeof no_id);
         n += sizeof no_id;
     }
+
     to[n++] = 15 << 3 | 2;
     return n + store_uvarint(to + n, batch_len);
 }
@@ -89,6 +94,7 @@ static size_t contiguous_len(struct client_cursor *at, size_t want)
         at->index++;
         at->pos = 0;
     }
+
     size_t have = GRPC_SLICE_LENGTH(at->slices[at->index]) - at->pos;
     return have < want ? have : want;
 }
@@ -99,16 +105,19 @@ bool client_cursor_copy(struct client_cursor *at, void *to, size_t len)
     if (len > at->left) {
         return false;
     }
+
     while (len > 0) {
         size_t n = contiguous_len(at, len);
         if (out != NULL) {
             memcpy(out, GRPC_SLICE_START_PTR(at->slices[at->index]) + at->pos, n);
             out += n;
         }
+
         at->pos += n;
         at->left -= n;
         len -= n;
     }
+
     return true;
 }
 
@@ -135,6 +144,7 @@ size_t client_cursor_take(struct client_cursor *at, size_t len, struct sti_slice
 static bool get_varint(struct client_cursor *at, uint64_t *out)
 {
     uint8_t byte;
+
     *out = 0;
     for (unsigned shift = 0; shift < 64 && client_cursor_copy(at, &byte, 1); shift += 7) {
         *out |= (uint64_t)(byte & 0x7f) << shift;
@@ -158,13 +168,16 @@ static bool get_field(struct client_cursor *at, struct field *f)
     if (!get_varint(at, &key)) {
         return false;
     }
+
     f->number = key >> 3;
     f->type = (unsigned)(key & 7);
     f->value = 0;
     f->data.left = 0;
+
     if (f->type == 0) {
         return get_varint(at, &f->value);
     }
+
     uint64_t len = f->type == 1 ? 8 : 4;
     if (f->type == 2 && !get_varint(at, &len)) {
         return false;
@@ -172,6 +185,7 @@ static bool get_field(struct client_cursor *at, struct field *f)
     if ((f->type != 1 && f->type != 2 && f->type != 5) || len > at->left) {
         return false;
     }
+
     f->data = *at;
     f->data.left = (size_t)len;
     return client_cursor_skip(at, (size_t)len);
@@ -184,10 +198,12 @@ static bool row_error(struct client_cursor at, struct client_fetch_partition *ro
     uint8_t *copy = len > (1u << 20) ? NULL : malloc(len + 1);
     bool read = copy != NULL && client_cursor_copy(&at, copy, len);
     Streamit__V1__Error *error = read ? streamit__v1__error__unpack(NULL, len, copy) : NULL;
+
     free(copy);
     if (error == NULL) {
         return false;
     }
+
     row->has_error = error->code != STREAMIT__V1__ERROR_CODE__OK;
     client_failure_from_error(&row->failure, error);
     streamit__v1__error__free_unpacked(error, NULL);
@@ -204,6 +220,7 @@ static bool decode_aborted(struct client_cursor at, struct sti_aborted *out)
 {
     int64_t *const values[] = {NULL, &out->producer_id, &out->first_offset, &out->last_offset};
     struct field f;
+
     *out = (struct sti_aborted){.producer_id = 0};
     while (at.left > 0) {
         if (!get_field(&at, &f)) {
@@ -220,6 +237,7 @@ void client_decode_aborted(const struct client_fetch_partition *row, struct sti_
 {
     struct client_cursor at = row->fields;
     struct field f;
+
     for (size_t i = 0; i < row->aborted_count && get_field(&at, &f);) {
         if (is_aborted(&f)) {
             (void)decode_aborted(f.data, &to[i++]);
@@ -231,12 +249,15 @@ static bool decode_row(struct client_cursor at, struct client_fetch_partition *r
 {
     struct field f;
     struct sti_aborted aborted;
+
     memset(row, 0, sizeof *row);
     row->fields = at;
+
     while (at.left > 0) {
         if (!get_field(&at, &f)) {
             return false;
         }
+
         if (f.number == 1 && f.type == 2) {
             size_t len = f.data.left;
             if (len >= sizeof row->topic || !client_cursor_copy(&f.data, row->topic, len)) {
@@ -269,6 +290,7 @@ static bool decode_row(struct client_cursor at, struct client_fetch_partition *r
             row->batches = f.data;
         }
     }
+
     row->failure.leader_epoch = row->leader_epoch;
     return true;
 }
@@ -278,10 +300,12 @@ bool client_decode_fetch(struct client_cursor message,
 {
     struct client_fetch_partition out;
     struct field f;
+
     while (message.left > 0) {
         if (!get_field(&message, &f)) {
             return false;
         }
+
         if (f.number == 15 && f.type == 2) {
             if (!decode_row(f.data, &out)) {
                 return false;
@@ -289,5 +313,6 @@ bool client_decode_fetch(struct client_cursor message,
             row(arg, &out);
         }
     }
+
     return true;
 }

@@ -132,6 +132,7 @@ static void stage_end(struct kernel_node *node, enum kernel_stage stage)
 static void log_stages(const struct kernel_node *node)
 {
     const struct kernel_stage_time *s = node->stages;
+
     kernel_log_event(node->args.log, STI_LOG_DEBUG, "start_stages",
                      "duration of each stage of the start",
                      STI_F_UINT("config_us", s[KERNEL_STAGE_CONFIG].us),
@@ -161,6 +162,7 @@ static int out_of_memory(int status)
 static int absolute(apr_pool_t *pool, const char *path, const char **out, struct sti_err *err)
 {
     char here[PATH_MAX];
+
     *out = path;
     if (path[0] == '/') {
         return STI_OK;
@@ -168,6 +170,7 @@ static int absolute(apr_pool_t *pool, const char *path, const char **out, struct
     if (getcwd(here, sizeof here) == NULL) {
         return sti_err_set(err, STI_E_IO, "cannot find the working directory: %s", strerror(errno));
     }
+
     *out = apr_pstrcat(pool, here, "/", path, NULL);
     return STI_OK;
 }
@@ -181,6 +184,7 @@ static int read_node_group(struct kernel_node *node, struct kernel_config *confi
     if (status != STI_OK) {
         return status;
     }
+
     node->conf = *(struct kernel_node_conf *)conf;
     if (node->conf.memory_bytes_max != 0 && node->conf.memory_bytes_max < MEMORY_BYTES_MIN) {
         return sti_err_set(err, STI_E_CONFIG,
@@ -188,6 +192,7 @@ static int read_node_group(struct kernel_node *node, struct kernel_config *confi
                            " bytes are too few: set at least 32M, or 0 for the default",
                            node->conf.memory_bytes_max);
     }
+
     kernel_log_level_set(node->args.log, node->conf.log_level);
     status = absolute(node->pool, node->conf.data_dir, &node->data_dir, err);
     if (status == STI_OK && node->conf.plugin_dir == NULL) {
@@ -195,6 +200,7 @@ static int read_node_group(struct kernel_node *node, struct kernel_config *confi
     } else if (status == STI_OK) {
         status = absolute(node->pool, node->conf.plugin_dir, &node->plugin_dir, err);
     }
+
     return status;
 }
 
@@ -206,11 +212,13 @@ int kernel_node_folder(const char *config_path, char **data_dir, int32_t *node_i
     apr_pool_t *pool;
     void *conf = NULL;
     const char *path;
+
     *data_dir = NULL;
     if (apr_initialize() != APR_SUCCESS ||
         apr_pool_create_ex(&pool, NULL, out_of_memory, NULL) != APR_SUCCESS) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     int status = kernel_config_read(pool, config_path, NULL, 0, groups, roots, &config, err);
     if (status == STI_OK) {
         status = kernel_config_section(config, pool, "node", "node", kernel_node_options,
@@ -219,11 +227,13 @@ int kernel_node_folder(const char *config_path, char **data_dir, int32_t *node_i
     if (status == STI_OK) {
         status = absolute(pool, ((struct kernel_node_conf *)conf)->data_dir, &path, err);
     }
+
     if (status == STI_OK) {
         *node_id = (int32_t)((struct kernel_node_conf *)conf)->node_id;
         *data_dir = strdup(path);
         status = *data_dir != NULL ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     apr_pool_destroy(pool);
     apr_terminate();
     return status;
@@ -233,6 +243,7 @@ struct kernel_instance *kernel_instance_new(struct kernel_node *node, apr_pool_t
                                             const char *name, const char *section)
 {
     struct kernel_instance *item = apr_pcalloc(pool, sizeof *item);
+
     apr_pool_create(&item->pool, node->pool);
     item->name = apr_pstrdup(pool, name);
     item->section = apr_pstrdup(pool, section);
@@ -263,6 +274,7 @@ static int load_builtins(struct kernel_node *node, struct kernel_config *config,
     for (size_t i = 0; node->builtin_names[i] != NULL; i++) {
         const char *name = node->builtin_names[i];
         struct kernel_instance *item = add_instance(node, name, name);
+
         int status = kernel_loader_builtin(item->pool, node->args.builtins[i], &item->plugin, err);
         if (status == STI_OK) {
             status = fill_section(config, item, err);
@@ -279,17 +291,21 @@ static int load_one(struct kernel_node *node, struct kernel_config *config, cons
 {
     const char *section = apr_pstrcat(node->pool, "plugins.", name, NULL);
     const char *file, *where;
+
     int status = kernel_config_instance_file(config, node->pool, name, &file, &where, err);
     if (status != STI_OK) {
         return status;
     }
+
     struct kernel_instance *item = add_instance(node, name, section);
     struct sti_err cause = {0};
     status = kernel_loader_open(node->pool, node->plugin_dir, file, &item->plugin, &cause);
     kernel_loader_note(node->mapped, &item->plugin);
+
     if (status == STI_OK) {
         return fill_section(config, item, err);
     }
+
     if (item->plugin.optional) {
         kernel_log_event(node->args.log, STI_LOG_WARN, "plugin_left_out",
                          "an optional plugin was refused and is not loaded",
@@ -299,6 +315,7 @@ static int load_one(struct kernel_node *node, struct kernel_config *config, cons
         apr_pool_destroy(item->pool);
         return STI_OK;
     }
+
     return sti_err_set(err, status, "%s  [%s]", cause.msg, where);
 }
 
@@ -308,18 +325,22 @@ static int load_all(struct kernel_node *node, struct kernel_config *config, stru
     while (node->builtin_names[builtins] != NULL) {
         builtins++;
     }
+
     node->services.registry = node->registry = kernel_registry_new(node->pool, builtins + count);
     int status = load_builtins(node, config, err);
     for (size_t i = 0; i < count && status == STI_OK; i++) {
         status = load_one(node, config, kernel_config_instance(config, i), err);
     }
+
     if (status == STI_OK) {
         status = kernel_config_finish(config, err);
     }
+
     for (int i = 0; kernel_config_warning(config, i) != NULL; i++) {
         kernel_log_event(node->args.log, STI_LOG_WARN | STI_LOG_EVERY, "option_retired",
                          kernel_config_warning(config, i));
     }
+
     for (size_t i = 0; i < node->registry->count && status == STI_OK; i++) {
         struct kernel_instance *item = node->registry->items[i];
         status = kernel_check_providers(node->registry, config, item->pool, item, item->conf, err);
@@ -348,9 +369,11 @@ static int open_inner(struct kernel_node *node, struct sti_err *err)
     if (status == STI_OK) {
         status = read_node_group(node, config, err);
     }
+
     if (status == STI_OK) {
         status = kernel_node_variables(node, config, node->args.log, err);
     }
+
     stage_end(node, KERNEL_STAGE_CONFIG);
     if (status == STI_OK) {
         status = load_all(node, config, err);
@@ -358,10 +381,12 @@ static int open_inner(struct kernel_node *node, struct sti_err *err)
     if (status == STI_OK) {
         status = kernel_log_levels_check(config, node->builtin_names, &node->conf, err);
     }
+
     if (status == STI_OK) {
         kernel_log_levels_apply(node->args.log, &node->conf);
         status = kernel_lifecycle_order(&node->life, node->pool, node->registry, err);
     }
+
     stage_end(node, KERNEL_STAGE_LOAD);
     return status;
 }
@@ -370,6 +395,7 @@ static int open_inner(struct kernel_node *node, struct sti_err *err)
 static const char **find_roots(apr_pool_t *pool, const struct sti_plugin *const *builtins)
 {
     apr_array_header_t *keys = apr_array_make(pool, 8, sizeof(const char *));
+
     for (; builtins != NULL && *builtins != NULL; builtins++) {
         const struct sti_option *const *opt = (*builtins)->options;
         for (; opt != NULL && *opt != NULL; opt++) {
@@ -378,6 +404,7 @@ static const char **find_roots(apr_pool_t *pool, const struct sti_plugin *const 
             }
         }
     }
+
     APR_ARRAY_PUSH(keys, const char *) = NULL;
     return (const char **)(void *)keys->elts;
 }
@@ -386,23 +413,28 @@ int kernel_node_open(const struct kernel_node_args *args, struct kernel_node **o
                      struct sti_err *err)
 {
     apr_pool_t *pool;
+
     *out = NULL;
     if (apr_initialize() != APR_SUCCESS ||
         apr_pool_create_ex(&pool, NULL, out_of_memory, NULL) != APR_SUCCESS) {
         return sti_err_set(err, STI_E_NO_MEMORY, "kernel: cannot set up memory pools");
     }
+
     struct kernel_node *node = apr_pcalloc(pool, sizeof *node);
     size_t builtins = 0;
     while (args->builtins != NULL && args->builtins[builtins] != NULL) {
         builtins++;
     }
+
     node->pool = pool;
     node->args = *args;
     node->identity.dir_fd = node->identity.lock_fd = -1;
     node->builtin_names = apr_pcalloc(pool, (builtins + 1) * sizeof *node->builtin_names);
+
     for (size_t i = 0; i < builtins; i++) {
         node->builtin_names[i] = args->builtins[i]->name;
     }
+
     node->root_keys = find_roots(pool, args->builtins);
     node->services.log = args->log;
     node->registry = kernel_registry_new(pool, 0);
@@ -418,11 +450,13 @@ int kernel_node_open(const struct kernel_node_args *args, struct kernel_node **o
     kernel_host_random(NULL, &node->services.node.incarnation,
                        sizeof node->services.node.incarnation);
     stage_end(node, KERNEL_STAGE_PROCESS);
+
     int status = open_inner(node, err);
     if (status != STI_OK) {
         kernel_node_free(node);
         return status;
     }
+
     node->services.node.node_id = (int32_t)node->conf.node_id;
     node->services.node.memory_bytes_max = node->conf.memory_bytes_max != 0
                                                ? (uint64_t)node->conf.memory_bytes_max
@@ -445,10 +479,12 @@ static int prepare(struct kernel_node *node, struct sti_err *err)
         int64_t cores = cores_available();
         threads = MIN(MAX(cores * THREADS_PER_CORE, THREADS_MIN), THREADS_MAX);
     }
+
     s->metrics = kernel_metrics_new((size_t)node->conf.metrics_max);
     if (s->metrics == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "kernel: out of memory");
     }
+
     int status = kernel_executor_new(&s->executor, (uint32_t)threads, err);
     if (status == STI_OK) {
         status = kernel_executor_new(&s->urgent_executor, 1, err);
@@ -456,14 +492,17 @@ static int prepare(struct kernel_node *node, struct sti_err *err)
     if (status != STI_OK) {
         return status;
     }
+
     struct kernel_audit_conf audit = node->conf.audit;
     if (audit.path[0] != '/') {
         audit.path = apr_pstrcat(node->pool, node->data_dir, "/", audit.path, NULL);
     }
+
     s->audit = kernel_audit_new(&audit, s->executor, s->log);
     if (s->audit == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "kernel: out of memory");
     }
+
     kernel_strand_init(s->urgent_executor, &s->urgent);
     kernel_executor_measure(
         s->executor,
@@ -486,6 +525,7 @@ int kernel_node_check(struct kernel_node *node, struct sti_err *err)
     if (status == STI_OK) {
         status = kernel_lifecycle_create(&node->life, err);
     }
+
     if (status == STI_OK) {
         status = kernel_check_start(node, err);
         kernel_lifecycle_destroy(&node->life);
@@ -500,6 +540,7 @@ static void log_ready(struct kernel_node *node)
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
     struct kernel_log_pair pairs[KERNEL_LISTENERS_MAX];
     size_t count = 0;
+
     pthread_mutex_lock(&s->mu);
     for (size_t i = 0; i < s->listener_count; i++) {
         const struct kernel_listener *l = &s->listeners[i];
@@ -507,6 +548,7 @@ static void log_ready(struct kernel_node *node)
         while (k < count && strcmp(pairs[k].key, l->owner->name) != 0) {
             k++;
         }
+
         if (k < count) {
             pairs[k].value = apr_pstrcat(node->pool, pairs[k].value, ",", l->address, NULL);
         } else {
@@ -515,9 +557,11 @@ static void log_ready(struct kernel_node *node)
         }
     }
     pthread_mutex_unlock(&s->mu);
+
     pthread_mutex_lock(&node->identity.mu);
     memcpy(cluster_id, node->identity.cluster_id, sizeof cluster_id);
     pthread_mutex_unlock(&node->identity.mu);
+
     uint64_t us = kernel_clock_us(STI_CLOCK_MONOTONIC) - s->node.started_us;
     const struct sti_field *const fields[] = {
         STI_F_STR("version", s->node.version),        STI_F_INT("node_id", s->node.node_id),
@@ -534,6 +578,7 @@ static int take_data_dir(struct kernel_node *node, struct sti_err *err)
     if (status != STI_OK) {
         return status;
     }
+
     node->services.identity = &node->identity;
     node->services.node.last_end = clean_shutdown_read(node->data_dir);
     node->last_end_len = clean_shutdown_keep(node->data_dir, node->last_end);
@@ -584,6 +629,7 @@ static int datadir_sync_wait(struct kernel_node *node, struct sti_err *err)
     if (!s->posted) {
         return STI_OK;
     }
+
     await(&s->over);
     if (s->status == STI_OK && s->identity != NULL) {
         kernel_log_event(node->args.log, STI_LOG_INFO, "identity_created",
@@ -593,6 +639,7 @@ static int datadir_sync_wait(struct kernel_node *node, struct sti_err *err)
     } else if (s->status != STI_OK && err != NULL) {
         *err = s->err;
     }
+
     return s->status;
 }
 
@@ -616,6 +663,7 @@ void kernel_node_write_markers(struct kernel_node *node, apr_pool_t *scratch)
                              STI_F_STR("instance", markers[i]->instance));
         }
     }
+
     if (plugin_marker_forget(node->data_dir, markers, node->registry->count, &err) != STI_OK) {
         kernel_log_event(node->args.log, STI_LOG_WARN, "engine_not_noted", err.msg);
     }
@@ -627,42 +675,52 @@ static int start(struct kernel_node *node, struct sti_err *err)
     if (status == STI_OK) {
         status = kernel_lifecycle_create(&node->life, err);
     }
+
     stage_end(node, KERNEL_STAGE_CREATE);
     if (status != STI_OK) {
         return status;
     }
+
     status = take_data_dir(node, err);
     if (status == STI_OK) {
         status = kernel_check_engines(node, err);
     }
+
     for (size_t i = 0; status == STI_OK && i < node->registry->count; i++) {
         if (kernel_registry_provides(node->registry->items[i], STI_AUTH_ID) != NULL) {
             status = kernel_audit_check(node->services.audit, err);
         }
     }
+
     if (status != STI_OK) {
         kernel_lifecycle_destroy(&node->life);
         return status;
     }
+
     datadir_sync_begin(node);
     kernel_reloads_start(node);
     stage_end(node, KERNEL_STAGE_DATA_DIR);
     status = kernel_lifecycle_start(&node->life, err);
     stage_end(node, KERNEL_STAGE_START);
+
     if (status != STI_OK) {
         kernel_lifecycle_unwind(&node->life);
         (void)datadir_sync_wait(node, NULL);
         return status;
     }
+
     status = datadir_sync_wait(node, err);
     stage_end(node, KERNEL_STAGE_SYNC);
+
     if (status != STI_OK) {
         kernel_lifecycle_unwind(&node->life);
         return status;
     }
+
     if (keeps_last_end(node)) {
         clean_shutdown_running(node->data_dir);
     }
+
     kernel_host_warn_open(&node->services);
     atomic_store(&node->services.state, STI_NODE_READY);
     log_ready(node);
@@ -686,13 +744,16 @@ int kernel_node_start(struct kernel_node *node, struct sti_err *err)
 int kernel_node_stop(struct kernel_node *node, struct sti_err *err)
 {
     uint64_t since = kernel_clock_us(STI_CLOCK_MONOTONIC);
+
     atomic_store(&node->services.state, STI_NODE_DRAINING);
     kernel_reloads_stop(node);
     kernel_log_event(node->args.log, STI_LOG_INFO, "draining",
                      "shutting down: new requests are refused",
                      STI_F_INT("deadline_ms", node->conf.drain_timeout_ms));
+
     int status = kernel_lifecycle_stop(&node->life, (uint32_t)node->conf.drain_timeout_ms, err);
     kernel_audit_flush(node->services.audit);
+
     if (status != STI_OK) {
         return status;
     }
@@ -701,6 +762,7 @@ int kernel_node_stop(struct kernel_node *node, struct sti_err *err)
                            "the old instance %s has not stopped since a reload",
                            node->reloads.stuck->name);
     }
+
     kernel_lifecycle_destroy(&node->life);
     datadir_sync_join(node);
     clean_shutdown_stopped(node->data_dir);
@@ -728,12 +790,15 @@ void kernel_node_free(struct kernel_node *node)
     if (node == NULL || !all_stopped(node)) {
         return;
     }
+
     kernel_executor_free(node->services.executor);
     kernel_executor_free(node->services.urgent_executor);
     kernel_audit_free(node->services.audit);
+
     for (size_t i = node->registry->count; i > 0; i--) {
         kernel_loader_close(&node->registry->items[i - 1]->plugin);
     }
+
     datadir_identity_close(&node->identity);
     kernel_metrics_free(node->services.metrics);
     kernel_services_fini(&node->services);
@@ -751,6 +816,7 @@ const char *kernel_node_address(struct kernel_node *node, const char *instance)
 {
     struct kernel_services *s = &node->services;
     const char *address = "";
+
     pthread_mutex_lock(&s->mu);
     for (size_t i = s->listener_count; i-- > 0;) {
         const struct kernel_instance *owner = s->listeners[i].owner;
@@ -788,6 +854,7 @@ bool kernel_node_responds(struct kernel_node *node)
     if (pulse->task.run != NULL && !atomic_exchange(&pulse->ran, false)) {
         return false;
     }
+
     pulse->task.run = pulse_run;
     kernel_strand_post(&node->services.urgent, &pulse->task);
     return true;

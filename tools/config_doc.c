@@ -43,6 +43,7 @@ static const char *type_word(const struct sti_option *opt)
 {
     static const char *const words[] = {"",     "integer", "true or false", "string",
                                         "word", "strings", "groups"};
+
     if (opt->type == STI_OPT_INT && opt->unit != NULL && opt->unit[0] != '%') {
         return strcmp(opt->unit, "bytes") == 0 ? "size" : "duration";
     }
@@ -186,8 +187,10 @@ static void cell(FILE *out, const char *text)
 static void range(FILE *out, int64_t min, int64_t max, const char *unit)
 {
     char text[UNITS_TEXT_MAX];
+
     units_text(unit, min, text);
     fputs(text, out);
+
     if (max == INT64_MAX) {
         fputs(" or more", out);
     } else {
@@ -201,6 +204,7 @@ static void default_cell(FILE *out, const char *def, const char *unit)
 {
     char text[UNITS_TEXT_MAX];
     int64_t value;
+
     if (units_parse(unit, def, &value)) {
         if (value == INT64_MAX) {
             fputs("unlimited", out);
@@ -209,6 +213,7 @@ static void default_cell(FILE *out, const char *def, const char *unit)
         units_text(unit, value, text);
         def = text;
     }
+
     fputc('`', out);
     cell(out, def[0] == '\0' ? "\"\"" : def);
     fputc('`', out);
@@ -222,6 +227,7 @@ static void range_cell(FILE *out, const struct sti_option *opt)
         }
         return;
     }
+
     if (is_bounded(opt) && (opt->type == STI_OPT_INT || opt->max > 0)) {
         range(out, opt->min, opt->max, opt->unit);
         if (opt->type == STI_OPT_STRING) {
@@ -238,6 +244,7 @@ static void markdown_row(FILE *out, const struct sti_option *opt)
     if (opt->type == STI_OPT_PLACE) {
         return; /* not a key of the configuration file */
     }
+
     fprintf(out, "| `%s` | %s | ", opt->key, type_word(opt));
     if ((opt->flags & STI_OPT_REQUIRED) != 0) {
         fputs("required", out);
@@ -246,6 +253,7 @@ static void markdown_row(FILE *out, const struct sti_option *opt)
     } else {
         fputs("none", out);
     }
+
     fputs(" | ", out);
     range_cell(out, opt);
     fprintf(out, " | %s | ", (opt->flags & STI_OPT_RELOADABLE) != 0 ? "reload" : fixed_word);
@@ -363,6 +371,7 @@ static void markdown_pools(FILE *out)
                "One client may hold `node.client_share_percent` of each pool, except those for "
                "compaction, the object store and the newest batches.\n\n"
                "| memory for | option | part |\n| --- | --- | --- |\n");
+
     for (const struct pool_size *pool = pool_sizes; pool < pool_sizes + MEMORY_POOLS; pool++) {
         fprintf(out, "| %s | `%s` | %" PRIu32 " %%%s", pool->what, pool->option, pool->percent,
                 pool->divided_by != NULL ? ", divided" : "");
@@ -372,6 +381,7 @@ static void markdown_pools(FILE *out)
         }
         fputs(" |\n", out);
     }
+
     prose(out,
           "\n\"Divided\" means equal parts for all gRPC and Kafka listeners, or for all metrics "
           "plugins. An instance keeps its size when a reload "
@@ -487,20 +497,24 @@ static bool is_number(const char *text)
 static void reference_value(FILE *out, const struct sti_option *opt)
 {
     bool quoted = opt->def[0] == '"';
+
     if (opt->type == STI_OPT_STRINGS) {
         if (opt->def[0] == '[' || opt->def[0] == '(') {
             fputs(opt->def, out);
             return;
         }
+
         fputs("[ ", out);
         for (const char *from = opt->def; *from != '\0';) {
             size_t len = strcspn(from, ",");
             fprintf(out, "%s\"%.*s\"", from == opt->def ? "" : ", ", (int)len, from);
             from += len + (from[len] == ',' ? 1 : 0);
         }
+
         fputs(" ]", out);
         return;
     }
+
     bool bare = opt->type == STI_OPT_BOOL || (opt->type == STI_OPT_INT && is_number(opt->def));
     fprintf(out, bare || quoted ? "%s" : "\"%s\"", opt->def);
 }
@@ -522,16 +536,19 @@ static void reference_option(FILE *out, const struct sti_option *opt, const char
     if ((opt->flags & STI_OPT_ROOT) != 0) {
         return; /* reference_roots prints this option */
     }
+
     fprintf(out, "%s# %s\n", indent, opt->help);
     if (opt->type == STI_OPT_TABLE) {
         reference_table(out, opt, indent);
         return;
     }
+
     if (opt->def == NULL) {
         fprintf(out, "%s# %s = ...;%s\n", indent, opt->key,
                 (opt->flags & STI_OPT_REQUIRED) != 0 ? "  (required)" : "");
         return;
     }
+
     fprintf(out, "%s%s = ", indent, opt->key);
     reference_value(out, opt);
     fputs(";\n", out);
@@ -543,8 +560,10 @@ static void reference_group(FILE *out, const char *name, const char *text,
                             const struct sti_option *const *table, const char *indent)
 {
     char inner[16];
+
     snprintf(inner, sizeof inner, "%s  ", indent);
     fprintf(out, "%s# %s\n%s%s: {\n", indent, text, indent, name);
+
     for (size_t i = 0; table != NULL && table[i] != NULL; i++) {
         reference_option(out, table[i], inner);
     }
@@ -569,10 +588,12 @@ static void section(struct doc *doc, const char *name, const char *text,
                     const struct sti_option *const *table, bool is_plugin)
 {
     char title[160];
+
     if (doc->reference) {
         reference_group(doc->out, name, text, table, is_plugin ? "  " : "");
         return;
     }
+
     snprintf(title, sizeof title, "`%s%s`", is_plugin ? "plugins." : "", name);
     markdown_section(doc, title, text, table);
 }
@@ -597,17 +618,21 @@ static void plugin_section(void *arg, const char *file, const struct sti_plugin 
     size_t summary_len = strlen(desc->summary);
     const char *stop = summary_len > 0 && desc->summary[summary_len - 1] == '.' ? "" : ".";
     size_t stem_len = strlen(file) > 3 ? strlen(file) - 3 : 0;
+
     snprintf(name, sizeof name, "%.*s", (int)stem_len, file);
     snprintf(text, sizeof text, "%s%s", desc->summary, stop);
+
     /* transport_grpc_core has the options of transport_grpc, and
      * peer_sim is only for tests. */
     if (strcmp(name, "transport_grpc_core") == 0 || strcmp(name, "peer_sim") == 0) {
         return;
     }
+
     struct doc *doc = arg;
     bool is_replaced = (desc->flags & STI_PLUGIN_LIVE) != 0 &&
                        kernel_interface_below(desc, KERNEL_SWAP_ALL) == NULL;
     fixed_word = is_replaced ? "new instance" : "restart";
+
     if (doc->reference && !is_standalone(name)) {
         reference_group(doc->out, name, text, desc->options, "  # ");
         return;
@@ -632,20 +657,24 @@ static int plugin_sections(struct doc *doc, const char *dir)
     struct dirent **names;
     int count = scandir(dir, &names, is_plugin_file, byte_order);
     int rc = count < 0 ? 1 : 0;
+
     if (count < 0) {
         perror(dir);
         return rc;
     }
+
     for (int i = 0; i < count; i++) {
         char path[PATH_MAX];
         struct sti_err err = {0};
         snprintf(path, sizeof path, "%s/%s", dir, names[i]->d_name);
+
         if (rc == 0 && kernel_plugin_visit(path, plugin_section, doc, &err) != STI_OK) {
             fprintf(stderr, "config_doc: %s\n", err.msg);
             rc = 1;
         }
         free(names[i]);
     }
+
     free(names);
     return rc;
 }
@@ -675,10 +704,12 @@ static int generate(struct doc *doc, const char *dir)
     } else {
         markdown_head(doc->out);
     }
+
     section(doc, "node", "The node itself: identity, data folder, threads, log.",
             kernel_node_options, false);
     section(doc, "broker", "Topics, partitions, produce and fetch.", sti_broker_plugin.options,
             false);
+
     if (!doc->reference) {
         markdown_pools(doc->out);
         markdown_settings(doc->out);
@@ -687,12 +718,14 @@ static int generate(struct doc *doc, const char *dir)
         reference_roots(doc->out, sti_broker_plugin.options);
         fputs("plugins: {\n", doc->out);
     }
+
     int rc = plugin_sections(doc, dir);
     if (doc->reference) {
         fputs("};\n", doc->out);
     } else if (rc == 0) {
         rc = markdown_internal(doc, dir);
     }
+
     return rc;
 }
 
@@ -704,6 +737,7 @@ static int compare(const char *path, const char *text)
         perror(path);
         return 1;
     }
+
     unsigned line = 1;
     int c;
     const char *at = text;
@@ -711,10 +745,12 @@ static int compare(const char *path, const char *text)
         line += c == '\n' ? 1 : 0;
         at++;
     }
+
     (void)fclose(file);
     if (c == EOF && *at == '\0') {
         return 0;
     }
+
     fprintf(stderr,
             "%s:%u: differs from the option tables or the guides (run: ninja -C build docs), "
             "expected: %.*s\n",

@@ -113,10 +113,12 @@ static bool store(void)
     if (pos == end) {
         return false;
     }
+
     check(pwrite(server.file, payload, end - pos, (off_t)pos) == (ssize_t)(end - pos), "pwrite");
     if (end > server.padded_end) {
         fill(end, end + PADDING, PAD_WRITE);
     }
+
     check(fdatasync(server.file) == 0, "fdatasync");
     server.stored = end;
     return true;
@@ -136,6 +138,7 @@ static void *store_main(void *unused)
         if (!store()) {
             continue;
         }
+
         if (with[LOOP]) {
             (void)eventfd_write(server.stored_event, 1);
         } else {
@@ -155,6 +158,7 @@ static size_t frames_handle(uint8_t *data, size_t len)
         if (len - pos < FRAME_HEADER + size) {
             break;
         }
+
         if (head[3] == DATA) {
             server.received += size;
         } else if (head[3] == HEADERS) { /* HPACK: status 200, and the content type */
@@ -166,6 +170,7 @@ static size_t frames_handle(uint8_t *data, size_t len)
         }
         pos += FRAME_HEADER + size;
     }
+
     return pos;
 }
 
@@ -174,17 +179,20 @@ static _Noreturn void serve(int listener)
     uint8_t *in = raw_buffer(BUFFER);
     pthread_t thread;
     eventfd_t count;
+
     (void)alarm(TIMEOUT_S);
     sock = accept(listener, NULL, NULL);
     server.stored_event = eventfd(0, 0);
     check(sock >= 0 && server.stored_event >= 0 && sem_init(&server.work, 0, 0) == 0 &&
               pthread_create(&thread, NULL, store_main, NULL) == 0,
           "serve");
+
     if (with[GRPC]) { /* windows of 1 GiB, which are never used up, and frames of 2 MiB */
         check(recv(sock, in, PREFACE, MSG_WAITALL) == PREFACE, "preface");
         frame_write(SETTINGS, 0, (uint8_t[]){0, 4, 0x40, 0, 0, 0, 0, 5, 0, 0x20, 0, 0}, 12);
         frame_write(WINDOW_UPDATE, 0, (uint8_t[]){0x40, 0, 0, 0}, 4);
     }
+
     struct pollfd fds[] = {{sock, POLLIN, 0}, {server.stored_event, POLLIN, 0}};
     for (size_t len = 0; poll(fds, 2, -1) > 0;) {
         if (fds[1].revents != 0 && eventfd_read(server.stored_event, &count) == 0) {
@@ -193,20 +201,24 @@ static _Noreturn void serve(int listener)
         if (fds[0].revents == 0) {
             continue;
         }
+
         ssize_t n = read(sock, in + len, BUFFER - len);
         if (n <= 0) {
             break;
         }
+
         uint64_t before = server.received;
         size_t used = frames_handle(in, len + (size_t)n);
         len += (size_t)n - used;
         memmove(in, in + used, len);
+
         if (server.received > before && (with[THREAD] || with[LOOP])) {
             (void)sem_post(&server.work);
         } else if (server.received > before && store()) {
             answer();
         }
     }
+
     _exit(EXIT_SUCCESS);
 }
 
@@ -223,12 +235,14 @@ static void core_open(uint16_t port)
 {
     static grpc_metadata_array initial;
     char address[32];
+
     (void)snprintf(address, sizeof address, "127.0.0.1:%u", port);
     grpc_arg args[] = {{.type = GRPC_ARG_INTEGER, .key = (char[]){"grpc.enable_retries"}},
                        {.type = GRPC_ARG_INTEGER, .key = (char[]){"grpc.enable_http_proxy"}},
                        {.type = GRPC_ARG_INTEGER, .key = (char[]){"grpc.http2.bdp_probe"}}};
     grpc_init();
     queue = grpc_completion_queue_create_for_next(NULL);
+
     grpc_channel *channel =
         grpc_channel_create(address, grpc_insecure_credentials_create(),
                             &(grpc_channel_args){sizeof args / sizeof *args, args});
@@ -246,20 +260,25 @@ static pid_t start(void)
     struct sockaddr_in at = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t len = sizeof at;
     int on = 1, listener = socket(AF_INET, SOCK_STREAM, 0);
+
     check(listener >= 0 && setsockopt(listener, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on) == 0 &&
               bind(listener, (struct sockaddr *)&at, len) == 0 && listen(listener, 1) == 0 &&
               getsockname(listener, (struct sockaddr *)&at, &len) == 0,
           "listen");
+
     pid_t pid = fork();
     check(pid >= 0, "fork");
+
     if (pid == 0) {
         serve(listener);
     }
+
     (void)close(listener);
     if (with[GRPC]) {
         core_open(ntohs(at.sin_port));
         return pid;
     }
+
     sock = socket(AF_INET, SOCK_STREAM, 0);
     check(sock >= 0 && setsockopt(sock, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on) == 0 &&
               connect(sock, (struct sockaddr *)&at, len) == 0,
@@ -274,6 +293,7 @@ static void request(size_t len)
         frame_write(DATA, 0, payload, len);
         return;
     }
+
     grpc_slice slice = grpc_slice_from_static_buffer(payload, len - PREFIX);
     grpc_byte_buffer *out = grpc_raw_byte_buffer_create(&slice, 1);
     core_run((grpc_op){.op = GRPC_OP_SEND_MESSAGE, .data.send_message.send_message = out});
@@ -284,12 +304,14 @@ static void request(size_t len)
 static uint64_t response(void)
 {
     uint64_t stored;
+
     if (!with[GRPC]) {
         uint8_t frame[FRAME_HEADER + PREFIX + sizeof stored];
         check(recv(sock, frame, sizeof frame, MSG_WAITALL) == sizeof frame, "receive");
         memcpy(&stored, frame + FRAME_HEADER + PREFIX, sizeof stored);
         return stored / SIZE;
     }
+
     grpc_byte_buffer *in = NULL;
     core_run((grpc_op){.op = GRPC_OP_RECV_MESSAGE, .data.recv_message.recv_message = &in});
     check(in != NULL, "the call has ended");
@@ -317,8 +339,10 @@ static uint64_t produce(double *took)
 {
     uint64_t acked = 0, previous = 0, sent = 0, requests = 0; /* the last two requests end there */
     pthread_t application;
+
     load.begin_s = raw_now_s();
     check(!with[APP] || pthread_create(&application, NULL, application_main, NULL) == 0, "thread");
+
     while (acked < load.count) {
         if (sent < load.count && acked >= (with[TWO] ? previous : sent)) {
             uint64_t due = with[APP] ? load.handed : records_due();
@@ -331,11 +355,13 @@ static uint64_t produce(double *took)
             }
             continue;
         }
+
         uint64_t stored = response();
         for (double now = raw_now_s(); acked < stored; acked++) {
             took[acked] = (now - load.begin_s - (double)acked / load.rate) * 1e6;
         }
     }
+
     return requests;
 }
 
@@ -345,6 +371,7 @@ int main(int argc, char **argv)
     if (argc < 4) {
         raw_usage(usage);
     }
+
     for (int i = 4; i < argc; i++) {
         enum option option = 0;
         while (strcmp(argv[i], option_names[option]) != 0) {
@@ -354,11 +381,13 @@ int main(int argc, char **argv)
         }
         with[option] = true;
     }
+
     uint64_t count = raw_number(argv[3], COUNT_MAX, usage);
     load.rate = (double)raw_number(argv[2], COUNT_MAX, usage);
     load.count = count;
     payload = raw_buffer(BUFFER);
     file_open(argv[1], count * SIZE);
+
     pid_t pid = start();
     uint64_t requests = produce(took);
     (void)kill(pid, SIGKILL);

@@ -29,14 +29,17 @@ int main(int argc, char **argv)
     struct sti_client *client;
     struct sti_admin_leader leader;
     struct sti_err err;
+
     if (argc != 4) {
         raw_usage(usage);
     }
+
     size_t count = (size_t)raw_number(argv[3], COUNT_MAX, usage);
     double *took = malloc(count * sizeof *took);
     if (took == NULL) {
         raw_die("memory");
     }
+
     sti_client_config_init(&config);
     config.servers = argv[1];
     config.client_id = "raw_call";
@@ -46,9 +49,11 @@ int main(int argc, char **argv)
     config.tls_certificate = getenv("STREAMIT_TLS_CERTIFICATE");
     config.tls_key = getenv("STREAMIT_TLS_KEY");
     check(sti_client_new(&client, &config, &err), &err);
+
     for (int i = 0; i < WARM_UP; i++) {
         check(sti_admin_find_leader(client, argv[2], 0, &leader, &err), &err);
     }
+
     double begin = raw_now_s(), last = begin;
     for (size_t i = 0; i < count; i++) {
         check(sti_admin_find_leader(client, argv[2], 0, &leader, &err), &err);
@@ -56,6 +61,7 @@ int main(int argc, char **argv)
         took[i] = (now - last) * 1e6;
         last = now;
     }
+
     sti_client_free(client);
     raw_sort(took, count);
     (void)printf("{\"calls_per_s\":%.0f,\"p50_us\":%.1f,\"p99_us\":%.1f}\n",

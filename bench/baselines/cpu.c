@@ -26,6 +26,7 @@ static double crc_rate(const uint8_t *ring)
         crc = sti_crc32c(crc, ring + n++ % RING * BATCH, BATCH);
         took = raw_now_s() - begin;
     }
+
     __asm__ volatile("" : : "r"(crc)); /* keep the compiler from dropping the checksum */
     return (double)n * BATCH / took / 1e6;
 }
@@ -60,6 +61,7 @@ static double build_rate(const uint8_t *ring, size_t size)
     const uint8_t *data;
     size_t len, pos = 0;
     uint64_t records = 0;
+
     check(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, &err), &err);
     double begin = raw_now_s(), took = 0;
     while (took < part_s) {
@@ -71,9 +73,11 @@ static double build_rate(const uint8_t *ring, size_t size)
             pos = (pos + size) % ((size_t)(RING - 1) * BATCH);
             records++;
         }
+
         check(sti_batch_builder_finish(builder, &data, &len, &err), &err);
         took = raw_now_s() - begin;
     }
+
     sti_batch_builder_free(builder);
     return (double)records / took;
 }
@@ -83,6 +87,7 @@ int main(int argc, char **argv)
     if (argc != 2) {
         raw_usage(usage);
     }
+
     size_t size = (size_t)raw_number(argv[1], RECORD_MAX, usage);
     uint8_t *ring = raw_buffer((size_t)RING * BATCH);
     double crc = crc_rate(ring), copy = copy_rate(ring), built = build_rate(ring, size);

@@ -30,24 +30,30 @@ static void sync_run(const char *folder, size_t count, size_t size)
     int fd = raw_temporary(folder);
     double *sync = calloc(count, sizeof *sync), *both = calloc(count, sizeof *both);
     uint8_t *data = raw_buffer(size);
+
     if (sync == NULL || both == NULL) {
         raw_die("memory");
     }
+
     /* Ignore a failure to preallocate: the write then allocates the space. */
     (void)fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, (off_t)(count * size));
+
     for (size_t i = 0; i < count; i++) {
         double begin = raw_now_s();
         if (pwrite(fd, data, size, (off_t)(i * size)) != (ssize_t)size) {
             raw_die("pwrite");
         }
+
         double written = raw_now_s();
         if (fdatasync(fd) != 0) {
             raw_die("fdatasync");
         }
+
         double end = raw_now_s();
         sync[i] = (end - written) * 1e6;
         both[i] = (end - begin) * 1e6;
     }
+
     raw_sort(sync, count);
     raw_sort(both, count);
     (void)printf("{\"sync_p50_us\":%.1f,\"sync_p99_us\":%.1f,\"write_sync_p50_us\":%.1f}\n",
@@ -65,29 +71,37 @@ static int open_counted(const char *path, bool drops, size_t *len, size_t *cache
 {
     struct stat st;
     size_t page = (size_t)sysconf(_SC_PAGESIZE);
+
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0 || fstat(fd, &st) != 0 || (drops && fdatasync(fd) != 0)) {
         raw_die(path);
     }
+
     errno = drops ? posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED) : 0;
     if (errno != 0) {
         raw_die(path);
     }
+
     *len = (size_t)st.st_size;
     *cached = 0;
+
     if (*len > 0) {
         size_t pages = (*len + page - 1) / page;
         unsigned char *in = calloc(pages, 1);
+
         void *map = mmap(NULL, *len, PROT_READ, MAP_SHARED, fd, 0);
         if (in == NULL || map == MAP_FAILED || mincore(map, *len, in) != 0) {
             raw_die(path);
         }
+
         for (size_t i = 0; i < pages; i++) {
             *cached += (in[i] & 1u) * page;
         }
+
         (void)munmap(map, *len);
         free(in);
     }
+
     return fd;
 }
 
@@ -95,35 +109,43 @@ int main(int argc, char **argv)
 {
     size_t bytes = 0, all_cached = 0;
     double seconds = 0;
+
     if (argc == 5 && strcmp(argv[1], "sync") == 0) {
         sync_run(argv[2], (size_t)raw_number(argv[3], COUNT_MAX, usage),
                  (size_t)raw_number(argv[4], WRITE_MAX, usage));
         return EXIT_SUCCESS;
     }
+
     if (argc < 3) {
         raw_usage(usage);
     }
+
     bool reads = strcmp(argv[1], "read") == 0, drops = reads || strcmp(argv[1], "drop") == 0;
     if (!drops && strcmp(argv[1], "cached") != 0) {
         raw_usage(usage);
     }
+
     uint8_t *block = raw_buffer(BLOCK);
     for (int i = 2; i < argc; i++) {
         size_t len, cached;
         ssize_t n;
         int fd = open_counted(argv[i], drops, &len, &cached);
+
         bytes += len;
         all_cached += cached;
         (void)posix_fadvise(fd, 0, 0, POSIX_FADV_SEQUENTIAL); /* increase the readahead */
         double begin = raw_now_s();
+
         while (reads && (n = read(fd, block, BLOCK)) != 0) {
             if (n < 0 && errno != EINTR) {
                 raw_die(argv[i]);
             }
         }
+
         seconds += raw_now_s() - begin;
         (void)close(fd);
     }
+
     double cached_pct = bytes == 0 ? 0 : (double)all_cached / (double)bytes * 100;
     if (reads) {
         (void)printf("{\"bytes\":%zu,\"seconds\":%.6f,\"mb_per_s\":%.1f,\"cached_pct\":%.1f}\n",
@@ -131,6 +153,7 @@ int main(int argc, char **argv)
     } else {
         (void)printf("{\"bytes\":%zu,\"cached_pct\":%.1f}\n", bytes, cached_pct);
     }
+
     free(block);
     return EXIT_SUCCESS;
 }

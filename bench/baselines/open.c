@@ -41,14 +41,17 @@ static void look_at(int dir_fd, const char *name, bool only_stat)
 {
     struct stat st;
     ssize_t n;
+
     if (only_stat && is_log(name)) {
         seen.files += fstatat(dir_fd, name, &st, AT_SYMLINK_NOFOLLOW) == 0;
         return;
     }
+
     int fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC);
     if (fd < 0) {
         return;
     }
+
     seen.files++;
     while ((n = read(fd, buf, sizeof buf)) > 0) {
         seen.bytes += (uint64_t)n;
@@ -61,9 +64,11 @@ static void folder(int parent, const char *name, bool only_stat)
     int fd = openat(parent, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     struct dirent *entry;
+
     if (dir == NULL) {
         return;
     }
+
     seen.folders++;
     while ((entry = readdir(dir)) != NULL) {
         if (entry->d_type == DT_REG && strstr(entry->d_name, "index") == NULL) {
@@ -78,16 +83,19 @@ int main(int argc, char **argv)
     bool only_stat = argc > 2 && strcmp(argv[2], "--stat") == 0;
     DIR *dir = argc > 1 ? opendir(argv[1]) : NULL;
     struct dirent *entry;
+
     if (dir == NULL) {
         fputs("usage: raw_open FOLDER [--stat]\n", stderr);
         return 2;
     }
+
     double begin = now();
     while ((entry = readdir(dir)) != NULL) {
         if (entry->d_type == DT_DIR && entry->d_name[0] != '.') {
             folder(dirfd(dir), entry->d_name, only_stat);
         }
     }
+
     double seconds = now() - begin;
     (void)closedir(dir);
     printf("{\"folders\":%llu,\"files\":%llu,\"bytes\":%llu,\"seconds\":%.6f}\n",

@@ -93,8 +93,10 @@ static void commit(void)
     for (uint64_t pos = 0; pos < load.records * SIZE; pos += PAGE) {
         store(PAGE, pos);
     }
+
     sync_file();
     double begin = raw_now_s();
+
     for (uint64_t next = 0; next < load.records;) {
         size_t count = wait_due(begin, next, 0);
         store(count * SIZE, next * SIZE);
@@ -102,6 +104,7 @@ static void commit(void)
         acknowledged(begin, next, next + count);
         next += count;
     }
+
     print_latencies();
 }
 
@@ -117,10 +120,12 @@ static void send_bytes(int fd, size_t len)
 static void producer(int fd, uint64_t requests)
 {
     double begin = raw_now_s(), earliest = begin;
+
     for (uint64_t next = 0; next < load.records;) {
         size_t count = wait_due(begin, next, earliest);
         earliest += 1 / (double)requests;
         send_bytes(fd, count * SIZE);
+
         if (read(fd, load.buffer, PAGE) <= 0) {
             raw_die("read");
         }
@@ -129,6 +134,7 @@ static void producer(int fd, uint64_t requests)
         }
         next += count;
     }
+
     if (load.onroll) {
         print_latencies();
     }
@@ -140,6 +146,7 @@ static int start_client(uint64_t requests)
 {
     struct sockaddr_in at = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t len = sizeof at;
+
     int listener = socket(AF_INET, SOCK_STREAM, 0), fd = socket(AF_INET, SOCK_STREAM, 0), on = 1;
     if (listener < 0 || fd < 0 ||
         setsockopt(listener, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on) != 0 ||
@@ -149,6 +156,7 @@ static int start_client(uint64_t requests)
         connect(fd, (struct sockaddr *)&at, len) != 0) {
         raw_die("connect");
     }
+
     pid_t pid = fork();
     if (pid == 0) {
         if (requests > 0) {
@@ -158,10 +166,12 @@ static int start_client(uint64_t requests)
         }
         _exit(EXIT_SUCCESS);
     }
+
     int accepted = pid < 0 ? -1 : accept(listener, NULL, NULL);
     if (accepted < 0) {
         raw_die("client");
     }
+
     (void)close(fd);
     (void)close(listener);
     return accepted;
@@ -172,12 +182,15 @@ static void relay(uint64_t requests_max)
     int out = start_client(0), in = start_client(requests_max), poll = epoll_create1(0);
     struct epoll_event event = {.events = EPOLLIN};
     uint64_t pos = 0, requests = 0;
+
     if (poll < 0 || epoll_ctl(poll, EPOLL_CTL_ADD, in, &event) != 0) {
         raw_die("epoll");
     }
+
     (void)fallocate(load.file, FALLOC_FL_KEEP_SIZE, 0, (off_t)(load.records * SIZE));
     double begin = raw_now_s();
     clock_t cpu = clock();
+
     for (ssize_t n; epoll_wait(poll, &event, 1, -1) > 0 && (n = read(in, load.buffer, BUFFER)) > 0;
          pos += (uint64_t)n, requests++) {
         (void)crc32_iscsi(load.buffer, (int)n, 0);
@@ -185,14 +198,17 @@ static void relay(uint64_t requests_max)
         send_bytes(in, ACK);
         send_bytes(out, (size_t)n);
     }
+
     double seconds = raw_now_s() - begin;
     if (pos != load.records * SIZE) {
         raw_die("records are missing");
     }
+
     (void)printf("{\"cpu_cores\":%.5f,\"requests_per_s\":%.0f}\n",
                  (double)(clock() - cpu) / CLOCKS_PER_SEC / seconds, (double)requests / seconds);
     (void)shutdown(in, SHUT_WR);
     (void)shutdown(out, SHUT_WR);
+
     while (wait(NULL) > 0) {
     }
 }
@@ -213,10 +229,12 @@ static void onroll(uint64_t requests_max)
     (void)fallocate(load.file, FALLOC_FL_KEEP_SIZE, 0, (off_t)(load.records * SIZE));
     int in = start_client(requests_max);
     pthread_t thread;
+
     if (sem_init(&load.sync_due, 0, 0) != 0 ||
         pthread_create(&thread, NULL, sync_main, NULL) != 0) {
         raw_die("thread");
     }
+
     uint64_t pos = 0;
     for (ssize_t n; (n = read(in, load.buffer, BUFFER)) > 0; pos += (uint64_t)n) {
         (void)crc32_iscsi(load.buffer, (int)n, 0);
@@ -226,9 +244,11 @@ static void onroll(uint64_t requests_max)
             (void)sem_post(&load.sync_due);
         }
     }
+
     if (pos != load.records * SIZE) {
         raw_die("records are missing");
     }
+
     (void)shutdown(in, SHUT_WR);
     (void)wait(NULL);
 }
@@ -239,11 +259,13 @@ int main(int argc, char **argv)
         !(argc == 6 && (strcmp(argv[1], "relay") == 0 || strcmp(argv[1], "onroll") == 0))) {
         raw_usage(usage);
     }
+
     load.rate = raw_number(argv[3], COUNT_MAX, usage);
     load.records = raw_number(argv[4], COUNT_MAX, usage);
     load.buffer = raw_buffer(BUFFER);
     load.file = raw_temporary(argv[2]);
     (void)prctl(PR_SET_TIMERSLACK, 1UL);
+
     if (argc == 5) {
         commit();
     } else if (strcmp(argv[1], "onroll") == 0) {
@@ -251,6 +273,7 @@ int main(int argc, char **argv)
     } else {
         relay(raw_number(argv[5], COUNT_MAX, usage));
     }
+
     free(load.buffer);
     return EXIT_SUCCESS;
 }

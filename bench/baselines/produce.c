@@ -50,6 +50,7 @@ static void check_response(const uint8_t *data, size_t len)
 {
     Streamit__V1__ProduceStreamResponse *m =
         streamit__v1__produce_stream_response__unpack(NULL, len, data);
+
     check(m != NULL && m->n_results == 1 && m->results[0]->n_partitions == 1 &&
               m->results[0]->partitions[0]->error == NULL,
           "the record was not stored");
@@ -70,6 +71,7 @@ static void frame_write(uint8_t type, uint8_t flags, uint8_t stream, const void 
 static void socket_open(uint16_t port)
 {
     static const char preface[] = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
     /* HPACK: POST, http, then :path, :authority and content-type as literals. */
     static const char headers[] = "\x83\x86\x04\x23" PATH "\x01\x09localhost"
                                   "\x0f\x10\x10"
@@ -77,6 +79,7 @@ static void socket_open(uint16_t port)
     struct sockaddr_in to = {
         .sin_family = AF_INET, .sin_port = htons(port), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     int fd = socket(AF_INET, SOCK_STREAM, 0), on = 1;
+
     check(fd >= 0 && setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on) == 0 &&
               connect(fd, (struct sockaddr *)&to, sizeof to) == 0 &&
               write(fd, preface, sizeof preface - 1) > 0 && (from_node = fdopen(fd, "r")) != NULL,
@@ -89,8 +92,10 @@ static void socket_open(uint16_t port)
 static void socket_trip(const uint8_t *message, size_t len)
 {
     uint8_t data[MESSAGE_MAX] = {0, 0, 0, (uint8_t)(len >> 8), (uint8_t)len}, head[FRAME_HEADER];
+
     memcpy(data + PREFIX, message, len);
     frame_write(DATA, 0, 1, data, PREFIX + len);
+
     do {
         check(fread(head, sizeof head, 1, from_node) == 1, "read");
         len = (size_t)head[0] << 16 | (size_t)head[1] << 8 | head[2];
@@ -129,18 +134,21 @@ static void core_run(const grpc_op *ops, size_t count)
 static void core_open(uint16_t port)
 {
     char address[32];
+
     (void)snprintf(address, sizeof address, "127.0.0.1:%u", port);
     grpc_arg args[] = {{.type = GRPC_ARG_INTEGER, .key = (char[]){"grpc.enable_retries"}},
                        {.type = GRPC_ARG_INTEGER, .key = (char[]){"grpc.enable_http_proxy"}},
                        {.type = GRPC_ARG_INTEGER, .key = (char[]){"grpc.http2.bdp_probe"}}};
     grpc_init();
     queue = grpc_completion_queue_create_for_next(NULL);
+
     grpc_channel *channel =
         grpc_channel_create(address, grpc_insecure_credentials_create(),
                             &(grpc_channel_args){sizeof args / sizeof *args, args});
     call = grpc_channel_create_call(channel, NULL, GRPC_PROPAGATE_DEFAULTS, queue,
                                     grpc_slice_from_static_string(PATH), NULL,
                                     gpr_inf_future(GPR_CLOCK_MONOTONIC), NULL);
+
     pthread_t poller;
     check(!polled || (sem_init(&completed, 0, 0) == 0 &&
                       pthread_create(&poller, NULL, poll_main, NULL) == 0),
@@ -158,6 +166,7 @@ static void core_trip(const uint8_t *message, size_t len)
                      {.op = GRPC_OP_RECV_MESSAGE, .data.recv_message.recv_message = &in},
                      {.op = GRPC_OP_RECV_INITIAL_METADATA,
                       .data.recv_initial_metadata.recv_initial_metadata = &initial}};
+
     core_run(ops, begun ? 2 : 3);
     begun = true;
     check(in != NULL, "the call has ended");
@@ -167,6 +176,7 @@ static void core_trip(const uint8_t *message, size_t len)
     check(len <= sizeof data, "the response is too long");
     grpc_slice_buffer_move_first_into_buffer(slices, len, data);
     check_response(data, len);
+
     grpc_byte_buffer_destroy(in);
     grpc_byte_buffer_destroy(out);
 }
@@ -178,6 +188,7 @@ static ProtobufCBinaryData batch_make(void)
     struct sti_batch_builder *builder;
     const uint8_t *data = NULL;
     size_t len = 0;
+
     check(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL) == STI_OK &&
               sti_batch_builder_append(builder, time(NULL) * 1000, NULL, 0, raw_buffer(SIZE), SIZE,
                                        NULL, 0, NULL) == STI_OK &&
@@ -192,11 +203,13 @@ int main(int argc, char **argv)
     Streamit__V1__ProducePartition row = STREAMIT__V1__PRODUCE_PARTITION__INIT, *rows = &row;
     static double took[COUNT_MAX];
     uint8_t message[MESSAGE_MAX];
+
     polled = argc == 5 && strcmp(argv[1], "polled") == 0;
     bool core = polled || (argc == 5 && strcmp(argv[1], "grpc") == 0);
     if (argc != 5 || (!core && strcmp(argv[1], "socket") != 0) || strlen(argv[3]) > TOPIC_MAX) {
         raw_usage(usage);
     }
+
     size_t count = (size_t)raw_number(argv[4], COUNT_MAX, usage);
     (core ? core_open : socket_open)((uint16_t)raw_number(argv[2], UINT16_MAX, usage));
     row.topic = argv[3];
@@ -204,6 +217,7 @@ int main(int argc, char **argv)
     request.acks = STREAMIT__V1__ACKS__ACKS_LEADER;
     request.n_partitions = 1;
     request.partitions = &rows;
+
     for (size_t i = 0; i < WARM_UP + count; i++) {
         double begin = raw_now_s();
         request.answered = request.id++;
@@ -211,6 +225,7 @@ int main(int argc, char **argv)
         (core ? core_trip : socket_trip)(message, len);
         took[i % count] = (raw_now_s() - begin) * 1e6; /* replaces the times of the warm-up */
     }
+
     raw_sort(took, count);
     (void)printf("{\"p50_us\":%.1f,\"p99_us\":%.1f}\n", took[count / 2], took[count * 99 / 100]);
     return EXIT_SUCCESS;

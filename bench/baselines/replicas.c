@@ -95,12 +95,14 @@ static struct connection connection_open(void)
     struct sockaddr *any = (struct sockaddr *)&address;
     socklen_t len = sizeof address;
     int listener = socket(AF_INET, SOCK_STREAM, 0);
+
     struct connection c = {.out = socket(AF_INET, SOCK_STREAM, 0)};
     if (listener < 0 || c.out < 0 || bind(listener, any, len) != 0 || listen(listener, 1) != 0 ||
         getsockname(listener, any, &len) != 0 || connect(c.out, any, len) != 0 ||
         (c.in = accept(listener, NULL, NULL)) < 0) {
         raw_die("connect");
     }
+
     (void)close(listener);
     (void)setsockopt(c.in, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
     return c;
@@ -133,6 +135,7 @@ static void produce(int fd, struct sti_batch_builder *builder, const uint8_t *va
     const uint8_t *data = NULL;
     size_t len = 0;
     int rc = STI_OK;
+
     sti_batch_builder_reset(builder);
     for (size_t i = 0; i < RECORDS && rc == STI_OK; i++) {
         if (works[LOCK]) { /* a mutex is cheaper while a process has only one thread */
@@ -143,10 +146,12 @@ static void produce(int fd, struct sti_batch_builder *builder, const uint8_t *va
             (void)atomic_exchange(&locked, false);
         }
     }
+
     if (rc != STI_OK || sti_batch_builder_finish(builder, &data, &len, NULL) != STI_OK ||
         len > BLOCK) {
         raw_die("batch");
     }
+
     send_all(fd, data, len);
     send_all(fd, values, BLOCK - len);
 }
@@ -182,6 +187,7 @@ static void receive_block(const struct replica *r, uint64_t pos)
     uint8_t *block = block_at(r, pos);
     uint32_t checks = STI_CHECK_CRC | (works[CHECK_RECORDS] && r->leads ? STI_CHECK_RECORDS : 0);
     struct sti_batch_header header;
+
     receive_all(r->from, block, BLOCK);
     if (sti_batch_check(&(struct sti_slice){.data = block, .len = batch_len(block)}, 1, checks,
                         BLOCK, &header, NULL) != STI_OK) {
@@ -210,21 +216,26 @@ static void *write_main(void *arg)
         } else {
             receive_block(r, pos);
         }
+
         const uint8_t *block = block_at(r, pos);
         size_t len = works[PACKED] ? batch_len(block) : BLOCK;
         if (r->mode != DISCARD && pwrite(r->file, block, len, file_pos) != (ssize_t)len) {
             raw_die("pwrite");
         }
+
         atomic_store(&r->written, pos + BLOCK);
         for (int i = 0; i < r->follower_count; i++) {
             forward(r->followers[i], block, r->file, file_pos, len);
         }
+
         if (r->follower_count == 0) {
             send_all(r->from, "", 1);
         }
+
         file_pos += (off_t)len;
         (void)sem_post(&r->empty);
     }
+
     return NULL;
 }
 
@@ -248,6 +259,7 @@ static void *sync_main(void *arg)
             (void)usleep(SYNC_POLL_US);
             continue;
         }
+
         if (fdatasync(r->file) != 0) {
             raw_die("fdatasync");
         }
@@ -256,6 +268,7 @@ static void *sync_main(void *arg)
         }
         synced = written;
     }
+
     return NULL;
 }
 
@@ -282,6 +295,7 @@ static void replica_open(struct replica *r, const struct run *run, int node, int
         sem_init(&r->full, 0, 0) != 0) {
         raw_die(run->folder);
     }
+
     (void)fallocate(r->file, FALLOC_FL_KEEP_SIZE, 0, (off_t)r->bytes);
     for (int other = 0; other < run->nodes && r->leads; other++) {
         if (other != node) {
@@ -295,6 +309,7 @@ static _Noreturn void node_main(const struct run *run, int node)
     struct replica replicas[NODES_MAX];
     pthread_t writers[NODES_MAX];
     struct timespec cpu;
+
     (void)alarm(TIMEOUT_S);
     for (int leader = 0; leader < run->nodes; leader++) {
         replica_open(&replicas[leader], run, node, leader);
@@ -304,12 +319,15 @@ static _Noreturn void node_main(const struct run *run, int node)
             (void)pthread_detach(thread_start(receive_main, &replicas[leader]));
         }
     }
+
     if (run->nodes > 1) {
         acknowledge_all(&replicas[node]);
     }
+
     for (int leader = 0; leader < run->nodes; leader++) {
         (void)pthread_join(writers[leader], NULL);
     }
+
     (void)clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &cpu);
     double cpu_s = (double)cpu.tv_sec + (double)cpu.tv_nsec / 1e9;
     send_all(run->results.out, &cpu_s, sizeof cpu_s);
@@ -322,6 +340,7 @@ static void nodes_start(struct run *run)
     for (int i = 0; i < run->nodes * run->nodes; i++) {
         run->to[i / run->nodes][i % run->nodes] = connection_open();
     }
+
     for (int node = 0; node < run->nodes; node++) {
         pid_t pid = fork();
         if (pid < 0) {
@@ -340,8 +359,10 @@ static double produce_all(const struct run *run)
     uint64_t count = run->leader_bytes / BLOCK * nodes;
     size_t memory_len = (KEPT_MAX + 1) * (size_t)BLOCK;
     uint8_t *pool = raw_buffer(POOL), *memory = aligned_alloc(HUGE_PAGE, memory_len);
+
     (void)madvise(memory, memory_len, MADV_HUGEPAGE);
     struct sti_batch_builder *builders[KEPT_MAX];
+
     for (size_t i = 0; i < KEPT_MAX; i++) {
         if (memory == NULL ||
             sti_batch_builder_new(&builders[i], STI_CODEC_NONE, 0, NULL) != STI_OK) {
@@ -349,6 +370,7 @@ static double produce_all(const struct run *run)
         }
         sti_batch_builder_lend(builders[i], memory + i * BLOCK, BLOCK);
     }
+
     double begin = raw_now_s();
     for (uint64_t i = 0; i < count + kept; i++) {
         int fd = run->to[i % nodes][i % nodes].out;
@@ -359,10 +381,12 @@ static double produce_all(const struct run *run)
             produce(fd, builders[i % kept], pool + i * BLOCK % POOL);
         }
     }
+
     double seconds = raw_now_s() - begin;
     for (int i = 0; i < KEPT_MAX; i++) {
         sti_batch_builder_free(builders[i]);
     }
+
     free(memory);
     free(pool);
     return seconds;
@@ -384,24 +408,30 @@ int main(int argc, char **argv)
     if (argc < 4) {
         raw_usage(usage);
     }
+
     uint64_t nodes = argc > 4 ? raw_number(argv[4], NODES_MAX, usage) : NODES_MAX;
     struct run run = {.folder = argv[1], .nodes = (int)nodes};
     run.mode = (enum mode)index_of(argv[3], mode_names, MODES);
+
     for (int i = 5; i < argc; i++) {
         works[index_of(argv[i], work_names, WORKS)] = true;
     }
+
     uint64_t rounds = raw_number(argv[2], UINT64_C(1) << 40, usage) / BLOCK / nodes + 1;
     run.leader_bytes = rounds * BLOCK;
     nodes_start(&run);
     (void)alarm(TIMEOUT_S);
+
     double seconds = produce_all(&run), bytes = (double)(run.leader_bytes * nodes), cpu_s = 0;
     for (int node = 0; node < run.nodes; node++) {
         double node_s;
         receive_all(run.results.in, &node_s, sizeof node_s);
         cpu_s += node_s;
     }
+
     while (wait(NULL) > 0) {
     }
+
     (void)printf("{\"bytes\":%.0f,\"seconds\":%.6f,\"mb_per_s\":%.1f,\"cpu_s_per_gb\":%.3f}\n",
                  bytes, seconds, bytes / seconds / 1e6, cpu_s / (bytes * run.nodes / 1e9));
     return EXIT_SUCCESS;

@@ -36,9 +36,11 @@ static size_t on_write(const char *from, size_t size, size_t count, void *arg)
 {
     size_t len = size * count;
     (void)arg;
+
     if (len > body.len - body.pos) {
         return 0;
     }
+
     memcpy(body.data + body.pos, from, len);
     body.pos += len;
     return len;
@@ -51,10 +53,12 @@ static void perform(CURL *curl, const char *url, size_t len, const char *header)
     if (headers == NULL || (header != NULL && curl_slist_append(headers, header) == NULL)) {
         raw_die("memory");
     }
+
     body.len = len;
     body.pos = 0;
     (void)curl_easy_setopt(curl, CURLOPT_URL, url);
     (void)curl_easy_setopt(curl, CURLOPT_HTTPHEADER, headers);
+
     CURLcode code = curl_easy_perform(curl);
     if (code != CURLE_OK || body.pos != len) {
         long status = 0;
@@ -63,6 +67,7 @@ static void perform(CURL *curl, const char *url, size_t len, const char *header)
                       curl_easy_strerror(code), status, body.pos, len);
         exit(EXIT_FAILURE);
     }
+
     curl_slist_free_all(headers);
 }
 
@@ -70,6 +75,7 @@ static void put(CURL *curl, const char *url, size_t len)
 {
     char header[64] = "x-amz-checksum-crc32c: ";
     uint32_t crc = htonl(sti_crc32c(0, body.data, len));
+
     (void)EVP_EncodeBlock((uint8_t *)header + strlen(header), (const uint8_t *)&crc, sizeof crc);
     (void)curl_easy_setopt(curl, CURLOPT_UPLOAD, 1L);
     (void)curl_easy_setopt(curl, CURLOPT_INFILESIZE_LARGE, (curl_off_t)len);
@@ -93,6 +99,7 @@ static CURL *client_new(void)
     if (curl == NULL) {
         raw_die("libcurl");
     }
+
     (void)curl_easy_setopt(curl, CURLOPT_AWS_SIGV4, "aws:amz:us-east-1:s3");
     (void)curl_easy_setopt(curl, CURLOPT_USERNAME, getenv("S3_KEY"));
     (void)curl_easy_setopt(curl, CURLOPT_PASSWORD, getenv("S3_SECRET"));
@@ -113,19 +120,23 @@ int main(int argc, char **argv)
     if (argc < 4 || argc % 2 != 0 || (!is_put && strcmp(argv[1], "get") != 0)) {
         raw_usage(usage);
     }
+
     size_t total = 0, largest = RANGE_BYTES;
     for (int i = 3; i < argc; i += 2) {
         size_t len = raw_number(argv[i], OBJECT_MAX, usage);
         total += len;
         largest = is_put && len > largest ? len : largest;
     }
+
     CURL *curl = client_new();
     body.data = raw_buffer(largest);
     double begin = raw_now_s();
     clock_t cpu = clock();
+
     for (int i = 2; i < argc; i += 2) {
         (is_put ? put : get)(curl, argv[i], raw_number(argv[i + 1], OBJECT_MAX, usage));
     }
+
     (void)printf("{\"bytes\":%zu,\"mb_per_s\":%.1f,\"cpu_s\":%.6f}\n", total,
                  (double)total / 1e6 / (raw_now_s() - begin),
                  (double)(clock() - cpu) / CLOCKS_PER_SEC);

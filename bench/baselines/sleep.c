@@ -28,9 +28,11 @@ static void *sleeper_main(void *arg)
 {
     struct sleeper *sleeper = arg;
     cpu_set_t one;
+
     CPU_ZERO(&one);
     CPU_SET(sleeper->cpu, &one);
     (void)sched_setaffinity(0, sizeof one, &one);
+
     while (!ended) {
         double due = raw_now_s() + SLEEP_S;
         raw_sleep_until(due);
@@ -47,15 +49,18 @@ int main(int argc, char **argv)
     size_t count = 0;
     cpu_set_t cpus;
     (void)argv;
+
     if (argc != 1) {
         raw_usage("raw_sleep");
     }
     if (sched_getaffinity(0, sizeof cpus, &cpus) != 0) {
         raw_die("sched_getaffinity");
     }
+
     /* The threads inherit the policy. */
     bool real_time = sched_setscheduler(0, SCHED_FIFO, &(struct sched_param){1}) == 0;
     double begin = raw_now_s(), max_s = 0, lost_s = 0;
+
     for (size_t cpu = 0; cpu < CPU_SETSIZE; cpu++) {
         if (CPU_ISSET(cpu, &cpus)) {
             struct sleeper *sleeper = &sleepers[count++];
@@ -66,14 +71,17 @@ int main(int argc, char **argv)
             }
         }
     }
+
     while (getchar() != EOF) {
     }
+
     ended = true;
     for (size_t i = 0; i < count; i++) {
         (void)pthread_join(sleepers[i].thread, NULL);
         max_s = sleepers[i].max_s > max_s ? sleepers[i].max_s : max_s;
         lost_s = sleepers[i].lost_s > lost_s ? sleepers[i].lost_s : lost_s;
     }
+
     (void)printf("{\"late_max_ms\":%.3f,\"late_pct\":%.3f,\"real_time\":%s}\n", max_s * 1e3,
                  lost_s / (raw_now_s() - begin) * 100, real_time ? "true" : "false");
     return EXIT_SUCCESS;

@@ -67,6 +67,7 @@ static bool server_read(struct server *s)
             }
             return n != 0;
         }
+
         s->got += (size_t)n;
         s->asked += s->got / unit;
         s->got %= unit;
@@ -80,6 +81,7 @@ static ssize_t send_some(struct server *s)
         size_t len = s->left < s->file_len - s->pos ? s->left : s->file_len - s->pos;
         return sendfile(s->fd, s->file, &at, len);
     }
+
     size_t len = s->left < RING_LEN - s->pos ? s->left : RING_LEN - s->pos;
     return send(s->fd, s->ring + s->pos, len, MSG_NOSIGNAL | MSG_DONTWAIT);
 }
@@ -94,6 +96,7 @@ static bool server_write(struct server *s)
             s->left = unit;
             s->asked--;
         }
+
         ssize_t n = send_some(s);
         if (n < 0 && errno == EAGAIN) {
             return true;
@@ -101,9 +104,11 @@ static bool server_write(struct server *s)
         if (n <= 0 && errno != EINTR) {
             raw_die(s->mode == SENDFILE ? "sendfile" : "send");
         }
+
         s->left -= n > 0 ? (size_t)n : 0;
         s->pos = (s->pos + (n > 0 ? (size_t)n : 0)) % end;
     }
+
     return false;
 }
 
@@ -113,15 +118,18 @@ static void *server_main(void *arg)
     struct epoll_event event = {.events = EPOLLIN};
     bool waits = false, open = true;
     int poll = epoll_create1(EPOLL_CLOEXEC);
+
     s->fd = accept4(s->listener, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK);
     if (poll < 0 || s->fd < 0 || epoll_ctl(poll, EPOLL_CTL_ADD, s->fd, &event) != 0) {
         raw_die("accept");
     }
+
     no_delay(s->fd);
     while (open) {
         if (epoll_wait(poll, &event, 1, -1) < 0 && errno != EINTR) {
             raw_die("epoll_wait");
         }
+
         open = server_read(s);
         bool now = open && server_write(s);
         if (now != waits) {
@@ -132,6 +140,7 @@ static void *server_main(void *arg)
             }
         }
     }
+
     (void)close(s->fd);
     (void)close(poll);
     return NULL;
@@ -174,6 +183,7 @@ static uint64_t client_run(int fd, const struct server *s, uint64_t bytes, uint6
     size_t out = s->mode == SINK ? s->message : ANSWER_LEN, pos = 0;
     size_t in = s->mode == SINK ? ANSWER_LEN : s->message;
     uint8_t *scratch = raw_buffer(READ_LEN);
+
     for (uint64_t done = 0; done < messages; done++) {
         while (sent < messages && sent - done < window) {
             write_all(fd, s->ring, RING_LEN, &pos, out);
@@ -181,6 +191,7 @@ static uint64_t client_run(int fd, const struct server *s, uint64_t bytes, uint6
         }
         read_all(fd, scratch, in);
     }
+
     free(scratch);
     return messages;
 }
@@ -189,6 +200,7 @@ static int listen_on_loopback(struct sockaddr_in *address)
 {
     socklen_t len = sizeof *address;
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+
     *address =
         (struct sockaddr_in){.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     if (fd < 0 || bind(fd, (struct sockaddr *)address, len) != 0 || listen(fd, 1) != 0 ||
@@ -206,9 +218,11 @@ static uint8_t *make_ring(void)
     if (ring == NULL) {
         raw_die("memory");
     }
+
     for (size_t pos = 0; pos < RING_LEN; pos += PATTERN) {
         memcpy(ring + pos, pattern, PATTERN);
     }
+
     free(pattern);
     return ring;
 }
@@ -220,6 +234,7 @@ static void open_file(struct server *s, const char *path)
     if (s->file < 0 || fstat(s->file, &st) != 0) {
         raw_die(path);
     }
+
     s->file_len = (size_t)st.st_size;
     if (s->file_len == 0) {
         errno = ENODATA;
@@ -246,26 +261,32 @@ int main(int argc, char **argv)
     if (argc < 4) {
         raw_usage(usage);
     }
+
     struct server server = {.mode = parse_mode(argv[1], argc), .file = -1};
     uint64_t bytes = raw_number(argv[2], UINT64_C(1) << 40, usage);
     server.message = (size_t)raw_number(argv[3], RAW_CHUNK_MAX, usage);
     uint64_t window = argc > 4 ? raw_number(argv[4], WINDOW_MAX, usage) : 1;
+
     if (server.mode == SENDFILE) {
         open_file(&server, argv[5]);
     }
+
     struct sockaddr_in address;
     pthread_t thread;
     server.ring = make_ring();
     server.scratch = raw_buffer(READ_LEN);
     server.listener = listen_on_loopback(&address);
+
     errno = pthread_create(&thread, NULL, server_main, &server);
     if (errno != 0) {
         raw_die("thread");
     }
+
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0 || connect(fd, (struct sockaddr *)&address, sizeof address) != 0) {
         raw_die("connect");
     }
+
     no_delay(fd);
     double begin = raw_now_s();
     uint64_t messages = client_run(fd, &server, bytes, window);
@@ -275,6 +296,7 @@ int main(int argc, char **argv)
     (void)close(server.listener);
     free(server.ring);
     free(server.scratch);
+
     double moved = (double)messages * (double)server.message;
     (void)printf("{\"bytes\":%.0f,\"seconds\":%.6f,\"mb_per_s\":%.1f,\"round_trips_per_s\":%.0f}\n",
                  moved, seconds, moved / seconds / 1e6, (double)messages / seconds);

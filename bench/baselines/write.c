@@ -35,6 +35,7 @@ static void queue_put(struct queue *queue, int fd)
         errno = ENOSPC;
         raw_die("too many segments");
     }
+
     queue->fds[queue->count++] = fd;
     (void)pthread_cond_signal(&queue->changed);
     (void)pthread_mutex_unlock(&queue->mu);
@@ -48,8 +49,10 @@ static void *sync_main(void *arg)
         while (queue->taken == queue->count) {
             (void)pthread_cond_wait(&queue->changed, &queue->mu);
         }
+
         int fd = queue->fds[queue->taken++];
         (void)pthread_mutex_unlock(&queue->mu);
+
         if (fd < 0) {
             return NULL;
         }
@@ -65,6 +68,7 @@ static int open_file(const char *folder)
 {
     char path[4096];
     int len = snprintf(path, sizeof path, "%s/raw-write-XXXXXX", folder);
+
     int fd = len < 0 || (size_t)len >= sizeof path ? -1 : mkostemp(path, O_CLOEXEC);
     if (fd < 0 || unlink(path) != 0) {
         raw_die(folder);
@@ -80,6 +84,7 @@ static void write_block(int fd, uint8_t *data, uint64_t pos)
         if (n < 0 && errno != EINTR) {
             raw_die("pwritev");
         }
+
         if (n > 0) {
             iov.iov_base = (uint8_t *)iov.iov_base + n;
             iov.iov_len -= (size_t)n;
@@ -96,23 +101,27 @@ static double write_all(const char *folder, uint64_t bytes, uint64_t segment, st
     double slowest = 0;
     uint64_t pos = 0, reserved = 0;
     int fd = open_file(folder);
+
     for (uint64_t done = 0; done < bytes; done += BLOCK) {
         if (segment != 0 && pos + BLOCK > segment) {
             queue_put(queue, fd);
             fd = open_file(folder);
             pos = reserved = 0;
         }
+
         double begin = raw_now_s();
         if (segment != 0 && pos + BLOCK > reserved) {
             /* Ignore a failure to preallocate: the write then allocates the space. */
             (void)fallocate(fd, FALLOC_FL_KEEP_SIZE, (off_t)pos, RESERVE);
             reserved = pos + RESERVE;
         }
+
         write_block(fd, block, pos);
         pos += BLOCK;
         double took = raw_now_s() - begin;
         slowest = took > slowest ? took : slowest;
     }
+
     (void)close(fd);
     free(block);
     return slowest;
@@ -123,19 +132,23 @@ int main(int argc, char **argv)
     static struct queue queue = {.mu = PTHREAD_MUTEX_INITIALIZER,
                                  .changed = PTHREAD_COND_INITIALIZER};
     pthread_t thread;
+
     if (argc != 3 && argc != 4) {
         raw_usage(usage);
     }
+
     uint64_t bytes = raw_number(argv[2], UINT64_C(1) << 40, usage);
     uint64_t segment = argc == 4 ? raw_number(argv[3], UINT64_C(1) << 40, usage) : 0;
     if (segment != 0 && segment < BLOCK) {
         raw_usage(usage);
     }
+
     bytes = (bytes + BLOCK - 1) / BLOCK * BLOCK;
     errno = pthread_create(&thread, NULL, sync_main, &queue);
     if (errno != 0) {
         raw_die("thread");
     }
+
     double begin = raw_now_s();
     double slowest = write_all(argv[1], bytes, segment, &queue);
     double seconds = raw_now_s() - begin;

@@ -38,6 +38,7 @@ static uint8_t *grown(uint8_t *buffer, size_t *size, size_t wanted)
     if (wanted <= *size) {
         return buffer;
     }
+
     *size = wanted;
     buffer = realloc(buffer, wanted);
     if (buffer == NULL) {
@@ -53,12 +54,14 @@ static size_t inflate_batch(const uint8_t *data, size_t len, const char *path)
     ZSTD_inBuffer in = {.src = data, .size = len};
     ZSTD_outBuffer out = {.dst = all.plain, .size = all.plain_max};
     size_t more = 1;
+
     while (more != 0 && (in.pos < in.size || out.pos == out.size)) {
         all.plain = grown(all.plain, &all.plain_max, out.pos + (1u << 20));
         out.dst = all.plain;
         out.size = all.plain_max;
         more = zstd_checked(ZSTD_decompressStream(context, &out, &in), path);
     }
+
     (void)ZSTD_freeDCtx(context);
     return out.pos;
 }
@@ -70,10 +73,12 @@ static void take(const uint8_t *records, size_t len, uint32_t codec, const char 
                       sti_codec_name((int)codec));
         exit(EXIT_FAILURE);
     }
+
     if (codec == STI_CODEC_ZSTD) {
         len = inflate_batch(records, len, path);
         records = all.plain;
     }
+
     all.packed = grown(all.packed, &all.packed_max, ZSTD_compressBound(len));
     double begin = raw_now_s();
     size_t packed =
@@ -89,25 +94,30 @@ static void walk(const char *path)
     struct sti_batch_header header;
     struct sti_err err;
     struct stat st;
+
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0 || fstat(fd, &st) != 0) {
         raw_die(path);
     }
+
     size_t len = (size_t)st.st_size, pos = 0;
     const uint8_t *data = len == 0 ? NULL : mmap(NULL, len, PROT_READ, MAP_SHARED, fd, 0);
     if (data == MAP_FAILED) {
         raw_die(path);
     }
+
     while (pos < len) {
         if (sti_batch_header_decode(data + pos, len - pos, &header, &err) != STI_OK ||
             header.total_len > len - pos) {
             (void)fprintf(stderr, "error: %s: position %zu: no whole batch\n", path, pos);
             exit(EXIT_FAILURE);
         }
+
         take(data + pos + STI_BATCH_HEADER_LEN, header.total_len - STI_BATCH_HEADER_LEN,
              header.attributes & STI_BATCH_CODEC_MASK, path);
         pos += header.total_len;
     }
+
     if (data != NULL) {
         (void)munmap((void *)(uintptr_t)data, len);
     }
@@ -119,9 +129,11 @@ int main(int argc, char **argv)
     if (argc < 2) {
         raw_usage("raw_zstd FILE.log...");
     }
+
     for (int i = 1; i < argc; i++) {
         walk(argv[i]);
     }
+
     (void)printf("{\"batches\":%" PRIu64 ",\"records_bytes\":%" PRIu64 ",\"zstd_bytes\":%" PRIu64
                  ",\"mb_per_s\":%.1f}\n",
                  all.batches, all.in, all.out,

@@ -51,9 +51,11 @@ static void on_ack(rd_kafka_t *client, const rd_kafka_message_t *message, void *
     uint64_t due = (uintptr_t)message->_private;
     (void)client;
     (void)arg;
+
     if (message->err != RD_KAFKA_RESP_ERR_NO_ERROR) {
         refused(rd_kafka_err2str(message->err));
     }
+
     load.acks++;
     if (due >= load.measure_us) {
         load.last_us = cli_now_us();
@@ -67,28 +69,35 @@ static void open_client(rd_kafka_type_t type, char **argv, const char *const *se
 {
     char why[256];
     rd_kafka_conf_t *conf = rd_kafka_conf_new();
+
     (void)rd_kafka_conf_set(conf, "bootstrap.servers", argv[2], NULL, 0);
     (void)rd_kafka_conf_set(conf, "socket.nagle.disable", "true", NULL, 0);
+
     for (; *settings != NULL; settings += 2) {
         if (rd_kafka_conf_set(conf, settings[0], settings[1], why, sizeof why) !=
             RD_KAFKA_CONF_OK) {
             refused(why);
         }
     }
+
     if (type == RD_KAFKA_PRODUCER) {
         rd_kafka_conf_set_dr_msg_cb(conf, on_ack);
     }
+
     load.client = rd_kafka_new(type, conf, why, sizeof why);
     if (load.client == NULL) {
         refused(why);
     }
+
     load.topic = rd_kafka_topic_new(load.client, argv[3], NULL);
     const struct rd_kafka_metadata *metadata = NULL;
+
     /* Without this request, the library can wait a second before it looks for the leaders. */
     if (load.topic == NULL || rd_kafka_metadata(load.client, 0, load.topic, &metadata, 30000) !=
                                   RD_KAFKA_RESP_ERR_NO_ERROR) {
         refused("cannot look up the topic");
     }
+
     rd_kafka_metadata_destroy(metadata);
 }
 
@@ -102,6 +111,7 @@ static void send_record(struct load_values *values, uint64_t index, uint64_t due
         if (rd_kafka_last_error() != RD_KAFKA_RESP_ERR__QUEUE_FULL) {
             refused(rd_kafka_err2str(rd_kafka_last_error()));
         }
+
         if (polls) {
             (void)rd_kafka_poll(load.client, POLL_MS);
         } else {
@@ -123,11 +133,13 @@ static void send_paced(struct load_values *values, uint64_t rate, uint64_t warm_
 {
     pthread_t thread;
     uint64_t started = cli_now_us(), total = load.records + rate * warm_up_ms / 1000;
+
     load.measure_us = started + warm_up_ms * 1000;
     errno = pthread_create(&thread, NULL, wait_acks, &total);
     if (errno != 0) {
         raw_die("thread");
     }
+
     load_exact_sleep();
     for (uint64_t i = 0; i < total; i++) {
         uint64_t due = load_due_us(started, i, (double)rate);
@@ -136,6 +148,7 @@ static void send_paced(struct load_values *values, uint64_t rate, uint64_t warm_
         }
         send_record(values, i, due, false);
     }
+
     (void)pthread_join(thread, NULL);
 }
 
@@ -159,28 +172,35 @@ static void produce(int argc, char **argv)
     size_t size = (size_t)raw_number(argv[6], SIZE_LIMIT, usage);
     bool one = argc == 9, paced = argc == 10;
     const char *linger_ms = one ? "0" : paced ? "1" : "5";
+
     /* librdkafka sends a request for each partition, and Kafka handles one request of a connection
      * at a time. Without a limit, small requests queue up in the socket and batches never grow.
      * Kafka's Java client and libstreamit have the same limit by default. */
     const char *in_flight = paced && load.partitions > 1 ? "5" : "1000000";
+
     if (load_values_init(&values, size, &err) != STI_OK) {
         raw_die("memory");
     }
+
     open_client(RD_KAFKA_PRODUCER, argv,
                 (const char *[]){"acks", argv[7], "linger.ms", linger_ms, "message.timeout.ms",
                                  "30000", "max.in.flight", in_flight, NULL});
     load.measure_us = UINT64_MAX;
+
     for (uint64_t i = 0; i < load.partitions; i++) {
         send_record(&values, i, 0, true);
     }
+
     (void)wait_acks(&load.partitions);
     load.acks = 0;
+
     if (paced) {
         send_paced(&values, raw_number(argv[8], COUNT_MAX, usage),
                    raw_number(argv[9], COUNT_MAX, usage));
     } else {
         send_unpaced(&values, one);
     }
+
     load_values_fini(&values);
 }
 
@@ -192,19 +212,23 @@ static void consume(char **argv)
     open_client(RD_KAFKA_CONSUMER, argv,
                 (const char *[]){"check.crcs", "true", "queued.min.messages", "10000000",
                                  "queued.max.messages.kbytes", "2097151", NULL});
+
     rd_kafka_queue_t *queue = rd_kafka_queue_new(load.client);
     for (uint64_t i = 0; i < load.partitions; i++) {
         if (rd_kafka_consume_start_queue(load.topic, (int32_t)i, 0, queue) != 0) {
             refused(rd_kafka_err2str(rd_kafka_last_error()));
         }
     }
+
     for (uint64_t got = 0; got < load.records;) {
         rd_kafka_message_t *messages[AT_ONCE];
         size_t wanted = load.records - got < AT_ONCE ? (size_t)(load.records - got) : AT_ONCE;
         ssize_t count = rd_kafka_consume_batch_queue(queue, POLL_MS, messages, wanted);
+
         if (got == 0) {
             load.measure_us = cli_now_us();
         }
+
         for (ssize_t i = 0; i < count; i++, got++) {
             if (messages[i]->err != RD_KAFKA_RESP_ERR_NO_ERROR) {
                 refused(rd_kafka_message_errstr(messages[i]));
@@ -213,6 +237,7 @@ static void consume(char **argv)
             rd_kafka_message_destroy(messages[i]);
         }
     }
+
     load.last_us = cli_now_us() + 1;
 }
 
@@ -223,13 +248,16 @@ int main(int argc, char **argv)
                  : argc != 6 || strcmp(argv[1], "consume") != 0) {
         raw_usage(usage);
     }
+
     load.partitions = raw_number(argv[4], INT32_MAX, usage);
     load.records = raw_number(argv[5], COUNT_MAX, usage);
+
     if (produces) {
         produce(argc, argv);
     } else {
         consume(argv);
     }
+
     double seconds = (double)(load.last_us - load.measure_us) / 1e6;
     (void)printf("{\"records\":%" PRIu64 ",\"seconds\":%.6f,\"records_per_s\":%.0f,"
                  "\"mb_per_s\":%.1f,\"ack_us\":",

@@ -117,29 +117,35 @@ static size_t take(char *text, size_t len, uint64_t *acks)
         if (end == NULL) {
             break;
         }
+
         size_t next = (size_t)(end - text) + 1;
         if (line[0] == '-') {
             *end = '\0';
             refused(line);
         }
+
         if (strncmp(line, peer.wire->ack, start) == 0) {
             const char *number = end - 1; /* at the CR */
             while (number[-1] >= '0' && number[-1] <= '9') {
                 number--;
             }
+
             size_t body = (size_t)strtoull(number, NULL, 10) + 2;
             if (len - next < body) {
                 break;
             }
+
             if (memmem(text + next, body, "\"error\"", 7) != NULL) {
                 text[next + body - 2] = '\0';
                 refused(text + next);
             }
+
             next += body;
             (*acks)++;
         }
         pos = next;
     }
+
     return pos;
 }
 
@@ -149,9 +155,11 @@ static void *reader_main(void *arg)
     uint64_t done = 0;
     size_t len = 0;
     (void)arg;
+
     if (text == NULL) {
         raw_die("memory");
     }
+
     for (;;) {
         ssize_t n = read(peer.fd, text + len, IN_LEN - len);
         if (n < 0 && errno != EINTR) {
@@ -160,23 +168,27 @@ static void *reader_main(void *arg)
         if (n == 0) {
             break;
         }
+
         len += n > 0 ? (size_t)n : 0;
         uint64_t acks = 0, now = cli_now_us();
         size_t used = take(text, len, &acks);
         memmove(text, text + used, len - used);
         len -= used;
+
         for (uint64_t end = done + acks; done < end; done++) {
             uint64_t due = peer.due_us[done % WINDOW_MAX];
             if (due >= peer.measure_us) {
                 histogram_record(&peer.ack_us, now > due ? now - due : 0);
             }
         }
+
         (void)pthread_mutex_lock(&peer.mu);
         peer.acks = done;
         peer.last_us = now;
         (void)pthread_cond_signal(&peer.changed);
         (void)pthread_mutex_unlock(&peer.mu);
     }
+
     free(text);
     return NULL;
 }
@@ -187,8 +199,10 @@ static void wait_acks(uint64_t wanted)
     if (atomic_load(&peer.acks) >= wanted) {
         return;
     }
+
     flush();
     (void)pthread_mutex_lock(&peer.mu);
+
     while (peer.acks < wanted) {
         (void)pthread_cond_wait(&peer.changed, &peer.mu);
     }
@@ -208,6 +222,7 @@ static void expect(const char *wanted)
         if (n <= 0 || (len += (size_t)n) >= sizeof text - 1) {
             raw_die("no answer");
         }
+
         text[len] = '\0';
         if (strstr(text, "-ERR") != NULL || strstr(text, "\"error\"") != NULL) {
             refused(text);
@@ -226,9 +241,11 @@ static void make_nats_stream(void)
     static const char stream[] =
         "{\"name\":\"bench\",\"subjects\":[\"bench\"],\"storage\":\"file\",\"num_replicas\":1}";
     char request[512];
+
     put(hello, sizeof hello - 1);
     flush();
     expect("PONG");
+
     int len =
         snprintf(request, sizeof request,
                  "SUB _INBOX.raw 1\r\nPUB $JS.API.STREAM.CREATE.bench _INBOX.raw %zu\r\n%s\r\n",
@@ -243,19 +260,23 @@ static void open_connection(const char *name, uint16_t port)
     struct sockaddr_in address = {
         .sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK), .sin_port = htons(port)};
     int on = 1;
+
     for (size_t i = 0; i < sizeof wires / sizeof *wires; i++) {
         if (strcmp(wires[i].name, name) == 0) {
             peer.wire = &wires[i];
         }
     }
+
     if (peer.wire == NULL) {
         raw_usage(usage);
     }
+
     peer.out = malloc(OUT_LEN);
     peer.due_us = calloc(WINDOW_MAX, sizeof *peer.due_us);
     if (peer.out == NULL || peer.due_us == NULL) {
         raw_die("memory");
     }
+
     peer.fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (peer.fd < 0 || connect(peer.fd, (struct sockaddr *)&address, sizeof address) != 0 ||
         setsockopt(peer.fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on) != 0) {
@@ -277,12 +298,14 @@ static void run(struct load_values *values, uint64_t records, uint64_t window, d
     char head[128];
     size_t head_len =
         (size_t)snprintf(head, sizeof head, "%s%zu\r\n", peer.wire->record, values->size);
+
     while (measured < records) {
         uint64_t due = rate > 0 ? load_due_us(started, sent, rate) : 0;
         if (due > cli_now_us()) {
             flush();
             load_wait(due);
         }
+
         wait_acks(sent < window ? 0 : sent + 1 - window);
         uint64_t now = cli_now_us();
         due = rate > 0 ? due : now;
@@ -290,11 +313,13 @@ static void run(struct load_values *values, uint64_t records, uint64_t window, d
             histogram_record(&peer.late_us, now > due ? now - due : 0);
             measured++;
         }
+
         peer.due_us[sent++ % WINDOW_MAX] = due;
         put(head, head_len);
         put(load_values_next(values), values->size);
         put("\r\n", 2);
     }
+
     wait_acks(sent);
 }
 
@@ -303,9 +328,11 @@ int main(int argc, char **argv)
     struct load_values values;
     struct sti_err err;
     pthread_t thread;
+
     if (argc != 6 && argc != 8) {
         raw_usage(usage);
     }
+
     uint16_t port = (uint16_t)raw_number(argv[2], 65535, usage);
     size_t size = (size_t)raw_number(argv[3], SIZE_LIMIT, usage);
     uint64_t records = raw_number(argv[4], 1000000000, usage);
@@ -313,15 +340,19 @@ int main(int argc, char **argv)
     uint64_t rate = argc == 8 ? raw_number(argv[6], 1000000000, usage) : 0;
     uint64_t warm_up_ms = argc == 8 ? raw_number(argv[7], 3600000, usage) : 0;
     open_connection(argv[1], port);
+
     if (load_values_init(&values, size, &err) != STI_OK) {
         raw_die("memory");
     }
+
     uint64_t started = cli_now_us() + (rate > 0 ? LEAD_US : 0);
     peer.measure_us = started + warm_up_ms * 1000u;
+
     errno = pthread_create(&thread, NULL, reader_main, NULL);
     if (errno != 0) {
         raw_die("thread");
     }
+
     load_exact_sleep();
     run(&values, records, window, (double)rate, started);
     double seconds = (double)(peer.last_us - peer.measure_us) / 1e6;

@@ -74,6 +74,7 @@ static struct sti_client *client_new(struct run *run)
 {
     struct sti_client_config config;
     struct sti_client *client;
+
     sti_client_config_init(&config);
     config.servers = run->servers;
     check(run, sti_client_new(&client, &config, &run->err));
@@ -93,6 +94,7 @@ static struct writer writer_new(struct run *run, const char *id, uint32_t timeou
 {
     struct sti_producer_config config;
     struct writer w = {.transactional = strcmp(id, "-") != 0};
+
     sti_producer_config_init(&config);
     config.transactional_id = w.transactional ? id : NULL;
     config.transaction_timeout_ms = timeout_ms;
@@ -111,6 +113,7 @@ static void consumer_open(struct run *run, int32_t partitions, int64_t offset, b
         rows[count++] = (struct sti_assigned){
             .topic = run->topic, .partition = i, .offset = offset, .timestamp_ms = -1};
     }
+
     sti_consumer_config_init(&config);
     config.read_uncommitted = uncommitted;
     check(run, sti_consumer_new(&run->consumer, client_new(run), &config, rows, count, &run->err));
@@ -137,6 +140,7 @@ static void send_one(struct run *run, struct writer *w)
         .value = run->values + w->sent % VALUES * SIZE,
         .value_len = SIZE,
         .timestamp_ms = STI_TIMESTAMP_NOW};
+
     w->sent++;
     check(run, sti_producer_send(w->topic, &record, &run->err));
 }
@@ -169,9 +173,11 @@ static void commit_one(struct run *run, struct writer *w)
 static struct writer warm_writer(struct run *run)
 {
     struct writer w = writer_new(run, run->id, 0);
+
     for (int i = 0; i < WARM_UP; i++) {
         commit_one(run, &w);
     }
+
     run->begin_s = raw_now_s();
     return w;
 }
@@ -200,6 +206,7 @@ static void run_held(struct run *run)
         send_one(run, &w);
         flush(run, &w);
         (void)usleep(HELD_US);
+
         if (commit(run, &w) != STI_OK) {
             abort_open(run, &w);
         }
@@ -211,10 +218,12 @@ static void run_held(struct run *run)
 static void run_visible(struct run *run)
 {
     struct writer w = warm_writer(run);
+
     consumer_open(run, sti_producer_topic_partitions(w.topic), STI_START_BEGINNING, false);
     for (size_t got = 0; got < WARM_UP;) {
         got += receive(run);
     }
+
     for (run->begin_s = raw_now_s(); has_time(run); run->count++) {
         commit_one(run, &w);
         double begin_s = raw_now_s();
@@ -228,9 +237,11 @@ static void send_all(struct run *run, double commit_s)
     for (struct writer w = warm_writer(run); run->count < run->n;) {
         double due_s = raw_now_s() + commit_s;
         begin(run, &w);
+
         do {
             send_one(run, &w);
         } while (++run->count < run->n && raw_now_s() < due_s);
+
         double begin_s = raw_now_s();
         check(run, commit(run, &w));
         record_since(run, begin_s);
@@ -256,6 +267,7 @@ static void run_fill(struct run *run)
         for (int i = 0; i < FILL_RECORDS; i++) {
             send_one(run, &w);
         }
+
         if (number % FILL_ABORT_EVERY == 1) {
             flush(run, &w);
             abort_open(run, &w);
@@ -279,6 +291,7 @@ static void run_silent(struct run *run)
 {
     struct writer silent = writer_new(run, run->id, (uint32_t)run->n);
     struct writer other = writer_new(run, "-", 0);
+
     consumer_open(run, 1, STI_START_BEGINNING, false);
     begin(run, &silent);
     double begin_s = raw_now_s();
@@ -298,10 +311,12 @@ int main(int argc, char **argv)
                  {"bulk", run_bulk}, {"stream", run_stream}, {"fill", run_fill},
                  {"read", run_read}, {"silent", run_silent}};
     static struct run run;
+
     for (size_t i = 0; argc == 6 && i < sizeof modes / sizeof *modes; i++) {
         if (strcmp(argv[1], modes[i].name) != 0) {
             continue;
         }
+
         run = (struct run){.servers = argv[2],
                            .topic = argv[3],
                            .id = argv[4],
@@ -317,5 +332,6 @@ int main(int argc, char **argv)
                      (double)run.took_us.max / 1e3);
         _exit(fflush(stdout) == 0 ? EXIT_SUCCESS : EXIT_FAILURE); /* the clients still run */
     }
+
     raw_usage(usage);
 }

@@ -25,6 +25,7 @@ static void remove_prefix(const struct catalog_entries *access, const char *pref
             end = middle;
         }
     }
+
     while (at < access->count && strncmp(access->entries[at], prefix, len) == 0) {
         copy[at++] = NULL;
     }
@@ -38,15 +39,19 @@ bool catalog_access_change(struct catalog_image *image, uint64_t version,
     if (all == NULL) {
         return false;
     }
+
     const char **old = all + c->n_add; /* the merged output never overtakes these */
     uint32_t count = 0;
     memcpy((void *)old, (const void *)previous->entries, previous->count * sizeof *old);
+
     for (size_t i = 0; i < c->n_remove; i++) {
         remove_prefix(previous, c->remove[i], old);
     }
+
     if (c->n_add > 0) {
         qsort((void *)c->add, c->n_add, sizeof *c->add, compare_strings);
     }
+
     for (size_t o = 0, a = 0; o < previous->count || a < c->n_add;) {
         bool is_old = o < previous->count &&
                       (a == c->n_add || old[o] == NULL || strcmp(old[o], c->add[a]) < 0);
@@ -55,6 +60,7 @@ bool catalog_access_change(struct catalog_image *image, uint64_t version,
             all[count++] = entry;
         }
     }
+
     bool ok = catalog_image_strings(image, &image->access, version, all, count);
     free((void *)all);
     return ok;
@@ -66,6 +72,7 @@ int catalog_apply_access(struct catalog_image *next, Streamit__Internal__ChangeA
     if (c->version != (next->access == NULL ? 0 : next->access->version)) {
         return sti_err_set(err, STI_E_STALE_EPOCH, "users or rules were changed meanwhile");
     }
+
     return c->n_add + c->n_remove == 0 || catalog_access_change(next, next->index, c)
                ? STI_OK
                : catalog_no_memory(err);

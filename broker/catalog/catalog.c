@@ -18,15 +18,18 @@ static void draft_elect(const struct catalog_image *image, struct catalog_topic 
                         int32_t from)
 {
     struct catalog_partition *all = (struct catalog_partition *)(uintptr_t)draft->partitions;
+
     for (int32_t i = from; i < draft->partition_count; i++) {
         const struct catalog_rules rules = catalog_rules_of(draft, &all[i]);
         all[i].min_insync = rules.min_insync;
+
         for (int r = 0; image->nodes != NULL && r < (int)all[i].replica_count; r++) {
             if (!catalog_node_is_up(image, all[i].replicas[r])) {
                 catalog_demote(image, &all[i], &rules, r,
                                STREAMIT__INTERNAL__REPLICA_STATE__BEHIND);
             }
         }
+
         if (image->nodes != NULL) {
             catalog_elect_leader(image, &all[i], -1);
             catalog_finish_change(image, draft, &all[i]);
@@ -42,17 +45,20 @@ static struct catalog_setting *draft_settings(struct catalog_topic *draft,
 {
     struct catalog_setting *all = calloc(draft->setting_count + count + 1, sizeof *all);
     uint32_t have = draft->setting_count;
+
     if (all == NULL) {
         return NULL;
     }
     if (have > 0) {
         memcpy(all, draft->settings, have * sizeof *all);
     }
+
     for (size_t c = 0; c < count; c++) {
         uint32_t i = 0;
         while (i < have && strcmp(all[i].key, changes[c]->key) != 0) {
             i++;
         }
+
         if (!changes[c]->reset) {
             have += i == have ? 1 : 0;
             all[i] = (struct catalog_setting){.key = changes[c]->key, .value = changes[c]->value};
@@ -60,6 +66,7 @@ static struct catalog_setting *draft_settings(struct catalog_topic *draft,
             all[i] = all[--have];
         }
     }
+
     draft->settings = all;
     draft->setting_count = have;
     return all;
@@ -98,6 +105,7 @@ static int limits_check(const struct catalog_image *image, const Streamit__Inter
     if (m == NULL) {
         return STI_OK;
     }
+
     const struct catalog_limits limits = {.topics = m->topics,
                                           .partitions = m->partitions,
                                           .topics_per_client = m->topics_per_client,
@@ -117,15 +125,18 @@ static int topic_add(struct catalog_image *next, const Streamit__Internal__Creat
                                   .taken = c->taken,
                                   .sources = c->sources};
     struct catalog_remote *remotes = NULL;
+
     memcpy(draft.id, c->topic_id.data, sizeof draft.id);
     struct catalog_partition *partitions =
         catalog_draft_partitions(&draft, c->partitions, c->replicas, next->index);
     struct catalog_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
     bool ok = partitions != NULL && settings != NULL;
+
     int rc = ok ? catalog_check_tiering(next, &draft, err) : STI_OK;
     if (ok && rc == STI_OK) {
         rc = catalog_check_restore(next, c->sources, c->taken, err);
     }
+
     if (ok && rc == STI_OK && (ok = catalog_draft_remotes(next, &draft, 0, &remotes))) {
         for (size_t i = 0; remotes != NULL && i < c->n_remotes; i++) {
             remotes[i] = catalog_remote_of(c->remotes[i]);
@@ -134,6 +145,7 @@ static int topic_add(struct catalog_image *next, const Streamit__Internal__Creat
         draft_elect(next, &draft, 0);
         ok = catalog_image_put(next, NULL, &draft);
     }
+
     free(partitions);
     free(settings);
     free(remotes);
@@ -155,11 +167,13 @@ static int apply_create(struct catalog_image *next, const Streamit__Internal__Cr
     if (other != NULL) {
         return sti_err_set(err, STI_E_ALREADY_EXISTS, "topic %s already exists", c->name);
     }
+
     if (id_is_used(next, c->topic_id.data)) {
         return sti_err_set(err, STI_E_ALREADY_EXISTS,
                            "topic %s: its id belongs to another topic, or to one that was deleted",
                            c->name);
     }
+
     int rc = replicas_check(next, c->replicas, c->n_replicas, err);
     if (rc == STI_OK) {
         rc = limits_check(next, c->limits, c->name, c->owner, 1, c->partitions, err);
@@ -179,17 +193,20 @@ static void draft_reapply_rules(const struct catalog_image *image,
     struct catalog_partition *all = (struct catalog_partition *)(uintptr_t)draft->partitions;
     bool begins_syncs = catalog_syncs_commits(draft) && !catalog_syncs_commits(topic);
     bool bans_unclean = catalog_allows_unclean(topic) && !catalog_allows_unclean(draft);
+
     for (int32_t i = 0; i < draft->partition_count; i++) {
         const struct catalog_partition previous = all[i];
         if (begins_syncs && i < topic->partition_count) {
             all[i].unsynced = catalog_replica_mask(all[i].replica_count);
         }
+
         if (image->nodes != NULL) {
             catalog_elect_leader(image, &all[i], -1);
             catalog_finish_change(image, draft, &all[i]);
         } else {
             all[i].min_insync = catalog_min_insync_of(draft, &all[i]);
         }
+
         /* A new partition epoch rejects an unclean election that was proposed before the ban. */
         bool forbidden = previous.leader < 0 && bans_unclean;
         all[i].epoch += forbidden || catalog_partition_differs(&previous, &all[i]) ? 1 : 0;
@@ -203,12 +220,14 @@ static int topic_alter(struct catalog_image *next, const struct catalog_topic *t
 {
     struct catalog_topic draft = *topic;
     struct catalog_remote *remotes = NULL;
+
     draft.altered = next->index;
     draft.defaults = next->defaults;
     struct catalog_partition *partitions =
         catalog_draft_partitions(&draft, more, c->replicas, next->index);
     struct catalog_setting *settings = draft_settings(&draft, c->settings, c->n_settings);
     bool ok = partitions != NULL && settings != NULL;
+
     int rc = ok ? catalog_check_tiering(next, &draft, err) : STI_OK;
     if (ok && rc == STI_OK) {
         draft_elect(next, &draft, topic->partition_count);
@@ -216,6 +235,7 @@ static int topic_alter(struct catalog_image *next, const struct catalog_topic *t
         ok = catalog_draft_remotes(next, &draft, topic->partition_count, &remotes) &&
              catalog_image_put(next, topic, &draft);
     }
+
     free(partitions);
     free(settings);
     free(remotes);
@@ -245,22 +265,27 @@ static int apply_alter(struct catalog_image *next, const Streamit__Internal__Alt
     if (topic == NULL) {
         return unknown_topic(err);
     }
+
     bool fewer = c->partitions != 0 && c->partitions < topic->partition_count;
     int32_t more = c->partitions == 0 || fewer ? 0 : c->partitions - topic->partition_count;
+
     if (fewer) {
         return sti_err_set(
             err, STI_E_INVALID_ARGUMENT,
             "topic %s has %d partitions, which cannot become %d: partitions can only be added",
             topic->name, topic->partition_count, c->partitions);
     }
+
     if (c->n_replicas != (size_t)more * (size_t)topic->replication) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "topic %s was changed by another client; try again", topic->name);
     }
+
     /* An alteration visits all partitions, including those that were added since its proposal. */
     if (c->paid_partitions != 0 && topic->partition_count > c->paid_partitions) {
         return sti_err_set(err, STI_E_STALE_EPOCH, "topic %s has got more partitions", topic->name);
     }
+
     int rc = replicas_check(next, c->replicas, c->n_replicas, err);
     if (rc == STI_OK) {
         rc = expected_check(topic, c, err);
@@ -268,6 +293,7 @@ static int apply_alter(struct catalog_image *next, const Streamit__Internal__Alt
     if (rc == STI_OK && more > 0) {
         rc = limits_check(next, c->limits, topic->name, topic->owner, 0, more, err);
     }
+
     return rc != STI_OK ? rc : topic_alter(next, topic, c, more, err);
 }
 
@@ -279,6 +305,7 @@ static bool defaults_alter(struct catalog_image *next, Streamit__Internal__Setti
     if (next->defaults != NULL) {
         draft = *next->defaults;
     }
+
     struct catalog_setting *settings = draft_settings(&draft, changes, count);
     bool ok = settings != NULL && catalog_image_defaults(next, &draft);
     free(settings);
@@ -291,10 +318,12 @@ static int apply_defaults(const struct catalog_image *image, struct catalog_imag
     const Streamit__Internal__AlterTopic none = STREAMIT__INTERNAL__ALTER_TOPIC__INIT;
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     int rc = expected_check(next->defaults, c, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     bool ok = defaults_alter(next, c->settings, c->n_settings);
     while (ok && (topic = catalog_next(image, &at)) != NULL) {
         ok = topic_alter(next, topic, &none, 0, err) != STI_E_NO_MEMORY;
@@ -309,6 +338,7 @@ static int apply_delete(struct catalog_image *next, const Streamit__Internal__De
     if (topic == NULL) {
         return unknown_topic(err);
     }
+
     struct catalog_topic draft = *topic;
     draft.deleted = next->index;
     draft.defaults = NULL; /* the defaults may be freed before the deleted topic is */
@@ -325,6 +355,7 @@ static bool bump_change(void *ctx, const struct catalog_image *image, struct cat
     int32_t by = c->recovered_by > 0 ? c->recovered_by : p->leader == c->leader ? 1 : 0;
     (void)image;
     (void)topic;
+
     p->leader_epoch = p->leader_epoch > INT32_MAX - by ? INT32_MAX : p->leader_epoch + by;
     return false;
 }
@@ -336,6 +367,7 @@ static int apply_epoch_bump(const struct catalog_image *image, struct catalog_im
     if (c->n_topic_ids == 0 && c->recovered_by > 0) {
         next->recovered = catalog_level_finalized(image, CATALOG_LEVEL_COMPARE_LOGS);
     }
+
     for (size_t i = 0; ok && i < c->n_topic_ids; i++) {
         const struct catalog_topic *topic = catalog_find_id_bytes(next, &c->topic_ids[i]);
         ok = topic == NULL || catalog_change_topic(next, topic, -1, bump_change, c);
@@ -351,9 +383,11 @@ static int apply_producer_ids(struct catalog_image *next,
                            "producer ids are free from %lld on, not from %lld; try again",
                            (long long)next->next_producer_id, (long long)c->first);
     }
+
     if (c->count < 1 || c->count > INT64_MAX - c->first) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a block of %d producer ids", c->count);
     }
+
     next->next_producer_id = c->first + c->count;
     return STI_OK;
 }
@@ -418,12 +452,14 @@ int catalog_level_require(const struct catalog_image *image, uint32_t level, con
     if (catalog_level_finalized(image, level)) {
         return STI_OK;
     }
+
     if (catalog_level_is_pending(image, level)) {
         return sti_err_set(
             err, STI_E_UNAVAILABLE,
             "%s are not available until all nodes of the new cluster have joined; try again",
             features);
     }
+
     return sti_err_set(err, STI_E_UNSUPPORTED,
                        "%s need feature level %u: upgrade all nodes, then run "
                        "`streamit cluster finalize-upgrade`",
@@ -445,13 +481,16 @@ int catalog_apply(const struct catalog_image *image, uint64_t index, const void 
                   size_t len, struct catalog_image **out, int *verdict, struct sti_err *err)
 {
     int rc = STI_OK;
+
     *out = NULL;
     *verdict = STI_OK;
+
     Streamit__Internal__Command *c = streamit__internal__command__unpack(NULL, len, command);
     if (c == NULL) {
         return sti_err_set(err, STI_E_DATA_LOSS, "a cluster command of %zu bytes cannot be decoded",
                            len);
     }
+
     struct catalog_image *next = catalog_image_copy(image, index);
     if (c->version < CATALOG_LEVEL_FIRST) {
         rc = sti_err_set(err, STI_E_UNSUPPORTED, OLD_FORMAT);
@@ -477,12 +516,14 @@ int catalog_apply(const struct catalog_image *image, uint64_t index, const void 
         *verdict = apply(image, next, c, err);
         rc = *verdict == STI_E_NO_MEMORY ? STI_E_NO_MEMORY : level_check(next->level, err);
     }
+
     streamit__internal__command__free_unpacked(c, NULL);
     if (rc == STI_OK) {
         *out = next;
     } else {
         free(next); /* its own blocks leak, but the error is fatal */
     }
+
     return rc;
 }
 
@@ -498,6 +539,7 @@ static int piece_write(const Streamit__Internal__Snapshot *piece,
     if (data == NULL) {
         return catalog_no_memory(err);
     }
+
     int rc = sink->write(sink->ctx, data, len, err);
     free(data);
     return rc;
@@ -508,6 +550,7 @@ static int topic_write(const struct catalog_topic *topic, const struct sti_metad
 {
     Streamit__Internal__Snapshot piece = STREAMIT__INTERNAL__SNAPSHOT__INIT;
     Streamit__Internal__Topic m = STREAMIT__INTERNAL__TOPIC__INIT, *row = &m;
+
     piece.n_topics = 1;
     piece.topics = &row;
     m.name = (char *)(uintptr_t)topic->name;
@@ -524,6 +567,7 @@ static int topic_write(const struct catalog_topic *topic, const struct sti_metad
     m.remote_generation = topic->remote_generation;
     m.taken = (char *)(uintptr_t)topic->taken;
     m.sources = (char *)(uintptr_t)topic->sources;
+
     bool ok = m.settings != NULL && m.partitions != NULL && m.remotes != NULL;
     for (size_t i = 0; ok && i < m.n_partitions; i++) {
         const struct catalog_partition *from = &topic->partitions[i];
@@ -543,6 +587,7 @@ static int topic_write(const struct catalog_topic *topic, const struct sti_metad
         m.partitions[i]->n_replicas = from->replica_count;
         m.partitions[i]->replicas = (int32_t *)(uintptr_t)from->replicas;
     }
+
     int rc = ok ? piece_write(&piece, sink, err) : catalog_no_memory(err);
     free(m.settings);
     free(m.partitions);
@@ -556,6 +601,7 @@ static int node_write(const struct catalog_node *node, const struct sti_metadata
     Streamit__Internal__Snapshot piece = STREAMIT__INTERNAL__SNAPSHOT__INIT;
     Streamit__Internal__Node m, *row = &m;
     Streamit__Internal__Listener **listeners = catalog_node_message(node, &m);
+
     piece.n_nodes = 1;
     piece.nodes = &row;
     int rc = listeners != NULL ? piece_write(&piece, sink, err) : catalog_no_memory(err);
@@ -571,12 +617,14 @@ static int group_write(const struct catalog_group *group, const struct sti_metad
     struct catalog_group_change all = {.name = group->name,
                                        .owner = group->owner,
                                        .principal = group->config.dead_letter_principal};
+
     for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
         if (group->values[i] != NULL) {
             all.settings[all.setting_count++] =
                 (struct catalog_setting){.key = group_settings[i].key, .value = group->values[i]};
         }
     }
+
     catalog_group_message(&all, &m);
     piece.n_groups = 1;
     piece.groups = &row;
@@ -591,6 +639,7 @@ int catalog_snapshot(const struct catalog_image *image, const struct sti_metadat
     Streamit__Internal__Snapshot head = STREAMIT__INTERNAL__SNAPSHOT__INIT;
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     head.version = CATALOG_LEVEL_FIRST;
     head.level = image->level;
     head.next_producer_id = image->next_producer_id;
@@ -599,10 +648,12 @@ int catalog_snapshot(const struct catalog_image *image, const struct sti_metadat
     head.term = image->term;
     head.recovered = image->recovered;
     head.store_id = image->store_id;
+
     if (image->removals != NULL) {
         head.n_removals = image->removals->count;
         head.removals = (char **)(uintptr_t)image->removals->entries;
     }
+
     Streamit__Internal__ChangeAccess access = STREAMIT__INTERNAL__CHANGE_ACCESS__INIT;
     if (image->access != NULL) {
         access.version = image->access->version;
@@ -610,25 +661,31 @@ int catalog_snapshot(const struct catalog_image *image, const struct sti_metadat
         access.add = (char **)(uintptr_t)image->access->entries;
         head.access = &access;
     }
+
     head.n_defaults = image->defaults == NULL ? 0 : image->defaults->setting_count;
     head.defaults = catalog_settings_to_proto(
         head.n_defaults == 0 ? NULL : image->defaults->settings, head.n_defaults);
     int rc = head.defaults != NULL ? piece_write(&head, sink, err) : catalog_no_memory(err);
     free(head.defaults);
+
     for (uint32_t i = 0; rc == STI_OK && image->nodes != NULL && i < image->nodes->count; i++) {
         rc = node_write(image->nodes->nodes[i], sink, err);
     }
+
     while (rc == STI_OK && (topic = catalog_next(image, &at)) != NULL) {
         rc = topic_write(topic, sink, err);
     }
+
     for (uint32_t i = 0; rc == STI_OK && image->deleted != NULL && i < image->deleted->count; i++) {
         rc = topic_write(image->deleted->slots[i].topic, sink, err);
     }
+
     at = (struct catalog_cursor){0};
     for (const struct catalog_group *group;
          rc == STI_OK && (group = catalog_group_next(image, &at)) != NULL;) {
         rc = group_write(group, sink, err);
     }
+
     return rc;
 }
 
@@ -645,9 +702,11 @@ static int topic_restore(struct catalog_image *image, const Streamit__Internal__
         ok = p->n_replicas >= 1 && p->n_replicas <= CATALOG_REPLICATION_MAX &&
              p->target <= p->n_replicas;
     }
+
     if (!ok) {
         return STI_E_DATA_LOSS;
     }
+
     struct catalog_topic draft = {.replication = m->replication,
                                   .partition_count = (int32_t)m->n_partitions,
                                   .altered = image->index, /* it may have changed in any way */
@@ -658,14 +717,17 @@ static int topic_restore(struct catalog_image *image, const Streamit__Internal__
                                   .remote_generation = m->remote_generation,
                                   .taken = m->taken,
                                   .sources = m->sources};
+
     struct catalog_remote *remotes = calloc(m->n_remotes + 1, sizeof *remotes);
     for (size_t i = 0; remotes != NULL && i < m->n_remotes; i++) {
         remotes[i] = catalog_remote_of(m->remotes[i]);
         draft.remotes = remotes;
     }
+
     memcpy(draft.id, m->topic_id.data, sizeof draft.id);
     struct catalog_partition *partitions = calloc(m->n_partitions, sizeof *partitions);
     struct catalog_setting *settings = draft_settings(&draft, m->settings, m->n_settings);
+
     for (size_t i = 0; partitions != NULL && i < m->n_partitions; i++) {
         const Streamit__Internal__Partition *p = m->partitions[i];
         uint32_t all = catalog_replica_mask((uint32_t)p->n_replicas);
@@ -684,10 +746,12 @@ static int topic_restore(struct catalog_image *image, const Streamit__Internal__
                                                    .replica_count = (uint32_t)p->n_replicas,
                                                    .replicas = p->replicas};
     }
+
     draft.partitions = partitions;
     for (size_t i = 0; partitions != NULL && settings != NULL && i < m->n_partitions; i++) {
         partitions[i].min_insync = catalog_min_insync_of(&draft, &partitions[i]);
     }
+
     ok = partitions != NULL && settings != NULL && remotes != NULL &&
          (m->deleted != 0 ? catalog_image_add_deleted(image, &draft)
                           : catalog_image_put(image, NULL, &draft));
@@ -701,12 +765,14 @@ int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog
                     struct sti_err *err)
 {
     int rc = STI_OK;
+
     *out = NULL;
     Streamit__Internal__Snapshot *m = streamit__internal__snapshot__unpack(NULL, len, data);
     if (m == NULL) {
         return sti_err_set(err, STI_E_DATA_LOSS,
                            "a cluster snapshot of %zu bytes cannot be decoded", len);
     }
+
     struct catalog_image *image = catalog_image_copy(NULL, index);
     if (m->version < CATALOG_LEVEL_FIRST) {
         rc = sti_err_set(err, STI_E_UNSUPPORTED, OLD_FORMAT);
@@ -728,6 +794,7 @@ int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog
         image->term = m->term;
         image->recovered = m->recovered;
         image->store_id = m->store_id;
+
         bool ok = m->n_defaults == 0 || defaults_alter(image, m->defaults, m->n_defaults);
         ok = ok && (m->n_removals == 0 || catalog_image_strings(image, &image->removals, index,
                                                                 (const char *const *)m->removals,
@@ -737,6 +804,7 @@ int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog
                 ? STI_OK
                 : catalog_no_memory(err);
     }
+
     for (size_t i = 0; rc == STI_OK && i < m->n_nodes; i++) {
         rc = catalog_node_restore(image, m->nodes[i]);
         if (rc != STI_OK) {
@@ -744,6 +812,7 @@ int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog
                               m->nodes[i]->node_id);
         }
     }
+
     for (size_t i = 0; rc == STI_OK && i < m->n_topics; i++) {
         rc = topic_restore(image, m->topics[i]);
         if (rc != STI_OK) {
@@ -751,6 +820,7 @@ int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog
                               m->topics[i]->name);
         }
     }
+
     for (size_t i = 0; rc == STI_OK && i < m->n_groups; i++) {
         rc = catalog_apply_group(image, m->groups[i], false, err);
         if (rc != STI_OK && rc != STI_E_NO_MEMORY) {
@@ -758,11 +828,13 @@ int catalog_restore(uint64_t index, const void *data, size_t len, struct catalog
                              m->groups[i]->name);
         }
     }
+
     streamit__internal__snapshot__free_unpacked(m, NULL);
     if (rc == STI_OK) {
         *out = image;
     } else {
         catalog_unref(image);
     }
+
     return rc;
 }

@@ -22,6 +22,7 @@ static uint8_t *pack(Streamit__Internal__Command__CommandCase kind, void *messag
 {
     Streamit__Internal__Command command = STREAMIT__INTERNAL__COMMAND__INIT;
     bool tiers = kind == KIND(COMMIT_REMOTE) || kind == KIND(CHANGE_STORE);
+
     command.version = kind == KIND(ALTER_GROUP) ? CATALOG_LEVEL_QUEUES
                       : tiers                   ? CATALOG_LEVEL_TIERING
                                                 : CATALOG_LEVEL_FIRST;
@@ -65,6 +66,7 @@ Streamit__Internal__Listener **catalog_node_message(const struct catalog_node *n
 {
     Streamit__Internal__Listener **rows =
         catalog_alloc_repeated(node->listener_count, sizeof **rows);
+
     streamit__internal__node__init(m);
     m->node_id = node->id;
     m->disk_id = (ProtobufCBinaryData){.len = 16, .data = (uint8_t *)(uintptr_t)node->disk_id};
@@ -82,12 +84,14 @@ Streamit__Internal__Listener **catalog_node_message(const struct catalog_node *n
     m->changed = node->changed;
     m->n_listeners = node->listener_count;
     m->listeners = rows;
+
     for (uint32_t i = 0; rows != NULL && i < node->listener_count; i++) {
         streamit__internal__listener__init(rows[i]);
         rows[i]->name = (char *)(uintptr_t)node->listeners[i].name;
         rows[i]->host = (char *)(uintptr_t)node->listeners[i].host;
         rows[i]->port = node->listeners[i].port;
     }
+
     return rows;
 }
 
@@ -158,6 +162,7 @@ uint8_t *catalog_encode_create(const struct catalog_create *create, size_t *len)
     Streamit__Internal__TopicLimits limits;
     Streamit__Internal__Setting **rows =
         catalog_settings_to_proto(create->settings, create->setting_count);
+
     topic.name = (char *)(uintptr_t)create->name;
     topic.owner = (char *)(uintptr_t)(create->owner == NULL ? "" : create->owner);
     topic.topic_id = id_bytes(create->id);
@@ -172,6 +177,7 @@ uint8_t *catalog_encode_create(const struct catalog_create *create, size_t *len)
     topic.sources = (char *)(uintptr_t)(create->sources == NULL ? "" : create->sources);
     topic.n_remotes = create->remotes == NULL ? 0 : (size_t)create->partitions;
     topic.remotes = catalog_remotes_to_proto(create->remotes, topic.n_remotes);
+
     uint8_t *data =
         rows == NULL || topic.remotes == NULL ? NULL : pack(KIND(CREATE_TOPIC), &topic, 0, len);
     free(topic.remotes);
@@ -185,9 +191,11 @@ uint8_t *catalog_encode_alter(const struct catalog_alter *alter, size_t *len)
     Streamit__Internal__TopicLimits limits;
     Streamit__Internal__Setting **rows =
         catalog_settings_to_proto(alter->settings, alter->setting_count);
+
     if (alter->id != NULL) {
         m.topic_id = id_bytes(alter->id);
     }
+
     m.partitions = alter->partitions;
     m.n_settings = alter->setting_count;
     m.settings = rows;
@@ -197,6 +205,7 @@ uint8_t *catalog_encode_alter(const struct catalog_alter *alter, size_t *len)
     m.paid_partitions = alter->paid_partitions;
     m.n_expected = alter->expected_count;
     m.expected = catalog_settings_to_proto(alter->expected, alter->expected_count);
+
     uint8_t *data =
         rows == NULL || m.expected == NULL
             ? NULL
@@ -221,6 +230,7 @@ uint8_t *catalog_encode_epoch_bump(const uint8_t *const *ids, uint32_t count, in
     for (uint32_t i = 0; rows != NULL && i < count; i++) {
         rows[i] = id_bytes(ids[i]);
     }
+
     raise.n_topic_ids = count;
     raise.topic_ids = rows;
     raise.leader = leader;
@@ -233,6 +243,7 @@ uint8_t *catalog_encode_recovery_bump(const uint8_t *id, int32_t by, size_t *len
 {
     Streamit__Internal__RaiseEpochs raise = STREAMIT__INTERNAL__RAISE_EPOCHS__INIT;
     ProtobufCBinaryData row = id_bytes(id);
+
     raise.n_topic_ids = id != NULL ? 1 : 0;
     raise.topic_ids = &row;
     raise.recovered_by = by;
@@ -242,6 +253,7 @@ uint8_t *catalog_encode_recovery_bump(const uint8_t *id, int32_t by, size_t *len
 uint8_t *catalog_encode_isr(const struct catalog_isr *rows, uint32_t count, size_t *len)
 {
     Streamit__Internal__ChangeIsr change = STREAMIT__INTERNAL__CHANGE_ISR__INIT;
+
     change.n_rows = count;
     change.rows = catalog_alloc_repeated(count, sizeof **change.rows);
     for (uint32_t i = 0; change.rows != NULL && i < count; i++) {
@@ -258,6 +270,7 @@ uint8_t *catalog_encode_isr(const struct catalog_isr *rows, uint32_t count, size
         row->n_lost = rows[i].lost_count;
         row->lost = numbers(rows[i].lost);
     }
+
     uint8_t *data = change.rows == NULL ? NULL : pack(KIND(CHANGE_ISR), &change, 0, len);
     free(change.rows);
     return data;
@@ -266,6 +279,7 @@ uint8_t *catalog_encode_isr(const struct catalog_isr *rows, uint32_t count, size
 uint8_t *catalog_encode_report(const struct catalog_report *report, size_t *len)
 {
     Streamit__Internal__ReportReplica m = STREAMIT__INTERNAL__REPORT_REPLICA__INIT;
+
     m.topic_id = id_bytes(report->id);
     m.partition = report->partition;
     m.partition_epoch = report->partition_epoch;
@@ -281,11 +295,13 @@ uint8_t *catalog_encode_register(const struct catalog_register *reg, size_t *len
     Streamit__Internal__Node node;
     uint8_t *data = NULL;
     Streamit__Internal__Listener **listeners = catalog_node_message(reg->node, &node);
+
     ProtobufCBinaryData *empty = calloc(reg->empty_count + 1u, sizeof *empty);
     if (listeners != NULL && empty != NULL) {
         for (uint32_t i = 0; i < reg->empty_count; i++) {
             empty[i] = id_bytes(reg->empty[i]);
         }
+
         m.node = &node;
         m.n_known = reg->known_count;
         m.known = (uint64_t *)(uintptr_t)reg->known;
@@ -295,6 +311,7 @@ uint8_t *catalog_encode_register(const struct catalog_register *reg, size_t *len
         m.empty = empty;
         data = pack(KIND(REGISTER_NODE), &m, 0, len);
     }
+
     free(listeners);
     free(empty);
     return data;
@@ -314,6 +331,7 @@ uint8_t *catalog_encode_elect(const struct catalog_elect *rows, uint32_t count, 
                               size_t *len)
 {
     Streamit__Internal__Elect elect = STREAMIT__INTERNAL__ELECT__INIT;
+
     elect.n_rows = count;
     elect.rows = catalog_alloc_repeated(count, sizeof **elect.rows);
     for (uint32_t i = 0; elect.rows != NULL && i < count; i++) {
@@ -326,6 +344,7 @@ uint8_t *catalog_encode_elect(const struct catalog_elect *rows, uint32_t count, 
         elect.rows[i]->compared = rows[i].compared;
         elect.rows[i]->shorter = rows[i].shorter;
     }
+
     uint8_t *data = elect.rows == NULL ? NULL : pack(KIND(ELECT), &elect, term, len);
     free(elect.rows);
     return data;
@@ -334,6 +353,7 @@ uint8_t *catalog_encode_elect(const struct catalog_elect *rows, uint32_t count, 
 uint8_t *catalog_encode_reassign(const struct catalog_move *rows, uint32_t count, size_t *len)
 {
     Streamit__Internal__Reassign move = STREAMIT__INTERNAL__REASSIGN__INIT;
+
     move.n_rows = count;
     move.rows = catalog_alloc_repeated(count, sizeof **move.rows);
     for (uint32_t i = 0; move.rows != NULL && i < count; i++) {
@@ -344,6 +364,7 @@ uint8_t *catalog_encode_reassign(const struct catalog_move *rows, uint32_t count
         move.rows[i]->n_replicas = rows[i].replica_count;
         move.rows[i]->replicas = numbers(rows[i].replicas);
     }
+
     uint8_t *data = move.rows == NULL ? NULL : pack(KIND(REASSIGN), &move, 0, len);
     free(move.rows);
     return data;
@@ -362,6 +383,7 @@ uint8_t *catalog_encode_access(uint64_t version, const struct catalog_strings *r
                                const struct catalog_strings *add, size_t *len)
 {
     Streamit__Internal__ChangeAccess m = STREAMIT__INTERNAL__CHANGE_ACCESS__INIT;
+
     m.version = version;
     m.n_remove = remove->count;
     m.remove = remove->items;
@@ -405,8 +427,10 @@ uint8_t *catalog_encode_commit(const struct catalog_commit *const *rows, uint32_
         Streamit__Internal__CommitRow commit; /* must be first */
         Streamit__Internal__RemoteRow row;
     };
+
     Streamit__Internal__CommitRemote m = STREAMIT__INTERNAL__COMMIT_REMOTE__INIT;
     m.n_rows = count;
+
     m.rows = catalog_alloc_repeated(count, sizeof(struct both));
     for (uint32_t i = 0; m.rows != NULL && i < count; i++) {
         struct both *to = (struct both *)(void *)m.rows[i];
@@ -418,6 +442,7 @@ uint8_t *catalog_encode_commit(const struct catalog_commit *const *rows, uint32_
         to->commit.replaces = rows[i]->replaces;
         to->commit.row = &to->row;
     }
+
     uint8_t *data = m.rows == NULL ? NULL : pack(KIND(COMMIT_REMOTE), &m, 0, len);
     free(m.rows);
     return data;

@@ -27,6 +27,7 @@ struct catalog_partition *catalog_draft_partitions(struct catalog_topic *draft, 
     if (old_count > 0) {
         memcpy(all, draft->partitions, old_count * sizeof *all);
     }
+
     for (size_t i = 0; i < (size_t)more; i++, replicas += replication) {
         all[old_count + i] =
             (struct catalog_partition){.leader = replicas[0],
@@ -36,6 +37,7 @@ struct catalog_partition *catalog_draft_partitions(struct catalog_topic *draft, 
                                        .added = index,
                                        .replicas = replicas};
     }
+
     draft->partitions = all;
     draft->partition_count += more;
     return all;
@@ -57,6 +59,7 @@ bool catalog_change_topic(struct catalog_image *next, const struct catalog_topic
     struct catalog_partition *partitions = catalog_draft_partitions(&draft, 0, NULL, 0);
     int32_t end = index < 0 ? draft.partition_count : index + 1;
     bool changed = false;
+
     for (int32_t i = index < 0 ? 0 : index; partitions != NULL && i < end; i++) {
         const struct catalog_partition previous = partitions[i];
         if (change(ctx, next, &draft, &partitions[i]) ||
@@ -65,6 +68,7 @@ bool catalog_change_topic(struct catalog_image *next, const struct catalog_topic
             changed = true;
         }
     }
+
     bool ok = partitions != NULL && (!changed || catalog_image_put(next, topic, &draft));
     free(partitions);
     return ok;
@@ -76,6 +80,7 @@ bool catalog_change_partition(struct catalog_image *next, const struct catalog_t
     if (topic->image_index != next->index) {
         return catalog_change_topic(next, topic, index, change, ctx);
     }
+
     struct catalog_topic draft = *topic;
     struct catalog_partition current = topic->partitions[index];
     if (change(ctx, next, &draft, &current) ||

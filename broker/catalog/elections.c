@@ -100,6 +100,7 @@ static int first_up(const struct catalog_image *image, const struct catalog_part
             found = i;
         }
     }
+
     return found;
 }
 
@@ -108,11 +109,14 @@ static int first_up(const struct catalog_image *image, const struct catalog_part
 static void set_leader(struct catalog_partition *p, int replica, bool loss)
 {
     STI_ASSERT(replica < (int)p->replica_count && (replica >= 0 || !loss));
+
     p->leader = replica < 0 ? -1 : p->replicas[replica];
     p->restarted &= replica < 0 ? UINT32_MAX : ~bit(replica);
+
     if (p->leader_epoch < INT32_MAX) {
         p->leader_epoch++;
     }
+
     if (loss) {
         p->loss_epoch = p->leader_epoch;
         p->isr = bit(replica);
@@ -127,18 +131,22 @@ void catalog_elect_leader(const struct catalog_image *image, struct catalog_part
     bool leads =
         old_leader >= 0 && (p->isr & bit(old_leader)) != 0 && catalog_node_is_up(image, p->leader);
     bool loss = false;
+
     if (leads && p->leader != avoid) {
         return;
     }
+
     int next = first_up(image, p, p->isr & ~p->restarted, avoid);
     if (next < 0 && (next = first_up(image, p, p->eligible & ~p->restarted, avoid)) >= 0) {
         p->eligible = (p->eligible | p->isr) & ~bit(next);
         p->isr = bit(next);
     }
+
     if (next < 0 && (p->isr | p->eligible) == 0 && p->replica_count == 1) {
         next = first_up(image, p, p->may_lack_records, avoid); /* there is no other copy */
         loss = next >= 0;
     }
+
     if (next < 0 ? p->leader >= 0 : !leads || next != old_leader) {
         set_leader(p, next, loss);
     }
@@ -151,6 +159,7 @@ void catalog_demote(const struct catalog_image *image, struct catalog_partition 
     STI_ASSERT(replica >= 0 && replica < (int)p->replica_count);
     uint32_t own = bit(replica);
     bool member = (p->isr & own) != 0, known = member || (p->eligible & own) != 0;
+
     switch (state) {
     case STREAMIT__INTERNAL__REPLICA_STATE__BEHIND:
         if (member && p->isr != own) {
@@ -158,6 +167,7 @@ void catalog_demote(const struct catalog_image *image, struct catalog_partition 
             p->eligible |= count_of(p->isr) < rules->min_insync ? own : 0;
         }
         break;
+
     case STREAMIT__INTERNAL__REPLICA_STATE__FAULTY:
         p->eligible &= ~own;
         if (p->isr == own) { /* the last member stays, unless an eligible replica can replace it */
@@ -168,11 +178,13 @@ void catalog_demote(const struct catalog_image *image, struct catalog_partition 
             p->isr &= ~own;
         }
         break;
+
     case STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL:
         p->isr &= ~own;
         p->eligible &= ~own;
         p->may_lack_records |= known ? own : 0;
         break;
+
     default:
         p->isr &= ~own;
         p->eligible &= ~own;
@@ -192,6 +204,7 @@ void catalog_finish_change(const struct catalog_image *image, const struct catal
         p->eligible = p->may_lack_records = p->target = p->joining = 0;
         catalog_elect_leader(image, p, -1);
     }
+
     p->min_insync = catalog_min_insync_of(topic, p);
     if (p->leader >= 0 && count_of(p->isr) >= p->min_insync) {
         p->eligible = p->may_lack_records = 0;
@@ -218,11 +231,13 @@ static bool elect_less_busy(struct catalog_image *next, const struct catalog_top
 {
     struct catalog_partition p = topic->partitions[index];
     uint32_t *from = leads_of(next, leads, p.leader);
+
     for (uint32_t set = p.isr & ~p.restarted; set != 0; set &= set - 1) {
         const struct catalog_node *node = catalog_node(next, p.replicas[__builtin_ctz(set)]);
         if (node == NULL || node->fenced || catalog_node_avoids_leading(node)) {
             continue;
         }
+
         uint32_t *to = leads_of(next, leads, node->id);
         if (*from >= *to + 2u) {
             (*from)--;
@@ -233,6 +248,7 @@ static bool elect_less_busy(struct catalog_image *next, const struct catalog_top
             return true;
         }
     }
+
     return false;
 }
 
@@ -241,21 +257,26 @@ bool catalog_spread_failover(const struct catalog_image *image, struct catalog_i
 {
     struct catalog_cursor at = {0};
     const struct catalog_topic *old;
+
     if (!catalog_level_finalized(image, CATALOG_LEVEL_SPREAD_FAILOVER)) {
         return true;
     }
+
     size_t size = (next->nodes->count + 1u) * sizeof(uint32_t);
     uint32_t *leads = malloc(size);
     if (leads == NULL) {
         return false;
     }
+
     while ((old = catalog_next(image, &at)) != NULL) {
         const struct catalog_topic *topic = catalog_find_id(next, old->id);
         bool changed = topic != old;
         memset(leads, 0, size);
+
         for (int32_t i = 0; changed && i < topic->partition_count; i++) {
             (*leads_of(next, leads, topic->partitions[i].leader))++;
         }
+
         while (changed) { /* this ends, because each change lowers the sum of the squared counts */
             changed = false;
             for (int32_t i = 0; i < topic->partition_count; i++) {
@@ -266,6 +287,7 @@ bool catalog_spread_failover(const struct catalog_image *image, struct catalog_i
             }
         }
     }
+
     free(leads);
     return true;
 }
@@ -286,6 +308,7 @@ static int find_partition(const struct catalog_image *image, const ProtobufCBina
         return sti_err_set(err, STI_E_UNKNOWN_PARTITION, "%s-%d: there is no such partition",
                            (*topic)->name, index);
     }
+
     const struct catalog_partition *now = &(*topic)->partitions[index];
     return epoch == now->epoch
                ? STI_OK
@@ -315,23 +338,28 @@ static bool isr_change(void *ctx, const struct catalog_image *image, struct cata
     const struct isr_change *change = ctx;
     const struct catalog_rules rules = catalog_rules_of(topic, p);
     uint32_t leaving = p->isr & ~change->isr;
+
     /* With flush.policy=commit, a replica joins the ISR only after it has synced its log. */
     p->unsynced &= ~(change->isr & ~p->isr);
     p->isr = change->isr;
     p->restarted &= ~p->isr;
     p->eligible &= ~p->isr;
     p->may_lack_records &= ~p->isr;
+
     if (count_of(p->isr) < rules.min_insync) {
         p->eligible |= leaving;
     }
+
     for (size_t i = 0; i < change->row->n_lost; i++) {
         int replica = catalog_replica_index(p, change->row->lost[i]);
         p->eligible &= replica >= 0 ? ~bit(replica) : UINT32_MAX; /* even if it left earlier */
     }
+
     const struct catalog_node *leader = catalog_node(image, p->leader);
     if (leader != NULL && leader->refuses) { /* another replica may be able to lead now */
         catalog_elect_leader(image, p, p->leader);
     }
+
     catalog_finish_change(image, topic, p);
     return true;
 }
@@ -346,12 +374,14 @@ static int isr_check(const struct catalog_image *image, const struct catalog_top
         return sti_err_set(err, STI_E_STALE_EPOCH, "%s-%d is in leader epoch %d, not in %d",
                            topic->name, row->partition, now->leader_epoch, row->leader_epoch);
     }
+
     for (size_t i = 0; i < row->n_isr && row->n_incarnations > 0; i++) {
         const struct catalog_node *node = catalog_node(image, row->isr[i]);
         int replica = catalog_replica_index(now, row->isr[i]);
         bool stays = replica >= 0 && (now->isr & bit(replica)) != 0;
         bool same =
             node != NULL && i < row->n_incarnations && row->incarnations[i] == node->incarnation;
+
         if (!same || (node->fenced && !stays)) {
             return sti_err_set(err, STI_E_PRECONDITION,
                                "%s-%d: node %d cannot join the in-sync replicas: %s", topic->name,
@@ -359,6 +389,7 @@ static int isr_check(const struct catalog_image *image, const struct catalog_top
                                same ? "it is fenced" : "it has been restarted");
         }
     }
+
     return STI_OK;
 }
 
@@ -370,11 +401,13 @@ int catalog_apply_isr(const struct catalog_image *image, struct catalog_image *n
         struct isr_change change = {.row = c->rows[i]};
         const struct catalog_topic *topic;
         struct sti_err cause;
+
         int rc = find_partition(next, &change.row->topic_id, change.row->partition,
                                 change.row->partition_epoch, &topic, &cause);
         if (rc == STI_OK) {
             rc = isr_check(image, topic, change.row, &cause);
         }
+
         if (rc == STI_OK) {
             const struct catalog_partition *now = &topic->partitions[change.row->partition];
             change.isr = catalog_isr_bits(now->replicas, now->replica_count, now->leader,
@@ -385,12 +418,14 @@ int catalog_apply_isr(const struct catalog_image *image, struct catalog_image *n
                                                "leader, and only replicas of the partition",
                                                topic->name, change.row->partition);
         }
+
         if (rc == STI_OK &&
             !catalog_change_partition(next, topic, change.row->partition, isr_change, &change)) {
             return catalog_no_memory(err);
         }
         keep_first_error(rc, &cause, &verdict, err);
     }
+
     return verdict;
 }
 
@@ -400,12 +435,14 @@ static bool report_change(void *ctx, const struct catalog_image *image, struct c
     const Streamit__Internal__ReportReplica *c = ctx;
     const struct catalog_rules rules = catalog_rules_of(topic, p);
     bool had_complete = (p->isr | p->eligible) != 0;
+
     catalog_demote(image, p, &rules, catalog_replica_index(p, c->node_id), c->state);
     if (had_complete && (p->isr | p->eligible) == 0 &&
         catalog_level_finalized(image, CATALOG_LEVEL_COMPARE_LOGS)) {
         /* The last complete replica has lost records. Any other replica may have them. */
         p->may_lack_records = catalog_replica_mask(p->replica_count);
     }
+
     catalog_elect_leader(image, p, -1);
     catalog_finish_change(image, topic, p);
     return false;
@@ -416,6 +453,7 @@ int catalog_apply_report(const struct catalog_image *image, struct catalog_image
 {
     const struct catalog_topic *topic;
     const struct catalog_node *node = catalog_node(image, c->node_id);
+
     int rc = find_partition(next, &c->topic_id, c->partition, c->partition_epoch, &topic, err);
     if (rc != STI_OK) {
         return rc;
@@ -426,6 +464,7 @@ int catalog_apply_report(const struct catalog_image *image, struct catalog_image
                            "%s-%d: node %d has no replica, or has been restarted", topic->name,
                            c->partition, c->node_id);
     }
+
     return catalog_change_topic(next, topic, c->partition, report_change, (void *)(uintptr_t)c)
                ? STI_OK
                : catalog_no_memory(err);
@@ -437,6 +476,7 @@ static void elect_compared(struct catalog_partition *p, int replica, uint32_t sh
 {
     uint32_t others = (p->isr | p->eligible) & ~bit(replica);
     uint32_t doubted = others & p->restarted & shorter;
+
     p->isr = bit(replica);
     p->eligible = others & ~doubted;
     p->may_lack_records = (p->may_lack_records | doubted) & ~p->isr;
@@ -457,6 +497,7 @@ static bool elect_change(void *ctx, const struct catalog_image *image, struct ca
             replica = first_up(image, p, UINT32_MAX, -1);
         }
     }
+
     if (replica >= 0 && p->leader < 0 && row->compared) {
         elect_compared(p, replica, row->shorter);
     } else if (replica >= 0 && (p->isr & bit(replica)) != 0) {
@@ -468,6 +509,7 @@ static bool elect_change(void *ctx, const struct catalog_image *image, struct ca
     } else {
         catalog_elect_leader(image, p, -1);
     }
+
     catalog_finish_change(image, topic, p);
     return false;
 }
@@ -480,6 +522,7 @@ int catalog_apply_elect(const struct catalog_image *image, struct catalog_image 
         const Streamit__Internal__ElectRow *row = c->rows[i];
         const struct catalog_topic *topic;
         struct sti_err cause;
+
         int rc = find_partition(next, &row->topic_id, row->partition, row->partition_epoch, &topic,
                                 &cause);
         if (rc == STI_OK && row->leader >= 0 &&
@@ -495,6 +538,7 @@ int catalog_apply_elect(const struct catalog_image *image, struct catalog_image 
         }
         keep_first_error(rc, &cause, &verdict, err);
     }
+
     return verdict;
 }
 
@@ -524,8 +568,10 @@ static bool move_change(void *ctx, const struct catalog_image *image, struct cat
     struct move *move = ctx;
     const struct catalog_partition previous = *p;
     uint32_t wanted = (uint32_t)move->row->n_replicas;
+
     memcpy(move->replicas, move->row->replicas, wanted * sizeof move->replicas[0]);
     p->replicas = move->replicas;
+
     p->replica_count = wanted;
     for (uint32_t i = 0; i < previous.replica_count; i++) {
         /* A replica that an earlier reassignment added is dropped at once if it never caught up. */
@@ -537,28 +583,34 @@ static bool move_change(void *ctx, const struct catalog_image *image, struct cat
             move->replicas[p->replica_count++] = previous.replicas[i];
         }
     }
+
     p->isr = set_map(&previous, previous.isr, p);
     p->eligible = set_map(&previous, previous.eligible, p);
     p->may_lack_records = set_map(&previous, previous.may_lack_records, p);
     p->unsynced = set_map(&previous, previous.unsynced, p);
     p->restarted = set_map(&previous, previous.restarted, p);
+
     uint32_t all = catalog_replica_mask(p->replica_count),
              old_count = catalog_replica_mask(previous.replica_count);
     p->joining = all & ~set_map(&previous, old_count & ~previous.joining, p);
+
     if (p->leader >= 0 && (all & ~set_map(&previous, old_count, p)) != 0 &&
         p->leader_epoch < INT32_MAX) {
         /* An added node may have had a replica before, and deleted it since. A new leader epoch
          * makes the leader forget the position that the node reported then. */
         p->leader_epoch++;
     }
+
     p->target = wanted;
     bool same = true;
     for (int32_t i = 0; i < topic->partition_count; i++) {
         same = same && catalog_final_replica_count(&topic->partitions[i]) == wanted;
     }
+
     if (same) {
         topic->replication = (int32_t)wanted;
     }
+
     catalog_finish_change(image, topic, p);
     return true;
 }
@@ -571,6 +623,7 @@ int catalog_check_move(const struct catalog_image *image, const struct catalog_t
     bool own = false;
     const char *value = catalog_setting(topic, "min.insync.replicas", &own);
     unsigned long minimum = own ? strtoul(value, NULL, 10) : 1;
+
     if (count < 1 || count + now->replica_count > CATALOG_REPLICATION_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "%s-%d cannot have %zu replicas: the limit is %d while they are moved",
@@ -581,18 +634,21 @@ int catalog_check_move(const struct catalog_image *image, const struct catalog_t
                            "%s-%d: %zu replicas are fewer than min.insync.replicas = %lu",
                            topic->name, partition, count, minimum);
     }
+
     for (size_t i = 0; i < count; i++) {
         const struct catalog_node *node = catalog_node(image, replicas[i]);
         bool twice = false;
         for (size_t k = 0; k < i; k++) {
             twice = twice || replicas[k] == replicas[i];
         }
+
         if (node == NULL || node->controller_only || twice) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s-%d: node %d %s", topic->name,
                                partition, replicas[i],
                                twice ? "is listed twice" : "is unknown, or takes no partitions");
         }
     }
+
     return STI_OK;
 }
 
@@ -604,6 +660,7 @@ int catalog_apply_reassign(const struct catalog_image *image, struct catalog_ima
         struct move move = {.row = c->rows[i]};
         const struct catalog_topic *topic;
         struct sti_err cause;
+
         int rc = find_partition(next, &move.row->topic_id, move.row->partition,
                                 move.row->partition_epoch, &topic, &cause);
         if (rc == STI_OK) {
@@ -616,5 +673,6 @@ int catalog_apply_reassign(const struct catalog_image *image, struct catalog_ima
         }
         keep_first_error(rc, &cause, &verdict, err);
     }
+
     return verdict;
 }

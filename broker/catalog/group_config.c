@@ -98,11 +98,13 @@ const struct group_config group_config_defaults = {.lock_ms = 30000,
 int group_setting_find(const char *key, struct sti_err *err)
 {
     struct suggestion near = {.word = key};
+
     for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
         if (strcmp(group_settings[i].key, key) == 0) {
             return i;
         }
     }
+
     if (strncmp(key, "consumer.", 9) == 0 || strncmp(key, "streams.", 8) == 0) {
         (void)sti_err_set(err, STI_E_CONFIG,
                           "%.80s is not supported: only queue groups have settings (share.* and "
@@ -110,9 +112,11 @@ int group_setting_find(const char *key, struct sti_err *err)
                           key);
         return -1;
     }
+
     for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
         suggestion_try(&near, group_settings[i].key);
     }
+
     (void)sti_err_set(err, STI_E_CONFIG,
                       near.nearest == NULL
                           ? "unknown group setting \"%.80s\""
@@ -128,14 +132,17 @@ static bool duration_part(const char **text, char letter, int64_t unit_ms, int64
     size_t digits = strspn(*text, "0123456789");
     const char *at = *text + digits;
     int64_t fraction_ms = 0;
+
     if (letter == 'S' && *at == '.') {
         for (int64_t weight = 100; isdigit((unsigned char)*++at); weight /= 10) {
             fraction_ms += (*at - '0') * weight;
         }
     }
+
     if (digits == 0 || digits > DIGITS_MAX || toupper((unsigned char)*at) != letter) {
         return false;
     }
+
     *ms += strtoll(*text, NULL, 10) * unit_ms + fraction_ms;
     *text = at + 1;
     return true;
@@ -147,9 +154,11 @@ static bool parse_duration(const char *text, int64_t *ms)
     if (toupper((unsigned char)*text) != 'P') {
         return units_parse("ms", text, ms) && *ms >= 0;
     }
+
     text++;
     *ms = 0;
     bool valid = duration_part(&text, 'D', INT64_C(24) * HOUR_MS, ms);
+
     if (toupper((unsigned char)*text) == 'T') {
         text++;
         valid = duration_part(&text, 'H', HOUR_MS, ms);
@@ -165,6 +174,7 @@ static bool parse_reset(const char *value, struct group_config *config)
         config->offset_reset = GROUP_RESET_BY_DURATION;
         return parse_duration(value + sizeof BY_DURATION - 1, &config->offset_reset_ms);
     }
+
     bool earliest = strcmp(value, "earliest") == 0;
     config->offset_reset = earliest ? GROUP_RESET_EARLIEST : GROUP_RESET_LATEST;
     return earliest || strcmp(value, "latest") == 0;
@@ -218,12 +228,14 @@ static int value_refused(int index, const char *value, struct sti_err *err)
 {
     const struct group_setting *row = &group_settings[index];
     char range[UNITS_EXPECTED_MAX];
+
     if (index == GROUP_ISOLATION_LEVEL && strcmp(value, "read_uncommitted") == 0) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%s=read_uncommitted is not supported: workers get only committed "
                            "records. Leave it out; without transactions there is no difference",
                            row->key);
     }
+
     units_expected(row->unit, row->min, row->max, range);
     return sti_err_set(err, STI_E_CONFIG, "%s: expected %s, found \"%.40s\"", row->key,
                        row->forms != NULL ? row->forms : range, value);
@@ -239,12 +251,14 @@ int group_config_parse(const char *const values[GROUP_SETTING_COUNT], struct gro
             return value_refused(i, values[i], err);
         }
     }
+
     if (out->session_timeout_ms <= out->heartbeat_interval_ms) {
         return sti_err_set(
             err, STI_E_CONFIG,
             "share.session.timeout.ms=%u must be longer than share.heartbeat.interval.ms=%u",
             out->session_timeout_ms, out->heartbeat_interval_ms);
     }
+
     return STI_OK;
 }
 
@@ -253,10 +267,12 @@ const char *group_setting_stored(int index, const char *value, char number[UNITS
     const struct group_setting *row = &group_settings[index];
     uint32_t parsed;
     bool on;
+
     if (row->forms == NULL && parse_number(row, value, &parsed)) {
         units_text(NULL, parsed, number);
         return number;
     }
+
     if (parse_bool(row->def, &on) && parse_bool(value, &on)) {
         return on ? "true" : "false";
     }

@@ -22,6 +22,7 @@ static const struct catalog_group *search(const struct catalog_image *image, con
     for (const char *c = name; *c != '\0'; c++) {
         at->page = (at->page * 37 + (uint8_t)*c) % CATALOG_GROUP_PAGES;
     }
+
     const struct catalog_group_page *page = image->groups[at->page];
     for (uint32_t end = page == NULL ? 0 : page->count; at->slot < end;) {
         uint32_t middle = at->slot + (end - at->slot) / 2;
@@ -30,12 +31,14 @@ static const struct catalog_group *search(const struct catalog_image *image, con
             at->slot = middle;
             return page->groups[middle];
         }
+
         if (order < 0) {
             at->slot = middle + 1;
         } else {
             end = middle;
         }
     }
+
     return NULL;
 }
 
@@ -83,6 +86,7 @@ static int room_check(const struct catalog_image *image, const char *owner, stru
          counts && (group = catalog_group_next(image, &at)) != NULL;) {
         held += strcmp(group->owner, owner) == 0;
     }
+
     if (held >= CATALOG_GROUPS_PER_OWNER_MAX) {
         return sti_err_set(
             err, STI_E_RESOURCE_EXHAUSTED,
@@ -96,6 +100,7 @@ static int room_check(const struct catalog_image *image, const char *owner, stru
                            "those of unused groups",
                            image->group_count);
     }
+
     return STI_OK;
 }
 
@@ -104,17 +109,21 @@ static int draft_make(const struct catalog_group *old, const struct catalog_grou
                       struct catalog_group *draft, struct sti_err *err)
 {
     const char *principal = old == NULL ? "" : old->config.dead_letter_principal;
+
     *draft = (struct catalog_group){.name = change->name,
                                     .owner = old == NULL ? change->owner : old->owner};
+
     if (old != NULL) {
         memcpy((void *)draft->values, (const void *)old->values, sizeof draft->values);
     }
+
     for (uint32_t i = 0; i < change->setting_count; i++) {
         const struct catalog_setting *setting = &change->settings[i];
         int index = group_setting_find(setting->key, err);
         if (index < 0) {
             return STI_E_CONFIG;
         }
+
         /* The same value counts too: that is how another principal takes over the dead letters. */
         if ((index == GROUP_DEAD_LETTER_TOPIC || index == GROUP_DEAD_LETTER_COPIES) &&
             (setting->value != NULL || draft->values[index] != NULL)) {
@@ -122,6 +131,7 @@ static int draft_make(const struct catalog_group *old, const struct catalog_grou
         }
         draft->values[index] = setting->value;
     }
+
     bool has_principal = draft->values[GROUP_DEAD_LETTER_TOPIC] != NULL;
     int rc = group_config_parse(draft->values, &draft->config, err);
     draft->config.dead_letter_principal = has_principal ? principal : "";
@@ -145,24 +155,29 @@ static struct catalog_group *group_copy(struct catalog_group draft)
                                                    &draft.config.dead_letter_topic,
                                                    &draft.config.dead_letter_principal};
     size_t count = 4, size = sizeof draft;
+
     for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
         if (draft.values[i] != NULL) {
             texts[count++] = &draft.values[i];
         }
     }
+
     for (size_t i = 0; i < count; i++) {
         size += strlen(*texts[i]) + 1;
     }
+
     struct catalog_group *group = malloc(size);
     if (group == NULL) {
         return NULL;
     }
+
     char *at = (char *)(group + 1);
     for (size_t i = 0; i < count; i++) {
         size_t len = strlen(*texts[i]) + 1;
         *texts[i] = memcpy(at, *texts[i], len);
         at += len;
     }
+
     *group = draft;
     return group;
 }
@@ -174,14 +189,17 @@ int catalog_apply_group(struct catalog_image *next, const Streamit__Internal__Gr
         .name = c->name, .owner = c->owner, .principal = c->principal};
     struct catalog_group draft;
     struct catalog_cursor at;
+
     if (c->name[0] == '\0' || c->n_settings > GROUP_SETTING_COUNT) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "malformed settings of a group");
     }
+
     for (size_t i = 0; i < c->n_settings; i++) {
         const Streamit__Internal__Setting *row = c->settings[i];
         change.settings[change.setting_count++] =
             (struct catalog_setting){.key = row->key, .value = row->reset ? NULL : row->value};
     }
+
     const struct catalog_group *old = search(next, c->name, &at);
     int rc = draft_make(old, &change, &draft, err);
     bool stays = has_values(&draft);
@@ -191,10 +209,12 @@ int catalog_apply_group(struct catalog_image *next, const Streamit__Internal__Gr
     if (rc != STI_OK || (old == NULL && !stays)) {
         return rc;
     }
+
     struct catalog_group *group = stays ? group_copy(draft) : NULL;
     if ((stays && group == NULL) || !catalog_image_put_group(next, at, old, group)) {
         free(group);
         return catalog_no_memory(err);
     }
+
     return STI_OK;
 }

@@ -25,20 +25,25 @@ static struct catalog_topic *topic_copy(const struct catalog_topic *from)
     const char *taken = from->taken == NULL ? "" : from->taken;
     const char *sources = from->sources == NULL ? "" : from->sources;
     size_t remote_count = from->remotes == NULL ? 0 : count;
+
     for (size_t i = 0; i < count; i++) {
         replica_count += from->partitions[i].replica_count;
     }
+
     size_t size = sizeof *from + count * sizeof *from->partitions +
                   replica_count * sizeof(int32_t) + from->setting_count * sizeof *from->settings +
                   remote_count * sizeof *from->remotes + strlen(from->name) + strlen(owner) +
                   strlen(taken) + strlen(sources) + 4;
+
     for (uint32_t i = 0; i < from->setting_count; i++) {
         size += strlen(from->settings[i].key) + strlen(from->settings[i].value) + 2;
     }
+
     struct catalog_topic *topic = malloc(size);
     if (topic == NULL) {
         return NULL;
     }
+
     struct catalog_partition *partitions = (struct catalog_partition *)(void *)(topic + 1);
     struct catalog_remote *remotes = (struct catalog_remote *)(void *)(partitions + count);
     struct catalog_setting *settings = (struct catalog_setting *)(void *)(remotes + remote_count);
@@ -51,14 +56,17 @@ static struct catalog_topic *topic_copy(const struct catalog_topic *from)
     topic->owner = text_copy(&text, owner);
     topic->taken = text_copy(&text, taken);
     topic->sources = text_copy(&text, sources);
+
     if (from->remotes != NULL) {
         topic->remotes = memcpy(remotes, from->remotes, remote_count * sizeof *remotes);
     }
+
     for (size_t i = 0; i < count; replicas += partitions[i++].replica_count) {
         partitions[i] = from->partitions[i];
         partitions[i].replicas = memcpy(replicas, partitions[i].replicas,
                                         partitions[i].replica_count * sizeof *replicas);
     }
+
     for (uint32_t i = 0; i < from->setting_count; i++) {
         settings[i].key = text_copy(&text, from->settings[i].key);
         settings[i].value = text_copy(&text, from->settings[i].value);
@@ -89,13 +97,16 @@ static struct catalog_node *node_copy(const struct catalog_node *from)
 {
     size_t size = sizeof *from + from->listener_count * sizeof *from->listeners +
                   strlen(from->address) + strlen(from->rack) + strlen(from->version) + 3;
+
     for (uint32_t i = 0; i < from->listener_count; i++) {
         size += strlen(from->listeners[i].name) + strlen(from->listeners[i].host) + 2;
     }
+
     struct catalog_node *node = malloc(size);
     if (node == NULL) {
         return NULL;
     }
+
     struct catalog_listener *listeners = (struct catalog_listener *)(void *)(node + 1);
     char *text = (char *)(listeners + from->listener_count);
     *node = *from;
@@ -103,11 +114,13 @@ static struct catalog_node *node_copy(const struct catalog_node *from)
     node->address = text_copy(&text, from->address);
     node->rack = text_copy(&text, from->rack);
     node->version = text_copy(&text, from->version);
+
     for (uint32_t i = 0; i < from->listener_count; i++) {
         listeners[i] = (struct catalog_listener){.name = text_copy(&text, from->listeners[i].name),
                                                  .host = text_copy(&text, from->listeners[i].host),
                                                  .port = from->listeners[i].port};
     }
+
     return node;
 }
 
@@ -179,14 +192,17 @@ static struct catalog_page *page_make_writable(struct catalog_image *image,
     bool own = old != NULL && old->index == image->index;
     uint32_t count = old == NULL ? 0 : old->count;
     size_t size = sizeof *old + count * sizeof old->slots[0];
+
     struct catalog_page *page = realloc(own ? old : NULL, size + sizeof old->slots[0]);
     if (page == NULL) {
         return NULL;
     }
+
     if (!own && old != NULL) {
         memcpy(page, old, size);
         retire(image, old);
     }
+
     page->index = image->index;
     page->count = count;
     *at = page;
@@ -198,12 +214,15 @@ static bool page_put(struct catalog_image *image, struct catalog_page **at, uint
 {
     struct catalog_page *page = page_make_writable(image, at);
     uint32_t i = 0;
+
     if (page == NULL) {
         return false;
     }
+
     while (i < page->count && page->slots[i].topic != old) {
         i++;
     }
+
     if (topic != NULL) {
         page->count += i == page->count ? 1 : 0;
         page->slots[i].hash = hash;
@@ -212,6 +231,7 @@ static bool page_put(struct catalog_image *image, struct catalog_page **at, uint
         memmove(&page->slots[i], &page->slots[i + 1],
                 (--page->count - i) * sizeof page->slots[0]); /* keep the order */
     }
+
     return true;
 }
 
@@ -242,6 +262,7 @@ static void free_all(struct catalog_image *image)
         free(image->by_id[i]);
         free(image->by_name[i]);
     }
+
     free_topics(image->deleted);
     for (int i = 0; i < CATALOG_GROUP_PAGES; i++) {
         for (uint32_t k = 0; image->groups[i] != NULL && k < image->groups[i]->count; k++) {
@@ -249,9 +270,11 @@ static void free_all(struct catalog_image *image)
         }
         free(image->groups[i]);
     }
+
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         free((void *)(uintptr_t)image->nodes->nodes[i]);
     }
+
     free(image->nodes);
     free((void *)(uintptr_t)image->defaults);
     free((void *)(uintptr_t)image->access);
@@ -265,10 +288,12 @@ void catalog_unref(const struct catalog_image *image)
     while (own != NULL && atomic_fetch_sub_explicit(&own->refs, 1, memory_order_acq_rel) == 1) {
         struct catalog_image *after = own->after;
         free_replaced(own); /* an image from a snapshot has no predecessor that has done this */
+
         if (after == NULL) {
             free_all(own);
             return;
         }
+
         free_replaced(after);
         free(own);
         own = after;
@@ -291,6 +316,7 @@ void catalog_publish(struct catalog *catalog, struct catalog_image *image)
         old->after = image;
         atomic_fetch_add_explicit(&image->refs, 1, memory_order_relaxed);
     }
+
     pthread_mutex_lock(&catalog->mu);
     catalog->image = image;
     pthread_mutex_unlock(&catalog->mu);
@@ -372,12 +398,15 @@ uint32_t catalog_isr_bits(const int32_t *replicas, uint32_t replica_count, int32
         while (i < replica_count && replicas[i] != nodes[n]) {
             i++;
         }
+
         if (i == replica_count || (bits >> i & 1u) != 0) {
             return 0;
         }
+
         bits |= 1u << i;
         leads = leads || nodes[n] == leader;
     }
+
     return leads ? bits : 0;
 }
 
@@ -418,6 +447,7 @@ void catalog_diff(const struct catalog_image *before, const struct catalog_image
             }
         }
     }
+
     for (int i = 0; i < CATALOG_PAGES; i++) {
         const struct catalog_page *page = after->listed[i];
         bool same = before != NULL && page == before->listed[i];
@@ -426,6 +456,7 @@ void catalog_diff(const struct catalog_image *before, const struct catalog_image
             if (before != NULL && is_near(before->listed[i], k, topic)) {
                 continue;
             }
+
             const struct catalog_topic *old = find_same(before, topic);
             if (old != topic) {
                 changed(ctx, old, topic);
@@ -440,9 +471,11 @@ struct catalog_image *catalog_image_copy(const struct catalog_image *from, uint6
     if (image == NULL) {
         return NULL;
     }
+
     atomic_init(&image->refs, 1);
     image->index = index;
     image->level = CATALOG_LEVEL_FIRST;
+
     if (from != NULL) {
         image->level = from->level;
         image->lowest_level = from->lowest_level;
@@ -468,6 +501,7 @@ struct catalog_image *catalog_image_copy(const struct catalog_image *from, uint6
         image->removals = from->removals;
         image->store_id = from->store_id;
     }
+
     return image;
 }
 
@@ -476,24 +510,29 @@ bool catalog_image_put_node(struct catalog_image *image, const struct catalog_no
 {
     uint32_t count = image->nodes == NULL ? 0 : image->nodes->count, at = 0;
     struct catalog_nodes *nodes = malloc(sizeof *nodes + (count + 1u) * sizeof nodes->nodes[0]);
+
     const struct catalog_node *node = value == NULL ? NULL : node_copy(value);
     if (nodes == NULL || (value != NULL && node == NULL)) {
         free(nodes);
         return false;
     }
+
     for (uint32_t i = 0; i < count; i++) {
         const struct catalog_node *row = image->nodes->nodes[i];
         if (node != NULL && row->id >= node->id) {
             nodes->nodes[at++] = node;
             node = NULL;
         }
+
         if (row != old) {
             nodes->nodes[at++] = row;
         }
     }
+
     if (node != NULL) {
         nodes->nodes[at++] = node;
     }
+
     nodes->count = at;
     retire(image, old);
     retire(image, image->nodes);
@@ -523,6 +562,7 @@ void catalog_image_set(struct catalog_image *image, const struct catalog_topic *
     STI_ASSERT(topic->image_index == image->index);
     struct catalog_partition *own =
         (struct catalog_partition *)(uintptr_t)&topic->partitions[partition];
+
     image->leaderless -= own->leader < 0;
     image->leaderless += value->leader < 0;
     count_election(image, own, value);
@@ -535,15 +575,18 @@ bool catalog_image_put(struct catalog_image *image, const struct catalog_topic *
     const struct catalog_topic *any =
         value == NULL ? old : value; /* both have the same name and id */
     uint32_t name = hash_name(any->name), id = hash_id(any->id);
+
     struct catalog_topic *topic = value == NULL ? NULL : topic_copy(value);
     if (value != NULL && topic == NULL) {
         return false;
     }
+
     if (old != NULL) {
         image->topic_count--;
         image->partition_count -= (uint32_t)old->partition_count;
         image->leaderless -= leaderless(old);
     }
+
     if (topic != NULL) {
         topic->image_index = image->index;
         topic->defaults = image->defaults;
@@ -551,9 +594,11 @@ bool catalog_image_put(struct catalog_image *image, const struct catalog_topic *
         image->partition_count += (uint32_t)topic->partition_count;
         image->leaderless += leaderless(topic);
     }
+
     for (int32_t i = 0; old != NULL && topic != NULL && i < old->partition_count; i++) {
         count_election(image, &old->partitions[i], &topic->partitions[i]);
     }
+
     retire(image, old);
     return page_put(image, &image->by_name[name % CATALOG_PAGES], name, old, topic) &&
            page_put(image, &image->by_id[id % CATALOG_PAGES], id, old, topic) &&
@@ -565,26 +610,32 @@ bool catalog_image_put_group(struct catalog_image *image, struct catalog_cursor 
 {
     struct catalog_group_page *from = image->groups[at.page];
     uint32_t count = from == NULL ? 0 : from->count, removed = old != NULL, added = group != NULL;
+
     struct catalog_group_page *page =
         malloc(sizeof *page + (count + added) * sizeof page->groups[0]);
     if (page == NULL) {
         return false;
     }
+
     page->index = image->index;
     page->count = count + added - removed;
+
     if (from != NULL) {
         memcpy(page->groups, from->groups, at.slot * sizeof page->groups[0]);
         memcpy(&page->groups[at.slot + added], &from->groups[at.slot + removed],
                (count - at.slot - removed) * sizeof page->groups[0]);
     }
+
     if (group != NULL) {
         page->groups[at.slot] = group;
     }
+
     if (from != NULL && from->index == image->index) {
         free(from); /* no reader has seen it */
     } else {
         retire(image, from);
     }
+
     retire(image, old);
     image->groups[at.page] = page;
     image->group_count = image->group_count + added - removed;
@@ -608,16 +659,20 @@ bool catalog_image_strings(struct catalog_image *image, const struct catalog_ent
     for (uint32_t i = 0; i < count; i++) {
         size += strlen(entries[i]) + 1;
     }
+
     struct catalog_entries *copy = malloc(size);
     if (copy == NULL) {
         return false;
     }
+
     char *text = (char *)&copy->entries[count];
     copy->version = version;
+
     copy->count = count;
     for (uint32_t i = 0; i < count; i++) {
         copy->entries[i] = text_copy(&text, entries[i]);
     }
+
     retire(image, *list);
     *list = copy;
     return true;
@@ -635,15 +690,19 @@ static bool deleted_shrink(struct catalog_image *image)
         if (partitions <= CATALOG_DELETED_PARTITIONS_MAX || old->partition_count == 1) {
             continue;
         }
+
         struct catalog_topic draft = *old;
         draft.partition_count = 1;
+
         const struct catalog_topic *topic = topic_copy(&draft);
         if (topic == NULL) {
             return false;
         }
+
         page->slots[i].topic = topic;
         retire(image, old);
     }
+
     return true;
 }
 
@@ -653,6 +712,7 @@ bool catalog_image_add_deleted(struct catalog_image *image, const struct catalog
     const struct catalog_topic *oldest =
         page != NULL && page->count >= CATALOG_DELETED_MAX ? page->slots[0].topic : NULL;
     const struct catalog_topic *topic = topic_copy(value);
+
     retire(image, oldest);
     return topic != NULL && (oldest == NULL || page_put(image, &image->deleted, 0, oldest, NULL)) &&
            page_put(image, &image->deleted, 0, NULL, topic) && deleted_shrink(image);

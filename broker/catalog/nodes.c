@@ -19,6 +19,7 @@ static struct catalog_listener *node_from_message(const Streamit__Internal__Node
                                                   struct catalog_node *out)
 {
     struct catalog_listener *listeners = calloc(m->n_listeners + 1u, sizeof *listeners);
+
     *out = (struct catalog_node){.id = m->node_id,
                                  .fenced = m->fenced,
                                  .draining = m->draining,
@@ -35,11 +36,13 @@ static struct catalog_listener *node_from_message(const Streamit__Internal__Node
                                  .rack = m->rack,
                                  .version = m->version};
     memcpy(out->disk_id, m->disk_id.data, sizeof out->disk_id);
+
     for (size_t i = 0; listeners != NULL && i < m->n_listeners; i++) {
         listeners[i] = (struct catalog_listener){.name = m->listeners[i]->name,
                                                  .host = m->listeners[i]->host,
                                                  .port = m->listeners[i]->port};
     }
+
     return listeners;
 }
 
@@ -54,6 +57,7 @@ int catalog_node_restore(struct catalog_image *image, const Streamit__Internal__
     if (!node_is_valid(m) || catalog_node(image, m->node_id) != NULL) {
         return STI_E_DATA_LOSS;
     }
+
     struct catalog_listener *listeners = node_from_message(m, &node);
     bool ok = listeners != NULL && catalog_image_put_node(image, NULL, &node);
     free(listeners);
@@ -88,11 +92,13 @@ static Streamit__Internal__ReplicaState start_state(const struct start *start,
         return awaited ? STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL
                        : STREAMIT__INTERNAL__REPLICA_STATE__LOST;
     }
+
     const ProtobufCBinaryData id = {.len = 16, .data = (uint8_t *)(uintptr_t)topic->id};
     if (start->c->n_empty > 0 &&
         bsearch(&id, start->c->empty, start->c->n_empty, sizeof id, compare_ids) != NULL) {
         return STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL;
     }
+
     bool synced = catalog_rules_of(topic, p).commit && (p->unsynced >> replica & 1u) == 0;
     return start->c->end == STREAMIT__INTERNAL__NODE_END__POWER_LOST && !synced
                ? STREAMIT__INTERNAL__REPLICA_STATE__DOUBTFUL
@@ -113,12 +119,14 @@ static bool start_change(void *ctx, const struct catalog_image *image, struct ca
     const struct catalog_rules rules = catalog_rules_of(topic, p);
     int32_t node = start->c->node->node_id;
     int replica = catalog_replica_index(p, node);
+
     if (start->recovered && p->replica_count > 1) {
         /* The metadata may be old, so any replica may have the newest records. */
         p->isr = p->eligible = p->restarted = 0;
         p->may_lack_records = catalog_replica_mask(p->replica_count);
         p->leader = -1;
     }
+
     if (replica >= 0) {
         catalog_demote(image, p, &rules, replica, start_state(start, topic, p, replica));
         if (start->compare_logs && may_be_snapshot(start->c) && p->replica_count > 1) {
@@ -127,9 +135,11 @@ static bool start_change(void *ctx, const struct catalog_image *image, struct ca
         if (p->leader == node) { /* a new process must lead in a new leader epoch */
             p->leader = -1;
         }
+
         catalog_elect_leader(image, p, -1);
         catalog_finish_change(image, topic, p);
     }
+
     /* A new partition epoch rejects an election that has compared the log of the last process. */
     return replica >= 0 && start->compare_logs && p->leader < 0;
 }
@@ -156,6 +166,7 @@ static bool has_newer(const struct catalog_image *image, const struct catalog_no
     if (node->fenced && catalog_level_finalized(image, CATALOG_LEVEL_FENCED_JOINS)) {
         return false;
     }
+
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
     bool newer = false;
@@ -181,12 +192,14 @@ static int register_check(const struct catalog_image *image, const struct catalo
                            "node id %d is in use by a node at %s with another data folder",
                            m->node_id, old->address);
     }
+
     if (m->level < image->level) {
         return sti_err_set(
             err, STI_E_UNSUPPORTED,
             "node %d supports feature level %u, but the cluster uses %u: upgrade the node",
             m->node_id, m->level, image->level);
     }
+
     /* A delayed registration may arrive after that of the next process. It may also fail to list a
      * newer topic whose records were lost with the previous process. */
     if (old != NULL && old->incarnation != m->incarnation &&
@@ -196,6 +209,7 @@ static int register_check(const struct catalog_image *image, const struct catalo
             "the registration of node %d was based on outdated information; the node tries again",
             m->node_id);
     }
+
     return STI_OK;
 }
 
@@ -204,28 +218,36 @@ int catalog_apply_register(const struct catalog_image *image, struct catalog_ima
 {
     struct start start = {.c = c};
     struct catalog_node node;
+
     if (c->node == NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a registration without a node");
     }
+
     const struct catalog_node *old = catalog_node(image, c->node->node_id);
     int rc = register_check(image, old, c, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     struct catalog_listener *listeners = node_from_message(c->node, &node);
     bool same = old != NULL && memcmp(old->disk_id, node.disk_id, sizeof node.disk_id) == 0;
     bool same_process = same && old->incarnation == node.incarnation;
+
     /* A formerly standalone node has partitions but no registration; its replicas are valid. */
     start.unknown = old != NULL;
+
     for (size_t i = 0; same && i < c->n_known; i++) {
         start.unknown = start.unknown && c->known[i] != old->incarnation;
     }
+
     if (c->n_empty > 0) {
         qsort(c->empty, c->n_empty, sizeof *c->empty, compare_ids);
     }
+
     start.same_disk = same;
     start.compare_logs = catalog_level_finalized(image, CATALOG_LEVEL_COMPARE_LOGS);
     start.recovered = image->recovered;
+
     /* Topics that are older than the first registration come from a standalone node. */
     bool first = image->nodes == NULL && image->topic_count == 0;
     next->lowest_level = first ? node.level : MIN(image->lowest_level, node.level);
@@ -234,6 +256,7 @@ int catalog_apply_register(const struct catalog_image *image, struct catalog_ima
     node.draining = old != NULL && old->draining;
     node.leaving = old != NULL && old->leaving;
     node.changed = same_process ? old->changed : next->index;
+
     bool ok = listeners != NULL && catalog_image_put_node(next, old, &node) &&
               (same_process || catalog_change_all(image, next, start_change, &start)) &&
               (!same_process || !node.refuses ||
@@ -250,6 +273,7 @@ static bool node_change(void *ctx, const struct catalog_image *image, struct cat
 {
     const Streamit__Internal__ChangeNode *c = ctx;
     const struct catalog_rules rules = catalog_rules_of(topic, p);
+
     int replica = catalog_replica_index(p, c->node_id);
     if (replica < 0) {
         return false;
@@ -257,6 +281,7 @@ static bool node_change(void *ctx, const struct catalog_image *image, struct cat
     if (c->action == STREAMIT__INTERNAL__NODE_ACTION__FENCE) {
         catalog_demote(image, p, &rules, replica, STREAMIT__INTERNAL__REPLICA_STATE__BEHIND);
     }
+
     bool draining = c->action == STREAMIT__INTERNAL__NODE_ACTION__DRAIN ||
                     c->action == STREAMIT__INTERNAL__NODE_ACTION__REMOVE;
     catalog_elect_leader(image, p, draining ? c->node_id : -1);
@@ -276,6 +301,7 @@ int catalog_apply_node(const struct catalog_image *image, struct catalog_image *
         return sti_err_set(err, STI_E_STALE_EPOCH, "node %d has been restarted meanwhile",
                            c->node_id);
     }
+
     struct catalog_node node = *old;
     switch (c->action) {
     case STREAMIT__INTERNAL__NODE_ACTION__FENCE:
@@ -299,10 +325,12 @@ int catalog_apply_node(const struct catalog_image *image, struct catalog_image *
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "node %d: unknown action %d", c->node_id,
                            (int)c->action);
     }
+
     if (node.fenced == old->fenced && node.draining == old->draining &&
         node.leaving == old->leaving) {
         return STI_OK; /* nothing changes */
     }
+
     return catalog_image_put_node(next, old, &node) &&
                    catalog_change_all(image, next, node_change, (void *)(uintptr_t)c) &&
                    catalog_spread_failover(image, next, node.id)
@@ -322,6 +350,7 @@ int catalog_apply_level(struct catalog_image *next, const Streamit__Internal__Fi
                                     node->id);
         }
     }
+
     if (len > 0) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "not every node supports feature level %u: upgrade or remove %s first",
@@ -331,11 +360,13 @@ int catalog_apply_level(struct catalog_image *next, const Streamit__Internal__Fi
         return sti_err_set(err, STI_E_PRECONDITION, "feature level %u cannot follow %u", c->level,
                            next->level);
     }
+
     next->level = c->level; /* catalog_apply fails if this node does not support the level */
     if (catalog_level_finalized(next, CATALOG_LEVEL_PRODUCER_KEY) &&
         !catalog_has_producer_key(next)) {
         next->producer_key[0] = c->producer_key_0;
         next->producer_key[1] = c->producer_key_1;
     }
+
     return STI_OK;
 }

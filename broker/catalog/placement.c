@@ -74,6 +74,7 @@ static void count_list(struct placer *placer, enum scope scope, const int32_t *r
         if (c == NULL) {
             continue;
         }
+
         c->replicas[scope] += (uint32_t)sign;
         if (i == 0) {
             c->leads[scope] += (uint32_t)sign;
@@ -129,12 +130,14 @@ static bool placer_init(struct placer *placer, const struct catalog_image *image
 {
     size_t nodes = image->nodes == NULL ? 0 : image->nodes->count, count = 0;
     struct candidate *all = calloc(nodes + 1u, sizeof *all);
+
     *placer = (struct placer){.image = image,
                               .all = all,
                               .inherits = calloc(nodes * nodes + 1u, sizeof *placer->inherits)};
     if (all == NULL || placer->inherits == NULL) {
         return false;
     }
+
     for (size_t i = 0; i < nodes; i++) {
         const struct catalog_node *node = image->nodes->nodes[i];
         if (!node->fenced && is_broker(node) && node->id != excluded_node) {
@@ -142,6 +145,7 @@ static bool placer_init(struct placer *placer, const struct catalog_image *image
                 (struct candidate){.node = node, .inherits = placer->inherits + i * nodes};
         }
     }
+
     for (size_t i = 0; count > 0 && count < wanted && i < nodes; i++) {
         const struct catalog_node *node = image->nodes->nodes[i];
         if (node->fenced && is_broker(node)) {
@@ -149,9 +153,11 @@ static bool placer_init(struct placer *placer, const struct catalog_image *image
                 (struct candidate){.node = node, .inherits = placer->inherits + i * nodes};
         }
     }
+
     placer->count = count;
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     while (count > 0 && (topic = catalog_next(image, &at)) != NULL) {
         count_topic(placer, TOTAL, topic);
     }
@@ -197,6 +203,7 @@ static void mark_used(struct placer *placer, const struct planned *p, uint32_t a
         placer->all[i].used = false;
         placer->all[i].in_rack = 0;
     }
+
     for (uint32_t r = 0; r < p->count; r++) {
         const struct catalog_node *node =
             r == at ? NULL : catalog_node(placer->image, p->replicas[r]);
@@ -218,6 +225,7 @@ static struct candidate *choose(struct placer *placer, const struct planned *p, 
     struct candidate *best = NULL;
     uint32_t best_cost[COSTS] = {0};
     mark_used(placer, p, at);
+
     for (size_t i = 0; i < placer->count; i++) {
         struct candidate *c = &placer->all[i];
         const uint32_t cost[COSTS] = {/* in order of weight */
@@ -233,6 +241,7 @@ static struct candidate *choose(struct placer *placer, const struct planned *p, 
             memcpy(best_cost, cost, sizeof cost);
         }
     }
+
     return best;
 }
 
@@ -246,6 +255,7 @@ static void set_replica(struct placer *placer, struct planned *p, uint32_t at, i
             p->replicas[i] = p->replicas[at];
         }
     }
+
     p->replicas[at] = node;
     p->count = MAX(p->count, at + 1u);
     count_planned(placer, p, 1);
@@ -314,6 +324,7 @@ static bool move_replica(struct placer *placer, struct planned *p, uint32_t firs
             }
         }
     }
+
     if (to != NULL) {
         set_replica(placer, p, at, to->node->id);
     }
@@ -358,12 +369,14 @@ static struct candidate *find_chain(struct placer *placer, struct planned *list,
         placer->all[i].via = NULL;
         grown = grown || leads_too_much(placer, from, &placer->all[i], failed);
     }
+
     while (grown) {
         grown = false;
         for (struct planned *p = list; p < list + count; p++) {
             bool usable = failed == NULL ? may_change_leader(placer, p)
                                          : p->count > 2 && p->replicas[0] == failed->node->id;
             const struct candidate *leader = usable ? candidate_of(placer, p->replicas[at]) : NULL;
+
             bool reached = leader != NULL && (leader == from || leader->via != NULL);
             for (uint32_t i = at + 1; reached && i < p->count; i++) {
                 struct candidate *c = candidate_of(placer, p->replicas[i]);
@@ -371,14 +384,17 @@ static struct candidate *find_chain(struct placer *placer, struct planned *list,
                     catalog_node_avoids_leading(c->node)) {
                     continue;
                 }
+
                 c->via = p;
                 grown = true;
+
                 if (leads_too_much(placer, from, c, failed)) {
                     return c;
                 }
             }
         }
     }
+
     return NULL;
 }
 
@@ -393,6 +409,7 @@ static bool hand_along(struct placer *placer, struct planned *list, uint32_t cou
         failed == NULL ? from->leads[TOPIC] : from->inherits[failed - placer->all][TOPIC];
     const struct candidate *to = has == 0 ? NULL : find_chain(placer, list, count, from, failed);
     bool found = to != NULL;
+
     while (to != NULL && to != from) {
         const struct candidate *previous = candidate_of(placer, to->via->replicas[at]);
         set_replica(placer, to->via, at, to->node->id);
@@ -417,6 +434,7 @@ static bool spread_leaders(struct placer *placer, struct planned *list, uint32_t
             }
         }
     }
+
     for (size_t i = 0; !changed && i < placer->count; i++) {
         changed = hand_along(placer, list, count, &placer->all[i], NULL);
     }
@@ -445,6 +463,7 @@ static bool spread_successors(struct placer *placer, struct planned *list, uint3
     for (uint32_t i = 0; i < count; i++) {
         changed = choose_successor(placer, &list[i]) || changed;
     }
+
     for (size_t i = 0; !changed && i < placer->count; i++) {
         for (size_t k = 0; placer->all[i].leads[TOPIC] > 1 && k < placer->count; k++) {
             changed = hand_along(placer, list, count, &placer->all[k], &placer->all[i]) || changed;
@@ -481,6 +500,7 @@ static bool give_follower(struct placer *placer, struct planned *list, uint32_t 
             if (p->replicas[i] != from->node->id || more_copies(p, from, to) > copies_max) {
                 continue;
             }
+
             const struct candidate *leader = candidate_of(placer, p->replicas[0]);
             if ((i > 1 || leads_without(placer, from, leader, TOPIC) >
                               leads_without(placer, to, leader, TOPIC)) &&
@@ -490,6 +510,7 @@ static bool give_follower(struct placer *placer, struct planned *list, uint32_t 
             }
         }
     }
+
     return false;
 }
 
@@ -512,6 +533,7 @@ static bool trade_successors(struct placer *placer, struct planned *list, uint32
             }
         }
     }
+
     return changed;
 }
 
@@ -550,10 +572,12 @@ static bool try_reversal(struct placer *placer, struct planned *const chain[CHAI
                          size_t length, const struct candidate *const nodes[CHAIN_MAX])
 {
     int64_t change[UNEVEN_COSTS] = {0};
+
     unevenness(placer, nodes, -1, change);
     for (size_t i = 0; i < length; i++) {
         set_replica(placer, chain[i], 0, chain[i]->replicas[1]);
     }
+
     unevenness(placer, nodes, 1, change);
     bool better = change[0] != 0   ? change[0] < 0
                   : change[1] != 0 ? change[1] < 0
@@ -576,6 +600,7 @@ static bool reverse_pairs(struct placer *placer, struct planned *list, uint32_t 
             find_pair(list, count, a->node->id, b->node->id) != p) {
             continue; /* of equal lists, only the first is tried */
         }
+
         struct planned *chain[CHAIN_MAX] = {p};
         const struct candidate *nodes[CHAIN_MAX] = {a, b};
         bool done = try_reversal(placer, chain, 1, nodes);
@@ -585,6 +610,7 @@ static bool reverse_pairs(struct placer *placer, struct planned *list, uint32_t 
                 catalog_node_avoids_leading(c->node)) {
                 continue;
             }
+
             chain[1] = find_pair(list, count, b->node->id, c->node->id);
             chain[2] = find_pair(list, count, c->node->id, a->node->id);
             done =
@@ -593,6 +619,7 @@ static bool reverse_pairs(struct placer *placer, struct planned *list, uint32_t 
         }
         changed = changed || done;
     }
+
     return changed;
 }
 
@@ -645,6 +672,7 @@ int catalog_check_replication(const struct catalog_image *image, uint32_t expect
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         nodes += image->nodes->nodes[i]->controller_only ? 0 : 1;
     }
+
     nodes = MAX(nodes, expected);
     if (nodes > 0 && (uint32_t)replication > nodes) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -655,6 +683,7 @@ int catalog_check_replication(const struct catalog_image *image, uint32_t expect
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a partition has at most %d replicas",
                            CATALOG_REPLICATION_MAX);
     }
+
     return STI_OK;
 }
 
@@ -666,9 +695,11 @@ static void place_new(struct placer *placer, struct planned *list, uint32_t coun
     for (uint32_t i = 0; i < count; i++) {
         (void)grow_replicas(placer, &list[i], 1);
     }
+
     for (uint32_t i = 0; i < count; i++) {
         (void)grow_replicas(placer, &list[i], replication);
     }
+
     focus(placer, list, count, -1);
     placer->topics_only = true; /* a move for the totals could undo the choice of a successor */
     repeat(placer, list, count, spread_replicas);
@@ -688,10 +719,12 @@ int catalog_place(const struct catalog_image *image, const char *name, int32_t s
         }
         return STI_OK;
     }
+
     const struct catalog_topic *topic = catalog_find(image, name);
     struct planned *list = calloc((size_t)partitions, sizeof *list);
     struct placer placer;
     int rc = STI_OK;
+
     if (!placer_init(&placer, image, -1, (size_t)replication) || list == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     } else if ((size_t)replication > MIN(placer.count, (size_t)CATALOG_REPLICATION_MAX)) {
@@ -711,6 +744,7 @@ int catalog_place(const struct catalog_image *image, const char *name, int32_t s
             memcpy(out, list[i].replicas, (size_t)replication * sizeof *out);
         }
     }
+
     placer_free(&placer);
     free(list);
     return rc;
@@ -743,6 +777,7 @@ static uint32_t least_needed(struct placer *placer, const struct planned *p)
             memcpy(best_cost, cost, sizeof cost);
         }
     }
+
     return best;
 }
 
@@ -758,9 +793,11 @@ static bool resize_replicas(struct placer *placer, struct planned *p, uint32_t w
             replica_remove(p, i);
         }
     }
+
     while (p->count > wanted) {
         replica_remove(p, least_needed(placer, p));
     }
+
     count_planned(placer, p, 1);
     return grow_replicas(placer, p, wanted);
 }
@@ -770,8 +807,10 @@ static bool plan_one(struct placer *placer, const struct catalog_selection *sele
                      struct planned *p)
 {
     const struct catalog_partition *now = p->now;
+
     if (selection->replicas == NULL && !selection->cancel) {
         int32_t wanted = selection->replication > 0 ? selection->replication : (int32_t)p->count;
+
         /* An internal topic follows the number of brokers, so it does not prevent a removal. */
         if (selection->excluded_node >= 0 && sti_topic_is_internal(p->topic->name)) {
             const struct catalog_node *node = catalog_node(placer->image, selection->excluded_node);
@@ -780,6 +819,7 @@ static bool plan_one(struct placer *placer, const struct catalog_selection *sele
         }
         return resize_replicas(placer, p, (uint32_t)wanted, selection->excluded_node);
     }
+
     count_planned(placer, p, -1);
     if (selection->replicas != NULL) {
         p->count = selection->replica_count;
@@ -792,6 +832,7 @@ static bool plan_one(struct placer *placer, const struct catalog_selection *sele
             }
         }
     }
+
     count_planned(placer, p, 1);
     return true;
 }
@@ -808,6 +849,7 @@ static int plan_topic(struct placer *placer, const struct catalog_selection *sel
                       struct sti_err *err)
 {
     uint32_t count = 0;
+
     list += *planned;
     for (int32_t i = 0; i < topic->partition_count; i++) {
         if (selection->partition < 0 || selection->partition == i) {
@@ -818,8 +860,10 @@ static int plan_topic(struct placer *placer, const struct catalog_selection *sel
             memcpy(p->replicas, now->replicas, p->count * sizeof p->replicas[0]);
         }
     }
+
     *planned += count;
     focus(placer, list, count, 1);
+
     for (uint32_t i = 0; i < count; i++) {
         if (!plan_one(placer, selection, &list[i])) {
             return sti_err_set(err, STI_E_PRECONDITION,
@@ -827,6 +871,7 @@ static int plan_topic(struct placer *placer, const struct catalog_selection *sel
                                topic->name, (int)(list[i].now - topic->partitions), placer->count);
         }
     }
+
     /* A list that changes anyway may also change its order, unless the operator has given it. */
     for (bool changed = selection->replicas == NULL && !selection->cancel; changed;) {
         changed = false;
@@ -834,6 +879,7 @@ static int plan_topic(struct placer *placer, const struct catalog_selection *sel
             changed = (needs_move(&list[i]) && choose_successor(placer, &list[i])) || changed;
         }
     }
+
     focus(placer, list, count, -1);
     return STI_OK;
 }
@@ -846,10 +892,12 @@ static int plan_end(const struct planned *list, uint32_t planned, struct catalog
     for (uint32_t i = 0; i < planned; i++) {
         count += needs_move(&list[i]);
     }
+
     size_t row = sizeof *out->moves + sizeof list->replicas;
     out->moves = count == 0 ? NULL : malloc(count * row);
     out->count = out->moves == NULL ? 0 : count;
     int32_t *replicas = (int32_t *)(void *)(out->moves + out->count);
+
     for (uint32_t i = 0; out->moves != NULL && i < planned; i++) {
         const struct planned *p = &list[i];
         if (needs_move(p)) {
@@ -863,6 +911,7 @@ static int plan_end(const struct planned *list, uint32_t planned, struct catalog
             replicas += CATALOG_REPLICATION_MAX;
         }
     }
+
     return count > 0 && out->moves == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
                                            : STI_OK;
 }
@@ -885,6 +934,7 @@ static int selection_check(const struct catalog_image *image,
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a partition has at most %d replicas",
                            CATALOG_REPLICATION_MAX);
     }
+
     return STI_OK;
 }
 
@@ -895,26 +945,31 @@ int catalog_plan(const struct catalog_image *image, const struct catalog_selecti
     struct catalog_cursor at = {0};
     struct placer placer;
     uint32_t planned = 0;
+
     *out = (struct catalog_plan){.count = 0};
     int rc = selection_check(image, selection, &only, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     struct planned *list = calloc(image->partition_count + 1u, sizeof *list);
     if (!placer_init(&placer, image, selection->excluded_node, 0) || list == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     while (list != NULL && rc == STI_OK && (topic = catalog_next(image, &at)) != NULL) {
         if (only == NULL || only == topic) {
             rc = plan_topic(&placer, selection, topic, list, &planned, err);
         }
     }
+
     if (rc == STI_OK && selection->balance) {
         balance(&placer, list, planned);
     }
     if (rc == STI_OK) {
         rc = plan_end(list, planned, out, err);
     }
+
     placer_free(&placer);
     free(list);
     return rc;

@@ -26,6 +26,7 @@ void catalog_remote_folder(const struct catalog_topic *topic, char folder[CATALO
 {
     uint8_t id[16];
     int len = snprintf(folder, CATALOG_FOLDER_SIZE, "%.*s.", CATALOG_FOLDER_NAME_MAX, topic->name);
+
     remote_id(topic, id);
     for (int i = 0; i < 16; i++) {
         len += snprintf(folder + len, 3, "%02x", id[i]);
@@ -35,6 +36,7 @@ void catalog_remote_folder(const struct catalog_topic *topic, char folder[CATALO
 uint32_t catalog_settings_crc(const struct catalog_topic *topic)
 {
     uint32_t crc = (uint32_t)topic->partition_count;
+
     for (uint32_t i = 0; i < topic->setting_count; i++) {
         crc = sti_crc32c(crc, topic->settings[i].key, strlen(topic->settings[i].key) + 1);
         crc = sti_crc32c(crc, topic->settings[i].value, strlen(topic->settings[i].value) + 1);
@@ -64,6 +66,7 @@ bool catalog_is_being_removed(const struct catalog_image *image, const char *fol
 bool catalog_folders_have(const char *list, const char *folder)
 {
     char each[CATALOG_FOLDER_SIZE];
+
     while (catalog_folders_next(&list, each)) {
         if (strcmp(each, folder) == 0) {
             return true;
@@ -76,6 +79,7 @@ bool catalog_is_in_use(const struct catalog_image *image, const char *folder)
 {
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     while ((topic = catalog_next(image, &at)) != NULL) {
         char own[CATALOG_FOLDER_SIZE] = "";
         if (topic->remotes != NULL &&
@@ -87,6 +91,7 @@ bool catalog_is_in_use(const struct catalog_image *image, const char *folder)
             return true;
         }
     }
+
     return false;
 }
 
@@ -98,6 +103,7 @@ int catalog_check_restore(const struct catalog_image *image, const char *sources
         return sti_err_set(err, STI_E_PRECONDITION,
                            "%.150s was deleted, and its objects are being removed", folder);
     }
+
     while (catalog_folders_next(&taken, folder)) {
         if (catalog_is_in_use(image, folder)) {
             return sti_err_set(err, STI_E_PRECONDITION,
@@ -125,6 +131,7 @@ int catalog_check_tiering(const struct catalog_image *image, const struct catalo
     if (tiered && policy != NULL && strcmp(policy, "delete") != 0 && (own || !was_tiered)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, CATALOG_TIERED_COMPACTED);
     }
+
     if (was_tiered && !tiered && !is_true(draft, CATALOG_DELETE_ON_DISABLE)) {
         return sti_err_set(
             err, STI_E_INVALID_ARGUMENT,
@@ -132,6 +139,7 @@ int catalog_check_tiering(const struct catalog_image *image, const struct catalo
             "to confirm that, also set " CATALOG_DELETE_ON_DISABLE
             "=true; to stop only the uploads, set " CATALOG_COPY_DISABLE "=true instead");
     }
+
     if (tiered && !was_tiered && draft->owner != NULL && draft->owner[0] != '\0' &&
         image->removals != NULL && image->removals->count >= REMOVALS_MAX) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
@@ -139,6 +147,7 @@ int catalog_check_tiering(const struct catalog_image *image, const struct catalo
                            "try again later",
                            image->removals->count);
     }
+
     return STI_OK;
 }
 
@@ -150,9 +159,11 @@ static bool removal_add(struct catalog_image *next, const char *folder)
     if (all == NULL) {
         return false;
     }
+
     for (uint32_t i = 0; i < count; i++) {
         all[i] = next->removals->entries[i];
     }
+
     all[count] = folder;
     bool ok = catalog_image_strings(next, &next->removals, next->index, all, count + 1);
     free((void *)all);
@@ -165,11 +176,13 @@ bool catalog_remote_drop(struct catalog_image *next, struct catalog_topic *draft
     if (draft->remotes == NULL) {
         return true;
     }
+
     catalog_remote_folder(draft, folder);
     bool ok = removal_add(next, folder);
     for (const char *list = draft->taken; ok && catalog_folders_next(&list, folder);) {
         ok = catalog_is_being_removed(next, folder) || removal_add(next, folder);
     }
+
     draft->remotes = NULL;
     draft->taken = draft->sources = "";
     draft->remote_generation++;
@@ -183,10 +196,12 @@ bool catalog_draft_remotes(struct catalog_image *next, struct catalog_topic *dra
     if (!is_true(draft, CATALOG_TIERED)) {
         return catalog_remote_drop(next, draft);
     }
+
     *out = calloc((size_t)draft->partition_count, sizeof **out);
     if (*out != NULL && draft->remotes != NULL) {
         memcpy(*out, draft->remotes, (size_t)old_count * sizeof **out);
     }
+
     draft->remotes = *out;
     return *out != NULL;
 }
@@ -200,6 +215,7 @@ static int commit_check(const struct catalog_topic *topic, const Streamit__Inter
         c->partition < 0 || c->partition >= topic->partition_count) {
         return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "the remote log was deleted in the meantime");
     }
+
     const struct catalog_remote *now = &topic->remotes[c->partition];
     const Streamit__Internal__RemoteRow *row = c->row;
     if (row == NULL || row->version <= c->replaces || row->start < 0 || row->start > row->end) {
@@ -210,6 +226,7 @@ static int commit_check(const struct catalog_topic *topic, const Streamit__Inter
         return sti_err_set(err, STI_E_STALE_EPOCH, "%.80s-%d: its leader or remote log has changed",
                            topic->name, c->partition);
     }
+
     return STI_OK;
 }
 
@@ -220,19 +237,23 @@ int catalog_apply_commit(struct catalog_image *next, const Streamit__Internal__C
     for (size_t i = 0; i < c->n_rows; i++) {
         const Streamit__Internal__CommitRow *row = c->rows[i];
         const struct catalog_topic *topic = catalog_find_id_bytes(next, &row->topic_id);
+
         int rc = commit_check(topic, row, verdict == STI_OK ? err : NULL);
         if (rc != STI_OK) {
             verdict = verdict == STI_OK ? rc : verdict;
             continue;
         }
+
         if (topic->image_index != next->index && !catalog_image_put(next, topic, topic)) {
             return catalog_no_memory(err);
         }
+
         /* No reader has seen this copy of the topic. */
         topic = catalog_find_id_bytes(next, &row->topic_id);
         *(struct catalog_remote *)(uintptr_t)&topic->remotes[row->partition] =
             catalog_remote_of(row->row);
     }
+
     return verdict;
 }
 
@@ -252,9 +273,11 @@ int catalog_apply_store(struct catalog_image *next, const Streamit__Internal__Ch
         next->store_id = next->store_id == 0 ? c->store_id : next->store_id;
         return STI_OK;
     }
+
     if (!catalog_is_being_removed(next, c->emptied)) {
         return STI_OK; /* this command is a repeat */
     }
+
     const char **rest = calloc(next->removals->count, sizeof *rest);
     uint32_t count = 0;
     for (uint32_t i = 0; rest != NULL && i < next->removals->count; i++) {
@@ -262,9 +285,11 @@ int catalog_apply_store(struct catalog_image *next, const Streamit__Internal__Ch
             rest[count++] = next->removals->entries[i];
         }
     }
+
     bool ok =
         rest != NULL && catalog_image_strings(next, &next->removals, next->index, rest, count);
     free((void *)rest);
+
     if (count == 0 && !has_tiered_topic(next)) {
         next->store_id = 0; /* the cluster may use another store from now on */
     }

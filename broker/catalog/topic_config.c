@@ -31,9 +31,11 @@ int topic_config_check_key(const char *key, struct sti_err *err)
     if (topic_setting_find(key) != NULL) {
         return STI_OK;
     }
+
     for (int i = 0; err != NULL && i < topic_setting_count; i++) {
         suggestion_try(&near, topic_settings[i].key);
     }
+
     return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                        near.nearest == NULL
                            ? "unknown topic setting \"%.80s\""
@@ -68,6 +70,7 @@ static bool parse_ratio(const char *value, int64_t *out)
     bool valid = value[0] >= '0' && value[0] <= '1' &&
                  value[strspn(value, "0123456789.")] == '\0' &&
                  strchr(value, '.') == strrchr(value, '.') && ratio <= 1;
+
     *out = valid ? (int64_t)(ratio * RATIO_ONE + 0.5) : 0;
     return valid;
 }
@@ -85,6 +88,7 @@ static bool is_text(const char *value, int64_t len_max)
 static int check_word(const struct topic_setting *setting, const char *value, struct sti_err *err)
 {
     char list[160];
+
     if (word_index(setting->words, value) < 0) {
         words_list(setting->words, list, sizeof list);
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: expected one of %s, found \"%.40s\"",
@@ -100,6 +104,7 @@ static bool is_replica_list(const char *value)
     if (strcmp(value, "*") == 0) {
         return true;
     }
+
     for (const char *at = value; *at != '\0'; at += *at == ',') {
         size_t partition = strspn(at, digits);
         size_t node =
@@ -109,6 +114,7 @@ static bool is_replica_list(const char *value)
         }
         at += partition + 1 + node;
     }
+
     return strlen(value) <= TOPIC_CONFIG_VALUE_MAX;
 }
 
@@ -116,6 +122,7 @@ void topic_config_respell(const char *key, char *value)
 {
     const struct topic_setting *setting = topic_setting_find(key);
     int64_t number;
+
     if (strcmp(key, "retention.bytes") == 0 && units_parse(NULL, value, &number) && number < 0) {
         units_text(NULL, -1, value); /* in Kafka, every negative size means no limit */
     } else if (setting != NULL && setting->type == SETTING_RATIO) {
@@ -140,6 +147,7 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
+
     const struct topic_setting *setting = topic_setting_find(key);
     switch (setting->type) {
     case SETTING_INT:
@@ -151,23 +159,27 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err)
                                expected, value);
         }
         return STI_OK;
+
     case SETTING_RATIO:
         return strlen(value) <= RATIO_TEXT_MAX && parse_ratio(value, &number)
                    ? STI_OK
                    : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                  "%s: expected a number from 0 to 1, found \"%.40s\"", key, value);
+
     case SETTING_NAME:
         if (value[0] == '\0' || !is_text(value, TOPIC_CONFIG_STORAGE_MAX)) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "%s: expected the name of an instance, found \"%.80s\"", key, value);
         }
         return STI_OK;
+
     case SETTING_TEXT:
         return is_text(value, setting->max)
                    ? STI_OK
                    : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                  "%s: expected at most %lld printable ASCII characters", key,
                                  (long long)setting->max);
+
     case SETTING_REPLICAS:
         return is_replica_list(value)
                    ? STI_OK
@@ -175,12 +187,14 @@ int topic_config_check(const char *key, const char *value, struct sti_err *err)
                          err, STI_E_INVALID_ARGUMENT,
                          "%s: expected * or a short list of PARTITION:NODE, found \"%.40s\"", key,
                          value);
+
     case SETTING_FIXED:
         return strcmp(value, setting->def) == 0
                    ? STI_OK
                    : sti_err_set(err, STI_E_UNSUPPORTED,
                                  "%s=%.40s is not supported by this version; use %s=%s", key, value,
                                  key, setting->def);
+
     default:
         return check_word(setting, value, err);
     }
@@ -214,6 +228,7 @@ int topic_config_check_combination(const struct catalog_setting *given, uint32_t
                            (long long)values->min_compaction_lag_ms,
                            (long long)values->max_compaction_lag_ms);
     }
+
     if (values->tiered != 0 && topic_config_compacts(values)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, CATALOG_TIERED_COMPACTED);
     }
@@ -224,10 +239,12 @@ const char *topic_config_stored(const char *key, const char *value, char number[
 {
     const struct topic_setting *setting = topic_setting_find(key);
     int64_t parsed;
+
     if (value == NULL || setting->type != SETTING_INT ||
         !units_parse(setting->unit, value, &parsed)) {
         return value;
     }
+
     units_text(NULL, parsed, number);
     return number;
 }
@@ -246,6 +263,7 @@ static void copy_node_default(const struct topic_setting *setting,
 {
     const void *from = (const char *)d + setting->node_offset;
     void *to = (char *)out + setting->offset;
+
     if (setting->type == SETTING_RATIO) {
         (void)parse_ratio(setting->def, to);
     } else if (setting->option == NULL) {
@@ -267,6 +285,7 @@ static void apply_flush_limits(const struct catalog_topic *topic, struct topic_c
 {
     const char *text = catalog_setting(topic, "flush.ms", NULL);
     int64_t ms = text == NULL ? INT64_MAX : strtoll(text, NULL, 10);
+
     if (catalog_syncs_commits(topic)) {
         values->flush_policy = STI_FLUSH_COMMIT;
     } else if (ms < INT64_MAX && values->flush_policy != STI_FLUSH_COMMIT) {
@@ -287,8 +306,10 @@ static void values_as_set(const struct topic_config_defaults *d, const struct ca
         if (!topic_settings[i].has_field) {
             continue;
         }
+
         const char *value = catalog_setting(topic, topic_settings[i].key, NULL);
         void *at = (char *)out + topic_settings[i].offset;
+
         if (value == NULL) {
             copy_node_default(&topic_settings[i], d, out);
         } else if (topic_settings[i].type == SETTING_INT) {
@@ -307,10 +328,12 @@ void topic_config_of(const struct topic_config_defaults *d, const struct catalog
                      struct topic_config *out)
 {
     const char *validator = catalog_setting(topic, TOPIC_CONFIG_VALIDATOR, NULL);
+
     values_as_set(d, topic, out);
     out->validated = validator != NULL && validator[0] != '\0';
     out->min_insync_replicas = catalog_min_insync(topic, (uint32_t)topic->replication);
     apply_flush_limits(topic, out);
+
     if (topic->remotes != NULL && out->tiered != 0) { /* a default may have changed since */
         out->cleanup_policy = TOPIC_DELETE;
     }
@@ -321,6 +344,7 @@ void topic_config_for_storage(const struct topic_config *values, struct sti_stor
     /* Retention and compaction work on closed segments only, so a segment must close within their
      * time limits. */
     int64_t closed_ms = INT64_MAX;
+
     if (topic_config_deletes(values) && values->retention_ms >= 0) {
         closed_ms = values->retention_ms;
     }
@@ -330,6 +354,7 @@ void topic_config_for_storage(const struct topic_config *values, struct sti_stor
     if (values->tiered != 0 && topic_config_local_ms(values) >= 0) {
         closed_ms = MIN(closed_ms, topic_config_local_ms(values));
     }
+
     closed_ms = MAX(closed_ms, SEGMENT_MS_MIN);
     *out = (struct sti_storage_settings){.struct_size = sizeof *out,
                                          .flush_policy = (int32_t)values->flush_policy,
@@ -345,13 +370,16 @@ static void value_text(const struct topic_setting *setting,
                        const struct catalog_topic *topic, char *text, size_t max)
 {
     struct topic_config values;
+
     if (!setting->has_field) {
         const char *stored = catalog_setting(topic, setting->key, NULL);
         snprintf(text, max, "%s", stored != NULL ? stored : setting->def);
         return;
     }
+
     topic_config_of(defaults, topic, &values);
     const void *at = (const char *)&values + setting->offset;
+
     if (setting->type == SETTING_INT) {
         snprintf(text, max, "%lld", (long long)*(const int64_t *)at);
     } else if (setting->type == SETTING_RATIO) {
@@ -376,6 +404,7 @@ void topic_config_fallbacks(int i, const struct topic_config_defaults *defaults,
     const struct topic_setting *setting = &topic_settings[i];
     const struct catalog_topic plain = {.replication = topic->replication};
     char number[UNITS_TEXT_MAX];
+
     value_text(setting, defaults, &plain, of_node, max);
     snprintf(of_table, max, "%s",
              setting->option == NULL ? of_node
@@ -390,9 +419,11 @@ static bool node_differs(const struct topic_setting *setting,
     if (setting->option == NULL) {
         return false;
     }
+
     memset(&values, 0, sizeof values);
     copy_node_default(setting, defaults, &values);
     const int64_t *number = (const void *)((const char *)&values + setting->offset);
+
     switch (setting->type) {
     case SETTING_INT:
         return *number != default_number(setting);
@@ -411,9 +442,11 @@ static const char *help_as_set(const struct topic_setting *setting,
                                const struct catalog_topic *topic)
 {
     struct topic_config set, now;
+
     values_as_set(defaults, topic, &set);
     topic_config_of(defaults, topic, &now);
     const char *codec = catalog_setting(topic, "compression.type", NULL);
+
     const struct {
         const char *key;
         bool overridden;
@@ -436,6 +469,7 @@ static const char *help_as_set(const struct topic_setting *setting,
             return reasons[i].help;
         }
     }
+
     return setting->help;
 }
 
@@ -444,6 +478,7 @@ void topic_config_describe(int i, const struct topic_config_defaults *defaults,
                            struct sti_topic_config *out)
 {
     bool own = false, shared = catalog_setting(topic, topic_settings[i].key, &own) != NULL && !own;
+
     value_text(&topic_settings[i], defaults, topic, value, value_max);
     *out = (struct sti_topic_config){.struct_size = sizeof *out,
                                      .source = own      ? STI_CONFIG_TOPIC
@@ -457,6 +492,7 @@ void topic_config_describe(int i, const struct topic_config_defaults *defaults,
     if (out->source != STI_CONFIG_DEFAULT) {
         out->help = help_as_set(&topic_settings[i], defaults, topic);
     }
+
     if (!topic_settings[i].has_field && (own || shared)) { /* it may be longer than `value` */
         out->value = catalog_setting(topic, topic_settings[i].key, NULL);
     }

@@ -44,12 +44,14 @@ static int room_check(const struct room *room, const char *name, const char *own
                            "topic %s would exceed broker.%s_max = %llu", name, room->what,
                            (unsigned long long)room->total);
     }
+
     if (is_in_reserve(room) && (!owned || room->held > room->per_client / SMALL_PART)) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "topic %s: the last eighth of broker.%s_max = %llu is reserved for "
                            "clients that have few",
                            name, room->what, (unsigned long long)room->total);
     }
+
     return STI_OK;
 }
 
@@ -69,6 +71,7 @@ int catalog_check_limits(const struct catalog_image *image, const struct catalog
                                  .held = partitions};
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     bool counts =
         owner[0] != '\0' && (depends_on_owner(&of_topics) || depends_on_owner(&of_partitions));
     while (counts && (topic = catalog_next(image, &at)) != NULL) {
@@ -77,9 +80,11 @@ int catalog_check_limits(const struct catalog_image *image, const struct catalog
             of_partitions.held += (uint64_t)topic->partition_count;
         }
     }
+
     if (topics == 0 && owner[0] != '\0') { /* another client may have sent the change */
         owner = "the owner of the topic";
     }
+
     /* A limit that was lowered does not refuse a change that adds nothing to it. */
     int rc = topics == 0 ? STI_OK : room_check(&of_topics, name, owner, err);
     return rc != STI_OK || partitions == 0 ? rc : room_check(&of_partitions, name, owner, err);

@@ -46,6 +46,7 @@ int broker_cluster_bind(struct broker *broker, struct sti_err *err)
     if (!broker->clustered) {
         return STI_OK;
     }
+
     report_catching_up(broker, true);
     broker->cluster->controller.monitor.timer.strand = host->urgent;
     broker->cluster->watchdog.periodic_task.timer.strand = host->urgent;
@@ -62,6 +63,7 @@ int broker_cluster_start(struct broker *broker, struct sti_err *err)
     if (!broker->clustered) {
         broker_finalize_new_standalone(broker);
     }
+
     if (broker->clustered && rc == STI_OK) {
         atomic_store(&broker->cluster->started, true);
         broker_periodic_task_schedule(&broker->cluster->controller.connections,
@@ -72,6 +74,7 @@ int broker_cluster_start(struct broker *broker, struct sti_err *err)
         broker_periodic_task_schedule(&broker->cluster->recovery.periodic_task,
                                       sti_now_us(broker->host));
     }
+
     return rc;
 }
 
@@ -109,6 +112,7 @@ static struct behind count_behind(const struct catalog_image *image, int32_t nod
     struct behind behind = {0};
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             const struct catalog_partition *p = &topic->partitions[i];
@@ -157,6 +161,7 @@ void broker_cluster_before_publish(struct broker *broker, const struct catalog_i
     const struct catalog_node *previous = catalog_node(before, self->node_id);
     const struct catalog_node *current = catalog_node(after, self->node_id);
     uint32_t count = after->nodes == NULL ? 0 : after->nodes->count;
+
     if (broker->clustered && previous != NULL && previous->incarnation == self->incarnation &&
         current != NULL && current->incarnation != self->incarnation) {
         /* Two processes would take the same roles. */
@@ -164,17 +169,21 @@ void broker_cluster_before_publish(struct broker *broker, const struct catalog_i
                      "another process registered with the node_id of this node, so this node "
                      "stops: give each node its own node_id and data folder");
     }
+
     update_throttle(broker, after);
     check_caught_up(broker, after);
+
     broker->cluster->nodes_changed = broker->clustered && before->nodes != after->nodes;
     if (!broker->cluster->nodes_changed || !STI_IFACE_HAS(sti_replication_of(replication), nodes)) {
         return;
     }
+
     struct sti_replication_node *nodes = calloc(count + 1u, sizeof *nodes);
     const struct sti_replication_node **rows = calloc(count + 1u, sizeof(void *));
     if (nodes == NULL || rows == NULL) {
         broker_fatal(broker, "out of memory while applying a committed change of the nodes");
     }
+
     for (uint32_t i = 0; i < count; i++) {
         const struct catalog_node *node = after->nodes->nodes[i];
         nodes[i] = (struct sti_replication_node){.struct_size = sizeof nodes[i],
@@ -184,6 +193,7 @@ void broker_cluster_before_publish(struct broker *broker, const struct catalog_i
                                                  .up = !node->fenced};
         rows[i] = &nodes[i];
     }
+
     sti_replication_of(replication)->nodes(replication->self, rows, count);
     free((void *)rows);
     free(nodes);
@@ -195,11 +205,13 @@ void broker_cluster_after_publish(struct broker *broker)
     if (!atomic_load(&broker->cluster->started)) {
         return; /* the metadata is still being opened, and accepts no notes or proposals */
     }
+
     uint64_t now = sti_now_us(broker->host);
     if (broker->clustered && broker->cluster->stats.leaderless > 0) {
         broker_periodic_task_schedule(&broker->cluster->recovery.periodic_task,
                                       now + RECOVERY_DELAY_US);
     }
+
     if (broker->cluster->nodes_changed) {
         broker_periodic_task_schedule(&broker->cluster->membership.periodic_task, now);
         broker_periodic_task_schedule(&broker->cluster->controller.connections, now);

@@ -71,18 +71,22 @@ static void on_connection_state(void *ctx, struct sti_peer_connection *connectio
     uint64_t now = sti_now_us(broker->host);
     bool up = event->state == STI_PEER_UP;
     (void)connection;
+
     pthread_mutex_lock(&c->mu);
     if (event->state == STI_PEER_GONE || (up && event->incarnation != known)) {
         member->dead = known;
     } else if (up && member->dead == event->incarnation) {
         member->dead = 0; /* the process is alive, so a firewall must have refused the connection */
     }
+
     member->up_us = up ? now : 0;
     member->refused = event->state == STI_PEER_GONE;
+
     if (up) { /* ping at once */
         member->pinged_us = 0;
     }
     pthread_mutex_unlock(&c->mu);
+
     if (event->state != STI_PEER_DOWN) {
         monitor_schedule(broker, now);
     }
@@ -100,8 +104,10 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
                                               call->response, call->response_count);
     uint64_t now = sti_now_us(broker->host);
     (void)err;
+
     pthread_mutex_lock(&c->mu);
     member->pinging = false;
+
     if (response != NULL) {
         member->heard_us = now;
         member->responded_us = member->sent_us; /* not `now`: this process may have been paused */
@@ -121,6 +127,7 @@ static void ping_done(struct sti_peer_call *call, int status, const struct sti_e
         }
     }
     pthread_mutex_unlock(&c->mu);
+
     if (response != NULL) {
         streamit__internal__ping_response__free_unpacked(response, NULL);
     }
@@ -137,16 +144,19 @@ static bool clock_median(const struct broker_controller *c, int64_t *median_ms)
     for (const struct broker_member *m = c->members; m != NULL; m = m->next) {
         count += m->applied > 0;
     }
+
     for (const struct broker_member *m = c->members; m != NULL; m = m->next) {
         uint32_t below = 0, same = 0;
         for (const struct broker_member *other = c->members; other != NULL; other = other->next) {
             below += other->applied > 0 && other->clock_ms < m->clock_ms;
             same += other->applied > 0 && other->clock_ms == m->clock_ms;
         }
+
         if (m->applied > 0 && below <= count / 2 && below + same > count / 2) {
             *median_ms = m->clock_ms;
         }
     }
+
     return count >= 3;
 }
 
@@ -160,18 +170,22 @@ static void ping(struct broker_controller *c, struct broker_member *member, uint
     struct broker_impaired_nodes rows;
     uint8_t data[96 + BROKER_IMPAIRED_MAX * 24]; /* a row takes at most 17 bytes */
     int64_t median_ms = 0;
+
     m.term = c->leads ? c->term : 0;
     m.controller = c->leads ? broker->host->node->node_id : -1;
     m.heard = c->leads ? member->incarnation : 0;
     m.heard_us = member->remote_now_us;
     m.clock_ms = clock_median(c, &median_ms) ? sti_now_ms(broker->host) + median_ms : 0;
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_node *node = catalog_node(image, member->id);
     m.changed = node == NULL ? 0 : node->changed;
     catalog_unref(image);
+
     if (c->leads) {
         broker_impairments_put(c, &rows, &m);
     }
+
     struct sti_slice request = sti_slice_borrow(data, streamit__internal__ping__pack(&m, data));
     member->ping =
         (struct sti_peer_call){.struct_size = sizeof member->ping,
@@ -205,6 +219,7 @@ static void fence_log(struct broker *broker, int32_t node_id, const struct catal
     char leaders[512] = "";
     size_t len = 0;
     int32_t moved = 0, leaderless = 0;
+
     while ((old = catalog_next(before, &at)) != NULL) {
         const struct catalog_topic *topic = catalog_find_id(image, old->id);
         for (int32_t i = 0; topic != NULL && i < old->partition_count; i++) {
@@ -212,8 +227,10 @@ static void fence_log(struct broker *broker, int32_t node_id, const struct catal
             if (old->partitions[i].leader != node_id || leader == node_id) {
                 continue;
             }
+
             leaderless += leader < 0;
             moved += leader >= 0;
+
             /* The list is short, so it leaves out the many partitions of internal topics. */
             if (!sti_topic_is_internal(topic->name) &&
                 len + strlen(topic->name) + 32 < sizeof leaders) {
@@ -222,6 +239,7 @@ static void fence_log(struct broker *broker, int32_t node_id, const struct catal
             }
         }
     }
+
     catalog_unref(image);
     sti_log(broker->host, STI_LOG_WARN, "node_fenced", reason, STI_F_INT("node_id", node_id),
             STI_F_INT("moved", moved), STI_F_INT("leaderless", leaderless),
@@ -233,6 +251,7 @@ static void decision_done(struct broker_proposal *proposal, int status, const st
     struct broker_member *member = STI_CONTAINER_OF(proposal, struct broker_member, decision);
     struct broker *broker = proposal->broker;
     struct broker_controller *c = &broker->cluster->controller;
+
     pthread_mutex_lock(&c->mu);
     bool fence = member->action == CATALOG_FENCE;
     const struct catalog_image *before = member->before;
@@ -243,10 +262,12 @@ static void decision_done(struct broker_proposal *proposal, int status, const st
                         : "the process of a node has ended: other nodes take over its partitions";
     STI_ASSERT(member->deciding);
     member->deciding = false;
+
     if (!fence) { /* a slow command is not the fault of the node */
         member->applying_us = sti_now_us(broker->host);
     }
     pthread_mutex_unlock(&c->mu);
+
     if (status != STI_OK) {
         sti_log(broker->host, STI_LOG_DEBUG, "node_change_failed", err->msg,
                 STI_F_INT("node_id", member->id));
@@ -257,6 +278,7 @@ static void decision_done(struct broker_proposal *proposal, int status, const st
         sti_log(broker->host, STI_LOG_INFO, "node_unfenced", "a node is part of the cluster again",
                 STI_F_INT("node_id", member->id));
     }
+
     catalog_unref(before);
     member_unref(member);
 }
@@ -268,17 +290,21 @@ static void member_assess(struct broker_member *member, const struct catalog_nod
                           uint64_t index, uint64_t now)
 {
     STI_ASSERT_LOCKED(&member->broker->cluster->controller.mu);
+
     if (member->registered != node->incarnation) { /* a new process starts a new session */
         member->registered = node->incarnation;
         member->heard_us = member->registered_us = member->applying_us = now;
         member->stalled = member->followers_lost = false;
         member->hung_until_us = 0;
     }
+
     if (member->applied >= index || member->ended || member->timed_out) {
         member->applying_us = now;
     }
+
     member->hangs = member->stalled ||
                     now - member->applying_us > APPLY_SESSIONS * broker_session_us(member->broker);
+
     /* Another process responds at the node's address. Only pings that were sent after the
      * registration was seen prove that. */
     bool replaced = member->responded_us >= member->registered_us &&
@@ -295,6 +321,7 @@ static bool needs_command(struct broker_member *member, const struct catalog_nod
     bool gone = member->ended || member->timed_out;
     bool answers = !gone && !member->hangs && !member->stopping &&
                    member->incarnation == node->incarnation && member->applied >= node->changed;
+
     member->action = node->fenced ? CATALOG_UNFENCE : CATALOG_FENCE;
     return node->fenced ? answers : gone || (member->hangs && !member->not_fenced);
 }
@@ -311,11 +338,13 @@ static void update_self(struct broker_member *member, const struct catalog_image
     const struct catalog_node *node = catalog_node(image, member->id);
     struct sti_peer_info info = {.struct_size = sizeof info, .address = ""};
     uint8_t disk_id[16];
+
     broker_disk_id(broker, disk_id);
     if (node != NULL && memcmp(node->disk_id, disk_id, sizeof disk_id) != 0) {
         (void)sti_peer_of(&broker->cluster->peer)->info(broker->cluster->peer.self, &info, NULL);
         member->dead = strcmp(node->address, info.address) == 0 ? node->incarnation : 0;
     }
+
     member->heard_us = now;
     member->incarnation = broker->host->node->incarnation;
     member->applied = image->index;
@@ -352,14 +381,17 @@ static void member_check(struct broker_controller *c, struct broker_member *memb
     struct broker *broker = member->broker;
     const struct catalog_node *node = catalog_node(image, member->id);
     uint64_t session = broker_session_us(broker), interval = session / PINGS_PER_SESSION;
+
     if (node != NULL && !node->fenced) {
         member->unfenced_us = now;
     }
+
     if (member->id == broker->host->node->node_id) {
         update_self(member, image, now);
     } else if (is_ping_due(member, now, interval)) {
         ping(c, member, now);
     }
+
     uint64_t due = member->pinging ? member->heard_us + session + 1 : member->pinged_us + interval;
     if (due > now && due < *next_us) {
         *next_us = due;
@@ -381,9 +413,11 @@ static struct broker_member *members_check(struct broker *broker, const struct c
     struct broker_member *decided = NULL;
     uint64_t responded = 0; /* send time of the latest ping that any other node has responded */
     bool stuck = false, alone = true;
+
     for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         member_check(c, member, image, now, next_us);
     }
+
     broker_impairments_judge(c, image, now);
     for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         const struct catalog_node *node = catalog_node(image, member->id);
@@ -393,13 +427,16 @@ static struct broker_member *members_check(struct broker *broker, const struct c
             member->decided = decided;
             decided = member;
         }
+
         stuck = stuck || is_stuck(member, now);
         if (!member->deposed) { /* a deposed controller may have missed its own fencing */
             responded = MAX(responded, member->responded_us);
         }
+
         alone = alone && (member->id == broker->host->node->node_id ||
                           !catalog_node_is_up(image, member->id));
     }
+
     broker_record_contact(broker, alone ? now : responded);
     if (stuck) {
         broker_periodic_task_schedule(&c->connections, now);
@@ -418,6 +455,7 @@ static bool controller_is_silent(const struct broker *broker, uint64_t now)
 static void members_probe(struct broker_controller *c, bool all, uint64_t now, uint64_t interval)
 {
     STI_ASSERT_LOCKED(&c->mu);
+
     for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         if ((all || member->impairment == STREAMIT__INTERNAL__IMPAIRMENT__FOLLOWERS_LOST) &&
             is_ping_due(member, now, interval)) {
@@ -499,6 +537,7 @@ static uint64_t monitor_run(void *ctx)
         decided = member->decided;
         member->decision.done = decision_done;
         member->before = catalog_get(broker->catalog);
+
         uint8_t *command = catalog_encode_node(
             member->id, catalog_node(image, member->id)->incarnation, member->action, term, &len);
         broker_propose(broker, &member->decision, STI_PROPOSAL_FREES_SPACE, command, len);
@@ -511,19 +550,23 @@ void broker_cluster_on_leadership(struct broker *broker, bool leads, uint64_t te
 {
     struct broker_controller *c = &broker->cluster->controller;
     uint64_t now = sti_now_us(broker->host);
+
     if (!broker->clustered) {
         return;
     }
+
     pthread_mutex_lock(&c->mu);
     c->leads = leads;
     c->term = term;
     c->due_us = 0;
     sessions_restart(c, now);
+
     for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         member->applied = 0;
         member->stalled = false;
     }
     pthread_mutex_unlock(&c->mu);
+
     monitor_schedule(broker, now);
     broker_periodic_task_schedule(&broker->cluster->recovery.periodic_task, now);
     broker_periodic_task_schedule(&broker->cluster->maintenance.periodic_task, now);
@@ -538,16 +581,19 @@ static void member_add(struct broker *broker, const struct catalog_node *node)
     struct sti_peer_connection *connection = NULL;
     struct sti_err err;
     size_t len = strlen(node->address) + 1;
+
     struct broker_member *member = calloc(1, sizeof *member + len);
     if (member == NULL) {
         return; /* the next run of connections_run retries */
     }
+
     atomic_init(&member->refs, 1);
     member->broker = broker;
     member->id = node->id;
     member->dialed_incarnation = node->incarnation;
     member->heard_us = member->unfenced_us = sti_now_us(broker->host);
     memcpy(member->address, node->address, len);
+
     const struct sti_peer_dial dial = {.struct_size = sizeof dial,
                                        .node_id = node->id,
                                        .address = member->address,
@@ -559,6 +605,7 @@ static void member_add(struct broker *broker, const struct catalog_node *node)
         sti_log(broker->host, STI_LOG_WARN, "node_not_dialed", err.msg,
                 STI_F_INT("node_id", node->id), STI_F_STR("address", node->address));
     }
+
     pthread_mutex_lock(&c->mu);
     member->connection = connection;
     member->next = c->members;
@@ -571,9 +618,11 @@ static void member_remove(struct broker *broker, struct broker_member **at)
 {
     struct broker_controller *c = &broker->cluster->controller;
     struct broker_member *member = *at;
+
     pthread_mutex_lock(&c->mu);
     *at = member->next;
     pthread_mutex_unlock(&c->mu);
+
     if (member->connection != NULL) {
         sti_peer_of(&broker->cluster->peer)->hang_up(member->connection);
     }
@@ -590,6 +639,7 @@ static uint64_t connections_run(void *ctx)
     struct broker *broker = ctx;
     struct broker_controller *c = &broker->cluster->controller;
     const struct catalog_image *image = catalog_get(broker->catalog);
+
     for (struct broker_member **at = &c->members; *at != NULL;) {
         struct broker_member *member = *at;
         const struct catalog_node *node = catalog_node(image, member->id);
@@ -616,11 +666,13 @@ static uint64_t connections_run(void *ctx)
         }
         at = &member->next;
     }
+
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         if (broker_member_find(c, image->nodes->nodes[i]->id) == NULL) {
             member_add(broker, image->nodes->nodes[i]);
         }
     }
+
     catalog_unref(image);
     monitor_schedule(broker, sti_now_us(broker->host));
     return BROKER_NEVER;
@@ -630,6 +682,7 @@ int broker_controller_call(struct broker *broker, int32_t node_id, struct sti_pe
 {
     struct broker_controller *c = &broker->cluster->controller;
     int rc = STI_E_UNAVAILABLE;
+
     pthread_mutex_lock(&c->mu);
     const struct broker_member *member = broker_member_find(c, node_id);
     if (member != NULL && member->connection != NULL) {
@@ -643,6 +696,7 @@ int broker_query_call(struct broker *broker, int32_t node_id, struct sti_peer_ca
 {
     struct broker_controller *c = &broker->cluster->controller;
     const struct sti_binding *peer = &broker->cluster->peer;
+
     pthread_mutex_lock(&c->mu);
     struct broker_member *member = broker_member_find(c, node_id);
     int rc = member != NULL && member->connection != NULL ? STI_OK : STI_E_UNAVAILABLE;
@@ -651,6 +705,7 @@ int broker_query_call(struct broker *broker, int32_t node_id, struct sti_peer_ca
             .struct_size = sizeof dial, .node_id = node_id, .address = member->address};
         rc = sti_peer_of(peer)->dial(peer->self, &dial, &member->queries, NULL);
     }
+
     if (rc == STI_OK) {
         rc = sti_peer_of(peer)->call(member->queries, call, NULL);
     }
@@ -664,10 +719,12 @@ int broker_query_send(struct broker *broker, int32_t node_id, struct sti_peer_ca
     size_t len = 0;
     uint8_t *data = catalog_pack(message, &len);
     struct sti_slice slice = sti_slice_borrow(data, len); /* copied by the call */
+
     call->struct_size = sizeof *call;
     call->service = BROKER_CLUSTER_SERVICE;
     call->request = &slice;
     call->request_count = 1;
+
     int rc = data == NULL ? STI_E_NO_MEMORY : broker_query_call(broker, node_id, call);
     free(data);
     return rc;
@@ -692,6 +749,7 @@ static uint64_t confirmed_us(const struct broker_controller *c, const struct cat
     if (member == NULL) {
         return 0;
     }
+
     bool not_ahead = member->incarnation == node->incarnation && member->applied > 0 &&
                      member->applied <= image->index;
     return not_ahead ? member->responded_us : 0;
@@ -703,6 +761,7 @@ bool broker_confirm_leadership(struct broker *broker, const int32_t *nodes, uint
     uint64_t now = sti_now_us(broker->host);
     const struct catalog_image *image = catalog_get(broker->catalog);
     bool confirmed = true;
+
     pthread_mutex_lock(&c->mu);
     for (uint32_t i = 0; i < count; i++) {
         const struct catalog_node *node = catalog_node(image, nodes[i]);
@@ -712,6 +771,7 @@ bool broker_confirm_leadership(struct broker *broker, const int32_t *nodes, uint
                      (when_us != 0 && when_us + broker_session_us(broker) > now));
     }
     pthread_mutex_unlock(&c->mu);
+
     catalog_unref(image);
     return confirmed;
 }
@@ -719,6 +779,7 @@ bool broker_confirm_leadership(struct broker *broker, const int32_t *nodes, uint
 static bool refuses_connections(struct broker *broker, int32_t id)
 {
     struct broker_controller *c = &broker->cluster->controller;
+
     pthread_mutex_lock(&c->mu);
     const struct broker_member *member = broker_member_find(c, id);
     bool refused = member != NULL && member->refused;
@@ -733,6 +794,7 @@ static int check_current(struct broker *broker, bool last_known, struct sti_err 
         return sti_err_set(err, STI_E_UNAVAILABLE,
                            "the disk of this node does not respond: connect to another node");
     }
+
     bool current = !broker->clustered || !broker_is_cut_off(broker, sti_now_us(broker->host));
     if (!current) {
         const struct catalog_image *image = catalog_get(broker->catalog);
@@ -746,6 +808,7 @@ static int check_current(struct broker *broker, bool last_known, struct sti_err 
         }
         catalog_unref(image);
     }
+
     return current ? STI_OK
                    : sti_err_set(err, STI_E_UNAVAILABLE,
                                  "this node has no contact to the cluster, or was removed from "
@@ -765,6 +828,7 @@ int broker_check_last_known(struct broker *broker, struct sti_err *err)
 uint64_t broker_registered_for_us(struct broker *broker, const struct catalog_node *node)
 {
     struct broker_controller *c = &broker->cluster->controller;
+
     pthread_mutex_lock(&c->mu);
     const struct broker_member *member = broker_member_find(c, node->id);
     bool seen = member != NULL && member->registered == node->incarnation;
@@ -776,8 +840,10 @@ uint64_t broker_registered_for_us(struct broker *broker, const struct catalog_no
 bool broker_is_newly_down(struct broker *broker, int32_t id)
 {
     struct broker_controller *c = &broker->cluster->controller;
+
     pthread_mutex_lock(&c->mu);
     const struct broker_member *member = broker_member_find(c, id);
+
     /* If the monitor is overdue, this process was paused, and that time does not count. */
     uint64_t watched_us = MIN(sti_now_us(broker->host), c->due_us);
     bool newly = member != NULL && watched_us < member->unfenced_us + broker_session_us(broker);
@@ -789,6 +855,7 @@ bool broker_any_peer_connected(struct broker *broker)
 {
     struct broker_controller *c = &broker->cluster->controller;
     bool any = false;
+
     pthread_mutex_lock(&c->mu);
     for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         any = any || member->up_us != 0;
@@ -800,6 +867,7 @@ bool broker_any_peer_connected(struct broker *broker)
 bool broker_is_controller(struct broker *broker, uint64_t *term)
 {
     struct broker_controller *c = &broker->cluster->controller;
+
     pthread_mutex_lock(&c->mu);
     bool leads = c->leads;
     *term = c->term;
@@ -819,9 +887,11 @@ void broker_controller_init(struct broker *broker)
 void broker_controller_stop(struct broker *broker)
 {
     struct broker_controller *c = &broker->cluster->controller;
+
     broker_periodic_task_stop(&c->connections);
     broker_periodic_task_stop(&c->monitor);
     broker_barriers_stop(broker);
+
     while (c->members != NULL) {
         member_remove(broker, &c->members);
     }

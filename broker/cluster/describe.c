@@ -27,13 +27,16 @@ int broker_find_node(void *self, const struct sti_request *request, int32_t node
     const struct catalog_node *node = catalog_node(image, node_id);
     const struct catalog_listener *listener =
         node == NULL ? NULL : broker_listener_of(node, request);
+
     host[0] = '\0';
     struct sti_node_info info = {
         .struct_size = sizeof info, .node_id = node_id, .host = host, .leader_epoch = -1};
+
     if (listener != NULL) {
         snprintf(host, HOST_MAX, "%s", listener->host);
         info.port = listener->port;
     }
+
     sti_result_copy(out, &info);
     catalog_unref(image);
     return listener != NULL || node_id == broker->host->node->node_id ? STI_OK : STI_E_NOT_FOUND;
@@ -52,18 +55,21 @@ static struct counts count_partitions(const struct catalog_image *image,
     struct counts counts = {0};
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             const struct catalog_partition *p = &topic->partitions[i];
             counts.under_replicated += catalog_under_replicated(p);
             counts.below_min_insync += (uint32_t)__builtin_popcount(p->isr) < p->min_insync;
             counts.moving += p->target > 0;
+
             for (uint32_t n = 0; nodes != NULL && n < node_count; n++) {
                 nodes[n].leads += p->leader == nodes[n].node_id;
                 nodes[n].replicas += catalog_replica_index(p, nodes[n].node_id) >= 0;
             }
         }
     }
+
     return counts;
 }
 
@@ -89,6 +95,7 @@ static void nodes_fill(struct broker *broker, const struct sti_request *request,
         const struct catalog_node *from = image->nodes->nodes[i];
         const struct catalog_listener *listener = broker_listener_of(from, request);
         bool self = from->id == broker->host->node->node_id;
+
         nodes[i] = (struct sti_cluster_node){.struct_size = sizeof nodes[i],
                                              .node_id = from->id,
                                              .state = from->fenced     ? STI_NODE_IS_FENCED
@@ -108,6 +115,7 @@ static void nodes_fill(struct broker *broker, const struct sti_request *request,
 static int32_t own_port(struct broker *broker, const struct sti_request *request)
 {
     struct broker_membership *m = &broker->cluster->membership;
+
     pthread_mutex_lock(&m->mu);
     const struct catalog_node self = {.listeners = m->listeners.entries,
                                       .listener_count = m->listeners.count};
@@ -126,6 +134,7 @@ static int describe(struct broker *broker, const struct sti_request *request,
     if (nodes == NULL || info->nodes == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "describe the cluster: out of memory");
     }
+
     if (image->nodes == NULL) {
         nodes[0] = (struct sti_cluster_node){.struct_size = sizeof nodes[0],
                                              .node_id = broker->host->node->node_id,
@@ -142,6 +151,7 @@ static int describe(struct broker *broker, const struct sti_request *request,
             (void)metadata->members(broker->metadata.self, on_member, &members);
         }
     }
+
     struct counts counts = count_partitions(image, nodes, info->node_count);
     (void)metadata->is_leader(broker->metadata.self, &info->term, &info->controller);
     info->applied_index = image->index;
@@ -162,6 +172,7 @@ int broker_describe_cluster(void *self, const struct sti_request *request,
     const struct sti_host *host = broker->host;
     char cluster_id[STI_CLUSTER_ID_LEN + 1] = "";
     uint32_t retry_after_ms;
+
     int rc = broker_authorize(broker, request, STI_OP_DESCRIBE, "", err);
     if (rc == STI_OK) {
         rc = broker_request_enter(broker, request, sti_now_us(host), &retry_after_ms, err);
@@ -172,20 +183,24 @@ int broker_describe_cluster(void *self, const struct sti_request *request,
     if (rc != STI_OK) {
         return rc;
     }
+
     host->cluster_id(host->ctx, cluster_id);
     const struct catalog_image *image = catalog_get(broker->catalog);
     uint32_t count = image->nodes == NULL ? 1 : image->nodes->count;
     struct sti_cluster_node *nodes = calloc(count + 1u, sizeof *nodes);
     const struct sti_cluster_node **rows = calloc(count + 1u, sizeof(void *));
+
     struct sti_cluster_info info = {
         .struct_size = sizeof info, .cluster_id = cluster_id, .nodes = rows, .node_count = count};
     for (uint32_t i = 0; rows != NULL && i < count; i++) {
         rows[i] = &nodes[i];
     }
+
     rc = describe(broker, request, image, &info, nodes, err);
     if (rc == STI_OK) {
         visit(arg, &info);
     }
+
     free((void *)rows);
     free(nodes);
     catalog_unref(image);
@@ -231,10 +246,12 @@ static void collect_leaders(const struct broker *broker, const struct catalog_im
     if (nodes == NULL) {
         return;
     }
+
     for (uint32_t i = 0; i < count; i++) {
         nodes[i].node_id =
             image->nodes == NULL ? broker->host->node->node_id : image->nodes->nodes[i]->id;
     }
+
     (void)count_partitions(image, nodes, count);
     for (uint32_t i = 0; i < count; i++) {
         char labels[32];
@@ -242,6 +259,7 @@ static void collect_leaders(const struct broker *broker, const struct catalog_im
         visitor->value(arg, STI_METRIC_GAUGE, "streamit_cluster_leaders", labels,
                        "Partitions that a node of the cluster leads", nodes[i].leads);
     }
+
     free(nodes);
 }
 
@@ -253,9 +271,11 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     uint32_t up = 0, fenced = 0, draining = 0;
     uint64_t term;
     int32_t controller;
+
     if (visitor->value == NULL) {
         return;
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         const struct catalog_node *node = image->nodes->nodes[i];
@@ -263,6 +283,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
         draining += !node->fenced && node->draining;
         up += !node->fenced && !node->draining;
     }
+
     bool leads =
         sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &controller);
     struct counts counts = count_partitions(image, NULL, 0);
@@ -270,6 +291,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
         atomic_load(&broker->cluster->stats.leaderless_us) +
         (sti_now_us(broker->host) - atomic_load(&broker->cluster->stats.since_us)) *
             image->leaderless;
+
     const struct {
         int type;
         const char *name, *labels, *help;
@@ -304,6 +326,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
         visitor->value(arg, rows[i].type, rows[i].name, rows[i].labels, rows[i].help,
                        rows[i].value);
     }
+
     collect_leaders(broker, image, visitor, arg);
     collect_impaired(broker, visitor, arg);
     catalog_unref(image);

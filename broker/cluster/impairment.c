@@ -50,6 +50,7 @@ static bool works_without_hanging(const struct broker_controller *c,
             hanging += is_hanging(member) || unknown;
         }
     }
+
     return (healthy & (p->isr | p->eligible)) != 0 &&
            (hanging == 1 || (uint32_t)__builtin_popcount(healthy) >= p->min_insync);
 }
@@ -59,6 +60,7 @@ static bool fencing_helps(const struct broker_controller *c, const struct catalo
 {
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             const struct catalog_partition *p = &topic->partitions[i];
@@ -88,9 +90,11 @@ void broker_impairments_judge(struct broker_controller *c, const struct catalog_
                               uint64_t now)
 {
     STI_ASSERT_LOCKED(&c->mu);
+
     for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         member_judge(member, now);
     }
+
     for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         member->not_fenced = is_hanging(member) && catalog_node_is_up(image, member->id) &&
                              !fencing_helps(c, image, member->id);
@@ -103,6 +107,7 @@ void broker_impairments_put(const struct broker_controller *c, struct broker_imp
                             Streamit__Internal__Ping *ping)
 {
     STI_ASSERT_LOCKED(&c->mu);
+
     ping->impaired = rows->pointers;
     for (const struct broker_member *member = c->members; member != NULL; member = member->next) {
         if (member->impairment != STREAMIT__INTERNAL__IMPAIRMENT__UNIMPAIRED &&
@@ -123,14 +128,17 @@ void broker_impairments_receive(struct broker *broker, int32_t from,
     struct broker_controller *c = &broker->cluster->controller;
     uint64_t now = sti_now_us(broker->host);
     bool probe = false;
+
     pthread_mutex_lock(&c->mu);
     for (struct broker_member *member = c->members; member != NULL; member = member->next) {
         member->called_us = member->id == from ? now : member->called_us;
         if (ping == NULL) {
             continue;
         }
+
         member->impairment = STREAMIT__INTERNAL__IMPAIRMENT__UNIMPAIRED;
         member->not_fenced = false;
+
         for (size_t i = 0; i < ping->n_impaired; i++) {
             if (ping->impaired[i]->node_id == member->id) {
                 member->impairment = ping->impaired[i]->cause;
@@ -140,6 +148,7 @@ void broker_impairments_receive(struct broker *broker, int32_t from,
         probe = probe || member->impairment == STREAMIT__INTERNAL__IMPAIRMENT__FOLLOWERS_LOST;
     }
     pthread_mutex_unlock(&c->mu);
+
     if (probe) { /* the monitor pings such a node */
         broker_periodic_task_schedule(&c->monitor, now);
     }
@@ -155,9 +164,11 @@ const char *broker_impairment_of(struct broker *broker, int32_t node_id)
         [STREAMIT__INTERNAL__IMPAIRMENT__METADATA_BEHIND] = "metadata_behind",
         [STREAMIT__INTERNAL__IMPAIRMENT__FOLLOWERS_LOST] = "followers_lost"};
     struct broker_controller *c = &broker->cluster->controller;
+
     if (broker_is_cut_off(broker, sti_now_us(broker->host))) { /* the verdicts are outdated */
         return node_id == broker->host->node->node_id ? "cut_off" : NULL;
     }
+
     pthread_mutex_lock(&c->mu);
     const struct broker_member *member = broker_member_find(c, node_id);
     size_t cause = member == NULL ? 0 : (size_t)member->impairment;
@@ -170,21 +181,25 @@ struct broker_surroundings broker_surroundings_get(struct broker *broker, uint64
     struct broker_controller *c = &broker->cluster->controller;
     struct broker_surroundings around = {.reached_by_all = true};
     const struct catalog_image *image = catalog_get(broker->catalog);
+
     pthread_mutex_lock(&c->mu);
     for (const struct broker_member *member = c->members; member != NULL; member = member->next) {
         const struct catalog_node *node = catalog_node(image, member->id);
         bool is_broker = node != NULL && !node->fenced && !node->controller_only;
         around.broker_hangs = around.broker_hangs || (is_broker && is_hanging(member));
+
         if (member->id == broker->host->node->node_id) {
             around.not_fenced = member->not_fenced;
             continue;
         }
+
         around.other_healthy = around.other_healthy || is_healthy(member, image);
         if (is_broker && member->called_us + REACHED_SESSIONS * broker_session_us(broker) < now) {
             around.reached_by_all = false;
         }
     }
     pthread_mutex_unlock(&c->mu);
+
     catalog_unref(image);
     return around;
 }

@@ -78,11 +78,13 @@ static struct catalog_elect *elect_rows(const struct catalog_image *image,
     struct catalog_elect *rows = calloc(image->partition_count + 1u, sizeof *rows);
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     *count = 0;
     while (rows != NULL && (topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             const struct catalog_partition *p = &topic->partitions[i];
             bool drains = filter->drained >= 0;
+
             int32_t next = drains && p->leader == filter->drained ? successor(image, p) : -1;
             if ((filter->only == NULL || filter->only == topic) &&
                 (drains ? next >= 0 : is_electable(image, p, filter->accept_loss)) &&
@@ -93,6 +95,7 @@ static struct catalog_elect *elect_rows(const struct catalog_image *image,
             }
         }
     }
+
     return rows;
 }
 
@@ -106,6 +109,7 @@ static bool is_obstacle(const struct catalog_image *image, const struct catalog_
         bool dry_run = (call->flags & STI_CLUSTER_VALIDATE_ONLY) != 0;
         return p->leader == call->node_id && (!dry_run || successor(image, p) < 0);
     }
+
     int replica = catalog_replica_index(p, call->node_id);
     return p->leader < 0 && replica >= 0 && !catalog_node_is_up(image, call->node_id) &&
            (p->isr | p->eligible | p->may_lack_records) == 1u << replica;
@@ -121,6 +125,7 @@ static int check_outcome(struct broker *broker, const struct sti_cluster_change 
     const struct catalog_topic *topic;
     const char *name = NULL;
     int count = 0;
+
     while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             if (is_obstacle(image, &topic->partitions[i], call)) {
@@ -129,6 +134,7 @@ static int check_outcome(struct broker *broker, const struct sti_cluster_change 
             }
         }
     }
+
     if (name != NULL && call->operation == STI_CLUSTER_DRAIN) {
         sti_err_set(err, STI_E_PRECONDITION,
                     "node %d keeps leading %d partition%s of topic %.60s: no other "
@@ -142,6 +148,7 @@ static int check_outcome(struct broker *broker, const struct sti_cluster_change 
                     "--allow-data-loss`",
                     call->node_id, count, count == 1 ? "" : "s", name);
     }
+
     catalog_unref(image);
     return name == NULL ? STI_OK : STI_E_PRECONDITION;
 }
@@ -181,6 +188,7 @@ static bool row_is_reached(const struct sti_cluster_change *call, const struct s
     if (call->operation == STI_CLUSTER_CANCEL || row->replicas == NULL) {
         return p->target == 0;
     }
+
     return row->replica_count == catalog_final_replica_count(p) &&
            memcmp(row->replicas, p->replicas, row->replica_count * sizeof *p->replicas) == 0;
 }
@@ -190,6 +198,7 @@ static int row_elect(struct change *change, const struct catalog_topic *topic,
 {
     const struct catalog_partition *p = &topic->partitions[row->partition];
     bool accept_loss = (change->call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0;
+
     if (row_is_reached(change->call, row, p)) {
         return sti_err_set(&row->err, STI_E_NOT_FOUND, "no election is needed");
     }
@@ -198,6 +207,7 @@ static int row_elect(struct change *change, const struct catalog_topic *topic,
                            accept_loss ? "no replica is up"
                                        : "the preferred leader is down, draining or not in sync");
     }
+
     change->elects[change->elect_count++] = (struct catalog_elect){
         .id = topic->id, .partition = row->partition, .partition_epoch = p->epoch, .leader = -1};
     return STI_OK;
@@ -214,15 +224,18 @@ static int row_move(struct change *change, const struct catalog_topic *topic,
                                 .partition_epoch = p->epoch,
                                 .replicas = cancels ? spare : row->replicas,
                                 .replica_count = cancels ? 0 : row->replica_count};
+
     if (row_is_reached(change->call, row, p)) {
         return cancels ? sti_err_set(&row->err, STI_E_NOT_FOUND, "no reassignment is in progress")
                        : STI_OK;
     }
+
     for (uint32_t i = 0; cancels && i < p->replica_count; i++) {
         if ((p->joining >> i & 1u) == 0) {
             spare[move.replica_count++] = p->replicas[i];
         }
     }
+
     int rc = catalog_check_move(change->image, topic, move.partition, move.replicas,
                                 move.replica_count, &row->err);
     if (rc == STI_OK && !cancels && (change->call->flags & STI_CLUSTER_KEEP_REPLICATION) != 0 &&
@@ -235,6 +248,7 @@ static int row_move(struct change *change, const struct catalog_topic *topic,
     if (rc == STI_OK) {
         change->moves.moves[change->moves.count++] = move;
     }
+
     return rc;
 }
 
@@ -244,6 +258,7 @@ static int rows_plan(struct change *change, struct sti_err *err)
     struct sti_cluster_change *call = change->call;
     size_t room = (size_t)call->row_count + 1;
     int32_t *spare = NULL;
+
     if (call->operation == STI_CLUSTER_ELECT) {
         change->elects = calloc(room, sizeof *change->elects);
     } else {
@@ -252,12 +267,15 @@ static int rows_plan(struct change *change, struct sti_err *err)
         spare =
             change->moves.moves == NULL ? NULL : (int32_t *)(void *)(change->moves.moves + room);
     }
+
     if (change->elects == NULL && spare == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     for (size_t i = 0; i < call->row_count; i++) {
         struct sti_cluster_row *row = call->rows[i];
         sti_err_clear(&row->err);
+
         const struct catalog_topic *topic = row_topic(change->image, row);
         if (topic != NULL) {
             row->status = spare == NULL
@@ -265,6 +283,7 @@ static int rows_plan(struct change *change, struct sti_err *err)
                               : row_move(change, topic, row, spare + i * CATALOG_REPLICATION_MAX);
         }
     }
+
     call->changed = (int32_t)(change->elect_count + change->moves.count);
     change->listed = true;
     return STI_OK;
@@ -276,6 +295,7 @@ static void rows_fail(struct broker *broker, struct sti_cluster_change *call, in
                       const struct sti_err *err)
 {
     const struct catalog_image *image = catalog_get(broker->catalog);
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_cluster_row *row = call->rows[i];
         const struct catalog_topic *topic = row->status == STI_OK ? row_topic(image, row) : NULL;
@@ -342,15 +362,18 @@ static void change_next(struct broker_proposal *proposal, int status, const stru
     uint32_t count = MIN(all - change->at, ROWS_MAX);
     size_t len = 0;
     uint8_t *command;
+
     if (status != STI_OK || count == 0) {
         change_end(change, status, err);
         return;
     }
+
     if (change->elects != NULL) {
         command = catalog_encode_elect(change->elects + change->at, count, 0, &len);
     } else {
         command = catalog_encode_reassign(change->moves.moves + change->at, count, &len);
     }
+
     change->at += count;
     broker_propose(proposal->broker, proposal, 0, command, len);
 }
@@ -373,10 +396,12 @@ static int change_node(struct change *change, uint8_t **command, size_t *len, st
     struct sti_cluster_change *call = change->call;
     const struct catalog_image *image = change->image;
     const struct catalog_selection selection = {.partition = -1, .excluded_node = call->node_id};
+
     const struct catalog_node *node = catalog_node(image, call->node_id);
     if (node == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "the cluster has no node %d", call->node_id);
     }
+
     if (call->operation == STI_CLUSTER_REMOVE) {
         int rc = catalog_plan(image, &selection, &change->moves, err);
         call->changed = (int32_t)change->moves.count;
@@ -385,6 +410,7 @@ static int change_node(struct change *change, uint8_t **command, size_t *len, st
             return rc;
         }
     }
+
     if (call->operation == STI_CLUSTER_DRAIN) {
         uint32_t count;
         change->elects =
@@ -392,10 +418,12 @@ static int change_node(struct change *change, uint8_t **command, size_t *len, st
         if (change->elects == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
         }
+
         call->changed = (int32_t)count;
         change->elect_count =
             node->draining ? count : 0; /* only the first drain elects by itself */
     }
+
     *command = catalog_encode_node(call->node_id, 0, actions[call->operation], 0, len);
     return STI_OK;
 }
@@ -415,14 +443,17 @@ static int change_partitions(struct change *change, struct sti_err *err)
         .excluded_node = -1,
         .balance = call->operation == STI_CLUSTER_MOVE && unconstrained,
         .cancel = call->operation == STI_CLUSTER_CANCEL};
+
     if (call->operation != STI_CLUSTER_ELECT) {
         int rc = catalog_plan(change->image, &selection, &change->moves, err);
         call->changed = (int32_t)change->moves.count;
         return rc;
     }
+
     if (call->topic != NULL && topic == NULL) {
         return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "topic %.249s does not exist", call->topic);
     }
+
     const struct elect_filter filter = {
         .only = topic, .drained = -1, .accept_loss = (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0};
     change->elects = elect_rows(change->image, &filter, &change->elect_count);
@@ -455,17 +486,20 @@ static int change_authorize(struct broker *broker, const struct sti_cluster_chan
     const char *action =
         verbs[(uint32_t)call->operation <= STI_CLUSTER_FINALIZE ? call->operation : 0];
     char name[STI_TOPIC_NAME_MAX + 8] = "";
+
     if ((call->flags & STI_CLUSTER_VALIDATE_ONLY) != 0) {
         action = "dry run";
     } else if (call->operation == STI_CLUSTER_ELECT &&
                (call->flags & STI_CLUSTER_ACCEPT_LOSS) != 0) {
         action = "elect leaders with data loss";
     }
+
     if (call->operation <= STI_CLUSTER_REMOVE) {
         (void)snprintf(name, sizeof name, "node %d", call->node_id);
     } else if (call->topic != NULL) {
         (void)snprintf(name, sizeof name, "topic %.249s", call->topic);
     }
+
     return broker_authorize_action(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, name,
                                    action, err);
 }
@@ -605,9 +639,11 @@ static void remove_node(struct broker *broker, const struct catalog_node *node, 
     int32_t id = node->id;
     struct sti_err err;
     size_t len = 0;
+
     if (STI_IFACE_HAS(metadata, members)) {
         (void)metadata->members(broker->metadata.self, on_member, &id);
     }
+
     bool in_quorum = id == -1;
     if (in_quorum && node->id == broker->host->node->node_id) {
         metadata->resign(broker->metadata.self); /* the next controller removes this node */
@@ -633,11 +669,13 @@ static void evacuate_node(struct broker *broker, const struct catalog_image *ima
     struct sti_err err;
     uint32_t moving = 0;
     size_t len = 0;
+
     while ((topic = catalog_next(image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             moving += topic->partitions[i].target > 0;
         }
     }
+
     if (catalog_replicas_on(image, node->id) == 0) {
         remove_node(broker, node, term);
     } else if (moving < MOVING_MAX) {
@@ -662,13 +700,16 @@ static bool balance_leaders(struct broker *broker, const struct catalog_image *i
     size_t len = 0;
     const struct elect_filter filter = {.drained = -1, .unless_impaired = broker};
     struct catalog_elect *rows = elect_rows(image, &filter, &count);
+
     *left = *left == 0 ? count : MIN(*left, count);
     count = MIN(*left, ROWS_MAX);
     *left -= count;
+
     if (count > 0) {
         uint8_t *command = catalog_encode_elect(rows, count, term, &len);
         maintenance_propose(broker, command, len);
     }
+
     free(rows);
     return *left == 0;
 }
@@ -678,24 +719,29 @@ uint64_t broker_maintenance_run(void *ctx)
     struct broker *broker = ctx;
     uint64_t interval = (uint64_t)broker->cluster->conf->leader_rebalance_interval_ms * 1000u;
     uint64_t now = sti_now_us(broker->host), term;
+
     if (!broker_is_controller(broker, &term)) {
         broker->cluster->maintenance.balance_us = 0;
         broker->cluster->maintenance.balance_elections = 0;
         return BROKER_NEVER;
     }
+
     if (broker->cluster->maintenance.balance_us == 0) {
         broker->cluster->maintenance.balance_us = interval == 0 ? BROKER_NEVER : now + interval;
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         if (image->nodes->nodes[i]->leaving && !atomic_load(&broker->cluster->maintenance.busy)) {
             evacuate_node(broker, image, image->nodes->nodes[i], term);
         }
     }
+
     if (now >= broker->cluster->maintenance.balance_us &&
         !atomic_load(&broker->cluster->maintenance.busy) && balance_leaders(broker, image, term)) {
         broker->cluster->maintenance.balance_us = now + interval;
     }
+
     catalog_unref(image);
     return now + CHECK_US;
 }

@@ -54,6 +54,7 @@ static int note_write(struct broker *broker, const uint64_t *incarnations, uint3
                       bool power_lost, struct sti_err *err)
 {
     Streamit__Internal__Registration note = STREAMIT__INTERNAL__REGISTRATION__INIT;
+
     note.n_incarnations = count;
     note.incarnations = (uint64_t *)(uintptr_t)incarnations;
     note.power_lost = power_lost;
@@ -67,15 +68,18 @@ static int note_add(struct broker *broker, struct sti_err *err)
 {
     struct broker_membership *m = &broker->cluster->membership;
     int rc;
+
     Streamit__Internal__Registration *old = broker_note_load(
         broker, note_name, &streamit__internal__registration__descriptor, &rc, err);
     if (old == NULL) {
         return rc;
     }
+
     /* The oldest incarnation was registered, so it is always kept. The newer ones may have been. */
     size_t count = old->n_incarnations;
     size_t keep = MIN(count, KNOWN_MAX - 1);
     free(m->known);
+
     m->known = calloc(keep + 1, sizeof *m->known);
     if (m->known == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
@@ -88,6 +92,7 @@ static int note_add(struct broker *broker, struct sti_err *err)
         m->power_lost = old->power_lost || broker->host->node->last_end == STI_END_POWER_LOST;
         rc = note_write(broker, m->known, m->known_count, m->power_lost, err);
     }
+
     m->note_written = rc == STI_OK;
     streamit__internal__registration__free_unpacked(old, NULL);
     return rc;
@@ -101,6 +106,7 @@ static void command_done(struct broker_proposal *proposal, int status, const str
     struct broker_membership *m = STI_CONTAINER_OF(proposal, struct broker_membership, proposal);
     struct broker *broker = proposal->broker;
     uint64_t now = sti_now_us(broker->host);
+
     pthread_mutex_lock(&m->mu);
     bool stale = status == STI_E_STALE_EPOCH; /* retry with the next image */
     bool quiet = status == STI_OK || stale || strcmp(m->last_error.msg, err->msg) == 0 ||
@@ -109,6 +115,7 @@ static void command_done(struct broker_proposal *proposal, int status, const str
     m->proposing = false;
     m->outdated = stale ? m->outdated + 1 : 0;
     m->retry_us = status == STI_OK || stale ? now : now + RETRY_US;
+
     if (status == STI_OK) {
         m->registered_version = m->proposed_version;
         sti_err_clear(&m->last_error);
@@ -116,12 +123,14 @@ static void command_done(struct broker_proposal *proposal, int status, const str
         m->last_error = *err;
     }
     pthread_mutex_unlock(&m->mu);
+
     if (!quiet) {
         sti_log(broker->host, status == STI_E_IN_USE ? STI_LOG_ERROR : STI_LOG_WARN,
                 status == STI_E_IN_USE ? "node_id_in_use" : "registration_failed", err->msg,
                 STI_F_INT("node_id", broker->host->node->node_id),
                 STI_F_STR("code", sti_status_name(status)));
     }
+
     broker_periodic_task_schedule(&m->periodic_task, stale ? now + FAST_CHECK_US : now);
 }
 
@@ -145,10 +154,12 @@ static uint8_t *registration_encode(struct broker *broker, const struct catalog_
     struct broker_membership *m = &broker->cluster->membership;
     struct sti_peer_info info = {.struct_size = sizeof info, .address = ""};
     uint32_t empty_count = 0;
+
     const uint8_t **empty = broker_volatile_topics(broker, image, &empty_count);
     if (empty == NULL) {
         return NULL;
     }
+
     (void)sti_peer_of(&cluster->peer)->info(cluster->peer.self, &info, NULL);
     struct catalog_node row = {.id = node->node_id,
                                .controller_only = cluster->conf->controller_only,
@@ -160,6 +171,7 @@ static uint8_t *registration_encode(struct broker *broker, const struct catalog_
                                .rack = cluster->conf->rack,
                                .version = node->version};
     broker_disk_id(broker, row.disk_id);
+
     /* If the list is too long, report a power failure instead. That also makes these replicas
      * doubtful, because they never sync. If a cluster default has given one flush.policy=commit, its
      * storage refuses to open it, and it is reported as unwritable. */
@@ -173,12 +185,15 @@ static uint8_t *registration_encode(struct broker *broker, const struct catalog_
                                    .end = m->power_lost || !listed ? CATALOG_END_POWER_LOST
                                           : node->last_end == STI_END_ORDERLY ? CATALOG_END_STOPPED
                                                                               : CATALOG_END_KILLED};
+
     pthread_mutex_lock(&m->mu);
     row.listeners = m->listeners.entries;
     row.listener_count = m->listeners.count;
     m->proposed_version = m->listeners_version;
+
     uint8_t *command = catalog_encode_register(&reg, len);
     pthread_mutex_unlock(&m->mu);
+
     free((void *)empty);
     return command;
 }
@@ -188,6 +203,7 @@ static void propose_fence(struct broker *broker, const struct catalog_node *node
 {
     struct broker_membership *m = &broker->cluster->membership;
     size_t len = 0;
+
     m->proposal.broker = broker;
     m->proposal.done = command_done;
     uint8_t *command = catalog_encode_node(node->id, node->incarnation, CATALOG_FENCE, 0, &len);
@@ -200,10 +216,13 @@ static bool blocks_registration(struct broker *broker, const struct catalog_node
 {
     struct broker_membership *m = &broker->cluster->membership;
     uint8_t disk_id[16];
+
     broker_disk_id(broker, disk_id);
+
     pthread_mutex_lock(&m->mu);
     bool refused = m->outdated >= OUTDATED_MAX;
     pthread_mutex_unlock(&m->mu);
+
     return refused && node != NULL && !node->fenced &&
            node->incarnation != broker->host->node->incarnation &&
            memcmp(node->disk_id, disk_id, sizeof disk_id) == 0;
@@ -215,19 +234,24 @@ static void node_register(struct broker *broker, const struct catalog_image *ima
     const struct catalog_node *node = catalog_node(image, broker->host->node->node_id);
     struct sti_err err;
     size_t len = 0;
+
     if (!command_begin(m, now)) {
         return;
     }
+
     if (blocks_registration(broker, node)) {
         propose_fence(broker, node);
         return;
     }
+
     m->proposal.broker = broker;
     m->proposal.done = command_done;
+
     if (!m->note_written && note_add(broker, &err) != STI_OK) {
         command_done(&m->proposal, err.code, &err);
         return;
     }
+
     uint8_t *command = registration_encode(broker, image, &len);
     broker_propose(broker, &m->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
@@ -271,12 +295,14 @@ static bool listeners_add(struct broker_listeners *list, const char *instance, c
     char *name = strdup(instance), *address = strdup(host);
     struct catalog_listener *grown =
         realloc(list->entries, (list->count + 1u) * sizeof *list->entries);
+
     list->entries = grown != NULL ? grown : list->entries;
     if (grown == NULL || name == NULL || address == NULL) {
         free(name);
         free(address);
         return false;
     }
+
     grown[list->count++] = (struct catalog_listener){.name = name, .host = address, .port = port};
     return true;
 }
@@ -286,9 +312,11 @@ int broker_listener(void *self, const char *instance, const char *host, int32_t 
 {
     struct broker *broker = self;
     struct broker_membership *m = &broker->cluster->membership;
+
     if (broker_is_reloading(broker)) {
         return STI_OK; /* the reload may still fail; broker_listeners_publish follows if it does not */
     }
+
     pthread_mutex_lock(&m->mu);
     bool added = listeners_add(&m->listeners, instance, host, port);
     m->listeners_version++;
@@ -308,6 +336,7 @@ static void endpoint_add(void *arg, const struct sti_binding *binding)
     const struct sti_transport *transport = (const void *)binding->vtable;
     const struct catalog_listener *known = catalog_node_listener(found->known, binding->name);
     struct sti_endpoint at = {.struct_size = sizeof at};
+
     if (transport->endpoint(binding->self, &at, NULL) == STI_OK) {
         char host[256] = "";
         (void)address_advertised_host(host, sizeof host, at.host, "");
@@ -327,19 +356,23 @@ static bool listeners_are_registered(struct broker_membership *m)
 int broker_listeners_publish(struct broker *broker, struct sti_err *err)
 {
     struct broker_membership *m = &broker->cluster->membership;
+
     /* Only this thread changes the list. */
     const struct catalog_node known = {.listeners = m->listeners.entries,
                                        .listener_count = m->listeners.count};
     struct endpoints found = {.known = &known};
+
     broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, endpoint_add, &found);
     bool changes = !found.no_memory && (found.differs || found.list.count != known.listener_count);
     struct broker_listeners unused = changes ? m->listeners : found.list;
+
     if (changes) {
         pthread_mutex_lock(&m->mu);
         m->listeners = found.list;
         m->listeners_version++;
         pthread_mutex_unlock(&m->mu);
     }
+
     listeners_clear(&unused);
     if (changes && broker->clustered) {
         uint64_t now = sti_now_us(broker->host);
@@ -348,6 +381,7 @@ int broker_listeners_publish(struct broker *broker, struct sti_err *err)
             (void)usleep(FAST_CHECK_US);
         }
     }
+
     return found.no_memory ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
 }
 
@@ -390,6 +424,7 @@ void broker_finalize_new_standalone(struct broker *broker)
 {
     const struct catalog_image *image = catalog_get(broker->catalog);
     bool is_new = image->index == 0 && broker->host->node->last_end == STI_END_UNCLEAN;
+
     catalog_unref(image);
     if (is_new) {
         broker->cluster->membership.proposal.done = standalone_level_done;
@@ -421,9 +456,11 @@ static void leave_run(struct broker *broker, const struct catalog_image *image, 
     uint32_t others = 0;
     uint64_t term;
     int32_t leader;
+
     for (uint32_t i = 0; image->nodes != NULL && i < image->nodes->count; i++) {
         others += image->nodes->nodes[i]->id != self->node_id && !image->nodes->nodes[i]->fenced;
     }
+
     if (node == NULL || node->incarnation != self->incarnation || others == 0 ||
         !broker_any_peer_connected(broker) || broker_is_cut_off(broker, now)) {
         leave_end(m); /* no other node can take over */
@@ -449,6 +486,7 @@ void broker_cluster_leave(struct broker *broker, uint32_t deadline_ms)
         m->handover_awaited = true;
         atomic_store(&m->leaving, true);
         broker_periodic_task_schedule(&m->periodic_task, sti_now_us(broker->host));
+
         if (sti_work_wait(m->handover, deadline_ms, NULL) != STI_OK) {
             sti_log(broker->host, STI_LOG_WARN, "handover_incomplete",
                     "this node stops before other nodes lead its partitions: they take over after "
@@ -468,6 +506,7 @@ static bool wake_requests(struct broker *broker)
     uint64_t now = sti_now_us(broker->host);
     bool has_consumers = false;
     struct broker_topic **topics = NULL;
+
     int64_t count = broker_table_all(broker, &topics);
     for (int64_t i = 0; i < count; i++) {
         struct broker_partition *part;
@@ -483,6 +522,7 @@ static bool wake_requests(struct broker *broker)
         }
         broker_topic_unref(topics[i]);
     }
+
     free(topics);
     return has_consumers;
 }
@@ -512,6 +552,7 @@ static void contact_check(struct broker *broker, bool registered)
     char detail[320] = "";
     uint64_t term;
     int32_t leader = -1;
+
     (void)sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &leader);
     if (leader < 0) {
         snprintf(detail, sizeof detail,
@@ -524,10 +565,12 @@ static void contact_check(struct broker *broker, bool registered)
                  m->last_error.code == STI_OK ? "" : ": ", m->last_error.msg);
         pthread_mutex_unlock(&m->mu);
     }
+
     uint64_t now = sti_now_us(host);
     if (m->joined) {
         broker_probe_peers_if_no_controller(broker, now);
     }
+
     bool cut_off = m->joined && broker_is_cut_off(broker, now);
     if (cut_off && detail[0] == '\0') {
         snprintf(detail, sizeof detail, "no contact from the controller");
@@ -540,9 +583,11 @@ static void contact_check(struct broker *broker, bool registered)
                   "only partitions that no other node can lead, and refers clients to other nodes"
                 : "this node is part of the cluster again");
     }
+
     if (cut_off || atomic_load(&broker->stalled)) {
         (void)wake_requests(broker); /* another node may lead by now */
     }
+
     m->cut_off = cut_off;
     host->health(host->ctx, "cluster", detail[0] == '\0' ? STI_HEALTH_OK : STI_HEALTH_NOT_READY,
                  detail);
@@ -569,12 +614,14 @@ static int32_t secured_node(struct broker_membership *m, const struct catalog_im
         open += serves_anonymous(node);
         secured = secured < 0 && node->secured && node != own ? node->id : secured;
     }
+
     bool majority = open * 2 > count;
     if (own == NULL || own->incarnation != self->incarnation) {
         m->was_open = own != NULL && serves_anonymous(own); /* as the previous process */
     } else {
         m->was_open = secured < 0 || (m->was_open && majority);
     }
+
     return m->was_open && majority ? -1 : secured;
 }
 
@@ -596,6 +643,7 @@ static void listeners_compare(struct broker *broker, const struct catalog_image 
             }
         }
     }
+
     if (detail[0] != '\0' || m->listeners_differ) {
         m->listeners_differ = detail[0] != '\0';
         broker->host->health(broker->host->ctx, "listeners_differ",
@@ -609,24 +657,29 @@ static uint64_t membership_run(void *ctx)
     struct broker_membership *m = &broker->cluster->membership;
     const struct sti_host *host = broker->host;
     uint64_t now = sti_now_us(host);
+
     int state = host->node_state(host->ctx);
     if (state == STI_NODE_STARTING) {
         return now + FAST_CHECK_US; /* not all listeners are open */
     }
+
     /* Start the handover early, while the transports are still finishing their requests. */
     if (state >= STI_NODE_DRAINING) {
         atomic_store(&m->leaving, true);
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_node *node = catalog_node(image, host->node->node_id);
     bool registered = node != NULL && node->incarnation == host->node->incarnation;
     bool listeners_current = listeners_are_registered(m);
+
     /* This must be known before the node serves clients. */
     broker_set_secured_node(broker, secured_node(m, image, host->node));
     bool current = registered && listeners_current && node->secured == broker_is_secured(broker) &&
                    node->refuses == (broker_check_auth_plugin(broker, NULL) != STI_OK);
     bool leaving = atomic_load(&m->leaving);
     bool finalize = should_finalize(image, host->node);
+
     if (leaving && !m->handed_over) {
         leave_run(broker, image, now);
     } else if (!leaving && (registered ? !current : !m->joined)) {
@@ -635,12 +688,15 @@ static uint64_t membership_run(void *ctx)
         m->proposal.done = command_done;
         propose_level(broker, image->lowest_level);
     }
+
     if (current) {
         listeners_compare(broker, image, node);
     }
+
     catalog_unref(image);
     registered = registered && (m->joined || !finalize);
     contact_check(broker, registered);
+
     if (registered && !m->joined && !atomic_load(&m->leaving)) {
         join(broker);
     }
@@ -655,6 +711,7 @@ void broker_membership_start(struct broker *broker)
     if (broker->host->node->last_end == STI_END_POWER_LOST) {
         (void)note_add(broker, &err);
     }
+
     broker_periodic_task_schedule(&broker->cluster->membership.periodic_task,
                                   sti_now_us(broker->host));
 }
@@ -662,8 +719,10 @@ void broker_membership_start(struct broker *broker)
 bool broker_membership_init(struct broker *broker)
 {
     struct broker_membership *m = &broker->cluster->membership;
+
     pthread_mutex_init(&m->mu, NULL);
     broker_periodic_task_init(&m->periodic_task, broker->host, membership_run, broker);
+
     m->handover = sti_work_new();
     if (m->handover != NULL) {
         sti_work_begin(m->handover);
@@ -674,6 +733,7 @@ bool broker_membership_init(struct broker *broker)
 void broker_membership_fini(struct broker *broker)
 {
     struct broker_membership *m = &broker->cluster->membership;
+
     listeners_clear(&m->listeners);
     free(m->known);
     broker_periodic_task_fini(&m->periodic_task);

@@ -27,11 +27,13 @@ void broker_peer_respond(struct broker *broker, struct sti_peer_incoming *incomi
 {
     const struct sti_peer *peer = sti_peer_of(&broker->cluster->peer);
     size_t len;
+
     uint8_t *data = catalog_pack(message, &len);
     if (data == NULL) {
         peer->respond(incoming, STI_E_NO_MEMORY, NULL, NULL, 0);
         return;
     }
+
     struct sti_slice slice = sti_slice_borrow(data, len); /* copied by respond */
     peer->respond(incoming, STI_OK, NULL, &slice, 1);
     free(data);
@@ -61,9 +63,11 @@ static void serve_ping(struct broker *broker, struct sti_peer_incoming *incoming
     int32_t leader;
     Streamit__Internal__Ping *request = broker_peer_unpack(
         &streamit__internal__ping__descriptor, incoming->request, incoming->request_count);
+
     (void)sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &leader);
     bool current = request != NULL && request->term >= term; /* ignore a deposed controller */
     broker_impairments_receive(broker, incoming->from_node, current ? request : NULL);
+
     if (current) {
         /* Until this node has applied its last fencing, it may wrongly believe that it leads. */
         if (image->index >= request->changed && request->heard == broker->host->node->incarnation) {
@@ -72,6 +76,7 @@ static void serve_ping(struct broker *broker, struct sti_peer_incoming *incoming
         broker_clock_compare(
             broker, request->clock_ms == 0 ? 0 : sti_now_ms(broker->host) - request->clock_ms);
     }
+
     m.deposed = request != NULL && request->term < term;
     streamit__internal__ping__free_unpacked(request, NULL);
     m.applied = image->index;
@@ -91,6 +96,7 @@ static void serve_ends(struct broker *broker, const struct sti_peer *peer,
     Streamit__Internal__EndsResponse m = STREAMIT__INTERNAL__ENDS_RESPONSE__INIT;
     Streamit__Internal__EndsRequest *request = broker_peer_unpack(
         &streamit__internal__ends_request__descriptor, incoming->request, incoming->request_count);
+
     m.rows = request == NULL ? NULL : catalog_alloc_repeated(request->n_rows, sizeof **m.rows);
     if (m.rows == NULL) {
         peer->respond(incoming, STI_E_INVALID_ARGUMENT, NULL, NULL, 0);
@@ -99,9 +105,11 @@ static void serve_ends(struct broker *broker, const struct sti_peer *peer,
         for (size_t i = 0; i < m.n_rows; i++) {
             const Streamit__Internal__ReplicaOf *row = request->rows[i];
             struct broker_replica_end end = {.known = false};
+
             if (row->topic_id.len == 16) {
                 end = broker_replica_end_get(broker, row->topic_id.data, row->partition);
             }
+
             streamit__internal__replica_end__init(m.rows[i]);
             m.rows[i]->known = end.known;
             m.rows[i]->failed = end.failed;
@@ -116,6 +124,7 @@ static void serve_ends(struct broker *broker, const struct sti_peer *peer,
         }
         broker_peer_respond(broker, incoming, &m.base);
     }
+
     free(m.rows);
     streamit__internal__ends_request__free_unpacked(request, NULL);
 }
@@ -125,6 +134,7 @@ static void handle(void *ctx, struct sti_peer_incoming *incoming)
 {
     struct broker *broker = ctx;
     const struct sti_peer *peer = sti_peer_of(&broker->cluster->peer);
+
     if (strcmp(incoming->method, "ping") == 0) {
         serve_ping(broker, incoming);
     } else if (strcmp(incoming->method, "ends") == 0) {

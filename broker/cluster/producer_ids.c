@@ -44,6 +44,7 @@ static struct call_state *state_of(struct sti_init_producer *call)
 static int64_t id_take(struct broker_producer_ids *ids)
 {
     STI_ASSERT_LOCKED(&ids->mu);
+
     if (ids->current.next == ids->current.end) {
         ids->current = ids->spare;
         ids->spare = (struct broker_id_range){0};
@@ -72,6 +73,7 @@ static void respond(struct broker *broker, struct sti_init_producer *call)
         uint32_t tag = producer_id_tag_of(image->producer_key, principal);
         call->producer_id = producer_id_make(image->producer_key, tag, call->producer_id);
     }
+
     catalog_unref(image);
     call->done(call);
 }
@@ -92,29 +94,35 @@ static bool block_request_end(struct broker_producer_ids *ids, int status,
 {
     struct sti_init_producer *responded = NULL;
     bool retry = status == STI_E_PRECONDITION; /* another node took these IDs first */
+
     pthread_mutex_lock(&ids->mu);
     if (status == STI_OK) {
         ids->spare = (struct broker_id_range){ids->requested_id, ids->requested_id + ids->count};
         ids->count = ids->count < BLOCK_MAX ? ids->count * 2 : BLOCK_MAX;
     }
+
     while (!retry && ids->waiting != NULL) {
         struct sti_init_producer *call = ids->waiting;
         int64_t id = status == STI_OK ? id_take(ids) : -1;
         if (status == STI_OK && id == -1) {
             break;
         }
+
         ids->waiting = state_of(call)->next;
         state_of(call)->next = responded;
         responded = call;
         call->producer_id = id;
+
         call->status = status;
         if (status != STI_OK) {
             call->err = *err;
         }
     }
+
     ids->in_progress = retry;
     retry = retry || (status == STI_OK && block_request_begin(ids));
     pthread_mutex_unlock(&ids->mu);
+
     respond_to_all(ids->broker, responded);
     return retry;
 }
@@ -125,6 +133,7 @@ static void block_done(struct sti_proposal *proposal, int status, const struct s
 {
     struct broker_producer_ids *ids =
         STI_CONTAINER_OF(proposal, struct broker_producer_ids, proposal);
+
     free((void *)(uintptr_t)proposal->command);
     if (block_request_end(ids, status, err)) {
         block_request(ids);
@@ -137,12 +146,15 @@ static void block_request(struct broker_producer_ids *ids)
     struct broker *broker = ids->broker;
     struct sti_err err;
     size_t len = 0;
+
     sti_err_clear(&err);
     const struct catalog_image *image = catalog_get(broker->catalog);
     int64_t now = sti_now_ms(broker->host) * IDS_PER_MS;
     ids->requested_id = MAX(now, image->next_producer_id);
     catalog_unref(image);
+
     uint8_t *command = catalog_encode_producer_ids(ids->requested_id, ids->count, &len);
+
     /* The command may use the reserved space, so that a full disk does not block topics in
      * memory. */
     ids->proposal = (struct sti_proposal){.struct_size = sizeof ids->proposal,
@@ -150,6 +162,7 @@ static void block_request(struct broker_producer_ids *ids)
                                           .command = command,
                                           .len = len,
                                           .done = block_done};
+
     int rc = command == NULL ? sti_err_set(&err, STI_E_NO_MEMORY, "out of memory")
                              : sti_metadata_of(&broker->metadata)
                                    ->propose(broker->metadata.self, &ids->proposal, &err);
@@ -163,6 +176,7 @@ int broker_init_producer(void *self, struct sti_init_producer *call, struct sti_
 {
     struct broker *broker = self;
     struct broker_producer_ids *ids = &broker->cluster->producer_ids;
+
     int rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
                                   &call->retry_after_ms, err);
     if (rc == STI_OK) {
@@ -172,24 +186,30 @@ int broker_init_producer(void *self, struct sti_init_producer *call, struct sti_
     if (rc != STI_OK) {
         return rc;
     }
+
     call->status = STI_OK;
     call->producer_epoch = 0;
     sti_err_clear(&call->err);
+
     pthread_mutex_lock(&ids->mu);
     call->producer_id = id_take(ids);
+
     bool waits = call->producer_id == -1;
     if (waits) {
         state_of(call)->next = ids->waiting;
         ids->waiting = call;
     }
+
     bool request = block_request_begin(ids);
     pthread_mutex_unlock(&ids->mu);
+
     if (request) {
         block_request(ids);
     }
     if (!waits) {
         respond(broker, call);
     }
+
     return STI_OK;
 }
 

@@ -8,10 +8,12 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
     struct broker_ends_query *query = STI_CONTAINER_OF(call, struct broker_ends_query, call);
     Streamit__Internal__EndsResponse *m = NULL;
     (void)err;
+
     if (status == STI_OK) {
         m = broker_peer_unpack(&streamit__internal__ends_response__descriptor, call->response,
                                call->response_count);
     }
+
     struct broker_replica_end *ends =
         m != NULL && m->n_rows >= query->count ? calloc(query->count, sizeof *ends) : NULL;
     for (uint32_t i = 0; ends != NULL && i < query->count; i++) {
@@ -26,6 +28,7 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
                                               .purged_end = m->rows[i]->purged_end,
                                               .partition_epoch = m->rows[i]->partition_epoch};
     }
+
     streamit__internal__ends_response__free_unpacked(m, NULL);
     query->done(query, ends);
     free(ends);
@@ -36,6 +39,7 @@ void broker_replica_ends_query(struct broker *broker, struct broker_ends_query *
 {
     Streamit__Internal__EndsRequest m = STREAMIT__INTERNAL__ENDS_REQUEST__INIT;
     size_t len = 0;
+
     m.n_rows = query->count;
     m.rows = catalog_alloc_repeated(m.n_rows, sizeof **m.rows);
     for (size_t i = 0; m.rows != NULL && i < m.n_rows; i++) {
@@ -43,6 +47,7 @@ void broker_replica_ends_query(struct broker *broker, struct broker_ends_query *
         m.rows[i]->topic_id = (ProtobufCBinaryData){16, (uint8_t *)(uintptr_t)ids[i].topic_id};
         m.rows[i]->partition = ids[i].partition;
     }
+
     uint8_t *data = m.rows == NULL ? NULL : catalog_pack(&m.base, &len);
     const struct sti_slice request = sti_slice_borrow(data, len); /* copied by the call */
     query->call = (struct sti_peer_call){.struct_size = sizeof query->call,
@@ -52,11 +57,13 @@ void broker_replica_ends_query(struct broker *broker, struct broker_ends_query *
                                          .request = &request,
                                          .request_count = 1,
                                          .done = on_response};
+
     int rc = data == NULL    ? STI_E_NO_MEMORY
              : query->urgent ? broker_controller_call(broker, query->node, &query->call)
                              : broker_query_call(broker, query->node, &query->call);
     free(data);
     free(m.rows);
+
     if (rc != STI_OK) {
         query->done(query, NULL);
     }

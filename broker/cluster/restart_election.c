@@ -91,6 +91,7 @@ static int choose(const struct broker_restart *restart, uint32_t online, uint32_
     const struct broker_replica_end *ends = restart->ends;
     uint32_t complete = p->isr | p->eligible, silent = restart->up & ~(online | failed);
     int best = longest(restart, complete & online), other = longest(restart, online & ~complete);
+
     if (__builtin_popcount(complete & online) >= 2) {
         return best;
     }
@@ -102,11 +103,14 @@ static int choose(const struct broker_restart *restart, uint32_t online, uint32_
     if (best < 0) {
         return longest(restart, complete & failed); /* it serves what it can read */
     }
+
     if (other < 0 || replica_end_compare(&ends[other], &ends[best]) <= 0) {
         return best;
     }
+
     /* A replica outside the ISR may also have missed a deletion of records. */
     bool contains = ends[other].epoch == ends[best].epoch && ends[other].start >= ends[best].start;
+
     /* The proof may come from a shorter log. A longer one with the same last epoch contains it. */
     int witness = longest(restart, acknowledged_beyond(ends, online & ~complete, best));
     if (contains || (witness >= 0 && ends[witness].epoch == ends[other].epoch)) {
@@ -115,6 +119,7 @@ static int choose(const struct broker_restart *restart, uint32_t online, uint32_
     if ((complete & ~restart->up) != 0 && !restart->unclean) {
         return -1;
     }
+
     return witness >= 0 ? witness : best;
 }
 
@@ -126,12 +131,15 @@ void broker_restart_elect(const struct broker_restart *restart, struct catalog_e
         online |= ends[i].known ? 1u << i : 0;
         failed |= ends[i].failed ? 1u << i : 0;
     }
+
     int leader = choose(restart, online, failed);
     if (leader < 0) {
         return;
     }
+
     row->leader = restart->partition->replicas[leader];
     row->compared = true;
+
     for (uint32_t i = 0; i < count; i++) {
         if (ends[i].known && replica_end_compare(&ends[i], &ends[leader]) < 0) {
             row->shorter |= 1u << i;

@@ -48,6 +48,7 @@ struct broker_replica_end broker_replica_end_get(struct broker *broker, const ui
     struct broker_replica_end end = {.known = false, .epoch = -1};
     struct broker_partition *part = NULL;
     const struct catalog_image *image = catalog_get(broker->catalog);
+
     const struct catalog_topic *topic = catalog_find_id(image, topic_id);
     if (topic != NULL &&
         broker_lookup(broker, topic->name, topic_id, partition, &part, NULL) == STI_OK) {
@@ -64,11 +65,13 @@ struct broker_replica_end broker_replica_end_get(struct broker *broker, const ui
         end.compacted_end = snapshot.compacted.end;
         end.purged_end = MIN(snapshot.compacted.purged_end, snapshot.written_end);
         end.partition_epoch = snapshot.partition_epoch;
+
         if (!end.known) {
             broker_open_queue_prioritize(part);
         }
         broker_partition_unref(part);
     }
+
     catalog_unref(image);
     return end;
 }

@@ -72,11 +72,13 @@ static void decide_restart(const struct round *round, const struct undecided *un
         uint64_t passed_us = broker_registered_for_us(round->broker, node);
         waited_us = MIN(waited_us, passed_us);
     }
+
     uint32_t up = broker_replicas_up(image, p);
     bool newly_down = false;
     for (uint32_t set = catalog_replica_mask(p->replica_count) & ~up; set != 0; set &= set - 1) {
         newly_down |= broker_is_newly_down(round->broker, p->replicas[__builtin_ctz(set)]);
     }
+
     const struct broker_restart restart = {.partition = p,
                                            .ends = undecided->ends,
                                            .up = up,
@@ -92,14 +94,17 @@ static void query_end(struct round *round)
     struct broker_log_search *search = round->search;
     struct sti_err err;
     uint32_t unreadable = 0;
+
     if (atomic_fetch_sub(&round->pending, 1) != 1) {
         return;
     }
+
     sti_err_clear(&err);
     for (uint32_t i = 0; i < round->count; i++) {
         const struct undecided *undecided = &round->partitions[i];
         const struct catalog_partition *p =
             &undecided->topic->partitions[undecided->elect->partition];
+
         if (undecided->ends != NULL) {
             decide_restart(round, undecided);
             free(undecided->ends);
@@ -125,6 +130,7 @@ static void query_end(struct round *round)
             }
         }
     }
+
     pthread_mutex_destroy(&round->mu);
     free(round->queries);
     free(round);
@@ -138,22 +144,27 @@ static void record_end(struct round *round, struct undecided *undecided, int32_t
 {
     const struct catalog_partition *p = &undecided->topic->partitions[undecided->elect->partition];
     int replica = catalog_replica_index(p, node);
+
     /* A log without readable records would only keep a returning replica from leading. */
     bool useful = end->end > end->start || p->replica_count == 1;
     bool candidate = end->known || (end->corrupt && round->search->forced && useful);
+
     if (replica >= 0 && undecided->ends != NULL) {
         undecided->ends[replica] = *end; /* no lock: each node has its own element */
         return;
     }
+
     if (replica < 0 || !(candidate || end->corrupt || (end->failed && undecided->unclean))) {
         return;
     }
+
     pthread_mutex_lock(&round->mu);
     bool accepts_loss = undecided->unclean || round->search->forced;
     if (!candidate && !accepts_loss && (undecided->awaited >> replica & 1u) != 0) {
         undecided->needed_epoch = MAX(undecided->needed_epoch, end->epoch);
         undecided->needed_end = MAX(undecided->needed_end, MAX(end->end, end->high_watermark));
     }
+
     undecided->awaited &= ~(1u << replica);
     int order = !candidate                     ? -1
                 : undecided->elect->leader < 0 ? 1
@@ -181,6 +192,7 @@ static void query_send(struct round *round, int32_t node, const struct broker_re
 {
     struct broker *broker = round->broker;
     struct query *query = &round->queries[round->query_count++];
+
     if (node == broker->host->node->node_id) {
         for (uint32_t i = 0; i < round->count; i++) {
             struct undecided *undecided = &round->partitions[i];
@@ -190,6 +202,7 @@ static void query_send(struct round *round, int32_t node, const struct broker_re
         }
         return;
     }
+
     query->round = round;
     query->ends = (struct broker_ends_query){.node = node,
                                              .timeout_ms = REQUEST_TIMEOUT_MS,
@@ -218,6 +231,7 @@ static void round_add(struct round *round, const struct broker_log_search *searc
     const struct catalog_partition *p = &topic->partitions[row->partition];
     bool unclean = !search->forced && catalog_allows_unclean(topic);
     bool restart = p->leader < 0 && !search->forced && restarted_up(search->image, p) != 0;
+
     struct broker_replica_end *ends = restart ? calloc(p->replica_count, sizeof *ends) : NULL;
     if (p->leader < 0 && (!restart || ends != NULL)) {
         row->accept_loss = !restart;
@@ -236,6 +250,7 @@ void broker_find_longest_logs(struct broker *broker, struct broker_log_search *s
     const struct catalog_image *image = search->image;
     struct round *round = calloc(1, sizeof *round + search->count * sizeof round->partitions[0]);
     struct query *queries = calloc(image->nodes->count + 1u, sizeof *queries);
+
     struct broker_replica_id *ids = calloc(search->count + 1u, sizeof *ids);
     if (round == NULL || queries == NULL || ids == NULL) {
         struct sti_err err;
@@ -245,21 +260,25 @@ void broker_find_longest_logs(struct broker *broker, struct broker_log_search *s
         search->done(search, sti_err_set(&err, STI_E_NO_MEMORY, "out of memory"), &err);
         return;
     }
+
     for (uint32_t i = 0; i < search->count; i++) {
         ids[round->count] =
             (struct broker_replica_id){search->partitions[i].id, search->partitions[i].partition};
         round_add(round, search, &search->partitions[i]);
     }
+
     round->broker = broker;
     round->search = search;
     round->queries = queries;
     pthread_mutex_init(&round->mu, NULL);
     atomic_init(&round->pending, 1);
+
     for (uint32_t i = 0; round->count > 0 && i < image->nodes->count; i++) {
         if (!image->nodes->nodes[i]->fenced) {
             query_send(round, image->nodes->nodes[i]->id, ids);
         }
     }
+
     free(ids);
     query_end(round);
 }
@@ -276,6 +295,7 @@ struct election {
 static void election_free(struct election *election)
 {
     struct broker *broker = election->proposal.broker;
+
     catalog_unref(election->search.image);
     free(election);
     atomic_store(&broker->cluster->recovery.in_progress, false);
@@ -287,6 +307,7 @@ static void election_done(struct broker_proposal *proposal, int status, const st
 {
     struct election *election = STI_CONTAINER_OF(proposal, struct election, proposal);
     const struct sti_host *host = proposal->broker->host;
+
     if (election->unclean > 0) {
         sti_log(host, STI_LOG_WARN,
                 status == STI_OK ? "doubtful_leaders_elected" : "doubtful_leaders_refused",
@@ -301,6 +322,7 @@ static void election_done(struct broker_proposal *proposal, int status, const st
                 "log becomes leader",
                 STI_F_UINT("partitions", election->decided - election->unclean));
     }
+
     election_free(election);
 }
 
@@ -313,14 +335,17 @@ static void search_done(struct broker_log_search *search, int status, const stru
     size_t len = 0;
     (void)status;
     (void)err;
+
     for (uint32_t i = 0; i < search->count; i++) {
         if (election->rows[i].leader >= 0) {
             election->unclean += election->rows[i].accept_loss;
             election->rows[election->decided++] = election->rows[i];
         }
     }
+
     uint32_t *skip = &broker->cluster->recovery.skip;
     *skip = search->count == ROWS_MAX ? *skip + search->count - election->decided : 0;
+
     if (election->decided > 0 && broker_is_controller(broker, &term)) {
         uint8_t *command = catalog_encode_elect(election->rows, election->decided, term, &len);
         broker_propose(broker, &election->proposal, 0, command, len);
@@ -337,6 +362,7 @@ static bool is_decidable(const struct catalog_image *image, const struct catalog
     if ((p->restarted & up) != 0) {
         return true;
     }
+
     return catalog_allows_unclean(topic)
                ? up != 0
                : (p->isr | p->eligible) == 0 && p->may_lack_records != 0 &&
@@ -367,14 +393,17 @@ uint64_t broker_unclean_recovery_run(void *ctx)
 {
     struct broker *broker = ctx;
     uint64_t term;
+
     if (!broker_is_controller(broker, &term) ||
         atomic_load(&broker->cluster->recovery.in_progress)) {
         return BROKER_NEVER;
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     bool any = image->leaderless > 0 && image->nodes != NULL;
     struct election *election = any ? calloc(1, sizeof *election) : NULL;
     uint32_t skip = broker->cluster->recovery.skip;
+
     uint32_t count = election == NULL ? 0 : find_decidable(image, skip, election->rows);
     if (count == 0) {
         free(election);
@@ -382,6 +411,7 @@ uint64_t broker_unclean_recovery_run(void *ctx)
         broker->cluster->recovery.skip = 0;
         return skip > 0 ? sti_now_us(broker->host) + RETRY_US : BROKER_NEVER;
     }
+
     election->proposal.broker = broker;
     election->proposal.done = election_done;
     election->search = (struct broker_log_search){

@@ -27,6 +27,7 @@ static bool backoff_start(struct broker_backoff *backoff, uint64_t first_us, uin
     if (now < backoff->until_us) {
         return false;
     }
+
     bool again = backoff->delay_us > 0 && now < backoff->until_us + longest_us;
     backoff->delay_us = again ? MIN(2 * backoff->delay_us, longest_us) : first_us;
     backoff->until_us = now + backoff->delay_us;
@@ -47,6 +48,7 @@ static void report_disk(struct broker *broker, const struct broker_progress_repo
                            : "a write or sync does not return: healthier replicas, if there are "
                              "any, take over the partitions of this node";
     int level = !hangs ? STI_HEALTH_OK : not_fenced ? STI_HEALTH_DEGRADED : STI_HEALTH_NOT_READY;
+
     atomic_store(&w->stalled, found->replicated);
     if (changed) {
         sti_log(host, hangs ? STI_LOG_ERROR : STI_LOG_INFO, hangs ? "disk_hangs" : "disk_responds",
@@ -64,11 +66,13 @@ static void report_followers(struct broker *broker, const struct broker_progress
                                "partitions to them: check the network between the nodes";
     const struct sti_host *host = broker->host;
     struct broker_watchdog *w = &broker->cluster->watchdog;
+
     if (found->handed_over > 0) {
         (void)backoff_start(&w->handover, HANDOVER_SESSIONS * broker_session_us(broker), now);
         sti_log(host, STI_LOG_WARN, "followers_lost", text,
                 STI_F_UINT("partitions", found->handed_over));
     }
+
     bool lost = now < w->handover.until_us || (atomic_load(&w->followers_lost) && !reached_by_all);
     if (atomic_exchange(&w->followers_lost, lost) != lost) {
         host->health(host->ctx, "followers_lost", lost ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, text);
@@ -82,8 +86,10 @@ uint64_t broker_watchdog_run(void *ctx)
     uint64_t now = sti_now_us(broker->host), term;
     struct broker_surroundings around = broker_surroundings_get(broker, now);
     struct broker_progress_report found = broker_progress_check(broker, !around.broker_hangs);
+
     report_disk(broker, &found, around.not_fenced);
     report_followers(broker, &found, around.reached_by_all, now);
+
     if (found.replicated && around.other_healthy && broker_is_controller(broker, &term) &&
         STI_IFACE_HAS(metadata, resign) &&
         backoff_start(&broker->cluster->watchdog.resign, broker_session_us(broker), now)) {

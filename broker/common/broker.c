@@ -13,6 +13,7 @@ void broker_fair_queues_init(struct broker_fair_queues *queues, const struct sti
 {
     uint32_t cores = (uint32_t)MAX(cores_available(), CORES_MIN);
     uint32_t reads = MIN(cores * 3 / 2, (uint32_t)FAIR_SLOTS_MAX);
+
     fair_queue_init_cpu(&queues->cpu, host);
     fair_queue_init(&queues->reads, host, reads, reads - 1);
     fair_queue_init(&queues->syncs, host, reads / 2, reads / 4);

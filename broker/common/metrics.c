@@ -128,16 +128,19 @@ static void stages_register(struct broker_stages *stages, const struct sti_host 
         "receive", "admit", "queue", "append", "sync", "ack", "answer"};
     static const char *const fetch[BROKER_FETCH_STAGES] = {"receive", "read", "wait"};
     char labels[64];
+
     for (int i = 0; i < BROKER_PRODUCE_STAGES; i++) {
         (void)snprintf(labels, sizeof labels, "stage=\"%s\"", produce[i]);
         stages->produce[i] = host->histogram(host->ctx, "streamit_produce_stage_seconds", labels,
                                              "Time that produced batches spend in each stage");
     }
+
     for (int i = 0; i < BROKER_FETCH_STAGES; i++) {
         (void)snprintf(labels, sizeof labels, "stage=\"%s\"", fetch[i]);
         stages->fetch[i] = host->histogram(host->ctx, "streamit_fetch_stage_seconds", labels,
                                            "Time that fetch requests spend in each stage");
     }
+
     const char *help = "Requests that took broker.slow_request_ms or longer";
     stages->slow_produce = host->metric(host->ctx, STI_METRIC_COUNTER,
                                         "streamit_slow_requests_total", "call=\"produce\"", help);
@@ -154,6 +157,7 @@ void broker_metrics_register(struct broker *broker)
             broker_metric(broker, table[i].type, table[i].name, table[i].labels, table[i].help);
         memcpy((char *)m + table[i].at, &metric, sizeof(void *));
     }
+
     m->produce_partitions_ok =
         broker_metric(broker, COUNTER, call_metrics[BROKER_CALL_PRODUCE].name, "code=\"OK\"",
                       call_metrics[BROKER_CALL_PRODUCE].help);

@@ -19,11 +19,13 @@ void *broker_note_load(struct broker *broker, const char *name,
 {
     void *data = NULL;
     size_t len = 0;
+
     *rc =
         sti_metadata_of(&broker->metadata)->note_get(broker->metadata.self, name, &data, &len, err);
     if (*rc != STI_OK && *rc != STI_E_NOT_FOUND) {
         return NULL;
     }
+
     void *note = protobuf_c_message_unpack(type, NULL, len, data);
     free(data);
     *rc = note != NULL
@@ -45,11 +47,14 @@ int broker_note_save(struct broker *broker, const char *name, uint8_t *data, siz
 static int rows_compare(const void *a, const void *b)
 {
     row_key left, right;
+
     memcpy(&left, *(void *const *)a, sizeof left);
     memcpy(&right, *(void *const *)b, sizeof right);
+
     if (left.topic_id.len != 16 || right.topic_id.len != 16) { /* such a row names no topic */
         return (left.topic_id.len == 16) - (right.topic_id.len == 16);
     }
+
     int order = memcmp(left.topic_id.data, right.topic_id.data, 16);
     return order != 0 ? order
                       : (left.partition > right.partition) - (left.partition < right.partition);

@@ -22,6 +22,7 @@ void broker_periodic_task_schedule(struct broker_periodic_task *periodic_task, u
     if (due_us >= atomic_load(&periodic_task->due_us)) {
         return;
     }
+
     pthread_mutex_lock(&periodic_task->mu);
     bool sooner = !periodic_task->running && !periodic_task->stopped &&
                   due_us < atomic_load(&periodic_task->due_us);
@@ -38,21 +39,27 @@ static void timer_run(struct sti_task *task)
 {
     struct broker_periodic_task *periodic_task =
         STI_CONTAINER_OF(task, struct broker_periodic_task, timer.task);
+
     pthread_mutex_lock(&periodic_task->mu);
     periodic_task->armed = false;
     periodic_task->running = true;
     periodic_task->requested_us = BROKER_NEVER;
     atomic_store(&periodic_task->due_us,
                  BROKER_NEVER); /* a request from now on needs another run */
+
     bool stopped = periodic_task->stopped;
     pthread_mutex_unlock(&periodic_task->mu);
+
     uint64_t next = stopped ? BROKER_NEVER : periodic_task->run(periodic_task->ctx);
+
     pthread_mutex_lock(&periodic_task->mu);
     periodic_task->running = false;
+
     next = MIN(next, periodic_task->requested_us);
     if (!periodic_task->stopped && next != BROKER_NEVER) {
         arm(periodic_task, next);
     }
+
     pthread_cond_broadcast(&periodic_task->ended);
     pthread_mutex_unlock(&periodic_task->mu);
 }
@@ -75,10 +82,12 @@ void broker_periodic_task_stop(struct broker_periodic_task *periodic_task)
 {
     pthread_mutex_lock(&periodic_task->mu);
     periodic_task->stopped = true;
+
     if (periodic_task->armed &&
         periodic_task->host->timer_cancel(periodic_task->host->ctx, &periodic_task->timer)) {
         periodic_task->armed = false;
     }
+
     while (periodic_task->armed || periodic_task->running) {
         pthread_cond_wait(&periodic_task->ended, &periodic_task->mu);
     }

@@ -78,6 +78,7 @@ static const char *skip_escape(const char *c)
     if (is_among(c[1], "pP")) {
         return is_among(c[2], WORD) ? c + 3 : NULL;
     }
+
     bool is_known = is_among(c[1], "aftnrvdDsSwWAzbBC_");
     return is_known || (c[1] != '\0' && !is_among(c[1], WORD)) ? c + 2 : NULL;
 }
@@ -103,10 +104,12 @@ static const char *skip_opening(const char *c)
     if (c[1] != '?') {
         return c[1] == '*' ? NULL : c + 1;
     }
+
     const char *name = c + (c[2] == 'P' ? 3 : 2);
     if (name[0] == '<') {
         return skip_until(name + 1, WORD, ">");
     }
+
     c += 2 + strspn(c + 2, "imsU-");
     return is_among(c[0], ":)") ? c + 1 : NULL;
 }
@@ -148,9 +151,11 @@ static bool translate(const char *c, char *out)
                   : c[0] == '(' ? skip_opening(c)
                                 : c + 1;
         }
+
         if (end == NULL) {
             return false;
         }
+
         if (c[0] == '+' && item != NULL) {
             out = mempcpy(out, item, (size_t)(c - item));
             *out++ = '*';
@@ -161,6 +166,7 @@ static bool translate(const char *c, char *out)
         }
         item = quotes || is_among(c[0], "()|*+?{}") ? NULL : c;
     }
+
     return true;
 }
 
@@ -189,6 +195,7 @@ static int on_item(pcre2_callout_block *block, void *user)
             characters = 1 + block->subject_length - block->current_position;
         }
     }
+
     regex->points += regex->item_points + len * characters / ITEM_BYTES_PER_POINT +
                      (pos > regex->pos ? pos - regex->pos : 0) / SKIPPED_BYTES_PER_POINT;
     regex->pos = pos;
@@ -204,19 +211,23 @@ static int compile(struct broker_regex *regex, struct sti_err *err)
     PCRE2_SIZE pos = 0;
     uint32_t references = 0; /* with enough groups, PCRE2 takes an octal escape for one */
     int code = 0;
+
     pcre2_compile_context *context = pcre2_compile_context_create(NULL);
     if (context == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     (void)pcre2_set_parens_nest_limit(context, DEPTH_MAX);
     regex->code = pcre2_compile((PCRE2_SPTR)regex->text, PCRE2_ZERO_TERMINATED, options, &code,
                                 &pos, context);
     pcre2_compile_context_free(context);
+
     if (regex->code == NULL) {
         (void)pcre2_get_error_message(code, reason, sizeof reason);
     } else {
         (void)pcre2_pattern_info(regex->code, PCRE2_INFO_BACKREFMAX, &references);
     }
+
     if (regex->code == NULL || references > 0) {
         return sti_err_set(err, code == PCRE2_ERROR_HEAP_FAILED ? STI_E_NO_MEMORY : STI_E_CONFIG,
                            "the regular expression is not valid: %s", (const char *)reason);
@@ -231,6 +242,7 @@ int broker_regex_new(const char *text, struct broker_regex **out, struct sti_err
         return sti_err_set(err, STI_E_CONFIG, "a regular expression has at most %d bytes",
                            BROKER_REGEX_MAX);
     }
+
     struct broker_regex *regex = calloc(1, sizeof *regex);
     if (regex == NULL || (regex->data = pcre2_match_data_create(1, NULL)) == NULL ||
         (regex->context = pcre2_match_context_create(NULL)) == NULL ||
@@ -238,6 +250,7 @@ int broker_regex_new(const char *text, struct broker_regex **out, struct sti_err
         broker_regex_free(regex);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     int rc =
         translate(text, regex->text)
             ? compile(regex, err)
@@ -246,6 +259,7 @@ int broker_regex_new(const char *text, struct broker_regex **out, struct sti_err
         broker_regex_free(regex);
         return rc;
     }
+
     size_t frame_bytes = 0;
     (void)pcre2_pattern_info(regex->code, PCRE2_INFO_SIZE, &regex->code_bytes);
     (void)pcre2_pattern_info(regex->code, PCRE2_INFO_FRAMESIZE, &frame_bytes);
@@ -253,9 +267,11 @@ int broker_regex_new(const char *text, struct broker_regex **out, struct sti_err
     (void)pcre2_set_callout(regex->context, on_item, regex);
     regex->item_points =
         1 + frame_bytes / FRAME_BYTES_PER_POINT + count_levels(text) / LEVELS_PER_POINT;
+
     for (const char *c = regex->text; (c = strcasestr(c, "\\p")) != NULL; c += 2) {
         regex->properties++;
     }
+
     regex->points = regex->code_bytes; /* for the compilation */
     *out = regex;
     return STI_OK;
@@ -290,10 +306,12 @@ static int match_all_paths(struct broker_regex *regex, const char *name, size_t 
     enum { HEADER = 2, PER_PATH = 6 }; /* the numbers in the workspace */
     int workspace[HEADER + PER_PATH * PATHS_MAX];
     size_t pairs = paths * (paths + regex->properties * PROPERTY_PAIRS);
+
     size_t points = len * (pairs / PAIRS_PER_POINT + regex->code_bytes / CODE_BYTES_PER_POINT);
     if (points > PATHS_POINTS_MAX) {
         return PCRE2_ERROR_MATCHLIMIT;
     }
+
     regex->points += points;
     int result = pcre2_dfa_match(regex->code, (PCRE2_SPTR)name, len, 0, 0, regex->data, NULL,
                                  workspace, HEADER + PER_PATH * paths);
@@ -311,6 +329,7 @@ int broker_regex_match(struct broker_regex *regex, const char *name, bool *match
 {
     size_t len = strlen(name);
     int result = PCRE2_ERROR_MATCHLIMIT;
+
     regex->points += NAME_POINTS;
     for (size_t i = 0; i < sizeof attempts / sizeof attempts[0] && !is_decided(result); i++) {
         result = match_one_path(regex, name, len, attempts[i].points);
@@ -318,6 +337,7 @@ int broker_regex_match(struct broker_regex *regex, const char *name, bool *match
             result = match_all_paths(regex, name, len, attempts[i].paths);
         }
     }
+
     *matches = result >= 0;
     return is_decided(result)
                ? STI_OK

@@ -29,6 +29,7 @@ static void slot_link(struct broker_wheel_shard *shard, struct broker_timeout *t
     STI_ASSERT_LOCKED(&shard->mu);
     STI_ASSERT(!timeout->armed && timeout->due_tick > shard->expired_tick);
     uint64_t slot = timeout->due_tick % BROKER_WHEEL_SLOTS;
+
     timeout->prev = NULL;
     timeout->next = shard->slots[slot];
     if (timeout->next != NULL) {
@@ -37,6 +38,7 @@ static void slot_link(struct broker_wheel_shard *shard, struct broker_timeout *t
     if (timeout->next == NULL || timeout->due_tick < shard->earliest[slot]) {
         shard->earliest[slot] = timeout->due_tick;
     }
+
     shard->slots[slot] = timeout;
     shard->count++;
     timeout->armed = true;
@@ -48,14 +50,17 @@ static void slot_unlink(struct broker_wheel_shard *shard, struct broker_timeout 
     STI_ASSERT_LOCKED(&shard->mu);
     STI_ASSERT(timeout->armed && shard->count > 0);
     uint64_t slot = timeout->due_tick % BROKER_WHEEL_SLOTS;
+
     if (timeout->prev != NULL) {
         timeout->prev->next = timeout->next;
     } else {
         shard->slots[slot] = timeout->next;
     }
+
     if (timeout->next != NULL) {
         timeout->next->prev = timeout->prev;
     }
+
     shard->count--;
     timeout->armed = false;
 }
@@ -77,15 +82,18 @@ static struct broker_timeout *take_due(struct broker_wheel_shard *shard, uint64_
     if (now >= BROKER_WHEEL_SLOTS && from <= now - BROKER_WHEEL_SLOTS) {
         from = now - BROKER_WHEEL_SLOTS + 1; /* visit each slot at most once */
     }
+
     for (uint64_t tick = from; tick <= now && shard->count > 0; tick++) {
         if (!slot_is_due(shard, tick, now)) {
             continue;
         }
+
         struct broker_timeout *next = shard->slots[tick % BROKER_WHEEL_SLOTS];
         uint64_t earliest = UINT64_MAX;
         while (next != NULL) {
             struct broker_timeout *timeout = next;
             next = timeout->next;
+
             if (timeout->due_tick <= now) {
                 slot_unlink(shard, timeout);
                 timeout->next = NULL;
@@ -97,6 +105,7 @@ static struct broker_timeout *take_due(struct broker_wheel_shard *shard, uint64_
         }
         shard->earliest[tick % BROKER_WHEEL_SLOTS] = earliest;
     }
+
     shard->expired_tick = MAX(shard->expired_tick, now);
     return due;
 }
@@ -122,16 +131,19 @@ static uint64_t next_due(const struct broker_wheel_shard *shard)
 static uint64_t shard_run(struct broker_timeouts *t, struct broker_wheel_shard *shard, uint64_t now)
 {
     uint64_t expired = 0;
+
     pthread_mutex_lock(&shard->mu);
     struct broker_timeout *due = take_due(shard, now);
     uint64_t next = next_due(shard);
     pthread_mutex_unlock(&shard->mu);
+
     while (due != NULL) {
         struct broker_timeout *timeout = due;
         due = timeout->next;
         expired++;
         timeout->expire(timeout); /* this may free the timeout */
     }
+
     sti_metric_sub(t->waiting, expired);
     sti_metric_add(t->expired, expired);
     return next;
@@ -141,6 +153,7 @@ static uint64_t timeouts_run(void *ctx)
 {
     struct broker_timeouts *t = ctx;
     uint64_t now = sti_now_us(t->periodic_task.host) / BROKER_TICK_US, next = UINT64_MAX;
+
     for (int i = 0; i < BROKER_WHEEL_SHARDS; i++) {
         uint64_t at = shard_run(t, &t->shards[i], now);
         next = MIN(next, at);
@@ -155,7 +168,9 @@ void broker_timeout_start(struct broker_timeouts *t, struct broker_timeout *time
 {
     struct broker_wheel_shard *shard = shard_choose(t, timeout);
     uint64_t tick = due_us / BROKER_TICK_US + (due_us % BROKER_TICK_US != 0 ? 1u : 0u);
+
     sti_metric_add(t->waiting, 1);
+
     pthread_mutex_lock(&shard->mu);
     tick = MAX(tick, shard->expired_tick + 1);
     timeout->due_tick = tick;
@@ -170,13 +185,16 @@ bool broker_timeout_cancel(struct broker_timeouts *t, struct broker_timeout *tim
     if (number == 0) {
         return false;
     }
+
     struct broker_wheel_shard *shard = &t->shards[number - 1];
+
     pthread_mutex_lock(&shard->mu);
     bool armed = timeout->armed;
     if (armed) {
         slot_unlink(shard, timeout);
     }
     pthread_mutex_unlock(&shard->mu);
+
     sti_metric_sub(t->waiting, armed ? 1 : 0);
     return armed;
 }
@@ -187,6 +205,7 @@ void broker_timeouts_init(struct broker_timeouts *t, const struct sti_host *host
 {
     memset(t, 0, sizeof *t);
     broker_periodic_task_init(&t->periodic_task, host, timeouts_run, t);
+
     for (int i = 0; i < BROKER_WHEEL_SHARDS; i++) {
         pthread_mutex_init(&t->shards[i].mu, NULL);
         t->shards[i].expired_tick = sti_now_us(host) / BROKER_TICK_US;

@@ -83,6 +83,7 @@ static bool gives_way(struct run *run)
     if (run->heavy || run->filter.inflated <= RUN_INFLATED + run->read_bytes * INFLATED_PER_BYTE) {
         return false;
     }
+
     uint32_t heavy = atomic_load(&all->heavy);
     while (!run->heavy && heavy < all->conf->parallel) {
         run->heavy = atomic_compare_exchange_weak(&all->heavy, &heavy, heavy + 1);
@@ -97,6 +98,7 @@ static int check(struct broker_job *job, const struct broker_partition_snapshot 
         snapshot->compacted.truncations != run->checkpoint.truncations) {
         return STI_E_CANCELLED;
     }
+
     /* A follower may have copied empty batches since the run began. */
     run->checkpoint.changed_end = MAX(run->checkpoint.changed_end, snapshot->compacted.changed_end);
     return gives_way(run) ? STI_E_THROTTLED : STI_OK;
@@ -117,10 +119,12 @@ static int list_aborted(struct run *run, const struct sti_batch_header *header)
 {
     int64_t from = MAX(header->base_offset, run->job.read.offset);
     int64_t to = MIN(run->job.read.next_offset, run->filter.end);
+
     /* A follower can get such batches before the cluster state that has transactions. */
     if (!broker_has_transactions(run->broker) || broker_stable_offset_load(run->job.part) < to) {
         return STI_E_CANCELLED;
     }
+
     run->needs_markers = true;
     int rc = broker_aborted_find(run->job.part, run->job.log, from, to, &run->filter.aborted);
     return rc == STI_E_UNAVAILABLE ? STI_E_CANCELLED : rc;
@@ -135,12 +139,14 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
     if (run->job.read.slice_count == 0) {
         return rc;
     }
+
     uint64_t pos = 0, inflated_end = run->filter.inflated + TASK_INFLATED;
     bool listed = false;
     run->filter.aborted.len = 0;
     while (rc == STI_OK && pos < run->job.slice.len && run->filter.inflated < inflated_end) {
         struct sti_batch_header header;
         const uint8_t *data = run->job.slice.data + pos;
+
         rc = sti_batch_header_decode(data, (size_t)(run->job.slice.len - pos), &header,
                                      &run->job.err);
         if (rc == STI_OK) {
@@ -150,21 +156,25 @@ static int each_batch(struct run *run, int (*visit)(struct run *run, const uint8
             rc =
                 sti_batch_check(&batch, 1, STI_CHECK_CRC, header.total_len, &header, &run->job.err);
         }
+
         if (rc != STI_OK) {
             (void)sti_err_wrap(&run->job.err, rc, "the batch behind offset %lld",
                                (long long)run->offset);
         }
+
         if (rc == STI_OK && !listed && (header.attributes & STI_BATCH_TRANSACTIONAL) != 0 &&
             header.base_offset < run->filter.end) {
             listed = true;
             rc = list_aborted(run, &header);
         }
+
         if (rc == STI_OK) {
             rc = visit(run, data, &header);
             filter_end_batch(&run->filter);
             pos += header.total_len;
         }
     }
+
     run->read_bytes += pos;
     pace(run, pos);
     return rc;
@@ -178,12 +188,15 @@ static void report(struct run *run)
     struct broker_metrics *m = &run->broker->metrics;
     struct broker_partition *part = run->job.part;
     uint64_t took_us = sti_now_us(host) - run->started_us;
+
     sti_metric_add(m->compaction_read, run->read_bytes);
     sti_metric_add(m->compaction_removed, run->removed_bytes);
     sti_metric_add(m->compaction_records, run->filter.removed);
+
     if (run->job.status == STI_E_CANCELLED) {
         return; /* a later run starts over */
     }
+
     if (run->job.status == STI_E_THROTTLED) {
         sti_log(
             host, STI_LOG_WARN, "compaction_postponed",
@@ -192,6 +205,7 @@ static void report(struct run *run)
             STI_F_UINT("bytes", run->read_bytes), STI_F_UINT("decompressed", run->filter.inflated));
         return;
     }
+
     if (run->job.status != STI_OK) {
         sti_metric_add(m->compactions_failed, 1);
         sti_log(host, STI_LOG_ERROR, "compaction_failed", run->job.err.msg,
@@ -199,6 +213,7 @@ static void report(struct run *run)
                 STI_F_STR("code", sti_status_name(run->job.status)));
         return;
     }
+
     sti_histogram_record(m->compaction_us, took_us);
     sti_log(host, STI_LOG_INFO, "compacted", "compacted a partition",
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
@@ -227,11 +242,14 @@ static void run_end(struct broker_job *job)
     struct broker *broker = run->broker;
     struct broker_partition *part = job->part;
     uint64_t now = sti_now_us(broker->host);
+
     if (job->status == STI_E_OFFSET_OUT_OF_RANGE) { /* retention has deleted the offset */
         job->status = STI_E_CANCELLED;
     }
+
     report(run);
     atomic_store(&broker_cleaner_of(part)->retry_us, now + retry_delay_us(job->status));
+
     /* Clear `running` after retry_us is set: the periodic task reads them in the opposite order. */
     atomic_store(&broker_cleaner_of(part)->running, false);
     filter_fini(&run->filter);
@@ -249,8 +267,10 @@ static void run_end(struct broker_job *job)
 static void save_checkpoint(struct broker_job *job)
 {
     struct run *run = run_of(job);
+
     run->checkpoint.end = MAX(run->checkpoint.end, run->filter.end);
     run->checkpoint.horizon_ms = run->filter.horizon_ms;
+
     int rc = broker_compacted_save(job->part, &run->checkpoint, &job->err);
     if (rc == STI_OK) {
         broker_aborted_forget(job->part, run->checkpoint.end);
@@ -269,6 +289,7 @@ static void swap_segments(struct broker_job *job)
     int64_t end = run->output.next;
     int rc = STI_OK;
     uint64_t before = broker_log_state(job->log).bytes;
+
     /* must be durable before a segment changes */
     if (run->checkpoint.changed_end < run->filter.end ||
         run->checkpoint.purged_end < run->purged_end) {
@@ -276,6 +297,7 @@ static void swap_segments(struct broker_job *job)
         run->checkpoint.purged_end = MAX(run->checkpoint.purged_end, run->purged_end);
         rc = broker_compacted_save(job->part, &run->checkpoint, &job->err);
     }
+
     if (rc == STI_OK) {
         const struct broker_log_change change = {.kind = BROKER_REPLACE,
                                                  .reason = BROKER_CHANGE_COMPACTION,
@@ -284,6 +306,7 @@ static void swap_segments(struct broker_job *job)
         rc = broker_log_change(job->part, &change, &job->err);
         job->staged = NULL;
     }
+
     if (rc == STI_OK) {
         broker_producers_compacted(job->part, end);
         run->offset = end;
@@ -291,6 +314,7 @@ static void swap_segments(struct broker_job *job)
         uint64_t after = broker_log_state(job->log).bytes;
         run->removed_bytes += before > after ? before - after : 0;
     }
+
     /* A failed precondition means that retention has deleted the segments meanwhile. */
     broker_job_continue(job, rc == STI_E_PRECONDITION ? STI_E_CANCELLED : rc, next_segment);
 }
@@ -317,10 +341,12 @@ static void sync_staged(struct broker_job *job)
 static int check_growth(struct run *run, uint64_t bytes)
 {
     uint64_t growth = bytes - MIN(bytes, run->room);
+
     run->room -= bytes - growth;
     if (growth == 0 || catalog_is_state_topic(run->job.part->topic)) {
         return STI_OK;
     }
+
     int rc = broker_disk_check_append(run->job.log->disk, growth, &run->job.err);
     if (rc == STI_OK) {
         (void)broker_disk_append_done(run->job.log->disk, growth, STI_OK, NULL);
@@ -339,6 +365,7 @@ static int write_batch(struct run *run, const uint8_t *data, const struct sti_ba
     const uint8_t *rewritten;
     size_t len;
     int rc = filter_batch(&run->filter, header, data, &rewritten, &len, &run->job.err);
+
     run->offset = sti_batch_last_offset(header) + 1;
     run->kept = run->kept || rc != FILTER_DROP;
     return rc == FILTER_KEEP      ? output_add(&run->output, data, (size_t)header->total_len)
@@ -351,6 +378,7 @@ static void write_batches(struct broker_job *job)
 {
     struct run *run = run_of(job);
     bool last = job->read.slice_count == 0;
+
     int rc = each_batch(run, write_batch);
     if (rc == STI_OK && last) {
         rc = output_close(&run->output);
@@ -358,8 +386,10 @@ static void write_batches(struct broker_job *job)
     if (rc == STI_OK) {
         rc = check_growth(run, run->output.bytes.len);
     }
+
     broker_job_step *next = last ? sync_staged : read_to_write;
     pace(run, rc == STI_OK ? run->output.bytes.len : 0);
+
     if (rc == STI_OK && output_append(&run->output)) {
         broker_job_append(job, NULL, &run->output.append, next);
     } else {
@@ -476,6 +506,7 @@ static void merge_or_keep_segment(struct broker_job *job)
 static int scan_batch(struct run *run, const uint8_t *data, const struct sti_batch_header *header)
 {
     int rc = filter_batch(&run->filter, header, data, NULL, NULL, &run->job.err);
+
     run->offset = sti_batch_last_offset(header) + 1;
     run->kept = run->kept || rc != FILTER_DROP;
     return rc == FILTER_REWRITE || (rc == FILTER_DROP && header->record_count > 0) ? STI_E_END
@@ -487,6 +518,7 @@ static void scan_segment(struct broker_job *job)
 {
     struct run *run = run_of(job);
     bool last = job->read.slice_count == 0;
+
     int rc = each_batch(run, scan_batch);
     if (rc == STI_E_END) {
         rewrite_segment(job);
@@ -506,14 +538,17 @@ static void next_segment(struct broker_job *job)
         broker_job_exclusive(job, save_checkpoint);
         return;
     }
+
     run->segment = run->offset;
     run->kept = false;
+
     int rc = job->log->vt->segment(job->log->store, run->offset, &run->segment_end,
                                    &run->segment_bytes, &run->segment_newest_ms);
     if (rc != STI_OK) { /* the segment has disappeared, so the log was reset */
         broker_job_continue(job, STI_E_CANCELLED, NULL);
         return;
     }
+
     broker_job_read(job, run->offset, run->segment_end, READ_BYTES, scan_segment);
 }
 
@@ -555,6 +590,7 @@ static int map_batch(struct run *run, const uint8_t *data, const struct sti_batc
     if (rc == STI_OK) {
         rc = filter_map_batch(&run->filter, header, data, &run->job.err);
     }
+
     if (rc == STI_E_RESOURCE_EXHAUSTED) {
         if (header->base_offset <= run->segment) {
             return sti_err_set(&run->job.err, rc,
@@ -562,9 +598,11 @@ static int map_batch(struct run *run, const uint8_t *data, const struct sti_batc
                                "offset %lld",
                                (long long)header->base_offset);
         }
+
         run->filter.end = header->base_offset;
         return STI_E_END;
     }
+
     run->offset = sti_batch_last_offset(header) + 1;
     return rc;
 }
@@ -573,6 +611,7 @@ static void build_map(struct broker_job *job)
 {
     struct run *run = run_of(job);
     bool last = job->read.slice_count == 0;
+
     int rc = each_batch(run, map_batch);
     if (rc != STI_OK && rc != STI_E_END) {
         broker_job_continue(job, rc, NULL);
@@ -597,11 +636,13 @@ static void load_producers(struct broker_job *job)
 {
     struct run *run = run_of(job);
     int rc = STI_OK;
+
     run->headers = HEADERS;
     if (run->offset < run->checkpoint.end) {
         rc = job->log->vt->headers(job->log->store, run->offset, run->checkpoint.end, on_header,
                                    run, &job->err);
     }
+
     if (rc == 1) {
         broker_job_continue(job, STI_OK, load_producers);
     } else if (rc != STI_OK) {
@@ -618,12 +659,15 @@ static void load_producers(struct broker_job *job)
 static void on_horizon(struct broker_horizon *horizon)
 {
     struct run *run = STI_CONTAINER_OF(horizon, struct run, horizon);
+
     run->filter.safe_end = atomic_load(&horizon->end);
     run->filter.markers_end = MIN(run->filter.safe_end, run->checkpoint.end);
+
     /* A replay may overlap this run: see coordinator/replay.c. */
     if (catalog_is_state_topic(run->job.part->topic)) {
         run->filter.safe_end = run->filter.markers_end;
     }
+
     run->purged_end = MIN(run->filter.safe_end, run->filter.end);
     broker_job_next(&run->job, load_producers, 0);
 }

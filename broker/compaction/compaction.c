@@ -48,9 +48,11 @@ static void measure(struct broker_partition *part, struct broker_log *log, int64
     uint64_t bytes;
     struct sti_storage_state state = broker_log_state(log);
     int64_t limit = MIN(stable, state.synced_end);
+
     broker_compacted_load(log);
     *out = (struct usage){.end = start, .compacted = broker_partition_snapshot(part).compacted};
     out->dirty_start = MAX(out->compacted.end, start);
+
     while (vt->segment(log->store, out->end, &end, &bytes, &newest_ms) == STI_OK && end <= limit) {
         bool dirty = end > out->compacted.end;
         if (dirty && values->min_compaction_lag_ms > 0 && !catalog_is_state_topic(part->topic) &&
@@ -75,6 +77,7 @@ static bool is_due(struct broker_partition *part, struct broker_log *log,
     uint64_t ratio =
         usage->dirty == 0 ? 0 : usage->dirty * RATIO_ONE / (usage->clean + usage->dirty);
     int64_t first_ms = now_ms;
+
     if (usage->dirty > 0 && (ratio >= (uint64_t)values->min_cleanable_dirty_ratio ||
                              atomic_load(&broker_cleaner_of(part)->wanted))) {
         return true;
@@ -83,6 +86,7 @@ static bool is_due(struct broker_partition *part, struct broker_log *log,
         (void)log->vt->headers(log->store, usage->dirty_start, usage->dirty_start + 1, first_time,
                                &first_ms, NULL);
     }
+
     bool expired = usage->compacted.horizon_ms > 0 && usage->compacted.horizon_ms <= now_ms;
     return first_ms < now_ms - values->max_compaction_lag_ms || expired;
 }
@@ -108,9 +112,11 @@ static bool goes_first(const struct broker_compaction *all, const struct candida
             return false;
         }
     }
+
     if (candidate->plan.part == NULL) {
         return true;
     }
+
     return owner == candidate->owner
                ? ready_us < candidate->ready_us
                : owner - all->last_owner - 1 < candidate->owner - all->last_owner - 1;
@@ -149,27 +155,32 @@ static void consider(struct candidate *candidate, struct broker_partition *part,
     uint64_t now_us = sti_now_us(part->broker->host);
     struct usage usage = {.dirty = 0};
     bool due = false;
+
     if (plan.log == NULL) {
         broker_partition_unref(part);
         return;
     }
+
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     bool possible = snapshot.state == BROKER_PART_ONLINE && !broker_is_moving(part) &&
                     !atomic_load(&broker_cleaner_of(part)->running) &&
                     atomic_load(&broker_cleaner_of(part)->replays) == 0;
     uint64_t ready_us = atomic_load(&broker_cleaner_of(part)->retry_us);
     possible = possible && ready_us <= now_us && STI_IFACE_HAS(plan.log->vt, replace);
+
     int64_t stable = possible ? broker_stable_offset_load(part) : -1;
     if (stable >= 0) {
         measure(part, plan.log, stable, values, candidate->now_ms, &usage);
         candidate->all_dirty += usage.dirty;
         plan.end = usage.end;
         due = is_due(part, plan.log, values, candidate->now_ms, &usage);
+
         if (candidate->rolls && values->max_compaction_lag_ms < candidate->now_ms &&
             usage.end < snapshot.written_end) {
             broker_retention_post(part);
         }
     }
+
     if (due && goes_first(part->broker->compaction, candidate, owner, ready_us)) {
         struct broker_compact_plan other = candidate->plan;
         candidate->plan = plan;
@@ -178,6 +189,7 @@ static void consider(struct candidate *candidate, struct broker_partition *part,
         candidate->ready_us = ready_us;
         plan = other;
     }
+
     plan_release(&plan);
 }
 
@@ -186,16 +198,19 @@ static void choose(struct broker *broker, struct candidate *candidate)
     const struct catalog_image *image = catalog_get(broker->catalog);
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     while ((topic = catalog_next(image, &at)) != NULL) {
         struct topic_config values;
         struct broker_partition *part;
         topic_config_of(broker->defaults, topic, &values);
+
         for (int32_t i = 0; topic_config_compacts(&values) && i < topic->partition_count; i++) {
             if (broker_lookup(broker, topic->name, topic->id, i, &part, NULL) == STI_OK) {
                 consider(candidate, part, &values);
             }
         }
     }
+
     catalog_unref(image);
 }
 
@@ -214,14 +229,17 @@ static bool start(struct broker_compaction *all, struct candidate *candidate)
 {
     struct broker_partition *part = candidate->plan.part;
     struct broker_cleaner_slot *slot = candidate->plan.slot;
+
     slot->client_key = all->last_owner = candidate->owner;
     slot->dirty = candidate->dirty;
     atomic_store(&slot->taken, true);
     atomic_store(&broker_cleaner_of(part)->running, true);
     atomic_fetch_add(&all->running, 1);
+
     if (broker_compact_begin(&candidate->plan)) {
         return true;
     }
+
     atomic_store(&slot->taken, false);
     atomic_fetch_sub(&all->running, 1);
     atomic_store(&broker_cleaner_of(part)->running, false);
@@ -235,29 +253,36 @@ static uint64_t tick(void *ctx)
     struct candidate candidate = {.running = atomic_load(&all->running)};
     uint64_t began_us = sti_now_us(broker->host);
     uint64_t next = began_us + (uint64_t)all->conf->interval_ms * 1000u;
+
     if (began_us < all->rest_us) {
         return all->rest_us;
     }
     if (!broker_clock_read(broker, &candidate.now_ms)) {
         return next;
     }
+
     for (int64_t i = 0; i <= all->conf->parallel; i++) {
         candidate.all_dirty += atomic_load(&all->slots[i].taken) ? all->slots[i].dirty : 0;
     }
+
     candidate.rolls = began_us >= all->roll_us;
     all->roll_us = candidate.rolls ? next : all->roll_us;
     choose(broker, &candidate);
+
     uint64_t took_us = sti_now_us(broker->host) - began_us;
     if (took_us > CHECK_FREE_US) {
         all->rest_us = began_us + took_us + MIN(took_us * REST_FACTOR, (uint64_t)REST_MAX_US);
     }
+
     candidate.plan.slot = free_slot(all);
     bool found = candidate.plan.part != NULL, full = candidate.plan.slot == NULL;
     atomic_store(&all->crowded, found && full);
     sti_metric_set(broker->metrics.compaction_dirty, candidate.all_dirty);
+
     if (found && !full && start(all, &candidate)) {
         next = sti_now_us(broker->host); /* look for another partition at once */
     }
+
     plan_release(&candidate.plan);
     return next;
 }
@@ -325,15 +350,18 @@ int broker_compaction_check_batch(const struct broker_partition *part,
                            part->topic, part->index, (unsigned long long)count,
                            (unsigned long long)keys);
     }
+
     uint64_t message_max = (uint64_t)atomic_load(&broker_live_config(part)->max_message_bytes);
     uint64_t max = MAX(message_max * REWRITTEN_TIMES, REWRITTEN_MIN);
     uint64_t replicable = broker_replicable_bytes_max(part->broker);
     uint64_t len = header->total_len;
+
     if (inflated > 0) {
         len = STI_BATCH_HEADER_LEN + inflated;
         max = MIN(max, STI_BATCH_INFLATED_MAX);
         replicable = replicable / 7 * 6; /* snappy can add a sixth */
     }
+
     len += count * RECORD_GROWTH;
     max = MIN(max, replicable);
     return len <= max ? STI_OK

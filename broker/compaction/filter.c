@@ -82,6 +82,7 @@ int filter_map_batch(struct filter *filter, const struct sti_batch_header *heade
     if (!is_visible(filter, header)) {
         return STI_OK;
     }
+
     int rc = open_batch(filter, data, (size_t)header->total_len, err);
     while (rc == STI_OK && (rc = sti_batch_iter_next(&filter->iter, &record, err)) == STI_OK) {
         if (record.key != NULL &&
@@ -120,10 +121,12 @@ static int count(struct filter *filter, const struct sti_batch_header *header, c
                  int32_t *kept, int32_t *tombstones, struct sti_err *err)
 {
     struct sti_record record;
+
     *kept = *tombstones = 0;
     if (!is_marker(header) && !is_visible(filter, header)) {
         return STI_OK;
     }
+
     int rc = open_batch(filter, data, (size_t)header->total_len, err);
     while (rc == STI_OK && (rc = sti_batch_iter_next(&filter->iter, &record, err)) == STI_OK) {
         bool keep = is_kept(filter, header, &record);
@@ -141,25 +144,30 @@ static int rewrite(struct filter *filter, const struct sti_batch_header *header,
     struct sti_batch_header now = *header;
     struct sti_record record;
     int rc = STI_OK;
+
     if (tombstones) {
         now.attributes |= STI_BATCH_DELETE_HORIZON;
         now.base_timestamp = horizon_of(filter, header);
     }
+
     if (!is_marker(header)) {
         now.attributes &= ~STI_BATCH_TRANSACTIONAL;
     }
     if (filter->builder == NULL) {
         rc = sti_batch_builder_new(&filter->builder, STI_CODEC_NONE, 0, err);
     }
+
     if (rc == STI_OK) {
         sti_batch_builder_rewrite(filter->builder, &now);
         rc = kept == 0 ? STI_E_END : open_batch(filter, data, (size_t)header->total_len, err);
     }
+
     while (rc == STI_OK && (rc = sti_batch_iter_next(&filter->iter, &record, err)) == STI_OK) {
         if (is_kept(filter, header, &record)) {
             rc = sti_batch_builder_keep(filter->builder, &record, err);
         }
     }
+
     if (filter->large) { /* make room for the compressor's output */
         sti_batch_iter_fini(&filter->iter);
     }
@@ -173,15 +181,19 @@ int filter_batch(struct filter *filter, const struct sti_batch_header *header, c
     if (header->base_offset >= filter->end) {
         return FILTER_KEEP;
     }
+
     bool needed = header->producer_id >= 0 && !is_marker(header) &&
                   producers_needs(&filter->producers, header->producer_id, header->base_offset);
+
     if (header->record_count == 0) {
         return needed ? FILTER_KEEP : FILTER_DROP;
     }
+
     int rc = count(filter, header, data, &kept, &tombstones, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     bool fresh = tombstones > 0 && (header->attributes & STI_BATCH_DELETE_HORIZON) == 0;
     bool transactional = (header->attributes & STI_BATCH_TRANSACTIONAL) != 0 && !is_marker(header);
     if (kept == header->record_count && !fresh && !transactional) {
@@ -195,6 +207,7 @@ int filter_batch(struct filter *filter, const struct sti_batch_header *header, c
             rc = FILTER_REWRITE;
         }
     }
+
     int64_t horizon_ms = horizon_of(filter, header);
     if (horizon_ms <= filter->now_ms) { /* overdue because another replica lags: retry later */
         horizon_ms = filter->now_ms + MAX(filter->delete_retention_ms, RETRY_MS);
@@ -202,6 +215,7 @@ int filter_batch(struct filter *filter, const struct sti_batch_header *header, c
     if (tombstones > 0 && (filter->horizon_ms == 0 || horizon_ms < filter->horizon_ms)) {
         filter->horizon_ms = horizon_ms;
     }
+
     filter->removed +=
         out == NULL || is_marker(header) ? 0 : (uint64_t)(header->record_count - kept);
     return rc;

@@ -55,6 +55,7 @@ static struct offset_map_slot *find(const struct offset_map *map, const uint64_t
 bool offset_map_put(struct offset_map *map, const void *key, size_t len, int64_t offset)
 {
     uint64_t hash[2];
+
     siphash128(map->secret, key, len, hash);
     struct offset_map_slot *slot = find(map, hash);
     bool fresh = slot->distance == 0;
@@ -62,6 +63,7 @@ bool offset_map_put(struct offset_map *map, const void *key, size_t len, int64_t
         (fresh && map->count >= map->capacity * LOAD_MAX_PERMILLE / 1000)) {
         return false;
     }
+
     map->count += fresh;
     slot->hash[0] = hash[0];
     slot->hash[1] = hash[1];

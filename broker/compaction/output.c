@@ -35,25 +35,30 @@ static int reserve(struct output *out)
         if (rows == NULL) {
             return STI_E_NO_MEMORY;
         }
+
         out->entries = rows;
         struct sti_append_batch **batches =
             realloc((void *)out->batches, capacity * sizeof(*batches));
         if (batches == NULL) {
             return STI_E_NO_MEMORY;
         }
+
         out->batches = batches;
         out->entry_capacity = capacity;
     }
+
     return STI_OK;
 }
 
 static int put(struct output *out, const uint8_t *data, const struct sti_batch_header *header)
 {
     size_t len = (size_t)header->total_len;
+
     buffer_put(&out->bytes, data, len);
     if (out->bytes.failed || reserve(out) != STI_OK) {
         return STI_E_NO_MEMORY;
     }
+
     struct sti_append_batch *batch = &out->entries[out->count++].batch;
     *batch = (struct sti_append_batch){.struct_size = sizeof *batch,
                                        .slice_count = 1,
@@ -71,9 +76,11 @@ int output_close(struct output *out)
 {
     uint8_t gap[STI_BATCH_HEADER_LEN];
     struct sti_batch_header header;
+
     if (out->gap_end == out->next) {
         return STI_OK;
     }
+
     sti_batch_gap(gap, out->next, out->gap_end - 1, out->gap_epoch);
     (void)sti_batch_header_decode(gap, sizeof gap, &header, NULL);
     return put(out, gap, &header);
@@ -114,6 +121,7 @@ bool output_append(struct output *out)
         out->batches[i] = &entry->batch;
         at += entry->batch.len;
     }
+
     out->append = (struct sti_storage_append){.struct_size = sizeof out->append,
                                               .batch_count = out->count,
                                               .batches = out->batches,

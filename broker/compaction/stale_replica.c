@@ -80,11 +80,13 @@ static void query_send(struct broker *broker, struct list *checks)
 {
     struct broker_replica_id ids[QUERY_ROWS_MAX];
     uint32_t count = 0;
+
     struct query *query = calloc(1, sizeof *query);
     if (query == NULL) {
         check_free(LIST_OBJECT(list_pop_front(checks), struct check, node));
         return;
     }
+
     int32_t leader = LIST_OBJECT(list_first(checks), struct check, node)->leader;
     LIST_FOR_EACH_SAFE (check, checks, struct check, node) {
         if (check->leader == leader && count < QUERY_ROWS_MAX) {
@@ -93,6 +95,7 @@ static void query_send(struct broker *broker, struct list *checks)
             query->checks[count++] = check;
         }
     }
+
     query->ends = (struct broker_ends_query){
         .node = leader, .timeout_ms = TIMEOUT_MS, .count = count, .done = on_ends};
     broker_replica_ends_query(broker, &query->ends, ids);
@@ -109,6 +112,7 @@ static bool check_begin(struct broker_partition *part, struct list *checks)
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     bool needed = needs_check(&snapshot);
     bool begins = needed && !atomic_load(&broker_cleaner_of(part)->checking);
+
     struct check *check = begins ? calloc(1, sizeof *check) : NULL;
     if (check != NULL) {
         atomic_store(&broker_cleaner_of(part)->checking, true);
@@ -119,6 +123,7 @@ static bool check_begin(struct broker_partition *part, struct list *checks)
         check->leader = snapshot.leader;
         list_push_back(checks, &check->node);
     }
+
     return needed;
 }
 
@@ -129,6 +134,7 @@ uint64_t broker_stale_run(void *ctx)
     struct list checks = {0};
     int64_t count = broker_table_all(broker, &topics);
     bool again = count < 0;
+
     for (int64_t i = 0; i < count; i++) {
         struct broker_partition *part;
         int32_t at = 0;
@@ -138,6 +144,7 @@ uint64_t broker_stale_run(void *ctx)
         }
         broker_topic_unref(topics[i]);
     }
+
     free(topics);
     while (!list_is_empty(&checks)) {
         query_send(broker, &checks);

@@ -23,6 +23,7 @@ static void on_ends(struct broker_ends_query *query, const struct broker_replica
     struct broker_horizon *horizon =
         STI_CONTAINER_OF(query, struct broker_horizon_request, query)->horizon;
     bool counts = ends != NULL && ends->known && ends->partition_epoch == horizon->partition_epoch;
+
     int64_t end = counts ? ends->compacted_end : 0, lowest = atomic_load(&horizon->end);
     while (end < lowest && !atomic_compare_exchange_weak(&horizon->end, &lowest, end)) {
     }
@@ -33,9 +34,11 @@ void broker_horizon_query(struct broker_partition *part, struct broker_horizon *
 {
     const struct broker_replica_id id = {part->topic_id, part->index};
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
+
     atomic_store(&horizon->end, INT64_MAX);
     atomic_store(&horizon->pending, 1);
     horizon->partition_epoch = snapshot.partition_epoch;
+
     for (uint32_t i = 0; i < snapshot.replica_count; i++) {
         struct broker_horizon_request *request = &horizon->requests[i];
         if (snapshot.replicas[i] != part->broker->host->node->node_id) {
@@ -50,5 +53,6 @@ void broker_horizon_query(struct broker_partition *part, struct broker_horizon *
             broker_replica_ends_query(part->broker, &request->query, &id);
         }
     }
+
     request_end(horizon);
 }

@@ -32,12 +32,15 @@ static struct sti_task *pop(struct state_topic_queue *queue, struct state_topic_
                             uint64_t now)
 {
     struct sti_task *task = subqueue->first;
+
     subqueue->first = task->next;
     queue->count--;
     list_remove(&subqueue->node);
+
     if (subqueue->first != NULL) {
         list_push_back(&queue->waiting, &subqueue->node);
     }
+
     if (task == subqueue->mark) {
         subqueue->served_us = subqueue->mark_us;
         subqueue->mark = subqueue->last;
@@ -59,12 +62,14 @@ static void run(struct sti_task *task)
 {
     struct state_topic_queue *queue = STI_CONTAINER_OF(task, struct state_topic_queue, task);
     uint64_t now = sti_now_us(queue->host), until_us = now + SLICE_US;
+
     pthread_mutex_lock(queue->mu);
     for (uint32_t left = queue->count; left > 0 && now < until_us; left--) {
         struct state_topic_subqueue *subqueue =
             STI_CONTAINER_OF(list_first(&queue->waiting), struct state_topic_subqueue, node);
         struct sti_task *call = pop(queue, subqueue, now);
         pthread_mutex_unlock(queue->mu);
+
         struct quota_timer timer;
         timer.quota = NULL;
         queue->timer = &timer;
@@ -73,8 +78,10 @@ static void run(struct sti_task *task)
         queue->timer = NULL;
         quota_timer_stop(&timer);
         now = sti_now_us(queue->host);
+
         pthread_mutex_lock(queue->mu);
     }
+
     queue->posted = false;
     if (queue->count > 0) {
         post(queue);
@@ -89,6 +96,7 @@ static void run(struct sti_task *task)
 static void push(struct state_topic_queue *queue, uint64_t owner, struct sti_task *task)
 {
     struct state_topic_subqueue *subqueue = subqueue_of(queue, owner);
+
     task->next = NULL;
     if (subqueue->first == NULL) {
         subqueue->first = subqueue->mark = task;
@@ -98,6 +106,7 @@ static void push(struct state_topic_queue *queue, uint64_t owner, struct sti_tas
     } else {
         subqueue->last->next = task;
     }
+
     subqueue->last = task;
     queue->count++;
 }
@@ -121,12 +130,14 @@ static void attempt_run(struct sti_task *task)
     const struct attempt *attempt = STI_CONTAINER_OF(task, struct attempt, task);
     struct state_topic_queue *queue = attempt->queue;
     struct state_topic_subqueue *subqueue = subqueue_of(queue, attempt->owner);
+
     pthread_mutex_lock(queue->mu);
     bool waits = subqueue->first != NULL;
     if (waits) {
         push(queue, attempt->owner, attempt->call);
     }
     pthread_mutex_unlock(queue->mu);
+
     if (!waits) {
         attempt->call->run(attempt->call);
         queue->call_ended(queue);
@@ -159,6 +170,7 @@ void state_topic_queue_init(struct state_topic_queue *queue, struct broker *brok
     queue->mu = mu;
     queue->task.run = run;
     queue->host->strand_init(queue->host->ctx, strand);
+
     /* As one owner, all coordinators together leave some threads for other work. */
     strand_set_client_key(strand, client_key("(coordinators)", sizeof "(coordinators)" - 1));
 }

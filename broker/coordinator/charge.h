@@ -18,17 +18,21 @@ static inline enum pool_verdict state_topic_charge(struct pool_account *account,
 {
     const struct pool_limits *limits = &account->pool->limits;
     struct pool_usage usage;
+
     enum pool_verdict verdict = pool_take(account, bytes);
     if (verdict != POOL_OVER_TOTAL || limits->per_client == 0) {
         return verdict;
     }
+
     pool_usage(account->pool, &usage);
     uint64_t excess = usage.top_used > limits->per_client ? usage.top_used - limits->per_client : 0;
     bool small = pool_held(account) + bytes <= limits->per_client / POOL_SMALL_PART;
+
     uint64_t total = limits->total - (small ? 0 : limits->total / POOL_RESERVE_PART);
     if (excess == 0 || usage.used + bytes > total + excess) {
         return verdict;
     }
+
     pool_force(account, bytes);
     return POOL_OK;
 }

@@ -45,6 +45,7 @@ static void subqueue_leave(struct coordinator *coordinator, struct subqueue *sub
         free(subqueue);
     }
     pthread_mutex_unlock(&coordinator->mu);
+
     if (next != NULL) {
         coordinator->broker->host->post(coordinator->broker->host->ctx, &next->task);
     }
@@ -54,6 +55,7 @@ static void on_done(struct sti_peer_call *call, int status, const struct sti_err
 {
     struct subqueue_call *r = STI_CONTAINER_OF(call, struct subqueue_call, call);
     struct sti_work *pending = r->coordinator->pending;
+
     subqueue_leave(r->coordinator, r->subqueue);
     r->original->response = call->response;
     r->original->response_count = call->response_count;
@@ -83,6 +85,7 @@ static struct subqueue *subqueue_get(struct coordinator *coordinator, int32_t no
             return subqueue;
         }
     }
+
     struct subqueue *subqueue = malloc(sizeof *subqueue);
     if (subqueue != NULL) {
         *subqueue = (struct subqueue){.node_id = node_id, .owner = owner, .method = method};
@@ -99,6 +102,7 @@ bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uin
     if (r == NULL) {
         return false;
     }
+
     r->request = sti_slice_borrow(r->bytes, protobuf_c_message_pack(message, r->bytes));
     r->call = (struct sti_peer_call){.struct_size = sizeof r->call,
                                      .timeout_ms = call->timeout_ms,
@@ -111,22 +115,27 @@ bool coordinator_peer_send(struct coordinator *coordinator, int32_t node_id, uin
     r->coordinator = coordinator;
     r->original = call;
     r->due_us = sti_now_us(coordinator->broker->host) + call->timeout_ms * UINT64_C(1000);
+
     pthread_mutex_lock(&coordinator->mu);
     struct subqueue *subqueue = r->subqueue =
         coordinator->stopping ? NULL : subqueue_get(coordinator, node_id, owner, call->method);
     bool sends = subqueue != NULL && subqueue->flying < FLYING_MAX;
+
     if (subqueue != NULL) {
         sti_work_begin(coordinator->pending);
         subqueue->flying += sends;
     }
+
     if (subqueue != NULL && !sends) {
         list_push_back(&subqueue->waiting, &r->node);
     }
     pthread_mutex_unlock(&coordinator->mu);
+
     if (sends) {
         send_run(&r->task);
     } else if (subqueue == NULL) {
         free(r);
     }
+
     return subqueue != NULL;
 }

@@ -22,6 +22,7 @@ static inline void put_text(struct buffer *out, const char *text)
 static inline void get_text(struct cursor *in, int64_t len, char *text, size_t room)
 {
     const uint8_t *at = len <= 0 ? NULL : cursor_get_bytes(in, (size_t)len);
+
     text[0] = '\0';
     if (at != NULL && ((size_t)len >= room || memchr(at, 0, (size_t)len) != NULL)) {
         in->failed = true;

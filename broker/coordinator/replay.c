@@ -22,15 +22,19 @@ struct broker_partition *state_topic_led(const struct state_topic *state_topic, 
     static const uint8_t any[16];
     struct broker_partition *part = NULL;
     struct sti_err err;
+
     *epoch = -1;
     if (broker_lookup(state_topic->broker, state_topic->name, any, index, &part, &err) != STI_OK) {
         return NULL;
     }
+
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     *epoch = snapshot.leader_epoch;
+
     if (snapshot.leads && snapshot.state == BROKER_PART_ONLINE) {
         return part;
     }
+
     broker_partition_unref(part);
     return NULL;
 }
@@ -44,6 +48,7 @@ static void replay_end(struct broker_job *job)
         job->status = sti_err_set(&job->err, STI_E_UNAVAILABLE, "%s-%d is not open",
                                   job->part->topic, job->part->index);
     }
+
     broker_compaction_on_replay(replay->part, false);
     broker_job_finish(job, NULL);
     replay->part = NULL;
@@ -60,10 +65,12 @@ static int replay_batch(struct coordinator_replay *replay, const uint8_t *data, 
     struct sti_batch_iter iter = {.pos = NULL};
     struct sti_batch_header header;
     struct sti_record record;
+
     int rc = sti_batch_check(&slice, 1, STI_CHECK_CRC, len, &header, err);
     if (rc == STI_OK) {
         rc = sti_batch_iter_init(&iter, data, len, STI_BATCH_INFLATED_MAX, err);
     }
+
     while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, &record, err)) == STI_OK) {
         replay->records++;
         rc = replay->apply(replay, &header, &record, err);
@@ -75,6 +82,7 @@ static int replay_batch(struct coordinator_replay *replay, const uint8_t *data, 
             rc = STI_OK;
         }
     }
+
     sti_batch_iter_fini(&iter);
     return rc == STI_E_END ? STI_OK : rc;
 }
@@ -87,18 +95,21 @@ static void replay_step(struct broker_job *job)
     const uint8_t *data = job->slice.data;
     size_t len = job->read.slice_count > 0 ? (size_t)job->slice.len : 0, at = 0;
     int rc = replay->active ? STI_OK : STI_E_CANCELLED;
+
     while (rc == STI_OK && at < len) {
         struct sti_batch_header header;
         rc = sti_batch_header_decode(data + at, len - at, &header, err);
         if (rc == STI_OK && header.total_len > len - at) {
             rc = sti_err_set(err, STI_E_DATA_LOSS, "a batch ends early");
         }
+
         if (rc == STI_OK) {
             rc = replay_batch(replay, data + at, (size_t)header.total_len, err);
             at += (size_t)header.total_len;
             replay->offset = sti_batch_last_offset(&header) + 1;
         }
     }
+
     int64_t start = broker_local_start(job->part);
     replay->offset = MAX(replay->offset, start);
     if (broker_job_ok(job, rc, err) && replay->offset < replay->end) {
@@ -112,14 +123,17 @@ bool coordinator_replay_start(struct coordinator_replay *replay, struct broker_p
 {
     STI_ASSERT_ON_STRAND(replay->strand);
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
+
     replay->awaited =
         replay->waits ? MIN(replay->awaited, snapshot.written_end) : snapshot.written_end;
     replay->waits =
         !snapshot.high_known || snapshot.high_watermark < replay->awaited || replay->part != NULL;
+
     struct broker_log *log = replay->waits ? NULL : broker_log_get(part);
     if (log == NULL) {
         return false;
     }
+
     replay->job = (struct broker_job){.end = replay_end, .timer.strand = replay->strand};
     broker_job_init(&replay->job, log);
     broker_compaction_on_replay(part, true);

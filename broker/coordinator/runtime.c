@@ -25,6 +25,7 @@ static void flush(struct coordinator_shard *shard)
         shard->write_generation = shard->generation;
         bool ended = shard->writer.status != STI_OK ||
                      state_topic_write(&shard->writer, shard->part, NULL, NULL);
+
         if (ops->write_started != NULL) {
             ops->write_started(shard);
         }
@@ -32,6 +33,7 @@ static void flush(struct coordinator_shard *shard)
             ops->written(shard);
         }
     }
+
     if (ops->task_ended != NULL) {
         ops->task_ended(shard);
     }
@@ -41,6 +43,7 @@ static void flush(struct coordinator_shard *shard)
 static void task_end(struct sti_strand *strand)
 {
     struct coordinator_shard *shard = STI_CONTAINER_OF(strand, struct coordinator_shard, strand);
+
     flush(shard);
     if (shard->ending && !is_writing(shard) && shard->replay.part == NULL &&
         shard->operations == 0 && shard->timer_us == BROKER_NEVER &&
@@ -84,20 +87,24 @@ int coordinator_check_serving(struct coordinator_shard *shard, int32_t *leader, 
     const struct coordinator *coordinator = shard->coordinator;
     const char *what = coordinator->ops->key_name;
     int32_t epoch;
+
     *leader = -1;
     if (shard->draining) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
     }
+
     if (shard->state == COORDINATOR_LOADING) {
         *leader = host_of(shard)->node->node_id;
         return sti_err_set(err, STI_E_UNAVAILABLE, "the %s is being loaded; try again", what);
     }
+
     int rc = shard->state == COORDINATOR_UNLOADED
                  ? STI_E_NOT_LEADER
                  : broker_partition_check_serving(shard->part, shard->leader_epoch, NULL, err);
     if (rc == STI_OK || rc == STI_E_UNAVAILABLE) {
         return rc;
     }
+
     (void)broker_not_leader_error(coordinator->broker, coordinator->topic.name, shard->index,
                                   leader, &epoch, err);
     return *leader < 0
@@ -110,6 +117,7 @@ static void unload(struct coordinator_shard *shard)
 {
     struct sti_err err;
     int32_t leader;
+
     shard->state = COORDINATOR_UNLOADED;
     shard->generation++;
     coordinator_replay_cancel(&shard->replay);
@@ -137,6 +145,7 @@ static void replay_done(struct coordinator_replay *replay, int status, const str
 {
     struct coordinator_shard *shard = STI_CONTAINER_OF(replay, struct coordinator_shard, replay);
     STI_ASSERT(status == STI_E_CANCELLED || shard->state == COORDINATOR_LOADING);
+
     if (status != STI_E_CANCELLED && shard->coordinator->ops->loaded(shard, status, err)) {
         shard->state = COORDINATOR_SERVING;
     }
@@ -149,12 +158,14 @@ static void follow_role(struct coordinator_shard *shard)
     const struct coordinator_ops *ops = shard->coordinator->ops;
     uint64_t now = sti_now_us(host_of(shard));
     int32_t epoch = -1;
+
     struct broker_partition *part =
         shard->draining ? NULL : state_topic_led(&shard->coordinator->topic, shard->index, &epoch);
     if (shard->state != COORDINATOR_UNLOADED &&
         (part != shard->part || epoch != shard->leader_epoch)) {
         unload(shard);
     }
+
     if (part != NULL && shard->state == COORDINATOR_UNLOADED) {
         shard->state = COORDINATOR_LOADING;
         shard->part = part;
@@ -162,6 +173,7 @@ static void follow_role(struct coordinator_shard *shard)
     } else if (part != NULL) {
         broker_partition_unref(part);
     }
+
     if (shard->state == COORDINATOR_LOADING && !shard->replay.active &&
         (now < shard->load_us || is_writing(shard) ||
          (ops->may_load != NULL && !ops->may_load(shard)) ||
@@ -173,10 +185,12 @@ static void follow_role(struct coordinator_shard *shard)
 static void check_run(struct sti_task *task)
 {
     struct coordinator_shard *shard = STI_CONTAINER_OF(task, struct coordinator_shard, check_task);
+
     pthread_mutex_lock(&shard->coordinator->mu);
     shard->check_posted = false;
     shard->draining = shard->coordinator->draining;
     pthread_mutex_unlock(&shard->coordinator->mu);
+
     follow_role(shard);
     shard->coordinator->ops->check(shard);
     task_end(&shard->strand);
@@ -197,6 +211,7 @@ void coordinator_schedule(struct coordinator_shard *shard, uint64_t due_us)
 {
     STI_ASSERT_ON_STRAND(&shard->strand);
     const struct sti_host *host = host_of(shard);
+
     due_us = MAX(due_us, shard->rest_us);
     if (shard->ending || shard->timer_us <= due_us) {
         return;
@@ -204,6 +219,7 @@ void coordinator_schedule(struct coordinator_shard *shard, uint64_t due_us)
     if (shard->timer_us != BROKER_NEVER && !host->timer_cancel(host->ctx, &shard->timer)) {
         return; /* the task is already posted, and schedules the next run itself */
     }
+
     shard->timer_us = due_us;
     host->timer_arm(host->ctx, &shard->timer, due_us);
 }
@@ -211,9 +227,11 @@ void coordinator_schedule(struct coordinator_shard *shard, uint64_t due_us)
 static void timer_run(struct sti_task *task)
 {
     struct coordinator_shard *shard = STI_CONTAINER_OF(task, struct coordinator_shard, timer.task);
+
     shard->tick_due_us = shard->timer_us;
     shard->timer_us = BROKER_NEVER;
     follow_role(shard);
+
     if (shard->state == COORDINATOR_SERVING && sti_now_us(host_of(shard)) < shard->rest_us) {
         coordinator_schedule(shard, shard->rest_us); /* the timer was armed during the last tick */
     } else if (shard->state == COORDINATOR_SERVING) {
@@ -235,6 +253,7 @@ int coordinator_route(struct coordinator *coordinator, const char *key, int32_t 
         return sti_err_set(err, STI_E_COORDINATOR_MOVED, "node %d coordinates %s %.120s", *leader,
                            coordinator->ops->key_name, key);
     }
+
     *leader = -1;
     return rc;
 }
@@ -253,12 +272,14 @@ int coordinator_submit(struct coordinator *coordinator, int32_t index,
                        struct coordinator_shard **shard, struct sti_err *err)
 {
     STI_ASSERT(!quick || coordinator->ops->writes_after_each_call);
+
     pthread_mutex_lock(&coordinator->mu);
     struct coordinator_shard *found = *shard = coordinator_shard_get(coordinator, index);
     if (found != NULL && !quick) {
         state_topic_enqueue(&found->calls, request, task);
     }
     pthread_mutex_unlock(&coordinator->mu);
+
     if (found != NULL && quick && !state_topic_try_run(&found->calls, request, task)) {
         coordinator_enqueue(found, request, task);
     }
@@ -270,6 +291,7 @@ static void operation_run(struct sti_task *task)
     struct coordinator_operation *op = STI_CONTAINER_OF(task, struct coordinator_operation, task);
     struct coordinator_shard *shard = op->shard;
     STI_ASSERT(shard->operations > 0);
+
     shard->operations--;
     op->done(op);
     task_end(&shard->strand);
@@ -288,6 +310,7 @@ void coordinator_operation_end(struct coordinator_operation *operation,
                                const struct sti_request *request)
 {
     struct coordinator_shard *shard = operation->shard;
+
     if (request != NULL) {
         coordinator_enqueue(shard, request, &operation->task);
     } else {
@@ -301,8 +324,10 @@ static void end_run(struct sti_task *task)
 {
     struct coordinator_shard *shard = STI_CONTAINER_OF(task, struct coordinator_shard, end_task);
     const struct sti_host *host = host_of(shard);
+
     shard->draining = shard->ending = true;
     follow_role(shard);
+
     if (shard->timer_us != BROKER_NEVER && host->timer_cancel(host->ctx, &shard->timer)) {
         shard->timer_us = BROKER_NEVER;
     }
@@ -318,11 +343,13 @@ struct coordinator_shard *coordinator_shard_get(struct coordinator *coordinator,
     if (coordinator->shards[index] != NULL) {
         return coordinator->shards[index];
     }
+
     struct coordinator_shard *shard = calloc(1, coordinator->ops->shard_size);
     if (shard == NULL || !coordinator_writer_init(shard, &shard->writer, written)) {
         free(shard);
         return NULL;
     }
+
     shard->coordinator = coordinator;
     shard->index = index;
     shard->backlog.broker = coordinator->broker;
@@ -355,8 +382,10 @@ bool coordinator_init(struct coordinator *coordinator, struct broker *broker,
 void coordinator_drain(struct coordinator *coordinator)
 {
     state_topic_stop(&coordinator->topic);
+
     pthread_mutex_lock(&coordinator->mu);
     coordinator->draining = true;
+
     for (int i = 0; i < COORDINATOR_SHARDS_MAX; i++) {
         if (coordinator->shards[i] != NULL) {
             coordinator_post_check(coordinator->shards[i]);
@@ -374,6 +403,7 @@ void coordinator_stop(struct coordinator *coordinator)
             host_of(shard)->strand_post(host_of(shard)->ctx, &shard->strand, &shard->end_task);
         }
     }
+
     coordinator->draining = coordinator->stopping = true;
     pthread_mutex_unlock(&coordinator->mu);
 }
@@ -387,6 +417,7 @@ void coordinator_fini(struct coordinator *coordinator)
             free(coordinator->shards[i]);
         }
     }
+
     state_topic_fini(&coordinator->topic);
     sti_work_free(coordinator->pending);
     pthread_mutex_destroy(&coordinator->mu);

@@ -240,6 +240,7 @@ static inline bool broker_caller_admit(struct broker_caller *caller,
     if (caller->known && caller->connection == request->connection) {
         return caller->refused_us == 0 || request->received_us > caller->refused_us;
     }
+
     *caller = (struct broker_caller){
         .known = true, .connection = request->connection, .refused_us = now_us};
     return false;

@@ -57,6 +57,7 @@ static void variable_settings(struct broker *broker, const struct catalog_image 
         image->defaults != NULL && catalog_setting(image->defaults, "flush.policy", NULL) != NULL;
     int32_t policy = broker->defaults->flush_policy;
     const char *flush = NULL;
+
     if (disk != NULL && !is_durable(disk)) {
         flush = "onroll"; /* the only policy of this storage */
     } else if (replication == 1) {
@@ -64,6 +65,7 @@ static void variable_settings(struct broker *broker, const struct catalog_image 
     } else if (!shared && policy != STI_FLUSH_ONROLL) {
         flush = topic_config_flush_policies[policy]; /* elections cannot see a node's option */
     }
+
     out[0] = (struct catalog_setting){.key = "min.insync.replicas",
                                       .value = replication >= 3 ? "2" : "1"};
     out[1] = (struct catalog_setting){.key = "flush.policy", .value = flush};
@@ -75,6 +77,7 @@ static void created(struct sti_topic_change *call)
     struct state_topic *state_topic = creation->state_topic;
     const struct sti_host *host = state_topic->broker->host;
     bool ok = call->status == STI_OK || call->status == STI_E_ALREADY_EXISTS;
+
     sti_log(host,
             ok                                  ? STI_LOG_INFO
             : call->status == STI_E_UNAVAILABLE ? STI_LOG_WARN
@@ -101,8 +104,10 @@ static uint32_t creation_settings(struct creation *creation, const struct catalo
         {.key = "delete.retention.ms", .value = "300000"},
         /* Segments are small, because a new coordinator replays at least one. */
         {.key = "segment.bytes", .value = "16777216"}};
+
     variable_settings(creation->state_topic->broker, image, storage, replication,
                       &all[SETTINGS - SETTINGS_VARIABLE]);
+
     uint32_t count = 0;
     for (int i = 0; i < SETTINGS; i++) {
         if (all[i].value != NULL) {
@@ -112,6 +117,7 @@ static uint32_t creation_settings(struct creation *creation, const struct catalo
             count++;
         }
     }
+
     return count;
 }
 
@@ -124,11 +130,13 @@ static void create(struct state_topic *state_topic)
         !atomic_compare_exchange_strong(&state_topic->create_us, &allowed_us, BROKER_NEVER)) {
         return;
     }
+
     struct creation *creation = calloc(1, sizeof *creation);
     if (creation == NULL) {
         atomic_store(&state_topic->create_us, allowed_us);
         return;
     }
+
     creation->state_topic = state_topic;
     const struct catalog_image *image = catalog_get(broker->catalog);
     int32_t replication = broker_topic_default_replication(broker, image);
@@ -144,6 +152,7 @@ static void create(struct state_topic *state_topic)
         .config_count = state_topic->minimal_config ? SETTINGS_MINIMAL : count,
         .done = created,
         .user = creation};
+
     /* Shutdown does not wait for this call: without a quorum it ends only when the metadata
      * closes. */
     broker_topic_create(broker, &creation->call);
@@ -158,6 +167,7 @@ static int32_t partition_of(const char *key, int32_t count)
     for (; *key != '\0'; key++) {
         hash = hash * 31 + (uint8_t)*key;
     }
+
     int32_t code = (int32_t)hash;
     return (code == INT32_MIN ? 0 : code < 0 ? -code : code) % count;
 }
@@ -167,15 +177,18 @@ int state_topic_find(struct state_topic *state_topic, const char *key, int32_t *
 {
     const struct catalog_image *image = catalog_get(state_topic->broker->catalog);
     const struct catalog_topic *topic = catalog_find(image, state_topic->name);
+
     *index = topic == NULL ? 0 : partition_of(key, topic->partition_count);
     *leader = topic == NULL ? -1 : topic->partitions[*index].leader;
     bool exists = topic != NULL;
     catalog_unref(image);
+
     if (!exists) {
         create(state_topic);
         return sti_err_set(err, STI_E_UNAVAILABLE, "the topic %s is being created; try again",
                            state_topic->name);
     }
+
     if (*leader < 0) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d has no leader now", state_topic->name,
                            *index);
@@ -190,6 +203,7 @@ int32_t state_topic_next_node(const struct state_topic *state_topic)
     const struct catalog_topic *topic = catalog_find(image, state_topic->name);
     int32_t self = broker->host->node->node_id, next = self;
     uint32_t nearest = UINT32_MAX;
+
     for (int32_t i = 0; topic != NULL && i < topic->partition_count; i++) {
         int32_t leader = topic->partitions[i].leader;
         uint32_t distance = (uint32_t)leader - (uint32_t)self - 1u; /* lower ids wrap around */
@@ -198,6 +212,7 @@ int32_t state_topic_next_node(const struct state_topic *state_topic)
             next = leader;
         }
     }
+
     catalog_unref(image);
     return next != self || broker_check_metadata_current(broker, NULL) == STI_OK ? next : -1;
 }
@@ -237,11 +252,13 @@ static uint8_t *settings_command(struct broker *broker, const struct catalog_ima
 {
     struct catalog_setting wanted[SETTINGS_VARIABLE];
     bool differs = false, minimal = own_value(topic, "cleanup.policy")[0] == '\0';
+
     variable_settings(broker, image, own_value(topic, "storage"), topic->replication, wanted);
     for (int i = 0; i < SETTINGS_VARIABLE; i++) {
         const char *value = wanted[i].value == NULL ? "" : wanted[i].value;
         differs = differs || strcmp(own_value(topic, wanted[i].key), value) != 0;
     }
+
     const struct catalog_alter alter = {
         .id = topic->id, .settings = wanted, .setting_count = SETTINGS_VARIABLE};
     return differs && !minimal ? catalog_encode_alter(&alter, len) : NULL;
@@ -259,11 +276,13 @@ static uint8_t *next_command(struct broker *broker, const struct catalog_image *
                                                 .excluded_node = -1};
     struct catalog_plan plan;
     struct sti_err err;
+
     for (int32_t i = 0; i < topic->partition_count; i++) {
         if (topic->partitions[i].target > 0) {
             return NULL; /* replicas are being moved */
         }
     }
+
     if (topic->replication < selection.replication) {
         uint8_t *command = catalog_plan(image, &selection, &plan, &err) == STI_OK && plan.count > 0
                                ? catalog_encode_reassign(plan.moves, plan.count, len)
@@ -271,6 +290,7 @@ static uint8_t *next_command(struct broker *broker, const struct catalog_image *
         free(plan.moves);
         return command;
     }
+
     return settings_command(broker, image, topic, len);
 }
 
@@ -282,6 +302,7 @@ static void report_storage(const struct state_topic *state_topic, const struct c
     const struct broker_disk *disk = broker_disk_find(broker, own_value(topic, "storage"));
     bool in_memory = disk != NULL && !is_durable(disk) &&
                      is_durable(broker_disk_find(broker, choose_storage(broker)));
+
     (void)snprintf(detail, sizeof detail, "the topic %s is in memory", state_topic->name);
     broker->host->health(broker->host->ctx, state_topic->condition,
                          in_memory ? STI_HEALTH_ADVICE : STI_HEALTH_OK, detail);
@@ -300,9 +321,11 @@ static uint64_t maintain(void *ctx)
                                !atomic_load(&state_topic->proposing)
                            ? next_command(broker, image, topic, &len)
                            : NULL;
+
     if (topic != NULL) {
         report_storage(state_topic, topic);
     }
+
     catalog_unref(image);
     if (command != NULL) {
         sti_log(broker->host, STI_LOG_INFO, "internal_topic_replicated",
@@ -312,6 +335,7 @@ static uint64_t maintain(void *ctx)
         state_topic->proposal.done = on_proposed;
         broker_propose(broker, &state_topic->proposal, 0, command, len);
     }
+
     return sti_now_us(broker->host) + CHECK_US;
 }
 

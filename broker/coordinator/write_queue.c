@@ -52,16 +52,20 @@ int broker_backlog_admit(struct broker_backlog *backlog, const struct sti_reques
     if (!backlog->is_long || request == &broker_internal_request) {
         return STI_OK;
     }
+
     struct broker *broker = backlog->broker;
     char owner[CLIENT_NAME_SIZE];
     client_name_of(request, owner);
     struct broker_backlog_subqueue *subqueue = subqueue_of(backlog, owner);
+
     uint64_t max = (uint64_t)broker->partitions->conf->coordinator_log_bytes_max;
     if (subqueue->excess <= max / EXCESS_PART || sti_now_us(broker->host) >= backlog->excess_us) {
         return STI_OK;
     }
+
     sti_metric_add(broker->metrics.coordinator_writes_delayed, 1);
     sti_limit_reached(broker->host, "broker.coordinator_log_bytes_max", owner);
+
     if (!subqueue->warned) {
         subqueue->warned = true;
         sti_log(broker->host, STI_LOG_WARN, "coordinator_writes_delayed",
@@ -70,6 +74,7 @@ int broker_backlog_admit(struct broker_backlog *backlog, const struct sti_reques
                 STI_F_STR("topic", backlog->topic), STI_F_INT("partition", backlog->partition),
                 STI_F_STR("principal", owner));
     }
+
     *retry_after_ms = WATCH_US / 1000;
     return sti_err_set(err, STI_E_THROTTLED,
                        "%s-%d exceeds broker.coordinator_log_bytes_max, so the writes of %.80s "
@@ -93,12 +98,14 @@ void broker_backlog_watch(struct broker_backlog *backlog, struct broker_partitio
     if (max == 0 || (now < backlog->watch_us && backlog->unwatched < WATCH_BYTES)) {
         return;
     }
+
     backlog->watch_us = now + WATCH_US;
     backlog->unwatched = 0;
     int64_t compacted = broker_partition_snapshot(part).compacted.end;
     bool wanted = broker_log_far_end(part, max / 2) > compacted;
     broker_compaction_set_wanted(part, wanted);
     backlog->partition = part->index;
+
     bool was_long = backlog->is_long;
     backlog->is_long = wanted && atomic_load(&broker_live_config(part)->compacts) &&
                        broker_log_far_end(part, max) > compacted;
@@ -116,6 +123,7 @@ void broker_backlog_watch(struct broker_backlog *backlog, struct broker_partitio
 bool broker_backlog_begin(struct broker_backlog *backlog)
 {
     uint64_t now = sti_now_us(backlog->broker->host), lowest = UINT64_MAX;
+
     list_move_all(&backlog->due, &backlog->resting);
     LIST_FOR_EACH_SAFE (subqueue, &backlog->due, struct broker_backlog_subqueue, node) {
         if (list_is_empty(&subqueue->entries)) {
@@ -124,9 +132,11 @@ bool broker_backlog_begin(struct broker_backlog *backlog)
             lowest = MIN(lowest, subqueue->pos);
         }
     }
+
     if (list_is_empty(&backlog->due)) {
         return false;
     }
+
     backlog->start = MAX(backlog->end, lowest);
     backlog->end =
         backlog->start + (now < backlog->shared_us ? SHARED_BYTES : STATE_TOPIC_BATCH_BYTES);
@@ -149,9 +159,11 @@ void broker_backlog_charge(struct broker_backlog *backlog, size_t bytes)
     struct broker *broker = backlog->broker;
     struct broker_backlog_subqueue *subqueue = first_subqueue(backlog);
     uint64_t now = sti_now_us(broker->host);
+
     if (backlog->last != NULL && backlog->last != subqueue) {
         backlog->shared_us = now + SHARED_US;
     }
+
     backlog->last = subqueue;
     backlog->unwatched += bytes;
     subqueue->pos = MAX(subqueue->pos, backlog->start) + bytes;

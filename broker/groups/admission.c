@@ -44,10 +44,12 @@ void group_set_cause(struct consumer_group *group, const struct sti_request *req
 {
     free(group->cause);
     group->cause = NULL;
+
     if (request != NULL && request != &broker_internal_request) {
         size_t principal = strlen(request->principal) + 1;
         size_t client_id = strnlen(request->client_id, GROUP_NAME_MAX);
         size_t peer = strnlen(request->peer, GROUP_NAME_MAX);
+
         group->cause = calloc(1, principal + client_id + peer + 2);
         if (group->cause != NULL) {
             memcpy(group->cause, request->principal, principal);
@@ -102,6 +104,7 @@ static int check_rebalance(struct broker *broker, struct consumer_group *group,
             return STI_OK;
         }
     }
+
     int rc = broker_overdraft_check(broker, member, retry_after_ms, err);
     if (rc == STI_OK) {
         group_set_cause(group, member);
@@ -118,10 +121,12 @@ struct sti_request group_member_request(const struct group_member *member)
 {
     char address[CLIENT_NAME_SIZE];
     struct sti_request request = broker_internal_request;
+
     request.principal = STI_PRINCIPAL_ANONYMOUS;
     request.client_id = member->client_id;
     request.peer = member->host;
     client_name_of(&request, address);
+
     if (strcmp(address, group_charged_client(&member->charge)) != 0) {
         request.principal = group_charged_client(&member->charge);
     }
@@ -160,13 +165,16 @@ static int check_member_count(const struct broker *broker, const struct consumer
     if (group->member_count + (classic == NULL ? 0 : classic->pending_count) < max) {
         return STI_OK;
     }
+
     for (uint32_t i = 0; left > 0 && i < group->member_count; i++) {
         left -= group->members[i]->charge.account == payer;
     }
+
     for (const struct group_pending *p = classic == NULL ? NULL : classic->pending;
          left > 0 && p != NULL; p = p->next) {
         left -= p->charge.account == payer;
     }
+
     return left > 0 ? STI_OK
                     : sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                                   "another member of %.80s in group %.80s would exceed "
@@ -203,6 +211,7 @@ int group_admit_commit(struct group_shard *shard, struct sti_group_call *call, s
                          "over 8 MiB of commits of %.80s wait to be stored; try again",
                          account->owner);
     }
+
     pool_close(account);
     return rc;
 }
@@ -211,15 +220,19 @@ int group_admit_member_write(const struct consumer_group *group, size_t len,
                              uint32_t *retry_after_ms, struct sti_err *err)
 {
     size_t waiting = group_unstored_len(group);
+
     for (uint32_t i = 0; i < group->member_count; i++) {
         waiting += group->members[i]->join_epoch > group->stored_epoch ? GROUP_MEMBER_BYTES : 0;
     }
+
     for (const struct group_member *m = group->removed; m != NULL; m = m->next_removed) {
         waiting += GROUP_MEMBER_BYTES;
     }
+
     if (waiting == 0 || waiting + len <= GROUP_WRITE_MAX) {
         return STI_OK;
     }
+
     *retry_after_ms = RETRY_MS;
     return sti_err_set(err, STI_E_THROTTLED,
                        "group %s is storing the changes of other members; try again", group->name);
@@ -236,6 +249,7 @@ static size_t poll_cost(const struct consumer_group *group, const struct group_m
     if (member != NULL && old == s) {
         return member->charge.bytes;
     }
+
     bool stays = old != NULL && old->members == 1 && old->len <= GROUP_PAST_LEN_MAX;
     return (s != NULL ? group_member_cost(s)
                       : GROUP_MEMBER_BYTES + group_subscription_cost(len, call->topic_count)) +
@@ -249,6 +263,7 @@ int group_admit_poll(struct group_shard *shard, struct consumer_group *group,
     struct broker *broker = shard->broker;
     bool joins = call->member_id[0] == '\0';
     const struct group_member *member = group_find_caller(group, call);
+
     if (group->classic != NULL && group->member_count > 0) {
         return sti_err_set(
             err, STI_E_PRECONDITION,
@@ -259,13 +274,16 @@ int group_admit_poll(struct group_shard *shard, struct consumer_group *group,
     if (!joins && (member == NULL || call->member_epoch > member->notified_epoch)) {
         return STI_OK; /* group_member_poll rejects the unknown member */
     }
+
     bool same =
         member != NULL && group_has_topics(member->subscription, call->topics, call->topic_count);
+
     /* A member from a record without an owner gets one with its next heartbeat. */
     if (!joins && same && !rewrites &&
         (member->charge.account == payer || group_charged_client(&member->charge)[0] == '\0')) {
         return STI_OK;
     }
+
     size_t len = group_topics_len(call->topics, call->topic_count);
     int rc = member == NULL ? check_member_count(broker, group, payer, err) : STI_OK;
     if (rc == STI_OK && len > GROUP_WRITE_MAX) {
@@ -279,14 +297,17 @@ int group_admit_poll(struct group_shard *shard, struct consumer_group *group,
         rc = group_check_room(member == NULL ? NULL : &member->charge, payer,
                               poll_cost(group, member, call, len), err);
     }
+
     if (rc == STI_OK) {
         rc = group_quota_check(shard, call->request, &call->retry_after_ms, err);
     }
+
     if (rc == STI_OK) {
         broker_write_quota_charge(broker, call->request, len);
         group->prepaid = true;
         group_set_cause(group, call->request);
     }
+
     return rc;
 }
 
@@ -298,19 +319,23 @@ int group_run_poll(struct broker *broker, struct consumer_group *group,
     struct group_member *member = group_find_caller(group, call);
     uint32_t revoking = member == NULL ? 0 : member->revoking;
     struct quota_refusal refusal;
+
     if (revoking > 0) {
         member->over_quota = broker_is_overdrawn(broker, call->request, &refusal);
     }
+
     int rc = group_member_poll(group, call, times, new_id, payer, out, err);
     if (rc == STI_OK && (*out)->revoking > 0 && (*out)->revoking < revoking) {
         group_set_cause(group, call->request);
     }
+
     /* The first refresh can come after the response. A topic created in between is still new. */
     if (rc == STI_OK && (*out)->subscription->since_index == 0) {
         const struct catalog_image *image = catalog_get(broker->catalog);
         (*out)->subscription->since_index = image->index;
         catalog_unref(image);
     }
+
     return rc;
 }
 
@@ -346,6 +371,7 @@ int group_admit_queue_state(struct group_shard *shard, struct group_partition *p
     size_t cost = group_metadata_cost(len);
     bool is_large = len > SMALL_STATE_BYTES;
     uint32_t unused;
+
     int rc = broker_backlog_admit(&shard->base.backlog, request, &unused, err);
     if (rc == STI_OK) {
         rc = is_large ? broker_overdraft_check(shard->broker, request, &unused, err)
@@ -358,6 +384,7 @@ int group_admit_queue_state(struct group_shard *shard, struct group_partition *p
     if (rc == STI_OK) { /* until no commit is pending */
         group_charge_retained(&p->charge, payer, MAX(cost, p->charge.bytes));
     }
+
     return rc;
 }
 
@@ -387,6 +414,7 @@ int group_admit_join(struct group_shard *shard, struct consumer_group *group,
     size_t stored = group_metadata_len_max(call->entries, call->entry_count);
     size_t old = member == NULL ? 0 : member->classic->metadata_len;
     size_t assigned = group->classic == NULL ? 0 : group->classic->charge.bytes;
+
     int rc = paid == NULL ? check_member_count(shard->broker, group, payer, err) : STI_OK;
     if (rc == STI_OK && member == NULL) {
         rc = check_record_len(group, stored, GROUP_WRITE_MAX, err);
@@ -397,6 +425,7 @@ int group_admit_join(struct group_shard *shard, struct consumer_group *group,
     if (rc == STI_OK) {
         rc = group_check_room(paid, payer, GROUP_MEMBER_BYTES + len, err);
     }
+
     /* A member that follows a rebalance has not caused it. */
     bool follows = member != NULL && call->member_id[0] != '\0' && group->classic != NULL &&
                    group->classic->phase == GROUP_JOINING;
@@ -406,6 +435,7 @@ int group_admit_join(struct group_shard *shard, struct consumer_group *group,
             group_set_cause(group, call->request);
         }
     }
+
     return rc;
 }
 
@@ -417,10 +447,12 @@ int group_admit_assignments(struct broker *broker, struct consumer_group *group,
     for (uint32_t i = 0; i < call->entry_count; i++) {
         len += call->entries[i]->len;
     }
+
     int rc = check_record_len(group, len, GROUP_CLASSIC_RECORD_MAX, err);
     if (rc == STI_OK) {
         rc = group_check_room(&group->classic->charge, payer, len, err);
     }
+
     return rc == STI_OK ? check_rebalance(broker, group, call->request, &call->retry_after_ms, err)
                         : rc;
 }
@@ -453,9 +485,11 @@ bool group_is_large(const struct consumer_group *group)
     if (group->kind != GROUP_SERVER_DRIVEN || group->member_count == 0) {
         return false;
     }
+
     for (uint32_t t = 0; t < group->topic_count; t++) {
         partitions += (uint64_t)group->topics[t]->count;
     }
+
     /* Each partition may move, and each move may search the members and their subscriptions. */
     uint64_t members = group->member_count, topics = group->topic_count;
     return partitions * (members + topics + members * topics / 16) > LARGE_STEPS;
@@ -469,6 +503,7 @@ uint32_t group_rewrite_wait_ms(struct broker *broker, struct consumer_group *gro
             strcmp(group->members[i]->client_id, group->members[i - 1]->client_id) == 0) {
             continue;
         }
+
         const struct sti_request member = group_member_request(group->members[i]);
         struct sti_err err;
         uint32_t wait_ms = 0;
@@ -477,6 +512,7 @@ uint32_t group_rewrite_wait_ms(struct broker *broker, struct consumer_group *gro
         }
         shortest_ms = i == 0 ? wait_ms : MIN(shortest_ms, wait_ms);
     }
+
     return shortest_ms;
 }
 
@@ -505,15 +541,18 @@ int group_admit_query(struct broker *broker, const struct sti_request *request, 
                       struct group_charge *charge, uint32_t *retry_after_ms, struct sti_err *err)
 {
     struct resource_pool *pool = &broker->groups->queries;
+
     *charge = (struct group_charge){.account = NULL};
     int rc = account_open(pool, request, &charge->account, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     /* A query of any size is possible, and leaves room for smaller ones. */
     uint64_t amount = bytes;
     amount = pool->limits.per_client == 0 ? amount : MIN(amount, pool->limits.per_client / 2 + 1);
     amount = pool->limits.total == 0 ? amount : MIN(amount, pool->limits.total / 2 + 1);
+
     enum pool_verdict verdict = pool_take(charge->account, amount);
     if (verdict != POOL_OK) {
         *retry_after_ms = RETRY_MS;
@@ -521,6 +560,7 @@ int group_admit_query(struct broker *broker, const struct sti_request *request, 
         group_charge_end(charge);
         return rc;
     }
+
     charge->bytes = (size_t)amount;
     return STI_OK;
 }

@@ -20,12 +20,15 @@ void broker_groups_serve_broadcast(struct broker *broker, struct sti_peer_incomi
         broker_peer_unpack(&streamit__internal__queue_change_request__descriptor, incoming->request,
                            incoming->request_count);
     const struct catalog_image *image = catalog_get(broker->catalog);
+
     /* Only version 0.3.0 sends an index. */
     bool applies = m != NULL && image->index >= m->metadata_index;
+
     catalog_unref(image);
     if (applies) {
         drop_here(broker, m->drop_group);
     }
+
     sti_peer_of(&broker->cluster->peer)
         ->respond(incoming, applies ? STI_OK : STI_E_UNAVAILABLE, NULL, NULL, 0);
     streamit__internal__queue_change_request__free_unpacked(m, NULL);
@@ -44,6 +47,7 @@ static int32_t next_node(struct broker *broker, int32_t after)
             next = node->id;
         }
     }
+
     catalog_unref(image);
     return next;
 }
@@ -56,8 +60,10 @@ static void ask_next(struct group_broadcast *broadcast)
     int32_t node = next_node(broker, broadcast->confirmed);
     bool gives_up = node == broadcast->asked && (atomic_load(&broker->state) != BROKER_SERVING ||
                                                  sti_now_us(broker->host) >= broadcast->due_us);
+
     m.drop_group = (char *)(uintptr_t)broadcast->drop_group;
     broadcast->asked = node;
+
     if (node < 0) {
         broadcast->done(broadcast);
     } else if (gives_up ||
@@ -82,6 +88,7 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
     struct group_broadcast *broadcast = STI_CONTAINER_OF(call, struct group_broadcast, call);
     struct broker *broker = broadcast->broker;
     (void)err;
+
     if (status == STI_OK) {
         broadcast->confirmed = broadcast->asked;
         ask_next(broadcast);

@@ -31,9 +31,11 @@ static void new_id(const struct broker *broker, const struct sti_group_classic *
     const char *name = is_static ? call->instance_id : call->request->client_id;
     size_t len = strnlen(name, is_static ? GROUP_NAME_MAX - UUID_LEN : CLIENT_ID_MAX);
     uint8_t bytes[16];
+
     for (size_t i = 0; i < len; i++) { /* ASCII can be cut anywhere */
         id[i] = (char)(name[i] >= ' ' && name[i] <= '~' ? name[i] : '_');
     }
+
     broker->host->random(broker->host->ctx, bytes, sizeof bytes);
     for (int i = 0; i < 16; i++) {
         bool dash = i == 0 || i == 4 || i == 6 || i == 8 || i == 10;
@@ -46,16 +48,19 @@ static void call_wait(struct group_shard *shard, struct consumer_group *group,
                       struct group_member *member, struct sti_group_classic *call)
 {
     struct sti_err err;
+
     if (call->member_id[0] == '\0') {
         sti_err_set(&err, STI_E_FENCED, "another member has taken over the instance id");
     } else {
         sti_err_set(&err, STI_E_REBALANCE_IN_PROGRESS, "the member has sent another request");
     }
+
     group_classic_fail(shard, member, -1, &err);
     member->classic->call = call;
     if (atomic_load(&group_classic_state(call)->cancelled)) {
         group_end_cancelled_polls(shard);
     }
+
     group_classic_advance(shard, group);
     group_mark_dirty(shard, group);
 }
@@ -78,6 +83,7 @@ static int protocols_check(struct group_shard *shard, struct consumer_group *gro
 {
     bool changes = group != NULL && strcmp(call->protocol_type, GROUP_CONSUMER_TYPE) == 0 &&
                    has_kafka_member(group);
+
     int rc = changes ? group_change_protocol(shard, group, call->request, call->instance_id, err)
                      : STI_OK;
     if (rc == STI_OK) {
@@ -87,6 +93,7 @@ static int protocols_check(struct group_shard *shard, struct consumer_group *gro
             group_mark_dirty(shard, group);
         }
     }
+
     call->refusal = rc == STI_E_UNAVAILABLE ? STI_CLASSIC_NOT_YET : STI_CLASSIC_OTHER;
     return rc;
 }
@@ -97,10 +104,12 @@ static int join_check(struct group_shard *shard, struct consumer_group *group,
                       struct sti_err *err)
 {
     bool has_id = call->member_id[0] != '\0';
+
     *member = NULL;
     if (group != NULL && group->deleting) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
+
     int rc = group_check_kind(group, false, STI_E_PRECONDITION, err);
     if (rc == STI_OK && (!has_id || group != NULL)) {
         rc = protocols_check(shard, group, call, err);
@@ -108,10 +117,12 @@ static int join_check(struct group_shard *shard, struct consumer_group *group,
     if (rc != STI_OK) {
         return rc;
     }
+
     if (!has_id) {
         *member = group == NULL ? NULL : group_find_instance(group, call->instance_id);
         return STI_OK;
     }
+
     return call->instance_id[0] == '\0' && group_pending_find(group, call->member_id) != NULL
                ? STI_OK
                : group_classic_find(group, call->member_id, call->instance_id, member, err);
@@ -129,11 +140,14 @@ static int join_admitted(struct group_shard *shard, struct consumer_group *group
                                             (uint64_t)broker->groups->conf->initial_delay_ms * 1000,
                                         .new_id = id,
                                         .payer = payer};
+
     if (!group_classic_begin(group)) {
         return no_memory(err);
     }
+
     new_id(broker, call, id);
     group->active_ms = broker_clock_stamp(broker);
+
     if (call->member_id[0] == '\0' && call->instance_id[0] == '\0' &&
         (call->flags & STI_CLASSIC_ID_FIRST) != 0) {
         uint64_t due_us = joiner.now_us + (uint64_t)call->session_timeout_ms * 1000;
@@ -144,9 +158,11 @@ static int join_admitted(struct group_shard *shard, struct consumer_group *group
         call->result.member = group->classic->pending->id;
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "join again with the new member id");
     }
+
     if (!group_classic_join(group, call, &joiner, &member)) {
         return no_memory(err);
     }
+
     call_wait(shard, group, member, call);
     return STI_OK;
 }
@@ -156,6 +172,7 @@ static int join(struct group_shard *shard, struct sti_group_classic *call, struc
     struct consumer_group *group = group_find(&shard->groups, call->group);
     struct pool_account *payer = NULL;
     struct group_member *member = NULL;
+
     int rc = join_check(shard, group, call, &member, err);
     if (rc == STI_OK) {
         rc = group_payer_open(shard->broker, call->request, &payer, err);
@@ -166,9 +183,11 @@ static int join(struct group_shard *shard, struct sti_group_classic *call, struc
     if (rc == STI_OK && group != NULL) {
         rc = group_admit_join(shard, group, member, call, payer, err);
     }
+
     if (rc == STI_OK && group != NULL) {
         rc = join_admitted(shard, group, member, call, payer, err);
     }
+
     pool_close(payer);
     return rc;
 }
@@ -195,6 +214,7 @@ static int take_assignments(struct group_shard *shard, struct consumer_group *gr
         !group_classic_assign(group, call, payer, sti_now_us(shard->broker->host))) {
         rc = no_memory(err);
     }
+
     pool_close(payer);
     return rc;
 }
@@ -215,10 +235,12 @@ static int sync_member(struct group_shard *shard, struct consumer_group *group,
         return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has another protocol",
                            group->name);
     }
+
     int rc = rebalancing(group, err);
     if (rc == STI_OK && classic->phase == GROUP_SYNCING && classic->leader == member) {
         rc = take_assignments(shard, group, call, err);
     }
+
     if (rc == STI_OK) {
         member->classic->synced = true;
         call_wait(shard, group, member, call);
@@ -231,11 +253,13 @@ static int sync_or_heartbeat(struct group_shard *shard, struct sti_group_classic
 {
     struct consumer_group *group = group_find(&shard->groups, call->group);
     struct group_member *member;
+
     int rc = group_classic_touch(group, call->member_id, call->instance_id, call->generation,
                                  sti_now_us(shard->broker->host), &member, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     return call->operation == STI_CLASSIC_SYNC ? sync_member(shard, group, member, call, err)
                                                : rebalancing(group, err);
 }
@@ -245,15 +269,18 @@ static int leave(struct group_shard *shard, struct sti_group_classic *call, stru
 {
     struct consumer_group *group = group_find(&shard->groups, call->group);
     struct group_member *member = NULL;
+
     if (group != NULL && group->kind == GROUP_QUEUE) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "a queue group has no consumers");
     }
     if (group != NULL && call->member_id[0] == '\0') {
         member = group_find_instance(group, call->instance_id);
     }
+
     int rc = member != NULL
                  ? STI_OK
                  : group_find_named(group, call->member_id, call->instance_id, &member, err);
+
     struct group_pending **pending = member == NULL && group != NULL && group->classic != NULL
                                          ? group_pending_find(group, call->member_id)
                                          : NULL;
@@ -262,6 +289,7 @@ static int leave(struct group_shard *shard, struct sti_group_classic *call, stru
         group_mark_dirty(shard, group); /* a rebalance may have waited for it */
         return STI_OK;
     }
+
     if (group != NULL && member != NULL) {
         group_set_cause(group, call->request);
         group_evict(shard, group, member, NULL);
@@ -269,6 +297,7 @@ static int leave(struct group_shard *shard, struct sti_group_classic *call, stru
             group_classic_advance(shard, group);
         }
     }
+
     return rc;
 }
 
@@ -277,6 +306,7 @@ static int leave(struct group_shard *shard, struct sti_group_classic *call, stru
 static void keep_session(struct group_shard *shard, struct sti_group_classic *call)
 {
     struct group_member *member;
+
     if (group_classic_find(group_find(&shard->groups, call->group), call->member_id,
                            call->instance_id, &member, NULL) == STI_OK) {
         member->session_due_us =
@@ -289,9 +319,11 @@ static void call_run(struct sti_task *task)
 {
     struct sti_group_classic *call = STI_CONTAINER_OF(task, struct sti_group_classic, state);
     struct group_shard *shard = group_shard_of(group_classic_state(call)->shard);
+
     state_topic_measure(&shard->base.calls, call->request);
     bool waits = call->operation == STI_CLASSIC_JOIN || call->operation == STI_CLASSIC_SYNC;
     struct sti_err err;
+
     int rc = coordinator_check_serving(&shard->base, &call->leader_hint, &err);
     if (rc != STI_OK) {
         call->refusal =
@@ -303,6 +335,7 @@ static void call_run(struct sti_task *task)
     } else {
         rc = sync_or_heartbeat(shard, call, &err);
     }
+
     if (rc == STI_E_THROTTLED) {
         keep_session(shard, call);
     }
@@ -323,27 +356,32 @@ static int join_validate(struct broker *broker, struct sti_group_classic *call, 
             err, STI_E_INVALID_ARGUMENT, "the session timeout must be between %lld and %lld ms",
             (long long)conf->session_timeout_min_ms, (long long)conf->session_timeout_max_ms);
     }
+
     bool valid = call->entry_count <= STI_CLASSIC_PROTOCOLS_MAX && call->protocol_type != NULL &&
                  broker_is_text(call->protocol_type, GROUP_NAME_MAX) &&
                  broker_is_text(call->instance_id, GROUP_NAME_MAX);
     for (uint32_t i = 0; valid && i < call->entry_count; i++) {
         valid = broker_is_text(call->entries[i]->name, GROUP_NAME_MAX);
     }
+
     if (!valid) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "a member offers at most %u protocols, and its names have at most %d "
                            "bytes and no control characters",
                            STI_CLASSIC_PROTOCOLS_MAX, GROUP_NAME_MAX);
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     int rc = catalog_level_require(image, CATALOG_LEVEL_CLASSIC_GROUPS, "classic groups", err);
     catalog_unref(image);
+
     if (rc == STI_E_UNSUPPORTED) { /* the client sees only an error code */
         sti_log(broker->host, STI_LOG_WARN, "group_needs_upgrade",
                 "a Kafka consumer cannot join its group at this feature level: run `streamit "
                 "cluster finalize-upgrade`",
                 STI_F_STR("group", call->group));
     }
+
     return rc;
 }
 
@@ -352,14 +390,17 @@ static int validate(struct broker *broker, struct sti_group_classic *call, struc
     if (call->operation < STI_CLASSIC_JOIN || call->operation > STI_CLASSIC_LEAVE) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "unknown group operation %d", call->operation);
     }
+
     int rc = broker_group_name_check(call->group, err);
     if (rc != STI_OK) {
         call->refusal = STI_CLASSIC_BAD_GROUP;
         return rc;
     }
+
     if (call->request == NULL || call->member_id == NULL || call->instance_id == NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the call lacks its request or an id");
     }
+
     rc = broker_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
                                  call->group, NULL, err);
     return rc == STI_OK && call->operation == STI_CLASSIC_JOIN ? join_validate(broker, call, err)
@@ -371,6 +412,7 @@ int broker_group_classic(void *self, struct sti_group_classic *call, struct sti_
     struct broker *broker = self;
     struct group_poll_state *state = group_classic_state(call);
     struct sti_err reason;
+
     sti_err_clear(&reason);
     sti_err_clear(&call->err);
     call->refusal = STI_CLASSIC_OTHER;
@@ -378,6 +420,7 @@ int broker_group_classic(void *self, struct sti_group_classic *call, struct sti_
     call->retry_after_ms = 0;
     call->result = (struct sti_classic_result){.generation = -1};
     *state = (struct group_poll_state){.task.run = call_run};
+
     int rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
                                   &call->retry_after_ms, &reason);
     if (rc == STI_E_UNAVAILABLE) {
@@ -391,6 +434,7 @@ int broker_group_classic(void *self, struct sti_group_classic *call, struct sti_
                             call->operation == STI_CLASSIC_HEARTBEAT, &state->shard,
                             &call->leader_hint, &reason);
     }
+
     if (rc != STI_OK) {
         group_classic_complete(broker, call, rc, &reason);
     }

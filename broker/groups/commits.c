@@ -28,6 +28,7 @@ static void calls_push(struct group_shard *shard, struct consumer_group *group,
     } else {
         group_call_state(group->last_call)->next = call;
     }
+
     group->last_call = call;
     group_enqueue_refresh(shard, group);
 }
@@ -44,6 +45,7 @@ static struct sti_group_call *calls_take(struct consumer_group *group)
 struct sti_group_call *group_calls_pop(struct consumer_group *group)
 {
     struct sti_group_call *call = group->calls;
+
     group->calls = group_call_state(call)->next;
     if (group->cleared == call) {
         group->cleared = NULL;
@@ -86,6 +88,7 @@ static void set_last_epochs(struct broker *broker, struct sti_group_call *call)
             group_metadata_len(row) > 0) {
             continue;
         }
+
         const struct catalog_image *image = catalog_get(broker->catalog);
         const struct catalog_topic *topic = catalog_find_id(image, row->topic_id);
         if (topic != NULL && row->partition < topic->partition_count) {
@@ -102,15 +105,19 @@ static void commit_for(struct group_shard *shard, struct sti_group_call *call,
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct consumer_group *group = group_find(&shard->groups, call->group);
     STI_ASSERT(group != NULL);
+
     if (group->kind == GROUP_QUEUE && call->operation == STI_GROUP_COMMIT) {
         set_last_epochs(shard->broker, call);
     }
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         group_hold_offset(group, call->rows[i], group_transaction_of(call) != NULL);
     }
+
     group_call_state(call)->queued = (struct group_charge){.account = NULL};
     group_charge_set(&group_call_state(call)->queued, payer, bytes);
     calls_push(shard, group, call);
+
     /* The timer is not running yet if this is the first group of the shard and has no members. */
     coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GROUP_TICK_US);
 }
@@ -123,6 +130,7 @@ void group_commit(struct group_shard *shard, struct sti_group_call *call)
 void group_commit_offsets(struct group_shard *shard, struct sti_group_call *call, size_t len)
 {
     char owner[CLIENT_NAME_SIZE];
+
     client_name_of(call->request, owner);
     struct pool_account *account = pool_open(&shard->queued, owner);
     broker_write_quota_charge(shard->broker, call->request, len);
@@ -152,6 +160,7 @@ struct sti_group_call *group_internal_call(const char *group, const char *topic,
         struct sti_group_call call;
         struct sti_group_row rows[];
     };
+
     size_t rows = (size_t)count, group_len = strlen(group) + 1, topic_len = strlen(topic) + 1;
     struct internal *internal =
         calloc(1, sizeof *internal + rows * (sizeof *internal->rows + sizeof internal->call.rows) +
@@ -159,6 +168,7 @@ struct sti_group_call *group_internal_call(const char *group, const char *topic,
     if (internal == NULL) {
         return NULL;
     }
+
     struct sti_group_row **pointers = (struct sti_group_row **)(void *)(internal->rows + rows);
     char *text = (char *)(pointers + rows);
     internal->call = (struct sti_group_call){.struct_size = sizeof internal->call,
@@ -170,6 +180,7 @@ struct sti_group_call *group_internal_call(const char *group, const char *topic,
                                              .done = done == NULL ? free_call : done,
                                              .user = text + group_len + topic_len};
     memcpy(text + group_len, topic, topic_len);
+
     for (size_t i = 0; i < rows; i++) {
         pointers[i] = &internal->rows[i];
         internal->rows[i] = (struct sti_group_row){.struct_size = sizeof internal->rows[i],
@@ -179,6 +190,7 @@ struct sti_group_call *group_internal_call(const char *group, const char *topic,
                                                    .last_epoch = -1};
         memcpy(internal->rows[i].topic_id, id, sizeof internal->rows[i].topic_id);
     }
+
     return &internal->call;
 }
 
@@ -213,6 +225,7 @@ struct sti_group_call *group_call_copy(const struct sti_group_call *call)
     for (uint32_t i = 0; i < call->row_count; i++) {
         text += group_offset_text_len(call->rows[i]);
     }
+
     struct sti_group_call *copy =
         group_internal_call(call->group, "", any, (int32_t)call->row_count, text, NULL);
     if (copy != NULL) {
@@ -222,6 +235,7 @@ struct sti_group_call *group_call_copy(const struct sti_group_call *call)
             group_offset_copy(copy->rows[i], call->rows[i], &at);
         }
     }
+
     return copy;
 }
 
@@ -238,6 +252,7 @@ struct sti_group_call *group_tombstones(const struct consumer_group *group,
     for (int32_t i = 0; i < topic->count; i++) {
         count += needs_tombstone(&topic->partitions[i]);
     }
+
     struct sti_group_call *call =
         group_internal_call(group->name, topic->name, topic->id, count, 0, done);
     for (int32_t i = 0, row = 0; call != NULL && i < topic->count; i++) {
@@ -261,6 +276,7 @@ void group_delete(struct group_shard *shard, struct consumer_group *group,
                   struct sti_group_call *call)
 {
     STI_ASSERT(group->member_count == 0 && !group->deleting);
+
     group->deleting = true;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         group_delete_offsets(shard, group, group->topics[t], NULL); /* the topic stays charged */
@@ -288,6 +304,7 @@ void group_apply_call(struct group_shard *shard, const struct sti_group_call *ca
     if (group == NULL) {
         return;
     }
+
     if (call->operation == STI_GROUP_DELETE) {
         group->deleting = false;
         if (stored) {
@@ -295,14 +312,17 @@ void group_apply_call(struct group_shard *shard, const struct sti_group_call *ca
             return;
         }
     }
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
         struct group_partition *p = group_offset_partition(group, row);
         if (p == NULL) {
             continue;
         }
+
         p->commits_pending -= p->commits_pending > 0;
         p->txn_pending -= p->txn_pending > 0 && group_transaction_of(call) != NULL;
+
         if (stored && at >= p->stored_at) { /* the later record wins, as in compaction */
             group_set_offset(p, row, at);
             sti_metric_add(shard->broker->groups->commits, serves);
@@ -311,6 +331,7 @@ void group_apply_call(struct group_shard *shard, const struct sti_group_call *ca
             /* After a deletion, the start position of the next subscriber applies again. */
             topic->ready = topic->ready && row->offset >= 0;
         }
+
         if (p->commits_pending == 0) {
             group_charge_metadata(p, p->charge.account);
         }
@@ -343,6 +364,7 @@ int group_write_error(struct group_shard *shard, const struct state_topic_writer
         *err = writer->err;
         return writer->status;
     }
+
     return rc != STI_OK
                ? rc
                : sti_err_set(err, STI_E_UNAVAILABLE, "not stored: %.200s", writer->err.msg);

@@ -44,6 +44,7 @@ static int classic_check(const struct beat *beat, struct sti_err *err)
                            "group %.80s is not a consumer group: its protocol type is \"%.80s\"",
                            group->name, group->classic->protocol_type);
     }
+
     int rc = group_change_protocol(beat->shard, group, call->request, call->instance_id, err);
     if (rc != STI_OK) {
         call->leader_hint = beat->shard->broker->host->node->node_id;
@@ -57,6 +58,7 @@ static int joiner_find(struct beat *beat, struct sti_err *err)
     const struct sti_group_poll *call = beat->call;
     struct group_member *same = group_find_member(beat->group, call->member_id);
     struct group_member *holder = group_find_instance(beat->group, call->instance_id);
+
     if (same != NULL && (!same->kafka || strcmp(same->instance_id, call->instance_id) != 0)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "another member has the id %.80s",
                            same->id);
@@ -65,12 +67,14 @@ static int joiner_find(struct beat *beat, struct sti_err *err)
         return sti_err_set(err, STI_E_IN_USE, "member %.80s still has the instance id %.80s",
                            holder->id, call->instance_id);
     }
+
     beat->member = holder != NULL ? holder : same;
     if (same != NULL && !same->paused) { /* it has given up its partitions, or lost the response */
         beat->view.member_epoch = same->notified_epoch;
     } else {
         beat->view.member_id = "";
     }
+
     return STI_OK;
 }
 
@@ -88,13 +92,16 @@ static int member_find(struct beat *beat, struct sti_err *err)
         return sti_err_set(err, STI_E_FENCED, "another member has taken over the instance id %.80s",
                            call->instance_id);
     }
+
     if (call->member_epoch > member->notified_epoch || (member->paused && call->member_epoch > 0)) {
         return sti_err_set(
             err, STI_E_UNKNOWN_EPOCH,
             "member %.80s does not have epoch %d: give up all partitions and join again",
             member->id, call->member_epoch);
     }
+
     beat->member = member;
+
     /* Without `owned`, epoch 0 keeps the view from releasing partitions. */
     beat->view.member_epoch = call->member_epoch < 0 ? member->notified_epoch
                               : call->owned == NULL  ? 0
@@ -115,18 +122,23 @@ static int regex_entry(struct beat *beat, const char *text, struct sti_err *err)
 {
     const char *principal = beat->call->request == NULL ? "" : beat->call->request->principal;
     struct broker_regex *regex;
+
     if (strchr(text, GROUP_REGEX_MARK) != NULL) {
         return sti_err_set(err, STI_E_CONFIG, "a regular expression must not have line breaks");
     }
+
     int rc = broker_regex_new(text, &regex, err);
     broker_regex_free(regex);
+
     if (rc != STI_OK) {
         return rc;
     }
+
     beat->regex = malloc(GROUP_ENTRY_SIZE);
     if (beat->regex == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     (void)snprintf(beat->regex, GROUP_ENTRY_SIZE, "%c%.255s%c%s", GROUP_REGEX_MARK, principal,
                    GROUP_REGEX_MARK, text);
     return STI_OK;
@@ -144,25 +156,30 @@ static int view_subscribe(struct beat *beat, struct sti_err *err)
             return STI_OK;
         }
     }
+
     int rc = regex == NULL || regex[0] == '\0' ? STI_OK : regex_entry(beat, regex, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     beat->topics = calloc(beat->view.topic_count + 1u, sizeof *beat->topics);
     if (beat->topics == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     uint32_t count = 0;
     for (uint32_t i = 0; i < beat->view.topic_count; i++) {
         if (group_is_topic_name(beat->view.topics[i])) {
             beat->topics[count++] = beat->view.topics[i];
         }
     }
+
     if (beat->regex != NULL) {
         beat->topics[count++] = beat->regex;
     } else if (regex == NULL && old != NULL && group_regex_of(old) != NULL) {
         beat->topics[count++] = old->topics[old->topic_count - 1];
     }
+
     beat->view.topics = beat->topics;
     beat->view.topic_count = count;
     return STI_OK;
@@ -171,11 +188,14 @@ static int view_subscribe(struct beat *beat, struct sti_err *err)
 static int assignor_find(struct beat *beat, struct sti_err *err)
 {
     const char *name = beat->fields->assignor;
+
     beat->assignor =
         name == NULL && is_known(beat) ? beat->member->assignor : GROUP_ASSIGNOR_DEFAULT;
+
     if (name == NULL || name[0] == '\0') {
         return STI_OK;
     }
+
     for (int i = GROUP_ASSIGNOR_UNIFORM; i < GROUP_ASSIGNORS; i++) {
         if (strcmp(name, group_assignor_names[i]) == 0 &&
             beat->shard->broker->groups->assignors->of[i].vtable != NULL) {
@@ -183,6 +203,7 @@ static int assignor_find(struct beat *beat, struct sti_err *err)
             return STI_OK;
         }
     }
+
     return sti_err_set(
         err, STI_E_NOT_FOUND,
         "there is no assignor %.60s: \"uniform\" needs the plugin coordinator_sticky, "
@@ -200,6 +221,7 @@ static void mark_owned(const struct beat *beat, bool reported)
         if (i == 0 || memcmp(row->topic_id, beat->call->owned[i - 1]->topic_id, 16) != 0) {
             catalog = catalog_find_id(image, row->topic_id);
         }
+
         /* A topic that this node does not have is dropped from the group with its partitions. */
         struct group_partition *p =
             catalog == NULL || row->partition < 0
@@ -209,6 +231,7 @@ static void mark_owned(const struct beat *beat, bool reported)
             p->reported = reported;
         }
     }
+
     catalog_unref(image);
 }
 
@@ -230,6 +253,7 @@ static bool has_dropped_topics(const struct beat *beat)
     for (uint32_t i = 0; all && i < call->owned_count; i++) {
         all = catalog_find_id(image, call->owned[i]->topic_id) != NULL;
     }
+
     catalog_unref(image);
     return all;
 }
@@ -249,10 +273,12 @@ static void member_update(const struct beat *beat)
         member->paused = pauses;
         member->join_epoch = group_raise_epoch(group);
     }
+
     if (member->dropped != 0 && (beat->call->member_epoch == 0 || has_dropped_topics(beat))) {
         member->dropped = 0;
         member->release_epoch = group_next_epoch(group);
     }
+
     group->epoch = MAX(group->epoch, member->release_epoch);
     member->awaited_epoch = MAX(member->join_epoch, member->release_epoch);
 }
@@ -265,8 +291,10 @@ static int view_run(struct beat *beat, struct group_times times, const char *new
     if (old != NULL && (call->rebalance_timeout_ms == 0 || call->member_epoch < 0)) {
         times.rebalance_ms = old->rebalance_ms;
     }
+
     bool rewrites = old != NULL && (rack_differs(beat) || old->assignor != beat->assignor ||
                                     old->rebalance_ms != times.rebalance_ms);
+
     /* A pause needs no quota, like leaving. But the record of the member has its subscription. */
     bool pauses = old != NULL && !old->paused && call->member_epoch == STI_MEMBER_PAUSES;
     int rc = pauses ? group_admit_member_write(beat->group, old->subscription->len,
@@ -275,23 +303,28 @@ static int view_run(struct beat *beat, struct group_times times, const char *new
     if (rc == STI_OK) {
         rc = group_admit_poll(beat->shard, beat->group, &beat->view, rewrites, payer, err);
     }
+
     call->retry_after_ms = beat->view.retry_after_ms;
     if (rc != STI_OK) {
         return rc;
     }
+
     bool releases = old != NULL && old->revoking > 0 && call->member_epoch > 0;
     if (releases) {
         mark_owned(beat, true);
     }
+
     rc = group_run_poll(beat->shard->broker, beat->group, &beat->view, &times,
                         call->member_id[0] == '\0' ? new_id : call->member_id, payer, &beat->member,
                         err);
+
     if (releases) {
         mark_owned(beat, false);
     }
     if (rc == STI_OK) {
         member_update(beat);
     }
+
     return rc;
 }
 
@@ -315,20 +348,25 @@ static void respond(const struct beat *beat, uint64_t now)
     struct consumer_group *group = beat->group;
     struct group_member *member = beat->member;
     bool searches = beat->regex != NULL && member->subscription->checked_index == 0;
+
     if (member->poll != NULL) {
         group_poll_end(shard, member, STI_OK, NULL);
     }
+
     member->poll = beat->call;
     member->poll_due_us = now + WAIT_US;
+
     if (group->stale || group->epoch != group->stored_epoch) {
         group_mark_dirty(shard, group);
     }
+
     if (searches) { /* now, so that the response reports an expression that is too slow */
         shard->on_executor = true;
         (void)group_refresh(shard, group);
         shard->on_executor = false;
         group_mark_dirty(shard, group);
     }
+
     if (member->poll != NULL) { /* a removed member lives until its removal is stored */
         group_notify_member(shard, group, member);
     }
@@ -338,6 +376,7 @@ static void respond(const struct beat *beat, uint64_t now)
 static void leave(const struct beat *beat)
 {
     struct broker *broker = beat->shard->broker;
+
     group_set_cause(beat->group, beat->call->request);
     group_evict(beat->shard, beat->group, beat->member, NULL);
     beat->call->epoch = STI_MEMBER_LEAVES;
@@ -352,6 +391,7 @@ int group_heartbeat(struct group_shard *shard, struct consumer_group *group,
 {
     static const struct sti_group_heartbeat unchanged = {.struct_size = sizeof unchanged};
     struct beat beat = {.shard = shard, .group = group, .call = call, .fields = call->heartbeat};
+
     beat.view = (struct sti_group_poll){.struct_size = sizeof beat.view,
                                         .request = call->request,
                                         .group = call->group,
@@ -360,19 +400,23 @@ int group_heartbeat(struct group_shard *shard, struct consumer_group *group,
                                         .topics = call->topics,
                                         .topic_count = call->topic_count,
                                         .heartbeat = call->heartbeat};
+
     /* A pause is not charged, so it changes nothing else. */
     if (call->member_epoch == STI_MEMBER_PAUSES) {
         beat.fields = &unchanged;
         beat.view.topics = NULL;
     }
+
     int rc = classic_check(&beat, err);
     if (rc == STI_OK) {
         rc = call->member_epoch == 0 ? joiner_find(&beat, err) : member_find(&beat, err);
     }
+
     if (rc == STI_OK && call->member_epoch == STI_MEMBER_LEAVES) {
         leave(&beat);
         return STI_OK;
     }
+
     if (rc == STI_OK) {
         rc = assignor_find(&beat, err);
     }
@@ -382,10 +426,12 @@ int group_heartbeat(struct group_shard *shard, struct consumer_group *group,
     if (rc == STI_OK) {
         rc = view_run(&beat, *times, new_id, payer, err);
     }
+
     if (rc == STI_OK) {
         search_again(&beat, times->now_us);
         respond(&beat, times->now_us);
     }
+
     free((void *)beat.topics);
     free(beat.regex);
     return rc;

@@ -13,6 +13,7 @@ static bool is_below_total(struct resource_pool *pool)
     if (fits) {
         pool_give(nobody, 1);
     }
+
     pool_close(nobody);
     return fits;
 }
@@ -49,12 +50,14 @@ static int replay(struct coordinator_shard *base, const struct sti_batch_header 
 static void unload(struct coordinator_shard *base, int32_t leader, const struct sti_err *err)
 {
     struct group_shard *shard = group_shard_of(base);
+
     overdraft_end(shard);
     GROUP_FOR_EACH (group, &shard->groups) {
         for (uint32_t k = 0; k < group->member_count; k++) {
             shard->kinds[group->kind]->fail_member(shard, group->members[k], leader, err);
         }
     }
+
     group_fail_commits(shard, err->code, leader, err);
     group_queue_stores_expire(shard, GROUP_NEVER);
     group_txn_clear(shard);
@@ -80,9 +83,11 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
     struct group_shard *shard = group_shard_of(base);
     uint64_t now = sti_now_us(shard->broker->host);
     struct sti_err end_err;
+
     if (status == STI_OK && (status = group_read_end(&shard->groups, &end_err)) != STI_OK) {
         err = &end_err;
     }
+
     overdraft_end(shard);
     if (status == STI_E_THROTTLED) { /* see load_has_room; the timer starts it again */
         group_txn_clear(shard);
@@ -90,12 +95,14 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
         coordinator_schedule(base, now + STATE_TOPIC_WAIT_US);
         return false;
     }
+
     if (status != STI_OK) {
         sti_log(shard->broker->host, STI_LOG_ERROR, "groups_not_loaded", err->msg,
                 STI_F_INT("partition", base->index), STI_F_STR("code", sti_status_name(status)));
         coordinator_reload(base, GROUP_TICK_US);
         return false;
     }
+
     shard->evict_end = 0;
     GROUP_FOR_EACH (group, &shard->groups) {
         /* The last members may have read any of the topics. */
@@ -104,6 +111,7 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
         }
         shard->kinds[group->kind]->loaded(group, now);
     }
+
     if (shard->groups.by_name.count > 0) {
         sti_log(shard->broker->host, STI_LOG_INFO, "groups_loaded",
                 "this node now coordinates these groups", STI_F_INT("partition", base->index),
@@ -113,6 +121,7 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
                 STI_F_UINT("ms", (now - base->replay.started_us) / 1000));
         coordinator_schedule(base, now);
     }
+
     return true;
 }
 
@@ -128,6 +137,7 @@ static void check(struct coordinator_shard *base)
     if (atomic_exchange(&shard->cancels, false)) {
         group_end_cancelled_polls(shard);
     }
+
     coordinator_schedule(base, sti_now_us(shard->broker->host) + GROUP_TICK_US);
     if (base->state == COORDINATOR_SERVING) {
         group_txn_settle(shard, false);
@@ -137,6 +147,7 @@ static void check(struct coordinator_shard *base)
 static void init(struct coordinator_shard *base)
 {
     struct group_shard *shard = group_shard_of(base);
+
     shard->broker = base->coordinator->broker;
     shard->kinds = kinds;
     shard->run_refresh = group_run_refresh;
@@ -147,8 +158,10 @@ static void init(struct coordinator_shard *base)
 static void fini(struct coordinator_shard *base)
 {
     struct group_shard *shard = group_shard_of(base);
+
     group_clear(&shard->groups);
     group_lags_clear(shard);
+
     for (int i = 0; i < GROUP_VIEWS; i++) {
         free(shard->views[i].names.data);
     }

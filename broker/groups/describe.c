@@ -37,6 +37,7 @@ static struct sti_group_info info_of(const struct group_shard *shard,
                                   .member_waits = group->waiter_logged_us != 0 &&
                                                   now_us < group->waiter_logged_us +
                                                                2 * (uint64_t)GROUP_WAITER_LOG_US};
+
     shard->kinds[group->kind]->describe(group, &info);
     info.state = group->member_count == 0 ? STI_GROUP_EMPTY : info.state;
     return info;
@@ -61,12 +62,14 @@ static void wait_add(struct causes *causes, int32_t kind, struct broker_open_tra
     if (open.age_ms < WAIT_MIN_MS) {
         return;
     }
+
     for (uint32_t i = 0; i < causes->count; i++) {
         if (causes->waits[i].producer_id == open.producer_id && causes->waits[i].kind == kind) {
             causes->waits[i].partition_count++;
             return;
         }
     }
+
     if (causes->count < WAITS_MAX) {
         struct sti_group_wait *wait = &causes->waits[causes->count];
         *wait = (struct sti_group_wait){.struct_size = sizeof *wait,
@@ -97,6 +100,7 @@ static void causes_fill(const struct group_offset_query *query, const struct con
             }
         }
     }
+
     const struct group_churn *churn = &group->churn;
     causes->rebalances = (struct sti_group_rebalances){
         .struct_size = sizeof causes->rebalances,
@@ -141,6 +145,7 @@ static void subscriptions_fill(struct broker *broker, const struct sti_request *
             infos[i].topic_count = infos[i - 1].topic_count;
             continue;
         }
+
         infos[i].topics = names;
         for (uint32_t t = 0; t < s->topic_count - (infos[i].regex != NULL); t++) {
             if (broker_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
@@ -185,6 +190,7 @@ static uint32_t rows_fill(const struct group_offset_query *query,
         if (p == NULL) {
             continue;
         }
+
         struct sti_group_row *row = &rows[count];
         *row = (struct sti_group_row){
             .struct_size = sizeof *row,
@@ -207,12 +213,15 @@ static uint32_t rows_fill(const struct group_offset_query *query,
             .member_index = p->assignee == NULL ? -1 : (int32_t)p->assignee->index,
             .target_index = p->target == NULL ? -1 : (int32_t)p->target->index};
         memcpy(row->topic_id, from->topic_id, sizeof row->topic_id);
+
         if (kind->describe_offset != NULL) {
             kind->describe_offset(p, row);
         }
+
         row->lag_records = partition_lag(kind, p, row);
         pointers[count++] = row;
     }
+
     return count;
 }
 
@@ -237,21 +246,26 @@ static void describe_resolved(struct group_offset_query *query)
     struct sti_err err;
     int32_t leader;
     int rc = coordinator_check_serving(&shard->base, &leader, &err);
+
     const struct consumer_group *group =
         rc == STI_OK ? group_find(&shard->groups, call->group) : NULL;
     if (rc == STI_OK && group == NULL) {
         rc = sti_err_set(&err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
+
     uint32_t members = group == NULL ? 0 : group->member_count;
     struct sti_group_row *rows = calloc(query->count + 1u, sizeof *rows + sizeof(void *));
     struct sti_group_member *infos = calloc(members + 1u, sizeof *infos + sizeof(void *));
+
     const char **names = calloc(subscribed_count(group) + 1, sizeof *names);
     if (rc == STI_OK && (rows == NULL || infos == NULL || names == NULL)) {
         rc = sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
     }
+
     if (group != NULL && rows != NULL && infos != NULL && names != NULL) {
         const struct sti_group_row **row_ptrs = (void *)(rows + query->count + 1);
         const struct sti_group_member **member_ptrs = (void *)(infos + members + 1);
+
         for (uint32_t i = 0; i < members; i++) {
             const struct group_member *member = group->members[i];
             infos[i] = (struct sti_group_member){.struct_size = sizeof *infos,
@@ -262,6 +276,7 @@ static void describe_resolved(struct group_offset_query *query)
             shard->kinds[group->kind]->describe_member(group, member, &infos[i]);
             member_ptrs[i] = &infos[i];
         }
+
         subscriptions_fill(shard->broker, call->request, group, infos, names);
         uint64_t now_us = sti_now_us(shard->broker->host);
         struct sti_group_info info = info_of(shard, group, now_us);
@@ -278,6 +293,7 @@ static void describe_resolved(struct group_offset_query *query)
         void *assignments =
             is_queue ? group_queue_describe_assignments(shard, group, &info, infos) : NULL;
         const struct sti_group_info *const groups[] = {&info};
+
         if (is_queue && assignments == NULL) {
             group_call_end(call, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), -1, &err);
         } else {
@@ -289,6 +305,7 @@ static void describe_resolved(struct group_offset_query *query)
     } else {
         group_call_end(call, rc, leader, &err);
     }
+
     free(rows);
     free(infos);
     free((void *)names);
@@ -300,6 +317,7 @@ void group_describe(struct group_shard *shard, struct sti_group_call *call)
     const struct consumer_group *group = group_find(&shard->groups, call->group);
     struct sti_err err;
     size_t rows = 0, text = 0;
+
     /* Kafka's description of a classic group has no rows, so it need not wait for leaders. */
     bool with_rows =
         group != NULL && (group->kind != GROUP_CLASSIC || (call->flags & STI_GROUP_KAFKA) == 0);
@@ -307,18 +325,22 @@ void group_describe(struct group_shard *shard, struct sti_group_call *call)
         rows += (size_t)group->topics[t]->count;
         text += strlen(group->topics[t]->name) + 1;
     }
+
     struct group_offset_query *query = NULL;
     int rc = group_query_for(shard, call, rows, text, describe_resolved, &query, &err);
+
     if (query == NULL) {
         group_call_end(call, rc, -1, &err);
         return;
     }
+
     for (uint32_t t = 0; with_rows && t < group->topic_count; t++) {
         const struct group_topic *topic = group->topics[t];
         if (!broker_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
                                   topic->name)) {
             continue;
         }
+
         const char *name = group_query_text(query, topic->name);
         for (int32_t i = 0; i < topic->count; i++) {
             const struct group_partition *p = &topic->partitions[i];
@@ -330,6 +352,7 @@ void group_describe(struct group_shard *shard, struct sti_group_call *call)
             group_query_add(query, name, topic->id, i, from)->with_time = p->offset >= 0;
         }
     }
+
     group_query_send(query);
 }
 
@@ -360,26 +383,33 @@ static void list_end(struct sti_task *task)
     struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
     struct sti_group_call *call = list->call;
     struct quota_timer timer;
+
     quota_timer_start(&timer, &list->broker->limits->quota, call->request);
     const struct sti_group_info **pointers = calloc(list->count + 1u, sizeof(*pointers));
+
     if (list->count > 0) {
         qsort(list->groups, list->count, sizeof *list->groups, by_name);
     }
+
     for (uint32_t i = 0; pointers != NULL && i < list->count; i++) {
         pointers[i] = &list->groups[i];
     }
+
     if (pointers == NULL) {
         list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE, "out of memory");
     }
+
     call->groups = pointers;
     call->group_count = list->status == STI_OK ? list->count : 0;
     int32_t next = list->status == STI_OK
                        ? state_topic_next_node(&list->broker->groups->coordinator.topic)
                        : -1;
     group_call_end(call, list->status, next, &list->err);
+
     for (uint32_t i = 0; i < list->count; i++) {
         free((void *)(uintptr_t)list->groups[i].name);
     }
+
     free((void *)pointers);
     free(list->groups);
     group_charge_end(&list->charge);
@@ -398,6 +428,7 @@ static bool lag_fill(const struct listing *list, const struct consumer_group *gr
     const struct sti_group_call *call = list->call;
     const char *only = call->row_count > 0 ? call->rows[0]->topic : NULL;
     bool listed = only == NULL;
+
     info->lag_records = info->lag_ms = -1;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         const struct group_topic *topic = group->topics[t];
@@ -406,12 +437,14 @@ static bool lag_fill(const struct listing *list, const struct consumer_group *gr
                                   topic->name)) {
             continue;
         }
+
         listed = true;
         if (topic->lag.known) {
             info->lag_records = MAX(info->lag_records, 0) + topic->lag.records;
             info->lag_ms = MAX(info->lag_ms, topic->lag.ms);
         }
     }
+
     return listed;
 }
 
@@ -421,10 +454,12 @@ static void list_add(struct listing *list, const struct consumer_group *group)
         (group->epoch == 0 && group->topic_count == 0 && group->kind == GROUP_SERVER_DRIVEN)) {
         return;
     }
+
     struct sti_group_info info = info_of(list->shard, group, sti_now_us(list->broker->host));
     if ((list->call->flags & STI_GROUP_WITH_LAG) != 0 && !lag_fill(list, group, &info)) {
         return;
     }
+
     if (list->count == list->capacity) {
         uint32_t capacity = list->capacity * 2 + 16;
         struct sti_group_info *grown = realloc(list->groups, capacity * sizeof *grown);
@@ -433,12 +468,14 @@ static void list_add(struct listing *list, const struct consumer_group *group)
             list->capacity = capacity;
         }
     }
+
     size_t name_len = strlen(info.name) + 1, type_len = strlen(info.protocol_type) + 1;
     char *name = list->count < list->capacity ? malloc(name_len + type_len) : NULL;
     if (name == NULL) {
         list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE, "out of memory");
         return;
     }
+
     info.name = memcpy(name, info.name, name_len);
     info.protocol_type = memcpy(name + name_len, info.protocol_type, type_len);
     info.protocol = "";
@@ -454,6 +491,7 @@ static void list_visit(struct listing *list, const struct consumer_group *group,
                               STI_RESOURCE_GROUP, group->name)) {
         return;
     }
+
     list_add(list, group);
     if (names != NULL) {
         size_t len = strlen(group->name) + 1;
@@ -470,19 +508,23 @@ static struct group_view *view_of(struct group_shard *shard, const struct sti_re
         broker_managed_auth(shard->broker) == NULL) {
         return NULL;
     }
+
     uint64_t version = group_rules_version(shard->broker);
     uint64_t now = sti_now_us(shard->broker->host);
     struct group_view *view = shard->views;
+
     bool found = false;
     for (int i = 0; !found && i < GROUP_VIEWS; i++) {
         found = strcmp(shard->views[i].principal, request->principal) == 0;
         view = found || shard->views[i].due_us < view->due_us ? &shard->views[i] : view;
     }
+
     if (!found || view->version != version || view->due_us <= now) {
         free(view->names.data);
         *view = (struct group_view){.version = version, .due_us = now + VIEW_US};
         (void)snprintf(view->principal, sizeof view->principal, "%s", request->principal);
     }
+
     return view;
 }
 
@@ -493,6 +535,7 @@ static void list_shard(struct listing *list, struct group_shard *shard)
     struct group_view *view = view_of(shard, list->call->request);
     struct buffer names = {.len = 0};
     uint64_t checked = view == NULL ? 0 : view->serial;
+
     for (size_t at = 0; view != NULL && at < view->names.len;) {
         const char *name = (const char *)view->names.data + at;
         const struct consumer_group *group = group_find(table, name);
@@ -501,12 +544,14 @@ static void list_shard(struct listing *list, struct group_shard *shard)
         }
         at += strlen(name) + 1;
     }
+
     for (struct consumer_group *group =
              LIST_OBJECT(list_last(&table->all), struct consumer_group, node);
          group != NULL && group->serial > checked;
          group = LIST_OBJECT(list_prev(&table->all, &group->node), struct consumer_group, node)) {
         list_visit(list, group, view == NULL ? NULL : &names);
     }
+
     if (view != NULL) {
         free(view->names.data);
         view->names = names;
@@ -530,16 +575,19 @@ static void listing_next(struct listing *list)
 {
     struct broker_groups *groups = list->broker->groups;
     struct group_shard *shard = NULL;
+
     pthread_mutex_lock(&groups->coordinator.mu);
     while (list->status == STI_OK && !groups->coordinator.stopping && shard == NULL &&
            list->next < BROKER_OFFSETS_PARTITIONS_MAX) {
         shard = group_shard_of(groups->coordinator.shards[list->next++]);
     }
+
     list->shard = shard;
     if (shard != NULL) { /* after the post, the other strand owns the listing */
         state_topic_enqueue(&shard->base.calls, list->call->request, &list->turn.task);
     }
     pthread_mutex_unlock(&groups->coordinator.mu);
+
     if (shard == NULL) { /* the calls of the last shard must not wait for the response */
         list->turn.task.run = list_end;
         fair_queue_enter(&list->broker->fair_queues.cpu, &list->turn);
@@ -550,11 +598,13 @@ static void list_run(struct sti_task *task)
 {
     struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
     struct group_shard *shard = list->shard;
+
     state_topic_measure(&shard->base.calls, list->call->request);
     if (shard->base.state == COORDINATOR_LOADING) {
         list->status = sti_err_set(&list->err, STI_E_UNAVAILABLE,
                                    "some groups are still being loaded; try again");
     }
+
     if (shard->base.state == COORDINATOR_SERVING) {
         uint32_t before = list->count;
         list_shard(list, shard);
@@ -562,6 +612,7 @@ static void list_run(struct sti_task *task)
             list->status = list_charge(list);
         }
     }
+
     listing_next(list);
 }
 
@@ -569,10 +620,12 @@ static void list_begin(struct sti_task *task)
 {
     struct listing *list = STI_CONTAINER_OF(task, struct listing, turn.task);
     struct sti_group_call *call = list->call;
+
     int rc = broker_request_check_alive(list->broker, call->request);
     if (rc != STI_OK) {
         list->status = sti_err_set(&list->err, rc, "the listing waited too long");
     }
+
     list->turn.task.run = list_run;
     listing_next(list);
 }
@@ -586,14 +639,17 @@ void group_list(struct broker *broker, struct sti_group_call *call)
         group_call_end(call, STI_E_UNAVAILABLE, -1, &err);
         return;
     }
+
     list->broker = broker;
     list->call = call;
+
     int rc = list_charge(list);
     if (rc != STI_OK) {
         group_call_end(call, rc, -1, &list->err);
         free(list);
         return;
     }
+
     list->turn =
         (struct fair_task){.task.run = list_begin, .client_key = client_key_of(call->request)};
     sti_work_begin(broker->groups->coordinator.pending);

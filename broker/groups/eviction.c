@@ -9,6 +9,7 @@ bool group_may_evict(struct group_shard *shard, uint32_t *removed)
         coordinator_schedule(&shard->base, sti_now_us(shard->broker->host));
         return false;
     }
+
     ++*removed;
     return true;
 }
@@ -19,6 +20,7 @@ void group_evict(struct group_shard *shard, struct consumer_group *group,
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     const struct sti_request request = group_member_request(member);
     struct sti_err err;
+
     sti_log(shard->broker->host, reason == NULL ? STI_LOG_INFO : STI_LOG_WARN,
             reason == NULL ? "group_member_left" : "group_member_removed",
             reason == NULL ? "a member has left its group" : reason,
@@ -30,11 +32,14 @@ void group_evict(struct group_shard *shard, struct consumer_group *group,
     sti_err_set(&err, STI_E_UNKNOWN_MEMBER, "group %s: %s", group->name,
                 reason == NULL ? "the member has left" : reason);
     shard->kinds[group->kind]->fail_member(shard, member, -1, &err);
+
     if (reason != NULL) {
         group_set_cause(group, &request);
     }
+
     shard->steps += group_scan_steps(group);
     shard->kinds[group->kind]->remove_member(group, member, sti_now_us(shard->broker->host));
+
     if (group->member_count == 0) {
         group->active_ms = broker_clock_stamp(shard->broker);
     }
@@ -51,9 +56,11 @@ int group_change_protocol(struct group_shard *shard, struct consumer_group *grou
         group_evict(shard, group, former, NULL);
         coordinator_schedule(&shard->base, sti_now_us(shard->broker->host));
     }
+
     if (group->member_count == 0) {
         return STI_OK;
     }
+
     const char *protocol = group->classic != NULL ? "classic" : "consumer";
     uint64_t now_us = sti_now_us(shard->broker->host);
     if (group->waiter_logged_us == 0 || now_us >= group->waiter_logged_us + GROUP_WAITER_LOG_US) {
@@ -65,6 +72,7 @@ int group_change_protocol(struct group_shard *shard, struct consumer_group *grou
             STI_F_UINT("members", group->member_count), STI_F_STR("client_id", request->client_id),
             STI_F_STR("peer", request->peer));
     }
+
     return sti_err_set(err, STI_E_UNAVAILABLE,
                        "group %.80s still has members with group.protocol=%s; try again",
                        group->name, protocol);
@@ -74,10 +82,12 @@ void group_evict_denied(struct group_shard *shard, struct consumer_group *group)
 {
     struct broker *broker = shard->broker;
     const struct pool_account *allowed = NULL;
+
     /* Only rules that the cluster manages are known to depend on the principal alone. */
     if (broker_managed_auth(broker) == NULL || broker_node_check_serving(broker, NULL) != STI_OK) {
         return;
     }
+
     for (uint32_t i = 0, removed = 0; i < group->member_count; i++) {
         struct group_member *member = group->members[i];
         if (group_has_old_rules(broker, member)) {
@@ -86,15 +96,18 @@ void group_evict_denied(struct group_shard *shard, struct consumer_group *group)
         if (member->charge.account == allowed || group_charged_client(&member->charge)[0] == '\0') {
             continue;
         }
+
         const struct sti_request request = group_member_request(member);
         if (broker_is_authorized(broker, &request, STI_OP_READ, STI_RESOURCE_GROUP, group->name)) {
             allowed = member->charge.account;
             continue;
         }
+
         if (!group_may_evict(shard, &removed)) {
             shard->denied_left = true;
             return;
         }
+
         if (member->poll != NULL) {
             struct sti_err err;
             sti_err_set(&err, STI_E_PERMISSION_DENIED,
@@ -102,6 +115,7 @@ void group_evict_denied(struct group_shard *shard, struct consumer_group *group)
                         group->name);
             group_poll_end(shard, member, STI_E_PERMISSION_DENIED, &err);
         }
+
         group_evict(shard, group, member, "the user was deleted, or may no longer read the group");
         i--;
     }

@@ -11,6 +11,7 @@ bool broker_groups_init(struct broker *broker, const void *options)
 {
     const struct broker_groups_conf *conf = options;
     struct broker_groups *groups = broker->groups;
+
     groups->conf = conf;
     groups->broker = broker;
     pool_init_shared(
@@ -44,13 +45,16 @@ bool broker_groups_init(struct broker *broker, const void *options)
 void broker_groups_fini(struct broker *broker)
 {
     struct broker_groups *groups = broker->groups;
+
     coordinator_fini(&groups->coordinator);
     sti_work_free(groups->entering);
     pool_fini(&groups->state);
+
     for (struct group_assignors *set = groups->assignors, *older; set != NULL; set = older) {
         older = set->older;
         free(set);
     }
+
     pool_fini(&groups->queries);
     pool_fini(&groups->lookups);
     fair_queue_fini(&groups->listing);
@@ -81,6 +85,7 @@ int broker_groups_bind(struct broker *broker, const char *name, struct sti_err *
     const struct sti_host *host = broker->host;
     struct group_assignors found = {.older = broker->groups->assignors};
     struct sti_binding chosen;
+
     int rc = host->bind(host->ctx, STI_ASSIGNMENT_ID, name, STI_ASSIGNMENT_MAJOR, 0, &chosen, err);
     if (rc == STI_OK) {
         assignor_add(&found, &chosen); /* it is preferred */
@@ -89,14 +94,17 @@ int broker_groups_bind(struct broker *broker, const char *name, struct sti_err *
     } else if (rc != STI_E_NOT_FOUND || name != NULL) {
         return rc;
     }
+
     sti_err_clear(err); /* without a plugin, polls fail with STI_E_UNSUPPORTED */
     if (found.older != NULL && memcmp(found.of, found.older->of, sizeof found.of) == 0) {
         return STI_OK;
     }
+
     struct group_assignors *set = malloc(sizeof *set);
     if (set == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
     }
+
     *set = found;
     broker->groups->assignors = set;
     return STI_OK;
@@ -133,6 +141,7 @@ void broker_groups_on_marker(struct broker_partition *part, int64_t producer_id)
     if (strcmp(part->topic, BROKER_OFFSETS_TOPIC) != 0) {
         return;
     }
+
     pthread_mutex_lock(&groups->coordinator.mu);
     struct group_shard *shard =
         group_shard_of(coordinator_shard_get(&groups->coordinator, part->index));
@@ -156,6 +165,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
                     void *arg)
 {
     struct broker_groups *groups = STI_CONTAINER_OF(collector, struct broker_groups, collector);
+
     if (visitor->value != NULL) {
         pthread_mutex_lock(&groups->lags_mu);
         group_lags_export(groups, visitor, arg);
@@ -168,6 +178,7 @@ static void metrics_start(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
     struct broker_groups *groups = broker->groups;
+
     groups->rebalances = broker_metric(
         broker, STI_METRIC_COUNTER, "streamit_group_rebalances_total", NULL,
         "Rebalances: times that partitions of a consumer group were given to other members");
@@ -190,6 +201,7 @@ void broker_groups_start(struct broker *broker)
     pool_publish(&broker->groups->queries, broker->host);
     pool_publish(&broker->groups->lookups, broker->host);
     state_topic_start(&broker->groups->coordinator.topic);
+
     if (broker->clustered && broker->cluster->conf->controller_only) {
         broker_periodic_task_schedule(&broker->groups->polling, sti_now_us(broker->host));
     }

@@ -23,6 +23,7 @@ void group_classic_complete(struct broker *broker, struct sti_group_classic *cal
     pthread_mutex_lock(&broker->groups->coordinator.mu);
     group_classic_state(call)->shard = NULL;
     pthread_mutex_unlock(&broker->groups->coordinator.mu);
+
     call->status = status;
     if (status != STI_OK) {
         call->err = *err;
@@ -39,6 +40,7 @@ static void call_end(struct group_shard *shard, struct group_member *member, int
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct sti_group_classic *call = member->classic->call;
+
     member->classic->call = NULL;
     member->session_due_us = sti_now_us(shard->broker->host) + member->session_ms * UINT64_C(1000);
     coordinator_schedule(&shard->base, member->session_due_us);
@@ -62,11 +64,13 @@ static const struct sti_classic_entry *const *list_members(const struct consumer
     if (*entries == NULL) {
         return NULL;
     }
+
     const struct sti_classic_entry **pointers = (void *)(*entries + group->member_count + 1);
     for (uint32_t i = 0; i < group->member_count; i++) {
         const struct group_member *member = group->members[i];
         const struct sti_classic_entry *metadata =
             group_classic_metadata(member, group->classic->protocol);
+
         (*entries)[i] = (struct sti_classic_entry){.struct_size = sizeof **entries,
                                                    .len = metadata == NULL ? 0 : metadata->len,
                                                    .data = metadata == NULL ? NULL : metadata->data,
@@ -74,6 +78,7 @@ static const struct sti_classic_entry *const *list_members(const struct consumer
                                                    .instance_id = member->instance_id};
         pointers[i] = &(*entries)[i];
     }
+
     return pointers;
 }
 
@@ -88,6 +93,7 @@ static void send_generation(struct group_shard *shard, const struct consumer_gro
     struct sti_classic_entry *entries = NULL;
     struct sti_err err = {.code = STI_OK};
     char *former_id = member->classic->former_id;
+
     member->classic->former_id = NULL;
     *result =
         (struct sti_classic_result){.generation = classic->generation,
@@ -95,6 +101,7 @@ static void send_generation(struct group_shard *shard, const struct consumer_gro
                                     .leader = classic->leader == NULL ? "" : classic->leader->id,
                                     .protocol_type = classic->protocol_type,
                                     .protocol = classic->protocol};
+
     if (call->operation == STI_CLASSIC_SYNC) {
         result->assignment = member->classic->assignment;
         result->assignment_len = member->classic->assignment_len;
@@ -108,6 +115,7 @@ static void send_generation(struct group_shard *shard, const struct consumer_gro
             sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
         }
     }
+
     call_end(shard, member, err.code, &err);
     free(entries);
     free(former_id);
@@ -126,12 +134,14 @@ static void notify(struct group_shard *shard, struct consumer_group *group)
 {
     const struct group_classic *classic = group->classic;
     struct sti_err err;
+
     for (uint32_t i = 0; i < group->member_count; i++) {
         struct group_member *member = group->members[i];
         const struct sti_group_classic *call = member->classic->call;
         if (call == NULL) {
             continue;
         }
+
         bool syncs = call->operation == STI_CLASSIC_SYNC;
         if (syncs && (classic->phase == GROUP_JOINING || call->generation != classic->generation)) {
             sti_err_set(&err, STI_E_REBALANCE_IN_PROGRESS, "the group is rebalancing: join again");
@@ -164,13 +174,16 @@ void group_classic_advance(struct group_shard *shard, struct consumer_group *gro
             if (!group_may_evict(shard, &removed)) {
                 return;
             }
+
             group_evict(shard, group, group->members[i - 1],
                         "the member has not joined again within the rebalance timeout");
         }
+
         if (group->member_count > 0) {
             group_classic_next_generation(group, now);
         }
     }
+
     notify(shard, group);
     coordinator_schedule(&shard->base, phase_due(group->classic, now));
 }
@@ -183,6 +196,7 @@ static void restart_deadlines(struct consumer_group *group, uint64_t now)
         member->session_due_us = now + member->session_ms * UINT64_C(1000);
         longest_ms = MAX(longest_ms, MAX(member->session_ms, member->rebalance_ms));
     }
+
     if (group->classic->phase_due_us != GROUP_NEVER) {
         group->classic->phase_due_us = now + longest_ms * UINT64_C(1000);
     }
@@ -209,17 +223,21 @@ static uint64_t tick(struct group_shard *shard, struct consumer_group *group, ui
     struct group_classic *classic = group->classic;
     struct sti_err not_stored;
     uint64_t due = expire_pending(group, now);
+
     if (not_serving != NULL) {
         restart_deadlines(group, now);
     }
+
     bool sync_is_over = classic->phase != GROUP_JOINING && classic->phase_due_us <= now;
     if (sync_is_over) {
         classic->phase_due_us = GROUP_NEVER;
     }
+
     for (uint32_t i = group->member_count, removed = 0; i > 0; i--) {
         struct group_member *member = group->members[i - 1];
         bool waits = member->classic->call != NULL;
         uint64_t session_us = waits ? GROUP_NEVER : group_session_due(shard, member, now);
+
         if (waits && not_serving != NULL) {
             group_classic_fail(shard, member, -1, not_serving);
         } else if (waits && awaits_write(group, member) && classic->store_due_us <= now) {
@@ -235,6 +253,7 @@ static uint64_t tick(struct group_shard *shard, struct consumer_group *group, ui
             due = MIN(due, session_us);
         }
     }
+
     group_classic_advance(shard, group);
     return due;
 }
@@ -248,11 +267,13 @@ static void end_cancelled(struct group_shard *shard, struct consumer_group *grou
         if (call == NULL || !atomic_load(&group_classic_state(call)->cancelled)) {
             continue;
         }
+
         bool unreachable = call->member_id[0] == '\0' && member->instance_id[0] == '\0';
         if (unreachable && !group_may_evict(shard, &removed)) {
             atomic_store(&shard->cancels, true); /* the next tick continues */
             return;
         }
+
         call_end(shard, member, err->code, err);
         if (unreachable) {
             group_evict(shard, group, member, "the client has disconnected before it got its id");
@@ -272,11 +293,14 @@ static struct group_topic *read_topic(struct broker *broker, struct consumer_gro
                                       const struct catalog_image *image, struct cursor *in)
 {
     char name[GROUP_NAME_MAX + 1];
+
     get_name(in, name);
     struct pool_account *payer = member->charge.account;
+
     if (in->failed || name[0] == '\0') {
         return NULL;
     }
+
     bool allowed = broker_is_authorized(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC, name);
     const struct catalog_topic *catalog = allowed ? catalog_find(image, name) : NULL;
     struct group_topic *topic =
@@ -287,6 +311,7 @@ static struct group_topic *read_topic(struct broker *broker, struct consumer_gro
     if (topic == NULL && allowed) {
         group_names_add(&member->classic->missing, name);
     }
+
     return topic;
 }
 
@@ -313,6 +338,7 @@ static void note_member(struct group_shard *shard, struct consumer_group *group,
     uint64_t steps = 0;
     struct cursor in = metadata == NULL ? cursor_of_bytes(NULL, 0)
                                         : cursor_of_bytes(metadata->data, metadata->len);
+
     group_names_free(&member->classic->missing);
     for (int64_t t = read_count(broker, &in); t > 0 && !in.failed; t--, steps += TOPIC_STEPS) {
         struct group_topic *topic = read_topic(broker, group, member, &request, image, &in);
@@ -320,13 +346,16 @@ static void note_member(struct group_shard *shard, struct consumer_group *group,
             topic->subscribed = true;
         }
     }
+
     group_names_seal(&member->classic->missing, member->charge.account);
     group_spend(shard, &member->charge, steps + (metadata == NULL ? 0 : metadata->len - in.left));
     steps = member->classic->assignment_len;
+
     in = cursor_of_bytes(member->classic->assignment, member->classic->assignment_len);
     for (int64_t t = read_count(broker, &in); t > 0 && !in.failed; t--, steps += TOPIC_STEPS) {
         get_name(&in, name);
         struct group_topic *topic = group_find_topic(group, name);
+
         for (int64_t left = (int32_t)cursor_get32(&in); left > 0 && !in.failed; left--) {
             uint32_t i = cursor_get32(&in);
             if (!in.failed && topic != NULL && i < (uint32_t)topic->count) {
@@ -334,6 +363,7 @@ static void note_member(struct group_shard *shard, struct consumer_group *group,
             }
         }
     }
+
     group_spend(shard, &group->classic->charge, steps);
 }
 
@@ -343,11 +373,13 @@ static bool refresh(struct group_shard *shard, struct consumer_group *group,
 {
     struct group_classic *classic = group->classic;
     bool consumes = strcmp(classic->protocol_type, GROUP_CONSUMER_TYPE) == 0;
+
     *left = GROUP_REFRESH_DONE;
     if (classic->phase == GROUP_JOINING) {
         group->stale = false;
         return true;
     }
+
     for (uint32_t t = 0; classic->parsed_index == 0 && t < group->topic_count; t++) {
         struct group_topic *topic = group->topics[t];
         topic->subscribed = false;
@@ -355,10 +387,12 @@ static bool refresh(struct group_shard *shard, struct consumer_group *group,
             topic->partitions[i].assignee = topic->partitions[i].target = NULL;
         }
     }
+
     if (classic->parsed_index <= group->created_index) {
         classic->parsed_index = image->index + 1;
         classic->parsed_count = 0;
     }
+
     for (; consumes && classic->parsed_count < group->member_count; classic->parsed_count++) {
         struct group_member *member = group->members[classic->parsed_count];
         if (group_slice_is_over(shard)) {
@@ -367,6 +401,7 @@ static bool refresh(struct group_shard *shard, struct consumer_group *group,
         }
         note_member(shard, group, member, image);
     }
+
     group->stale = false;
     return true;
 }
@@ -386,6 +421,7 @@ static void describe_member(const struct consumer_group *group, const struct gro
 {
     const struct sti_classic_entry *metadata =
         group_classic_metadata(member, group->classic->protocol);
+
     info->epoch = group->classic->generation;
     if (metadata != NULL && group_classic_is_stable(group)) {
         info->metadata = metadata->data;

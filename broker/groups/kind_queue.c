@@ -153,6 +153,7 @@ list_partitions(const struct consumer_group *group, const struct group_subscript
     for (uint32_t t = 0; t < s->topic_count; t++) {
         const struct catalog_topic *catalog = catalog_find(image, s->topics[t]);
         const struct group_topic *topic = group_find_topic(group, s->topics[t]);
+
         if (strcmp(s->topics[t], config->dead_letter_topic) == 0) {
             a.has_dead_letters = true;
         } else if (catalog != NULL) {
@@ -162,6 +163,7 @@ list_partitions(const struct consumer_group *group, const struct group_subscript
             add_topic(&a, catalog, matched ? topic : NULL, rows);
         }
     }
+
     return a;
 }
 
@@ -256,6 +258,7 @@ static uint32_t interval_ms_of(const struct consumer_group *group,
                                const struct group_config *config, const struct assignment *a)
 {
     uint32_t interval_ms = UINT32_MAX;
+
     if (a->incomplete) {
         interval_ms = INTERVAL_SHORT_MS;
     } else if (a->divided) {
@@ -358,6 +361,7 @@ static void notify(struct group_shard *shard, struct consumer_group *group)
         if (member->poll == NULL || member->subscription == starting) {
             continue;
         }
+
         if (shard->steps > before && group_slice_is_over(shard)) {
             group_refresh_later(shard, group, "");
             return;
@@ -377,9 +381,11 @@ static int compare_names(const void *a, const void *b)
 static uint32_t sort_names(const struct sti_group_poll *call, const char **names)
 {
     uint32_t count = 0;
+
     for (uint32_t i = 0; i < call->topic_count; i++) {
         names[i] = call->topics[i];
     }
+
     qsort((void *)names, call->topic_count, sizeof *names, compare_names);
     for (uint32_t i = 0; i < call->topic_count; i++) {
         if (group_is_topic_name(names[i]) &&
@@ -400,18 +406,22 @@ static struct group_member *subscribe(struct group_shard *shard, struct consumer
         view->request == NULL ? &broker_internal_request : view->request;
     struct group_subscription *s = group_find_subscription(group, view->topics, view->topic_count);
     bool writes = s == NULL || !group->has_workers;
+
     /* One more worker with the same topics needs no refresh, which would visit all workers. */
     bool stale = group->stale || member != NULL || s == NULL || group_is_past(s);
+
     if (member != NULL && member->subscription == s) {
         return member;
     }
     if (group_admit_worker(shard, group, member, view, writes, payer, err) != STI_OK) {
         return NULL;
     }
+
     group_make_queue(shard, group);
     if (member == NULL) {
         member = group_add_member(group, view->member_id, "", request->client_id, request->peer);
     }
+
     s = member == NULL ? NULL
                        : group_subscribe(group, member, view->topics, view->topic_count, payer);
     if (s == NULL) {
@@ -421,11 +431,13 @@ static struct group_member *subscribe(struct group_shard *shard, struct consumer
         sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
         return NULL;
     }
+
     if (writes) {
         group->has_workers = true;
         group->past_epoch = group_raise_epoch(group);
         group_set_cause(group, request);
     }
+
     group->stale = stale;
     member->polled = true;
     member->awaited_epoch = group->epoch;
@@ -443,6 +455,7 @@ static struct group_member *set_topics(struct group_shard *shard, struct consume
         sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
         return NULL;
     }
+
     struct sti_group_poll view = {.request = call->request,
                                   .member_id = id,
                                   .topics = names,
@@ -467,9 +480,11 @@ static int heartbeat_check(const struct consumer_group *group, const struct grou
                            "member %.80s does not have epoch %d: join again", member->id,
                            call->member_epoch);
     }
+
     if (group->deleting_offsets) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the offsets are being deleted; try again");
     }
+
     for (uint32_t i = 0; call->member_epoch >= 0 && i < call->topic_count; i++) {
         if (call->topics[i][0] != '\0' && strcmp(call->topics[i], config->dead_letter_topic) == 0) {
             return sti_err_set(
@@ -478,6 +493,7 @@ static int heartbeat_check(const struct consumer_group *group, const struct grou
                 group->name, call->topics[i]);
         }
     }
+
     return STI_OK;
 }
 
@@ -489,10 +505,12 @@ static void respond(struct group_shard *shard, struct consumer_group *group,
     if (member->poll != NULL) {
         group_poll_end(shard, member, STI_OK, NULL);
     }
+
     member->poll = call;
     member->poll_due_us = group_response_due(call->request, now, WAIT_US);
     member->session_due_us = member->poll_due_us + member->session_ms * UINT64_C(1000);
     const struct assignment a = try_respond(shard, group, member);
+
     group->stale = group->stale || a.unmatched || (a.incomplete && group->moving == 0);
     if (group->stale || group->epoch != group->stored_epoch) {
         group_mark_dirty(shard, group);
@@ -505,22 +523,27 @@ int group_queue_heartbeat(struct group_shard *shard, struct consumer_group *grou
                           struct pool_account *payer, struct sti_err *err)
 {
     struct group_member *named = group_find_member(group, call->member_id);
+
     /* Another client has not been authorized for the topics of that worker. */
     struct group_member *member = named != NULL && named->charge.account == payer ? named : NULL;
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
     uint64_t index = image->index;
     struct group_config config;
+
     group_config_get(image, group->name, &config);
     int rc = heartbeat_check(group, member, call, &config, err);
     catalog_unref(image);
+
     if (rc != STI_OK) {
         return rc;
     }
+
     if (named != NULL && (member == NULL || call->member_epoch == STI_MEMBER_LEAVES)) {
         group_set_cause(group, call->request);
         group_evict(shard, group, named,
                     member == NULL ? "another client has joined with its id" : NULL);
     }
+
     if (call->member_epoch == STI_MEMBER_LEAVES) {
         call->epoch = STI_MEMBER_LEAVES;
         call->member = call->member_id;
@@ -528,6 +551,7 @@ int group_queue_heartbeat(struct group_shard *shard, struct consumer_group *grou
         group_poll_complete(shard->broker, call, STI_OK, NULL);
         return STI_OK;
     }
+
     if (call->member_epoch == 0 || call->topics != NULL) {
         member = set_topics(shard, group, member, call,
                             call->member_id[0] == '\0' ? new_id : call->member_id, payer, err);
@@ -538,9 +562,11 @@ int group_queue_heartbeat(struct group_shard *shard, struct consumer_group *grou
     if (member->subscription->since_index == 0) {
         member->subscription->since_index = index;
     }
+
     if (call->heartbeat->rack != NULL) {
         group_set_rack(member, call->heartbeat->rack);
     }
+
     member->session_ms = config.session_timeout_ms;
     respond(shard, group, member, call);
     return STI_OK;
@@ -564,6 +590,7 @@ static uint64_t tick(struct group_shard *shard, struct consumer_group *group, ui
         group->active_ms = broker_clock_stamp(shard->broker);
         group_mark_dirty(shard, group);
     }
+
     for (uint32_t i = 0; not_serving == NULL && i < group->member_count; i++) {
         if (group->members[i]->poll != NULL && group->members[i]->poll_due_us <= now) {
             (void)try_respond(shard, group, group->members[i]);
@@ -578,22 +605,27 @@ static bool refresh(struct group_shard *shard, struct consumer_group *group,
     struct sti_group_start start = {.timestamp_ms = STI_OFFSET_LATEST, .offset = -1};
     struct group_config config;
     int64_t now_ms = sti_now_ms(shard->broker->host);
+
     if (!group_match_members(shard, group, image, true)) {
         *left = GROUP_REFRESH_UNFINISHED;
         return false;
     }
+
     group_config_get(image, group->name, &config);
     if (config.offset_reset == GROUP_RESET_EARLIEST) {
         start.timestamp_ms = STI_OFFSET_EARLIEST;
     } else if (config.offset_reset == GROUP_RESET_BY_DURATION) {
         start.timestamp_ms = MAX(now_ms - config.offset_reset_ms, 0);
     }
+
     for (uint32_t i = 0; i < group->member_count; i++) {
         group->members[i]->start = start;
     }
+
     group_mark_subscribed(group);
     group->stale = false;
     *left = group_init_offsets(shard, group, image);
+
     for (uint32_t t = 0; t < group->topic_count; t++) {
         struct group_topic *topic = group->topics[t];
         if (!topic->subscribed || topic->ready) {
@@ -602,6 +634,7 @@ static bool refresh(struct group_shard *shard, struct consumer_group *group,
             topic->joined_ms = now_ms;
         }
     }
+
     return true;
 }
 
@@ -609,12 +642,14 @@ static bool refresh(struct group_shard *shard, struct consumer_group *group,
 static void reconcile(struct consumer_group *group, uint64_t now)
 {
     (void)now;
+
     group->moving = 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; group->topics[t]->subscribed && i < group->topics[t]->count; i++) {
             group->moving += group->topics[t]->partitions[i].offset < 0;
         }
     }
+
     if (group->has_workers && group->member_count == 0 && group->rejoin_us == 0) {
         group->has_workers = false;
         (void)group_raise_epoch(group);
@@ -642,6 +677,7 @@ static void describe_offset(const struct group_partition *p, struct sti_group_ro
     row->offset = p->offset;
     row->metadata = NULL;
     row->metadata_len = 0;
+
     if (row->struct_size >= offsetof(struct sti_group_row, dead) + sizeof row->dead) {
         const struct group_queue_counts counts = group_queue_count(p, 0);
         row->delivered_end = counts.end;

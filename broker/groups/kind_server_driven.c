@@ -20,6 +20,7 @@ bool group_match_members(struct group_shard *shard, struct consumer_group *group
         int rc = with_settled || !is_settled(shard->broker, member)
                      ? group_match_topics(shard, group, member, image, &err)
                      : STI_OK;
+
         all = all && rc != STI_E_THROTTLED;
         if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_CONFIG && rc != STI_E_PERMISSION_DENIED) {
             continue;
@@ -30,12 +31,15 @@ bool group_match_members(struct group_shard *shard, struct consumer_group *group
         if (member->poll != NULL && group_is_heartbeat(member->poll)) {
             member->poll->heartbeat->topic_denied = rc == STI_E_PERMISSION_DENIED;
         }
+
         if (member->poll != NULL) {
             group_poll_end(shard, member, rc, &err);
         }
+
         group_evict(shard, group, member, err.msg);
         i--;
     }
+
     return all;
 }
 
@@ -48,6 +52,7 @@ static int plugin_assign(struct broker_groups *groups, struct consumer_group *gr
     enum group_assignor assignor = group_assignor_of(group);
     assignor = plugins[assignor].vtable != NULL ? assignor : GROUP_ASSIGNOR_DEFAULT;
     groups->wanted[assignor] = true;
+
     int rc =
         plugins[assignor].vtable != NULL ? group_assign(group, &plugins[assignor], err) : STI_OK;
     groups->assigning--;
@@ -60,14 +65,17 @@ static bool assign(struct group_shard *shard, struct consumer_group *group,
 {
     struct broker *broker = shard->broker;
     struct sti_err err;
+
     group->prepaid = false;
     group->assigned_epoch = group->epoch;
     group_mark_subscribed(group);
+
     bool failed = plugin_assign(broker->groups, group, &err) != STI_OK;
     if (failed) {
         sti_log(broker->host, STI_LOG_ERROR, "group_not_assigned", err.msg,
                 STI_F_STR("group", group->name));
     }
+
     /* A topic can have grown since a search that took several slices has found it. */
     for (uint32_t t = 0; t < group->topic_count && !group->stale; t++) {
         const struct group_topic *topic = group->topics[t];
@@ -75,6 +83,7 @@ static bool assign(struct group_shard *shard, struct consumer_group *group,
             topic->subscribed ? catalog_find(image, topic->name) : NULL;
         group->stale = catalog != NULL && topic->count < catalog->partition_count;
     }
+
     return !failed;
 }
 
@@ -87,6 +96,7 @@ static bool match_and_assign(struct group_shard *shard, struct consumer_group *g
     bool done = settled && group_match_members(shard, group, image, true);
     bool assigns = group->stale && (done || (settled && group->epoch != group->assigned_epoch));
     bool failed = assigns && !assign(shard, group, image);
+
     *left = done ? group_init_offsets(shard, group, image) : GROUP_REFRESH_UNFINISHED_TOPICS;
     if (!settled || failed) {
         *left = GROUP_REFRESH_UNFINISHED;
@@ -131,6 +141,7 @@ uint64_t group_polling_tick(struct group_shard *shard, struct consumer_group *gr
                 member->revoke_due_us = session + member->rebalance_ms * UINT64_C(1000);
             }
         }
+
         uint64_t session_us = group_session_due(shard, member, now);
         if (MIN(session_us, member->revoke_due_us) <= now && group_may_evict(shard, &removed)) {
             group_evict(
@@ -141,17 +152,21 @@ uint64_t group_polling_tick(struct group_shard *shard, struct consumer_group *gr
             i--;
             continue;
         }
+
         if (member->poll != NULL && member->poll_due_us <= now) {
             const struct sti_err *err =
                 not_serving != NULL ? not_serving : wait_error(shard, group, member->poll);
             group_poll_end(shard, member, err == NULL ? STI_OK : err->code, err);
         }
+
         due = MIN(due, session_us);
         due = MIN(due, member->revoke_due_us);
+
         if (member->poll != NULL) {
             due = MIN(due, member->poll_due_us);
         }
     }
+
     return due;
 }
 
@@ -159,6 +174,7 @@ void group_polling_end_cancelled(struct group_shard *shard, struct consumer_grou
                                  const struct sti_err *err)
 {
     uint64_t soon = sti_now_us(shard->broker->host) + GROUP_RECONNECT_US;
+
     for (uint32_t k = 0; k < group->member_count; k++) {
         struct group_member *member = group->members[k];
         if (member->poll == NULL || !atomic_load(&group_poll_state(member->poll)->cancelled)) {
@@ -181,6 +197,7 @@ static void notify(struct group_shard *shard, struct consumer_group *group)
         if (group->members[i]->poll == NULL) {
             continue;
         }
+
         if (shard->steps > before && group_slice_is_over(shard)) {
             group_refresh_later(shard, group, "");
             return;
@@ -211,6 +228,7 @@ static void describe(const struct consumer_group *group, struct sti_group_info *
                   : group->moving > 0 || group->stale ? STI_GROUP_REBALANCING
                                                       : STI_GROUP_STABLE;
     info->epoch = group->epoch;
+
     /* As in Kafka, a group that has only offsets counts as classic. */
     info->kind = group->epoch == 0 ? STI_GROUP_CLASSIC : STI_GROUP_SERVER_DRIVEN;
     info->protocol_type = info->protocol = "";

@@ -32,10 +32,12 @@ bool group_offset_check(const struct consumer_group *group, const struct catalog
                 : "the topic was deleted and created again: the request refers to the old one");
         return false;
     }
+
     if (row->partition < 0 || row->partition >= catalog->partition_count) {
         group_offset_fail(row, STI_E_UNKNOWN_PARTITION, "the topic has no such partition");
         return false;
     }
+
     memcpy(row->topic_id, catalog->id, sizeof catalog->id);
     const struct group_topic *topic = group == NULL ? NULL : group_find_topic(group, row->topic);
     if (topic != NULL && memcmp(topic->id, catalog->id, sizeof catalog->id) != 0) {
@@ -43,6 +45,7 @@ bool group_offset_check(const struct consumer_group *group, const struct catalog
                           "the topic has just been created again; try again");
         return false;
     }
+
     return true;
 }
 
@@ -51,6 +54,7 @@ static void row_fill(const struct group_kind *kind, struct sti_group_row *row,
                      const struct group_topic *topic, bool strict)
 {
     const struct group_partition *p = &topic->partitions[row->partition];
+
     memcpy(row->topic_id, topic->id, sizeof topic->id);
     if (strict && p->txn_pending > 0) {
         group_offset_clear_result(row);
@@ -58,10 +62,12 @@ static void row_fill(const struct group_kind *kind, struct sti_group_row *row,
                           "an open transaction has committed an offset; try again");
         return;
     }
+
     row->offset = p->offset;
     row->last_epoch = p->last_epoch;
     row->metadata = p->metadata;
     row->metadata_len = p->metadata_len;
+
     if (kind->describe_offset != NULL) {
         kind->describe_offset(p, row);
     }
@@ -93,6 +99,7 @@ int group_kafka_committer_check(const struct consumer_group *group,
     const struct group_member *member;
     const char *instance_id = call->instance_id == NULL ? "" : call->instance_id;
     bool in_txn = group_transaction_of(call) != NULL;
+
     *limited = NULL;
     if (call->member_epoch < 0 &&
         (group == NULL || group->member_count == 0 ||
@@ -102,12 +109,14 @@ int group_kafka_committer_check(const struct consumer_group *group,
     if (group == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
+
     if (group->classic != NULL) {
         int rc = group_classic_check_commit(group, call->member_id, instance_id, call->member_epoch,
                                             now_us, err);
         /* As in Kafka, the generation is enough in a transaction: that error ends a producer. */
         return in_txn && rc == STI_E_REBALANCE_IN_PROGRESS ? STI_OK : rc;
     }
+
     int rc = member_find(group, call, &member, err);
     if (member == NULL) {
         return rc;
@@ -115,6 +124,7 @@ int group_kafka_committer_check(const struct consumer_group *group,
     if (call->member_epoch > member->notified_epoch) {
         return stale_epoch(member, call->member_epoch, err);
     }
+
     /* With `dropped`, an offset could belong to a deleted topic that has the same name. */
     *limited = call->member_epoch < member->notified_epoch || member->dropped != 0 ? member : NULL;
     return STI_OK;
@@ -129,6 +139,7 @@ static int reader_check(const struct consumer_group *group, const struct sti_gro
         (call->member_id[0] == '\0' && call->member_epoch < 0)) {
         return STI_OK;
     }
+
     int rc = member_find(group, call, &member, err);
     return member != NULL && call->member_epoch != member->notified_epoch
                ? stale_epoch(member, call->member_epoch, err)
@@ -152,6 +163,7 @@ static void rows_find(const struct group_shard *shard, const struct consumer_gro
         struct sti_group_row *row = call->rows[i];
         const struct group_topic *topic =
             group == NULL ? NULL : group_find_topic(group, row->topic);
+
         group_offset_clear_result(row);
         if (row->status == STI_OK && topic != NULL && row->partition >= 0 &&
             row->partition < topic->count &&
@@ -173,10 +185,12 @@ static int send_all(const struct group_shard *shard, const struct consumer_group
     for (uint32_t t = 0; group != NULL && t < group->topic_count; t++) {
         max += (size_t)group->topics[t]->count;
     }
+
     struct sti_group_row *rows = calloc(max, sizeof *rows + sizeof(void *));
     if (rows == NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
+
     const struct sti_group_row **pointers = (void *)(rows + max);
     struct sti_group_info info = {
         .struct_size = sizeof info, .name = call->group, .rows = pointers};
@@ -196,6 +210,7 @@ static int send_all(const struct group_shard *shard, const struct consumer_group
             }
         }
     }
+
     const struct sti_group_info *const groups[] = {&info};
     call->groups = groups;
     call->group_count = 1;
@@ -213,11 +228,13 @@ static int repeats_check(const struct consumer_group *group, const struct sti_gr
     for (uint32_t i = 0; i < call->row_count; i++) {
         len += call->rows[i]->metadata_len;
     }
+
     for (uint32_t t = 0; len > max && t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             max += group->topics[t]->partitions[i].metadata_len;
         }
     }
+
     return len <= max ? STI_OK
                       : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                     "the request names partitions repeatedly");
@@ -231,6 +248,7 @@ int group_fetch_offsets(struct group_shard *shard, struct sti_group_call *call, 
     bool kafka = (call->flags & STI_GROUP_KAFKA) != 0;
     bool strict =
         !stable && (call->flags & (STI_GROUP_REQUIRE_STABLE | STI_GROUP_AWAIT_STABLE)) != 0;
+
     int rc = kafka ? reader_check(group, call, err) : STI_OK;
     if (rc == STI_OK && kafka && call->rows == NULL) {
         rc = send_all(shard, group, image, call, strict, err);
@@ -241,6 +259,7 @@ int group_fetch_offsets(struct group_shard *shard, struct sti_group_call *call, 
             group_call_end(call, STI_OK, -1, NULL);
         }
     }
+
     catalog_unref(image);
     return rc;
 }
@@ -266,6 +285,7 @@ static bool may_repeat_tombstones(const struct consumer_group *group,
             }
         }
     }
+
     return repeats;
 }
 
@@ -281,18 +301,22 @@ int group_delete_partitions(struct group_shard *shard, struct sti_group_call *ca
         return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has members: stop them first",
                            call->group);
     }
+
     int rc = group_admit_commit(shard, call, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
     size_t len = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
         group_offset_clear_result(row);
+
         if (row->status != STI_OK || !group_offset_check(group, image, row)) {
             continue;
         }
+
         const struct group_topic *topic = group_find_topic(group, row->topic);
         const struct group_partition *p =
             group_find_partition(group, row->topic, row->topic_id, row->partition);
@@ -306,6 +330,7 @@ int group_delete_partitions(struct group_shard *shard, struct sti_group_call *ca
             len += group_offset_len(group->name, row->topic);
         }
     }
+
     catalog_unref(image);
     if (may_repeat_tombstones(group, call)) {
         rc = group_quota_check(shard, call->request, &call->retry_after_ms, err);
@@ -313,5 +338,6 @@ int group_delete_partitions(struct group_shard *shard, struct sti_group_call *ca
     if (rc == STI_OK) {
         group_commit_offsets(shard, call, len);
     }
+
     return rc;
 }

@@ -23,6 +23,7 @@ int group_check_kind(const struct consumer_group *group, bool of_queue, int refu
         (group->kind == GROUP_SERVER_DRIVEN && group->member_count == 0 && group_is_empty(group))) {
         return STI_OK;
     }
+
     return sti_err_set(err, refusal, "group %.80s is a %s group, not a %s group: use another name",
                        group->name, of_queue ? "consumer" : "queue",
                        of_queue ? "queue" : "consumer");
@@ -52,6 +53,7 @@ uint64_t group_rejoin_left_us(struct group_shard *shard, const struct consumer_g
 {
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
     struct group_config config;
+
     group_config_get(image, group->name, &config);
     catalog_unref(image);
     uint64_t due_us = group->rejoin_us + config.session_timeout_ms * UINT64_C(1000);
@@ -68,6 +70,7 @@ static int check_no_workers(struct group_shard *shard, const struct consumer_gro
                            "killed counts until share.session.timeout.ms has passed",
                            group->name, group->member_count, group->member_count == 1 ? "" : "s");
     }
+
     if (group->rejoin_us != 0) {
         return sti_err_set(
             err, STI_E_UNAVAILABLE,
@@ -75,6 +78,7 @@ static int check_no_workers(struct group_shard *shard, const struct consumer_gro
             "that may still be running; try again in %u s",
             group->name, (unsigned)(group_rejoin_left_us(shard, group) / 1000000 + 1));
     }
+
     return STI_OK;
 }
 
@@ -89,10 +93,12 @@ int group_queue_check_call(struct group_shard *shard, const struct sti_group_cal
     bool needs_kind =
         of_queue || operation == STI_GROUP_COMMIT || operation == STI_GROUP_OFFSETS ||
         (operation == STI_GROUP_DELETE_OFFSETS && (call->flags & STI_GROUP_KAFKA) != 0);
+
     if (of_queue && group_transaction_of(call) != NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "a transaction cannot set the offsets of a queue group");
     }
+
     int rc = needs_kind ? group_check_kind(group, of_queue, STI_E_NOT_FOUND, err) : STI_OK;
     if (rc != STI_OK) {
         return rc;
@@ -100,6 +106,7 @@ int group_queue_check_call(struct group_shard *shard, const struct sti_group_cal
     if (group != NULL && group->kind == GROUP_QUEUE) {
         return sets || deletes ? check_no_workers(shard, group, err) : STI_OK;
     }
+
     if (of_queue && sets) {
         const struct catalog_image *image = catalog_get(shard->broker->catalog);
         rc = catalog_level_require(image, CATALOG_LEVEL_QUEUES, "queue groups", err);
@@ -107,6 +114,7 @@ int group_queue_check_call(struct group_shard *shard, const struct sti_group_cal
     } else if (of_queue && operation != STI_GROUP_OFFSETS) {
         rc = sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
+
     return rc;
 }
 
@@ -119,6 +127,7 @@ static void offsets_deleted(struct sti_group_call *tombstones)
     if (group != NULL) {
         group->deleting_offsets = false;
     }
+
     group_call_end(tombstones->user, tombstones->status, tombstones->leader_hint, &tombstones->err);
     free(tombstones);
 }
@@ -130,21 +139,26 @@ static int32_t mark_deleted(struct group_shard *shard, struct consumer_group *gr
 {
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
     int32_t count = 0;
+
     *len = 0;
     for (uint32_t t = 0; t < group->topic_count; t++) {
         group->topics[t]->matched = false;
     }
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
         if (row->status != STI_OK) {
             continue;
         }
+
         const struct catalog_topic *catalog = catalog_find(image, row->topic);
         struct group_topic *topic = group_find_topic(group, row->topic);
+
         if (catalog == NULL) {
             group_offset_fail(row, STI_E_UNKNOWN_TOPIC, "the topic does not exist");
             continue;
         }
+
         memcpy(row->topic_id, catalog->id, sizeof row->topic_id);
         if (topic == NULL || !group_has_offsets(topic)) {
             group_offset_fail(row, STI_E_NOT_FOUND, "the group has no offsets in the topic");
@@ -156,6 +170,7 @@ static int32_t mark_deleted(struct group_shard *shard, struct consumer_group *gr
             *len += (size_t)topic->count * group_offset_len(group->name, topic->name);
         }
     }
+
     catalog_unref(image);
     return count;
 }
@@ -166,17 +181,21 @@ int group_queue_delete_offsets(struct group_shard *shard, struct sti_group_call 
     static const uint8_t any[16];
     struct consumer_group *group = group_find(&shard->groups, call->group);
     size_t len;
+
     if (group == NULL || group->deleting) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
+
     if (group->deleting_offsets) { /* or each repeated call would queue all tombstones */
         return sti_err_set(err, STI_E_UNAVAILABLE, "the offsets are being deleted; try again");
     }
+
     struct sti_group_call *tombstones = group_internal_call(
         group->name, "", any, mark_deleted(shard, group, call, &len), 0, offsets_deleted);
     if (tombstones == NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
+
     for (uint32_t i = 0, at = 0; i < call->row_count; i++) {
         const char *name = call->rows[i]->topic;
         struct group_topic *topic =
@@ -184,6 +203,7 @@ int group_queue_delete_offsets(struct group_shard *shard, struct sti_group_call 
         if (topic == NULL || !topic->matched) {
             continue;
         }
+
         topic->matched = false;
         for (int32_t k = 0; k < topic->count; k++) {
             struct sti_group_row *row = tombstones->rows[at++];
@@ -191,12 +211,14 @@ int group_queue_delete_offsets(struct group_shard *shard, struct sti_group_call 
             row->partition = k;
             memcpy(row->topic_id, topic->id, sizeof row->topic_id);
         }
+
         sti_log(shard->broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_offsets_deleted",
                 "a client deletes the offsets of a queue group in a topic",
                 STI_F_STR("group", call->group), STI_F_STR("topic", name),
                 STI_F_STR("principal", call->request == NULL ? "" : call->request->principal),
                 STI_F_STR("peer", call->request == NULL ? "" : call->request->peer));
     }
+
     group->deleting_offsets = true;
     tombstones->user = call;
     tombstones->request = call->request;
@@ -232,10 +254,12 @@ void group_queue_drop(struct group_shard *shard, struct sti_group_call *call)
 {
     struct drop *drop = malloc(sizeof *drop);
     struct sti_err err;
+
     if (drop == NULL) {
         group_call_end(call, sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory"), -1, &err);
         return;
     }
+
     *drop = (struct drop){.call = call,
                           .broadcast = {.broker = shard->broker,
                                         .drop_group = call->group,

@@ -55,6 +55,7 @@ static int check_leader(const struct group_shard *shard, const struct catalog_pa
                   sti_now_us(shard->broker->host) < replay->started_us + CATCH_UP_US;
     int32_t stored = counts ? group_queue_header(p).leader_epoch : 0;
     int32_t newest = MAX(catalog->leader_epoch, stored);
+
     return leader_epoch >= newest
                ? STI_OK
                : sti_err_set(err, STI_E_STALE_EPOCH, "the partition has leader epoch %d, not %d",
@@ -71,6 +72,7 @@ static struct group_topic *topic_find(struct group_shard *shard,
     if (group_check_kind(group, true, STI_E_PRECONDITION, err) != STI_OK) {
         return NULL;
     }
+
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
     const struct catalog_topic *catalog = catalog_find_id(image, request->topic_id.data);
     const struct group_partition *p =
@@ -78,6 +80,7 @@ static struct group_topic *topic_find(struct group_shard *shard,
             ? NULL
             : group_find_partition(group, catalog->name, catalog->id, request->partition);
     struct group_topic *topic = NULL;
+
     if (p != NULL && (p->commits_pending > 0 || group->deleting)) {
         sti_err_set(err, STI_E_UNAVAILABLE, "an earlier state is still being written; try again");
     } else if (p == NULL || p->offset < 0) {
@@ -87,6 +90,7 @@ static struct group_topic *topic_find(struct group_shard *shard,
                             err) == STI_OK) {
         topic = group_find_topic(group, catalog->name);
     }
+
     catalog_unref(image);
     return topic;
 }
@@ -98,6 +102,7 @@ static int check_writer(const struct group_partition *p, const struct group_queu
     bool is_current = stored.version != 0 && record->version == stored.version &&
                       record->leader_epoch == stored.leader_epoch &&
                       record->sequence >= stored.sequence;
+
     return is_current
                ? STI_OK
                : sti_err_set(err, STI_E_STALE_EPOCH,
@@ -111,6 +116,7 @@ static int take_over(const struct sti_host *host, const struct group_partition *
 {
     struct group_queue_range *ranges;
     int32_t leader_epoch = record->leader_epoch;
+
     int rc = group_queue_get(p, record, &ranges);
     if (rc == STI_OK) {
         host->random(host->ctx, &record->version, sizeof record->version);
@@ -119,6 +125,7 @@ static int take_over(const struct sti_host *host, const struct group_partition *
         record->leader_epoch = leader_epoch;
         group_queue_encode(out, record);
     }
+
     free(ranges);
     record->state.ranges = NULL;
     return rc == STI_OK && !out->failed ? STI_OK
@@ -131,11 +138,13 @@ static void committed(struct sti_group_call *commit)
     const struct sti_group_row *row = commit->rows[0];
     const ProtobufCBinaryData state = {.len = row->metadata_len,
                                        .data = (uint8_t *)(uintptr_t)row->metadata};
+
     if (list_is_linked(&store->node)) {
         list_remove(&store->node);
         store->respond(store, &commit->err,
                        commit->status == STI_OK && store->request->loads ? state : no_state);
     }
+
     free(store);
     free(commit);
 }
@@ -148,6 +157,7 @@ static int commit_state(struct group_shard *shard, struct store *store, struct g
     const char *group = store->request->group;
     struct pool_account *payer = NULL;
     struct sti_request request = store->payer;
+
     struct sti_group_call *commit =
         group_internal_call(group, topic->name, topic->id, 1, state.len, committed);
     if (commit == NULL) {
@@ -156,16 +166,19 @@ static int commit_state(struct group_shard *shard, struct store *store, struct g
     if (request.principal[0] == '\0') {
         request.principal = group_charged_client(&topic->charge);
     }
+
     int rc = group_payer_open(shard->broker, &request, &payer, err);
     if (rc == STI_OK) {
         rc = group_admit_queue_state(shard, &topic->partitions[store->request->partition],
                                      state.len, &request, payer, err);
     }
+
     pool_close(payer);
     if (rc != STI_OK) {
         free(commit);
         return rc;
     }
+
     struct sti_group_row *row = commit->rows[0];
     row->partition = store->request->partition;
     row->offset = record->offset;
@@ -188,23 +201,28 @@ static int store_begin(struct group_shard *shard, struct store *store, struct st
     ProtobufCBinaryData state = request->state;
     struct group_queue_record record;
     struct buffer loaded = {.len = 0};
+
     if (request->topic_id.len != 16 || request->partition < 0 ||
         group_queue_decode(state.data, state.len, &record, NULL) != STI_OK) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the state of the queue is malformed");
     }
+
     struct group_topic *topic = topic_find(shard, request, record.leader_epoch, err);
     if (topic == NULL) {
         return err->code;
     }
+
     const struct group_partition *p = &topic->partitions[request->partition];
     int rc = request->loads ? take_over(shard->broker->host, p, &record, &loaded, err)
                             : check_writer(p, &record, err);
+
     if (loaded.data != NULL) {
         state = (ProtobufCBinaryData){.len = loaded.len, .data = loaded.data};
     }
     if (rc == STI_OK) {
         rc = commit_state(shard, store, topic, &record, state, err);
     }
+
     free(loaded.data);
     return rc;
 }
@@ -214,6 +232,7 @@ static void store_run(struct sti_task *task)
     struct store *store = STI_CONTAINER_OF(task, struct store, task);
     struct sti_err err;
     int32_t leader;
+
     state_topic_measure(&store->shard->calls, &store->payer);
     if (coordinator_check_serving(store->shard, &leader, &err) != STI_OK ||
         store_begin(group_shard_of(store->shard), store, &err) != STI_OK) {
@@ -228,17 +247,20 @@ static void store_submit(struct store *store, int32_t index)
     struct broker_groups *groups = store->broker->groups;
     const Streamit__Internal__QueueStoreRequest *request = store->request;
     struct sti_err err;
+
     store->task.run = store_run;
     store->payer = broker_internal_request;
     store->payer.principal = request->principal;
     store->payer.client_id = request->client_id;
     store->payer.peer = request->peer;
     sti_work_begin(groups->entering);
+
     bool quick =
         !request->loads && request->state.len <= QUICK_BYTES_MAX && !atomic_load(&groups->stopping);
     int rc = coordinator_submit(&groups->coordinator, index, &store->payer, &store->task, quick,
                                 &store->shard, &err);
     sti_work_end(groups->entering);
+
     if (rc != STI_OK) {
         store->respond(store, &err, no_state);
         free(store);
@@ -249,10 +271,12 @@ void group_queue_stores_expire(struct group_shard *shard, uint64_t now)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct sti_err err;
+
     LIST_FOR_EACH_SAFE (store, &shard->stores, struct store, node) {
         if (store->due_us > now) {
             break;
         }
+
         list_remove(&store->node);
         sti_err_set(&err, STI_E_TIMED_OUT,
                     BROKER_OFFSETS_TOPIC "-%d has not acknowledged the state: check its replicas",
@@ -267,8 +291,10 @@ static void respond_to_peer(struct store *store, const struct sti_err *err,
                             ProtobufCBinaryData state)
 {
     Streamit__Internal__QueueStoreResponse m = STREAMIT__INTERNAL__QUEUE_STORE_RESPONSE__INIT;
+
     m.state = state;
     streamit__internal__queue_store_request__free_unpacked(store->request, NULL);
+
     if (err->code == STI_OK) {
         broker_peer_respond(store->broker, store->caller, &m.base);
     } else {
@@ -281,8 +307,10 @@ void broker_groups_serve_queue_store(struct broker *broker, struct sti_peer_inco
     struct store wanted = {.broker = broker, .respond = respond_to_peer, .caller = incoming};
     struct sti_err err;
     int32_t index, leader;
+
     wanted.request = broker_peer_unpack(&streamit__internal__queue_store_request__descriptor,
                                         incoming->request, incoming->request_count);
+
     struct store *store = wanted.request == NULL ? NULL : malloc(sizeof *store);
     if (store == NULL) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "the request is malformed, or memory has run out");
@@ -292,6 +320,7 @@ void broker_groups_serve_queue_store(struct broker *broker, struct sti_peer_inco
         store_submit(store, index);
         return;
     }
+
     free(store);
     respond_to_peer(&wanted, &err, no_state);
 }
@@ -304,18 +333,22 @@ static void complete(struct group_queue_store *call, int status, const struct st
 {
     struct group_queue_range *ranges = NULL;
     struct group_queue_record record;
+
     if (status == STI_OK && call->operation == GROUP_QUEUE_LOAD &&
         (status = group_queue_decode(state.data, state.len, &record, &ranges)) == STI_OK) {
         call->version = record.version;
         call->state = record.state;
     }
+
     call->status = status;
     sti_err_clear(&call->err);
+
     if (status != STI_OK) {
         sti_err_set(&call->err, status, "group coordinator: %.220s",
                     reason != NULL && reason->msg[0] != '\0' ? reason->msg
                                                              : sti_status_text(status));
     }
+
     call->done(call);
     free(ranges);
 }
@@ -337,6 +370,7 @@ static bool ask_here(struct broker *broker, struct group_queue_store *call,
     if (local == NULL) {
         return false;
     }
+
     local->request = *request;
     local->request.state.data = memcpy(local->state, request->state.data, request->state.len);
     local->store = (struct store){
@@ -351,6 +385,7 @@ static void answered_there(struct sti_peer_call *sent, int status, const struct 
         status != STI_OK ? NULL
                          : broker_peer_unpack(&streamit__internal__queue_store_response__descriptor,
                                               sent->response, sent->response_count);
+
     complete(sent->user, status, err, m == NULL ? no_state : m->state);
     streamit__internal__queue_store_response__free_unpacked(m, NULL);
     free(sent);
@@ -364,6 +399,7 @@ static bool ask_there(struct broker *broker, struct group_queue_store *call,
     if (sent == NULL) {
         return false;
     }
+
     *sent = (struct sti_peer_call){
         .timeout_ms = TIMEOUT_MS, .method = "queue_store", .done = answered_there, .user = call};
     if (!coordinator_peer_send(&broker->groups->coordinator, node, client_key_of(call->payer), sent,
@@ -381,31 +417,37 @@ void group_queue_store(struct broker *broker, struct group_queue_store *call)
     struct buffer state = {.len = 0};
     struct sti_err err;
     int32_t index, node;
+
     if (state_topic_find(&broker->groups->coordinator.topic, call->group, &index, &node, &err) !=
         STI_OK) {
         complete(call, STI_E_UNAVAILABLE, &err, no_state);
         return;
     }
+
     if (call->operation == GROUP_QUEUE_WRITE) {
         record.version = call->version;
         record.sequence = call->sequence;
         record.state = call->state;
     }
+
     group_queue_encode(&state, &record);
     m.group = (char *)(uintptr_t)call->group;
     m.topic_id = (ProtobufCBinaryData){.len = sizeof call->topic_id, .data = call->topic_id};
     m.partition = call->partition;
     m.loads = call->operation == GROUP_QUEUE_LOAD;
     m.state = (ProtobufCBinaryData){.len = state.len, .data = state.data};
+
     if (call->payer != NULL && call->payer != &broker_internal_request) {
         m.principal = (char *)(uintptr_t)call->payer->principal;
         m.client_id = (char *)(uintptr_t)call->payer->client_id;
         m.peer = (char *)(uintptr_t)call->payer->peer;
     }
+
     bool asked =
         !state.failed && (node == broker->host->node->node_id ? ask_here(broker, call, &m, index)
                                                               : ask_there(broker, call, &m, node));
     free(state.data);
+
     if (!asked) {
         complete(call, STI_E_UNAVAILABLE, NULL, no_state);
     }

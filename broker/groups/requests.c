@@ -54,6 +54,7 @@ static void poll_wait(struct group_shard *shard, struct consumer_group *group,
                       struct group_member *member, struct sti_group_poll *call, uint64_t now)
 {
     struct sti_err err;
+
     if (member->poll != NULL && call->member_id[0] != '\0') {
         group_poll_end(shard, member, STI_OK, NULL);
     } else if (member->poll != NULL) { /* the poll of the replaced static member */
@@ -61,14 +62,17 @@ static void poll_wait(struct group_shard *shard, struct consumer_group *group,
                     group->name);
         group_poll_end(shard, member, STI_E_FENCED, &err);
     }
+
     uint32_t wait_ms = member->session_ms / 3;
     if (member->revoking > 0 && wait_ms > FINISHING_MS) {
         wait_ms = FINISHING_MS;
     }
+
     member->poll = call;
     member->poll_due_us = group_response_due(call->request, now, wait_ms * UINT64_C(1000));
     coordinator_schedule(&shard->base, member->poll_due_us);
     group_mark_dirty(shard, group);
+
     if (atomic_load(&group_poll_state(call)->cancelled)) {
         group_end_cancelled_polls(shard);
     }
@@ -102,6 +106,7 @@ static int poll_apply(struct group_shard *shard, struct consumer_group *group,
 {
     struct group_member *member = NULL;
     char id[33];
+
     new_id(shard->broker, id);
     int rc = group_check_kind(group, group_is_queue_heartbeat(call), STI_E_PRECONDITION, err);
     if (rc != STI_OK) { /* librdkafka shows only "The group id does not exist" */
@@ -109,12 +114,14 @@ static int poll_apply(struct group_shard *shard, struct consumer_group *group,
                 STI_F_STR("group", group->name));
         return rc;
     }
+
     if (group_is_queue_heartbeat(call)) {
         return group_queue_heartbeat(shard, group, call, id, payer, err);
     }
     if (group_is_heartbeat(call)) {
         return group_heartbeat(shard, group, call, times, id, payer, err);
     }
+
     rc = group_admit_poll(shard, group, call, false, payer, err);
     if (rc == STI_OK) {
         rc = group_run_poll(shard->broker, group, call, times, id, payer, &member, err);
@@ -122,6 +129,7 @@ static int poll_apply(struct group_shard *shard, struct consumer_group *group,
     if (rc == STI_OK) {
         poll_wait(shard, group, member, call, times->now_us);
     }
+
     return rc;
 }
 
@@ -129,6 +137,7 @@ static void poll_run(struct sti_task *task)
 {
     struct sti_group_poll *call = STI_CONTAINER_OF(task, struct sti_group_poll, state);
     struct group_shard *shard = group_shard_of(group_poll_state(call)->shard);
+
     state_topic_measure(&shard->base.calls, call->request);
     const struct broker_groups_conf *conf = shard->broker->groups->conf;
     uint64_t now = sti_now_us(shard->broker->host);
@@ -144,14 +153,17 @@ static void poll_run(struct sti_task *task)
     struct consumer_group *group = NULL;
     struct sti_err err;
     struct pool_account *payer = NULL;
+
     int rc = coordinator_check_serving(&shard->base, &call->leader_hint, &err);
     if (rc == STI_OK && call->err.code != STI_OK) { /* throttled by broker_group_poll */
         err = call->err;
         rc = err.code;
     }
+
     if (rc == STI_OK) {
         rc = group_payer_open(shard->broker, call->request, &payer, &err);
     }
+
     bool joins = group_is_heartbeat(call) ? call->member_epoch == 0 : call->member_id[0] == '\0';
     if (rc == STI_OK && joins) {
         rc = group_admit_group(shard, call->group, payer, &group, &err);
@@ -160,12 +172,15 @@ static void poll_run(struct sti_task *task)
         rc = sti_err_set(&err, is_fatal ? STI_E_PRECONDITION : STI_E_UNKNOWN_MEMBER,
                          "there is no group %.80s", call->group);
     }
+
     if (rc == STI_OK && group != NULL && group->deleting) {
         rc = sti_err_set(&err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
+
     if (rc == STI_OK && group != NULL) {
         rc = poll_apply(shard, group, call, &times, payer, &err);
     }
+
     pool_close(payer);
     if (rc == STI_E_THROTTLED) {
         keep_session(shard, call, now);
@@ -199,6 +214,7 @@ static int topics_check(struct broker *broker, const struct sti_group_poll *call
                                          STI_RESOURCE_TOPIC_PREFIX, prefix, NULL, err);
         }
     }
+
     return rc;
 }
 
@@ -212,16 +228,19 @@ static int heartbeat_check(struct broker *broker, const struct sti_group_poll *c
                            "member epoch %d is not valid; -2 needs an instance id",
                            call->member_epoch);
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     int rc = of_queue ? catalog_level_require(image, CATALOG_LEVEL_QUEUES, "queue groups", err)
                       : catalog_level_require(image, CATALOG_LEVEL_SPLIT_GROUPS,
                                               "groups with the protocol \"consumer\"", err);
     catalog_unref(image);
+
     for (uint32_t i = 0; rc == STI_OK && i < call->topic_count; i++) {
         rc =
             broker_authorize_action(broker, call->request, of_queue ? STI_OP_READ : STI_OP_DESCRIBE,
                                     STI_RESOURCE_TOPIC, call->topics[i], NULL, err);
     }
+
     call->heartbeat->topic_denied = rc == STI_E_PERMISSION_DENIED;
     return rc;
 }
@@ -235,6 +254,7 @@ static int refuse_without_assignment(struct broker *broker, struct sti_group_pol
     int rc = broker->clustered ? coordinator_route(&broker->groups->coordinator, call->group,
                                                    &index, &call->leader_hint, err)
                                : STI_OK;
+
     return rc != STI_OK ? rc
                         : sti_err_set(err, STI_E_UNSUPPORTED,
                                       "this node has no plugin that assigns partitions to members: "
@@ -257,10 +277,12 @@ static int poll_check(struct broker *broker, const struct sti_group_poll *call, 
                          "a member subscribes to at most %u topics by name: use a pattern",
                          group_names_max(broker));
     }
+
     if (rc == STI_OK) {
         rc = broker_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
                                      call->group, NULL, err);
     }
+
     return rc != STI_OK               ? rc
            : group_is_heartbeat(call) ? heartbeat_check(broker, call, err)
                                       : topics_check(broker, call, err);
@@ -271,6 +293,7 @@ int broker_group_poll(void *self, struct sti_group_poll *call, struct sti_err *e
     struct broker *broker = self;
     struct sti_err reason;
     struct group_poll_state *state = group_poll_state(call);
+
     sti_err_clear(&reason);
     call->status = STI_OK;
     call->epoch = 0;
@@ -282,15 +305,18 @@ int broker_group_poll(void *self, struct sti_group_poll *call, struct sti_err *e
     call->retry_after_ms = 0;
     *state = (struct group_poll_state){.task.run = poll_run};
     sti_err_clear(&call->err);
+
     int rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
                                   &call->retry_after_ms, &reason);
     if (rc == STI_E_UNAVAILABLE) {
         return sti_err_set(err, rc, "%s", reason.msg);
     }
+
     if (rc == STI_E_THROTTLED && (is_set(call->member_id) || is_set(call->instance_id))) {
         call->err = reason; /* the shard renews the session, and then refuses the poll */
         rc = STI_OK;
     }
+
     if (rc == STI_OK) {
         rc = poll_check(broker, call, &reason);
     }
@@ -298,12 +324,14 @@ int broker_group_poll(void *self, struct sti_group_poll *call, struct sti_err *e
         broker->groups->assignors->of[GROUP_ASSIGNOR_DEFAULT].vtable == NULL) {
         rc = refuse_without_assignment(broker, call, &reason);
     }
+
     if (rc == STI_OK) {
         bool quick = call->topic_count <= QUICK_TOPICS_MAX &&
                      (!group_is_heartbeat(call) || call->heartbeat->regex == NULL);
         rc = group_dispatch(broker, call->request, call->group, &state->task, quick, &state->shard,
                             &call->leader_hint, &reason);
     }
+
     if (rc != STI_OK) {
         group_poll_complete(broker, call, rc, &reason);
     }
@@ -315,6 +343,7 @@ void group_cancel(struct broker *broker, struct group_poll_state *state)
     pthread_mutex_lock(&broker->groups->coordinator.mu);
     struct group_shard *shard = group_shard_of(state->shard);
     atomic_store(&state->cancelled, true);
+
     if (shard != NULL) {
         atomic_store(&shard->cancels, true);
         coordinator_post_check(&shard->base);
@@ -350,20 +379,24 @@ static int row_admit(struct consumer_group *group, const struct group_member *me
     if (member == NULL) {
         (void)group_topic_put(group, row->topic, row->topic_id, row->partition + 1, payer);
     }
+
     struct group_partition *p =
         group_find_partition(group, row->topic, row->topic_id, row->partition);
     if (member != NULL && (p == NULL || !group_is_assignee(p, member, epoch))) {
         return STI_E_FENCED;
     }
+
     size_t cost = group_metadata_cost(group_metadata_len(row));
     if (p == NULL || cost == 0) {
         return p == NULL ? STI_E_NO_MEMORY : STI_OK;
     }
+
     cost = MAX(cost, p->charge.bytes); /* until no commit is pending */
     rc = group_check_retained(&p->charge, payer, cost, group->member_count > 0, err);
     if (rc == STI_OK) {
         group_charge_retained(&p->charge, payer, cost);
     }
+
     return rc;
 }
 
@@ -375,16 +408,19 @@ static size_t rows_admit(struct group_shard *shard, struct consumer_group *group
 {
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
     size_t len = 0, owner_len = strlen(payer->owner);
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
         if (row->status != STI_OK || !group_offset_check(group, image, row)) {
             continue;
         }
+
         if (len > GROUP_WRITE_MAX) {
             group_offset_fail(row, STI_E_RESOURCE_EXHAUSTED,
                               "a commit stores at most 8 MiB: commit fewer partitions at once");
             continue;
         }
+
         int rc = row_admit(group, member, call->member_epoch, row, payer, &call->err);
         if (rc == STI_OK) {
             len += group_offset_len(group->name, row->topic) + owner_len + group_metadata_len(row);
@@ -399,6 +435,7 @@ static size_t rows_admit(struct group_shard *shard, struct consumer_group *group
                                                       : call->err.msg);
         }
     }
+
     catalog_unref(image);
     return len;
 }
@@ -430,15 +467,18 @@ static int commit_in_transaction(struct group_shard *shard, struct consumer_grou
     for (uint32_t i = 0; i < call->row_count; i++) {
         valid = valid && call->rows[i]->status == STI_OK;
     }
+
     int rc = valid ? group_txn_commit_offsets(shard, group, call, len, payer, err) : STI_OK;
     if (valid && rc == STI_OK) {
         return STI_OK;
     }
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
         if (row->status != STI_OK) {
             continue;
         }
+
         struct group_partition *p =
             group_find_partition(group, row->topic, row->topic_id, row->partition);
         if (p->commits_pending == 0) {
@@ -448,6 +488,7 @@ static int commit_in_transaction(struct group_shard *shard, struct consumer_grou
             group_offset_fail(row, STI_E_CANCELLED, "another partition of the commit was refused");
         }
     }
+
     if (!valid) {
         group_call_end(call, STI_OK, -1, NULL);
     }
@@ -458,6 +499,7 @@ static int commit_in_transaction(struct group_shard *shard, struct consumer_grou
 static void report_unknown_partitions(const struct group_shard *shard, struct sti_group_call *call)
 {
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         if (call->rows[i]->status == STI_OK) {
             (void)group_offset_check(NULL, image, call->rows[i]);
@@ -511,9 +553,11 @@ static int commit_begin(struct group_shard *shard, struct sti_group_call *call, 
     if (rc == STI_OK && group != NULL && payer != NULL) {
         size_t len = rows_admit(shard, group, member, call, payer);
         group->active_ms = broker_clock_stamp(shard->broker);
+
         if (len > 0 && group_is_of_queue(call)) {
             group_make_queue(shard, group);
         }
+
         if (transaction != NULL) {
             rc = commit_in_transaction(shard, group, call, len, payer, err);
         } else {
@@ -532,6 +576,7 @@ static int leave(struct group_shard *shard, const struct sti_group_call *call, s
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "group %.80s has no member %.80s",
                            call->group, call->member_id);
     }
+
     group_set_cause(group, call->request);
     group_evict(shard, group, member, NULL);
     return STI_OK;
@@ -543,6 +588,7 @@ static void connection_lost(struct group_shard *shard, const struct sti_group_ca
 {
     struct consumer_group *group = group_find(&shard->groups, call->group);
     struct group_member *member = group == NULL ? NULL : group_find_member(group, call->member_id);
+
     uint64_t due_us = sti_now_us(shard->broker->host) + GROUP_RECONNECT_US;
     if (member != NULL && group->kind == GROUP_SERVER_DRIVEN && member->poll == NULL &&
         member->instance_id[0] == '\0' && !member->kafka && member->session_due_us > due_us) {
@@ -559,6 +605,7 @@ static void charge_tombstones(struct group_shard *shard, const struct sti_group_
     for (int32_t i = 0; i < topic->count; i++) {
         count += topic->partitions[i].offset >= 0;
     }
+
     broker_write_quota_charge(shard->broker, call->request,
                               count * group_offset_len(call->group, topic->name));
 }
@@ -576,18 +623,22 @@ static int delete_begin(struct group_shard *shard, struct sti_group_call *call, 
     if (group_check_stable(group, err) != STI_OK) {
         return err->code;
     }
+
     /* Even a refused call can leave an empty group, so its tombstone was never paid for. */
     if (group_is_empty(group) &&
         group_quota_check(shard, call->request, &call->retry_after_ms, err) != STI_OK) {
         return err->code;
     }
+
     sti_log(shard->broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_deleted",
             "a client deletes a consumer group", STI_F_STR("group", call->group),
             STI_F_STR("principal", call->request == NULL ? "" : call->request->principal),
             STI_F_STR("peer", call->request == NULL ? "" : call->request->peer));
+
     for (uint32_t t = 0; t < group->topic_count; t++) {
         charge_tombstones(shard, call, group->topics[t]);
     }
+
     broker_write_quota_charge(shard->broker, call->request, group_offset_len(call->group, ""));
     call->row_count = 0;
     group_delete(shard, group, call);
@@ -608,6 +659,7 @@ static int delete_offsets_begin(struct group_shard *shard, struct sti_group_call
     if (group == NULL || group->deleting) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no group %.80s", call->group);
     }
+
     const struct group_topic *topic = group_find_topic(group, name);
     if (topic != NULL && group_is_read(topic)) {
         return sti_err_set(err, STI_E_PRECONDITION,
@@ -619,13 +671,16 @@ static int delete_offsets_begin(struct group_shard *shard, struct sti_group_call
                            "group %.80s has no offsets in topic %.80s, or they have expired",
                            call->group, name);
     }
+
     if (group_has_pending_commits(topic)) { /* or each repeated call would queue all tombstones */
         return sti_err_set(err, STI_E_UNAVAILABLE, "the offsets are being written; try again");
     }
+
     struct sti_group_call *tombstones = group_tombstones(group, topic, offsets_deleted);
     if (tombstones == NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
+
     sti_log(shard->broker->host, STI_LOG_INFO | STI_LOG_EVERY, "group_offsets_deleted",
             "a client deletes the offsets of a consumer group in a topic",
             STI_F_STR("group", call->group), STI_F_STR("topic", name),
@@ -644,18 +699,22 @@ static void call_execute(struct group_shard *shard, struct sti_group_call *call,
     int32_t leader;
     int rc = coordinator_check_serving(&shard->base, &leader, &err);
     bool reads = call->operation == STI_GROUP_DESCRIBE || call->operation == STI_GROUP_OFFSETS;
+
     if (rc == STI_OK && reads &&
         (rc = broker_request_check_alive(shard->broker, call->request)) != STI_OK) {
         sti_err_set(&err, rc, "the call waited too long for its turn");
     }
+
     int operation = rc == STI_OK ? call->operation : 0;
     bool ends = false; /* otherwise a successful operation completes the call itself */
     bool counts_members = operation == STI_GROUP_DESCRIBE || operation == STI_GROUP_RESET ||
                           operation == STI_GROUP_DELETE;
+
     struct consumer_group *group = counts_members ? group_find(&shard->groups, call->group) : NULL;
     if (group != NULL) {
         group_evict_denied(shard, group); /* do not wait for the next tick */
     }
+
     if (rc != STI_OK || (rc = group_queue_check_call(shard, call, &err)) != STI_OK) {
         ends = true;
     } else if (operation == STI_GROUP_COMMIT) {
@@ -679,6 +738,7 @@ static void call_execute(struct group_shard *shard, struct sti_group_call *call,
         connection_lost(shard, call);
         ends = true;
     }
+
     if (ends || rc != STI_OK) {
         group_call_end(call, rc, leader, &err);
     }
@@ -690,6 +750,7 @@ static void call_refreshed(struct group_shard *shard, struct sti_group_call *cal
 {
     const struct consumer_group *group = group_find(&shard->groups, call->group);
     struct sti_err err;
+
     if (shard->base.state != COORDINATOR_SERVING || group == NULL ||
         (refreshed && (group->classic == NULL || !group->stale))) {
         call_execute(shard, call, false);
@@ -715,6 +776,7 @@ static void call_prepare(struct group_shard *shard, struct sti_group_call *call,
         shard->on_executor = false;
         group_mark_dirty(shard, group);
     }
+
     if (refreshed) {
         call_execute(shard, call, stable);
     } else {
@@ -726,6 +788,7 @@ static void call_run(struct sti_task *task)
 {
     struct sti_group_call *call = STI_CONTAINER_OF(task, struct sti_group_call, state);
     struct group_shard *shard = group_shard_of(group_call_state(call)->shard);
+
     state_topic_measure(&shard->base.calls, call->request);
     int operation = call->operation;
     bool awaits = operation == STI_GROUP_RESET || operation == STI_GROUP_DELETE ||
@@ -744,6 +807,7 @@ static bool is_storable(struct broker *broker, const struct sti_group_row *row)
     if (row->metadata == NULL || memchr(row->metadata, 0, row->metadata_len) == NULL) {
         return true;
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     bool storable = catalog_level_finalized(image, CATALOG_LEVEL_SPLIT_GROUPS);
     catalog_unref(image);
@@ -788,6 +852,7 @@ static int transaction_check(struct broker *broker, struct sti_group_call *call,
                          "producer id %lld does not belong to a transactional id",
                          (long long)t->producer_id);
     }
+
     call->transaction_refused = rc != STI_OK;
     return rc;
 }
@@ -800,6 +865,7 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
         [STI_GROUP_DESCRIBE] = STI_OP_DESCRIBE,    [STI_GROUP_RESET] = STI_OP_READ,
         [STI_GROUP_DELETE] = STI_OP_DELETE,        [STI_GROUP_GONE] = STI_OP_READ,
         [STI_GROUP_DELETE_OFFSETS] = STI_OP_DELETE};
+
     if (call->operation < STI_GROUP_COMMIT || call->operation > STI_GROUP_FIND) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "unknown group operation %d", call->operation);
     }
@@ -810,6 +876,7 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
         return broker_authorize_action(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_GROUP,
                                        call->group, NULL, err);
     }
+
     bool deletes = call->operation == STI_GROUP_DELETE_OFFSETS;
     int rc = group_transaction_of(call) == NULL ? STI_OK : transaction_check(broker, call, err);
     if (rc == STI_OK) {
@@ -820,6 +887,7 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
             broker, call->request, operations[call->operation], STI_RESOURCE_GROUP, call->group,
             call->operation == STI_GROUP_RESET ? "reset offsets" : NULL, err);
     }
+
     if (rc == STI_OK && deletes && !is_kafka(call) && !group_is_of_queue(call)) {
         /* The result tells whether the group uses the topic, and so that it exists. */
         return call->row_count == 1
@@ -828,6 +896,7 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
                    : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                  "offsets are deleted in one topic at a time");
     }
+
     const char *allowed = NULL; /* the rows of a topic often share its name: check it once */
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
         struct sti_group_row *row = call->rows[i];
@@ -839,6 +908,7 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
                                              deletes ? STI_OP_READ : operations[call->operation],
                                              row->topic, &reason);
         allowed = row->status == STI_OK ? row->topic : NULL;
+
         if (row->status != STI_OK && call->operation == STI_GROUP_RESET) {
             rc = sti_err_set(err, row->status, "%s", reason.msg);
         } else if (row->status != STI_OK) {
@@ -848,6 +918,7 @@ static int call_check(struct broker *broker, struct sti_group_call *call, struct
             value_check(broker, call, row);
         }
     }
+
     return rc;
 }
 
@@ -857,14 +928,17 @@ int broker_group_call(void *self, struct sti_group_call *call, struct sti_err *e
     struct group_call_state *state = group_call_state(call);
     struct sti_err reason;
     int32_t leader = -1;
+
     sti_err_clear(&reason);
     sti_err_clear(&call->err);
     call->retry_after_ms = 0;
     call->group_count = 0;
     call->groups = NULL;
+
     if (group_transaction_of(call) != NULL) {
         call->transaction_refused = false;
     }
+
     int rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
                                   &call->retry_after_ms, &reason);
     if (rc == STI_E_UNAVAILABLE) {
@@ -873,11 +947,13 @@ int broker_group_call(void *self, struct sti_group_call *call, struct sti_err *e
     if (rc == STI_OK) {
         rc = call_check(broker, call, &reason);
     }
+
     state->task.run = call_run;
     if (rc == STI_OK && call->operation == STI_GROUP_LIST) {
         group_list(broker, call);
         return STI_OK;
     }
+
     if (rc == STI_OK && call->operation == STI_GROUP_FIND) {
         int32_t index;
         rc = state_topic_find(&broker->groups->coordinator.topic, call->group, &index, &leader,
@@ -885,6 +961,7 @@ int broker_group_call(void *self, struct sti_group_call *call, struct sti_err *e
         group_call_end(call, rc, leader, &reason);
         return STI_OK;
     }
+
     if (rc == STI_OK) {
         /* A deletion of offsets may have to match a regular expression. */
         bool quick =
@@ -892,6 +969,7 @@ int broker_group_call(void *self, struct sti_group_call *call, struct sti_err *e
         rc = group_dispatch(broker, call->request, call->group, &state->task, quick, &state->shard,
                             &leader, &reason);
     }
+
     if (rc != STI_OK) {
         group_call_end(call, rc, leader, &reason);
     }

@@ -23,6 +23,7 @@ void group_poll_complete(struct broker *broker, struct sti_group_poll *call, int
     pthread_mutex_lock(&broker->groups->coordinator.mu);
     group_poll_state(call)->shard = NULL;
     pthread_mutex_unlock(&broker->groups->coordinator.mu);
+
     call->status = status;
     if (status != STI_OK) {
         call->err = *err;
@@ -37,11 +38,13 @@ void group_poll_end(struct group_shard *shard, struct group_member *member, int 
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct sti_group_poll *call = member->poll;
     struct sti_err unstored;
+
     if (status == STI_OK && group_is_heartbeat(call)) {
         status =
             sti_err_set(&unstored, STI_E_UNAVAILABLE, "the group is not stored yet; try again");
         err = &unstored;
     }
+
     member->poll = NULL;
     call->unchanged = status == STI_OK;
     call->epoch = call->member_epoch;
@@ -57,27 +60,32 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
     struct sti_group_poll *call = member->poll;
     struct sti_err err;
     uint32_t count = 0;
+
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             const struct group_partition *p = &group->topics[t]->partitions[i];
             count += p->assignee == member && p->revoke_epoch == 0;
         }
     }
+
     struct sti_group_row *rows = calloc(count + 1u, sizeof *rows + sizeof(struct sti_group_row *));
     if (rows == NULL) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
         group_poll_end(shard, member, STI_E_UNAVAILABLE, &err);
         return;
     }
+
     const struct sti_group_row **pointers =
         (const struct sti_group_row **)(void *)(rows + count + 1);
     count = 0;
+
     for (uint32_t t = 0; t < group->topic_count; t++) {
         const struct group_topic *topic = group->topics[t];
         bool holds = false;
         for (int32_t i = 0; !holds && i < topic->count; i++) {
             holds = topic->partitions[i].assignee == member;
         }
+
         /* A static member may have replaced one with other permissions. */
         bool authorized =
             holds && broker_is_authorized(shard->broker, call->request,
@@ -101,6 +109,7 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
             }
         }
     }
+
     shard->steps += group_scan_steps(group);
     member->poll = NULL;
     member->notified_epoch = member->epoch;
@@ -140,6 +149,7 @@ static void notify_heartbeat(struct group_shard *shard, const struct consumer_gr
     if (member->awaited_epoch > group->stored_epoch || (call->member_epoch == 0 && !stored)) {
         return;
     }
+
     if (call->member_epoch > 0 && gets_recreated_topic(group, member)) {
         struct sti_err err;
         sti_err_set(&err, STI_E_UNKNOWN_EPOCH,
@@ -147,15 +157,18 @@ static void notify_heartbeat(struct group_shard *shard, const struct consumer_gr
         group_poll_end(shard, member, err.code, &err);
         return;
     }
+
     bool moving = group->moving > 0 || group->stale || !stored;
     uint32_t interval_ms = moving ? INTERVAL_MOVING_MS : INTERVAL_MS;
     call->heartbeat->interval_ms = MIN(interval_ms, member->session_ms / 3);
+
     /* After an error a member sends all fields, and expects its whole assignment. */
     bool asks = call->owned != NULL && call->rebalance_timeout_ms != 0;
     if (stored && call->member_epoch >= 0 && (member->epoch != call->member_epoch || asks)) {
         send_assignment(shard, group, member);
         return;
     }
+
     member->poll = NULL;
     call->unchanged = true;
     call->epoch = call->member_epoch;
@@ -187,6 +200,7 @@ void group_call_end(struct sti_group_call *call, int status, int32_t leader,
 {
     call->status = status;
     call->leader_hint = leader;
+
     if (status != STI_OK) {
         call->err = *err;
         call->retry_after_ms = retry_after(status, call->retry_after_ms);

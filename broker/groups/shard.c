@@ -12,6 +12,7 @@ uint64_t group_session_due(struct group_shard *shard, const struct group_member 
     if (due_us > now) {
         return due_us;
     }
+
     const struct sti_request client = {.principal = group_charged_client(&member->charge)};
     return state_topic_is_behind(&shard->base.calls, client_key_of(&client), due_us)
                ? now + GROUP_RETRY_US
@@ -24,8 +25,10 @@ void group_enqueue_refresh(struct group_shard *shard, struct consumer_group *gro
     if (list_is_linked(&group->turn)) {
         return;
     }
+
     const struct group_charge *payer =
         group->member_count > 0 ? &group->members[0]->charge : &group->charge;
+
     if (group->calls != NULL && group_call_state(group->calls)->queued.account != NULL) {
         payer = &group_call_state(group->calls)->queued;
     }
@@ -62,6 +65,7 @@ static void refresh_run(struct sti_task *task)
     struct consumer_group *group = shard->base.state == COORDINATOR_SERVING
                                        ? group_find(&shard->groups, refresh->group)
                                        : NULL;
+
     free(refresh);
     if (group != NULL) {
         group->refresh_queued = false;
@@ -74,12 +78,14 @@ void group_refresh_later(struct group_shard *shard, struct consumer_group *group
     if (group->refresh_queued) {
         return;
     }
+
     size_t len = strlen(group->name) + 1;
     struct refresh *refresh = malloc(sizeof *refresh + len);
     if (refresh == NULL) {
         group_set_unfinished(group);
         return;
     }
+
     *refresh = (struct refresh){.task.run = refresh_run, .shard = shard};
     memcpy(refresh->group, group->name, len);
     group->refresh_queued = true;
@@ -87,6 +93,7 @@ void group_refresh_later(struct group_shard *shard, struct consumer_group *group
         group->member_count > 0 ? &group->members[0]->charge : &group->charge;
     char name[CLIENT_NAME_SIZE];
     owner = owner[0] != '\0' ? owner : group_charged_client(payer);
+
     const struct sti_request request = {
         .principal = group_follows_topics(group) ? background_account(owner, name) : owner};
     coordinator_enqueue(&shard->base, &request, &refresh->task);

@@ -30,13 +30,16 @@ static void excuse_pause(struct consumer_group *group, uint64_t now, uint64_t la
         uint64_t session = now + member->session_ms * UINT64_C(1000);
         uint64_t rebalance = session + member->rebalance_ms * UINT64_C(1000);
         bool is_silent = member->session_due_us == member->excused_us;
+
         member->session_due_us = member->excused_us =
             is_silent ? MIN(member->session_due_us + late_us, session) : session;
+
         if (member->revoke_due_us != GROUP_NEVER) {
             member->revoke_due_us = MIN(member->revoke_due_us + late_us, rebalance);
         }
         longest = MAX(longest, rebalance);
     }
+
     if (group->rejoin_us != 0) {
         group->rejoin_us = MIN(group->rejoin_us + late_us, now);
     }
@@ -55,9 +58,11 @@ static void expire_topics(struct group_shard *shard, struct consumer_group *grou
     int64_t loaded_ms =
         (int64_t)((sti_now_us(broker->host) - shard->base.replay.started_us) / 1000);
     bool may_expire = loaded_ms >= MIN(retention_ms, DAY_MS) && !group->stale && trusted;
+
     /* The topics of classic members are known only if they use the consumer protocol. */
     bool reads_any =
         group->classic != NULL && strcmp(group->classic->protocol_type, GROUP_CONSUMER_TYPE) != 0;
+
     for (uint32_t t = 0; t < group->topic_count; t++) {
         struct group_topic *topic = group->topics[t];
         if (reads_any || group_is_read(topic)) {
@@ -97,6 +102,7 @@ static void expire(struct group_shard *shard, uint64_t now)
     int64_t now_ms;
     bool trusted = broker_clock_read(shard->broker, &now_ms);
     int64_t since_ms = now_ms - broker->groups->conf->retention_ms;
+
     LIST_FOR_EACH_SAFE (group, &shard->groups.all, struct consumer_group, node) {
         if (group->rejoin_us != 0) { /* it may have workers, for any of its topics */
             continue;
@@ -107,18 +113,22 @@ static void expire(struct group_shard *shard, uint64_t now)
         if (group->member_count > 0 && group->kind != GROUP_QUEUE) {
             expire_topics(shard, group, now_ms, trusted);
         }
+
         group_expire_callers(group, now);
         if (group->member_count > 0 || group->deleting || list_is_linked(&group->turn) ||
             !list_is_empty(&group->txn_commits)) {
             continue;
         }
+
         if (group_is_empty(group)) {
             group_drop(&shard->groups, group);
             continue;
         }
+
         if (group->active_ms >= since_ms || !trusted || has_queue_state(group)) {
             continue;
         }
+
         struct sti_group_call *call = group_internal_call(group->name, "", any, 0, 0, NULL);
         if (call != NULL) {
             sti_log(broker->host, STI_LOG_INFO, "group_expired",
@@ -142,16 +152,20 @@ uint64_t group_tick(struct coordinator_shard *base, uint64_t *visited)
     bool is_round = now >= shard->round_us;
     bool expires = now >= shard->expire_us;
     bool checks_rights = expires || shard->denied_left;
+
     shard->denied_left = false;
     if (atomic_exchange(&shard->cancels, false)) {
         group_end_cancelled_polls(shard);
     }
+
     group_txn_settle(shard, true);
     group_queue_stores_expire(shard, now);
+
     if (not_serving == NULL) {
         group_evict_transactions(shard, now);
         group_queues_resume(shard, image, now);
     }
+
     GROUP_FOR_EACH (group, &shard->groups) {
         *visited += 1u + group->member_count;
         if (checks_rights && not_serving == NULL) {
@@ -160,19 +174,24 @@ uint64_t group_tick(struct coordinator_shard *base, uint64_t *visited)
         if (now > base->tick_due_us + LATE_US) {
             excuse_pause(group, now, now - base->tick_due_us);
         }
+
         uint64_t group_due = shard->kinds[group->kind]->tick(shard, group, now, not_serving);
         due = MIN(due, group_due);
+
         if (group_plan_refresh(shard, group, image, is_round)) {
             due = MIN(due, shard->round_us);
         }
     }
+
     if (is_round) {
         shard->round_us = now + GROUP_RETRY_US;
     }
+
     if (expires) {
         shard->expire_us = now + GROUP_TICK_US / 2;
         expire(shard, now);
     }
+
     group_lag_refresh(shard, now);
     group_changes_reset(shard, is_round ? image : NULL);
     catalog_unref(image);
@@ -183,17 +202,20 @@ void group_end_cancelled_polls(struct group_shard *shard)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     struct sti_err err;
+
     uint64_t now = sti_now_us(shard->broker->host), soon = now + GROUP_RECONNECT_US, visited = 0;
     if (now < shard->cancels_us) {
         atomic_store(&shard->cancels, true);
         coordinator_schedule(&shard->base, shard->cancels_us);
         return;
     }
+
     sti_err_set(&err, STI_E_CANCELLED, "the call was cancelled");
     GROUP_FOR_EACH (group, &shard->groups) {
         visited += 1u + group->member_count;
         shard->kinds[group->kind]->end_cancelled(shard, group, &err);
     }
+
     if (visited > SEARCH_FREE) {
         shard->cancels_us = now + state_topic_tick_gap_us(visited);
     }

@@ -68,6 +68,7 @@ static void wake_waiters(struct group_shard *shard, struct consumer_group *group
     for (int i = 0; node != NULL && i < WAKE_MAX; i++) {
         node = list_next(&group->waiters, node);
     }
+
     if (node == NULL) {
         list_move_all(&shard->woken, &group->waiters);
     } else {
@@ -81,6 +82,7 @@ static void commit_free(struct group_txn_commit *commit)
     if (group != NULL) {
         wake_waiters(commit->shard, group);
     }
+
     list_remove(&commit->node);
     list_remove(&commit->in_group);
     list_remove(&commit->in_slot);
@@ -106,6 +108,7 @@ static struct group_txn_commit *commit_new(struct group_shard *shard, struct con
         free(copy);
         return NULL;
     }
+
     commit->shard = shard;
     commit->generation = shard->base.generation;
     commit->serial = ++shard->txn_serial;
@@ -141,11 +144,13 @@ static struct group_txn_commit *first_of(struct group_shard *shard, int64_t prod
 static struct group_txn_commit *await_marker(struct group_txn_commit *commit, int64_t offset)
 {
     struct group_txn_commit *first = first_of(commit->shard, commit->transaction.producer_id);
+
     commit->offset = offset;
     if (first != NULL) {
         list_push_back(&first->later, &commit->node);
         return first;
     }
+
     list_push_back(&commit->shard->unmarked, &commit->node);
     list_push_back(slot_of(commit->shard, commit->transaction.producer_id), &commit->in_slot);
     return commit;
@@ -163,6 +168,7 @@ static struct group_txn_commit *finish(struct group_txn_commit *commit, bool app
         list_insert_after(&commit->node, &next->node);
         list_insert_after(&commit->in_slot, &next->in_slot);
     }
+
     group_apply_call(commit->shard, commit->copy, applies ? commit->offset : -1, now_ms);
     commit_free(commit);
     return next;
@@ -174,6 +180,7 @@ static void settle(struct group_txn_commit *first, struct broker_log *log)
 {
     struct group_shard *shard = first == NULL ? NULL : first->shard;
     enum sti_outcome outcome;
+
     /* In a later leader epoch, the log may have another batch at that offset. */
     while (first != NULL && broker_has_transactions(shard->broker) &&
            broker_transaction_outcome(shard->base.part, log, first->transaction.producer_id,
@@ -192,11 +199,13 @@ int group_txn_commit_offsets(struct group_shard *shard, struct consumer_group *g
 {
     size_t cost = cost_of(call->row_count, len) + WRITER_BYTES;
     int rc = group_check_room(NULL, payer, cost, err);
+
     struct group_txn_commit *commit =
         rc == STI_OK ? commit_new(shard, group, group_call_copy(call)) : NULL;
     if (commit == NULL) {
         return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
+
     group_charge_set(&commit->charge, payer, cost);
     commit->transaction = *call->transaction;
     commit->client = call;
@@ -219,15 +228,18 @@ static void respond(struct group_txn_commit *commit)
     struct sti_err err = commit->writer.err;
     int rc = commit->writer.status;
     int32_t leader = -1;
+
     call->transaction_refused = rc == STI_E_FENCED || rc == STI_E_UNKNOWN_PRODUCER ||
                                 rc == STI_E_NO_TRANSACTION || rc == STI_E_INVALID_ARGUMENT ||
                                 rc == STI_E_CONCURRENT_TRANSACTIONS ||
                                 rc == STI_E_RESOURCE_EXHAUSTED;
+
     if (rc == STI_E_THROTTLED) {
         call->retry_after_ms = GROUP_RETRY_US / 1000;
     } else if (rc != STI_OK && !call->transaction_refused) {
         rc = group_write_error(commit->shard, &commit->writer, &leader, &err);
     }
+
     commit->client = NULL;
     commit->transaction.id = NULL;
     commit->copy->request = NULL;
@@ -242,6 +254,7 @@ static struct group_txn_commit *write_ended(struct group_txn_commit *commit)
     state_topic_writer_fini(&commit->writer);
     group_charge_set(&commit->charge, commit->charge.account, commit->charge.bytes - WRITER_BYTES);
     respond(commit);
+
     if (commit->generation != commit->shard->base.generation) {
         commit_free(commit);
     } else if (state_topic_is_appended(&commit->writer)) {
@@ -261,6 +274,7 @@ static int fill_batch(struct group_txn_commit *commit, int64_t now_ms, struct st
 {
     const struct sti_group_call *copy = commit->copy;
     const struct consumer_group *group = group_find(&commit->shard->groups, copy->group);
+
     int rc = coordinator_writer_init(&commit->shard->base, &commit->writer, on_written)
                  ? STI_OK
                  : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
@@ -272,6 +286,7 @@ static int fill_batch(struct group_txn_commit *commit, int64_t now_ms, struct st
                                     &commit->charge, now_ms, err);
         }
     }
+
     return rc;
 }
 
@@ -281,6 +296,7 @@ void group_txn_write(struct coordinator_shard *base)
     for (struct list_node *node; (node = list_pop_front(&shard->unwritten)) != NULL;) {
         struct group_txn_commit *commit = STI_CONTAINER_OF(node, struct group_txn_commit, node);
         list_push_back(&shard->writing, node);
+
         commit->writer.status =
             fill_batch(commit, broker_clock_stamp(shard->broker), &commit->writer.err);
         if (commit->writer.status != STI_OK ||
@@ -325,6 +341,7 @@ static struct group_txn_commit *commit_of(struct group_shard *shard,
     if (commit != NULL && commit->offset == header->base_offset) {
         return commit;
     }
+
     size_t len = (size_t)header->total_len;
     commit = commit_new(
         shard, from->group,
@@ -340,6 +357,7 @@ static struct group_txn_commit *commit_of(struct group_shard *shard,
         commit->copy->row_count = 0;
         (void)await_marker(commit, header->base_offset);
     }
+
     return commit;
 }
 
@@ -351,16 +369,19 @@ static int replay_offset(struct group_shard *shard, const struct sti_batch_heade
     if (rc != STI_OK || from.group == NULL) {
         return rc;
     }
+
     struct group_txn_commit *commit = commit_of(shard, header, &from);
     if (commit == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     struct sti_group_call *copy = commit->copy;
     if (strcmp(copy->group, from.group->name) != 0 ||
         group_offset_text_len(&from.row) > (size_t)(commit->text_end - commit->text)) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "a transactional batch is compressed, or has several groups");
     }
+
     group_offset_copy(copy->rows[copy->row_count++], &from.row, &commit->text);
     group_hold_offset(from.group, &from.row, true);
     return STI_OK;
@@ -376,6 +397,7 @@ int group_replay(struct group_shard *shard, const struct sti_batch_header *heade
         }
         return STI_OK;
     }
+
     return (header->attributes & STI_BATCH_TRANSACTIONAL) != 0
                ? replay_offset(shard, header, record, err)
                : group_read_record(&shard->groups, record, err);
@@ -403,6 +425,7 @@ struct broker_open_transaction group_txn_oldest(const struct consumer_group *gro
     const struct group_txn_commit *commit =
         LIST_OBJECT(list_first(&group->txn_commits), struct group_txn_commit, in_group);
     struct broker_open_transaction oldest = {.age_ms = 0};
+
     if (commit != NULL) {
         oldest.producer_id = commit->transaction.producer_id;
         oldest.age_ms = (int64_t)(now_us - commit->created_us) / 1000;
@@ -424,6 +447,7 @@ static bool must_wait(const struct consumer_group *group, struct waiter *w)
     if (w->refreshes) {
         return group != NULL && group->stale && group->refresh_serial <= w->serial;
     }
+
     const struct group_txn_commit *oldest =
         group == NULL
             ? NULL
@@ -434,6 +458,7 @@ static bool must_wait(const struct consumer_group *group, struct waiter *w)
     if (call->operation != STI_GROUP_OFFSETS) { /* with members, it is refused at once */
         return group->member_count == 0 || call->operation == STI_GROUP_DELETE_OFFSETS;
     }
+
     while (call->rows != NULL && w->row < call->row_count &&
            !is_pending(group, call->rows[w->row])) {
         w->row++;
@@ -456,21 +481,25 @@ static void wait_begin(struct group_shard *shard, struct waiter wanted)
     struct sti_group_call *call = wanted.call;
     struct consumer_group *group = group_find(&shard->groups, call->group);
     struct sti_err err;
+
     if (!must_wait(group, &wanted)) {
         wanted.resume(shard, call, true);
         return;
     }
+
     if (group_admit_query(shard->broker, call->request, WAITER_BYTES, &wanted.charge,
                           &call->retry_after_ms, &err) != STI_OK) {
         group_call_end(call, err.code, -1, &err);
         return;
     }
+
     struct waiter *w = malloc(sizeof *w);
     if (w == NULL) {
         group_charge_end(&wanted.charge);
         wanted.resume(shard, call, false);
         return;
     }
+
     *w = wanted;
     w->due_us = group_response_due(call->request, sti_now_us(shard->broker->host), WAIT_US);
     list_push_back(&shard->waiters, &w->node);
@@ -496,6 +525,7 @@ static void waiter_run(struct sti_task *task)
 {
     struct waiter *w = STI_CONTAINER_OF(task, struct waiter, task);
     struct group_shard *shard = group_shard_of(group_call_state(w->call)->shard);
+
     state_topic_measure(&shard->base.calls, w->call->request);
     group_charge_end(&w->charge);
     w->resume(shard, w->call, w->stable && w->generation == shard->base.generation);
@@ -507,15 +537,18 @@ static void waiter_check(struct group_shard *shard, struct waiter *w, uint64_t n
 {
     struct consumer_group *group = group_find(&shard->groups, w->call->group);
     bool stable = !must_wait(group, w);
+
     list_remove(&w->in_group);
     if (!stable && now < w->due_us &&
         broker_request_check_alive(shard->broker, w->call->request) == STI_OK) {
         waiter_delay(shard, group, w);
         return;
     }
+
     list_remove(&w->node);
     w->task.run = waiter_run;
     w->generation = shard->base.generation;
+
     /* An unload discards the transactional commits, and the next load can end before the task runs. */
     w->stable = stable && shard->base.state == COORDINATOR_SERVING;
     coordinator_enqueue(&shard->base, w->call->request, &w->task);
@@ -529,6 +562,7 @@ static void resume_waiters(struct group_shard *shard, bool all, uint64_t now)
             waiter_check(shard, w, now);
         }
     }
+
     for (struct list_node *node; (node = list_pop_front(&shard->woken)) != NULL;) {
         waiter_check(shard, STI_CONTAINER_OF(node, struct waiter, in_group), now);
     }
@@ -560,27 +594,33 @@ void group_txn_settle(struct group_shard *shard, bool all)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
     uint64_t now = sti_now_us(shard->broker->host);
+
     LIST_FOR_EACH_SAFE (commit, &shard->writing, struct group_txn_commit, node) {
         if (now < commit->writer.batch.started_us + WAIT_US) {
             break;
         }
         cancel(commit);
     }
+
     pthread_mutex_lock(&shard->broker->groups->coordinator.mu);
     const struct group_ended ended = shard->ended;
     shard->ended.all = false;
     shard->ended.count = 0;
     pthread_mutex_unlock(&shard->broker->groups->coordinator.mu);
+
     struct broker_log *log =
         list_is_empty(&shard->unmarked) ? NULL : broker_log_get(shard->base.part);
+
     if (all || ended.all) {
         LIST_FOR_EACH_SAFE (first, &shard->unmarked, struct group_txn_commit, node) {
             settle(first, log);
         }
     }
+
     for (uint32_t i = 0; i < ended.count; i++) {
         settle(first_of(shard, ended.producer_ids[i]), log);
     }
+
     if (log != NULL) {
         broker_log_put(log);
     }
@@ -592,6 +632,7 @@ void group_txn_clear(struct group_shard *shard)
     LIST_FOR_EACH_SAFE (commit, &shard->writing, struct group_txn_commit, node) {
         cancel(commit);
     }
+
     for (struct list_node *node; (node = list_first(&shard->unmarked)) != NULL;) {
         (void)finish(STI_CONTAINER_OF(node, struct group_txn_commit, node), false, 0);
     }
@@ -620,20 +661,24 @@ static int caller_touch(struct consumer_group *group, int64_t producer_id, uint6
     while (at < count && group->callers[at].producer_id != producer_id) {
         at++;
     }
+
     struct group_caller caller = at < count ? group->callers[at] : (struct group_caller){0};
     if (at == count && count > 0 && (count == CALLERS_MAX || is_idle(group->callers, now))) {
         at = 0;
     } else if (at == count) {
         size_t bytes = ++count * sizeof caller;
         int rc = group_check_room(&group->callers_charge, payer, bytes, err);
+
         struct group_caller *callers = rc == STI_OK ? realloc(group->callers, bytes) : NULL;
         if (callers == NULL) {
             return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
         }
+
         group_charge_set(&group->callers_charge, payer, bytes);
         group->callers = callers;
         group->caller_count = count;
     }
+
     caller.producer_id = producer_id;
     caller.used_us = now;
     memmove(&group->callers[at], &group->callers[at + 1], (count - 1 - at) * sizeof caller);
@@ -647,13 +692,16 @@ int group_admit_caller(struct group_shard *shard, struct consumer_group *group,
 {
     const struct sti_host *host = shard->broker->host;
     uint64_t now = sti_now_us(host);
+
     /* A new group must not expire before the retry. */
     group->active_ms = broker_clock_stamp(shard->broker);
+
     int rc = caller_touch(group, call->transaction->producer_id, now, payer, err);
     if (rc != STI_OK || broker_caller_admit(&group->callers[group->caller_count - 1].connection,
                                             call->request, now)) {
         return rc;
     }
+
     *leader = host->node->node_id;
     return sti_err_set(err, STI_E_UNAVAILABLE,
                        "the call came on another connection, and may be a delayed one; try again");

@@ -23,6 +23,7 @@ static int write_group(struct group_shard *shard, struct consumer_group *group, 
     if (group->cause != NULL) {
         paid += group_unstored_len(group); /* each poll has paid for its subscription */
     }
+
     int rc = group_write_group(shard->base.writer.builder, group, now_ms, err);
     size_t len = sti_batch_builder_len(shard->base.writer.builder);
     if (group->sent_epoch != group->epoch && len > paid) { /* a repeated write is free */
@@ -64,6 +65,7 @@ static int send_change(struct group_shard *shard, struct consumer_group *group, 
 {
     uint64_t now = sti_now_us(shard->broker->host);
     const struct group_kind *kind = shard->kinds[group->kind];
+
     group->dirty = false;
     if (group->deleting) {
         return STI_OK;
@@ -74,6 +76,7 @@ static int send_change(struct group_shard *shard, struct consumer_group *group, 
     if (kind->advance != NULL) {
         kind->advance(shard, group);
     }
+
     if (group->stale) {
         refresh(shard, group, now);
     }
@@ -86,15 +89,18 @@ static int send_change(struct group_shard *shard, struct consumer_group *group, 
     if (kind->rebalances) {
         group_track_rebalance(shard, group, now);
     }
+
     if (group->epoch == group->stored_epoch) {
         kind->notify(shard, group);
         return STI_OK;
     }
+
     int rc = write_group(shard, group, now_ms, err);
     if (rc != STI_OK) {
         group_mark_dirty(shard, group);
         return rc;
     }
+
     group->sent_epoch = group->epoch;
     group->sent_next = shard->sent_groups;
     shard->sent_groups = group;
@@ -110,21 +116,25 @@ static int send_call(struct group_shard *shard, struct consumer_group *group,
     struct group_call_state *state = group_call_state(call);
     size_t len = state->queued.bytes;
     int rc = STI_OK;
+
     group_charge_end(&state->queued);
     if (group_transaction_of(call) != NULL) {
         broker_backlog_charge(&shard->base.backlog, len);
         group_txn_dequeue(shard, call);
         return STI_OK;
     }
+
     /* Clients write to a queue group only to reset or delete its state. */
     state->drops_queue =
         group->kind == GROUP_QUEUE && (state->shard != NULL || call->operation == STI_GROUP_DELETE);
     state->next = NULL;
     **sent_end = call;
     *sent_end = &state->next;
+
     if (call->operation == STI_GROUP_DELETE) {
         rc = group_write_tombstone(shard->base.writer.builder, group, now_ms, err);
     }
+
     for (uint32_t i = 0; i < call->row_count && rc == STI_OK; i++) {
         const struct sti_group_row *row = call->rows[i];
         /* In a load, an offset of a deleted topic would replace the new topic of that name. */
@@ -134,6 +144,7 @@ static int send_call(struct group_shard *shard, struct consumer_group *group,
                                     now_ms, err);
         }
     }
+
     return rc;
 }
 
@@ -148,12 +159,14 @@ static int fill_batch(struct group_shard *shard, int64_t now_ms, struct sti_err 
            (node = broker_backlog_next(&shard->base.backlog)) != NULL) {
         struct consumer_group *group = STI_CONTAINER_OF(node, struct consumer_group, turn);
         size_t len = sti_batch_builder_len(shard->base.writer.builder);
+
         if (group->cleared != NULL) {
             rc = send_call(shard, group, &sent_end, now_ms, err);
         } else {
             rc = group->dirty ? send_change(shard, group, now_ms, err) : STI_OK;
             group->cleared = group->dirty || group->calls == NULL ? NULL : group->last_call;
         }
+
         len = sti_batch_builder_len(shard->base.writer.builder) - len;
         if (len > 0) { /* a commit in a transaction has a batch of its own */
             broker_backlog_charge(&shard->base.backlog, len);
@@ -162,6 +175,7 @@ static int fill_batch(struct group_shard *shard, int64_t now_ms, struct sti_err 
             group_enqueue_refresh(shard, group);
         }
     }
+
     return rc;
 }
 
@@ -171,10 +185,12 @@ bool group_fill_batch(struct coordinator_shard *base)
     if (sti_now_us(shard->broker->host) < shard->retry_us) {
         return false;
     }
+
     broker_backlog_watch(&base->backlog, base->part);
     if (!broker_backlog_begin(&base->backlog)) {
         return false;
     }
+
     sti_batch_builder_reset(base->writer.builder);
     base->writer.status = fill_batch(shard, broker_clock_stamp(shard->broker), &base->writer.err);
     return true;
@@ -190,12 +206,14 @@ static bool is_stuck(const struct group_shard *shard, struct sti_err *err)
         shard->base.write_generation != shard->base.generation) {
         return false;
     }
+
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     uint32_t synced = snapshot.isr_count_min;
     int32_t min = snapshot.min_insync;
     if (min <= 0 || synced >= (uint32_t)min) {
         return false;
     }
+
     sti_err_set(err, STI_E_NOT_ENOUGH_REPLICAS,
                 "%s-%d: %u replicas are in sync, min.insync.replicas is %d; try again", part->topic,
                 part->index, synced, min);
@@ -217,8 +235,10 @@ static void fail_stuck_calls(struct group_shard *shard, const struct sti_err *er
             group_call_end(call, err->code, -1, err);
         }
     }
+
     struct list groups = {0};
     list_move_all(&groups, &shard->committing);
+
     for (struct list_node *node; (node = list_first(&groups)) != NULL;) {
         group_refuse_calls(shard, STI_CONTAINER_OF(node, struct consumer_group, committing), err);
     }
@@ -228,6 +248,7 @@ void group_task_ended(struct coordinator_shard *base)
 {
     struct group_shard *shard = group_shard_of(base);
     struct sti_err stuck;
+
     bool waits = !list_is_empty(&shard->committing) || shard->sent != NULL;
     if (waits && sti_now_us(shard->broker->host) > base->writer.batch.started_us + GROUP_RETRY_US &&
         is_stuck(shard, &stuck)) {
@@ -247,10 +268,12 @@ void group_written(struct coordinator_shard *base)
     struct sti_err err = base->writer.err;
     int32_t leader = -1;
     int rc = base->writer.status;
+
     shard->sent = NULL;
     shard->sent_groups = NULL;
     stored = rc == STI_OK;
     shard->failure.code = STI_OK;
+
     if (!stored) {
         sti_err_set(&shard->failure, STI_E_UNAVAILABLE, "not stored: %.200s", err.msg);
         sti_log(shard->broker->host, STI_LOG_WARN, "group_write_failed", err.msg,
@@ -259,18 +282,21 @@ void group_written(struct coordinator_shard *base)
         coordinator_schedule(base, shard->retry_us);
         rc = group_write_error(shard, &base->writer, &leader, &err);
     }
+
     for (; call != NULL; call = next) {
         next = group_call_state(call)->next;
         if (current) {
             group_apply_call(shard, call, stored ? base->writer.batch.entry.base_offset : -1,
                              broker_clock_stamp(shard->broker));
         }
+
         if (stored && group_call_state(call)->drops_queue) {
             group_queue_drop(shard, call);
         } else {
             group_call_end(call, rc, leader, &err);
         }
     }
+
     for (; groups != NULL; groups = next_group) { /* the list is empty after an unload */
         next_group = groups->sent_next;
         if (stored) {
@@ -279,6 +305,7 @@ void group_written(struct coordinator_shard *base)
         } else {
             groups->cleared = NULL; /* the change must go first again */
         }
+
         if (!stored || groups->moving > 0 || groups->epoch != groups->stored_epoch) {
             group_mark_dirty(shard, groups);
         }

@@ -31,6 +31,7 @@ __attribute__((noinline)) static void account_open(struct broker_budget *budget,
 {
     char owner[CLIENT_NAME_SIZE];
     struct pool_account *none = NULL;
+
     client_name_of(request, owner);
     reservation->account = pool_open(&budget->pool, owner);
     reservation->has_ref =
@@ -44,6 +45,7 @@ static inline bool reservation_open(struct broker_budget *budget, const struct s
 {
     uint64_t owner = client_key_of(request);
     size_t slot = client_key_slot(budget->keys, BROKER_CACHED_ACCOUNTS, owner);
+
     *reservation =
         (struct broker_reservation){.amount = MIN(amount, (budget->pool.limits.per_client + 1) / 2),
                                     .connection = request == NULL ? 0 : request->connection,
@@ -84,6 +86,7 @@ int broker_budget_enter(struct broker_budget *budget, const struct sti_request *
     if (!reservation_open(budget, request, amount, reservation)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a request");
     }
+
     enum pool_verdict verdict =
         fits_anybody(&budget->pool, amount) ? POOL_OK : verdict_of(reservation);
     if (verdict != POOL_OK) {
@@ -93,6 +96,7 @@ int broker_budget_enter(struct broker_budget *budget, const struct sti_request *
         reservation_close(reservation);
         return STI_E_THROTTLED;
     }
+
     pool_force(reservation->account, reservation->amount);
     sti_metric_add(budget->gauge, reservation->amount);
     return STI_OK;
@@ -132,21 +136,26 @@ static struct list *queue_of(struct broker_limits *limits, const struct pool_acc
 static void resume_waiters(struct broker_limits *limits)
 {
     struct list ready = {0}, served = {0};
+
     pthread_mutex_lock(&limits->admit_mu);
     LIST_FOR_EACH_SAFE (oldest, &limits->admit_clients, struct waiter, node) {
         if (verdict_of(&oldest->reservation) != POOL_OK) {
             continue;
         }
+
         list_remove(&oldest->node);
         list_push_back(&ready, &oldest->node);
+
         struct waiter *next = LIST_OBJECT(list_pop_front(&oldest->later), struct waiter, node);
         if (next != NULL) {
             list_move_all(&next->later, &oldest->later);
             list_push_front(&served, &next->node); /* reversed, so that none is always first */
         }
     }
+
     list_move_all(&limits->admit_clients, &served);
     pthread_mutex_unlock(&limits->admit_mu);
+
     LIST_FOR_EACH_SAFE (waiter, &ready, struct waiter, node) {
         struct sti_admit *admit = waiter->admit;
         atomic_fetch_sub(&limits->admit_waiting, 1);
@@ -173,6 +182,7 @@ static bool waiter_add(struct broker_limits *limits, struct sti_admit *admit,
     pthread_mutex_lock(&limits->admit_mu);
     atomic_fetch_add(&limits->admit_waiting, 1);
     struct waiter *waiter = verdict_of(reservation) != POOL_OK ? malloc(sizeof *waiter) : NULL;
+
     bool waits = waiter != NULL;
     if (waits) {
         *waiter = (struct waiter){.admit = admit, .reservation = *reservation};
@@ -190,6 +200,7 @@ int broker_admit(void *self, struct sti_admit *admit)
     struct broker_limits *limits = ((struct broker *)self)->limits;
     struct broker_budget *budget = &limits->produce_budget;
     struct broker_reservation reservation;
+
     if (atomic_load(&limits->admit_waiting) > 0) {
         resume_waiters(limits);
     }
@@ -197,6 +208,7 @@ int broker_admit(void *self, struct sti_admit *admit)
         !reservation_open(budget, admit->request, admit->bytes, &reservation)) {
         return STI_OK;
     }
+
     enum pool_verdict verdict = verdict_of(&reservation);
     if (verdict != POOL_OK) {
         (void)pool_report(reservation.account, verdict);
@@ -204,6 +216,7 @@ int broker_admit(void *self, struct sti_admit *admit)
             return STI_E_THROTTLED;
         }
     }
+
     reservation_close(&reservation);
     return STI_OK;
 }

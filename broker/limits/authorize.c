@@ -22,6 +22,7 @@ static const struct sti_request anonymous_request = REQUEST_OF(STI_PRINCIPAL_ANO
 int broker_audit(struct broker *broker, struct sti_audit event, struct sti_err *err)
 {
     const struct sti_host *host = broker->host;
+
     event.struct_size = sizeof event;
     return host->audit(host->ctx, &event) == STI_OK
                ? STI_OK
@@ -35,6 +36,7 @@ int broker_audit(struct broker *broker, struct sti_audit event, struct sti_err *
 int broker_check_auth_plugin(const struct broker *broker, struct sti_err *err)
 {
     int32_t other = atomic_load(&broker->limits->secured_node);
+
     return other < 0
                ? STI_OK
                : sti_err_set(err, STI_E_UNAVAILABLE,
@@ -48,12 +50,15 @@ void broker_set_secured_node(struct broker *broker, int32_t secured_node)
 {
     const struct sti_host *host = broker->host;
     struct sti_err cause = {0};
+
     if (broker->limits->has_auth ||
         atomic_exchange(&broker->limits->secured_node, secured_node) == secured_node) {
         return;
     }
+
     bool open = broker_check_auth_plugin(broker, &cause) == STI_OK;
     host->health(host->ctx, "auth_missing", open ? STI_HEALTH_OK : STI_HEALTH_NOT_READY, cause.msg);
+
     if (!open) {
         sti_log(host, STI_LOG_ERROR, "auth_missing", cause.msg);
     }
@@ -64,23 +69,29 @@ int broker_authenticate(void *self, const struct sti_credentials *credentials, c
 {
     struct broker *broker = self;
     const struct sti_binding *auth = &broker->limits->auth;
+
     if (!broker->limits->has_auth) {
         size_t len = sizeof STI_PRINCIPAL_ANONYMOUS;
         memcpy(principal, STI_PRINCIPAL_ANONYMOUS, len < principal_max ? len : principal_max);
         principal[principal_max - 1] = '\0';
         return broker_check_auth_plugin(broker, err);
     }
+
     struct sti_credentials from = *credentials;
     struct sti_err own;
     from.struct_size = sizeof from;
+
     if (err == NULL) {
         err = &own;
     }
+
     sti_err_clear(err);
     principal[0] = '\0';
+
     if ((auth->vtable->caps & STI_AUTH_SCRAM) == 0 && strcmp(from.mechanism, "session") == 0) {
         from.mechanism = "bearer"; /* the session then ends when its token expires */
     }
+
     bool starting = atomic_load(&broker->state) == BROKER_CREATED;
     int rc = sti_auth_of(auth)->authenticate(auth->self, &from, principal, principal_max, err);
     if (rc == STI_E_UNSUPPORTED && strcmp(from.mechanism, "x509") == 0) {
@@ -90,9 +101,11 @@ int broker_authenticate(void *self, const struct sti_credentials *credentials, c
         from.secret_len = 0;
         rc = sti_auth_of(auth)->authenticate(auth->self, &from, principal, principal_max, err);
     }
+
     if (rc == STI_OK && principal[0] != '\0') {
         return STI_OK;
     }
+
     bool may_retry = rc == STI_E_UNAVAILABLE && (auth->vtable->caps & STI_AUTH_OAUTH) != 0;
     if (starting) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "the node is starting");
@@ -101,6 +114,7 @@ int broker_authenticate(void *self, const struct sti_credentials *credentials, c
     } else if (rc != STI_E_UNAUTHENTICATED && rc != STI_E_UNSUPPORTED && !may_retry) {
         rc = sti_err_set(err, STI_E_UNAUTHENTICATED, "the credentials could not be checked");
     }
+
     sti_metric_add(broker->metrics.unauthenticated, 1);
     (void)broker_audit(broker,
                        (struct sti_audit){.peer = from.peer,
@@ -135,6 +149,7 @@ static bool decide(struct broker *broker, const struct sti_request *request, int
                     : operation == STI_OP_ALTER_CONFIGS  ? STI_OP_ALTER
                                                          : operation;
     }
+
     sti_err_clear(cause);
     return broker->limits->has_auth &&
            sti_auth_of(auth)->authorize(auth->self, request, operation, resource, name, cause) ==
@@ -222,23 +237,29 @@ int broker_authorize_action(struct broker *broker, const struct sti_request *req
                                           [STI_RESOURCE_ACL] = "ACL rules: only superusers may",
                                           [STI_RESOURCE_TRANSACTIONAL_ID] = "transactional id "};
     struct sti_err cause;
+
     request = request_to_check(broker, request);
     if (request == NULL) {
         return STI_OK;
     }
+
     /* A stream that was already open, or a call from the console of another node. */
     if (!broker->limits->has_auth) {
         return broker_check_auth_plugin(broker, err);
     }
+
     struct sti_audit event =
         event_of(request, action == NULL ? sti_operation_word(operation) : action, resource, name);
+
     if (decide(broker, request, operation, resource, name, &cause)) {
         return broker_audit(broker, event, err);
     }
+
     event.allowed = false;
     event.reason = cause.msg;
     (void)broker_audit(broker, event, NULL);
     sti_metric_add(broker->metrics.denied, 1);
+
     bool named = resource != STI_RESOURCE_CLUSTER && resource != STI_RESOURCE_USER &&
                  resource != STI_RESOURCE_ACL;
     return sti_err_set(err, STI_E_PERMISSION_DENIED, "%.60s may not %s %s%.120s%s",
@@ -264,13 +285,16 @@ int broker_authorize_partition(struct broker *broker, const struct sti_request *
         const struct catalog_image *image = catalog_get(broker->catalog);
         const struct catalog_topic *topic = catalog_find_id(image, id);
         size_t len = topic == NULL ? 0 : strnlen(topic->name, STI_TOPIC_NAME_MAX);
+
         *name = memcpy(buffer, topic == NULL ? "" : topic->name, len);
         buffer[len] = '\0';
         catalog_unref(image);
+
         if (len == 0) {
             return sti_err_set(err, STI_E_UNKNOWN_TOPIC, "no topic has this ID");
         }
     }
+
     int rc =
         broker_authorize_action(broker, request, operation, STI_RESOURCE_TOPIC, *name, action, err);
     return by_id && rc == STI_E_PERMISSION_DENIED

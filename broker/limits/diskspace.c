@@ -51,6 +51,7 @@ void broker_disk_limits(const struct broker_disk_options *options, uint64_t tota
 {
     uint64_t refuse = threshold(options->refuse_percent, options->refuse_bytes, total_bytes);
     uint64_t throttle = threshold(options->throttle_percent, options->throttle_bytes, total_bytes);
+
     throttle = MAX(throttle, refuse);
     uint64_t step = throttle > refuse ? (throttle - refuse) / 4 : refuse / 8;
     *out = (struct broker_disk_limits){.throttle_below = throttle,
@@ -78,6 +79,7 @@ static void health_set(const struct broker_disk *disk, int level, const char *de
 {
     const struct sti_host *host = disk->broker->host;
     char low[64], full[64];
+
     (void)snprintf(low, sizeof low, "disk_low:%.50s", disk->storage.name);
     (void)snprintf(full, sizeof full, "disk_full:%.50s", disk->storage.name);
     host->health(host->ctx, low,
@@ -108,6 +110,7 @@ static void level_report(struct broker_disk *disk, int level, uint64_t free_byte
     const char *name = disk->storage.name;
     char detail[192];
     uint64_t until = level == BROKER_DISK_READ_ONLY ? limits->refuse_until : limits->throttle_until;
+
     (void)snprintf(detail, sizeof detail,
                    "storage %.50s has %" PRIu64 " bytes free; appends are %s until %" PRIu64
                    " are free",
@@ -124,6 +127,7 @@ static bool level_update(struct broker_disk *disk, const struct sti_storage_spac
 {
     struct broker_disk_limits limits;
     int previous = atomic_load(&disk->level);
+
     broker_disk_limits(&disk->broker->limits->conf->disk, space->total_bytes, &limits);
     int level = disk->enforced ? broker_disk_next_level(previous, space->free_bytes, &limits)
                                : (int)BROKER_DISK_NORMAL;
@@ -137,17 +141,21 @@ static bool level_update(struct broker_disk *disk, const struct sti_storage_spac
     atomic_store(&disk->check_after_bytes, MAX(distance, CHECK_BYTES_MIN));
     atomic_store(&disk->appended_bytes, 0);
     atomic_store(&disk->level, level);
+
     uint64_t tight_below = disk->enforced ? 2 * MAX(limits.throttle_below, limits.refuse_below)
                                           : space->total_bytes / 2;
     atomic_store(&disk->tight, space->free_bytes < tight_below);
+
     if (previous == BROKER_DISK_READ_ONLY && !broker_disk_reserve_is_low(disk)) {
         for (int i = 0; i < BROKER_RESERVE_SLOTS; i++) {
             atomic_store_explicit(&disk->reserve_used[i], 0, memory_order_relaxed);
         }
     }
+
     sti_metric_set(disk->free_metric, space->free_bytes);
     sti_metric_set(disk->total_metric, space->total_bytes);
     sti_metric_set(disk->level_metric, (uint64_t)level);
+
     if (level != previous) {
         level_report(disk, level, space->free_bytes, &limits);
     }
@@ -182,6 +190,7 @@ int broker_disk_check_usable(const struct broker_disk *disk, struct sti_err *err
     if (!broker_disk_is_down(disk) || disk->separate == NULL) {
         return STI_OK;
     }
+
     return sti_err_set(err, STI_E_IO,
                        "the disk of storage %.50s has failed, hangs or is not mounted",
                        disk->separate);
@@ -235,6 +244,7 @@ static void check(struct broker_disk *disk, bool timer)
     if (!disk->measured || atomic_fetch_add(&disk->checking, 1) > 0) {
         return;
     }
+
     uint32_t requested;
     do {
         requested = atomic_load(&disk->checking);
@@ -256,6 +266,7 @@ static uint64_t timer_run(void *ctx)
     uint64_t wait_us = (uint64_t)broker->limits->conf->disk.check_interval_ms * 1000u;
     bool low = false;
     const struct broker_disks *disks = broker->limits->disks;
+
     for (uint32_t i = 0; disks != NULL && i < disks->count; i++) {
         struct broker_disk *disk = disks->disks[i];
         check(disk, true);
@@ -326,6 +337,7 @@ static void disk_list(void *arg, const struct sti_binding *binding)
         listing->grown = true;
         check(disk, false);
     }
+
     listing->no_memory |= disk == NULL;
     listing->disks->disks[listing->disks->count++] = disk;
 }
@@ -335,34 +347,41 @@ int broker_disks_bind(struct broker *broker, struct sti_err *err)
     const struct sti_host *host = broker->host;
     struct broker_disks *old = broker->limits->disks;
     uint32_t count = 0;
+
     host->each(host->ctx, STI_STORAGE_ID, disk_count, &count);
     struct listing listing = {
         .broker = broker, .disks = calloc(1, sizeof *old + count * sizeof(struct broker_disk *))};
     if (listing.disks != NULL) {
         host->each(host->ctx, STI_STORAGE_ID, disk_list, &listing);
     }
+
     if (listing.disks == NULL || listing.no_memory) {
         free(listing.disks);
         return sti_err_set(err, STI_E_NO_MEMORY, "broker: out of memory");
     }
+
     if (old != NULL && old->count == count && !listing.grown) {
         free(listing.disks);
         return STI_OK;
     }
+
     listing.disks->older = old;
     broker->limits->disks = listing.disks;
+
     for (uint32_t i = 0; old != NULL && i < old->count; i++) {
         if (broker_disk_find(broker, old->disks[i]->storage.name) == NULL) {
             old->disks[i]->dropped = true;
             check(old->disks[i], false); /* ends its conditions */
         }
     }
+
     return STI_OK;
 }
 
 bool broker_disk_uses(struct broker *broker, const struct sti_binding *storage)
 {
     bool used = broker_disk_find(broker, storage->name) != NULL;
+
     for (const struct broker_disk *disk = broker->limits->newest_disk; disk != NULL;
          disk = disk->older) {
         used = used || (disk->storage.self == storage->self && disk->checking > 0);
@@ -377,6 +396,7 @@ int broker_disk_start(struct broker *broker, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
+
     broker_periodic_task_schedule(
         &broker->limits->disk_task,
         sti_now_us(host) + (uint64_t)broker->limits->conf->disk.check_interval_ms * 1000u);
@@ -400,6 +420,7 @@ void broker_disk_fini(struct broker *broker)
         older = list->older;
         free(list);
     }
+
     for (struct broker_disk *disk = broker->limits->newest_disk, *older; disk != NULL;
          disk = older) {
         older = disk->older;
@@ -437,6 +458,7 @@ static int disk_full_error(const struct broker_disk *disk, uint64_t bytes, struc
     if (atomic_load(&disk->level) != BROKER_DISK_READ_ONLY && until < needed) {
         until = needed; /* a smaller batch may fit now, but this one needs more space */
     }
+
     return sti_err_set(err, STI_E_DISK_FULL,
                        "%" PRIu64 " bytes are needed, %" PRIu64
                        " are free on storage %.40s; writes resume at %" PRIu64 " free",
@@ -451,6 +473,7 @@ static uint64_t cost_us(const struct broker_disk *disk, uint64_t bytes)
     uint64_t tau_us = (uint64_t)disk->broker->limits->conf->disk.slowdown_ms * 419u;
     uint64_t now = free_now(disk), below = atomic_load(&disk->refuse_below);
     uint64_t gap = atomic_load(&disk->gap_bytes), left = now > below ? now - below : 0;
+
     left = MAX(left, gap / 4);
     return left == 0 ? 0 : (uint64_t)((double)bytes * (double)tau_us / (double)left);
 }
@@ -461,6 +484,7 @@ static bool rate_take(struct broker_disk *disk, uint64_t bytes, uint32_t *retry_
 {
     uint64_t now = sti_now_us(disk->broker->host), cost = cost_us(disk, bytes);
     uint64_t next = atomic_load(&disk->next_us);
+
     do {
         if (next > now) {
             uint64_t wait_ms = (next - now) / 1000u + 1u;
@@ -479,13 +503,16 @@ int broker_disk_admit(struct broker_disk *disk, uint64_t bytes, uint32_t *retry_
     if (level == BROKER_DISK_NORMAL) {
         return STI_OK;
     }
+
     if (level == BROKER_DISK_READ_ONLY) {
         sti_metric_add(disk->refused, 1);
         return disk_full_error(disk, bytes, err);
     }
+
     if (rate_take(disk, bytes, retry_after_ms)) {
         return STI_OK;
     }
+
     sti_metric_add(disk->throttled, 1);
     return sti_err_set(err, STI_E_THROTTLED,
                        "disk space of storage %.40s is low (%" PRIu64
@@ -533,6 +560,7 @@ void broker_disk_inline_done(struct broker_disk *disk, bool slow)
 {
     _Atomic uint64_t *until = &disk->slow_until_us;
     uint64_t previous = atomic_load_explicit(until, memory_order_relaxed);
+
     if (slow) {
         atomic_store_explicit(until, sti_now_us(disk->broker->host) + BROKER_INLINE_PAUSE_US,
                               memory_order_relaxed);
@@ -601,14 +629,17 @@ int broker_reserve_check(struct broker *broker, const struct sti_request *reques
 {
     struct broker_disk *disk = low_state_topic_disk(broker);
     char owner[CLIENT_NAME_SIZE];
+
     if (disk == NULL || request == &broker_internal_request) {
         return STI_OK;
     }
+
     uint64_t used = atomic_load(reserve_used_by(disk, request));
     if (used <= atomic_load(&disk->refuse_below) / RESERVE_PART ||
         broker_disk_has_reserve(disk, used)) {
         return STI_OK;
     }
+
     client_name_of(request, owner);
     *retry_after_ms = RESERVE_RETRY_MS;
     return sti_err_set(err, STI_E_THROTTLED,
@@ -622,11 +653,13 @@ int broker_reserve_check(struct broker *broker, const struct sti_request *reques
 static void refused_by_storage(const struct broker_disk *disk, uint64_t bytes, struct sti_err *err)
 {
     char cause[sizeof err->msg];
+
     if (atomic_load(&disk->level) == BROKER_DISK_READ_ONLY ||
         free_now(disk) < bytes + atomic_load(&disk->refuse_below)) {
         (void)disk_full_error(disk, bytes, err);
         return;
     }
+
     memcpy(cause, err->msg, sizeof cause);
     sti_err_set(err, STI_E_DISK_FULL, "%" PRIu64 " bytes are needed, %" PRIu64 " are free: %.90s",
                 bytes, free_now(disk), cause);
@@ -644,6 +677,7 @@ bool broker_disk_append_done(struct broker_disk *disk, uint64_t bytes, int statu
     if (status != STI_E_DISK_FULL) {
         return false;
     }
+
     check(disk, false);
     sti_metric_add(disk->refused, 1);
     refused_by_storage(disk, bytes, err);
@@ -657,6 +691,7 @@ int broker_disk_check_create(struct broker *broker, const char *storage, const c
     if (disk == NULL || atomic_load(&disk->level) != BROKER_DISK_READ_ONLY) {
         return STI_OK;
     }
+
     return sti_err_set(err, STI_E_DISK_FULL,
                        "topic %.80s: no partitions can be created while the disk of storage %.40s "
                        "is full: %" PRIu64 " bytes are free, writes resume at %" PRIu64 " free",

@@ -9,6 +9,7 @@ static void budgets_register(struct broker *broker)
     static const char fetch[] = "Fetch requests refused by a limit on requests in flight";
     struct broker_budget *in = &broker->limits->produce_budget,
                          *out = &broker->limits->fetch_budget;
+
     pool_publish(&in->pool, broker->host);
     pool_publish(&out->pool, broker->host);
     in->gauge = broker_metric(broker, STI_METRIC_GAUGE, "streamit_produce_inflight_bytes", NULL,
@@ -37,6 +38,7 @@ struct auth_search {
 static void on_auth(void *arg, const struct sti_binding *binding)
 {
     struct auth_search *search = arg;
+
     search->any = binding->name;
     if ((binding->vtable->caps & STI_AUTH_OAUTH) != 0 &&
         (search->oauth == NULL || strcmp(binding->name, search->chosen) == 0)) {
@@ -55,6 +57,7 @@ static int bind_auth(struct broker *broker, struct sti_err *err)
     const char *wanted = broker->limits->conf->auth;
     int rc = host->bind(host->ctx, STI_AUTH_ID, wanted, STI_AUTH_MAJOR, STI_AUTH_MINOR_MIN,
                         &broker->limits->auth, err);
+
     broker->limits->has_auth = rc == STI_OK;
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "broker.auth = \"%s\"", wanted);
 }
@@ -76,6 +79,7 @@ bool broker_limits_init(struct broker *broker, const void *options)
 {
     const struct broker_limits_conf *conf = options;
     struct broker_limits *limits = broker->limits;
+
     limits->conf = conf;
     limits->secured_node = -1;
     uint64_t bytes = pool_total(broker->host, POOL_INFLIGHT, conf->inflight_bytes_max);
@@ -99,7 +103,9 @@ int broker_limits_check(struct broker *broker, struct sti_err *err)
 {
     const struct broker_limits_conf *conf = broker->limits->conf;
     struct auth_search search = {.chosen = auth_is_configured(conf) ? conf->auth : ""};
+
     broker->host->each(broker->host->ctx, STI_AUTH_ID, on_auth, &search);
+
     /* Listeners would offer OAUTHBEARER, and a superuser with a token could not log in. */
     if (search.oauth != NULL && strcmp(search.oauth, search.chosen) != 0) {
         return sti_err_set(
@@ -113,6 +119,7 @@ int broker_limits_check(struct broker *broker, struct sti_err *err)
                            "\"%s\", or remove the plugin",
                            search.any, search.any);
     }
+
     return quota_set(&broker->limits->quota, &conf->quota, err);
 }
 

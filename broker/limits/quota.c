@@ -131,6 +131,7 @@ static bool rates_for(const struct quota_rules *rules, enum quota_by by, const c
     for (int k = 0; k < QUOTA_KINDS; k++) {
         rate[k] = found ? (double)rule->rate[k] : 0;
     }
+
     if (rule == NULL || strcmp(rule_name(rule, by), ANY) == 0) {
         found |= stored_apply(rules, by, ANY, rate);
     }
@@ -159,6 +160,7 @@ int quota_check(const struct quota_conf *conf, struct sti_err *err)
                                "\"User:NAME\", \"Cert:NAME\" or \"*\"",
                                i + 1, rule->principal);
         }
+
         enum quota_by by = rule->client_id != NULL ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
         if (rule_for(&conf->rules, by, rule_name(rule, by)) != rule) {
             return sti_err_set(
@@ -166,6 +168,7 @@ int quota_check(const struct quota_conf *conf, struct sti_err *err)
                 by == QUOTA_CLIENT_ID ? "client_id" : "principal", rule_name(rule, by));
         }
     }
+
     return STI_OK;
 }
 
@@ -195,10 +198,12 @@ static void entity_drop(struct quota *q, struct quota_shard *shard, struct quota
 {
     STI_ASSERT_LOCKED(&shard->mu);
     STI_ASSERT(shard->count > 0);
+
     struct quota_entity **at = &shard->slots[(e->hash >> 8) & slot_mask(q)];
     while (*at != e) {
         at = &(*at)->next;
     }
+
     *at = e->next;
     list_remove(&e->lru);
     shard->count--;
@@ -213,15 +218,18 @@ static struct quota_entity *entity_new(struct quota *q, struct quota_shard *shar
     if (shard->slots == NULL) {
         shard->slots = calloc(slot_mask(q) + 1, sizeof(struct quota_entity *));
     }
+
     struct quota_entity *e = shard->slots == NULL ? NULL : calloc(1, sizeof *e + len + 1);
     if (e == NULL) {
         return NULL;
     }
+
     if (shard->count >= q->shard_max) {
         entity_drop(q, shard, LIST_OBJECT(list_last(&shard->lru), struct quota_entity, lru));
         sti_metric_add(q->evicted, 1);
         sti_metric_sub(q->entities, 1);
     }
+
     struct quota_entity **slot = &shard->slots[(hash >> 8) & slot_mask(q)];
     memcpy(e->name, name, len);
     e->hash = hash;
@@ -263,6 +271,7 @@ static struct quota_entity *entity_use(struct quota *q, const struct quota_rules
     while (e != NULL && (e->hash != hash || strcmp(e->name, name) != 0)) {
         e = e->next;
     }
+
     if (e == NULL || e->generation != rules->generation) {
         double rates[QUOTA_KINDS];
         if (rates_for(rules, by, name, rates) && e == NULL) {
@@ -273,6 +282,7 @@ static struct quota_entity *entity_use(struct quota *q, const struct quota_rules
         }
         entity_apply_rule(e, rules, rates, now_ns);
     }
+
     list_remove(&e->lru);
     list_push_front(&shard->lru, &e->lru);
     return e;
@@ -295,31 +305,39 @@ static bool bucket_lock(struct quota *q, const struct sti_request *request, enum
     if ((atomic_load_explicit(&q->active[kind], memory_order_relaxed) & (1u << by)) == 0) {
         return false;
     }
+
     char buffer[STI_PRINCIPAL_MAX + 1];
     const char *principal = request == NULL || request->principal == NULL
                                 ? NULL
                                 : principal_without_subject(request->principal, buffer);
+
     const char *name = by == QUOTA_CLIENT_ID && request != NULL ? request->client_id : principal;
     if (name == NULL) {
         name = "";
     }
+
     size_t len = strlen(name);
     uint64_t owner = HASH64_INIT;
+
     if (by == QUOTA_CLIENT_ID && principal != NULL) {
         owner = hash64_text(owner, principal); /* nobody can use up another's bucket */
     }
+
     /* The shard decides which client is evicted, so it is the same in every run. */
     uint64_t shard = hash64_bytes(owner, name, len), hash = siphash_slot(owner, name, len);
     b->shard = &q->shards[by][(shard ^ shard >> 32) % QUOTA_SHARDS];
     b->now_ns = now_us * 1000u;
+
     pthread_mutex_lock(&b->shard->mu);
     const struct quota_rules *rules = atomic_load_explicit(&q->rules, memory_order_acquire);
     b->window_ns = rules->window_ns;
+
     b->entity = entity_use(q, rules, b->shard, by, name, len, hash, b->now_ns);
     if (b->entity == NULL || b->entity->rate[kind] <= 0) {
         pthread_mutex_unlock(&b->shard->mu);
         return false;
     }
+
     return true;
 }
 
@@ -354,6 +372,7 @@ static void bucket_use(struct bucket *b, enum quota_kind kind, uint64_t amount)
     uint64_t throttle_max_ms =
         kind == QUOTA_TIME ? QUOTA_TIME_THROTTLE_MAX_MS : QUOTA_THROTTLE_MAX_MS;
     uint64_t latest_ns = b->now_ns + b->window_ns + throttle_max_ms * 1000000u;
+
     *full = MAX(*full, b->now_ns) + cost_ns(b, kind, amount);
     *full = MIN(*full, latest_ns);
 }
@@ -362,8 +381,10 @@ static void bucket_refuse(struct bucket *b, enum quota_by by, enum quota_kind ki
                           struct quota_refusal *out)
 {
     struct quota_entity *e = b->entity;
+
     *out = (struct quota_refusal){
         .kind = kind, .by = by, .rate = e->rate[kind], .retry_after_ms = bucket_wait_ms(b, kind)};
+
     out->should_log = e->logged_us[kind] == 0 ||
                       now_us >= e->logged_us[kind] + LOG_INTERVAL_S * UINT64_C(1000000);
     if (out->should_log) {
@@ -379,6 +400,7 @@ static void report(struct quota *q, const struct sti_request *request,
     if (!refusal->should_log || request == NULL) {
         return;
     }
+
     char limit[32], option[64];
     (void)snprintf(option, sizeof option, "quota %s", quota_kind_name(refusal->kind));
     sti_limit_reached(q->host, option,
@@ -406,6 +428,7 @@ static bool is_overdrawn(struct quota *q, const struct sti_request *request, enu
                          uint64_t overdraft_ms, uint64_t now_us, struct quota_refusal *refusal)
 {
     struct bucket b;
+
     for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
         if (bucket_lock(q, request, kind, by, now_us, &b)) {
             if (b.entity->full_ns[kind] >= b.now_ns + b.window_ns + overdraft_ms * 1000000u) {
@@ -444,13 +467,16 @@ uint32_t quota_charge(struct quota *q, const struct sti_request *request, enum q
 {
     uint32_t longest_ms = 0;
     struct bucket b;
+
     for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
         if (!bucket_lock(q, request, kind, by, now_us, &b)) {
             continue;
         }
+
         struct quota_refusal refusal;
         bucket_use(&b, kind, amount);
         uint32_t ms = bucket_wait_ms(&b, kind);
+
         /* A transport mutes a client that is far over its time, even if it makes no call. */
         bool acts = sti_request_delays(request) ? ms > 0 && delay_raise(request, ms)
                                                 : kind == QUOTA_TIME && ms > QUOTA_OVERDRAFT_MS;
@@ -458,11 +484,13 @@ uint32_t quota_charge(struct quota *q, const struct sti_request *request, enum q
             bucket_refuse(&b, by, kind, now_us, &refusal);
         }
         pthread_mutex_unlock(&b.shard->mu);
+
         if (acts) {
             report(q, request, &refusal);
         }
         longest_ms = MAX(longest_ms, ms);
     }
+
     return longest_ms;
 }
 
@@ -496,6 +524,7 @@ uint64_t quota_left(struct quota *q, const struct sti_request *request, enum quo
 {
     uint64_t smallest = UINT64_MAX;
     struct bucket b;
+
     for (enum quota_by by = 0; by < QUOTA_BYS; by++) {
         if (bucket_lock(q, request, kind, by, now_us, &b)) {
             uint64_t full = b.entity->full_ns[kind], now = b.now_ns;
@@ -507,6 +536,7 @@ uint64_t quota_left(struct quota *q, const struct sti_request *request, enum quo
             pthread_mutex_unlock(&b.shard->mu);
         }
     }
+
     return smallest;
 }
 
@@ -516,6 +546,7 @@ void quota_init(struct quota *q, const struct sti_host *host)
 {
     q->host = host;
     pthread_mutex_init(&q->rules_mu, NULL);
+
     for (int by = 0; by < QUOTA_BYS; by++) {
         for (int i = 0; i < QUOTA_SHARDS; i++) {
             pthread_mutex_init(&q->shards[by][i].mu, NULL);
@@ -537,6 +568,7 @@ void quota_metrics(struct quota *q)
                 "Requests delayed or refused because a client was over its quota");
         }
     }
+
     q->entities = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_quota_entities", NULL,
                                "Client IDs and principals whose usage is tracked");
     q->evicted = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_quota_evictions_total", NULL,
@@ -555,10 +587,12 @@ void quota_fini(struct quota *q)
             pthread_mutex_destroy(&shard->mu);
         }
     }
+
     struct quota_rules *rules = atomic_load(&q->rules);
     if (rules != NULL) {
         free(rules->stored);
     }
+
     free(rules);
     pthread_mutex_destroy(&q->rules_mu);
 }
@@ -580,26 +614,32 @@ static int rules_replace(struct quota *q, struct quota_rules next, struct sti_er
 {
     STI_ASSERT_LOCKED(&q->rules_mu);
     uint32_t active[QUOTA_KINDS] = {0};
+
     struct quota_rules *rules = malloc(sizeof *rules), *old = atomic_load(&q->rules);
     if (rules == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "broker.quotas: out of memory");
     }
+
     *rules = next;
     rules->generation++;
+
     for (int k = 0; k < QUOTA_KINDS; k++) {
         for (size_t i = 0; i < rules->rows.count; i++) {
             const struct quota_rule *rule = rules->rows.rows[i];
             enum quota_by by = rule->client_id != NULL ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
             active[k] |= rule->rate[k] == 0 ? 0 : 1u << by;
         }
+
         for (size_t i = 0; i < rules->stored_count; i++) {
             active[k] |= rules->stored[i].rate[k] <= 0 ? 0 : 1u << rules->stored[i].by;
         }
     }
+
     atomic_store(&q->rules, rules);
     for (int k = 0; k < QUOTA_KINDS; k++) {
         atomic_store(&q->active[k], active[k]);
     }
+
     wait_for_readers(q);
     free(old);
     return STI_OK;
@@ -612,6 +652,7 @@ int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *er
     if (rc != STI_OK) {
         return rc;
     }
+
     pthread_mutex_lock(&q->rules_mu);
     const struct quota_rules *old = atomic_load(&q->rules);
     if (old == NULL) { /* the size of the hash tables is fixed by the first configuration */
@@ -619,6 +660,7 @@ int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *er
     } else {
         next = *old;
     }
+
     next.window_ns = (uint64_t)conf->window_ms * 1000000u;
     next.rows = conf->rules;
     rc = rules_replace(q, next, err);
@@ -633,8 +675,10 @@ int quota_store(struct quota *q, struct quota_stored *rows, size_t count, struct
     struct quota_stored *old = next.stored;
     next.stored = rows;
     next.stored_count = count;
+
     int rc = rules_replace(q, next, err);
     pthread_mutex_unlock(&q->rules_mu);
+
     free(rc == STI_OK ? old : rows);
     return rc;
 }

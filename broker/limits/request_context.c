@@ -22,6 +22,7 @@ int broker_node_check_serving(struct broker *broker, struct sti_err *err)
     if (state == BROKER_SERVING) {
         return STI_OK;
     }
+
     return sti_err_set(err, STI_E_UNAVAILABLE,
                        state == BROKER_CREATED ? "the node is starting" : "the node is stopping");
 }
@@ -50,6 +51,7 @@ int broker_request_enter(struct broker *broker, const struct sti_request *reques
                          uint32_t *retry_after_ms, struct sti_err *err)
 {
     struct quota_refusal refusal;
+
     *retry_after_ms = 0;
     int rc = broker_node_check_serving(broker, err);
     if (rc != STI_OK) {
@@ -57,13 +59,16 @@ int broker_request_enter(struct broker *broker, const struct sti_request *reques
         broker_retry_after(request, BROKER_RETRY_AFTER_MS);
         return rc;
     }
+
     if (now_us >= broker_deadline_us(request)) {
         sti_metric_add(broker->metrics.late, 1);
         return sti_err_set(
             err, STI_E_TIMED_OUT,
             "the deadline had passed before the request was started; it had no effect");
     }
+
     struct quota *q = &broker->limits->quota;
+
     /* A transport that delays gets the throttle time from broker_charge_time. Its retries would take
      * time too, and so might never end. */
     bool checks_time = quota_active(q, QUOTA_TIME) && !sti_request_delays(request);
@@ -78,6 +83,7 @@ int broker_request_enter(struct broker *broker, const struct sti_request *reques
         broker_retry_after(request, refusal.retry_after_ms);
         return broker_quota_refused(request, &refusal, err);
     }
+
     return STI_OK;
 }
 
@@ -109,6 +115,7 @@ int broker_quota_refused(const struct sti_request *request, const struct quota_r
                                                         : or_empty(request->principal);
     int rc = sti_err_set(err, STI_E_THROTTLED, "%s \"%.60s\" is over its quota of %s = %.15g", by,
                          name, what, refusal->rate);
+
     if (err != NULL) {
         err->traits |= STI_TRAIT_OVER_QUOTA;
     }
@@ -122,15 +129,18 @@ void broker_audit_topic_change(struct broker *broker, const struct sti_topic_cha
     const char *event = operation == STI_OP_CREATE  ? "topic_created"
                         : operation == STI_OP_ALTER ? "topic_altered"
                                                     : "topic_deleted";
+
     if ((call->flags & STI_TOPIC_VALIDATE_ONLY) != 0 || request == NULL) {
         return;
     }
+
     bool done = status == STI_OK;
     if (done) {
         broker_audit_done(broker, request, operation,
                           call->name[0] == '\0' ? STI_RESOURCE_CLUSTER : STI_RESOURCE_TOPIC,
                           call->name);
     }
+
     sti_log(broker->host, done ? STI_LOG_INFO | STI_LOG_EVERY : STI_LOG_INFO,
             done ? event : "topic_change_refused",
             done          ? "changed a topic"

@@ -16,6 +16,7 @@ int broker_write_quota_check(struct broker *broker, const struct sti_request *re
                    sti_now_us(broker->host), &refusal)) {
         return broker_reserve_check(broker, request, retry_after_ms, err);
     }
+
     *retry_after_ms = refusal.retry_after_ms;
     return broker_quota_refused(request, &refusal, err);
 }
@@ -45,6 +46,7 @@ int broker_overdraft_check(struct broker *broker, const struct sti_request *requ
     if (!broker_is_overdrawn(broker, request, &refusal)) {
         return broker_reserve_check(broker, request, retry_after_ms, err);
     }
+
     *retry_after_ms = refusal.retry_after_ms - QUOTA_GRACE_MS;
     return broker_quota_refused(request, &refusal, err);
 }

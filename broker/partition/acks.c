@@ -39,16 +39,21 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     struct broker_partition *part = sync->log->part;
     struct broker_log *log = sync->log;
     (void)err;
+
     fair_queue_leave(&part->broker->partitions->syncing, sync->turn.client_key);
+
     pthread_mutex_lock(&part->mu);
     part->acks.syncing = false;
+
     bool moved = status == STI_OK && sync->generation == part->offsets.generation &&
                  op->synced_end > atomic_load(&part->offsets.synced_end);
     if (moved) { /* the event `synced` has not come yet */
         atomic_store(&part->offsets.synced_end, op->synced_end);
     }
+
     int64_t written = broker_log_end(part);
     pthread_mutex_unlock(&part->mu);
+
     if (status != STI_OK) {
         broker_partition_fail_acks(part, STI_E_TIMED_OUT,
                                    "could not be synced; the records may be stored");
@@ -57,6 +62,7 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     } else {
         broker_acks_resolve(part);
     }
+
     free(sync);
     broker_log_put(log); /* the broker may be freed after this */
     broker_partition_unref(part);
@@ -77,6 +83,7 @@ static void sync_start(struct broker_partition *part)
 {
     bool needed =
         !part->acks.syncing && part->log != NULL && !atomic_load(&part->live.acks_need_sync);
+
     struct sync *sync = needed ? malloc(sizeof *sync) : NULL;
     if (sync != NULL) {
         /* An owner has separate turns on each disk, because one of them may be slow. */
@@ -126,15 +133,19 @@ static void fill_result(struct broker_partition *part, struct broker_batch *batc
 {
     STI_ASSERT_LOCKED(&part->mu);
     int64_t end = batch->entry.last_offset + 1;
+
     if (batch->data == NULL) {
         return;
     }
+
     bool quorum = broker_high_watermark(part) >= end;
+
     /* A topic can have flush.policy=commit before its replica has moved out of memory. */
     bool synced = atomic_load(&part->offsets.synced_end) >= end &&
                   (!atomic_load(&part->live.acks_need_sync) || broker_is_durable(&part->storage));
     batch->data->leader_epoch = batch->entry.leader_epoch;
     batch->data->log_start = broker_log_start(part);
+
     bool append_time = (batch->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0;
     batch->data->append_time_ms = append_time ? batch->entry.max_timestamp : -1;
     batch->data->replicas = quorum ? MAX(part->acks.replicas, 1) : 1;
@@ -165,8 +176,10 @@ static void stamp_synced(const struct broker_partition *part, struct broker_batc
 void broker_acks_add(struct broker_partition *part, struct broker_batch *batches)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     *(part->acks.queue.tail != NULL ? &part->acks.queue.tail->next : &part->acks.queue.head) =
         batches;
+
     for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         batch->state = BROKER_BATCH_WAITING;
         batch->prev = part->acks.queue.tail;
@@ -181,18 +194,22 @@ void broker_acks_resolve(struct broker_partition *part)
 {
     struct broker_batch *ready = NULL, **ready_tail = &ready;
     uint64_t now = 0;
+
     pthread_mutex_lock(&part->mu);
     struct broker_batch **at = &part->acks.queue.head;
     part->acks.queue.tail = NULL;
+
     while (*at != NULL) {
         struct broker_batch *batch = *at;
         stamp_synced(part, batch, &now);
         STI_ASSERT(batch->state == BROKER_BATCH_WAITING);
         bool unsynced = awaits_sync(part, batch);
         bool acknowledged = !unsynced && is_acknowledged(part, batch);
+
         if (unsynced) {
             sync_start(part);
         }
+
         if (acknowledged || batch->timed_out) {
             batch->timed_out = !acknowledged;
             batch->stamps.acked = broker_stamp(batch->started_us, cached_now_us(part, &now));
@@ -209,11 +226,13 @@ void broker_acks_resolve(struct broker_partition *part)
         }
     }
     pthread_mutex_unlock(&part->mu);
+
     while (ready != NULL) {
         struct broker_batch *batch = ready;
         struct sti_err err;
         ready = batch->next;
         sti_metric_sub(part->broker->metrics.acks_waiting, 1);
+
         int rc = batch->timed_out
                      ? sti_err_set(&err, STI_E_TIMED_OUT,
                                    "%s-%d: written too late to wait for acknowledgements; "
@@ -235,21 +254,26 @@ void broker_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, i
 {
     struct broker_partition *part = ctx;
     int64_t end = broker_log_end(part);
+
     offset = MIN(offset, end); /* a follower's log may be shorter than the watermark */
     if (offset <= broker_high_watermark(part) && atomic_load(&part->offsets.high_known)) {
         return;
     }
+
     pthread_mutex_lock(&part->mu);
     bool current = generation == part->offsets.generation;
     bool moved = current && offset > broker_high_watermark(part);
+
     if (current) {
         atomic_store(&part->offsets.high_known, true);
     }
+
     if (moved) {
         atomic_store(&part->offsets.high_watermark, offset);
         part->acks.replicas = replicas;
         part->acks.replicas_synced = synced;
     }
+
     bool waiting = part->acks.queue.head != NULL;
     bool fetches = moved && broker_readers_advance(part, offset);
     if (fetches && part->append.is_inline) {
@@ -257,6 +281,7 @@ void broker_set_high_watermark(void *ctx, uint32_t generation, int64_t offset, i
         fetches = false;
     }
     pthread_mutex_unlock(&part->mu);
+
     if (moved) {
         broker_watermarks_schedule(part->broker);
     }
@@ -310,6 +335,7 @@ struct sti_replication_role broker_replication_role(struct broker_partition *par
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     const struct broker_role *role = part->role;
+
     pthread_mutex_lock(&part->mu);
     bool idle = !part->leads && !may_replicate(part);
     struct sti_replication_role out = {.struct_size = sizeof out,

@@ -34,18 +34,21 @@ static struct broker_batch *queue_take(struct broker_partition *part, uint32_t *
     STI_ASSERT_LOCKED(&part->mu);
     struct broker_batch *first = part->append.queue.head, *last = NULL;
     uint64_t bytes = 0;
+
     *count = 0;
     for (struct broker_batch *batch = first; batch != NULL; batch = batch->next) {
         if (*count > 0 &&
             (*count == APPEND_BATCHES_MAX || bytes + batch->entry.len > APPEND_BYTES_MAX)) {
             break;
         }
+
         bytes += batch->entry.len;
         STI_ASSERT(batch->state == BROKER_BATCH_QUEUED);
         batch->state = BROKER_BATCH_APPENDING;
         last = batch;
         (*count)++;
     }
+
     if (last != NULL) {
         part->append.queue.head = last->next;
         if (part->append.queue.head == NULL) {
@@ -53,6 +56,7 @@ static struct broker_batch *queue_take(struct broker_partition *part, uint32_t *
         }
         last->next = NULL;
     }
+
     return first;
 }
 
@@ -66,6 +70,7 @@ static void append_failed(struct broker_partition *part, struct broker_batch *ba
 static bool log_contains(struct broker_partition *part, const struct sti_append_batch *entry)
 {
     int32_t epoch = entry->leader_epoch, found = epoch;
+
     pthread_mutex_lock(&part->mu);
     bool ended = broker_epochs_known(part, epoch) &&
                  broker_epochs_end(part, epoch, &found) <= entry->last_offset;
@@ -77,6 +82,7 @@ void broker_gap_shorten(struct broker_batch *batch, int64_t from, int64_t last)
 {
     struct sti_append_batch *entry = &batch->entry;
     uint8_t gap[STI_BATCH_HEADER_LEN];
+
     sti_batch_gap(gap, from, last, entry->leader_epoch);
     memcpy(batch->stamp, gap + STI_BATCH_PATCH_LEN, sizeof batch->stamp);
     batch->slices[0] = sti_slice_borrow(batch->stamp, sizeof batch->stamp);
@@ -92,6 +98,7 @@ static int batch_admit(struct broker_partition *part, struct broker_batch *batch
                        int32_t epoch, struct sti_err *err)
 {
     struct sti_append_batch *entry = &batch->entry;
+
     if (batch->replicated) {
         if (entry->last_offset < offset && log_contains(part, entry)) {
             return STI_E_IDEMPOTENT_REPLAY;
@@ -115,11 +122,13 @@ static int batch_admit(struct broker_partition *part, struct broker_batch *batch
         if (rc != STI_OK) {
             return rc;
         }
+
         entry->base_offset = offset;
         entry->last_offset = offset + batch->header.last_offset_delta;
         entry->leader_epoch = epoch;
         broker_timestamp_append(part, batch);
     }
+
     sti_batch_patch(entry->head, entry->base_offset, entry->len, entry->leader_epoch);
     return broker_sequence_check(part, batch, err);
 }
@@ -129,10 +138,12 @@ static int batch_admit(struct broker_partition *part, struct broker_batch *batch
 static void duplicates_wait(struct broker_partition *part, struct broker_batch *batches)
 {
     uint32_t count = broker_batches_count(batches);
+
     pthread_mutex_lock(&part->mu);
     broker_acks_add(part, batches);
     bool poisoned = part->poisoned;
     pthread_mutex_unlock(&part->mu);
+
     sti_metric_add(part->broker->metrics.acks_waiting, count);
     if (poisoned) {
         broker_partition_fail_poisoned(part);
@@ -148,10 +159,12 @@ static void skip_batch(struct broker_partition *part, struct broker_batch *batch
         broker_verification_delay(part, batch);
         return;
     }
+
     if (status != STI_E_IDEMPOTENT_REPLAY && status != BROKER_UNWRITTEN) {
         append_failed(part, batch, status, err);
         return;
     }
+
     batch->duplicate = status == STI_E_IDEMPOTENT_REPLAY;
     if (batch->entry.last_offset < part->append.next_offset) {
         duplicates_wait(part, batch);
@@ -168,6 +181,7 @@ static uint32_t append_hints(const struct broker_partition *part)
     bool unread = first != NULL && first->replicated && !atomic_load(&part->live.compacts) &&
                   !broker_readers_use_follower(&part->readers, part->append.started_us);
     uint32_t hints = unread ? STI_APPEND_NO_READERS : 0;
+
     if (atomic_load(&part->live.acks_need_sync)) {
         const struct catalog_image *image = catalog_get(part->broker->catalog);
         hints |= catalog_level_finalized(image, CATALOG_LEVEL_SHARED_JOURNAL)
@@ -195,12 +209,14 @@ static int append_assign_offsets(struct broker_partition *part, struct sti_err *
     int64_t offset = part->append.next_offset;
     int32_t epoch = part->role->leader_epoch;
     struct broker_batch **at = &part->appending.batches;
+
     part->appending.bytes = 0;
     part->append.started_us = sti_now_us(part->broker->host);
     part->appending.op = (struct sti_storage_append){.struct_size = sizeof part->appending.op,
                                                      .batches = entries,
                                                      .done = append_done,
                                                      .flags = append_hints(part)};
+
     if (part->appending.count > BROKER_APPEND_FEW) {
         entries = malloc(part->appending.count * sizeof(*entries));
         if (entries == NULL) {
@@ -209,24 +225,29 @@ static int append_assign_offsets(struct broker_partition *part, struct sti_err *
         }
         part->appending.op.batches = entries;
     }
+
     while (*at != NULL) {
         struct broker_batch *batch = *at;
         batch->stamps.taken = broker_stamp(batch->started_us, part->append.started_us);
+
         int rc = batch_admit(part, batch, offset, epoch, err);
         if (rc == STI_E_WOULD_BLOCK) {
             entries_free(part);
             return rc;
         }
+
         if (rc != STI_OK) {
             *at = batch->next;
             skip_batch(part, batch, rc, err);
             continue;
         }
+
         offset = batch->entry.last_offset + 1;
         part->appending.bytes += batch->entry.len;
         entries[part->appending.op.batch_count++] = &batch->entry;
         at = &batch->next;
     }
+
     return STI_OK;
 }
 
@@ -241,6 +262,7 @@ static bool may_use_reserve(const struct broker_partition *part)
         all &= batch->header.attributes;
         any |= batch->header.attributes;
     }
+
     bool state_topic = catalog_is_state_topic(part->topic);
     if (state_topic) {
         atomic_store(&part->disk->has_state_topic, true);
@@ -248,6 +270,7 @@ static bool may_use_reserve(const struct broker_partition *part)
     if (state_topic || (all & STI_BATCH_CONTROL) != 0) {
         return broker_disk_has_reserve(part->disk, part->appending.bytes);
     }
+
     return (any & STI_BATCH_TRANSACTIONAL) != 0 && part->appending.batches->replicated &&
            broker_disk_has_reserve(part->disk, part->appending.bytes +
                                                    atomic_load(&part->disk->refuse_below) / 2);
@@ -269,20 +292,25 @@ static void append_start(struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_err err;
+
     sti_err_clear(&err);
     if (broker_producers_snapshot_is_due(part)) {
         broker_producers_save(part);
     }
+
     int rc = part->appending.assigned ? STI_OK : append_assign_offsets(part, &err);
     part->appending.assigned = false;
     part->appending.op.flags &= ~STI_APPEND_NO_WAIT;
+
     if (part->appending.batches == NULL) {
         append_finish(part, false);
         return;
     }
+
     if (rc == STI_OK && (rc = check_disk(part, &err)) != STI_OK) {
         (void)sti_err_wrap(&err, rc, "%.80s-%d", part->topic, part->index);
     }
+
     if (rc == STI_OK) {
         broker_compacted_note_copies(part, part->appending.batches);
         rc = part->log->vt->append(part->log->store, &part->appending.op);
@@ -291,6 +319,7 @@ static void append_start(struct broker_partition *part)
                         sti_status_text(rc));
         }
     }
+
     if (rc != STI_OK) {
         append_done(&part->appending.op, rc, &err);
     }
@@ -304,40 +333,51 @@ static void append_succeeded(struct broker_partition *part, struct broker_batch 
     uint32_t count = 0;
     int32_t epoch = -1;
     bool replicated = false; /* copied here, because an acknowledged batch is freed */
+
     pthread_mutex_lock(&part->mu);
     broker_acks_add(part, batches);
+
     for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         STI_ASSERT(batch->entry.base_offset == part->append.next_offset);
         part->append.next_offset = batch->entry.last_offset + 1;
+
         if (batch->header.record_count == 0) {
             broker_compacted_on_empty_batch(&part->compaction, part->append.next_offset);
         }
+
         epoch = batch->entry.leader_epoch;
         replicated = batch->replicated;
         batch->stamps.written = broker_stamp(batch->started_us, now);
         records += (uint64_t)batch->header.record_count;
         count++;
     }
+
     if (epoch != part->offsets.last_epoch) {
         broker_epochs_changed(part, epoch);
     }
+
     broker_producers_on_append(&part->producers, part->appending.bytes, count);
     __atomic_store_n(&part->counts.records, part->counts.records + records, __ATOMIC_RELAXED);
     __atomic_store_n(&part->counts.bytes, part->counts.bytes + part->appending.bytes,
                      __ATOMIC_RELAXED);
     atomic_store(&part->offsets.written_end, part->append.next_offset);
+
     int64_t synced = atomic_load(&part->offsets.synced_end);
     uint32_t generation = part->offsets.generation;
+
     /* A sync may have failed before these batches were in the queue. */
     bool poisoned = part->poisoned;
     pthread_mutex_unlock(&part->mu);
+
     if (!replicated) {
         sti_metric_add(m->produce_batches, count);
         sti_metric_add(m->produce_records, records);
         sti_metric_add(m->produce_bytes, part->appending.bytes);
     }
+
     sti_metric_add(m->acks_waiting, count);
     broker_partition_progress(part, generation, part->append.next_offset, synced);
+
     if (poisoned) {
         broker_partition_fail_poisoned(part);
     }
@@ -349,21 +389,25 @@ static void append_succeeded(struct broker_partition *part, struct broker_batch 
 static int refusal_reason(struct broker_partition *part, struct sti_err *err)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     pthread_mutex_lock(&part->mu);
     bool known = part->corrupt && part->state == BROKER_PART_OFFLINE;
     if (known) {
         broker_partition_offline_reason(part, err);
     }
     pthread_mutex_unlock(&part->mu);
+
     if (known) {
         return err->code;
     }
+
     state = broker_log_state(part->log);
     if ((state.flags & STI_STORAGE_STATE_DAMAGED) != 0) {
         return sti_err_set(err, STI_E_DATA_LOSS,
                            "%s-%d takes no appends: its log is corrupted, see the node's log",
                            part->topic, part->index);
     }
+
     return STI_E_POISONED;
 }
 
@@ -371,12 +415,14 @@ static void append_failed(struct broker_partition *part, struct broker_batch *ba
                           const struct sti_err *err)
 {
     struct sti_err damage;
+
     if (status == STI_E_POISONED) {
         status = refusal_reason(part, &damage);
         if (status != STI_E_POISONED) {
             err = &damage;
         }
     }
+
     pthread_mutex_lock(&part->mu);
     for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         if (batch->data != NULL) {
@@ -444,6 +490,7 @@ static void inline_done(struct broker_partition *part, uint64_t took_us)
         counts_waits_until_us =
             part->append.started_us + took_us + (uint64_t)BROKER_INLINE_PAUSE_US * (waited ? 2 : 1);
     }
+
     sti_metric_add(part->broker->metrics.appends_inline, 1);
     broker_disk_inline_done(part->disk, waited);
 }
@@ -456,19 +503,24 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     struct broker_batch *batches = part->appending.batches,
                         *duplicates = part->appending.duplicates;
     uint64_t took_us = sti_now_us(part->broker->host) - part->append.started_us;
+
     part->appending.batches = part->appending.duplicates = NULL;
     sti_metric_add(m->appends, 1);
+
     if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
         inline_done(part, took_us);
     }
+
     struct sti_err reason;
     sti_err_clear(&reason);
+
     if (err != NULL) {
         reason = *err;
     }
     if (broker_disk_append_done(part->disk, part->appending.bytes, status, &reason)) {
         (void)sti_err_wrap(&reason, status, "%.80s-%d", part->topic, part->index);
     }
+
     if (status == STI_OK) {
         if (duplicates != NULL) {
             duplicates_wait(part, duplicates);
@@ -481,6 +533,7 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
             }
             broker_replica_report_disk_full(part);
         }
+
         broker_metrics_failed_and_log(part->broker, BROKER_CALL_PRODUCE, part->topic, part->index,
                                       status, &reason);
         broker_sequence_failed(part, batches);
@@ -488,15 +541,18 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
         append_failed(part, batches, status, &reason);
         append_failed(part, duplicates, status, &reason);
     }
+
     append_finish(part, status == STI_OK);
 }
 
 void broker_append_run(struct sti_task *task)
 {
     struct broker_partition *part = STI_CONTAINER_OF(task, struct broker_partition, append.task);
+
     pthread_mutex_lock(&part->mu);
     bool start = part->appending.deferred;
     part->append.posted = part->appending.deferred = false;
+
     /* A reopen may have begun or failed. The end of a reopen posts this task again. */
     if (!part->append.active && !broker_appends_are_paused(&part->append_pauses) &&
         part->state != BROKER_PART_OPENING && part->log != NULL) {
@@ -504,6 +560,7 @@ void broker_append_run(struct sti_task *task)
         part->append.active = start = part->appending.batches != NULL;
     }
     pthread_mutex_unlock(&part->mu);
+
     if (start) {
         append_start(part);
     }
@@ -513,12 +570,14 @@ void broker_append_run(struct sti_task *task)
 static void append_defer(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
+
     /* If another thread has moved the watermark, its fetches must not wait for this append. */
     bool wake = part->append.wake_pending;
     part->append.is_inline = part->append.wake_pending = false;
     part->appending.deferred = part->append.posted = true;
     broker_strand_post(part, &part->append.task);
     pthread_mutex_unlock(&part->mu);
+
     if (wake) {
         broker_wake_fetches(part, BROKER_WAKE_RECORDS);
     }
@@ -532,25 +591,31 @@ void broker_inline_run(struct sti_task *task)
     const struct sti_storage *vt = part->log->vt;
     struct sti_err err;
     uint64_t bytes = 0;
+
     for (const struct broker_batch *batch = part->appending.batches; batch != NULL;
          batch = batch->next) {
         bytes += batch->entry.len;
     }
+
     if ((vt->iface.caps & STI_STORAGE_NO_WAIT) == 0 || !broker_disk_may_inline(part->disk, bytes) ||
         broker_producers_snapshot_is_due(part) || append_assign_offsets(part, &err) != STI_OK) {
         append_defer(part);
         return;
     }
+
     if (part->appending.batches == NULL) {
         append_finish(part, false);
         return;
     }
+
     part->appending.op.flags |= STI_APPEND_NO_WAIT;
     part->appending.waits = inline_waits(part);
+
     int rc = check_disk(part, &err);
     if (rc == STI_OK) {
         rc = vt->append(part->log->store, &part->appending.op);
     }
+
     if (rc != STI_OK) {
         part->appending.assigned = true;
         append_defer(part); /* the strand tries again, and reports any error */
@@ -573,8 +638,10 @@ static bool queue_add(struct broker_partition *part, struct broker_batch *batche
                       enum broker_append_mode mode)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     *(part->append.queue.tail != NULL ? &part->append.queue.tail->next : &part->append.queue.head) =
         batches;
+
     for (struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         batch->state = BROKER_BATCH_QUEUED;
         batch->replicated = (mode & BROKER_APPEND_REPLICATED) != 0;
@@ -582,10 +649,12 @@ static bool queue_add(struct broker_partition *part, struct broker_batch *batche
         batch->prev = part->append.queue.tail;
         part->append.queue.tail = batch;
     }
+
     if (!broker_can_append(part)) {
         broker_open_queue_prioritize(part); /* the append starts when the partition is open */
         return false;
     }
+
     bool run_inline = (mode & BROKER_APPEND_INLINE) != 0 && can_inline(part, batches);
     if (run_inline) {
         part->appending.batches = queue_take(part, &part->appending.count);
@@ -593,6 +662,7 @@ static bool queue_add(struct broker_partition *part, struct broker_batch *batche
     } else {
         broker_append_post(part);
     }
+
     return run_inline;
 }
 
@@ -603,9 +673,11 @@ static int check_role_and_isr(const struct broker_partition *part,
 {
     STI_ASSERT_LOCKED(&part->mu);
     int64_t min = atomic_load_explicit(&part->min_insync, memory_order_relaxed);
+
     if ((mode & BROKER_APPEND_REPLICATED) != 0) {
         return broker_role_check_follower(part, batches->replicated_epoch, err);
     }
+
     int rc = broker_role_check_serving(part, -1, err);
     if (rc != STI_OK) {
         if (batches->data != NULL && !part->leads) {
@@ -614,11 +686,13 @@ static int check_role_and_isr(const struct broker_partition *part,
         }
         return rc;
     }
+
     if (batches->acks == STI_ACKS_QUORUM && part->isr_count_min < min) {
         return sti_err_set(err, STI_E_NOT_ENOUGH_REPLICAS,
                            "%s-%d: %u replicas are in sync, min.insync.replicas is %lld",
                            part->topic, part->index, part->isr_count_min, (long long)min);
     }
+
     return STI_OK;
 }
 
@@ -627,7 +701,9 @@ int broker_log_append(struct broker_partition *part, struct broker_batch *batche
 {
     const struct sti_host *host = part->broker->host;
     bool run_inline = false;
+
     batches->stamps.queued = broker_stamp(batches->started_us, sti_now_us(host));
+
     pthread_mutex_lock(&part->mu);
     int rc = check_role_and_isr(part, batches, mode, err);
     if (rc != STI_OK) {
@@ -644,6 +720,7 @@ int broker_log_append(struct broker_partition *part, struct broker_batch *batche
         broker_partition_offline_reason(part, err);
     }
     pthread_mutex_unlock(&part->mu);
+
     if (run_inline && !host->strand_try_run(host->ctx, &part->strand, &part->append.inline_task)) {
         append_defer(part);
     }
@@ -657,6 +734,7 @@ static void queue_remove(struct broker_batch_queue *queue, const struct broker_b
     struct broker_batch *before = queue->head == batch ? NULL : batch->prev;
     struct broker_batch **at = before == NULL ? &queue->head : &before->next;
     STI_ASSERT(*at == batch);
+
     *at = batch->next;
     if (batch->next != NULL) {
         batch->next->prev = before;
@@ -669,6 +747,7 @@ bool broker_batch_cancel(struct broker_partition *part, struct broker_batch *bat
 {
     pthread_mutex_lock(&part->mu);
     bool out = batch->state == BROKER_BATCH_QUEUED || batch->state == BROKER_BATCH_WAITING;
+
     if (batch->state == BROKER_BATCH_APPENDING) {
         batch->timed_out = true;
     } else if (batch->state == BROKER_BATCH_QUEUED && batch->delayed != NULL) {
@@ -682,6 +761,7 @@ bool broker_batch_cancel(struct broker_partition *part, struct broker_batch *bat
         queue_remove(&part->acks.queue, batch);
         sti_metric_sub(part->broker->metrics.acks_waiting, 1);
     }
+
     if (out) {
         batch->state = BROKER_BATCH_DONE;
     }

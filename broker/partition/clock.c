@@ -26,23 +26,28 @@ bool broker_clock_read(struct broker *broker, int64_t *now_ms)
     const struct sti_host *host = broker->host;
     struct broker_clock *clock = &broker->partitions->clock;
     int64_t settle_ms = broker->partitions->conf->retention_clock_settle_ms;
+
     pthread_mutex_lock(&clock->mu);
     uint64_t now_us = sti_now_us(host);
     *now_ms = sti_now_ms(host);
     int64_t passed_ms = (int64_t)((now_us - clock->monotonic_us) / 1000u);
     int64_t wall_passed_ms = *now_ms - clock->wall_ms;
     bool jumped = llabs(wall_passed_ms - passed_ms) > DRIFT_MS + passed_ms / DRIFT_DIVISOR;
+
     if (now_us >= clock->settled_us) {
         clock->behind_ms = 0;
     }
+
     if (jumped) {
         clock->behind_ms += passed_ms - wall_passed_ms;
         clock->settled_us = now_us + (uint64_t)settle_ms * 1000u;
     }
+
     if (jumped || passed_ms >= READING_MS) {
         clock->monotonic_us = now_us;
         clock->wall_ms = *now_ms;
     }
+
     bool was_paused = clock->paused, paused = now_us < clock->settled_us;
     clock->paused = paused;
     if (paused != was_paused) {
@@ -50,6 +55,7 @@ bool broker_clock_read(struct broker *broker, int64_t *now_ms)
                      "the system clock jumped: deletion by time pauses until the clock is steady");
     }
     pthread_mutex_unlock(&clock->mu);
+
     if (jumped) {
         sti_metric_add(broker->metrics.clock_jumps, 1);
         sti_log(host, STI_LOG_WARN, "clock_jumped",
@@ -61,6 +67,7 @@ bool broker_clock_read(struct broker *broker, int64_t *now_ms)
                 "the system clock is steady: deletion by time continues",
                 STI_F_INT("waited_ms", settle_ms));
     }
+
     return !paused && !atomic_load(&broker->clock_differs);
 }
 
@@ -68,6 +75,7 @@ int64_t broker_clock_stamp(struct broker *broker)
 {
     struct broker_clock *clock = &broker->partitions->clock;
     int64_t now_ms;
+
     if (!broker_clock_read(broker, &now_ms)) {
         pthread_mutex_lock(&clock->mu);
         now_ms += MAX(clock->behind_ms, 0);

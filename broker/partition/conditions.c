@@ -13,13 +13,16 @@ void broker_batch_refuse(struct broker_batch *batch, int32_t record, const char 
 {
     struct sti_err *err = &batch->data->err; /* it keeps the reason until the row has its result */
     va_list args;
+
     sti_err_clear(err);
     va_start(args, reason);
     (void)vsnprintf(err->msg, sizeof err->msg, reason, args);
     va_end(args);
+
     if (record >= 0) {
         (void)sti_err_wrap(err, STI_E_INVALID_ARGUMENT, "record %d", record);
     }
+
     (void)sti_err_wrap(err, STI_E_INVALID_ARGUMENT, "%.80s-%d", batch->part->topic,
                        batch->part->index);
     batch->refused = true;
@@ -44,6 +47,7 @@ refusal_error(struct broker_partition *part, const struct broker_batch *batch, s
     if (broker_produce_has_conditions(batch->data)) {
         batch->data->refused_record = batch->refused_record;
     }
+
     *err = batch->data->err;
     client_name_of(batch->request, client);
     (void)__atomic_fetch_add(&part->counts.refused, 1, __ATOMIC_RELAXED);
@@ -61,10 +65,12 @@ int broker_conditions_check(struct broker_partition *part, struct broker_batch *
     if (batch->refused) {
         return refusal_error(part, batch, err);
     }
+
     batch->conflicts = batch->conditional && batch->expected_offset != batch->entry.base_offset;
     if (!batch->conflicts && !is_needless_marker(part, batch)) {
         return STI_OK;
     }
+
     batch->entry.last_offset = batch->entry.base_offset - 1;
     batch->entry.base_offset = -1;
     return BROKER_UNWRITTEN;
@@ -75,12 +81,15 @@ int broker_conflict_error(const struct broker_batch *batch, struct sti_err *err)
     struct sti_produce_row *row = batch->data;
     bool by_header = (row->flags & STI_PRODUCE_CONDITIONAL) == 0;
     int64_t end = batch->entry.last_offset + 1;
+
     row->append_time_ms = -1;
     row->replicas = row->replicas_synced = 0;
+
     if (broker_produce_has_conditions(row)) {
         row->log_end = end;
         row->refused_record = by_header ? 0 : -1;
     }
+
     return sti_err_set(err, by_header ? STI_E_INVALID_ARGUMENT : STI_E_PRECONDITION,
                        "%.80s-%d: expected offset %lld, but the log ends at %lld",
                        batch->part->topic, batch->part->index, (long long)batch->expected_offset,

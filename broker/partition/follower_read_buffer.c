@@ -44,6 +44,7 @@ static uint32_t find_batches(const struct broker_partition *part, const struct s
     uint32_t count = 0, count_max = MIN(read->slice_max / 2, (uint32_t)FORWARD_BATCHES_MAX);
     int64_t next = read->offset;
     uint64_t bytes = 0;
+
     for (int i = 0; batch != NULL && i < VISITED_MAX; batch = batch->next, i++) {
         const struct sti_append_batch *entry = &batch->entry;
         if (batch->duplicate || entry->base_offset != next) {
@@ -54,10 +55,12 @@ static uint32_t find_batches(const struct broker_partition *part, const struct s
             (count > 0 && bytes + entry->len > read->max_bytes)) {
             break;
         }
+
         out[count++] = entry;
         bytes += entry->len;
         next = entry->last_offset + 1;
     }
+
     bool enough = bytes >= read->max_bytes / 2 || next == broker_log_end(part);
     return enough && read->offset >= op->log_start ? count : 0;
 }
@@ -66,6 +69,7 @@ bool broker_follower_read_buffered(struct broker_partition *part, struct sti_rep
 {
     const struct sti_append_batch *entries[FORWARD_BATCHES_MAX];
     struct sti_storage_read *read = op->read;
+
     pthread_mutex_lock(&part->mu);
     uint32_t count = find_batches(part, op, entries);
     struct heads *heads = count > 0 ? malloc(sizeof *heads) : NULL;
@@ -73,6 +77,7 @@ bool broker_follower_read_buffered(struct broker_partition *part, struct sti_rep
         pthread_mutex_unlock(&part->mu);
         return false;
     }
+
     sti_shared_init(&heads->shared, heads_free);
     for (uint32_t i = 0; i < count; i++) {
         memcpy(heads->bytes[i], entries[i]->head, STI_BATCH_PATCH_LEN);
@@ -84,6 +89,7 @@ bool broker_follower_read_buffered(struct broker_partition *part, struct sti_rep
         read->next_offset = entries[i]->last_offset + 1;
     }
     pthread_mutex_unlock(&part->mu);
+
     read->last_epoch = op->leader_epoch;
     sti_shared_unref(&heads->shared);
     return true;

@@ -29,6 +29,7 @@ static int change_begin(struct broker_partition *part, const struct sti_isr_chan
     const struct broker_role *role = part->role;
     uint32_t isr =
         catalog_isr_bits(role->replicas, role->replica_count, role->leader, op->isr, op->isr_count);
+
     int rc = op->partition_epoch != role->partition_epoch ? STI_E_STALE_EPOCH
              : !part->leads                               ? STI_E_NOT_LEADER
              : isr == 0                                   ? STI_E_INVALID_ARGUMENT
@@ -36,6 +37,7 @@ static int change_begin(struct broker_partition *part, const struct sti_isr_chan
     if (rc == STI_OK && op->isr_count < part->isr_count_min) {
         part->isr_count_min = op->isr_count;
     }
+
     *leader_epoch = role->leader_epoch;
     pthread_mutex_unlock(&part->mu);
     return rc;
@@ -52,6 +54,7 @@ static int change_status(const struct catalog_image *image, const struct broker_
     if (topic->partitions[change->part->index].epoch != change->op->partition_epoch) {
         return STI_E_STALE_EPOCH;
     }
+
     /* These two errors belong to another row. */
     return status == STI_E_STALE_EPOCH || status == STI_E_UNKNOWN_TOPIC ? STI_E_PRECONDITION
                                                                         : status;
@@ -72,10 +75,12 @@ static void changes_done(struct broker *broker, struct list *changes, int status
 {
     const struct catalog_image *image = catalog_get(broker->catalog);
     bool single = list_first(changes) == list_last(changes);
+
     LIST_FOR_EACH_SAFE (change, changes, struct broker_isr_change, node) {
         struct sti_err reason = *err;
         int rc = status == STI_OK || single ? status : change_status(image, change, status);
         list_remove(&change->node);
+
         if (rc != status) {
             sti_err_set(&reason, rc, "the in-sync replicas were not changed: %s",
                         sti_status_text(rc));
@@ -83,10 +88,12 @@ static void changes_done(struct broker *broker, struct list *changes, int status
         if (rc == STI_E_PRECONDITION || rc == STI_E_INVALID_ARGUMENT) {
             change_refused(change->part, change->op->partition_epoch);
         }
+
         change->op->done(change->op, rc, rc == STI_OK ? NULL : &reason);
         broker_partition_unref(change->part);
         free(change);
     }
+
     catalog_unref(image);
 }
 
@@ -96,6 +103,7 @@ static uint8_t *changes_encode(struct list *changes, uint32_t count, size_t *len
     if (rows == NULL) {
         return NULL;
     }
+
     LIST_FOR_EACH (c, changes, struct broker_isr_change, node) {
         *row++ = (struct catalog_isr){.id = c->part->topic_id,
                                       .partition = c->part->index,
@@ -107,6 +115,7 @@ static uint8_t *changes_encode(struct list *changes, uint32_t count, size_t *len
                                       .lost = c->op->lost,
                                       .lost_count = c->op->lost_count};
     }
+
     uint8_t *command = catalog_encode_isr(rows, count, len);
     free(rows);
     return command;
@@ -119,11 +128,13 @@ int broker_isr_change(void *ctx, struct sti_isr_change *op)
 {
     struct broker_partition *part = ctx;
     struct broker_isr_change *change = calloc(1, sizeof *change);
+
     int rc = change == NULL ? STI_E_NO_MEMORY : change_begin(part, op, &change->leader_epoch);
     if (rc != STI_OK) {
         free(change);
         return rc;
     }
+
     change->op = op;
     change->part = part;
     broker_partition_ref(part);

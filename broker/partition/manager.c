@@ -7,10 +7,12 @@ bool broker_partitions_init(struct broker *broker, const void *options)
 {
     const struct broker_partitions_conf *conf = options;
     struct broker_partitions *parts = broker->partitions;
+
     parts->conf = conf;
     for (int i = 0; i < BROKER_SHARDS; i++) {
         pthread_rwlock_init(&parts->table[i].lock, NULL);
     }
+
     pthread_mutex_init(&parts->offline_mu, NULL);
     pthread_mutex_init(&parts->epoch_bump.mu, NULL);
     broker_proposals_init(&parts->isr, broker, &broker_isr_proposals);
@@ -21,6 +23,7 @@ bool broker_partitions_init(struct broker *broker, const void *options)
                                            .total_option = "broker.producer_state_bytes_max",
                                            .total = pool_total(broker->host, POOL_PRODUCERS,
                                                                conf->producer_bytes_max)});
+
     struct pool_limits spans = parts->producer_bytes.limits;
     spans.total = spans.per_client;
     spans.per_client /= 4;
@@ -40,6 +43,7 @@ bool broker_partitions_init(struct broker *broker, const void *options)
 void broker_partitions_fini(struct broker *broker)
 {
     struct broker_partitions *parts = broker->partitions;
+
     broker_table_clear(broker);
     broker_periodic_task_fini(&parts->checkpoint.periodic_task);
     broker_periodic_task_fini(&parts->retention);
@@ -54,6 +58,7 @@ void broker_partitions_fini(struct broker *broker)
     broker_proposals_fini(&parts->isr);
     pthread_mutex_destroy(&parts->epoch_bump.mu);
     pthread_mutex_destroy(&parts->offline_mu);
+
     for (int i = 0; i < BROKER_SHARDS; i++) {
         pthread_rwlock_destroy(&parts->table[i].lock);
     }

@@ -48,11 +48,13 @@ int broker_not_leader_error(struct broker *broker, const char *topic, int32_t pa
 {
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic *catalog = catalog_find(image, topic);
+
     *leader = *epoch = -1;
     if (catalog != NULL && partition < catalog->partition_count) {
         *leader = catalog->partitions[partition].leader;
         *epoch = catalog->partitions[partition].leader_epoch;
     }
+
     catalog_unref(image);
     if (*leader == broker->host->node->node_id) {
         *leader = -1; /* the table lags behind the cluster state */
@@ -65,12 +67,14 @@ int broker_role_check_leader(const struct broker_partition *part, int32_t known_
 {
     STI_ASSERT(mutex_is_held(&part->mu) || strand_is_current(&part->strand));
     int32_t epoch = part->role->leader_epoch;
+
     if (!part->leads) {
         return not_leader(part->topic, part->index, part->role->leader, err);
     }
     if (known_epoch < 0 || known_epoch == epoch) {
         return STI_OK;
     }
+
     return sti_err_set(err, known_epoch < epoch ? STI_E_STALE_EPOCH : STI_E_UNKNOWN_EPOCH,
                        "%s-%d: the request has leader epoch %d, the current one is %d", part->topic,
                        part->index, known_epoch, epoch);
@@ -98,10 +102,12 @@ int broker_role_check_serving(const struct broker_partition *part, int32_t known
 {
     STI_ASSERT_LOCKED(&part->mu);
     const struct broker *broker = part->broker;
+
     int rc = broker_role_check_leader(part, known_epoch, err);
     if (rc != STI_OK || !broker->clustered || part->role->replica_count == 1) {
         return rc;
     }
+
     if (part->records_lost) {
         rc = broker_records_lost_error(part, err);
     } else if (atomic_load_explicit(&broker->stalled, memory_order_relaxed) ||
@@ -118,6 +124,7 @@ int broker_role_check_serving(const struct broker_partition *part, int32_t known
                          "the leader now",
                          part->topic, part->index);
     }
+
     return rc;
 }
 
@@ -129,6 +136,7 @@ int broker_role_check_follower(const struct broker_partition *part, int32_t epoc
     if (epoch == current && !part->leads) {
         return STI_OK;
     }
+
     return sti_err_set(err, epoch <= current ? STI_E_STALE_EPOCH : STI_E_UNKNOWN_EPOCH,
                        "%s-%d does not follow a leader of epoch %d: the current epoch is %d",
                        part->topic, part->index, epoch, current);
@@ -138,6 +146,7 @@ static void snapshot_fill(const struct broker_partition *part,
                           struct broker_partition_snapshot *out)
 {
     const struct broker_role *role = part->role;
+
     *out = (struct broker_partition_snapshot){
         .state = part->state,
         .offline_code = part->state == BROKER_PART_OFFLINE ? part->offline_code : STI_OK,
@@ -213,6 +222,7 @@ int broker_partition_check_serving(struct broker_partition *part, int32_t known_
 {
     pthread_mutex_lock(&part->mu);
     int rc = broker_role_check_serving(part, known_epoch, err);
+
     if (out != NULL) {
         snapshot_fill(part, out);
     }
@@ -225,6 +235,7 @@ int broker_partition_check_serving(struct broker_partition *part, int32_t known_
 void broker_append_post(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     if (part->append.queue.head != NULL && !part->append.posted && !part->append.active &&
         !broker_appends_are_paused(&part->append_pauses)) {
         part->append.posted = true;
@@ -238,6 +249,7 @@ struct broker_batch *broker_batches_take(struct broker_batch_queue *queue)
     for (struct broker_batch *batch = first; batch != NULL; batch = batch->next) {
         batch->state = BROKER_BATCH_DONE;
     }
+
     queue->head = queue->tail = NULL;
     return first;
 }
@@ -253,12 +265,14 @@ void broker_batch_set_payload(struct broker_batch *batch, const struct sti_slice
             skip -= slices[i].len;
             continue;
         }
+
         out[count] = slices[i];
         out[count].data += skip;
         out[count].len -= skip;
         skip = 0;
         count++;
     }
+
     batch->entry.struct_size = sizeof batch->entry;
     batch->entry.slices = out;
     batch->entry.slice_count = count;

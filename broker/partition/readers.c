@@ -21,6 +21,7 @@ static bool allows_follower_reads(const struct broker_partition *part, uint64_t 
 {
     STI_ASSERT_LOCKED(&part->mu);
     const struct sti_replication *replication = broker_replication(part->broker);
+
     return STI_IFACE_HAS(replication, can_redirect) && STI_IFACE_HAS(replication, serve_until) &&
            part->repl != NULL && part->state == BROKER_PART_ONLINE && !part->records_lost &&
            !part->disk_down && atomic_load(&part->offsets.high_known) &&
@@ -46,6 +47,7 @@ static uint64_t follower_serves_until(struct broker_partition *part)
     if (!allows_follower_reads(part, now_us) || !is_in_sync(part)) {
         return 0;
     }
+
     uint64_t until_us =
         broker_replication(part->broker)->serve_until(part->repl, part->offsets.generation);
     atomic_store_explicit(&part->readers.served_until_us, until_us, memory_order_relaxed);
@@ -55,6 +57,7 @@ static uint64_t follower_serves_until(struct broker_partition *part)
 uint64_t broker_serves_until(struct broker_partition *part, bool in_rack)
 {
     struct sti_err err;
+
     pthread_mutex_lock(&part->mu);
     uint64_t until_us = in_rack && !part->leads ? follower_serves_until(part)
                         : broker_role_check_serving(part, -1, &err) == STI_OK ? BROKER_NEVER
@@ -71,8 +74,10 @@ bool broker_follower_has_consumers(const struct broker_partition *part, uint64_t
 uint32_t broker_serving_followers(struct broker_partition *part, int64_t offset, int32_t *nodes)
 {
     uint32_t count = 0;
+
     pthread_mutex_lock(&part->mu);
     const struct broker_role *role = part->role;
+
     /* Each replica trims a tiered log by itself, but none does above the remote end. */
     bool allowed = part->leads && allows_follower_reads(part, sti_now_us(part->broker->host)) &&
                    (!broker_has_remote(part) || offset >= broker_remote_committed(part)->end);
@@ -105,15 +110,19 @@ int broker_readable_range(struct broker_partition *part, struct broker_reader *r
     reader->changes = part->readers.changes;
     reader->loads = part->readers.loads;
     row->current_leader_epoch = part->role->leader_epoch;
+
     bool may_follow = range->in_rack && !part->leads &&
                       (row->leader_epoch < 0 || row->leader_epoch == part->role->leader_epoch);
     range->until_us = may_follow ? follower_serves_until(part) : 0;
     reader->follows = range->until_us != 0;
+
     int rc = reader->follows ? STI_OK : broker_role_check_serving(part, row->leader_epoch, err);
     reader->opening = rc == STI_OK && part->state == BROKER_PART_OPENING;
+
     if (rc == STI_E_NOT_LEADER) {
         row->leader_hint = part->role->leader;
     }
+
     if (broker_is_closing(part) && (rc == STI_OK || !broker_is_reassigned(&part->close))) {
         rc = broker_partition_closed_error(part, err);
     } else if (rc == STI_OK && (!broker_can_read(part) || reader->opening)) {
@@ -134,11 +143,13 @@ int broker_readable_range(struct broker_partition *part, struct broker_reader *r
 bool broker_readers_advance(struct broker_partition *part, int64_t high)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     if (high >= part->readers.mark) {
         part->readers.readable_bytes = part->readers.mark_bytes;
         part->readers.mark = broker_log_end(part);
         part->readers.mark_bytes = part->counts.bytes;
     }
+
     if (high >= part->readers.mark) {
         part->readers.readable_bytes = part->readers.mark_bytes;
     }
@@ -150,6 +161,7 @@ static enum broker_reader_change change_of(const struct broker_partition *part,
                                            struct broker_reader *reader, int64_t *grown)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     *grown = 0;
     if (reader->data == NULL || reader->changes != part->readers.changes) {
         return BROKER_CHANGED_STATE;
@@ -160,19 +172,23 @@ static enum broker_reader_change change_of(const struct broker_partition *part,
     if (part->role->leader_epoch != reader->data->current_leader_epoch) {
         return BROKER_CHANGED_STATE;
     }
+
     if (reader->loading) {
         return reader->loads != part->readers.loads ? BROKER_CHANGED_STATE : BROKER_CHANGED_NONE;
     }
     if (reader->follows && reader->end >= 0 && readable_end(part, reader) < 0) {
         return BROKER_CHANGED_STATE; /* on a follower, only a read loads the last stable offset */
     }
+
     if (readable_end(part, reader) <= reader->seen) {
         bool trimmed = broker_log_start(part) != reader->data->log_start;
         return trimmed ? BROKER_CHANGED_LOG_START : BROKER_CHANGED_NONE;
     }
+
     if (reader->committed && reader->end < reader->data->high_watermark) {
         return BROKER_CHANGED_STATE; /* records that were held back are readable; their bytes are not known */
     }
+
     *grown = (int64_t)(part->readers.readable_bytes - reader->counted);
     reader->counted = part->readers.readable_bytes;
     return BROKER_CHANGED_RECORDS;
@@ -193,11 +209,13 @@ void broker_reader_link(struct broker_partition *part, struct broker_reader *rea
                         const struct sti_fetch_row *row, uint64_t owner, bool check)
 {
     int64_t end = row == NULL || row->high_watermark < 0 ? -1 : reader->end;
+
     pthread_mutex_lock(&part->mu);
     reader->data = row;
     reader->client_key = owner;
     reader->seen = row == NULL ? end : MAX(row->offset, end); /* all below the end was read */
     list_push_front(&part->readers.waiters, &reader->node);
+
     if (check) {
         (void)notify(part, reader, false);
     }
@@ -215,6 +233,7 @@ enum broker_reader_change broker_reader_poll(struct broker_partition *part,
                                              struct broker_reader *reader, int64_t *grown)
 {
     *grown = 0;
+
     pthread_mutex_lock(&part->mu);
     enum broker_reader_change change =
         list_is_linked(&reader->node) ? change_of(part, reader, grown) : BROKER_CHANGED_NONE;
@@ -243,17 +262,21 @@ static void check_turn_run(struct sti_task *task)
     struct broker_partition *part =
         STI_CONTAINER_OF(task, struct broker_partition, readers.fair_task.task);
     struct broker *broker = part->broker;
+
     pthread_mutex_lock(&part->mu);
     uint64_t owner = part->readers.fair_task.client_key;
+
     for (int i = 0; i < BROKER_FETCH_CHECKS_MAX && !list_is_empty(&part->readers.unchecked); i++) {
         struct broker_reader *reader =
             STI_CONTAINER_OF(list_pop_front(&part->readers.unchecked), struct broker_reader, node);
         list_push_back(&part->readers.waiters, &reader->node);
         (void)notify(part, reader, false);
     }
+
     part->readers.checking = false;
     check_later(part);
     pthread_mutex_unlock(&part->mu);
+
     broker_partition_unref(part);
     broker_fetch_task_leave(broker, &broker->fair_queues.cpu, owner);
 }
@@ -262,6 +285,7 @@ void broker_wake_fetches(struct broker_partition *part, enum broker_wake reason)
 {
     struct sti_task *inline_fetch = NULL;
     uint32_t checks_left = BROKER_FETCH_CHECKS_MAX;
+
     /* A claimed fetch stays in the list until its owner unlinks it. */
     pthread_mutex_lock(&part->mu);
     if (reason == BROKER_WAKE_ALL) {
@@ -269,17 +293,20 @@ void broker_wake_fetches(struct broker_partition *part, enum broker_wake reason)
         part->readers.changes++;
         checks_left = UINT32_MAX;
     }
+
     LIST_FOR_EACH_SAFE (reader, &part->readers.waiters, struct broker_reader, node) {
         if (checks_left-- == 0) {
             list_move_all(&part->readers.unchecked, &part->readers.waiters);
             check_later(part);
             break;
         }
+
         struct sti_task *task =
             notify(part, reader, reason == BROKER_WAKE_INLINE && inline_fetch == NULL);
         inline_fetch = task != NULL ? task : inline_fetch;
     }
     pthread_mutex_unlock(&part->mu);
+
     if (inline_fetch != NULL) {
         inline_fetch->run(inline_fetch);
     }

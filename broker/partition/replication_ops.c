@@ -57,16 +57,21 @@ static int read_prepare(struct broker_partition *part, struct sti_replica_read *
 {
     struct sti_err err;
     bool diverges = false;
+
     pthread_mutex_lock(&part->mu);
     int rc = broker_role_check_leader(part, op->leader_epoch, &err);
     part->follower_read = true;
+
     if (atomic_load(&part->broker->partitions->checks_without_read) != 0) {
         atomic_store(&part->broker->partitions->checks_without_read, 0);
     }
+
     op->high_watermark = broker_high_watermark(part);
+
     /* After a deletion, the start of a remote log is the higher one until the next trim. */
     op->log_start = MAX(broker_local_start(part), broker_log_start(part));
     op->diverging_offset = op->diverging_epoch = -1;
+
     /* A follower must not start a new log without a remote snapshot. */
     bool waits = broker_start_is_unknown(part) && op->read->offset < op->log_start;
     if (rc == STI_OK && (part->records_lost || waits || broker_is_given_up(part))) {
@@ -82,6 +87,7 @@ static int read_prepare(struct broker_partition *part, struct sti_replica_read *
          * knows where that epoch starts. */
         diverges = broker_epochs_diverge(part, op->read->offset, op->last_epoch,
                                          &op->diverging_offset, &op->diverging_epoch);
+
         if (broker_has_remote(part) && op->read->offset == broker_log_start(part)) {
             /* A log with other records before this offset would not continue the remote log. */
             const struct catalog_remote *row = broker_remote_committed(part);
@@ -90,14 +96,17 @@ static int read_prepare(struct broker_partition *part, struct sti_replica_read *
         }
         diverges = diverges || (op->diverging_offset >= 0 && op->diverging_epoch != op->last_epoch);
     }
+
     if (!diverges && broker_start_is_unknown(part)) {
         op->log_start = 0; /* a follower would take the local start for a deletion */
     }
+
     if (diverges && !divergence_is_certain(part, op)) {
         diverges = false;
         rc = STI_E_UNAVAILABLE;
     }
     pthread_mutex_unlock(&part->mu);
+
     if (!diverges) {
         op->diverging_offset = op->diverging_epoch = -1;
     }
@@ -109,34 +118,41 @@ static int replica_read(void *ctx, struct sti_replica_read *op)
     struct broker_partition *part = ctx;
     struct broker_log *log = broker_log_get(part);
     struct sti_err err;
+
     if (log == NULL) {
         return STI_E_UNAVAILABLE;
     }
+
     int rc = read_prepare(part, op);
     if (rc == STI_E_WOULD_BLOCK && (op->read->flags & STI_READ_NO_WAIT) == 0 &&
         (rc = broker_epochs_load(part, log, &err)) == STI_OK) {
         rc = read_prepare(part, op);
     }
+
     op->state = log;
     if (op->read->end_offset <= 0) {
         op->read->end_offset = INT64_MAX;
     }
+
     op->read->done = read_done;
     op->read->user = op;
     op->read->slice_count = 0;
     op->read->bytes = 0;
+
     /* Repairs and comparisons of replicas do not set the flag, and read the log. */
     if (rc == STI_OK &&
         (op->diverging_offset >= 0 || (may_wait(op) && broker_follower_read_buffered(part, op)))) {
         read_done(op->read, STI_OK, NULL);
         return STI_OK;
     }
+
     if (rc == STI_OK) {
         rc = log->vt->read(log->store, op->read);
     }
     if (rc != STI_OK) {
         broker_log_put(log);
     }
+
     return rc;
 }
 
@@ -147,6 +163,7 @@ static uint64_t batch_len(struct cursor c)
 {
     uint8_t head[STI_BATCH_HEADER_LEN];
     struct sti_batch_header header;
+
     return cursor_copy(&c, head, sizeof head) &&
                    sti_batch_header_decode(head, sizeof head, &header, NULL) == STI_OK
                ? header.total_len
@@ -172,17 +189,21 @@ static void replicated_done(struct broker_batch *batch, int status, const struct
     struct sti_replica_append *op = set->op;
     struct broker_partition *part = set->part;
     bool stored = status == STI_OK || status == STI_E_IDEMPOTENT_REPLAY;
+
     if (!stored && !atomic_exchange(&set->failed, true)) {
         set->err = *err;
         set->err.code = status; /* storage may leave `err` empty */
     }
+
     if (atomic_fetch_sub(&set->pending, 1) > 1) {
         return;
     }
+
     pthread_mutex_lock(&part->mu);
     op->last_epoch = part->offsets.last_epoch;
     op->end_offset = broker_log_end(part);
     pthread_mutex_unlock(&part->mu);
+
     struct sti_err reason = set->err;
     set_free(set);
     op->done(op, reason.code, reason.code == STI_OK ? NULL : &reason);
@@ -199,6 +220,7 @@ static int replicated_init(struct broker_replicated_batch *copy, struct cursor *
     uint64_t len = batch_len(*c);
     size_t count = cursor_get_slices(c, len, false, slices + 1, SIZE_MAX);
     struct sti_err err;
+
     *free_slices += count + 1;
     int rc = sti_batch_check(slices + 1, count, STI_CHECK_CRC, len, &batch->header, &err);
     batch->done = replicated_done;
@@ -216,8 +238,10 @@ static int replicated_init(struct broker_replicated_batch *copy, struct cursor *
 static bool count_batches(struct cursor c, uint32_t *count, size_t *slices)
 {
     uint64_t len;
+
     *count = 0;
     *slices = 0;
+
     while (c.left > 0 && (len = batch_len(c)) > 0 && len <= c.left) {
         *slices += cursor_count_slices(&c, len) + 1; /* slice 0 of a batch is reserved */
         (void)cursor_copy(&c, NULL, len);
@@ -232,16 +256,19 @@ int broker_replicated_set_parse(const struct sti_slice *from, uint32_t from_coun
     struct cursor c = cursor_of_slices(from, from_count);
     uint32_t count;
     size_t slice_count;
+
     *out = NULL;
     if (!count_batches(c, &count, &slice_count)) {
         return STI_E_CORRUPT_BATCH;
     }
+
     size_t rows_len = count * sizeof(struct broker_replicated_batch);
     struct broker_replicated_set *set =
         calloc(1, sizeof *set + rows_len + slice_count * sizeof(struct sti_slice));
     if (set == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     struct sti_slice *slices = (struct sti_slice *)(void *)((char *)set->batches + rows_len);
     int rc = STI_OK;
     set->count = count;
@@ -250,10 +277,12 @@ int broker_replicated_set_parse(const struct sti_slice *from, uint32_t from_coun
         set->batches[i].batch.next = i + 1 < count ? &set->batches[i + 1].batch : NULL;
         rc = replicated_init(&set->batches[i], &c, &slices);
     }
+
     if (rc != STI_OK) {
         free(set);
         return rc;
     }
+
     *out = set;
     return STI_OK;
 }
@@ -274,21 +303,25 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
     struct broker_partition *part = ctx;
     struct broker_replicated_set *set;
     struct sti_err err;
+
     int rc = broker_replicated_set_parse(op->slices, op->slice_count, &set);
     if (rc != STI_OK) {
         return rc;
     }
+
     set->op = op;
     set->part = part;
     atomic_init(&set->pending, set->count);
     bool small = sti_slices_len(op->slices, op->slice_count) <=
                  (uint64_t)part->broker->partitions->conf->inline_append_bytes_max;
+
     for (uint32_t i = 0; i < set->count; i++) {
         set->batches[i].batch.part = part;
         set->batches[i].batch.replicated_epoch = op->leader_epoch;
         small =
             small && set->batches[i].batch.header.record_count > 0; /* an empty one writes a file */
     }
+
     broker_partition_ref(part);
     if (log_starts_within(part, &set->batches[0].batch)) {
         rc = lower_start(part, set);
@@ -298,6 +331,7 @@ static int replica_append(void *ctx, struct sti_replica_append *op)
                                      : BROKER_APPEND_REPLICATED,
                                &err);
     }
+
     if (rc != STI_OK) {
         broker_partition_unref(part);
         free(set);
@@ -325,11 +359,14 @@ static int held_task_post(const struct held_task *held_task)
     if (held == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     *held = *held_task;
     broker_partition_ref(held_task->part);
+
     if (broker_log_try_pause_appends(held_task->part, &held->task, BROKER_PAUSE_TASK)) {
         return STI_OK;
     }
+
     broker_partition_unref(held_task->part);
     free(held);
     return STI_E_UNAVAILABLE;
@@ -344,26 +381,32 @@ static int find_truncation_offset(struct broker_partition *part,
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     int32_t epoch;
+
     pthread_mutex_lock(&part->mu);
     int rc = broker_role_check_follower(part, op->leader_epoch, err);
     if (rc == STI_OK && part->log == NULL) {
         rc = not_open(part, err);
     }
+
     bool known = broker_epochs_known(part, op->diverging_epoch);
     pthread_mutex_unlock(&part->mu);
+
     if (rc == STI_OK && !known) {
         rc = broker_epochs_load(part, part->log, err);
     }
     if (rc != STI_OK) {
         return rc;
     }
+
     pthread_mutex_lock(&part->mu);
     *end = broker_epochs_end(part, op->diverging_epoch, &epoch);
     *end = MIN(*end, op->diverging_offset);
     *end = MAX(*end, op->log_start); /* deleted records cannot be compared, or lost */
+
     /* True if the cluster has accepted a data loss after the last batch of this log. */
     bool loss = part->role->loss_epoch > part->offsets.last_epoch;
     pthread_mutex_unlock(&part->mu);
+
     int64_t high = broker_high_watermark(part);
     if (*end < high && !loss) {
         return sti_err_set(err, STI_E_DATA_LOSS,
@@ -371,6 +414,7 @@ static int find_truncation_offset(struct broker_partition *part,
                            "records below %lld are acknowledged",
                            part->topic, part->index, (long long)*end, (long long)high);
     }
+
     return STI_OK;
 }
 
@@ -392,6 +436,7 @@ static void truncate_run(struct sti_task *task)
     struct broker_partition *part = held->part;
     struct sti_err err;
     struct broker_log_change change = {.reason = BROKER_CHANGE_LEADER};
+
     free(held);
     int rc = find_truncation_offset(part, op, &change.valid_end, &err);
     if (rc == STI_OK) {
@@ -401,6 +446,7 @@ static void truncate_run(struct sti_task *task)
             restarts ? broker_remote_restart_offset(part, op->log_start) : change.valid_end;
         rc = broker_log_change(part, &change, &err);
     }
+
     broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     op->done(op, rc, rc == STI_OK ? NULL : &err);
     broker_partition_unref(part);
@@ -418,19 +464,23 @@ static void reset_run(struct sti_task *task)
     struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);
     struct broker_partition *part = held->part;
     struct sti_err err;
+
     pthread_mutex_lock(&part->mu);
     int64_t start = held->start, end = broker_log_end(part);
     bool needed = held->generation == part->offsets.generation && !part->leads && start > end &&
                   !broker_has_remote(part) && broker_can_change(part);
     pthread_mutex_unlock(&part->mu);
+
     free(held);
     const struct broker_log_change change = {
         .kind = BROKER_RESET, .reason = BROKER_CHANGE_LEADER, .offset = start, .valid_end = end};
+
     int rc = needed ? broker_log_change(part, &change, &err) : STI_OK;
     if (rc != STI_OK) { /* the leader's next response causes a retry */
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     }
+
     broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     if (rc == STI_OK && !needed) { /* an append may have reached the leader's start meanwhile */
         broker_retention_post(part);
@@ -446,6 +496,7 @@ static void raise_start_run(struct sti_task *task)
     struct broker_partition *part = held->part;
     int64_t end = broker_log_end(part);
     struct sti_err err;
+
     free(held);
     if (part->log != NULL && part->append.next_offset < end) {
         /* If this fails too, the lower offsets are published, as after a restart of the node. */
@@ -453,6 +504,7 @@ static void raise_start_run(struct sti_task *task)
             .kind = BROKER_RESET, .reason = BROKER_CHANGE_RAISE_START, .offset = end};
         (void)broker_log_change(part, &change, &err);
     }
+
     broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     broker_retention_post(part);
     broker_partition_unref(part);
@@ -470,21 +522,26 @@ static void lower_start_run(struct sti_task *task)
     struct sti_replica_append *op = set->op;
     struct sti_err err;
     int rc = STI_OK;
+
     sti_err_clear(&err);
     task->run = raise_start_run;
     set->raise_start = task;
+
     pthread_mutex_lock(&part->mu);
     bool needed = !part->leads && broker_can_change(part) && log_starts_within(part, first);
     pthread_mutex_unlock(&part->mu);
+
     if (needed) {
         const struct broker_log_change change = {.kind = BROKER_RESET,
                                                  .reason = BROKER_CHANGE_LOWER_START,
                                                  .offset = first->entry.base_offset};
         rc = broker_log_change(part, &change, &err);
     }
+
     if (rc == STI_OK) {
         rc = broker_log_append(part, first, BROKER_APPEND_REPLICATED, &err);
     }
+
     broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     if (rc != STI_OK) {
         set_free(set);
@@ -504,16 +561,19 @@ static int lower_start(struct broker_partition *part, struct broker_replicated_s
 static void set_log_start(void *ctx, uint32_t generation, int64_t offset)
 {
     struct broker_partition *part = ctx;
+
     pthread_mutex_lock(&part->mu);
     bool current = generation == part->offsets.generation && !part->leads;
     int64_t high = broker_high_watermark(part), start = MIN(offset, high);
     bool behind = current && offset > broker_log_end(part);
     bool tiered = broker_has_remote(part); /* each replica then trims by itself */
     bool trims = current && !tiered && start > broker_local_start(part);
+
     if (current) {
         part->offsets.leader_start = MAX(part->offsets.leader_start, offset);
     }
     pthread_mutex_unlock(&part->mu);
+
     if (behind && tiered) {
         part->broker->partitions->callbacks->remote_changed(part, false);
     } else if (behind) {
@@ -549,12 +609,15 @@ int broker_replication_open(struct broker_partition *part, struct sti_err *err)
                                         .role = &role,
                                         .owner = strand_client_key(&part->strand)};
     struct sti_replication_partition *repl = NULL;
+
     memcpy(args.topic_id, part->topic_id, sizeof args.topic_id);
     int rc =
         broker_replication(broker)->open(broker->partitions->replication.self, &args, &repl, err);
+
     pthread_mutex_lock(&part->mu);
     part->repl = repl;
     pthread_mutex_unlock(&part->mu);
+
     if (rc == STI_OK) {
         broker_replication_notify(part); /* a sync may have completed during the open */
     }

@@ -36,16 +36,19 @@ static bool oldest_is_expired(struct broker_partition *part, struct broker_log *
     uint64_t bytes;
     int rc = log->vt->segment(log->store, 0, end, &bytes, &newest_ms);
     bool is_active = rc != STI_OK; /* the log has only one segment */
+
     if (is_active) {
         *end = state->written_end;
         newest_ms = state->max_timestamp;
     }
+
     if (state->bytes == 0) {
         return false;
     }
     if (!is_active && keep_bytes >= 0 && state->bytes - bytes >= (uint64_t)keep_bytes) {
         return true;
     }
+
     /* Storage plugins before 0.4 may return an implausible timestamp. Keep such a segment. */
     return keep_ms >= 0 && newest_ms >= STI_TIMESTAMP_MS_MIN &&
            broker_clock_read(part->broker, &now_ms) && now_ms - newest_ms > keep_ms;
@@ -60,6 +63,7 @@ static int move_start(struct broker_partition *part, struct broker_log *log, int
     if (rc == STI_E_DISK_FULL && part->disk != NULL) {
         atomic_store(&part->disk->trim_failed, true); /* retention tries again soon */
     }
+
     if (rc == STI_OK) {
         pthread_mutex_lock(&part->mu);
         broker_activity_progress(part); /* appends may wait behind many trims */
@@ -68,6 +72,7 @@ static int move_start(struct broker_partition *part, struct broker_log *log, int
         broker_replication_notify(part); /* followers of an idle partition need the new start too */
         broker_wake_fetches(part, BROKER_WAKE_RECORDS); /* and so do watches */
     }
+
     return rc;
 }
 
@@ -78,6 +83,7 @@ static int64_t step_towards(struct broker_partition *part, struct broker_log *lo
 {
     int64_t high = broker_high_watermark(part), newest_ms, end;
     uint64_t bytes;
+
     start = MIN(start, high);
     start = MIN(start, state->written_end); /* the log may be restarting below the watermark */
     int rc = log->vt->segment(log->store, 0, &end, &bytes, &newest_ms);
@@ -90,9 +96,11 @@ static int64_t corruption_end(struct broker_log *log, const struct sti_storage_s
     const struct sti_storage *vt = log->vt;
     int64_t from, to, end, newest_ms;
     uint64_t bytes;
+
     if (!STI_IFACE_HAS(vt, damage) || vt->damage(log->store, &from, &to) != STI_OK) {
         return -1;
     }
+
     return vt->segment(log->store, to - 1, &end, &bytes, &newest_ms) == STI_OK ? end
                                                                                : state->written_end;
 }
@@ -107,6 +115,7 @@ static void drop_corruption(struct broker_partition *part, struct broker_log *lo
                 "deleted corrupted segments, whose records the object store has",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("log_start", end));
+
         pthread_mutex_lock(&part->mu);
         if (broker_is_corrupt(part)) {
             broker_corruption_ended(part);
@@ -125,9 +134,11 @@ static int64_t tiered_start(struct broker_partition *part, struct broker_log *lo
     int64_t bytes = broker_disk_is_tight(part->disk)      ? 0
                     : values->local_retention_bytes == -2 ? values->retention_bytes
                                                           : values->local_retention_bytes;
+
     if (end >= 0) {
         return end;
     }
+
     bool expired = oldest_is_expired(part, log, state, topic_config_local_ms(values), bytes, &end);
     return expired && end <= MIN(limit, broker_high_watermark(part)) ? end : -1;
 }
@@ -140,11 +151,14 @@ static void expire_without_upload(struct broker_partition *part, struct broker_l
     const struct topic_config *values = &part->config.values;
     struct sti_err err;
     int64_t end;
+
     pthread_mutex_lock(&part->mu);
     bool stopped = part->leads && broker_uploads_are_stopped(part);
+
     /* By time, the uploaded records must expire first. */
     int64_t keep_ms = broker_remote_committed(part)->bytes == 0 ? values->retention_ms : -1;
     pthread_mutex_unlock(&part->mu);
+
     if (stopped && oldest_is_expired(part, log, state, keep_ms, values->retention_bytes, &end) &&
         end <= broker_deletable_end(part)) {
         (void)broker_wait_offset_set(part, BROKER_WAIT_DELETE, &end, &err);
@@ -161,8 +175,10 @@ struct trim_limit {
 static struct trim_limit trim_limit(struct broker_partition *part)
 {
     struct trim_limit limit = {BY_TRANSACTIONS, -1};
+
     pthread_mutex_lock(&part->mu);
     const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(part);
+
     if (broker_has_remote(part) || (part->leads && broker_is_tiered(part))) {
         limit.by = BY_UPLOAD;
         limit.offset = snapshot != NULL && snapshot->end <= broker_remote_committed(part)->end
@@ -172,6 +188,7 @@ static struct trim_limit trim_limit(struct broker_partition *part)
         limit = (struct trim_limit){BY_LEADER, part->offsets.leader_start};
     }
     pthread_mutex_unlock(&part->mu);
+
     if (limit.by == BY_TRANSACTIONS && topic_config_deletes(&part->config.values)) {
         limit.offset = broker_deletable_end(part);
     }
@@ -185,9 +202,11 @@ static int64_t next_start(struct broker_partition *part, struct broker_log *log,
     const struct topic_config *values = &part->config.values;
     struct trim_limit limit = trim_limit(part);
     int64_t end;
+
     if (limit.by == BY_LEADER) {
         return step_towards(part, log, state, limit.offset);
     }
+
     if (limit.by == BY_UPLOAD) {
         expire_without_upload(part, log, state);
         if (broker_partition_snapshot(part).offline_code == STI_E_DATA_LOSS) {
@@ -195,6 +214,7 @@ static int64_t next_start(struct broker_partition *part, struct broker_log *log,
         }
         return tiered_start(part, log, state, limit.offset);
     }
+
     bool expired = limit.offset >= 0 && oldest_is_expired(part, log, state, values->retention_ms,
                                                           values->retention_bytes, &end);
     return expired && end <= limit.offset ? end : -1;
@@ -207,20 +227,24 @@ static bool drop_oldest(struct broker_partition *part, struct broker_log *log)
     const struct sti_host *host = part->broker->host;
     struct sti_err err;
     struct sti_storage_state before = broker_log_state(log);
+
     int64_t start = next_start(part, log, &before);
     if (start < 0) {
         return false;
     }
+
     if (move_start(part, log, start, &err) != STI_OK) {
         sti_log(host, STI_LOG_ERROR, "retention_failed", err.msg, STI_F_STR("topic", part->topic),
                 STI_F_INT("partition", part->index));
         return false;
     }
+
     struct sti_storage_state after = broker_log_state(log);
     if (after.bytes >= before.bytes) {
         /* Storage has freed nothing yet. The next check retries, but a follower must not wait. */
         return !part->leads && after.log_start > before.log_start;
     }
+
     sti_metric_add(part->broker->metrics.trimmed_segments, 1);
     sti_log(host, STI_LOG_INFO, "segment_expired", "deleted the oldest segment",
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
@@ -235,6 +259,7 @@ static void roll_if_idle(struct broker_partition *part, struct broker_log *log)
     const struct sti_storage *vt = log->vt;
     struct sti_err err;
     const struct topic_config *values = &part->config.values;
+
     bool rolls =
         topic_config_compacts(values) || (values->tiered != 0 && broker_disk_is_tight(part->disk));
     if (rolls && STI_IFACE_HAS(vt, roll) && vt->roll(log->store, &err) != STI_OK) {
@@ -247,23 +272,28 @@ static void roll_if_idle(struct broker_partition *part, struct broker_log *log)
 static void retention_run(struct sti_task *task)
 {
     struct broker_partition *part = STI_CONTAINER_OF(task, struct broker_partition, retention.task);
+
     pthread_mutex_lock(&part->mu);
     part->retention.posted = false;
     struct broker_log *log = broker_can_change(part) ? part->log : NULL;
     bool appending = part->append.active;
     bool remote_changed = broker_remote_take_change(part);
     pthread_mutex_unlock(&part->mu);
+
     if (remote_changed) {
         broker_replication_notify(part);
         broker_wake_fetches(part, BROKER_WAKE_RECORDS);
     }
+
     if (!appending) { /* no append can start while this task runs */
         broker_producers_expire(part);
     }
+
     if (log != NULL) {
         broker_epochs_save(part, log);
         broker_remote_snapshot_save(part);
     }
+
     struct sti_storage_settings settings;
     if (log != NULL && broker_storage_settings(part, &settings)) {
         (void)log->vt->configure(log->store, &settings, NULL);
@@ -274,6 +304,7 @@ static void retention_run(struct sti_task *task)
     if (log != NULL && drop_oldest(part, log)) {
         broker_retention_post(part);
     }
+
     broker_activity_task_ended(part);
     broker_partition_unref(part);
 }
@@ -295,6 +326,7 @@ static int64_t step_end(struct broker_partition *part, int64_t start, int64_t be
     const struct sti_storage *vt = part->log->vt;
     uint64_t sum = 0, bytes;
     int64_t end, newest_ms;
+
     for (int i = 0; i < STEP_SEGMENTS && sum < STEP_BYTES && start < before; i++) {
         if (vt->segment(part->log->store, start, &end, &bytes, &newest_ms) != STI_OK ||
             end <= start) {
@@ -313,6 +345,7 @@ static int check_open(const struct broker_partition *part, struct sti_err *err)
     if (broker_can_change(part)) {
         return STI_OK;
     }
+
     broker_partition_offline_reason(part, err);
     return err->code != STI_OK
                ? err->code
@@ -327,11 +360,13 @@ static int check_range(struct broker_partition *part, int64_t *offset, struct st
     int64_t stable = broker_deletable_end(part),
             before = *offset == STI_OFFSET_LATEST ? stable : *offset;
     int64_t high = broker_high_watermark(part);
+
     int rc = broker_role_check_leader(part, -1, err);
     if (rc == STI_OK && stable < 0) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is loading its transactions; try again",
                          part->topic, part->index);
     }
+
     if (rc == STI_OK && !topic_config_deletes(&part->config.values)) {
         rc =
             sti_err_set(err, STI_E_PRECONDITION,
@@ -344,12 +379,14 @@ static int check_range(struct broker_partition *part, int64_t *offset, struct st
                          "%s-%d: offset %lld is outside the log, which ends at %lld", part->topic,
                          part->index, (long long)before, (long long)high);
     }
+
     if (rc == STI_OK && before > stable) {
         rc = sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
                          "%.80s-%d: a transaction is open from offset %lld on: delete only the "
                          "records before it, or wait for its end",
                          part->topic, part->index, (long long)stable);
     }
+
     *offset = before;
     return rc;
 }
@@ -360,6 +397,7 @@ static int records_delete(struct broker_partition *part, int64_t *offset, struct
 {
     int64_t start = broker_local_start(part), before = *offset;
     int rc = STI_OK;
+
     if (before > start) {
         int64_t end = step_end(part, start, before);
         rc = move_start(part, part->log, end, err);
@@ -372,6 +410,7 @@ static int records_delete(struct broker_partition *part, int64_t *offset, struct
                     STI_F_INT("partition", part->index), STI_F_INT("log_start", before));
         }
     }
+
     *offset = broker_local_start(part);
     if (rc == STI_OK && !start_is_replicated(part, *offset)) {
         rc = sti_err_set(err, STI_E_NOT_ENOUGH_REPLICAS,
@@ -379,6 +418,7 @@ static int records_delete(struct broker_partition *part, int64_t *offset, struct
                          "so a failover may bring them back; try again when they are in sync",
                          part->topic, part->index);
     }
+
     return rc;
 }
 
@@ -387,25 +427,31 @@ static void deletion_run(struct sti_task *task)
     struct broker_deletion *deletion = STI_CONTAINER_OF(task, struct broker_deletion, task);
     struct broker_partition *part = deletion->part;
     struct sti_err err;
+
     sti_err_clear(&err);
+
     pthread_mutex_lock(&part->mu);
     int rc = check_open(part, &err); /* a reopen may have failed since the task was posted */
     bool tiered = broker_is_tiered(part);
     pthread_mutex_unlock(&part->mu);
+
     if (rc == STI_OK && deletion->uploads && !tiered) {
         rc = sti_err_set(&err, STI_E_PRECONDITION,
                          "topic %.150s is not tiered: set remote.storage.enable=true", part->topic);
     }
+
     if (rc == STI_OK && (rc = check_range(part, &deletion->offset, &err)) == STI_OK) {
         enum broker_wait_kind wait_kind =
             deletion->uploads ? BROKER_WAIT_UPLOAD : BROKER_WAIT_DELETE;
         rc = tiered ? broker_wait_offset_set(part, wait_kind, &deletion->offset, &err)
                     : records_delete(part, &deletion->offset, &err);
     }
+
     if (rc == STI_E_WOULD_BLOCK) {
         broker_records_delete(part, deletion);
         return;
     }
+
     deletion->done(deletion, rc, &err);
     broker_partition_unref(part);
 }
@@ -413,14 +459,17 @@ static void deletion_run(struct sti_task *task)
 void broker_records_delete(struct broker_partition *part, struct broker_deletion *deletion)
 {
     struct sti_err err;
+
     deletion->part = part;
     deletion->task.run = deletion_run;
+
     pthread_mutex_lock(&part->mu);
     int rc = check_open(part, &err);
     if (rc == STI_OK) { /* post under the lock, so that a later close runs after this task */
         broker_strand_post(part, &deletion->task);
     }
     pthread_mutex_unlock(&part->mu);
+
     if (rc != STI_OK) {
         deletion->done(deletion, rc, &err);
         broker_partition_unref(part);
@@ -432,6 +481,7 @@ void broker_records_delete(struct broker_partition *part, struct broker_deletion
 void broker_retention_post(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
+
     /* Retention also applies to a corrupted log that is offline. */
     if (broker_can_read(part) && !part->retention.posted) {
         part->retention.posted = true;
@@ -466,6 +516,7 @@ uint64_t broker_retention_tick(void *ctx)
 {
     struct broker *broker = ctx;
     int64_t now_ms;
+
     /* Report the start and the end of a clock jump, even if no partition reads the clock. */
     (void)broker_clock_read(broker, &now_ms);
     broker_retention_check_now(broker, NULL);
@@ -493,6 +544,7 @@ void broker_retention_follow(struct broker_partition *part, int64_t leader_start
 void broker_log_start_refresh(struct broker_partition *part, struct broker_log *log)
 {
     struct sti_storage_state state = broker_log_state(log);
+
     pthread_mutex_lock(&part->mu);
     if (state.log_start > broker_local_start(part)) {
         atomic_store(&part->offsets.local_start, state.log_start);

@@ -30,6 +30,7 @@ struct broker_role *broker_role_new(const struct catalog_partition *from)
         role->complete = from->isr | from->eligible;
         role->replica_count = from->replica_count;
         role->isr = role->replicas + count;
+
         for (size_t i = 0; i < count; i++) {
             role->replicas[i] = from->replicas[i];
             if ((from->isr >> i & 1u) != 0) {
@@ -37,18 +38,21 @@ struct broker_role *broker_role_new(const struct catalog_partition *from)
             }
         }
     }
+
     return role;
 }
 
 void broker_role_set(struct broker_partition *part, struct broker_role *role)
 {
     int32_t self = part->broker->host->node->node_id;
+
     part->role = role;
     part->isr_count_min = role->isr_count;
     atomic_store(&part->min_insync, role->min_insync); /* elections assume the same value */
     part->leads = role->leader == self;
     broker_compacted_on_role(&part->compaction, part->leads);
     part->electable = false;
+
     for (uint32_t i = 0; i < role->replica_count; i++) {
         part->electable =
             part->electable || (role->replicas[i] == self && (role->complete >> i & 1u) != 0);
@@ -77,12 +81,14 @@ static void fail_pending(struct broker_partition *part, bool was_leader,
 {
     const struct broker_role *role = part->role;
     struct sti_err err;
+
     if (was_leader) {
         (void)broker_role_check_leader(part, -1, &err);
     } else {
         sti_err_set(&err, STI_E_STALE_EPOCH, "%s-%d: a new leader epoch has begun", part->topic,
                     part->index);
     }
+
     fail_with_leader_hint(queued, role, &err);
     (void)sti_err_wrap(&err, STI_E_NOT_LEADER, "not acknowledged, the records may be stored");
     err.traits |= STI_TRAIT_INDEFINITE;
@@ -95,6 +101,7 @@ void broker_role_run(struct sti_task *task)
     struct broker_partition *part = STI_CONTAINER_OF(task, struct broker_partition, role_task);
     STI_ASSERT_ON_STRAND(&part->strand);
     struct broker_batch *queued = NULL, *written = NULL;
+
     pthread_mutex_lock(&part->mu);
     STI_ASSERT(broker_appends_are_paused(&part->append_pauses) && !part->append.active);
     broker_remote_before_leading(part);
@@ -102,34 +109,42 @@ void broker_role_run(struct sti_task *task)
     bool was_leader = part->leads;
     broker_role_set(part, part->next_role);
     part->next_role = NULL;
+
     bool new_epoch = part->role->leader_epoch != old->leader_epoch;
     bool must_fail = new_epoch && (!was_leader || !part->leads);
+
     if (new_epoch) {
         part->offsets.generation++;
         part->offsets.leader_start = 0; /* the new leader will send its own */
         broker_verification_resume(part);
     }
+
     if (new_epoch && part->remote != NULL) { /* their offsets may get other records */
         broker_wait_offsets_clear(part->remote);
     }
     if (new_epoch && part->role->replica_count > 1) {
         atomic_store(&part->offsets.high_known, false);
     }
+
     if (must_fail) {
         queued = broker_batches_take(&part->append.queue);
         written = broker_batches_take(&part->acks.queue);
     }
     pthread_mutex_unlock(&part->mu);
+
     free(old);
     if (new_epoch) {
         broker_verification_clear(part);
     }
+
     broker_watermarks_schedule(part->broker);
     sti_metric_sub(part->broker->metrics.acks_waiting, broker_batches_count(written));
     broker_replication_notify(part);
+
     if (must_fail) {
         fail_pending(part, was_leader, queued, written);
     }
+
     pthread_mutex_lock(&part->mu);
     if (broker_failure_is_unreported(part)) {
         broker_failure_report(part);
@@ -138,6 +153,7 @@ void broker_role_run(struct sti_task *task)
         broker_verification_post(part);
     }
     pthread_mutex_unlock(&part->mu);
+
     broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     part->broker->partitions->callbacks->role_changed(part);
 }
@@ -147,16 +163,19 @@ void broker_partition_update_role(struct broker_partition *part, struct broker_r
     if (role == NULL) {
         broker_fatal(part->broker, "out of memory while applying a committed role");
     }
+
     pthread_mutex_lock(&part->mu);
     const struct broker_role *latest = part->next_role != NULL ? part->next_role : part->role;
     bool is_newer = !broker_is_closing(part) && (role->leader_epoch > latest->leader_epoch ||
                                                  role->partition_epoch > latest->partition_epoch);
     bool post = is_newer && part->next_role == NULL;
+
     if (is_newer) {
         struct broker_role *superseded = part->next_role;
         part->next_role = role;
         role = superseded;
     }
+
     if (post) {
         broker_log_pause_appends(part, &part->role_task, BROKER_PAUSE_TASK);
     }

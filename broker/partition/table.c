@@ -47,7 +47,9 @@ int broker_lookup(struct broker *broker, const char *name, const uint8_t topic_i
 {
     struct broker_table_shard *shard = broker_shard_of(broker, name);
     int32_t count = -1;
+
     *out = NULL;
+
     pthread_rwlock_rdlock(&shard->lock);
     struct broker_topic *topic = *shard_find(shard, name);
     if (topic != NULL && (broker_id_is_zero(topic_id) || memcmp(topic->id, topic_id, 16) == 0)) {
@@ -56,12 +58,14 @@ int broker_lookup(struct broker *broker, const char *name, const uint8_t topic_i
             *out = topic->partitions[partition];
         }
     }
+
     if (*out != NULL && (*out)->leaving) {
         *out = NULL;
     } else if (*out != NULL) {
         broker_partition_ref(*out);
     }
     pthread_rwlock_unlock(&shard->lock);
+
     if (*out != NULL) {
         return STI_OK;
     }
@@ -75,6 +79,7 @@ int broker_lookup(struct broker *broker, const char *name, const uint8_t topic_i
                                          : "topic %s was deleted and created again",
                            name);
     }
+
     return sti_err_set(err, STI_E_UNKNOWN_PARTITION,
                        "topic %s has %d partitions; there is no partition %d", name, count,
                        partition);
@@ -83,6 +88,7 @@ int broker_lookup(struct broker *broker, const char *name, const uint8_t topic_i
 struct broker_topic *broker_topic_get(struct broker *broker, const char *name)
 {
     struct broker_table_shard *shard = broker_shard_of(broker, name);
+
     pthread_rwlock_rdlock(&shard->lock);
     struct broker_topic *topic = *shard_find(shard, name);
     if (topic != NULL) {
@@ -96,10 +102,12 @@ struct broker_partition *broker_partition_next(struct broker_topic *topic, int32
 {
     struct broker_table_shard *shard = broker_shard_of(topic->broker, topic->name);
     struct broker_partition *part = NULL;
+
     pthread_rwlock_rdlock(&shard->lock);
     while (part == NULL && *at < topic->partition_count) {
         part = topic->partitions[(*at)++];
     }
+
     if (part != NULL) {
         broker_partition_ref(part);
     }
@@ -110,10 +118,12 @@ struct broker_partition *broker_partition_next(struct broker_topic *topic, int32
 void broker_table_put(struct broker_topic *topic, int32_t partition, struct broker_partition *part)
 {
     struct broker_table_shard *shard = broker_shard_of(topic->broker, topic->name);
+
     pthread_rwlock_wrlock(&shard->lock);
     struct broker_partition *old = topic->partitions[partition];
     topic->partitions[partition] = part;
     pthread_rwlock_unlock(&shard->lock);
+
     if (old != NULL) {
         broker_partition_unref(old);
     }
@@ -127,6 +137,7 @@ void broker_topic_unref(struct broker_topic *topic)
                 broker_partition_unref(topic->partitions[i]);
             }
         }
+
         free(topic->partitions);
         free(topic->name);
         free(topic);
@@ -136,6 +147,7 @@ void broker_topic_unref(struct broker_topic *topic)
 void broker_table_add(struct broker *broker, struct broker_topic *topic)
 {
     struct broker_table_shard *shard = broker_shard_of(broker, topic->name);
+
     pthread_rwlock_wrlock(&shard->lock);
     topic->next = shard->topics;
     shard->topics = topic;
@@ -148,6 +160,7 @@ void broker_table_add(struct broker *broker, struct broker_topic *topic)
 void broker_table_remove(struct broker *broker, struct broker_topic *topic)
 {
     struct broker_table_shard *shard = broker_shard_of(broker, topic->name);
+
     pthread_rwlock_wrlock(&shard->lock);
     for (struct broker_topic **at = &shard->topics; *at != NULL; at = &(*at)->next) {
         if (*at == topic) {
@@ -155,6 +168,7 @@ void broker_table_remove(struct broker *broker, struct broker_topic *topic)
             break;
         }
     }
+
     for (struct broker_topic **at = shard_find(shard, topic->name); *at != NULL;
          at = &(*at)->slot_next) {
         if (*at == topic) {
@@ -184,10 +198,12 @@ int64_t broker_table_all(struct broker *broker, struct broker_topic ***out)
         }
         pthread_rwlock_unlock(&shard->lock);
     }
+
     size_t count = all.len / sizeof(struct broker_topic *);
     if (count > 0) {
         qsort(all.data, count, sizeof(struct broker_topic *), compare_names);
     }
+
     *out = (struct broker_topic **)(void *)all.data;
     return (int64_t)count;
 }
@@ -208,6 +224,7 @@ void broker_table_visit(struct broker *broker,
         pthread_rwlock_unlock(&shard->lock);
         broker_topic_unref(topics[i]);
     }
+
     free(topics);
 }
 

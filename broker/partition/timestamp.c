@@ -34,10 +34,12 @@ static void warn_early_timestamp(struct broker_partition *part, const struct sti
     const char *peer = request == NULL ? "" : request->peer;
     const char *port = strrchr(peer, ':'); /* the port differs for each connection */
     uint64_t hash = hash_field(HASH64_INIT, part->topic, strlen(part->topic));
+
     hash = hash_field(hash, principal, strlen(principal));
     hash = hash_field(hash, client_id, strlen(client_id));
     hash = hash_field(hash, peer, port == NULL ? strlen(peer) : (size_t)(port - peer));
     sti_metric_add(broker->metrics.early_timestamps, 1);
+
     if (atomic_exchange(&broker->partitions->warned_clients[hash % BROKER_WARNED_CLIENTS], hash) !=
         hash) {
         sti_log(broker->host, STI_LOG_WARN, "timestamp_too_early",
@@ -61,17 +63,21 @@ int broker_timestamp_check(struct broker_batch *batch, int64_t oldest, struct st
     const struct sti_batch_header *header = &batch->header;
     int64_t before = atomic_load_explicit(&part->live.timestamp_before, memory_order_relaxed);
     int64_t after = atomic_load_explicit(&part->live.timestamp_after, memory_order_relaxed);
+
     batch->append_time = uses_append_time(part);
     if (batch->append_time) {
         return STI_OK;
     }
+
     int64_t now = sti_now_ms(part->broker->host);
     int64_t newest = header->max_timestamp, first = header->base_timestamp;
+
     if (oldest < INT64_MAX) {
         first = oldest;
     } else if (newest != -1 && (first == -1 || newest < first)) { /* no record has the base */
         first = newest;
     }
+
     bool late = newest > now && (uint64_t)newest - (uint64_t)now > (uint64_t)after;
     bool early = first != -1 && first < now && (uint64_t)now - (uint64_t)first > (uint64_t)before;
     if (!late && !early) {
@@ -80,6 +86,7 @@ int broker_timestamp_check(struct broker_batch *batch, int64_t oldest, struct st
         }
         return STI_OK;
     }
+
     sti_metric_add(part->broker->metrics.refused_timestamps, 1);
     uint64_t distance = late ? (uint64_t)newest - (uint64_t)now : (uint64_t)now - (uint64_t)first;
     return sti_err_set(err, STI_E_INVALID_TIMESTAMP,
@@ -111,10 +118,12 @@ void broker_timestamp_append(struct broker_partition *part, struct broker_batch 
 {
     struct sti_slice *slices = batch->slices;
     bool append_time = batch->append_time || (uses_append_time(part) && !batch->mirrored);
+
     /* A deferred append keeps its first timestamp. */
     if (batch->restamped || (!append_time && batch->header.restamp == 0)) {
         return;
     }
+
     uint32_t at = take_header(slices + 1, batch->stamp); /* slices[0] is reserved */
     if (append_time) {
         batch->entry.max_timestamp = sti_now_ms(part->broker->host);
@@ -123,6 +132,7 @@ void broker_timestamp_append(struct broker_partition *part, struct broker_batch 
     } else {
         sti_batch_restamp(batch->stamp, batch->entry.len, batch->entry.max_timestamp);
     }
+
     slices[at] = sti_slice_borrow(batch->stamp, sizeof batch->stamp);
     batch->entry.slices = slices + at;
     batch->entry.slice_count -= at; /* remove the slices that became empty */

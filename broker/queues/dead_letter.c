@@ -72,9 +72,11 @@ static void job_end(struct job *job, int status)
                              : status == STI_E_INVALID_ARGUMENT
                                  ? "; use a topic without a validator or append.mode"
                                  : "";
+
         (void)sti_err_set(&call->err, status, "dead-letter topic %.60s: %s%s", job->topic,
                           cause.msg, remedy);
     }
+
     sti_batch_builder_free(job->builder);
     free(job);
     call->done(call);
@@ -214,6 +216,7 @@ static int batch_copy(struct job *job, const struct sti_slice *slices, size_t co
                                       &inflated, &records, &job->call->err);
     bool corrupted =
         rc != STI_OK && rc != STI_E_NO_MEMORY && (rc != STI_E_MESSAGE_TOO_LARGE || is_large);
+
     while (rc == STI_OK && !job->full && job->next < end &&
            sti_batch_iter_next(&records, &record, NULL) == STI_OK) {
         rc = letters_add_bare(job, record.offset, DELETED);
@@ -224,6 +227,7 @@ static int batch_copy(struct job *job, const struct sti_slice *slices, size_t co
             rc = letters_add_bare(job, record.offset + 1, TOO_LARGE);
         }
     }
+
     sti_batch_iter_fini(&records);
     return rc == STI_OK || corrupted ? letters_add_bare(job, end, corrupted ? CORRUPTED : DELETED)
                                      : rc;
@@ -236,23 +240,28 @@ static int batches_copy(struct job *job)
     struct cursor in = cursor_of_slices(job->source.slices, job->source.slice_count);
     uint64_t ends_us = sti_now_us(host) + FAIR_SLICE_US;
     int rc = STI_OK;
+
     while (rc == STI_OK && !job->full && in.left > 0) {
         struct sti_slice slices[STI_FETCH_SLICES_MAX];
         struct sti_batch_header header;
         uint8_t bytes[STI_BATCH_HEADER_LEN];
         struct cursor ahead = in;
+
         if (!cursor_copy(&ahead, bytes, sizeof bytes) ||
             sti_batch_header_decode(bytes, sizeof bytes, &header, NULL) != STI_OK ||
             header.total_len > in.left) {
             return letters_add_bare(job, job->source.offset + 1, CORRUPTED);
         }
+
         size_t count =
             cursor_get_slices(&in, header.total_len, false, slices, STI_FETCH_SLICES_MAX);
+
         if (job->next <= sti_batch_last_offset(&header)) {
             rc = batch_copy(job, slices, count, sti_batch_last_offset(&header) + 1);
             job->full = job->full || (rc == STI_OK && sti_now_us(host) >= ends_us);
         }
     }
+
     return rc;
 }
 
@@ -260,6 +269,7 @@ static int batches_copy(struct job *job)
 static int letters_build(struct job *job)
 {
     const struct sti_fetch_row *source = &job->source;
+
     job->now_ms = sti_now_ms(job->forward.broker->host);
     if (!job->copies) {
         return letters_add_bare(job, INT64_MAX, NULL);
@@ -270,6 +280,7 @@ static int letters_build(struct job *job)
     if (source->status == STI_E_DATA_LOSS) {
         return letters_add_bare(job, source->offset + 1, CORRUPTED);
     }
+
     job->call->err = source->err;
     return source->status == STI_OK ? batches_copy(job) : source->status;
 }
@@ -353,14 +364,17 @@ static void job_start(struct job *job)
 {
     struct queue_dead_letters *call = job->call;
     struct broker *broker = job->forward.broker;
+
     sti_batch_builder_reset(job->builder);
     job->range = 0;
     job->next = call->ranges[0].first;
     job->full = false;
+
     if (!job->copies) {
         turn_enter(job, &broker->fair_queues.cpu);
         return;
     }
+
     bool is_single = job->next == call->ranges[call->range_count - 1].last;
     uint32_t max_bytes = is_single ? 1 : BATCH_BYTES; /* the first batch always comes whole */
     job->source = (struct sti_fetch_row){.struct_size = sizeof job->source,
@@ -380,6 +394,7 @@ static void job_start(struct job *job)
                                     .max_bytes = max_bytes,
                                     .done = on_fetched,
                                     .user = job};
+
     int rc = broker_fetch(broker, &job->fetch, &call->err);
     if (rc != STI_OK) {
         job_end(job, rc);
@@ -400,6 +415,7 @@ static int partition_choose(struct job *job, const struct catalog_topic *topic, 
             return STI_OK;
         }
     }
+
     return sti_err_set(err, STI_E_UNAVAILABLE,
                        "no partition has a leader and enough in-sync replicas");
 }
@@ -411,9 +427,11 @@ static int target_find(struct job *job, const struct catalog_image *image, struc
     const struct sti_request *request = &job->forward.request;
     const struct catalog_topic *topic = catalog_find(image, job->topic);
     struct topic_config values;
+
     if (strcmp(job->topic, job->call->topic) == 0) {
         return sti_err_set(err, STI_E_CONFIG, "the group reads this topic; change " TOPIC_KEY);
     }
+
     int rc = broker_authorize(broker, request, STI_OP_READ, job->call->topic, err);
     if (rc == STI_OK) {
         rc = broker_authorize(broker, request, STI_OP_WRITE, job->topic, err);
@@ -421,17 +439,20 @@ static int target_find(struct job *job, const struct catalog_image *image, struc
     if (rc != STI_OK) {
         return rc;
     }
+
     if (topic == NULL) {
         return broker_auto_create(broker, request, job->topic, err) == STI_E_UNAVAILABLE
                    ? STI_E_UNAVAILABLE
                    : sti_err_set(err, STI_E_UNKNOWN_TOPIC,
                                  "it does not exist; create it, or change " TOPIC_KEY);
     }
+
     topic_config_of(broker->defaults, topic, &values);
     if (topic_config_compacts(&values)) {
         return sti_err_set(err, STI_E_CONFIG,
                            "compaction would remove dead letters; set cleanup.policy=delete");
     }
+
     job->bytes_max = MIN((uint64_t)values.max_message_bytes, broker_replicable_bytes_max(broker));
     return partition_choose(job, topic, err);
 }
@@ -453,15 +474,18 @@ void queue_dead_letters_write(struct broker *broker, struct queue_dead_letters *
     const struct catalog_image *image = catalog_get(broker->catalog);
     struct group_config config;
     STI_ASSERT(call->range_count > 0);
+
     group_config_get(image, call->group, &config);
     call->end = call->ranges[0].first;
     call->written = call->dropped = 0;
     sti_err_clear(&call->err);
+
     bool drops = config.dead_letter_topic[0] == '\0';
     for (uint32_t i = 0; drops && i < call->range_count; i++) {
         call->end = call->ranges[i].last + 1;
         call->dropped += (uint32_t)(call->end - call->ranges[i].first);
     }
+
     struct job *job = drops ? NULL : malloc(sizeof *job);
     if (job == NULL) {
         catalog_unref(image);
@@ -469,6 +493,7 @@ void queue_dead_letters_write(struct broker *broker, struct queue_dead_letters *
         call->done(call);
         return;
     }
+
     *job = (struct job){.call = call,
                         .forward.done = on_appended,
                         .copies = config.dead_letter_copies,
@@ -478,11 +503,14 @@ void queue_dead_letters_write(struct broker *broker, struct queue_dead_letters *
     (void)snprintf(job->topic, sizeof job->topic, "%s", config.dead_letter_topic);
     queue_forward_init(&job->forward, broker, config.dead_letter_principal);
     job->turn.client_key = client_key_of(&job->forward.request);
+
     int rc = target_find(job, image, &call->err);
     catalog_unref(image);
+
     if (rc == STI_OK) {
         rc = sti_batch_builder_new(&job->builder, STI_CODEC_NONE, 0, &call->err);
     }
+
     if (rc == STI_OK) {
         job_start(job);
     } else {

@@ -83,10 +83,12 @@ static void respond(struct sti_queue_session *session)
     struct broker_queues *queues = session->group->broker->queues;
     struct sti_queue_call *call = session->call;
     STI_ASSERT(session->acks_waiting == 0 && !session->is_reading);
+
     free(session->pending_acks);
     session->pending_acks = NULL;
     session->call = NULL;
     call->lock_ms = session->group->config.lock_ms;
+
     pthread_mutex_lock(&queues->calls_mu);
     queue_call_state(call)->session = NULL;
     pthread_mutex_unlock(&queues->calls_mu);
@@ -118,6 +120,7 @@ static bool header_at(const struct sti_fetch_row *row, uint64_t pos,
         }
         skip -= MIN(skip, slice->len);
     }
+
     return len == sizeof bytes && sti_batch_header_decode(bytes, len, header, NULL) == STI_OK &&
            header->total_len <= row->bytes - pos;
 }
@@ -139,6 +142,7 @@ static void keep_runs(struct sti_fetch_row *row, const struct runs *runs)
     struct sti_slice kept[STI_FETCH_SLICES_MAX];
     uint32_t count = 0;
     uint64_t base = 0;
+
     row->bytes = 0;
     for (struct sti_slice *slice = row->slices; slice < row->slices + row->slice_count; slice++) {
         for (uint32_t i = 0; i < runs->count; i++) {
@@ -154,9 +158,11 @@ static void keep_runs(struct sti_fetch_row *row, const struct runs *runs)
                 row->bytes += end - pos;
             }
         }
+
         base += slice->len;
         sti_slice_release(slice);
     }
+
     memcpy(row->slices, kept, count * sizeof *kept);
     row->slice_count = count;
     sti_fetch_release_aborted(row);
@@ -172,11 +178,13 @@ static bool lock_batch(struct result *result, const struct sti_batch_header *hea
     int64_t last = sti_batch_last_offset(header);
     int64_t fresh =
         MIN(last + 1 - records->end, (int64_t)queue_records_room(records, &group->config));
+
     fresh = demand->exact ? MIN(fresh, (int64_t)demand->wanted) : fresh;
     while (fresh > 0 && queue_reserve(queue, result->attachment->session->client->account,
                                       (uint64_t)fresh, NULL) != STI_OK) {
         fresh /= 2; /* a client that is short of memory gets fewer records */
     }
+
     return queue_records_lock(records, header->base_offset, last, demand, &group->config,
                               group->now_us, &result->locks) > 0;
 }
@@ -192,6 +200,7 @@ static void lock_row(struct result *result, struct queue_demand *demand, struct 
     uint64_t markers_end = 0; /* from the last run to this position, there are only markers */
     size_t aborted_count;
     const struct sti_aborted *aborted = sti_fetch_aborted(row, &aborted_count);
+
     for (uint64_t pos = 0; header_at(row, pos, &header); pos += header.total_len) {
         int64_t end = records->end;
         uint64_t next = pos + header.total_len;
@@ -199,9 +208,11 @@ static void lock_row(struct result *result, struct queue_demand *demand, struct 
         uint32_t slice_count =
             runs->slice_count + (adjoins ? slices_between(row, runs->of[runs->count - 1].end, next)
                                          : 1 + slices_between(row, pos + 1, next));
+
         if (adjoins && header.record_count > 0 && (header.attributes & STI_BATCH_CONTROL) != 0) {
             markers_end = next;
         }
+
         if (header.record_count == 0 || !sti_batch_is_visible(&header, aborted, aborted_count)) {
             if (queue_records_skip(records, header.base_offset, sti_batch_last_offset(&header)) >
                 0) {
@@ -230,19 +241,23 @@ static bool result_finish(struct result *result, struct queue_demand *demand)
     struct sti_fetch_row *row = &result->row;
     struct runs runs = {0};
     struct queue_view view;
+
     if (queue->activity != NULL && queue->activity->reading == result->attachment->session) {
         queue->activity->reading = NULL;
         queue->activity->reading_until_us = 0;
     }
+
     bool is_valid = queue_activate(queue, &view) == STI_OK && queue->phase == QUEUE_READY &&
                     row->current_leader_epoch == queue->leader_epoch;
     if (is_valid && row->status == STI_OK) {
         lock_row(result, demand, &runs);
     }
+
     keep_runs(row, &runs);
     sti_metric_add(queue->group->broker->metrics.fetch_bytes, row->bytes);
     (void)__atomic_fetch_add(&broker_partition_counts(queue->part)->fetched, row->bytes,
                              __ATOMIC_RELAXED);
+
     if (row->status == STI_E_OFFSET_OUT_OF_RANGE) { /* queue_refresh follows the log start offset */
         row->status = STI_OK;
     }
@@ -257,6 +272,7 @@ static void attachment_end_turn(struct queue_attachment *attachment, int status)
     if (status != STI_OK && list_is_empty(&session->failed)) {
         session->retry_us = session->group->now_us + PAUSE_US;
     }
+
     list_remove(&attachment->node);
     list_push_back(status == STI_OK ? &session->ready : &session->failed, &attachment->node);
 }
@@ -337,6 +353,7 @@ static void return_run(struct sti_task *task)
 {
     struct result *result = STI_CONTAINER_OF(task, struct result, return_task);
     struct queue_partition *queue = result->attachment->queue;
+
     const struct sti_queue_lock *locks = (const void *)result->locks.data;
     for (size_t i = 0; i < result->locks.len / sizeof *locks && queue->activity != NULL; i++) {
         queue_records_return(&queue->activity->records, &locks[i],
@@ -349,6 +366,7 @@ void broker_queue_return(void *self, struct sti_queue_session *session, uint32_t
 {
     struct result *result = STI_CONTAINER_OF(session->read->rows[index], struct result, row);
     (void)self;
+
     if (!result->returned) {
         result->returned = true;
         result->return_task.run = return_run;
@@ -418,10 +436,12 @@ static struct sti_fetch_row *row_add(struct queue_attachment *attachment)
         session->read->session = session;
         read_charge(session->read, sizeof *session->read);
     }
+
     struct result *result = session->read == NULL ? NULL : calloc(1, sizeof *result);
     if (result == NULL) {
         return NULL;
     }
+
     read_charge(session->read, sizeof *result);
     session->read->results[session->read->count++] = result;
     result->attachment = attachment;
@@ -453,6 +473,7 @@ static int attachment_view(struct queue_attachment *attachment, struct queue_vie
         if (attachment->queue == NULL) {
             return view->err.code;
         }
+
         attachment->queue->attachment_count++;
         if (attachment->queue->activity != NULL && attachment->queue->phase == QUEUE_UNLOADED) {
             /* The heartbeat of a new worker may have created the state, and its client may have room. */
@@ -460,6 +481,7 @@ static int attachment_view(struct queue_attachment *attachment, struct queue_vie
             queue_set_payer(attachment->queue->activity, attachment->session->client);
         }
     }
+
     int rc = queue_activate(attachment->queue, view);
     if (rc != STI_OK && rc != STI_E_NOT_FOUND && attachment->queue->phase == QUEUE_UNLOADED) {
         queue_detach(attachment); /* the next call may find another replica */
@@ -468,6 +490,7 @@ static int attachment_view(struct queue_attachment *attachment, struct queue_vie
         rc = sti_err_set(&view->err, STI_E_PERMISSION_DENIED,
                          "a queue group may not read its own dead-letter topic");
     }
+
     return rc;
 }
 
@@ -475,6 +498,7 @@ static void attachment_wait(struct queue_attachment *attachment, const struct qu
 {
     list_remove(&attachment->node);
     list_push_back(&attachment->queue->waiters, &attachment->node);
+
     if (view->limited) {
         queue_count(attachment->queue->group, QUEUE_LIMITED_FETCHES, 1);
         queue_warn(attachment->queue, "queue_limit_reached",
@@ -489,6 +513,7 @@ static bool lacks_memory(const struct queue_attachment *attachment)
     if (records->count == 0 || records->in_state[QUEUE_AVAILABLE] > 0) {
         return false;
     }
+
     return queue_reserve(attachment->queue, attachment->session->client->account, 1, NULL) !=
            STI_OK;
 }
@@ -503,23 +528,28 @@ static void choose(struct sti_queue_session *session)
         if (visits++ == VISITS_MAX) {
             return;
         }
+
         int rc = attachment_view(attachment, &view);
         if (rc == STI_OK && view.count == 0) {
             attachment_wait(attachment, &view);
             continue;
         }
+
         if (rc == STI_OK && lacks_memory(attachment)) {
             attachment_pause(attachment);
             continue;
         }
+
         if (rc == STI_OK && view.alone && wanted < session->call->max_records) {
             return; /* it is the first in the next call */
         }
+
         struct sti_fetch_row *row = row_add(attachment);
         if (row == NULL) {
             session->fetches = false;
             return;
         }
+
         if (rc == STI_OK) {
             row->offset = view.offset;
             row->max_bytes =
@@ -532,6 +562,7 @@ static void choose(struct sti_queue_session *session)
             row->leader_hint = view.leader_hint;
             row->current_leader_epoch = view.leader_epoch;
         }
+
         if (wanted == 0 || session->read->count == RESULTS_MAX) {
             return;
         }

@@ -37,6 +37,7 @@ void queue_forward_init(struct queue_forward *forward, struct broker *broker, co
                                             .peer = "",
                                             .listener = "dead_letters",
                                             .trace_id = ""};
+
     /* The requests of a connection wait for each other. Those of different principals must not. */
     forward->request.connection = client_key_of(&forward->request);
 }
@@ -70,6 +71,7 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
 {
     struct queue_forward *forward = call->user;
     struct sti_err own;
+
     broker_admission_leave(forward->broker, &forward->reservation);
     (void)sti_err_set(&own, status, "node %d: %.200s", forward->leader,
                       status == STI_OK || err == NULL || err->msg[0] == '\0'
@@ -82,11 +84,13 @@ static int append_there(struct queue_forward *forward, struct sti_err *err)
 {
     struct broker *broker = forward->broker;
     struct buffer head = {0};
+
     int rc = broker_budget_enter(&broker->limits->produce_budget, &forward->request,
                                  forward->batch.len + CALL_COST_BYTES, &forward->reservation, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     buffer_put(&head, forward->data.topic_id, sizeof forward->data.topic_id);
     buffer_put32(&head, (uint32_t)forward->data.partition);
     put_text(&head, forward->principal);
@@ -101,6 +105,7 @@ static int append_there(struct queue_forward *forward, struct sti_err *err)
                                            .user = forward};
     rc = head.failed ? STI_E_NO_MEMORY : broker_query_call(broker, forward->leader, &forward->call);
     free(head.data);
+
     if (rc != STI_OK) {
         on_response(&forward->call, rc, NULL);
     }
@@ -112,6 +117,7 @@ void queue_forward_send(struct queue_forward *forward)
     struct sti_err err;
     bool is_here =
         !forward->broker->clustered || forward->leader == forward->broker->host->node->node_id;
+
     int rc = is_here ? append_here(forward, &err) : append_there(forward, &err);
     if (rc != STI_OK) {
         forward->done(forward, rc, &err);
@@ -132,6 +138,7 @@ static void received_respond(struct queue_forward *forward, int status, const st
 {
     struct received *received = STI_CONTAINER_OF(forward, struct received, forward);
     struct broker *broker = forward->broker;
+
     sti_peer_of(&broker->cluster->peer)->respond(received->incoming, status, err, NULL, 0);
     free(received->bytes);
     free(received);
@@ -143,18 +150,22 @@ static int received_decode(struct received *received, struct sti_err *err)
     struct queue_forward *forward = &received->forward;
     char principal[STI_PRINCIPAL_MAX + 1];
     size_t len;
+
     received->bytes =
         slices_join(received->incoming->request, received->incoming->request_count, &len);
     if (received->bytes == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     struct cursor in = cursor_of_bytes(received->bytes, len);
     (void)cursor_copy(&in, forward->data.topic_id, sizeof forward->data.topic_id);
     forward->data.partition = (int32_t)cursor_get32(&in);
     get_text(&in, cursor_get16(&in), principal, sizeof principal);
+
     if (in.failed) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "malformed call with dead letters");
     }
+
     queue_forward_init(forward, forward->broker, principal);
     forward->batch = sti_slice_borrow(in.at, in.left);
     return STI_OK;
@@ -165,6 +176,7 @@ static void received_run(struct sti_task *task)
 {
     struct received *received = STI_CONTAINER_OF(task, struct received, task);
     struct sti_err err;
+
     int rc = received_decode(received, &err);
     if (rc == STI_OK) {
         rc = append_here(&received->forward, &err);
@@ -181,6 +193,7 @@ void queue_dead_letters_serve(struct broker *broker, struct sti_peer_incoming *i
         sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_NO_MEMORY, NULL, NULL, 0);
         return;
     }
+
     *received = (struct received){.forward = {.broker = broker, .done = received_respond},
                                   .task.run = received_run,
                                   .incoming = incoming};

@@ -69,11 +69,13 @@ static void job_charge(struct queue_job *job)
 static void store_done(struct group_queue_store *call)
 {
     struct queue_job *job = STI_CONTAINER_OF(call, struct queue_job, store);
+
     if (call->operation == GROUP_QUEUE_LOAD && call->status == STI_OK) {
         buffer_put(&job->ranges, call->state.ranges,
                    call->state.range_count * sizeof *call->state.ranges);
         call->state.ranges = ranges_of(job, &call->state.range_count);
     }
+
     if (job->ranges.failed) {
         call->status = queue_no_memory(&call->err);
     }
@@ -83,6 +85,7 @@ static void store_done(struct group_queue_store *call)
 static void store_start(struct queue_job *job, enum group_queue_operation operation)
 {
     struct queue_partition *queue = job->queue;
+
     job->store = (struct group_queue_store){.operation = operation,
                                             .group = queue->group->name,
                                             .partition = queue->part->index,
@@ -97,6 +100,7 @@ static void store_start(struct queue_job *job, enum group_queue_operation operat
     memcpy(job->store.topic_id, queue->part->topic_id, sizeof job->store.topic_id);
     job->store.state.ranges = ranges_of(job, &job->store.state.range_count);
     job_charge(job);
+
     if (job->ranges.failed) {
         store_done(&job->store);
     } else {
@@ -125,24 +129,29 @@ static bool load_apply(struct queue_job *job)
     struct queue_partition *queue = job->queue;
     struct group_queue_store *call = &job->store;
     uint64_t unfinished = 0;
+
     queue->activity->load_status = call->status;
     if (has_no_state(call->status)) { /* fetches wait, because a heartbeat may create the state */
         struct queue_view view = {.leader_hint = -1};
         queue->activity->reloads = false;
         (void)sti_err_set(&view.err, STI_E_NOT_FOUND, "the group has no locks in this partition");
+
         LIST_FOR_EACH_SAFE (pending, &queue->activity->pending_acks, struct queue_pending_ack,
                             node) {
             queue_ack_fail(pending, &view);
         }
         return false;
     }
+
     for (uint32_t i = 0; call->status == STI_OK && i < call->state.range_count; i++) {
         unfinished += (uint64_t)(call->state.ranges[i].last - call->state.ranges[i].first) + 1;
     }
+
     if (call->status != STI_OK ||
         queue_reserve(queue, job->payer->account, unfinished, &call->err) != STI_OK) {
         return store_failed(job, &call->err);
     }
+
     queue_records_restore(&queue->activity->records, &call->state);
     queue->last_epoch = call->state.last_epoch >= 0 ? call->state.last_epoch : queue->leader_epoch;
     queue->dead = call->state.dead;
@@ -155,21 +164,26 @@ static bool load_apply(struct queue_job *job)
 static bool write_apply(struct queue_job *job)
 {
     struct queue_activity *activity = job->queue->activity;
+
     if (job->store.status == STI_E_STALE_EPOCH || has_no_state(job->store.status)) {
         queue_unload(job->queue, NULL);
         return true;
     }
+
     if (job->store.status != STI_OK) {
         return store_failed(job, &job->store.err);
     }
+
     activity->stored = job->change;
     queue_records_stored(&activity->records);
+
     LIST_FOR_EACH_SAFE (pending, &activity->pending_acks, struct queue_pending_ack, node) {
         if (pending->change > activity->stored) {
             break;
         }
         queue_ack_end(pending);
     }
+
     return true;
 }
 
@@ -181,11 +195,13 @@ static void epochs_run(struct sti_task *task)
     struct queue_job *job = STI_CONTAINER_OF(task, struct queue_job, epochs.turn.task);
     struct broker_partition *part = job->queue->part;
     struct broker_log *log = broker_log_get(part);
+
     (void)sti_err_set(&job->epochs.err, STI_E_UNAVAILABLE, "the log is being changed");
     if (log != NULL) {
         (void)broker_epochs_load(part, log, &job->epochs.err);
         broker_log_put(log);
     }
+
     fair_queue_leave(&part->broker->fair_queues.reads, job->epochs.turn.client_key);
     queue_post(job->queue->group, &job->task);
 }
@@ -327,6 +343,7 @@ static void pace_writes(const struct queue_job *job)
 {
     struct queue_group *group = job->queue->group;
     uint32_t count;
+
     (void)ranges_of(job, &count);
     if (count > SMALL_RANGES) {
         group->paced_us = MAX(group->paced_us, group->now_us) + count / RANGES_PER_US;
@@ -342,6 +359,7 @@ static bool job_start(struct queue_partition *queue, enum queue_runner_kind kind
     if (job == NULL) {
         return false;
     }
+
     job->task.run = job_end;
     job->queue = queue;
     job->kind = kind;
@@ -349,6 +367,7 @@ static bool job_start(struct queue_partition *queue, enum queue_runner_kind kind
     job->change = queue->activity->changes;
     queue->activity->runners[kind].running = true;
     queue->group->runners[kind].running++;
+
     if (kind == QUEUE_LETTERS) {
         job->apply = letters_apply;
         letters_start(job);
@@ -364,6 +383,7 @@ static bool job_start(struct queue_partition *queue, enum queue_runner_kind kind
         job->apply = epochs_apply;
         epochs_start(job);
     }
+
     return true;
 }
 
@@ -373,16 +393,19 @@ static uint64_t runner_run(struct queue_partition *queue, enum queue_runner_kind
     struct queue_group *group = queue->group;
     struct queue_runner *runner = &queue->activity->runners[kind];
     struct list *waiting = &group->runners[kind].waiting;
+
     if (!needed || runner->running) {
         list_remove(&runner->node);
         return BROKER_NEVER;
     }
+
     if (group->now_us < runner->retry_us) {
         return runner->retry_us;
     }
     if (!list_is_linked(&runner->node)) {
         list_push_back(waiting, &runner->node);
     }
+
     if (list_first(waiting) == &runner->node && group->runners[kind].running < running_max[kind]) {
         list_remove(&runner->node);
         if (!job_start(queue, kind)) {
@@ -390,6 +413,7 @@ static uint64_t runner_run(struct queue_partition *queue, enum queue_runner_kind
             return runner->retry_us;
         }
     }
+
     return BROKER_NEVER;
 }
 

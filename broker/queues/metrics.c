@@ -54,6 +54,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
                     void *arg)
 {
     struct broker_queues *queues = STI_CONTAINER_OF(collector, struct broker_queues, collector);
+
     for (int i = 0; visitor->value != NULL && i < QUEUE_METRICS; i++) {
         int type = i == QUEUE_DEAD_LETTERS_WAITING ? STI_METRIC_GAUGE : STI_METRIC_COUNTER;
         pthread_mutex_lock(&queues->mu);
@@ -97,6 +98,7 @@ struct queue_series *queue_series_acquire(struct broker_queues *queues, const ch
     struct queue_series *unused = NULL;
     int64_t max = queues->broker->topics->conf->metrics_topics_max;
     char labels[LABELS_SIZE];
+
     (void)group_label(labels, "group", name);
     LIST_FOR_EACH (series, &queues->series, struct queue_series, node) {
         if (strcmp(series->labels, labels) == 0) {
@@ -105,11 +107,13 @@ struct queue_series *queue_series_acquire(struct broker_queues *queues, const ch
         }
         unused = unused == NULL && series->users == 0 && series != others ? series : unused;
     }
+
     if (queues->series_count >= max && unused != NULL) {
         list_remove(&unused->node);
         free(unused);
         queues->series_count--;
     }
+
     struct queue_series *added = queues->series_count < max ? series_add(queues, name) : NULL;
     queues->series_count += added != NULL ? 1 : 0;
     added = added != NULL ? added : others;
@@ -134,6 +138,7 @@ void queue_report_loss(struct queue_partition *queue, enum queue_loss_kind kind,
 {
     struct queue_group *group = queue->group;
     struct queue_loss *loss = &group->losses[kind];
+
     queue_count(group, kind == QUEUE_DROPPED ? QUEUE_DROPPED_RECORDS : QUEUE_DELETED_RECORDS,
                 (int64_t)records);
     loss->records += records;
@@ -163,10 +168,12 @@ uint64_t queue_log_losses(struct queue_group *group)
             loss->records = 0;
             loss->quiet_until_us = group->now_us + LOSS_QUIET_US;
         }
+
         if (!draining && group->now_us < loss->quiet_until_us) {
             next_us = MIN(next_us, loss->quiet_until_us);
         }
     }
+
     return next_us;
 }
 
@@ -182,6 +189,7 @@ void queue_report_letters(struct queue_partition *queue, const struct sti_err *e
     const struct sti_host *host = queue->group->broker->host;
     struct broker_queues *queues = queue->group->broker->queues;
     char detail[sizeof err->msg + 160] = "";
+
     if (err != NULL) {
         queue_warn(queue, "queue_dead_letters_failed", err->msg);
         (void)snprintf(detail, sizeof detail, "group %.60s, %.60s-%d: %s", queue->group->name,
@@ -189,9 +197,11 @@ void queue_report_letters(struct queue_partition *queue, const struct sti_err *e
     } else if (!queue->activity->failing) {
         return;
     }
+
     pthread_mutex_lock(&queues->mu);
     queues->failing -= queue->activity->failing ? 1 : 0;
     queue->activity->failing = err != NULL;
+
     queues->failing += queue->activity->failing ? 1 : 0;
     if (err != NULL || queues->failing == 0) {
         host->health(host->ctx, "dead_letters", err != NULL ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,

@@ -28,15 +28,18 @@ static int activate(struct queue_partition *queue, struct queue_view *view)
             *view = (struct queue_view){.leader_hint = -1, .leader_epoch = -1};
             return queue_no_memory(&view->err);
         }
+
         pool_force(queue->client->account, sizeof *activity);
         activity->records = (struct queue_records){.end = queue->idle_end, .due_us = BROKER_NEVER};
         activity->timer.timer.task.run = timer_run;
         activity->payer = queue_client_ref(queue->client);
+
         for (int kind = 0; kind < QUEUE_RUNNERS; kind++) {
             activity->runners[kind].queue = queue;
         }
         queue->activity = activity;
     }
+
     return queue_refresh(queue, view);
 }
 
@@ -56,15 +59,18 @@ static bool is_idle(const struct queue_partition *queue)
 {
     const struct queue_activity *activity = queue->activity;
     const struct queue_records *records = &activity->records;
+
     for (int kind = 0; kind < QUEUE_RUNNERS; kind++) {
         if (activity->runners[kind].running || list_is_linked(&activity->runners[kind].node)) {
             return false;
         }
     }
+
     if (activity->reloads || activity->stored < activity->changes ||
         !list_is_empty(&activity->pending_acks)) {
         return false;
     }
+
     return queue->attachment_count == 0
                ? queue->phase != QUEUE_READY ||
                      queue_records_unfinished(records) == records->in_state[QUEUE_AVAILABLE]
@@ -76,9 +82,11 @@ static void deactivate(struct queue_partition *queue)
 {
     struct queue_activity *activity = queue->activity;
     STI_ASSERT(!activity->failing && activity->dead_reported == 0);
+
     if (queue->attachment_count == 0) {
         queue->phase = QUEUE_UNLOADED;
     }
+
     queue->idle_end = activity->records.end;
     queue_forget_records(queue);
     queue_client_unref(activity->payer);
@@ -92,8 +100,10 @@ static void destroy_queue(struct queue_partition *queue)
 {
     struct queue_group *group = queue->group;
     struct queue_client *client = queue->client;
+
     broker_reader_unlink(queue->part, &queue->reader);
     atomic_store(&queue->watching, false);
+
     if (!atomic_load(&queue->task.posted)) {
         hash_table_remove(&group->queues, &queue->node);
         broker_partition_unref(queue->part);
@@ -123,15 +133,18 @@ static int serve_waiters(struct queue_partition *queue, struct queue_view *view)
             queue_wake(queue->group, &queue->task);
             break;
         }
+
         struct queue_attachment *attachment =
             STI_CONTAINER_OF(list_pop_front(&queue->waiters), struct queue_attachment, node);
         list_push_back(&attachment->session->ready, &attachment->node);
+
         if (attachment->session->call != NULL) {
             queue_continue(attachment->session);
             rc = activate(queue, view);
             served++;
         }
     }
+
     return rc;
 }
 
@@ -141,11 +154,13 @@ static void plan(struct queue_partition *queue, int status, const struct queue_v
     struct queue_group *group = queue->group;
     struct queue_activity *activity = queue->activity;
     uint32_t dead = queue->phase == QUEUE_READY ? activity->records.in_state[QUEUE_DEAD] : 0;
+
     queue_count(group, QUEUE_DEAD_LETTERS_WAITING, (int64_t)dead - activity->dead_reported);
     activity->dead_reported = dead;
     bool serves = (status == STI_OK || status == STI_E_NOT_FOUND) && !view->opening;
     uint64_t due_us = queue_jobs_start(queue, serves);
     due_us = MIN(due_us, activity->records.due_us);
+
     if (group->now_us < activity->reading_until_us) {
         due_us = MIN(due_us, activity->reading_until_us);
     }
@@ -153,11 +168,13 @@ static void plan(struct queue_partition *queue, int status, const struct queue_v
         (!serves && (dead > 0 || activity->reloads))) {
         due_us = MIN(due_us, group->now_us + RECHECK_US);
     }
+
     if (!is_idle(queue)) {
         queue_timer_set(group, &activity->timer, due_us);
     } else if (queue_timer_stop(group, &activity->timer)) {
         deactivate(queue);
     }
+
     queue_runners_wake(group);
 }
 
@@ -165,8 +182,10 @@ static void queue_run(struct sti_task *task)
 {
     struct queue_partition *queue = STI_CONTAINER_OF(task, struct queue_partition, task.task);
     struct queue_view view;
+
     atomic_store(&queue->task.posted, false);
     queue_enter(queue->group);
+
     if (queue->attachment_count > 0 || queue->activity != NULL) {
         /* The reader is linked before the partition is read, so that no change is missed. */
         bool waits = !list_is_empty(&queue->waiters) || queue->attachment_count == 0 ||
@@ -175,11 +194,13 @@ static void queue_run(struct sti_task *task)
             broker_reader_link(queue->part, &queue->reader, NULL,
                                strand_client_key(&queue->group->strand), false);
         }
+
         int rc = serve_waiters(queue, &view);
         if (queue->activity != NULL) {
             plan(queue, rc, &view);
         }
     }
+
     if (queue->attachment_count == 0 && queue->activity == NULL) {
         destroy_queue(queue);
     }
@@ -196,15 +217,18 @@ static struct queue_partition *queue_of(struct sti_queue_session *session,
             return queue;
         }
     }
+
     struct queue_partition *queue = queue_alloc(session->client->account, sizeof *queue, err);
     if (queue == NULL) {
         return NULL;
     }
+
     if (!hash_table_add(&group->queues, &queue->node, hash)) {
         queue_free(session->client->account, queue, sizeof *queue);
         (void)queue_no_memory(err);
         return NULL;
     }
+
     broker_partition_ref(part);
     queue->group = group;
     queue->part = part;
@@ -221,6 +245,7 @@ struct queue_partition *queue_get(struct sti_queue_session *session, const uint8
     struct broker_partition *part = NULL;
     const char *topic = "";
     char name[STI_TOPIC_NAME_MAX + 1];
+
     *view = (struct queue_view){.leader_hint = -1, .leader_epoch = -1};
     int rc = broker_authorize_partition(broker, session->call->request, STI_OP_READ, NULL, &topic,
                                         topic_id, name, &view->err);
@@ -231,9 +256,11 @@ struct queue_partition *queue_get(struct sti_queue_session *session, const uint8
         (void)broker_not_leader_error(broker, topic, partition, &view->leader_hint,
                                       &view->leader_epoch, &view->err);
     }
+
     if (rc != STI_OK) {
         return NULL;
     }
+
     struct queue_partition *queue = queue_of(session, part, &view->err);
     broker_partition_unref(part);
     return queue;

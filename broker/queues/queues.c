@@ -12,6 +12,7 @@ static uint64_t name_hash(const char *name)
 static struct queue_group *find_queue_group(struct broker_queues *queues, const char *name)
 {
     STI_ASSERT_LOCKED(&queues->mu);
+
     HASH_FOR_BUCKET (group, &queues->by_name, name_hash(name), struct queue_group, by_name) {
         if (strcmp(group->name, name) == 0) {
             return group;
@@ -26,6 +27,7 @@ static void group_free(struct queue_group *group)
     const struct sti_host *host = group->broker->host;
     struct broker_queues *queues = group->broker->queues;
     struct pool_account *account = group->account;
+
     pthread_mutex_lock(&queues->mu);
     bool unused = group->session_count == 0 && !atomic_load(&group->task.posted);
     if (unused) {
@@ -34,6 +36,7 @@ static void group_free(struct queue_group *group)
         queue_series_release(group->series);
     }
     pthread_mutex_unlock(&queues->mu);
+
     hash_table_fini(&group->queues);
     if (unused) {
         host->strand_fini(host->ctx, &group->strand);
@@ -46,15 +49,19 @@ static void group_free(struct queue_group *group)
 static void group_run(struct sti_task *task)
 {
     struct queue_group *group = STI_CONTAINER_OF(task, struct queue_group, task.task);
+
     atomic_store(&group->task.posted, false);
     queue_enter(group);
+
     if (queue_is_draining(group)) {
         LIST_FOR_EACH (session, &group->sessions, struct sti_queue_session, node) {
             queue_wake(group, &session->task);
         }
     }
+
     uint64_t due_us = queue_log_losses(group);
     queue_timer_set(group, &group->timer, due_us);
+
     if (due_us == BROKER_NEVER && queue_timer_stop(group, &group->timer) &&
         group->queues.count == 0) {
         group_free(group);
@@ -77,11 +84,13 @@ static struct queue_group *group_new(struct broker_queues *queues, const char *n
     if (group == NULL) {
         return NULL;
     }
+
     if (!hash_table_add(&queues->by_name, &group->by_name, name_hash(name))) {
         queue_free(client->account, group, sizeof *group);
         (void)queue_no_memory(err);
         return NULL;
     }
+
     list_push_back(&queues->groups, &group->node);
     (void)snprintf(group->name, sizeof group->name, "%s", name);
     group->broker = queues->broker;
@@ -100,6 +109,7 @@ bool queue_group_join(struct broker *broker, const char *name, struct sti_queue_
                       struct sti_err *err)
 {
     struct broker_queues *queues = broker->queues;
+
     pthread_mutex_lock(&queues->mu);
     struct queue_group *group = find_queue_group(queues, name);
     if (group != NULL || (group = group_new(queues, name, session->client, err)) != NULL) {
@@ -114,6 +124,7 @@ bool queue_group_join(struct broker *broker, const char *name, struct sti_queue_
 void queue_group_leave(struct queue_group *group)
 {
     struct broker_queues *queues = group->broker->queues;
+
     pthread_mutex_lock(&queues->mu);
     if (--group->session_count == 0) {
         queue_wake(group, &group->task);
@@ -142,6 +153,7 @@ bool broker_queues_init(struct broker *broker, const void *options)
 {
     struct broker_queues *queues = broker->queues;
     (void)options;
+
     queues->broker = broker;
     queues->work = sti_work_new();
     pthread_mutex_init(&queues->mu, NULL);
@@ -176,6 +188,7 @@ bool broker_queues_stopped(struct broker *broker, uint32_t deadline_ms)
 void broker_queues_fini(struct broker *broker)
 {
     struct broker_queues *queues = broker->queues;
+
     queue_metrics_fini(queues);
     hash_table_fini(&queues->by_name);
     sti_work_free(queues->work);

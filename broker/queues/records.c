@@ -42,6 +42,7 @@ static void set_state(struct queue_records *records, struct queue_record *record
 {
     records->in_state[record->state]--;
     records->in_state[state]++;
+
     record->state = (uint8_t)state;
     if (state == QUEUE_AVAILABLE) {
         records->search_from = MIN(records->search_from, (uint32_t)(record - records->entries));
@@ -63,11 +64,13 @@ static void sweep(struct queue_records *records)
     if (records->in_state[QUEUE_FINISHED] <= records->count / 2) {
         return;
     }
+
     for (uint32_t i = 0; i < records->count; i++) {
         if (records->entries[i].state != QUEUE_FINISHED) {
             records->entries[kept++] = records->entries[i];
         }
     }
+
     records->count = kept;
     records->in_state[QUEUE_FINISHED] = records->search_from = 0;
 }
@@ -129,6 +132,7 @@ const struct queue_record *queue_records_first_available(struct queue_records *r
         records->search_from = records->count;
         return NULL;
     }
+
     while (records->entries[records->search_from].state != QUEUE_AVAILABLE) {
         records->search_from++;
     }
@@ -145,6 +149,7 @@ static bool locks_add(struct buffer *locks, int64_t first, int64_t last, int32_t
         tail->last = last;
         return true;
     }
+
     buffer_put(locks, &lock, sizeof lock);
     return !locks->failed;
 }
@@ -155,6 +160,7 @@ uint32_t queue_records_lock(struct queue_records *records, int64_t first, int64_
 {
     uint64_t due_us = deadline(now_us, config->lock_ms);
     uint32_t taken = 0, most = demand->exact || demand->wanted == 0 ? demand->wanted : UINT32_MAX;
+
     const struct queue_record *available = queue_records_first_available(records);
     QUEUE_FOR_RANGE (record, records, available == NULL ? INT64_MAX : MAX(first, available->offset),
                      last) {
@@ -162,15 +168,18 @@ uint32_t queue_records_lock(struct queue_records *records, int64_t first, int64_
             most = demand->taken + taken == 0 ? MIN(most, 1) : taken;
             demand->wanted = 0;
         }
+
         if (taken == most) {
             break;
         }
+
         if (record->state == QUEUE_AVAILABLE &&
             locks_add(locks, record->offset, record->offset, record->delivery_count + 1)) {
             hold(records, record, demand->holder, due_us);
             taken++;
         }
     }
+
     uint32_t room = MIN(queue_records_room(records, config), records->capacity - records->count);
     int64_t fresh = MIN(last + 1 - records->end, (int64_t)MIN(room, most - taken));
     if (first <= records->end && fresh > 0 &&
@@ -179,6 +188,7 @@ uint32_t queue_records_lock(struct queue_records *records, int64_t first, int64_
             hold(records, append(records, records->end++), demand->holder, due_us);
         }
     }
+
     demand->taken += taken;
     demand->wanted -= MIN(demand->wanted, taken);
     return taken;
@@ -199,11 +209,13 @@ static uint32_t finish(struct queue_records *records, int64_t first, int64_t las
                        enum queue_state state)
 {
     uint32_t before = records->in_state[state];
+
     QUEUE_FOR_RANGE (record, records, first, last) {
         if (record->state == state) {
             set_state(records, record, QUEUE_FINISHED);
         }
     }
+
     sweep(records);
     return before - records->in_state[state];
 }
@@ -211,6 +223,7 @@ static uint32_t finish(struct queue_records *records, int64_t first, int64_t las
 uint64_t queue_records_skip(struct queue_records *records, int64_t first, int64_t last)
 {
     uint64_t skipped = finish(records, first, last, QUEUE_AVAILABLE);
+
     if (first <= records->end && records->end <= last) {
         skipped += (uint64_t)(last + 1 - records->end);
         records->end = last + 1;
@@ -274,6 +287,7 @@ static int check_acks(const struct queue_records *records, struct sti_queue_row 
                                "acknowledgements need a known type and ascending offsets");
         }
     }
+
     for (uint32_t i = 0; i < row->ack_count; i++) {
         const struct sti_queue_ack *ack = &row->acks[i];
         if (ack->type == STI_QUEUE_RENEW && !config->may_renew) {
@@ -287,6 +301,7 @@ static int check_acks(const struct queue_records *records, struct sti_queue_row 
                                (long long)ack->first, (long long)ack->last);
         }
     }
+
     return STI_OK;
 }
 
@@ -321,6 +336,7 @@ int queue_records_acknowledge(struct queue_records *records, struct sti_queue_ro
             }
         }
     }
+
     sweep(records);
     return rc;
 }
@@ -332,11 +348,13 @@ uint32_t queue_records_expire(struct queue_records *records, const struct group_
     if (now_us < records->due_us) {
         return 0;
     }
+
     records->due_us = BROKER_NEVER;
     QUEUE_FOR_EACH (record, records) {
         if (record->state != QUEUE_LOCKED && (record->state != QUEUE_WAITING || record->unstored)) {
             continue;
         }
+
         if (now_us < record->due_us) {
             records->due_us = MIN(records->due_us, record->due_us);
         } else if (record->state == QUEUE_LOCKED) {
@@ -346,6 +364,7 @@ uint32_t queue_records_expire(struct queue_records *records, const struct group_
                       record->fate == GROUP_QUEUE_DELIVER ? QUEUE_AVAILABLE : QUEUE_DEAD);
         }
     }
+
     return before - records->in_state[QUEUE_LOCKED];
 }
 
@@ -353,6 +372,7 @@ uint32_t queue_records_abandon(struct queue_records *records, uint32_t holder,
                                const struct group_config *config, uint64_t now_us)
 {
     uint32_t before = records->in_state[QUEUE_LOCKED];
+
     QUEUE_FOR_EACH (record, records) {
         if (is_held_by(record, holder)) {
             unlock(records, record, false, config, now_us);
@@ -382,6 +402,7 @@ static void ranges_add(struct buffer *ranges, const struct queue_record *record)
         tail->last++;
         return;
     }
+
     struct group_queue_range range = {.first = record->offset,
                                       .last = record->offset,
                                       .delivery_count = record->delivery_count,
@@ -431,6 +452,7 @@ void queue_records_stored(struct queue_records *records)
 void queue_records_restore(struct queue_records *records, const struct group_queue_state *state)
 {
     STI_ASSERT(records->count == 0);
+
     records->end = state->end;
     for (uint32_t i = 0; i < state->range_count; i++) {
         const struct group_queue_range *range = &state->ranges[i];
@@ -447,9 +469,11 @@ void queue_records_restore(struct queue_records *records, const struct group_que
 void queue_records_cut(struct queue_records *records, int64_t end)
 {
     STI_ASSERT(end <= records->end);
+
     while (records->count > 0 && records->entries[records->count - 1].offset >= end) {
         records->in_state[records->entries[--records->count].state]--;
     }
+
     records->search_from = 0;
     records->end = end;
     sweep(records);

@@ -33,11 +33,13 @@ static int attachment_new(struct sti_queue_session *session, const struct sti_qu
     if (attachment == NULL) {
         return err->code;
     }
+
     if (!hash_table_add(&session->attachments, &attachment->by_partition,
                         queue_hash(session->group, row->topic_id, row->partition))) {
         queue_free(session->client->account, attachment, sizeof *attachment);
         return queue_no_memory(err);
     }
+
     attachment->session = session;
     attachment->partition = row->partition;
     memcpy(attachment->topic_id, row->topic_id, sizeof attachment->topic_id);
@@ -57,11 +59,13 @@ static void attachment_update(struct queue_attachment *attachment, uint32_t flag
 {
     const struct queue_activity *activity =
         attachment->queue == NULL ? NULL : attachment->queue->activity;
+
     if ((flags & STI_QUEUE_ROW_FORGET) != 0) {
         list_remove(&attachment->node);
     } else if ((flags & STI_QUEUE_ROW_ADD) != 0 && !list_is_linked(&attachment->node)) {
         list_push_back(&attachment->session->ready, &attachment->node);
     }
+
     if (!list_is_linked(&attachment->node) &&
         (activity == NULL ||
          !queue_records_held_by(&activity->records, attachment->session->holder))) {
@@ -87,14 +91,17 @@ static int call_prepare(struct sti_queue_session *session, struct sti_queue_call
     if (rc != STI_OK || call->row_count == 0) {
         return rc;
     }
+
     struct queue_pending_ack *pending_acks = session->pending_acks =
         calloc(call->row_count, sizeof *pending_acks);
     if (pending_acks == NULL) {
         return queue_no_memory(&call->err);
     }
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         pending_acks[i] = (struct queue_pending_ack){.session = session, .data = call->rows[i]};
     }
+
     qsort(pending_acks, call->row_count, sizeof *pending_acks, ack_compare);
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
         const struct sti_queue_row *row = pending_acks[i].data;
@@ -105,6 +112,7 @@ static int call_prepare(struct sti_queue_session *session, struct sti_queue_call
             rc = attachment_new(session, row, &call->err);
         }
     }
+
     return rc;
 }
 
@@ -129,12 +137,14 @@ static void adapt_to_worker(struct sti_queue_session *session, const struct sti_
     uint64_t lock_us = group->config.lock_ms * UINT64_C(1000);
     uint64_t took_us = MAX(group->now_us - session->locked_us, 1);
     bool acknowledges = false, renews = false, late = took_us > lock_us;
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         for (uint32_t k = 0; k < call->rows[i]->ack_count; k++) {
             acknowledges = true;
             renews = renews || call->rows[i]->acks[k].type == STI_QUEUE_RENEW;
         }
     }
+
     if (renews && !late && group->config.may_renew) {
         session->locked_us = group->now_us;
     } else if (acknowledges && session->delivered > 0 &&
@@ -154,11 +164,14 @@ static void begin_run(struct sti_task *task)
     uint64_t wait_ms =
         MIN(call->max_wait_ms, (uint64_t)group->broker->requests->conf->fetch_wait_max_ms);
     STI_ASSERT(session->call == NULL);
+
     queue_enter(group);
     queue_read_free(session);
+
     if (!list_is_linked(&session->node)) {
         list_push_back(&group->sessions, &session->node);
     }
+
     session->call = call;
     session->due_us = MIN(group->now_us + wait_ms * 1000, broker_deadline_us(call->request));
     session->acks_due_us = MIN(group->now_us + ACK_TIMEOUT_US, broker_deadline_us(call->request));
@@ -166,22 +179,26 @@ static void begin_run(struct sti_task *task)
     adapt_to_worker(session, call);
     call->status = call_prepare(session, call);
     session->fetches = session->next_fetches && call->status == STI_OK;
+
     for (uint32_t i = 0; call->status == STI_OK && i < call->row_count; i++) {
         if (session->pending_acks[i].data->ack_count > 0) {
             acknowledge(&session->pending_acks[i]);
         }
     }
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct queue_attachment *attachment = attachment_find(session, call->rows[i]);
         if (attachment != NULL) {
             attachment_update(attachment, call->status == STI_OK ? call->rows[i]->flags : 0);
         }
     }
+
     size_t attachments_bytes = session->attachments.bucket_count * sizeof(void *);
     if (attachments_bytes > session->attachments_bytes) {
         pool_force(session->client->account, attachments_bytes - session->attachments_bytes);
         session->attachments_bytes = attachments_bytes;
     }
+
     queue_continue(session);
 }
 
@@ -191,6 +208,7 @@ static void begin_run_timed(struct sti_task *task)
     struct sti_queue_session *session =
         STI_CONTAINER_OF(task, struct sti_queue_session, begin_task);
     struct quota_timer timer;
+
     quota_timer_start(&timer, &session->group->broker->limits->quota, &session->client->request);
     begin_run(task);
     quota_timer_stop(&timer);
@@ -200,10 +218,12 @@ static void begin_run_timed(struct sti_task *task)
 static bool call_clear(struct sti_queue_call *call)
 {
     bool acknowledges = false;
+
     call->fetched = NULL;
     call->deliveries = NULL;
     call->fetched_count = 0;
     sti_err_clear(&call->err);
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_queue_row *row = call->rows[i];
         row->status = STI_OK;
@@ -224,10 +244,12 @@ static int call_admit(struct broker *broker, struct sti_queue_call *call, bool *
     uint64_t now_us = sti_now_us(broker->host);
     uint32_t retry_after_ms = 0;
     bool acknowledges = call_clear(call);
+
     int rc = broker_request_enter(broker, call->request, now_us, &retry_after_ms, err);
     if (rc == STI_OK && acknowledges) {
         rc = broker_overdraft_check(broker, call->request, &retry_after_ms, err);
     }
+
     *fetches = call->max_records > 0;
     if (rc == STI_OK && *fetches && quota_active(quota, QUOTA_FETCH_BYTES) &&
         !quota_take(quota, call->request, QUOTA_FETCH_BYTES, 0, now_us, &refusal)) {
@@ -235,6 +257,7 @@ static int call_admit(struct broker *broker, struct sti_queue_call *call, bool *
         retry_after_ms = refusal.retry_after_ms;
         rc = acknowledges ? STI_OK : broker_quota_refused(call->request, &refusal, err);
     }
+
     if (rc != STI_OK) {
         broker_retry_after(call->request, retry_after_ms);
     }
@@ -246,20 +269,25 @@ int broker_queue_call(void *self, struct sti_queue_call *call, struct sti_err *e
     struct broker *broker = self;
     const struct sti_host *host = broker->host;
     struct sti_queue_session *session = call->session;
+
     int rc = call_admit(broker, call, &session->next_fetches, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     pthread_mutex_lock(&broker->queues->calls_mu);
     queue_call_state(call)->session = session;
     pthread_mutex_unlock(&broker->queues->calls_mu);
+
     session->next_call = call;
     session->begin_task.run = begin_run;
+
     if (call->row_count > INLINE_ROWS_MAX ||
         !host->strand_try_run(host->ctx, &session->group->strand, &session->begin_task)) {
         session->begin_task.run = begin_run_timed;
         queue_post(session->group, &session->begin_task);
     }
+
     return STI_OK;
 }
 
@@ -267,8 +295,10 @@ void broker_queue_cancel(void *self, struct sti_queue_call *call)
 {
     struct broker_queues *queues = ((struct broker *)self)->queues;
     struct queue_call_state *state = queue_call_state(call);
+
     pthread_mutex_lock(&queues->calls_mu);
     atomic_store(&state->cancelled, true);
+
     if (state->session != NULL) {
         queue_wake(state->session->group, &state->session->task);
     }
@@ -288,6 +318,7 @@ static void session_run(struct sti_task *task)
 {
     struct sti_queue_session *session = STI_CONTAINER_OF(task, struct sti_queue_session, task.task);
     struct queue_group *group = session->group;
+
     atomic_store(&session->task.posted, false);
     if (session->call != NULL) {
         struct quota_timer timer;
@@ -314,11 +345,14 @@ static void close_run(struct sti_task *task)
     struct sti_queue_session *session =
         STI_CONTAINER_OF(task, struct sti_queue_session, close_task);
     STI_ASSERT(session->call == NULL);
+
     queue_enter(session->group);
     queue_read_free(session);
+
     HASH_FOR_EACH (attachment, &session->attachments, struct queue_attachment, by_partition) {
         attachment_free(attachment);
     }
+
     hash_table_fini(&session->attachments);
     pool_give(session->client->account, session->attachments_bytes);
     list_remove(&session->node);
@@ -337,6 +371,7 @@ static int open_check(struct broker *broker, const struct sti_request *request, 
 {
     const struct catalog_image *image = catalog_get(broker->catalog);
     bool supported = catalog_level_finalized(image, CATALOG_LEVEL_QUEUES);
+
     catalog_unref(image);
     int rc = broker_node_check_serving(broker, err);
     if (rc == STI_OK) {
@@ -351,6 +386,7 @@ static int open_check(struct broker *broker, const struct sti_request *request, 
                          "queue groups need feature level %d: finalize the upgrade",
                          CATALOG_LEVEL_QUEUES);
     }
+
     return rc;
 }
 
@@ -362,20 +398,24 @@ static int session_new(struct broker *broker, const struct sti_request *request,
     if (client == NULL) {
         return err->code;
     }
+
     struct sti_queue_session *session = queue_alloc(client->account, sizeof *session, err);
     if (session == NULL) {
         queue_client_unref(client);
         return err->code;
     }
+
     session->client = client;
     session->records_max = UINT32_MAX;
     session->task.task.run = session_run;
     session->timer.timer.task.run = timer_run;
     session->close_task.run = close_run;
+
     if (!queue_group_join(broker, name, session, err)) {
         session_free(session);
         return err->code;
     }
+
     *out = session;
     return STI_OK;
 }

@@ -20,6 +20,7 @@ void queue_enter(struct queue_group *group)
 {
     STI_ASSERT_ON_STRAND(&group->strand);
     const struct catalog_image *image = catalog_get(group->broker->catalog);
+
     group_config_get(image, group->name, &group->config);
     size_t len = strnlen(group->config.dead_letter_topic, STI_TOPIC_NAME_MAX);
     memcpy(group->dead_letter_topic, group->config.dead_letter_topic, len);
@@ -27,6 +28,7 @@ void queue_enter(struct queue_group *group)
     group->config.dead_letter_topic = group->config.dead_letter_principal = NULL;
     catalog_unref(image);
     group->now_us = sti_now_us(group->broker->host);
+
     if (atomic_exchange(&group->dropped, false)) {
         HASH_FOR_EACH (queue, &group->queues, struct queue_partition, node) {
             queue_unload(queue, NULL);
@@ -184,6 +186,7 @@ void queue_ack_fail(struct queue_pending_ack *pending, const struct queue_view *
         (void)sti_err_set(&row->err, pending->change > 0 ? STI_E_TIMED_OUT : STI_E_UNAVAILABLE,
                           "%s", view->err.msg);
     }
+
     row->err.traits |= pending->change > 0 ? STI_TRAIT_INDEFINITE : 0;
     row->status = row->err.code;
     queue_ack_end(pending);
@@ -196,22 +199,26 @@ static bool ack_apply(struct queue_pending_ack *pending)
     struct queue_activity *activity = pending->queue->activity;
     struct sti_queue_row *row = pending->data;
     uint32_t applied[STI_QUEUE_RENEW + 1] = {0};
+
     row->status = queue_records_acknowledge(&activity->records, row, pending->session->holder,
                                             &group->config, group->now_us, applied);
     queue_count(group, QUEUE_ACCEPTS, applied[STI_QUEUE_ACCEPT]);
     queue_count(group, QUEUE_RELEASES, applied[STI_QUEUE_RELEASE]);
     queue_count(group, QUEUE_REJECTS, applied[STI_QUEUE_REJECT]);
+
     if (applied[STI_QUEUE_GAP] + applied[STI_QUEUE_ACCEPT] + applied[STI_QUEUE_RELEASE] +
             applied[STI_QUEUE_REJECT] >
         0) {
         queue_set_payer(activity, pending->session->client);
         queue_changed(pending->queue);
     }
+
     /* The accept of a finished record waits too, because the first accept may not be stored. */
     bool only_renews = true;
     for (uint32_t i = 0; i < row->ack_count; i++) {
         only_renews = only_renews && row->acks[i].type == STI_QUEUE_RENEW;
     }
+
     pending->change = activity->changes;
     return row->status == STI_OK && !only_renews && activity->stored < pending->change;
 }
@@ -232,20 +239,25 @@ void queue_unload(struct queue_partition *queue, const struct queue_view *view)
 {
     struct queue_activity *activity = queue->activity;
     struct queue_view replaced = {.leader_hint = -1};
+
     queue->phase = QUEUE_UNLOADED;
     if (activity == NULL) {
         return;
     }
+
     (void)sti_err_set(&replaced.err, STI_E_UNAVAILABLE,
                       "the state of the queue group must be loaded again");
+
     LIST_FOR_EACH_SAFE (pending, &activity->pending_acks, struct queue_pending_ack, node) {
         queue_ack_fail(pending, view != NULL ? view : &replaced);
     }
+
     for (struct queue_runner *runner = activity->runners;
          runner < activity->runners + QUEUE_RUNNERS; runner++) {
         runner->obsolete = runner->running;
         runner->retry_us = runner->failures = 0;
     }
+
     activity->stored = activity->changes;
     activity->load_status = STI_OK;
     activity->reloads =
@@ -264,6 +276,7 @@ static int read_range(struct queue_partition *queue, int32_t last_epoch, struct 
                                 .leader_epoch = -1,
                                 .last_epoch = last_epoch,
                                 .leader_hint = -1};
+
     *range = (struct broker_range){.committed = true};
     *view = (struct queue_view){.offset = -1};
     int rc = broker_readable_range(queue->part, &reader, &row, range, &view->err);
@@ -278,10 +291,12 @@ bool queue_compare_with_log(struct queue_partition *queue)
     struct queue_activity *activity = queue->activity;
     struct broker_range range;
     struct queue_view view;
+
     if (read_range(queue, queue->last_epoch, &range, &view) != STI_OK ||
         view.leader_epoch != queue->leader_epoch || range.needs_epochs) {
         return false;
     }
+
     if (range.diverges) {
         sti_log(queue->group->broker->host, STI_LOG_WARN, "queue_state_cut",
                 "the log lacks offsets that a queue group has passed: delivery continues earlier",
@@ -293,13 +308,16 @@ bool queue_compare_with_log(struct queue_partition *queue)
             range.diverging_epoch >= 0 ? range.diverging_epoch : queue->leader_epoch;
         queue_changed(queue);
     }
+
     queue->phase = QUEUE_READY;
     activity->reloads = false;
+
     LIST_FOR_EACH_SAFE (pending, &activity->pending_acks, struct queue_pending_ack, node) {
         if (!ack_apply(pending)) {
             queue_ack_end(pending);
         }
     }
+
     queue_wake(queue->group, &queue->task);
     return true;
 }
@@ -316,6 +334,7 @@ static void expire(struct queue_partition *queue, int64_t log_start)
 {
     struct queue_group *group = queue->group;
     struct queue_records *records = &queue->activity->records;
+
     uint32_t expired = queue_records_expire(records, &group->config, group->now_us);
     if (expired > 0) {
         queue_warn(queue, "queue_locks_expired",
@@ -324,6 +343,7 @@ static void expire(struct queue_partition *queue, int64_t log_start)
         queue_count(group, QUEUE_EXPIRED_LOCKS, expired);
         queue_changed(queue);
     }
+
     if (next_offset(records) < log_start && !broker_start_is_unknown(queue->part)) {
         /* The epoch of a deleted record is unknown. A later one never causes a wrong cut. */
         queue->last_epoch = records->end < log_start ? queue->leader_epoch : queue->last_epoch;
@@ -379,13 +399,16 @@ static void describe(struct queue_partition *queue, int64_t stable, struct queue
     struct queue_records *records = &queue->activity->records;
     const struct queue_record *first = queue_records_first_available(records);
     int64_t room = queue_records_room(records, &queue->group->config);
+
     view->offset = next_offset(records);
     view->alone = first != NULL && queue_record_is_alone(first, &queue->group->config);
+
     if (view->offset < stable) {
         int64_t fresh = MAX(stable - records->end, 0);
         view->count = records->in_state[QUEUE_AVAILABLE] + (uint32_t)MIN(fresh, room);
         view->limited = view->count == 0;
     }
+
     if (queue->group->now_us < queue->activity->reading_until_us) {
         view->count = 0;
     }
@@ -401,19 +424,23 @@ int queue_refresh(struct queue_partition *queue, struct queue_view *view)
         queue_unload(queue, view);
         return view->err.code;
     }
+
     if (view->leader_epoch != queue->leader_epoch) {
         queue_unload(queue, NULL);
         queue->leader_epoch = view->leader_epoch;
     }
+
     if (queue->phase == QUEUE_READY) {
         expire(queue, rc == STI_OK ? range.start : 0);
         delay_suspects(queue);
         records_shrink(queue->activity);
     }
+
     if (view->opening) {
         broker_open_queue_prioritize(queue->part);
         return STI_OK;
     }
+
     if (rc == STI_OK && queue->activity->load_status == STI_E_PRECONDITION) {
         return sti_err_set(&view->err, STI_E_NOT_FOUND,
                            "%.100s is a consumer group, not a queue group", queue->group->name);
@@ -425,5 +452,6 @@ int queue_refresh(struct queue_partition *queue, struct queue_view *view)
     if (rc == STI_OK && queue->phase == QUEUE_READY) {
         describe(queue, range.stable, view);
     }
+
     return rc;
 }

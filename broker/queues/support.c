@@ -32,6 +32,7 @@ bool queue_timer_stop(struct queue_group *group, struct queue_timer *timer)
 void queue_timer_set(struct queue_group *group, struct queue_timer *timer, uint64_t due_us)
 {
     const struct sti_host *host = group->broker->host;
+
     if (due_us < (timer->due_us == 0 ? BROKER_NEVER : timer->due_us) &&
         queue_timer_stop(group, timer)) {
         timer->due_us = MAX(due_us, 1);
@@ -66,6 +67,7 @@ void *queue_alloc(struct pool_account *account, size_t bytes, struct sti_err *er
     if (queue_charge(account, bytes + ALLOCATION_COST, err) != STI_OK) {
         return NULL;
     }
+
     void *memory = calloc(1, bytes);
     if (memory == NULL) {
         pool_give(account, bytes + ALLOCATION_COST);
@@ -97,20 +99,24 @@ struct queue_client *queue_client_new(struct broker *broker, const struct sti_re
                                       struct sti_err *err)
 {
     char owner[CLIENT_NAME_SIZE];
+
     client_name_of(request, owner);
     struct pool_account *account = pool_open(&broker->groups->state, owner);
     if (account == NULL) {
         (void)queue_no_memory(err);
         return NULL;
     }
+
     struct sti_request from = request == NULL ? (struct sti_request){0} : *request;
     size_t bytes = sizeof(struct queue_client) + name_size(from.principal) +
                    name_size(from.client_id) + name_size(from.peer);
+
     struct queue_client *client = queue_alloc(account, bytes, err);
     if (client == NULL) {
         pool_close(account);
         return NULL;
     }
+
     char *at = client->names;
     client->refs = 1;
     client->bytes = (uint32_t)bytes;

@@ -46,6 +46,7 @@ static bool partition_next(struct broker *broker, struct broker_comparison *comp
         comparison->next = 0;
         comparison->difference_count = 0;
     }
+
     while (comparison->part == NULL && comparison->topic < comparison->topic_count) {
         comparison->part =
             broker_partition_next(comparison->topics[comparison->topic], &comparison->next);
@@ -54,6 +55,7 @@ static bool partition_next(struct broker *broker, struct broker_comparison *comp
             comparison->next = 0;
         }
     }
+
     comparison->offset = 0;
     comparison->tries = 0;
     comparison->rechecking = false;
@@ -65,6 +67,7 @@ static void round_end(struct broker_comparison *comparison)
     while (comparison->topic < comparison->topic_count) {
         broker_topic_unref(comparison->topics[comparison->topic++]);
     }
+
     free(comparison->topics);
     comparison->topics = NULL;
     comparison->topic_count = comparison->topic = 0;
@@ -75,6 +78,7 @@ static void range_check(struct broker *broker, struct broker_comparison *compari
 {
     const struct sti_replica_part *request = &comparison->request;
     bool equal = status == STI_OK && request->digest == comparison->digest;
+
     if (status == STI_E_OFFSET_OUT_OF_RANGE && request->log_start > comparison->offset) {
         comparison->offset = request->log_start;     /* the leader has deleted the range */
     } else if (equal || status == STI_E_DATA_LOSS) { /* the leader reports its own corruption */
@@ -94,6 +98,7 @@ static void range_check(struct broker *broker, struct broker_comparison *compari
         health_report(broker, ++comparison->difference_count);
         comparison->offset = request->end_offset;
     }
+
     comparison->rechecking = status == STI_OK && !equal && !comparison->rechecking;
 }
 
@@ -106,6 +111,7 @@ static void range_done(struct sti_replica_part *op, int status, const struct sti
     uint64_t now_us = sti_now_us(broker->host);
     uint64_t pause_us = (now_us - comparison->started_us) * PAUSE_FACTOR;
     (void)err;
+
     range_check(broker, comparison, status);
     pause_us = MAX(pause_us, PAUSE_MIN_US);
     broker_periodic_task_schedule(&comparison->periodic_task,
@@ -123,6 +129,7 @@ static int range_begin(struct broker *broker, struct broker_comparison *comparis
     if (log == NULL) {
         return STI_E_END;
     }
+
     struct broker_partition_snapshot now = broker_partition_snapshot(part);
     bool follows = now.state == BROKER_PART_ONLINE && !now.leads && now.electable &&
                    !atomic_load(&broker_live_config(part)->compacts);
@@ -130,6 +137,7 @@ static int range_begin(struct broker *broker, struct broker_comparison *comparis
                                    .to = MIN(now.high_watermark, now.written_end)};
     int64_t first = broker_digest_start(log);
     comparison->offset = MAX(comparison->offset, first);
+
     int rc = STI_E_END;
     if (follows && now.leader >= 0 && comparison->offset < digest.to &&
         broker_digest_compute(log, comparison->offset, &digest) == STI_OK &&
@@ -142,6 +150,7 @@ static int range_begin(struct broker *broker, struct broker_comparison *comparis
                                                         .done = range_done,
                                                         .user = log};
         broker_partition_ref(part);
+
         rc = broker_fetch_from_leader(log, &now, &comparison->request);
         if (rc == STI_OK) {
             sti_metric_add(broker->metrics.compared_bytes, digest.bytes);
@@ -149,6 +158,7 @@ static int range_begin(struct broker *broker, struct broker_comparison *comparis
         }
         broker_partition_unref(part);
     }
+
     broker_log_put(log);
     return rc;
 }
@@ -163,12 +173,14 @@ uint64_t broker_comparison_run(void *ctx)
         if (rc == STI_OK) {
             return BROKER_NEVER;
         }
+
         if (rc != STI_E_END) {
             comparison->tries++;
             return comparison->started_us + RETRY_US;
         }
         partition_end(comparison);
     }
+
     round_end(comparison);
     health_report(broker, comparison->difference_count);
     return sti_now_us(broker->host) +

@@ -32,12 +32,14 @@ void broker_handover_check(struct broker_partition *part, const struct broker_ac
         state->processes = state->alone = 0;
         return;
     }
+
     state->alone = now->follower_read ? 0 : state->alone;
     const struct catalog_topic *topic = catalog_find_id(check->image, part->topic_id);
     if (topic == NULL || part->index >= topic->partition_count ||
         topic->partitions[part->index].epoch != now->partition_epoch) {
         return; /* the role is about to change */
     }
+
     const struct catalog_partition *p = &topic->partitions[part->index];
     uint32_t up = 0;
     uint64_t processes = 1; /* 0 means that none are noted */
@@ -48,14 +50,18 @@ void broker_handover_check(struct broker_partition *part, const struct broker_ac
         }
         processes += node != NULL ? node->incarnation : 0;
     }
+
     if (state->processes == 0) {
         state->processes = processes;
     }
+
     bool restarted = processes != state->processes; /* a node that was only fenced has not */
+
     /* A restarted replica may come from a snapshot. It leads only after a comparison of the logs. */
     struct handover handover = {
         .topic = topic, .index = part->index, .successors = up & p->eligible & ~p->restarted};
     bool helps = handover.successors != 0 && (uint32_t)__builtin_popcount(up) >= p->min_insync;
+
     state->alone = broker_count_if(helps && check->may_hand_over, state->alone);
     if (state->alone > (restarted || check->checks_without_read < ALONE_CHECKS ? PATIENT_CHECKS
                                                                                : ALONE_CHECKS) &&
@@ -80,6 +86,7 @@ static void propose(struct broker *broker, uint8_t *command, size_t len)
         free(command);
         return;
     }
+
     proposal->done = proposal_free;
     broker_propose(broker, proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
@@ -105,17 +112,20 @@ static void hand_over(struct broker *broker, const struct handover *handover)
                                     .incarnation = broker->host->node->incarnation,
                                     .state = CATALOG_UNWRITABLE};
     size_t len = 0;
+
     for (uint32_t i = 0; i < p->replica_count; i++) {
         if (((p->isr | handover->successors) >> i & 1u) != 0) {
             nodes[isr.count++] = p->replicas[i];
         }
     }
+
     if ((handover->successors & p->unsynced) == 0) {
         uint8_t *command = catalog_encode_isr(&isr, 1, &len);
         propose(broker, command, len);
         report.partition_epoch++;
         report.state = CATALOG_BEHIND;
     }
+
     uint8_t *command = catalog_encode_report(&report, &len);
     propose(broker, command, len);
 }

@@ -20,17 +20,21 @@ static bool is_hung(const struct broker_activity *now, struct broker_stall_count
 {
     bool backlog = others_progress && now->strand_waits;
     bool appends = now->appends_wait && !backlog && !now->paused_by_move;
+
     /* The sync still counts after the requests that waited for it have timed out. */
     bool awaited = now->acks_wait || state->sync > 0;
     bool syncs = awaited && now->needs_sync && !(backlog && now->settings_wait) &&
                  now->synced_end == state->synced_end;
+
     if (now->disk_syncs != state->disk_syncs) {
         state->sync = 0;
     }
+
     /* An append may wait for the sync of older data. */
     if (now->progressed || now->synced_end > state->synced_end) {
         state->append = 0;
     }
+
     state->disk_syncs = now->disk_syncs;
     state->synced_end = now->synced_end;
     state->append = broker_count_if(now->online && appends, state->append);
@@ -97,6 +101,7 @@ struct broker_progress_report broker_progress_check(struct broker *broker, bool 
         .may_hand_over = may_hand_over,
         .progressed = atomic_exchange(&broker->partitions->progressed, false),
         .checks_without_read = unread};
+
     /* broker_table_visit would sort the topics, which takes too long for an urgent task. */
     for (int i = 0; i < BROKER_SHARDS; i++) {
         struct broker_table_shard *shard = &broker->partitions->table[i];
@@ -110,6 +115,7 @@ struct broker_progress_report broker_progress_check(struct broker *broker, bool 
         }
         pthread_rwlock_unlock(&shard->lock);
     }
+
     disks_update(broker);
     broker_handovers_propose(broker, &check);
     catalog_unref(check.image);

@@ -71,6 +71,7 @@ bool broker_recovery_init(struct broker *broker, const void *conf)
 {
     struct broker_recovery *all = broker->recovery;
     (void)conf;
+
     all->key = broker_partitions_extend(broker, sizeof(struct broker_stall_counts));
     broker_periodic_task_init(&all->periodic_task, broker->host, broker_recovery_run, broker);
     broker_periodic_task_init(&all->disks, broker->host, disks_run, broker);

@@ -68,6 +68,7 @@ static void response_free(struct repair *repair)
     for (uint32_t i = 0; i < repair->slice_count; i++) {
         sti_slice_release(&repair->slices[i]);
     }
+
     free(repair->slices);
     free(repair->set);
     free(repair->entries);
@@ -80,12 +81,14 @@ static void response_free(struct repair *repair)
 static void repair_end(struct broker_job *job)
 {
     struct broker_partition *part = job->part;
+
     if (job->status != STI_OK && job->status != STI_E_CANCELLED) {
         sti_log(part->broker->host, STI_LOG_WARN, "repair_failed",
                 "corrupted segments could not be repaired; the node tries again",
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_STR("code", sti_status_name(job->status)), STI_F_STR("error", job->err.msg));
     }
+
     response_free(repair_of(job));
     broker_repair_end(part, job->status == STI_OK);
     broker_recovery_schedule(part->broker);
@@ -106,10 +109,12 @@ static void replace_range(struct broker_job *job)
                                              .offset = repair->from,
                                              .staged = job->staged};
     int rc = STI_E_CANCELLED;
+
     if (is_allowed(&now)) {
         rc = broker_log_change(part, &change, &job->err);
         job->staged = NULL;
     }
+
     if (rc == STI_OK) {
         sti_metric_add(part->broker->metrics.repaired_bytes, repair->bytes);
         sti_log(part->broker->host, STI_LOG_WARN, "segments_repaired",
@@ -117,6 +122,7 @@ static void replace_range(struct broker_job *job)
                 STI_F_INT("partition", part->index), STI_F_INT("from_offset", repair->from),
                 STI_F_INT("to_offset", repair->to), STI_F_UINT("bytes", repair->bytes));
     }
+
     broker_job_continue(job, rc, range_next);
 }
 
@@ -128,10 +134,12 @@ static void truncate_at_corruption(struct broker_job *job)
     struct broker_partition_snapshot now = broker_partition_snapshot(part);
     const struct broker_log_change change = {
         .kind = BROKER_TRUNCATE, .reason = BROKER_CHANGE_REPAIR, .offset = repair->damage};
+
     if (job->staged != NULL) {
         (void)job->log->vt->close(job->staged, NULL);
         job->staged = NULL;
     }
+
     bool enough = is_allowed(&now) && (int64_t)now.isr_count >= now.min_insync;
     int rc = enough ? broker_log_change(part, &change, &job->err) : STI_E_UNAVAILABLE;
     if (rc == STI_OK) {
@@ -141,6 +149,7 @@ static void truncate_at_corruption(struct broker_job *job)
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("from_offset", repair->damage), STI_F_INT("to_offset", now.written_end));
     }
+
     broker_job_continue(job, rc, range_next);
 }
 
@@ -160,10 +169,12 @@ static int collect_batches(struct repair *repair)
         if (entry->base_offset >= repair->to) {
             break;
         }
+
         if (batch->header.total_len == STI_BATCH_HEADER_LEN && entry->last_offset >= repair->next) {
             int64_t last = MIN(entry->last_offset, repair->to - 1);
             broker_gap_shorten(batch, repair->next, last);
         }
+
         /* A leader from a backup can have a transactional batch whose marker is gone here. */
         bool needs_marker =
             (batch->header.attributes & (STI_BATCH_TRANSACTIONAL | STI_BATCH_CONTROL)) ==
@@ -172,11 +183,13 @@ static int collect_batches(struct repair *repair)
             (needs_marker && entry->base_offset < purged_end)) {
             return STI_E_PRECONDITION;
         }
+
         sti_batch_patch(entry->head, entry->base_offset, entry->len, entry->leader_epoch);
         repair->next = entry->last_offset + 1;
         repair->bytes += entry->len;
         repair->entries[count++] = entry;
     }
+
     repair->append = (struct sti_storage_append){.batch_count = count, .batches = repair->entries};
     return count > 0 ? STI_OK : STI_E_PRECONDITION;
 }
@@ -189,16 +202,19 @@ static int response_take(struct repair *repair, const struct sti_replica_part *o
     if (repair->slices == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     for (uint32_t i = 0; i < op->slice_count; i++) {
         repair->slices[i] = op->slices[i];
         sti_slice_ref(&repair->slices[i]);
     }
+
     repair->slice_count = op->slice_count;
     int rc = broker_replicated_set_parse(repair->slices, repair->slice_count, &repair->set);
     if (rc == STI_OK) {
         repair->entries = calloc(repair->set->count, sizeof(*repair->entries));
         rc = repair->entries == NULL ? STI_E_NO_MEMORY : collect_batches(repair);
     }
+
     return rc;
 }
 
@@ -206,6 +222,7 @@ static void fetch_done(struct sti_replica_part *op, int status, const struct sti
 {
     struct repair *repair = op->user;
     struct broker_job *job = &repair->job;
+
     int rc = status == STI_OK ? response_take(repair, op) : status;
     if (rc == STI_E_OFFSET_OUT_OF_RANGE && op->log_start >= repair->to) {
         broker_retention_follow(job->part,
@@ -225,6 +242,7 @@ static void fetch_next(struct broker_job *job)
 {
     struct repair *repair = repair_of(job);
     struct broker_partition_snapshot now = broker_partition_snapshot(job->part);
+
     response_free(repair);
     repair->request = (struct sti_replica_part){.struct_size = sizeof repair->request,
                                                 .offset = repair->next,
@@ -232,6 +250,7 @@ static void fetch_next(struct broker_job *job)
                                                 .max_bytes = FETCH_BYTES,
                                                 .done = fetch_done,
                                                 .user = repair};
+
     if (repair->next == repair->to) {
         broker_job_exclusive(job, replace_range);
     } else if (!is_allowed(&now) ||
@@ -249,14 +268,17 @@ static void range_next(struct broker_job *job)
         broker_job_next(job, NULL, 0);
         return;
     }
+
     repair->from = repair->damage;
     repair->bytes = 0;
     broker_compacted_load(log);
     int rc = log->vt->stage(log->store, &repair->from, &repair->to, &job->staged, &job->err);
     struct broker_partition_snapshot now = broker_partition_snapshot(job->part);
+
     /* A data loss that was accepted after the last batch invalidates the watermark. */
     bool committed = now.loss_epoch <= now.last_epoch && repair->to <= now.high_watermark;
     repair->next = repair->from;
+
     if (rc == STI_E_NOT_FOUND || (rc == STI_OK && !committed)) { /* NOT_FOUND: the active segment */
         broker_job_exclusive(job, truncate_at_corruption);
     } else {
@@ -271,6 +293,7 @@ bool broker_repair_if_due(struct broker_partition *part)
         !can_repair(part->broker, &now)) {
         return false;
     }
+
     struct repair *repair = is_allowed(&now) ? calloc(1, sizeof *repair) : NULL;
     struct broker_log *log = repair == NULL ? NULL : broker_repair_begin(part);
     if (log != NULL) {
@@ -280,5 +303,6 @@ bool broker_repair_if_due(struct broker_partition *part)
     } else {
         free(repair);
     }
+
     return true;
 }

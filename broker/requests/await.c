@@ -27,6 +27,7 @@ static void turn_run(struct sti_task *task)
     struct broker_await *await = STI_CONTAINER_OF(task, struct broker_await, fair_task.task);
     struct broker *broker = await->broker;
     uint64_t owner = await->fair_task.client_key;
+
     (void)atomic_fetch_sub(await->paused_count, 1);
     await->resume(await);
     fair_queue_leave(&broker->fair_queues.cpu, owner);
@@ -46,6 +47,7 @@ void broker_await_init(struct broker_await *await, struct broker *broker,
 {
     uint64_t limit_us =
         sti_now_us(broker->host) + (uint64_t)broker->partitions->conf->opening_wait_max_ms * 1000u;
+
     *await = (struct broker_await){
         .fair_task = {.task.run = turn_run, .client_key = client_key_of(request)},
         .broker = broker,
@@ -63,9 +65,11 @@ bool broker_await_partition(struct broker_await *await, struct broker_partition 
     bool opening = snapshot.state == BROKER_PART_OPENING;
     bool unknown =
         watermark && snapshot.state == BROKER_PART_ONLINE && snapshot.leads && !snapshot.high_known;
+
     if (!opening && !unknown) {
         return false;
     }
+
     broker_open_queue_prioritize(part);
     return broker_await_pause(await);
 }
@@ -74,11 +78,13 @@ bool broker_await_pause(struct broker_await *await)
 {
     const struct sti_host *host = await->broker->host;
     struct broker_requests *requests = await->broker->requests;
+
     uint64_t now = sti_now_us(host);
     if (now >= await->due_us || broker_request_status_at(await->request, now) != STI_OK ||
         atomic_load(&await->broker->state) != BROKER_SERVING) {
         return false;
     }
+
     await->paused_count = &requests->paused_counts[client_key_slot(
         requests->paused_clients, BROKER_AWAIT_SLOTS, await->fair_task.client_key)];
     uint64_t others = atomic_fetch_add(await->paused_count, 1);
@@ -102,6 +108,7 @@ static void topic_resume(struct broker_await *await)
     struct sti_await *call = t->call;
     struct broker_partition *part;
     int32_t at = t->next;
+
     while ((part = broker_partition_next(t->topic, &at)) != NULL) {
         bool waits = broker_await_partition(await, part, false);
         broker_partition_unref(part);
@@ -110,6 +117,7 @@ static void topic_resume(struct broker_await *await)
         }
         t->next = at;
     }
+
     broker_topic_unref(t->topic);
     free(t);
     call->done(call);
@@ -122,27 +130,33 @@ int broker_await_topic(void *self, struct sti_await *call, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
+
     /* An unauthorized client does not wait. Its next request reports the error. */
     bool authorized = broker_is_authorized(broker, call->request, STI_OP_DESCRIBE,
                                            STI_RESOURCE_TOPIC, call->topic);
+
     struct broker_topic *topic = authorized ? broker_topic_get(broker, call->topic) : NULL;
     if (topic == NULL) {
         call->done(call);
         return STI_OK;
     }
+
     struct topic_await *t = calloc(1, sizeof *t);
     if (t == NULL) {
         broker_topic_unref(topic);
         return sti_err_set(err, STI_E_NO_MEMORY, "topic %.249s: out of memory", call->topic);
     }
+
     broker_await_init(&t->await, broker, call->request, topic_resume);
     t->call = call;
     t->topic = topic;
     struct broker_partition *part;
+
     for (int32_t at = 0; (part = broker_partition_next(topic, &at)) != NULL;) {
         broker_open_queue_prioritize(part); /* prioritize all partitions before the first wait */
         broker_partition_unref(part);
     }
+
     topic_resume(&t->await);
     return STI_OK;
 }

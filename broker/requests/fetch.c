@@ -96,6 +96,7 @@ static void fetch_count(struct broker_fetch *f)
     for (uint32_t i = 0; i < f->partition_count; i++) {
         struct broker_partition *part = f->partitions[i]->part;
         ok += f->partitions[i]->data->status == STI_OK ? 1 : 0;
+
         if (part != NULL && f->partitions[i]->data->slice_count > 0) {
             (void)__atomic_fetch_add(&broker_partition_counts(part)->fetched,
                                      f->partitions[i]->data->bytes, __ATOMIC_RELAXED);
@@ -105,6 +106,7 @@ static void fetch_count(struct broker_fetch *f)
             }
         }
     }
+
     sti_metric_add(f->broker->metrics.fetch_partitions_ok, ok);
 }
 
@@ -112,9 +114,11 @@ static void fetch_respond(struct broker_fetch *f)
 {
     struct broker *broker = f->broker;
     const struct sti_host *host = broker->host;
+
     if (f->timer_armed && broker_timeout_cancel(&broker->timeouts, &f->timeout)) {
         fetch_unref(f);
     }
+
     broker_budget_leave(&broker->limits->fetch_budget, &f->reservation);
     uint64_t now = sti_now_us(host);
     bool nested = (f->call->flags & BROKER_FETCH_NESTED) != 0;
@@ -125,12 +129,15 @@ static void fetch_respond(struct broker_fetch *f)
     if (!nested) {
         fetch_count(f);
     }
+
     sti_histogram_record(broker->metrics.fetch_us, now - f->started_us);
     broker_timings_fetched(broker, f->call, f->started_us, &f->times, f->bytes, now);
     STI_ASSERT(atomic_load(&f->state) == FETCH_RUNNING && !f->delayed);
+
     if (f->watch != NULL) {
         broker_watch_return(f);
     }
+
     f->call->done(f->call);
     fetch_unref(f);
 }
@@ -140,10 +147,12 @@ static void partition_fail(struct broker_fetch_partition *partition, int status,
 {
     partition->data->status = status;
     partition->data->err = *err;
+
     if (partition->fetch->rack != NULL) {
         broker_fetch_refer_to_leader(partition);
         status = partition->data->status;
     }
+
     partition->data->high_watermark = -1;
     partition->data->last_stable = -1;
     partition->data->retry_after_ms =
@@ -160,9 +169,11 @@ static bool fetch_cancelled(const struct broker_fetch *f)
 static void fetch_fail_cancelled(struct broker_fetch *f)
 {
     struct sti_err err;
+
     sti_err_set(&err, STI_E_CANCELLED, "fetch: the client has disconnected");
     sti_fetch_release(f->call);
     f->bytes = 0;
+
     for (uint32_t i = 0; i < f->partition_count; i++) {
         if (f->partitions[i]->data->status == STI_OK) {
             partition_fail(f->partitions[i], STI_E_CANCELLED, &err);
@@ -208,12 +219,14 @@ static void fetch_turn_run(struct sti_task *task)
     struct broker *broker = f->broker;
     uint64_t owner = f->fair_task.client_key;
     struct quota_timer timer;
+
     quota_timer_start(&timer, &broker->limits->quota, f->call->request);
     if (f->delayed) {
         fetch_continue(f);
     } else {
         fetch_begin_in_turn(f);
     }
+
     quota_timer_stop(&timer);
     broker_fetch_task_leave(broker, &broker->fair_queues.cpu, owner);
 }
@@ -222,6 +235,7 @@ static void fetch_turn_run(struct sti_task *task)
 static void fetch_resume(struct broker_fetch *f)
 {
     struct broker *broker = f->broker;
+
     if (f->uses_fair_queue) {
         broker_fetch_task_enter(broker, &broker->fair_queues.cpu, &f->fair_task,
                                 f->reservation.client_key, fetch_turn_run);
@@ -234,8 +248,10 @@ static void fetch_resume(struct broker_fetch *f)
 static void on_timeout(struct broker_timeout *timeout)
 {
     struct broker_fetch *f = STI_CONTAINER_OF(timeout, struct broker_fetch, timeout);
+
     /* Clear the flag before the claim, so that the next delay starts the timeout again. */
     atomic_store(&f->timer_armed, false);
+
     if (fetch_claim(f)) {
         fetch_resume(f);
     }
@@ -250,6 +266,7 @@ static void fetch_delay(struct broker_fetch *f, uint64_t bytes_needed)
 {
     const struct sti_host *host = f->broker->host;
     uint64_t now = sti_now_us(host);
+
     atomic_fetch_add(&f->refs, 1); /* held until this function returns */
     f->delayed = true;
     f->times.read_us += now - f->times.mark_us;
@@ -257,9 +274,11 @@ static void fetch_delay(struct broker_fetch *f, uint64_t bytes_needed)
     atomic_store(&f->bytes_needed, (int64_t)bytes_needed);
     delayed_set(f, f);
     sti_metric_add(f->broker->metrics.fetches_delayed, 1);
+
     for (uint32_t i = 0; i < f->partition_count; i++) {
         broker_fetch_link(f->partitions[i], f->reservation.client_key);
     }
+
     uint64_t due = fetch_due(f);
     if (!atomic_load(&f->timer_armed)) {
         atomic_fetch_add(&f->refs, 1);
@@ -269,6 +288,7 @@ static void fetch_delay(struct broker_fetch *f, uint64_t bytes_needed)
         broker_timeout_start(&f->broker->timeouts, &f->timeout,
                              f->in_rack ? MIN(wake_us, f->recheck_us) : wake_us);
     }
+
     bool cancelled = fetch_cancelled(f);
     bool ready = broker_fetch_delay_partitions(f);
     if ((ready || cancelled || atomic_load(&f->cancelled) || now >= due ||
@@ -276,6 +296,7 @@ static void fetch_delay(struct broker_fetch *f, uint64_t bytes_needed)
         fetch_claim(f)) {
         fetch_resume(f);
     }
+
     fetch_unref(f);
 }
 
@@ -290,6 +311,7 @@ struct sti_task *broker_fetch_on_change(struct broker_reader *reader,
         f->fair_task.task.run = fetch_task_run;
         return &f->fair_task.task;
     }
+
     if (f != NULL) {
         fetch_resume(f);
     }
@@ -299,7 +321,9 @@ struct sti_task *broker_fetch_on_change(struct broker_reader *reader,
 void broker_fetch_cancel(void *self, struct sti_fetch *call)
 {
     pthread_mutex_t *mu = delayed_mu(self, call);
+
     atomic_store_explicit(&call_state(call)->cancelled, true, memory_order_release);
+
     pthread_mutex_lock(mu);
     struct broker_fetch *f = call_state(call)->delayed;
     if (f != NULL) {
@@ -324,9 +348,11 @@ static uint64_t fetch_limit(const struct broker_fetch *f)
 static void fetch_fail_opening(struct broker_fetch *f)
 {
     bool polls = (f->call->flags & BROKER_FETCH_POLL) != 0;
+
     for (uint32_t i = 0; i < f->partition_count; i++) {
         struct broker_fetch_partition *partition = f->partitions[i];
         struct sti_err err;
+
         bool is_late =
             !polls && partition->reader.loading && sti_now_us(f->broker->host) >= f->open_due_us;
         if ((partition->reader.opening || is_late) && partition->data->status == STI_OK) {
@@ -344,6 +370,7 @@ static void fetch_finish(struct broker_fetch *f)
     uint64_t limit = fetch_limit(f), min = MIN(MAX(f->call->min_bytes, 1), limit);
     bool serving = atomic_load(&f->broker->state) == BROKER_SERVING;
     bool may_wait = f->may_wait || fetch_opening(f);
+
     if (fetch_cancelled(f)) {
         fetch_fail_cancelled(f);
     } else if (!f->respond_now && f->bytes < min && may_wait && serving &&
@@ -355,6 +382,7 @@ static void fetch_finish(struct broker_fetch *f)
         fetch_delay(f, bytes_needed);
         return;
     }
+
     fetch_fail_opening(f);
     fetch_respond(f);
 }
@@ -363,15 +391,18 @@ static void partition_fail_out_of_range(struct broker_fetch_partition *partition
                                         int64_t end)
 {
     struct sti_err err;
+
     if (partition->data->offset < log_start && broker_start_is_unknown(partition->part)) {
         partition_fail(partition, broker_start_unknown_error(partition->part, &err), &err);
         return;
     }
+
     sti_err_set(&err, STI_E_OFFSET_OUT_OF_RANGE,
                 "%s-%d: offset %lld is outside the log, which starts at %lld and ends at %lld",
                 partition->part->topic, partition->part->index, (long long)partition->data->offset,
                 (long long)log_start, (long long)end);
     partition_fail(partition, STI_E_OFFSET_OUT_OF_RANGE, &err);
+
     if (!partition->reader.follows) {
         partition->data->log_start = log_start;
         partition->data->high_watermark =
@@ -407,6 +438,7 @@ static bool partition_await_stable(struct broker_fetch_partition *partition)
         broker_stable_check(partition->part, &err) == STI_OK) {
         return true;
     }
+
     partition_fail(partition, corruption_status(partition->part, partition->data->offset, &err),
                    &err);
     return false;
@@ -417,11 +449,14 @@ static enum partition_step partition_locate(struct broker_fetch_partition *parti
                                             const struct broker_range *range)
 {
     struct sti_fetch_row *out = partition->data;
+
     out->high_watermark = range->high_known ? range->high_watermark : -1;
     out->last_stable = range->high_known ? range->stable : -1;
+
     if (partition->reader.committed && range->stable < 0 && !partition_await_stable(partition)) {
         return PARTITION_COMPLETE;
     }
+
     out->log_start = range->start;
     if (partition->reader.follows &&
         (range->diverges || out->offset < broker_local_start(partition->part))) {
@@ -429,16 +464,19 @@ static enum partition_step partition_locate(struct broker_fetch_partition *parti
                                     range->high_watermark); /* the leader decides */
         return PARTITION_COMPLETE;
     }
+
     if (range->diverges) {
         out->diverging_offset = range->diverging_offset;
         out->diverging_epoch = range->diverging_epoch;
         partition->fetch->respond_now = true;
         return PARTITION_COMPLETE;
     }
+
     if (out->offset < range->start || out->offset > range->written_end) {
         partition_fail_out_of_range(partition, range->start, range->high_watermark);
         return PARTITION_COMPLETE;
     }
+
     if (partition->fetch->rack != NULL && !partition->fetch->in_rack && range->high_known &&
         broker_fetch_redirect(partition)) {
         return PARTITION_COMPLETE;
@@ -457,6 +495,7 @@ static enum partition_step partition_prepare(struct broker_fetch_partition *part
                                      partition->fetch->call->isolation == STI_READ_COMMITTED,
                                  .drops_empty = drops_empty(partition),
                                  .in_rack = partition->fetch->in_rack};
+
     int rc = broker_readable_range(part, &partition->reader, out, &range, &err);
     if (rc == STI_OK && !partition->reader.opening &&
         (range.needs_epochs || (range.empty_end < 0 && !loaded))) {
@@ -465,15 +504,18 @@ static enum partition_step partition_prepare(struct broker_fetch_partition *part
     if (partition->reader.follows) {
         partition->fetch->recheck_us = MIN(partition->fetch->recheck_us, range.until_us);
     }
+
     partition->fetch->version = range.version;
     partition->fetch->compacted = range.empty_end < 0 || partition->from < range.empty_end;
     out->bytes = 0; /* the partition may be read for a second time */
     out->next_offset = out->offset;
     out->next_last_epoch = -1;
+
     if (partition->reader.opening) {
         broker_open_queue_prioritize(part);
         return PARTITION_COMPLETE;
     }
+
     if (rc != STI_OK) {
         partition_fail(partition, err.code, &err);
         return PARTITION_COMPLETE;
@@ -487,15 +529,18 @@ static bool partition_load(struct broker_fetch_partition *partition)
 {
     struct broker_log *log = broker_log_get(partition->part);
     struct sti_err err;
+
     if (log == NULL) {
         return true; /* closed meanwhile: partition_prepare reports it */
     }
     if (drops_empty(partition)) {
         broker_compacted_load(log);
     }
+
     int rc =
         partition->data->last_epoch < 0 ? STI_OK : broker_epochs_load(partition->part, log, &err);
     broker_log_put(log);
+
     if (rc != STI_OK) {
         partition_fail(partition, rc, &err);
     }
@@ -543,6 +588,7 @@ static void partition_fail_read(struct broker_fetch_partition *partition, int st
         (status = corruption_status(partition->part, partition->from, &own)) != STI_E_DATA_LOSS) {
         err = &own;
     }
+
     if (status == STI_E_IO && !partition->fetch->is_remote &&
         broker_replica_report_read_error(partition->part)) {
         status = sti_err_set(
@@ -551,11 +597,13 @@ static void partition_fail_read(struct broker_fetch_partition *partition, int st
             partition->part->topic, partition->part->index);
         err = &own;
     }
+
     if (err == NULL || err->msg[0] == '\0') {
         sti_err_set(&own, status, "%s-%d: offset %lld: %s", partition->part->topic,
                     partition->part->index, (long long)partition->from, sti_status_text(status));
         err = &own;
     }
+
     broker_metrics_failed_and_log(partition->part->broker, BROKER_CALL_FETCH,
                                   partition->part->topic, partition->part->index, status, err);
     partition_fail(partition, status, err);
@@ -572,16 +620,19 @@ static int read_complete(struct broker_fetch *f, struct broker_fetch_partition *
         f->needs_scan = status == STI_E_WOULD_BLOCK;
         f->listed += status == STI_OK ? partition->data->aborted.len : 0;
     }
+
     if (status == STI_E_OFFSET_OUT_OF_RANGE) {
         broker_log_start_refresh(partition->part, f->log);
         status = !f->is_remote && partition_is_remote(partition) ? STI_E_WOULD_BLOCK : status;
     }
+
     broker_log_put(f->log);
     if (status == STI_OK && f->compacted && op->bytes > 0) {
         status = drop_empty(f, partition, err);
     } else if (status == STI_OK && op->bytes > 0) {
         status = broker_fetch_charge_stored(partition, err);
     }
+
     return status;
 }
 
@@ -612,9 +663,11 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     struct broker_fetch *f = STI_CONTAINER_OF(op, struct broker_fetch, read);
     struct broker_fetch_partition *partition = f->partitions[f->next_partition];
     struct sti_err own;
+
     sti_err_clear(&own);
     status = read_complete(f, partition, status, &own);
     f->is_full = status == STI_E_THROTTLED;
+
     if (status == STI_OK) {
         partition_accept(f, partition);
     } else if (status == STI_E_OFFSET_OUT_OF_RANGE) {
@@ -627,12 +680,15 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     } else if (status != STI_E_WOULD_BLOCK && status != STI_E_THROTTLED) {
         partition_fail_read(partition, status, err);
     }
+
     if (partition->reader.committed && partition->data->slice_count == 0) {
         sti_fetch_release_aborted(partition->data);
     }
+
     f->may_scan = false;
     f->would_block = status == STI_E_WOULD_BLOCK;
     f->next_partition += f->would_block ? 0 : 1;
+
     /* Both read_partitions and this callback set read_step. The second one to do so continues. */
     if (atomic_exchange(&f->read_step, 1) == 1) {
         read_partitions(f);
@@ -653,11 +709,13 @@ static bool is_overdrawn(const struct broker_fetch *f)
 static bool read_remote(struct broker_fetch *f, struct broker_fetch_partition *partition)
 {
     struct sti_err err;
+
     f->remote = (struct broker_remote_read){.client_key = f->reservation.client_key,
                                             .committed = partition->reader.committed};
     int rc = broker_remote_read(partition->part, &f->read, &f->remote, &err);
     partition->reader.loading = rc == STI_E_WOULD_BLOCK;
     f->compacted = f->remote.has_empty && drops_empty(partition);
+
     if (partition->reader.loading) {
         broker_log_put(f->log);
     } else {
@@ -743,6 +801,7 @@ static bool read_start(struct broker_fetch *f, uint32_t flags)
 static void read_partitions(struct broker_fetch *f)
 {
     uint32_t memory = (f->call->flags & STI_FETCH_MEMORY) != 0 ? STI_READ_MEMORY : 0u;
+
     while (f->next_partition < f->partition_count) {
         if (f->needs_scan) {
             f->may_scan = true; /* a search for aborted transactions can take long */
@@ -750,18 +809,22 @@ static void read_partitions(struct broker_fetch *f)
             broker_fetch_post_read(f);
             return;
         }
+
         if (f->would_block && !f->may_block) {
             broker_fetch_post_read(f);
             return;
         }
+
         f->would_block = false;
         atomic_store(&f->read_step, 0);
+
         if (!read_start(f, memory | (f->may_block ? 0u : STI_READ_NO_WAIT))) {
             f->next_partition += f->would_block ? 0 : 1;
         } else if (atomic_exchange(&f->read_step, 1) == 0) {
             return; /* read_done continues */
         }
     }
+
     fetch_finish(f);
 }
 
@@ -771,6 +834,7 @@ static void read_turn_run(struct sti_task *task)
     struct broker *broker = f->broker;
     uint64_t owner = f->fair_task.client_key;
     struct quota_timer timer;
+
     quota_timer_start(&timer, &broker->limits->quota, f->call->request);
     f->may_block = true;
     f->next_partition = fetch_cancelled(f) ? f->partition_count : f->next_partition;
@@ -789,20 +853,25 @@ void broker_fetch_post_read(struct broker_fetch *f)
 static void read_begin(struct broker_fetch *f)
 {
     struct quota *quota = &f->broker->limits->quota;
+
     f->next_partition = fetch_cancelled(f) ? f->partition_count : 0;
     f->copied = f->task_copied = f->storage_copied = f->listed = 0;
     f->may_scan = f->is_full = false;
+
     if (f->watch == NULL) {
         f->recheck_us = f->times.mark_us + BROKER_RECHECK_US;
     }
+
     for (uint32_t i = 0; i < f->partition_count; i++) {
         f->partitions[i]->from = f->partitions[i]->data->offset;
     }
+
     f->quota_left = UINT64_MAX;
     if (quota_active(quota, QUOTA_FETCH_BYTES)) {
         f->quota_left =
             quota_left(quota, f->call->request, QUOTA_FETCH_BYTES, sti_now_us(f->broker->host));
     }
+
     read_partitions(f);
 }
 
@@ -812,6 +881,7 @@ static void partition_authorize_again(struct broker_fetch *f,
 {
     const char *topic = partition->part == NULL ? partition->data->topic : partition->part->topic;
     struct sti_err err;
+
     if (!broker_is_authorized(f->broker, f->call->request, STI_OP_READ, STI_RESOURCE_TOPIC,
                               topic) &&
         broker_authorize(f->broker, f->call->request, STI_OP_READ, topic, &err) != STI_OK) {
@@ -823,19 +893,23 @@ static void partition_authorize_again(struct broker_fetch *f,
 static void fetch_continue(struct broker_fetch *f)
 {
     uint64_t now = sti_now_us(f->broker->host);
+
     f->delayed = false;
     f->may_block = false;
     f->times.wait_us += now - f->times.mark_us;
     f->times.mark_us = now;
+
     for (uint32_t i = 0; i < f->partition_count; i++) {
         broker_fetch_unlink(f->partitions[i]);
         if (!fetch_cancelled(f)) {
             partition_authorize_again(f, f->partitions[i]);
         }
     }
+
     if (f->watch != NULL) {
         partitions_open(f, f->partition_count);
     }
+
     delayed_set(f, NULL);
     sti_metric_sub(f->broker->metrics.fetches_delayed, 1);
     read_begin(f);
@@ -855,10 +929,12 @@ static void partition_open(struct broker_fetch *f, struct broker_fetch_partition
     const char *topic = in->topic;
     char name[STI_TOPIC_NAME_MAX + 1];
     struct sti_err err;
+
     partition->fetch = f;
     partition->reader.opening = partition->reader.loading = false;
     partition->reader.follows = partition->reader.redirected = false;
     fetch_result_clear(in);
+
     int rc = broker_authorize_partition(broker, f->call->request, STI_OP_READ, NULL, &topic,
                                         in->topic_id, name, &err);
     if (rc == STI_OK && partition->part == NULL) { /* a row of a watch keeps its partition */
@@ -879,6 +955,7 @@ static void partitions_open(struct broker_fetch *f, uint32_t first)
     if (f->watch != NULL) {
         broker_watch_take(f);
     }
+
     for (uint32_t i = first; i < f->partition_count; i++) {
         partition_open(f, f->partitions[i]);
     }
@@ -911,6 +988,7 @@ static struct broker_fetch *fetch_new(struct broker *broker, struct sti_fetch *c
     if (f == NULL) {
         return NULL;
     }
+
     uint64_t wait_ms = MIN(call->max_wait_ms, (uint64_t)conf->fetch_wait_max_ms);
     uint64_t deadline = broker_deadline_us(call->request);
     atomic_init(&f->refs, 1);
@@ -919,10 +997,12 @@ static struct broker_fetch *fetch_new(struct broker *broker, struct sti_fetch *c
     f->watch = call->watch;
     f->partition_count = call->row_count;
     f->partitions = (struct broker_fetch_partition **)(void *)(f->own + f->partition_count);
+
     for (uint32_t i = 0; i < f->partition_count; i++) {
         f->partitions[i] = &f->own[i];
         f->own[i].data = call->rows[i];
     }
+
     f->timeout.expire = on_timeout;
     f->started_us = now_us;
     f->times.mark_us = now_us;
@@ -930,6 +1010,7 @@ static struct broker_fetch *fetch_new(struct broker *broker, struct sti_fetch *c
     f->open_due_us = now_us + (uint64_t)broker->partitions->conf->opening_wait_max_ms * 1000u;
     f->open_due_us = MIN(f->open_due_us, deadline);
     f->may_wait = wait_ms > 0;
+
     if ((call->flags & BROKER_FETCH_POLL) != 0) {
         f->open_due_us = f->due_us;
         f->may_wait = false;
@@ -945,34 +1026,41 @@ int broker_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
     uint64_t now = sti_now_us(broker->host);
     uint32_t retry_after_ms = 0;
     struct sti_err own;
+
     if (err == NULL) {
         err = &own;
     }
     if (call->watch != NULL) {
         call->row_count = 0;
     }
+
     struct broker_reservation reservation = {0};
     int rc = broker_fetch_enter(broker, call, now, &reservation, &retry_after_ms, err);
     if (rc == STI_E_THROTTLED && !sti_request_delays(call->request)) {
         broker_fetch_throttle(broker, call, err, retry_after_ms);
         return STI_OK;
     }
+
     if (rc != STI_OK) {
         return rc;
     }
+
     struct broker_fetch *f = fetch_new(broker, call, now);
     if (f == NULL) {
         broker_budget_leave(&broker->limits->fetch_budget, &reservation);
         return sti_err_set(err, STI_E_NO_MEMORY, "fetch: out of memory");
     }
+
     f->reservation = reservation;
     sti_metric_add(broker->metrics.fetch_requests, 1);
+
     if (broker_fetch_work(f) > BROKER_FETCH_PARTITIONS_FREE ||
         pool_held(reservation.account) > reservation.amount + BROKER_FETCH_PARTITIONS_FREE) {
         f->uses_fair_queue = true;
         fetch_resume(f);
         return STI_OK;
     }
+
     rc = fetch_open(f, err);
     if (rc != STI_OK) {
         if (f->watch != NULL) {
@@ -983,6 +1071,7 @@ int broker_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
         fetch_unref(f);
         return rc;
     }
+
     read_begin(f);
     return STI_OK;
 }

@@ -181,6 +181,7 @@ static inline void fetch_result_clear(struct sti_fetch_row *row)
     row->diverging_offset = row->diverging_epoch = -1;
     row->next_offset = row->offset;
     row->next_last_epoch = -1;
+
     if (row->struct_size > offsetof(struct sti_fetch_row, preferred_replica)) {
         row->preferred_replica = -1;
     }

@@ -10,27 +10,32 @@ int broker_fetch_check_unique(const struct broker_fetch *f, struct sti_err *err)
     const struct broker_partition *few[FEW_SLOTS] = {NULL}, **seen = few;
     size_t size = FEW_SLOTS;
     int rc = STI_OK;
+
     while (size < 2 * (size_t)f->partition_count) {
         size *= 2;
     }
+
     if (size > FEW_SLOTS) {
         seen = (const struct broker_partition **)calloc(size, sizeof(*seen));
     }
     if (seen == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "fetch: out of memory");
     }
+
     for (uint32_t i = 0; i < f->partition_count && rc == STI_OK; i++) {
         const struct broker_partition *part = f->partitions[i]->part;
         size_t at = (size_t)(((uint64_t)(uintptr_t)part * UINT64_C(0x9e3779b97f4a7c15)) >> 32);
         while (seen[at & (size - 1)] != NULL && seen[at & (size - 1)] != part) {
             at++;
         }
+
         if (part != NULL && seen[at & (size - 1)] == part) {
             rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "fetch: %s-%d is listed twice",
                              part->topic, part->index);
         }
         seen[at & (size - 1)] = part; /* a failed partition stores NULL in a free slot */
     }
+
     if (seen != few) {
         free((void *)seen);
     }
@@ -43,6 +48,7 @@ void broker_fetch_throttle(struct broker *broker, struct sti_fetch *call,
     if (call->watch != NULL) {
         broker_watch_list_all(call->watch, call);
     }
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_fetch_row *row = call->rows[i];
         fetch_result_clear(row);
@@ -64,6 +70,7 @@ int broker_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint
     if (count == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "fetch: no partitions");
     }
+
     bool nested = (call->flags & BROKER_FETCH_NESTED) != 0;
     int rc = nested ? broker_node_check_serving(broker, err)
                     : broker_request_enter(broker, call->request, now_us, retry_after_ms, err);
@@ -73,10 +80,12 @@ int broker_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint
         *retry_after_ms = refusal.retry_after_ms;
         rc = broker_quota_refused(call->request, &refusal, err);
     }
+
     if (rc == STI_OK) {
         *retry_after_ms = BROKER_RETRY_AFTER_MS;
         rc = broker_budget_enter(&broker->limits->fetch_budget, call->request, count, reservation,
                                  err);
     }
+
     return rc;
 }

@@ -58,10 +58,12 @@ static struct copy *copy_new(const struct broker_fetch *f, size_t len, size_t ca
 {
     struct pool_account *account = account_open(f);
     enum pool_verdict verdict = account == NULL ? POOL_OK : pool_check(account, len, 0);
+
     /* A response that has records ends here, and leaves the rest to the client's other fetches. */
     if (account != NULL && verdict == POOL_OK && f->bytes > 0 && pool_is_tight(account)) {
         verdict = pool_report(account, POOL_OVER_CLIENT);
     }
+
     struct copy *copy =
         account != NULL && verdict == POOL_OK ? malloc(sizeof *copy + capacity) : NULL;
     if (copy == NULL) {
@@ -70,6 +72,7 @@ static struct copy *copy_new(const struct broker_fetch *f, size_t len, size_t ca
         pool_close(account);
         return NULL;
     }
+
     pool_force(account, len);
     copy->account = account;
     copy->len = len;
@@ -91,6 +94,7 @@ static struct copy *copy_shrink(struct copy *copy, size_t len)
     if (smaller == NULL) {
         return copy;
     }
+
     pool_give(smaller->account, smaller->len - len);
     smaller->len = len;
     return smaller;
@@ -130,6 +134,7 @@ static void copy_take(struct copy *copy, struct sti_storage_read *read)
         len += read->slices[i].len;
         sti_slice_release(&read->slices[i]);
     }
+
     read->slice_count = 0;
     read->bytes = 0;
 }
@@ -148,7 +153,9 @@ static size_t put_end_gap(const struct broker_partition *part, uint8_t *to, cons
         sti_batch_patch(to, sti_batch_last_offset(header), STI_MARKER_LEN, header->leader_epoch);
         return STI_MARKER_LEN;
     }
+
     memmove(to, from, STI_BATCH_HEADER_LEN);
+
     /* Older versions kept the codec of the removed records. */
     if ((to[CODEC_POS] & STI_BATCH_CODEC_MASK) != 0) {
         sti_batch_gap(to, header->base_offset, sti_batch_last_offset(header), header->leader_epoch);
@@ -164,10 +171,12 @@ int broker_fetch_drop_empty(struct broker_fetch_partition *partition, bool keeps
     size_t len = read->bytes, capacity = MAX(len, STI_MARKER_LEN), kept = 0;
     int rc = STI_OK;
     struct copy *copy = copy_new(f, capacity, capacity, &rc, err);
+
     copy_take(copy, read);
     if (copy == NULL) {
         return rc;
     }
+
     for (size_t pos = 0; pos < len;) {
         struct sti_batch_header header;
         const uint8_t *batch = copy->bytes + pos;
@@ -176,6 +185,7 @@ int broker_fetch_drop_empty(struct broker_fetch_partition *partition, bool keeps
             copy_free(copy);
             return STI_E_DATA_LOSS;
         }
+
         pos += header.total_len;
         if (header.record_count > 0) {
             memmove(copy->bytes + kept, batch, header.total_len);
@@ -184,10 +194,12 @@ int broker_fetch_drop_empty(struct broker_fetch_partition *partition, bool keeps
             kept = put_end_gap(partition->part, copy->bytes, batch, &header);
         }
     }
+
     if (kept == 0) {
         copy_free(copy);
         return STI_OK;
     }
+
     read->slices[0] = copy_slice(copy_shrink(copy, kept), kept);
     read->slice_count = 1;
     read->bytes = kept;
@@ -200,22 +212,26 @@ int broker_fetch_charge_stored(struct broker_fetch_partition *partition, struct 
     struct sti_storage_read *read = &f->read;
     size_t len = 0;
     int rc = STI_OK;
+
     for (uint32_t i = 0; i < read->slice_count; i++) {
         const struct sti_slice *slice = &read->slices[i];
         bool may_be_copy = slice->fd < 0 || slice->len <= STI_READ_COPY_MAX;
         len += slice->data != NULL && may_be_copy ? slice->len : 0;
     }
+
     f->storage_copied += len;
     if (f->is_remote) {
         len = f->remote.held;
     } else if (len == 0 || f->storage_copied <= FREE_BYTES || !f->has_files) {
         return STI_OK;
     }
+
     struct copy *copy = copy_new(f, len, 0, &rc, err);
     if (copy == NULL) {
         copy_take(NULL, read);
         return rc;
     }
+
     struct sti_slice *last = &read->slices[read->slice_count - 1]; /* it carries the whole charge */
     copy->stored = *last;
     last->owner = copy_slice(copy, 0).owner;
@@ -228,6 +244,7 @@ int broker_fetch_list_aborted(struct broker_fetch_partition *partition, struct b
     struct sti_storage_read *read = &partition->fetch->read;
     struct buffer found = {0};
     int rc;
+
     if (partition->fetch->is_remote) {
         found = partition->fetch->remote.aborted;
         rc = found.failed ? STI_E_NO_MEMORY : STI_OK;
@@ -237,6 +254,7 @@ int broker_fetch_list_aborted(struct broker_fetch_partition *partition, struct b
                  ? STI_E_WOULD_BLOCK
                  : rc;
     }
+
     if (rc == STI_OK && found.len > 0) {
         struct copy *copy = copy_new(partition->fetch, found.len, found.len, &rc, err);
         if (copy != NULL) {
@@ -244,6 +262,7 @@ int broker_fetch_list_aborted(struct broker_fetch_partition *partition, struct b
             partition->data->aborted = copy_slice(copy, found.len);
         }
     }
+
     free(found.data);
     for (uint32_t i = 0; rc != STI_OK && i < read->slice_count; i++) {
         sti_slice_release(&read->slices[i]);

@@ -44,6 +44,7 @@ static uint32_t keep_near(const struct broker_fetch *f, int32_t *nodes, uint32_t
             nodes[kept++] = nodes[i];
         }
     }
+
     catalog_unref(image);
     return kept;
 }
@@ -52,13 +53,16 @@ bool broker_fetch_redirect(struct broker_fetch_partition *partition)
 {
     struct broker_fetch *f = partition->fetch;
     int32_t nodes[CATALOG_REPLICATION_MAX];
+
     if (!f->broker->requests->conf->follower_reads) {
         return false;
     }
+
     uint32_t count = broker_serving_followers(partition->part, partition->data->offset, nodes);
     if (count == 0 || (count = keep_near(f, nodes, count)) == 0) {
         return false;
     }
+
     /* All consumers of a partition get the same follower, and share its cache. */
     partition->data->preferred_replica = nodes[(uint32_t)partition->part->index % count];
     partition->reader.redirected = f->respond_now = true;
@@ -83,6 +87,7 @@ void broker_fetch_refer_to_leader(struct broker_fetch_partition *partition)
                         "%s-%d: this follower cannot serve offset %lld: fetch from the leader",
                         partition->part->topic, partition->part->index, (long long)out->offset);
     }
+
     /* After the error alone, librdkafka stays at a follower as long as the leader is the same. */
     bool knows_leader = out->leader_epoch < 0 || out->leader_epoch == out->current_leader_epoch;
     out->preferred_replica =

@@ -100,10 +100,12 @@ static bool turn_yield(struct broker_list_offsets *o)
     if (o->turns == NULL || (!moves && sti_now_us(o->broker->host) < o->turn_ends_us)) {
         return false;
     }
+
     fair_queue_leave(o->turns, o->turn.client_key);
     if (moves) {
         o->turns = o->large ? &queues->large : &queues->reads;
     }
+
     fair_queue_enter_limited(o->turns, &o->turn, queues->cpu.per_client_max);
     return true;
 }
@@ -160,6 +162,7 @@ static int find_max_timestamp(struct broker_list_offsets *o, struct broker_log *
             return rc;
         }
     }
+
     sti_err_clear(err);
     o->timestamp_ms = low;
     return STI_OK;
@@ -169,12 +172,15 @@ static int find_max_timestamp(struct broker_list_offsets *o, struct broker_log *
 static void search_end(struct broker_list_offsets *o, int status, int64_t offset, int64_t found_ms)
 {
     struct sti_list_offsets_row *row = o->call->rows[o->next];
+
     row->status = status;
     row->offset = offset;
     row->found_ms = found_ms;
+
     if (has_epochs(row)) {
         row->leader_epoch = offset < 0 ? -1 : o->read.last_epoch;
     }
+
     broker_partition_unref(o->part);
     o->part = NULL;
 }
@@ -207,21 +213,25 @@ static void search_begin(struct broker_list_offsets *o, struct broker_partition 
     if (log == NULL) {
         return;
     }
+
     broker_partition_ref(part);
     o->part = part;
     o->searched = true;
     o->located = false;
     o->timestamp_ms = o->resume_offset >= 0 ? o->resume_ms : row->timestamp_ms;
+
     int rc = STI_OK;
     if (o->timestamp_ms < 0) {
         rc = find_max_timestamp(o, log, end, &row->err);
         o->timestamp_ms = MAX(o->timestamp_ms, broker_remote_max_timestamp(part));
     }
+
     broker_log_put(log);
     if (rc != STI_OK) {
         search_end(o, rc, -1, -1);
         return;
     }
+
     o->read = (struct sti_storage_read){.struct_size = sizeof o->read,
                                         .flags = STI_READ_MEMORY,
                                         .offset = MAX(o->resume_offset, 0),
@@ -236,8 +246,10 @@ static void search_read_done(struct sti_storage_read *op, int status, const stru
 {
     struct broker_list_offsets *o = STI_CONTAINER_OF(op, struct broker_list_offsets, read);
     const struct sti_host *host = o->broker->host;
+
     o->read_status = status;
     sti_err_clear(&o->read_err);
+
     if (status != STI_OK && err != NULL) {
         o->read_err = *err;
     }
@@ -252,6 +264,7 @@ static int search_remote(struct broker_list_offsets *o, int64_t local_start, str
 {
     struct broker_remote_read remote = {
         .client_key = o->turn.client_key, .searches = true, .timestamp_ms = o->timestamp_ms};
+
     o->located = false;
     int rc =
         broker_remote_find_time(o->part, o->turn.client_key, o->timestamp_ms, &o->read.offset, err);
@@ -268,10 +281,12 @@ static int search_locate(struct broker_list_offsets *o, struct sti_err *err)
     const struct sti_storage *vt = o->log->vt;
     int64_t offset = -1, found_ms;
     int rc = vt->offset_for_time(o->log->store, o->timestamp_ms, &offset, &found_ms, err);
+
     struct sti_storage_state state = broker_log_state(o->log);
     if (broker_has_remote(o->part) && state.log_start > o->read.offset) {
         return STI_E_OFFSET_OUT_OF_RANGE;
     }
+
     o->located = true;
     o->read.offset = MAX(o->read.offset, offset);
     return rc == STI_OK && o->read.offset >= o->read.end_offset ? STI_E_NOT_FOUND : rc;
@@ -284,16 +299,19 @@ static bool search_start_read(struct broker_list_offsets *o, int *status, struct
     const struct sti_storage *vt = o->log->vt;
     struct sti_storage_state state = broker_log_state(o->log);
     bool tiered = broker_has_remote(o->part);
+
     o->read.offset = MAX(o->read.offset, tiered ? broker_log_start(o->part) : state.log_start);
     if (o->read.offset < state.log_start &&
         (*status = search_remote(o, state.log_start, err)) != STI_E_END) {
         return true;
     }
+
     *status = o->located ? STI_OK : search_locate(o, err);
     if (*status == STI_E_NOT_FOUND) { /* consumers may not read any such record yet */
         *status = STI_OK;
         return true;
     }
+
     return *status != STI_OK || (*status = vt->read(o->log->store, &o->read)) != STI_OK;
 }
 
@@ -302,14 +320,17 @@ static bool search_read(struct broker_list_offsets *o)
 {
     struct sti_err err;
     int status;
+
     atomic_store(&o->read_step, 0);
     o->searched = false;
     o->read.slice_count = 0;
     o->read.bytes = 0;
+
     o->log = broker_log_get(o->part);
     if (o->log == NULL) {
         return true;
     }
+
     sti_err_clear(&err);
     if (search_start_read(o, &status, &err)) {
         search_read_done(&o->read, status, &err);
@@ -340,6 +361,7 @@ static int batch_find(const struct broker_list_offsets *o, bool markers, struct 
     struct sti_batch_iter iter = {.pos = NULL};
     struct sti_batch_header header;
     int rc = sti_batch_check(read->slices, read->slice_count, 0, read->bytes, &header, err);
+
     *next_offset = sti_batch_last_offset(&header) + 1;
     if (rc == STI_OK && (header.max_timestamp < timestamp_ms ||
                          (!markers && (header.attributes & STI_BATCH_CONTROL) != 0))) {
@@ -349,6 +371,7 @@ static int batch_find(const struct broker_list_offsets *o, bool markers, struct 
         rc = sti_batch_check(read->slices, read->slice_count, STI_CHECK_CRC, read->bytes, &header,
                              err);
     }
+
     if (rc == STI_OK && o->turns == &o->broker->fair_queues.large) {
         rc = sti_batch_iter_init_slices(&iter, read->slices, read->slice_count,
                                         STI_BATCH_INFLATED_MAX, err);
@@ -357,9 +380,11 @@ static int batch_find(const struct broker_list_offsets *o, bool markers, struct 
                                         err);
         rc = rc == STI_E_MESSAGE_TOO_LARGE ? FOUND_LARGE : rc;
     }
+
     while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, record, err)) == STI_OK &&
            (record->offset < read->offset || record->timestamp < timestamp_ms)) {
     }
+
     sti_batch_iter_fini(&iter);
     return rc >= STI_OK || rc == STI_E_END || rc == STI_E_NO_MEMORY ? rc : STI_E_DATA_LOSS;
 }
@@ -379,19 +404,24 @@ static void search_batch(struct broker_list_offsets *o)
     struct sti_record record = {.offset = -1};
     struct sti_err cause;
     int64_t next = 0;
+
     o->searched = true;
     o->large = false;
+
     if (o->log == NULL) { /* the log was closed between two reads */
         partition_not_open(o->part, row);
         search_end(o, row->status, -1, -1);
         return;
     }
+
     bool skipped = o->read_status != STI_OK && search_skip_deleted(o);
     broker_log_put(o->log);
     o->log = NULL;
+
     if (skipped || o->read_status == STI_E_WOULD_BLOCK) {
         return;
     }
+
     if (o->read_status != STI_OK) {
         row->err = o->read_err;
         if (row->err.msg[0] == '\0') {
@@ -401,11 +431,14 @@ static void search_batch(struct broker_list_offsets *o)
         search_end(o, o->read_status, -1, -1);
         return;
     }
+
     int rc = o->read.bytes == 0 ? STI_E_END
                                 : batch_find(o, row->timestamp_ms < 0, &record, &next, &cause);
+
     for (uint32_t i = 0; i < o->read.slice_count; i++) {
         sti_slice_release(&o->slices[i]);
     }
+
     if (rc == FOUND_LARGE) {
         o->large = true;
     } else if (rc == STI_OK) {
@@ -453,8 +486,10 @@ static struct broker_partition *authorized_partition(struct broker_list_offsets 
 {
     struct broker_partition *part = NULL;
     int64_t before = row->offset;
+
     fetch_result_clear(row);
     row->offset = o->deletes ? before : -1; /* for a deletion the offset is an input */
+
     /* A wait repeats this function, but not the check. */
     const struct sti_request *request =
         o->authorized <= o->next ? o->call->request : &broker_internal_request;
@@ -465,6 +500,7 @@ static struct broker_partition *authorized_partition(struct broker_list_offsets 
     row->status = broker_authorize_partition(o->broker, request, operation, action, &topic,
                                              row->topic_id, name, &row->err);
     o->authorized = MAX(o->authorized, o->next + 1);
+
     if (row->status == STI_OK && o->deletes) {
         row->status = broker_topic_check_not_reserved(topic, &row->err);
     }
@@ -472,11 +508,13 @@ static struct broker_partition *authorized_partition(struct broker_list_offsets 
         row->status =
             broker_lookup(o->broker, topic, row->topic_id, row->partition, &part, &row->err);
     }
+
     if (row->status == STI_E_NOT_LEADER) {
         int32_t leader;
         row->status = broker_not_leader_error(o->broker, topic, row->partition, &leader,
                                               &row->leader_epoch, &row->err);
     }
+
     return part;
 }
 
@@ -507,6 +545,7 @@ static void partition_read_epoch(struct broker_partition *part, struct sti_list_
     if (log == NULL) {
         return;
     }
+
     if (row->timestamp_ms == STI_OFFSET_EPOCH_END) {
         row->status = broker_epochs_find_end(part, log, row->ended_epoch, &row->offset,
                                              &row->leader_epoch, &row->err);
@@ -526,13 +565,16 @@ static int deletion_charge(struct broker_list_offsets *o, struct sti_list_offset
     const struct sti_request *request = o->call->request;
     struct quota_refusal refusal;
     uint64_t now_us = sti_now_us(o->broker->host);
+
     if (request == &broker_internal_request || !quota_active(quota, QUOTA_PRODUCE_BYTES)) {
         return STI_OK;
     }
+
     if (quota_is_overdrawn(quota, request, QUOTA_PRODUCE_BYTES, now_us, &refusal)) {
         row->retry_after_ms = refusal.retry_after_ms - QUOTA_GRACE_MS;
         return broker_quota_refused(request, &refusal, &row->err);
     }
+
     quota_charge(quota, request, QUOTA_PRODUCE_BYTES, DELETION_BYTES, now_us);
     return STI_OK;
 }
@@ -542,17 +584,21 @@ static void partition_process(struct broker_list_offsets *o, struct broker_parti
                               struct sti_list_offsets_row *row)
 {
     struct broker_partition_snapshot snapshot;
+
     row->status = broker_partition_check_serving(part, has_epochs(row) ? row->known_epoch : -1,
                                                  &snapshot, &row->err);
     row->leader_epoch = snapshot.leader_epoch;
+
     if (row->status != STI_OK) {
         return;
     }
+
     int64_t end = partition_end(o, part, row);
     if (end < 0 && snapshot.isr_count <= 1 &&
         (row->status = broker_stable_check(part, &row->err)) != STI_OK) {
         return;
     }
+
     if (snapshot.readable && needs_watermark(o, row) && (!snapshot.high_known || end < 0)) {
         row->status =
             sti_err_set(&row->err, STI_E_UNAVAILABLE,
@@ -594,16 +640,21 @@ static void deletion_done(struct broker_deletion *deletion, int status, const st
     struct broker_list_offsets *o =
         STI_CONTAINER_OF(deletion, struct broker_list_offsets, deletion);
     struct sti_list_offsets_row *row = o->call->rows[o->next];
+
     row->status = status;
     row->offset = deletion->offset;
+
     if (status != STI_OK) {
         row->err = *err;
     }
+
     o->part = NULL;
     turn_leave(o->turns, o->turn.client_key);
+
     if (status == STI_E_NOT_ENOUGH_REPLICAS && broker_await_pause(&o->await)) {
         return;
     }
+
     /* Each row has the full time. */
     broker_await_init(&o->await, o->broker, o->call->request, o->await.resume);
     o->deleted = true;
@@ -616,6 +667,7 @@ static bool partition_begin(struct broker_list_offsets *o, struct sti_list_offse
     struct fair_queue *turns = o->turns;
     uint64_t owner = o->turn.client_key;
     struct broker_partition *part = authorized_partition(o, row);
+
     bool waits = part != NULL && broker_await_partition(&o->await, part, needs_watermark(o, row));
     if (part != NULL && !waits && partition_end(o, part, row) < 0 &&
         broker_partition_snapshot(part).readable && broker_stable_check(part, NULL) == STI_OK) {
@@ -627,6 +679,7 @@ static bool partition_begin(struct broker_list_offsets *o, struct sti_list_offse
     if (part != NULL) {
         broker_partition_unref(part);
     }
+
     if (waits) {
         turn_leave(turns, owner);
     }
@@ -649,6 +702,7 @@ static bool partition_continue(struct broker_list_offsets *o)
     } else if (o->part == NULL && !o->deleted && !partition_begin(o, row)) {
         return false;
     }
+
     o->deleted = false;
     if (o->deletes && o->part != NULL) {
         o->deletion = (struct broker_deletion){
@@ -656,10 +710,12 @@ static bool partition_continue(struct broker_list_offsets *o)
         broker_records_delete(o->part, &o->deletion);
         return false;
     }
+
     while (o->part != NULL && search_continues(o, row)) {
         if (turn_yield(o) || !search_read(o)) {
             return false;
         }
+
         search_batch(o);
         if (o->part != NULL && o->read_status == STI_E_WOULD_BLOCK) {
             search_defer(o, row);
@@ -669,11 +725,13 @@ static bool partition_continue(struct broker_list_offsets *o)
             broker_await_init(&o->await, o->broker, o->call->request, o->await.resume);
         }
     }
+
     if (is_unfinished(o, row)) {
         o->unfinished = o->deletes;
     } else if (row->status != STI_OK) {
         row->offset = -1;
     }
+
     if (row->status == STI_E_UNAVAILABLE) {
         row->retry_after_ms = BROKER_RETRY_AFTER_MS;
     }
@@ -690,6 +748,7 @@ static void fail_remaining_partitions(struct broker_list_offsets *o, int status)
         if (o->next < o->visited && !o->in_partition && (o->deletes || !is_unfinished(o, row))) {
             continue; /* the row has its result, or says how far it has come */
         }
+
         o->in_partition = false;
         fetch_result_clear(row);
         row->status =
@@ -704,14 +763,17 @@ static bool repeat_unfinished(struct broker_list_offsets *o)
     struct fair_queue *turns = o->turns;
     uint64_t owner = o->turn.client_key;
     bool unfinished = o->unfinished;
+
     o->unfinished = false;
     o->next = 0;
     o->await.due_us = o->wait_due_us;
     o->await.pause_us = WAIT_PAUSE_US;
+
     if (unfinished && broker_await_pause(&o->await)) {
         turn_leave(turns, owner);
         return true;
     }
+
     for (uint32_t i = 0; i < o->call->row_count; i++) {
         o->call->rows[i]->offset =
             is_unfinished(o, o->call->rows[i]) ? -1 : o->call->rows[i]->offset;
@@ -725,12 +787,15 @@ static bool repeat_loading(struct broker_list_offsets *o)
 {
     struct fair_queue *turns = o->turns;
     uint64_t owner = o->turn.client_key;
+
     if (o->loading == 0) {
         return false;
     }
+
     o->loading = o->next = 0;
     bool waits = broker_await_pause(&o->await);
     turn_leave(turns, owner);
+
     if (!waits) {
         o->is_last_pass = true;
         turn_enter(o);
@@ -741,6 +806,7 @@ static bool repeat_loading(struct broker_list_offsets *o)
 static void offsets_continue(struct broker_list_offsets *o)
 {
     struct sti_list_offsets *call = o->call;
+
     o->turn_ends_us = sti_now_us(o->broker->host) + FAIR_SLICE_US;
     for (; o->next < call->row_count && o->loading < LOADING_PARTITIONS_MAX; o->next++) {
         const struct sti_list_offsets_row *row = call->rows[o->next];
@@ -748,6 +814,7 @@ static void offsets_continue(struct broker_list_offsets *o)
         if (repeats && !o->in_partition && !is_unfinished(o, row)) {
             continue;
         }
+
         int rc = o->part == NULL && !o->deleted
                      ? broker_request_check_alive(o->broker, call->request)
                      : STI_OK;
@@ -755,20 +822,25 @@ static void offsets_continue(struct broker_list_offsets *o)
             fail_remaining_partitions(o, rc);
             break;
         }
+
         if (!o->in_partition) {
             o->resume_offset = repeats ? row->offset : -1;
             o->resume_ms = repeats ? row->found_ms : -1;
         }
+
         o->in_partition = true;
         if ((o->part == NULL && turn_yield(o)) || !partition_continue(o)) {
             return;
         }
+
         o->in_partition = false;
         o->visited = MAX(o->visited, o->next + 1);
     }
+
     if (o->deletes ? repeat_unfinished(o) : repeat_loading(o)) {
         return;
     }
+
     turn_leave(o->turns, o->turn.client_key);
     free(o);
     call->done(call);
@@ -779,6 +851,7 @@ static void offsets_run(struct sti_task *task)
     struct broker_list_offsets *o = STI_CONTAINER_OF(task, struct broker_list_offsets, turn.task);
     struct broker *broker = o->broker;
     struct quota_timer timer;
+
     quota_timer_start(&timer, &broker->limits->quota, o->call->request);
     sti_work_begin(broker->pending); /* the timer stops after the response */
     offsets_continue(o);
@@ -799,6 +872,7 @@ static struct fair_queue *turns_of(struct broker *broker, const struct sti_list_
     if (deletes) {
         return &broker->fair_queues.syncs;
     }
+
     bool slow = call->row_count > BROKER_QUICK_PARTITIONS_MAX;
     for (uint32_t i = 0; i < call->row_count && !slow; i++) {
         slow = is_search(call->rows[i]) || reads_headers(call->rows[i]);
@@ -828,6 +902,7 @@ static int offsets_start(struct broker *broker, struct sti_list_offsets *call,
     if (o == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "list offsets: out of memory");
     }
+
     o->turn.task.run = offsets_run;
     o->turn.client_key = client_key_of(call->request);
     o->broker = broker;
@@ -847,15 +922,18 @@ static int offsets_call(struct broker *broker, struct sti_list_offsets *call,
 {
     uint32_t retry_after_ms;
     struct sti_err own;
+
     if (err == NULL) {
         err = &own;
     }
+
     int rc =
         broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_E_THROTTLED && !sti_request_delays(call->request)) {
         offsets_throttle(call, err, retry_after_ms);
         return STI_OK;
     }
+
     if (rc != STI_OK) {
         return rc;
     }

@@ -83,6 +83,7 @@ static void list_nodes(struct metadata_call *m, struct sti_topology_node *nodes)
             if (!node->fenced) {
                 m->listed[m->listed_count++] = node->id;
             }
+
             nodes[m->cluster.node_count++] =
                 (struct sti_topology_node){.struct_size = sizeof *nodes,
                                            .node_id = node->id,
@@ -119,18 +120,22 @@ static int show_cluster(struct metadata_call *m)
     struct sti_topology *call = m->call;
     const struct sti_host *host = m->broker->host;
     char cluster_id[STI_CLUSTER_ID_LEN + 1] = "";
+
     if (m->listed_count == 0) {
         return sti_err_set(&call->err, STI_E_UNAVAILABLE, "no node can serve clients now");
     }
+
     host->cluster_id(host->ctx, cluster_id);
     struct sti_topology_cluster cluster = m->cluster;
     cluster.struct_size = sizeof cluster;
     cluster.cluster_id = cluster_id;
     cluster.controller = listed_controller(m);
+
     if (call->cluster_operations != 0 &&
         broker_is_authorized(m->broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER, "")) {
         cluster.operations = permitted(m, call->cluster_operations, STI_RESOURCE_CLUSTER, "");
     }
+
     return call->begin(call, &cluster)
                ? STI_OK
                : sti_err_set(&call->err, STI_E_RESOURCE_EXHAUSTED, "the response is too large");
@@ -146,6 +151,7 @@ static int begin(struct metadata_call *m)
     const struct sti_topology_node **node_partitions = calloc(node_count + 1, sizeof(void *));
     const struct sti_topology_disk **disk_partitions = calloc(disk_count + 1u, sizeof(void *));
     int rc;
+
     m->listed = calloc(node_count + 1, sizeof *m->listed);
     if (nodes == NULL || disks == NULL || node_partitions == NULL || disk_partitions == NULL ||
         m->listed == NULL) {
@@ -155,15 +161,18 @@ static int begin(struct metadata_call *m)
         for (uint32_t i = 0; i < m->cluster.node_count; i++) {
             node_partitions[i] = &nodes[i];
         }
+
         for (uint32_t i = 0; i < disk_count; i++) {
             disks[i] = disk_of(m->disks->disks[i]);
             disk_partitions[i] = &disks[i];
         }
+
         m->cluster.nodes = node_partitions;
         m->cluster.disks = disk_partitions;
         m->cluster.disk_count = disk_count;
         rc = show_cluster(m);
     }
+
     free((void *)disk_partitions);
     free((void *)node_partitions);
     free(disks);
@@ -179,9 +188,11 @@ static void describe_replica(const struct metadata_call *m, const struct catalog
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct broker_partition *part;
+
     if (broker_lookup(m->broker, topic->name, topic->id, out->partition, &part, NULL) != STI_OK) {
         return;
     }
+
     struct broker_log *log = broker_log_get(part);
     if (log != NULL) {
         state = broker_log_state(log);
@@ -192,6 +203,7 @@ static void describe_replica(const struct metadata_call *m, const struct catalog
         out->bytes = state.bytes;
         broker_log_put(log);
     }
+
     broker_partition_unref(part);
 }
 
@@ -200,6 +212,7 @@ static void show_partition(const struct metadata_call *m, const struct catalog_t
 {
     const struct catalog_partition *p = &topic->partitions[index];
     uint32_t staying = catalog_replica_mask(catalog_final_replica_count(p));
+
     struct sti_topology_partition out = {.struct_size = sizeof out,
                                          .partition = index,
                                          .leader = is_listed(m, p->leader) ? p->leader : -1,
@@ -217,6 +230,7 @@ static void show_partition(const struct metadata_call *m, const struct catalog_t
     for (uint32_t i = 0; i < p->replica_count; i++) {
         out.offline |= is_listed(m, p->replicas[i]) ? 0 : 1u << i;
     }
+
     if (has_flag(m, STI_TOPOLOGY_STORAGE)) {
         describe_replica(m, topic, &out);
     }
@@ -230,8 +244,10 @@ static void show_topic(const struct metadata_call *m, const struct catalog_topic
         .name = topic->name,
         .partition_count = (uint32_t)topic->partition_count,
         .operations = permitted(m, m->call->topic_operations, STI_RESOURCE_TOPIC, topic->name)};
+
     memcpy(out.topic_id, topic->id, sizeof out.topic_id);
     m->call->topic(m->call, &out);
+
     for (int32_t i = 0; i < topic->partition_count; i++) {
         show_partition(m, topic, i);
     }
@@ -245,6 +261,7 @@ static bool is_first(struct metadata_call *m, uint32_t index)
     uint64_t hash = names != NULL ? siphash_slot(0, names[index], strlen(names[index]))
                                   : siphash_slot(0, ids[index], 16);
     size_t at = hash % m->slot_count;
+
     for (; m->slots[at] != 0; at = (at + 1) % m->slot_count) {
         uint32_t other = m->slots[at] - 1;
         if (names != NULL ? strcmp(names[other], names[index]) == 0
@@ -252,6 +269,7 @@ static bool is_first(struct metadata_call *m, uint32_t index)
             return other == index;
         }
     }
+
     m->slots[at] = index + 1;
     return true;
 }
@@ -292,22 +310,26 @@ static void show_named(struct metadata_call *m, uint32_t index)
     const char *given = call->names == NULL ? NULL : call->names[index];
     const char *name = topic == NULL ? given : topic->name;
     struct sti_topology_topic out = {.struct_size = sizeof out, .name = given};
+
     if (name == NULL) {
         out.status = STI_E_UNKNOWN_TOPIC;
     } else if (!has_flag(m, STI_TOPOLOGY_OPERATOR)) {
         out.status = broker_authorize_action(m->broker, call->request, STI_OP_DESCRIBE,
                                              STI_RESOURCE_TOPIC, name, NULL, NULL);
     }
+
     if (out.status == STI_OK && topic != NULL) {
         show_topic(m, topic);
         return;
     }
+
     if (given == NULL) {
         memcpy(out.topic_id, call->ids[index], sizeof out.topic_id);
     } else if (out.status == STI_OK) {
         out.status = missing_status(m, given);
         out.operations = permitted(m, call->topic_operations, STI_RESOURCE_TOPIC, given);
     }
+
     call->topic(call, &out);
 }
 
@@ -326,8 +348,10 @@ static bool step_all(struct metadata_call *m)
     if (topic == NULL) {
         return false;
     }
+
     uint32_t *slot = &m->slots[m->next / SLOT_BITS], bit = 1u << m->next % SLOT_BITS;
     m->next++;
+
     if (m->begun && (*slot & bit) != 0) {
         show_topic(m, topic);
     } else if (!m->begun && may_describe(m, topic)) {
@@ -335,6 +359,7 @@ static bool step_all(struct metadata_call *m)
         m->cluster.topic_count++;
         m->cluster.partition_count += (uint64_t)topic->partition_count;
     }
+
     return true;
 }
 
@@ -347,10 +372,12 @@ static bool step(struct metadata_call *m)
     if (m->next == m->call->count) {
         return false;
     }
+
     uint32_t index = m->next++;
     if (!is_first(m, index)) {
         return true;
     }
+
     if (m->begun) {
         show_named(m, index);
     } else {
@@ -361,6 +388,7 @@ static bool step(struct metadata_call *m)
             m->cluster.partition_count += (uint64_t)topic->partition_count;
         }
     }
+
     return true;
 }
 
@@ -372,6 +400,7 @@ static int admit(struct metadata_call *m)
     uint32_t retry_after_ms;
     int rc = broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms,
                                   &call->err);
+
     return rc == STI_OK && has_flag(m, STI_TOPOLOGY_ALL) && !has_flag(m, STI_TOPOLOGY_OPERATOR)
                ? broker_audit_unrestricted(broker, call->request, "list", STI_RESOURCE_TOPIC,
                                            &call->err)
@@ -390,14 +419,17 @@ static bool advance(struct metadata_call *m)
 {
     struct sti_topology *call = m->call;
     uint64_t ends_us = sti_now_us(m->broker->host) + FAIR_SLICE_US;
+
     int rc = broker_request_check_alive(m->broker, call->request);
     if (rc != STI_OK) {
         (void)sti_err_set(&call->err, rc, "metadata: %s", sti_status_text(rc));
     }
+
     while (rc == STI_OK) {
         if (!m->in_turn && is_large(m)) {
             return false;
         }
+
         if (step(m)) {
             if (m->in_turn && sti_now_us(m->broker->host) >= ends_us) {
                 return false;
@@ -412,6 +444,7 @@ static bool advance(struct metadata_call *m)
             m->cursor = (struct catalog_cursor){0};
         }
     }
+
     call->status = rc;
     return true;
 }
@@ -424,6 +457,7 @@ static void run(struct sti_task *task)
     uint64_t owner = m->turn.client_key;
     bool had_turn = m->in_turn;
     struct quota_timer timer;
+
     quota_timer_start(&timer, &broker->limits->quota, had_turn ? call->request : NULL);
     if (advance(m)) {
         catalog_unref(m->image);
@@ -435,6 +469,7 @@ static void run(struct sti_task *task)
         sti_work_begin(broker->pending);
         fair_queue_enter(&broker->fair_queues.cpu, &m->turn);
     }
+
     if (had_turn) {
         quota_timer_stop(&timer);
         fair_queue_leave(&broker->fair_queues.cpu, owner);
@@ -457,10 +492,12 @@ int broker_metadata(void *self, struct sti_topology *call, struct sti_err *err)
 {
     struct broker *broker = self;
     bool all = (call->flags & STI_TOPOLOGY_ALL) != 0;
+
     int rc = check_access(broker, call, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     size_t slot_count = all ? image->topic_count / SLOT_BITS + 1u : 2 * (size_t)call->count;
     struct metadata_call *m = calloc(1, sizeof *m + slot_count * sizeof m->slots[0]);
@@ -468,6 +505,7 @@ int broker_metadata(void *self, struct sti_topology *call, struct sti_err *err)
         catalog_unref(image);
         return sti_err_set(err, STI_E_NO_MEMORY, "metadata: out of memory");
     }
+
     m->turn.task.run = run;
     m->turn.client_key = client_key_of(call->request);
     m->broker = broker;

@@ -12,11 +12,13 @@ int64_t broker_offset_header_parse(const struct sti_record *record)
     const char *name;
     uint32_t name_len;
     int64_t len, offset = -1;
+
     while (sti_record_header_next(&pos, end, &name, &name_len, &value, &len) == STI_OK) {
         if (name_len != strlen(STI_EXPECTED_OFFSET_HEADER) ||
             memcmp(name, STI_EXPECTED_OFFSET_HEADER, name_len) != 0) {
             continue;
         }
+
         char text[sizeof "9223372036854775807"] = "";
         if (len > 0 && len < (int64_t)sizeof text) {
             memcpy(text, value, (size_t)len);
@@ -25,5 +27,6 @@ int64_t broker_offset_header_parse(const struct sti_record *record)
             offset = -1;
         }
     }
+
     return offset;
 }

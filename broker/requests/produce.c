@@ -50,16 +50,19 @@ static void produce_partition_finished(struct broker_produce *p)
 {
     struct broker *broker = p->broker;
     const struct sti_host *host = broker->host;
+
     if (atomic_fetch_sub_explicit(&p->pending, 1, memory_order_acq_rel) != 1) {
         return;
     }
     if (p->timer_armed && broker_timeout_cancel(&broker->timeouts, &p->timeout)) {
         produce_unref(p);
     }
+
     uint64_t now = sti_now_us(host);
     sti_histogram_record(broker->metrics.produce_us, now - p->started_us);
     broker_timings_produced(p, now);
     struct sti_produce *call = p->call;
+
     /* Release the budget first, because the broker may be freed after its last response. */
     broker_admission_leave(broker, &p->reservation);
     call->done(call);
@@ -80,16 +83,19 @@ static void partition_done(struct broker_batch *batch, int status, const struct 
     } else {
         broker_metrics_failed(p->broker, BROKER_CALL_PRODUCE, status);
         broker_refusal_note(p->broker, batch->request, out);
+
         if (err != NULL && err->msg[0] != '\0') {
             out->err = *err;
         } else {
             sti_err_set(&out->err, status, "%.80s-%d: %s", out->topic, out->partition,
                         sti_status_text(status));
         }
+
         if (status == STI_E_UNAVAILABLE || status == STI_E_CONCURRENT_TRANSACTIONS) {
             out->retry_after_ms = BROKER_RETRY_AFTER_MS;
         }
     }
+
     produce_partition_finished(p);
 }
 
@@ -110,6 +116,7 @@ static void on_timeout(struct broker_timeout *timeout)
         struct broker_batch *batch = &p->partitions[i].batch;
         struct sti_err err;
         struct broker_partition *part = batch->part;
+
         /* `call` is valid only while a partition has no result: check the partition first. */
         if (part != NULL && broker_batch_cancel(part, batch)) {
             sti_err_set(&err, STI_E_TIMED_OUT,
@@ -119,6 +126,7 @@ static void on_timeout(struct broker_timeout *timeout)
             partition_done(batch, STI_E_TIMED_OUT, &err);
         }
     }
+
     produce_unref(p);
 }
 
@@ -137,6 +145,7 @@ static void fetch_result_clear(struct sti_produce_row *row)
     row->retry_after_ms = 0;
     row->bytes_needed = 0;
     sti_err_clear(&row->err);
+
     if (broker_produce_has_conditions(row)) {
         row->log_end = -1;
         row->refused_record = -1;
@@ -151,6 +160,7 @@ static int batch_submit(struct broker_produce *p, struct broker_batch *batch, bo
     const struct sti_produce_row *in = batch->data;
     const char *topic = in->topic;
     char name[STI_TOPIC_NAME_MAX + 1];
+
     int rc = broker_authorize_partition(broker, call->request, STI_OP_WRITE, NULL, &topic,
                                         in->topic_id, name, err);
     if (rc == STI_OK) {
@@ -164,23 +174,27 @@ static int batch_submit(struct broker_produce *p, struct broker_batch *batch, bo
         return broker_not_leader_error(broker, topic, in->partition, &batch->data->leader_hint,
                                        &batch->data->leader_epoch, err);
     }
+
     if (rc == STI_OK) {
         rc = broker_topic_check_not_reserved(topic, err);
     }
     if (rc == STI_OK) {
         rc = broker_produce_check_batch(p, batch, queued, err);
     }
+
     if (rc == STI_OK) {
         rc = broker_disk_admit(broker_partition_disk(batch->part), batch->header.total_len,
                                &batch->data->retry_after_ms, err);
         if (rc != STI_OK) {
             (void)sti_err_wrap(err, rc, "%.80s-%d", topic, in->partition);
         }
+
         batch->data->bytes_needed = rc == STI_E_DISK_FULL ? batch->header.total_len : 0;
         if (rc == STI_E_DISK_FULL) {
             broker_replica_report_disk_full(batch->part);
         }
     }
+
     if (rc == STI_OK) {
         broker_batch_set_payload(batch, in->slices, in->slice_count);
         /* The append of a batch without records also writes a checkpoint. */
@@ -188,6 +202,7 @@ static int batch_submit(struct broker_produce *p, struct broker_batch *batch, bo
         rc = broker_log_append(batch->part, batch,
                                may_inline ? BROKER_APPEND_INLINE : BROKER_APPEND_NEW, err);
     }
+
     return rc;
 }
 
@@ -201,6 +216,7 @@ static int check_queue_time(const struct broker_produce *p, const struct sti_pro
     if (!sti_request_delays(p->call->request) || sti_now_us(p->broker->host) < limit_us) {
         return STI_OK;
     }
+
     return sti_err_set(err, STI_E_TIMED_OUT,
                        "%.60s-%d: the batch has waited too long for its check "
                        "(broker.produce_timeout_ms = %lld); send it again",
@@ -219,6 +235,7 @@ static int check_continues(const struct broker_produce *p, struct sti_produce_ro
     if (rc == STI_OK) {
         rc = check_queue_time(p, row, err);
     }
+
     if (rc == STI_OK && p->inflated >= (uint64_t)max) {
         char owner[CLIENT_NAME_SIZE];
         client_name_of(p->call->request, owner);
@@ -229,6 +246,7 @@ static int check_continues(const struct broker_produce *p, struct sti_produce_ro
                          "(broker.inflate_bytes_max = %lld); send the batch again",
                          row->topic, row->partition, owner, max);
     }
+
     return rc;
 }
 
@@ -264,6 +282,7 @@ static void produce_pause(struct broker_produce *p)
     struct broker_batch *batch = &p->partitions[p->next_partition].batch;
     uint32_t asked_ms = batch->data->retry_after_ms;
     uint64_t pause_ms = asked_ms == 0 ? PAUSE_MAX_MS : MIN(asked_ms, PAUSE_MAX_MS);
+
     p->inflated = 0;
     batch->data->retry_after_ms = 0;
     p->pause.task.run = pause_ended;
@@ -287,21 +306,26 @@ static enum next_step partition_submit(struct broker_produce *p, bool queued)
 {
     struct broker_batch *batch = &p->partitions[p->next_partition].batch;
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = queued ? check_continues(p, batch->data, &err) : STI_OK;
     if (rc == STI_OK) {
         rc = batch_submit(p, batch, queued, &err);
     }
+
     if (rc == BROKER_FOUND_LARGE || rc == BROKER_NEEDS_FAIR_QUEUE) {
         p->large = rc == BROKER_FOUND_LARGE;
         return partition_repeat(batch, STEP_TURN);
     }
+
     if ((rc == STI_E_THROTTLED && may_pause(p)) ||
         (rc == BROKER_VALIDATOR_WAITS && awaits_validator(p, batch->data))) {
         return partition_repeat(batch, STEP_PAUSE);
     }
+
     p->next_partition++;
     p->large = false;
+
     if (rc != STI_OK) {
         partition_done(batch, rc == BROKER_VALIDATOR_WAITS ? STI_E_UNAVAILABLE : rc, &err);
     }
@@ -337,13 +361,16 @@ static void on_turn(struct sti_task *task)
     uint64_t ends_us = sti_now_us(p->broker->host) + FAIR_SLICE_US;
     enum next_step step;
     struct quota_timer timer;
+
     quota_timer_start(&timer, &p->broker->limits->quota, p->call->request);
     do {
         step = partition_submit(p, true);
     } while (step == STEP_CONTINUE && p->next_partition < p->partition_count &&
              broker_produce_fair_queue(p) == turns && sti_now_us(p->broker->host) < ends_us);
+
     quota_timer_stop(&timer);
     fair_queue_leave(turns, p->fair_task.client_key);
+
     if (p->next_partition < p->partition_count) {
         produce_defer(p, step);
     } else {
@@ -361,12 +388,14 @@ static struct broker_produce *produce_new(struct broker *broker, struct sti_prod
     for (uint32_t i = 0; i < call->row_count; i++) {
         slices += call->rows[i]->slice_count + 1u;
     }
+
     size_t partitions_len = call->row_count * sizeof(struct broker_produce_partition);
     struct broker_produce *p =
         calloc(1, sizeof *p + partitions_len + slices * sizeof(struct sti_slice));
     if (p == NULL) {
         return NULL;
     }
+
     p->broker = broker;
     p->call = call;
     p->partition_count = call->row_count;
@@ -375,6 +404,7 @@ static struct broker_produce *produce_new(struct broker *broker, struct sti_prod
     p->timeout.expire = on_timeout;
     p->started_us = now_us;
     p->slices = (struct sti_slice *)(void *)((char *)p->partitions + partitions_len);
+
     uint32_t first = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct broker_produce_partition *partition = &p->partitions[i];
@@ -390,6 +420,7 @@ static struct broker_produce *produce_new(struct broker *broker, struct sti_prod
                                                  .slices = p->slices + first};
         first += call->rows[i]->slice_count + 1u;
     }
+
     return p;
 }
 
@@ -419,8 +450,10 @@ static int produce_admit(struct broker *broker, const struct sti_produce *call, 
     struct quota_refusal refusal;
     uint64_t cost = sti_produce_cost(call);
     int rc = broker_budget_enter(&limits->produce_budget, call->request, cost, reservation, err);
+
     *bytes = cost - (uint64_t)call->row_count * STI_PRODUCE_ROW_COST;
     *retry_after_ms = BROKER_RETRY_AFTER_MS;
+
     if (rc == STI_OK && quota_active(&limits->quota, QUOTA_PRODUCE_BYTES) &&
         !quota_take(&limits->quota, call->request, QUOTA_PRODUCE_BYTES, *bytes, now_us, &refusal)) {
         broker_admission_leave(broker, reservation);
@@ -450,9 +483,11 @@ int broker_produce(void *self, struct sti_produce *call, struct sti_err *err)
     uint64_t bytes = 0;
     struct broker_reservation reservation;
     struct sti_err own;
+
     if (err == NULL) {
         err = &own;
     }
+
     int rc = produce_check(call, err);
     if (rc == STI_OK) {
         rc = broker_request_enter(broker, call->request, now, &retry_after_ms, err);
@@ -462,43 +497,54 @@ int broker_produce(void *self, struct sti_produce *call, struct sti_err *err)
                                      STI_RESOURCE_TRANSACTIONAL_ID, call->transaction->id, NULL,
                                      err);
     }
+
     if (rc == STI_OK) {
         sti_metric_add(broker->metrics.produce_requests, 1);
         rc = produce_admit(broker, call, now, &reservation, &bytes, &retry_after_ms, err);
     }
+
     if (rc == STI_E_THROTTLED && sti_request_delays(call->request)) {
         return rc;
     }
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         fetch_result_clear(call->rows[i]);
     }
+
     if (rc == STI_E_THROTTLED) {
         produce_throttle(broker, call, err, retry_after_ms);
         return STI_OK;
     }
+
     if (rc != STI_OK) {
         for (uint32_t i = 0; i < call->row_count; i++) {
             broker_refusal_note(broker, call->request, call->rows[i]);
         }
         return rc;
     }
+
     struct broker_produce *p = produce_new(broker, call, now);
     if (p == NULL) {
         broker_admission_leave(broker, &reservation);
         return sti_err_set(err, STI_E_NO_MEMORY, "produce: out of memory");
     }
+
     p->reservation = reservation;
     p->bytes = bytes;
+
     if (call->timeout_ms == 0) {
         call->timeout_ms = (uint32_t)broker->requests->conf->produce_timeout_ms;
     }
+
     p->may_inline = p->partition_count <= BROKER_INLINE_PARTITIONS &&
                     p->bytes <= (uint64_t)broker->partitions->conf->inline_append_bytes_max;
     p->fair_task.task.run = on_turn;
     p->fair_task.client_key = p->reservation.client_key;
+
     if (broker_produce_enqueue(p)) {
         return STI_OK;
     }
+
     while (p->next_partition < p->partition_count) {
         enum next_step step = partition_submit(p, false);
         if (step != STEP_CONTINUE) {
@@ -507,6 +553,7 @@ int broker_produce(void *self, struct sti_produce *call, struct sti_err *err)
             return STI_OK;
         }
     }
+
     produce_submitted(p);
     return STI_OK;
 }

@@ -60,6 +60,7 @@ static int size_check(const struct broker_batch *batch, uint64_t len, struct sti
                            part->topic, part->index, (unsigned long long)len,
                            (unsigned long long)max);
     }
+
     uint64_t replicable = broker_replicable_bytes_max(part->broker);
     if (len > replicable) {
         sti_metric_add(part->broker->metrics.refused_message_bytes, 1);
@@ -69,6 +70,7 @@ static int size_check(const struct broker_batch *batch, uint64_t len, struct sti
                            part->topic, part->index, (unsigned long long)len,
                            (unsigned long long)replicable);
     }
+
     return STI_OK;
 }
 
@@ -185,6 +187,7 @@ __attribute__((noinline)) static void keys_check(struct broker_batch *batch,
                                                  struct sti_batch_iter records)
 {
     struct sti_record record;
+
     for (int32_t i = 0; sti_batch_iter_next(&records, &record, NULL) == STI_OK; i++) {
         if (record.key == NULL) {
             broker_batch_refuse(batch, i, "it has no key, which cleanup.policy=compact needs");
@@ -198,6 +201,7 @@ __attribute__((noinline)) static void condition_read(struct broker_batch *batch,
                                                      struct sti_batch_iter records)
 {
     struct sti_record record;
+
     batch->conditional = true;
     for (int32_t i = 0; !batch->refused && sti_batch_iter_next(&records, &record, NULL) == STI_OK;
          i++) {
@@ -270,16 +274,19 @@ int broker_produce_check_batch(struct broker_produce *p, struct broker_batch *ba
     const struct sti_produce_row *row = batch->data;
     struct sti_batch_iter records = {0};
     uint64_t len = sti_slices_len(row->slices, row->slice_count);
+
     batch->conditional = (row->flags & STI_PRODUCE_CONDITIONAL) != 0;
     batch->mirrored = (row->flags & STI_PRODUCE_KEEP_OFFSETS) != 0;
     batch->refused = false;           /* a paused partition is checked again */
     bool may_validate = p->validated; /* the request has the right kind of turn */
+
     p->validated =
         atomic_load_explicit(&broker_live_config(batch->part)->validated, memory_order_relaxed) &&
         !batch->mirrored;
     if (p->validated && !may_validate) {
         return BROKER_NEEDS_FAIR_QUEUE;
     }
+
     int rc = batch->conditional || batch->mirrored ? condition_check(batch, err) : STI_OK;
     if (rc == STI_OK) {
         rc = size_check(batch, len, err);
@@ -290,13 +297,16 @@ int broker_produce_check_batch(struct broker_produce *p, struct broker_batch *ba
     if (rc == STI_OK) {
         rc = format_check(p, batch, len, queued, &records, err);
     }
+
     if (rc == STI_OK) {
         rc = rules_check(batch, &records, err);
     }
+
     if (p->validated && rc == STI_OK && !batch->refused) {
         rc = broker_validator_check_batch(batch, &records, &batch->data->retry_after_ms, err);
         rc = row->retry_after_ms > 0 ? BROKER_VALIDATOR_WAITS : rc;
     }
+
     sti_batch_iter_fini(&records);
     return rc;
 }

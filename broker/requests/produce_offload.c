@@ -58,10 +58,12 @@ bool broker_produce_enqueue(struct broker_produce *p)
     for (uint32_t i = 0; i < p->partition_count && !slow; i++) {
         slow = is_compressed(p->call->rows[i]);
     }
+
     /* An earlier request of this connection was counted before its call returned. */
     if (!slow && atomic_load_explicit(&queue->count, memory_order_acquire) == 0) {
         return false;
     }
+
     pthread_mutex_lock(&queue->mu);
     struct broker_produce *first = first_of(queue, p);
     if (first != NULL) {
@@ -71,6 +73,7 @@ bool broker_produce_enqueue(struct broker_produce *p)
         atomic_fetch_add(&queue->count, 1);
     }
     pthread_mutex_unlock(&queue->mu);
+
     if (first == NULL && slow) {
         fair_queue_enter(&p->broker->fair_queues.cpu, &p->fair_task);
     }
@@ -89,10 +92,12 @@ void broker_produce_hold(struct broker_produce *p)
 void broker_produce_dequeue(struct broker_produce *p)
 {
     struct broker_produce_queue *queue = queue_of(p);
+
     pthread_mutex_lock(&queue->mu);
     struct broker_produce *next =
         LIST_OBJECT(list_pop_front(&p->later), struct broker_produce, node);
     list_remove(&p->node);
+
     if (next != NULL) {
         list_move_all(&next->later, &p->later);
         list_push_back(&queue->firsts, &next->node);
@@ -100,6 +105,7 @@ void broker_produce_dequeue(struct broker_produce *p)
         atomic_fetch_sub(&queue->count, 1);
     }
     pthread_mutex_unlock(&queue->mu);
+
     if (next != NULL) {
         next->validated = p->validated; /* it is probably for the same topic, which saves a turn */
         fair_queue_enter(broker_produce_fair_queue(next), &next->fair_task);

@@ -5,6 +5,7 @@ bool broker_requests_init(struct broker *broker, const void *options)
 {
     const struct broker_requests_conf *conf = options;
     struct broker_requests *requests = broker->requests;
+
     requests->conf = conf;
     fair_queue_init_cpu(&requests->validations, broker->host);
     pool_init_shared(&requests->copies, broker->host,
@@ -13,6 +14,7 @@ bool broker_requests_init(struct broker *broker, const void *options)
                                            .total_option = "broker.fetch_copy_bytes_max",
                                            .total = pool_total(broker->host, POOL_FETCH_COPIES,
                                                                conf->fetch_copy_bytes_max)});
+
     for (int i = 0; i < BROKER_SHARDS; i++) {
         pthread_mutex_init(&requests->delayed_mu[i], NULL);
         pthread_mutex_init(&requests->queues[i].mu, NULL);
@@ -33,8 +35,10 @@ void broker_requests_stop(struct broker *broker)
 void broker_requests_fini(struct broker *broker)
 {
     struct broker_requests *requests = broker->requests;
+
     pool_fini(&requests->copies);
     fair_queue_fini(&requests->validations);
+
     for (int i = 0; i < BROKER_SHARDS; i++) {
         pthread_mutex_destroy(&requests->delayed_mu[i]);
         pthread_mutex_destroy(&requests->queues[i].mu);

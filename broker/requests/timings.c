@@ -32,6 +32,7 @@ static uint32_t partition_times(const struct broker_produce_partition *partition
                                      partition->batch.stamps.synced, partition->batch.stamps.acked};
     uint32_t last = 1; /* the stamp of the start of the request */
     int stage = BROKER_PRODUCE_ADMIT;
+
     memset(us, 0, BROKER_PRODUCE_STAGES * sizeof us[0]);
     for (int i = 0; i < STAMPS; i++) {
         if (stamps[i] != 0) {
@@ -40,11 +41,13 @@ static uint32_t partition_times(const struct broker_produce_partition *partition
             stage = BROKER_PRODUCE_ADMIT + i + 1;
         }
     }
+
     if (stage == BROKER_PRODUCE_SYNC &&
         !atomic_load_explicit(&broker_live_config(partition->batch.part)->acks_need_sync,
                               memory_order_relaxed)) {
         stage = BROKER_PRODUCE_ACK;
     }
+
     us[stage] += end > last ? end - last : 0;
     return stage == BROKER_PRODUCE_RESPOND ? last : end;
 }
@@ -59,6 +62,7 @@ static void partition_record(const struct broker_stages *stages, const struct br
                                  us[BROKER_PRODUCE_ADMIT + i]);
         }
     }
+
     if (at->acked != 0) {
         sti_histogram_record(stages->produce[BROKER_PRODUCE_RESPOND], us[BROKER_PRODUCE_RESPOND]);
     }
@@ -76,6 +80,7 @@ static void log_produce(const struct broker_produce *p,
     const struct sti_host *host = p->broker->host;
     const struct sti_request *request = p->call->request;
     const struct sti_produce_row *row = slowest->batch.data;
+
     sti_log(host, STI_LOG_WARN, "slow_request", "slow produce request",
             STI_F_STR("trace_id", REQUEST_TEXT(request, trace_id)), STI_F_STR("call", "produce"),
             STI_F_STR("client_id", REQUEST_TEXT(request, client_id)),
@@ -103,6 +108,7 @@ void broker_timings_produced(const struct broker_produce *p, uint64_t now_us)
     uint32_t latest = 0;
     uint64_t received = receive_us(p->call->request, p->started_us);
     uint32_t end = broker_stamp(p->started_us, now_us);
+
     sti_histogram_record(stages->produce[BROKER_PRODUCE_RECEIVE], received);
     for (uint32_t i = 0; i < p->partition_count; i++) {
         uint32_t done_at = partition_times(&p->partitions[i], end, us);
@@ -113,6 +119,7 @@ void broker_timings_produced(const struct broker_produce *p, uint64_t now_us)
             memcpy(slowest_us, us, sizeof us);
         }
     }
+
     uint64_t took = received + end - 1;
     if (is_slow(p->broker, took)) {
         slowest_us[BROKER_PRODUCE_RECEIVE] = received;
@@ -132,6 +139,7 @@ static void log_fetch(const struct broker *broker, const struct sti_fetch *call,
             row = call->rows[i];
         }
     }
+
     sti_log(broker->host, STI_LOG_WARN, "slow_request", "slow fetch request",
             STI_F_STR("trace_id", REQUEST_TEXT(request, trace_id)), STI_F_STR("call", "fetch"),
             STI_F_STR("client_id", REQUEST_TEXT(request, client_id)),
@@ -152,11 +160,14 @@ void broker_timings_fetched(struct broker *broker, const struct sti_fetch *call,
     const struct broker_stages *stages = &broker->metrics.stages;
     uint64_t received = receive_us(call->request, started_us);
     uint64_t read = times->read_us + (now_us > times->mark_us ? now_us - times->mark_us : 0);
+
     sti_histogram_record(stages->fetch[BROKER_FETCH_RECEIVE], received);
     sti_histogram_record(stages->fetch[BROKER_FETCH_READ], read);
+
     if (times->wait_us > 0) {
         sti_histogram_record(stages->fetch[BROKER_FETCH_WAIT], times->wait_us);
     }
+
     if (is_slow(broker, received + read)) {
         sti_metric_add(stages->slow_fetch, 1);
         log_fetch(broker, call, received, read, times, bytes);

@@ -81,17 +81,22 @@ static struct broker_fetch *watch_notify(struct broker_fetch_partition *partitio
                                          enum broker_reader_change change, int64_t grown)
 {
     struct sti_watch *watch = partition->watch;
+
     pthread_mutex_lock(&watch->mu);
     struct broker_fetch *f = watch->fetch;
+
     if (watch_partition_of(partition)->idle) {
         changed_append(watch, watch_partition_of(partition));
     }
+
     watch->changed = watch->changed || change == BROKER_CHANGED_STATE;
     watch->grown +=
         change == BROKER_CHANGED_RECORDS ? MAX(grown, 1) : 0; /* the count of bytes can lag */
+
     if (f == NULL) {
         list_remove(&partition->reader.node);
     }
+
     bool claimed = f != NULL && is_due(watch) && fetch_claim(f);
     pthread_mutex_unlock(&watch->mu);
     return claimed ? f : NULL;
@@ -141,6 +146,7 @@ bool broker_fetch_delay_partitions(struct broker_fetch *f)
         pthread_mutex_unlock(&watch->mu);
         return ready;
     }
+
     atomic_store(&f->state, FETCH_DELAYED);
     for (uint32_t i = 0; i < f->partition_count; i++) {
         struct broker_fetch_partition *partition = f->partitions[i];
@@ -149,6 +155,7 @@ bool broker_fetch_delay_partitions(struct broker_fetch *f)
             broker_reader_poll(partition->part, &partition->reader, &grown);
         ready = ends_wait(partition, change, grown) || ready;
     }
+
     return ready;
 }
 
@@ -178,6 +185,7 @@ static void recheck(struct broker_fetch *f)
     const char *topic = "";
     bool allowed = false;
     uint64_t next_us = sti_now_us(broker->host) + BROKER_RECHECK_US;
+
     LIST_FOR_EACH (partition, &f->watch->all, struct watch_partition, all_node) {
         struct broker_partition *part = partition->base.part;
         if (part != NULL && strcmp(part->topic, topic) != 0) {
@@ -185,6 +193,7 @@ static void recheck(struct broker_fetch *f)
             allowed = broker_is_authorized(broker, f->call->request, STI_OP_READ,
                                            STI_RESOURCE_TOPIC, topic);
         }
+
         uint64_t until_us = part != NULL && broker->clustered
                                 ? broker_serves_until(part, f->in_rack)
                                 : BROKER_NEVER;
@@ -194,6 +203,7 @@ static void recheck(struct broker_fetch *f)
             next_us = MIN(next_us, until_us);
         }
     }
+
     f->watch->recheck_us = next_us;
 }
 
@@ -208,6 +218,7 @@ uint32_t broker_fetch_work(struct broker_fetch *f)
     if (watch == NULL) {
         return f->partition_count;
     }
+
     pthread_mutex_lock(&watch->mu);
     uint32_t count = f->partition_count + watch->changed_count;
     pthread_mutex_unlock(&watch->mu);
@@ -218,23 +229,28 @@ void broker_watch_take(struct broker_fetch *f)
 {
     struct sti_watch *watch = f->watch;
     uint32_t first = f->partition_count;
+
     if (must_recheck(f->broker, watch)) {
         recheck(f);
     }
+
     pthread_mutex_lock(&watch->mu);
     watch->fetch = f;
     watch->grown = 0;
     watch->changed = false;
+
     for (; watch->changed_count > 0; watch->changed_count--) {
         struct watch_partition *partition = STI_CONTAINER_OF(
             list_pop_front(&watch->changed_partitions), struct watch_partition, changed_node);
         watch->taken[f->partition_count++] = &partition->base;
     }
     pthread_mutex_unlock(&watch->mu);
+
     for (uint32_t i = first; i < f->partition_count; i++) {
         broker_fetch_unlink(watch->taken[i]);
         watch->results[i] = watch->taken[i]->data;
     }
+
     f->recheck_us = watch->recheck_us;
     f->partitions = watch->taken;
     f->call->rows = watch->results;
@@ -263,9 +279,12 @@ void broker_watch_return(struct broker_fetch *f)
 {
     struct sti_watch *watch = f->watch;
     struct watch_partition *first_served = NULL;
+
     watch->recheck_us = f->recheck_us; /* the rows of followers may have lowered it */
+
     pthread_mutex_lock(&watch->mu);
     watch->fetch = NULL;
+
     for (uint32_t i = f->partition_count; i-- > 0;) { /* backwards, so that they keep their order */
         struct watch_partition *partition = watch_partition_of(f->partitions[i]);
         partition->idle = is_settled(&partition->base);
@@ -275,10 +294,12 @@ void broker_watch_return(struct broker_fetch *f)
             first_served = partition->base.data->slice_count > 0 ? partition : first_served;
         }
     }
+
     if (first_served != NULL) {
         changed_append(watch, first_served);
     }
     pthread_mutex_unlock(&watch->mu);
+
     for (uint32_t i = 0; i < f->partition_count; i++) {
         if (is_settled(f->partitions[i])) {
             broker_fetch_link(f->partitions[i], f->reservation.client_key);
@@ -292,6 +313,7 @@ void broker_watch_list_all(struct sti_watch *watch, struct sti_fetch *call)
 {
     call->rows = watch->results;
     call->row_count = 0;
+
     LIST_FOR_EACH (partition, &watch->all, struct watch_partition, all_node) {
         broker_fetch_unlink(&partition->base);
         mark_changed(watch, partition);
@@ -318,16 +340,19 @@ static bool watch_grow(struct sti_watch *watch)
     if (watch->count < watch->capacity) {
         return true;
     }
+
     uint32_t capacity = MAX(2 * watch->capacity, (uint32_t)CAPACITY_MIN);
     void *taken = realloc((void *)watch->taken, capacity * sizeof(void *));
     if (taken == NULL) {
         return false;
     }
+
     watch->taken = (struct broker_fetch_partition **)taken;
     void *results = realloc((void *)watch->results, capacity * sizeof(void *));
     if (results == NULL) {
         return false;
     }
+
     watch->results = (struct sti_fetch_row **)results;
     watch->capacity = capacity;
     return true;
@@ -337,17 +362,20 @@ int broker_watch_update(void *self, struct sti_watch *watch, struct sti_fetch_ro
 {
     struct watch_partition *partition = in->state;
     (void)self;
+
     if (partition == NULL) {
         partition = watch_grow(watch) ? calloc(1, sizeof *partition) : NULL;
         if (partition == NULL) {
             return STI_E_NO_MEMORY;
         }
+
         partition->base.watch = watch;
         partition->base.data = in;
         in->state = partition;
         list_push_back(&watch->all, &partition->all_node);
         watch->count++;
     }
+
     pthread_mutex_lock(&watch->mu);
     changed_append(watch, partition);
     pthread_mutex_unlock(&watch->mu);
@@ -358,12 +386,15 @@ void broker_watch_remove(void *self, struct sti_watch *watch, struct sti_fetch_r
 {
     struct watch_partition *partition = in->state;
     (void)self;
+
     broker_fetch_unlink(&partition->base);
     partition_detach(&partition->base);
+
     pthread_mutex_lock(&watch->mu);
     watch->changed_count -= list_is_linked(&partition->changed_node) ? 1 : 0;
     list_remove(&partition->changed_node);
     pthread_mutex_unlock(&watch->mu);
+
     list_remove(&partition->all_node);
     watch->count--;
     in->state = NULL;
@@ -375,6 +406,7 @@ void broker_watch_close(void *self, struct sti_watch *watch)
     LIST_FOR_EACH_SAFE (partition, &watch->all, struct watch_partition, all_node) {
         broker_watch_remove(self, watch, partition->base.data);
     }
+
     pthread_mutex_destroy(&watch->mu);
     free((void *)watch->taken);
     free((void *)watch->results);

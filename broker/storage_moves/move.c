@@ -78,6 +78,7 @@ static int check(struct broker_job *job, const struct broker_partition_snapshot 
          (strcmp(values.storage, to) != 0 || broker_disk_find(job->part->broker, to) == NULL))) {
         return STI_E_CANCELLED;
     }
+
     return snapshot->state == BROKER_PART_ONLINE
                ? STI_OK
                : sti_err_set(&job->err, STI_E_UNAVAILABLE, "the replica is offline");
@@ -120,16 +121,19 @@ static int other_remove(struct broker_partition *part, struct sti_err *err)
     struct sti_binding current = broker_partition_snapshot(part).storage, other;
     struct broker_location location;
     int rc = STI_OK;
+
     if (!broker_location_get(part->broker, part->topic_id, part->index, &location) ||
         location.other[0] == '\0') {
         return STI_OK;
     }
+
     STI_ASSERT(strcmp(location.storage, current.name) == 0);
     if (broker_storage_bind(part->broker, location.other, &other, NULL) == STI_OK) {
         STI_CRASH_POINT("move.before_remove");
         rc = sti_storage_of(&other)->remove(other.self, &id, err);
         STI_CRASH_POINT("move.after_remove");
     }
+
     return rc == STI_OK ? broker_location_set(part, &current, "", err) : rc;
 }
 
@@ -140,12 +144,14 @@ static void result_store(struct broker_partition *part, const struct sti_err *fa
     struct broker_moves *moves = part->broker->moves;
     struct broker_move_result *result = broker_partition_extension(part, moves->key);
     bool failed = failure != NULL;
+
     pthread_mutex_lock(&moves->mu);
     uint64_t delay_ms = (uint64_t)MAX(conf->reopen_min_ms, 1) << result->failures;
     delay_ms = MIN(delay_ms, (uint64_t)conf->reopen_max_ms);
     result->failures = failed ? (uint8_t)MIN(result->failures + 1, FAILURES_MAX) : 0;
     result->retry_us = failed ? sti_now_us(part->broker->host) + delay_ms * 1000u : 0;
     free(result->failure);
+
     result->failure = failed ? malloc(sizeof *result->failure) : NULL;
     if (result->failure != NULL) {
         *result->failure = *failure;
@@ -194,6 +200,7 @@ static void move_end(struct broker_job *job)
     } else { /* Keep both copies, and the pause. The next start obeys the row that it finds. */
         (void)broker_log_close(move->copy, false, NULL);
     }
+
     batches_free(move);
     target_set(part, NULL);
     atomic_store(&part->broker->moves->copied, 0);
@@ -215,6 +222,7 @@ static int blob_copy(const struct move *move, const char *name, struct sti_err *
     const struct sti_storage *from = move->job.log->vt, *to = move->copy->vt;
     void *data = NULL, *old = NULL;
     size_t len = 0, old_len = 0;
+
     int rc = from->blob_get(move->job.log->store, name, &data, &len, err);
     if (rc == STI_OK && (to->blob_get(move->copy->store, name, &old, &old_len, NULL) != STI_OK ||
                          old_len != len || (len > 0 && memcmp(old, data, len) != 0))) {
@@ -222,6 +230,7 @@ static int blob_copy(const struct move *move, const char *name, struct sti_err *
     } else if (rc == STI_E_NOT_FOUND) {
         rc = STI_OK;
     }
+
     free(old);
     free(data);
     return rc;
@@ -232,6 +241,7 @@ static bool blobs_copy(struct move *move)
     static const char *const names[] = {STI_FILE_EPOCHS, BROKER_BLOB_COMPACTED,
                                         BROKER_BLOB_PRODUCERS_0, BROKER_BLOB_PRODUCERS_1,
                                         BROKER_BLOB_REMOTE};
+
     bool ok = true, has = (move->job.log->storage.vtable->caps & move->to.vtable->caps &
                            STI_STORAGE_BLOBS) != 0;
     for (size_t i = 0; has && ok && i < sizeof names / sizeof *names; i++) {
@@ -258,11 +268,13 @@ static bool copy_follow(struct move *move)
     int64_t lowest_end = broker_log_take_lowest_end(move->job.log);
     int64_t start = broker_log_state(move->job.log).log_start;
     struct sti_storage_state copy = broker_log_state(move->copy);
+
     atomic_store(&part->broker->moves->copied, copy.bytes);
     if (lowest_end < move->next || start > move->next || start < copy.log_start) {
         pause_end(move);
         return copy_reset(move, start);
     }
+
     return start == copy.log_start ||
            broker_job_ok(&move->job, move->copy->vt->trim(move->copy->store, start, &err), &err);
 }
@@ -279,32 +291,39 @@ static void switch_run(struct broker_job *job)
     struct sti_err err = {.code = STI_OK};
     const struct topic_config values = broker_partition_config(part);
     struct broker_log *old = job->log;
+
     if (!broker_log_convert_pause(part, BROKER_PAUSE_MOVE,
                                   BROKER_PAUSE_SWITCH)) { /* the periodic task has ended it */
         pause_end(move);
     }
+
     if (!copy_follow(move) || !move->held || move->next != broker_log_state(job->log).written_end) {
         (void)broker_log_convert_pause(part, BROKER_PAUSE_SWITCH, BROKER_PAUSE_MOVE);
         broker_job_next(job, copy_next, 0);
         return;
     }
+
     if (!broker_is_durable(&move->to) && !broker_verification_report_volatile(part)) {
         pause_end(move); /* the responses need the log */
         broker_job_next(job, copy_next, REPORT_WAIT_US);
         return;
     }
+
     topic_config_for_storage(&values, &settings);
     if (!blobs_copy(move) ||
         !broker_job_ok(job, move->copy->vt->configure(move->copy->store, &settings, &err), &err)) {
         broker_job_next(job, NULL, 0);
         return;
     }
+
     STI_CRASH_POINT("move.before_switch");
     (void)broker_location_set(part, &move->to, job->log->storage.name, NULL); /* the row exists */
+
     int rc = broker_locations_save(part->broker, &err);
     if (rc == STI_OK && STI_FAULT("move.after_switch") != 0) {
         rc = STI_E_IO;
     }
+
     if (!broker_job_ok(job, rc, &err)) {
         (void)broker_location_set(part, &job->log->storage, move->to.name, NULL);
         sti_log(host, STI_LOG_ERROR, "move_undecided",
@@ -315,11 +334,13 @@ static void switch_run(struct broker_job *job)
         broker_job_next(job, NULL, 0);
         return;
     }
+
     job->log = move->copy;
     move->copy = old;
     broker_log_switch(job->log);
     atomic_store(&part->broker->moves->copied, 0);
     pause_end(move);
+
     uint64_t now_us = sti_now_us(host);
     sti_log(host, STI_LOG_INFO, "replica_moved", "the replica is in its new storage",
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
@@ -327,6 +348,7 @@ static void switch_run(struct broker_job *job)
             STI_F_UINT("bytes", broker_log_state(job->log).bytes),
             STI_F_UINT("us", now_us - move->started_us),
             STI_F_UINT("hold_started_us", now_us - move->pause_started_us));
+
     if (broker_log_retire(old, &move->unused)) {
         broker_job_next(job, NULL, 0);
     }
@@ -337,6 +359,7 @@ static void switch_run(struct broker_job *job)
 static void synced(struct broker_job *job)
 {
     struct move *move = move_of(job);
+
     STI_CRASH_POINT("move.after_sync");
     if (move->held) {
         broker_job_exclusive(job, switch_run);
@@ -365,8 +388,10 @@ static void caught_up(struct broker_job *job)
         broker_job_exclusive(job, pause_run);
         return;
     }
+
     move->rounds++;
     move->unsynced = 0;
+
     /* Blobs are copied under the pause too, so that step 5 rarely writes to a slow target. */
     if (blobs_copy(move) && broker_is_durable(&move->to)) {
         broker_job_sync(job, move->copy, synced);
@@ -379,6 +404,7 @@ static void appended(struct broker_job *job)
 {
     struct move *move = move_of(job);
     uint64_t bytes = job->read.bytes;
+
     batches_free(move);
     (void)broker_disk_append_done(move->copy->disk, bytes, STI_OK, NULL);
     sti_metric_add(job->part->broker->metrics.moved_bytes, bytes);
@@ -398,39 +424,47 @@ static int append_prepare(struct move *move, struct sti_err *err)
         return sti_err_set(err, STI_E_DATA_LOSS, "a batch at or after offset %lld is corrupted",
                            (long long)move->next);
     }
+
     if (rc != STI_OK || (move->entries = calloc(move->set->count, sizeof(void *))) == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     for (uint32_t i = 0; i < move->set->count; i++) {
         struct sti_append_batch *entry = move->entries[i] = &move->set->batches[i].batch.entry;
         sti_batch_patch(entry->head, entry->base_offset, entry->len, entry->leader_epoch);
     }
+
     /* The log may start in the middle of its first batch. copy_follow trims the copy afterwards. */
     int64_t base = move->entries[0]->base_offset;
     if (base < move->next && broker_log_state(move->copy).log_start == move->next &&
         !copy_reset(move, base)) {
         return move->job.status;
     }
+
     rc = broker_disk_check_append(move->copy->disk, move->job.read.bytes, err);
     if (rc == STI_OK && move->copy->disk != NULL &&
         atomic_load(&move->copy->disk->level) != BROKER_DISK_NORMAL) {
         rc = sti_err_set(err, STI_E_DISK_FULL, "storage %s is low on space", move->to.name);
     }
+
     return rc;
 }
 
 static void append_batches(struct broker_job *job)
 {
     struct move *move = move_of(job);
+
     if (job->read.slice_count == 0) { /* the log is being trimmed or truncated */
         broker_job_next(job, copy_next, WAIT_US);
         return;
     }
+
     int rc = append_prepare(move, &job->err);
     if (rc != STI_OK) {
         broker_job_continue(job, rc, NULL);
         return;
     }
+
     const struct sti_storage_append op = {
         .batch_count = move->set->count, .batches = move->entries, .flags = STI_APPEND_NO_READERS};
     broker_job_append(job, move->copy, &op, appended);
@@ -445,6 +479,7 @@ static uint64_t rate_of(struct broker *broker)
                              : catalog_setting(image->defaults, TOPIC_CONFIG_LOG_DIR_RATE, NULL);
     uint64_t rate = shared != NULL ? strtoull(shared, NULL, 10)
                                    : (uint64_t)broker->partitions->conf->move_bytes_per_s;
+
     catalog_unref(image);
     return rate;
 }
@@ -458,9 +493,11 @@ static uint64_t read_budget(struct move *move)
     if (move->held) {
         return STEP_BYTES;
     }
+
     uint64_t rate = rate_of(move->job.part->broker),
              now_us = sti_now_us(move->job.part->broker->host);
     double per_us = (double)rate / 1e6;
+
     /* The time of one wait is saved up, because a wait may end late. */
     move->debt = MAX(move->debt - per_us * (double)(now_us - move->paid_us), -per_us * WAIT_US);
     move->paid_us = now_us;
@@ -474,15 +511,19 @@ static void copy_next(struct broker_job *job)
         move_end(job);
         return;
     }
+
     uint64_t budget = read_budget(move);
     move->limit = broker_log_state(job->log).written_end;
+
     if (move->rounds == 0) {
         move->limit = MIN(move->limit, broker_high_watermark(job->part));
     }
+
     if (budget == 0 || (move->held && move->next > move->limit)) {
         broker_job_next(job, copy_next, WAIT_US);
         return;
     }
+
     if (move->next >= move->limit) {
         caught_up(job);
         return;
@@ -497,6 +538,7 @@ static int copy_create(struct move *move, struct sti_err *err)
 {
     struct broker_partition *part = move->job.part;
     struct sti_partition_id id = broker_partition_id(part);
+
     STI_CRASH_POINT("move.before_note");
     int rc = broker_location_check_free(part, &move->to, &move->settings, err);
     if (rc == STI_OK) {
@@ -505,10 +547,12 @@ static int copy_create(struct move *move, struct sti_err *err)
     if (rc == STI_OK) {
         rc = broker_locations_save(part->broker, err);
     }
+
     STI_CRASH_POINT("move.after_note");
     if (rc == STI_OK) {
         rc = sti_storage_of(&move->to)->remove(move->to.self, &id, err);
     }
+
     if (rc == STI_OK) {
         move->settings.flush_policy = STI_FLUSH_ONROLL;
         rc = broker_log_create_copy(part, &move->to, &move->settings, &move->copy, err);
@@ -526,6 +570,7 @@ static void prepare(struct broker_job *job)
         move_end(job);
         return;
     }
+
     sti_log(part->broker->host, STI_LOG_INFO, "replica_moving",
             "copying the replica to another storage", STI_F_STR("topic", part->topic),
             STI_F_INT("partition", part->index), STI_F_STR("from", job->log->storage.name),
@@ -545,6 +590,7 @@ static void begin_run(struct broker_job *job)
             STI_OK) {
         target_set(job->part, &move->to);
     }
+
     topic_config_for_storage(&values, &move->settings);
     broker_job_continue(job, rc, prepare);
 }
@@ -555,11 +601,13 @@ void broker_move_begin(struct broker_partition *part)
     bool possible =
         broker_partition_snapshot(part).state == BROKER_PART_ONLINE && !is_stopping(part->broker);
     struct move *move = possible ? calloc(1, sizeof *move) : NULL;
+
     struct broker_log *log = move == NULL ? NULL : broker_log_get(part);
     if (log == NULL) {
         free(move);
         return;
     }
+
     move->job = (struct broker_job){.check = check, .end = move_end, .skips_deleted = true};
     move->unused.run = on_unused;
     move->started_us = sti_now_us(part->broker->host);

@@ -32,6 +32,7 @@ static int progress_check(struct broker_partition *part, struct sti_err *err)
     uint64_t left = bytes - MIN(bytes, atomic_load(&moves->copied));
     bool held = broker_log_is_paused_for(
         part, BROKER_PAUSE_MOVE); /* first: pause_started_us is set before a pause */
+
     bool late =
         atomic_load(&moves->pause_started_us) + ((uint64_t)APPEND_PAUSE_US << moves->releases) <
         now_us;
@@ -39,14 +40,17 @@ static int progress_check(struct broker_partition *part, struct sti_err *err)
         moves->releases = (uint8_t)MIN(moves->releases + 1, DOUBLINGS_MAX);
         return sti_err_set(err, STI_E_TIMED_OUT, "that storage is too slow for the last step");
     }
+
     if (late && broker_log_is_paused_for(part, BROKER_PAUSE_SWITCH)) {
         return sti_err_set(err, STI_E_TIMED_OUT,
                            "appends wait, because the end of the move is not stored yet");
     }
+
     if (moves->progress_us == 0 || left < moves->least_left) {
         moves->least_left = left;
         moves->progress_us = now_us;
     }
+
     return now_us < moves->progress_us + STALLED_US
                ? STI_OK
                : sti_err_set(
@@ -62,10 +66,12 @@ static int target_check(struct broker_partition *part, const char *to, struct st
     if (disk == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "this node has no such storage instance");
     }
+
     uint64_t free_bytes = atomic_load(&disk->free_bytes), needed = broker_log_bytes(part);
     if (disk->enforced) {
         needed += atomic_load(&disk->refuse_until) + atomic_load(&disk->gap_bytes);
     }
+
     return !disk->measured || needed <= free_bytes
                ? STI_OK
                : sti_err_set(err, STI_E_DISK_FULL,
@@ -83,10 +89,12 @@ static void report(struct round *round, struct broker_partition *part, const cha
     if (err->code == STI_OK) {
         return;
     }
+
     (void)sti_err_wrap(err, err->code, "%.60s-%d to storage %.40s", part->topic, part->index, to);
     if (round->blocked++ == 0) {
         round->first = *err;
     }
+
     if (is_new && !round->logged) {
         round->logged = true;
         sti_log(part->broker->host, STI_LOG_WARN, "move_blocked", err->msg,
@@ -107,15 +115,19 @@ static void consider(struct round *round, struct broker_partition *part)
     const struct broker_partition_snapshot now = broker_partition_snapshot(part);
     const struct topic_config values = broker_partition_config(part);
     const char *to = values.storage;
+
     (void)broker_location_get(broker, part->topic_id, part->index, &location);
     bool must_move = now.storage.name != NULL && strcmp(now.storage.name, to) != 0;
     bool waits = (must_move || location.other[0] != '\0') && !now.closing;
+
     pthread_mutex_lock(&moves->mu);
     bool due = waits && !active && sti_now_us(broker->host) >= result->retry_us;
+
     if (waits && result->failure != NULL) {
         failure = *result->failure;
     }
     pthread_mutex_unlock(&moves->mu);
+
     round->waiting += waits;
     if (waits && now.state == BROKER_PART_OFFLINE) {
         sti_err_set(&err, STI_E_UNAVAILABLE, "the replica is offline");
@@ -124,6 +136,7 @@ static void consider(struct round *round, struct broker_partition *part)
     } else if (waits && location.other[0] == '\0') { /* a removal needs no space */
         (void)target_check(part, to, &err);
     }
+
     if (due && err.code == STI_OK && atomic_load(&moves->current) == NULL) {
         moves->progress_us = moves->releases = 0;
         broker_move_begin(part);
@@ -139,6 +152,7 @@ static uint64_t moves_run(void *ctx)
     struct broker_topic **topics = NULL;
     struct sti_err err;
     char detail[320];
+
     int64_t count = broker_table_all(broker, &topics);
     for (int64_t i = 0; i < count; i++) {
         struct broker_partition *part;
@@ -148,9 +162,11 @@ static uint64_t moves_run(void *ctx)
         }
         broker_topic_unref(topics[i]);
     }
+
     free((void *)topics);
     bool saved =
         broker_locations_save(broker, &err) == STI_OK; /* a move that waits for it reports errors */
+
     if (round.blocked > 0 || moves->reported) {
         moves->reported = round.blocked > 0;
         (void)snprintf(detail, sizeof detail, "%u replicas cannot move: %s", round.blocked,
@@ -158,6 +174,7 @@ static uint64_t moves_run(void *ctx)
         broker->host->health(broker->host->ctx, "move_blocked",
                              moves->reported ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
     }
+
     sti_metric_set(broker->metrics.moving_replicas, round.waiting);
     return round.waiting > 0 || !saved ? sti_now_us(broker->host) + RECHECK_US : BROKER_NEVER;
 }
@@ -200,6 +217,7 @@ static bool is_wanted(struct broker *broker, const char *name)
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
     bool wanted = false;
+
     while (!wanted && (topic = catalog_next(image, &at)) != NULL) {
         const char *storage = catalog_setting(topic, "storage", NULL);
         bool names = strcmp(storage != NULL ? storage : broker->defaults->storage, name) == 0;
@@ -207,6 +225,7 @@ static bool is_wanted(struct broker *broker, const char *name)
             wanted = catalog_replica_index(&topic->partitions[i], broker->host->node->node_id) >= 0;
         }
     }
+
     catalog_unref(image);
     return wanted;
 }
@@ -222,10 +241,13 @@ static void note_use(struct broker_partition *part, void *arg)
     struct use *use = arg;
     struct broker_moves *moves = part->broker->moves;
     const struct topic_config values = broker_partition_config(part);
+
     use->found |= strcmp(values.storage, use->name) == 0;
+
     pthread_mutex_lock(&moves->mu);
     use->found |= moves->target != NULL && strcmp(moves->target, use->name) == 0;
     pthread_mutex_unlock(&moves->mu);
+
     const char *current = broker_partition_snapshot(part).storage.name;
     use->found |= current != NULL && strcmp(current, use->name) == 0;
 }
@@ -241,7 +263,9 @@ bool broker_storage_is_used(struct broker *broker, const char *name)
 {
     struct use use = {.name = name, .found = is_wanted(broker, name)};
     struct sti_binding storage;
+
     broker_table_visit(broker, note_use, &use);
+
     /* Only storage knows the logs that are not open yet, or are being deleted. */
     return use.found || broker_locations_use(broker, name) ||
            (broker_storage_bind(broker, name, &storage, NULL) == STI_OK &&

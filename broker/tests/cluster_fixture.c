@@ -14,12 +14,14 @@ static void commit(struct fixture *fix, uint8_t *command, size_t len)
     struct sti_err err;
     uint64_t index;
     int rc = STI_OK;
+
     assert_non_null(command);
     if (fix->started) {
         rc = fake_metadata_commit(fix->fm, command, len, &index, &err);
     } else {
         fake_metadata_append(fix->fm, command, len);
     }
+
     free(command);
     assert_int_equal(rc, STI_OK);
 }
@@ -42,11 +44,13 @@ void cl_join(struct fixture *fix, int32_t id)
 void cl_start(struct fixture *fix)
 {
     bool first = !fix->provided;
+
     fix->fm->vtable.iface.caps |= STI_METADATA_REPLICATED;
     fix->conf.cluster.session_timeout_ms = 1000000;
     fix->node.incarnation = 100 + SELF;
     fix_start(fix);
     fix_wait_serving(fix);
+
     for (int32_t id = SECOND; first && id <= NODES; id++) {
         cl_join(fix, id);
     }
@@ -67,6 +71,7 @@ void cl_create(struct fixture *fix, const char *name, const int32_t *nodes, int3
                                           .replicas = nodes};
     size_t len = 0;
     uint8_t *command = catalog_encode_create(&create, &len);
+
     commit(fix, command, len);
     fix_wait_idle(fix);
 }
@@ -76,6 +81,7 @@ static struct catalog_partition last; /* that was agreed, also while the node is
 struct catalog_partition cl_agreed(struct fixture *fix, uint8_t id[16])
 {
     static uint8_t last_id[16];
+
     if (fix->started) {
         struct broker *broker = fix->self;
         const struct catalog_image *image = catalog_get(broker->catalog);
@@ -84,6 +90,7 @@ struct catalog_partition cl_agreed(struct fixture *fix, uint8_t id[16])
         memcpy(last_id, topic->id, sizeof last_id);
         catalog_unref(image);
     }
+
     memcpy(id, last_id, sizeof last_id);
     return last;
 }
@@ -96,6 +103,7 @@ void cl_move(struct fixture *fix, const int32_t *replicas, uint32_t count)
         .id = id, .partition_epoch = now.epoch, .replicas = replicas, .replica_count = count};
     size_t len = 0;
     uint8_t *command = catalog_encode_reassign(&row, 1, &len);
+
     commit(fix, command, len);
     last.leader_epoch++; /* a new replica begins a new epoch */
 }

@@ -11,14 +11,17 @@ static int assign(void *self, const struct sti_assignment_input *input, uint32_t
     uint32_t *has = calloc(input->member_count, sizeof *has);
     (void)self;
     (void)err;
+
     if (has == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     for (uint32_t i = 0; i < input->partition_count; i++) {
         uint32_t m = input->current[i];
         owners[i] = m != STI_ASSIGNMENT_NOBODY && has[m] < share ? m : STI_ASSIGNMENT_NOBODY;
         has[m == STI_ASSIGNMENT_NOBODY ? 0 : m] += owners[i] != STI_ASSIGNMENT_NOBODY;
     }
+
     for (uint32_t i = 0, m = 0; i < input->partition_count; i++) {
         while (owners[i] == STI_ASSIGNMENT_NOBODY && has[m] >= share) {
             m++;
@@ -28,6 +31,7 @@ static int assign(void *self, const struct sti_assignment_input *input, uint32_t
             has[m]++;
         }
     }
+
     free(has);
     return STI_OK;
 }

@@ -25,11 +25,13 @@ void blobs_set(struct fake_blobs *blobs, const char *name, const void *data, siz
         blob->next = blobs->first;
         blobs->first = blob;
     }
+
     free(blob->data);
     blob->data = calloc(1, len + 1);
     if (blob->data == NULL) {
         abort();
     }
+
     memcpy(blob->data, data, len);
     blob->len = len;
 }
@@ -37,6 +39,7 @@ void blobs_set(struct fake_blobs *blobs, const char *name, const void *data, siz
 char *blobs_get(const struct fake_blobs *blobs, const char *name, size_t *len)
 {
     const struct fake_blob *blob = find(blobs, name);
+
     *len = blob == NULL ? 0 : blob->len;
     char *copy = blob == NULL ? NULL : calloc(1, *len + 1);
     if (copy != NULL) {

@@ -17,9 +17,11 @@ static void command_keep(struct fake_metadata *fm, const void *bytes, size_t len
     if (command == NULL) {
         abort();
     }
+
     command->next = NULL;
     command->len = len;
     memcpy(command->bytes, bytes, len);
+
     while (*at != NULL) {
         at = &(*at)->next;
     }
@@ -33,16 +35,20 @@ static int fake_open(void *self, const struct sti_metadata_fsm *fsm, void *ctx, 
     if (rc != STI_OK) {
         return sti_err_set(err, rc, "metadata does not open");
     }
+
     fm->fsm = fsm;
     fm->fsm_ctx = ctx;
     fm->index = fm->snapshot_index;
+
     if (fm->snapshot != NULL) {
         rc = fsm->restore(ctx, fm->index, fm->snapshot, fm->snapshot_len, err);
     }
+
     for (struct fake_metadata_command *c = fm->commands; rc == STI_OK && c != NULL; c = c->next) {
         int verdict;
         rc = fsm->apply(ctx, ++fm->index, c->bytes, c->len, &verdict, err);
     }
+
     fm->opened = rc == STI_OK;
     return rc;
 }
@@ -62,15 +68,19 @@ int fake_metadata_commit(struct fake_metadata *fm, const void *command, size_t l
 static void commit(struct fake_metadata *fm, struct sti_proposal *proposal)
 {
     struct sti_err err;
+
     sti_err_clear(&err);
+
     pthread_mutex_lock(&fm->mu);
     int rc = fm->commit_status;
     pthread_mutex_unlock(&fm->mu);
+
     if (rc != STI_OK) {
         sti_err_set(&err, rc, "metadata does not commit");
         proposal->done(proposal, rc, &err);
         return;
     }
+
     rc = fake_metadata_commit(fm, proposal->command, (size_t)proposal->len, &proposal->index, &err);
     proposal->done(proposal, rc, &err);
 }
@@ -78,6 +88,7 @@ static void commit(struct fake_metadata *fm, struct sti_proposal *proposal)
 static int fake_propose(void *self, struct sti_proposal *proposal, struct sti_err *err)
 {
     struct fake_metadata *fm = self;
+
     pthread_mutex_lock(&fm->mu);
     int rc = fm->opened ? fm->propose_status : STI_E_UNAVAILABLE;
     bool hold = rc == STI_OK && fm->hold;
@@ -87,20 +98,24 @@ static int fake_propose(void *self, struct sti_proposal *proposal, struct sti_er
         }
         fm->held[fm->held_count++] = proposal;
     }
+
     fm->proposals++;
     pthread_mutex_unlock(&fm->mu);
+
     if (rc != STI_OK) {
         return sti_err_set(err, rc, "metadata takes no proposal");
     }
     if (!hold) {
         commit(fm, proposal);
     }
+
     return STI_OK;
 }
 
 static bool fake_is_leader(void *self, uint64_t *term, int32_t *leader)
 {
     struct fake_metadata *fm = self;
+
     pthread_mutex_lock(&fm->mu);
     *term = 1;
     *leader = fm->leader;
@@ -117,8 +132,10 @@ static void fake_resign(void *self)
 static void fake_close(void *self)
 {
     struct fake_metadata *fm = self;
+
     pthread_mutex_lock(&fm->mu);
     fm->opened = false;
+
     while (fm->held_count > 0) {
         struct sti_proposal *proposal = fm->held[--fm->held_count];
         struct sti_err err;
@@ -133,11 +150,14 @@ static int fake_note_put(void *self, const char *name, const void *data, size_t 
                          struct sti_err *err)
 {
     struct fake_metadata *fm = self;
+
     pthread_mutex_lock(&fm->mu);
     int rc = fm->note_status;
+
     if (!fm->opened) {
         abort();
     }
+
     if (rc != STI_OK) {
         (void)sti_err_set(err, rc, "metadata takes no note");
     } else {
@@ -163,6 +183,7 @@ struct fake_metadata *fake_metadata_new(void)
     if (fm == NULL) {
         abort();
     }
+
     fm->vtable = (struct sti_metadata){.iface = {.struct_size = sizeof fm->vtable,
                                                  .major = STI_METADATA_MAJOR,
                                                  .minor = STI_METADATA_MINOR,
@@ -202,8 +223,10 @@ void fake_metadata_free(struct fake_metadata *fm)
 unsigned fake_metadata_release(struct fake_metadata *fm)
 {
     unsigned count = 0;
+
     pthread_mutex_lock(&fm->mu);
     fm->hold = false;
+
     while (fm->held_count > 0) {
         struct sti_proposal *proposal = fm->held[0];
         memmove(fm->held, fm->held + 1, --fm->held_count * sizeof fm->held[0]);
@@ -223,6 +246,7 @@ static int snapshot_write(void *ctx, const void *data, size_t len, struct sti_er
     if (grown == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     fm->snapshot = grown;
     memcpy((char *)grown + fm->snapshot_len, data, len);
     fm->snapshot_len += len;
@@ -233,13 +257,16 @@ void fake_metadata_compact(struct fake_metadata *fm)
 {
     const struct sti_metadata_sink sink = {.write = snapshot_write, .ctx = fm};
     struct sti_err err;
+
     pthread_mutex_lock(&fm->apply_mu);
     free(fm->snapshot);
     fm->snapshot = NULL;
     fm->snapshot_len = 0;
+
     if (fm->fsm->snapshot(fm->fsm_ctx, &sink, &err) != STI_OK) {
         abort();
     }
+
     fm->snapshot_index = fm->index;
     commands_drop(fm);
     pthread_mutex_unlock(&fm->apply_mu);
@@ -256,6 +283,7 @@ void fake_metadata_drop_last(struct fake_metadata *fm)
     while (*at != NULL && (*at)->next != NULL) {
         at = &(*at)->next;
     }
+
     free(*at);
     *at = NULL;
 }

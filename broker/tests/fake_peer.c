@@ -34,15 +34,19 @@ static int fake_dial(void *self, const struct sti_peer_dial *args, struct sti_pe
     struct fake_peer *fp = self;
     struct sti_peer_connection *connection = malloc(sizeof *connection);
     (void)err;
+
     if (connection == NULL || args->node_id < 0 || args->node_id >= FAKE_PEER_NODES) {
         abort();
     }
+
     *connection = (struct sti_peer_connection){
         .fp = fp, .node = args->node_id, .queries = args->state == NULL};
     *out = connection;
+
     if (connection->queries) {
         return STI_OK;
     }
+
     pthread_mutex_lock(&fp->mu);
     struct fake_peer_node *node = &fp->nodes[args->node_id];
     fp->violations += node->dialed;
@@ -55,6 +59,7 @@ static int fake_call(struct sti_peer_connection *connection, struct sti_peer_cal
                      struct sti_err *err)
 {
     struct fake_peer *fp = connection->fp;
+
     pthread_mutex_lock(&fp->mu);
     struct fake_peer_node *node = &fp->nodes[connection->node];
     bool up = node->up;
@@ -78,6 +83,7 @@ static void fake_sever(struct sti_peer_connection *connection)
     if (connection->queries) {
         return;
     }
+
     pthread_mutex_lock(&fp->mu);
     fp->nodes[connection->node].severed++;
     pthread_mutex_unlock(&fp->mu);
@@ -104,20 +110,24 @@ static int fake_info(void *self, struct sti_peer_info *out, struct sti_err *err)
 void fake_peer_state(struct fake_peer *fp, int32_t id, int state, uint64_t incarnation)
 {
     struct sti_err err;
+
     sti_err_set(&err, STI_E_UNAVAILABLE, "the test says so");
     const struct sti_peer_event event = {.struct_size = sizeof event,
                                          .state = state,
                                          .node_id = id,
                                          .incarnation = incarnation,
                                          .err = &err};
+
     pthread_mutex_lock(&fp->mu);
     struct fake_peer_node *node = &fp->nodes[id];
     node->up = state == STI_PEER_UP;
     struct sti_peer_dial dial = node->dial;
+
     if (!node->dialed) {
         abort();
     }
     pthread_mutex_unlock(&fp->mu);
+
     if (state != STI_PEER_UP) {
         (void)fake_peer_respond(fp, id, true, STI_E_CONNECTION_LOST, NULL, 0);
         (void)fake_peer_respond(fp, id, false, STI_E_CONNECTION_LOST, NULL, 0);
@@ -130,11 +140,14 @@ bool fake_peer_respond(struct fake_peer *fp, int32_t id, bool ping, int status, 
 {
     const struct sti_slice slice = sti_slice_borrow(data, len);
     struct sti_err err;
+
     sti_err_set(&err, status, "the test says so");
+
     pthread_mutex_lock(&fp->mu);
     struct sti_peer_call *call = fp->nodes[id].held[ping];
     fp->nodes[id].held[ping] = NULL;
     pthread_mutex_unlock(&fp->mu);
+
     if (call != NULL) {
         call->response = &slice;
         call->response_count = status == STI_OK ? 1 : 0;
@@ -156,8 +169,10 @@ static void fake_respond(struct sti_peer_incoming *incoming, int status, const s
 {
     struct question *question = (struct question *)(void *)incoming;
     (void)err;
+
     question->status = status;
     *question->out_len = 0;
+
     for (uint32_t i = 0; i < count; i++) {
         memcpy(question->out + *question->out_len, response[i].data, response[i].len);
         *question->out_len += response[i].len;
@@ -176,9 +191,11 @@ int fake_peer_ask(struct fake_peer *fp, const char *method, const void *data, si
                                              .request_count = 1},
                                 .out = out,
                                 .out_len = out_len};
+
     pthread_mutex_lock(&fp->mu);
     struct sti_peer_service service = fp->service;
     pthread_mutex_unlock(&fp->mu);
+
     service.handle(service.ctx, &question.incoming);
     flag_wait(&question.responded, 1);
     return question.status;
@@ -190,6 +207,7 @@ struct fake_peer *fake_peer_new(void)
     if (fp == NULL) {
         abort();
     }
+
     fp->vtable = (struct sti_peer){.iface = {.struct_size = sizeof fp->vtable,
                                              .major = STI_PEER_MAJOR,
                                              .minor = STI_PEER_MINOR,

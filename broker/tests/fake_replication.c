@@ -17,12 +17,14 @@ struct sti_replication_partition {
 static void part_tell(struct sti_replication_partition *part)
 {
     struct fake_replication *fr = part->fr;
+
     pthread_mutex_lock(&fr->mu);
     bool tell = part->role.leader == part->role.node && !fr->hold;
     int64_t end = part->role.durable_ends ? part->synced : part->written;
     uint32_t generation = part->role.generation;
     int32_t replicas = fr->replicas, replicas_synced = fr->replicas_synced;
     pthread_mutex_unlock(&fr->mu);
+
     if (tell) {
         part->args.ops->set_high_watermark(part->args.ctx, generation, end, replicas,
                                            replicas_synced);
@@ -44,6 +46,7 @@ static int fake_open(void *self, const struct sti_replication_open *args,
                      struct sti_replication_partition **out, struct sti_err *err)
 {
     struct fake_replication *fr = self;
+
     pthread_mutex_lock(&fr->mu);
     int rc = fr->open_status;
     struct sti_replication_partition *part = rc == STI_OK ? calloc(1, sizeof *part) : NULL;
@@ -52,12 +55,15 @@ static int fake_open(void *self, const struct sti_replication_open *args,
         fr->parts = part;
         fr->opens++;
     }
+
     bool hold = fr->hold;
     fr->hold = false; /* what is in the log at an open is safe */
     pthread_mutex_unlock(&fr->mu);
+
     if (part != NULL) {
         fake_role(part, args->role);
     }
+
     FAKE_SET(fr, hold, hold);
     *out = part;
     return rc == STI_OK ? STI_OK : sti_err_set(err, rc, "replication does not open");
@@ -67,6 +73,7 @@ static void fake_progress(struct sti_replication_partition *part, uint32_t gener
                           int64_t written, int64_t synced)
 {
     struct fake_replication *fr = part->fr;
+
     pthread_mutex_lock(&fr->mu);
     if (generation == part->role.generation) {
         part->written = written > part->written ? written : part->written;
@@ -79,11 +86,13 @@ static void fake_progress(struct sti_replication_partition *part, uint32_t gener
 static void fake_close(struct sti_replication_partition *part)
 {
     struct fake_replication *fr = part->fr;
+
     pthread_mutex_lock(&fr->mu);
     struct sti_replication_partition **at = &fr->parts;
     while (*at != part) {
         at = &(*at)->next;
     }
+
     *at = part->next;
     fr->closes++;
     pthread_mutex_unlock(&fr->mu);
@@ -103,6 +112,7 @@ struct fake_replication *fake_replication_new(void)
     if (fr == NULL) {
         abort();
     }
+
     fr->vtable = (struct sti_replication){.iface = {.struct_size = sizeof fr->vtable,
                                                     .major = STI_REPLICATION_MAJOR,
                                                     .minor = STI_REPLICATION_MINOR,
@@ -127,13 +137,16 @@ void fake_replication_release(struct fake_replication *fr)
 {
     struct sti_replication_partition *parts[64];
     unsigned count = 0;
+
     pthread_mutex_lock(&fr->mu);
     fr->hold = false;
+
     for (struct sti_replication_partition *part = fr->parts; part != NULL && count < 64;
          part = part->next) {
         parts[count++] = part;
     }
     pthread_mutex_unlock(&fr->mu);
+
     for (unsigned i = 0; i < count; i++) {
         part_tell(parts[i]);
     }
@@ -143,6 +156,7 @@ struct fake_replication_partition fake_replication_partition(struct fake_replica
                                                              const char *topic, int32_t partition)
 {
     struct fake_replication_partition out = {.ops = NULL};
+
     pthread_mutex_lock(&fr->mu);
     for (struct sti_replication_partition *part = fr->parts; part != NULL; part = part->next) {
         if (part->args.partition == partition && strcmp(part->args.topic, topic) == 0) {

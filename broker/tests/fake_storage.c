@@ -26,9 +26,11 @@ static struct fake_storage_batch *batch_new(const struct sti_append_batch *from)
 {
     struct fake_storage_batch *batch = calloc(1, sizeof *batch + from->len);
     size_t at = STI_BATCH_PATCH_LEN;
+
     if (batch == NULL) {
         abort();
     }
+
     batch->owner = (struct sti_slice_owner){.ref = batch_ref, .unref = batch_unref};
     atomic_init(&batch->refs, 1);
     batch->base = from->base_offset;
@@ -37,6 +39,7 @@ static struct fake_storage_batch *batch_new(const struct sti_append_batch *from)
     batch->len = from->len;
     batch->epoch = from->leader_epoch;
     memcpy(batch->bytes, from->head, STI_BATCH_PATCH_LEN);
+
     for (uint32_t i = 0; i < from->slice_count; i++) {
         memcpy(batch->bytes + at, from->slices[i].data, (size_t)from->slices[i].len);
         at += (size_t)from->slices[i].len;
@@ -51,10 +54,12 @@ static void log_put(struct fake_storage *fs, struct fake_storage_log *log,
     struct fake_storage_batch **at = &log->batches, *batch = batch_new(from);
     for (; *at != NULL; at = &(*at)->next) {
     }
+
     if (fs->segment_batches > 0 && log->in_segment == fs->segment_batches) {
         log->segment++;
         log->in_segment = 0;
     }
+
     log->in_segment++;
     batch->segment = log->segment;
     fs->memory += (unsigned)(sizeof *batch + batch->len);
@@ -143,6 +148,7 @@ static struct fake_storage_log *log_make(struct fake_storage *fs, const struct s
     if (log == NULL) {
         abort();
     }
+
     snprintf(log->topic, sizeof log->topic, "%s", id->topic);
     log->partition = id->partition;
     memcpy(log->topic_id, id->topic_id, sizeof log->topic_id);
@@ -174,20 +180,25 @@ static int fake_open(void *self, const struct sti_storage_open *args,
                      struct sti_err *err)
 {
     struct fake_storage *fs = self;
+
     pthread_mutex_lock(&fs->mu);
     if (fs->opens_begun < sizeof fs->opened / sizeof *fs->opened) {
         snprintf(fs->opened[fs->opens_begun], sizeof *fs->opened, "%.15s", args->id->topic);
     }
+
     fs->opens_begun++;
     pthread_cond_broadcast(&fs->changed);
+
     if (!open_wait(fs, args)) {
         fs->opens_cancelled++;
         pthread_mutex_unlock(&fs->mu);
         return sti_err_set(err, STI_E_CANCELLED, "nobody wants it any more");
     }
+
     bool meant = fs->open_topic == NULL || strcmp(fs->open_topic, args->id->topic) == 0;
     int rc = meant ? fs->open_status : STI_OK;
     struct fake_storage_log *log = fake_storage_log_find(fs, args->id->topic, args->id->partition);
+
     if (rc != STI_OK && rc != STI_E_DATA_LOSS) {
         sti_err_set(err, rc, "the fake does not open");
     } else if (log == NULL && (args->flags & STI_STORAGE_CREATE) == 0) {
@@ -195,10 +206,12 @@ static int fake_open(void *self, const struct sti_storage_open *args,
     } else {
         log = log != NULL ? log : log_make(fs, args->id);
         fs->violations += log->handle != NULL ? 1u : 0u;
+
         struct sti_storage_partition *p = calloc(1, sizeof *p);
         if (p == NULL) {
             abort();
         }
+
         p->fs = fs;
         p->log = log;
         p->events = args->events;
@@ -210,13 +223,16 @@ static int fake_open(void *self, const struct sti_storage_open *args,
         fs->opens++;
         state_fill(fs, log, state);
         *part = p;
+
         if (rc == STI_E_DATA_LOSS) {
             sti_err_set(err, rc, "the fake is corrupt");
         }
     }
+
     bool fails = fs->fail_on_open && *part != NULL;
     fs->fail_on_open = fs->fail_on_open && !fails;
     pthread_mutex_unlock(&fs->mu);
+
     if (fails) {
         fake_storage_fail(fs, args->id->topic, args->id->partition);
     }
@@ -228,28 +244,34 @@ static void append_finish(struct sti_storage_partition *part, struct sti_storage
 static int fake_close(struct sti_storage_partition *part, struct sti_err *err)
 {
     struct fake_storage *fs = part->fs;
+
     pthread_mutex_lock(&fs->mu);
     fs->violations += part->appending ? 1u : 0u;
     fs->violations += part->read_count > 0 ? 1u : 0u;
+
     while (part->events_running > 0) {
         pthread_cond_wait(&fs->changed, &fs->mu);
     }
+
     bool joins = part->thread_made, tell = fs->sync_on_close;
     int64_t end = part->log->end;
     part->log->synced = tell ? end : part->log->synced;
     pthread_mutex_unlock(&fs->mu);
+
     if (joins) {
         pthread_join(part->thread, NULL);
     }
     if (tell) {
         part->events->synced(part->ctx, end);
     }
+
     pthread_mutex_lock(&fs->mu);
     int rc = fs->close_status;
     part->log->handle = NULL;
     fs->closes++;
     pthread_cond_broadcast(&fs->changed);
     pthread_mutex_unlock(&fs->mu);
+
     free(part);
     return rc == STI_OK ? rc : sti_err_set(err, rc, "the fake does not close well");
 }
@@ -258,19 +280,23 @@ static int fake_remove(void *self, const struct sti_partition_id *id, struct sti
 {
     struct fake_storage *fs = self;
     const struct timespec moment = {.tv_nsec = 1000000};
+
     pthread_mutex_lock(&fs->mu);
     while (fs->hold_removes) {
         pthread_mutex_unlock(&fs->mu);
         nanosleep(&moment, NULL);
         pthread_mutex_lock(&fs->mu);
     }
+
     struct fake_storage_log *log = fake_storage_log_find(fs, id->topic, id->partition);
     int rc = fs->remove_status;
+
     /* Another topic's is left alone. */
     if (rc == STI_OK && log != NULL && memcmp(log->topic_id, id->topic_id, 16) == 0) {
         fs->violations += log->handle != NULL ? 1u : 0u;
         fake_storage_log_drop(fs, log);
     }
+
     fs->removes++;
     pthread_mutex_unlock(&fs->mu);
     return rc == STI_OK ? rc : sti_err_set(err, rc, "the fake does not remove");
@@ -284,20 +310,24 @@ static int fake_list(void *self, int (*visit)(void *arg, const struct sti_partit
     unsigned count = 0;
     int rc = STI_OK;
     (void)err;
+
     pthread_mutex_lock(&fs->mu);
     for (struct fake_storage_log *log = fs->logs; log != NULL && count < 32; log = log->next) {
         ids[count] = (struct sti_partition_id){
             .struct_size = sizeof *ids, .partition = log->partition, .topic = strdup(log->topic)};
         memcpy(ids[count++].topic_id, log->topic_id, sizeof log->topic_id);
     }
+
     struct fake_storage_log *lost = fs->lose_between_lists ? fs->logs : NULL;
     while (lost != NULL && lost->handle != NULL) {
         lost = lost->next;
     }
+
     if (lost != NULL) {
         fake_storage_log_drop(fs, lost);
     }
     pthread_mutex_unlock(&fs->mu);
+
     for (unsigned i = 0; i < count; i++) {
         rc = rc == STI_OK ? visit(arg, &ids[i]) : rc;
         free((char *)(uintptr_t)ids[i].topic);
@@ -310,18 +340,22 @@ static int fake_configure(struct sti_storage_partition *part,
 {
     struct fake_storage *fs = part->fs;
     const struct timespec moment = {.tv_nsec = 200000};
+
     pthread_mutex_lock(&fs->mu);
     fs->configures_begun++;
     pthread_cond_broadcast(&fs->changed);
+
     while (fs->hold_configures) {
         pthread_mutex_unlock(&fs->mu);
         nanosleep(&moment, NULL);
         pthread_mutex_lock(&fs->mu);
     }
+
     int rc = fs->configure_status;
     if (rc == STI_OK) {
         fs->settings = *settings;
     }
+
     fs->configures++;
     pthread_cond_broadcast(&fs->changed);
     pthread_mutex_unlock(&fs->mu);
@@ -350,10 +384,13 @@ static void append_finish(struct sti_storage_partition *part, struct sti_storage
 {
     struct fake_storage *fs = part->fs;
     struct sti_err err;
+
     sti_err_clear(&err);
+
     pthread_mutex_lock(&fs->mu);
     int rc = fs->append_status;
     bool tell = rc == STI_OK && fs->auto_sync;
+
     if (rc == STI_OK) {
         for (uint32_t i = 0; i < op->batch_count; i++) {
             log_put(fs, part->log, op->batches[i]);
@@ -363,6 +400,7 @@ static void append_finish(struct sti_storage_partition *part, struct sti_storage
         sti_err_set(&err, rc, "the fake refuses");
         op->bytes_needed = rc == STI_E_DISK_FULL ? fs->bytes_needed : 0;
     }
+
     op->written_end = part->log->end;
     part->log->synced = tell ? part->log->end : part->log->synced;
     int64_t end = part->log->end;
@@ -370,6 +408,7 @@ static void append_finish(struct sti_storage_partition *part, struct sti_storage
     void *ctx = part->ctx;
     part->appending = false;
     pthread_mutex_unlock(&fs->mu);
+
     if (tell) {
         events->synced(ctx, end);
     }
@@ -388,6 +427,7 @@ static void *append_thread(void *arg)
 static int fake_append(struct sti_storage_partition *part, struct sti_storage_append *op)
 {
     struct fake_storage *fs = part->fs;
+
     pthread_mutex_lock(&fs->mu);
     if (fs->append_slow_us > 0) {
         const struct timespec wait = {.tv_nsec = (long)fs->append_slow_us * 1000};
@@ -395,6 +435,7 @@ static int fake_append(struct sti_storage_partition *part, struct sti_storage_ap
         nanosleep(&wait, NULL);
         pthread_mutex_lock(&fs->mu);
     }
+
     fs->append_flags = op->flags;
     if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
         fs->appends_no_wait++;
@@ -403,20 +444,24 @@ static int fake_append(struct sti_storage_partition *part, struct sti_storage_ap
             return STI_E_WOULD_BLOCK;
         }
     }
+
     int rc = part->log->poisoned || fs->corruption_untold ? STI_E_POISONED : fs->append_refuse;
     fs->violations += part->appending ? 1u : 0u;
     fs->appends++;
     fs->batches_last = op->batch_count;
     fs->batches_max = op->batch_count > fs->batches_max ? op->batch_count : fs->batches_max;
     fs->append_thread = pthread_self();
+
     bool hold = rc == STI_OK && fs->hold_appends, threaded = !hold && fs->append_delay_us > 0;
     if (hold) {
         part->append = op;
         fs->appends_held++;
     }
+
     part->appending = rc == STI_OK;
     pthread_cond_broadcast(&fs->changed);
     pthread_mutex_unlock(&fs->mu);
+
     if (rc == STI_OK && threaded) {
         if (part->thread_made) {
             pthread_join(part->thread, NULL);
@@ -426,18 +471,22 @@ static int fake_append(struct sti_storage_partition *part, struct sti_storage_ap
     } else if (rc == STI_OK && !hold) {
         append_finish(part, op);
     }
+
     return rc;
 }
 
 unsigned fake_storage_release_appends(struct fake_storage *fs)
 {
     unsigned count = 0;
+
     pthread_mutex_lock(&fs->mu);
     fs->hold_appends = false;
+
     for (struct fake_storage_log *log = fs->logs; log != NULL;) {
         struct sti_storage_partition *part = log->handle;
         struct sti_storage_append *op = part == NULL ? NULL : part->append;
         log = log->next;
+
         if (op != NULL && part->appending && !part->thread_made) {
             part->append = NULL;
             fs->appends_held--;
@@ -457,12 +506,14 @@ void fake_storage_release_append(struct fake_storage *fs, const char *topic, int
     pthread_mutex_lock(&fs->mu);
     struct fake_storage_log *log = fake_storage_log_find(fs, topic, partition);
     struct sti_storage_partition *part = log == NULL ? NULL : log->handle;
+
     struct sti_storage_append *op = part == NULL ? NULL : part->append;
     if (op != NULL) {
         part->append = NULL;
         fs->appends_held--;
     }
     pthread_mutex_unlock(&fs->mu);
+
     assert_non_null(op);
     if (op != NULL) { /* the analyser does not know what an assertion does */
         append_finish(part, op);
@@ -478,8 +529,10 @@ static int read_fill(struct fake_storage_log *log, struct sti_storage_read *op)
     if (op->offset < log->start || op->offset > op->end_offset) {
         return STI_E_OFFSET_OUT_OF_RANGE;
     }
+
     op->next_offset = op->offset;
     op->last_epoch = -1;
+
     for (struct fake_storage_batch *batch = log->batches; batch != NULL; batch = batch->next) {
         if (batch->last < op->offset || batch->base >= op->end_offset) {
             continue;
@@ -488,6 +541,7 @@ static int read_fill(struct fake_storage_log *log, struct sti_storage_read *op)
             (op->slice_count > 0 && op->bytes + batch->len > op->max_bytes)) {
             break;
         }
+
         batch_ref(&batch->owner);
         op->slices[op->slice_count++] = (struct sti_slice){
             .data = batch->bytes, .len = batch->len, .owner = &batch->owner, .fd = -1};
@@ -495,6 +549,7 @@ static int read_fill(struct fake_storage_log *log, struct sti_storage_read *op)
         op->next_offset = batch->last + 1;
         op->last_epoch = batch->epoch;
     }
+
     return STI_OK;
 }
 
@@ -502,7 +557,9 @@ static void read_finish(struct sti_storage_partition *part, struct sti_storage_r
 {
     struct fake_storage *fs = part->fs;
     struct sti_err err;
+
     sti_err_clear(&err);
+
     pthread_mutex_lock(&fs->mu);
     int rc = fs->read_status != STI_OK ? fs->read_status : read_fill(part->log, op);
     pthread_mutex_unlock(&fs->mu);
@@ -513,20 +570,25 @@ static int fake_read(struct sti_storage_partition *part, struct sti_storage_read
 {
     struct fake_storage *fs = part->fs;
     int rc = STI_OK;
+
     pthread_mutex_lock(&fs->mu);
     fs->reads++;
     fs->reads_no_wait += (op->flags & STI_READ_NO_WAIT) != 0 ? 1u : 0u;
+
     if ((op->flags & STI_READ_NO_WAIT) != 0 && fs->would_block > 0) {
         fs->would_block--;
         rc = STI_E_WOULD_BLOCK;
     }
+
     bool hold = rc == STI_OK && fs->hold_reads;
     if (hold) {
         part->reads[part->read_count++] = op;
         fs->reads_held++;
     }
+
     pthread_cond_broadcast(&fs->changed);
     pthread_mutex_unlock(&fs->mu);
+
     if (rc == STI_OK && !hold) {
         read_finish(part, op);
     }
@@ -536,11 +598,14 @@ static int fake_read(struct sti_storage_partition *part, struct sti_storage_read
 unsigned fake_storage_release_reads(struct fake_storage *fs)
 {
     unsigned count = 0;
+
     pthread_mutex_lock(&fs->mu);
     fs->hold_reads = false;
+
     for (struct fake_storage_log *log = fs->logs; log != NULL;) {
         struct sti_storage_partition *part = log->handle;
         log = log->next;
+
         if (part != NULL && part->read_count > 0) {
             struct sti_storage_read *op = part->reads[--part->read_count];
             pthread_mutex_unlock(&fs->mu);
@@ -567,6 +632,7 @@ static int fake_offset_for_time(struct sti_storage_partition *part, int64_t time
                                 int64_t *offset, int64_t *found_ms, struct sti_err *err)
 {
     int rc = STI_E_NOT_FOUND;
+
     pthread_mutex_lock(&part->fs->mu);
     for (struct fake_storage_batch *b = part->log->batches; b != NULL && rc != STI_OK;
          b = b->next) {
@@ -593,14 +659,17 @@ bool fake_storage_log_cut(struct fake_storage_log *log, int64_t end)
         epoch = header.leader_epoch;
         at = &(*at)->next;
     }
+
     if (*at != NULL && (*at)->base < end) {
         return false;
     }
+
     while (*at != NULL) {
         struct fake_storage_batch *batch = *at;
         *at = batch->next;
         batch_unref(&batch->owner);
     }
+
     log->epoch = epoch;
     log->end = end;
     log->synced = log->synced < end ? log->synced : end;
@@ -614,6 +683,7 @@ static int fake_truncate(struct sti_storage_partition *part, int64_t offset, str
     bool cut = offset >= part->log->end || fake_storage_log_cut(part->log, offset);
     int rc = cut ? part->fs->truncate_status : STI_E_INVALID_ARGUMENT;
     pthread_mutex_unlock(&part->fs->mu);
+
     return rc == STI_OK ? rc
                         : sti_err_set(err, rc, "%s", cut ? "the fake fails" : "inside a batch");
 }
@@ -621,6 +691,7 @@ static int fake_truncate(struct sti_storage_partition *part, int64_t offset, str
 static int fake_trim(struct sti_storage_partition *part, int64_t start, struct sti_err *err)
 {
     struct fake_storage_log *log = part->log;
+
     pthread_mutex_lock(&part->fs->mu);
     int rc = part->fs->trim_status;
     while (rc == STI_OK && log->batches != NULL && log->batches->last < start) {
@@ -628,6 +699,7 @@ static int fake_trim(struct sti_storage_partition *part, int64_t start, struct s
         log->batches = batch->next;
         batch_unref(&batch->owner);
     }
+
     log->start = rc == STI_OK && start > log->start ? start : log->start;
     part->fs->trims++;
     pthread_cond_broadcast(&part->fs->changed);
@@ -640,13 +712,16 @@ static int fake_segment(struct sti_storage_partition *part, int64_t offset, int6
 {
     struct fake_storage_log *log = part->log;
     int rc = STI_E_NOT_FOUND;
+
     pthread_mutex_lock(&part->fs->mu);
     struct fake_storage_batch *first = log->batches;
     for (struct fake_storage_batch *b = first; b != NULL && b->base <= offset; b = b->next) {
         first = b->segment != first->segment ? b : first;
     }
+
     *bytes = 0;
     *max_timestamp = first == NULL ? -1 : newest_of(part->fs, log, first->segment);
+
     for (struct fake_storage_batch *batch = first; batch != NULL && rc != STI_OK;
          batch = batch->next) {
         *end = batch->base;
@@ -661,6 +736,7 @@ static int fake_blob_put(struct sti_storage_partition *part, const char *name, c
                          size_t len, struct sti_err *err)
 {
     struct fake_storage *fs = part->fs;
+
     pthread_mutex_lock(&fs->mu);
     int rc = fs->blob_status;
     if (rc == STI_OK) {
@@ -688,17 +764,21 @@ static int fake_headers(struct sti_storage_partition *part, int64_t offset, int6
     int rc = offset < part->log->start || offset > part->log->end
                  ? sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE, "no such offset")
                  : STI_OK;
+
     struct fake_storage_batch *batch = part->log->batches;
     while (batch != NULL && batch->last < offset) {
         batch = batch->next;
     }
+
     while (rc == STI_OK && batch != NULL && batch->base < end_offset) {
         struct sti_batch_header header;
         batch_ref(&batch->owner);
         part->fs->headers++;
         pthread_mutex_unlock(&part->fs->mu);
+
         rc = sti_batch_header_decode(batch->bytes, (size_t)batch->len, &header, err);
         rc = rc == STI_OK ? visit(arg, &header) : rc;
+
         pthread_mutex_lock(&part->fs->mu);
         struct fake_storage_batch *next =
             batch->next; /* nobody trims meanwhile: that is for the strand */
@@ -712,6 +792,7 @@ static int fake_headers(struct sti_storage_partition *part, int64_t offset, int6
 static int fake_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
     (void)err;
+
     pthread_mutex_lock(&part->fs->mu);
     struct fake_storage_log *log = part->log;
     while (log->batches != NULL) {
@@ -719,6 +800,7 @@ static int fake_reset(struct sti_storage_partition *part, int64_t offset, struct
         log->batches = batch->next;
         batch_unref(&batch->owner);
     }
+
     log->start = log->end = log->synced = offset;
     log->epoch = -1;
     pthread_mutex_unlock(&part->fs->mu);
@@ -736,6 +818,7 @@ static int fake_discard(struct sti_storage_partition *part, struct sti_err *err)
 static int fake_space(void *self, struct sti_storage_space *out, struct sti_err *err)
 {
     struct fake_storage *fs = self;
+
     pthread_mutex_lock(&fs->mu);
     int rc = fs->space_status;
     *out = (struct sti_storage_space){.struct_size = sizeof *out,
@@ -755,6 +838,7 @@ struct fake_storage *fake_storage_new(void)
     if (fs == NULL) {
         abort();
     }
+
     fs->vtable = (struct sti_storage){
         .iface = {.struct_size = sizeof fs->vtable,
                   .major = STI_STORAGE_MAJOR,
@@ -793,6 +877,7 @@ void fake_storage_free(struct fake_storage *fs)
     while (fs->logs != NULL) {
         fake_storage_log_drop(fs, fs->logs);
     }
+
     pthread_cond_destroy(&fs->changed);
     pthread_mutex_destroy(&fs->mu);
     free(fs);

@@ -10,12 +10,15 @@ void fake_storage_wait(struct fake_storage *fs, const unsigned *counter, unsigne
 {
     struct timespec until;
     int rc = 0;
+
     clock_gettime(CLOCK_REALTIME, &until);
     until.tv_sec += FIX_PATIENCE_S;
+
     pthread_mutex_lock(&fs->mu);
     while (*counter < at_least && rc == 0) {
         rc = pthread_cond_timedwait(&fs->changed, &fs->mu, &until);
     }
+
     bool reached = *counter >= at_least;
     pthread_mutex_unlock(&fs->mu);
     assert_true(reached);
@@ -58,6 +61,7 @@ void fake_storage_sync(struct fake_storage *fs, const char *topic, int32_t parti
     pthread_mutex_lock(&fs->mu);
     struct fake_storage_log *log = fake_storage_log_find(fs, topic, partition);
     assert_non_null(log);
+
     log->synced = log->end;
     int64_t end = log->end;
     pthread_mutex_unlock(&fs->mu);
@@ -77,12 +81,15 @@ void fake_storage_sync_late(struct fake_storage *fs, const char *topic, int32_t 
 void fake_storage_fail(struct fake_storage *fs, const char *topic, int32_t partition)
 {
     struct sti_err err;
+
     pthread_mutex_lock(&fs->mu);
     struct fake_storage_log *log = fake_storage_log_find(fs, topic, partition);
     assert_non_null(log);
+
     log->poisoned = true;
     struct sti_storage_partition *part = event_begin(log);
     pthread_mutex_unlock(&fs->mu);
+
     sti_err_set(&err, STI_E_IO, "fdatasync: the fake has failed");
     part->events->failed(part->ctx, &err);
     event_end(part);
@@ -99,12 +106,15 @@ void fake_storage_move_start(struct fake_storage *fs, const char *topic, int32_t
 void fake_storage_corrupt(struct fake_storage *fs, const char *topic, int32_t partition)
 {
     struct sti_err err;
+
     pthread_mutex_lock(&fs->mu);
     struct fake_storage_log *log = fake_storage_log_find(fs, topic, partition);
     assert_non_null(log);
+
     log->poisoned = true; /* refuses appends; syncs go on */
     struct sti_storage_partition *part = event_begin(log);
     pthread_mutex_unlock(&fs->mu);
+
     sti_err_set(&err, STI_E_DATA_LOSS, "offsets 0 to 0 are damaged");
     part->events->damaged(part->ctx, &err);
     event_end(part);
@@ -116,6 +126,7 @@ void fake_storage_lose(struct fake_storage *fs, const char *topic, int32_t parti
     struct fake_storage_log *log = fake_storage_log_find(fs, topic, partition);
     assert_non_null(log);
     assert_null(log->handle);
+
     fake_storage_log_drop(fs, log);
     pthread_mutex_unlock(&fs->mu);
 }
@@ -138,6 +149,7 @@ bool fake_storage_has(struct fake_storage *fs, const char *topic, int32_t partit
 int64_t fake_storage_check_dense(struct fake_storage *fs, const char *topic, int32_t partition)
 {
     int64_t at = -1;
+
     pthread_mutex_lock(&fs->mu);
     struct fake_storage_log *log = fake_storage_log_find(fs, topic, partition);
     if (log != NULL) {
@@ -146,6 +158,7 @@ int64_t fake_storage_check_dense(struct fake_storage *fs, const char *topic, int
             struct sti_slice slice = sti_slice_borrow(b->bytes, (size_t)b->len);
             struct sti_batch_header header;
             struct sti_err err;
+
             assert_int_equal(b->base, at);
             assert_int_equal(sti_batch_check(&slice, 1, STI_CHECK_CRC, b->len, &header, &err), 0);
             assert_int_equal(header.base_offset, at);

@@ -55,6 +55,7 @@ void fix_clock_resume(void)
 struct fixture *fix_new_on(const struct sti_host *host)
 {
     struct fixture *fix = calloc(1, sizeof *fix);
+
     assert_non_null(fix);
     fix->fs = fake_storage_new();
     fix->fm = fake_metadata_new();
@@ -72,6 +73,7 @@ struct fixture *fix_new(void)
 {
     struct test_host *th = test_host_new("/nonexistent", 4);
     struct fixture *fix = fix_new_on(test_host_for(th, "broker"));
+
     fix->th = th;
     fix->host.clock_us = clock_read;
     fix_clock_resume();
@@ -114,6 +116,7 @@ void fix_wait_serving(struct fixture *fix)
          i++) {
         nanosleep(&moment, NULL);
     }
+
     assert_int_equal(atomic_load(&broker->state), BROKER_SERVING);
     fix_wait_idle(fix);
 }
@@ -121,10 +124,12 @@ void fix_wait_serving(struct fixture *fix)
 void fix_stop(struct fixture *fix)
 {
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = sti_broker_plugin.life->stop(fix->self, FIX_PATIENCE_S * 1000, &err);
     assert_string_equal(err.msg, "");
     assert_int_equal(rc, STI_OK);
+
     sti_broker_plugin.life->destroy(fix->self);
     fix->self = NULL;
     fix->started = false;
@@ -134,6 +139,7 @@ void fix_stop_unsaved(struct fixture *fix)
 {
     struct sti_err err;
     int rc = sti_broker_plugin.life->stop(fix->self, FIX_PATIENCE_S * 1000, &err);
+
     assert_int_equal(rc, STI_E_IO);
     sti_broker_plugin.life->destroy(fix->self);
     fix->self = NULL;
@@ -154,11 +160,13 @@ void fix_free(struct fixture *fix)
     if (fix->th != NULL) {
         test_host_free(fix->th);
     }
+
     assert_int_equal(fix->fs->violations, 0);
     assert_int_equal(fix->fs->opens, fix->fs->closes);
     assert_int_equal(fix->fr->opens, fix->fr->closes);
     assert_int_equal(fix->fm->held_count, 0);
     assert_int_equal(fix->fp->violations, 0);
+
     fake_storage_free(fix->fs);
     fake_metadata_free(fix->fm);
     fake_replication_free(fix->fr);
@@ -214,12 +222,15 @@ void flag_wait(struct flag *flag, unsigned at_least)
 {
     struct timespec until;
     int rc = 0;
+
     clock_gettime(CLOCK_REALTIME, &until);
     until.tv_sec += FIX_PATIENCE_S;
+
     pthread_mutex_lock(&flag_mu);
     while (flag->raised < at_least && rc == 0) {
         rc = pthread_cond_timedwait(&flag_cond, &flag_mu, &until);
     }
+
     unsigned raised = flag->raised;
     pthread_mutex_unlock(&flag_mu);
     assert_true(raised >= at_least);
@@ -269,6 +280,7 @@ static int topic_once(struct fixture *fix, fix_topic_fn *fn, const char *name, i
                       const char *key, const char *value)
 {
     struct topic_call t;
+
     topic_call_init(&t, name, partitions);
     if (key != NULL) {
         topic_call_set(&t, key, value);
@@ -317,17 +329,21 @@ void produce_add(struct produce_call *p, const char *topic, int32_t partition, i
     const uint8_t *data = NULL;
     size_t len = 0;
     char *value = calloc(1, value_len + 1);
+
     assert_non_null(value);
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
+
     for (int r = 0; r < records; r++) {
         assert_int_equal(sti_batch_builder_append(builder, timestamp_ms, p->key,
                                                   p->key == NULL ? 0 : strlen(p->key), value,
                                                   value_len, NULL, 0, NULL),
                          STI_OK);
     }
+
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     p->bytes[i] = malloc(len);
     assert_non_null(p->bytes[i]);
+
     memcpy(p->bytes[i], data, len);
     sti_batch_builder_free(builder);
     free(value);
@@ -347,19 +363,23 @@ void produce_rebase(struct produce_call *p, int64_t base_timestamp)
     struct sti_record record;
     const uint8_t *data;
     size_t len = p->slices[0].len;
+
     assert_int_equal(sti_batch_iter_init(&iter, p->bytes[0], len, len, NULL), STI_OK);
     struct sti_batch_header header = iter.header;
     header.base_timestamp = base_timestamp;
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
+
     sti_batch_builder_rewrite(builder, &header);
     while (sti_batch_iter_next(&iter, &record, NULL) == STI_OK) {
         assert_int_equal(sti_batch_builder_keep(builder, &record, NULL), STI_OK);
     }
+
     sti_batch_iter_fini(&iter);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     free(p->bytes[0]);
     p->bytes[0] = malloc(len);
     assert_non_null(p->bytes[0]);
+
     p->slices[0] = sti_slice_borrow(memcpy(p->bytes[0], data, len), len);
     sti_batch_builder_free(builder);
 }
@@ -388,12 +408,14 @@ void produce_fini(struct produce_call *p)
 int64_t fix_produce(struct fixture *fix, const char *topic, int32_t partition, int records)
 {
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, topic, partition, records, 10, 1000);
     produce_send(fix, &p);
     produce_wait(&p);
     assert_string_equal(p.rows[0].err.msg, "");
     assert_int_equal(p.rows[0].status, STI_OK);
+
     int64_t base = p.rows[0].base_offset;
     produce_fini(&p);
     return base;
@@ -421,6 +443,7 @@ void fetch_init(struct fetch_call *f, uint32_t max_wait_ms)
 void fetch_add(struct fetch_call *f, const char *topic, int32_t partition, int64_t offset)
 {
     uint32_t i = f->call.row_count++;
+
     f->rows[i] = (struct sti_fetch_row){.struct_size = sizeof f->rows[i],
                                         .partition = partition,
                                         .topic = topic,
@@ -532,6 +555,7 @@ int32_t fix_role_begin(struct fixture *fix, const char *topic, int32_t partition
 {
     int32_t nodes[] = {fix->node.node_id, 2, 3};
     struct broker_partition *part = partition_get(fix, topic, partition);
+
     pthread_mutex_lock(&part->mu);
     struct catalog_partition next = {.leader = leader,
                                      .leader_epoch = part->role->leader_epoch + 1,
@@ -543,6 +567,7 @@ int32_t fix_role_begin(struct fixture *fix, const char *topic, int32_t partition
                                      .replica_count = (uint32_t)replicas,
                                      .replicas = nodes};
     pthread_mutex_unlock(&part->mu);
+
     broker_partition_update_role(part, broker_role_new(&next));
     broker_partition_unref(part);
     return next.leader_epoch;
@@ -551,12 +576,15 @@ int32_t fix_role_begin(struct fixture *fix, const char *topic, int32_t partition
 int32_t fix_leader(struct fixture *fix, const char *topic, int32_t partition, int32_t *leader)
 {
     struct broker_partition *part = partition_get(fix, topic, partition);
+
     pthread_mutex_lock(&part->mu);
     int32_t epoch = part->role->leader_epoch;
+
     if (leader != NULL) {
         *leader = part->role->leader;
     }
     pthread_mutex_unlock(&part->mu);
+
     broker_partition_unref(part);
     return epoch;
 }

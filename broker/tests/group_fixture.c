@@ -26,6 +26,7 @@ static int setup_after(void **state, int32_t last_end)
                                    .last_end = STI_END_ORDERLY,
                                    .data_dir = "/nonexistent",
                                    .disk_id = "00000000000000000000000000000001"};
+
     vh = virtual_host_new(1);
     virtual_host_watch(vh, on_log, NULL);
     expired_groups = 0;
@@ -67,6 +68,7 @@ int teardown(void **state)
 static void polled(struct sti_group_poll *call)
 {
     struct reader *r = call->user;
+
     if (call->status == STI_OK && !call->unchanged) {
         assert_true(call->assigned_count <= ROWS_MAX);
         for (uint32_t i = 0; i < call->assigned_count; i++) {
@@ -78,6 +80,7 @@ static void polled(struct sti_group_poll *call)
         }
         r->call.owned_count = call->assigned_count;
     }
+
     if (call->status == STI_OK) {
         snprintf(r->id, sizeof r->id, "%s", call->member);
         r->epoch = call->epoch;
@@ -103,6 +106,7 @@ void reader_init(struct reader *r, const char *group, const char *topic)
 void reader_send(struct fixture *fix, struct reader *r)
 {
     struct sti_err err;
+
     r->call.member_id = r->id;
     r->call.member_epoch = r->epoch;
     memset(r->call.state, 0, sizeof r->call.state);
@@ -132,6 +136,7 @@ void reader_await(struct fixture *fix, struct reader *r, uint32_t count)
 static void called(struct sti_group_call *call)
 {
     struct offsets *o = call->user;
+
     o->count = 0;
     if (call->status == STI_OK && call->group_count > 0) {
         const struct sti_group_info *info = call->groups[0];
@@ -139,14 +144,17 @@ static void called(struct sti_group_call *call)
         o->state = info->state;
         o->members = info->member_count;
         o->rebalances = info->rebalances == NULL ? 0 : info->rebalances->count;
+
         o->waits = info->wait_count;
         if (o->waits > 0) {
             o->wait = *info->waits[0];
         }
+
         for (uint32_t i = 0; i < info->row_count; i++) {
             o->out[o->count++] = *info->rows[i];
         }
     }
+
     flag_raise(&o->done);
 }
 
@@ -165,6 +173,7 @@ void offsets_init(struct offsets *o, int operation, const char *group, const str
 void offsets_add(struct offsets *o, const char *topic, int32_t partition, int64_t offset)
 {
     uint32_t i = o->call.row_count++;
+
     o->rows[i] = (struct sti_group_row){.struct_size = sizeof o->rows[i],
                                         .partition = partition,
                                         .topic = topic,
@@ -198,6 +207,7 @@ int commit(struct fixture *fix, const struct reader *r, int32_t partition, int64
 int64_t committed(struct fixture *fix, int32_t partition)
 {
     struct offsets o;
+
     offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
     offsets_add(&o, "t", partition, 0);
     assert_int_equal(offsets_run(fix, &o), STI_OK);

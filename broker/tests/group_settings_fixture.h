@@ -30,6 +30,7 @@ static inline int authorize(void *self, const struct sti_request *request, int o
     bool limited = is_eve || strcmp(request->principal, bob.principal) == 0;
     (void)self;
     (void)name;
+
     return (limited && resource == STI_RESOURCE_CLUSTER) || (is_eve && operation == denied_to_eve)
                ? sti_err_set(err, STI_E_PERMISSION_DENIED, "no rule")
                : STI_OK;
@@ -57,6 +58,7 @@ static inline int node_setup(void **state)
                                           .authenticate = authenticate,
                                           .authorize = authorize};
     struct fixture *fix = *state = fix_new();
+
     test_host_provide(fix->th, "guard", &guard.iface, NULL);
     fix->node.last_end = STI_END_UNCLEAN; /* a first start finalizes the feature level */
     fix->conf.limits.auth = "guard";

@@ -25,6 +25,7 @@ static inline int commit_as(struct fixture *fix, const struct sti_request *who, 
                             int32_t partition, const char *metadata)
 {
     struct offsets o;
+
     offsets_init(&o, STI_GROUP_COMMIT, group, NULL);
     offsets_add(&o, "t", partition, 1);
     o.call.request = who;
@@ -37,10 +38,12 @@ static inline int run_as(struct fixture *fix, const struct sti_request *who, int
                          const char *group, const struct reader *r)
 {
     struct offsets o;
+
     offsets_init(&o, operation, group, r);
     if (operation == STI_GROUP_RESET) {
         offsets_add(&o, "t", -1, 0);
     }
+
     o.call.request = who;
     return offsets_run(fix, &o);
 }

@@ -29,6 +29,7 @@ static void test_none_and_leader(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call none, leader;
+
     FAKE_SET(fix->fr, hold, true);
     start(fix, &none, STI_ACKS_NONE);
     ends(&none, STI_OK);
@@ -39,6 +40,7 @@ static void test_none_and_leader(void **state)
     assert_int_equal(leader.rows[0].replicas, 1);
     assert_int_equal(leader.rows[0].replicas_synced, 0);
     assert_int_equal(leader.rows[0].log_start, 0);
+
     ends(&leader, STI_OK);
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 0);
     assert_int_equal(fix_partition(fix, "t", 0).log_end, 2);
@@ -48,17 +50,20 @@ static void test_quorum_waits_for_the_watermark(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call quorum, leader;
+
     FAKE_SET(fix->fr, hold, true);
     start(fix, &quorum, STI_ACKS_QUORUM);
     start(fix, &leader, STI_ACKS_LEADER);
     ends(&leader, STI_OK); /* written behind the other one */
     assert_int_equal(flag_get(&quorum.done), 0);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_acks_waiting", NULL), 1);
+
     FAKE_SET(fix->fr, replicas, 3);
     FAKE_SET(fix->fr, replicas_synced, 2);
     fake_replication_release(fix->fr);
     produce_wait(&quorum);
     assert_int_equal(quorum.rows[0].replicas, 3);
+
     ends(&quorum, STI_OK);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_acks_waiting", NULL), 0);
 }
@@ -67,15 +72,18 @@ static void test_commit_waits_for_the_sync(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call leader, quorum;
+
     assert_int_equal(fake_storage_settings(fix->fs).flush_policy, STI_FLUSH_COMMIT);
     start(fix, &leader, STI_ACKS_LEADER);
     start(fix, &quorum, STI_ACKS_QUORUM);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 2);
     assert_int_equal(flag_get(&leader.done) + flag_get(&quorum.done), 0);
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 0);
+
     fake_storage_sync(fix->fs, "t", 0);
     produce_wait(&leader);
     assert_int_equal(leader.rows[0].replicas_synced, 1);
+
     ends(&leader, STI_OK);
     ends(&quorum, STI_OK);
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 2);
@@ -86,6 +94,7 @@ static void test_policy_change_releases(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call p;
+
     FAKE_SET(fix->fr, hold, true);
     start(fix, &p, STI_ACKS_LEADER);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
@@ -99,20 +108,24 @@ static void test_policy_changes_overtake_nothing(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call before, after;
+
     FAKE_SET(fix->fs, hold_configures, true);
     assert_int_equal(fix_alter(fix, "t", -1, "flush.policy", "onroll"), STI_OK);
     fake_storage_wait(fix->fs, &fix->fs->configures_begun, 1);
     start(fix, &before, STI_ACKS_NONE); /* posted between the two */
     assert_int_equal(fix_alter(fix, "t", -1, "flush.policy", "commit"), STI_OK);
+
     start(fix, &after, STI_ACKS_LEADER);
     FAKE_SET(fix->fs, hold_configures, false);
     fake_storage_wait(fix->fs, &fix->fs->configures, 2);
     fix_settle(fix, "t", 0);
     ends(&before, STI_OK);
     assert_int_equal(flag_get(&after.done), 0);
+
     fake_storage_sync(fix->fs, "t", 0);
     produce_wait(&after);
     assert_int_equal(after.rows[0].replicas_synced, 1);
+
     ends(&after, STI_OK);
 }
 
@@ -120,6 +133,7 @@ static void test_floors(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 10, 0);
     p.call.replicas_synced_min = 1;
@@ -128,6 +142,7 @@ static void test_floors(void **state)
     assert_string_equal(
         p.rows[0].err.msg,
         "t-0: appended at 0, but stored on only 1 replicas and synced on 0; required: 0 and 1");
+
     ends(&p, STI_E_REPLICAS_LOST);
     produce_init(&p, STI_ACKS_QUORUM);
     produce_add(&p, "t", 0, 1, 10, 0);
@@ -147,6 +162,7 @@ static void test_min_insync(void **state)
     struct fixture *fix = *state;
     struct produce_call p;
     struct topic_call t;
+
     fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
     assert_int_equal(fix_create(fix, "t", 1, "min.insync.replicas", "2"), STI_E_INVALID_ARGUMENT);
     topic_call_init(&t, "t", 1);
@@ -154,10 +170,12 @@ static void test_min_insync(void **state)
     t.call.replication = 2;
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
     assert_int_equal(fix_alter(fix, "t", -1, "min.insync.replicas", "3"), STI_E_INVALID_ARGUMENT);
+
     fix_role(fix, "t", 0, 1, 1);
     start(fix, &p, STI_ACKS_QUORUM);
     produce_wait(&p);
     assert_string_equal(p.rows[0].err.msg, "t-0: 1 replicas are in sync, min.insync.replicas is 2");
+
     ends(&p, STI_E_NOT_ENOUGH_REPLICAS);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 0);
     start(fix, &p, STI_ACKS_LEADER);
@@ -165,10 +183,12 @@ static void test_min_insync(void **state)
     fix_role(fix, "t", 0, 1, 2);
     start(fix, &p, STI_ACKS_QUORUM);
     ends(&p, STI_OK);
+
     /* An alteration comes with the next role. */
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
     assert_int_equal(fix_alter(fix, "t", -1, "min.insync.replicas", "1"), STI_OK);
+
     fix_settle(fix, "t", 0);
     fix_role(fix, "t", 0, 1, 1);
     start(fix, &p, STI_ACKS_QUORUM);
@@ -182,6 +202,7 @@ static void test_timeout_while_queued_and_appending(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call appending, queued;
+
     FAKE_SET(fix->fs, hold_appends, true);
     produce_init(&appending, STI_ACKS_LEADER);
     produce_add(&appending, "t", 0, 1, 10, 0);
@@ -197,10 +218,13 @@ static void test_timeout_while_queued_and_appending(void **state)
     produce_wait(&queued);
     assert_string_equal(queued.rows[0].err.msg, "t-0: not acknowledged within 2 ms; the records "
                                                 "may be stored");
+
     ends(&queued, STI_E_TIMED_OUT);
+
     /* Storage holds the bytes of the other: its time is up, but it is not answered. */
     test_host_settle(fix->th, NULL);
     assert_int_equal(flag_get(&appending.done), 0);
+
     fake_storage_release_appends(fix->fs);
     ends(&appending, STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 1);
@@ -212,6 +236,7 @@ static void test_timeout_while_appending_for_a_quorum(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p, queued;
+
     FAKE_SET(fix->fr, hold, true);
     FAKE_SET(fix->fs, hold_appends, true);
     produce_init(&p, STI_ACKS_QUORUM);
@@ -228,10 +253,12 @@ static void test_timeout_while_appending_for_a_quorum(void **state)
     ends(&queued, STI_E_TIMED_OUT);
     test_host_settle(fix->th, NULL);
     assert_int_equal(flag_get(&p.done), 0);
+
     fake_storage_release_appends(fix->fs);
     produce_wait(&p);
     assert_int_equal(p.rows[0].base_offset, 0);
     assert_true((p.rows[0].err.traits & STI_TRAIT_INDEFINITE) != 0);
+
     ends(&p, STI_E_TIMED_OUT);
 }
 
@@ -239,6 +266,7 @@ static void test_timeout_while_waiting(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_QUORUM);
     produce_add(&p, "t", 0, 1, 10, 0);
     p.call.timeout_ms = 1;
@@ -248,6 +276,7 @@ static void test_timeout_while_waiting(void **state)
     fix_clock_resume();
     produce_wait(&p);
     assert_true((p.rows[0].err.traits & STI_TRAIT_INDEFINITE) != 0);
+
     ends(&p, STI_E_TIMED_OUT);
     fake_storage_sync(fix->fs, "t", 0); /* no request waits any more */
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_acks_waiting", NULL), 0);
@@ -257,8 +286,10 @@ static void test_timeout_while_waiting(void **state)
 static void time_out_behind(struct fixture *fix, struct produce_call *stays, uint64_t written)
 {
     struct produce_call p[4];
+
     fix_clock_stop();
     start(fix, &stays[0], STI_ACKS_QUORUM);
+
     for (int i = 0; i < 4; i++) {
         if (i == 2) {
             start(fix, &stays[1], STI_ACKS_QUORUM);
@@ -268,8 +299,10 @@ static void time_out_behind(struct fixture *fix, struct produce_call *stays, uin
         p[i].call.timeout_ms = 1;
         produce_send(fix, &p[i]);
     }
+
     fix_wait_metric(fix, "streamit_produce_acks_waiting", written);
     fix_clock_resume();
+
     for (int i = 0; i < 4; i++) {
         ends(&p[i], STI_E_TIMED_OUT);
     }
@@ -280,6 +313,7 @@ static void test_timeouts_leave_the_rest_of_a_queue(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call stays[7];
+
     time_out_behind(fix, &stays[0], 6); /* they wait for the sync */
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 3);
     FAKE_SET(fix->fs, hold_appends, true);
@@ -289,6 +323,7 @@ static void test_timeouts_leave_the_rest_of_a_queue(void **state)
     fake_storage_release_appends(fix->fs);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 7);
     fake_storage_sync(fix->fs, "t", 0);
+
     for (int i = 0; i < 7; i++) {
         ends(&stays[i], STI_OK);
     }
@@ -304,8 +339,10 @@ static void test_errors_pass_through(void **state)
                                 STI_E_POISONED};
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p;
+
     assert_int_equal(fix_produce(fix, "t", 0, 2), 0);
     FAKE_SET(fix->fs, bytes_needed, 4711);
+
     for (size_t i = 0; i < sizeof codes / sizeof codes[0]; i++) {
         FAKE_SET(fix->fs, append_status, codes[i]);
         start(fix, &p, STI_ACKS_LEADER);
@@ -315,11 +352,13 @@ static void test_errors_pass_through(void **state)
         assert_non_null(strstr(p.rows[0].err.msg, "the fake refuses"));
         ends(&p, codes[i]);
     }
+
     FAKE_SET(fix->fs, append_status, STI_OK);
     FAKE_SET(fix->fs, append_refuse, STI_E_POISONED);
     start(fix, &p, STI_ACKS_LEADER);
     produce_wait(&p);
     assert_non_null(strstr(p.rows[0].err.msg, "t-0: the append failed: "));
+
     ends(&p, STI_E_POISONED);
     FAKE_SET(fix->fs, append_refuse, STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 2); /* no offset was lost */
@@ -329,6 +368,7 @@ static void test_poison(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call waiting, late;
+
     start(fix, &waiting, STI_ACKS_LEADER);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
     fake_storage_fail(fix->fs, "t", 0);
@@ -336,11 +376,13 @@ static void test_poison(void **state)
     assert_string_equal(waiting.rows[0].err.msg,
                         "t-0 takes no appends after a failed write or sync; the records may be "
                         "stored: see the node's log");
+
     ends(&waiting, STI_E_IO);
     start(fix, &late, STI_ACKS_LEADER);
     produce_wait(&late);
     assert_string_equal(late.rows[0].err.msg, "t-0 takes no appends until it is reopened: "
                                               "fdatasync: the fake has failed");
+
     ends(&late, STI_E_POISONED);
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_E_POISONED);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 1);
@@ -354,11 +396,13 @@ static void test_poison_before_the_append_is_done(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call early;
+
     FAKE_SET(fix->fs, hold_appends, true);
     start(fix, &early, STI_ACKS_LEADER);
     fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     fake_storage_fail(fix->fs, "t", 0);
     assert_int_equal(fake_storage_release_appends(fix->fs), 1);
+
     ends(&early, STI_E_IO);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_acks_waiting", NULL), 0);
     fix_stop_unsaved(fix);
@@ -369,6 +413,7 @@ static void test_damage(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call waiting, late;
+
     start(fix, &waiting, STI_ACKS_LEADER);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
     fake_storage_corrupt(fix->fs, "t", 0);
@@ -376,13 +421,16 @@ static void test_damage(void **state)
     start(fix, &late, STI_ACKS_LEADER);
     produce_wait(&late);
     assert_string_equal(late.rows[0].err.msg, "t-0 takes no appends: offsets 0 to 0 are damaged");
+
     ends(&late, STI_E_DATA_LOSS);
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_E_DATA_LOSS);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 1);
     assert_int_equal(test_host_logged(fix->th, "partition_offline"), 2);
+
     fake_storage_sync(fix->fs, "t", 0);
     produce_wait(&waiting);
     assert_int_equal(waiting.rows[0].base_offset, 0);
+
     ends(&waiting, STI_OK);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
@@ -393,6 +441,7 @@ static void test_corruption_beside_an_append(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call first, queued;
+
     FAKE_SET(fix->fs, hold_appends, true);
     start(fix, &first, STI_ACKS_LEADER);
     fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
@@ -401,9 +450,11 @@ static void test_corruption_beside_an_append(void **state)
     fake_storage_release_appends(fix->fs);
     produce_wait(&first);
     assert_int_equal(first.rows[0].base_offset, 0);
+
     ends(&first, STI_OK);
     produce_wait(&queued);
     assert_int_equal(queued.rows[0].base_offset, -1);
+
     ends(&queued, STI_E_DATA_LOSS);
 }
 
@@ -415,6 +466,7 @@ static void test_corruption_before_its_event(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p;
+
     FAKE_SET(fix->fs, corruption_untold, true);
     start(fix, &p, STI_ACKS_LEADER);
     produce_wait(&p);

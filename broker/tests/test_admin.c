@@ -17,6 +17,7 @@ static void test_create(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call t;
+
     topic_call_init(&t, "orders", 3);
     topic_call_set(&t, "segment.bytes", "20000");
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
@@ -28,6 +29,7 @@ static void test_create(void **state)
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->creates), 3);
     assert_int_equal(fake_storage_settings(fix->fs).segment_bytes, 20000);
     assert_int_equal(fix_produce(fix, "orders", 2, 1), 0); /* served once it is answered */
+
     topic_call_init(&t, "orders", 1);
     refused(fix, fix->vt->create_topic, &t, STI_E_ALREADY_EXISTS, "topic orders already exists");
     topic_call_init(&t, "defaults", -1);
@@ -42,6 +44,7 @@ static void test_names(void **state)
     struct fixture *fix = *state;
     struct topic_call t;
     char name[251];
+
     topic_call_init(&t, "", 1);
     refused(fix, fix->vt->create_topic, &t, STI_E_INVALID_ARGUMENT,
             "a topic name must have 1 to 249 characters, this one has 0");
@@ -67,6 +70,7 @@ static void test_counts_and_limits(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call t;
+
     topic_call_init(&t, "t", 0);
     refused(fix, fix->vt->create_topic, &t, STI_E_INVALID_ARGUMENT,
             "topic t: partitions must be at least 1, found 0");
@@ -84,6 +88,7 @@ static void test_counts_and_limits(void **state)
             "topic t: 20001 partitions exceed broker.partitions_per_topic_max = 20000");
     fix->conf.topics.partitions_max = 3;
     assert_int_equal(fix_create(fix, "a", 2, NULL, NULL), STI_OK);
+
     topic_call_init(&t, "t", 2);
     refused(fix, fix->vt->create_topic, &t, STI_E_RESOURCE_EXHAUSTED,
             "topic t: 2 more partitions would exceed broker.partitions_max = 3 (2 exist)");
@@ -104,6 +109,7 @@ static void test_settings(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call t;
+
     topic_call_init(&t, "t", 1);
     topic_call_set(&t, "min.compaction.lag.ms", "2h");
     topic_call_set(&t, "max.compaction.lag.ms", "1h");
@@ -131,6 +137,7 @@ static void test_settings(void **state)
     refused(fix, fix->vt->create_topic, &t, STI_E_UNSUPPORTED,
             "flush.policy=commit: storage storage_mmap is not durable and never syncs; use onroll");
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
     topic_call_init(&t, "t", -1);
     topic_call_set(&t, "flush.policy", "interval");
     refused(fix, fix->vt->alter_topic, &t, STI_E_UNSUPPORTED,
@@ -147,6 +154,7 @@ static void test_alter(void **state)
     struct fixture *fix = *state;
     struct produce_call p;
     struct topic_call t;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     topic_call_init(&t, "t", 1);
     refused(fix, fix->vt->alter_topic, &t, STI_E_INVALID_ARGUMENT,
@@ -156,24 +164,31 @@ static void test_alter(void **state)
     assert_int_equal(fix_alter(fix, "t", 4, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 3, 1), 0);
     assert_int_equal(fix_alter(fix, "t", -1, "max.message.bytes", "1024"), STI_OK);
+
     produce_init(&p, STI_ACKS_LEADER); /* from the response on */
     produce_add(&p, "t", 0, 1, 2000, 0);
     produce_send(fix, &p);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_MESSAGE_TOO_LARGE);
+
     produce_fini(&p);
     assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", "30000"), STI_OK);
+
     for (int i = 0; i < 4; i++) {
         fix_settle(fix, "t", i);
     }
+
     assert_int_equal(fake_storage_settings(fix->fs).segment_bytes, 30000);
     assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", NULL), STI_OK);
+
     for (int i = 0; i < 4; i++) {
         fix_settle(fix, "t", i);
     }
+
     assert_int_equal(fake_storage_settings(fix->fs).segment_bytes, 128 << 20);
     FAKE_SET(fix->fs, configure_status, STI_E_UNSUPPORTED);
     assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", "40000"), STI_OK);
+
     for (int i = 0; i < 4; i++) {
         fix_settle(fix, "t", i);
     }
@@ -184,18 +199,22 @@ static void test_validate_only(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call t;
+
     topic_call_init(&t, "t", 2);
     t.call.flags = STI_TOPIC_VALIDATE_ONLY;
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
     assert_int_equal(fix->fm->proposals, 0);
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+
     topic_call_init(&t, "t", 3);
     t.call.flags = STI_TOPIC_VALIDATE_ONLY;
     assert_int_equal(topic_call_run(fix, fix->vt->alter_topic, &t), STI_OK);
+
     topic_call_init(&t, "t", -1);
     t.call.flags = STI_TOPIC_VALIDATE_ONLY;
     assert_int_equal(topic_call_run(fix, fix->vt->delete_topic, &t), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 1, 1), 0);
+
     topic_call_init(&t, "t", -1);
     t.call.flags = 0;
     assert_int_equal(topic_call_run(fix, fix->vt->delete_topic, &t), STI_OK);
@@ -212,6 +231,7 @@ static void visit_name(void *arg, const struct sti_topic_info *topic)
 {
     struct names *names = arg;
     size_t len = strlen(names->text);
+
     snprintf(names->text + len, sizeof names->text - len, "%s:%u ", topic->name,
              topic->partition_count);
     assert_null(topic->partitions);
@@ -266,6 +286,7 @@ static void test_create_again(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call t;
+
     for (int i = 0; i < 2; i++) {
         topic_call_init(&t, "t", 2);
         t.call.topic_id[0] = 7;
@@ -274,6 +295,7 @@ static void test_create_again(void **state)
         assert_int_equal(t.call.partition_count, 2);
         assert_int_equal(t.call.topic_id[0], 7);
     }
+
     topic_call_init(&t, "t", 2);
     refused(fix, fix->vt->create_topic, &t, STI_E_ALREADY_EXISTS, "topic t already exists");
 }
@@ -293,12 +315,15 @@ static void test_create_twice_at_once(void **state)
     static const uint8_t ids[3][16] = {{7}, {7}, {8}};
     struct fixture *fix = *state;
     struct topic_call t[3];
+
     FAKE_SET(fix->fm, hold, true);
     for (int i = 0; i < 3; i++) {
         send_with_id(fix, &t[i], ids[i]);
     }
+
     FAKE_SET(fix->fm, hold, false);
     fake_metadata_release(fix->fm);
+
     for (int i = 0; i < 3; i++) {
         flag_wait(&t[i].done, 1);
         assert_int_equal(t[i].call.status, i < 2 ? STI_OK : STI_E_ALREADY_EXISTS);
@@ -311,9 +336,11 @@ static void test_the_id_of_a_deleted_topic_never_returns(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call first, second;
+
     send_with_id(fix, &first, (const uint8_t[16]){7});
     flag_wait(&first.done, 1);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
+
     send_with_id(fix, &second, first.call.topic_id);
     flag_wait(&second.done, 1);
     assert_int_equal(second.call.status, STI_OK);
@@ -336,6 +363,7 @@ static void test_defaults(void **state)
     struct topic_call t;
     struct shown shown;
     struct sti_err err;
+
     assert_int_equal(fix_create(fix, "own", 1, "max.message.bytes", "7000"), STI_OK);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(alter_defaults(fix, &t, "max.message.bytes", "5000"), STI_OK);
@@ -354,6 +382,7 @@ static void test_defaults(void **state)
     assert_int_equal(alter_defaults(fix, &t, TOPIC_CONFIG_FOLLOWER_RATE, "1000"), STI_OK);
     assert_int_equal(fix_alter(fix, "t", -1, TOPIC_CONFIG_FOLLOWER_RATE, "1000"),
                      STI_E_INVALID_ARGUMENT);
+
     topic_call_init(&t, "t", -1);
     t.call.flags = STI_TOPIC_DEFAULTS;
     refused(fix, fix->vt->alter_topic, &t, STI_E_INVALID_ARGUMENT,
@@ -367,11 +396,13 @@ static void test_list_and_describe(void **state)
     struct sti_node_info node = {.struct_size = sizeof node};
     struct sti_err err;
     unsigned own = 0;
+
     assert_int_equal(fix->vt->list_topics(fix->self, NULL, visit_name, &names, &err), STI_OK);
     assert_string_equal(names.text, "");
     assert_int_equal(fix_create(fix, "c", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "a", 2, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "b", 3, "segment.bytes", "20000"), STI_OK);
+
     fix_produce(fix, "b", 1, 4);
     assert_int_equal(fix->vt->list_topics(fix->self, NULL, visit_name, &names, &err), STI_OK);
     assert_string_equal(names.text, "a:2 b:3 c:1 ");
@@ -397,21 +428,25 @@ static void test_metadata_refuses(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call t;
+
     FAKE_SET(fix->fm, propose_status, STI_E_UNAVAILABLE);
     topic_call_init(&t, "t", 1);
     refused(fix, fix->vt->create_topic, &t, STI_E_UNAVAILABLE, "metadata takes no proposal");
     assert_true(t.call.retry_after_ms > 0);
+
     FAKE_SET(fix->fm, propose_status, STI_OK);
     FAKE_SET(fix->fm, commit_status, STI_E_DISK_FULL);
     topic_call_init(&t, "t", 1);
     refused(fix, fix->vt->create_topic, &t, STI_E_DISK_FULL, "metadata does not commit");
     FAKE_SET(fix->fm, commit_status, STI_OK);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
     FAKE_SET(fix->fm, propose_status, STI_E_UNAVAILABLE);
     assert_int_equal(fix_delete(fix, "t"), STI_E_UNAVAILABLE);
     FAKE_SET(fix->fm, propose_status, STI_OK);
     FAKE_SET(fix->fm, commit_status, STI_E_IO);
     assert_int_equal(fix_delete(fix, "t"), STI_E_IO);
+
     FAKE_SET(fix->fm, commit_status, STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
@@ -422,22 +457,26 @@ static void test_the_log_decides(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call first, second, gone[2];
+
     FAKE_SET(fix->fm, hold, true);
     topic_call_init(&first, "t", 1);
     topic_call_init(&second, "t", 2);
     topic_call_send(fix, fix->vt->create_topic, &first);
     topic_call_send(fix, fix->vt->create_topic, &second);
     assert_int_equal(flag_get(&first.done) + flag_get(&second.done), 0);
+
     fake_metadata_release(fix->fm);
     flag_wait(&first.done, 1);
     flag_wait(&second.done, 1);
     assert_int_equal(first.call.status, STI_OK);
     assert_int_equal(second.call.status, STI_E_ALREADY_EXISTS);
+
     FAKE_SET(fix->fm, hold, true);
     for (int i = 0; i < 2; i++) {
         topic_call_init(&gone[i], "t", -1);
         topic_call_send(fix, fix->vt->delete_topic, &gone[i]);
     }
+
     fake_metadata_release(fix->fm);
     flag_wait(&gone[0].done, 1);
     flag_wait(&gone[1].done, 1);
@@ -450,11 +489,13 @@ static void test_open_fails(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call t;
+
     FAKE_SET(fix->fs, open_status, STI_E_DISK_FULL);
     topic_call_init(&t, "t", 3);
     refused(fix, fix->vt->create_topic, &t, STI_E_DISK_FULL, "the fake does not open");
     assert_int_equal(t.call.err.traits & STI_TRAIT_INDEFINITE, 0);
     assert_null(broker_topic_get(fix->self, "t"));
+
     fix_wait_metric(fix, "streamit_partitions_offline", 0);
     FAKE_SET(fix->fs, open_status, STI_OK);
     FAKE_SET(fix->fr, open_status, STI_E_NO_MEMORY); /* with storage that was made */
@@ -462,6 +503,7 @@ static void test_open_fails(void **state)
     refused(fix, fix->vt->create_topic, &t, STI_E_NO_MEMORY, "replication does not open");
     assert_false(fake_storage_has(fix->fs, "t", 0));
     assert_false(fake_storage_has(fix->fs, "t", 1));
+
     FAKE_SET(fix->fr, open_status, STI_OK);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
@@ -473,6 +515,7 @@ static void test_open_fails_for_good(void **state)
     struct fixture *fix = *state;
     struct produce_call p;
     struct topic_call t;
+
     FAKE_SET(fix->fs, open_status, STI_E_DISK_FULL);
     FAKE_SET(fix->fm, hold, true);
     topic_call_init(&t, "t", 1);
@@ -485,23 +528,27 @@ static void test_open_fails_for_good(void **state)
     assert_true((t.call.err.traits & STI_TRAIT_INDEFINITE) != 0);
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_E_DISK_FULL); /* it exists */
     assert_int_equal(fix_partition(fix, "t", 0).log_end, -1);
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 10, 0);
     produce_send(fix, &p);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_DISK_FULL);
+
     produce_fini(&p);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 1);
     FAKE_SET(fix->fm, propose_status, STI_OK);
     FAKE_SET(fix->fs, open_status, STI_OK);
     fix_restart(fix); /* never marked as created, so it is made now */
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
+
     FAKE_SET(fix->fs, open_status, STI_E_DISK_FULL); /* partitions that are added stay */
     topic_call_init(&t, "t", 2);
     refused(fix, fix->vt->alter_topic, &t, STI_E_DISK_FULL, "the fake does not open");
     assert_true((t.call.err.traits & STI_TRAIT_INDEFINITE) != 0);
     assert_int_equal(fix_partition(fix, "t", 1).status, STI_E_DISK_FULL);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 1);
+
     FAKE_SET(fix->fs, open_status, STI_OK);
 }
 
@@ -509,6 +556,7 @@ static int create_with_id(struct fixture *fix)
 {
     static const struct sti_request request = {.struct_size = sizeof request};
     struct topic_call t;
+
     topic_call_init(&t, "t", 1);
     t.call.topic_id[0] = 7;
     t.call.request = &request;
@@ -528,6 +576,7 @@ static void restart_offline(struct fixture *fix)
 static void test_repeated_creation_deletes_nothing(void **state)
 {
     struct fixture *fix = *state;
+
     restart_offline(fix);
     assert_int_equal(create_with_id(fix), STI_E_IO);
     FAKE_SET(fix->fs, open_status, STI_OK);

@@ -7,13 +7,16 @@
 static void test_log_is_there_again(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 2, "flush.policy", "commit"), STI_OK);
     FAKE_SET(fix->fs, auto_sync, true);
     assert_int_equal(fix_produce(fix, "t", 1, 3), 0);
+
     fix_restart(fix);
     assert_int_equal(fix_partition(fix, "t", 1).high_watermark, 3);
     assert_int_equal(fake_storage_settings(fix->fs).flush_policy, STI_FLUSH_COMMIT);
     assert_int_equal(fix_produce(fix, "t", 1, 1), 3);
+
     fake_metadata_compact(fix->fm); /* the same from a snapshot */
     fix_restart(fix);
     assert_int_equal(fix_partition(fix, "t", 1).high_watermark, 4);
@@ -26,6 +29,7 @@ static void test_lost_partition(void **state)
     struct fixture *fix = *state;
     struct produce_call p;
     struct fetch_call f;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 1);
     fix_stop(fix);
@@ -34,6 +38,7 @@ static void test_lost_partition(void **state)
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_E_DATA_LOSS);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 1);
     assert_int_equal(test_host_logged(fix->th, "partition_offline"), 1);
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 10, 0);
     produce_add(&p, "t", 1, 1, 10, 0);
@@ -44,11 +49,13 @@ static void test_lost_partition(void **state)
                         "t-0: its data is missing on storage storage_mmap: no such partition; "
                         "restore the folder, or delete the topic");
     assert_int_equal(p.rows[1].status, STI_OK);
+
     produce_fini(&p);
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
     assert_int_equal(f.rows[0].status, STI_E_DATA_LOSS);
+
     fetch_fini(&f);
     assert_false(fake_storage_has(fix->fs, "t", 0)); /* nothing was made in its place */
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
@@ -62,6 +69,7 @@ static bool wait_compared(struct fixture *fix)
     struct broker_periodic_task *periodic_task =
         &((struct broker *)fix->self)->topics->orphans.periodic_task;
     bool over = false, again = false;
+
     for (int i = 0; i < FIX_PATIENCE_S * 10000 && !over && !again; i++) {
         nanosleep(&moment, NULL);
         pthread_mutex_lock(&periodic_task->mu);
@@ -70,6 +78,7 @@ static bool wait_compared(struct fixture *fix)
                 atomic_load(&periodic_task->due_us) > sti_now_us(&fix->host) + 1000000u;
         pthread_mutex_unlock(&periodic_task->mu);
     }
+
     assert_true(over || again);
     return again;
 }
@@ -78,21 +87,26 @@ static bool wait_compared(struct fixture *fix)
 static void test_orphans(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "kept", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "lost", 2, NULL, NULL), STI_OK);
     assert_false(wait_compared(fix));
+
     fix_stop(fix);
     fake_metadata_drop_last(fix->fm);
     fix_start(fix);
     assert_true(wait_compared(fix));
+
     fix_stop(fix);
     assert_int_equal(test_host_logged(fix->th, "topic_orphaned"), 1);
     assert_int_equal(test_host_logged(fix->th, "topics_orphaned"), 1);
+
     /* One that was on its way out when storage listed it is none. */
     fake_storage_lose(fix->fs, "lost", 0);
     FAKE_SET(fix->fs, lose_between_lists, true);
     fix_start(fix);
     assert_false(wait_compared(fix));
+
     FAKE_SET(fix->fs, lose_between_lists, false);
     assert_int_equal(test_host_logged(fix->th, "topic_orphaned"), 1);
 }
@@ -101,6 +115,7 @@ static void test_orphans(void **state)
 static void test_lost_memory(void **state)
 {
     struct fixture *fix = *state;
+
     fix->fs->vtable.iface.caps = 0;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 5);
@@ -117,14 +132,17 @@ static void test_memory_raises_the_epoch(void **state)
 {
     struct fixture *fix = *state;
     struct fetch_call f;
+
     fix->fs->vtable.iface.caps = 0;
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 5);
     assert_int_equal(fix_partition(fix, "t", 0).leader_epoch, 0);
+
     for (int32_t epoch = 1; epoch <= 2; epoch++) {
         if (epoch == 2) {
             fake_metadata_compact(fix->fm); /* the same from a snapshot */
         }
+
         fix_stop(fix);
         fake_storage_lose(fix->fs, "t", 0);
         fake_storage_lose(fix->fs, "t", 1);
@@ -133,15 +151,18 @@ static void test_memory_raises_the_epoch(void **state)
         assert_int_equal(fix_partition(fix, "t", 1).leader_epoch, epoch);
         assert_int_equal(test_host_logged(fix->th, "epochs_raised"), (unsigned)epoch);
     }
+
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 5);
     fetch_send(fix, &f);
     assert_int_equal(f.rows[0].status, STI_E_OFFSET_OUT_OF_RANGE);
+
     fetch_fini(&f);
     for (int records = 0; records <= 9; records += 9) { /* empty, and with that offset again */
         if (records > 0) {
             assert_int_equal(fix_produce(fix, "t", 0, records), 0);
         }
+
         fetch_init(&f, 60000); /* answered at once */
         fetch_add(&f, "t", 0, 5);
         f.rows[0].last_epoch = 1; /* what it has read is of the log before */
@@ -152,14 +173,17 @@ static void test_memory_raises_the_epoch(void **state)
         assert_int_equal(f.rows[0].diverging_offset, 0);
         assert_int_equal(f.rows[0].diverging_epoch, -1);
         assert_int_equal(f.rows[0].current_leader_epoch, 2);
+
         fetch_fini(&f);
     }
+
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 5); /* there again, and another record */
     f.rows[0].leader_epoch = 0;
     fetch_send(fix, &f);
     assert_int_equal(f.rows[0].status, STI_E_STALE_EPOCH);
     assert_int_equal(f.rows[0].slice_count, 0);
+
     fetch_fini(&f);
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 5);
@@ -168,6 +192,7 @@ static void test_memory_raises_the_epoch(void **state)
     assert_int_equal(f.rows[0].status, STI_OK);
     assert_int_equal(f.rows[0].diverging_offset, -1);
     assert_int_equal(f.rows[0].slice_count, 1);
+
     fetch_fini(&f);
 }
 
@@ -175,6 +200,7 @@ static void test_memory_raises_the_epoch(void **state)
 static void test_durable_keeps_the_epoch(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 5);
     fix_restart(fix);
@@ -186,6 +212,7 @@ static void test_durable_keeps_the_epoch(void **state)
 static void test_a_topic_stays_on_its_storage(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 5);
     fix_stop(fix);
@@ -199,11 +226,14 @@ static void test_a_topic_stays_on_its_storage(void **state)
 static void test_unfinished_creation(void **state)
 {
     struct fixture *fix = *state;
+
     FAKE_SET(fix->fm, note_status, STI_E_IO);
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK); /* answered all the same */
+
     /* A proposal that completes during the first write of the note causes a second one. */
     unsigned failed = test_host_logged(fix->th, "topic_note_failed");
     assert_in_range(failed, 1, 2);
+
     fix_stop(fix); /* tries once more */
     assert_in_range(test_host_logged(fix->th, "topic_note_failed"), failed + 1, 3);
     FAKE_SET(fix->fm, note_status, STI_OK);
@@ -211,6 +241,7 @@ static void test_unfinished_creation(void **state)
     fix_start(fix);
     assert_int_equal(fix_partition(fix, "t", 1).status, STI_OK);
     assert_true(fake_storage_has(fix->fs, "t", 1));
+
     fix_produce(fix, "t", 1, 1);
     fix_stop(fix); /* noted by now: from here on it is a loss */
     fake_storage_lose(fix->fs, "t", 1);
@@ -221,9 +252,11 @@ static void test_unfinished_creation(void **state)
 static void test_unfinished_growth(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     FAKE_SET(fix->fm, note_status, STI_E_IO);
     assert_int_equal(fix_alter(fix, "t", 3, NULL, NULL), STI_OK);
+
     fix_stop(fix);
     FAKE_SET(fix->fm, note_status, STI_OK);
     fake_storage_lose(fix->fs, "t", 0); /* existed before the growth */
@@ -237,13 +270,16 @@ static void test_unfinished_growth(void **state)
 static void test_unfinished_deletion(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 1);
     FAKE_SET(fix->fs, remove_status, STI_E_IO); /* as if the node had died in between */
     assert_int_equal(fix_delete(fix, "t"), STI_E_IO);
+
     fake_metadata_compact(fix->fm);
     fix_stop(fix);
     assert_true(fake_storage_has(fix->fs, "t", 0));
+
     FAKE_SET(fix->fs, remove_status, STI_OK);
     unsigned removes = fake_storage_get(fix->fs, &fix->fs->removes);
     fix_start(fix); /* does not wait for it */
@@ -260,11 +296,13 @@ static void test_unfinished_deletion(void **state)
 static void test_a_deletion_is_repeated(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     FAKE_SET(fix->fm, note_status, STI_E_IO);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 1, 3), 0);
+
     for (int life = 0; life < 2; life++) {
         unsigned removes = fake_storage_get(fix->fs, &fix->fs->removes);
         fix_restart(fix);
@@ -284,11 +322,13 @@ static void test_missed_deletions_are_bounded(void **state)
     fix->conf.topics.partitions_max = PARTITIONS_MAX;
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "old", 2, NULL, NULL), STI_OK);
+
     FAKE_SET(fix->fm, note_status, STI_E_IO);
     for (int i = 0; i < 5; i++) {
         assert_int_equal(fix_create(fix, "new", 3, NULL, NULL), STI_OK);
         assert_int_equal(fix_delete(fix, "new"), STI_OK);
     }
+
     assert_int_equal(fix_alter(fix, "old", 6, NULL, NULL), STI_OK);
     assert_int_equal(fix_delete(fix, "old"), STI_OK);
     unsigned removes = fake_storage_get(fix->fs, &fix->fs->removes);
@@ -302,18 +342,21 @@ static void test_missed_deletions_are_bounded(void **state)
 static void test_what_is_left_is_noted(void **state)
 {
     struct fixture *fix = *state;
+
     fix->conf.partitions.reopen_min_ms = 0;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     FAKE_SET(fix->fs, open_topic, "t");
     FAKE_SET(fix->fs, open_status, STI_E_DISK_FULL);
     assert_int_equal(fix_alter(fix, "t", 2, NULL, NULL), STI_E_DISK_FULL);
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK); /* notes t-1 as not done */
+
     fix_stop(fix);
     FAKE_SET(fix->fs, open_status, STI_OK);
     fake_storage_lose(fix->fs, "u", 0);
     fix_start(fix);
     assert_int_equal(fix_partition(fix, "t", 1).status, STI_OK);
     assert_int_equal(fix_partition(fix, "u", 0).status, STI_E_DATA_LOSS);
+
     fix_stop(fix);
     fake_storage_lose(fix->fs, "t", 1);
     fix_start(fix);
@@ -324,17 +367,20 @@ static void test_corrupt_is_readable(void **state)
 {
     struct fixture *fix = *state;
     struct fetch_call f;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 2);
     fix_stop(fix);
     FAKE_SET(fix->fs, open_status, STI_E_DATA_LOSS);
     fix_start(fix);
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_E_DATA_LOSS);
+
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
     assert_int_equal(f.rows[0].status, STI_OK);
     assert_int_equal(f.rows[0].slice_count, 1);
+
     fetch_fini(&f);
     FAKE_SET(fix->fs, open_status, STI_OK);
 }
@@ -342,11 +388,13 @@ static void test_corrupt_is_readable(void **state)
 static void start_fails(struct fixture *fix, int status)
 {
     struct sti_err err;
+
     sti_err_clear(&err);
     assert_int_equal(sti_broker_plugin.life->create(&fix->host, &fix->conf, &fix->self, &err),
                      STI_OK);
     assert_int_equal(sti_broker_plugin.life->start(fix->self, &err), status);
     assert_int_equal(err.code, status);
+
     sti_broker_plugin.life->destroy(fix->self);
     fix->self = NULL;
 }
@@ -354,6 +402,7 @@ static void start_fails(struct fixture *fix, int status)
 static void test_metadata_does_not_open(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_stop(fix);
     FAKE_SET(fix->fm, open_status, STI_E_DATA_LOSS);
@@ -362,6 +411,7 @@ static void test_metadata_does_not_open(void **state)
     fake_metadata_append(fix->fm, "\xff", 1);
     start_fails(fix, STI_E_DATA_LOSS);
     fake_metadata_drop_last(fix->fm);
+
     size_t len;
     char *note = blobs_get(&fix->fm->notes, "done", &len);
     blobs_set(&fix->fm->notes, "done", "\xff\xff", 2);
@@ -377,10 +427,12 @@ static void test_many_topics(void **state)
     enum { MANY = 200 };
     struct fixture *fix = *state;
     char name[16];
+
     for (int i = 0; i < MANY; i++) {
         snprintf(name, sizeof name, "topic-%03d", i);
         assert_int_equal(fix_create(fix, name, 2, NULL, NULL), STI_OK);
     }
+
     fix_restart(fix);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions", NULL), 2 * MANY);
     assert_int_equal(fix_produce(fix, "topic-123", 1, 1), 0);
@@ -403,20 +455,25 @@ static void commit_by_snapshot(struct fixture *fix, uint8_t *command, size_t len
     struct catalog_image *next;
     struct sti_err err;
     int verdict;
+
     assert_int_equal(catalog_snapshot(image, &sink, &err), STI_OK);
     assert_int_equal(catalog_restore(image->index, before.data, before.len, &remote.image, &err),
                      STI_OK);
+
     catalog_unref(image);
     uint64_t index = ++fix->fm->index;
     assert_int_equal(catalog_apply(remote.image, index, command, len, &next, &verdict, &err),
                      STI_OK);
     assert_int_equal(verdict, STI_OK);
+
     catalog_publish(&remote, next);
     sink.ctx = &after;
     assert_int_equal(catalog_snapshot(next, &sink, &err), STI_OK);
+
     catalog_unref(next);
     assert_int_equal(fix->fm->fsm->restore(fix->fm->fsm_ctx, index, after.data, after.len, &err),
                      STI_OK);
+
     free(before.data);
     free(after.data);
     free(command);
@@ -429,15 +486,18 @@ static void test_altered_between_snapshots(void **state)
     const struct catalog_setting setting = {.key = "segment.bytes", .value = "2000000"};
     struct topic_call t;
     size_t len = 0;
+
     topic_call_init(&t, "t", 1);
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
     fake_metadata_compact(fix->fm);
     fix_restart(fix);
+
     struct catalog_alter alter = {.id = t.call.topic_id, .settings = &setting, .setting_count = 1};
     uint8_t *command = catalog_encode_alter(&alter, &len);
     commit_by_snapshot(fix, command, len);
     fix_settle(fix, "t", 0);
     assert_int_equal(fake_storage_settings(fix->fs).segment_bytes, 2000000);
+
     alter = (struct catalog_alter){
         .id = alter.id, .partitions = 2, .replicas = &fix->node.node_id, .replica_count = 1};
     command = catalog_encode_alter(&alter, &len);

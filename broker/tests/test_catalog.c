@@ -54,6 +54,7 @@ static int apply_bytes(struct machine *m, const void *command, size_t len, int *
 {
     struct catalog_image *next;
     int rc = catalog_apply(m->image, m->index + 1, command, len, &next, verdict, err);
+
     assert_true((rc == STI_OK) == (next != NULL));
     if (next != NULL) {
         m->index++;
@@ -67,6 +68,7 @@ static int apply_bytes(struct machine *m, const void *command, size_t len, int *
 static int apply(struct machine *m, uint8_t *command, size_t len, struct sti_err *err)
 {
     int verdict;
+
     sti_err_clear(err);
     assert_non_null(command);
     int rc = apply_bytes(m, command, len, &verdict, err);
@@ -102,6 +104,7 @@ static void test_create(void **state)
 {
     struct machine *m = *state;
     struct sti_err err;
+
     assert_int_equal(create(m, "a", id_a, 3, &err), STI_OK);
     const struct catalog_topic *topic = catalog_find(m->image, "a");
     assert_non_null(topic);
@@ -115,6 +118,7 @@ static void test_create(void **state)
     assert_string_equal(topic->settings[0].value, "20000");
     assert_int_equal(m->image->topic_count, 1);
     assert_int_equal(m->image->partition_count, 3);
+
     /* The same command once more changes nothing; another topic of that name is refused. */
     assert_int_equal(create(m, "a", id_a, 3, &err), STI_OK);
     assert_int_equal(m->created + m->altered, 0);
@@ -132,6 +136,7 @@ static void test_raise(void **state)
     size_t len;
     static const uint8_t gone[16] = {9};
     const uint8_t *ids[] = {id_a, gone, id_b};
+
     assert_int_equal(create(m, "a", id_a, 2, &err), STI_OK);
     assert_int_equal(create(m, "b", id_b, 1, &err), STI_OK);
     int32_t leader = catalog_find(m->image, "a")->partitions[0].leader;
@@ -142,19 +147,23 @@ static void test_raise(void **state)
     assert_int_equal(catalog_find(m->image, "a")->partitions[1].epoch, 1);
     assert_int_equal(catalog_find(m->image, "b")->partitions[0].leader_epoch, 1);
     assert_int_equal(m->altered, 2);
+
     bytes =
         catalog_encode_epoch_bump(ids, 1, leader + 1, &len); /* another node's are not touched */
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
     assert_int_equal(catalog_find(m->image, "a")->partitions[0].leader_epoch, 1);
+
     bytes = catalog_encode_epoch_bump(ids, 1, leader, &len);
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
     assert_int_equal(catalog_find(m->image, "b")->partitions[0].leader_epoch, 1);
+
     bytes = catalog_encode_epoch_bump(NULL, 0, leader, &len); /* all */
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
     assert_int_equal(catalog_find(m->image, "a")->partitions[1].leader_epoch, 3);
     assert_int_equal(catalog_find(m->image, "b")->partitions[0].leader_epoch, 2);
     assert_int_equal(m->altered, 2);
     assert_int_equal(catalog_find(m->image, "a")->altered, 1); /* settings stay as they were */
+
     bytes = catalog_encode_recovery_bump(NULL, CATALOG_RECOVERED_EPOCHS, &len); /* of all leaders */
     assert_int_equal(apply(m, bytes, len, &err), STI_OK);
     assert_int_equal(catalog_find(m->image, "a")->partitions[1].leader_epoch,
@@ -183,6 +192,7 @@ static void test_alter(void **state)
 {
     struct machine *m = *state;
     struct sti_err err;
+
     assert_int_equal(create(m, "a", id_a, 2, &err), STI_OK);
     const struct catalog_image *before = catalog_get(&m->catalog);
     assert_int_equal(alter(m, id_a, 5, 3, NULL, NULL, &err), STI_OK);
@@ -204,9 +214,11 @@ static void test_alter(void **state)
     assert_int_equal(catalog_find(m->image, "a")->setting_count, 2);
     assert_int_equal(alter(m, id_b, 0, 0, NULL, NULL, &err), STI_E_UNKNOWN_TOPIC);
     assert_string_equal(err.msg, "the topic was deleted in the meantime");
+
     /* Whoever still looks at an older image sees what was then. */
     assert_int_equal(catalog_find(before, "a")->partition_count, 2);
     assert_string_equal(catalog_find(before, "a")->settings[0].value, "20000");
+
     catalog_unref(before);
 }
 
@@ -221,6 +233,7 @@ static void test_delete(void **state)
 {
     struct machine *m = *state;
     struct sti_err err;
+
     assert_int_equal(create(m, "a", id_a, 2, &err), STI_OK);
     assert_int_equal(drop(m, id_a, &err), STI_OK);
     assert_int_equal(m->gone, 1);
@@ -241,11 +254,13 @@ static void test_many_deletions(void **state)
     enum { MORE = 30 };
     struct machine *m = *state;
     struct sti_err err;
+
     for (int i = 0; i < CATALOG_DELETED_MAX + MORE; i++) {
         uint8_t id[16] = {(uint8_t)(i >> 8), (uint8_t)i};
         assert_int_equal(create(m, "d", id, 1, &err), STI_OK);
         assert_int_equal(drop(m, id, &err), STI_OK);
     }
+
     assert_int_equal(m->image->deleted->count, CATALOG_DELETED_MAX);
     for (uint32_t i = 0; i < CATALOG_DELETED_MAX; i++) {
         assert_int_equal(m->image->deleted->slots[i].topic->deleted, 2 * (i + MORE + 1));
@@ -259,6 +274,7 @@ static void test_wide_deletions(void **state)
     static const int32_t replicas[WIDE];
     struct machine *m = *state;
     struct sti_err err;
+
     for (uint8_t i = 1; i <= 4; i++) {
         const uint8_t id[16] = {i};
         const struct catalog_create args = {
@@ -268,11 +284,13 @@ static void test_wide_deletions(void **state)
         assert_int_equal(apply(m, bytes, len, &err), STI_OK);
         assert_int_equal(drop(m, id, &err), STI_OK);
     }
+
     for (uint32_t i = 0; i < 4; i++) {
         const struct catalog_topic *topic = m->image->deleted->slots[i].topic;
         assert_int_equal(topic->partition_count, i < 2 ? 1 : WIDE);
         assert_int_equal(catalog_created_index(topic), 2 * i + 1);
     }
+
     assert_int_equal(create(m, "a", id_a, 1, &err), STI_E_ALREADY_EXISTS);
 }
 
@@ -281,15 +299,18 @@ static void test_id_used_again(void **state)
 {
     struct machine *m = *state;
     struct sti_err err;
+
     assert_int_equal(create(m, "a", id_a, 3, &err), STI_OK);
     assert_int_equal(create(m, "b", id_b, 1, &err), STI_OK);
     const struct catalog_image *lagging = catalog_get(&m->catalog);
     assert_int_equal(drop(m, id_a, &err), STI_OK);
+
     for (int i = 0; i < CATALOG_DELETED_MAX; i++) {
         uint8_t id[16] = {9, (uint8_t)(i >> 8), (uint8_t)i};
         assert_int_equal(create(m, "d", id, 1, &err), STI_OK);
         assert_int_equal(drop(m, id, &err), STI_OK);
     }
+
     assert_int_equal(create(m, "c", id_a, 1, &err), STI_OK);
     assert_int_equal(alter(m, id_b, 0, 0, NULL, NULL, &err), STI_OK);
     m->created = m->altered = m->gone = 0;
@@ -311,6 +332,7 @@ static void test_producer_ids(void **state)
 {
     struct machine *m = *state;
     struct sti_err err;
+
     assert_int_equal(take_ids(m, 0, 1000, &err), STI_OK);
     assert_int_equal(take_ids(m, 0, 1000, &err), STI_E_PRECONDITION); /* repeated, or another's */
     assert_string_equal(err.msg, "producer ids are free from 1000 on, not from 0; try again");
@@ -320,6 +342,7 @@ static void test_producer_ids(void **state)
     assert_int_equal(take_ids(m, 2000, 10, &err), STI_OK); /* by the clock */
     assert_int_equal(take_ids(m, 1001, 10, &err), STI_E_PRECONDITION);
     assert_int_equal(m->image->next_producer_id, 2010);
+
     struct catalog_image *last = catalog_image_copy(m->image, 0);
     last->next_producer_id = INT64_MAX - 1;
     take(m, last);
@@ -356,10 +379,12 @@ static void test_isr(void **state)
         .replication = 3, .partition_count = 2, .partitions = partitions, .name = "a"};
     struct machine *m = *state;
     struct sti_err err;
+
     memcpy(topic.id, id_a, sizeof topic.id);
     assert_int_equal(change_isr(m, 1, 9, 8, some, 2, &err), STI_E_UNKNOWN_TOPIC);
     struct catalog_image *image = catalog_image_copy(m->image, 0);
     assert_true(catalog_image_put(image, NULL, &topic));
+
     take(m, image);
     assert_int_equal(change_isr(m, 2, 9, 8, some, 2, &err), STI_E_UNKNOWN_PARTITION);
     assert_int_equal(change_isr(m, -1, 9, 8, some, 2, &err), STI_E_UNKNOWN_PARTITION);
@@ -373,6 +398,7 @@ static void test_isr(void **state)
     assert_int_equal(m->altered, 0);
     assert_int_equal(change_isr(m, 1, 9, 8, some, 2, &err), STI_OK);
     assert_int_equal(m->altered, 1);
+
     const struct catalog_partition *now = catalog_find(m->image, "a")->partitions;
     assert_int_equal(now[1].isr, 6);
     assert_int_equal(now[1].epoch, 10);
@@ -403,18 +429,22 @@ static void test_isr_of_many(void **state)
     struct machine *m = *state;
     struct sti_err err;
     size_t len = 0;
+
     memcpy(topic.id, id_a, sizeof topic.id);
     struct catalog_image *image = catalog_image_copy(m->image, 0);
     assert_true(catalog_image_put(image, NULL, &topic));
+
     take(m, image);
     for (int i = 0; i < 4; i++) {
         rows[i].id = id_a;
     }
+
     const struct catalog_topic *before = catalog_find(m->image, "a");
     atomic_fetch_add(&image->refs, 1);
     uint8_t *bytes = catalog_encode_isr(rows, 4, &len);
     assert_int_equal(apply(m, bytes, len, &err), STI_E_STALE_EPOCH);
     assert_int_equal(m->altered, 1);
+
     const struct catalog_partition *now = catalog_find(m->image, "a")->partitions;
     assert_int_equal(now[0].isr, 1);
     assert_int_equal(now[0].epoch, 2);
@@ -422,6 +452,7 @@ static void test_isr_of_many(void **state)
     assert_int_equal(now[1].epoch, 1);
     assert_int_equal(before->partitions[0].isr, 7);
     assert_int_equal(before->partitions[1].epoch, 0);
+
     catalog_unref(image);
 }
 
@@ -437,6 +468,7 @@ static int bytes_write(void *ctx, const void *data, size_t len, struct sti_err *
 {
     struct bytes *out = ctx;
     (void)err;
+
     assert_true(out->len + len <= sizeof out->data);
     memcpy(out->data + out->len, data, len);
     out->len += len;
@@ -472,6 +504,7 @@ static void test_snapshot(void **state)
     struct machine *m = *state;
     struct catalog_image *again;
     struct sti_err err;
+
     fill(m);
     assert_int_equal(take_ids(m, 0, 5, &err), STI_OK);
     snapshot(m->image, &first);
@@ -480,6 +513,7 @@ static void test_snapshot(void **state)
     assert_int_equal(again->next_producer_id, 5);
     assert_int_equal(again->topic_count, 1);
     assert_int_equal(again->partition_count, 2);
+
     const struct catalog_topic *a = catalog_find(again, "a");
     assert_int_equal(a->partitions[1].added, 1);
     assert_int_equal(a->partitions[1].leader, 7);
@@ -489,9 +523,11 @@ static void test_snapshot(void **state)
     assert_int_equal(again->deleted->count, 1);
     assert_int_equal(again->deleted->slots[0].topic->deleted, 3);
     assert_int_equal(again->deleted->slots[0].topic->partition_count, 3);
+
     snapshot(again, &second);
     assert_int_equal(second.len, first.len);
     assert_memory_equal(second.data, first.data, first.len);
+
     const struct sti_metadata_sink full = {.write = full_write};
     assert_int_equal(catalog_snapshot(again, &full, &err), STI_E_DISK_FULL);
     catalog_unref(again);
@@ -520,9 +556,11 @@ static void test_defaults(void **state)
     struct catalog_image *again;
     struct sti_err err;
     bool own = false;
+
     fill(m); /* and a deleted topic */
     assert_int_equal(alter_defaults(m, given, 3), STI_OK);
     assert_int_equal(m->altered, 1);
+
     const struct catalog_topic *a = catalog_find(m->image, "a");
     assert_string_equal(catalog_setting(a, "retention.ms", &own), "5");
     assert_true(own);
@@ -533,13 +571,16 @@ static void test_defaults(void **state)
     assert_int_equal(create(m, "c", id_c, 1, &err), STI_OK);
     assert_string_equal(catalog_setting(catalog_find(m->image, "c"), "max.message.bytes", NULL),
                         "5000");
+
     snapshot(m->image, &first);
     assert_int_equal(catalog_restore(m->index, first.data, first.len, &again, &err), STI_OK);
     assert_string_equal(catalog_setting(catalog_find(again, "a"), "max.message.bytes", NULL),
                         "5000");
+
     snapshot(again, &second);
     assert_int_equal(second.len, first.len);
     assert_memory_equal(second.data, first.data, first.len);
+
     catalog_unref(again);
     assert_int_equal(alter_defaults(m, reset, 1), STI_OK);
     assert_null(catalog_setting(catalog_find(m->image, "a"), "max.message.bytes", NULL));
@@ -562,16 +603,19 @@ static void test_snapshot_of_isr(void **state)
     struct catalog_image *image = catalog_image_copy(NULL, 1), *again;
     struct sti_err err;
     (void)state;
+
     assert_non_null(image);
     assert_true(catalog_image_put(image, NULL, &topic));
     snapshot(image, &bytes);
     assert_int_equal(catalog_restore(1, bytes.data, bytes.len, &again, &err), STI_OK);
+
     const struct catalog_partition *found = catalog_find(again, "r")->partitions;
     assert_int_equal(found->leader, 5);
     assert_int_equal(found->leader_epoch, 8);
     assert_int_equal(found->epoch, 9);
     assert_int_equal(found->isr, 6);
     assert_memory_equal(found->replicas, replicas, sizeof replicas);
+
     catalog_unref(image);
     catalog_unref(again);
 }
@@ -582,8 +626,10 @@ static void test_corrupt_snapshots(void **state)
     struct machine *m = *state;
     struct catalog_image *again;
     struct sti_err err;
+
     fill(m);
     snapshot(m->image, &whole);
+
     for (size_t len = 0; len < whole.len; len++) {
         uint8_t *cut = malloc(len + 1); /* so that a byte too many is seen */
         assert_non_null(cut);
@@ -593,9 +639,11 @@ static void test_corrupt_snapshots(void **state)
         assert_true(rc == STI_OK || rc == STI_E_DATA_LOSS || rc == STI_E_UNSUPPORTED);
         assert_true((rc == STI_OK) == (again != NULL));
         assert_true(again == NULL || (again->topic_count <= 1 && again->partition_count <= 2));
+
         catalog_unref(again);
         free(exact);
     }
+
     for (size_t at = 0; at < whole.len; at++) {
         for (int bit = 0; bit < 8; bit++) {
             copy = whole;
@@ -614,8 +662,10 @@ static void test_corrupt_commands(void **state)
     int verdict;
     size_t len = 0;
     uint8_t *whole = create_bytes("a", id_a, 3, &len);
+
     assert_int_equal(apply_bytes(m, "\xff\xff\xff", 3, &verdict, &err), STI_E_DATA_LOSS);
     assert_string_equal(err.msg, "a cluster command of 3 bytes cannot be decoded");
+
     for (size_t cut = 0; cut < len; cut++) {
         uint8_t *copy = malloc(cut == 0 ? 1 : cut);
         assert_non_null(copy);
@@ -624,6 +674,7 @@ static void test_corrupt_commands(void **state)
         assert_true(rc == STI_E_DATA_LOSS || rc == STI_E_UNSUPPORTED);
         assert_int_equal(m->image->topic_count, 0);
     }
+
     for (size_t at = 0; at < len; at++) {
         uint8_t *copy = malloc(len);
         assert_non_null(copy);
@@ -632,6 +683,7 @@ static void test_corrupt_commands(void **state)
         (void)apply(m, copy, len, &err);
         take(m, catalog_image_copy(NULL, 0));
     }
+
     free(whole);
 }
 
@@ -645,19 +697,23 @@ static void test_versions_and_shapes(void **state)
     uint8_t bytes[256];
     struct sti_err err;
     int verdict;
+
     c.version = CATALOG_LEVEL_FIRST - 1;
     size_t len = streamit__internal__command__pack(&c, bytes);
     assert_int_equal(apply_bytes(m, bytes, len, &verdict, &err), STI_E_UNSUPPORTED);
     assert_non_null(strstr(err.msg, "by an earlier development build"));
+
     c.version = CATALOG_LEVEL_FIRST; /* a kind that is not known */
     len = streamit__internal__command__pack(&c, bytes);
     assert_int_equal(apply_bytes(m, bytes, len, &verdict, &err), STI_E_UNSUPPORTED);
     assert_string_equal(err.msg, "this version does not support a cluster command of feature level "
                                  "2: upgrade StreamIt");
+
     c.version = CATALOG_LEVEL + 1; /* too early: refused by all nodes, also by those that know it */
     len = streamit__internal__command__pack(&c, bytes);
     assert_int_equal(apply_bytes(m, bytes, len, &verdict, &err), STI_OK);
     assert_int_equal(verdict, STI_E_UNSUPPORTED);
+
     c.version = CATALOG_LEVEL_FIRST;
     c.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_CREATE_TOPIC;
     c.create_topic = &topic;
@@ -667,6 +723,7 @@ static void test_versions_and_shapes(void **state)
     topic.replication = 1;
     topic.replicas = replicas;
     topic.n_replicas = 3;
+
     for (int wrong = 0; wrong < 5; wrong++) {
         topic.topic_id.len = wrong == 0 ? 15 : 16;
         topic.n_replicas = wrong == 1 ? 2 : 3;
@@ -677,6 +734,7 @@ static void test_versions_and_shapes(void **state)
         assert_int_equal(verdict, STI_E_INVALID_ARGUMENT);
         assert_string_equal(err.msg, "topic x: malformed creation");
     }
+
     struct catalog_image *old = catalog_image_copy(m->image, 0);
     old->level = CATALOG_LEVEL_FIRST - 1; /* as if this level were new */
     take(m, old);
@@ -725,14 +783,17 @@ static void test_levels(void **state)
     assert_int_equal(finalize(m, CATALOG_LEVEL, &err), STI_OK); /* as it is */
     assert_int_equal(finalize(m, CATALOG_LEVEL - 1, &err), STI_E_PRECONDITION);
     assert_int_equal(join(m, 1, CATALOG_LEVEL, &err), STI_OK); /* it goes back */
+
     for (int32_t id = 1; id <= 3; id++) {
         assert_int_equal(join(m, id, NEXT, &err), STI_OK);
     }
+
     uint64_t index = m->index;
     assert_int_equal(finalize(m, NEXT, &err), STI_E_UNSUPPORTED); /* fatal: see the index */
     assert_int_equal(m->index, index);
     assert_string_equal(err.msg, "the cluster uses feature level 6, but this version supports only "
                                  "levels up to 5: upgrade StreamIt");
+
     struct catalog_image *next = catalog_image_copy(m->image, 0);
     next->level = NEXT; /* as newer nodes go on */
     take(m, next);
@@ -748,20 +809,24 @@ static void test_many(void **state)
     struct machine *m = *state;
     struct sti_err err;
     char name[16];
+
     for (int i = 0; i < MANY; i++) {
         uint8_t id[16] = {(uint8_t)(i >> 8), (uint8_t)i, (uint8_t)(i * 7)};
         snprintf(name, sizeof name, "m%d", i);
         assert_int_equal(create(m, name, id, 1, &err), STI_OK);
     }
+
     for (int i = 0; i < MANY; i += 3) {
         uint8_t id[16] = {(uint8_t)(i >> 8), (uint8_t)i, (uint8_t)(i * 7)};
         assert_int_equal(drop(m, id, &err), STI_OK);
     }
+
     struct catalog_cursor at = {0};
     int listed = 0;
     while (catalog_next(m->image, &at) != NULL) {
         listed++;
     }
+
     assert_int_equal(listed, MANY - MANY / 3);
     for (int i = 0; i < MANY; i++) {
         uint8_t id[16] = {(uint8_t)(i >> 8), (uint8_t)i, (uint8_t)(i * 7)};
@@ -779,12 +844,14 @@ static void test_chosen_ids(void **state)
     struct machine *m = *state;
     struct sti_err err;
     char name[16];
+
     for (int i = 0; i < MANY; i++) {
         const uint8_t id[16] = {1, [15] = (uint8_t)i};
         snprintf(name, sizeof name, "c%d", i);
         assert_int_equal(create(m, name, id, 1, &err), STI_OK);
         assert_string_equal(catalog_find_id(m->image, id)->name, name);
     }
+
     for (int i = 0; i < CATALOG_PAGES; i++) {
         assert_true(m->image->by_id[i] == NULL || m->image->by_id[i]->count < MANY / 4);
     }
@@ -799,15 +866,18 @@ static void *look(void *arg)
         const struct catalog_topic *topic;
         const struct catalog_image *image = catalog_get(catalog);
         uint32_t partitions = 0;
+
         while ((topic = catalog_next(image, &at)) != NULL) {
             partitions += (uint32_t)topic->partition_count;
             assert_string_equal(topic->settings[0].key, "segment.bytes");
             assert_ptr_equal(catalog_find(image, topic->name), topic);
         }
+
         assert_int_equal(partitions, image->partition_count);
         more = partitions > 0;
         catalog_unref(image);
     }
+
     return NULL;
 }
 
@@ -817,6 +887,7 @@ static void test_readers(void **state)
     struct sti_err err;
     pthread_t readers[3];
     char name[16];
+
     for (int i = 0; i < 500; i++) {
         uint8_t id[16] = {(uint8_t)(i >> 8), (uint8_t)i};
         snprintf(name, sizeof name, "r%d", i);
@@ -825,14 +896,17 @@ static void test_readers(void **state)
             assert_int_equal(pthread_create(&readers[r], NULL, look, &m->catalog), 0);
         }
     }
+
     for (int i = 0; i < 500; i++) {
         uint8_t id[16] = {(uint8_t)(i >> 8), (uint8_t)i};
         assert_int_equal(alter(m, id, 0, 0, "flush.policy", "commit", &err), STI_OK);
     }
+
     for (int i = 0; i < 500; i++) {
         uint8_t id[16] = {(uint8_t)(i >> 8), (uint8_t)i};
         assert_int_equal(drop(m, id, &err), STI_OK);
     }
+
     for (int r = 0; r < 3; r++) {
         assert_int_equal(pthread_join(readers[r], NULL), 0);
     }
@@ -855,15 +929,18 @@ static void test_access(void **state)
     static const char *const expected[] = {"a", "b2", "c", "d"};
     struct machine *m = *state;
     struct catalog_image *again;
+
     assert_int_equal(change_access(m, 0, "x", "c", "b1"), STI_OK);
     assert_int_equal(change_access(m, 0, "", "x", "y"), STI_E_STALE_EPOCH);
     assert_int_equal(change_access(m, 1, "x", "b2", "c"), STI_OK);
     assert_int_equal(change_access(m, 3, "x", "a", "a"), STI_OK);
     assert_int_equal(change_access(m, 4, "b", "d", "b2"), STI_OK);
+
     snapshot(m->image, &bytes);
     assert_int_equal(catalog_restore(9, bytes.data, bytes.len, &again, NULL), STI_OK);
     assert_int_equal(again->access->version, 5);
     assert_int_equal(again->access->count, 4);
+
     for (size_t i = 0; i < 4; i++) {
         assert_string_equal(m->image->access->entries[i], expected[i]);
         assert_string_equal(again->access->entries[i], expected[i]);

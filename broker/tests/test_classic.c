@@ -26,10 +26,12 @@ struct member {
 static void responded(struct sti_group_classic *call)
 {
     struct member *m = call->user;
+
     m->waits = false;
     if (call->result.member != NULL) {
         snprintf(m->id, sizeof m->id, "%s", call->result.member);
     }
+
     if (call->status == STI_OK && call->result.member != NULL) {
         call->generation = call->result.generation;
         m->leads = strcmp(call->result.leader, m->id) == 0;
@@ -65,12 +67,14 @@ static void member_init(struct member *m, const char *instance_id)
 static int call(struct fixture *fix, struct member *m, int operation)
 {
     bool joins = operation == STI_CLASSIC_JOIN;
+
     memcpy(m->sent_id, m->id, sizeof m->id);
     m->entry = (struct sti_classic_entry){.struct_size = sizeof m->entry,
                                           .len = joins ? sizeof subscription : sizeof assignment,
                                           .data = joins ? subscription : assignment,
                                           .name = joins ? "range" : m->sent_id};
     m->call.operation = operation;
+
     do {
         m->waits = true;
         assert_int_equal(fix->vt->group_classic(fix->self, &m->call, NULL), STI_OK);
@@ -104,6 +108,7 @@ static void beat(struct fixture *fix, struct member *m, int seconds, int status)
 static int commit_as(struct fixture *fix, const struct member *m, int32_t generation)
 {
     struct offsets o;
+
     offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
     o.call.flags = STI_GROUP_KAFKA;
     o.call.member_id = m->id;
@@ -119,13 +124,16 @@ static void a_commit_in_a_transaction_needs_only_the_generation(void **state)
     struct fixture *fix = *state;
     struct member a, b;
     struct offsets o;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     member_init(&a, "");
     member_init(&b, "");
     assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
     assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+
     virtual_host_run(vh, SECOND_US / 2);
     assert_int_equal(commit_as(fix, &a, a.call.generation), STI_E_REBALANCE_IN_PROGRESS);
+
     for (int32_t behind = 0; behind < 2; behind++) { /* without rows, no coordinator is asked */
         offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
         o.call.flags = STI_GROUP_KAFKA;
@@ -141,10 +149,12 @@ static void repeated_rebalances_are_reported_until_the_group_is_calm(void **stat
     struct fixture *fix = *state;
     struct member a, b;
     struct offsets o;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     member_init(&a, "");
     member_init(&b, "");
     form(fix, &a, &b);
+
     for (uint32_t count = 2; count <= 6; count++) {
         assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
         assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_OK);
@@ -153,10 +163,12 @@ static void repeated_rebalances_are_reported_until_the_group_is_calm(void **stat
         assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
         assert_int_equal(o.rebalances, count == 6 ? 6 : 0);
     }
+
     for (int i = 0; i < 31; i++) {
         beat(fix, &a, 1, STI_OK);
         beat(fix, &b, 1, STI_OK);
     }
+
     assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
     assert_int_equal(o.rebalances, 0);
 }
@@ -166,10 +178,12 @@ static void scaling_is_no_repeated_rebalance_but_a_slow_loop_is(void **state)
     struct group_churn churn = {.count = 0};
     uint64_t now_us = 0;
     (void)state;
+
     for (uint32_t i = 2; i < 200; i++) { /* up to 50 members and down, each with two rebalances */
         group_churn_note(&churn, i < 100 ? i / 2 : 100 - i / 2, now_us += SECOND_US);
         assert_false(group_churn_is_high(&churn, now_us));
     }
+
     now_us += UINT64_C(601) * SECOND_US;
     for (int i = 1; i <= 6; i++) { /* a member exceeds the default max.poll.interval.ms */
         group_churn_depart(&churn, "slow", "host", false, now_us);
@@ -187,6 +201,7 @@ static void a_restart_keeps_the_generation_and_gives_a_full_session(void **state
     struct fixture *fix = *state;
     struct member a, b;
     struct offsets o;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     member_init(&a, "");
     member_init(&b, "");
@@ -199,6 +214,7 @@ static void a_restart_keeps_the_generation_and_gives_a_full_session(void **state
     assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
     assert_true(o.state == STI_GROUP_STABLE && o.members == 2 && o.count == 2);
     assert_true(o.out[0].member_id == NULL && o.out[1].member_id != NULL);
+
     virtual_host_run(vh, 3 * SECOND_US); /* the session of b ends */
     assert_int_equal(call(fix, &a, STI_CLASSIC_HEARTBEAT), STI_E_REBALANCE_IN_PROGRESS);
     assert_int_equal(commit_as(fix, &a, 1), STI_OK);
@@ -212,15 +228,18 @@ static void members_that_do_not_join_or_sync_are_removed(void **state)
 {
     struct fixture *fix = *state;
     struct member a, b;
+
     member_init(&a, "");
     member_init(&b, "");
     form(fix, &a, &b);
     assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+
     beat(fix, &b, 29, STI_E_REBALANCE_IN_PROGRESS);
     assert_true(a.waits); /* for longer than its session */
     virtual_host_run(vh, 2 * SECOND_US);
     assert_true(!a.waits && a.call.status == STI_OK && a.call.generation == 2);
     assert_int_equal(call(fix, &b, STI_CLASSIC_HEARTBEAT), STI_E_UNKNOWN_MEMBER);
+
     beat(fix, &a, 28, STI_OK);
     virtual_host_run(vh, 3 * SECOND_US);
     assert_int_equal(call(fix, &a, STI_CLASSIC_HEARTBEAT), STI_E_UNKNOWN_MEMBER);
@@ -230,12 +249,14 @@ static void an_id_that_is_never_used_expires(void **state)
 {
     struct fixture *fix = *state;
     struct member a, b;
+
     member_init(&a, "");
     member_init(&b, "");
     b.call.flags = STI_CLASSIC_ID_FIRST;
     assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_E_UNKNOWN_MEMBER);
     assert_int_equal(b.call.refusal, STI_CLASSIC_NEEDS_ID);
     assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+
     virtual_host_run(vh, 9 * SECOND_US);
     assert_true(a.waits);
     virtual_host_run(vh, 2 * SECOND_US);
@@ -248,6 +269,7 @@ static void a_static_member_keeps_its_new_id_over_a_restart(void **state)
 {
     struct fixture *fix = *state;
     struct member a, b, again;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     member_init(&a, "one");
     member_init(&b, "");
@@ -256,6 +278,7 @@ static void a_static_member_keeps_its_new_id_over_a_restart(void **state)
     again.call.session_timeout_ms = 3 * SESSION_MS;
     assert_int_equal(call(fix, &again, STI_CLASSIC_JOIN), STI_OK);
     assert_false(again.leads); /* it must not assign */
+
     fix_restart(fix);
     beat(fix, &b, 15, STI_OK);
     assert_int_equal(call(fix, &again, STI_CLASSIC_SYNC), STI_OK);
@@ -268,6 +291,7 @@ static void a_static_member_that_returns_before_the_sync_starts_a_rebalance(void
 {
     struct fixture *fix = *state;
     struct member a, b, again;
+
     member_init(&a, "");
     member_init(&b, "two");
     member_init(&again, "two");
@@ -278,6 +302,7 @@ static void a_static_member_that_returns_before_the_sync_starts_a_rebalance(void
     assert_int_equal(call(fix, &again, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
     assert_int_equal(b.call.status, STI_E_FENCED);
     assert_int_equal(call(fix, &a, STI_CLASSIC_SYNC), STI_E_REBALANCE_IN_PROGRESS);
+
     fix_restart(fix); /* the rebalance goes on */
     assert_false(again.waits);
     assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
@@ -290,6 +315,7 @@ static void a_cancelled_join_leaves_no_member_without_an_id(void **state)
     struct fixture *fix = *state;
     struct member a;
     struct offsets o;
+
     member_init(&a, "");
     assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
     fix->vt->group_classic_cancel(fix->self, &a.call);
@@ -303,6 +329,7 @@ static void an_empty_group_changes_its_kind_and_keeps_its_offsets(void **state)
     struct member a, b;
     struct reader r;
     struct offsets o;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     member_init(&a, "one");
     member_init(&b, "");
@@ -311,15 +338,18 @@ static void an_empty_group_changes_its_kind_and_keeps_its_offsets(void **state)
     reader_await(fix, &r, 2);
     assert_int_equal(commit(fix, &r, 1, 7), STI_OK);
     assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_PRECONDITION);
+
     leave(fix, &r);
     form(fix, &a, &b);
     assert_int_equal(commit_as(fix, &a, 1), STI_OK);
+
     fix_restart(fix);
     reader_init(&r, "g", "t");
     assert_int_equal(reader_poll(fix, &r), STI_E_PRECONDITION);
     assert_int_equal(operate(fix, &o, STI_GROUP_DELETE), STI_E_PRECONDITION);
     assert_int_equal(call(fix, &a, STI_CLASSIC_LEAVE), STI_OK);
     assert_int_equal(call(fix, &b, STI_CLASSIC_LEAVE), STI_OK);
+
     reader_await(fix, &r, 2);
     assert_true(r.rows[0].offset == 5 && r.rows[1].offset == 7);
     fix_restart(fix);
@@ -331,18 +361,22 @@ static void members_and_unused_ids_count_against_the_limit(void **state)
     struct fixture *fix = *state;
     struct member a, b, c;
     int joined = 0;
+
     fix->conf.groups.bytes_max = fix_total_for(fix, 16384);
     member_init(&a, "");
     member_init(&b, "");
     form(fix, &a, &b);
     fix_restart(fix); /* the record names the owners */
+
     do {
         member_init(&c, "");
         c.call.flags = STI_CLASSIC_ID_FIRST;
     } while (call(fix, &c, STI_CLASSIC_JOIN) == STI_E_UNKNOWN_MEMBER && ++joined < 100);
+
     assert_int_equal(c.call.status, STI_E_RESOURCE_EXHAUSTED);
     assert_int_equal(joined, 8);
     assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_OK);
+
     c.request.principal = "User:b";
     assert_int_equal(call(fix, &c, STI_CLASSIC_JOIN), STI_E_UNKNOWN_MEMBER);
 }
@@ -351,13 +385,16 @@ static void members_of_another_protocol_type_keep_their_offsets(void **state)
 {
     struct fixture *fix = *state;
     struct member a;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     member_init(&a, "");
     a.call.protocol_type = "other";
     assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+
     virtual_host_run(vh, SECOND_US / 2);
     assert_int_equal(call(fix, &a, STI_CLASSIC_SYNC), STI_OK);
     assert_int_equal(commit_as(fix, &a, a.call.generation), STI_OK);
+
     fix->conf.groups.retention_ms = 2000;
     beat(fix, &a, 6, STI_OK);
     assert_int_equal(committed(fix, 0), 5);
@@ -367,11 +404,13 @@ static void an_empty_classic_group_is_charged_for_all_its_memory(void **state)
 {
     struct fixture *fix = *state;
     struct member a, b;
+
     member_init(&a, "");
     member_init(&b, "");
     form(fix, &a, &b);
     assert_int_equal(call(fix, &b, STI_CLASSIC_LEAVE), STI_OK);
     assert_int_equal(call(fix, &a, STI_CLASSIC_LEAVE), STI_OK);
+
     const struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     assert_non_null(group);
     assert_null(group->cause);
@@ -384,8 +423,10 @@ static void the_sync_after_a_departure_needs_quota(void **state)
     static const void *const rules[] = {&rule};
     struct fixture *fix = *state;
     struct member a, b;
+
     fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
     fix_restart(fix);
+
     const struct broker *broker = fix->self;
     for (int shared = 0; shared < 2; shared++) {
         member_init(&a, "");
@@ -396,13 +437,16 @@ static void the_sync_after_a_departure_needs_quota(void **state)
                      sti_now_us(broker->host));
         assert_int_equal(call(fix, &b, STI_CLASSIC_LEAVE), STI_OK);
         assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_OK);
+
         int waits = 0; /* they last longer than the session */
         for (; call(fix, &a, STI_CLASSIC_SYNC) == STI_E_THROTTLED; waits++) {
             virtual_host_run(vh, a.call.retry_after_ms * UINT64_C(1000));
         }
+
         assert_int_equal(a.call.status, STI_OK);
         assert_true(shared ? waits == 0 : waits > 3);
         assert_int_equal(call(fix, &a, STI_CLASSIC_LEAVE), STI_OK);
+
         virtual_host_run(vh, 20 * SECOND_US);
     }
 }
@@ -413,24 +457,29 @@ static void the_write_after_the_deletion_of_a_topic_needs_quota(void **state)
     static const void *const rules[] = {&rule};
     struct fixture *fix = *state;
     struct member a, b;
+
     fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
     fix_restart(fix);
     const struct broker *broker = fix->self;
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+
     member_init(&a, "");
     member_init(&b, "");
     form(fix, &a, &b);
     const struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     assert_non_null(group);
+
     int32_t epoch = group->stored_epoch;
     quota_charge(&broker->limits->quota, &a.request, QUOTA_PRODUCE_BYTES, 25000,
                  sti_now_us(broker->host));
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
+
     for (int seconds = 0; seconds < 20; seconds += 2) {
         assert_true(seconds > 10 || group->stored_epoch == epoch);
         beat(fix, &a, 1, STI_OK);
         beat(fix, &b, 1, STI_OK);
     }
+
     assert_int_equal(group->stored_epoch, epoch + 1);
     assert_int_equal(group->topic_count, 0);
 }
@@ -440,12 +489,14 @@ static void an_assignment_adds_no_topic_at_the_cost_of_a_member(void **state)
     static const uint8_t foreign[] = {0, 0, 0, 0, 0, 1, 0, 1, 'u', 0, 0, 0, 1, 0, 0, 0, 0};
     struct fixture *fix = *state;
     struct member a, b;
+
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
     member_init(&a, "");
     member_init(&b, "");
     b.request.principal = "User:b";
     assert_int_equal(call(fix, &a, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
     assert_int_equal(call(fix, &b, STI_CLASSIC_JOIN), STI_E_WOULD_BLOCK);
+
     virtual_host_run(vh, SECOND_US / 2);
     const struct resource_pool *pool = &((struct broker *)fix->self)->groups->state;
     uint64_t before = atomic_load(&pool->used);
@@ -454,6 +505,7 @@ static void an_assignment_adds_no_topic_at_the_cost_of_a_member(void **state)
         .struct_size = sizeof a.entry, .len = sizeof foreign, .data = foreign, .name = b.id};
     a.call.operation = STI_CLASSIC_SYNC;
     assert_int_equal(fix->vt->group_classic(fix->self, &a.call, NULL), STI_OK);
+
     virtual_host_run(vh, TICK_US);
     assert_int_equal(atomic_load(&pool->used), before + sizeof foreign);
 }
@@ -468,6 +520,7 @@ static void classic_groups_need_the_feature_level(void **state)
 {
     static int warnings;
     struct member a;
+
     member_init(&a, "");
     virtual_host_watch(vh, count_warning, &warnings);
     assert_int_equal(call(*state, &a, STI_CLASSIC_JOIN), STI_E_UNSUPPORTED);
@@ -477,6 +530,7 @@ static void classic_groups_need_the_feature_level(void **state)
 static void a_zero_byte_in_metadata_needs_the_feature_level(void **state)
 {
     struct offsets o;
+
     assert_int_equal(fix_create(*state, "t", 1, NULL, NULL), STI_OK);
     for (uint32_t len = 1; len <= 2; len++) {
         offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
@@ -506,6 +560,7 @@ static void a_missing_topic_is_authorized_like_a_hidden_one(void **state)
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
     struct member a, b;
+
     broker->limits->auth.vtable = &guard.iface;
     broker->limits->auth.self = &checks;
     broker->limits->has_auth = true;
@@ -525,9 +580,11 @@ static void a_subscription_is_read_up_to_the_limit_on_names(void **state)
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
     struct member a;
+
     for (int i = 0; i < NAMES; i++) {
         memcpy(&large[6 + 3 * i], "\0\1x", 3);
     }
+
     member_init(&a, "");
     assert_int_equal(call(fix, &a, STI_CLASSIC_HEARTBEAT), STI_E_UNKNOWN_MEMBER);
     broker->limits->auth.vtable = &guard.iface;
@@ -537,6 +594,7 @@ static void a_subscription_is_read_up_to_the_limit_on_names(void **state)
         .struct_size = sizeof a.entry, .len = sizeof large, .data = large, .name = "range"};
     a.call.operation = STI_CLASSIC_JOIN;
     assert_int_equal(fix->vt->group_classic(fix->self, &a.call, NULL), STI_OK);
+
     virtual_host_run(vh, TICK_US);
     assert_int_equal(checks, GROUP_NAMES_MAX);
 }
@@ -545,10 +603,12 @@ static void only_a_subscribed_topic_makes_a_group_parse_again(void **state)
 {
     struct fixture *fix = *state;
     struct member a, b;
+
     member_init(&a, "");
     member_init(&b, "");
     form(fix, &a, &b);
     virtual_host_run(vh, TICK_US);
+
     const struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     for (int i = 0; i < 2; i++) {
         uint64_t serial = group->refresh_serial;
@@ -556,9 +616,11 @@ static void only_a_subscribed_topic_makes_a_group_parse_again(void **state)
         virtual_host_run(vh, TICK_US);
         assert_int_equal(group->refresh_serial, serial);
         assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
+
         virtual_host_run(vh, TICK_US);
         assert_true(group_find_topic(group, "t")->subscribed);
         assert_int_equal(fix_delete(fix, "t"), STI_OK);
+
         virtual_host_run(vh, TICK_US);
         assert_null(group_find_topic(group, "t"));
     }

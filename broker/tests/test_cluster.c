@@ -51,6 +51,7 @@ static int registers_at(struct fixture *fix, int32_t id, uint64_t incarnation, u
     size_t len;
     uint8_t *command = catalog_encode_register(&reg, &len);
     int rc = fake_metadata_commit(fix->fm, command, len, &index, &err);
+
     free(command);
     return rc;
 }
@@ -84,37 +85,45 @@ static void test_serves_after_registration(void **state)
     struct fixture *fix = cluster_new();
     struct topic_call t;
     (void)state;
+
     fix->fm->hold = true;
     fix_start(fix);
     topic_call_init(&t, "orders", 1);
     assert_int_equal(fix->vt->create_topic(fix->self, &t.call, &t.err), STI_E_UNAVAILABLE);
+
     for (unsigned held = 0; held == 0;) { /* the registration */
         test_host_settle(fix->th, NULL);
         pthread_mutex_lock(&fix->fm->mu);
         held = fix->fm->held_count;
         pthread_mutex_unlock(&fix->fm->mu);
     }
+
     assert_int_equal(fake_metadata_release(fix->fm), 1);
     assert_int_equal(test_host_wait_logged(fix->th, "node_joined", 1), 1);
     assert_int_equal(atomic_load(&((struct broker *)fix->self)->state), BROKER_SERVING);
+
     fix_wait_serving(fix);
     size_t len;
     char *note = blobs_get(&fix->fm->notes, "registration", &len);
     assert_non_null(note);
+
     free(note);
     assert_int_equal(fix_create(fix, "orders", 2, NULL, NULL), STI_OK);
     (void)fix_produce(fix, "orders", 0, 3);
     assert_int_equal(fix->fr->nodes, 1);
+
     /* The next process is known by the note, and leads again, in a new epoch. */
     int32_t epoch = fix_leader(fix, "orders", 0, NULL);
     fix_stop(fix);
     fix->node.incarnation = 101;
     fix_start(fix);
     fix_wait_serving(fix);
+
     int32_t leader = -1;
     assert_true(fix_leader(fix, "orders", 0, &leader) > epoch);
     assert_int_equal(leader, SELF);
     assert_int_equal(fix_produce(fix, "orders", 0, 1), 3);
+
     fix_free(fix);
 }
 
@@ -130,12 +139,15 @@ static void test_id_in_use(void **state)
     uint64_t index;
     size_t len;
     (void)state;
+
     fix->fm->propose_status = STI_E_UNAVAILABLE;
     fix_start(fix);
     assert_int_equal(other_registers(fix, SELF, 7, 9), STI_OK);
+
     FAKE_SET(fix->fm, propose_status, STI_OK);
     assert_true(test_host_wait_logged(fix->th, "node_id_in_use", 1) >= 1);
     assert_int_equal(atomic_load(&((struct broker *)fix->self)->state), BROKER_CREATED);
+
     uint8_t *command = catalog_encode_node(SELF, 7, CATALOG_FENCE, 0, &len);
     assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
@@ -159,6 +171,7 @@ static void registers_with(struct fixture *fix, int32_t id, bool secured)
     uint64_t index;
     size_t len;
     uint8_t *command = catalog_encode_register(&reg, &len);
+
     assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
 }
@@ -172,6 +185,7 @@ static void test_a_secured_minority_does_not_stop_an_open_cluster(void **state)
 {
     struct fixture *fix = cluster_new();
     (void)state;
+
     fix_start(fix);
     fix_wait_serving(fix);
     registers_with(fix, OTHER, false);
@@ -181,6 +195,7 @@ static void test_a_secured_minority_does_not_stop_an_open_cluster(void **state)
     fix_start(fix);
     fix_wait_serving(fix);
     assert_int_equal(broker_check_auth_plugin(fix->self, NULL), STI_OK);
+
     registers_with(fix, OTHER, true);
     wait_image(fix, self_refuses);
     fix_free(fix);
@@ -190,6 +205,7 @@ static void test_new_nodes_do_not_open_a_secured_cluster(void **state)
 {
     struct fixture *fix = cluster_new();
     (void)state;
+
     fix->fm->propose_status = STI_E_UNAVAILABLE;
     fix_start(fix);
     registers_with(fix, THIRD, true);
@@ -209,13 +225,16 @@ static void test_leaves_in_order(void **state)
     struct fixture *fix = cluster_new();
     struct sti_err err;
     (void)state;
+
     fix->conf.cluster.session_timeout_ms = 600000; /* a node without contact hands over nothing */
     fix_start(fix);
     fix_wait_serving(fix);
     assert_int_equal(other_registers(fix, OTHER, 7, 9), STI_OK);
+
     wait_dialed(fix, OTHER);
     fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
     assert_int_equal(sti_broker_plugin.life->drain(fix->self, 60000, &err), STI_OK);
+
     wait_image(fix, self_is_fenced);
     assert_int_equal(fix->fm->leader, OTHER);
     fix_free(fix);
@@ -234,16 +253,19 @@ static void test_refuses_without_contact(void **state)
     uint8_t data[96], out[256];
     size_t len;
     (void)state;
+
     /* As on a machine that has just booted: the monotonic clock shows less than a session. */
     fix->conf.cluster.session_timeout_ms = (int64_t)(sti_now_us(&fix->host) / 1000) + 600000;
     fix_start(fix);
     fix_wait_serving(fix);
     broker = fix->self;
     assert_int_equal(other_registers(fix, OTHER, 7, 9), STI_OK);
+
     fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
     topic_call_init(&t, "t", 1);
     t.call.replication = 2;
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
+
     (void)fix_produce(fix, "t", 0, 1);
     struct fetch_call f;
     fetch_init(&f, 60000);
@@ -253,27 +275,32 @@ static void test_refuses_without_contact(void **state)
     atomic_store(&broker->contact_until_us, 1);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_E_UNAVAILABLE);
+
     fetch_fini(&f);
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 10, 1000);
     produce_send(fix, &p);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_UNAVAILABLE);
+
     produce_fini(&p);
     len = streamit__internal__ping__pack(&m, data); /* of an old controller */
     assert_int_equal(fake_peer_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
     assert_true(broker_is_cut_off(broker, sti_now_us(&fix->host)));
+
     m.term = 1; /* it has not heard this process since: the ping may be an old one */
     m.heard = fix->node.incarnation;
     m.heard_us = 1;
     len = streamit__internal__ping__pack(&m, data);
     assert_int_equal(fake_peer_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
+
     uint64_t later_us = (uint64_t)fix->conf.cluster.session_timeout_ms * 1000u + 2;
     assert_true(broker_is_cut_off(broker, later_us));
     m.heard_us = sti_now_us(&fix->host);
     len = streamit__internal__ping__pack(&m, data);
     assert_int_equal(fake_peer_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
     assert_false(broker_is_cut_off(broker, later_us));
+
     (void)fix_produce(fix, "t", 0, 1);
     fix_free(fix);
 }
@@ -302,9 +329,11 @@ static void respond_to_ping(struct fixture *fix, int32_t id, uint64_t incarnatio
     Streamit__Internal__PingResponse m = STREAMIT__INTERNAL__PING_RESPONSE__INIT;
     const struct timespec moment = {.tv_nsec = 1000000};
     uint8_t data[64];
+
     m.incarnation = incarnation;
     m.applied = applied;
     m.stopping = stopping;
+
     size_t len = streamit__internal__ping_response__pack(&m, data);
     for (int i = 0; !fake_peer_respond(fix->fp, id, true, STI_OK, data, len); i++) {
         assert_true(i < FIX_PATIENCE_S * 1000);
@@ -315,10 +344,12 @@ static void respond_to_ping(struct fixture *fix, int32_t id, uint64_t incarnatio
 static struct fixture *controller_new(void)
 {
     struct fixture *fix = cluster_new();
+
     fix->conf.cluster.session_timeout_ms = 600000; /* a slow machine is no silent node */
     fix_start(fix);
     fix_wait_serving(fix);
     assert_int_equal(other_registers(fix, OTHER, 7, 9), STI_OK);
+
     wait_dialed(fix, OTHER);
     return fix;
 }
@@ -357,6 +388,7 @@ static int setting_reset(struct fixture *fix, const char *topic, const char *key
 static void create_on(struct fixture *fix, const char *topic, int32_t node_id)
 {
     struct topic_call t;
+
     topic_call_init(&t, topic, 1);
     t.call.replication = 1;
     t.call.replica_count = 1;
@@ -421,19 +453,23 @@ static void test_fences_what_is_gone(void **state)
 {
     struct fixture *fix = controller_new();
     (void)state;
+
     /* Seen before it became the controller. */
     fake_peer_state(fix->fp, OTHER, STI_PEER_GONE, 0);
     lead(fix, true, 5);
     wait_image(fix, other_is_fenced);
+
     /* The same process responds: something else had refused the connection. */
     fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
     respond_to_ping(fix, OTHER, 7, 1000, false);
     wait_image(fix, other_is_up);
+
     /* Another process responds, and is not registered yet. */
     fake_peer_state(fix->fp, OTHER, STI_PEER_DOWN, 0);
     fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 8);
     wait_image(fix, other_is_fenced);
     assert_int_equal(other_registers(fix, OTHER, 8, 9), STI_OK);
+
     wait_image(fix, other_is_up);
     fix_free(fix);
 }
@@ -463,6 +499,7 @@ static void test_fences_what_was_replaced_before_it_was_known(void **state)
 {
     struct fixture *fix = controller_new();
     (void)state;
+
     fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 9);
     assert_int_equal(other_registers(fix, OTHER, 8, 9), STI_OK);
     test_host_settle(fix->th, NULL);
@@ -478,9 +515,11 @@ static void test_the_controller_has_a_new_disk(void **state)
 {
     struct fixture *fix = cluster_new();
     (void)state;
+
     fix->fm->propose_status = STI_E_UNAVAILABLE;
     fix_start(fix);
     assert_int_equal(registers_at(fix, SELF, 7, 9, "localhost:8081"), STI_OK);
+
     FAKE_SET(fix->fm, propose_status, STI_OK);
     lead(fix, true, 5);
     fix_wait_serving(fix);
@@ -493,6 +532,7 @@ static void test_unfences_what_has_caught_up(void **state)
     struct fixture *fix = controller_new();
     struct broker *broker = fix->self;
     (void)state;
+
     lead(fix, true, 5);
     fake_peer_state(fix->fp, OTHER, STI_PEER_GONE, 0);
     wait_image(fix, other_is_fenced);
@@ -506,6 +546,7 @@ static void test_unfences_what_has_caught_up(void **state)
     test_host_settle(fix->th, fix->host.urgent);
     image = catalog_get(broker->catalog);
     assert_true(other_is_fenced(image));
+
     catalog_unref(image);
     fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
     respond_to_ping(fix, OTHER, 7, changed, false);
@@ -517,22 +558,27 @@ static void test_fences_what_is_silent(void **state)
 {
     struct fixture *fix = cluster_new();
     (void)state;
+
     fix_start(fix);
     fix_wait_serving(fix);
     assert_int_equal(other_registers(fix, OTHER, 7, 9), STI_OK);
+
     wait_dialed(fix, OTHER);
     fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
     lead(fix, true, 5);
     wait_image(fix, other_is_fenced);
     assert_true(test_host_wait_logged(fix->th, "node_fenced", 1) >= 1);
+
     /* Without leadership nothing is decided. */
     lead(fix, false, 6);
     assert_int_equal(other_registers(fix, THIRD, 7, 9), STI_OK);
+
     wait_dialed(fix, THIRD);
     fake_peer_state(fix->fp, THIRD, STI_PEER_GONE, 0);
     test_host_settle(fix->th, fix->host.urgent);
     const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
     assert_true(catalog_node_is_up(image, THIRD));
+
     catalog_unref(image);
     fix_free(fix);
 }
@@ -546,6 +592,7 @@ static void test_a_clock_differs(void **state)
     uint8_t data[96], out[256];
     size_t len;
     (void)state;
+
     fix_start(fix);
     fix_wait_serving(fix);
     broker = fix->self;
@@ -554,11 +601,13 @@ static void test_a_clock_differs(void **state)
     len = streamit__internal__ping__pack(&m, data);
     assert_int_equal(fake_peer_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
     assert_true(atomic_load(&broker->clock_differs));
+
     m.clock_ms = sti_now_ms(&fix->host) + 1000;
     len = streamit__internal__ping__pack(&m, data);
     assert_int_equal(fake_peer_ask(fix->fp, "ping", data, len, out, &len), STI_OK);
     assert_false(atomic_load(&broker->clock_differs));
     assert_int_equal(test_host_logged(fix->th, "clock_differs"), 2);
+
     fix_free(fix);
 }
 
@@ -568,15 +617,18 @@ static void test_answers_pings(void **state)
     uint8_t out[256];
     size_t len = 0;
     (void)state;
+
     fix_start(fix);
     fix_wait_serving(fix);
     assert_int_equal(fake_peer_ask(fix->fp, "ping", "", 0, out, &len), STI_OK);
+
     Streamit__Internal__PingResponse *m = streamit__internal__ping_response__unpack(NULL, len, out);
     assert_non_null(m);
     assert_int_equal(m->incarnation, 100);
     assert_true(m->applied >= 1);
     assert_false(m->stopping);
     assert_true(m->deposed); /* the ping has term 0, and this node knows term 1 */
+
     streamit__internal__ping_response__free_unpacked(m, NULL);
     assert_int_equal(fake_peer_ask(fix->fp, "nonsense", "", 0, out, &len), STI_E_UNSUPPORTED);
     fix_free(fix);
@@ -596,14 +648,17 @@ static void test_a_power_loss_is_noted_at_once(void **state)
     void *data = NULL;
     size_t len = 0;
     (void)state;
+
     fix->node.last_end = STI_END_POWER_LOST;
     fix->host.node_state = still_starting;
     fix_start(fix);
     assert_int_equal(fix->fm->vtable.note_get(fix->fm, "registration", &data, &len, &err), STI_OK);
+
     Streamit__Internal__Registration *note =
         streamit__internal__registration__unpack(NULL, len, data);
     assert_non_null(note);
     assert_true(note->power_lost);
+
     streamit__internal__registration__free_unpacked(note, NULL);
     free(data);
     fix_free(fix);
@@ -629,18 +684,22 @@ static struct fixture *leaderless_new(void)
 {
     struct fixture *fix = controller_new();
     struct topic_call t;
+
     topic_call_init(&t, "t", 1);
     fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
     t.call.replication = 2;
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
+
     (void)fix_produce(fix, "t", 0, 3);
     fix_stop(fix);
     fix->node.incarnation = 101;
     fix->node.last_end = STI_END_POWER_LOST;
     fix_start(fix);
     fix_wait_serving(fix);
+
     struct catalog_partition p = first_partition(fix);
     assert_int_equal(p.leader, OTHER);
+
     /* It comes back after a power loss too, and this node had left the ISR. */
     const struct catalog_report report = {.id = t.call.topic_id,
                                           .partition_epoch = p.epoch,
@@ -652,15 +711,18 @@ static struct fixture *leaderless_new(void)
     size_t len;
     uint8_t *command = catalog_encode_report(&report, &len);
     assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
+
     free(command);
     assert_int_equal(first_partition(fix).leader, -1);
     wait_dialed(fix, OTHER);
     fake_peer_state(fix->fp, OTHER, STI_PEER_UP, 7);
+
     for (int i = 0;
          i < FIX_PATIENCE_S * 1000 && !broker_replica_end_get(fix->self, t.call.topic_id, 0).known;
          i++) {
         nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
     }
+
     return fix;
 }
 
@@ -671,15 +733,18 @@ static void other_reports(struct fixture *fix, struct broker_replica_end log)
     Streamit__Internal__EndsResponse m = STREAMIT__INTERNAL__ENDS_RESPONSE__INIT;
     Streamit__Internal__ReplicaEnd end = STREAMIT__INTERNAL__REPLICA_END__INIT, *rows[ROWS];
     uint8_t data[ROWS * 32];
+
     for (m.rows = rows; m.n_rows < ROWS; m.n_rows++) {
         rows[m.n_rows] = &end;
     }
+
     end.known = log.known;
     end.failed = log.failed;
     end.damaged = log.corrupt;
     end.epoch = log.epoch;
     end.end = log.end;
     end.high_watermark = log.high_watermark;
+
     size_t len = streamit__internal__ends_response__pack(&m, data);
     while (!fake_peer_respond(fix->fp, OTHER, false, STI_OK, data, len)) {
         test_host_settle(fix->th, NULL);
@@ -690,11 +755,13 @@ static void other_reports(struct fixture *fix, struct broker_replica_end log)
 static struct catalog_partition elect_a_doubtful_one(bool other_is_longer)
 {
     struct fixture *fix = leaderless_new();
+
     lead(fix, true, 5);
     other_reports(fix, (struct broker_replica_end){.known = true,
                                                    .epoch = other_is_longer ? 0 : -1,
                                                    .end = other_is_longer ? 4 : 0});
     wait_image(fix, has_leader);
+
     struct catalog_partition p = first_partition(fix);
     fix_free(fix);
     return p;
@@ -715,6 +782,7 @@ static void test_a_corrupt_log_yields_to_one_that_has_its_records(void **state)
     struct fixture *fix = leaderless_new();
     struct broker_replica_end missing = {.failed = true, .corrupt = true, .epoch = -1};
     (void)state;
+
     lead(fix, true, 5);
     missing.high_watermark = 4;
     other_reports(fix, missing);
@@ -737,6 +805,7 @@ static void test_an_unclean_election_passes_over_a_failed_replica(void **state)
         {{.failed = true, .corrupt = true, .end = 4}, SELF},
     };
     (void)state;
+
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct fixture *fix = leaderless_new();
         assert_int_equal(fix_alter(fix, "t", -1, "unclean.leader.election.enable", "true"), STI_OK);
@@ -785,6 +854,7 @@ struct seen {
 static void on_cluster(void *arg, const struct sti_cluster_info *info)
 {
     struct seen *seen = arg;
+
     assert_true(info->node_count <= 4);
     seen->info = *info;
     for (uint32_t i = 0; i < info->node_count; i++) {
@@ -816,9 +886,11 @@ static void test_describes_the_cluster(void **state)
     uint64_t index;
     size_t len;
     (void)state;
+
     assert_int_equal(fix->vt->find_node(fix->self, &request, OTHER, host, &info), STI_E_NOT_FOUND);
     uint8_t *command = catalog_encode_register(&reg, &len);
     assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
+
     free(command);
     assert_int_equal(fix->vt->find_node(fix->self, &request, OTHER, host, &info), STI_OK);
     assert_string_equal(host, "other");
@@ -835,6 +907,7 @@ static void test_describes_the_cluster(void **state)
     assert_int_equal(seen.nodes[1].leads, 1);
     assert_string_equal(seen.hosts[0], "");
     assert_string_equal(seen.hosts[1], "other");
+
     fake_peer_state(fix->fp, OTHER, STI_PEER_GONE, 0);
     lead(fix, true, 5);
     wait_image(fix, other_is_fenced);
@@ -842,6 +915,7 @@ static void test_describes_the_cluster(void **state)
                      STI_OK);
     assert_int_equal(seen.nodes[1].state, STI_NODE_IS_FENCED);
     assert_int_equal(seen.info.offline, 1);
+
     fix_free(fix);
 }
 
@@ -851,6 +925,7 @@ static void test_describes_a_node_alone(void **state)
     struct seen seen;
     struct sti_err err;
     (void)state;
+
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 3, NULL, NULL), STI_OK);
     assert_int_equal(fix->vt->describe_cluster(fix->self, NULL, on_cluster, &seen, &err), STI_OK);
@@ -860,6 +935,7 @@ static void test_describes_a_node_alone(void **state)
     assert_int_equal(seen.nodes[0].state, STI_NODE_IS_UP);
     assert_int_equal(seen.info.partitions, 3);
     assert_int_equal(seen.info.offline, 0);
+
     fix_free(fix);
 }
 
@@ -883,10 +959,12 @@ static int change(struct fixture *fix, struct sti_cluster_change wanted, int32_t
 {
     struct change_call c = {.call = wanted};
     struct sti_err err;
+
     c.call.struct_size = sizeof c.call;
     c.call.done = on_change;
     c.call.user = &c;
     assert_int_equal(fix->vt->change_cluster(fix->self, &c.call, &err), STI_OK);
+
     flag_wait(&c.done, 1);
     *changed = c.call.changed;
     return c.call.status;
@@ -906,6 +984,7 @@ static void test_an_operator_accepts_a_loss(void **state)
         {{.known = false}, -1}, /* it is still being opened */
     };
     (void)state;
+
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct fixture *fix = leaderless_new();
         struct change_call c = {.call = {.struct_size = sizeof c.call,
@@ -913,15 +992,18 @@ static void test_an_operator_accepts_a_loss(void **state)
                                          .done = on_change,
                                          .user = &c}};
         int32_t changed;
+
         assert_int_equal(change(fix, c.call, &changed), STI_OK);
         assert_int_equal(changed, 0);
         c.call.flags = STI_CLUSTER_ACCEPT_LOSS;
         assert_int_equal(fix->vt->change_cluster(fix->self, &c.call, NULL), STI_OK);
+
         other_reports(fix, cases[i].other);
         flag_wait(&c.done, 1);
         assert_int_equal(first_partition(fix).leader, cases[i].leader);
         assert_int_equal(c.call.status, cases[i].leader < 0 ? STI_E_UNAVAILABLE : STI_OK);
         assert_true(cases[i].leader >= 0 || strstr(c.call.err.msg, "t-0: node 2") != NULL);
+
         fix_free(fix);
     }
 }
@@ -955,13 +1037,16 @@ static void test_operators_change_nodes(void **state)
     struct topic_call t;
     int32_t changed;
     (void)state;
+
     fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
     topic_call_init(&t, "t", 4);
     t.call.replication = 2;
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
+
     drain.flags = STI_CLUSTER_VALIDATE_ONLY;
     assert_int_equal(change(fix, drain, &changed), STI_OK);
     assert_int_equal(changed, 2);
+
     drain.flags = 0;
     assert_int_equal(change(fix, drain, &changed), STI_OK);
     wait_image(fix, other_leads_nothing);
@@ -969,14 +1054,17 @@ static void test_operators_change_nodes(void **state)
     assert_int_equal(change(fix, elect, &changed), STI_OK);
     assert_int_equal(changed, 2);
     assert_int_equal(first_partition(fix).leader, first_partition(fix).replicas[0]);
+
     /* Two replicas need two nodes. */
     assert_int_equal(change(fix, away, &changed), STI_E_PRECONDITION);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_int_equal(change(fix, away, &changed), STI_OK);
+
     lead(fix, true, 5);
     wait_image(fix, other_is_gone);
     assert_int_equal(change(fix, away, &changed), STI_E_NOT_FOUND);
     assert_int_equal(atomic_load(&broker->state), BROKER_SERVING);
+
     fix_free(fix);
 }
 
@@ -995,10 +1083,12 @@ static void test_a_drain_fails_while_the_node_leads(void **state)
     int32_t changed;
     size_t len;
     (void)state;
+
     fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
     topic_call_init(&t, "t", 1);
     t.call.replication = 2;
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
+
     struct catalog_partition p = first_partition(fix);
     const int32_t nodes[] = {p.leader, SELF + OTHER - p.leader};
     struct catalog_isr isr = {.id = t.call.topic_id,
@@ -1007,9 +1097,11 @@ static void test_a_drain_fails_while_the_node_leads(void **state)
                               .nodes = nodes,
                               .count = 1};
     commit(fix, catalog_encode_isr(&isr, 1, &len), &len);
+
     struct sti_cluster_change drain = {
         .operation = STI_CLUSTER_DRAIN, .node_id = p.leader, .flags = STI_CLUSTER_VALIDATE_ONLY};
     assert_int_equal(change(fix, drain, &changed), STI_E_PRECONDITION);
+
     drain.flags = 0;
     assert_int_equal(change(fix, drain, &changed), STI_E_PRECONDITION);
     isr.partition_epoch++;
@@ -1018,6 +1110,7 @@ static void test_a_drain_fails_while_the_node_leads(void **state)
     assert_int_equal(change(fix, drain, &changed), STI_OK);
     assert_int_equal(changed, 1);
     assert_int_equal(first_partition(fix).leader, nodes[1]);
+
     fix_free(fix);
 }
 
@@ -1034,6 +1127,7 @@ static void test_a_plan_leaves_the_thread_of_its_caller(void **state)
                                          .node_id = OTHER,
                                          .done = on_change,
                                          .user = &c}};
+
         assert_int_equal(fix->vt->change_cluster(fix->self, &c.call, NULL), STI_OK);
         flag_wait(&c.done, 1);
         assert_false(pthread_equal(c.thread, pthread_self()));
@@ -1052,12 +1146,15 @@ static void test_a_removal_that_needs_a_loss_says_so(void **state)
                                      .user = &c}};
     size_t len;
     (void)state;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     commit(fix, catalog_encode_node(OTHER, 7, CATALOG_FENCE, 0, &len), &len);
     assert_int_equal(fix->vt->change_cluster(fix->self, &c.call, NULL), STI_OK);
+
     flag_wait(&c.done, 1);
     assert_int_equal(c.call.status, STI_E_PRECONDITION);
     assert_non_null(strstr(c.call.err.msg, "elect-leaders --topic t --allow-data-loss"));
+
     const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
     assert_true(catalog_node(image, OTHER)->leaving);
     catalog_unref(image);
@@ -1073,20 +1170,24 @@ static void test_a_node_is_emptied(void **state)
     const int32_t other[] = {OTHER};
     int32_t changed;
     (void)state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     move.replicas = other;
     move.replica_count = 1;
     assert_int_equal(change(fix, move, &changed), STI_OK);
     assert_int_equal(changed, 1);
     assert_int_equal(first_partition(fix).target, 1);
+
     move = (struct sti_cluster_change){.operation = STI_CLUSTER_CANCEL};
     assert_int_equal(change(fix, move, &changed), STI_OK);
     assert_int_equal(changed, 1);
     assert_int_equal(first_partition(fix).replica_count, 1);
+
     const struct sti_cluster_change finalize = {.operation = STI_CLUSTER_FINALIZE};
     assert_int_equal(change(fix, finalize, &changed), STI_OK);
     assert_int_equal(changed, CATALOG_LEVEL);
     assert_int_equal(change(fix, away, &changed), STI_OK);
+
     lead(fix, true, 5);
     wait_image(fix, other_is_gone);
     fix_free(fix);

@@ -26,9 +26,11 @@ struct engine {
 static void engine_start(struct engine *e)
 {
     struct sti_err err;
+
     e->dir = test_dir_new("compaction");
     e->th = test_host_new(e->dir, 4);
     e->conf = calloc(1, sti_plugin.conf_size);
+
     for (const struct sti_option *const *o = sti_plugin.options; *o != NULL; o++) {
         void *at = (char *)e->conf + (*o)->offset;
         if ((*o)->type == STI_OPT_INT) {
@@ -42,6 +44,7 @@ static void engine_start(struct engine *e)
             *(bool *)at = strcmp((*o)->def, "true") == 0;
         }
     }
+
     const struct sti_host *host = test_host_for(e->th, "storage_mmap");
     assert_int_equal(sti_plugin.life->create(host, e->conf, &e->self, &err), STI_OK);
     assert_int_equal(sti_plugin.life->start(e->self, &err), STI_OK);
@@ -50,6 +53,7 @@ static void engine_start(struct engine *e)
 static void engine_stop(struct engine *e)
 {
     struct sti_err err;
+
     assert_int_equal(sti_plugin.life->stop(e->self, FIX_PATIENCE_S * 1000, &err), STI_OK);
     sti_plugin.life->destroy(e->self);
     test_host_free(e->th);
@@ -78,6 +82,7 @@ static int read_or_hold(struct sti_storage_partition *store, struct sti_storage_
     if (!atomic_exchange(&held.wanted, false)) {
         return engine_read(store, read);
     }
+
     held.stores[flag_get(&held.count)] = store;
     held.reads[flag_get(&held.count)] = read;
     flag_raise(&held.count);
@@ -94,6 +99,7 @@ static void release_reads(void)
 static int setup(void **state)
 {
     struct fixture *fix = fix_new();
+
     engine_start(&engine);
     held.vtable = *(const struct sti_storage *)(const void *)sti_plugin.provides[0];
     held.vtable.read = read_or_hold;
@@ -150,6 +156,7 @@ static int pick(struct world *w, int count)
 static int send_record(struct world *w, const struct sent *sent, int64_t *offset)
 {
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     p.slices[0] = sti_slice_borrow(sent->data, sent->len);
     p.rows[0] = (struct sti_produce_row){.struct_size = sizeof p.rows[0],
@@ -172,13 +179,16 @@ static void write_records(struct world *w)
     const uint8_t *data;
     int count = 1 + pick(w, MAX_RECORDS);
     char padding[300] = "";
+
     assert_int_equal(sti_batch_builder_new(&builder, pick(w, 5), 0, NULL), STI_OK);
     sti_batch_builder_producer(builder, writer->id, writer->id < 0 ? -1 : 0,
                                writer->id < 0 ? -1 : writer->sequence);
+
     for (int i = 0; i < count; i++) {
         int key = pick(w, KEYS);
         bool deletes = pick(w, 5) == 0;
         int64_t value = w->end + i + 1;
+
         memcpy(padding, &value, sizeof value);
         w->value[key] = deletes ? 0 : value;
         assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&w->fix->host), &key,
@@ -187,14 +197,17 @@ static void write_records(struct world *w)
                                                   NULL),
                          STI_OK);
     }
+
     struct sent sent = {.offset = w->end};
     assert_int_equal(sti_batch_builder_finish(builder, &data, &sent.len, NULL), STI_OK);
     sent.data = malloc(sent.len);
     memcpy(sent.data, data, sent.len);
     sti_batch_builder_free(builder);
+
     int64_t offset;
     assert_int_equal(send_record(w, &sent, &offset), STI_OK);
     assert_int_equal(offset, w->end);
+
     w->end += count;
     writer->sequence += count;
     free(writer->last[RETRIES - 1].data);
@@ -216,13 +229,17 @@ static void read_batch(struct seen *seen, struct sti_batch_iter *iter, const uin
     const struct sti_slice slice = sti_slice_borrow(data, len);
     struct sti_batch_header header;
     struct sti_err err;
+
     assert_int_equal(
         sti_batch_check(&slice, 1, STI_CHECK_CRC | STI_CHECK_RECORDS, len, &header, &err), STI_OK);
+
     /* The reader may have come so far before the batches around it became one gap. */
     assert_true(header.base_offset == seen->next ||
                 (header.base_offset < seen->next && header.record_count == 0));
+
     seen->next = sti_batch_last_offset(&header) + 1;
     assert_int_equal(sti_batch_iter_init(iter, data, len, 1 << 20, NULL), STI_OK);
+
     while (sti_batch_iter_next(iter, &record, NULL) == STI_OK) {
         int key;
         assert_int_equal(record.key_len, sizeof key);
@@ -230,6 +247,7 @@ static void read_batch(struct seen *seen, struct sti_batch_iter *iter, const uin
         seen->value[key] = 0;
         seen->tombstones += record.value == NULL;
         seen->records++;
+
         if (record.value != NULL) {
             memcpy(&seen->value[key], record.value, sizeof seen->value[key]);
             assert_int_equal(seen->value[key], record.offset + 1);
@@ -248,6 +266,7 @@ static struct seen read_all(struct world *w)
         fetch_send(w->fix, &f);
         fetch_wait(&f);
         assert_int_equal(f.rows[0].status, STI_OK);
+
         bytes = f.rows[0].bytes;
         for (uint32_t i = 0; i < f.rows[0].slice_count; i++) {
             const struct sti_slice *slice = &f.rows[0].slices[i];
@@ -260,9 +279,11 @@ static struct seen read_all(struct world *w)
                 pos += header.total_len;
             }
         }
+
         assert_int_equal(f.rows[0].next_offset, seen.next);
         fetch_fini(&f);
     }
+
     sti_batch_iter_fini(&iter);
     return seen;
 }
@@ -275,6 +296,7 @@ static struct seen read_model(struct world *w)
     while (memcmp(seen.value, w->value, sizeof w->value) != 0) {
         struct seen again = read_all(w);
         print_message("compaction has overtaken a read\n");
+
         for (int key = 0; key < KEYS; key++) {
             if (seen.value[key] != w->value[key]) {
                 assert_int_equal(w->value[key], 0);
@@ -289,6 +311,7 @@ static struct seen read_model(struct world *w)
 static struct seen check(struct world *w)
 {
     struct seen seen = read_model(w);
+
     assert_int_equal(seen.next, w->end);
     for (int i = 0; i < PRODUCERS; i++) {
         const struct writer *writer = &w->writers[i];
@@ -326,6 +349,7 @@ static struct seen settle(struct world *w, int64_t records)
         nanosleep(&moment, NULL);
         seen = check(w);
     }
+
     assert_true(seen.records <= records);
     return seen;
 }
@@ -335,8 +359,10 @@ static void test_model(void **state)
     struct fixture *fix = *state;
     const char *seed = getenv("STREAMIT_SEED");
     struct world w;
+
     world_begin(&w, fix, seed == NULL ? (unsigned)time(NULL) : (unsigned)strtoul(seed, NULL, 10));
     print_message("STREAMIT_SEED=%u\n", w.seed);
+
     for (int round = 0; round < 12; round++) {
         for (int i = 0; i < 300; i++) {
             write_records(&w);
@@ -346,9 +372,11 @@ static void test_model(void **state)
             fix_restart(fix);
         }
     }
+
     /* What the newest segment has, one record of each key, and no more. */
     (void)settle(&w, KEYS + 400);
     assert_int_equal(test_host_metric(fix->th, "streamit_compactions_failed_total", NULL), 0);
+
     world_end(&w);
 }
 
@@ -357,17 +385,22 @@ static void test_idle_log(void **state)
 {
     struct fixture *fix = *state;
     struct world w;
+
     world_begin(&w, fix, 5);
     assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", "1000000"), STI_OK);
+
     for (int i = 0; i < 50; i++) {
         write_records(&w);
     }
+
     assert_true(check(&w).records > KEYS);
     assert_int_equal(fix_alter(fix, "t", -1, "max.compaction.lag.ms", "1"), STI_OK);
     (void)settle(&w, KEYS);
+
     if ((sti_plugin.provides[0]->caps & STI_STORAGE_DURABLE) != 0) {
         fix_restart(fix);
     }
+
     write_records(&w);
     (void)check(&w);
     world_end(&w);
@@ -378,13 +411,16 @@ static void test_little_memory(void **state)
 {
     struct fixture *fix = *state;
     struct world w;
+
     fix_stop(fix);
     fix->conf.compaction.memory_bytes = 2 * (24 * 50 + 100);
     fix_start(fix);
     world_begin(&w, fix, 5);
+
     for (int i = 0; i < 1000; i++) {
         write_records(&w);
     }
+
     (void)settle(&w, KEYS + 400);
     assert_int_equal(test_host_metric(fix->th, "streamit_compactions_failed_total", NULL), 0);
     world_end(&w);
@@ -399,12 +435,14 @@ static int send_zeros(struct world *w, int codec, size_t len, int count)
     const uint8_t *data;
     struct sent sent;
     void *zeros = calloc(1, len);
+
     assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
     for (int i = 0; i < count; i++) {
         assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&w->fix->host), &w->end,
                                                   sizeof w->end, zeros, len, NULL, 0, NULL),
                          STI_OK);
     }
+
     assert_int_equal(sti_batch_builder_finish(builder, &data, &sent.len, NULL), STI_OK);
     sent.data = (uint8_t *)(uintptr_t)data;
     int rc = send_record(w, &sent, &sent.offset);
@@ -418,6 +456,7 @@ static void test_a_batch_that_cannot_be_compacted_is_refused(void **state)
 {
     struct fixture *fix = *state;
     struct world w = {.fix = fix, .topic = "a"};
+
     fix_stop(fix);
     fix->conf.compaction.memory_bytes = 2 * 25 * 100;
     fix_start(fix);
@@ -434,10 +473,12 @@ static void begin_long_run(struct fixture *fix, const char *topic)
 {
     struct world w = {.fix = fix, .topic = topic};
     unsigned before = flag_get(&held.count);
+
     assert_int_equal(fix_create(fix, topic, 1, NULL, NULL), STI_OK);
     for (int i = 0; i < 12; i++) {
         assert_int_equal(send_zeros(&w, STI_CODEC_ZSTD, 4 << 20, 1), STI_OK);
     }
+
     held.wanted = true;
     assert_int_equal(send_zeros(&w, STI_CODEC_NONE, 16000, 1), STI_OK); /* closes the segment */
     flag_wait(&held.count, before + 1);
@@ -456,11 +497,14 @@ static void test_a_long_run_does_not_block_another_topic(void **state)
 {
     struct fixture *fix = *state;
     struct world w;
+
     begin_long_run(fix, "a");
     world_begin(&w, fix, 5);
+
     for (int i = 0; i < 100; i++) {
         write_records(&w);
     }
+
     wait_for_metric(fix, "streamit_compaction_removed_records_total", 1);
     release_reads();
     fix_wait_metric(fix, "streamit_compaction_dirty_bytes", 0);
@@ -472,17 +516,21 @@ static void test_a_run_that_inflates_much_gives_way(void **state)
 {
     struct fixture *fix = *state;
     struct world w;
+
     begin_long_run(fix, "a");
     begin_long_run(fix, "b");
     world_begin(&w, fix, 5);
+
     for (int i = 0; i < 100; i++) {
         write_records(&w);
     }
+
     wait_for_metric(fix, "streamit_compaction_dirty_bytes", 12000); /* "t" waits */
     release_reads();
     wait_for_metric(fix, "streamit_compaction_removed_records_total", 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_compactions_failed_total", NULL), 0);
     assert_in_range(test_host_logged(fix->th, "compaction_postponed"), 0, 1); /* one may finish */
+
     (void)check(&w);
     world_end(&w);
 }
@@ -491,8 +539,10 @@ static void test_a_run_that_inflates_much_gives_way(void **state)
 static void test_a_false_base_timestamp_does_not_delay_compaction(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, "min.cleanable.dirty.ratio", "1"), STI_OK);
     assert_int_equal(fix_alter(fix, "t", -1, "max.compaction.lag.ms", "1"), STI_OK);
+
     for (uint64_t round = 0; round < 2; round++) {
         struct produce_call p;
         produce_init(&p, STI_ACKS_LEADER);
@@ -502,6 +552,7 @@ static void test_a_false_base_timestamp_does_not_delay_compaction(void **state)
         produce_send(fix, &p);
         produce_wait(&p);
         assert_int_equal(p.rows[0].status, STI_OK);
+
         produce_fini(&p);
         wait_for_metric(fix, "streamit_compaction_removed_records_total", round + 1);
     }
@@ -517,10 +568,12 @@ static int stage_and_count(struct sti_storage_partition *store, int64_t *from, i
     int64_t newest_ms;
     uint64_t bytes;
     int count = 0;
+
     for (int64_t at = *from;
          at < *to && vt->segment(store, at, &at, &bytes, &newest_ms) == STI_OK;) {
         count++;
     }
+
     atomic_store(&largest_group, MAX(count, atomic_load(&largest_group)));
     atomic_store(&latest_from, *from);
     return vt->stage(store, from, to, staged, err);
@@ -533,6 +586,7 @@ static void test_many_segments_are_replaced_in_steps(void **state)
     struct fixture *fix = *state;
     held.vtable.stage = stage_and_count;
     assert_int_equal(fix_create(fix, "t", 1, "cleanup.policy", "delete"), STI_OK);
+
     for (int i = 0; i < SEGMENTS; i++) {
         struct produce_call p;
         produce_init(&p, STI_ACKS_LEADER);
@@ -543,6 +597,7 @@ static void test_many_segments_are_replaced_in_steps(void **state)
         assert_int_equal(p.rows[0].status, STI_OK);
         produce_fini(&p);
     }
+
     assert_int_equal(fix_alter(fix, "t", -1, "min.cleanable.dirty.ratio", "0"), STI_OK);
     assert_int_equal(fix_alter(fix, "t", -1, "cleanup.policy", "compact"), STI_OK);
     wait_for_metric(fix, "streamit_compaction_removed_records_total", SEGMENTS - 2);
@@ -559,22 +614,27 @@ static void test_growth_does_not_use_the_reserve(void **state)
     struct sti_batch_builder *builder;
     const uint8_t *data;
     struct sent sent;
+
     if ((sti_plugin.provides[0]->caps & STI_STORAGE_DURABLE) == 0) {
         return;
     }
+
     fix_stop(fix);
     fix->conf.compaction.interval_ms = 86400000;
     fix_start(fix);
     assert_int_equal(fix_create(fix, "a", 1, "delete.retention.ms", "86400000"), STI_OK);
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
+
     for (int key = 1; key <= 100; key++) {
         assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&fix->host), &key, sizeof key,
                                                   NULL, 0, NULL, 0, NULL),
                          STI_OK);
     }
+
     assert_int_equal(sti_batch_builder_finish(builder, &data, &sent.len, NULL), STI_OK);
     sent.data = (uint8_t *)(uintptr_t)data;
     assert_int_equal(send_record(&w, &sent, &sent.offset), STI_OK);
+
     sti_batch_builder_free(builder);
     assert_int_equal(send_zeros(&w, STI_CODEC_NONE, 16000, 1), STI_OK); /* closes the segment */
     fix_stop(fix);
@@ -594,21 +654,26 @@ static void test_keys(void **state)
     char key[20];
     int count = 0;
     (void)state;
+
     assert_true(offset_map_init(&keys, 50000, 1000, secret));
     assert_int_equal(offset_map_get(&keys, "", 0), -1);
+
     for (;; count++) {
         int len = snprintf(key, sizeof key, "key %d", count);
         if (!offset_map_put(&keys, key, (size_t)len, 1000 + count)) {
             break;
         }
     }
+
     assert_in_range(count, 1600, 2500);
     assert_true(offset_map_put(&keys, "key 7", 5, 999999)); /* one that it has */
     assert_false(offset_map_put(&keys, "key 7", 5, INT64_C(1) << 33));
+
     for (int i = 0; i < count; i++) {
         int len = snprintf(key, sizeof key, "key %d", i);
         assert_int_equal(offset_map_get(&keys, key, (size_t)len), i == 7 ? 999999 : 1000 + i);
     }
+
     assert_int_equal(offset_map_get(&keys, "key 7", 4), -1);
     offset_map_fini(&keys);
 }

@@ -19,14 +19,17 @@ static struct sti_produce_row send_batch(struct fixture *fix, const struct appen
                                          const uint8_t *data, size_t len)
 {
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_QUORUM);
     produce_add(&p, "t", 0, 1, 1, 0);
     p.slices[0] = sti_slice_borrow(data, len);
     p.rows[0].flags = append->flags;
     p.rows[0].expected_offset = append->expected;
+
     if (append->struct_size != 0) {
         p.rows[0].struct_size = append->struct_size;
     }
+
     produce_send(fix, &p);
     produce_wait(&p);
     produce_fini(&p);
@@ -38,6 +41,7 @@ static struct sti_produce_row send_built(struct fixture *fix, const struct appen
 {
     const uint8_t *data;
     size_t len;
+
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     struct sti_produce_row row = send_batch(fix, append, data, len);
     sti_batch_builder_free(builder);
@@ -47,6 +51,7 @@ static struct sti_produce_row send_built(struct fixture *fix, const struct appen
 static struct sti_produce_row send_records(struct fixture *fix, struct append append)
 {
     struct sti_batch_builder *builder;
+
     assert_int_equal(sti_batch_builder_new(&builder, append.codec, 0, NULL), STI_OK);
     for (int i = 0; i == 0 || (i < 3 && append.headers[i] != NULL); i++) {
         const char *text = append.headers[i];
@@ -55,10 +60,12 @@ static struct sti_produce_row send_records(struct fixture *fix, struct append ap
                                                  .value = text,
                                                  .value_len =
                                                      text == NULL ? 0 : (uint32_t)strlen(text)};
+
         assert_int_equal(
             sti_batch_builder_append(builder, -1, NULL, 0, "v", 1, &header, text != NULL, NULL),
             STI_OK);
     }
+
     if (append.producer_id != 0) {
         sti_batch_builder_producer(builder, append.producer_id, 0, append.sequence);
     }
@@ -80,20 +87,25 @@ static void test_one_append_wins_each_offset(void **state)
     static const int64_t expected[] = {0, 0, 3, 2}, bases[] = {0, -1, -1, 2};
     struct fixture *fix = *state;
     struct produce_call p;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     produce_init(&p, STI_ACKS_QUORUM);
+
     for (int i = 0; i < 4; i++) {
         produce_add(&p, "t", 0, 2, 10, -1);
         p.rows[i].flags = STI_PRODUCE_CONDITIONAL;
         p.rows[i].expected_offset = expected[i];
     }
+
     produce_send(fix, &p);
     produce_wait(&p);
+
     for (int i = 0; i < 4; i++) {
         assert_int_equal(p.rows[i].status, bases[i] < 0 ? STI_E_PRECONDITION : STI_OK);
         assert_int_equal(p.rows[i].base_offset, bases[i]);
         assert_int_equal(p.rows[i].log_end, bases[i] < 0 ? 2 : -1);
     }
+
     assert_string_equal(p.rows[1].err.msg, "t-0: expected offset 0, but the log ends at 2");
     produce_fini(&p);
     assert_refused(SEND(.flags = STI_PRODUCE_CONDITIONAL, .expected = -1), -1, "expected_offset");
@@ -104,18 +116,22 @@ static void test_a_retry_is_neither_a_conflict_nor_refused(void **state)
 {
     struct fixture *fix = *state;
     struct append append = {.flags = STI_PRODUCE_CONDITIONAL, .producer_id = 7};
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(send_records(fix, append).status, STI_OK);
     assert_int_equal(send_records(fix, append).status, STI_E_IDEMPOTENT_REPLAY);
+
     append.sequence = 1;
     assert_int_equal(send_records(fix, append).status, STI_E_PRECONDITION);
     append.flags = 0; /* the conflict has not used the sequence number */
     assert_int_equal(send_records(fix, append).status, STI_OK);
     assert_int_equal(fix_alter(fix, "t", -1, "append.mode", "conditional"), STI_OK);
+
     fix_settle(fix, "t", 0);
     struct sti_produce_row row = send_records(fix, append);
     assert_int_equal(row.status, STI_E_IDEMPOTENT_REPLAY);
     assert_true(row.base_offset == 1 && row.refused_record == -1 && row.err.msg[0] == '\0');
+
     append.sequence = 2;
     assert_refused(send_records(fix, append), 0, "needs the header");
 }
@@ -147,26 +163,32 @@ static void test_a_mirror_keeps_offsets_and_timestamps(void **state)
     struct append append = {.flags = MIRRORED};
     struct sti_batch_builder *builder;
     uint8_t gap[STI_BATCH_HEADER_LEN];
+
     assert_int_equal(fix_create(fix, "t", 1, "message.timestamp.type", "LogAppendTime"), STI_OK);
     assert_refused(SEND(.flags = MIRRORED), -1, "needs a topic with append.mode=mirror");
     assert_int_equal(fix_alter(fix, "t", -1, "append.mode", "mirror"), STI_OK);
     assert_int_equal(fix_alter(fix, "t", -1, "max.message.bytes", "1024"), STI_OK);
+
     fix_settle(fix, "t", 0);
     assert_refused(SEND(.flags = 0), -1, "--finish");
     assert_refused(SEND(.flags = STI_PRODUCE_CONDITIONAL), -1, "--finish");
     assert_refused(SEND(.flags = STI_PRODUCE_KEEP_OFFSETS), -1, "expected_offset is missing");
     assert_refused(SEND(.flags = MIRRORED, .producer_id = 7), -1, "producer id");
+
     sti_batch_gap(gap, 0, INT32_MAX, -1);
     for (int i = 0; i < 3; i++, append.expected += INT64_C(1) << 31) {
         assert_int_equal(send_batch(fix, &append, gap, sizeof gap).base_offset, append.expected);
     }
+
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
     sti_batch_builder_rewrite(builder, &(struct sti_batch_header){.last_offset_delta = 9,
                                                                   .producer_id = -1,
                                                                   .total_len = sizeof gap});
+
     const struct sti_record record = {
         .offset = 4, .timestamp = 5, .value = value, .value_len = sizeof value};
     assert_int_equal(sti_batch_builder_keep(builder, &record, NULL), STI_OK);
+
     struct sti_produce_row row = send_built(fix, &append, builder);
     assert_true(row.status == STI_OK && row.append_time_ms == -1);
     assert_int_equal(send_batch(fix, &append, gap, sizeof gap).log_end, append.expected + 10);
@@ -176,6 +198,7 @@ static void test_the_mode_is_no_default(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call t;
+
     topic_call_init(&t, "", -1);
     t.call.flags = STI_TOPIC_DEFAULTS;
     topic_call_set(&t, "append.mode", "conditional");

@@ -24,9 +24,11 @@ static void set(struct fixture *fix, const struct sti_request *client, const cha
 static struct fixture *start(void **state, const char *message_bytes_max)
 {
     struct fixture *fix = *state;
+
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 1, TOPIC_CONFIG_DEAD_LETTERS, "true"), STI_OK);
     assert_int_equal(fix_create(fix, "dead", 1, "max.message.bytes", message_bytes_max), STI_OK);
+
     set(fix, &eve, DEAD_TOPIC, "dead");
     set(fix, &eve, COPIES, "true");
     return fix;
@@ -55,6 +57,7 @@ static void produce(struct fixture *fix, int codec, int count, size_t value_len)
 {
     struct sti_batch_builder *builder;
     char *value = calloc(1, value_len);
+
     assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
     for (int i = 0; i < count; i++) {
         char key = (char)('a' + i);
@@ -62,6 +65,7 @@ static void produce(struct fixture *fix, int codec, int count, size_t value_len)
                                                   value_len, NULL, 0, NULL),
                          STI_OK);
     }
+
     produce_built(fix, builder);
     free(value);
 }
@@ -108,6 +112,7 @@ static const char *letter(struct fixture *fix, int64_t offset)
     const char *name;
     uint32_t name_len;
     int64_t value_len;
+
     fetch_init(&f, 0);
     fetch_add(&f, "dead", 0, offset);
     fetch_send(fix, &f);
@@ -115,15 +120,18 @@ static const char *letter(struct fixture *fix, int64_t offset)
     assert_int_equal(
         sti_batch_iter_init_slices(&records, f.rows[0].slices, f.rows[0].slice_count, 0, NULL),
         STI_OK);
+
     do {
         assert_int_equal(sti_batch_iter_next(&records, &record, NULL), STI_OK);
     } while (record.offset < offset);
+
     int len = snprintf(text, sizeof text, "%c %u", record.key == NULL ? '-' : record.key[0],
                        record.value_len);
     const uint8_t *at = record.headers, *end = at + record.headers_len, *value;
     while (sti_record_header_next(&at, end, &name, &name_len, &value, &value_len) == STI_OK) {
         len += snprintf(text + len, sizeof text - (size_t)len, " %.*s", (int)value_len, value);
     }
+
     sti_batch_iter_fini(&records);
     fetch_fini(&f);
     return text;
@@ -134,6 +142,7 @@ static void test_ranges(void **state)
     static const struct group_queue_range ranges[] = {{1, 2, 3, GROUP_QUEUE_REJECTED},
                                                       {5, 5, 7, GROUP_QUEUE_EXHAUSTED}};
     struct fixture *fix = start(state, "1M");
+
     produce(fix, STI_CODEC_GZIP, 3, 10);
     produce(fix, STI_CODEC_NONE, 1, 20);
     produce(fix, STI_CODEC_ZSTD, 3, 30);
@@ -145,10 +154,12 @@ static void test_ranges(void **state)
     assert_string_equal(letter(fix, 0), "b 10 t 0 1 g 3 " REJECTED);
     assert_string_equal(letter(fix, 1), "c 10 t 0 2 g 3 " REJECTED);
     assert_string_equal(letter(fix, 2), "b 30 t 0 5 g 7 share.delivery.count.limit was reached");
+
     set(fix, &eve, COPIES, NULL);
     assert_int_equal(reject(fix, 0, 4999), STI_OK);
     assert_int_equal(call.end, 1000);
     assert_string_equal(letter(fix, 1002), "- 0 t 0 999 g 1 " REJECTED);
+
     set(fix, &eve, DEAD_TOPIC, NULL);
     write_begin(fix, ranges, 2);
     assert_true(call.status == STI_OK && call.end == 6 && call.written == 0 && call.dropped == 3);
@@ -158,12 +169,14 @@ static void test_waits_for_the_replicas(void **state)
 {
     static const struct group_queue_range range = {0, 0, 1, GROUP_QUEUE_REJECTED};
     struct fixture *fix = start(state, "1M");
+
     produce(fix, STI_CODEC_NONE, 1, 10);
     FAKE_SET(fix->fr, hold, true);
     write_begin(fix, &range, 1);
     fake_storage_wait(fix->fs, &fix->fs->appends, 2);
     fix_settle(fix, "dead", 0);
     assert_int_equal(flag_get(&done), 0);
+
     FAKE_SET(fix->fr, hold, false);
     fake_replication_release(fix->fr);
     flag_wait(&done, 1);
@@ -210,6 +223,7 @@ static void test_a_single_replica_is_synced(void **state)
 static void test_sizes(void **state)
 {
     struct fixture *fix = start(state, "1k");
+
     produce(fix, STI_CODEC_NONE, 2, 500);
     produce(fix, STI_CODEC_NONE, 1, 900);
     produce(fix, STI_CODEC_LZ4, 12, 1500000); /* it needs the queue for large batches */
@@ -226,9 +240,11 @@ static void test_unreadable_records(void **state)
 {
     struct fixture *fix = start(state, "1M");
     struct fetch_call f;
+
     for (int i = 0; i < 3; i++) {
         produce(fix, STI_CODEC_NONE, 2, 10);
     }
+
     fake_storage_move_start(fix->fs, "t", 0, 2);
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 2);
@@ -242,10 +258,12 @@ static void test_unreadable_records(void **state)
     assert_says(letter(fix, 3), "- 0 t 0 3 g 1 " NOT_COPIED "is corrupted");
     assert_string_equal(letter(fix, 4), "a 10 t 0 4 g 1 " REJECTED);
     assert_int_equal(reject(fix, 6, 6), STI_E_UNAVAILABLE);
+
     FAKE_SET(fix->fs, read_status, STI_E_IO);
     assert_int_equal(reject(fix, 5, 5), STI_E_IO);
     FAKE_SET(fix->fs, read_status, STI_E_DATA_LOSS);
     assert_int_equal(reject(fix, 5, 5), STI_OK);
+
     FAKE_SET(fix->fs, read_status, STI_OK);
     assert_says(letter(fix, 5), "- 0 t 0 5 g 1 " NOT_COPIED "is corrupted");
 }
@@ -256,6 +274,7 @@ static void test_compacted_records(void **state)
     struct fixture *fix = start(state, "1M");
     struct produce_call p;
     uint8_t gap[STI_BATCH_HEADER_LEN];
+
     assert_int_equal(fix_alter(fix, "t", -1, "append.mode", "mirror"), STI_OK);
     sti_batch_gap(gap, 0, 1, -1);
     produce_init(&p, STI_ACKS_QUORUM);
@@ -279,20 +298,24 @@ static void assert_refused(struct fixture *fix, int status, const char *text)
 static void test_unsuitable_topics(void **state)
 {
     struct fixture *fix = start(state, "1M");
+
     produce(fix, STI_CODEC_NONE, 1, 10);
     assert_int_equal(fix_alter(fix, "dead", -1, "append.mode", "conditional"), STI_OK);
     assert_refused(fix, STI_E_INVALID_ARGUMENT, "without a validator or append.mode");
     assert_int_equal(fix_alter(fix, "dead", -1, "cleanup.policy", "compact"), STI_OK);
     assert_refused(fix, STI_E_CONFIG, "set cleanup.policy=delete");
+
     set(fix, &eve, DEAD_TOPIC, "t");
     assert_refused(fix, STI_E_CONFIG, "the group reads this topic");
     set(fix, &eve, DEAD_TOPIC, "new");
     fix->conf.topics.auto_create_topics = false;
     assert_refused(fix, STI_E_UNKNOWN_TOPIC, "topic new: it does not exist; create it");
+
     fix->conf.topics.auto_create_topics = true;
     fix->conf.topics.auto_create_kafka_only = false;
     denied_to_eve = STI_OP_CREATE;
     assert_refused(fix, STI_E_UNKNOWN_TOPIC, "create it");
+
     denied_to_eve = -1;
     assert_refused(fix, STI_E_UNAVAILABLE, "is being created");
     fix_wait_idle(fix);
@@ -304,15 +327,18 @@ static void test_rights_and_quota(void **state)
     static const struct quota_rule rule = {.principal = "User:eve", .rate[QUOTA_PRODUCE_BYTES] = 1};
     static const void *rules[] = {&rule};
     struct fixture *fix = *state;
+
     fix->conf.limits.quota.rules = (struct sti_option_rows){.count = 1, .rows = rules};
     set(start(state, "1M"), &eve, COPIES, "false");
     denied_to_eve = STI_OP_READ;
     assert_refused(fix, STI_E_PERMISSION_DENIED, "User:eve may not read");
+
     denied_to_eve = STI_OP_WRITE;
     assert_refused(fix, STI_E_PERMISSION_DENIED, "User:eve may not write");
     denied_to_eve = -1;
     assert_int_equal(reject(fix, 0, 0), STI_OK);
     assert_refused(fix, STI_E_THROTTLED, "over its quota");
+
     set(fix, &root, DEAD_TOPIC, "dead");
     assert_int_equal(reject(fix, 0, 0), STI_OK);
 }
@@ -339,9 +365,11 @@ static int on_peer_call(struct sti_peer_connection *connection, struct sti_peer_
 {
     struct cursor in = cursor_of_slices(peer_call->request, peer_call->request_count);
     (void)connection;
+
     if (strcmp(peer_call->method, "dead_letters") != 0 || in.left > sizeof sent.bytes) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "not connected");
     }
+
     sent.call = peer_call;
     sent.len = in.left;
     sent.task.run = second_responds;
@@ -366,6 +394,7 @@ static int serve(struct fixture *fix, size_t len)
                                        sti_slice_borrow(sent.bytes + len / 2, len - len / 2)};
     int status = STI_E_INTERNAL;
     struct sti_peer_incoming incoming = {.request = slices, .request_count = 2, .user = &status};
+
     done = (struct flag){0};
     queue_dead_letters_serve(fix->self, &incoming);
     flag_wait(&done, 1);
@@ -384,6 +413,7 @@ static void commit_setting(struct fixture *fix, const char *key, const char *val
     uint64_t index;
     size_t len;
     uint8_t *command = catalog_encode_group(&change, &len);
+
     assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
 }
@@ -396,10 +426,12 @@ static struct fixture *start_cluster(void **state)
     struct topic_call t;
     uint64_t index;
     size_t len;
+
     sent.host = &fix->host;
     fix->fp->vtable.call = on_peer_call;
     fix->fp->vtable.respond = on_respond;
     cl_start(fix);
+
     uint8_t *command = catalog_encode_level(CATALOG_LEVEL_QUEUES, &len);
     assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &t.err), STI_OK);
     free(command);
@@ -409,10 +441,12 @@ static struct fixture *start_cluster(void **state)
     t.call.replica_count = 1;
     t.call.replication = 1;
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_OK);
+
     commit_setting(fix, DEAD_TOPIC, "dead");
     for (int i = 0; i < FIX_PATIENCE_S * 1000 && reject(fix, 0, 0) == STI_E_UNAVAILABLE; i++) {
         nanosleep(&moment, NULL); /* until the node is dialed */
     }
+
     assert_int_equal(call.status, STI_OK);
     return fix;
 }
@@ -420,6 +454,7 @@ static struct fixture *start_cluster(void **state)
 static void test_another_leader(void **state)
 {
     struct fixture *fix = start_cluster(state);
+
     commit_setting(fix, COPIES, "true");
     produce(fix, STI_CODEC_NONE, 4, 500);
     produce(fix, STI_CODEC_NONE, 1, 2000);
@@ -428,6 +463,7 @@ static void test_another_leader(void **state)
     assert_int_equal(reject(fix, 4, 4), STI_OK);
     assert_non_null(memmem(sent.bytes, sent.len, NOT_COPIED, sizeof NOT_COPIED - 1));
     assert_int_equal(fake_storage_check_dense(fix->fs, "dead", 1), 0);
+
     cl_fence(fix, SECOND);
     reject_all(fix, 1, 3);
     assert_int_equal(fake_storage_check_dense(fix->fs, "dead", 1), 3);
@@ -436,12 +472,15 @@ static void test_another_leader(void **state)
 static void test_calls_of_other_nodes(void **state)
 {
     struct fixture *fix = start_cluster(state);
+
     assert_int_equal(serve(fix, sent.len), STI_E_NOT_LEADER);
     sent.bytes[19] = 1; /* the partition */
     denied_to_eve = STI_OP_WRITE;
     assert_int_equal(serve(fix, sent.len), STI_E_PERMISSION_DENIED);
+
     denied_to_eve = -1;
     assert_int_equal(serve(fix, sent.len), STI_OK);
+
     int stored = 1;
     for (size_t pos = 0; pos < sent.len; pos++) {
         assert_int_not_equal(serve(fix, pos), STI_OK);
@@ -449,6 +488,7 @@ static void test_calls_of_other_nodes(void **state)
         stored += serve(fix, sent.len) == STI_OK;
         sent.bytes[pos] ^= 0x80;
     }
+
     /* Only the principal and the leader epoch of the batch may differ. */
     assert_int_equal(stored, 1 + strlen(eve.principal) + 4);
     assert_int_equal(fake_storage_check_dense(fix->fs, "dead", 1), stored);

@@ -29,14 +29,17 @@ static void test_wakes_fetches(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct fetch_call f;
+
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
     fix_wait_delayed(fix, 1);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
+
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_E_UNKNOWN_TOPIC);
     assert_string_equal(f.rows[0].err.msg, "topic t is being deleted");
+
     fetch_fini(&f);
     assert_false(fake_storage_has(fix->fs, "t", 0));
     assert_int_equal(fix_delete(fix, "t"), STI_E_UNKNOWN_TOPIC);
@@ -46,6 +49,7 @@ static void test_wakes_fetches(void **state)
 static void test_create_again(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
+
     for (int i = 0; i < 30; i++) {
         assert_int_equal(fix_produce(fix, "t", 0, 2), 0);
         assert_int_equal(fix_delete(fix, "t"), STI_OK);
@@ -60,6 +64,7 @@ static void test_rows_in_every_state(void **state)
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call waiting, appending, queued;
     struct topic_call t;
+
     start(fix, &waiting, STI_ACKS_QUORUM);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
     FAKE_SET(fix->fs, hold_appends, true);
@@ -74,9 +79,11 @@ static void test_rows_in_every_state(void **state)
     assert_string_equal(queued.rows[0].err.msg, "t-0 is being deleted");
     assert_int_equal(flag_get(&appending.done), 0);
     assert_int_equal(flag_get(&t.done), 0);
+
     fake_storage_release_appends(fix->fs);
     produce_wait(&appending);
     assert_int_equal(appending.rows[0].status, STI_OK);
+
     flag_wait(&t.done, 1);
     assert_int_equal(t.call.status, STI_OK);
     produce_fini(&waiting);
@@ -90,6 +97,7 @@ static void test_last_append_is_answered(void **state)
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p;
     struct topic_call t;
+
     FAKE_SET(fix->fr, hold, true);
     FAKE_SET(fix->fs, hold_appends, true);
     start(fix, &p, STI_ACKS_QUORUM);
@@ -98,6 +106,7 @@ static void test_last_append_is_answered(void **state)
     fake_storage_release_appends(fix->fs);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_UNKNOWN_TOPIC);
+
     produce_fini(&p);
     flag_wait(&t.done, 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_acks_waiting", NULL), 0);
@@ -111,11 +120,13 @@ static void test_reads_under_way(void **state)
     struct fetch_call f[READS];
     struct topic_call t[READS];
     char names[READS][8];
+
     for (int i = 0; i < READS; i++) {
         snprintf(names[i], sizeof names[i], "r%d", i);
         assert_int_equal(fix_create(fix, names[i], 1, NULL, NULL), STI_OK);
         fix_produce(fix, names[i], 0, 1);
     }
+
     FAKE_SET(fix->fs, hold_reads, true);
     for (int i = 0; i < READS; i++) {
         fetch_init(&f[i], 0);
@@ -124,10 +135,12 @@ static void test_reads_under_way(void **state)
         topic_call_init(&t[i], names[i], -1);
         topic_call_send(fix, fix->vt->delete_topic, &t[i]);
     }
+
     test_host_settle(fix->th, NULL);
     for (int i = 0; i < READS; i++) {
         assert_int_equal(flag_get(&t[i].done), 0);
     }
+
     assert_int_equal(fake_storage_release_reads(fix->fs), READS);
     for (int i = 0; i < READS; i++) {
         fetch_wait(&f[i]);
@@ -166,6 +179,7 @@ static void test_successor_waits_for_the_close(void **state)
     struct fixture *fix = *state;
     struct fetch_call f;
     struct produce_call p;
+
     commit_foreign(fix, "the first topic.", true);
     fix_wait_idle(fix);
     fix_produce(fix, "t", 0, 1);
@@ -174,6 +188,7 @@ static void test_successor_waits_for_the_close(void **state)
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
     fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
+
     unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens_begun);
     commit_foreign(fix, "the first topic.", false);
     commit_foreign(fix, "the second topic", true);
@@ -181,10 +196,12 @@ static void test_successor_waits_for_the_close(void **state)
     commit_foreign(fix, "the second topic", false); /* deleted while it waits */
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_UNKNOWN_TOPIC);
+
     produce_fini(&p);
     commit_foreign(fix, "the third topic.", true);
     start(fix, &p, STI_ACKS_QUORUM);
     fix_settle(fix, "t", 0);
+
     unsigned early = fake_storage_get(fix->fs, &fix->fs->opens_begun) - opens;
     assert_int_equal(fake_storage_release_reads(fix->fs), 1);
     fetch_wait(&f);
@@ -192,6 +209,7 @@ static void test_successor_waits_for_the_close(void **state)
     produce_wait(&p);
     assert_int_equal(early, 0);
     assert_int_equal(p.rows[0].status, STI_OK);
+
     produce_fini(&p);
     fix_wait_idle(fix);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 1);
@@ -237,6 +255,7 @@ static void test_new_partitions_wait_for_a_backlog_of_removals(void **state)
                       other[] = "another-owner..";
     struct fixture *fix = *state;
     struct fetch_call f;
+
     fix->conf.topics.partitions_max = 2;
     commit_owned(fix, slow, "User:eve", 3);
     commit_owned(fix, grown, "User:eve", 1);
@@ -249,10 +268,12 @@ static void test_new_partitions_wait_for_a_backlog_of_removals(void **state)
     fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
     commit_deletion(fix, slow);
     commit_owned(fix, brief, "User:eve", 3);
+
     int32_t early = local_partitions(fix, brief);
     commit_deletion(fix, brief);
     commit_owned(fix, fresh, "User:eve", 2);
     commit_owned(fix, other, "User:bob", 2);
+
     const struct catalog_alter alter = {.id = (const uint8_t *)grown,
                                         .partitions = 2,
                                         .replicas = &fix->node.node_id,
@@ -263,13 +284,16 @@ static void test_new_partitions_wait_for_a_backlog_of_removals(void **state)
     early += local_partitions(fix, fresh) + local_partitions(fix, grown);
     assert_int_equal(fix_produce(fix, other, 1, 1), 0);
     assert_int_equal(fake_storage_release_reads(fix->fs), 1);
+
     fetch_wait(&f);
     fetch_fini(&f);
     assert_int_equal(early, 1);
+
     fix_wait_idle(fix);
     assert_int_equal(fix_produce(fix, fresh, 1, 1), 0);
     assert_int_equal(fix_produce(fix, grown, 1, 1), 0);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->removes), 3);
+
     fix->conf.topics.partitions_max = 100;
     assert_int_equal(fix_create(fix, brief, 1, NULL, NULL), STI_OK); /* its name is free */
 }
@@ -301,6 +325,7 @@ static void test_restart_while_partitions_are_postponed(void **state)
     static const char slow[] = "slow-to-remove.", fresh[] = "still-exists...",
                       other[] = "another-owner..", later[] = "the-later-one..";
     struct fixture *fix = *state;
+
     fix_stop(fix);
     slow_removal.plain = fix->fs->vtable;
     fix->fs->vtable.remove = slow_remove;
@@ -317,6 +342,7 @@ static void test_restart_while_partitions_are_postponed(void **state)
     commit_owned(fix, later, "User:eve", 3); /* the note has the rows of this topic first */
     fix_stop(fix);
     assert_false(fake_storage_has(fix->fs, fresh, 1));
+
     fix_start(fix);
     fix_wait_serving(fix);
     fix_wait_idle(fix);
@@ -330,10 +356,12 @@ static void test_restart_while_partitions_are_postponed(void **state)
 static void test_close_fails(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
+
     FAKE_SET(fix->fs, close_status, STI_E_IO);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_false(fake_storage_has(fix->fs, "t", 0));
     assert_int_equal(test_host_logged(fix->th, "partition_close_failed"), 1);
+
     FAKE_SET(fix->fs, close_status, STI_OK);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
 }
@@ -342,6 +370,7 @@ static void test_close_fails(void **state)
 static void test_successor_waits_for_a_removal_at_the_start(void **state)
 {
     struct fixture *fix = *state;
+
     commit_foreign(fix, "the first topic.", true);
     fix_wait_idle(fix);
     FAKE_SET(fix->fs, remove_status, STI_E_IO);
@@ -353,10 +382,12 @@ static void test_successor_waits_for_a_removal_at_the_start(void **state)
     FAKE_SET(fix->fs, open_status, STI_OK);
     FAKE_SET(fix->fs, remove_status, STI_OK);
     FAKE_SET(fix->fs, hold_removes, true);
+
     unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens_begun);
     fix->lazy = true;
     fix_start(fix);
     fix_settle(fix, "t", 0);
+
     unsigned early = fake_storage_get(fix->fs, &fix->fs->opens_begun) - opens;
     FAKE_SET(fix->fs, hold_removes, false);
     fix_produce(fix, "t", 0, 1);
@@ -367,24 +398,30 @@ static void test_remove_fails(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct topic_call t;
+
     FAKE_SET(fix->fs, remove_status, STI_E_IO);
     topic_call_init(&t, "t", -1);
     assert_int_equal(topic_call_run(fix, fix->vt->delete_topic, &t), STI_E_IO);
     assert_string_equal(t.call.err.msg, "the fake does not remove");
+
     topic_call_init(&t, "t", 1);
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_E_UNAVAILABLE);
     assert_string_equal(
         t.call.err.msg,
         "topic t: the deleted topic of this name is still being removed; try again");
+
     FAKE_SET(fix->fs, remove_status, STI_OK); /* the next start goes on with it */
     fix_restart(fix);
     assert_false(fake_storage_has(fix->fs, "t", 0));
+
     fix_wait_metric(fix, "streamit_topics", 0);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
     /* ... and so does a node that runs. */
     fix->conf.partitions.reopen_min_ms = 1;
     FAKE_SET(fix->fs, remove_status, STI_E_IO);
     assert_int_equal(fix_delete(fix, "t"), STI_E_IO);
+
     FAKE_SET(fix->fs, remove_status, STI_OK);
     int status = STI_E_UNAVAILABLE;
     for (int i = 0; i < 10000 && status == STI_E_UNAVAILABLE; i++) {
@@ -392,6 +429,7 @@ static void test_remove_fails(void **state)
         nanosleep(&moment, NULL);
         status = fix_create(fix, "t", 1, NULL, NULL);
     }
+
     assert_int_equal(status, STI_OK);
 }
 
@@ -405,9 +443,11 @@ static void done_looks_for_locks(struct sti_produce *call)
     struct produce_call *p = call->user;
     struct broker *broker = NULL;
     struct timespec until;
+
     clock_gettime(CLOCK_REALTIME, &until);
     until.tv_sec += FIX_PATIENCE_S;
     memcpy(&broker, p->rows[7].topic_id, sizeof broker);
+
     admin_free = pthread_mutex_timedlock(&broker->admin_mu, &until) == 0;
     if (admin_free) {
         pthread_mutex_unlock(&broker->admin_mu);
@@ -419,6 +459,7 @@ static void test_no_lock_across_done(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 10, 0);
     p.call.done = done_looks_for_locks;
@@ -426,6 +467,7 @@ static void test_no_lock_across_done(void **state)
     produce_send(fix, &p);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
+
     produce_fini(&p);
     assert_true(admin_free);
 }
@@ -437,12 +479,15 @@ static void test_stop_with_rows(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call waiting, saved;
+
     start(fix, &waiting, STI_ACKS_LEADER);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
     fix_stop(fix);
+
     /* Written, but nothing told: the outcome is unknown, and no "nothing was done". */
     assert_int_equal(waiting.rows[0].status, STI_E_TIMED_OUT);
     assert_true((waiting.rows[0].err.traits & STI_TRAIT_INDEFINITE) != 0);
+
     produce_fini(&waiting);
     fix_start(fix);
     FAKE_SET(fix->fs, sync_on_close, true);
@@ -450,6 +495,7 @@ static void test_stop_with_rows(void **state)
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
     fix_stop(fix);
     assert_int_equal(saved.rows[0].status, STI_OK); /* the close has synced it */
+
     produce_fini(&saved);
 }
 
@@ -467,9 +513,11 @@ static void test_slow_health(void *ctx, const char *condition, int level, const 
 static void test_stop_waits_for_the_last_word(void **state)
 {
     struct fixture *fix = *state;
+
     fix->host.health = test_slow_health;
     fix->conf.partitions.retention_check_interval_ms = 10;
     assert_int_equal(fix_create(fix, "t", 4, NULL, NULL), STI_OK);
+
     for (int i = 0; i < 5; i++) {
         fix_restart(fix);
     }

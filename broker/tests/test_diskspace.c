@@ -20,6 +20,7 @@ static struct {
 static void note_health(void *ctx, const char *condition, int level, const char *detail)
 {
     (void)ctx;
+
     pthread_mutex_lock(&health.mu);
     char *at = strcmp(condition, "disk_low:storage_mmap") == 0    ? health.low
                : strcmp(condition, "disk_full:storage_mmap") == 0 ? health.full
@@ -43,6 +44,7 @@ static void expect_health(const char *low, const char *full)
 static struct fixture *ladder_new(void)
 {
     struct fixture *fix = fix_new();
+
     memset(health.low, 0, sizeof health.low);
     memset(health.full, 0, sizeof health.full);
     health.changes = 0;
@@ -96,11 +98,13 @@ static void level_wait(struct fixture *fix, uint64_t level)
 static struct sti_produce_row produce_one(struct fixture *fix, const char *topic, size_t value_len)
 {
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, topic, 0, 1, value_len, 1000);
     uint64_t len = sti_slices_len(p.rows[0].slices, p.rows[0].slice_count);
     produce_send(fix, &p);
     produce_wait(&p);
+
     struct sti_produce_row row = p.rows[0];
     assert_true(row.bytes_needed == 0 || row.bytes_needed == len);
     produce_fini(&p);
@@ -114,6 +118,7 @@ static void expect_limits(uint64_t total, uint64_t throttle, uint64_t throttle_e
 {
     struct broker_conf conf;
     struct broker_disk_limits limits;
+
     fix_conf_defaults(&conf);
     broker_disk_limits(&conf.limits.disk, total, &limits);
     assert_int_equal(limits.throttle_below, throttle);
@@ -127,11 +132,13 @@ static void test_limits_scale(void **state)
     const uint64_t mib = 1 << 20;
     struct broker_disk_limits limits;
     (void)state;
+
     expect_limits(1000000, 100000, 112500, 50000, 62500);
     expect_limits(64 * mib, 6710886, 7549746, 3355443, 4194303);
     expect_limits(100 * 1024 * mib, 1024 * mib, 1152 * mib, 512 * mib, 640 * mib);
     expect_limits(UINT64_MAX, 1024 * mib, 1152 * mib, 512 * mib, 640 * mib);
     expect_limits(0, 0, 0, 0, 0);
+
     /* A throttle below the refusal is no throttle; the refusal still has a step of its own. */
     const struct broker_disk_options upside_down = {.throttle_percent = 1,
                                                     .throttle_bytes = INT64_MAX,
@@ -139,11 +146,13 @@ static void test_limits_scale(void **state)
                                                     .refuse_bytes = 4000};
     broker_disk_limits(&upside_down, 1000000, &limits);
     assert_int_equal(limits.throttle_below, 4000 > 10000 ? 4000 : 10000);
+
     const struct broker_disk_options refuse_only = {.refuse_percent = 50, .refuse_bytes = 4000};
     broker_disk_limits(&refuse_only, 1000000, &limits);
     assert_int_equal(limits.throttle_below, 4000);
     assert_int_equal(limits.refuse_below, 4000);
     assert_int_equal(limits.refuse_until, 4500);
+
     const struct broker_disk_options off = {.throttle_bytes = INT64_MAX, .refuse_bytes = INT64_MAX};
     broker_disk_limits(&off, 1000000, &limits);
     assert_int_equal(broker_disk_next_level(BROKER_DISK_NORMAL, 0, &limits), BROKER_DISK_NORMAL);
@@ -161,8 +170,10 @@ static void test_steps_do_not_flap(void **state)
     struct broker_disk_limits limits;
     int level = BROKER_DISK_NORMAL;
     (void)state;
+
     fix_conf_defaults(&conf);
     broker_disk_limits(&conf.limits.disk, TOTAL, &limits);
+
     for (size_t i = 0; i < sizeof walk / sizeof *walk; i++) {
         level = broker_disk_next_level(level, walk[i].free, &limits);
         assert_int_equal(level, walk[i].level);
@@ -176,15 +187,18 @@ static void test_refuses_and_resumes(void **state)
     struct fixture *fix = *state;
     struct topic_call t;
     struct fetch_call f;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "gone", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
+
     free_bytes(fix, 49999, BROKER_DISK_READ_ONLY);
     unsigned appends = fake_storage_get(fix->fs, &fix->fs->appends);
 
     struct sti_produce_row row = produce_one(fix, "t", 100);
     assert_int_equal(row.status, STI_E_DISK_FULL);
     assert_int_equal(row.err.traits & STI_TRAIT_RETRIABLE, 0);
+
     char sentence[248];
     (void)snprintf(sentence, sizeof sentence,
                    "t-0: %llu bytes are needed, 49999 are free on storage storage_mmap; writes "
@@ -206,12 +220,14 @@ static void test_refuses_and_resumes(void **state)
     /* What frees space, and what only reads, goes on. */
     assert_int_equal(fix_alter(fix, "t", -1, "retention.bytes", "1000000"), STI_OK);
     assert_int_equal(fix_delete(fix, "gone"), STI_OK);
+
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_OK);
     assert_true(f.rows[0].bytes > 0);
+
     fetch_fini(&f);
 
     free_bytes(fix, 62499, BROKER_DISK_READ_ONLY);
@@ -220,6 +236,7 @@ static void test_refuses_and_resumes(void **state)
     assert_int_equal(fix_produce(fix, "t", 0, 1), 1); /* by itself */
     assert_int_equal(fix_create(fix, "new", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_alter(fix, "t", 2, NULL, NULL), STI_OK);
+
     free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
 }
 
@@ -227,14 +244,17 @@ static void test_refuses_and_resumes(void **state)
 static void test_tells_of_crossings(void **state)
 {
     struct fixture *fix = *state;
+
     expect_health("", "");
     free_bytes(fix, 99999, BROKER_DISK_THROTTLED);
     expect_health("storage storage_mmap has 99999 bytes free; appends are slowed until 112500 are "
                   "free",
                   "");
+
     free_bytes(fix, 1, BROKER_DISK_READ_ONLY);
     expect_health("", "storage storage_mmap has 1 bytes free; appends are refused until 62500 are "
                       "free");
+
     free_bytes(fix, 62499, BROKER_DISK_READ_ONLY);
     free_bytes(fix, 1, BROKER_DISK_READ_ONLY);
     free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
@@ -250,31 +270,38 @@ static void test_queued_rows(void **state)
 {
     struct fixture *fix = *state;
     struct produce_call first, behind[3];
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     FAKE_SET(fix->fs, hold_appends, true);
     produce_init(&first, STI_ACKS_LEADER);
     produce_add(&first, "t", 0, 1, 100, 1000);
     produce_send(fix, &first);
     fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
+
     for (int i = 0; i < 3; i++) {
         produce_init(&behind[i], STI_ACKS_LEADER);
         produce_add(&behind[i], "t", 0, 1, 100, 1000);
         produce_send(fix, &behind[i]);
     }
+
     free_bytes(fix, 0, BROKER_DISK_READ_ONLY);
     FAKE_SET(fix->fs, hold_appends, false);
     assert_int_equal(fake_storage_release_appends(fix->fs), 1);
+
     produce_wait(&first);
     assert_int_equal(first.rows[0].status, STI_OK); /* storage had it already */
+
     for (int i = 0; i < 3; i++) {
         produce_wait(&behind[i]);
         assert_int_equal(behind[i].rows[0].status, STI_E_DISK_FULL);
         assert_true(behind[i].rows[0].bytes_needed > 0);
         produce_fini(&behind[i]);
     }
+
     produce_fini(&first);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends), 1);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 1);
+
     free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 1); /* a refused row takes no offset */
 }
@@ -283,22 +310,27 @@ static void test_queued_rows(void **state)
 static void test_looks_by_bytes(void **state)
 {
     struct fixture *fix = *state;
+
     fix->conf.limits.disk.check_interval_ms = 60000;
     FAKE_SET(fix->fs, space_total, 100000000);
     FAKE_SET(fix->fs, space_free, 20000000);
     FAKE_SET(fix->fs, space_shrinks, true);
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
     struct sti_produce_row row = {.status = STI_OK};
     int taken = 0;
     while (taken < 100 && (row = produce_one(fix, "t", 1000000)).status == STI_OK) {
         taken++;
     }
+
     assert_int_equal(row.status, STI_E_DISK_FULL);
     assert_in_range(taken, 14, 15); /* 5,000,000 bytes are kept */
+
     /* An eighth of the way each time: few looks while there is room, one an append at the end. */
     assert_in_range(fake_storage_get(fix->fs, &fix->fs->spaces), 5, 20);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), taken);
+
     FAKE_SET(fix->fs, space_free, 100000000);
 }
 
@@ -307,6 +339,7 @@ static void test_storage_says_full(void **state)
 {
     struct fixture *fix = *state;
     struct produce_call p;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
     free_bytes(fix, 200000, BROKER_DISK_NORMAL);
@@ -314,31 +347,38 @@ static void test_storage_says_full(void **state)
     FAKE_SET(fix->fs, bytes_needed, 4711);
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 100, 1000);
+
     unsigned long long len =
         (unsigned long long)sti_slices_len(p.rows[0].slices, p.rows[0].slice_count);
     produce_send(fix, &p);
     produce_wait(&p);
+
     char sentence[248];
     (void)snprintf(sentence, sizeof sentence,
                    "t-0: %llu bytes are needed, 200000 are free: the fake refuses", len);
     assert_int_equal(p.rows[0].status, STI_E_DISK_FULL);
     assert_string_equal(p.rows[0].err.msg, sentence);
     assert_int_equal(p.rows[0].bytes_needed, 4711);
+
     produce_fini(&p);
+
     /* Where too little is left for one of that size, it is said when one of that size will pass. */
     free_bytes(fix, 90000, BROKER_DISK_THROTTLED);
     FAKE_SET(fix->fs, bytes_needed, 0);
     struct sti_produce_row large = produce_one(fix, "t", 50000);
     assert_int_equal(large.status, STI_E_DISK_FULL);
+
     (void)snprintf(sentence, sizeof sentence,
                    "t-0: %llu bytes are needed, 90000 are free on storage storage_mmap; writes "
                    "resume at %llu free",
                    (unsigned long long)large.bytes_needed,
                    (unsigned long long)large.bytes_needed + 50000);
     assert_string_equal(large.err.msg, sentence);
+
     /* And it is a reason to look. */
     FAKE_SET(fix->fs, space_free, 10);
     assert_int_equal(produce_one(fix, "t", 100).status, STI_E_DISK_FULL);
+
     level_wait(fix, BROKER_DISK_READ_ONLY); /* the look may come after the response */
     FAKE_SET(fix->fs, append_status, STI_OK);
     free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
@@ -350,10 +390,12 @@ static void test_other_instances_go_on(void **state)
 {
     struct fixture *fix = *state;
     struct fake_storage *other = fake_storage_new();
+
     test_host_provide(fix->th, "other", &other->vtable.iface, other);
     fix_start(fix);
     assert_int_equal(fix_create(fix, "full", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "free", 1, "storage", "other"), STI_OK);
+
     free_bytes(fix, 10, BROKER_DISK_READ_ONLY);
     struct produce_call p;
     produce_init(&p, STI_ACKS_LEADER);
@@ -363,10 +405,12 @@ static void test_other_instances_go_on(void **state)
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_DISK_FULL);
     assert_int_equal(p.rows[1].status, STI_OK);
+
     produce_fini(&p);
     assert_int_equal(fix_create(fix, "more", 1, "storage", "other"), STI_OK);
     assert_int_equal(fix_create(fix, "none", 1, NULL, NULL), STI_E_DISK_FULL);
     assert_int_equal(test_host_metric(fix->th, "streamit_disk_level", "storage=\"other\""), 0);
+
     fix_stop(fix);
     assert_int_equal(other->violations, 0);
     fake_storage_free(other);
@@ -384,11 +428,13 @@ static void wait_over(struct fixture *fix)
 static void test_slows(void **state)
 {
     struct fixture *fix = *state;
+
     fix->conf.limits.disk.slowdown_ms = 60000;
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(produce_one(fix, "t", 1000).status, STI_OK);
     assert_int_equal(produce_one(fix, "t", 1000).status, STI_OK);
+
     free_bytes(fix, 99000, BROKER_DISK_THROTTLED);
 
     /* One passes, whatever its size; the next one is told to wait for it. */
@@ -409,15 +455,19 @@ static void test_slows(void **state)
     free_bytes(fix, 99000, BROKER_DISK_THROTTLED);
     wait_over(fix);
     assert_int_equal(produce_one(fix, "t", 1000).status, STI_OK);
+
     uint32_t much = produce_one(fix, "t", 1000).retry_after_ms;
     free_bytes(fix, 70000, BROKER_DISK_THROTTLED);
     wait_over(fix);
     assert_int_equal(produce_one(fix, "t", 1000).status, STI_OK);
+
     uint32_t little = produce_one(fix, "t", 1000).retry_after_ms;
+
     /* A batch of 1,080 bytes costs 1,080 / 49,000 of 25 s, then 1,080 / 20,000 of it. */
     assert_in_range(much, 20, 560);
     assert_true(little <= 1370);
     assert_true(little >= 20);
+
     free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
     assert_int_equal(produce_one(fix, "t", 1000).status, STI_OK);
     assert_int_equal(produce_one(fix, "t", 1000).status, STI_OK);
@@ -437,23 +487,28 @@ static void test_delays(void **state)
                                         .trace_id = "",
                                         .delay_ms = &delay_ms};
     struct produce_call calls[3];
+
     fix->conf.limits.disk.slowdown_ms = 60000;
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
     free_bytes(fix, 99000, BROKER_DISK_THROTTLED);
     struct broker *broker = fix->self;
     atomic_store(&broker->limits->disks->disks[0]->next_us, UINT64_MAX / 2);
+
     for (int i = 0; i < 3; i++) {
         produce_init(&calls[i], STI_ACKS_LEADER);
         produce_add(&calls[i], "t", 0, 1, 1000, 1000);
         calls[i].call.request = &request;
         calls[i].call.timeout_ms = 3600000;
+
         if (i == 2) {
             assert_int_equal(flag_get(&calls[0].done) + flag_get(&calls[1].done), 0);
             free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
         }
         produce_send(fix, &calls[i]);
     }
+
     for (int i = 0; i < 3; i++) {
         produce_wait(&calls[i]);
         assert_int_equal(calls[i].rows[0].status, STI_OK);
@@ -467,6 +522,7 @@ static void test_delays(void **state)
 static int setup_retention(void **state)
 {
     struct fixture *fix = ladder_new();
+
     FAKE_SET(fix->fs, segment_batches, 2);
     fix->conf.partitions.retention_check_interval_ms = 86400000;
     fix_start(fix);
@@ -477,6 +533,7 @@ static int setup_retention(void **state)
 static void produce_at(struct fixture *fix, const char *topic, int64_t timestamp_ms)
 {
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, topic, 0, 1, 10, timestamp_ms);
     produce_send(fix, &p);
@@ -489,18 +546,23 @@ static void test_old_segments_go_first(void **state)
 {
     struct fixture *fix = *state;
     int64_t now = sti_now_ms(&fix->host);
+
     assert_int_equal(fix_create(fix, "t", 1, "retention.ms", "3600000"), STI_OK);
     assert_int_equal(fix_create(fix, "one", 1, "retention.ms", "3600000"), STI_OK);
     assert_int_equal(fix_create(fix, "new", 1, "retention.ms", "3600000"), STI_OK);
+
     for (int i = 0; i < 4; i++) {
         produce_at(fix, "t", now - 7200000);
     }
+
     produce_at(fix, "t", now);
     produce_at(fix, "one", now - 7200000);
     produce_at(fix, "new", now);
     fix_settle(fix, "t", 0);
     assert_int_equal(test_host_metric(fix->th, "streamit_retention_segments_total", NULL), 0);
+
     free_bytes(fix, 99999, BROKER_DISK_THROTTLED);
+
     /* Two old segments, and the only one of a topic whose every record is too old. */
     fix_wait_metric(fix, "streamit_retention_segments_total", 3);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 4);
@@ -512,10 +574,12 @@ static void test_old_segments_go_first(void **state)
 static void test_changed_settings_act_at_once(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, "retention.ms", "-1"), STI_OK);
     for (int i = 0; i < 5; i++) {
         produce_at(fix, "t", sti_now_ms(&fix->host) - 1000);
     }
+
     free_bytes(fix, 10, BROKER_DISK_READ_ONLY);
     assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "1"), STI_OK);
     fix_wait_metric(fix, "streamit_retention_segments_total", 3);
@@ -526,10 +590,12 @@ static void test_changed_settings_act_at_once(void **state)
 static void test_trim_without_space(void **state)
 {
     struct fixture *fix = *state;
+
     FAKE_SET(fix->fs, trim_status, STI_E_DISK_FULL);
     assert_int_equal(fix_create(fix, "t", 1, "retention.ms", "-1"), STI_OK);
     produce_at(fix, "t", sti_now_ms(&fix->host) - 1000);
     assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "1"), STI_OK);
+
     fake_storage_wait(fix->fs, &fix->fs->trims, 2);
     assert_int_equal(test_host_metric(fix->th, "streamit_disk_level", "storage=\"storage_mmap\""),
                      BROKER_DISK_NORMAL);
@@ -541,11 +607,13 @@ static void test_trim_without_space(void **state)
 static void test_memory_has_no_levels(void **state)
 {
     struct fixture *fix = *state;
+
     fix->fs->vtable.iface.caps = STI_STORAGE_BLOBS;
     FAKE_SET(fix->fs, space_free, 1);
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
+
     free_bytes(fix, 0, BROKER_DISK_NORMAL);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 1);
     expect_health("", "");
@@ -554,6 +622,7 @@ static void test_memory_has_no_levels(void **state)
 static void test_storage_without_space(void **state)
 {
     struct fixture *fix = *state;
+
     fix->fs->vtable.space = NULL;
     FAKE_SET(fix->fs, space_free, 0);
     fix_start(fix);
@@ -565,6 +634,7 @@ static void test_storage_without_space(void **state)
 static void test_room_unknown(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     free_bytes(fix, 10, BROKER_DISK_READ_ONLY);
     FAKE_SET(fix->fs, space_status, STI_E_IO);
@@ -572,6 +642,7 @@ static void test_room_unknown(void **state)
     fake_storage_wait(fix->fs, &fix->fs->spaces, seen + 4);
     assert_int_equal(produce_one(fix, "t", 10).status, STI_E_DISK_FULL); /* as last known */
     assert_int_equal(test_host_logged(fix->th, "disk_not_measured"), 1);
+
     FAKE_SET(fix->fs, space_status, STI_OK);
     free_bytes(fix, TOTAL, BROKER_DISK_NORMAL);
     assert_int_equal(test_host_logged(fix->th, "disk_measured"), 1);
@@ -582,6 +653,7 @@ static void test_room_unknown(void **state)
 static void test_start_when_full(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
     fix_stop(fix);
@@ -598,9 +670,11 @@ static void test_new_logs_leave_the_reserve(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call t;
+
     FAKE_SET(fix->fm, hold, true);
     topic_call_init(&t, "new", 3);
     assert_int_equal(fix->vt->create_topic(fix->self, &t.call, NULL), STI_OK);
+
     free_bytes(fix, 49999, BROKER_DISK_READ_ONLY);
     FAKE_SET(fix->fm, hold, false);
     fake_metadata_release(fix->fm);
@@ -613,10 +687,12 @@ static void test_new_logs_leave_the_reserve(void **state)
 static void test_deletion_keeps_nothing(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "gone", 2, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "stays", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_delete(fix, "gone"), STI_OK);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->discards), 2);
+
     fix_stop(fix);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->discards), 2);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->closes), 3);

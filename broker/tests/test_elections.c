@@ -27,9 +27,11 @@ static int apply(struct world *w, uint8_t *command, size_t len)
     struct catalog_image *next;
     struct sti_err err;
     int verdict = STI_OK;
+
     assert_non_null(command);
     assert_int_equal(
         catalog_apply(w->catalog.image, w->index + 1, command, len, &next, &verdict, &err), STI_OK);
+
     w->index++;
     free(command);
     catalog_publish(&w->catalog, next);
@@ -152,6 +154,7 @@ static void add_set(char *text, size_t max, const char *name, const struct catal
                     uint32_t bits)
 {
     const char *separator = " ";
+
     snprintf(text + strlen(text), max - strlen(text), " %s", name);
     for (uint32_t i = 0; i < p->replica_count; i++) {
         if ((bits >> i & 1u) != 0) {
@@ -164,6 +167,7 @@ static void add_set(char *text, size_t max, const char *name, const struct catal
 static const char *state(struct world *w)
 {
     const struct catalog_partition *p = part(w);
+
     snprintf(w->text, sizeof w->text, "%d", p->leader);
     add_set(w->text, sizeof w->text, "isr", p, p->isr);
     add_set(w->text, sizeof w->text, "eligible", p, p->eligible);
@@ -196,6 +200,7 @@ static struct world *begin(void **state_at, int32_t replication, const char *key
     for (int32_t i = 1; i <= 5; i++) {
         restart(w, i, CATALOG_END_KILLED);
     }
+
     create(w, replication, key, value);
     return w;
 }
@@ -203,6 +208,7 @@ static struct world *begin(void **state_at, int32_t replication, const char *key
 static int setup(void **state_at)
 {
     struct world *w = calloc(1, sizeof *w);
+
     assert_non_null(w);
     pthread_mutex_init(&w->catalog.mu, NULL);
     w->catalog.image = catalog_image_copy(NULL, 0);
@@ -227,18 +233,22 @@ static void test_failover(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
     int32_t epoch = part(w)->leader_epoch;
+
     EXPECT(w, "1 isr 1,2,3 eligible doubtful");
     change(w, 1, CATALOG_FENCE);
     EXPECT(w, "2 isr 2,3 eligible doubtful");
     assert_int_equal(part(w)->leader_epoch, epoch + 1);
+
     change(w, 2, CATALOG_FENCE);
     EXPECT(w, "3 isr 3 eligible 2 doubtful");
     change(w, 3, CATALOG_FENCE); /* the last one stays: nobody else has everything and is up */
     EXPECT(w, "-1 isr 3 eligible 2 doubtful");
+
     change(w, 1, CATALOG_UNFENCE);
     EXPECT(w, "-1 isr 3 eligible 2 doubtful");
     change(w, 2, CATALOG_UNFENCE);
     EXPECT(w, "2 isr 2 eligible 3 doubtful");
+
     /* With enough members something may be acknowledged that 3 lacks. */
     assert_int_equal(ISR(w, 0, 2, 1), STI_OK);
     EXPECT(w, "2 isr 1,2 eligible doubtful");
@@ -249,11 +259,13 @@ static void test_failover(void **state_at)
 static void test_min_insync_of_one(void **state_at)
 {
     struct world *w = begin(state_at, 2, NULL, NULL);
+
     change(w, 1, CATALOG_FENCE);
     EXPECT(w, "2 isr 2 eligible doubtful");
     change(w, 2, CATALOG_FENCE);
     change(w, 1, CATALOG_UNFENCE);
     EXPECT(w, "-1 isr 2 eligible doubtful");
+
     change(w, 2, CATALOG_UNFENCE);
     EXPECT(w, "2 isr 2 eligible doubtful");
     assert_int_equal(part(w)->loss_epoch, -1);
@@ -263,9 +275,11 @@ static void test_min_insync_of_one(void **state_at)
 static void test_settings_count_at_once(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
+
     change(w, 1, CATALOG_FENCE);
     change(w, 2, CATALOG_FENCE);
     EXPECT(w, "3 isr 3 eligible 2 doubtful");
+
     int32_t epoch = part(w)->epoch;
     assert_int_equal(part(w)->min_insync, 2);
     assert_int_equal(set(w, "min.insync.replicas", "1"), STI_OK);
@@ -279,10 +293,12 @@ static void test_restart(void **state_at)
 {
     struct world *w = begin(state_at, 1, NULL, NULL);
     int32_t epoch = part(w)->leader_epoch;
+
     restart(w, 1, CATALOG_END_KILLED);
     EXPECT(w, "1 isr 1 eligible doubtful");
     assert_int_equal(part(w)->leader_epoch, epoch + 1);
     assert_int_equal(part(w)->loss_epoch, -1);
+
     /* Power was lost: with one replica no other could have more. */
     restart(w, 1, CATALOG_END_POWER_LOST);
     EXPECT(w, "1 isr 1 eligible doubtful");
@@ -293,10 +309,12 @@ static void test_restart(void **state_at)
 static void test_power_loss(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
+
     restart(w, 1, CATALOG_END_POWER_LOST);
     EXPECT(w, "2 isr 2,3 eligible doubtful"); /* two others have everything, as far as is known */
     restart(w, 2, CATALOG_END_POWER_LOST);
     EXPECT(w, "3 isr 3 eligible doubtful 2");
+
     restart(w, 3, CATALOG_END_POWER_LOST);
     EXPECT(w, "-1 isr eligible doubtful 2,3");
     assert_int_equal(elect(w, -1, false), STI_OK); /* not without accepting a loss */
@@ -304,6 +322,7 @@ static void test_power_loss(void **state_at)
     assert_int_equal(elect(w, 3, true), STI_OK);
     EXPECT(w, "3 isr 3 eligible doubtful");
     assert_int_equal(part(w)->loss_epoch, part(w)->leader_epoch);
+
     /* That was a decision for a partition without a leader. */
     assert_int_equal(elect(w, 2, true), STI_OK);
     EXPECT(w, "3 isr 3 eligible doubtful");
@@ -313,9 +332,11 @@ static void test_power_loss(void **state_at)
 static void test_power_loss_with_commit(void **state_at)
 {
     struct world *w = begin(state_at, 3, "flush.policy", "commit");
+
     restart(w, 1, CATALOG_END_POWER_LOST);
     restart(w, 2, CATALOG_END_POWER_LOST);
     EXPECT(w, "3 isr 3 eligible 2 doubtful");
+
     restart(w, 3, CATALOG_END_POWER_LOST);
     EXPECT(w, "3 isr 3 eligible 2 doubtful");
     assert_int_equal(part(w)->loss_epoch, -1);
@@ -325,12 +346,15 @@ static void test_power_loss_with_commit(void **state_at)
 static void test_commit_is_set_later(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
+
     assert_int_equal(set(w, "flush.policy", "commit"), STI_OK);
     restart(w, 2, CATALOG_END_KILLED);
     assert_int_equal(ISR(w, 0, 1, 3, 2), STI_OK); /* that has synced everything */
+
     change(w, 3, CATALOG_FENCE);
     restart(w, 1, CATALOG_END_POWER_LOST);
     EXPECT(w, "2 isr 2 eligible doubtful 1");
+
     restart(w, 2, CATALOG_END_POWER_LOST);
     EXPECT(w, "2 isr 2 eligible doubtful 1");
     assert_int_equal(part(w)->loss_epoch, -1);
@@ -340,13 +364,16 @@ static void test_commit_is_set_later(void **state_at)
 static void test_new_disk(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
+
     change(w, 1, CATALOG_FENCE);
     change(w, 2, CATALOG_FENCE);
     change(w, 3, CATALOG_FENCE);
     EXPECT(w, "-1 isr 3 eligible 2 doubtful");
+
     w->incarnations[3] = 900;
     assert_int_equal(join(w, 3, CATALOG_END_KILLED, 77, 900, w->index), STI_OK);
     EXPECT(w, "-1 isr eligible 2 doubtful");
+
     w->incarnations[2] = 901; /* its folder does not remember the last registration */
     assert_int_equal(join(w, 2, CATALOG_END_STOPPED, 1, 5, w->index), STI_OK);
     EXPECT(w, "-1 isr eligible doubtful");
@@ -357,6 +384,7 @@ static void test_id_in_use(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
     uint64_t first = w->incarnations[1];
+
     w->incarnations[1] = 900;
     assert_int_equal(join(w, 1, CATALOG_END_KILLED, 77, 900, w->index), STI_E_IN_USE);
     w->incarnations[1] = first;
@@ -372,11 +400,13 @@ static void test_late_registration(void **state_at)
 {
     struct world *w = begin(state_at, 1, NULL, NULL);
     uint64_t first = w->incarnations[1], seen = w->index;
+
     restart(w, 1, CATALOG_END_KILLED);
     uint64_t second = w->incarnations[1];
     w->incarnations[1] = 555;
     assert_int_equal(join(w, 1, CATALOG_END_KILLED, 1, first, seen), STI_E_STALE_EPOCH);
     EXPECT(w, "1 isr 1 eligible doubtful");
+
     w->incarnations[1] = second;
     assert_int_equal(join(w, 1, CATALOG_END_KILLED, 1, first, 0), STI_OK); /* only its address */
     EXPECT(w, "1 isr 1 eligible doubtful");
@@ -398,9 +428,11 @@ static void test_forgotten(void **state_at)
     struct catalog_register reg = {
         .node = &node, .known = &w->incarnations[1], .known_count = 1, .seen = 1, .end = 1};
     size_t len;
+
     change(w, 2, CATALOG_FENCE);
     change(w, 3, CATALOG_FENCE);
     EXPECT(w, "1 isr 1 eligible 3 doubtful");
+
     uint8_t *command = catalog_encode_register(&reg, &len);
     assert_int_equal(apply(w, command, len), STI_E_STALE_EPOCH); /* it does not know the topic */
     reg.seen = w->index;
@@ -409,6 +441,7 @@ static void test_forgotten(void **state_at)
     command = catalog_encode_register(&reg, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
     EXPECT(w, "-1 isr eligible 3 doubtful 1");
+
     change(w, 3, CATALOG_UNFENCE);
     EXPECT(w, "3 isr 3 eligible doubtful 1");
 }
@@ -418,18 +451,22 @@ static void test_registration_behind_a_new_topic(void **state_at)
 {
     struct world *w = *state_at;
     size_t len;
+
     for (int32_t i = 1; i <= 3; i++) {
         restart(w, i, CATALOG_END_KILLED);
     }
+
     change(w, 3, CATALOG_FENCE);
     uint64_t known = w->incarnations[3]++, seen = w->index;
     create(w, 3, NULL, NULL);
+
     /* A node of the last release refuses it, so all must. */
     assert_int_equal(join(w, 3, CATALOG_END_KILLED, 1, known, seen), STI_E_STALE_EPOCH);
     uint8_t *command = catalog_encode_level(CATALOG_LEVEL, &len);
     assert_int_equal(apply(w, command, len), STI_OK);
     assert_int_equal(join(w, 3, CATALOG_END_KILLED, 1, known, seen), STI_OK);
     EXPECT(w, "1 isr 1,2 eligible doubtful");
+
     known = w->incarnations[2]++; /* this one was in sync, and may have lost records */
     assert_int_equal(join(w, 2, CATALOG_END_KILLED, 1, known, seen), STI_E_STALE_EPOCH);
 }
@@ -438,9 +475,11 @@ static void test_registration_behind_a_new_topic(void **state_at)
 static void test_first_registration(void **state_at)
 {
     struct world *w = *state_at;
+
     create(w, 1, NULL, NULL);
     restart(w, 2, CATALOG_END_STOPPED);
     EXPECT(w, "1 isr 1 eligible doubtful");
+
     restart(w, 1, CATALOG_END_STOPPED);
     EXPECT(w, "1 isr 1 eligible doubtful");
     assert_int_equal(part(w)->loss_epoch, -1);
@@ -453,12 +492,15 @@ static void test_joining_the_isr(void **state_at)
     struct world *w = begin(state_at, 3, NULL, NULL);
     const int32_t all[] = {1, 2, 3};
     uint64_t incarnations[] = {100, 200, 300};
+
     change(w, 3, CATALOG_FENCE);
     EXPECT(w, "1 isr 1,2 eligible doubtful");
+
     /* It is fenced; it is another process than the leader has seen; it is back. */
     assert_int_equal(isr_of(w, all, incarnations, 3, 0), STI_E_PRECONDITION);
     restart(w, 3, CATALOG_END_KILLED);
     assert_int_equal(isr_of(w, all, incarnations, 3, 0), STI_E_PRECONDITION);
+
     incarnations[2] = w->incarnations[3];
     assert_int_equal(isr_of(w, all, incarnations, 3, 0), STI_OK);
     EXPECT(w, "1 isr 1,2,3 eligible doubtful");
@@ -481,15 +523,18 @@ static void test_unwritable_replicas(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
     int32_t epoch = part(w)->epoch;
+
     assert_int_equal(report(w, 1, CATALOG_UNWRITABLE), STI_OK);
     EXPECT(w, "2 isr 2,3 eligible doubtful");
     assert_true(part(w)->epoch > epoch);
+
     change(w, 3, CATALOG_FENCE);
     change(w, 3, CATALOG_UNFENCE);
     EXPECT(w, "2 isr 2 eligible 3 doubtful");
     assert_int_equal(report(w, 2, CATALOG_UNWRITABLE),
                      STI_OK); /* the eligible one has everything */
     EXPECT(w, "3 isr 3 eligible doubtful");
+
     epoch = part(w)->epoch;
     assert_int_equal(report(w, 3, CATALOG_UNWRITABLE),
                      STI_OK); /* no other: it serves what it can read */
@@ -497,6 +542,7 @@ static void test_unwritable_replicas(void **state_at)
     assert_int_equal(part(w)->epoch, epoch); /* or it would report again with each new role */
     assert_int_equal(report(w, 3, CATALOG_MAY_LACK_RECORDS), STI_OK);
     EXPECT(w, "-1 isr eligible doubtful 3");
+
     w->incarnations[3]++;
     assert_int_equal(report(w, 3, CATALOG_LOST), STI_E_PRECONDITION); /* of another process */
 }
@@ -506,18 +552,21 @@ static void test_unwritable_replicas(void **state_at)
 static void test_unclean(void **state_at)
 {
     struct world *w = begin(state_at, 2, NULL, NULL);
+
     change(w, 2, CATALOG_FENCE);
     change(w, 1, CATALOG_FENCE);
     change(w, 2, CATALOG_UNFENCE);
     EXPECT(w, "-1 isr 1 eligible doubtful");
     assert_int_equal(set(w, "unclean.leader.election.enable", "true"), STI_OK);
     EXPECT(w, "-1 isr 1 eligible doubtful"); /* the controller compares the logs first */
+
     int32_t epoch = part(w)->epoch;
     assert_int_equal(set(w, "unclean.leader.election.enable", "false"), STI_OK);
     assert_int_equal(part(w)->epoch, epoch + 1); /* what it has decided meanwhile is refused */
     assert_int_equal(elect(w, 2, true), STI_OK);
     EXPECT(w, "2 isr 2 eligible doubtful");
     assert_int_equal(part(w)->loss_epoch, part(w)->leader_epoch);
+
     change(w, 1, CATALOG_UNFENCE);
     assert_int_equal(set(w, "unclean.leader.election.enable", "false"), STI_OK);
     change(w, 2, CATALOG_FENCE);
@@ -539,6 +588,7 @@ static void test_a_node_that_refuses_clients_yields(void **state_at)
                                       .version = ""};
     size_t len;
     uint8_t *command = catalog_encode_register(&(struct catalog_register){.node = &node}, &len);
+
     change(w, 2, CATALOG_FENCE);
     assert_int_equal(apply(w, command, len), STI_OK);
     change(w, 2, CATALOG_UNFENCE);
@@ -550,16 +600,19 @@ static void test_a_node_that_refuses_clients_yields(void **state_at)
 static void test_drain(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
+
     change(w, 1, CATALOG_DRAIN);
     EXPECT(w, "2 isr 1,2,3 eligible doubtful");
     change(w, 2, CATALOG_FENCE);
     EXPECT(w, "3 isr 1,3 eligible doubtful");
+
     change(w, 3, CATALOG_FENCE); /* no other can */
     EXPECT(w, "1 isr 1 eligible 3 doubtful");
     change(w, 3, CATALOG_UNFENCE);
     assert_int_equal(ISR(w, 0, 1, 3), STI_OK);
     assert_int_equal(elect(w, -1, false), STI_OK);
     EXPECT(w, "3 isr 1,3 eligible doubtful");
+
     change(w, 1, CATALOG_UNDRAIN);
     assert_int_equal(elect(w, -1, false), STI_OK); /* the preferred one */
     EXPECT(w, "1 isr 1,3 eligible doubtful");
@@ -568,6 +621,7 @@ static void test_drain(void **state_at)
 static void test_move(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
+
     assert_int_equal(MOVE(w, 4, 2, 5), STI_OK);
     EXPECT(w, "1 isr 2,1,3 eligible doubtful");
     assert_int_equal(part(w)->target, 3);
@@ -577,6 +631,7 @@ static void test_move(void **state_at)
     EXPECT(w, "4 isr 4,2,5 eligible doubtful");
     assert_int_equal(part(w)->replica_count, 3);
     assert_int_equal(part(w)->target, 0);
+
     /* Cancelled by the old list: what has joined is not needed any more. */
     assert_int_equal(MOVE(w, 1, 3, 5), STI_OK);
     assert_int_equal(ISR(w, 0, 4, 2, 5, 1), STI_OK);
@@ -585,9 +640,11 @@ static void test_move(void **state_at)
     assert_int_equal(part(w)->replica_count, 3);
     assert_int_equal(MOVE(w, 4, 4), STI_E_INVALID_ARGUMENT);
     assert_int_equal(MOVE(w, 4, 7), STI_E_INVALID_ARGUMENT);
+
     change(w, 4, CATALOG_REMOVE); /* it goes when others have its replicas */
     EXPECT(w, "2 isr 4,2,5 eligible doubtful");
     assert_true(catalog_node(w->catalog.image, 4)->leaving);
+
     /* Without replicas it goes when the controller has taken it out of the quorum. */
     change(w, 3, CATALOG_REMOVE);
     assert_true(catalog_node(w->catalog.image, 3)->leaving);
@@ -599,6 +656,7 @@ static void test_move(void **state_at)
 static void test_more_and_fewer_replicas(void **state_at)
 {
     struct world *w = begin(state_at, 1, NULL, NULL);
+
     assert_int_equal(MOVE(w, 1, 2, 3), STI_OK);
     assert_int_equal(part(w)->min_insync, 1);
     assert_int_equal(catalog_find_id(w->catalog.image, topic_id)->replication, 3);
@@ -620,6 +678,7 @@ static void test_more_and_fewer_replicas(void **state_at)
 static void test_old_controller(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
+
     assert_int_equal(change_in(w, 3, CATALOG_FENCE, 7), STI_OK);
     assert_int_equal(change_in(w, 1, CATALOG_FENCE, 6), STI_E_NOT_CONTROLLER);
     w->incarnations[1]++; /* it was restarted since the controller decided that */
@@ -643,6 +702,7 @@ static struct catalog_elect compare(struct world *w, uint64_t sessions,
                                            .up = broker_replicas_up(w->catalog.image, part(w)),
                                            .sessions = sessions};
     struct catalog_elect row = {.id = topic_id, .partition_epoch = part(w)->epoch, .leader = -1};
+
     broker_restart_elect(&restart, &row);
     return row;
 }
@@ -659,6 +719,7 @@ static int32_t compare_after_fence(struct world *w, const struct broker_replica_
                                            .sessions = 99,
                                            .newly_down = true};
     struct catalog_elect row = {.leader = -1};
+
     broker_restart_elect(&restart, &row);
     return row.leader;
 }
@@ -688,11 +749,13 @@ static void recover(struct world *w)
 static void test_no_comparison_before_its_level(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
+
     restart(w, 1, CATALOG_END_KILLED);
     restart(w, 2, CATALOG_END_KILLED);
     restart(w, 3, CATALOG_END_KILLED);
     EXPECT(w, "3 isr 3 eligible 2 doubtful");
     assert_int_equal(part(w)->restarted, 0);
+
     recover(w);
     finalize(w);
     restart(w, 4, CATALOG_END_KILLED);
@@ -703,6 +766,7 @@ static void test_no_comparison_before_its_level(void **state_at)
 static struct world *begin_restarted(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
+
     finalize(w);
     restart(w, 1, CATALOG_END_KILLED);
     restart(w, 2, CATALOG_END_KILLED);
@@ -714,9 +778,11 @@ static struct world *begin_restarted(void **state_at)
 static void test_the_last_member_is_a_snapshot(void **state_at)
 {
     struct world *w = begin_restarted(state_at);
+
     restart(w, 3, CATALOG_END_KILLED);
     assert_int_equal(elect(w, -1, false), STI_OK);
     EXPECT(w, "-1 isr 3 eligible 2 doubtful");
+
     struct catalog_elect row = COMPARE(w, 0, {0}, LOG(0, 200, 0), LOG(0, 100, 0));
     restart(w, 2, CATALOG_END_KILLED); /* the response came from another process */
     assert_int_equal(propose(w, row), STI_E_STALE_EPOCH);
@@ -734,6 +800,7 @@ static void test_a_snapshot_has_deleted_records(void **state_at)
     const struct broker_replica_end all = LOG(0, 100, 0),
                                     some = {.known = true, .start = 50, .end = 100},
                                     none = {.known = true, .epoch = -1, .start = 100, .end = 100};
+
     restart(w, 3, CATALOG_END_KILLED);
     assert_int_equal(COMPARE(w, 0, {0}, all, some).leader, 3);
     assert_int_equal(COMPARE(w, 0, {0}, all, none).leader, 3);
@@ -744,6 +811,7 @@ static void test_a_snapshot_has_deleted_records(void **state_at)
 static void test_one_complete_replica_is_back(void **state_at)
 {
     struct world *w = begin_restarted(state_at);
+
     assert_int_equal(COMPARE(w, 0, LOG(0, 200, 0), LOG(0, 100, 0)).leader, -1);
     assert_int_equal(COMPARE(w, 1, {0}, LOG(0, 100, 0)).leader, -1);
     assert_int_equal(COMPARE(w, 99, {0}, LOG(0, 100, 0)).leader, 2);
@@ -755,6 +823,7 @@ static void test_one_complete_replica_is_back(void **state_at)
     assert_int_equal(COMPARE(w, 1, LOG(0, 200, 0), {.failed = true}).leader, 2);
     assert_int_equal(COMPARE(w, 1, LOG(0, 200, 0), {.known = true, .start = 50, .end = 100}).leader,
                      -1);
+
     /* Node 1 may have written as a leader that nobody followed, unless its watermark disproves it. */
     assert_int_equal(COMPARE(w, 99, LOG(1, 200, 100), LOG(0, 100, 0)).leader, -1);
     assert_int_equal(propose(w, COMPARE(w, 1, LOG(1, 200, 101), LOG(0, 100, 0))), STI_OK);
@@ -765,13 +834,16 @@ static void test_one_complete_replica_is_back(void **state_at)
 static void test_a_shorter_log_proves_the_snapshot(void **state_at)
 {
     struct world *w = begin_restarted(state_at);
+
     restart(w, 2, CATALOG_END_POWER_LOST);
     restart(w, 3, CATALOG_END_KILLED);
     EXPECT(w, "-1 isr 3 eligible doubtful 2");
     assert_int_equal(COMPARE(w, 1, LOG(1, 300, 0), LOG(1, 200, 101), LOG(0, 100, 0)).leader, 1);
     assert_int_equal(COMPARE(w, 1, LOG(1, 300, 0), LOG(1, 200, 100), LOG(0, 100, 0)).leader, 3);
+
     /* Node 1 may have written as a leader that nobody followed. */
     assert_int_equal(COMPARE(w, 1, LOG(2, 300, 0), LOG(1, 200, 101), LOG(0, 100, 0)).leader, 2);
+
     /* The offsets of an older epoch were given to other records after a loss. */
     assert_int_equal(COMPARE(w, 1, LOG(2, 300, 0), LOG(0, 200, 200), LOG(1, 100, 0)).leader, 3);
 }
@@ -779,9 +851,11 @@ static void test_a_shorter_log_proves_the_snapshot(void **state_at)
 static void test_no_snapshot_is_possible(void **state_at)
 {
     struct world *w = begin_restarted(state_at);
+
     restart(w, 3, CATALOG_END_STOPPED);
     EXPECT(w, "3 isr 3 eligible 2 doubtful");
     assert_int_equal(ISR(w, 0, 3, 2), STI_OK);
+
     change(w, 3, CATALOG_FENCE);
     EXPECT(w, "2 isr 2 eligible 3 doubtful");
 }
@@ -789,10 +863,12 @@ static void test_no_snapshot_is_possible(void **state_at)
 static void test_recovered(void **state_at)
 {
     struct world *w = begin(state_at, 3, NULL, NULL);
+
     finalize(w);
     recover(w);
     restart(w, 1, CATALOG_END_STOPPED);
     EXPECT(w, "-1 isr eligible doubtful 1,2,3");
+
     change(w, 3, CATALOG_FENCE);
     w->incarnations[2]++;
     w->incarnations[3]++;
@@ -801,6 +877,7 @@ static void test_recovered(void **state_at)
     assert_int_equal(join(w, 3, CATALOG_END_KILLED, 2, 0, w->index), STI_OK); /* with a new disk */
     EXPECT(w, "-1 isr eligible doubtful 1,2");
     assert_int_equal(elect(w, 2, true), STI_OK);
+
     restart(w, 4, CATALOG_END_KILLED);
     EXPECT(w, "2 isr 2 eligible doubtful");
 }
@@ -809,9 +886,11 @@ static void test_recovered(void **state_at)
 static void test_the_last_member_reports_a_loss(void **state_at)
 {
     struct world *w = begin(state_at, 3, "min.insync.replicas", "1");
+
     finalize(w);
     assert_int_equal(report(w, 1, CATALOG_MAY_LACK_RECORDS), STI_OK);
     EXPECT(w, "2 isr 2,3 eligible doubtful");
+
     change(w, 2, CATALOG_FENCE);
     assert_int_equal(report(w, 3, CATALOG_MAY_LACK_RECORDS), STI_OK);
     EXPECT(w, "-1 isr eligible doubtful 1,2,3");

@@ -16,11 +16,13 @@ struct response {
 static struct response fetch(struct fixture *fix, int64_t offset, int32_t last_epoch)
 {
     struct fetch_call f;
+
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, offset);
     f.rows[0].last_epoch = last_epoch;
     fetch_send(fix, &f);
     fetch_wait(&f);
+
     struct response response = {f.rows[0].status, f.rows[0].diverging_offset,
                                 f.rows[0].diverging_epoch, f.rows[0].slice_count};
     fetch_fini(&f);
@@ -38,10 +40,12 @@ static void diverges(struct fixture *fix, int64_t offset, int32_t last_epoch, in
                      int32_t epoch)
 {
     struct response response = fetch(fix, offset, last_epoch);
+
     assert_int_equal(response.status, STI_OK);
     assert_int_equal(response.diverging_offset, at);
     assert_int_equal(response.diverging_epoch, epoch);
     assert_int_equal(response.slices, 0);
+
     goes_on(fix, at, epoch); /* a fetch from the diverging offset succeeds */
     goes_on(fix, at, last_epoch);
 }
@@ -53,6 +57,7 @@ static void crash(struct fixture *fix, int64_t end)
     if (end >= 0) {
         fake_storage_cut(fix->fs, "t", 0, end);
     }
+
     fix->node.last_end = STI_END_UNCLEAN;
     fix_start(fix);
     fix->node.last_end = STI_END_ORDERLY;
@@ -61,21 +66,25 @@ static void crash(struct fixture *fix, int64_t end)
 static void test_lost_records(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 400);
     fix_produce(fix, "t", 0, 100);
     crash(fix, 400);
     assert_int_equal(fix_partition(fix, "t", 0).leader_epoch, 1);
+
     diverges(fix, 500, 0, 400, 0); /* before anything new is there */
     assert_int_equal(fetch(fix, 500, -1).status, STI_E_OFFSET_OUT_OF_RANGE);
     goes_on(fix, 400, 0);
     assert_int_equal(fix_produce(fix, "t", 0, 200), 400);
+
     diverges(fix, 500, 0, 400, 0);
     diverges(fix, 401, 0, 400, 0);
     goes_on(fix, 400, 0);
     goes_on(fix, 600, 1);
     fix_restart(fix);
     assert_int_equal(fix_partition(fix, "t", 0).leader_epoch, 1);
+
     diverges(fix, 500, 0, 400, 0);
     goes_on(fix, 600, 1);
 }
@@ -84,6 +93,7 @@ static void test_lost_records(void **state)
 static void test_a_crash_without_loss(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     for (int32_t epoch = 0; epoch < 4; epoch++) {
         assert_int_equal(fix_produce(fix, "t", 0, 10), 10 * epoch);
@@ -100,10 +110,12 @@ static void test_a_crash_without_loss(void **state)
 static void test_the_copy(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 10);
     fix_restart(fix);
     assert_null(fake_storage_blob(fix->fs, "t", 0, STI_FILE_EPOCHS)); /* there is only one epoch */
+
     crash(fix, -1);
     FAKE_SET(fix->fs, blob_status, STI_E_DISK_FULL);
     fix_produce(fix, "t", 0, 10); /* a full disk refuses no new epoch */
@@ -111,6 +123,7 @@ static void test_the_copy(void **state)
     diverges(fix, 15, 0, 10, 0);
     FAKE_SET(fix->fs, blob_status, STI_OK);
     fix_restart(fix);
+
     char *blob = fake_storage_blob(fix->fs, "t", 0, STI_FILE_EPOCHS);
     assert_string_equal(blob, "0\n2\n0 0\n1 10\n");
     free(blob);
@@ -123,10 +136,12 @@ static void test_the_copy(void **state)
 static void test_several_losses(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     for (int i = 0; i < 5; i++) {
         fix_produce(fix, "t", 0, 10);
     }
+
     crash(fix, 40);
     fix_produce(fix, "t", 0, 10);
     fix_produce(fix, "t", 0, 10); /* 60, epoch 1 from 40 on */
@@ -148,6 +163,7 @@ static void test_several_losses(void **state)
 static void test_a_trimmed_log(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 10);
     crash(fix, -1);
@@ -163,13 +179,16 @@ static void test_a_trimmed_log(void **state)
 static void test_one_command(void **state)
 {
     struct fixture *fix = *state;
+
     crash(fix, -1);
     assert_int_equal(fix->fm->proposals, 1); /* only the feature level of an empty folder */
     assert_int_equal(fix_create(fix, "t", 3, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "u", 2, NULL, NULL), STI_OK);
+
     unsigned before = fix->fm->proposals;
     fix_restart(fix);
     assert_int_equal(fix->fm->proposals, before);
+
     crash(fix, -1);
     assert_int_equal(fix->fm->proposals, before + 1);
     assert_int_equal(fix_partition(fix, "t", 2).leader_epoch, 1);
@@ -182,22 +201,26 @@ static void test_a_start_does_not_wait(void **state)
 {
     struct fixture *fix = *state;
     struct produce_call p;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_stop(fix);
     FAKE_SET(fix->fm, hold, true);
     fix->node.last_end = STI_END_UNCLEAN;
     fix->lazy = true;
+
     unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens);
     fix_start(fix);
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 10, 0);
     produce_send(fix, &p);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens), opens);
+
     FAKE_SET(fix->fm, hold, false);
     assert_int_equal(fake_metadata_release(fix->fm), 1);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_OK);
     assert_int_equal(p.rows[0].leader_epoch, 1);
+
     produce_fini(&p);
 }
 
@@ -206,6 +229,7 @@ static void test_the_command_fails(void **state)
 {
     struct fixture *fix = *state;
     struct produce_call p;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 10);
     fix->conf.partitions.reopen_min_ms = 5;
@@ -215,15 +239,18 @@ static void test_the_command_fails(void **state)
     assert_true(test_host_logged(fix->th, "epochs_not_raised") >= 1);
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_E_DISK_FULL);
     assert_int_equal(fetch(fix, 0, -1).status, STI_OK);
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 10, 0);
     produce_send(fix, &p);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_DISK_FULL);
+
     produce_fini(&p);
     FAKE_SET(fix->fm, commit_status, STI_OK);
     fix_wait_metric(fix, "streamit_partitions_offline", 0);
     assert_int_equal(fix_partition(fix, "t", 0).leader_epoch, 1);
+
     fix_produce(fix, "t", 0, 20);
     diverges(fix, 10, 0, 0, -1);
 }
@@ -233,10 +260,12 @@ static void test_a_stop_before_it_succeeds(void **state)
 {
     struct fixture *fix = *state;
     struct sti_err err;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     FAKE_SET(fix->fm, commit_status, STI_E_DISK_FULL);
     crash(fix, -1);
     assert_int_equal(sti_broker_plugin.life->stop(fix->self, 20000, &err), STI_E_DISK_FULL);
+
     sti_broker_plugin.life->destroy(fix->self);
     fix->started = false;
     FAKE_SET(fix->fm, commit_status, STI_OK);
@@ -246,10 +275,12 @@ static void test_a_stop_before_it_succeeds(void **state)
 static void test_a_stop_after_a_failed_sync(void **state)
 {
     struct fixture *fix = *state;
+
     fix_stop(fix);
     fix->conf.partitions.reopen_min_ms = 0;
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
     fix_produce(fix, "t", 0, 10);
     fake_storage_fail(fix->fs, "t", 0);
     fix_stop_unsaved(fix);
@@ -268,12 +299,14 @@ static void test_a_close_that_fails(void **state)
 static void test_loss_while_it_runs(void **state)
 {
     struct fixture *fix = *state;
+
     fix_stop(fix);
     fix->conf.partitions.reopen_min_ms = 5;
     fix->conf.partitions.reopen_max_ms = 20;
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
+
     fix_produce(fix, "t", 0, 10);
     fix_produce(fix, "t", 0, 10);
     fake_storage_cut(fix->fs, "t", 0, 10);
@@ -281,6 +314,7 @@ static void test_loss_while_it_runs(void **state)
     fix_wait_metric(fix, "streamit_partitions_reopened_total", 1);
     assert_int_equal(fix_partition(fix, "t", 0).leader_epoch, 1);
     assert_int_equal(fix_partition(fix, "u", 0).leader_epoch, 0); /* other topics stay */
+
     diverges(fix, 20, 0, 10, 0);
     assert_int_equal(fix_produce(fix, "t", 0, 30), 10);
     diverges(fix, 20, 0, 10, 0);
@@ -314,6 +348,7 @@ static int log_headers(struct sti_storage_partition *store, int64_t offset, int6
     struct sti_batch_header header = {.base_offset = offset / 10 * 10,
                                       .last_offset_delta = 9,
                                       .leader_epoch = log->epochs[offset / 10]};
+
     assert_true(offset >= log->start && offset < end_offset && offset < log->count * 10);
     log->reads++;
     return offset / 10 == log->damaged ? sti_err_set(err, STI_E_DATA_LOSS, "damaged")
@@ -334,18 +369,22 @@ static int search(struct log *log)
     struct broker_partition *part = calloc(1, sizeof *part);
     int64_t first = log->start / 10, at = first;
     struct sti_err err;
+
     pthread_mutex_init(&part->mu, NULL);
     struct broker_log open = {.part = part, .vt = &vtable, .store = (void *)log};
     part->offsets.last_epoch = log->epochs[log->count - 1];
     atomic_store(&part->offsets.local_start, log->start);
     atomic_store(&part->offsets.remote_start, -1);
     atomic_store(&part->offsets.written_end, log->count * 10);
+
     pthread_mutex_lock(&part->mu);
     assert_true(broker_epochs_known(part, part->offsets.last_epoch));
     assert_false(broker_epochs_known(part, part->offsets.last_epoch - 1));
     pthread_mutex_unlock(&part->mu);
+
     log->reads = 0;
     assert_int_equal(broker_epochs_load(part, &open, &err), STI_OK);
+
     pthread_mutex_lock(&part->mu);
     for (int32_t epoch = -1; epoch <= part->offsets.last_epoch + 1 && log->damaged < 0; epoch++) {
         while (at < log->count && log->epochs[at] <= epoch) {
@@ -354,10 +393,12 @@ static int search(struct log *log)
         end_is(part, epoch, at == first ? log->start : at * 10,
                at == first ? -1 : log->epochs[at - 1]);
     }
+
     if (log->damaged >= 0) {
         end_is(part, 0, (log->damaged + 1) * 10, 0); /* up to the next one that can be read */
     }
     pthread_mutex_unlock(&part->mu);
+
     free(part->epochs.table);
     pthread_mutex_destroy(&part->mu);
     free(part);
@@ -368,6 +409,7 @@ static void test_the_search(void **state)
 {
     static int32_t epochs[4000];
     (void)state;
+
     for (int rises = 0; rises < 8; rises++) {
         for (int i = 1; i < 4000; i++) {
             epochs[i] = epochs[i - 1] + (i % 577 == 0 && i / 577 <= rises ? 1 + i % 3 : 0);
@@ -377,8 +419,10 @@ static void test_the_search(void **state)
         log.start = 577 * 20 + 5;
         (void)search(&log);
     }
+
     struct log log = {.epochs = epochs, .count = 1000, .damaged = 577};
     (void)search(&log);
+
     for (log.count = 1, log.damaged = -1; log.count < 50; log.count++) {
         static const int32_t few[50] = {0, 0, 3, 3, 4, 5, 5, 9, 9, 9, 12};
         int32_t all[50];

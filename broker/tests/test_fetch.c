@@ -25,6 +25,7 @@ static void test_at_once(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
     struct fetch_call f;
+
     fix_produce(fix, "t", 0, 3);
     fix_produce(fix, "t", 0, 2);
     fetch_init(&f, 60000);
@@ -41,6 +42,7 @@ static void test_at_once(void **state)
     assert_int_equal(f.rows[0].bytes, f.rows[0].slices[0].len + f.rows[0].slices[1].len);
     assert_int_equal(f.rows[0].next_offset, 5);
     assert_int_equal(f.rows[0].next_last_epoch, 0);
+
     fetch_fini(&f);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads_no_wait), 1);
     fetch_init(&f, 0); /* at the end, and not willing to wait */
@@ -50,6 +52,7 @@ static void test_at_once(void **state)
     assert_int_equal(f.rows[0].bytes, 0);
     assert_int_equal(f.rows[0].next_offset, 5);
     assert_int_equal(f.rows[0].next_last_epoch, -1);
+
     fetch_fini(&f);
 }
 
@@ -57,17 +60,20 @@ static void test_woken(void **state)
 {
     struct fixture *fix = with_topic(state, 2);
     struct fetch_call f;
+
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_add(&f, "t", 1, 0);
     fetch_send(fix, &f);
     assert_int_equal(flag_get(&f.done), 0);
+
     fix_wait_delayed(fix, 1);
     fix_produce(fix, "t", 1, 4);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].bytes, 0);
     assert_int_equal(f.rows[1].slice_count, 1);
     assert_int_equal(f.rows[1].high_watermark, 4);
+
     fetch_fini(&f);
     assert_int_equal(test_host_metric(fix->th, "streamit_fetch_parked", NULL), 0);
 }
@@ -79,28 +85,34 @@ static void test_only_those_concerned_wake(void **state)
     struct fixture *fix = with_topic(state, 3);
     struct fetch_call *others = calloc(OTHERS, sizeof *others), f;
     assert_non_null(others);
+
     for (int i = 0; i < OTHERS; i++) {
         fetch_init(&others[i], 60000);
         fetch_add(&others[i], "t", 1 + i % 2, 0);
         fetch_send(fix, &others[i]);
     }
+
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
     fix_wait_delayed(fix, OTHERS + 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_requests_waiting", NULL), OTHERS + 1);
+
     unsigned reads = fake_storage_get(fix->fs, &fix->fs->reads);
     fix_produce(fix, "t", 0, 1);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].slice_count, 1);
+
     fetch_fini(&f);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads), reads + 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_fetch_parked", NULL), OTHERS);
+
     for (int i = 0; i < OTHERS; i++) {
         assert_int_equal(flag_get(&others[i].done), 0);
         fix->vt->fetch_cancel(fix->self, &others[i].call);
         fetch_fini(&others[i]);
     }
+
     assert_int_equal(test_host_metric(fix->th, "streamit_requests_waiting", NULL), 0);
     assert_int_equal(test_host_metric(fix->th, "streamit_requests_expired_total", NULL), 0);
     free(others);
@@ -110,12 +122,14 @@ static void test_time_is_up(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
     struct fetch_call f;
+
     fetch_init(&f, 1);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_OK);
     assert_int_equal(f.rows[0].bytes, 0);
+
     fetch_fini(&f);
     fix->conf.requests.fetch_wait_max_ms = 1; /* the node's limit holds too */
     fetch_init(&f, 4000000000u);
@@ -128,6 +142,7 @@ static void test_min_bytes(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
     struct fetch_call f;
+
     fix_produce(fix, "t", 0, 1);
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
@@ -135,10 +150,13 @@ static void test_min_bytes(void **state)
     fetch_send(fix, &f);
     fix_wait_delayed(fix, 1);
     assert_int_equal(flag_get(&f.done), 0);
+
     fix_produce(fix, "t", 0, 1);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].slice_count, 2);
+
     fetch_fini(&f);
+
     /* More than max_bytes can never come: no reason to wait. */
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
@@ -147,6 +165,7 @@ static void test_min_bytes(void **state)
     fetch_send(fix, &f);
     assert_int_equal(flag_get(&f.done), 1);
     assert_int_equal(f.rows[0].slice_count, 1);
+
     fetch_fini(&f);
 }
 
@@ -157,9 +176,11 @@ static void test_min_bytes_are_counted(void **state)
     struct fixture *fix = with_topic(state, 3);
     struct fetch_call f, others[OTHERS];
     fix_produce(fix, "t", 0, 1);
+
     struct sti_partition_info info = fix_partition(fix, "t", 0);
     uint64_t len = info.bytes; /* of one batch */
     assert_true(len > 0);
+
     for (int i = 0; i < OTHERS; i++) {
         fetch_init(&others[i], 60000);
         fetch_add(&others[i], "t", 0, 1);
@@ -167,12 +188,14 @@ static void test_min_bytes_are_counted(void **state)
         others[i].call.min_bytes = 1 << 20;
         fetch_send(fix, &others[i]);
     }
+
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_add(&f, "t", 1, 0);
     f.call.min_bytes = (uint32_t)(len * (2 * ROUNDS + 1));
     fetch_send(fix, &f);
     fix_wait_delayed(fix, OTHERS + 1);
+
     unsigned reads = fake_storage_get(fix->fs, &fix->fs->reads);
     for (int i = 0; i < ROUNDS; i++) {
         assert_int_equal(flag_get(&f.done), 0);
@@ -181,10 +204,12 @@ static void test_min_bytes_are_counted(void **state)
         fix_produce(fix, "t", 2, 1); /* does not count */
         fix_produce(fix, "t", 1, 1);
     }
+
     fetch_wait(&f);
     assert_int_equal(f.rows[0].next_offset, ROUNDS + 1);
     assert_int_equal(f.rows[1].next_offset, ROUNDS);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads), reads + 2);
+
     fetch_fini(&f);
     for (int i = 0; i < OTHERS; i++) {
         assert_int_equal(flag_get(&others[i].done), 0);
@@ -198,6 +223,7 @@ static void test_min_bytes_behind_a_watermark(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
     struct fetch_call f;
+
     fix_produce(fix, "t", 0, 1);
     uint32_t len = (uint32_t)fix_partition(fix, "t", 0).bytes;
     FAKE_SET(fix->fr, hold, true);
@@ -209,9 +235,11 @@ static void test_min_bytes_behind_a_watermark(void **state)
     fetch_send(fix, &f);
     fix_wait_delayed(fix, 1);
     assert_int_equal(flag_get(&f.done), 0);
+
     fake_replication_release(fix->fr);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].next_offset, 3);
+
     fetch_fini(&f);
 }
 
@@ -220,6 +248,7 @@ static void test_more_than_fits(void **state)
 {
     struct fixture *fix = with_topic(state, 2);
     struct fetch_call f;
+
     fix_produce(fix, "t", 0, 1);
     fix_produce(fix, "t", 0, 1);
     fetch_init(&f, 60000);
@@ -231,6 +260,7 @@ static void test_more_than_fits(void **state)
     assert_int_equal(flag_get(&f.done), 1);
     assert_int_equal(f.rows[0].slice_count, 1);
     assert_int_equal(f.rows[0].next_offset, 1);
+
     fetch_fini(&f);
 }
 
@@ -249,15 +279,19 @@ static void test_a_partition_twice(void **state)
     struct fetch_call f;
     assert_non_null(rows);
     assert_non_null(row_ptrs);
+
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 0);
+
     for (int32_t i = 0; i < MANY; i++) {
         rows[i] = f.rows[0];
         rows[i].partition = i;
         row_ptrs[i] = &rows[i];
     }
+
     f.call.rows = row_ptrs;
     f.call.done = nothing_more;
+
     for (uint32_t count = 2; count <= MANY; count += count < 40 ? 1 : 160) {
         f.call.row_count = count;
         for (int32_t of = 0; of <= 1; of++) {
@@ -267,6 +301,7 @@ static void test_a_partition_twice(void **state)
             assert_true(of == 1 || strstr(f.err.msg, "twice") != NULL);
         }
     }
+
     assert_int_equal(test_host_metric(fix->th, "streamit_fetch_partitions_in_flight", NULL), 0);
     free((void *)row_ptrs);
     free(rows);
@@ -285,10 +320,12 @@ static void test_limits(void **state)
 {
     struct fixture *fix = with_topic(state, 3);
     struct fetch_call f;
+
     for (int32_t i = 0; i < 3; i++) {
         big(fix, i);
         big(fix, i);
     }
+
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 0);
     fetch_add(&f, "t", 1, 0);
@@ -301,6 +338,7 @@ static void test_limits(void **state)
     assert_int_equal(f.rows[2].slice_count, 0); /* would pass the call's limit */
     assert_int_equal(f.rows[2].status, STI_OK);
     assert_int_equal(f.rows[2].high_watermark, 2);
+
     fetch_fini(&f);
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 0);
@@ -309,6 +347,7 @@ static void test_limits(void **state)
     fetch_send(fix, &f);
     assert_int_equal(f.rows[0].slice_count, 1);
     assert_int_equal(f.rows[1].slice_count, 0);
+
     fetch_fini(&f);
     fix->conf.requests.fetch_bytes_max = 1500; /* the node's limit */
     fetch_init(&f, 0);
@@ -316,6 +355,7 @@ static void test_limits(void **state)
     fetch_add(&f, "t", 1, 0);
     fetch_send(fix, &f);
     assert_int_equal(f.rows[0].slice_count + f.rows[1].slice_count, 1);
+
     fetch_fini(&f);
 }
 
@@ -323,6 +363,7 @@ static void test_watermark_bounds(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
     struct fetch_call f;
+
     fix_produce(fix, "t", 0, 2);
     FAKE_SET(fix->fr, hold, true);
     fix_produce(fix, "t", 0, 3); /* written, not safe */
@@ -331,6 +372,7 @@ static void test_watermark_bounds(void **state)
     fetch_send(fix, &f);
     assert_int_equal(f.rows[0].slice_count, 1);
     assert_int_equal(f.rows[0].high_watermark, 2);
+
     fetch_fini(&f);
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 4); /* between watermark and end: legal, and waits */
@@ -340,6 +382,7 @@ static void test_watermark_bounds(void **state)
     fetch_wait(&f);
     assert_int_equal(f.rows[0].slice_count, 1);
     assert_int_equal(f.rows[0].high_watermark, 5);
+
     fetch_fini(&f);
 }
 
@@ -347,12 +390,15 @@ static void test_refusals(void **state)
 {
     struct fixture *fix = with_topic(state, 4);
     struct fetch_call f;
+
     for (int32_t i = 0; i < 4; i++) {
         fix_produce(fix, "t", i, 2);
     }
+
     fetch_init(&f, 60000);
     assert_int_equal(fix->vt->fetch(fix->self, &f.call, &f.err), STI_E_INVALID_ARGUMENT);
     assert_string_equal(f.err.msg, "fetch: no partitions");
+
     fetch_add(&f, "t", 0, 3);
     fetch_add(&f, "t", 1, -1);
     fetch_add(&f, "nope", 0, 0);
@@ -379,6 +425,7 @@ static void test_refusals(void **state)
     assert_int_equal(f.rows[5].status, STI_E_UNKNOWN_TOPIC);
     assert_int_equal(f.rows[6].status, STI_OK);
     assert_int_equal(f.rows[6].slice_count, 1);
+
     fetch_fini(&f);
 }
 
@@ -387,6 +434,7 @@ static void test_storage_errors(void **state)
     static const int codes[] = {STI_E_DATA_LOSS, STI_E_IO, STI_E_RESOURCE_EXHAUSTED};
     struct fixture *fix = with_topic(state, 1);
     struct fetch_call f;
+
     fix_produce(fix, "t", 0, 2);
     for (int i = 0; i < 3; i++) {
         FAKE_SET(fix->fs, read_status, codes[i]);
@@ -397,11 +445,13 @@ static void test_storage_errors(void **state)
         assert_non_null(strstr(f.rows[0].err.msg, "t-0: offset 0: "));
         fetch_fini(&f);
     }
+
     FAKE_SET(fix->fs, read_status, STI_E_OFFSET_OUT_OF_RANGE); /* trimmed a moment ago */
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
     assert_int_equal(f.rows[0].status, STI_E_OFFSET_OUT_OF_RANGE);
+
     fetch_fini(&f);
 }
 
@@ -411,6 +461,7 @@ static void test_beside_a_trim(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
     struct fetch_call f;
+
     fix_produce(fix, "t", 0, 2);
     fix_produce(fix, "t", 0, 2);
     fake_storage_move_start(fix->fs, "t", 0, 2);
@@ -423,6 +474,7 @@ static void test_beside_a_trim(void **state)
                         "t-0: offset 0 is outside the log, which starts at 2 and ends at 4");
     assert_int_equal(f.rows[0].log_start, 2);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 2);
+
     fetch_fini(&f);
 }
 
@@ -431,6 +483,7 @@ static void test_would_block(void **state)
 {
     struct fixture *fix = with_topic(state, 2);
     struct fetch_call f;
+
     fix_produce(fix, "t", 0, 2);
     fix_produce(fix, "t", 1, 2);
     FAKE_SET(fix->fs, would_block, 1);
@@ -441,6 +494,7 @@ static void test_would_block(void **state)
     fetch_wait(&f);
     assert_int_equal(f.rows[0].slice_count, 1);
     assert_int_equal(f.rows[1].slice_count, 1);
+
     fetch_fini(&f);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads), 3);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads_no_wait), 1);
@@ -450,6 +504,7 @@ static void test_slow_read(void **state)
 {
     struct fixture *fix = with_topic(state, 2);
     struct fetch_call f;
+
     fix_produce(fix, "t", 0, 2);
     fix_produce(fix, "t", 1, 2);
     FAKE_SET(fix->fs, hold_reads, true);
@@ -459,6 +514,7 @@ static void test_slow_read(void **state)
     fetch_send(fix, &f);
     assert_int_equal(flag_get(&f.done), 0);
     assert_int_equal(fake_storage_release_reads(fix->fs), 1);
+
     fetch_wait(&f);
     assert_int_equal(f.rows[0].slice_count + f.rows[1].slice_count, 2);
     fetch_fini(&f);
@@ -471,18 +527,21 @@ static void test_cancel_delayed(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
     struct fetch_call f;
+
     fix_produce(fix, "t", 0, 1);
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     f.call.min_bytes = 1 << 20;
     fetch_send(fix, &f);
     fix_wait_delayed(fix, 1);
+
     unsigned reads = fake_storage_get(fix->fs, &fix->fs->reads);
     fix->vt->fetch_cancel(fix->self, &f.call);
     fetch_wait(&f);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads), reads);
     assert_int_equal(f.rows[0].status, STI_E_CANCELLED);
     assert_string_equal(f.rows[0].err.msg, "fetch: the client has disconnected");
+
     fetch_fini(&f);
 }
 
@@ -490,6 +549,7 @@ static void test_cancel_while_reading(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
     struct fetch_call f;
+
     fix_produce(fix, "t", 0, 2);
     FAKE_SET(fix->fs, hold_reads, true);
     fetch_init(&f, 60000);
@@ -497,10 +557,12 @@ static void test_cancel_while_reading(void **state)
     fetch_send(fix, &f);
     fix->vt->fetch_cancel(fix->self, &f.call);
     assert_int_equal(flag_get(&f.done), 0);
+
     fake_storage_release_reads(fix->fs);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_E_CANCELLED);
     assert_int_equal(f.rows[0].slice_count, 0); /* what was read has been released */
+
     fetch_fini(&f);
 }
 
@@ -508,14 +570,17 @@ static void test_drain_wakes(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
     struct fetch_call f;
+
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
     fix_wait_delayed(fix, 1);
     assert_int_equal(sti_broker_plugin.life->drain(fix->self, 1000, &f.err), STI_OK);
+
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_OK);
     assert_int_equal(f.rows[0].bytes, 0);
+
     fetch_fini(&f);
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
@@ -528,6 +593,7 @@ static void test_many_wait(void **state)
     struct fixture *fix = with_topic(state, 2);
     struct fetch_call *f = calloc(MANY, sizeof *f);
     assert_non_null(f);
+
     for (int i = 0; i < MANY; i++) {
         fetch_init(&f[i], 60000);
         fetch_add(&f[i], "t", 0, 0);
@@ -537,10 +603,12 @@ static void test_many_wait(void **state)
         f[i].call.min_bytes = i % 4 == 0 ? 150 : 1; /* a quarter wants more than one batch */
         fetch_send(fix, &f[i]);
     }
+
     fix_wait_delayed(fix, MANY);
     fix_produce(fix, "t", 0, 1);
     fix_wait_delayed(fix, MANY / 4);
     fix_produce(fix, "t", 1, 1);
+
     for (int i = 0; i < MANY; i++) {
         fetch_fini(&f[i]);
     }
@@ -556,6 +624,7 @@ static void do_nothing(struct sti_task *task)
 static void turns_hold_of(struct fair_queue *turns, bool hold)
 {
     static struct fair_task held[FAIR_SLOTS_MAX];
+
     for (uint32_t i = 0; i < turns->per_client_max; i++) {
         if (hold) {
             held[i] = (struct fair_task){.task.run = do_nothing, .client_key = client_key_of(NULL)};
@@ -575,12 +644,14 @@ static void turns_hold(struct fixture *fix, bool hold)
 static struct fetch_call *delay_many(struct fixture *fix, int count)
 {
     struct fetch_call *f = calloc((size_t)count, sizeof *f);
+
     assert_non_null(f);
     for (int i = 0; i < count; i++) {
         fetch_init(&f[i], 300000);
         fetch_add(&f[i], "t", 0, 0);
         fetch_send(fix, &f[i]);
     }
+
     fix_wait_delayed(fix, (uint64_t)count);
     return f;
 }
@@ -607,8 +678,10 @@ static void test_reads_from_disk_take_turns(void **state)
     struct fixture *fix = with_topic(state, 1);
     struct fair_queue *reading = &((struct broker *)fix->self)->fair_queues.reads;
     struct fetch_call f[2];
+
     fix_produce(fix, "t", 0, 1);
     turns_hold_of(reading, true);
+
     for (int i = 0; i < 2; i++) {
         FAKE_SET(fix->fs, would_block, 1);
         fetch_init(&f[i], 0);
@@ -616,15 +689,18 @@ static void test_reads_from_disk_take_turns(void **state)
         fetch_add(&f[i], "t", 0, 0);
         fetch_send(fix, &f[i]);
     }
+
     fetch_wait(&f[1]);
     test_host_settle(fix->th, NULL);
     unsigned done = flag_get(&f[0].done);
     turns_hold_of(reading, false);
+
     for (int i = 0; i < 2; i++) {
         fetch_wait(&f[i]);
         assert_int_equal(f[i].rows[0].slice_count, 1);
         fetch_fini(&f[i]);
     }
+
     assert_int_equal(done, 0);
 }
 
@@ -633,11 +709,13 @@ static void test_copies_of_storage_have_a_share(void **state)
 {
     struct fixture *fix = *state;
     struct fetch_call f[4];
+
     fix->conf.requests.fetch_copy_bytes_max = fix_total_for(fix, 130000);
     fix_stop(fix);
     fix->fs->vtable.iface.caps |= STI_STORAGE_FILES;
     fix_start(fix);
     (void)with_topic(state, 3);
+
     for (int32_t i = 0; i < 3; i++) {
         struct produce_call p;
         produce_init(&p, STI_ACKS_LEADER);
@@ -646,6 +724,7 @@ static void test_copies_of_storage_have_a_share(void **state)
         produce_wait(&p);
         produce_fini(&p);
     }
+
     for (int i = 0; i < 4; i++) {
         fetch_init(&f[i], 0);
         f[i].call.request = i == 3 ? &bob : NULL;
@@ -655,11 +734,13 @@ static void test_copies_of_storage_have_a_share(void **state)
         fetch_send(fix, &f[i]);
         fetch_wait(&f[i]);
     }
+
     assert_true(f[0].rows[1].slice_count == 1 && f[0].rows[2].slice_count == 0);
     assert_int_equal(f[0].rows[2].status, STI_OK); /* the response only ends early */
     assert_true(f[1].rows[0].slice_count == 1 && f[1].rows[1].slice_count == 0);
     assert_int_equal(f[2].rows[0].status, STI_E_THROTTLED);
     assert_int_equal(f[3].rows[1].slice_count, 1);
+
     for (int i = 0; i < 4; i++) {
         fetch_fini(&f[i]);
     }
@@ -671,10 +752,12 @@ static void test_a_woken_fetch_waits_for_the_disk_in_a_turn(void **state)
     struct fixture *fix = with_topic(state, 1);
     struct fair_queue *reading = &((struct broker *)fix->self)->fair_queues.reads;
     struct fetch_call *f = delay_many(fix, 2);
+
     turns_hold_of(reading, true);
     FAKE_SET(fix->fs, would_block, 2);
     fix_produce(fix, "t", 0, 1);
     test_host_settle(fix->th, NULL);
+
     unsigned done = flag_get(&f[0].done) + flag_get(&f[1].done);
     turns_hold_of(reading, false);
     finish_many(f, 2, 1);
@@ -685,6 +768,7 @@ static void test_reading_the_same_records_again_takes_turns(void **state)
 {
     struct fixture *fix = with_topic(state, 1);
     struct fetch_call f[2];
+
     fix_produce(fix, "t", 0, 1);
     for (int i = 0; i < 2; i++) {
         fetch_init(&f[i], 300000);
@@ -692,17 +776,21 @@ static void test_reading_the_same_records_again_takes_turns(void **state)
         f[i].call.min_bytes = 150; /* a batch of one record has some 80 */
         fetch_send(fix, &f[i]);
     }
+
     fix_wait_delayed(fix, 2);
     turns_hold(fix, true);
     fix_produce(fix, "t", 0, 1);
     test_host_settle(fix->th, NULL);
+
     unsigned done = flag_get(&f[0].done) + flag_get(&f[1].done);
     turns_hold(fix, false);
+
     for (int i = 0; i < 2; i++) {
         fetch_wait(&f[i]);
         assert_int_equal(f[i].rows[0].slice_count, 2);
         fetch_fini(&f[i]);
     }
+
     assert_true(done <= 1); /* the appending thread may serve one */
 }
 
@@ -713,6 +801,7 @@ static void test_a_client_with_many_fetches_takes_turns(void **state)
     struct fetch_call own, twice, other;
     fix_produce(fix, "t", 1, 1);
     turns_hold(fix, true);
+
     struct fetch_call *many = delay_many(fix, MANY); /* these need no turn */
     fetch_init(&own, 0);
     fetch_add(&own, "t", 1, 0);
@@ -725,12 +814,14 @@ static void test_a_client_with_many_fetches_takes_turns(void **state)
     other.call.request = &bob;
     fetch_add(&other, "t", 1, 0);
     fetch_send(fix, &other);
+
     unsigned own_done = flag_get(&own.done), other_done = flag_get(&other.done);
     turns_hold(fix, false);
     fix_produce(fix, "t", 0, 1);
     finish_many(many, MANY, 1);
     fetch_wait(&own);
     assert_int_equal(own.rows[0].slice_count, 1);
+
     fetch_wait(&twice);
     assert_int_equal(twice.rows[0].status, STI_E_INVALID_ARGUMENT);
     fetch_fini(&twice);
@@ -746,6 +837,7 @@ enum { LONG_LIST = 3 * BROKER_FETCH_CHECKS_MAX + 1 };
 static struct fetch_call *leave_unchecked(struct fixture *fix)
 {
     struct fetch_call *f = delay_many(fix, LONG_LIST);
+
     turns_hold(fix, true);
     fix_produce(fix, "t", 0, 1);
     fix_wait_delayed(fix, LONG_LIST - BROKER_FETCH_CHECKS_MAX);
@@ -783,9 +875,11 @@ static void test_only_empty_batches(void **state)
     struct broker_fetch f = {.broker = fix->self, .call = &call};
     struct broker_partition part = {.broker = fix->self};
     struct broker_fetch_partition partition = {.fetch = &f, .part = &part};
+
     sti_batch_gap(log[0], 0, 4, 1);
     sti_batch_gap(log[1], 5, 9, 2);
     log[1][22] |= STI_CODEC_GZIP;
+
     for (int64_t end = 10; end <= 11; end++) {
         struct sti_slice slices[] = {sti_slice_borrow(log[0], sizeof log[0]),
                                      sti_slice_borrow(log[1], sizeof log[1])};
@@ -797,6 +891,7 @@ static void test_only_empty_batches(void **state)
         assert_int_equal(broker_fetch_drop_empty(&partition, end == 10, NULL), STI_OK);
         assert_int_equal(f.read.slice_count, end == 10 ? 1 : 0);
         assert_int_equal(atomic_load(&f.broker->requests->copies.used), f.read.bytes);
+
         if (f.read.slice_count > 0) {
             assert_int_equal(sti_batch_check(slices, 1, STI_CHECK_CRC, f.read.bytes, &header, NULL),
                              STI_OK);

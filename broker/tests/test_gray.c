@@ -34,6 +34,7 @@ static void pause_or_fail(int attempt)
 static struct fixture *cluster_new(void)
 {
     struct fixture *fix = fix_new();
+
     fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
     fix->conf.cluster.leader_rebalance_interval_ms = 1;
     cl_start(fix);
@@ -66,6 +67,7 @@ static void wait_role(struct fixture *fix)
 static struct fixture *alone_new(void)
 {
     struct fixture *fix = cluster_new();
+
     create(fix, self_leads);
     fix_wait_idle(fix);
     cl_in_sync(fix, cl_self, 1);
@@ -90,6 +92,7 @@ static void crash(struct fixture *fix, int32_t id)
                                          .end = CATALOG_END_KILLED,
                                          .seen = UINT64_MAX};
     size_t len = 0;
+
     commit(fix, catalog_encode_level(CATALOG_LEVEL, &len), &len);
     commit(fix, catalog_encode_register(&reg, &len), &len);
     wait_role(fix);
@@ -118,6 +121,7 @@ static void follower_reads(struct fixture *fix, int32_t partition)
                                            .slice_max = 1},
         .done = read_done,
         .user = &done};
+
     assert_int_equal(leader.ops->read(leader.ctx, &op), STI_OK);
     flag_wait(&done, 1);
 }
@@ -141,9 +145,11 @@ static void test_hands_over_when_no_follower_reads(void **state)
 {
     struct fixture *fix = alone_new();
     (void)state;
+
     assert_int_equal(quiet_checks(fix, 0), MANY_CHECKS);
     follower_reads(fix, 0);
     assert_int_equal(quiet_checks(fix, -1), ALONE_CHECKS);
+
     cl_wait_leader(fix, SECOND);
     fix_free(fix);
 }
@@ -159,10 +165,12 @@ static void test_is_patient_with_followers_that_read_other_partitions(void **sta
 static void test_is_patient_after_a_restart_but_not_after_a_fence(void **state)
 {
     (void)state;
+
     for (int restarts = 0; restarts < 2; restarts++) {
         struct fixture *fix = alone_new();
         size_t len = 0;
         assert_int_equal(broker_progress_check(fix->self, false).handed_over, 0);
+
         if (restarts) {
             crash(fix, SECOND);
         } else {
@@ -170,6 +178,7 @@ static void test_is_patient_after_a_restart_but_not_after_a_fence(void **state)
             commit(fix, catalog_encode_node(SECOND, 100 + SECOND, CATALOG_UNFENCE, 0, &len), &len);
             wait_role(fix);
         }
+
         assert_int_equal(quiet_checks(fix, -1), restarts ? PATIENT_CHECKS : ALONE_CHECKS);
         fix_free(fix);
     }
@@ -180,9 +189,11 @@ static void test_a_restarted_replica_is_no_heir(void **state)
     struct fixture *fix = alone_new();
     uint8_t id[16];
     (void)state;
+
     crash(fix, SECOND);
     assert_int_equal(cl_agreed(fix, id).eligible, 6);
     assert_int_equal(quiet_checks(fix, -1), ALONE_CHECKS);
+
     cl_wait_leader(fix, THIRD);
     fix_free(fix);
 }
@@ -191,6 +202,7 @@ static void test_keeps_a_partition_whose_other_replicas_have_all_restarted(void 
 {
     struct fixture *fix = alone_new();
     (void)state;
+
     crash(fix, SECOND);
     crash(fix, THIRD);
     assert_int_equal(quiet_checks(fix, -1), MANY_CHECKS);
@@ -202,6 +214,7 @@ static void test_keeps_a_partition_that_is_being_opened(void **state)
 {
     struct fixture *fix = alone_new();
     (void)state;
+
     fix_stop(fix);
     fix->lazy = true;
     FAKE_SET(fix->fs, hold_opens, true);
@@ -219,14 +232,17 @@ static void second_answers(struct fixture *fix, bool followers_lost)
 {
     Streamit__Internal__PingResponse m = STREAMIT__INTERNAL__PING_RESPONSE__INIT;
     uint8_t data[64];
+
     m.incarnation = 100 + SECOND;
     m.applied = 1000;
     m.followers_lost = followers_lost;
     size_t len = streamit__internal__ping_response__pack(&m, data);
+
     for (int i = 0; (broker_impairment_of(fix->self, SECOND) != NULL) != followers_lost; i++) {
         pthread_mutex_lock(&fix->fp->mu);
         bool dialed = fix->fp->nodes[SECOND].dialed;
         pthread_mutex_unlock(&fix->fp->mu);
+
         if (dialed) {
             fake_peer_state(fix->fp, SECOND, STI_PEER_UP, m.incarnation);
             (void)fake_peer_respond(fix->fp, SECOND, true, STI_OK, data, len);
@@ -250,20 +266,24 @@ static void test_a_leader_that_lost_its_followers_is_not_preferred(void **state)
     uint8_t id[16];
     size_t len = 0;
     (void)state;
+
     create(fix, replicas);
     fix_wait_idle(fix);
     fix->fm->fsm->leadership(fix->fm->fsm_ctx, true, 5);
     second_answers(fix, true);
     cl_elect(fix, SELF);
+
     /* When t-1 is back at its preferred leader, the controller has considered t-0 too. */
     const struct catalog_elect row = {.id = topic_id,
                                       .partition = 1,
                                       .partition_epoch = second_partition(fix).epoch,
                                       .leader = SELF};
     commit(fix, catalog_encode_elect(&row, 1, 0, &len), &len);
+
     for (int i = 0; second_partition(fix).leader != THIRD; i++) {
         pause_or_fail(i);
     }
+
     assert_int_equal(cl_agreed(fix, id).leader, SELF);
     second_answers(fix, false);
     cl_wait_leader(fix, SECOND);
@@ -275,15 +295,18 @@ static int maintain(struct fixture *fix)
 {
     struct broker *broker = fix->self;
     int count = 0;
+
     (void)broker_maintenance_run(broker);
     for (int i = 0; atomic_load(&broker->cluster->maintenance.busy); i++) {
         pause_or_fail(i);
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic *topic = catalog_find(image, "t");
     for (int32_t i = 0; i < topic->partition_count; i++) {
         count += topic->partitions[i].leader == SECOND;
     }
+
     catalog_unref(image);
     return count;
 }
@@ -304,21 +327,26 @@ static void test_one_interval_elects_all_preferred_leaders(void **state)
     (void)state;
     broker_periodic_task_stop(&broker->cluster->maintenance.periodic_task);
     fix->conf.cluster.leader_rebalance_interval_ms = 86400000;
+
     for (int32_t i = 0; i < 2 * PARTITIONS; i++) {
         replicas[i] = i % 2 == 0 ? SECOND : THIRD;
     }
+
     commit(fix, catalog_encode_create(&topic, &len), &len);
     for (int32_t i = 0, epoch = second_partition(fix).epoch; i < PARTITIONS; i++) {
         rows[i] = (struct catalog_elect){
             .id = topic_id, .partition = i, .partition_epoch = epoch, .leader = THIRD};
     }
+
     commit(fix, catalog_encode_elect(rows, PARTITIONS, 0, &len), &len);
     fix->fm->fsm->leadership(fix->fm->fsm_ctx, true, 5);
     assert_int_equal(maintain(fix), 0);
+
     broker->cluster->maintenance.balance_us = 1; /* the interval has passed */
     assert_int_equal(maintain(fix), PARTITIONS - 1);
     assert_int_equal(maintain(fix), PARTITIONS);
     assert_true(broker->cluster->maintenance.balance_us > sti_now_us(broker->host));
+
     fix_free(fix);
 }
 
@@ -346,10 +374,12 @@ static void ask_positions(struct fixture *fix, struct positions *p, const char *
     Streamit__Internal__PositionsRequest m = STREAMIT__INTERNAL__POSITIONS_REQUEST__INIT;
     Streamit__Internal__PositionOf row = STREAMIT__INTERNAL__POSITION_OF__INIT, *rows[] = {&row};
     uint8_t data[64];
+
     row.offset = -1;
     m.rows = rows;
     m.n_rows = 1;
     m.owner = (char *)(uintptr_t)owner;
+
     const struct sti_slice slice =
         sti_slice_borrow(data, streamit__internal__positions_request__pack(&m, data));
     *p = (struct positions){
@@ -369,6 +399,7 @@ static void test_searches_for_other_nodes_take_the_turns_of_their_clients(void *
     struct fair_task turn = {.task.run = keep_turn, .client_key = client_key_of(&eve)};
     struct positions slow, other;
     (void)state;
+
     cl_start(fix);
     struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.reads;
     turns->per_client_max = 1;
@@ -379,6 +410,7 @@ static void test_searches_for_other_nodes_take_the_turns_of_their_clients(void *
     flag_wait(&other.done, 1);
     test_host_settle(fix->th, NULL);
     assert_true(other.responded && !slow.responded);
+
     fair_queue_leave(turns, turn.client_key);
     flag_wait(&slow.done, 1);
     fix_free(fix);
@@ -397,6 +429,7 @@ static void test_queries_have_their_own_connection(void **state)
     int status = STI_OK;
     struct sti_peer_call call = {.method = "positions", .done = on_query, .user = &status};
     (void)state;
+
     cl_start(fix);
     for (int i = 0; broker_query_call(fix->self, SECOND, &call) != STI_OK; i++) {
         pthread_mutex_lock(&fix->fp->mu);
@@ -404,6 +437,7 @@ static void test_queries_have_their_own_connection(void **state)
         pthread_mutex_unlock(&fix->fp->mu);
         pause_or_fail(i);
     }
+
     fix_free(fix);
     assert_int_equal(status, STI_E_CANCELLED);
 }

@@ -80,10 +80,12 @@ static void batch_store(struct world *w, struct sti_batch_builder *builder)
 {
     const uint8_t *data;
     size_t len;
+
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     assert_true(w->logged < LOG_MAX);
     w->log[w->logged] = malloc(len);
     assert_non_null(w->log[w->logged]);
+
     memcpy(w->log[w->logged], data, len);
     w->lens[w->logged++] = len;
     sti_batch_builder_free(builder);
@@ -107,6 +109,7 @@ static void log_read(struct world *w, struct group_table *table)
     struct sti_record *records = calloc(w->logged * (4 * CLIENTS + 2) + 1, sizeof *records);
     struct sti_err err;
     size_t count = 0;
+
     assert_non_null(records);
     for (size_t i = 0; i < w->logged; i++) {
         assert_int_equal(
@@ -116,12 +119,14 @@ static void log_read(struct world *w, struct group_table *table)
             count++;
         }
     }
+
     size_t compacted = any(w, (uint32_t)count + 1);
     for (size_t i = 0; i < count; i++) {
         if (i >= compacted || !is_replaced(records, i, count)) {
             assert_int_equal(group_read_record(table, &records[i], &err), STI_OK);
         }
     }
+
     assert_int_equal(group_read_end(table, &err), STI_OK);
     sti_batch_iter_fini(&iter);
     free(records);
@@ -130,12 +135,14 @@ static void log_read(struct world *w, struct group_table *table)
 static void check_replay(struct world *w, const struct consumer_group *group)
 {
     struct group_table table = {.pool = &w->pool};
+
     log_read(w, &table);
     const struct consumer_group *copy = group_find(&table, "g");
     assert_non_null(copy);
     assert_int_equal(copy->epoch, group->epoch);
     assert_int_equal(copy->member_count, group->member_count);
     assert_ptr_equal(copy->charge.account, group->charge.account);
+
     for (uint32_t i = 0; i < group->member_count; i++) {
         const struct group_member *a = group->members[i], *b = group_find_member(copy, a->id);
         assert_non_null(b);
@@ -145,6 +152,7 @@ static void check_replay(struct world *w, const struct consumer_group *group)
         assert_true(group_has_topics(b->subscription, (const char *const *)a->subscription->topics,
                                      a->subscription->topic_count));
     }
+
     for (uint32_t t = 0; t < group->topic_count; t++) {
         const struct group_topic *topic = group->topics[t];
         for (int32_t i = 0; i < topic->count; i++) {
@@ -154,6 +162,7 @@ static void check_replay(struct world *w, const struct consumer_group *group)
                                 p == NULL || p->assignee == NULL ? "" : p->assignee->id);
         }
     }
+
     group_clear(&table);
 }
 
@@ -162,10 +171,12 @@ static void group_store(struct world *w, struct consumer_group *group)
     if (group->epoch == 0) {
         return;
     }
+
     struct sti_batch_builder *builder = batch_begin();
     assert_int_equal(group_write_group(builder, group, 1, NULL), STI_OK);
     batch_store(w, builder);
     group_set_stored(group, group->epoch);
+
     if (any(w, 32) == 0) {
         check_replay(w, group);
     }
@@ -178,10 +189,12 @@ static void work(struct world *w)
 {
     static const uint8_t id[16] = {1};
     struct consumer_group *group = group_of(w);
+
     for (int t = 0; t < TOPICS; t++) {
         struct group_topic *topic =
             group_topic_put(group, names[t], id, w->counts[t], w->owners[0]);
         assert_non_null(topic);
+
         topic->ready = true;
         for (struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
             if (s->members > 0 &&
@@ -190,6 +203,7 @@ static void work(struct world *w)
             }
         }
     }
+
     group_mark_subscribed(group);
     assert_int_equal(group_assign(group, &plugin, NULL), STI_OK);
     group_reconcile(group, w->now_us);
@@ -217,6 +231,7 @@ static void learn(struct world *w, struct client *c, const struct consumer_group
             c->reads[t][i] = may || c->late[t][i];
         }
     }
+
     c->epoch = member->epoch;
     snprintf(c->id, sizeof c->id, "%s", member->id);
 }
@@ -238,11 +253,13 @@ static void poll(struct world *w, struct client *c, bool calm)
                                   .topics = c->topics,
                                   .topic_count = c->topic_count,
                                   .owned = pointers};
+
     for (int t = 0; t < TOPICS; t++) {
         for (int32_t i = 0; i < PARTITIONS; i++) {
             if (c->late[t][i] && (calm || any(w, 2) == 0)) {
                 c->late[t][i] = c->reads[t][i] = false;
             }
+
             if (c->reads[t][i]) {
                 rows[call.owned_count] = (struct sti_group_row){.topic = names[t], .partition = i};
                 pointers[call.owned_count] = &rows[call.owned_count];
@@ -250,6 +267,7 @@ static void poll(struct world *w, struct client *c, bool calm)
             }
         }
     }
+
     snprintf(id, sizeof id, "m%u", ++w->ids);
     int rc = group_member_poll(group, &call, &times, id, w->owners[any(w, 16) == 0], &member, &err);
     if (rc != STI_OK) {
@@ -257,11 +275,14 @@ static void poll(struct world *w, struct client *c, bool calm)
         forget(c);
         return;
     }
+
     c->alive = true;
     work(w);
+
     if (calm || any(w, 5) > 0) {
         group_store(w, group);
     }
+
     if (member->epoch != c->epoch && member->epoch <= group->stored_epoch) {
         member->notified_epoch = member->epoch;
         if (calm || any(w, 5) > 0) { /* else the response is lost */
@@ -279,14 +300,17 @@ static void commit(struct world *w, const struct client *c)
     const struct group_topic *topic = group_find_topic(group, names[t]);
     bool accepted = member != NULL && topic != NULL && i < topic->count &&
                     group_is_assignee(&topic->partitions[i], member, c->epoch);
+
     if (member != NULL && c->reads[t][i]) {
         assert_true(accepted);
     }
+
     for (int k = 0; k < CLIENTS && accepted; k++) {
         const struct client *other = &w->clients[k];
         assert_true(other == c || !other->reads[t][i] ||
                     group_find_member(group, other->id) == NULL);
     }
+
     if (accepted) {
         struct sti_group_row row = {
             .topic = names[t], .topic_id = {1}, .partition = i, .offset = ++w->offsets[t][i]};
@@ -303,6 +327,7 @@ static void fail_over(struct world *w)
     group_clear(&w->table);
     log_read(w, &w->table);
     struct consumer_group *group = group_of(w);
+
     for (int t = 0; t < TOPICS; t++) {
         const struct group_topic *topic = group_find_topic(group, names[t]);
         for (int32_t i = 0; i < w->counts[t]; i++) {
@@ -317,6 +342,7 @@ static void fail_over(struct world *w)
 static void check(struct world *w)
 {
     struct consumer_group *group = group_of(w);
+
     for (int t = 0; t < TOPICS; t++) {
         for (int32_t i = 0; i < PARTITIONS; i++) {
             int readers = 0;
@@ -334,9 +360,11 @@ static void step(struct world *w)
     struct client *c = &w->clients[any(w, CLIENTS)];
     struct consumer_group *group = group_of(w);
     uint32_t what = any(w, 100);
+
     if (w->verbose) {
         printf("%s: %u\n", c->instance, what);
     }
+
     if (what < 60) {
         poll(w, c, false);
     } else if (what < 80) {
@@ -361,6 +389,7 @@ static void step(struct world *w)
 static void history(uint64_t seed, bool verbose)
 {
     struct world *w = calloc(1, sizeof *w);
+
     assert_non_null(w);
     w->random = seed * 2654435761u + 1;
     w->verbose = verbose;
@@ -368,6 +397,7 @@ static void history(uint64_t seed, bool verbose)
     w->table.pool = &w->pool;
     w->owners[0] = pool_open(&w->pool, "User:a");
     w->owners[1] = pool_open(&w->pool, "User:b");
+
     for (int k = 0; k < CLIENTS; k++) {
         struct client *c = &w->clients[k];
         c->fixed = k % 2 == 0;
@@ -375,26 +405,32 @@ static void history(uint64_t seed, bool verbose)
         c->topics[0] = "*";
         c->topic_count = 1;
     }
+
     for (int t = 0; t < TOPICS; t++) {
         w->counts[t] = 1 + (int32_t)any(w, PARTITIONS);
     }
+
     for (int i = 0; i < STEPS; i++) {
         w->now_us++;
         step(w);
         check(w);
     }
+
     for (int k = 0; k < CLIENTS; k++) {
         w->clients[k].topics[0] = "*";
         w->clients[k].topic_count = 1;
     }
+
     struct consumer_group *group = group_of(w);
     while (group->member_count > 0) { /* this includes the members of crashed clients */
         group_remove_member(group, group->members[0]);
     }
+
     for (int i = 0; i < 8 * CLIENTS; i++) {
         poll(w, &w->clients[i % CLIENTS], true);
         check(w);
     }
+
     assert_int_equal(group_of(w)->moving, 0);
     for (int t = 0; t < TOPICS; t++) {
         for (int32_t i = 0; i < w->counts[t]; i++) {
@@ -405,13 +441,16 @@ static void history(uint64_t seed, bool verbose)
             assert_int_equal(readers, 1);
         }
     }
+
     for (size_t i = 0; i < w->logged; i++) {
         free(w->log[i]);
     }
+
     group_clear(&w->table);
     pool_close(w->owners[0]);
     pool_close(w->owners[1]);
     assert_int_equal(atomic_load(&w->pool.used), 0);
+
     pool_fini(&w->pool);
     free(w);
 }
@@ -445,15 +484,18 @@ static void patterns_match_like_fnmatch_and_read_a_name_once(void **state)
     char texts[COUNT][LEN + 1], topic[LEN + 3];
     const char *list[COUNT];
     (void)state;
+
     for (int round = 0; round < 2000; round++) {
         uint32_t count = 1 + any(&w, COUNT);
         bool expected = false;
         random_text(&w, topic, 1 + any(&w, LEN + 2), "abc");
+
         for (uint32_t i = 0; i < count; i++) {
             random_text(&w, texts[i], LEN - any(&w, 4), "aabbcc*?");
             list[i] = texts[i];
             expected = expected || fnmatch(texts[i], topic, 0) == 0;
         }
+
         assert_int_equal(group_matches(list, count, topic), expected);
         group_patterns_init(&patterns, list, count);
         (void)group_patterns_match(&patterns, topic);
@@ -464,6 +506,7 @@ static void patterns_match_like_fnmatch_and_read_a_name_once(void **state)
 static void patterns_match_topic_names(void **state)
 {
     (void)state;
+
     assert_true(matches("orders", "orders"));
     assert_false(matches("orders", "order"));
     assert_true(matches("o*s", "orders"));
@@ -498,6 +541,7 @@ static void a_past_subscription_pays_for_its_memory(void **state)
     const struct group_subscription *s =
         group_subscribe(group_get(&table, "g", NULL), NULL, &name, 1, NULL);
     size_t bytes = block_bytes(sizeof *s) + block_bytes(sizeof name + s->len + 1);
+
     assert_in_range(s->charge.bytes, bytes, 2 * bytes);
     group_clear(&table);
 }
@@ -510,21 +554,26 @@ static void chosen_names_do_not_collide_and_groups_keep_their_order(void **state
     char name[16];
     unsigned count = 0, used = 0;
     (void)state;
+
     for (unsigned i = 0; count < COUNT; i++) {
         snprintf(name, sizeof name, "g%u", i);
         if (hash32_text(HASH32_INIT, name) % COUNT == 0) {
             made[count++] = group_get(&table, name, NULL);
         }
     }
+
     for (uint32_t i = 0; i < table.by_name.bucket_count; i++) {
         used += table.by_name.buckets[i] != NULL;
     }
+
     assert_true(used > 8); /* about 80; the chance of 8 or fewer is below 10^-140 */
     count = 0;
+
     GROUP_FOR_EACH (group, &table) {
         assert_ptr_equal(group, made[count++]);
         assert_ptr_equal(group, group_find(&table, group->name));
     }
+
     assert_int_equal(count, COUNT);
     group_clear(&table);
 }
@@ -538,6 +587,7 @@ static void load_offset(struct group_table *table, struct sti_batch_builder *bui
     struct sti_record record;
     const uint8_t *data;
     size_t len;
+
     sti_batch_builder_reset(builder);
     assert_int_equal(group_write_offset(builder, group, NULL, &row, NULL, 1, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
@@ -553,6 +603,7 @@ static void a_load_does_not_keep_what_later_records_have_deleted(void **state)
     struct sti_batch_builder *builder = batch_begin();
     char name[16];
     (void)state;
+
     load_offset(&table, builder, "kept", 999, 7);
     for (int i = 0; i < 5000; i++) {
         snprintf(name, sizeof name, "g%d", i);
@@ -560,10 +611,12 @@ static void a_load_does_not_keep_what_later_records_have_deleted(void **state)
         load_offset(&table, builder, name, 999, -1);
         assert_in_range(table.by_name.count, 1, 2000);
     }
+
     assert_int_equal(group_find(&table, "kept")->topics[0]->count, 0); /* it has no array yet */
     assert_int_equal(group_read_end(&table, NULL), STI_OK);
     assert_int_equal(table.by_name.count, 1);
     assert_int_equal(group_find(&table, "kept")->topics[0]->partitions[999].offset, 7);
+
     sti_batch_builder_free(builder);
     group_clear(&table);
 }
@@ -572,19 +625,23 @@ static void a_load_takes_partitions_in_any_order(void **state)
 {
     struct sti_batch_builder *builder = batch_begin();
     (void)state;
+
     for (int32_t count = 1; count < 200; count += 7) {
         struct group_table table = {.pool = NULL};
         for (int32_t i = 0; i < 2 * count; i++) { /* each one twice; 211 is a prime */
             load_offset(&table, builder, "g", (i * 211 + count / 2) % count, i / count + 1);
         }
+
         assert_int_equal(group_read_end(&table, NULL), STI_OK);
         const struct group_topic *topic = group_find(&table, "g")->topics[0];
         assert_true(topic->count == count && topic->sparse == NULL);
+
         for (int32_t i = 0; i < count; i++) {
             assert_int_equal(topic->partitions[i].offset, 2);
         }
         group_clear(&table);
     }
+
     sti_batch_builder_free(builder);
 }
 
@@ -601,9 +658,11 @@ static void a_group_in_one_record_is_read_and_then_written_in_parts(void **state
     static struct world w;
     (void)state;
     struct sti_batch_builder *builder = batch_begin();
+
     assert_int_equal(sti_batch_builder_append(builder, 1, key, sizeof key - 1, value,
                                               sizeof value - 1, NULL, 0, NULL),
                      STI_OK);
+
     batch_store(&w, builder);
     for (int round = 0; round < 8; round++) {
         log_read(&w, &w.table);
@@ -611,11 +670,13 @@ static void a_group_in_one_record_is_read_and_then_written_in_parts(void **state
         assert_true(group->split == (round > 0) && group->member_count == 1);
         assert_string_equal(group_find_topic(group, "t")->partitions[2].assignee->id, "m");
         assert_int_equal(group_raise_epoch(group), 8 + round);
+
         builder = batch_begin();
         assert_int_equal(group_write_group(builder, group, 1, NULL), STI_OK);
         batch_store(&w, builder);
         group_clear(&w.table);
     }
+
     while (w.logged > 0) {
         free(w.log[--w.logged]);
     }
@@ -634,6 +695,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_thousand_members_of_a_thousand_topics_fit_into_the_default_limit),
         cmocka_unit_test(a_past_subscription_pays_for_its_memory),
     };
+
     if (argc > 1) {
         history(strtoull(argv[1], NULL, 10), true);
         return 0;

@@ -9,6 +9,7 @@ static uint64_t held(struct fixture *fix, const struct sti_request *who)
 {
     const struct broker *broker = fix->self;
     struct pool_account *account = pool_open(&broker->groups->state, who->principal);
+
     assert_non_null(account);
     uint64_t bytes = pool_held(account) + pool_held(account->companion);
     pool_close(account);
@@ -21,16 +22,20 @@ static void a_client_at_its_limit_adds_nothing_and_can_free_state(void **state)
     struct reader r, refused;
     char name[16], note[2000] = "";
     int groups = 0;
+
     memset(note, 'x', sizeof note - 1);
     fix->conf.limits.retained_bytes_max = fix_total_for(fix, 20000);
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
     assert_int_equal(join_as(fix, &r, &eve, "joined", "t"), STI_OK);
+
     reader_await(fix, &r, 8);
     assert_int_equal(commit_as(fix, &eve, "noted", 0, note), STI_OK);
+
     do {
         snprintf(name, sizeof name, "g%d", groups++);
     } while (commit_as(fix, &eve, name, 0, NULL) == STI_OK && groups < 100);
+
     assert_in_range(groups, 2, 20);
     assert_int_equal(commit_as(fix, &bob, "g0", 0, note), STI_OK); /* in a group of eve */
     virtual_host_run(vh, 2 * TICK_US);
@@ -38,10 +43,12 @@ static void a_client_at_its_limit_adds_nothing_and_can_free_state(void **state)
     uint64_t member_bytes = ((struct broker *)fix->self)->groups->state.used;
     assert_in_range(before[0] - member_bytes, 18000, 20000);
     assert_in_range(before[1], 2000, 2200);
+
     /* The owners are stored, and a smaller share drops nothing. */
     fix->conf.limits.retained_bytes_max = fix_total_for(fix, 10000);
     fix_restart(fix);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_LIST, NULL, NULL), STI_OK);
+
     virtual_host_run(vh, TICK_US);
     assert_int_equal(held(fix, &eve), before[0]);
     assert_int_equal(held(fix, &bob), before[1]);
@@ -62,10 +69,12 @@ static void a_client_at_its_limit_adds_nothing_and_can_free_state(void **state)
     assert_int_equal(run_as(fix, &eve, STI_GROUP_LEAVE, "joined", &r), STI_OK);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "joined", NULL), STI_OK);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "noted", NULL), STI_OK);
+
     for (int i = 0; i < groups - 1; i++) {
         snprintf(name, sizeof name, "g%d", i);
         assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, name, NULL), STI_OK);
     }
+
     assert_int_equal(held(fix, &eve), 0);
     fix_restart(fix);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_LIST, NULL, NULL), STI_OK);
@@ -76,10 +85,12 @@ static void new_partitions_do_not_take_a_member_beyond_its_limit(void **state)
 {
     struct fixture *fix = *state;
     struct reader r;
+
     fix->conf.limits.retained_bytes_max = 5000;
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);
+
     reader_await(fix, &r, 1);
     assert_int_equal(fix_alter(fix, "t", 50, NULL, NULL), STI_OK);
     assert_int_equal(reader_poll(fix, &r), STI_E_RESOURCE_EXHAUSTED);
@@ -91,6 +102,7 @@ static void one_client_cannot_use_up_the_members(void **state)
 {
     struct fixture *fix = *state;
     struct reader r;
+
     fix->conf.groups.members_max = 1;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(join_as(fix, &r, &eve, "a", "none"), STI_OK);
@@ -111,10 +123,12 @@ static void the_offsets_topic_is_created_beyond_the_limits(void **state)
 static void loaded_state_beyond_a_limit_does_not_stop_another_client(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     for (char name[] = "a"; name[0] <= 'f'; name[0]++) {
         assert_int_equal(commit_as(fix, &eve, name, 0, NULL), STI_OK);
     }
+
     int64_t group_bytes = (int64_t)held(fix, &eve) / 6;
     fix->conf.limits.retained_bytes_max = 4 * group_bytes;
     fix_restart(fix);
@@ -132,18 +146,22 @@ static void a_join_writes_what_has_changed_and_counts_against_the_quota(void **s
     static const char *topics[NAMES];
     struct fixture *fix = *state;
     struct reader large, r;
+
     for (int i = 0; i < NAMES; i++) {
         topics[i] = "no-such-topic";
     }
+
     fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
     reader_init(&large, "g", "t");
     large.call.request = &eve;
     large.call.session_timeout_ms = 30000;
     large.call.topics = topics;
     large.call.topic_count = NAMES;
     assert_int_equal(reader_poll(fix, &large), STI_OK);
+
     int64_t stored = fake_storage_get(fix->fs, &fix->fs->memory);
     assert_int_equal(join_as(fix, &r, &eve, "g", "t"), STI_E_THROTTLED);
     assert_true(r.call.retry_after_ms > 0);
@@ -159,6 +177,7 @@ static void a_join_without_room_for_its_topics_does_not_change_the_group(void **
 {
     struct fixture *fix = *state;
     struct reader r, refused;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(join_as(fix, &r, &eve, "g", "t"), STI_OK);
     reader_await(fix, &r, 1);
@@ -178,20 +197,24 @@ static void a_throttled_member_keeps_its_session(void **state)
     static const void *const rows[] = {&rules[0], &rules[1]};
     struct fixture *fix = *state;
     struct reader r[2];
+
     fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rows, .count = 2};
     fix_restart(fix);
     const struct broker *broker = fix->self;
     assert_int_equal(join_as(fix, &r[0], &eve, "g", "none"), STI_OK);
     assert_int_equal(join_as(fix, &r[1], &bob, "g", "none"), STI_OK);
+
     int32_t epoch = group_g(fix)->epoch;
     quota_charge(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, 1000, sti_now_us(broker->host));
     quota_charge(&broker->limits->quota, &bob, QUOTA_REQUESTS, 1000, sti_now_us(broker->host));
     r[0].topics[0] = "other"; /* only a change needs the produce quota */
+
     for (int i = 0; i < 10; i++) {
         assert_int_equal(reader_poll(fix, &r[i % 2]), STI_E_THROTTLED);
         assert_in_range(r[i % 2].call.retry_after_ms, 1, 10001);
         virtual_host_run(vh, 5000000);
     }
+
     assert_int_equal(group_g(fix)->epoch, epoch);
 }
 
@@ -201,20 +224,25 @@ static void members_that_were_never_matched_are_limited_after_a_load(void **stat
     struct fixture *fix = *state;
     struct reader r;
     char name[16];
+
     for (int i = 0; i < TOPICS; i++) {
         snprintf(name, sizeof name, "t%d", i);
         assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
     }
+
     fix->conf.groups.bytes_max = fix_total_for(fix, LIMIT);
     fix_restart(fix);
     assert_int_equal(join_as(fix, &r, &eve, "g", "none"), STI_OK);
+
     virtual_host_run(vh, TICK_US);
     struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     group_set_unfinished(group);
     group->refresh_queued = true;                 /* no refresh runs */
+
     while (held(fix, &eve) < LIMIT - LIMIT / 4) { /* the rest is for the topics of the group */
         assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);
     }
+
     fix_restart(fix);
     assert_int_equal(run_as(fix, &bob, STI_GROUP_LIST, NULL, NULL), STI_OK);
     virtual_host_run(vh, 10 * TICK_US);
@@ -228,6 +256,7 @@ static void begin_revocation(struct fixture *fix, struct reader r[2])
     assert_int_equal(join_as(fix, &r[0], &eve, "g", "t"), STI_OK);
     reader_await(fix, &r[0], 8);
     assert_int_equal(join_as(fix, &r[1], &bob, "g", "t"), STI_OK);
+
     reader_await(fix, &r[0], 4);
     assert_int_equal(group_g(fix)->moving, 4);
 }
@@ -245,6 +274,7 @@ static uint32_t poll_keeping(struct fixture *fix, struct reader *r, uint32_t cou
             r->row_ptrs[at] = &r->rows[at];
         }
     }
+
     assert_int_equal(reader_poll(fix, r), STI_OK);
     return group_g(fix)->moving;
 }
@@ -253,11 +283,13 @@ static void a_release_in_parts_needs_quota(void **state)
 {
     struct fixture *fix = *state;
     struct reader r[2];
+
     limit_eve(fix);
     const struct broker *broker = fix->self;
     begin_revocation(fix, r);
     assert_int_equal(poll_keeping(fix, &r[0], 3), 3);
     assert_string_equal(group_g(fix)->cause, eve.principal);
+
     quota_charge(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, 30000,
                  sti_now_us(broker->host));
     assert_int_equal(poll_keeping(fix, &r[0], 2), 3);
@@ -272,16 +304,19 @@ static void frequent_ticks_do_not_refresh_a_waiting_group(void **state)
     int refreshes = 0;
     begin_revocation(fix, r);
     assert_int_equal(join_as(fix, &other, &eve, "c", "t"), STI_OK);
+
     reader_await(fix, &other, 8);
     struct group_topic *topic = group_g(fix)->topics[0];
     struct sti_request hurried = eve;
     other.call.request = &hurried;
+
     for (int i = 0; i < POLLS; i++) {
         hurried.deadline_us = sti_now_us(&fix->host) + 2 * (uint64_t)RETRY_US; /* causes a tick */
         topic->ready = false; /* a refresh sets it */
         assert_int_equal(reader_poll(fix, &other), STI_OK);
         refreshes += topic->ready;
     }
+
     assert_true(refreshes < POLLS / 2);
     virtual_host_run(vh, TICK_US);
     assert_true(topic->ready);
@@ -292,20 +327,24 @@ static void the_queries_of_a_client_are_limited(void **state)
     struct fixture *fix = *state;
     struct offsets first, o;
     struct sti_err err;
+
     fix->conf.groups.query_bytes_max = fix_total_for(fix, 500);
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t", 600, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 7, NULL), STI_OK);
+
     offsets_init(&o, STI_GROUP_RESET, "g", NULL);
     for (int i = 0; i < FIX_ROWS; i++) {
         offsets_add(&o, "t", -1, 0);
     }
+
     assert_int_equal(offsets_run(fix, &o), STI_E_INVALID_ARGUMENT);
     offsets_init(&first, STI_GROUP_DESCRIBE, "g", NULL);
     offsets_init(&o, STI_GROUP_LIST, NULL, NULL);
     first.call.request = o.call.request = &eve;
     assert_int_equal(fix->vt->group_call(fix->self, &o.call, &err), STI_OK);
     assert_int_equal(fix->vt->group_call(fix->self, &first.call, &err), STI_OK);
+
     flag_wait(&first.done, 1);
     flag_wait(&o.done, 1);
     assert_int_equal(o.call.status, STI_OK);
@@ -328,21 +367,25 @@ static void a_listing_does_not_pay_for_hidden_groups(void **state)
     struct fixture *fix = *state;
     struct offsets o[3];
     char name[16];
+
     fix->conf.groups.query_bytes_max = fix_total_for(fix, 10000);
     fix_restart(fix);
     struct broker *broker = fix->self;
     broker->limits->auth.vtable = &guard.iface;
     broker->limits->has_auth = true;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
     for (int i = 0; i < 300; i++) {
         snprintf(name, sizeof name, "e%d", i);
         assert_int_equal(commit_as(fix, &eve, name, 0, NULL), STI_OK);
     }
+
     for (int i = 0; i < 3; i++) {
         offsets_init(&o[i], STI_GROUP_LIST, NULL, NULL);
         o[i].call.request = &bob;
         assert_int_equal(fix->vt->group_call(fix->self, &o[i].call, &(struct sti_err){0}), STI_OK);
     }
+
     for (int i = 0; i < 3; i++) {
         flag_wait(&o[i].done, 1);
         assert_int_equal(o[i].call.status, STI_OK);
@@ -354,22 +397,26 @@ static void the_lookups_of_a_client_are_limited(void **state)
 {
     struct fixture *fix = *state;
     struct reader r;
+
     fix->conf.groups.lookups_max = fix_total_for(fix, 1);
     fix_restart(fix);
     struct broker *broker = fix->self;
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "u", 2, NULL, NULL), STI_OK);
+
     struct pool_account *account = pool_open(&broker->groups->lookups, eve.principal);
     assert_int_equal(pool_take(account, 1), POOL_OK);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_RESET, "e", NULL), STI_E_THROTTLED);
     assert_int_equal(run_as(fix, &bob, STI_GROUP_RESET, "b", NULL), STI_OK);
     assert_int_equal(join_as(fix, &r, &eve, "g", "u"), STI_OK);
+
     virtual_host_run(vh, TICK_US);
     assert_false(group_g(fix)->topics[0]->ready);
     pool_give(account, 1);
     reader_await(fix, &r, 2);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_RESET, "e", NULL), STI_OK);
     assert_int_equal(pool_held(account), 0);
+
     pool_close(account);
 }
 
@@ -377,21 +424,26 @@ static void a_topic_without_a_leader_leaves_the_lookups_to_others(void **state)
 {
     struct fixture *fix = *state;
     struct reader r;
+
     fix->conf.groups.lookups_max = fix_total_for(fix, 1);
     fix_restart(fix);
     assert_int_equal(fix_create(fix, "t1", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "t2", 1, NULL, NULL), STI_OK);
+
     const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
     int32_t *leader = (int32_t *)(uintptr_t)&catalog_find(image, "t1")->partitions[0].leader;
     int32_t before = *leader;
     *leader = -1; /* a single node has no elections */
     assert_int_equal(join_as(fix, &r, &eve, "g", "t?"), STI_OK);
+
     virtual_host_run(vh, TICK_US);
     assert_false(group_find_topic(group_g(fix), "t1")->ready);
     assert_true(group_find_topic(group_g(fix), "t2")->ready);
+
     *leader = before;
     virtual_host_run(vh, TICK_US);
     assert_true(group_find_topic(group_g(fix), "t1")->ready);
+
     catalog_unref(image);
 }
 
@@ -404,6 +456,7 @@ static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **sta
 {
     struct fixture *fix = *state;
     struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.reads;
+
     turns->per_client_max = 1;
     struct fair_task turn = {.task.run = keep_turn, .client_key = client_key_of(&eve)};
     struct sti_request hurried = eve;
@@ -411,6 +464,7 @@ static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **sta
     struct sti_err err;
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 0, NULL), STI_OK);
+
     fair_queue_enter(turns, &turn);
     hurried.deadline_us = sti_now_us(((struct broker *)fix->self)->host) + TICK_US;
     offsets_init(&slow, STI_GROUP_RESET, "g", NULL);
@@ -422,6 +476,7 @@ static void a_search_takes_the_turns_of_its_client_until_its_deadline(void **sta
     o.call.request = &bob;
     assert_int_equal(fix->vt->group_call(fix->self, &slow.call, &err), STI_OK);
     assert_int_equal(offsets_run(fix, &o), STI_OK);
+
     virtual_host_run(vh, 2 * TICK_US);
     fair_queue_leave(turns, turn.client_key);
     flag_wait(&slow.done, 1);
@@ -435,6 +490,7 @@ static void the_start_offsets_of_a_deleted_group_do_not_reach_its_successor(void
     struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.cpu;
     struct fair_task turn = {.task.run = keep_turn, .client_key = client_key_of(&eve)};
     struct reader r;
+
     turns->per_client_max = 1;
     assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
     fair_queue_enter(turns, &turn);
@@ -442,9 +498,11 @@ static void the_start_offsets_of_a_deleted_group_do_not_reach_its_successor(void
     r.call.request = &eve;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     assert_false(list_is_empty(&turns->waiting)); /* even a small lookup waits for the turn */
+
     leave(fix, &r);
     assert_int_equal(run_as(fix, &eve, STI_GROUP_DELETE, "g", NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 1, NULL), STI_OK); /* it has only two partitions */
+
     fair_queue_leave(turns, turn.client_key);
     virtual_host_run(vh, TICK_US);
     assert_int_equal(committed(fix, 0), -1);
@@ -472,6 +530,7 @@ static void flood_send(struct sti_group_call *call)
 {
     struct flood *f = call->user;
     struct sti_err err;
+
     for (int i = 0; i <= FLOOD; i++) {
         offsets_init(&f->calls[i], STI_GROUP_OFFSETS, "g", NULL);
         f->calls[i].call.request = i < FLOOD ? &eve : &bob;
@@ -486,11 +545,13 @@ static void clients_take_turns_at_a_shard(void **state)
     struct flood f = {.fix = *state};
     struct offsets o;
     struct sti_err err;
+
     assert_int_equal(operate(f.fix, &o, STI_GROUP_OFFSETS), STI_OK);
     offsets_init(&o, STI_GROUP_OFFSETS, "g", NULL);
     o.call.done = flood_send;
     o.call.user = &f;
     assert_int_equal(f.fix->vt->group_call(f.fix->self, &o.call, &err), STI_OK);
+
     flag_wait(&f.done, FLOOD + 1);
     assert_in_range(f.bobs_place, 1, 2);
 }
@@ -521,22 +582,27 @@ static void a_client_with_many_queued_commits_is_throttled(void **state)
     memset(note, 'x', sizeof note - 1);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 0, NULL), STI_OK);
+
     struct group_shard *shard = delay_writes(fix);
     for (int i = 0; i < CALLS; i++) {
         offsets_init(&o[i], STI_GROUP_COMMIT, "g", NULL);
         offsets_add(&o[i], "t", 0, i);
         o[i].rows[0].metadata = note;
+
         for (int k = 0; k < ROWS; k++) {
             rows[i][k] = &o[i].rows[0];
         }
+
         o[i].call.rows = rows[i];
         o[i].call.row_count = i < 2 ? ROWS : 1;
         commit_send(fix, &o[i], i < CALLS - 1 ? &eve : &bob);
     }
+
     for (int i = 0; i < CALLS; i++) {
         flag_wait(&o[i].done, 1);
         assert_int_equal(o[i].call.status, i == 2 ? STI_E_THROTTLED : STI_OK);
     }
+
     assert_int_equal(committed(fix, 0), CALLS - 1);
     assert_int_equal(atomic_load(&shard->queued.used), 0);
     commit_send(fix, &o[0], &eve);
@@ -557,8 +623,10 @@ static void rewrite(struct sti_group_poll *call)
 {
     struct rewrites *w = call->user;
     struct consumer_group *group = group_find(&w->shard->groups, call->group);
+
     assert_int_equal(call->status, STI_OK);
     w->before_commit += flag_get(&w->commit.done) == 0;
+
     if (++w->count < 4) {
         group->members[0]->epoch = group->members[0]->join_epoch = ++group->epoch;
         group->members[0]->poll = call;
@@ -575,9 +643,11 @@ static void a_large_group_that_keeps_changing_lets_commits_pass(void **state)
     struct rewrites w = {.count = 0};
     char name[240] = "";
     memset(name, 'x', sizeof name - 1);
+
     for (int i = 0; i < NAMES; i++) {
         topics[i] = name;
     }
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "g", 0, NULL), STI_OK);
     w.shard = delay_writes(fix);
@@ -603,17 +673,21 @@ static void a_poll_with_many_topics_leaves_the_callers_thread(void **state)
     struct fixture *fix = *state;
     const char *topics[100];
     struct reader r;
+
     reader_init(&r, "g", "t");
     memcpy(r.id, "unknown", sizeof "unknown");
     assert_int_equal(reader_poll(fix, &r), STI_E_UNKNOWN_MEMBER);
+
     virtual_host_run(vh, RETRY_US);
     for (int i = 0; i < 100; i++) {
         topics[i] = "t";
     }
+
     r.call.topics = topics;
     r.call.topic_count = 100;
     reader_send(fix, &r);
     assert_int_equal(flag_get(&r.done), r.polls - 1);
+
     flag_wait(&r.done, r.polls);
     assert_int_equal(r.call.status, STI_E_UNKNOWN_MEMBER);
 }
@@ -623,18 +697,22 @@ static void a_commit_with_many_rows_leaves_the_callers_thread(void **state)
     struct fixture *fix = *state;
     struct sti_group_row *rows[300];
     struct offsets o;
+
     assert_int_equal(operate(fix, &o, STI_GROUP_OFFSETS), STI_OK);
     virtual_host_run(vh, RETRY_US);
     offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
     offsets_add(&o, "t", 0, 1);
+
     for (int i = 0; i < 300; i++) {
         rows[i] = &o.rows[0];
     }
+
     o.call.member_id = "unknown";
     o.call.rows = rows;
     o.call.row_count = 300;
     assert_int_equal(fix->vt->group_call(fix->self, &o.call, NULL), STI_OK);
     assert_int_equal(flag_get(&o.done), 0);
+
     flag_wait(&o.done, 1);
     assert_int_equal(o.call.status, STI_E_UNKNOWN_MEMBER);
 }
@@ -643,15 +721,18 @@ static void a_large_shard_pauses_between_searches_for_cancelled_polls(void **sta
 {
     struct fixture *fix = *state;
     struct reader r;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(join_as(fix, &r, &eve, "g", "t"), STI_OK);
     reader_await(fix, &r, 1);
+
     struct group_shard *shard = shard_of_g(fix);
     for (int i = 0; i < 1000; i++) { /* empty groups, which must not expire meanwhile */
         char name[16];
         (void)snprintf(name, sizeof name, "%d", i);
         assert_non_null(group_get(&shard->groups, name, NULL));
     }
+
     shard->expire_us = GROUP_NEVER;
     for (unsigned i = 0; i < 2; i++) {
         reader_send(fix, &r);
@@ -659,6 +740,7 @@ static void a_large_shard_pauses_between_searches_for_cancelled_polls(void **sta
         virtual_host_run(vh, 100);
         assert_int_equal(flag_get(&r.done), r.polls - i);
     }
+
     virtual_host_run(vh, GROUP_RETRY_US);
     assert_int_equal(flag_get(&r.done), r.polls);
     assert_int_equal(r.call.status, STI_E_CANCELLED);
@@ -676,6 +758,7 @@ static void on_series(void *arg, int type, const char *name, const char *labels,
     struct series *series = arg;
     (void)type;
     (void)help;
+
     if (strcmp(name, "streamit_group_lag_records") == 0) {
         int letter = labels[strlen("group=\"")] & 127;
         series->count[letter]++;
@@ -688,6 +771,7 @@ static struct series lag_after_a_round(struct fixture *fix)
     const struct sti_metrics_visitor visitor = {.struct_size = sizeof visitor, .value = on_series};
     struct sti_collector *collector = &((struct broker *)fix->self)->groups->collector;
     struct series series = {.count = {0}};
+
     virtual_host_run(vh, 6 * TICK_US);
     collector->collect(collector, &visitor, &series);
     return series;
@@ -697,34 +781,42 @@ static void clients_divide_the_series_of_lag_and_only_a_large_one_waits(void **s
 {
     struct fixture *fix = *state;
     char name[16];
+
     fix->conf.topics.metrics_topics_max = 5;
     assert_int_equal(fix_create(fix, "t", 100, NULL, NULL), STI_OK);
+
     for (int i = 0; i < 3; i++) {
         fix_produce(fix, "t", 99, 1);
     }
+
     for (int i = 0; i < 20; i++) { /* each shard needs several queries */
         snprintf(name, sizeof name, "e%d", i);
         assert_int_equal(commit_as(fix, &eve, name, 99, NULL), STI_OK);
     }
+
     struct series series = lag_after_a_round(fix);
     assert_true(series.count['e'] == 5 && series.records['e'] == 10 && series.records['*'] == 30);
     virtual_host_run(vh, 600 * (uint64_t)TICK_US); /* the groups of eve become unused */
     assert_int_equal(commit_as(fix, &bob, "b0", 99, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "b1", 99, NULL), STI_OK);
+
     struct pool_account *large =
         pool_open(&((struct broker *)fix->self)->limits->retained, eve.principal);
     pool_force(large, 1 << 30);
     series = lag_after_a_round(fix);
     assert_true(series.count['e'] == 3 && series.count['b'] == 2 && series.records['*'] == 34);
+
     fix_produce(fix, "t", 99, 1);
     series = lag_after_a_round(fix);
     assert_true(series.records['e'] == 6 && series.records['b'] == 6);
+
     pool_give(large, 1 << 30);
     pool_close(large);
     assert_int_equal(run_as(fix, &bob, STI_GROUP_DELETE, "b0", NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "b2", 99, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "b3", 99, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "b4", 99, NULL), STI_OK);
+
     series = lag_after_a_round(fix);
     assert_true(series.count['e'] == 3 && series.count['b'] == 2 && series.count['*'] == 1);
 }
@@ -784,11 +876,13 @@ static void abandoned_groups_do_not_stop_a_group_in_use(void **state)
 static void tombstones_count_while_they_wait(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 8, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 7, NULL), STI_OK);
     struct group_shard *shard = shard_of_g(fix);
     shard->retry_us = GROUP_NEVER; /* no write begins */
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
+
     virtual_host_run(vh, TICK_US);
     uint64_t waiting = held(fix, &eve);
     shard->retry_us = 0;
@@ -818,14 +912,18 @@ static void owners_take_turns_and_a_group_keeps_its_order(void **state)
     unsigned stored[2] = {0};
     char name[240] = "";
     memset(name, 'x', sizeof name - 1);
+
     for (int i = 0; i < NAMES; i++) {
         topics[i] = name;
     }
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &eve, "g", 0, NULL), STI_OK);
     assert_int_equal(commit_as(fix, &bob, "i", 0, NULL), STI_OK);
+
     struct group_shard *shard = shard_of_g(fix);
     shard->retry_us = GROUP_NEVER;
+
     for (int i = 0; i < LARGE; i++) {
         struct reader *r = &large_readers[i];
         reader_init(r, names[i], "t");
@@ -836,15 +934,18 @@ static void owners_take_turns_and_a_group_keeps_its_order(void **state)
         reader_send(fix, r);
         virtual_host_run(vh, RETRY_US);
     }
+
     offsets_init(&o[0], STI_GROUP_DELETE, "i", NULL);
     offsets_init(&o[1], STI_GROUP_DELETE_OFFSETS, "g", NULL);
     o[1].call.flags = STI_GROUP_KAFKA;
     offsets_add(&o[1], "t", 0, 0);
+
     for (int i = 0; i < 2; i++) {
         o[i].call.done = count_stored;
         o[i].call.user = &stored[i];
         commit_send(fix, &o[i], &bob);
     }
+
     shard->retry_us = 0;
     virtual_host_run(vh, TICK_US);
     flag_wait(&large_readers[LARGE - 1].done, 1);
@@ -858,22 +959,27 @@ static void only_one_load_at_a_time_exceeds_the_limit(void **state)
 {
     struct fixture *fix = *state;
     struct group_shard other;
+
     assert_int_equal(fix_create(fix, "t", 20, NULL, NULL), STI_OK);
     for (int32_t i = 0; i < 20; i++) {
         assert_int_equal(commit_as(fix, &eve, "g", i, NULL), STI_OK);
     }
+
     fix->conf.limits.retained_bytes_max = 1000;
     fix_restart(fix);
     assert_int_equal(committed(fix, 19), 1);
+
     struct broker_groups *groups = ((struct broker *)fix->self)->groups;
     atomic_store(&groups->overdrawing, &other);
     struct group_shard *shard = shard_of_g(fix);
     shard->base.replay.records = 0;
     assert_int_equal(shard->base.replay.apply(&shard->base.replay, NULL, NULL, NULL),
                      STI_E_THROTTLED);
+
     shard->base.leader_epoch--; /* the next tick loads again */
     virtual_host_run(vh, 2 * TICK_US);
     assert_int_equal(shard->base.state, COORDINATOR_LOADING);
+
     atomic_store(&groups->overdrawing, NULL);
     virtual_host_run(vh, TICK_US);
     assert_int_equal(committed(fix, 19), 1);

@@ -67,12 +67,15 @@ static void test_every_setting_is_stored(void **state)
         "100000", "100",  "FALSE",    "1m", "2000"};
     static const char defaults[] = "0 [] 0 5 5000 10000 30000 1 0 45000";
     struct fixture *fix = *state;
+
     fix_start(fix);
     assert_config(config_of(fix, "g"), defaults);
+
     for (int i = 0; i < GROUP_SETTING_COUNT; i++) {
         assert_int_equal(set(fix, &eve, "g", group_settings[i].key, values[i]), STI_OK);
         assert_int_equal(set(fix, &eve, "h", group_settings[i].key, group_settings[i].def), STI_OK);
     }
+
     for (int round = 0; round < 3; round++) { /* then from the log, and from a snapshot */
         assert_config(config_of(fix, "g"), "1 [dead] 1 1 1000 100000 100 0 60000 2000");
         assert_config(config_of(fix, "h"), defaults);
@@ -80,16 +83,20 @@ static void test_every_setting_is_stored(void **state)
         assert_string_equal(
             show(fix, &bob, "g"),
             "true dead earliest 1 1000 read_committed 100000 100 false 60000 2000 ");
+
         if (round == 1) {
             fake_metadata_compact(fix->fm);
         }
+
         fix->node.last_end = STI_END_ORDERLY;
         fix_restart(fix);
     }
+
     for (int i = GROUP_SETTING_COUNT; i-- > 0;) {
         assert_string_equal(show(fix, &bob, NULL), "g h ");
         assert_int_equal(set(fix, &bob, "g", group_settings[i].key, NULL), STI_OK);
     }
+
     assert_string_equal(show(fix, &bob, NULL), "h ");
     assert_config(config_of(fix, "g"), defaults);
 }
@@ -107,6 +114,7 @@ static void test_durations(void **state)
                  {"PT1.5H", -1},    {"-PT1H", -1},
                  {"-1", -1},        {"P99999999999999D", -1}};
     (void)state;
+
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         const char *values[GROUP_SETTING_COUNT] = {[GROUP_OFFSET_RESET] = shown};
         struct group_config config;
@@ -133,6 +141,7 @@ static void test_refusals(void **state)
         {SESSION, "5s", "longer than " HEARTBEAT},
         {LOCK, "2s", "given twice"}};
     struct fixture *fix = *state;
+
     fix_start(fix);
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         settings_init(&last, &eve, "g", LOCK, "1s");
@@ -141,11 +150,13 @@ static void test_refusals(void **state)
         assert_int_equal(settings_run(fix, &last), STI_E_CONFIG);
         assert_says(last.call.err.msg, cases[i][2]);
     }
+
     assert_int_equal(set(fix, &eve, "", LOCK, "1s"), STI_E_INVALID_ARGUMENT);
     assert_says(show(fix, &eve, "a\n"), "control characters");
     settings_init(&last, &eve, "g", LOCK, "1s");
     last.call.flags = STI_GROUP_SETTINGS_VALIDATE_ONLY;
     assert_int_equal(settings_run(fix, &last), STI_OK);
+
     FAKE_SET(fix->fm, commit_status, STI_E_IO);
     assert_int_equal(set(fix, &eve, "g", LOCK, "1s"), STI_E_IO);
     assert_string_equal(show(fix, &eve, NULL), "");
@@ -159,6 +170,7 @@ static void test_feature_level(void **state)
     uint64_t index;
     size_t len;
     uint8_t *command = catalog_encode_level(CATALOG_LEVEL_QUEUES - 1, &len);
+
     fake_metadata_append(fix->fm, command, len);
     free(command);
     fix->node.last_end = STI_END_ORDERLY;
@@ -166,6 +178,7 @@ static void test_feature_level(void **state)
     assert_int_equal(set(fix, &root, "g", LOCK, "1s"), STI_E_UNSUPPORTED);
     assert_says(last.call.err.msg, "finalize-upgrade");
     assert_int_equal(fix_create(fix, "t", 1, TOPIC_CONFIG_DEAD_LETTERS, "true"), STI_E_UNSUPPORTED);
+
     command = catalog_encode_group(&change, &len);
     assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_E_UNSUPPORTED);
     free(command);
@@ -175,6 +188,7 @@ static void test_feature_level(void **state)
 static void test_rights(void **state)
 {
     struct fixture *fix = *state;
+
     fix_start(fix);
     assert_int_equal(set(fix, &root, "g", DEAD_TOPIC, "dead"), STI_OK);
     assert_int_equal(set(fix, &eve, "g", LOCK, "1s"), STI_OK);
@@ -184,9 +198,11 @@ static void test_rights(void **state)
     assert_string_equal(config_of(fix, "g").dead_letter_principal, "User:eve");
     assert_int_equal(set(fix, &bob, "g", DEAD_TOPIC, "dead"), STI_OK);
     assert_string_equal(config_of(fix, "g").dead_letter_principal, "User:bob");
+
     denied_to_eve = STI_OP_ALTER_CONFIGS;
     assert_int_equal(set(fix, &eve, "g", LOCK, "2s"), STI_E_PERMISSION_DENIED);
     assert_string_equal(show(fix, &eve, "g"), "true dead 1000 ");
+
     denied_to_eve = STI_OP_DESCRIBE_CONFIGS;
     assert_says(show(fix, &eve, "g"), "User:eve may not");
     assert_string_equal(show(fix, &eve, NULL), "");
@@ -197,14 +213,17 @@ static void test_changes_in_flight(void **state)
 {
     struct fixture *fix = *state;
     struct settings_call calls[2];
+
     fix_start(fix);
     fix_budget(&((struct broker *)fix->self)->limits->produce_budget, 5 << 20);
     FAKE_SET(fix->fm, hold, true);
     settings_init(&calls[0], &eve, "g", SESSION, "10s");
     settings_init(&calls[1], &eve, "g", HEARTBEAT, "20s");
+
     for (int i = 0; i < 2; i++) {
         assert_int_equal(fix->vt->group_settings(fix->self, &calls[i].call, NULL), STI_OK);
     }
+
     assert_int_equal(set(fix, &eve, "g", LOCK, "1s"), STI_E_THROTTLED);
     assert_int_equal(fake_metadata_release(fix->fm), 2);
     assert_int_equal(calls[0].call.status, STI_OK);
@@ -217,18 +236,22 @@ static void test_quota_and_owner(void **state)
     static const struct quota_rule rule = {.principal = "User:eve", .rate[QUOTA_MUTATIONS] = 1};
     static const void *rules[] = {&rule};
     struct fixture *fix = *state;
+
     fix->conf.limits.quota.rules = (struct sti_option_rows){.count = 1, .rows = rules};
     fix_start(fix);
     fix_clock_stop();
     assert_int_equal(set(fix, &eve, "g", LOCK, "1s"), STI_OK);
     assert_int_equal(set(fix, &eve, "g", LOCK, "2s"), STI_E_THROTTLED);
     assert_true(last.call.retry_after_ms > 0);
+
     fix_clock_resume();
     assert_int_equal(set(fix, &bob, "g", LOCK, "2s"), STI_OK);
     assert_int_equal(set(fix, &root, "h", LOCK, "2s"), STI_OK);
+
     const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
     assert_string_equal(catalog_group_find(image, "g")->owner, "User:eve");
     assert_string_equal(catalog_group_find(image, "h")->owner, "");
+
     catalog_unref(image);
 }
 
@@ -241,18 +264,22 @@ static int apply_many(struct catalog *catalog, const char *owner, int first, int
         struct catalog_image *next;
         size_t len;
         int verdict;
+
         (void)snprintf(shown, sizeof shown, "%s-%d", owner, first + i);
         uint8_t *command = catalog_encode_group(&change, &len);
         assert_int_equal(catalog_apply(catalog->image, catalog->image->index + 1, command, len,
                                        &next, &verdict, NULL),
                          STI_OK);
+
         catalog_publish(catalog, next);
         free(command);
+
         if (verdict != STI_OK) {
             assert_int_equal(verdict, STI_E_RESOURCE_EXHAUSTED);
             return i;
         }
     }
+
     return count;
 }
 
@@ -261,6 +288,7 @@ static void test_limits(void **state)
     struct catalog catalog = {.mu = PTHREAD_MUTEX_INITIALIZER,
                               .image = catalog_image_copy(NULL, 0)};
     (void)state;
+
     catalog.image->level = CATALOG_LEVEL_QUEUES;
     assert_int_equal(apply_many(&catalog, "eve", 0, 2000, "1000"), 1000);
     const struct catalog_image *old = catalog_get(&catalog);
@@ -268,11 +296,13 @@ static void test_limits(void **state)
     assert_int_equal(apply_many(&catalog, "eve", 0, 3, NULL), 3);
     assert_int_equal(apply_many(&catalog, "eve", 1000, 10, "1000"), 3);
     assert_int_equal(catalog_group_find(old, "eve-0")->config.lock_ms, 1000);
+
     catalog_unref(old);
     assert_int_equal(apply_many(&catalog, "", 0, 16500, "1000"), 16500);
     assert_int_equal(apply_many(&catalog, "bob", 0, 100, "1000"), 62); /* the reserve */
     assert_int_equal(apply_many(&catalog, "", 16500, 3000, "1000"), 2500 - 62);
     assert_int_equal(catalog.image->group_count, CATALOG_GROUPS_MAX);
+
     catalog_unref(catalog.image);
 }
 

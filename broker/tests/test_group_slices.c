@@ -17,6 +17,7 @@ static const struct sti_request eve = {.struct_size = sizeof eve,
 static void create_topics(struct fixture *fix, bool create)
 {
     char name[16];
+
     for (int i = 0; i < TOPICS; i++) {
         snprintf(name, sizeof name, "t%d", i);
         assert_int_equal(create ? fix_create(fix, name, 1, NULL, NULL) : fix_delete(fix, name),
@@ -28,18 +29,22 @@ static void create_topics(struct fixture *fix, bool create)
 static struct consumer_group *group_with_a_past(struct fixture *fix, struct reader *r)
 {
     static const char *names[PAST_NAMES];
+
     reader_init(r, "g", "t*");
     r->call.request = &eve;
     r->call.session_timeout_ms = 300000;
     r->call.start.timestamp_ms = STI_OFFSET_LATEST;
     assert_int_equal(reader_poll(fix, r), STI_OK);
+
     struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     for (uint32_t i = 0; i < PAST_NAMES; i++) {
         names[i] = "old";
     }
+
     for (uint32_t i = 0; i < GROUP_PAST_MAX; i++) {
         group_subscribe(group, NULL, names, PAST_NAMES - i, NULL)->since_index = 1;
     }
+
     slow_down_slices(fix);
     return group;
 }
@@ -58,20 +63,25 @@ static void new_and_deleted_topics_are_handled_in_slices(void **state)
     struct fixture *fix = *state;
     struct reader r, other;
     const struct consumer_group *group = group_with_a_past(fix, &r);
+
     create_topics(fix, true);
     for (int i = 0; i < 100 && started(group) == 0; i++) {
         virtual_host_run(vh, GROUP_RETRY_US);
     }
+
     assert_in_range(started(group), 1, TOPICS / 2);
     reader_init(&other, "c", "t*"); /* in the same shard */
     reader_await(fix, &other, TOPICS);
     assert_in_range(started(group), 1, TOPICS - 1);
+
     virtual_host_run(vh, TOPICS * TICK_US);
     assert_int_equal(started(group), TOPICS);
     create_topics(fix, false);
+
     for (int i = 0; i < 100 && group->topic_count == TOPICS; i++) {
         virtual_host_run(vh, GROUP_RETRY_US);
     }
+
     assert_in_range(group->topic_count, TOPICS / 2, TOPICS - 1);
     virtual_host_run(vh, TOPICS * TICK_US);
     assert_int_equal(group->topic_count, 0);
@@ -90,9 +100,11 @@ static void watch(struct sti_task *task)
     const struct sti_host *host = watcher.shard->broker->host;
     uint32_t members = group_find(&watcher.shard->groups, "g")->member_count;
     (void)task;
+
     if (watcher.members - members > watcher.most) {
         watcher.most = watcher.members - members;
     }
+
     watcher.members = members;
     if (members > 0) {
         host->timer_arm(host->ctx, &watcher.timer, sti_now_us(host) + 1000);
@@ -106,19 +118,23 @@ static void a_tick_removes_only_some_of_many_members(void **state)
     struct reader r;
     char id[16];
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
     reader_init(&r, "g", "t");
     reader_await(fix, &r, 1);
     struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     assert_non_null(group_topic_put(group, "t", r.rows[0].topic_id, PARTITIONS, NULL));
+
     group->topics[0]->partitions[0].offset = 0;
     for (int i = 1; i < MEMBERS; i++) {
         snprintf(id, sizeof id, "m%d", i);
         assert_non_null(
             group_subscribe(group, group_add_member(group, id, "", "", ""), r.topics, 1, NULL));
     }
+
     for (int i = 0; i < MEMBERS; i++) {
         group->members[i]->session_due_us = 0;
     }
+
     watcher =
         (struct watcher){.timer = {.task.run = watch, .strand = &shard_of_g(fix)->base.strand},
                          .shard = shard_of_g(fix),
@@ -133,10 +149,12 @@ static void a_topic_created_before_the_first_refresh_is_read_from_its_start(void
 {
     struct fixture *fix = *state;
     struct reader first, r;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     reader_init(&first, "g", "t");
     reader_await(fix, &first, 1);
     virtual_host_run(vh, TICK_US);
+
     struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     group_set_unfinished(group);
     shard_of_g(fix)->round_us = GROUP_NEVER;
@@ -144,6 +162,7 @@ static void a_topic_created_before_the_first_refresh_is_read_from_its_start(void
     r.call.start.timestamp_ms = STI_OFFSET_LATEST;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
+
     shard_of_g(fix)->round_us = 0;
     reader_await(fix, &r, 1);
     assert_int_equal(group_find_topic(group, "u")->start_count, 0);
@@ -155,16 +174,19 @@ static void lookups_of_start_offsets_do_not_wait_for_rounds(void **state)
     struct fixture *fix = *state;
     struct reader r;
     char name[16];
+
     for (int i = 0; i < MANY; i++) {
         snprintf(name, sizeof name, "t%d", i);
         assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
     }
+
     reader_init(&r, "g", "u");
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     virtual_host_run(vh, TICK_US);
     shard_of_g(fix)->round_us = GROUP_NEVER;
     reader_init(&r, "g", "t*");
     assert_int_equal(reader_poll(fix, &r), STI_OK);
+
     virtual_host_run(vh, TICK_US);
     assert_int_equal(started(group_find(&shard_of_g(fix)->groups, "g")), MANY);
 }
@@ -179,10 +201,12 @@ static void a_busy_group_does_not_keep_others_from_new_topics(void **state)
 {
     struct fixture *fix = *state;
     struct reader busy, r;
+
     reader_init(&busy, "g", "t");
     reader_init(&r, "c", "u"); /* in the same shard */
     assert_int_equal(reader_poll(fix, &busy), STI_OK);
     assert_int_equal(reader_poll(fix, &r), STI_OK);
+
     watcher = (struct watcher){.timer.task.run = refresh_busily, .shard = shard_of_g(fix)};
     for (int i = 0; i < 30; i++) {
         fix->host.strand_post(fix->host.ctx, &watcher.shard->base.strand, &watcher.timer.task);
@@ -191,6 +215,7 @@ static void a_busy_group_does_not_keep_others_from_new_topics(void **state)
             assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
         }
     }
+
     assert_non_null(group_find_topic(group_find(&watcher.shard->groups, "c"), "u"));
 }
 
@@ -199,25 +224,30 @@ static void only_changes_of_its_own_topics_refresh_a_group(void **state)
     static const char *const subscriptions[] = {"late", "la*"};
     struct fixture *fix = *state;
     struct reader r;
+
     for (int i = 0; i < 2; i++) {
         reader_init(&r, "g", subscriptions[i]);
         r.call.session_timeout_ms = 300000;
         assert_int_equal(reader_poll(fix, &r), STI_OK);
+
         virtual_host_run(vh, TICK_US);
         const struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
         uint64_t serial = group->refresh_serial;
         create_topics(fix, true);
         virtual_host_run(vh, TICK_US);
         assert_int_equal(fix_alter(fix, "t0", 2, NULL, NULL), STI_OK);
+
         create_topics(fix, false);
         virtual_host_run(vh, TICK_US);
         assert_int_equal(group->refresh_serial, serial);
         assert_int_equal(fix_create(fix, "late", 1, NULL, NULL), STI_OK);
+
         reader_await(fix, &r, 1);
         assert_int_equal(fix_alter(fix, "late", 2, NULL, NULL), STI_OK);
         reader_await(fix, &r, 2);
         assert_int_equal(fix_delete(fix, "late"), STI_OK); /* and again before the next round */
         assert_int_equal(fix_create(fix, "late", 3, NULL, NULL), STI_OK);
+
         reader_await(fix, &r, 3);
         assert_int_equal(fix_delete(fix, "late"), STI_OK);
         reader_await(fix, &r, 0);

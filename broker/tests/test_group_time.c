@@ -67,9 +67,11 @@ static void a_client_alone_does_not_rest(void **state)
 static void clients_alternate_and_the_strand_never_idles(void **state)
 {
     struct fixture *fix = *state;
+
     prepare(fix);
     uint64_t began_us = virtual_host_now_us(vh);
     flood(fix, "g", "g");
+
     while (answers < CALLS) {
         unsigned before = answers;
         assert_int_equal(run_as(fix, &bob, STI_GROUP_OFFSETS, "c"), STI_OK);
@@ -83,6 +85,7 @@ static void the_time_of_calls_counts_for_the_quota_of_their_client(void **state)
     static const struct quota_rule rule = {.principal = "*", .rate[QUOTA_TIME] = 10};
     static const void *rules[] = {&rule};
     struct fixture *fix = *state;
+
     fix->conf.limits.quota.rules.rows = rules;
     fix->conf.limits.quota.rules.count = 1;
     fix_restart(fix);
@@ -97,6 +100,7 @@ static void a_session_lasts_while_its_poll_waits_for_a_turn(void **state)
 {
     struct fixture *fix = *state;
     struct reader r;
+
     fix->conf.groups.session_timeout_min_ms = 1000;
     fix_restart(fix);
     prepare(fix);
@@ -104,11 +108,13 @@ static void a_session_lasts_while_its_poll_waits_for_a_turn(void **state)
     r.call.request = &eve;
     r.call.session_timeout_ms = 1000;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
+
     reader_await(fix, &r, 1);
     flood(fix, "g", "g");
     virtual_host_run(vh, RETRY_US);
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     assert_int_equal(answers, CALLS);
+
     virtual_host_run(vh, 2 * TICK_US);
     assert_int_equal(reader_poll(fix, &r), STI_E_UNKNOWN_MEMBER);
 }
@@ -117,11 +123,13 @@ static void a_drained_member_outlasts_a_disconnected_one(void **state)
 {
     struct fixture *fix = *state;
     struct reader drained, gone, successor;
+
     assert_int_equal(fix_create(fix, "t", 4, NULL, NULL), STI_OK);
     reader_init(&drained, "g", "t");
     reader_init(&gone, "h", "t");
     reader_init(&successor, "h", "t");
     drained.call.session_timeout_ms = gone.call.session_timeout_ms = 300000;
+
     struct reader *both[] = {&drained, &gone};
     for (int i = 0; i < 2; i++) {
         reader_await(fix, both[i], 4);
@@ -129,6 +137,7 @@ static void a_drained_member_outlasts_a_disconnected_one(void **state)
         fix->vt->group_poll_cancel(fix->self, &both[i]->call, both[i] == &gone);
         flag_wait(&both[i]->done, both[i]->polls);
     }
+
     reader_await(fix, &successor, 4); /* over a second has passed */
     assert_int_equal(commit(fix, &drained, 0, 5), STI_OK);
 }

@@ -37,11 +37,13 @@ static void only_the_session_timeout_removes_a_member(void **state)
     struct fixture *fix = *state;
     struct reader r;
     struct offsets o;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     kafka_init(&r, "k");
     reader_await(fix, &r, 2);
     offsets_init(&o, STI_GROUP_GONE, "g", &r);
     assert_int_equal(offsets_run(fix, &o), STI_OK);
+
     virtual_host_run(vh, SESSION_US - TICK_US);
     assert_int_equal(member_count(fix), 1);
     virtual_host_run(vh, 2 * TICK_US);
@@ -53,6 +55,7 @@ static void the_operator_sets_the_session_timeout(void **state)
     static const uint32_t rows[][2] = {{0, 45000}, {1200, 1200}, {90000, 90000}};
     struct fixture *fix = *state;
     struct reader r;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         fix->conf.groups.session_timeout_ms = rows[i][0];
@@ -60,6 +63,7 @@ static void the_operator_sets_the_session_timeout(void **state)
         r.call.session_timeout_ms = 0;
         reader_await(fix, &r, 2);
         assert_in_range(heartbeat.interval_ms, 1, rows[i][1] / 3);
+
         virtual_host_run(vh, rows[i][1] * UINT64_C(1000) - TICK_US);
         assert_int_equal(member_count(fix), 1);
         virtual_host_run(vh, 2 * TICK_US);
@@ -71,6 +75,7 @@ static void a_member_that_does_not_release_is_removed(void **state)
 {
     struct fixture *fix = *state;
     struct reader a, b;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     kafka_init(&a, "a");
     kafka_init(&b, "b");
@@ -78,6 +83,7 @@ static void a_member_that_does_not_release_is_removed(void **state)
     reader_await(fix, &a, 2);
     a.call.rebalance_timeout_ms = 0; /* unchanged */
     assert_int_equal(reader_poll(fix, &b), STI_OK);
+
     virtual_host_run(vh, 3000000 + TICK_US);
     assert_int_equal(reader_poll(fix, &a), STI_E_UNKNOWN_MEMBER);
     reader_await(fix, &b, 2);
@@ -87,6 +93,7 @@ static void a_paused_member_gives_up_partitions_at_once(void **state)
 {
     struct fixture *fix = *state;
     struct reader a, b;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     kafka_init(&a, "a");
     kafka_init(&b, "b");
@@ -94,6 +101,7 @@ static void a_paused_member_gives_up_partitions_at_once(void **state)
     reader_await(fix, &a, 2);
     a.epoch = STI_MEMBER_PAUSES;
     assert_int_equal(reader_poll(fix, &a), STI_OK);
+
     reader_await(fix, &b, 1);
     assert_int_equal(member_count(fix), 2);
 }
@@ -102,17 +110,20 @@ static void in_a_mixed_group_only_other_members_get_start_offsets(void **state)
 {
     struct fixture *fix = *state;
     struct reader kafka, other;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     kafka_init(&kafka, "k");
     reader_await(fix, &kafka, 2);
     reader_init(&other, "g", "t");
     assert_int_equal(reader_poll(fix, &other), STI_OK);
+
     reader_await(fix, &kafka, 1);
     assert_int_equal(reader_poll(fix, &kafka), STI_OK);
     reader_await(fix, &other, 1);
     virtual_host_run(vh, TICK_US);
     assert_int_equal(committed(fix, kafka.rows[0].partition), -1);
     assert_int_equal(committed(fix, other.rows[0].partition), 0);
+
     kafka.call.heartbeat = NULL; /* a member cannot change its protocol */
     assert_int_equal(reader_poll(fix, &kafka), STI_E_UNKNOWN_MEMBER);
 }
@@ -134,23 +145,28 @@ static void members_do_not_pause_faster_than_they_are_stored(void **state)
     fix->conf.topics.topics_max = NAMES;
     fix_restart(fix);
     memset(name, 'x', sizeof name - 1);
+
     for (int i = 0; i < NAMES; i++) {
         topics[i] = name;
     }
+
     for (int i = 0; i < 2; i++) {
         kafka_init(&r[i], i == 0 ? "a" : "b");
         r[i].call.instance_id = i == 0 ? "a" : "b";
         r[i].call.topics = topics;
         r[i].call.topic_count = NAMES;
         assert_int_equal(reader_poll(fix, &r[i]), STI_OK);
+
         r[i].call.topics = NULL;
         r[i].call.topic_count = 0;
         r[i].epoch = STI_MEMBER_PAUSES;
     }
+
     const struct broker *broker = fix->self;
     shard_of_g(fix)->retry_us = sti_now_us(broker->host) + TICK_US;
     reader_send(fix, &r[0]);
     assert_int_equal(reader_poll(fix, &r[1]), STI_E_THROTTLED);
+
     flag_wait(&r[0].done, r[0].polls);
     assert_int_equal(reader_poll(fix, &r[1]), STI_OK);
 }
@@ -159,9 +175,11 @@ static void a_pause_changes_nothing_else(void **state)
 {
     struct sti_group_heartbeat all = {.struct_size = sizeof all, .regex = "(", .assignor = "none"};
     struct reader r;
+
     kafka_init(&r, "k");
     r.call.instance_id = "i";
     assert_int_equal(reader_poll(*state, &r), STI_OK);
+
     r.epoch = STI_MEMBER_PAUSES;
     r.call.heartbeat = &all;
     assert_int_equal(reader_poll(*state, &r), STI_OK);
@@ -171,8 +189,10 @@ static void repeated_pauses_of_the_node_do_not_keep_a_dead_member(void **state)
 {
     struct fixture *fix = *state;
     struct reader r;
+
     kafka_init(&r, "k");
     assert_int_equal(reader_poll(fix, &r), STI_OK);
+
     for (int i = 0; i < 6; i++) {
         virtual_node_pause(vnode, true);
         virtual_host_run(vh, i < 2 ? 2 * SESSION_US : 2 * TICK_US);
@@ -190,19 +210,23 @@ static void a_search_in_slices_finds_all_topics_while_they_change(void **state)
     struct fixture *fix = *state;
     struct reader r;
     char name[32];
+
     for (int i = 0; i < TOPICS; i++) {
         snprintf(name, sizeof name, "%030d", i);
         assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
     }
+
     kafka_init(&r, "k");
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     struct group_shard *shard = shard_of_g(fix);
     slow_down_slices(fix);
     r.call.heartbeat = &slow;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
+
     const struct group_subscription *s = group_find(&shard->groups, "g")->members[0]->subscription;
     assert_in_range(s->match_count, 1, TOPICS / 2);
     assert_int_equal(fix_create(fix, "new", 1, NULL, NULL), STI_OK);
+
     r.call.heartbeat = &heartbeat;
     r.call.topics = NULL;
     r.call.topic_count = 0;
@@ -215,22 +239,27 @@ static void a_search_among_new_topics_does_not_delay_a_rebalance(void **state)
     struct fixture *fix = *state;
     struct reader first, second;
     char name[64];
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     kafka_init(&first, "k");
     kafka_init(&second, "l");
     first.call.heartbeat = second.call.heartbeat = &slow;
     assert_int_equal(reader_poll(fix, &first), STI_OK);
     assert_int_equal(reader_poll(fix, &second), STI_OK);
+
     first.call.heartbeat = second.call.heartbeat = &heartbeat;
     reader_await(fix, &first, 1);
     slow_down_slices(fix);
+
     for (int i = 0; i < 200; i++) {
         snprintf(name, sizeof name, "%040d", i);
         assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
     }
+
     virtual_host_run(vh, TICK_US);
     second.epoch = STI_MEMBER_LEAVES;
     assert_int_equal(reader_poll(fix, &second), STI_OK);
+
     reader_await(fix, &first, 2);
     const struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     assert_true(group_is_unfinished(group) && group_follows_topics(group));
@@ -253,6 +282,7 @@ static void a_slow_name_removes_only_the_members_of_its_owner(void **state)
     struct topic_call long_name;
     struct reader r;
     char name[STI_TOPIC_NAME_MAX + 1] = "";
+
     memset(name, 'a', sizeof name - 1);
     assert_int_equal(fix_create(fix, "t-1", 1, NULL, NULL), STI_OK);
     kafka_init(&r, "k");
@@ -264,6 +294,7 @@ static void a_slow_name_removes_only_the_members_of_its_owner(void **state)
     long_name.call.request = &eve;
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &long_name), STI_OK);
     assert_int_equal(fix_create(fix, "u-1", 1, NULL, NULL), STI_OK);
+
     reader_await(fix, &r, 2);
     kafka_init(&r, "e");
     r.call.heartbeat = &slow;
@@ -291,10 +322,12 @@ static void a_search_is_repeated_when_the_plugin_has_loaded_new_rules(void **sta
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
     struct reader r;
+
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
     kafka_init(&r, "k");
     r.call.session_timeout_ms = 300000;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
+
     broker->limits->auth.vtable = &guard.iface;
     broker->limits->auth.self = &allowed;
     broker->limits->has_auth = true;
@@ -302,10 +335,12 @@ static void a_search_is_repeated_when_the_plugin_has_loaded_new_rules(void **sta
     r.call.topics = NULL;
     r.call.topic_count = 0;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
+
     allowed = true;
     virtual_host_run(vh, SESSION_US + TICK_US);
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     assert_null(group_find_topic(group_find(&shard_of_g(fix)->groups, "g"), "u"));
+
     atomic_store(&broker->users->loaded, 1);
     reader_await(fix, &r, 1 + INTERNAL_PARTITIONS);
 }
@@ -317,12 +352,14 @@ static void hide_the_topic_of_a_member(struct fixture *fix, bool with_new_topic)
         .iface = {.struct_size = sizeof guard, .caps = STI_AUTH_MANAGED},
         .authorize = allow_topics_if};
     static bool allowed;
+
     allowed = true;
     struct broker *broker = fix->self;
     struct reader r;
     kafka_init(&r, "k");
     r.call.request = &eve;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
+
     const struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     broker->limits->auth.vtable = &guard.iface;
     broker->limits->auth.self = &allowed;
@@ -330,12 +367,15 @@ static void hide_the_topic_of_a_member(struct fixture *fix, bool with_new_topic)
     atomic_store(&broker->users->loaded, 1);
     virtual_host_run(vh, 2 * TICK_US);
     assert_int_equal(group->member_count, 1);
+
     allowed = false;
     atomic_store(&broker->users->loaded, 2);
+
     if (with_new_topic) { /* other groups can keep the periodic check busy */
         shard_of_g(fix)->expire_us = GROUP_NEVER;
         assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     }
+
     virtual_host_run(vh, 2 * TICK_US);
     group = group_find(&shard_of_g(fix)->groups, "g");
     assert_true(group == NULL || group->member_count == 0);
@@ -367,6 +407,7 @@ static void a_prefix_with_hidden_topics_does_not_filter_new_topics(void **state)
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
     struct reader r;
+
     kafka_init(&r, "k");
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     const struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
@@ -375,10 +416,12 @@ static void a_prefix_with_hidden_topics_does_not_filter_new_topics(void **state)
     r.call.topic_count = 0;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
     assert_string_equal(group->members[0]->subscription->prefix, "merge");
+
     broker->limits->auth.vtable = &guard.iface;
     broker->limits->has_auth = true;
     beat.regex = "payroll.*";
     assert_int_equal(reader_poll(fix, &r), STI_OK);
+
     virtual_host_run(vh, TICK_US);
     assert_string_equal(group->members[0]->subscription->prefix, "");
 }
@@ -389,11 +432,13 @@ static int match(const char *text, const char *name)
     struct broker_regex *regex;
     struct sti_err err;
     bool matches = false;
+
     int rc = broker_regex_new(text, &regex, &err);
     if (rc == STI_OK) {
         rc = broker_regex_match(regex, name, &matches, &err);
         assert_true(broker_regex_steps(regex) < 4000000);
     }
+
     broker_regex_free(regex);
     return rc == STI_OK ? matches : rc;
 }
@@ -420,6 +465,7 @@ static void regular_expressions_match_whole_names(void **state)
                                           {"\\x{74}\\x74\\164\\C", "tttt", "ttt"},
                                           {"a^b|a$b|(a*)*", "aa", "ab"}};
     (void)state;
+
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         assert_int_equal(match(rows[i][0], rows[i][1]), 1);
         assert_int_equal(match(rows[i][0], rows[i][2]), 0);
@@ -433,17 +479,21 @@ static void regular_expressions_have_the_syntax_of_re2_and_bounded_work(void **s
                    "[[:<:]] [[:alpha] \\p{aaaaaaaaaaaaaaaaaaaa}";
     char text[BROKER_REGEX_MAX + 2] = "", name[STI_TOPIC_NAME_MAX + 1] = "", *rest = wrong;
     (void)state;
+
     for (const char *one; (one = strtok_r(rest, " ", &rest)) != NULL;) {
         assert_int_equal(match(one, "a"), STI_E_CONFIG);
     }
+
     memset(name, 'a', sizeof name - 1);
     assert_int_equal(match(".+a\\pL+a[a-z]+b|(a+)+b|a", name), 0);
     assert_int_equal(match(".*a.*a.*a.*b|a*", name), 1);
     assert_int_equal(match("(a|){0,1000}b", name), STI_E_CONFIG);
+
     for (const char *c = "(|."; *c != '\0'; c++) {
         memset(text, *c, BROKER_REGEX_MAX);
         assert_true(match(text, name) <= 0);
     }
+
     text[BROKER_REGEX_MAX] = '.';
     assert_int_equal(match(text, name), STI_E_CONFIG);
 }
@@ -455,6 +505,7 @@ static void the_prefix_of_an_expression_starts_all_its_matches(void **state)
         {"t", "\nu\n(?i)abc", ""},          {"ab*", "\nu\nacd", "a"}, {"abc?", "ab*", "ab"}};
     char prefix[GROUP_PREFIX_SIZE];
     (void)state;
+
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         assert_true(group_common_prefix(rows[i], 2, prefix));
         assert_string_equal(prefix, rows[i][2]);
@@ -469,23 +520,28 @@ static void a_deletion_of_offsets_waits_for_new_topics(void **state)
     struct reader r;
     struct offsets o;
     char name[32];
+
     kafka_init(&r, "k");
     r.call.heartbeat = &slow;
     assert_int_equal(reader_poll(fix, &r), STI_OK);
+
     slow_down_slices(fix);
     for (int i = 0; i < 40; i++) {
         snprintf(name, sizeof name, "%030d", i);
         assert_int_equal(fix_create(fix, name, 1, NULL, NULL), STI_OK);
     }
+
     const struct group_shard *shard = shard_of_g(fix);
     offsets_init(&o, STI_GROUP_DELETE_OFFSETS, "g", NULL);
     offsets_add(&o, name, 0, 0);
     o.call.flags = STI_GROUP_KAFKA;
     assert_int_equal(fix->vt->group_call(fix->self, &o.call, NULL), STI_OK);
+
     virtual_host_run(vh, RETRY_US);
     assert_true(group_is_unfinished(group_find(&shard->groups, "g")));
     flag_wait(&o.done, 1);
     assert_int_equal(o.call.status, STI_OK);
+
     reader_send(fix, &r);
     flag_wait(&r.done, r.polls);
     assert_int_equal(r.call.status, STI_OK);

@@ -86,9 +86,11 @@ static void check(struct world *w, const struct catalog_partition *was)
 {
     const struct catalog_partition *p = part(w);
     struct node *leader = p->leader < 0 ? NULL : &w->nodes[p->leader];
+
     assert_true(p->leader_epoch >= was->leader_epoch && p->leader_epoch < EPOCHS);
     assert_int_equal(p->isr & p->eligible, 0);
     assert_int_equal((p->isr | p->eligible) & p->may_lack_records, 0);
+
     if (leader != NULL) {
         int32_t *leads = &w->leader_of[p->leader_epoch];
         assert_true(*leads == 0 || *leads == p->leader);
@@ -96,18 +98,21 @@ static void check(struct world *w, const struct catalog_partition *was)
         assert_true(is_in(p, p->isr, p->leader));
         assert_true(catalog_node_is_up(w->catalog.image, p->leader));
     }
+
     if (p->loss_epoch != was->loss_epoch) {
         assert_int_equal(p->loss_epoch, p->leader_epoch);
         assert_non_null(leader);
         w->acked_count =
             leader == NULL ? 0 : common(w->acked, w->acked_count, leader->log, leader->len);
     }
+
     if (p->leader_epoch != was->leader_epoch) {
         for (int i = 1; i < NODES; i++) {
             w->nodes[i].stated = -1;
         }
         w->start = leader == NULL ? 0 : leader->len;
     }
+
     if (leader != NULL && leader->alive) {
         assert_int_equal(common(w->acked, w->acked_count, leader->log, leader->len),
                          w->acked_count);
@@ -121,13 +126,16 @@ static int apply_once(struct world *w, const uint8_t *command, size_t len)
     int verdict = STI_OK;
     const struct catalog_topic *topic = catalog_find_id(w->catalog.image, topic_id);
     const struct catalog_image *before = catalog_get(&w->catalog);
+
     assert_int_equal(
         catalog_apply(w->catalog.image, w->index + 1, command, len, &next, &verdict, &err), STI_OK);
     w->index++;
     catalog_publish(&w->catalog, next);
+
     if (topic != NULL) {
         check(w, &topic->partitions[0]);
     }
+
     catalog_unref(before);
     return verdict;
 }
@@ -139,17 +147,21 @@ static int apply(struct world *w, uint8_t *command, size_t len)
     memcpy(w->last, command, len);
     w->last_len = len;
     free(command);
+
     int verdict = apply_once(w, w->last, len);
     if (w->tell && w->index > NODES) {
         const struct catalog_partition *p = part(w);
         print_message("  %s: leader %d epoch %d replicas", sti_status_name(verdict), p->leader,
                       p->leader_epoch);
+
         for (uint32_t i = 0; i < p->replica_count; i++) {
             print_message(" %d", p->replicas[i]);
         }
+
         print_message(" isr %x eligible %x doubtful %x; %d acked\n", p->isr, p->eligible,
                       p->may_lack_records, w->acked_count);
     }
+
     return verdict;
 }
 
@@ -172,6 +184,7 @@ static void register_node(struct world *w, int32_t id)
                                                               : CATALOG_END_KILLED,
                                          .seen = w->index};
     size_t len;
+
     uint8_t *command = catalog_encode_register(&reg, &len);
     if (apply(w, command, len) == STI_OK) {
         n->power_lost = false;
@@ -195,6 +208,7 @@ static void copy(struct world *w, struct node *to, const struct node *leader)
 {
     int same = common(to->log, to->len, leader->log, leader->len);
     int end = same + (int)pick(w, (uint32_t)(leader->len - same) + 1);
+
     memcpy(to->log, leader->log, (size_t)end * sizeof to->log[0]);
     to->synced = to->synced < same ? to->synced : same;
     to->len = end;
@@ -206,6 +220,7 @@ static void acknowledge(struct world *w, const struct catalog_partition *p, stru
 {
     int end = leader->stated = leader->len;
     uint32_t members = 0;
+
     leader->synced = w->commit ? leader->len : leader->synced;
     for (uint32_t i = 0; i < p->replica_count; i++) {
         if ((p->isr >> i & 1u) != 0) {
@@ -214,6 +229,7 @@ static void acknowledge(struct world *w, const struct catalog_partition *p, stru
             members++;
         }
     }
+
     if (members >= p->min_insync && end > w->acked_count) {
         memcpy(w->acked, leader->log, (size_t)end * sizeof w->acked[0]);
         w->acked_count = end;
@@ -228,16 +244,19 @@ static void change_isr(struct world *w, const struct catalog_partition *p, int32
     uint32_t count = 0;
     bool member = is_in(p, p->isr, id);
     const struct node *n = &w->nodes[id];
+
     TELL(w, "leader changes the ISR: node %d\n", id);
     if (id == p->leader || (!member && (n->stated < w->start || n->stated < w->acked_count))) {
         return;
     }
+
     for (int32_t i = 1; i < NODES; i++) {
         if (i == id ? !member : is_in(p, p->isr, i)) {
             incarnations[count] = w->nodes[i].known;
             isr[count++] = i;
         }
     }
+
     const struct catalog_isr row = {.id = topic_id,
                                     .partition_epoch = p->epoch,
                                     .leader_epoch = p->leader_epoch,
@@ -256,6 +275,7 @@ static void replicate(struct world *w, int32_t id)
     if (leader == NULL || !leader->alive) {
         return;
     }
+
     switch (pick(w, 4)) {
     case 0:
         leader->log[leader->len++] = (struct record){.epoch = p->leader_epoch, .id = ++w->records};
@@ -297,6 +317,7 @@ static void process_starts(struct world *w, int32_t id)
         n->known = 0;
         n->power_lost = false;
     }
+
     n->incarnation = w->index + 1000;
     register_node(w, id);
 }
@@ -306,16 +327,20 @@ static void resolve_doubts(struct world *w)
 {
     const struct catalog_partition *p = part(w);
     int32_t best = -1;
+
     if (p->leader >= 0 || (p->isr | p->eligible) != 0 || p->may_lack_records == 0) {
         return;
     }
+
     for (uint32_t i = 0; i < p->replica_count; i++) {
         int32_t id = p->replicas[i];
         const struct node *n = &w->nodes[id], *other = best < 0 ? NULL : &w->nodes[best];
+
         bool up = n->alive && catalog_node_is_up(w->catalog.image, id);
         if ((p->may_lack_records >> i & 1u) != 0 && !up) {
             return;
         }
+
         int32_t epoch = n->len == 0 ? -1 : n->log[n->len - 1].epoch;
         int32_t best_epoch =
             other == NULL || other->len == 0 ? -1 : other->log[other->len - 1].epoch;
@@ -324,6 +349,7 @@ static void resolve_doubts(struct world *w)
             best = id;
         }
     }
+
     const struct catalog_elect row = {
         .id = topic_id, .partition_epoch = p->epoch, .leader = best, .accept_loss = true};
     size_t len;
@@ -355,6 +381,7 @@ static void move(struct world *w)
         replicas[count] = id;
         count += twice ? 0 : 1;
     }
+
     const struct catalog_move row = {.id = topic_id,
                                      .partition_epoch = part(w)->epoch,
                                      .replicas = replicas,
@@ -422,6 +449,7 @@ static int bytes_write(void *ctx, const void *data, size_t len, struct sti_err *
 {
     struct bytes *bytes = ctx;
     (void)err;
+
     assert_true(bytes->len + len <= sizeof bytes->data);
     memcpy(bytes->data + bytes->len, data, len);
     bytes->len += len;
@@ -435,15 +463,18 @@ static void restore(struct world *w)
     const struct sti_metadata_sink sink = {.write = bytes_write, .ctx = &bytes};
     struct catalog_image *image;
     struct sti_err err;
+
     assert_int_equal(catalog_snapshot(w->catalog.image, &sink, &err), STI_OK);
     assert_int_equal(catalog_restore(w->index, bytes.data, bytes.len, &image, &err), STI_OK);
     assert_same(part(w), &catalog_find_id(image, topic_id)->partitions[0]);
+
     for (uint32_t i = 0; i < image->nodes->count; i++) {
         const struct catalog_node *a = image->nodes->nodes[i],
                                   *b = w->catalog.image->nodes->nodes[i];
         assert_true(a->id == b->id && a->fenced == b->fenced && a->draining == b->draining &&
                     a->incarnation == b->incarnation && a->changed == b->changed);
     }
+
     catalog_publish(&w->catalog, image);
 }
 
@@ -456,8 +487,10 @@ static void happen(struct world *w, int32_t id)
     struct node *n = &w->nodes[id];
     const struct catalog_node *row = catalog_node(w->catalog.image, id);
     uint32_t what = pick(w, 12);
+
     TELL(w, "%s node %d (%s, %s)\n", names[what], id, n->alive ? "alive" : "dead",
          row->fenced ? "fenced" : "up");
+
     switch (what) {
     case 0:
         if (n->alive) {
@@ -513,15 +546,18 @@ static int run(uint64_t seed, bool tell)
     static struct world w;
     static const int32_t replicas[] = {1, 2, 3};
     static const struct catalog_setting commit = {.key = "flush.policy", .value = "commit"};
+
     memset(&w, 0, sizeof w);
     w.random = seed * 7919u;
     w.tell = tell;
     w.commit = pick(&w, 4) == 0;
     pthread_mutex_init(&w.catalog.mu, NULL);
     w.catalog.image = catalog_image_copy(NULL, 0);
+
     for (int32_t i = 1; i < NODES; i++) {
         process_starts(&w, i);
     }
+
     const struct catalog_create topic = {.name = "t",
                                          .id = topic_id,
                                          .partitions = 1,
@@ -532,6 +568,7 @@ static int run(uint64_t seed, bool tell)
     size_t len;
     uint8_t *command = catalog_encode_create(&topic, &len);
     assert_int_equal(apply(&w, command, len), STI_OK);
+
     for (int i = 0; i < STEPS - 1; i++) {
         int32_t id = 1 + (int32_t)pick(&w, NODES - 1);
         if (pick(&w, 5) > 0) {
@@ -540,6 +577,7 @@ static int run(uint64_t seed, bool tell)
             happen(&w, id);
         }
     }
+
     catalog_unref(w.catalog.image);
     pthread_mutex_destroy(&w.catalog.mu);
     return w.acked_count;
@@ -551,6 +589,7 @@ static void test_random_histories(void **state)
 {
     int acked = 0;
     (void)state;
+
     for (seed_now = 1; seed_now <= SEEDS; seed_now++) {
         acked += run(seed_now, false);
     }
@@ -567,6 +606,7 @@ static int tell_seed(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test_teardown(test_random_histories, tell_seed)};
+
     if (argc > 1) {
         print_message("%d acked\n", run(strtoull(argv[1], NULL, 10), true));
         return 0;

@@ -14,17 +14,22 @@ static const struct sti_request *sender;
 static void add(struct produce_call *p, int64_t id, int32_t epoch, int32_t sequence, int records)
 {
     uint32_t i = p->call.row_count;
+
     p->call.request = sender;
     produce_add(p, "t", 0, records, 10, 0);
+
     uint8_t *bytes = p->bytes[i];
     for (int at = 0; at < 8; at++) {
         bytes[43 + at] = (uint8_t)((uint64_t)id >> (56 - 8 * at));
     }
+
     bytes[51] = (uint8_t)((uint32_t)epoch >> 8);
     bytes[52] = (uint8_t)epoch;
+
     for (int at = 0; at < 4; at++) {
         bytes[53 + at] = (uint8_t)((uint32_t)sequence >> (24 - 8 * at));
     }
+
     uint32_t crc = sti_crc32c(0, bytes + 21, p->slices[i].len - 21);
     for (int at = 0; at < 4; at++) {
         bytes[17 + at] = (uint8_t)(crc >> (24 - 8 * at));
@@ -36,13 +41,16 @@ static int64_t produce(struct fixture *fix, int64_t id, int32_t epoch, int32_t s
                        int records)
 {
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     add(&p, id, epoch, sequence, records);
     produce_send(fix, &p);
     produce_wait(&p);
+
     int64_t result = p.rows[0].status == STI_OK ? p.rows[0].base_offset : p.rows[0].status;
     assert_true(p.rows[0].status == STI_OK || p.rows[0].status == STI_E_IDEMPOTENT_REPLAY ||
                 p.rows[0].base_offset == -1);
+
     produce_fini(&p);
     return result;
 }
@@ -52,6 +60,7 @@ static void check_replay(struct fixture *fix, int64_t id, int32_t epoch, int32_t
                          int records, int64_t offset)
 {
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     add(&p, id, epoch, sequence, records);
     produce_send(fix, &p);
@@ -71,6 +80,7 @@ static int start(void **state)
 static void test_retries(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(produce(fix, 7, 0, 0, 10), 0);
     assert_int_equal(produce(fix, 7, 0, 10, 10), 10);
     assert_int_equal(fix_produce(fix, "t", 0, 5), 20);
@@ -90,6 +100,7 @@ static void test_retries(void **state)
 static void test_two_producers_with_one_id(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(produce(fix, 7, 0, 0, 10), 0);
     assert_int_equal(produce(fix, 7, 0, 0, 3), STI_E_OUT_OF_ORDER_SEQUENCE);
     assert_int_equal(produce(fix, 7, 0, 10, 10), 10);
@@ -103,6 +114,7 @@ static void test_one_append(void **state)
 {
     struct fixture *fix = *state;
     struct produce_call first, p, again;
+
     FAKE_SET(fix->fs, hold_appends, true);
     produce_init(&first, STI_ACKS_LEADER);
     add(&first, 7, 0, 0, 1);
@@ -121,6 +133,7 @@ static void test_one_append(void **state)
     fake_storage_release_append(fix->fs, "t", 0);
     fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     assert_int_equal(flag_get(&p.done), 0); /* a retry waits for the original */
+
     fake_storage_release_appends(fix->fs);
     produce_wait(&first);
     produce_wait(&p);
@@ -135,6 +148,7 @@ static void test_one_append(void **state)
     assert_int_equal(p.rows[4].base_offset, 1);
     assert_int_equal(again.rows[0].status, STI_E_IDEMPOTENT_REPLAY);
     assert_int_equal(again.rows[0].base_offset, 0);
+
     produce_fini(&first);
     produce_fini(&p);
     produce_fini(&again);
@@ -146,6 +160,7 @@ static void test_retry_of_a_failed_append(void **state)
 {
     struct fixture *fix = *state;
     struct produce_call first, p;
+
     FAKE_SET(fix->fs, hold_appends, true);
     produce_init(&first, STI_ACKS_LEADER);
     add(&first, 8, 0, 0, 1);
@@ -162,12 +177,14 @@ static void test_retry_of_a_failed_append(void **state)
     FAKE_SET(fix->fs, hold_appends, false);
     FAKE_SET(fix->fs, append_status, STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 10), 1);
+
     produce_wait(&first);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_DISK_FULL);
     assert_int_equal(p.rows[1].status, STI_E_DISK_FULL);
     assert_int_equal(p.rows[1].base_offset, -1);
     assert_int_equal(produce(fix, 7, 0, 0, 10), 11);
+
     produce_fini(&first);
     produce_fini(&p);
 }
@@ -178,6 +195,7 @@ static void test_retry_beside_a_failed_append(void **state)
 {
     struct fixture *fix = *state;
     struct produce_call first, p;
+
     assert_int_equal(produce(fix, 7, 0, 0, 10), 0);
     FAKE_SET(fix->fs, hold_appends, true);
     produce_init(&first, STI_ACKS_LEADER);
@@ -198,6 +216,7 @@ static void test_retry_beside_a_failed_append(void **state)
     assert_int_equal(p.rows[0].status, STI_E_IDEMPOTENT_REPLAY);
     assert_int_equal(p.rows[0].base_offset, 0);
     assert_int_equal(p.rows[1].status, STI_E_DISK_FULL);
+
     produce_fini(&first);
     produce_fini(&p);
 }
@@ -207,18 +226,22 @@ static void test_acks_of_retries(void **state)
 {
     struct fixture *fix = *state;
     struct produce_call p;
+
     FAKE_SET(fix->fr, hold, true);
     assert_int_equal(produce(fix, 7, 0, 0, 10), 0);
     check_replay(fix, 7, 0, 0, 10, 0);
+
     produce_init(&p, STI_ACKS_QUORUM);
     add(&p, 7, 0, 0, 10);
     produce_send(fix, &p);
     fix_settle(fix, "t", 0);
     assert_int_equal(flag_get(&p.done), 0);
+
     fake_replication_release(fix->fr);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_IDEMPOTENT_REPLAY);
     assert_int_equal(p.rows[0].leader_epoch, 0);
+
     produce_fini(&p);
 }
 
@@ -226,10 +249,12 @@ static void test_acks_of_retries(void **state)
 static void test_failed_appends(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(produce(fix, 7, 0, 0, 10), 0);
     FAKE_SET(fix->fs, append_status, STI_E_RESOURCE_EXHAUSTED);
     assert_int_equal(produce(fix, 7, 0, 10, 10), STI_E_RESOURCE_EXHAUSTED);
     assert_int_equal(produce(fix, 8, 0, 0, 10), STI_E_RESOURCE_EXHAUSTED);
+
     FAKE_SET(fix->fs, append_status, STI_OK);
     assert_int_equal(produce(fix, 7, 0, 20, 10), STI_E_OUT_OF_ORDER_SEQUENCE);
     assert_int_equal(produce(fix, 7, 0, 10, 10), 10);
@@ -243,11 +268,13 @@ static void stop_saved(struct fixture *fix)
     struct broker_partition *part = NULL;
     const uint8_t any[16] = {0};
     struct sti_err err;
+
     assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, &err), STI_OK);
     fix_settle(fix, "t", 0);
     part->producers.behind = INT64_MAX;
     broker_partition_unref(part);
     fix_stop(fix);
+
     char *snapshot = fake_storage_blob(fix->fs, "t", 0, "producers-0.snapshot");
     assert_non_null(snapshot);
     free(snapshot);
@@ -257,6 +284,7 @@ static void stop_saved(struct fixture *fix)
 static void test_restarts(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(produce(fix, 7, 0, 0, 10), 0);
     for (int64_t run = 1; run <= 4; run++) {
         if (run % 2 == 1) {
@@ -265,9 +293,11 @@ static void test_restarts(void **state)
         } else {
             fix_restart(fix);
         }
+
         check_replay(fix, 7, 0, (int32_t)(run - 1) * 10, 10, (run - 1) * 10);
         assert_int_equal(produce(fix, 7, 0, (int32_t)run * 10, 10), run * 10);
         check_replay(fix, 7, 0, 0, 10, 0);
+
         if (run >= 3) {
             fix_stop(fix);
             fake_storage_blob_set(fix->fs, "t", 0, "producers-0.snapshot", "no snapshot");
@@ -276,6 +306,7 @@ static void test_restarts(void **state)
             fix_start(fix);
         }
     }
+
     assert_int_equal(produce(fix, 9, 0, 1, 1), STI_E_UNKNOWN_PRODUCER);
 }
 
@@ -286,6 +317,7 @@ static void test_lost_records(void **state)
     for (int32_t i = 0; i < 4; i++) {
         assert_int_equal(produce(fix, 7, 0, i * 10, 10), i * 10);
     }
+
     assert_int_equal(produce(fix, 8, 0, 0, 10), 40);
     stop_saved(fix);
     fake_storage_cut(fix->fs, "t", 0, 20);
@@ -297,6 +329,7 @@ static void test_lost_records(void **state)
     assert_int_equal(produce(fix, 7, 0, 20, 10), 30);
     assert_int_equal(produce(fix, 7, 0, 30, 10), 40);
     assert_int_equal(produce(fix, 7, 0, 40, 10), 50);
+
     fix_restart(fix);
     check_replay(fix, 8, 0, 0, 10, 20);
     check_replay(fix, 7, 0, 0, 10, 0);
@@ -305,6 +338,7 @@ static void test_lost_records(void **state)
 static void test_evictions(void **state)
 {
     struct fixture *fix = fix_new();
+
     *state = fix;
     fix->conf.defaults.producers_per_partition_max = 2;
     fix_start(fix);
@@ -312,6 +346,7 @@ static void test_evictions(void **state)
     assert_int_equal(produce(fix, 1, 0, 0, 1), 0);
     assert_int_equal(produce(fix, 2, 0, 0, 1), 1);
     assert_int_equal(produce(fix, 3, 0, 0, 1), 2);
+
     for (int i = 0; i < 2; i++) {
         assert_int_equal(produce(fix, 1, 0, 0, 1), STI_E_UNKNOWN_PRODUCER);
         assert_int_equal(produce(fix, 1, 0, 1, 1), STI_E_UNKNOWN_PRODUCER);
@@ -320,7 +355,9 @@ static void test_evictions(void **state)
         assert_int_equal(test_host_metric(fix->th, "streamit_producers_evicted_total", NULL), 1);
         fix_restart(fix);
     }
+
     assert_int_equal(produce(fix, 1, 1, 0, 1), 3); /* a new epoch is accepted */
+
     /* A limit of the cluster replaces that of the node, also for producers that are there. */
     struct topic_call t;
     topic_call_init(&t, "", -1);
@@ -357,11 +394,13 @@ static const struct sti_request shop = USER("shop"), other = USER("other"),
 static int start_secured(void **state)
 {
     struct fixture *fix = fix_new();
+
     *state = fix;
     test_host_provide(fix->th, "everybody", &everybody.iface, fix);
     fix->conf.limits.auth = "everybody";
     fix->conf.partitions.producer_bytes_max = fix_total_for(fix, 4096);
     fix_start(fix);
+
     for (uint64_t i = 0; i < 2; i++) { /* the first key stays */
         const uint64_t key[2] = {1, i};
         struct sti_err err;
@@ -371,6 +410,7 @@ static int start_secured(void **state)
         assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
         free(command);
     }
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     return 0;
 }
@@ -393,9 +433,11 @@ static int64_t id_for(struct fixture *fix, const struct sti_request *who)
     struct sti_init_producer call = {
         .struct_size = sizeof call, .request = who, .done = id_done, .user = &done};
     struct sti_err err;
+
     assert_int_equal(fix->vt->init_producer(fix->self, &call, &err), STI_OK);
     flag_wait(&done, 1);
     assert_int_equal(call.status, STI_OK);
+
     sender = who;
     return call.producer_id;
 }
@@ -406,6 +448,7 @@ static void test_ids_have_owners(void **state)
     struct fixture *fix = *state;
     int64_t id = id_for(fix, &shop);
     const uint64_t key[2] = {1, 0};
+
     assert_int_equal(producer_id_tag(id), producer_id_tag_of(key, shop.principal));
     for (int32_t round = 0; round < 3; round++) {
         for (int i = 0; i < 2; i++) {
@@ -414,11 +457,14 @@ static void test_ids_have_owners(void **state)
             assert_int_equal(produce(fix, id, 0, round, 1), STI_E_UNKNOWN_PRODUCER);
             assert_int_equal(produce(fix, id, 9, 0, 1), STI_E_UNKNOWN_PRODUCER);
         }
+
         sender = &shop;
         assert_int_equal(produce(fix, id, 0, round, 1), round);
         check_replay(fix, id, 0, 0, 1, 0);
+
         sender = &other;
         assert_int_equal(produce(fix, id, 0, round + 1, 1), STI_E_UNKNOWN_PRODUCER);
+
         if (round == 1) {
             fake_metadata_compact(fix->fm);
         }
@@ -431,6 +477,7 @@ static void test_anonymous_id_stays_valid(void **state)
 {
     struct fixture *fix = *state;
     int64_t id = id_for(fix, &anonymous);
+
     assert_int_equal(produce(fix, id, 0, 0, 1), 0);
     sender = &shop;
     check_replay(fix, id, 0, 0, 1, 0);
@@ -442,12 +489,14 @@ static void test_share_of_a_principal(void **state)
     struct fixture *fix = *state;
     struct produce_call p;
     int64_t kept = id_for(fix, &shop), count = 0;
+
     assert_int_equal(produce(fix, kept, 0, 0, 1), 0);
     int64_t first = id_for(fix, &other), id = first;
     while (produce(fix, id, 0, 0, 1) >= 0) {
         assert_true(++count < 4096 / 128);
         id = id_for(fix, &other);
     }
+
     produce_init(&p, STI_ACKS_LEADER);
     add(&p, id, 0, 0, 1);
     produce_send(fix, &p);
@@ -456,10 +505,12 @@ static void test_share_of_a_principal(void **state)
     assert_string_equal(p.rows[0].err.msg,
                         "t-0: User:other would exceed its share of bytes of remembered producers "
                         "(node.client_share_percent of broker.producer_state_bytes_max = 4096)");
+
     produce_fini(&p);
     assert_int_equal(produce(fix, first, 0, 1, 1), count + 1); /* known producers continue */
     assert_true(produce(fix, 7, 0, 0, 1) < 0); /* an ID without an owner counts too */
     assert_true(test_host_metric(fix->th, "streamit_producers", NULL) < 2 * 4096 / 128);
+
     sender = &shop;
     check_replay(fix, kept, 0, 0, 1, 0);
     assert_true(produce(fix, id_for(fix, &shop), 0, 0, 1) > 0);
@@ -471,13 +522,16 @@ static void test_share_of_an_address(void **state)
 {
     struct fixture *fix = *state;
     static struct sti_request elsewhere;
+
     elsewhere = anonymous;
     elsewhere.peer = "10.1.2.3:4";
     sender = &anonymous;
+
     int64_t count = 0;
     while (produce(fix, count, 0, 0, 1) >= 0) {
         assert_true(++count < 4096 / 128);
     }
+
     check_replay(fix, 0, 0, 0, 1, 0);
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
     struct produce_call p;
@@ -488,6 +542,7 @@ static void test_share_of_an_address(void **state)
     produce_send(fix, &p);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_OK);
+
     produce_fini(&p);
 }
 
@@ -501,17 +556,21 @@ enum { ROUND = 100 }; /* batches */
 static void write_round(struct fixture *fix, struct broker_partition *part)
 {
     struct timespec pause = {.tv_nsec = 1000000};
+
     for (int i = 1; i < ROUND; i++) {
         (void)fix_produce(fix, "t", 0, 1);
     }
+
     fix_settle(fix, "t", 0);
     int64_t end = atomic_load(&part->offsets.written_end);
     part->producers.behind = INT64_MAX;
     (void)fix_produce(fix, "t", 0, 1);
+
     for (int i = 0; atomic_load(&part->producers.saving); i++) {
         assert_true(i < FIX_PATIENCE_S * 1000);
         nanosleep(&pause, NULL);
     }
+
     fix_settle(fix, "t", 0);
     assert_int_equal(part->producers.saved_end, end);
 }
@@ -524,14 +583,17 @@ static void test_snapshots(void **state)
     struct broker_partition *part = NULL;
     const uint8_t any[16] = {0};
     struct sti_err err;
+
     assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, &err), STI_OK);
     assert_int_equal(produce(fix, 7, 0, 0, 1), 0);
     write_round(fix, part);
     assert_int_equal(part->producers.file, 0);
+
     fake_storage_sync(fix->fs, "t", 0);
     FAKE_SET(fix->fr, hold, true); /* what follows may still be truncated */
     write_round(fix, part);
     assert_int_equal(part->producers.file, 1);
+
     write_round(fix, part);
     assert_int_equal(part->producers.file, 1);
     broker_partition_unref(part);

@@ -27,6 +27,7 @@ static void id_send(struct fixture *fix, struct id_call *c)
 static int64_t id_get(struct fixture *fix)
 {
     struct id_call c;
+
     id_send(fix, &c);
     flag_wait(&c.done, 1);
     assert_int_equal(c.call.status, STI_OK);
@@ -48,6 +49,7 @@ static uint64_t clock_read(void *ctx, int clock_id)
 static int start(void **state)
 {
     struct fixture *fix = fix_new();
+
     atomic_store(&wall_us, 0);
     fix->host.clock_us = clock_read;
     fix_start(fix);
@@ -65,11 +67,13 @@ static void test_never_twice(void **state)
             assert_true(id > last);
             last = id;
         }
+
         if (life == 2) {
             fake_metadata_compact(fix->fm); /* the same from a snapshot */
         }
         fix_restart(fix); /* what was left of the blocks is lost */
     }
+
     assert_true(last < 4 * 3000);
 }
 
@@ -78,15 +82,19 @@ static void test_few_wait(void **state)
 {
     struct fixture *fix = *state;
     struct id_call c;
+
     assert_int_equal(id_get(fix), 0);
     FAKE_SET(fix->fm, hold, true);
+
     for (int i = 1; i < 1000; i++) {
         assert_int_equal(id_get(fix), i);
     }
+
     assert_int_equal(fix->fm->held_count, 1);
     id_send(fix, &c); /* this one has to wait */
     assert_int_equal(flag_get(&c.done), 0);
     assert_int_equal(fake_metadata_release(fix->fm), 1);
+
     flag_wait(&c.done, 1);
     assert_int_equal(c.call.producer_id, 1000);
 }
@@ -107,14 +115,17 @@ static void test_older_metadata(void **state)
 {
     struct fixture *fix = *state;
     int64_t last = -1;
+
     atomic_store(&wall_us, 5000000);
     for (int i = 0; i < 5000; i++) {
         last = id_get(fix);
     }
+
     fix_stop(fix);
     while (fix->fm->commands != NULL) {
         fake_metadata_drop_last(fix->fm);
     }
+
     atomic_store(&wall_us, 6000000);
     fix_start(fix);
     assert_true(id_get(fix) > last);
@@ -128,23 +139,28 @@ static void test_many_wait(void **state)
     struct id_call *calls = calloc(MANY, sizeof *calls);
     static uint8_t seen[4 * MANY];
     assert_non_null(calls);
+
     FAKE_SET(fix->fm, hold, true);
     for (int i = 0; i < MANY; i++) {
         id_send(fix, &calls[i]);
     }
+
     struct sti_err err;
     uint64_t index;
     size_t len = 0;
     uint8_t *other = catalog_encode_producer_ids(0, 700, &len);
     assert_int_equal(fake_metadata_commit(fix->fm, other, len, &index, &err), STI_OK);
+
     free(other);
     assert_true(fake_metadata_release(fix->fm) >= 1);
+
     for (int i = 0; i < MANY; i++) {
         flag_wait(&calls[i].done, 1);
         int64_t id = calls[i].call.producer_id;
         assert_in_range(id, 700, sizeof seen - 1);
         assert_int_equal(seen[id]++, 0);
     }
+
     free(calls);
 }
 
@@ -153,20 +169,24 @@ static void test_failures(void **state)
     struct fixture *fix = *state;
     struct id_call c;
     struct sti_err err;
+
     FAKE_SET(fix->fm, commit_status, STI_E_IO);
     id_send(fix, &c);
     flag_wait(&c.done, 1);
     assert_int_equal(c.call.status, STI_E_IO);
     assert_int_equal(c.call.producer_id, -1);
     assert_string_equal(c.call.err.msg, "metadata does not commit");
+
     FAKE_SET(fix->fm, commit_status, STI_OK);
     FAKE_SET(fix->fm, propose_status, STI_E_THROTTLED);
     id_send(fix, &c);
     flag_wait(&c.done, 1);
     assert_int_equal(c.call.status, STI_E_THROTTLED);
+
     FAKE_SET(fix->fm, propose_status, STI_OK);
     assert_int_equal(id_get(fix), 0);
     assert_int_equal(sti_broker_plugin.life->drain(fix->self, 0, &err), STI_OK);
+
     c.done.raised = 0;
     assert_int_equal(fix->vt->init_producer(fix->self, &c.call, &err), STI_E_UNAVAILABLE);
     assert_int_equal(flag_get(&c.done), 0);
@@ -188,6 +208,7 @@ static void test_layout(void **state)
     assert_int_equal(producer_id_tag_of(key, STI_PRINCIPAL_ANONYMOUS), 0);
     assert_int_not_equal(tags[1], producer_id_tag_of(key, "User:b"));
     assert_int_not_equal(tags[1], producer_id_tag_of(other_key, "User:a"));
+
     for (int t = 0; t < 2; t++) {
         for (int i = 0; i < COUNT; i++) {
             ids[i] = producer_id_make(key, tags[t], INT64_C(1800000000000000) + i);
@@ -195,11 +216,13 @@ static void test_layout(void **state)
             assert_int_equal(ids[i] >> (t == 0 ? 51 : 62), 1);
             assert_true(i == 0 || llabs(ids[i] - ids[i - 1]) > 1000);
         }
+
         qsort(ids, COUNT, sizeof *ids, compare_ids);
         for (int i = 1; i < COUNT; i++) {
             assert_true(ids[i - 1] < ids[i]);
         }
     }
+
     /* Nodes of all versions must compute the same values. */
     assert_int_equal(producer_id_make(key, tags[1], 5), INT64_C(0x78361763a767f9ea));
 }

@@ -28,11 +28,13 @@ static void send_zeros(struct fixture *fix, struct produce_call *p, const struct
     struct sti_batch_builder *builder = NULL;
     const uint8_t *data = NULL;
     size_t len = 0;
+
     assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_append(builder, sti_now_ms(&fix->host), NULL, 0, value,
                                               value_len, NULL, 0, NULL),
                      STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
+
     produce_init(p, STI_ACKS_LEADER);
     for (int i = 0; i < rows; i++) {
         produce_add(p, "t", 0, 1, VALUE_LEN, -1);
@@ -40,6 +42,7 @@ static void send_zeros(struct fixture *fix, struct produce_call *p, const struct
         memcpy(p->bytes[i], data, len);
         p->slices[i].len = len;
     }
+
     sti_batch_builder_free(builder);
     free(value);
     p->call.request = r;
@@ -73,13 +76,16 @@ static void test_a_busy_client_delays_only_its_connection(void **state)
     static struct produce_call first, cancelled, behind, plain, polite;
     struct busy busy[BUSY];
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
     turns->max = BUSY + 1;
     turns->per_client_max = BUSY; /* as on a machine with three cores */
+
     for (int i = 0; i < BUSY; i++) {
         busy[i] = (struct busy){.turn = {.task.run = on_busy, .client_key = client_key_of(&heavy)}};
         fair_queue_enter(turns, &busy[i].turn);
         flag_wait(&busy[i].started, 1);
     }
+
     send_rows(fix, &first, &heavy, STI_CODEC_ZSTD, 1);
     send_rows(fix, &cancelled, &gone, STI_CODEC_ZSTD, 2);
     send_rows(fix, &behind, &heavy, STI_CODEC_NONE, 1);
@@ -88,9 +94,11 @@ static void test_a_busy_client_delays_only_its_connection(void **state)
     send_rows(fix, &polite, &other, STI_CODEC_ZSTD, 1);
     produce_fini(&polite);
     __atomic_store_n(&gone.cancelled, 1, __ATOMIC_RELAXED);
+
     for (int i = 0; i < BUSY; i++) {
         fair_queue_leave(turns, client_key_of(&heavy));
     }
+
     produce_fini(&first);
     produce_fini(&cancelled);
     produce_fini(&behind);
@@ -107,14 +115,17 @@ static void test_a_request_has_a_limit(void **state)
     struct fixture *fix = *state;
     struct sti_request r = from("User:heavy", 1);
     struct produce_call p;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix->conf.requests.inflate_bytes_max = 2 * VALUE_LEN;
     send_rows(fix, &p, &r, STI_CODEC_ZSTD, 4);
     produce_fini(&p);
+
     for (int i = 0; i < 4; i++) {
         assert_int_equal(p.rows[i].status, i < 2 ? STI_OK : STI_E_THROTTLED);
         assert_int_equal(p.rows[i].retry_after_ms > 0, i >= 2);
     }
+
     assert_string_equal(p.rows[2].err.msg,
                         "t-0: this request of User:heavy decompresses to too many bytes "
                         "(broker.inflate_bytes_max = 20000); send the batch again");
@@ -167,6 +178,7 @@ static void test_only_large_batches_wait_for_the_single_slot(void **state)
     static struct flag found;
     struct sti_list_offsets_row row = row_of_time(1), *rows[] = {&row};
     struct sti_list_offsets search = search_of(&other, rows, &found);
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     ((struct broker *)fix->self)->fair_queues.cpu.per_client_max = 1;
     send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, STI_BATCH_SMALL_MAX);
@@ -175,12 +187,14 @@ static void test_only_large_batches_wait_for_the_single_slot(void **state)
     flag_wait(&held.started, 1);
     send_zeros(fix, &large, &heavy, STI_CODEC_ZSTD, 1, STI_BATCH_SMALL_MAX);
     assert_int_equal(broker_list_offsets(fix->self, &search, NULL), STI_OK);
+
     wait_for_waiters(queue, 2);
     send_rows(fix, &small, &second, STI_CODEC_ZSTD, 1);
     produce_fini(&small);
     struct sti_list_offsets_row late = row_of_time(INT64_MAX), *late_rows[] = {&late};
     struct sti_list_offsets quick = search_of(&other, late_rows, &found);
     assert_int_equal(broker_list_offsets(fix->self, &quick, NULL), STI_OK);
+
     flag_wait(&found, 1);
     fair_queue_leave(queue, held.turn.client_key);
     produce_fini(&large);
@@ -205,18 +219,21 @@ static struct waiting_search *search_behind_a_turn(struct fixture *fix)
 {
     static struct produce_call large;
     static struct waiting_search s;
+
     s = (struct waiting_search){.turns = &((struct broker *)fix->self)->fair_queues.large,
                                 .request = from("User:heavy", 1),
                                 .row = row_of_time(1),
                                 .rows = {&s.row},
                                 .call = search_of(&s.request, s.rows, &s.found)};
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
     send_zeros(fix, &large, &s.request, STI_CODEC_ZSTD, 1, STI_BATCH_SMALL_MAX);
     produce_fini(&large);
     s.held.turn = (struct fair_task){.task.run = on_busy, .client_key = client_key_of(&s.request)};
     fair_queue_enter(s.turns, &s.held.turn);
     flag_wait(&s.held.started, 1);
     assert_int_equal(broker_list_offsets(fix->self, &s.call, NULL), STI_OK);
+
     wait_for_waiters(s.turns, 1);
     return &s;
 }
@@ -253,6 +270,7 @@ static void test_a_request_without_a_deadline_does_not_wait_forever(void **state
     struct sti_request r = from("User:heavy", 1);
     struct busy held = {.turn = {.task.run = on_busy, .client_key = client_key_of(&r)}};
     struct produce_call p;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     r.flags = STI_REQUEST_DELAY;
     fix->conf.requests.produce_timeout_ms = 1;

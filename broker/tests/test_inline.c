@@ -22,6 +22,7 @@ int getrusage(__rusage_who_t who, struct rusage *usage)
 static struct fixture *begin(void **state, uint64_t caps_off)
 {
     struct fixture *fix = fix_new();
+
     *state = fix;
     fix->fs->vtable.iface.caps &= ~caps_off;
     fix_clock_stop(); /* so no append is a slow one, however busy the machine */
@@ -47,6 +48,7 @@ static void wait_idle(struct fixture *fix)
     struct broker_partition *part = NULL;
     struct sti_task task = {.run = nothing};
     struct sti_err err;
+
     assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, &err), STI_OK);
     while (!fix->host.strand_try_run(fix->host.ctx, &part->strand, &task)) {
         sched_yield();
@@ -67,9 +69,11 @@ static uint64_t inlined(struct fixture *fix)
 static struct fixture *with_topic(void **state, const char *key, const char *value)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, key, value), STI_OK);
     FAKE_SET(fix->fs, auto_sync, true);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
+
     wait_idle(fix);
     FAKE_SET(fix->fs, appends_no_wait, 0);
     inlined_before = 0;
@@ -96,6 +100,7 @@ static void test_answered_by_the_caller(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p;
+
     for (int i = 1; i < 10; i++) {
         start(fix, &p, 1000);
         assert_int_equal(flag_get(&p.done), 1);
@@ -105,6 +110,7 @@ static void test_answered_by_the_caller(void **state)
         assert_true(pthread_equal(thread, pthread_self()));
         ends_at(&p, i);
     }
+
     assert_int_equal(inlined(fix), 9);
     assert_int_equal(getrusage_calls, 0);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 10);
@@ -114,19 +120,23 @@ static void test_left_to_the_strand(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p;
+
     FAKE_SET(fix->fs, would_block_appends, true); /* storage would have to wait */
     start(fix, &p, 10);
     ends_at(&p, 1);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends_no_wait), 1);
+
     FAKE_SET(fix->fs, would_block_appends, false);
     wait_idle(fix);
     start(fix, &p, 132000); /* large */
     ends_at(&p, 2);
     wait_idle(fix);
     produce_init(&p, STI_ACKS_LEADER); /* many rows */
+
     for (int i = 0; i < BROKER_INLINE_PARTITIONS + 1; i++) {
         produce_add(&p, "t", 0, 1, 10, 0);
     }
+
     produce_send(fix, &p);
     ends_at(&p, 3);
     wait_idle(fix);
@@ -154,10 +164,12 @@ static void test_stamped_once(void **state)
 {
     struct fixture *fix = with_topic(state, "message.timestamp.type", "LogAppendTime");
     struct produce_call p;
+
     FAKE_SET(fix->fs, would_block_appends, true);
     start(fix, &p, 100);
     ends_at(&p, 1);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends_no_wait), 1);
+
     struct fetch_call f;
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 1);
@@ -167,6 +179,7 @@ static void test_stamped_once(void **state)
     assert_int_equal(sti_batch_check(f.rows[0].slices, 1, STI_CHECK_CRC, 1 << 20,
                                      &(struct sti_batch_header){0}, NULL),
                      STI_OK);
+
     fetch_fini(&f);
 }
 
@@ -183,6 +196,7 @@ static void test_commit_is_not_inline(void **state)
 static void test_storage_without_the_promise(void **state)
 {
     struct fixture *fix = begin(state, STI_STORAGE_NO_WAIT);
+
     with_topic(state, NULL, NULL);
     struct produce_call p;
     start(fix, &p, 10);
@@ -194,11 +208,13 @@ static void test_storage_without_the_promise(void **state)
 static void append_slowly(struct fixture *fix, int64_t offset)
 {
     struct produce_call p;
+
     FAKE_SET(fix->fs, append_slow_us, 2 * BROKER_INLINE_SLOW_US);
     fix_clock_resume();
     start(fix, &p, 10);
     fix_clock_stop();
     assert_int_equal(flag_get(&p.done), 1);
+
     ends_at(&p, offset);
     FAKE_SET(fix->fs, append_slow_us, 0);
 }
@@ -210,22 +226,27 @@ static void test_slow_disk(void **state)
     struct broker_disk *disk = broker_disk_find(fix->self, "storage_mmap");
     struct produce_call p;
     int64_t end = 1;
+
     while (getrusage_calls == 0 && end < 10) { /* twice, unless the machine stalls in between */
         assert_int_equal(atomic_load(&disk->slow_until_us), 0);
         append_slowly(fix, end++);
     }
+
     assert_true(end > 2);
     assert_int_equal(getrusage_calls, 2);
     assert_true(atomic_load(&disk->slow_until_us) > 0);
+
     uint64_t before = inlined(fix);
     atomic_store(&disk->slow_until_us, UINT64_MAX); /* however slow this test is */
     start(fix, &p, 10);
     ends_at(&p, end++);
     assert_int_equal(inlined(fix), before);
+
     wait_idle(fix);
     atomic_store(&disk->slow_until_us, 1); /* the pause is over */
     start(fix, &p, 10);
     assert_int_equal(flag_get(&p.done), 1);
+
     ends_at(&p, end);
     assert_int_equal(inlined(fix), before + 1);
 }
@@ -235,15 +256,19 @@ static void test_busy_strand(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p[3];
+
     FAKE_SET(fix->fs, hold_configures, true);
     unsigned begun = fake_storage_get(fix->fs, &fix->fs->configures_begun);
     assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", "65536"), STI_OK);
+
     fake_storage_wait(fix->fs, &fix->fs->configures_begun, begun + 1);
     for (int i = 0; i < 3; i++) {
         start(fix, &p[i], 10);
     }
+
     assert_int_equal(flag_get(&p[0].done), 0);
     FAKE_SET(fix->fs, hold_configures, false);
+
     for (int i = 0; i < 3; i++) {
         ends_at(&p[i], 1 + i);
     }
@@ -256,25 +281,31 @@ static void test_waiting_fetches(void **state)
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p;
     struct fetch_call f[3];
+
     for (int i = 0; i < 3; i++) {
         fetch_init(&f[i], 60000);
         fetch_add(&f[i], "t", 0, 1);
         fetch_send(fix, &f[i]);
     }
+
     fix_wait_delayed(fix, 3);
     start(fix, &p, 10);
+
     unsigned responded = 0;
     for (int i = 0; i < 3; i++) {
         responded += flag_get(&f[i].done);
     }
+
     assert_true(responded >= 1);
     ends_at(&p, 1);
+
     for (int i = 0; i < 3; i++) {
         fetch_wait(&f[i]);
         assert_int_equal(f[i].rows[0].slice_count, 1);
         assert_int_equal(f[i].rows[0].high_watermark, 2);
         fetch_fini(&f[i]);
     }
+
     assert_int_equal(inlined(fix), 1);
 }
 
@@ -284,6 +315,7 @@ static void test_waiting_fetch_of_cold_data(void **state)
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p;
     struct fetch_call f;
+
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 1);
     fetch_send(fix, &f);
@@ -294,9 +326,11 @@ static void test_waiting_fetch_of_cold_data(void **state)
     ends_at(&p, 1);
     fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
     assert_int_equal(flag_get(&f.done), 0);
+
     fake_storage_release_reads(fix->fs);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].slice_count, 1);
+
     fetch_fini(&f);
 }
 
@@ -306,12 +340,14 @@ static void test_waiting_fetch_that_was_cold(void **state)
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct produce_call p;
     struct fetch_call f;
+
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     f.call.min_bytes = STI_BATCH_HEADER_LEN + 40; /* more than one batch, less than two */
     FAKE_SET(fix->fs, would_block, 1);
     fetch_send(fix, &f);
     fix_wait_delayed(fix, 1);
+
     const struct timespec moment = {.tv_nsec = 50000000};
     nanosleep(&moment, NULL); /* it is counted a little before an append can wake it */
     FAKE_SET(fix->fs, would_block, 1);
@@ -322,6 +358,7 @@ static void test_waiting_fetch_that_was_cold(void **state)
     assert_int_equal(fix->fs->would_block, 0);
     assert_int_equal(fix->fs->reads_no_wait, 2);
     assert_int_equal(fix->fs->reads, 4);
+
     fetch_fini(&f);
 }
 
@@ -350,17 +387,21 @@ static void test_both_ways(void **state)
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct producer small = {fix, 10}, large = {fix, 17000};
     pthread_t threads[THREADS];
+
     for (int i = 0; i < THREADS; i++) {
         assert_int_equal(
             pthread_create(&threads[i], NULL, producer_main, i % 2 == 0 ? &small : &large), 0);
     }
+
     for (int i = 0; i < 20; i++) {
         assert_int_equal(fix_alter(fix, "t", -1, "segment.bytes", i % 2 == 0 ? "65536" : "131072"),
                          STI_OK);
     }
+
     for (int i = 0; i < THREADS; i++) {
         pthread_join(threads[i], NULL);
     }
+
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 1 + THREADS * 200);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
 }

@@ -16,6 +16,7 @@ struct copy_job {
 static void copy_append(struct broker_job *job)
 {
     struct copy_job *copy = STI_CONTAINER_OF(job, struct copy_job, job);
+
     assert_non_null(job->slice.owner);
     assert_int_equal(broker_replicated_set_parse(&job->slice, 1, &copy->set), STI_OK);
     copy->entry = &copy->set->batches[0].batch.entry;
@@ -32,6 +33,7 @@ static void copy_end(struct broker_job *job)
 static void test_a_job_releases_what_it_has_copied(void **state)
 {
     struct fixture *fix = *state = fix_new();
+
     fix_start(fix);
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     struct copy_job copy = {.job.end = copy_end,
@@ -40,6 +42,7 @@ static void test_a_job_releases_what_it_has_copied(void **state)
     broker_job_init(&copy.job, broker_log_get(fake_replication_partition(fix->fr, "t", 0).ctx));
     broker_job_read(&copy.job, 0, 10, 1 << 20, copy_append);
     flag_wait(&copy.ended, 1);
+
     bool pinned = copy.job.slice.owner != NULL;
     broker_log_put(copy.to);
     broker_job_finish(&copy.job, copy.set);

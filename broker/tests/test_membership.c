@@ -14,6 +14,7 @@ static const struct timespec moment = {.tv_nsec = 1000000};
 static struct fixture *first_of(uint32_t count)
 {
     struct fixture *fix = fix_new();
+
     fix->fm->vtable.iface.caps |= STI_METADATA_REPLICATED;
     fix->fr->vtable.iface.caps |= STI_REPLICATION_MANY;
     fix->conf.cluster.session_timeout_ms = 600000;
@@ -52,6 +53,7 @@ static int store_quota(struct fixture *fix)
                               .command = &command,
                               .done = on_quota_stored,
                               .user = &done};
+
     assert_int_equal(fix->vt->access(fix->self, &call, NULL), STI_OK);
     flag_wait(&done, 1);
     return call.status;
@@ -62,14 +64,17 @@ static void test_a_new_cluster_finalizes_its_level(void **state)
 {
     struct fixture *fix = first_of(2);
     (void)state;
+
     assert_false(is_finalized(fix)); /* the other node may be older */
     assert_int_equal(fix_create(fix, "t", 1, "segment.jitter.ms", "1"), STI_E_UNAVAILABLE);
     assert_int_equal(store_quota(fix), STI_E_UNAVAILABLE);
+
     cl_join(fix, SECOND);
     for (int i = 0; !is_finalized(fix); i++) {
         assert_true(i < FIX_PATIENCE_S * 1000);
         nanosleep(&moment, NULL);
     }
+
     assert_int_equal(store_quota(fix), STI_OK);
     fix_free(fix);
 }
@@ -93,12 +98,14 @@ static void cause_ping(struct fixture *fix)
             fake_peer_state(fix->fp, SECOND, STI_PEER_UP, 100 + SECOND); /* it is pinged at once */
             told = true;
         }
+
         nanosleep(&moment, NULL);
         pthread_mutex_lock(&fix->fp->mu);
         dialed = fix->fp->nodes[SECOND].dialed;
         held = fix->fp->nodes[SECOND].held[true] != NULL;
         pthread_mutex_unlock(&fix->fp->mu);
     }
+
     pthread_mutex_lock(&c->mu); /* the check holds this lock */
     pthread_mutex_unlock(&c->mu);
 }
@@ -107,6 +114,7 @@ static void respond_to_ping(struct fixture *fix, bool deposed)
 {
     Streamit__Internal__PingResponse m = STREAMIT__INTERNAL__PING_RESPONSE__INIT;
     uint8_t data[64];
+
     m.incarnation = 100 + SECOND;
     m.applied = 1000;
     m.deposed = deposed;
@@ -122,12 +130,14 @@ static void test_a_deposed_controller_has_no_contact(void **state)
     struct broker *broker = fix->self;
     uint64_t later_us = broker_session_us(broker) + 2; /* only a new contact lasts that long */
     (void)state;
+
     cl_join(fix, SECOND);
     fix->fm->fsm->leadership(fix->fm->fsm_ctx, true, 5);
     cause_ping(fix);
     atomic_store(&broker->contact_until_us, 1);
     respond_to_ping(fix, true);
     assert_true(broker_is_cut_off(broker, later_us));
+
     respond_to_ping(fix, false);
     assert_false(broker_is_cut_off(broker, later_us));
     fix_free(fix);
@@ -160,6 +170,7 @@ static void test_new_topics_do_not_keep_a_restarted_controller_out(void **state)
 {
     struct fixture *fix = first_of(1);
     (void)state;
+
     fix_stop(fix);
     fake_propose = fix->fm->vtable.propose;
     fix->fm->vtable.propose = propose_late;

@@ -71,6 +71,7 @@ static void test_a_small_call_tells_its_size_first(void **state)
 {
     static const char *const names[] = {"t", "missing", "t"};
     struct look look;
+
     assert_int_equal(fix_create(*state, "t", 3, NULL, NULL), STI_OK);
     look_init(&look, names, 3);
     look.refuses = true;
@@ -78,6 +79,7 @@ static void test_a_small_call_tells_its_size_first(void **state)
     assert_int_equal(look.cluster.topic_count, 2);
     assert_int_equal(look.cluster.partition_count, 3);
     assert_int_equal(look.topics, 0);
+
     look_init(&look, names, 3);
     assert_int_equal(look_run(*state, &look), STI_OK);
     assert_int_equal(look.topics, 2);
@@ -91,16 +93,19 @@ static void test_a_large_call_leaves_the_thread_of_its_caller(void **state)
     static char texts[COUNT][16];
     static const char *names[COUNT];
     struct look look;
+
     for (int i = 0; i < COUNT; i++) {
         (void)snprintf(texts[i], sizeof texts[i], "t%d", i / 2);
         names[i] = texts[i];
     }
+
     assert_int_equal(fix_create(*state, "t7", 2, NULL, NULL), STI_OK);
     look_init(&look, names, COUNT);
     assert_int_equal(look_run(*state, &look), STI_OK);
     assert_int_equal(look.unknown, COUNT / 2 - 1);
     assert_int_equal(look.partitions, 2);
     assert_false(pthread_equal(look.thread, pthread_self()));
+
     look_init(&look, names, COUNT);
     look.request.cancelled = 1;
     assert_int_equal(look_run(*state, &look), STI_E_CANCELLED);
@@ -112,6 +117,7 @@ static void test_a_leader_without_the_listener_is_not_shown(void **state)
 {
     struct fixture *fix = fix_new();
     struct look look;
+
     *state = fix;
     cl_start(fix);
     cl_create(fix, "t", cl_second, 1);
@@ -147,10 +153,12 @@ static void test_a_refused_row_does_not_fail_the_others(void **state)
                                       .row_count = 2,
                                       .done = on_changed,
                                       .user = &done};
+
     *state = fix;
     cl_start(fix);
     cl_create(fix, "t", cl_second, 1);
     assert_int_equal(fix->vt->change_cluster(fix->self, &call, NULL), STI_OK);
+
     flag_wait(&done, 1);
     assert_int_equal(call.status, STI_OK);
     assert_int_equal(first.status, STI_OK);

@@ -15,12 +15,15 @@ static uint64_t stage(struct fixture *fix, const char *call, const char *name)
 static void test_stages_of_a_produce_call(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, 3);
+
     static const char *const each[] = {"receive", "admit", "queue", "append", "ack", "answer"};
     for (size_t i = 0; i < sizeof each / sizeof each[0]; i++) {
         assert_int_equal(stage(fix, "produce", each[i]), 1);
     }
+
     assert_int_equal(stage(fix, "produce", "sync"), 0); /* nobody waited for it */
     assert_int_equal(fix_create(fix, "safe", 1, "flush.policy", "commit"), STI_OK);
     struct produce_call p;
@@ -40,6 +43,7 @@ static void test_a_refused_row_has_no_stages(void **state)
 {
     struct fixture *fix = *state;
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "nobody", 0, 1, 10, 0);
     produce_send(fix, &p);
@@ -55,6 +59,7 @@ static void test_stages_of_a_fetch_call(void **state)
 {
     struct fixture *fix = *state;
     struct fetch_call f;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
@@ -79,9 +84,11 @@ static void note_log(void *ctx, int level, const char *event, const char *msg,
     size_t used = 0;
     (void)ctx;
     (void)msg;
+
     if (strcmp(event, "slow_request") != 0) {
         return;
     }
+
     assert_int_equal(level, STI_LOG_WARN);
     for (; *fields != NULL; fields++) {
         const struct sti_field *f = *fields;
@@ -90,6 +97,7 @@ static void note_log(void *ctx, int level, const char *event, const char *msg,
                                  f->type == STI_FIELD_STR ? f->value.str : "",
                                  f->type == STI_FIELD_DOUBLE ? f->value.d : (double)f->value.i);
     }
+
     __atomic_add_fetch(&lines, 1, __ATOMIC_RELEASE);
 }
 
@@ -107,6 +115,7 @@ static uint64_t slow_clock(void *ctx, int clock_id)
 static int slow_setup(void **state)
 {
     struct fixture *fix = fix_new();
+
     host_clock = fix->host.clock_us;
     fix->host.clock_us = slow_clock;
     fix->host.log = note_log;
@@ -126,6 +135,7 @@ static void test_a_slow_call_is_one_line(void **state)
                                         .trace_id = "0af7651916cd43dd",
                                         .received_us = 990000};
     struct produce_call p;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     atomic_store(&now_us, 990000);
     fix->conf.requests.slow_request_ms = 20;
@@ -135,6 +145,7 @@ static void test_a_slow_call_is_one_line(void **state)
     produce_send(fix, &p);
     produce_wait(&p);
     assert_int_equal(__atomic_load_n(&lines, __ATOMIC_ACQUIRE), 1);
+
     static const char *const there[] = {"trace_id=0af7651916cd43dd call=produce client_id=c1 ",
                                         "principal=User:alice peer=127.0.0.1:1 listener=grpc ",
                                         "topic=t partition=0 partitions=1 ",
@@ -149,13 +160,16 @@ static void test_a_slow_call_is_one_line(void **state)
             fail_msg("no %s in %s", there[i], line);
         }
     }
+
     assert_int_equal(test_host_metric(fix->th, "streamit_slow_requests_total", "call=\"produce\""),
                      1);
     produce_fini(&p);
+
     /* 0 switches it off. */
     fix->conf.requests.slow_request_ms = 0;
     fix_produce(fix, "t", 0, 1);
     assert_int_equal(lines, 1);
+
     atomic_store(&now_us, 0);
 }
 
@@ -171,6 +185,7 @@ static void note_row(void *arg, int type, const char *name, const char *labels, 
 {
     struct rows *rows = arg;
     (void)type;
+
     assert_non_null(help);
     if (strcmp(name, rows->name) == 0) {
         size_t used = strlen(rows->text);
@@ -191,11 +206,13 @@ static void test_topics_beyond_the_bound_are_summed(void **state)
 {
     struct fixture *fix = *state;
     const char *records = "streamit_topic_produced_records_total";
+
     fix->conf.topics.metrics_topics_max = 2;
     assert_int_equal(fix_create(fix, "a.b-c_d", 2, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "b", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "c", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "d", 1, NULL, NULL), STI_OK);
+
     fix_produce(fix, "a.b-c_d", 0, 1);
     fix_produce(fix, "a.b-c_d", 1, 2);
     fix_produce(fix, "c", 0, 5);
@@ -204,10 +221,12 @@ static void test_topics_beyond_the_bound_are_summed(void **state)
                         "topic=\"*\"=12 topic=\"a.b-c_d\"=3 topic=\"b\"=0 ");
     assert_string_equal(topic_rows(fix, "streamit_topic_partitions"),
                         "topic=\"*\"=2 topic=\"a.b-c_d\"=2 topic=\"b\"=1 ");
+
     /* A counter never goes back: what is deleted stays in the sum. */
     assert_int_equal(fix_delete(fix, "d"), STI_OK);
     assert_string_equal(topic_rows(fix, records),
                         "topic=\"*\"=12 topic=\"a.b-c_d\"=3 topic=\"b\"=0 ");
+
     /* A place that became free goes to the next that comes, not to one that is summed already. */
     assert_int_equal(fix_delete(fix, "b"), STI_OK);
     assert_int_equal(fix_create(fix, "e", 1, NULL, NULL), STI_OK);

@@ -30,6 +30,7 @@ static void value_visit(void *arg, int type, const char *name, const char *label
 {
     (void)type;
     (void)help;
+
     if (strcmp(name, "streamit_topic_produced_records_total") == 0 &&
         strcmp(labels, "topic=\"t\"") == 0) {
         *(double *)arg = value;
@@ -56,12 +57,14 @@ static void test_elsewhere(void **state)
     struct fixture *fix = *state;
     struct produce_call p;
     struct fetch_call f;
+
     cl_create(fix, "t", nodes, 3);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens), 1);
     start(fix, &p);
     produce_wait(&p);
     assert_string_equal(p.rows[0].err.msg, "t-0: node 2 leads it, not this one");
     expect_moved(&p, SECOND, false);
+
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 2, 0);
     fetch_send(fix, &f);
@@ -69,6 +72,7 @@ static void test_elsewhere(void **state)
     assert_int_equal(f.rows[0].status, STI_E_NOT_LEADER);
     assert_int_equal(f.rows[0].leader_hint, THIRD);
     assert_int_equal(f.rows[0].current_leader_epoch, 0);
+
     fetch_fini(&f);
     assert_int_equal(fix_produce(fix, "t", 1, 1), 0);
     struct sti_partition_info info = fix_partition(fix, "t", 0);
@@ -76,6 +80,7 @@ static void test_elsewhere(void **state)
     assert_int_equal(info.high_watermark, -1);
     assert_int_equal(fix_partition(fix, "t", 1).high_watermark, 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
+
     cl_restart(fix);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens), 2);
     assert_int_equal(fix_produce(fix, "t", 1, 1), 1);
@@ -88,6 +93,7 @@ static void test_failed_creation_stays(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call t;
+
     FAKE_SET(fix->fs, open_status, STI_E_IO);
     topic_call_init(&t, "t", NODES);
     t.call.replication = 1;
@@ -106,9 +112,11 @@ static void test_a_topic_that_grew_elsewhere_leaves_nothing(void **state)
     struct sti_err err;
     uint64_t index;
     size_t len = 0;
+
     cl_create(fix, "t", cl_second, 1);
     uint8_t *command = catalog_encode_alter(&alter, &len);
     assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
+
     free(command);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
@@ -118,6 +126,7 @@ static void test_a_topic_that_grew_elsewhere_leaves_nothing(void **state)
 static void test_a_topic_elsewhere(void **state)
 {
     struct fixture *fix = *state;
+
     cl_create(fix, "t", cl_second, 1);
     assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "5"), STI_OK);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
@@ -134,22 +143,27 @@ static void test_a_topic_elsewhere(void **state)
 static void test_moves_in_and_out(void **state)
 {
     struct fixture *fix = *state;
+
     cl_create(fix, "t", cl_second, 1);
     cl_move(fix, cl_self, 1);
     fix_wait_idle(fix);
     assert_true(fake_storage_has(fix->fs, "t", 0));
+
     struct fake_replication_partition part = fake_replication_partition(fix->fr, "t", 0);
     assert_int_equal(part.role.leader, SECOND);
     cl_in_sync(fix, cl_second_self, 2); /* now it is the only replica, and leads */
     fix_settle(fix, "t", 0);
     assert_int_equal(fix_produce(fix, "t", 0, 3), 0);
+
     cl_move(fix, cl_second, 1);
     fix_wait_idle(fix);
     assert_true(fake_storage_has(fix->fs, "t", 0)); /* until the other one has all */
+
     cl_in_sync(fix, cl_self_second, 2);
     fix_wait_idle(fix);
     assert_false(fake_storage_has(fix->fs, "t", 0));
     assert_int_equal(produced(fix), 3);
+
     struct produce_call p;
     start(fix, &p);
     expect_moved(&p, SECOND, false);
@@ -161,6 +175,7 @@ static void test_requests_while_it_leaves(void **state)
     struct fixture *fix = *state;
     struct produce_call appending, queued, late;
     struct fetch_call f;
+
     cl_create(fix, "t", cl_self, 1);
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
@@ -175,14 +190,17 @@ static void test_requests_while_it_leaves(void **state)
     start(fix, &late);
     expect_moved(&late, SECOND, false);
     assert_int_equal(fake_storage_release_appends(fix->fs), 1);
+
     FAKE_SET(fix->fs, hold_appends, false);
     produce_wait(&appending); /* acks=leader: it was one when it was written, or was not any more */
     assert_true(appending.rows[0].status == STI_OK ||
                 (appending.rows[0].err.traits & STI_TRAIT_INDEFINITE) != 0);
+
     produce_fini(&appending);
     expect_moved(&queued, SECOND, false);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_E_NOT_LEADER);
+
     fetch_fini(&f);
     fix_wait_idle(fix);
     assert_false(fake_storage_has(fix->fs, "t", 0));
@@ -193,6 +211,7 @@ static void test_back_before_it_has_left(void **state)
 {
     struct fixture *fix = *state;
     struct produce_call appending;
+
     cl_create(fix, "t", cl_self, 1);
     assert_int_equal(fix_produce(fix, "t", 0, 3), 0);
     FAKE_SET(fix->fs, hold_appends, true);
@@ -200,10 +219,12 @@ static void test_back_before_it_has_left(void **state)
     fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     cl_move(fix, cl_second, 1);
     cl_in_sync(fix, cl_self_second, 2); /* leaves, behind the append */
+
     for (int i = 0; i < 3; i++) {
         cl_move(fix, cl_second_self, 2);
         cl_move(fix, cl_second, 1);
     }
+
     cl_move(fix, cl_second_self, 2);
     assert_int_equal(fake_storage_release_appends(fix->fs), 1);
     FAKE_SET(fix->fs, hold_appends, false);
@@ -219,6 +240,7 @@ static void test_back_before_it_has_left(void **state)
 static void test_missing_files(void **state)
 {
     struct fixture *fix = *state;
+
     cl_create(fix, "t", cl_second, 1);
     cl_move(fix, cl_second_self, 2);
     fix_wait_idle(fix);
@@ -227,6 +249,7 @@ static void test_missing_files(void **state)
     cl_start(fix);
     assert_true(fake_storage_has(fix->fs, "t", 0));
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
+
     cl_move(fix, cl_self, 1);
     cl_in_sync(fix, cl_second_self, 2);
     fix_wait_idle(fix);
@@ -242,6 +265,7 @@ static void test_missing_files(void **state)
 static void test_the_watermark_is_noted(void **state)
 {
     struct fixture *fix = *state;
+
     cl_create(fix, "t", cl_self, 1);
     fix_produce(fix, "t", 0, 5);
     cl_move(fix, cl_second_self, 2);
@@ -256,6 +280,7 @@ static void test_the_watermark_is_noted(void **state)
 static void move_while_down(struct fixture *fix)
 {
     uint8_t id[16];
+
     cl_create(fix, "t", cl_self, 1);
     fix_produce(fix, "t", 0, 5);
     cl_move(fix, cl_self_second, 2);
@@ -270,9 +295,11 @@ static void move_while_down(struct fixture *fix)
 static void test_moved_while_down(void **state)
 {
     struct fixture *fix = *state;
+
     move_while_down(fix);
     cl_start(fix);
     assert_int_equal(test_host_wait_logged(fix->th, "replica_removed", 1), 1);
+
     fix_wait_idle(fix);
     assert_false(fake_storage_has(fix->fs, "t", 0));
 }
@@ -284,12 +311,14 @@ static void test_moved_by_old_metadata(void **state)
     Streamit__Internal__Marks marks = STREAMIT__INTERNAL__MARKS__INIT;
     Streamit__Internal__Mark mark = STREAMIT__INTERNAL__MARK__INIT, *rows = &mark;
     uint8_t bytes[64], id[16];
+
     move_while_down(fix);
     (void)cl_agreed(fix, id);
     mark.topic_id = (ProtobufCBinaryData){.len = sizeof id, .data = id};
     mark.partition_epoch = 1000;
     marks.n_rows = 1;
     marks.rows = &rows;
+
     size_t len = streamit__internal__marks__pack(&marks, bytes);
     blobs_set(&fix->fm->notes, "watermarks", bytes, len);
     cl_start(fix);
@@ -319,6 +348,7 @@ static void miss_many_deletions(struct fixture *fix)
         const struct catalog_create create = {
             .name = "other", .id = id, .partitions = 1, .replication = 1, .replicas = cl_second};
         size_t len;
+
         memcpy(id, &i, sizeof i);
         uint8_t *command = catalog_encode_create(&create, &len);
         fake_metadata_append(fix->fm, command, len);
@@ -351,6 +381,7 @@ static void test_many_missed_deletions_keep_orphans(void **state)
 static void test_nothing_is_raised(void **state)
 {
     struct fixture *fix = *state;
+
     cl_create(fix, "t", cl_self, 1);
     fix_stop(fix);
     fix->node.last_end = STI_END_UNCLEAN;
@@ -367,15 +398,18 @@ static void test_a_leader_with_a_full_disk_stays_eligible(void **state)
     struct fixture *fix = *state;
     struct produce_call p;
     uint8_t id[16];
+
     cl_create(fix, "t", cl_self, 1);
     cl_move(fix, cl_self_second, 2);
     cl_in_sync(fix, cl_self_second, 2);
     assert_int_equal(fix_alter(fix, "t", -1, "min.insync.replicas", "2"), STI_OK);
+
     fix_settle(fix, "t", 0);
     FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
     start(fix, &p);
     produce_fini(&p);
     cl_wait_leader(fix, SECOND);
+
     struct catalog_partition now = cl_agreed(fix, id);
     assert_int_equal(now.isr, 1u << 1); /* bit i stands for cl_self_second[i] */
     assert_int_equal(now.eligible, 1u << 0);
@@ -411,8 +445,10 @@ static void follow_compacted(struct fixture *fix)
     uint64_t index;
     size_t len = 0;
     uint8_t *command = catalog_encode_create(&create, &len);
+
     assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
+
     for (int32_t i = 0; i < COMPACTED; i++) {
         rows[i] = (struct catalog_move){.id = create.id,
                                         .partition = i,
@@ -420,6 +456,7 @@ static void follow_compacted(struct fixture *fix)
                                         .replicas = cl_second_self,
                                         .replica_count = 2};
     }
+
     command = catalog_encode_reassign(rows, COMPACTED, &len);
     assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
@@ -436,10 +473,12 @@ static unsigned check_stale(struct fixture *fix, const char *known)
     Streamit__Internal__ReplicaEnd ends[COMPACTED], *rows[COMPACTED];
     unsigned unchecked = 0;
     size_t len = 0;
+
     for (m.rows = rows; known[m.n_rows] != '\0'; m.n_rows++) {
         streamit__internal__replica_end__init(rows[m.n_rows] = &ends[m.n_rows]);
         ends[m.n_rows].known = known[m.n_rows] == '+';
     }
+
     uint8_t *data = catalog_pack(&m.base, &len);
     for (int i = 0; !fake_peer_respond(fix->fp, SECOND, false, STI_OK, data, len); i++) {
         assert_true(i < FIX_PATIENCE_S * 10000);
@@ -447,6 +486,7 @@ static unsigned check_stale(struct fixture *fix, const char *known)
         FAKE_SET(fix->fp, nodes[SECOND].up, true);
         (void)broker_stale_run(fix->self);
     }
+
     free(data);
     for (int32_t i = 0; i < COMPACTED; i++) {
         struct broker_partition *part;
@@ -455,6 +495,7 @@ static unsigned check_stale(struct fixture *fix, const char *known)
         unchecked |= (unsigned)broker_partition_snapshot(part).unchecked << i;
         broker_partition_unref(part);
     }
+
     return unchecked;
 }
 
@@ -463,6 +504,7 @@ static void test_stale_replicas_share_a_call(void **state)
 {
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
+
     broker_periodic_task_stop(&broker->compaction->stale); /* the test runs it */
     follow_compacted(fix);
     assert_int_equal(check_stale(fix, "++"), 7); /* a response that lacks a row is ignored */

@@ -16,6 +16,7 @@ static char health[128]; /* what /ready would list */
 static void on_health(void *ctx, const char *condition, int level, const char *detail)
 {
     (void)ctx;
+
     pthread_mutex_lock(&health_mu);
     if (strcmp(condition, "opening_partitions") == 0) {
         snprintf(health, sizeof health, "%s", level == STI_HEALTH_OK ? "" : detail);
@@ -49,9 +50,11 @@ static void on_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
         held_due_us = due_us;
         return;
     }
+
     bool mine = atomic_load(&slow_arm) != NULL && pthread_equal(slow_thread, pthread_self()) != 0;
     struct fixture *fix = mine ? atomic_exchange(&slow_arm, NULL) : NULL;
     timer_arm(ctx, timer, due_us);
+
     if (fix != NULL) {
         FAKE_SET(fix->fs, hold_opens, false);
         flag_wait(ended, 1);
@@ -61,6 +64,7 @@ static void on_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
 static int setup(void **state)
 {
     struct fixture *fix = fix_new();
+
     fix->conf.partitions.opening_parallel = 2; /* one slot for the background, one for requests */
     fix->host.health = on_health;
     timer_arm = fix->host.timer_arm;
@@ -79,12 +83,15 @@ static struct fixture *restarted(void **state, const char *held, const char *key
         assert_int_equal(fix_create(fix, names[i], 2, key, value), STI_OK);
         fix_produce(fix, names[i], 0, 3);
     }
+
     fix_stop(fix);
+
     pthread_mutex_lock(&fix->fs->mu);
     fix->fs->hold_opens = true;
     fix->fs->hold_topic = held;
     fix->fs->opens_begun = 0;
     pthread_mutex_unlock(&fix->fs->mu);
+
     fix->lazy = true;
     fix_start(fix);
     return fix;
@@ -124,6 +131,7 @@ static void offsets_done(struct sti_list_offsets *call)
 static void offsets_start(struct fixture *fix, struct offsets_call *o, const char *topic)
 {
     struct sti_err err;
+
     *o = (struct offsets_call){
         .call = {.struct_size = sizeof o->call, .row_count = 1, .done = offsets_done},
         .row = {.struct_size = sizeof o->row, .topic = topic, .timestamp_ms = STI_OFFSET_LATEST}};
@@ -147,6 +155,7 @@ static void await_start(struct fixture *fix, struct await_call *a, const char *t
                         const struct sti_request *request)
 {
     struct sti_err err;
+
     *a = (struct await_call){
         .call = {
             .struct_size = sizeof a->call, .request = request, .topic = topic, .done = await_done}};
@@ -157,6 +166,7 @@ static void await_start(struct fixture *fix, struct await_call *a, const char *t
 static int position_of(struct fixture *fix, const char *topic)
 {
     int at = -1;
+
     pthread_mutex_lock(&fix->fs->mu);
     for (unsigned i = 0; i < fix->fs->opens_begun && i < 32 && at < 0; i++) {
         at = strcmp(fix->fs->opened[i], topic) == 0 ? (int)i : -1;
@@ -173,6 +183,7 @@ static void test_owners_take_turns(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call wide, stuck, narrow;
+
     fix_stop(fix);
     fix->conf.partitions.opening_parallel = 1;
     fix_start(fix);
@@ -198,6 +209,7 @@ static void test_one_owner_cannot_take_every_slot(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call wide;
+
     FAKE_SET(fix->fs, hold_topic, "wide");
     FAKE_SET(fix->fs, hold_opens, true);
     topic_call_init(&wide, "wide", 20);
@@ -205,6 +217,7 @@ static void test_one_owner_cannot_take_every_slot(void **state)
     fake_storage_wait(fix->fs, &fix->fs->opens_begun, 2);
     assert_int_equal(fix_create(fix, "narrow", 3, NULL, NULL), STI_OK);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_begun), 2 + 3);
+
     release(fix);
     flag_wait(&wide.done, 1);
 }
@@ -213,6 +226,7 @@ static void test_new_logs_have_more_slots(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call wide;
+
     fix_stop(fix);
     fix->conf.partitions.opening_parallel = 0;
     fix_start(fix);
@@ -232,23 +246,27 @@ static void test_a_touch_goes_first(void **state)
     struct fixture *fix = restarted(state, NULL, NULL, NULL);
     struct produce_call g, h;
     struct fetch_call queued;
+
     fake_storage_wait(fix->fs, &fix->fs->opens_begun, 1); /* of the background */
     test_host_settle(fix->th, NULL);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_begun), 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_opening", NULL), 2 * TOPICS);
     assert_health(
         "16 of 16 partitions are not open yet; partitions that clients request are opened first");
+
     const char *first = strcmp(fix->fs->opened[0], "h") == 0 ? "a" : "h";
     const char *second = strcmp(fix->fs->opened[0], "g") == 0 ? "a" : "g";
     produce_start(fix, &g, first, STI_ACKS_LEADER); /* has a place of its own */
     fake_storage_wait(fix->fs, &fix->fs->opens_begun, 2);
     assert_int_equal(position_of(fix, first), 1);
+
     produce_start(fix, &h, second, STI_ACKS_LEADER); /* before the rest of the background */
     fetch_init(&queued, 0);                          /* its partition has no storage yet */
     fetch_add(&queued, second, 0, 0);
     queued.call.flags = STI_FETCH_NO_EMPTY;
     fetch_send(fix, &queued);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_begun), 2);
+
     release(fix);
     fetch_wait(&queued);
     sti_fetch_release(&queued.call);
@@ -257,11 +275,13 @@ static void test_a_touch_goes_first(void **state)
     assert_int_equal(g.rows[0].base_offset, 3);
     assert_int_equal(h.rows[0].base_offset, 3);
     assert_true(position_of(fix, second) <= 3);
+
     fix_wait_idle(fix);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_opening", NULL), 0);
     assert_health("");
     assert_int_equal(test_host_logged(fix->th, "recovery_done"), 1);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_begun), 2 * TOPICS);
+
     produce_fini(&g);
     produce_fini(&h);
 }
@@ -270,12 +290,14 @@ static void test_the_partitions_of_coordinators_go_first(void **state)
 {
     struct fixture *fix = *state;
     int32_t index, leader;
+
     (void)state_topic_find(&((struct broker *)fix->self)->groups->coordinator.topic, "g", &index,
                            &leader, NULL);
     fix_wait_idle(fix);
     restarted(state, NULL, NULL, NULL);
     fake_storage_wait(fix->fs, &fix->fs->opens_begun, 2); /* the background has only one place */
     assert_in_range(position_of(fix, "__consumer_offs"), 0, 1); /* the fake storage cuts names */
+
     release(fix);
     fix_wait_idle(fix);
 }
@@ -286,19 +308,24 @@ static void test_a_request_overtakes_promoted_partitions(void **state)
     struct fixture *fix = *state;
     struct broker *broker;
     struct broker_partition *parts[8];
+
     assert_int_equal(fix_create(fix, "wide", 8, NULL, NULL), STI_OK);
     restarted(state, NULL, NULL, NULL);
     broker = fix->self;
+
     for (int i = 0; i < 8; i++) {
         assert_int_equal(broker_lookup(broker, "wide", any, i, &parts[i], NULL), STI_OK);
     }
+
     for (int i = 0; i < 7; i++) { /* the first ones take the free slots */
         broker_open_queue_promote(parts[i]);
     }
+
     broker_open_queue_prioritize(parts[7]);
     broker_open_queue_prioritize(parts[6]);
     struct broker_open_queue *queue = &broker->partitions->open_queue;
     char order[9] = "";
+
     pthread_mutex_lock(&queue->mu);
     for (int subqueue = 0; subqueue < BROKER_OPEN_SUBQUEUES; subqueue++) {
         LIST_FOR_EACH (part, &queue->urgent[subqueue], struct broker_partition, open.node) {
@@ -306,8 +333,10 @@ static void test_a_request_overtakes_promoted_partitions(void **state)
         }
     }
     pthread_mutex_unlock(&queue->mu);
+
     assert_true(strlen(order) > 2 && strncmp(order, "76", 2) == 0);
     release(fix);
+
     for (int i = 0; i < 8; i++) {
         broker_partition_unref(parts[i]);
     }
@@ -318,15 +347,19 @@ static void test_a_request_overtakes_promoted_partitions(void **state)
 static void test_a_long_recovery_holds_up_nobody(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "long", 2, NULL, NULL), STI_OK);
     restarted(state, "long", NULL, NULL);
+
     for (int i = 0; i < TOPICS; i++) {
         assert_int_equal(fix_produce(fix, names[i], 0, 1), 3);
         assert_int_equal(fix_partition(fix, names[i], 0).high_watermark, 4);
     }
+
     assert_int_equal(fix_create(fix, "new", 3, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "new", 2, 1), 0);
     assert_int_equal(fix_partition(fix, "long", 0).status, STI_E_UNAVAILABLE);
+
     release(fix);
     fix_wait_idle(fix);
     assert_int_equal(fix_partition(fix, "long", 0).status, STI_OK);
@@ -339,13 +372,16 @@ static void test_rows_are_answered_in_order(void **state)
     enum { CALLS = 12 };
     struct fixture *fix = restarted(state, "c", NULL, NULL);
     struct produce_call p[CALLS];
+
     for (int i = 0; i < CALLS; i++) {
         produce_start(fix, &p[i], "c", i % 2 == 0 ? STI_ACKS_LEADER : STI_ACKS_QUORUM);
     }
+
     fake_storage_wait(fix->fs, &fix->fs->opens_begun, 1);
     for (int i = 0; i < CALLS; i++) {
         assert_int_equal(flag_get(&p[i].done), 0);
     }
+
     release(fix);
     for (int i = 0; i < CALLS; i++) {
         produce_wait(&p[i]);
@@ -353,6 +389,7 @@ static void test_rows_are_answered_in_order(void **state)
         assert_int_equal(p[i].rows[0].base_offset, 3 + 2 * i);
         produce_fini(&p[i]);
     }
+
     assert_int_equal(fake_storage_check_dense(fix->fs, "c", 0), 3 + 2 * CALLS);
 }
 
@@ -362,6 +399,7 @@ static void test_fetches_and_looks_wait(void **state)
     struct fetch_call now, later;
     struct offsets_call o;
     struct await_call a;
+
     fetch_start(fix, &now, "d", 0); /* would not wait for records, but does for the opening */
     fetch_start(fix, &later, "d", 60000);
     offsets_start(fix, &o, "d");
@@ -370,6 +408,7 @@ static void test_fetches_and_looks_wait(void **state)
     test_host_settle(fix->th, NULL);
     assert_int_equal(
         flag_get(&now.done) + flag_get(&later.done) + flag_get(&o.done) + flag_get(&a.done), 0);
+
     release(fix);
     fetch_wait(&now);
     fetch_wait(&later);
@@ -382,6 +421,7 @@ static void test_fetches_and_looks_wait(void **state)
     assert_int_equal(o.row.offset, 3);
     assert_int_equal(fix_partition(fix, "d", 0).high_watermark, 3);
     assert_int_equal(fix_partition(fix, "d", 1).status, STI_OK); /* of the whole topic */
+
     fetch_fini(&now);
     fetch_fini(&later);
     await_start(fix, &a, "nope", NULL); /* no error: describe says it */
@@ -393,6 +433,7 @@ static void test_a_fetch_waits_for_both(void **state)
 {
     struct fixture *fix = restarted(state, "d", NULL, NULL);
     struct fetch_call f;
+
     fetch_init(&f, 60000);
     fetch_add(&f, "d", 0, 3);
     fetch_send(fix, &f);
@@ -402,6 +443,7 @@ static void test_a_fetch_waits_for_both(void **state)
     fix_wait_delayed(fix, 1);
     assert_int_equal(flag_get(&f.done), 0);
     assert_int_equal(fix_produce(fix, "d", 0, 1), 3);
+
     fetch_wait(&f);
     assert_int_equal(f.rows[0].slice_count, 1);
     fetch_fini(&f);
@@ -414,6 +456,7 @@ static void test_the_wait_is_bounded(void **state)
     struct offsets_call o;
     struct await_call a;
     struct produce_call p;
+
     fix->conf.partitions.opening_wait_max_ms = 30;
     restarted(state, "d", NULL, NULL);
     fix_produce(fix, "a", 0, 1);
@@ -426,6 +469,7 @@ static void test_the_wait_is_bounded(void **state)
     assert_int_equal(both.rows[0].status, STI_E_UNAVAILABLE);
     assert_string_equal(both.rows[0].err.msg, "d-0 is still being opened");
     assert_int_equal(both.rows[1].slice_count, 2);
+
     offsets_start(fix, &o, "d");
     await_start(fix, &a, "d", NULL);
     produce_init(&p, STI_ACKS_LEADER);
@@ -439,6 +483,7 @@ static void test_the_wait_is_bounded(void **state)
     assert_int_equal(alone.rows[0].status, STI_E_UNAVAILABLE);
     assert_int_equal(o.row.status, STI_E_UNAVAILABLE);
     assert_int_equal(p.rows[0].status, STI_E_TIMED_OUT);
+
     fetch_fini(&alone);
     fetch_fini(&both);
     produce_fini(&p);
@@ -451,11 +496,13 @@ static void test_a_cancelled_fetch_leaves(void **state)
 {
     struct fixture *fix = restarted(state, "d", NULL, NULL);
     struct fetch_call f;
+
     fetch_start(fix, &f, "d", 60000);
     fix_wait_delayed(fix, 1);
     fix->vt->fetch_cancel(fix->self, &f.call);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_E_CANCELLED);
+
     fetch_fini(&f);
     release(fix);
 }
@@ -468,6 +515,7 @@ static void test_a_failure_is_its_own(void **state)
     struct produce_call p;
     struct fetch_call f;
     struct offsets_call o;
+
     fix->conf.partitions.opening_wait_max_ms = 3600000; /* only the failure can end the waits */
     fix->fs->open_topic = "e";
     restarted(state, "e", NULL, NULL);
@@ -483,16 +531,19 @@ static void test_a_failure_is_its_own(void **state)
     assert_string_equal(p.rows[0].err.msg, "the fake does not open");
     assert_int_equal(f.rows[0].status, STI_E_IO);
     assert_int_equal(o.row.status, STI_E_IO);
+
     produce_fini(&p);
     fetch_fini(&f);
     fix_wait_idle(fix);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 2);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_opening", NULL), 0);
+
     for (int i = 0; i < TOPICS; i++) {
         if (strcmp(names[i], "e") != 0) {
             assert_int_equal(fix_produce(fix, names[i], 0, 1), 3);
         }
     }
+
     FAKE_SET(fix->fs, open_status, STI_OK);
 }
 
@@ -502,6 +553,7 @@ static void test_deleted_while_it_waits(void **state)
     struct produce_call p;
     struct fetch_call f;
     struct topic_call t;
+
     fake_storage_wait(fix->fs, &fix->fs->opens_begun, 1);
     const char *running = fix->fs->opened[0];
     const char *urgent = strcmp(running, "b") == 0 ? "a" : "b";
@@ -509,25 +561,30 @@ static void test_deleted_while_it_waits(void **state)
     produce_start(fix, &p, urgent, STI_ACKS_LEADER); /* its open begins, and is held */
     fetch_start(fix, &f, urgent, 60000);
     fake_storage_wait(fix->fs, &fix->fs->opens_begun, 2);
+
     /* One whose open has not begun: nothing is opened, everything is removed. */
     assert_int_equal(fix_delete(fix, queued), STI_OK);
     assert_false(fake_storage_has(fix->fs, queued, 0));
     assert_false(fake_storage_has(fix->fs, queued, 1));
     assert_int_equal(position_of(fix, queued), -1);
+
     /* One that is being opened: its recovery is given up. */
     topic_call_init(&t, urgent, -1);
     assert_int_equal(topic_call_run(fix, fix->vt->delete_topic, &t), STI_OK);
+
     produce_wait(&p);
     fetch_wait(&f);
     assert_int_equal(p.rows[0].status, STI_E_UNKNOWN_TOPIC);
     assert_int_equal(f.rows[0].status, STI_E_UNKNOWN_TOPIC);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_cancelled), 1);
     assert_false(fake_storage_has(fix->fs, urgent, 0));
+
     produce_fini(&p);
     fetch_fini(&f);
     release(fix);
     assert_int_equal(fix_create(fix, urgent, 1, NULL, NULL), STI_OK); /* the name is free */
     assert_int_equal(fix_produce(fix, urgent, 0, 1), 0);
+
     fix_wait_idle(fix);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_opening", NULL), 0);
 }
@@ -535,6 +592,7 @@ static void test_deleted_while_it_waits(void **state)
 static void test_altered_while_it_waits(void **state)
 {
     struct fixture *fix = restarted(state, "long", NULL, NULL);
+
     FAKE_SET(fix->fs, hold_topic, NULL); /* from here on */
     struct topic_call t;
     release(fix);
@@ -544,6 +602,7 @@ static void test_altered_while_it_waits(void **state)
     FAKE_SET(fix->fs, opens_begun, 0);
     fix_start(fix);
     fake_storage_wait(fix->fs, &fix->fs->opens_begun, 1);
+
     const char *name = strcmp(fix->fs->opened[0], "f") == 0 ? "a" : "f";
     topic_call_init(&t, name, 3);
     topic_call_set(&t, "flush.policy", "commit");
@@ -552,12 +611,14 @@ static void test_altered_while_it_waits(void **state)
     release(fix);
     flag_wait(&t.done, 1);
     assert_int_equal(t.call.status, STI_OK);
+
     FAKE_SET(fix->fs, auto_sync, true);
     struct produce_call p;
     produce_start(fix, &p, name, STI_ACKS_LEADER);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_OK);
     assert_int_equal(p.rows[0].replicas_synced, 1); /* it went by what is synced */
+
     produce_fini(&p);
     assert_int_equal(fix_partition(fix, name, 2).status, STI_OK);
 }
@@ -569,12 +630,14 @@ static void test_stopped_while_they_wait(void **state)
     struct produce_call p;
     struct fetch_call f;
     struct offsets_call o;
+
     fake_storage_wait(fix->fs, &fix->fs->opens_begun, 1);
     const char *name = strcmp(fix->fs->opened[0], "h") == 0 ? "a" : "h";
     produce_start(fix, &p, name, STI_ACKS_LEADER);
     fetch_start(fix, &f, name, 60000);
     offsets_start(fix, &o, name);
     fake_storage_wait(fix->fs, &fix->fs->opens_begun, 2);
+
     struct sti_err err;
     assert_int_equal(sti_broker_plugin.life->drain(fix->self, 1000, &err), STI_OK);
     produce_wait(&p); /* what waits for an opening is answered first: a transport waits for it */
@@ -583,9 +646,11 @@ static void test_stopped_while_they_wait(void **state)
     assert_int_equal(p.rows[0].status, STI_E_UNAVAILABLE); /* so that it is sent again */
     assert_int_equal(f.rows[0].status, STI_E_UNAVAILABLE);
     assert_int_equal(o.row.status, STI_E_UNAVAILABLE);
+
     fix_stop(fix); /* no open was released */
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_begun), 2);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->opens_cancelled), 2);
+
     produce_fini(&p);
     fetch_fini(&f);
     release(fix);
@@ -602,6 +667,7 @@ static void test_the_timer_is_faster(void **state)
 {
     struct fixture *fix = restarted(state, NULL, NULL, NULL);
     struct await_call a;
+
     ended = &a.done;
     slow_thread = pthread_self();
     atomic_store(&slow_arm, fix);
@@ -626,6 +692,7 @@ static void test_many_waits_of_a_client_are_checked_less_often(void **state)
     fix->conf.partitions.opening_wait_max_ms = 3600000;
     restarted(state, "d", NULL, NULL);
     holds_timers = true;
+
     for (int i = 0; i <= MANY; i++) {
         uint64_t before_us = sti_now_us(&fix->host);
         uint64_t pause_us =
@@ -634,22 +701,28 @@ static void test_many_waits_of_a_client_are_checked_less_often(void **state)
         assert_in_range(held_due_us - pause_us, before_us, sti_now_us(&fix->host));
         timers[i] = held_timer;
     }
+
     holds_timers = false;
     eve.cancelled = bob.cancelled = 1;
     struct fair_queue *turns = &((struct broker *)fix->self)->fair_queues.cpu;
     static struct fair_task kept[FAIR_SLOTS_MAX]; /* all turns that eve can get */
+
     for (uint32_t i = 0; i < turns->per_client_max; i++) {
         kept[i] = (struct fair_task){.task.run = keep_turn, .client_key = client_key_of(&eve)};
         fair_queue_enter(turns, &kept[i]);
     }
+
     for (int i = 0; i <= MANY; i++) {
         timers[i]->task.run(&timers[i]->task);
     }
+
     flag_wait(&calls[MANY].done, 1);
     assert_int_equal(flag_get(&calls[0].done), 0);
+
     for (uint32_t i = 0; i < turns->per_client_max; i++) {
         fair_queue_leave(turns, kept[i].client_key);
     }
+
     for (int i = 0; i < MANY; i++) {
         flag_wait(&calls[i].done, 1);
     }

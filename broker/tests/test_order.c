@@ -47,6 +47,7 @@ static void check_ends(struct produce_call *p, int status)
 {
     produce_wait(p);
     assert_int_equal(p->rows[0].status, status);
+
     if (status == STI_E_PRECONDITION) {
         assert_string_equal(p->rows[0].err.msg, REFUSED);
         assert_true((p->rows[0].err.traits & STI_TRAIT_RETRIABLE) != 0);
@@ -66,6 +67,7 @@ static void check_at(struct produce_call *p, int64_t offset)
 static void bad(struct stream *stream)
 {
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     add(stream, &p, "t");
     p.bytes[0][p.slices[0].len - 1] ^= 1;
@@ -77,25 +79,31 @@ static void test_failed_when_called(void **state)
 {
     struct stream stream = with_topic(state);
     struct produce_call p;
+
     start(&stream, &p);
     check_at(&p, 0);
     bad(&stream);
+
     for (int i = 0; i < 3; i++) {
         start(&stream, &p);
         check_ends(&p, STI_E_PRECONDITION);
     }
+
     new_epoch(&stream);
     start(&stream, &p);
     check_at(&p, 1);
+
     start(&stream, &p);
     check_at(&p, 2);
     new_epoch(&stream);
     bad(&stream); /* the first one of an epoch is missed, too */
     start(&stream, &p);
     check_ends(&p, STI_E_PRECONDITION);
+
     new_epoch(&stream);
     start(&stream, &p);
     check_at(&p, 3);
+
     stream.epoch--;
     start(&stream, &p);
     check_ends(&p, STI_E_PRECONDITION); /* late, of an older epoch */
@@ -114,10 +122,12 @@ static void test_every_way_to_fail_when_called(void **state)
 {
     struct stream stream = with_topic(state);
     struct produce_call p, other;
+
     produce_init(&p, STI_ACKS_LEADER);
     add(&stream, &p, "nope");
     produce_send(stream.fix, &p);
     check_ends(&p, STI_E_UNKNOWN_TOPIC);
+
     stopped(&stream);
 
     produce_init(&p, STI_ACKS_LEADER);
@@ -126,6 +136,7 @@ static void test_every_way_to_fail_when_called(void **state)
     assert_int_equal(stream.fix->vt->produce(stream.fix->self, &p.call, &p.err),
                      STI_E_INVALID_ARGUMENT);
     assert_int_equal(p.rows[0].base_offset, -1);
+
     free(p.bytes[0]);
     stopped(&stream);
 
@@ -136,6 +147,7 @@ static void test_every_way_to_fail_when_called(void **state)
     produce_send(stream.fix, &other);
     start(&stream, &p);
     check_ends(&p, STI_E_THROTTLED);
+
     fake_storage_wait(stream.fix->fs, &stream.fix->fs->appends_held, 1);
     fake_storage_release_appends(stream.fix->fs);
     produce_fini(&other);
@@ -149,6 +161,7 @@ static void test_rows_of_one_request(void **state)
 {
     struct stream stream = with_topic(state);
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     add(&stream, &p, "t");
     add(&stream, &p, "t");
@@ -170,32 +183,41 @@ static void test_failed_append(void **state)
     FAKE_SET(fix->fs, hold_appends, true);
     start(&stream, &first); /* 1 */
     fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
+
     for (int i = 0; i < TOGETHER; i++) {
         start(&stream, &p[i]); /* 2 to 4: one append */
     }
+
     fake_storage_release_append(fix->fs, "t", 0);
     check_at(&first, 0);
     fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
+
     for (int i = 0; i < BEHIND; i++) {
         start(&stream, &behind[i]); /* 5 and 6: in the queue */
     }
+
     FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
     fake_storage_release_appends(fix->fs);
+
     for (int i = 0; i < TOGETHER; i++) {
         check_ends(&p[i], STI_E_DISK_FULL);
     }
+
     for (int i = 0; i < BEHIND; i++) {
         check_ends(&behind[i], STI_E_PRECONDITION);
     }
+
     FAKE_SET(fix->fs, append_status, STI_OK);
     FAKE_SET(fix->fs, hold_appends, false);
     start(&stream, &late); /* 7 */
     check_ends(&late, STI_E_PRECONDITION);
+
     new_epoch(&stream);
     for (int i = 0; i < TOGETHER + BEHIND + 1; i++) {
         start(&stream, &p[0]);
         check_at(&p[0], 1 + i);
     }
+
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 1 + TOGETHER + BEHIND + 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_inflight_bytes", NULL), 0);
 }
@@ -207,6 +229,7 @@ static void test_others_are_unharmed(void **state)
     struct fixture *fix = stream.fix;
     struct sti_produce_order elsewhere = {0};
     struct produce_call first, mine, alone, p;
+
     FAKE_SET(fix->fs, hold_appends, true);
     start(&stream, &first);
     fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
@@ -218,11 +241,13 @@ static void test_others_are_unharmed(void **state)
     fake_storage_release_append(fix->fs, "t", 0);
     check_ends(&first, STI_E_RESOURCE_EXHAUSTED);
     check_ends(&mine, STI_E_PRECONDITION);
+
     fake_storage_wait(fix->fs, &fix->fs->appends_held,
                       1); /* only the one that stands alone was left */
     FAKE_SET(fix->fs, append_status, STI_OK);
     fake_storage_release_appends(fix->fs);
     check_at(&alone, 0);
+
     FAKE_SET(fix->fs, hold_appends, false);
 
     produce_init(&p, STI_ACKS_LEADER);
@@ -235,6 +260,7 @@ static void test_others_are_unharmed(void **state)
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_PRECONDITION);
     assert_int_equal(p.rows[1].status, STI_OK);
+
     produce_fini(&p);
 
     stream.order = (struct sti_produce_order){0}; /* another stream */
@@ -249,6 +275,7 @@ static void test_timeouts(void **state)
     struct stream stream = with_topic(state);
     struct fixture *fix = stream.fix;
     struct produce_call first, timed, behind, p;
+
     FAKE_SET(fix->fs, hold_appends, true);
     start(&stream, &first); /* 1 */
     fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
@@ -260,9 +287,11 @@ static void test_timeouts(void **state)
     start(&stream, &behind); /* 3 */
     fix_clock_resume();
     check_ends(&timed, STI_E_TIMED_OUT);
+
     fake_storage_release_appends(fix->fs);
     check_at(&first, 0);
     check_ends(&behind, STI_E_PRECONDITION);
+
     FAKE_SET(fix->fs, hold_appends, false);
 
     new_epoch(&stream);
@@ -278,6 +307,7 @@ static void test_timeouts(void **state)
     produce_wait(&timed);
     assert_int_equal(timed.rows[0].base_offset, 1); /* it is there */
     check_ends(&timed, STI_E_TIMED_OUT);
+
     start(&stream, &p);
     check_at(&p, 2);
 }
@@ -288,16 +318,20 @@ static void test_waiting_for_the_opening(void **state)
     struct stream stream = with_topic(state);
     struct fixture *fix = stream.fix;
     struct produce_call p[2];
+
     FAKE_SET(fix->fs, hold_opens, true);
     fix->lazy = true;
     fix_restart(fix);
+
     for (int i = 0; i < 2; i++) {
         start(&stream, &p[i]);
     }
+
     FAKE_SET(fix->fs, open_status, STI_E_IO);
     FAKE_SET(fix->fs, hold_opens, false);
     check_ends(&p[0], STI_E_IO);
     check_ends(&p[1], STI_E_IO);
+
     FAKE_SET(fix->fs, open_status, STI_OK);
 }
 
@@ -305,16 +339,19 @@ static void test_numbers_wrap(void **state)
 {
     struct stream stream = with_topic(state);
     struct produce_call p;
+
     stream.order.next = stream.sequence = INT32_MAX - 1;
     for (int i = 0; i < 4; i++) {
         start(&stream, &p);
         check_at(&p, i);
     }
+
     /* The last number before 0 is missing. */
     stream.order.next = stream.sequence = INT32_MAX;
     FAKE_SET(stream.fix->fs, append_status, STI_E_DISK_FULL);
     start(&stream, &p);
     check_ends(&p, STI_E_DISK_FULL);
+
     FAKE_SET(stream.fix->fs, append_status, STI_OK);
     start(&stream, &p);
     check_ends(&p, STI_E_PRECONDITION);

@@ -18,9 +18,11 @@ static int apply(struct world *w, uint8_t *command, size_t len)
     struct catalog_image *next;
     struct sti_err err;
     int verdict = STI_OK;
+
     assert_non_null(command);
     assert_int_equal(
         catalog_apply(w->catalog.image, w->index + 1, command, len, &next, &verdict, &err), STI_OK);
+
     w->index++;
     free(command);
     catalog_publish(&w->catalog, next);
@@ -69,6 +71,7 @@ static void create_sized(struct world *w, const char *name, uint8_t id, int32_t 
 {
     int32_t replicas[PARTITIONS * 5];
     struct sti_err err;
+
     assert_int_equal(
         catalog_place(w->catalog.image, name, 1, partitions, replication, NULL, replicas, &err),
         STI_OK);
@@ -87,11 +90,13 @@ static uint32_t carry_out(struct world *w, const struct catalog_selection *wish)
     struct catalog_plan plan;
     struct sti_err err;
     size_t len;
+
     assert_int_equal(catalog_plan(image, wish, &plan, &err), STI_OK);
     for (uint32_t i = 0; i < plan.count; i++) {
         const struct catalog_move *row = &plan.moves[i];
         uint8_t *command = catalog_encode_reassign(row, 1, &len);
         assert_int_equal(apply(w, command, len), STI_OK);
+
         const struct catalog_partition *p =
             &catalog_find_id(w->catalog.image, row->id)->partitions[row->partition];
         const struct catalog_isr all = {.id = row->id,
@@ -100,11 +105,13 @@ static uint32_t carry_out(struct world *w, const struct catalog_selection *wish)
                                         .leader_epoch = p->leader_epoch,
                                         .nodes = p->replicas,
                                         .count = p->replica_count};
+
         if (p->target > 0) {
             command = catalog_encode_isr(&all, 1, &len);
             assert_int_equal(apply(w, command, len), STI_OK);
         }
     }
+
     free(plan.moves);
     catalog_unref(image);
     return plan.count;
@@ -117,11 +124,13 @@ static void assert_even(const struct world *w, int32_t first, int32_t last)
     uint32_t replicas[NODES] = {0}, leads[NODES] = {0};
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     while ((topic = catalog_next(w->catalog.image, &at)) != NULL) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             const struct catalog_partition *p = &topic->partitions[i];
             uint32_t odd = 0;
             assert_int_equal(p->target, 0);
+
             leads[p->replicas[0]]++;
             for (uint32_t k = 0; k < p->replica_count; k++) {
                 assert_true(p->replicas[k] >= first && p->replicas[k] <= last);
@@ -131,6 +140,7 @@ static void assert_even(const struct world *w, int32_t first, int32_t last)
             assert_true(p->replica_count == 1 || (odd > 0 && odd < p->replica_count));
         }
     }
+
     for (int32_t i = first + 1; i <= last; i++) {
         assert_in_range(replicas[i] + 2u - replicas[first], 0, 4);
         assert_in_range(leads[i] + 2u - leads[first], 0, 4);
@@ -143,6 +153,7 @@ static struct world *begin(void **state)
     for (int32_t i = 1; i <= 4; i++) {
         join(w, i, i % 2 == 0 ? "b" : "a", false);
     }
+
     join(w, 9, "c", true); /* gets nothing */
     return w;
 }
@@ -150,6 +161,7 @@ static struct world *begin(void **state)
 static int setup(void **state)
 {
     struct world *w = calloc(1, sizeof *w);
+
     assert_non_null(w);
     pthread_mutex_init(&w->catalog.mu, NULL);
     w->catalog.image = catalog_image_copy(NULL, 0);
@@ -171,6 +183,7 @@ static void test_new_partitions(void **state)
     struct world *w = begin(state);
     int32_t replicas[5];
     struct sti_err err;
+
     create(w, "t", 1, 3);
     create(w, "u", 2, 2);
     assert_even(w, 1, 4);
@@ -184,22 +197,28 @@ static void test_new_partitions(void **state)
 static void test_a_node_that_is_down_gets_replicas_only_if_needed(void **state)
 {
     struct world *w = begin(state);
+
     change(w, 1, CATALOG_FENCE);
     create(w, "three", 1, 3);
     assert_int_equal(catalog_replicas_on(w->catalog.image, 1), 0);
+
     create(w, "four", 2, 4);
     assert_int_equal(catalog_replicas_on(w->catalog.image, 1), PARTITIONS);
     const struct catalog_topic *topic = catalog_find(w->catalog.image, "four");
+
     for (int32_t i = 0; i < PARTITIONS; i++) {
         const struct catalog_partition *p = &topic->partitions[i];
         assert_in_range(p->leader, 2, 4);
         assert_int_equal(p->isr, 15u & ~(1u << catalog_replica_index(p, 1)));
     }
+
     int32_t replicas[3];
     struct sti_err err;
+
     for (int32_t id = 2; id <= 4; id++) {
         change(w, id, CATALOG_FENCE);
     }
+
     assert_int_equal(catalog_place(w->catalog.image, "new", 1, 1, 3, NULL, replicas, &err),
                      STI_E_UNAVAILABLE);
 }
@@ -208,9 +227,11 @@ static void test_the_offsets_topic_does_not_prevent_a_removal(void **state)
 {
     struct world *w = *state;
     const struct catalog_selection removal = {.partition = -1, .excluded_node = 3};
+
     for (int32_t id = 1; id <= 3; id++) {
         join(w, id, "", false);
     }
+
     create(w, CATALOG_OFFSETS_TOPIC, 1, 3);
     assert_int_equal(carry_out(w, &removal), PARTITIONS);
     assert_int_equal(catalog_find(w->catalog.image, CATALOG_OFFSETS_TOPIC)->replication, 2);
@@ -220,16 +241,20 @@ static void test_the_offsets_topic_does_not_prevent_a_removal(void **state)
 static void test_the_default_replication_follows_the_brokers(void **state)
 {
     struct world *w = *state;
+
     assert_int_equal(catalog_default_replication(w->catalog.image, 0), 1);
     join(w, 1, "", false);
     assert_int_equal(catalog_default_replication(w->catalog.image, 0), 1);
     assert_int_equal(catalog_default_replication(w->catalog.image, 3), 3);
+
     join(w, 2, "", false);
     join(w, 9, "", true);
     assert_int_equal(catalog_default_replication(w->catalog.image, 3), 2);
+
     join(w, 3, "", false);
     change(w, 3, CATALOG_FENCE);
     assert_int_equal(catalog_default_replication(w->catalog.image, 3), 3);
+
     join(w, 4, "", false);
     assert_int_equal(catalog_default_replication(w->catalog.image, 3), 3);
 }
@@ -239,9 +264,11 @@ static void test_balance(void **state)
 {
     struct world *w = begin(state);
     const struct catalog_selection wish = {.partition = -1, .excluded_node = -1, .balance = true};
+
     create(w, "t", 1, 3);
     create(w, "u", 2, 1);
     assert_int_equal(carry_out(w, &wish), 0);
+
     join(w, 5, "a", false);
     join(w, 6, "b", false);
     assert_true(carry_out(w, &wish) > 0);
@@ -254,9 +281,11 @@ static void test_fill_a_fourth_node(void **state)
 {
     struct world *w = *state;
     const struct catalog_selection wish = {.partition = -1, .excluded_node = -1, .balance = true};
+
     for (int32_t i = 1; i <= 3; i++) {
         join(w, i, "", false);
     }
+
     create(w, "t", 1, 3);
     join(w, 4, "", false);
     assert_true(carry_out(w, &wish) > 0);
@@ -270,10 +299,12 @@ static void test_a_node_goes(void **state)
     const struct catalog_selection wish = {.partition = -1, .excluded_node = 4};
     struct catalog_plan plan;
     struct sti_err err;
+
     create(w, "t", 1, 3);
     assert_int_equal(carry_out(w, &wish), PARTITIONS * 3 / 4);
     change(w, 4, CATALOG_REMOVE);
     assert_null(catalog_node(w->catalog.image, 4));
+
     const struct catalog_selection next = {.partition = -1, .excluded_node = 3};
     assert_int_equal(catalog_plan(w->catalog.image, &next, &plan, &err), STI_E_PRECONDITION);
     assert_null(plan.moves);
@@ -286,14 +317,17 @@ static void test_more_replicas_and_back(void **state)
         .topic = "t", .partition = -1, .excluded_node = -1, .replication = 3};
     struct catalog_plan plan;
     struct sti_err err;
+
     create(w, "t", 1, 1);
     create(w, "u", 2, 1);
     assert_int_equal(carry_out(w, &wish), PARTITIONS);
     assert_int_equal(catalog_find(w->catalog.image, "t")->replication, 3);
     assert_int_equal(catalog_find(w->catalog.image, "u")->partitions[0].replica_count, 1);
+
     wish.replication = 1;
     assert_int_equal(carry_out(w, &wish), PARTITIONS);
     assert_int_equal(catalog_find(w->catalog.image, "t")->partitions[7].replica_count, 1);
+
     /* A move that has not ended is undone. */
     const struct catalog_partition was = catalog_find(w->catalog.image, "t")->partitions[0];
     int32_t had = was.replicas[0], other = had % 4 + 1;
@@ -301,15 +335,18 @@ static void test_more_replicas_and_back(void **state)
         .topic = "t", .replicas = &other, .replica_count = 1, .excluded_node = -1};
     assert_int_equal(catalog_plan(w->catalog.image, &wish, &plan, &err), STI_OK);
     assert_int_equal(plan.count, 1);
+
     size_t len;
     uint8_t *command = catalog_encode_reassign(plan.moves, 1, &len);
     free(plan.moves);
     assert_int_equal(apply(w, command, len), STI_OK);
     assert_int_equal(catalog_find(w->catalog.image, "t")->partitions[0].replica_count, 2);
+
     wish = (struct catalog_selection){.partition = -1, .excluded_node = -1, .cancel = true};
     assert_int_equal(carry_out(w, &wish), 1);
     assert_int_equal(catalog_find(w->catalog.image, "t")->partitions[0].replica_count, 1);
     assert_int_equal(catalog_find(w->catalog.image, "t")->partitions[0].replicas[0], had);
+
     wish.topic = "none";
     assert_int_equal(catalog_plan(w->catalog.image, &wish, &plan, &err), STI_E_UNKNOWN_TOPIC);
 }
@@ -329,6 +366,7 @@ static uint32_t spread(const struct world *w, const char *name, int32_t nodes, i
     uint32_t counts[NODES] = {0}, least = UINT32_MAX, most = 0;
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     while ((topic = catalog_next(w->catalog.image, &at)) != NULL) {
         bool selected = name == NULL || strcmp(name, topic->name) == 0;
         for (int32_t i = 0; selected && i < topic->partition_count; i++) {
@@ -339,6 +377,7 @@ static uint32_t spread(const struct world *w, const char *name, int32_t nodes, i
             }
         }
     }
+
     for (int32_t node = 1; node <= nodes; node++) {
         least = node == what ? least : MIN(least, counts[node]);
         most = MAX(most, counts[node]);
@@ -386,6 +425,7 @@ static struct world *restart(void **state, int32_t nodes)
 {
     teardown(state);
     setup(state);
+
     for (int32_t id = 1; id <= nodes; id++) {
         join(*state, id, "", false);
     }
@@ -411,11 +451,14 @@ static void test_the_survivors_share_the_leaders_of_a_fenced_node(void **state)
 {
     struct world *w = restart(state, 3);
     uint32_t leads[NODES] = {0};
+
     create(w, "t", 1, 3);
     change(w, 2, CATALOG_FENCE);
+
     for (int32_t i = 0; i < PARTITIONS; i++) {
         leads[catalog_find(w->catalog.image, "t")->partitions[i].leader]++;
     }
+
     assert_int_equal(leads[1], PARTITIONS / 2);
     assert_int_equal(leads[3], PARTITIONS / 2);
 }
@@ -424,23 +467,29 @@ static void test_the_survivors_share_the_leaders_of_a_fenced_node(void **state)
 static void test_elections_spread_a_failover_from_their_level_on(void **state)
 {
     int32_t replicas[SIZES * 3];
+
     for (int32_t i = 0; i < SIZES * 3; i++) {
         replicas[i] = 1 + (i / 3 + i % 3) % 3;
     }
+
     for (int run = 0; run < 12; run++) {
         bool finalized = run % 2 == 1;
         int32_t failed = 1 + run / 2 % 3;
         struct world *w = restart(state, 3);
         size_t len;
+
         if (finalized) {
             uint8_t *command = catalog_encode_level(CATALOG_LEVEL_SPREAD_FAILOVER, &len);
             assert_int_equal(apply(w, command, len), STI_OK);
         }
+
         for (int32_t size = 1; size <= SIZES; size++) {
             create_on(w, sized(size), (uint8_t)size, size, 3, replicas);
         }
+
         uint64_t elections = w->catalog.image->elections;
         change(w, failed, run < 6 ? CATALOG_FENCE : CATALOG_DRAIN);
+
         for (int32_t size = 1; size <= SIZES; size++) {
             const struct catalog_partition *all =
                 catalog_find(w->catalog.image, sized(size))->partitions;
@@ -452,6 +501,7 @@ static void test_elections_spread_a_failover_from_their_level_on(void **state)
                 elections += moved;
                 leads[p->leader]++;
             }
+
             assert_int_equal(leads[failed], 0);
             assert_true(!finalized || abs(size - 2 * leads[1 + failed % 3]) <= 1);
         }
@@ -465,6 +515,7 @@ static void test_a_failover_is_spread_only_over_the_isr(void **state)
     struct world *w = restart(state, 3);
     size_t len;
     uint8_t *command = catalog_encode_level(CATALOG_LEVEL_SPREAD_FAILOVER, &len);
+
     assert_int_equal(apply(w, command, len), STI_OK);
     create_on(w, "t", 1, 2, 3, (const int32_t[]){1, 2, 3, 2, 1, 3});
     change(w, 3, CATALOG_FENCE);
@@ -489,6 +540,7 @@ static void test_the_survivors_share_topics_of_one_partition(void **state)
 static void test_an_empty_node_gets_only_its_share_of_a_new_topic(void **state)
 {
     struct world *w = restart(state, 3);
+
     create(w, "old", 1, 3);
     join(w, 4, "", false);
     create_sized(w, "new", 2, 12, 3);
@@ -501,6 +553,7 @@ static void test_added_partitions_even_out_their_topic(void **state)
     struct world *w = restart(state, 3);
     int32_t replicas[2];
     struct sti_err err;
+
     create_on(w, "t", 1, 4, 1, (const int32_t[]){1, 1, 2, 2});
     create_on(w, "u", 2, 5, 1, (const int32_t[]){3, 3, 3, 3, 3});
     assert_int_equal(catalog_place(w->catalog.image, "t", 1, 2, 1, NULL, replicas, &err), STI_OK);
@@ -515,8 +568,10 @@ static void test_balance_evens_out_each_topic(void **state)
         const struct catalog_selection grow = {
             .partition = -1, .excluded_node = -1, .replication = replication};
         struct world *w = restart(state, 1);
+
         create_all_sizes(w, 1);
         join(w, 2, "", false);
+
         for (int32_t nodes = 3; nodes <= 6; nodes++) {
             join(w, nodes, "", false);
             carry_out(w, &grow);
@@ -526,10 +581,12 @@ static void test_balance_evens_out_each_topic(void **state)
             assert_in_range(spread(w, NULL, nodes, LEADERS), 0, 2);
             assert_int_equal(carry_out(w, &balance_all), 0);
         }
+
         for (int32_t node = 6; node > 3; node--) {
             carry_out(w, &(struct catalog_selection){.partition = -1, .excluded_node = node});
             change(w, node, CATALOG_REMOVE);
         }
+
         carry_out(w, &balance_all);
         assert_topics_even(w, 3, 1);
     }
@@ -541,12 +598,15 @@ static void test_balance_varies_the_successors(void **state)
     for (int32_t replication = 2; replication <= 3; replication++) {
         struct world *w = restart(state, 3);
         int32_t replicas[SIZES * 3];
+
         for (int32_t i = 0; i < SIZES * replication; i++) {
             replicas[i] = 1 + (i / replication + i % replication) % 3;
         }
+
         for (int32_t size = 1; size <= SIZES; size++) {
             create_on(w, sized(size), (uint8_t)size, size, replication, replicas);
         }
+
         carry_out(w, &balance_all);
         assert_topics_even(w, 3, 1);
     }
@@ -558,14 +618,18 @@ static void test_balance_copies_only_the_share_of_a_new_node(void **state)
     struct world *w = restart(state, 3);
     struct catalog_plan plan;
     struct sti_err err;
+
     create(w, "t", 1, 3);
     join(w, 4, "", false);
     carry_out(w, &balance_all);
+
     for (int32_t failed = 1; failed <= 4; failed++) {
         assert_int_equal(spread(w, "t", 4, failed), 0);
     }
+
     join(w, 5, "", false);
     assert_int_equal(catalog_plan(w->catalog.image, &balance_all, &plan, &err), STI_OK);
+
     uint32_t copies = 0;
     for (const struct catalog_move *move = plan.moves; move < plan.moves + plan.count; move++) {
         const struct catalog_topic *topic = catalog_find(w->catalog.image, "t");
@@ -574,6 +638,7 @@ static void test_balance_copies_only_the_share_of_a_new_node(void **state)
                 catalog_replica_index(&topic->partitions[move->partition], move->replicas[i]) < 0;
         }
     }
+
     free(plan.moves);
     assert_int_equal(copies, PARTITIONS * 3 / 5);
 }

@@ -26,6 +26,7 @@ static void refused(struct fixture *fix, struct produce_call *p, int status, con
 static void test_appends_in_order(void **state)
 {
     struct fixture *fix = with_topic(state, "t");
+
     assert_int_equal(fix_produce(fix, "t", 0, 3), 0);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 3);
     assert_int_equal(fix_produce(fix, "t", 0, 5), 4);
@@ -38,16 +39,20 @@ static void test_call_errors(void **state)
 {
     struct fixture *fix = with_topic(state, "t");
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     assert_int_equal(fix->vt->produce(fix->self, &p.call, &p.err), STI_E_INVALID_ARGUMENT);
     assert_string_equal(p.err.msg, "produce: no partitions");
+
     produce_add(&p, "t", 0, 1, 10, 0);
     p.call.acks = 3;
     assert_int_equal(fix->vt->produce(fix->self, &p.call, &p.err), STI_E_INVALID_ARGUMENT);
     assert_string_equal(p.err.msg, "produce: acks 3, expected 0 to 2");
+
     p.call.acks = -1;
     assert_int_equal(fix->vt->produce(fix->self, &p.call, &p.err), STI_E_INVALID_ARGUMENT);
     assert_int_equal(flag_get(&p.done), 0);
+
     p.call.acks = STI_ACKS_NONE;
     produce_send(fix, &p);
     produce_fini(&p);
@@ -57,6 +62,7 @@ static void test_unknown_places(void **state)
 {
     struct fixture *fix = with_topic(state, "t");
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "nope", 0, 1, 10, 0);
     refused(fix, &p, STI_E_UNKNOWN_TOPIC, "topic nope does not exist");
@@ -78,6 +84,7 @@ static void test_bad_batches(void **state)
     struct fixture *fix = with_topic(state, "t");
     struct produce_call p;
     char text[160];
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 3 << 20, 0);
     snprintf(text, sizeof text, "t-0: a batch of %llu bytes exceeds max.message.bytes = 2097152",
@@ -90,6 +97,7 @@ static void test_bad_batches(void **state)
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_CORRUPT_BATCH);
     assert_non_null(strstr(p.rows[0].err.msg, "t-0: "));
+
     produce_fini(&p);
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 10, 0);
@@ -97,6 +105,7 @@ static void test_bad_batches(void **state)
     produce_send(fix, &p);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_CORRUPT_BATCH);
+
     produce_fini(&p);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 0);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);
@@ -106,12 +115,15 @@ static void test_bad_batches(void **state)
 static void patch_producer(struct produce_call *p, int64_t id, uint8_t attributes)
 {
     uint8_t *at = p->bytes[0];
+
     at[22] = attributes;
     for (int i = 0; i < 8; i++) {
         at[43 + i] = (uint8_t)((uint64_t)id >> (56 - 8 * i));
     }
+
     memset(at + 51, 0, 6);
     uint32_t crc = sti_crc32c(0, at + 21, (size_t)p->slices[0].len - 21);
+
     for (int i = 0; i < 4; i++) {
         at[17 + i] = (uint8_t)(crc >> (24 - 8 * i));
     }
@@ -121,6 +133,7 @@ static void test_transactions(void **state)
 {
     struct fixture *fix = with_topic(state, "t");
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 10, 0);
     patch_producer(&p, 7, STI_BATCH_TRANSACTIONAL);
@@ -133,6 +146,7 @@ static void test_transactions(void **state)
 static void test_scattered_batch(void **state)
 {
     struct fixture *fix = with_topic(state, "t");
+
     for (size_t cut = 1; cut < 64; cut++) {
         struct produce_call p;
         struct sti_slice parts[3];
@@ -146,8 +160,10 @@ static void test_scattered_batch(void **state)
         produce_send(fix, &p);
         produce_wait(&p);
         assert_int_equal(p.rows[0].status, STI_OK);
+
         produce_fini(&p);
     }
+
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 126);
 }
 
@@ -158,6 +174,7 @@ static void test_combining(void **state)
     struct fixture *fix = with_topic(state, "t");
     struct produce_call p[WAITING + 1];
     FAKE_SET(fix->fs, hold_appends, true);
+
     for (int i = 0; i <= WAITING; i++) {
         produce_init(&p[i], STI_ACKS_LEADER);
         produce_add(&p[i], "t", 0, 1 + i % 3, 10, 0);
@@ -166,8 +183,10 @@ static void test_combining(void **state)
             fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
         }
     }
+
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends), 1);
     fake_storage_release_appends(fix->fs);
+
     int64_t next = 0;
     for (int i = 0; i <= WAITING; i++) {
         produce_wait(&p[i]);
@@ -176,6 +195,7 @@ static void test_combining(void **state)
         next += 1 + i % 3;
         produce_fini(&p[i]);
     }
+
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends), 2);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->batches_max), WAITING);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), next);
@@ -187,6 +207,7 @@ static void test_append_is_bounded(void **state)
     struct fixture *fix = with_topic(state, "t");
     struct produce_call p[CALLS];
     FAKE_SET(fix->fs, hold_appends, true);
+
     for (int i = 0; i < CALLS; i++) {
         produce_init(&p[i], STI_ACKS_LEADER);
         produce_add(&p[i], "t", 0, 1, (1 << 20) + (1 << 19), 0);
@@ -195,12 +216,14 @@ static void test_append_is_bounded(void **state)
             fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
         }
     }
+
     fake_storage_release_appends(fix->fs);
     for (int i = 0; i < CALLS; i++) {
         produce_wait(&p[i]);
         assert_int_equal(p[i].rows[0].base_offset, i);
         produce_fini(&p[i]);
     }
+
     /* 1.5 MiB each: five fit into an append of 8 MiB. */
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->batches_max), 5);
 }
@@ -209,6 +232,7 @@ static void test_rows_answer_alone(void **state)
 {
     struct fixture *fix = *state;
     struct produce_call p;
+
     assert_int_equal(fix_create(fix, "t", 3, NULL, NULL), STI_OK);
     produce_init(&p, STI_ACKS_QUORUM);
     produce_add(&p, "t", 0, 1, 10, 0);
@@ -221,6 +245,7 @@ static void test_rows_answer_alone(void **state)
     assert_int_equal(p.rows[1].status, STI_E_UNKNOWN_PARTITION);
     assert_int_equal(p.rows[2].base_offset, 0);
     assert_int_equal(p.rows[3].base_offset, 2);
+
     produce_fini(&p);
 }
 
@@ -242,6 +267,7 @@ static void test_throttled(void **state)
     struct fixture *fix = with_topic(state, "t");
     struct produce_call first, second;
     struct admit a = {.admit = {.bytes = 100, .resume = admit_resume}};
+
     fix_budget(&((struct broker *)fix->self)->limits->produce_budget, 1);
     assert_int_equal(fix->vt->admit(fix->self, &a.admit), STI_OK);
     FAKE_SET(fix->fs, hold_appends, true);
@@ -253,14 +279,17 @@ static void test_throttled(void **state)
     produce_add(&second, "t", 0, 1, 10, 0);
     produce_add(&second, "nope", 0, 1, 10, 0);
     produce_send(fix, &second);
+
     for (int i = 0; i < 2; i++) {
         assert_int_equal(second.rows[i].status, STI_E_THROTTLED);
         assert_true(second.rows[i].retry_after_ms > 0);
     }
+
     assert_non_null(strstr(second.rows[0].err.msg, "broker.inflight_bytes_max = 1)"));
     produce_fini(&second);
     assert_int_equal(fix->vt->admit(fix->self, &a.admit), STI_E_THROTTLED);
     assert_int_equal(flag_get(&a.resumed), 0);
+
     fake_storage_release_appends(fix->fs);
     flag_wait(&a.resumed, 1);
     produce_fini(&first);
@@ -300,29 +329,37 @@ static void test_only_waiters_that_fit_are_resumed(void **state)
     const struct sti_request other = {.principal = "b", .connection = 3};
     struct sti_admit floods[WAITERS];
     struct sti_admit small = {.bytes = 10, .resume = note_resumed, .request = &sibling};
+
     fix_budget(&broker->limits->produce_budget, 1000);
     struct broker_reservation held = take(broker, &flood, 500);
+
     for (int i = 0; i < WAITERS; i++) {
         floods[i] = (struct sti_admit){.bytes = 250, .resume = note_resumed, .request = &flood};
         assert_int_equal(broker_admit(broker, &floods[i]), STI_E_THROTTLED);
     }
+
     assert_int_equal(broker_admit(broker, &small), STI_OK); /* it passes the large ones */
+
     /* The end of a request resumes only the client that has room. */
     small.request = &other;
     small.bytes = 250;
     struct broker_reservation rest = take(broker, &other, 500);
     assert_int_equal(broker_admit(broker, &small), STI_E_THROTTLED);
+
     broker_admission_leave(broker, &rest);
     assert_int_equal(resumed_count, 1);
     assert_ptr_equal(resumed[0], &small);
     assert_int_equal(broker_admit(broker, &small), STI_OK);
     assert_int_equal(resumed_count, 1);
+
     /* All get their turn, one at a time, even if none of them goes on to produce. */
     broker_admission_leave(broker, &held);
+
     for (int i = 1; i <= WAITERS; i++) {
         assert_int_equal(resumed_count, i + 1);
         assert_int_equal(broker_admit(broker, resumed[i]), STI_OK);
     }
+
     assert_int_equal(resumed_count, WAITERS + 1);
     assert_false(atomic_load(&broker->limits->admit_waiting));
 }
@@ -337,10 +374,12 @@ static void test_one_request_leaves_room(void **state)
     const struct sti_request other = {.principal = "b", .connection = 3};
     struct sti_admit admit = {.bytes = 5000, .resume = note_resumed, .request = &other};
     struct broker_reservation refused;
+
     fix_budget(budget, 1000);
     struct broker_reservation first = take(broker, &large, 5000);
     assert_int_equal(broker_budget_enter(budget, &sibling, 5000, &refused, NULL), STI_E_THROTTLED);
     assert_int_equal(broker_admit(broker, &admit), STI_OK);
+
     struct broker_reservation second = take(broker, &other, admit.bytes);
     broker_admission_leave(broker, &first);
     broker_admission_leave(broker, &second);
@@ -351,6 +390,7 @@ static void test_not_serving(void **state)
 {
     struct fixture *fix = with_topic(state, "t");
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 10, 0);
     assert_int_equal(sti_broker_plugin.life->drain(fix->self, 1000, &p.err), STI_OK);

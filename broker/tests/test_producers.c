@@ -45,13 +45,16 @@ static void test_retries(void **state)
     struct producers p = {.tables = NULL};
     int64_t end = 1000;
     (void)state;
+
     for (int32_t i = 0; i < 7; i++) {
         assert_int_equal(append(&p, &end, batch(7, 0, i * 10, 10)), STI_OK);
     }
+
     for (int32_t i = 2; i < 7; i++) {
         check_replay(&p, batch(7, 0, i * 10, 10), 1000 + i * 10);
         assert_true(producers_needs(&p, 7, 1000 + i * 10));
     }
+
     assert_false(producers_needs(&p, 7, 1010));
     assert_false(producers_needs(&p, 8, 1060));
     assert_int_equal(append(&p, &end, batch(7, 0, 10, 10)), STI_E_OUT_OF_ORDER_SEQUENCE); /* old */
@@ -59,6 +62,7 @@ static void test_retries(void **state)
     assert_int_equal(append(&p, &end, batch(7, 0, 71, 1)), STI_E_OUT_OF_ORDER_SEQUENCE); /* a gap */
     assert_int_equal(append(&p, &end, batch(7, 0, 70, 1)), STI_OK);
     assert_int_equal(end, 1071);
+
     producers_clear(&p);
 }
 
@@ -67,6 +71,7 @@ static void test_epochs(void **state)
     struct producers p = {.tables = NULL};
     int64_t end = 0;
     (void)state;
+
     assert_int_equal(append(&p, &end, batch(1, 3, 5, 1)), STI_E_UNKNOWN_PRODUCER);
     assert_int_equal(append(&p, &end, batch(1, 3, 0, 5)), STI_OK);
     assert_int_equal(append(&p, &end, batch(1, 2, 0, 5)), STI_E_FENCED);
@@ -85,6 +90,7 @@ static void test_sequences_wrap(void **state)
     struct sti_batch_header first = batch(1, 0, INT32_MAX - 14, 10);
     int64_t end = 10;
     (void)state;
+
     assert_int_equal(producers_note(&p, &LIMITS, &first, 0, 0), STI_OK);
     assert_int_equal(append(&p, &end, batch(1, 0, INT32_MAX - 4, 10)), STI_OK); /* to 4 */
     assert_int_equal(append(&p, &end, batch(1, 0, 0, 1)), STI_E_OUT_OF_ORDER_SEQUENCE);
@@ -92,12 +98,14 @@ static void test_sequences_wrap(void **state)
     check_replay(&p, first, 0);
     check_replay(&p, batch(1, 0, INT32_MAX - 4, 10), 10);
     check_replay(&p, batch(1, 0, 5, 1), 20);
+
     producers_clear(&p);
 
     first = batch(1, 0, INT32_MAX - 9, 10); /* ends with the last one */
     assert_int_equal(producers_note(&p, &LIMITS, &first, 0, 0), STI_OK);
     assert_int_equal(append(&p, &end, batch(1, 0, 0, 1)), STI_OK);
     check_replay(&p, first, 0);
+
     producers_clear(&p);
 }
 
@@ -107,9 +115,11 @@ static void test_evictions(void **state)
     struct producers p = {.tables = NULL};
     int64_t end = 0;
     (void)state;
+
     for (int64_t id = 1; id <= 4; id++) {
         assert_int_equal(append(&p, &end, batch(id, 1, 0, 1)), STI_OK);
     }
+
     assert_int_equal(append(&p, &end, batch(1, 1, 1, 1)), STI_OK);
     assert_int_equal(p.evicted, 0);
     assert_int_equal(append(&p, &end, batch(5, 0, 0, 1)), STI_OK); /* in place of 2 */
@@ -122,10 +132,12 @@ static void test_evictions(void **state)
     assert_int_equal(append(&p, &end, batch(2, 0, 0, 1)), STI_E_FENCED);
     assert_int_equal(append(&p, &end, batch(2, 2, 0, 1)), STI_OK); /* in place of 3 */
     assert_int_equal(append(&p, &end, batch(3, 1, 0, 1)), STI_E_UNKNOWN_PRODUCER);
+
     for (int64_t id = 10; id < 100; id++) {
         assert_int_equal(append(&p, &end, batch(id, 0, 0, 1)), STI_OK);
         assert_int_equal(p.count, LIMITS.max);
     }
+
     assert_int_equal(append(&p, &end, batch(95, 0, 0, 1)), STI_E_UNKNOWN_PRODUCER);
     assert_int_equal(append(&p, &end, batch(91, 0, 0, 1)), STI_OK); /* nothing is known of it */
     producers_clear(&p);
@@ -147,9 +159,11 @@ static void test_a_flood_of_new_producers(void **state)
     const struct producers_limits limits = {.max = MAX, .idle_max_s = 100};
     struct producers p = {.tables = NULL};
     (void)state;
+
     for (int64_t id = 0; id < END_ID; id++) {
         struct sti_batch_header header = batch(id, 0, 0, 1);
         header.attributes = id < OPEN ? STI_BATCH_TRANSACTIONAL : 0;
+
         int64_t last_tombstone = id - IDLE - MAX + 1;
         if (last_tombstone > OPEN) {
             assert_int_equal(note_and_check(&p, &limits, header, last_tombstone - id % 2),
@@ -158,17 +172,20 @@ static void test_a_flood_of_new_producers(void **state)
             assert_int_equal(note_and_check(&p, &limits, header, 0), STI_E_IDEMPOTENT_REPLAY);
         }
     }
+
     /* A producer that returns frees its own tombstone, so the oldest one stays. */
     for (int64_t id = END_ID - MAX; id < END_ID; id++) {
         assert_int_equal(note_and_check(&p, &limits, batch(id, 1, 0, 1), END_ID - IDLE - MAX),
                          STI_E_UNKNOWN_PRODUCER);
     }
+
     /* After its marker, a producer is evicted first again. */
     struct sti_batch_header marker = batch(7, 0, 0, 1);
     marker.attributes = STI_BATCH_TRANSACTIONAL | STI_BATCH_CONTROL;
     assert_int_equal(note_and_check(&p, &limits, marker, 7), STI_E_IDEMPOTENT_REPLAY);
     assert_int_equal(note_and_check(&p, &limits, batch(END_ID, 0, 0, 1), 7),
                      STI_E_UNKNOWN_PRODUCER);
+
     producers_expire(&p, &limits, 101);
     assert_int_equal(p.count, OPEN - 1);
     producers_clear(&p);
@@ -181,11 +198,13 @@ static void test_new_producers_between_transactional_batches(void **state)
     const struct producers_limits limits = {.max = OPEN + 1, .idle_max_s = 100};
     struct producers p = {.tables = NULL};
     (void)state;
+
     for (int32_t i = 0; i < 3 * OPEN; i++) { /* open all, then write twice in each */
         int32_t round = i / OPEN, id = round == 1 ? OPEN - 1 - i % OPEN : i % OPEN;
         struct sti_batch_header header = batch(id, 0, round, 1);
         header.attributes = STI_BATCH_TRANSACTIONAL;
         assert_int_equal(producers_note(&p, &limits, &header, i, 0), STI_OK);
+
         if (round > 0) {
             header = batch(i, 0, 0, 1);
             assert_int_equal(producers_note(&p, &limits, &header, i, 0), STI_OK);
@@ -193,6 +212,7 @@ static void test_new_producers_between_transactional_batches(void **state)
             assert_true(producers_has(&p, id));
         }
     }
+
     producers_clear(&p);
 }
 
@@ -202,20 +222,25 @@ static void test_expiry(void **state)
     struct sti_batch_header one = batch(1, 0, 0, 1), two = batch(2, 0, 0, 1);
     int64_t first;
     (void)state;
+
     assert_int_equal(producers_note(&p, &LIMITS, &one, 0, 10), STI_OK);
     assert_int_equal(producers_note(&p, &LIMITS, &two, 1, 60), STI_OK);
     producers_expire(&p, &LIMITS, 110);
     assert_int_equal(p.count, 2);
+
     producers_expire(&p, &LIMITS, 111);
     assert_int_equal(p.count, 1);
     assert_int_equal(producers_check(&p, &one, &first), STI_E_UNKNOWN_PRODUCER);
+
     producers_expire(&p, &LIMITS, 211);
     assert_int_equal(p.count, 0);
     assert_int_equal(producers_check(&p, &one, &first), STI_E_UNKNOWN_PRODUCER);
+
     producers_expire(&p, &LIMITS, 212); /* and as long again */
     assert_int_equal(producers_check(&p, &one, &first), STI_OK);
     assert_int_equal(producers_check(&p, &two, &first), STI_E_UNKNOWN_PRODUCER);
     assert_int_equal(p.evicted, 0);
+
     producers_expire(&p, &LIMITS, 1000);
     assert_null(p.tables); /* nothing is left */
 }
@@ -230,6 +255,7 @@ static void load(struct producers *p, const struct producers *from)
     struct producers_end end = {.offset = 0};
     size_t len;
     uint8_t *data = producers_save(from, &END, &len);
+
     assert_non_null(data);
     assert_int_equal(producers_load(p, &LIMITS, data, len, 0, &end), STI_OK);
     assert_memory_equal(&end, &END, sizeof end);
@@ -241,6 +267,7 @@ static void check_same(const struct producers *a, const struct producers *b)
 {
     size_t a_len, b_len;
     uint8_t *a_data = producers_save(a, &END, &a_len), *b_data = producers_save(b, &END, &b_len);
+
     assert_int_equal(a_len, b_len);
     assert_memory_equal(a_data, b_data, a_len);
     free(a_data);
@@ -267,10 +294,12 @@ static void test_layout(void **state)
     int64_t end = 100;
     size_t len;
     (void)state;
+
     assert_int_equal(append(&p, &end, batch(0x102, 3, 0, 9)), STI_OK);
     assert_int_equal(append(&p, &end, batch(0x102, 3, 9, 1)), STI_OK);
     uint8_t *data = producers_save(&p, &END, &len);
     assert_int_equal(len, sizeof expected);
+
     memset(data + 2, 0, 4);
     assert_memory_equal(data, expected, len);
     free(data);
@@ -284,9 +313,11 @@ static void test_corrupt_snapshots(void **state)
     int64_t at = 0;
     size_t len;
     (void)state;
+
     for (int64_t id = 0; id < 6; id++) {
         assert_int_equal(append(&p, &at, batch(id, 0, 0, 3)), STI_OK);
     }
+
     uint8_t *data = producers_save(&p, &END, &len);
     for (size_t i = 0; i < len; i++) {
         data[i] ^= 0x40;
@@ -295,6 +326,7 @@ static void test_corrupt_snapshots(void **state)
         assert_int_equal(producers_load(&q, &LIMITS, data, i, 0, &end), STI_E_DATA_LOSS);
         assert_null(q.tables);
     }
+
     free(data);
     producers_clear(&p);
 }
@@ -307,40 +339,49 @@ static void test_random_logs(void **state)
     struct sti_batch_header log[BATCHES];
     (void)state;
     srandom(1);
+
     for (int run = 0; run < 200; run++) {
         struct producers all = {.tables = NULL}, some = {.tables = NULL};
         int32_t next[PRODUCERS] = {0}, epoch[PRODUCERS] = {0};
         int64_t end = 0, first;
         int saved = (int)(random() % BATCHES);
+
         for (int i = 0; i < PRODUCERS; i++) {
             next[i] = random() % 2 == 0 ? 0 : INT32_MAX - (int32_t)(random() % 40);
         }
+
         for (int i = 0; i < BATCHES; i++) {
             int who = (int)(random() % PRODUCERS);
             if (random() % 20 == 0) {
                 epoch[who]++;
                 next[who] = 0;
             }
+
             log[i] = batch(who, epoch[who], next[who], 1 + (int32_t)(random() % 20));
             log[i].base_offset = end;
             next[who] = (int32_t)(((int64_t)next[who] + log[i].last_offset_delta + 1) & INT32_MAX);
             end += log[i].last_offset_delta + 1;
+
             if (i == saved) {
                 load(&some, &all);
             }
+
             assert_int_equal(producers_note(&all, &LIMITS, &log[i], log[i].base_offset, 0), STI_OK);
             check_replay(&all, log[i], log[i].base_offset);
+
             if (i >= saved) {
                 assert_int_equal(producers_note(&some, &LIMITS, &log[i], log[i].base_offset, 0),
                                  STI_OK);
             }
         }
+
         check_same(&all, &some);
         for (int i = 0; i < BATCHES; i++) {
             int rc = producers_check(&all, &log[i], &first);
             assert_int_not_equal(rc, STI_OK);
             assert_true(rc != STI_E_IDEMPOTENT_REPLAY || first == log[i].base_offset);
         }
+
         producers_clear(&all);
         producers_clear(&some);
     }
@@ -359,20 +400,25 @@ static void test_owners_are_separate(void **state)
     struct producers p = {.tables = NULL}, q = {.tables = NULL};
     int64_t end = 0;
     (void)state;
+
     for (int64_t i = 0; i < 5; i++) {
         assert_int_equal(append(&p, &end, batch(owned(2, i), 0, 0, 1)), STI_OK);
     }
+
     for (int64_t i = 0; i < 300; i++) {
         int64_t id = i % 3 == 0 ? i : owned(i % 3 == 1 ? 1 : 3, i);
         assert_int_equal(append(&p, &end, batch(id, 0, 0, 1)), STI_OK);
     }
+
     load(&q, &p);
     check_same(&p, &q);
     assert_int_equal(q.count, 4 * LIMITS.max);
     assert_int_equal(append(&q, &end, batch(owned(2, 0), 0, 0, 1)), STI_E_UNKNOWN_PRODUCER);
+
     for (int64_t i = 1; i < 5; i++) {
         check_replay(&q, batch(owned(2, i), 0, 0, 1), i);
     }
+
     producers_clear(&p);
     producers_clear(&q);
 }
@@ -410,16 +456,20 @@ static void test_share_on_a_leader(void **state)
     struct producers parts[2] = {{.tables = NULL}};
     int64_t count = 0;
     (void)state;
+
     assert_int_equal(producers_reserve(parts, &limits, owned(2, 0), "b", NULL), STI_OK);
     note(parts, &limits, owned(2, 0));
+
     while (producers_reserve(parts, &limits, owned(1, count), "a", NULL) == STI_OK) {
         note(parts, &limits, owned(1, count++));
         assert_true(count < SHARE / 128);
     }
+
     assert_int_equal(parts[0].count, count + 1);
     assert_int_equal(producers_reserve(parts + 1, &limits, owned(1, 0), "a", NULL),
                      STI_E_THROTTLED);
     assert_null(parts[1].tables);
+
     producers_expire(parts, &limits, PRODUCERS_CROWDED_IDLE_S);
     assert_int_equal(parts[0].count, count + 1);
     producers_expire(parts, &limits, PRODUCERS_CROWDED_IDLE_S + 1);
@@ -427,9 +477,11 @@ static void test_share_on_a_leader(void **state)
     assert_true(producers_has(parts, owned(2, 0)));
     assert_true(used(&pool) < SHARE / 4);
     assert_int_equal(producers_reserve(parts + 1, &limits, owned(1, 0), "a", NULL), STI_OK);
+
     producers_clear(parts);
     producers_clear(parts + 1);
     assert_int_equal(used(&pool), 0);
+
     pool_fini(&pool);
 }
 
@@ -443,6 +495,7 @@ static void test_a_transaction_does_not_pay_for_the_producers_of_others(void **s
     struct pool_account *b = pool_open(&pool, "b");
     const int64_t transactional = producer_id_transactional(1, 0);
     (void)state;
+
     for (int i = 0; i < PARTITIONS; i++) {
         for (int64_t id = 0; id < INVENTED; id++) {
             assert_int_equal(producers_reserve(&parts[i], &limits, id, "a", NULL), STI_OK);
@@ -452,11 +505,14 @@ static void test_a_transaction_does_not_pay_for_the_producers_of_others(void **s
         note(&parts[i], &limits, transactional);
         assert_true(producers_has(&parts[i], transactional));
     }
+
     assert_in_range(pool_held(b), 1, SHARE / 4 + 1024);
     assert_int_equal(parts[PARTITIONS - 1].count, INVENTED);
+
     for (int i = 0; i < PARTITIONS; i++) {
         producers_clear(&parts[i]);
     }
+
     pool_close(b);
     assert_int_equal(used(&pool), 0);
     pool_fini(&pool);
@@ -472,11 +528,13 @@ static void test_a_transaction_does_not_pay_for_the_tombstones_of_others(void **
     struct pool_account *b = pool_open(&pool, "b");
     const int64_t transactional = producer_id_transactional(1, 0);
     (void)state;
+
     for (int i = 0; i < PARTITIONS; i++) {
         for (int64_t id = 0; id < INVENTED; id++) {
             assert_int_equal(producers_reserve(&parts[i], &limits, id, "a", NULL), STI_OK);
             note(&parts[i], &limits, id);
         }
+
         producers_expire(&parts[i], &limits, limits.idle_max_s + 1);
         assert_int_equal(producers_reserve(&parts[i], &limits, transactional, "b", NULL), STI_OK);
         note(&parts[i], &limits, transactional);
@@ -484,10 +542,12 @@ static void test_a_transaction_does_not_pay_for_the_tombstones_of_others(void **
         int64_t first;
         assert_int_equal(producers_check(&parts[i], &retry, &first), STI_E_UNKNOWN_PRODUCER);
     }
+
     assert_in_range(pool_held(b), 1, SHARE / 4 + PARTITIONS * 1024);
     for (int i = 0; i < PARTITIONS; i++) {
         producers_clear(&parts[i]);
     }
+
     pool_close(b);
     assert_int_equal(used(&pool), 0);
     pool_fini(&pool);
@@ -501,6 +561,7 @@ static void test_share_on_a_follower(void **state)
     const struct producers_limits limits = generous_topic(&pool);
     struct producers parts[PARTITIONS] = {{.tables = NULL}};
     (void)state;
+
     for (int i = 0; i < PARTITIONS; i++) {
         note(&parts[i], &limits, owned(2, 0));
         for (int64_t n = 0; n < MANY; n++) {
@@ -509,15 +570,19 @@ static void test_share_on_a_follower(void **state)
         assert_true(producers_has(&parts[i], owned(1, MANY - PRODUCERS_MIN)));
         assert_true(producers_has(&parts[i], owned(2, 0)));
     }
+
     assert_in_range(used(&pool), SHARE, SHARE + SHARE / 4);
     for (int64_t owner = 3; owner < MANY; owner++) { /* invented tags */
         note(parts, &limits, owned(owner, 0));
     }
+
     assert_in_range(used(&pool), SHARE, TOTAL + 1024);
     assert_true(producers_has(parts, owned(2, 0)));
+
     for (int i = 0; i < PARTITIONS; i++) {
         producers_clear(&parts[i]);
     }
+
     assert_int_equal(used(&pool), 0);
     pool_fini(&pool);
 }
@@ -536,30 +601,37 @@ static void test_forgotten_producers_are_not_new(void **state)
 {
     enum { MANY = 40 };
     (void)state;
+
     for (int node_is_full = 0; node_is_full < 2; node_is_full++) {
         struct resource_pool pool;
         const struct producers_limits limits = generous_topic(&pool);
         struct producers p = {.tables = NULL}, restarted = {.tables = NULL};
         char name[32];
+
         (void)snprintf(name, sizeof name, "producer IDs 0x%x*",
                        (unsigned)producer_id_tag(owned(1, 0)));
         struct pool_account *filler = pool_open(&pool, node_is_full ? "b" : name);
         pool_force(filler, node_is_full ? TOTAL : SHARE);
+
         for (int64_t n = 0; n < MANY; n++) {
             note(&p, &limits, owned(1, n));
         }
+
         pool_give(filler, node_is_full ? TOTAL : SHARE);
         pool_close(filler);
         load(&restarted, &p);
         producers_expire(&p, &limits, PRODUCERS_CROWDED_IDLE_S);
+
         for (int64_t n = 0; n < MANY; n++) {
             assert_int_not_equal(admit(&p, &limits, owned(1, n)), STI_OK);
             assert_int_not_equal(admit(&restarted, &limits, owned(1, n)), STI_OK);
             assert_true(producers_needs(&p, owned(1, n), 0));
         }
+
         assert_int_equal(admit(&p, &limits, owned(2, 0)), STI_OK);
         producers_expire(&p, &limits, PRODUCERS_CROWDED_IDLE_S + 1);
         assert_int_equal(admit(&p, &limits, owned(1, MANY)), STI_OK);
+
         producers_clear(&p);
         producers_clear(&restarted);
         pool_fini(&pool);
@@ -574,6 +646,7 @@ static void test_memory(void **state)
     struct producers *all = calloc(PARTITIONS, sizeof *all);
     (void)state;
     assert_non_null(all);
+
     size_t before = mallinfo2().uordblks;
     for (int64_t id = 0; id < PRODUCERS; id++) {
         struct sti_batch_header header = batch(id, 0, 0, 1);
@@ -581,9 +654,11 @@ static void test_memory(void **state)
             assert_int_equal(producers_note(&all[i], &limits, &header, 0, 0), STI_OK);
         }
     }
+
     size_t bytes = mallinfo2().uordblks - before + PARTITIONS * sizeof *all;
     print_message("%zu bytes a producer and partition\n", bytes / PARTITIONS / PRODUCERS);
     assert_true(bytes <= (size_t)PARTITIONS * PRODUCERS * BYTES_MAX);
+
     for (int i = 0; i < PARTITIONS; i++) {
         producers_clear(&all[i]);
     }

@@ -65,6 +65,7 @@ static void on_log(void *ctx, int level, const char *event, const char *msg,
     seen.not_stored_lines += strcmp(event, "queue_state_not_stored") == 0;
     seen.expired_lines += strcmp(event, "queue_locks_expired") == 0;
     seen.cut_lines += strcmp(event, "queue_state_cut") == 0;
+
     if (strstr(event, "queue_records_") == event) {
         seen.loss_lines++;
         seen.lost += fields[1]->value.u;
@@ -107,6 +108,7 @@ static int setup_queue(void **state)
     fix->host.log_enabled = log_enabled;
     fix->host.health = on_health;
     assert_int_equal(fix_create(fix, "t", 1, "retention.ms", "-1"), STI_OK);
+
     queue_create(fix);
     open_both();
     return 0;
@@ -161,6 +163,7 @@ static struct broker *node(void)
 static void workers_share_a_partition(void **state)
 {
     (void)state;
+
     put(4, 5);
     TAKE(&a, 2, "0-1");
     b.call.flags = 0;
@@ -170,6 +173,7 @@ static void workers_share_a_partition(void **state)
     ACK(&b, ACCEPT, 2, 9);
     TAKE(&b, 2, "1x2 10-14");
     assert_int_equal(b.batches, 2);
+
     REFUSED(&a, RELEASE, 1, PRECONDITION);
     ACK(&a, ACCEPT, 2, 3);
     METRIC("deliveries_total", 16);
@@ -180,14 +184,17 @@ static void workers_share_a_partition(void **state)
 static void a_lock_ends_by_time_or_with_its_session(void **state)
 {
     (void)state;
+
     queue_set(fix, "share.record.lock.duration.ms", "1000");
     put(1, 2);
     TAKE(&a, 2, "0-1");
     assert_int_equal(a.call.lock_ms, 1000);
+
     delay(&b, 2);
     assert_string_equal(got_within(&b, 900), "no response");
     ACK(&a, RENEW, 1, 1);
     assert_string_equal(got_within(&b, 150), "0x2");
+
     REFUSED(&a, ACCEPT, 0, PRECONDITION);
     queue_set(fix, "share.renew.acknowledge.enable", "false");
     REFUSED(&a, RENEW, 1, PRECONDITION);
@@ -200,6 +207,7 @@ static void a_lock_ends_by_time_or_with_its_session(void **state)
 static void a_late_worker_gets_what_it_can_finish(void **state)
 {
     (void)state;
+
     queue_set(fix, "share.record.lock.duration.ms", "1000");
     queue_set(fix, "share.partition.max.record.locks", "20");
     put(3, 20);
@@ -213,6 +221,7 @@ static void a_late_worker_gets_what_it_can_finish(void **state)
     run_ms(1800);
     REFUSED(&a, ACCEPT, 20, PRECONDITION);
     assert_int_equal(seen.expired_lines, 1);
+
     TAKE(&a, 15, "20-24x2");
     run_ms(450);
     ACK(&a, ACCEPT, 20, 24);
@@ -227,6 +236,7 @@ static void released_records_come_back_together(void **state)
 {
     static const char *const deliveries[] = {"0-2", "0-2x2", "0-2x3", "0-2x4"};
     (void)state;
+
     put(1, 3);
     for (int i = 0; i < 4; i++) {
         TAKE(&a, 9, deliveries[i]);
@@ -239,6 +249,7 @@ static void records_are_alone_after_three_crashes(void **state)
 {
     static const char *const deliveries[] = {"0-2", "0-2x2", "0-2x3", "0x4"};
     (void)state;
+
     put(1, 3);
     for (int i = 0; i < 4; i++) {
         TAKE(&a, 9, deliveries[i]);
@@ -270,6 +281,7 @@ static void the_backoff_follows_a_lost_lock(void **state)
 static void the_last_retry_is_alone(void **state)
 {
     (void)state;
+
     queue_set(fix, "share.delivery.count.limit", "3");
     grow(2);
     put(1, 2);
@@ -288,9 +300,11 @@ static void the_last_retry_is_alone(void **state)
 static void a_backoff_doubles_and_outlives_the_sessions(void **state)
 {
     (void)state;
+
     queue_set(fix, "share.retry.backoff.ms", "1000");
     put(1, 1);
     TAKE(&a, 1, "0");
+
     for (uint64_t ms = 1000; ms <= 2000; ms *= 2) {
         ACK(&a, RELEASE, 0, 0);
         close_both();
@@ -304,13 +318,16 @@ static void a_backoff_doubles_and_outlives_the_sessions(void **state)
 static void the_limit_counts_records_and_not_their_distance(void **state)
 {
     (void)state;
+
     queue_set(fix, "share.partition.max.record.locks", "3");
     put(1, 100);
     TAKE(&a, 1, "0");
+
     for (int i = 1; i < 41; i += 2) {
         (void)worker_take(&b, 9);
         ACK(&b, ACCEPT, i, i + 1);
     }
+
     TAKE(&b, 9, "41-42");
     delay(&b, 9);
     METRIC("limited_fetches_total", 1);
@@ -325,22 +342,27 @@ static void only_the_writes_of_large_states_are_paced(void **state)
     (void)state;
     put(1, 2 * RANGES);
     TAKE(&a, 2 * RANGES, "0-7999");
+
     for (int64_t i = 0; i < RANGES; i++) {
         odd[i] =
             (struct sti_queue_ack){.first = 2 * i + 1, .last = 2 * i + 1, .type = STI_QUEUE_ACCEPT};
     }
+
     a.row.acks = odd;
     a.row.ack_count = RANGES;
     a.call.row_count = 1;
     TAKE(&a, 0, "");
+
     uint64_t began_us = virtual_host_now_us(vh);
     for (int64_t i = 0; i < WRITES; i++) {
         ACK(&a, ACCEPT, 2 * i, 2 * i);
     }
+
     assert_in_range(virtual_host_now_us(vh) - began_us, 95000,
                     110000); /* 2 ms each, less the burst */
     ACK(&a, ACCEPT, 0, 2 * RANGES - WRITES - 1);
     began_us = virtual_host_now_us(vh);
+
     for (int64_t i = 2 * RANGES - WRITES; i < 2 * RANGES; i += 2) {
         ACK(&a, ACCEPT, i, i);
     }
@@ -350,15 +372,18 @@ static void only_the_writes_of_large_states_are_paced(void **state)
 static void cancelled_and_returned_deliveries_do_not_count(void **state)
 {
     (void)state;
+
     delay(&a, 1);
     fix->vt->queue_cancel(fix->self, &a.call);
     assert_string_equal(got_within(&a, 1), "");
+
     put(1, 1);
     FAKE_SET(fix->fs, hold_reads, true);
     delay(&a, 1);
     fix->vt->queue_cancel(fix->self, &a.call);
     (void)fake_storage_release_reads(fix->fs);
     assert_string_equal(got_within(&a, 1), "");
+
     TAKE(&a, 1, "0");
     delay(&b, 1);
     fix->vt->queue_return(fix->self, a.call.session, 0);
@@ -369,6 +394,7 @@ static void a_forgotten_partition_keeps_its_locks(void **state)
 {
     (void)state;
     struct sti_queue_row *twice[] = {&a.row, &a.row};
+
     put(1, 3);
     TAKE(&a, 2, "0-1");
     worker_prepare(&a, STI_QUEUE_RELEASE, 0, 1);
@@ -376,6 +402,7 @@ static void a_forgotten_partition_keeps_its_locks(void **state)
     a.call.row_count = 2;
     TAKE(&a, 1, "");
     assert_int_equal(a.call.status, STI_E_INVALID_ARGUMENT);
+
     a.call.rows = a.rows;
     a.row.flags = STI_QUEUE_ROW_FORGET;
     ACK(&a, ACCEPT, 0, 0);
@@ -384,6 +411,7 @@ static void a_forgotten_partition_keeps_its_locks(void **state)
     a.row.flags = 0;
     ACK(&a, ACCEPT, 1, 1);
     assert_int_equal(a.call.session->attachments.count, 0);
+
     a.row.partition = 7;
     REFUSED(&a, ACCEPT, 0, UNKNOWN_PARTITION);
 }
@@ -393,48 +421,60 @@ static void a_forgotten_partition_keeps_its_locks(void **state)
 static void a_thousand_workers_take_turns(void **state)
 {
     (void)state;
+
     enum { WORKERS = 1000 };
     static struct worker many[WORKERS];
     TAKE(&a, 1, "");
+
     for (int i = 0; i < WORKERS; i++) {
         worker_open(fix, &many[i], &bob);
         delay(&many[i], 1);
     }
+
     unsigned reads = fix->fs->reads;
     put(WORKERS / 100, 100);
+
     for (int i = 0; i < WORKERS; i++) {
         assert_int_equal(strtol(worker_wait(&many[i]), NULL, 10), i);
     }
+
     assert_in_range(fix->fs->reads - reads, WORKERS, WORKERS + 5);
     seen.holds = true;
+
     for (int i = 0; i < WORKERS; i++) {
         worker_prepare(&many[i], STI_QUEUE_ACCEPT, i, i);
         assert_int_equal(worker_send(&many[i], 0, 0), STI_OK);
         run_ms(1);
     }
+
     release_stores();
     for (int i = 0; i < WORKERS; i++) {
         (void)worker_wait(&many[i]);
         assert_int_equal(many[i].row.status, STI_OK);
         worker_close(&many[i]);
     }
+
     assert_int_equal(seen.writes, 2);
 }
 
 static void idle_partitions_cost_little_and_busy_ones_take_turns(void **state)
 {
     (void)state;
+
     grow(300);
     seen.holds = true;
     TAKE(&a, 1, "");
     assert_int_equal(seen.held_count, 64);
+
     release_stores();
     TAKE(&a, 1, "");
     assert_int_equal(seen.loads, 300);
     assert_true(list_is_empty(&a.call.session->ready));
+
     HASH_FOR_EACH (queue, &a.call.session->group->queues, struct queue_partition, node) {
         assert_null(queue->activity);
     }
+
     (void)fix_produce(fix, "t", 7, 3);
     (void)fix_produce(fix, "t", 299, 3);
     TAKE(&a, 1, "7:0");
@@ -442,17 +482,20 @@ static void idle_partitions_cost_little_and_busy_ones_take_turns(void **state)
     TAKE(&a, 3, "7:1-2 299:1");
     close_both();
     assert_true(list_is_empty(&node()->queues->groups));
+
     open_both();
 }
 
 static void a_lasting_error_is_repeated_after_a_pause(void **state)
 {
     (void)state;
+
     grow(2);
     fix_role(fix, "t", 1, 2, 2);
     TAKE(&a, 1, "NOT_LEADER");
     delay(&a, 1);
     assert_string_equal(got_within(&a, 100), "NOT_LEADER");
+
     delay(&a, 1);
     put(1, 1);
     assert_string_equal(got_within(&a, 1), "0");
@@ -463,6 +506,7 @@ static void a_lasting_error_is_repeated_after_a_pause(void **state)
 static void a_slow_read_delays_others_only_briefly(void **state)
 {
     (void)state;
+
     TAKE(&a, 1, "");
     put(1, 2);
     FAKE_SET(fix->fs, hold_reads, true);
@@ -470,6 +514,7 @@ static void a_slow_read_delays_others_only_briefly(void **state)
     FAKE_SET(fix->fs, hold_reads, false);
     delay(&b, 1);
     assert_string_equal(got_within(&b, 50), "0");
+
     (void)fake_storage_release_reads(fix->fs);
     assert_string_equal(got_within(&a, 1), "1");
 }
@@ -479,6 +524,7 @@ static void a_slow_read_delays_others_only_briefly(void **state)
 static void acknowledgements_wait_for_their_write(void **state)
 {
     (void)state;
+
     put(1, 2);
     TAKE(&a, 1, "0");
     seen.holds = true;
@@ -496,11 +542,13 @@ static void acknowledgements_wait_for_their_write(void **state)
 static void locks_outlive_the_coordinator(void **state)
 {
     (void)state;
+
     put(1, 3);
     TAKE(&a, 2, "0-1");
     seen.status = STI_E_UNAVAILABLE;
     REFUSED(&a, RELEASE, 0, TIMED_OUT);
     assert_true(seen.not_stored_lines > 0 && seen.writes < 40);
+
     ACK(&a, RENEW, 1, 1);
     TAKE(&b, 9, "2"); /* the count of offset 0 is not stored */
     seen.status = STI_OK;
@@ -514,6 +562,7 @@ static void locks_outlive_the_coordinator(void **state)
 static void a_refused_write_loads_again(void **state)
 {
     (void)state;
+
     put(1, 1);
     TAKE(&a, 1, "0");
     seen.status = STI_E_STALE_EPOCH;
@@ -526,23 +575,28 @@ static void a_reset_and_a_deletion_drop_the_state(void **state)
 {
     (void)state;
     struct offsets o;
+
     put(1, 3);
     TAKE(&a, 9, "0-2");
     offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
     offsets_add(&o, "t", 0, 1);
     o.call.flags = STI_GROUP_OF_QUEUE;
     assert_int_equal(offsets_run(fix, &o), STI_OK);
+
     REFUSED(&a, ACCEPT, 1, PRECONDITION);
     TAKE(&b, 9, "1-2");
     assert_int_equal(operate(fix, &o, STI_GROUP_DELETE), STI_OK);
+
     REFUSED(&b, ACCEPT, 1, PRECONDITION);
     delay(&a, 9);
     assert_string_equal(got_within(&a, 10000), "no response");
     assert_in_range(seen.loads, 3, 40);
+
     queue_create(fix);
     assert_string_equal(worker_wait(&a), "0-2");
     assert_int_equal(operate(fix, &o, STI_GROUP_DELETE), STI_OK);
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
+
     TAKE(&a, 9, "NOT_FOUND");
 }
 
@@ -551,6 +605,7 @@ static void a_reset_and_a_deletion_drop_the_state(void **state)
 static void a_new_leader_continues_from_the_stored_state(void **state)
 {
     (void)state;
+
     put(1, 3);
     TAKE(&a, 3, "0-2");
     ACK(&a, ACCEPT, 0, 0);
@@ -559,6 +614,7 @@ static void a_new_leader_continues_from_the_stored_state(void **state)
     delay(&b, 1);
     fix_role(fix, "t", 0, 2, 2);
     assert_string_equal(got_within(&b, 1), "NOT_LEADER");
+
     REFUSED(&a, ACCEPT, 2, NOT_LEADER);
     assert_true(a.row.leader_hint == 2 && b.call.fetched[0]->leader_hint == 2);
     fix_role(fix, "t", 0, 1, 1);
@@ -570,9 +626,11 @@ static void a_new_leader_continues_from_the_stored_state(void **state)
 static void the_state_is_cut_where_the_log_has_lost_its_tail(void **state)
 {
     (void)state;
+
     put(3, 2);
     TAKE(&a, 9, "0-5");
     ACK(&a, ACCEPT, 1, 4);
+
     for (int kept = 2; kept >= 0; kept -= 2) { /* a topic in memory keeps nothing */
         close_both();
         fix_stop(fix);
@@ -583,6 +641,7 @@ static void the_state_is_cut_where_the_log_has_lost_its_tail(void **state)
         open_both();
         TAKE(&a, 20, kept > 0 ? "0x2 2-10" : "0-8");
     }
+
     assert_int_equal(seen.cut_lines, 2);
 }
 
@@ -606,11 +665,13 @@ static void deleted_records_are_counted_and_logged(void **state)
                                         .row_count = 1,
                                         .done = deleted,
                                         .user = &done};
+
     fix->fs->segment_batches = 1;
     put(4, 2);
     TAKE(&a, 3, "0-2");
     ACK(&a, RELEASE, 0, 0);
     assert_int_equal(fix->vt->delete_records(fix->self, &deletion, NULL), STI_OK);
+
     flag_wait(&done, 1);
     TAKE(&b, 9, "6-7");
     ACK(&a, ACCEPT, 1, 1);
@@ -623,12 +684,14 @@ static void deleted_records_are_counted_and_logged(void **state)
 static void a_topic_that_is_created_again_starts_again(void **state)
 {
     (void)state;
+
     put(1, 2);
     TAKE(&a, 2, "0-1");
     delay(&b, 1);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_string_equal(got_within(&b, 1), "UNKNOWN_TOPIC");
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
     put(1, 1);
     REFUSED(&a, ACCEPT, 0, UNKNOWN_TOPIC);
     TAKE(&a, 1, "UNKNOWN_TOPIC");
@@ -641,23 +704,29 @@ static void only_committed_records_are_delivered(void **state)
     (void)state;
     struct producer p = start(fix, "p", 0);
     struct offsets o;
+
     for (int i = 0; i < 200; i++) {
         SEND(&p, 0);
     }
+
     put(1, 1);
     delay(&a, 1);
     assert_int_equal(end(fix, &p, false), STI_OK);
     assert_string_equal(got_within(&a, 100), "200");
+
     for (int i = 0; i < 45; i++) { /* later, aborts make more runs than a row has slices */
         SEND(&p, 0);
         assert_int_equal(end(fix, &p, i < 5 || i % 2 == 0), STI_OK);
         run_ms(50);
     }
+
     TAKE(&a, 5, "202 204 206 208 210");
     assert_int_equal(a.batches, 9); /* the markers between them stay */
+
     while (worker_take(&a, 100)[0] != '\0') {
         assert_int_equal(a.batches, a.records);
     }
+
     METRIC("deliveries_total", 26);
     ACK(&a, ACCEPT, 200, 290);
     assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
@@ -667,6 +736,7 @@ static void only_committed_records_are_delivered(void **state)
 static void a_drain_ends_all_waits(void **state)
 {
     (void)state;
+
     put(1, 1);
     TAKE(&a, 1, "0");
     seen.status = STI_E_UNAVAILABLE;
@@ -684,16 +754,20 @@ static void a_drain_ends_all_waits(void **state)
 static void the_log_has_the_sum_of_all_drops(void **state)
 {
     (void)state;
+
     queue_set(fix, "share.delivery.count.limit", "1");
     put(1, 20);
     TAKE(&a, 20, "0-19");
+
     for (int i = 0; i < 19; i++) {
         ACK(&a, REJECT, i, i);
     }
+
     close_both();
     run_ms(11000);
     assert_true(list_is_empty(&node()->queues->groups));
     assert_true(seen.lost == 20 && seen.loss_lines == 2);
+
     METRIC("dropped_records_total", 20);
     open_both();
     TAKE(&a, 1, "");
@@ -702,6 +776,7 @@ static void the_log_has_the_sum_of_all_drops(void **state)
 static void a_record_waits_for_its_dead_letter(void **state)
 {
     (void)state;
+
     assert_int_equal(fix_create(fix, "dead", 1, "cleanup.policy", "compact"), STI_OK);
     queue_set(fix, "errors.deadletterqueue.topic.name", "dead");
     put(1, 2);
@@ -714,12 +789,14 @@ static void a_record_waits_for_its_dead_letter(void **state)
     METRIC("dead_letters_waiting", 2);
     assert_non_null(strstr(seen.condition, "compact"));
     assert_int_equal(fix_alter(fix, "dead", -1, "cleanup.policy", "delete"), STI_OK);
+
     run_ms(3000);
     assert_int_equal(fix_partition(fix, "dead", 0).high_watermark, 2);
     METRIC("dead_letters_waiting", 0);
     METRIC("dead_letters_total", 2);
     assert_string_equal(seen.condition, "");
     assert_true(list_is_empty(&node()->queues->groups));
+
     open_both();
     queue_set(fix, "errors.deadletterqueue.topic.name", "t");
     TAKE(&a, 1, "PERMISSION_DENIED");
@@ -813,8 +890,10 @@ static void rights_are_checked_after_a_wait(void **state)
     (void)state;
     static const struct sti_auth guard = {.iface.struct_size = sizeof guard, .authorize = deny_eve};
     struct sti_queue_session *session;
+
     node()->limits->auth.vtable = &guard.iface;
     node()->limits->has_auth = true;
+
     for (int i = 0; i < 2; i++) {
         seen.denied = -1;
         delay(&a, 1);
@@ -823,9 +902,11 @@ static void rights_are_checked_after_a_wait(void **state)
         put(1, 1);
         assert_string_equal(got_within(&a, 1), i == 0 ? "PERMISSION_DENIED" : "");
         assert_string_equal(got_within(&b, 1), i == 0 ? "0" : "1");
+
         REFUSED(&a, ACCEPT, 0, PERMISSION_DENIED);
         run_ms(100); /* the pause after an error */
     }
+
     assert_int_equal(fix->vt->queue_open(fix->self, &eve, "g", &session, NULL),
                      STI_E_PERMISSION_DENIED);
     node()->limits->has_auth = false;
@@ -838,6 +919,7 @@ static void the_quota_pays_for_what_is_sent(void **state)
                                            .rate[QUOTA_FETCH_BYTES] = 9000};
     static const void *const rules[] = {&rule};
     struct quota *quota = &node()->limits->quota;
+
     fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
     assert_int_equal(quota_set(quota, &fix->conf.limits.quota, NULL), STI_OK);
     put(10, 2);
@@ -845,6 +927,7 @@ static void the_quota_pays_for_what_is_sent(void **state)
     TAKE(&a, 1, "0");
     assert_in_range(before - quota_left(quota, &eve, QUOTA_FETCH_BYTES, virtual_host_now_us(vh)), 1,
                     a.call.fetched[0]->bytes + 1); /* the rest is rounded down */
+
     TAKE(&b, 20, "1-19");
     delay(&a, 1);
     delay(&b, 1);
@@ -853,6 +936,7 @@ static void the_quota_pays_for_what_is_sent(void **state)
     assert_string_equal(got_within(&b, 1), "20");
     assert_string_equal(worker_wait(&a), "");
     assert_int_equal(worker_send(&a, 1, 0), STI_E_THROTTLED);
+
     worker_prepare(&a, STI_QUEUE_ACCEPT, 0, 0);
     TAKE(&a, 1, "");
     METRIC("accepts_total", 1);
@@ -863,20 +947,24 @@ static void a_client_without_memory_does_not_stop_others(void **state)
     (void)state;
     struct pool_account *account = pool_open(&node()->groups->state, eve.principal);
     struct sti_queue_session *session;
+
     TAKE(&a, 1, "");
     put(1, 5000);
     uint64_t filled = account->pool->limits.per_client - 20000;
     pool_force(account, filled);
     (void)worker_take(&a, 5000);
     assert_in_range(a.records, 1, 16);
+
     pool_force(account, 20000);
     assert_int_equal(fix->vt->queue_open(fix->self, &eve, "g", &session, NULL),
                      STI_E_RESOURCE_EXHAUSTED);
+
     (void)worker_take(&b, 5000);
     assert_int_equal(a.records + b.records, 5000);
     pool_give(account, filled + 20000);
     close_both();
     assert_in_range(pool_held(account), 0, 500); /* the stored state */
+
     pool_close(account);
     open_both();
 }
@@ -914,11 +1002,13 @@ static void the_series_of_groups_are_limited(void **state)
 {
     (void)state;
     struct sti_queue_session *sessions[2];
+
     fix->conf.topics.metrics_topics_max = 2;
     for (int i = 0; i < 2; i++) {
         const char *first = i == 0 ? "x" : "y", *second = i == 0 ? "y" : "x";
         assert_int_equal(fix->vt->queue_open(fix->self, &eve, first, &sessions[0], NULL), STI_OK);
         assert_int_equal(fix->vt->queue_open(fix->self, &eve, second, &sessions[1], NULL), STI_OK);
+
         fix->vt->queue_close(fix->self, sessions[0]);
         fix->vt->queue_close(fix->self, sessions[1]);
         run_ms(1);

@@ -22,6 +22,7 @@ static void configure(struct fixture *fix, const char *key, const char *value)
                                       .config_count = 1,
                                       .done = altered,
                                       .user = &done};
+
     assert_int_equal(fix->vt->group_settings(fix->self, &call, NULL), STI_OK);
     flag_wait(&done, 1);
     assert_int_equal(call.status, STI_OK);
@@ -75,6 +76,7 @@ static void check_division(const struct group_leaders *leaders, uint32_t worker_
 static void each_leader_gets_its_share_of_workers_with_few_other_leaders(void **state)
 {
     (void)state;
+
     for (uint32_t n = 1; n < 5 * 5 * 5 * 5; n++) {
         const uint32_t partitions[NODES] = {n % 5, n / 5 % 5, n / 25 % 5, n / 125 * 3};
         const struct group_leaders leaders = leaders_of(partitions);
@@ -105,6 +107,7 @@ static void each_worker_gets_all_partitions_of_a_single_leader_at_once(void **st
     struct fixture *fix = *state;
     static const char *const names[] = {"u", "t", "*", "t", "missing"};
     struct worker a, b;
+
     assert_int_equal(fix_create(fix, "t", 3, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 1, 7);
@@ -112,15 +115,18 @@ static void each_worker_gets_all_partitions_of_a_single_leader_at_once(void **st
     assert_int_equal(a.r.rows[1].offset, 7);
     assert_int_equal(a.beat.interval_ms, 5000);
     assert_int_equal(worker_join(fix, &b, "t"), 3);
+
     b.r.call.topics = names;
     b.r.call.topic_count = 5;
     assert_int_equal(worker_beat(fix, &b), 4);
     assert_int_equal(b.r.epoch, 2);
+
     b.r.epoch = 1; /* the response was lost */
     assert_int_equal(worker_beat(fix, &b), 4);
     assert_false(b.r.call.unchanged);
     assert_int_equal(worker_beat(fix, &a), 3);
     assert_true(a.r.call.unchanged);
+
     a.r.epoch = 2;
     assert_int_equal(reader_poll(fix, &a.r), STI_E_UNKNOWN_EPOCH);
     b.r.call.request = &bob;
@@ -131,6 +137,7 @@ static void the_first_answer_waits_until_the_start_is_stored(void **state)
 {
     struct fixture *fix = *state;
     struct worker a, b;
+
     assert_int_equal(worker_join(fix, &a, "t"), 0);
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     FAKE_SET(fix->fr, hold, true);
@@ -140,6 +147,7 @@ static void the_first_answer_waits_until_the_start_is_stored(void **state)
     assert_int_equal(flag_get(&b.r.done), 0);
     assert_int_equal(worker_beat(fix, &a), 0);
     assert_true(a.beat.interval_ms < 1000);
+
     FAKE_SET(fix->fr, hold, false);
     fake_replication_release(fix->fr);
     virtual_host_run(vh, RETRY_US);
@@ -151,6 +159,7 @@ static void the_settings_choose_the_start(void **state)
     struct fixture *fix = *state;
     struct produce_call p;
     struct worker w;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     for (int minutes = 3; minutes > 0; minutes -= 2) {
         produce_init(&p, STI_ACKS_QUORUM);
@@ -159,6 +168,7 @@ static void the_settings_choose_the_start(void **state)
         produce_wait(&p);
         produce_fini(&p);
     }
+
     static const char *const values[] = {"earliest", "by_duration:PT2M", "latest"};
     for (int i = 0; i < 3; i++) {
         configure(fix, "share.auto.offset.reset", values[i]);
@@ -173,6 +183,7 @@ static void new_topics_and_partitions_start_at_their_beginning(void **state)
 {
     struct fixture *fix = *state;
     struct worker w;
+
     assert_int_equal(worker_join(fix, &w, "t"), 0);
     for (int round = 0; round < 2; round++) {
         assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
@@ -180,6 +191,7 @@ static void new_topics_and_partitions_start_at_their_beginning(void **state)
         virtual_host_run(vh, TICK_US);
         assert_int_equal(worker_beat(fix, &w), 1);
         assert_int_equal(fix_alter(fix, "t", 2, NULL, NULL), STI_OK);
+
         fix_produce(fix, "t", 1, 3);
         virtual_host_run(vh, TICK_US);
         assert_int_equal(worker_beat(fix, &w), 2);
@@ -193,9 +205,11 @@ static void a_new_coordinator_has_the_subscriptions_but_no_workers(void **state)
 {
     struct fixture *fix = *state;
     struct worker w;
+
     assert_int_equal(worker_join(fix, &w, "t"), 0);
     reload(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
     fix_produce(fix, "t", 0, 3);
     assert_int_equal(reader_poll(fix, &w.r), STI_E_UNKNOWN_MEMBER);
     assert_int_equal(worker_join(fix, &w, "t"), 1);
@@ -206,18 +220,22 @@ static void thousands_of_workers_join_without_a_write_or_a_refresh(void **state)
 {
     struct fixture *fix = *state;
     struct worker w;
+
     assert_int_equal(fix_create(fix, "t", 2, NULL, NULL), STI_OK);
     assert_int_equal(worker_join(fix, &w, "t"), 2);
     virtual_host_run(vh, TICK_US);
     unsigned appends = fake_storage_get(fix->fs, &fix->fs->appends);
     uint64_t serial = group_g(fix)->refresh_serial;
+
     for (int i = 0; i < 2000; i++) {
         assert_int_equal(worker_join(fix, &w, "t"), 2);
     }
+
     worker_leave(fix, &w);
     assert_int_equal(group_g(fix)->member_count, 2000);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->appends), appends);
     assert_int_equal(group_g(fix)->refresh_serial, serial);
+
     virtual_host_run(vh, SESSION_US + TICK_US);
     assert_int_equal(group_g(fix)->member_count, 0);
 }
@@ -226,9 +244,11 @@ static void the_number_of_workers_is_limited(void **state)
 {
     struct fixture *fix = *state;
     struct worker w;
+
     fix->conf.groups.members_max = 1;
     reload(fix);
     assert_int_equal(worker_join(fix, &w, "t"), 0);
+
     worker_init(&w, "t");
     assert_int_equal(reader_poll(fix, &w.r), STI_E_RESOURCE_EXHAUSTED);
 }
@@ -237,10 +257,12 @@ static void a_group_does_not_get_its_dead_letter_topic(void **state)
 {
     struct fixture *fix = *state;
     struct worker w;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(worker_join(fix, &w, "t"), 1);
     configure(fix, "errors.deadletterqueue.topic.name", "t");
     assert_int_equal(worker_beat(fix, &w), 0);
+
     worker_init(&w, "t");
     assert_int_equal(reader_poll(fix, &w.r), STI_E_INVALID_ARGUMENT);
     assert_non_null(strstr(w.r.call.err.msg, "its own dead-letter topic t"));
@@ -262,12 +284,14 @@ static void a_worker_needs_the_right_to_read_its_topics(void **state)
         .authorize = allow_no_reading};
     struct broker *broker = fix->self;
     struct worker w;
+
     assert_int_equal(worker_join(fix, &w, "t"), 0);
     broker->limits->auth.vtable = &guard.iface;
     broker->limits->has_auth = true;
     atomic_store(&broker->users->loaded, 1);
     virtual_host_run(vh, 2 * TICK_US);
     assert_int_equal(reader_poll(fix, &w.r), STI_E_UNKNOWN_MEMBER);
+
     worker_init(&w, "t");
     assert_int_equal(reader_poll(fix, &w.r), STI_E_PERMISSION_DENIED);
     assert_true(w.beat.topic_denied);
@@ -280,9 +304,11 @@ static void queue_groups_need_their_feature_level(void **state)
     struct fixture *fix = *state;
     struct worker w;
     struct offsets o;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     worker_init(&w, "t");
     assert_int_equal(reader_poll(fix, &w.r), STI_E_UNSUPPORTED);
+
     queue_call_init(&o, STI_GROUP_COMMIT, 0);
     assert_int_equal(offsets_run(fix, &o), STI_E_UNSUPPORTED);
 }
@@ -309,6 +335,7 @@ static int classic_join(struct fixture *fix)
                                      .session_timeout_ms = 10000,
                                      .done = joined,
                                      .user = &done};
+
     assert_int_equal(fix->vt->group_classic(fix->self, &call, NULL), STI_OK);
     flag_wait(&done, 1);
     return call.status;
@@ -321,27 +348,33 @@ static void consumers_cannot_use_a_queue_group(void **state)
                                         .producer_id = INT64_C(1) << PRODUCER_ID_TRANSACTIONAL_BIT};
     struct worker w;
     struct offsets o;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(worker_join(fix, &w, "t"), 1);
     worker_leave(fix, &w);
     reload(fix);
     assert_int_equal(join_as(fix, &w.r, &eve, "g", "t"), STI_E_PRECONDITION);
+
     worker_init(&w, "t");
     w.beat.struct_size = offsetof(struct sti_group_heartbeat, flags); /* an older transport */
     assert_int_equal(reader_poll(fix, &w.r), STI_E_PRECONDITION);
     assert_int_equal(classic_join(fix), STI_E_PRECONDITION);
     assert_int_equal(commit(fix, NULL, 0, 1), STI_E_NOT_FOUND);
     assert_int_equal(operate(fix, &o, STI_GROUP_OFFSETS), STI_E_NOT_FOUND);
+
     queue_call_init(&o, STI_GROUP_DELETE_OFFSETS, 0);
     o.call.flags = STI_GROUP_KAFKA;
     assert_int_equal(call_once(fix, &o), STI_E_NOT_FOUND);
+
     queue_call_init(&o, STI_GROUP_COMMIT, 1);
     o.call.transaction = &txn;
     assert_int_equal(call_once(fix, &o), STI_E_INVALID_ARGUMENT);
+
     o.call.flags = 0;
     assert_int_equal(call_once(fix, &o), STI_E_NOT_FOUND);
     assert_int_equal(operate(fix, &o, STI_GROUP_DELETE), STI_OK);
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
+
     reload(fix);
     assert_int_equal(committed(fix, 0), 1);
 }
@@ -360,6 +393,7 @@ static void workers_cannot_use_a_consumer_group(void **state)
 {
     struct fixture *fix = *state;
     struct worker w;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
     worker_init(&w, "t");
@@ -374,9 +408,11 @@ static void workers_cannot_use_a_consumer_group(void **state)
 static void a_reset_creates_a_queue_group_if_the_name_has_settings(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     configure(fix, "share.delivery.count.limit", "3");
     assert_int_equal(run_as(fix, &eve, STI_GROUP_RESET, "g", NULL), STI_OK);
+
     reload(fix);
     assert_int_equal(group_g(fix)->kind, GROUP_QUEUE);
 }
@@ -387,15 +423,18 @@ static void a_new_coordinator_waits_for_workers_before_a_reset(void **state)
 {
     struct fixture *fix = *state;
     struct worker w;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(worker_join(fix, &w, "t"), 1);
     expect_of_changes(fix, STI_E_PRECONDITION);
+
     reload(fix);
     assert_int_equal(worker_join(fix, &w, "t"), 1); /* another one may still come */
     worker_leave(fix, &w);
     reload(fix);
     virtual_host_run(vh, SESSION_US - TICK_US);
     expect_of_changes(fix, STI_E_UNAVAILABLE);
+
     virtual_host_run(vh, 2 * TICK_US);
     assert_int_equal(queue_call(fix, STI_GROUP_RESET, 0), STI_OK);
     reload(fix); /* the group is known to be empty now */
@@ -406,15 +445,18 @@ static void a_group_expires_only_after_its_topics_are_deleted(void **state)
 {
     struct fixture *fix = *state;
     struct worker w;
+
     fix->conf.groups.retention_ms = 10000;
     reload(fix);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(worker_join(fix, &w, "t"), 1);
+
     virtual_host_run(vh, SESSION_US / 2);
     reload(fix);
     virtual_host_run(vh, SESSION_US + 5000000);
     assert_int_equal(expired_groups, 0);
     assert_true(group_has_offsets(group_g(fix)->topics[0]));
+
     virtual_host_run(vh, 20000000);
     assert_int_equal(expired_groups, 0);
 
@@ -422,6 +464,7 @@ static void a_group_expires_only_after_its_topics_are_deleted(void **state)
     assert_int_equal(worker_join(fix, &w, "u"), 1);
     virtual_host_run(vh, 20000000);
     assert_true(group_has_offsets(group_find_topic(group_g(fix), "t")));
+
     worker_leave(fix, &w);
 
     assert_int_equal(fix_delete(fix, "t"), STI_OK);

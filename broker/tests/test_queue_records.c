@@ -75,8 +75,10 @@ static void lock(void)
     struct queue_demand demand = {.holder = (uint32_t)pick(HOLDERS)};
     struct buffer out = {0};
     uint32_t taken = 0;
+
     demand.wanted = 1 + (uint32_t)pick(4);
     demand.taken = pick(4) == 0;
+
     demand.exact = pick(2) == 0;
     for (int i = first; i < first + BATCH && (!demand.exact || taken < demand.wanted); i++) {
         if (i == end && (uint32_t)end - count_of(QUEUE_FINISHED) < config.unfinished_max) {
@@ -85,6 +87,7 @@ static void lock(void)
         if (i >= end || model[i].state != QUEUE_AVAILABLE) {
             continue;
         }
+
         if (!is_alone(&model[i]) || taken + demand.taken == 0) {
             model[i].state = QUEUE_LOCKED;
             model[i].holder = demand.holder;
@@ -92,13 +95,16 @@ static void lock(void)
             expected[i - first] = model[i].count + 1;
             taken++;
         }
+
         if (is_alone(&model[i])) {
             break;
         }
     }
+
     assert_int_equal(
         queue_records_lock(&records, first, first + BATCH - 1, &demand, &config, now_us, &out),
         taken);
+
     const struct sti_queue_lock *locks = (const void *)out.data;
     for (size_t k = 0; k < out.len / sizeof *locks; k++) {
         bool returns = pick(8) == 0;
@@ -108,6 +114,7 @@ static void lock(void)
         }
         queue_records_return(&records, &locks[k], returns ? demand.holder : HOLDERS);
     }
+
     assert_memory_equal(got, expected, sizeof got);
     free(out.data);
 }
@@ -133,6 +140,7 @@ static void acknowledge(void)
     int at = pick_offset();
     uint32_t holder = model[at].holder;
     bool allowed = true;
+
     for (uint32_t k = 0; k < count; k++) {
         acks[k] = (struct sti_queue_ack){.first = at, .last = at + pick(2)};
         for (acks[k].type = pick(5); at <= acks[k].last; at++) {
@@ -141,11 +149,13 @@ static void acknowledge(void)
             allowed = allowed && (is_held(at, holder) || repeats);
         }
     }
+
     for (uint32_t k = 0; allowed && k < count; k++) {
         for (int64_t i = acks[k].first; i <= acks[k].last; i++) {
             apply(&model[i], acks[k].type);
         }
     }
+
     assert_int_equal(queue_records_acknowledge(&records, &row, holder, &config, now_us, applied),
                      allowed ? STI_OK : STI_E_PRECONDITION);
 }
@@ -153,6 +163,7 @@ static void acknowledge(void)
 static void tick(void)
 {
     uint32_t expired = 0;
+
     now_us += BROKER_TICK_US;
     for (struct slot *slot = model; slot < model + end; slot++) {
         if (slot->state == QUEUE_LOCKED && slot->due_us <= now_us) {
@@ -169,12 +180,14 @@ static void tick(void)
 static void abandon(void)
 {
     uint32_t holder = (uint32_t)pick(4 * HOLDERS), held = 0;
+
     for (int i = 0; i < end; i++) {
         if (is_held(i, holder)) {
             unlock(&model[i], false);
             held++;
         }
     }
+
     assert_int_equal(queue_records_held_by(&records, holder), held > 0);
     assert_int_equal(queue_records_abandon(&records, holder, &config, now_us), held);
 }
@@ -183,10 +196,12 @@ static void skip_or_bury(void)
 {
     int offset = pick_offset();
     bool skips = offset == end || model[offset].state == QUEUE_AVAILABLE;
+
     end += offset == end;
     if (skips || model[offset].state == QUEUE_DEAD) {
         model[offset].state = QUEUE_FINISHED;
     }
+
     assert_int_equal(queue_records_skip(&records, offset, offset), skips);
     queue_records_finish_dead(&records, offset, offset);
 }
@@ -195,17 +210,21 @@ static void skip_or_bury(void)
 static void snapshot(void)
 {
     struct buffer out = {0};
+
     queue_records_snapshot(&records, &out);
     snapshot_at = step;
+
     if (pick(16) == 0) {
         struct group_queue_state state = {.end = records.end,
                                           .ranges = (const void *)out.data,
                                           .range_count =
                                               (uint32_t)(out.len / sizeof *state.ranges)};
+
         records = (struct queue_records){.entries = entries, .capacity = OFFSETS};
         queue_records_restore(&records, &state);
         end -= pick(MIN(end, BATCH) + 1);
         queue_records_cut(&records, end);
+
         for (struct slot *slot = model; slot < model + end; slot++) {
             slot->released = false;
             if (slot->state != QUEUE_FINISHED) {
@@ -213,6 +232,7 @@ static void snapshot(void)
             }
         }
     }
+
     free(out.data);
 }
 
@@ -225,16 +245,19 @@ static void stored(void)
 static void compare(void)
 {
     const struct queue_record *first = NULL;
+
     assert_int_equal(records.end, end);
     for (int state = 0; state < QUEUE_FINISHED; state++) {
         assert_int_equal(records.in_state[state], count_of(state));
     }
+
     for (const struct queue_record *record = entries; record < entries + records.count; record++) {
         const struct slot *slot = &model[record->offset];
         assert_true(record->state == slot->state && record->delivery_count == slot->count &&
                     record->fate == slot->fate);
         first = first == NULL && record->state == QUEUE_AVAILABLE ? record : first;
     }
+
     assert_ptr_equal(queue_records_first_available(&records), first);
     assert_true(records.count <= 2 * queue_records_unfinished(&records));
 }
@@ -245,6 +268,7 @@ static void random_histories_match_the_model(void **state)
                                             acknowledge, acknowledge,  tick,     tick,
                                             abandon,     skip_or_bury, snapshot, stored};
     (void)state;
+
     for (uint32_t round = 0; round < ROUNDS; round++) {
         config = (struct group_config){.lock_ms = 24,
                                        .retry_backoff_ms = round % 3 * 4,
@@ -253,6 +277,7 @@ static void random_histories_match_the_model(void **state)
                                        .may_renew = true};
         records = (struct queue_records){.entries = entries, .capacity = OFFSETS};
         end = snapshot_at = stored_at = 0;
+
         for (step = 1; step < STEPS; step++) {
             actions[pick(sizeof actions / sizeof actions[0])]();
             compare();
@@ -268,6 +293,7 @@ static void malformed_acknowledgements_are_refused(void **state)
         {{0, 0, -1, 0}, {1, 1, 1, 0}}, {{0, INT64_MAX, 2, 0}, {INT64_MAX, INT64_MAX, 1, 0}}};
     uint32_t applied[STI_QUEUE_RENEW + 1] = {0};
     (void)state;
+
     records = (struct queue_records){.end = 10};
     for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
         struct sti_queue_row row = {.acks = bad[i], .ack_count = 2};

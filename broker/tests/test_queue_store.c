@@ -66,11 +66,13 @@ static int store(struct fixture *fix, struct group_queue_store *call,
 static struct group_queue_store begin(struct fixture *fix, int32_t partitions)
 {
     struct worker w;
+
     assert_int_equal(fix_create(fix, "t", partitions, NULL, NULL), STI_OK);
     assert_int_equal(worker_join(fix, &w, "t"), partitions);
     worker_leave(fix, &w);
     struct group_queue_store call = leader_of(fix, 0);
     assert_int_equal(store(fix, &call, NULL), STI_OK);
+
     ((struct broker *)fix->self)->groups->drop_queue = count_drop;
     drops = 0;
     return call;
@@ -80,6 +82,7 @@ static void expect_state(const struct group_queue_state *a, const struct group_q
 {
     assert_true(a->end == b->end && a->last_epoch == b->last_epoch && a->dead == b->dead);
     assert_int_equal(a->range_count, b->range_count);
+
     for (uint32_t i = 0; i < a->range_count; i++) {
         const struct group_queue_range *x = &a->ranges[i], *y = &b->ranges[i];
         assert_true(x->first == y->first && x->last == y->last && x->fate == y->fate &&
@@ -91,10 +94,12 @@ static void expect_state(const struct group_queue_state *a, const struct group_q
 static struct group_queue_state wide_state(uint32_t count)
 {
     static struct group_queue_range ranges[GROUP_QUEUE_RANGES_MAX + 1];
+
     for (int64_t i = 0; i < count; i++) {
         ranges[i] = (struct group_queue_range){(2 * i) << 45, (2 * i + 1) << 45, UINT16_MAX,
                                                GROUP_QUEUE_REJECTED};
     }
+
     return (struct group_queue_state){
         .end = INT64_MAX, .last_epoch = INT32_MAX, .range_count = count, .ranges = ranges};
 }
@@ -114,13 +119,16 @@ static void the_encoding_is_fixed_and_has_an_exact_length(void **state)
     static const uint8_t bytes[] = {0, 0, 0, 0, 0, 0, 0, 9, 3, 4, 12, 1,
                                     7, 3, 2, 2, 4, 0, 0, 0, 2, 1, 22, 0};
     struct buffer out = {.len = 0};
+
     group_queue_encode(&out, &(struct group_queue_record){
                                  .version = 9, .leader_epoch = 3, .sequence = 4, .state = some});
     assert_int_equal(out.len, sizeof bytes - 1);
     assert_memory_equal(out.data, bytes, out.len);
+
     for (size_t len = 0; len <= sizeof bytes; len++) {
         assert_int_equal(group_queue_is_valid(bytes, len, 2), len == out.len);
     }
+
     assert_false(group_queue_is_valid(bytes, out.len, 3));
     free(out.data);
 }
@@ -131,11 +139,13 @@ static void an_invalid_state_is_refused(void **state)
     static const struct group_queue_range seconds[] = {
         {4, 5, 0, 0}, {0, 0, 0, 0}, {7, 6, 0, 0}, {7, 12, 0, 0}, {7, 7, 0, 3}};
     struct group_queue_store call = begin(fix, 1);
+
     for (size_t i = 0; i < sizeof seconds / sizeof *seconds; i++) {
         const struct group_queue_range ranges[] = {some_ranges[0], seconds[i]};
         const struct group_queue_state bad = {.end = 12, .range_count = 2, .ranges = ranges};
         assert_int_equal(store(fix, &call, &bad), STI_E_INVALID_ARGUMENT);
     }
+
     const struct group_queue_state too_long = wide_state(GROUP_QUEUE_RANGES_MAX + 1);
     assert_int_equal(store(fix, &call, &too_long), STI_E_INVALID_ARGUMENT);
 }
@@ -145,6 +155,7 @@ static void the_largest_state_survives_a_restart(void **state)
     struct fixture *fix = *state;
     const struct group_queue_state largest = wide_state(GROUP_QUEUE_RANGES_MAX);
     struct group_queue_store call = begin(fix, 1);
+
     call.payer = NULL;
     assert_int_equal(store(fix, &call, &largest), STI_OK);
     reload(fix);
@@ -163,6 +174,7 @@ static void the_record_of_the_group_may_follow_its_state(void **state)
     struct sti_record record;
     const uint8_t *data;
     size_t len;
+
     assert_int_equal(store(fix, &call, &some), STI_OK);
     struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     const struct group_partition *p = group->topics[0]->partitions;
@@ -175,13 +187,16 @@ static void the_record_of_the_group_may_follow_its_state(void **state)
     assert_int_equal(group_write_group(builder, group, 1, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     assert_int_equal(sti_batch_iter_init(&iter, data, len, STI_BATCH_INFLATED_MAX, NULL), STI_OK);
+
     while (sti_batch_iter_next(&iter, &record, NULL) == STI_OK) {
         assert_int_equal(group_read_record(&table, &record, NULL), STI_OK);
     }
+
     assert_int_equal(group_read_end(&table, NULL), STI_OK);
     group = group_find(&table, "g");
     assert_int_equal(group->kind, GROUP_QUEUE);
     assert_int_equal(group_queue_count(group->topics[0]->partitions, 3).unfinished, 5);
+
     sti_batch_iter_fini(&iter);
     sti_batch_builder_free(builder);
     group_clear(&table);
@@ -193,10 +208,12 @@ static void a_load_fences_earlier_writers(void **state)
 {
     struct fixture *fix = *state;
     struct group_queue_store first = begin(fix, 1), second = first, third = first;
+
     assert_int_equal(store(fix, &first, &some), STI_OK);
     assert_int_equal(store(fix, &second, NULL), STI_OK); /* in the same leader epoch */
     expect_state(&second.state, &some);
     assert_int_equal(store(fix, &first, &some), STI_E_STALE_EPOCH);
+
     third.leader_epoch++; /* the metadata of the coordinator is behind */
     assert_int_equal(store(fix, &third, NULL), STI_OK);
     virtual_host_run(vh, 10 * TICK_US);
@@ -209,11 +226,13 @@ static void a_new_coordinator_continues_the_version_and_the_sequence(void **stat
 {
     struct fixture *fix = *state;
     struct group_queue_store call = begin(fix, 1), late = call;
+
     call.sequence++;
     assert_int_equal(store(fix, &call, &some), STI_OK);
     reload(fix);
     assert_int_equal(store(fix, &late, &some), STI_E_STALE_EPOCH);
     assert_int_equal(store(fix, &call, &some), STI_OK);
+
     fix->node.last_end = STI_END_UNCLEAN; /* this raises the leader epochs */
     reload(fix);
     assert_int_equal(store(fix, &call, &some), STI_E_STALE_EPOCH);
@@ -223,9 +242,11 @@ static void a_queue_continues_after_the_leader_epoch_has_gone_back(void **state)
 {
     struct fixture *fix = *state;
     struct group_queue_store call = begin(fix, 1), lost = call;
+
     lost.leader_epoch += 10;
     assert_int_equal(store(fix, &lost, NULL), STI_OK);
     assert_int_equal(store(fix, &lost, &some), STI_OK);
+
     reload(fix);
     assert_int_equal(store(fix, &call, NULL), STI_E_STALE_EPOCH);
     virtual_host_run(vh, 5 * TICK_US);
@@ -239,16 +260,19 @@ static void resets_and_deletions_fence_the_leader(void **state)
     static const int changes[] = {STI_GROUP_COMMIT, STI_GROUP_RESET, STI_GROUP_DELETE_OFFSETS,
                                   STI_GROUP_DELETE};
     struct group_queue_store call = begin(fix, 1);
+
     fix_produce(fix, "t", 0, 20);
     for (int i = 0; i < 4; i++) {
         drops = 0;
         assert_int_equal(store(fix, &call, &some), STI_OK);
         assert_int_equal(queue_call(fix, changes[i], 3), STI_OK);
         assert_int_equal(drops, 1);
+
         if (i >= 2) {
             assert_int_equal(store(fix, &call, NULL), STI_E_NOT_FOUND);
             assert_int_equal(queue_call(fix, STI_GROUP_COMMIT, 3), STI_OK);
         }
+
         struct group_queue_store old = call;
         assert_int_equal(store(fix, &old, &some), STI_E_STALE_EPOCH);
         assert_int_equal(store(fix, &call, NULL), STI_OK);
@@ -262,9 +286,11 @@ static void a_call_needs_its_group_topic_and_partition(void **state)
     struct fixture *fix = *state;
     struct group_queue_store call = begin(fix, 1), other = leader_of(fix, 1);
     struct worker w;
+
     assert_int_equal(store(fix, &other, NULL), STI_E_NOT_FOUND);
     other.partition = -1;
     assert_int_equal(store(fix, &other, NULL), STI_E_INVALID_ARGUMENT);
+
     other = call;
     other.group = "h";
     assert_int_equal(store(fix, &other, NULL), STI_E_NOT_FOUND);
@@ -282,17 +308,22 @@ static void partitions_share_a_batch_and_wait_for_it(void **state)
 {
     struct fixture *fix = *state;
     struct group_queue_store calls[8], rival = begin(fix, 8);
+
     for (int i = 0; i < 8; i++) {
         calls[i] = leader_of(fix, i);
         assert_int_equal(store(fix, &calls[i], NULL), STI_OK);
     }
+
     unsigned appends = fake_storage_get(fix->fs, &fix->fs->appends);
     FAKE_SET(fix->fr, hold, true);
+
     for (int i = 0; i < 8; i++) {
         assert_int_equal(store(fix, &calls[i], &some), PENDING);
     }
+
     assert_int_equal(store(fix, &rival, NULL), STI_E_UNAVAILABLE);
     release_writes(fix);
+
     for (int i = 0; i < 8; i++) {
         assert_int_equal(calls[i].status, STI_OK);
     }
@@ -303,13 +334,16 @@ static void a_stuck_write_ends_in_time_or_with_its_coordinator(void **state)
 {
     struct fixture *fix = *state;
     struct group_queue_store call = begin(fix, 1);
+
     FAKE_SET(fix->fr, hold, true);
     assert_int_equal(store(fix, &call, &some), PENDING);
     virtual_host_run(vh, 4000000);
     assert_int_equal(call.status, STI_E_TIMED_OUT);
+
     release_writes(fix);
     assert_int_equal(call.status, STI_E_TIMED_OUT);
     assert_int_equal(store(fix, &call, &some), STI_OK);
+
     FAKE_SET(fix->fr, hold, true);
     assert_int_equal(store(fix, &call, &some), PENDING);
     fix_role(fix, BROKER_OFFSETS_TOPIC, 'g' % 2, 2, 1);
@@ -320,6 +354,7 @@ static void a_stuck_write_ends_in_time_or_with_its_coordinator(void **state)
 static void a_client_over_its_memory_limit_can_finish_records(void **state)
 {
     struct fixture *fix = *state;
+
     fix->conf.limits.retained_bytes_max = fix_total_for(fix, 20000);
     reload(fix);
     struct group_queue_store call = begin(fix, 2), other = leader_of(fix, 1);
@@ -328,10 +363,12 @@ static void a_client_over_its_memory_limit_can_finish_records(void **state)
     wide.range_count = 3000;
     assert_int_equal(store(fix, &call, &wide), STI_OK);
     assert_true(pool_held(account) > 50000);
+
     wide.range_count = 4000;
     assert_int_equal(store(fix, &call, &wide), STI_E_RESOURCE_EXHAUSTED);
     assert_int_equal(store(fix, &other, NULL), STI_OK);
     assert_int_equal(store(fix, &other, &some), STI_OK);
+
     wide.range_count = 2900;
     assert_int_equal(store(fix, &call, &wide), STI_OK);
     assert_int_equal(store(fix, &call, &some), STI_OK);
@@ -342,11 +379,13 @@ static void only_large_states_wait_for_the_quota(void **state)
 {
     struct fixture *fix = *state;
     const struct group_queue_state wide = wide_state(2000);
+
     limit_eve(fix);
     struct group_queue_store call = begin(fix, 1);
     assert_int_equal(store(fix, &call, &wide), STI_OK);
     assert_int_equal(store(fix, &call, &wide), STI_E_THROTTLED);
     assert_int_equal(store(fix, &call, &some), STI_OK);
+
     call.payer = &bob;
     assert_int_equal(store(fix, &call, &wide), STI_OK);
 }
@@ -363,19 +402,23 @@ static void lag_counts_unfinished_and_undelivered_records(void **state)
     struct fixture *fix = *state;
     struct group_queue_store call = begin(fix, 1);
     struct offsets o;
+
     fix_produce(fix, "t", 0, 20);
     assert_int_equal(store(fix, &call, &some), STI_OK);
     assert_int_equal(operate(fix, &o, STI_GROUP_DESCRIBE), STI_OK);
+
     const struct sti_group_row *row = o.out;
     assert_true(row->offset == 2 && row->delivered_end == 12 && row->end == 20);
     assert_true(row->unfinished == 6 && row->dead_waiting == 2 && row->dead == 7);
     assert_int_equal(row->lag_records, 6 + 8);
     assert_null(row->metadata);
+
     queue_call_init(&o, STI_GROUP_OFFSETS, 0);
     o.rows[0].struct_size = offsetof(struct sti_group_row, delivered_end); /* an older transport */
     assert_int_equal(call_once(fix, &o), STI_OK);
     assert_true(o.rows[0].offset == 2 && o.rows[0].delivered_end == 0 &&
                 o.rows[0].metadata == NULL);
+
     virtual_host_run(vh, 6 * TICK_US);
     offsets_init(&o, STI_GROUP_LIST, NULL, NULL);
     o.call.flags = STI_GROUP_WITH_LAG;
@@ -396,10 +439,12 @@ static void cluster_begin(struct fixture *fix)
     struct sti_err err;
     uint64_t index;
     size_t len = 0;
+
     virtual_node_provide(vnode, "peer", &fix->fp->vtable.iface, fix->fp);
     cl_restart(fix);
     cl_join(fix, SECOND);
     cl_join(fix, THIRD);
+
     uint8_t *command = catalog_encode_create(&create, &len);
     assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
     free(command);
@@ -413,6 +458,7 @@ static void a_partition_without_a_leader_delays_no_worker(void **state)
 {
     struct fixture *fix = *state;
     struct worker w;
+
     cluster_begin(fix);
     cl_fence(fix, SECOND);
     uint64_t began_us = virtual_host_now_us(vh);
@@ -424,11 +470,13 @@ static void a_partition_without_a_leader_delays_no_worker(void **state)
 static void produce_now(struct fixture *fix, const char *topic)
 {
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_QUORUM);
     produce_add(&p, topic, 0, 4, 1, sti_now_ms(&fix->host));
     produce_send(fix, &p);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_OK);
+
     produce_fini(&p);
     virtual_host_run(vh, 5 * TICK_US);
 }
@@ -441,11 +489,13 @@ static void a_partition_without_a_leader_starts_at_the_time_of_the_join(void **s
         struct worker w;
         assert_int_equal(fix_create(fix, topic, count, NULL, NULL), STI_OK);
         assert_int_equal(worker_join(fix, &w, "missing"), 0); /* this creates the offsets topic */
+
         produce_now(fix, topic);
         const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
         int32_t *leader = (int32_t *)(uintptr_t)&catalog_find(image, topic)->partitions[0].leader;
         *leader = -1; /* a single node has no elections */
         assert_int_equal(worker_join(fix, &w, topic), count - 1);
+
         produce_now(fix, topic);
         *leader = SELF;
         catalog_unref(image);
@@ -459,16 +509,20 @@ static void a_reset_waits_until_each_node_has_confirmed_or_is_fenced(void **stat
 {
     struct fixture *fix = *state;
     struct offsets o;
+
     cluster_begin(fix);
     queue_call_init(&o, STI_GROUP_COMMIT, 0);
     assert_int_equal(call_once(fix, &o), PENDING);
+
     flag_wait(&o.done, 1);
     assert_int_equal(o.call.status, STI_E_UNAVAILABLE);
     assert_non_null(strstr(o.call.err.msg, "node 2 has not confirmed"));
     assert_int_equal(call_once(fix, &o), PENDING);
+
     fake_peer_state(fix->fp, SECOND, STI_PEER_UP, 100 + SECOND);
     virtual_host_run(vh, 2 * GROUP_RETRY_US);
     assert_true(fake_peer_respond(fix->fp, SECOND, false, STI_OK, NULL, 0));
+
     virtual_host_run(vh, 2 * GROUP_RETRY_US);
     assert_int_equal(o.call.status, PENDING);
     cl_fence(fix, THIRD);
@@ -482,6 +536,7 @@ static void calls_between_nodes_survive_bad_messages_and_a_kill(void **state)
     Streamit__Internal__QueueStoreRequest m = STREAMIT__INTERNAL__QUEUE_STORE_REQUEST__INIT;
     uint8_t empty[14] = {0}, request[128], response[128];
     size_t response_len;
+
     cluster_begin(fix);
     assert_int_equal(queue_call(fix, STI_GROUP_COMMIT, 5), STI_E_UNAVAILABLE); /* it is stored */
     struct group_queue_store call = leader_of(fix, 0);
@@ -489,20 +544,24 @@ static void calls_between_nodes_survive_bad_messages_and_a_kill(void **state)
     m.topic_id = (ProtobufCBinaryData){sizeof call.topic_id, call.topic_id};
     m.state = (ProtobufCBinaryData){sizeof empty, empty};
     m.loads = true;
+
     size_t len = protobuf_c_message_pack(&m.base, request);
     for (size_t cut = 0; cut <= len; cut++) {
         assert_int_equal(
             fake_peer_ask(fix->fp, "queue_store", request, cut, response, &response_len) == STI_OK,
             cut == len);
     }
+
     call.group = "f";
     assert_int_equal(store(fix, &call, NULL), STI_E_UNAVAILABLE);
     fake_peer_state(fix->fp, SECOND, STI_PEER_UP, 100 + SECOND);
+
     for (size_t cut = 0; cut <= response_len; cut++) {
         assert_int_equal(store(fix, &call, NULL), PENDING);
         assert_true(fake_peer_respond(fix->fp, SECOND, false, STI_OK, response, cut));
         assert_int_equal(call.status == STI_OK, cut == response_len);
     }
+
     assert_int_equal(call.state.end, 5);
     assert_int_equal(store(fix, &call, &some), PENDING);
     fake_peer_state(fix->fp, SECOND, STI_PEER_GONE, 0);

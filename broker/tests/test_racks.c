@@ -34,6 +34,7 @@ static void commit(uint8_t *command, const size_t *len)
 {
     struct sti_err err;
     uint64_t index;
+
     if (fix->started) {
         assert_int_equal(fake_metadata_commit(fix->fm, command, *len, &index, &err), STI_OK);
     } else {
@@ -90,9 +91,11 @@ static int setup(void **state)
     join_second(CATALOG_LEVEL);
     cl_create(fix, "t", cl_self, 1);
     FAKE_SET(fix->fr, hold, true);
+
     for (int i = 0; i < 3; i++) {
         fix_produce(fix, "t", 0, 1);
     }
+
     elect(SELF);
     return 0;
 }
@@ -138,19 +141,23 @@ static void fetch(const char *rack, int64_t offset)
 static void test_a_leader_redirects(void **state)
 {
     (void)state;
+
     fetch("b", 0);
     assert_row(STI_OK, -1, 2); /* the feature level is too low */
     finalize();
     fetch("b", 0);
     assert_row(STI_OK, SECOND, 0);
+
     fetch("b", 4);
     assert_row(STI_E_OFFSET_OUT_OF_RANGE, -1, 4);
     prepare("b", 2, LONG_MS);
     watch_begin();
+
     for (int i = 0; i < 2; i++) { /* the row does not wait at the end of the log */
         send_next();
         assert_row(STI_OK, SECOND, 2);
     }
+
     fix->vt->watch_close(fix->self, f.call.watch);
     fix_wait_metric(fix, "streamit_fetch_redirects_total", 3);
 }
@@ -159,11 +166,13 @@ static void test_a_leader_serves_without_a_suitable_follower(void **state)
 {
     static const char *const racks[] = {NULL, "", "a", "c"};
     (void)state;
+
     finalize();
     for (size_t i = 0; i < sizeof racks / sizeof *racks; i++) {
         fetch(racks[i], 0);
         assert_row(STI_OK, -1, 2);
     }
+
     for (int reason = 0; reason < 4; reason++) {
         has_contact = reason != 0;
         request.listener = reason == 1 ? "other" : "kafka";
@@ -178,13 +187,16 @@ static void test_a_leader_serves_without_a_suitable_follower(void **state)
 static void test_a_follower_serves_below_its_watermark(void **state)
 {
     (void)state;
+
     elect(SECOND);
     fetch("a", 0);
     assert_row(STI_OK, -1, 2);
+
     fix_wait_metric(fix, "streamit_fetch_follower_bytes_total", row->bytes);
     prepare("a", 3, 0);
     send_next();
     assert_row(STI_OK, -1, 3);
+
     fetch("a", 2);
     fix_wait_delayed(fix, 1);
     set_watermark(3);
@@ -194,23 +206,29 @@ static void test_a_follower_serves_below_its_watermark(void **state)
 static void test_a_follower_leaves_errors_to_the_leader(void **state)
 {
     (void)state;
+
     fix_role(fix, "t", 0, SECOND, 2);
     fetch("a", 0);
     assert_row(STI_E_NOT_LEADER, SECOND, 0); /* it has no watermark of this leader yet */
+
     set_watermark(2);
     fetch(NULL, 0);
     assert_row(STI_E_NOT_LEADER, -1, 0);
+
     fetch("c", 0);
     assert_row(STI_E_NOT_LEADER, SECOND, 0);
     fetch("a", 4);
     assert_row(STI_E_NOT_LEADER, SECOND, 4);
+
     prepare("a", 0, 0);
     row->leader_epoch = 0;
     send_next();
     assert_row(STI_E_NOT_LEADER, -1, 0);
+
     fake_storage_move_start(fix->fs, "t", 0, 1); /* only the read notices this */
     fetch("a", 0);
     assert_row(STI_E_NOT_LEADER, SECOND, 0);
+
     FAKE_SET(fix->fs, read_status, STI_E_IO);
     fetch("a", 1);
     assert_row(STI_E_NOT_LEADER, SECOND, 1);
@@ -219,6 +237,7 @@ static void test_a_follower_leaves_errors_to_the_leader(void **state)
 static void test_waits_end_without_the_leader(void **state)
 {
     (void)state;
+
     elect(SECOND);
     fetch("a", 2);
     fix_wait_delayed(fix, 1);
@@ -230,11 +249,13 @@ static void test_waits_end_without_the_leader(void **state)
     watch_begin();
     send_next();
     assert_row(STI_OK, -1, 2); /* the row is quiet from now on */
+
     f.call.max_wait_ms = LONG_MS;
     send_next();
     fix_wait_delayed(fix, 1);
     has_contact = false;
     assert_row(STI_E_NOT_LEADER, SECOND, 2);
+
     fix->vt->watch_close(fix->self, f.call.watch);
 }
 
@@ -253,14 +274,17 @@ static void test_a_follower_hides_the_first_transaction(void **state)
     const uint8_t *data;
     size_t len;
     (void)state;
+
     elect(SECOND);
     struct fake_replication_partition part = fake_replication_partition(fix->fr, "t", 0);
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_append(builder, 1, NULL, 0, "v", 1, NULL, 0, NULL), STI_OK);
+
     sti_batch_builder_producer(builder, producer_id_transactional(1, 0), 0, 0);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     sti_batch_set_transactional((uint8_t *)(uintptr_t)data + STI_BATCH_PATCH_LEN, len, true);
     sti_batch_patch((uint8_t *)(uintptr_t)data, 3, len, part.role.leader_epoch);
+
     const struct sti_slice slice = sti_slice_borrow(data, len);
     struct sti_replica_append op = {.struct_size = sizeof op,
                                     .leader_epoch = part.role.leader_epoch,
@@ -269,6 +293,7 @@ static void test_a_follower_hides_the_first_transaction(void **state)
                                     .done = append_done,
                                     .user = &done};
     assert_int_equal(part.ops->append(part.ctx, &op), STI_OK);
+
     flag_wait(&done, 1);
     sti_batch_builder_free(builder);
     set_watermark(4);

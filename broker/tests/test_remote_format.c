@@ -24,6 +24,7 @@ static struct {
 static void reset(void)
 {
     static char folder[] = "t.0123456789abcdef0123456789abcdef";
+
     streamit__internal__manifest__init(&it.head);
     streamit__internal__remote_state__init(&it.state);
     it.folder = folder;
@@ -47,6 +48,7 @@ static bool decodes(enum tier_kind kind, const struct tier_object *name,
     struct tier_manifest manifest;
     size_t len;
     uint8_t *data = tier_manifest_encode(&it.head, &it.row, objects, count, &len);
+
     assert_non_null(data);
     bool valid = tier_manifest_decode(kind, name, data, len, &manifest);
     tier_manifest_clear(&manifest);
@@ -70,6 +72,7 @@ static bool is_accepted(void)
 static void test_numbers_leave_room_for_arithmetic(void **state)
 {
     (void)state;
+
     reset();
     assert_true(is_accepted());
     REFUSED(it.row.end = it.state.end = it.objects[1].end = INT64_MAX);
@@ -91,8 +94,10 @@ static void test_a_folder_is_one_part_of_a_key(void **state)
 {
     static char names[][8] = {"", "..", "a/b", "a b", "a\n"};
     (void)state;
+
     reset();
     assert_true(is_accepted());
+
     for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
         REFUSED(it.folder = names[i]);
     }
@@ -103,9 +108,11 @@ static void test_a_page_has_the_bytes_that_its_manifest_names(void **state)
 {
     struct tier_object name = {.end = 20, .bytes = 300, .nonce = 7, .page_objects = 2};
     (void)state;
+
     reset();
     it.objects[1].page_objects = 0;
     assert_true(decodes(TIER_PAGE, &name, it.objects, 2));
+
     name.bytes--;
     assert_false(decodes(TIER_PAGE, &name, it.objects, 2));
 }
@@ -114,11 +121,13 @@ static void test_only_the_producers_make_a_manifest_large(void **state)
 {
     char *filler = calloc(1, TIER_LIST_BYTES + 1);
     (void)state;
+
     assert_non_null(filler);
     memset(filler, ' ', TIER_LIST_BYTES);
     reset();
     it.state.producers = (ProtobufCBinaryData){.len = TIER_LIST_BYTES, .data = (uint8_t *)filler};
     assert_true(is_accepted());
+
     REFUSED(it.head.taken = filler);
     free(filler);
 }
@@ -130,16 +139,20 @@ static void test_the_decoder_has_memory_for_real_objects_only(void **state)
     size_t len;
     (void)state;
     reset();
+
     uint8_t *empty = tier_manifest_encode(&it.head, &it.row, objects, 1000, &len);
     assert_null(broker_frame_unpack(&streamit__internal__manifest__descriptor, empty, len));
+
     for (int i = 0; i < COUNT; i++) { /* as short as a node can write them */
         objects[i] = (struct tier_object){.start = i, .end = i + 1, .bytes = 61, .nonce = 1};
     }
+
     for (uint32_t count = COUNT; count > 4; count = count * 2 / 3) {
         it.row.end = it.state.end = count;
         const struct tier_object name = tier_name_of(&it.row);
         assert_true(decodes(TIER_MANIFEST, &name, objects, count));
     }
+
     free(empty);
     free(objects);
 }
@@ -167,6 +180,7 @@ static bool is_intact(uint32_t first_count, int64_t marker)
     uint64_t pos = BLOCK;
     uint8_t block[BLOCK];
     size_t len;
+
     batch_put(block, 0, first_count);
     batch_put(block + BATCH, 10, 10);
     uint32_t crc = sti_crc32c(0, block, BLOCK);
@@ -177,6 +191,7 @@ static bool is_intact(uint32_t first_count, int64_t marker)
     message.crcs = &crc;
     message.n_aborted = 3;
     message.aborted = aborted;
+
     uint8_t *data = broker_frame_pack(&message.base, &len);
     tier_index *index = tier_index_decode(&object, data, len);
     bool intact = index != NULL && tier_blocks_check(index, 0, block, BLOCK) == 1;

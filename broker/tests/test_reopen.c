@@ -6,6 +6,7 @@
 static int setup_reopen(void **state)
 {
     struct fixture *fix = fix_new();
+
     fix->conf.partitions.reopen_min_ms = 5;
     fix->conf.partitions.reopen_max_ms = 20;
     fix_start(fix);
@@ -16,9 +17,11 @@ static int setup_reopen(void **state)
 static void test_a_poisoned_partition_comes_back(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "other", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 3), 0);
+
     unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens);
     fake_storage_fail(fix->fs, "t", 0);
     fix_wait_metric(fix, "streamit_partitions_reopened_total", 1);
@@ -34,6 +37,7 @@ static void test_a_poisoned_partition_comes_back(void **state)
 static void test_it_is_tried_until_it_works(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 2), 0);
     unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens_begun);
@@ -42,6 +46,7 @@ static void test_it_is_tried_until_it_works(void **state)
     fake_storage_wait(fix->fs, &fix->fs->opens_begun, opens + 3);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_reopened_total", NULL), 0);
+
     FAKE_SET(fix->fs, open_status, STI_OK);
     fix_wait_metric(fix, "streamit_partitions_reopened_total", 1);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 2);
@@ -50,6 +55,7 @@ static void test_it_is_tried_until_it_works(void **state)
 static void test_corruption_is_not_tried_again(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "u", 1, NULL, NULL), STI_OK);
     unsigned opens = fake_storage_get(fix->fs, &fix->fs->opens_begun);
@@ -64,10 +70,12 @@ static void test_corruption_is_not_tried_again(void **state)
 static void test_the_high_watermark_does_not_move_back(void **state)
 {
     struct fixture *fix = *state;
+
     FAKE_SET(fix->fs, auto_sync, true);
     assert_int_equal(fix_create(fix, "t", 1, "flush.policy", "commit"), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 3), 0);
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 3);
+
     FAKE_SET(fix->fs, unsynced_on_open, true);
     fake_storage_fail(fix->fs, "t", 0);
     fix_wait_metric(fix, "streamit_partitions_reopened_total", 1);
@@ -80,6 +88,7 @@ static void test_the_high_watermark_does_not_move_back(void **state)
 static void test_a_failure_while_it_is_opened_is_kept(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 2), 0);
     fix_stop(fix);
@@ -94,6 +103,7 @@ static void test_a_failure_while_it_is_opened_is_kept(void **state)
 static void test_a_lost_folder_is_not_created_again(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 2), 0);
     unsigned creates = fake_storage_get(fix->fs, &fix->fs->creates);
@@ -108,18 +118,21 @@ static void test_a_lost_folder_is_not_created_again(void **state)
     fix_settle(fix, "t", 0);
     assert_int_equal(fix_partition(fix, "t", 0).status, STI_E_DATA_LOSS);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->creates), creates);
+
     fix_stop_unsaved(fix);
 }
 
 static void test_a_deletion_ends_it(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     FAKE_SET(fix->fs, open_status, STI_E_IO);
     fake_storage_fail(fix->fs, "t", 0);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_false(fake_storage_has(fix->fs, "t", 0));
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
+
     FAKE_SET(fix->fs, open_status, STI_OK);
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 0);

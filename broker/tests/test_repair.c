@@ -81,6 +81,7 @@ static uint32_t batches_read(struct sti_storage_partition *part, int64_t offset,
                                   .slices = slices,
                                   .slice_max = BATCHES,
                                   .done = read_done};
+
     assert_int_equal(test.plain.read(part, &op), STI_OK);
     return op.slice_count;
 }
@@ -92,6 +93,7 @@ static void batches_append(struct sti_storage_partition *part, struct sti_slice 
         struct sti_batch_header header;
         assert_int_equal(sti_batch_header_decode(slices[i].data, slices[i].len, &header, NULL),
                          STI_OK);
+
         struct sti_slice payload = sti_slice_borrow(slices[i].data + STI_BATCH_PATCH_LEN,
                                                     slices[i].len - STI_BATCH_PATCH_LEN);
         struct sti_append_batch batch = {.struct_size = sizeof batch,
@@ -107,6 +109,7 @@ static void batches_append(struct sti_storage_partition *part, struct sti_slice 
             .struct_size = sizeof op, .batch_count = 1, .batches = &batches, .done = append_done};
         memcpy(batch.head, slices[i].data, sizeof batch.head);
         assert_int_equal(test.plain.append(part, &op), STI_OK);
+
         sti_slice_release(&slices[i]);
     }
 }
@@ -123,6 +126,7 @@ static int on_open(void *self, const struct sti_storage_open *args,
 static int on_corruption(struct sti_storage_partition *part, int64_t *from, int64_t *to)
 {
     (void)part;
+
     pthread_mutex_lock(&test.mu);
     *from = test.bad_from;
     *to = test.bad_to;
@@ -142,9 +146,11 @@ static int on_stage(struct sti_storage_partition *part, int64_t *from, int64_t *
                                           .events = &quiet};
     struct sti_storage_state state = {.struct_size = sizeof state};
     (void)part;
+
     if (*from >= BATCHES / SEGMENT * BEHIND) {
         return sti_err_set(err, STI_E_NOT_FOUND, "the newest segment");
     }
+
     *from = *from / BEHIND * BEHIND;
     *to = (*to + BEHIND - 1) / BEHIND * BEHIND;
     assert_int_equal(test.plain.open(test.fix->fs, &args, staged, &state, err), STI_OK);
@@ -156,12 +162,15 @@ static int on_replace(struct sti_storage_partition *part, struct sti_storage_par
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_slice fresh[BATCHES], behind[BATCHES];
+
     test.plain.state(staged, &state);
     uint32_t fresh_count = batches_read(staged, state.log_start, state.written_end, fresh);
     uint32_t behind_count = batches_read(part, state.written_end, INT64_MAX, behind);
     assert_int_equal(test.plain.truncate(part, state.log_start, err), STI_OK);
+
     batches_append(part, fresh, fresh_count);
     batches_append(part, behind, behind_count);
+
     pthread_mutex_lock(&test.mu);
     test.bad_from = test.bad_to;
     test.replaced++;
@@ -188,13 +197,16 @@ static void respond_run(struct sti_task *task)
 {
     struct response *response = (struct response *)(void *)task;
     struct sti_replica_part *op = response->op;
+
     free(response);
+
     pthread_mutex_lock(&test.mu);
     bool digest = (op->flags & STI_PART_DIGEST) != 0;
     int status = !digest && test.refuse > 0 ? test.status : STI_OK;
     test.refuse -= !digest && test.refuse > 0 ? 1 : 0;
     op->log_start = 0;
     op->slice_count = 0;
+
     if (digest) {
         assert_int_equal(op->offset, 0);
         assert_int_equal(op->end_offset, END);
@@ -219,12 +231,15 @@ static int on_fetch_part(struct sti_replication_partition *part, int32_t leader,
 {
     struct response *response = calloc(1, sizeof *response);
     (void)part;
+
     assert_non_null(response);
     assert_int_equal(leader, SECOND);
+
     /* A partition gets its role before the image is published, so teardown checks the epoch. */
     pthread_mutex_lock(&test.mu);
     test.asked_epoch = leader_epoch > test.asked_epoch ? leader_epoch : test.asked_epoch;
     pthread_mutex_unlock(&test.mu);
+
     response->task.run = respond_run;
     response->op = op;
     test.fix->host.post(test.fix->host.ctx, &response->task);
@@ -253,14 +268,18 @@ static void take_copy(struct fixture *fix)
                                            .slices = test.copy,
                                            .slice_max = BATCHES,
                                            .max_bytes = UINT64_MAX}};
+
     assert_int_equal(part.ops->read(part.ctx, &read), STI_OK);
     assert_int_equal(read.read->slice_count, BATCHES);
+
     for (int i = 0; i < BATCHES; i++) {
         test.copy_end[i] = (i + 1) * RECORDS;
     }
+
     test.copy_count = BATCHES;
     struct sti_replica_part all = {.struct_size = sizeof all, .end_offset = END};
     assert_int_equal(part.ops->digest(part.ctx, part.role.leader_epoch, &all), STI_OK);
+
     test.digest = all.digest;
     all.end_offset++;
     assert_int_equal(part.ops->digest(part.ctx, part.role.leader_epoch, &all),
@@ -272,6 +291,7 @@ static void take_copy(struct fixture *fix)
 static int setup_with(void **state, int64_t compare_interval_ms)
 {
     struct fixture *fix = fix_new();
+
     *state = test.fix = fix;
     fix->conf.partitions.reopen_min_ms = 1;
     fix->conf.partitions.compare_interval_ms = compare_interval_ms;
@@ -285,9 +305,11 @@ static int setup_with(void **state, int64_t compare_interval_ms)
     fix->fr->vtable.fetch_part = on_fetch_part;
     cl_start(fix);
     cl_create(fix, "t", cl_self, 1);
+
     for (int i = 0; i < BATCHES; i++) {
         fix_produce(fix, "t", 0, RECORDS);
     }
+
     cl_move(fix, cl_self_second, 2);
     fix_settle(fix, "t", 0);
     cl_in_sync(fix, cl_self_second, 2);
@@ -311,11 +333,14 @@ static int teardown(void **state)
     uint8_t id[16];
     int32_t epoch = cl_agreed(*state, id).leader_epoch;
     int rc = fix_teardown(state);
+
     assert_true(test.asked_epoch <= epoch);
     test.asked_epoch = 0;
+
     for (uint32_t i = 0; i < test.copy_count; i++) {
         sti_slice_release(&test.copy[i]);
     }
+
     test.copy_count = 0;
     test.asked = test.asked_digests = test.replaced = 0;
     test.refuse = 0;
@@ -326,10 +351,12 @@ static int teardown(void **state)
 static void damage(int64_t from, int64_t to)
 {
     struct sti_err err;
+
     pthread_mutex_lock(&test.mu);
     test.bad_from = from;
     test.bad_to = to;
     pthread_mutex_unlock(&test.mu);
+
     sti_err_set(&err, STI_E_DATA_LOSS, "offsets are damaged");
     test.events->damaged(test.events_ctx, &err);
 }
@@ -350,6 +377,7 @@ static void expect_repaired(struct fixture *fix, int64_t end)
 static void test_closed_segment(void **state)
 {
     struct fixture *fix = *state;
+
     damage(BEHIND, BEHIND + RECORDS);
     expect_repaired(fix, END);
     assert_int_equal(get(&test.asked), SEGMENT);
@@ -367,6 +395,7 @@ static void use_transactions(struct fixture *fix)
 static void test_snapshots_are_dropped(void **state)
 {
     struct fixture *fix = *state;
+
     use_transactions(fix);
     fake_storage_blob_set(fix->fs, "t", 0, "producers-1.snapshot", "old");
     test_closed_segment(state);
@@ -382,11 +411,14 @@ static void test_a_batch_without_its_marker(void **state)
     static const uint8_t any[16];
     struct broker_partition *part;
     uint8_t *batch = (uint8_t *)(uintptr_t)test.copy[3].data;
+
     use_transactions(fix);
     assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, NULL), STI_OK);
+
     pthread_mutex_lock(&part->mu);
     part->compaction.progress.purged_end = END;
     pthread_mutex_unlock(&part->mu);
+
     broker_partition_unref(part);
     sti_batch_set_transactional(batch + STI_BATCH_PATCH_LEN, test.copy[3].len, true);
     damage(BEHIND, BEHIND + RECORDS);
@@ -408,6 +440,7 @@ static void test_newest_segment(void **state)
 static void test_leader_fails(void **state)
 {
     struct fixture *fix = *state;
+
     test.refuse = 3;
     test.status = STI_E_DATA_LOSS;
     damage(BEHIND, BEHIND + RECORDS);
@@ -439,6 +472,7 @@ static void wait_digests(unsigned count)
 static void test_compared(void **state)
 {
     struct fixture *fix = *state;
+
     test.strange = 1; /* the role may have changed meanwhile: it is looked at again */
     cl_elect(fix, SECOND);
     wait_digests(3);
@@ -451,6 +485,7 @@ static void test_compared(void **state)
 static void test_different(void **state)
 {
     struct fixture *fix = *state;
+
     test.strange = 2;
     cl_elect(fix, SECOND);
     wait_digests(3);

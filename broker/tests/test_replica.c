@@ -15,6 +15,7 @@ enum { SELF = 1, OTHER = 2 };
 static int setup(void **state)
 {
     struct fixture *fix = fix_new();
+
     *state = fix;
     fix_start(fix);
     FAKE_SET(fix->fr, hold, true); /* the test moves the high watermark */
@@ -83,6 +84,7 @@ static int read_from(const struct fake_replication_partition *leader, struct sti
 {
     struct outcome outcome = {.status = 0};
     static struct sti_storage_read records; /* the caller reads its results */
+
     records = (struct sti_storage_read){.struct_size = sizeof(struct sti_storage_read),
                                         .flags = STI_READ_MEMORY,
                                         .offset = offset,
@@ -103,6 +105,7 @@ static int append_to(const struct fake_replication_partition *follower,
                      const struct sti_slice *slices, uint32_t count)
 {
     struct outcome outcome = {.status = 0};
+
     *op = (struct sti_replica_append){.struct_size = sizeof *op,
                                       .leader_epoch = leader_epoch,
                                       .slices = slices,
@@ -141,10 +144,12 @@ static int replicate(struct fixture *fix, int32_t from)
     int64_t offset = follower.role.written_end;
     int32_t epoch = follower.role.last_epoch;
     int cuts = 0;
+
     for (;;) {
         struct sti_slice slices[8];
         struct sti_replica_read read;
         struct sti_replica_append append;
+
         assert_int_equal(read_from(&leader, &read, offset, epoch, slices, 8), STI_OK);
         if (read.diverging_offset >= 0) {
             assert_int_equal(truncate_to(&follower, read.diverging_offset, read.diverging_epoch),
@@ -155,15 +160,19 @@ static int replicate(struct fixture *fix, int32_t from)
             cuts++;
             continue;
         }
+
         if (read.read->bytes == 0) {
             return cuts;
         }
+
         assert_int_equal(
             append_to(&follower, &append, leader.role.leader_epoch, slices, read.read->slice_count),
             STI_OK);
+
         for (uint32_t i = 0; i < read.read->slice_count; i++) {
             sti_slice_release(&slices[i]);
         }
+
         offset = append.end_offset;
         epoch = append.last_epoch;
         assert_int_equal(offset, read.read->next_offset);
@@ -191,6 +200,7 @@ static uint32_t forwarded(struct fixture *fix, struct sti_shared *buffer, int64_
     uint8_t *bytes[2];
     size_t len;
     uint32_t before = sti_shared_refs(buffer), shared = 0;
+
     for (int i = 0; i < 2; i++) {
         struct outcome outcome = {.status = 0};
         records[i] = (struct sti_storage_read){.struct_size = sizeof(struct sti_storage_read),
@@ -207,18 +217,22 @@ static uint32_t forwarded(struct fixture *fix, struct sti_shared *buffer, int64_
                                            .user = &outcome,
                                            .flags = i == 0 ? 0 : STI_REPLICA_MAY_WAIT};
         assert_int_equal(outcome_wait(&outcome, leader.ops->read(leader.ctx, &ops[i])), STI_OK);
+
         shared = sti_shared_refs(buffer) - before;
         assert_true(i == 1 || shared == 0);
         bytes[i] = slices_join(slices[i], ops[i].read->slice_count, &len);
         assert_int_equal(len, ops[i].read->bytes);
+
         for (uint32_t j = 0; j < ops[i].read->slice_count; j++) {
             sti_slice_release(&slices[i][j]);
         }
     }
+
     assert_int_equal(len, ops[0].read->bytes);
     assert_memory_equal(bytes[0], bytes[1], len);
     assert_int_equal(ops[0].read->next_offset, ops[1].read->next_offset);
     assert_int_equal(ops[0].read->last_epoch, ops[1].read->last_epoch);
+
     free(bytes[0]);
     free(bytes[1]);
     return shared;
@@ -232,26 +246,31 @@ static void test_waiting_batches_are_forwarded(void **state)
     struct sti_shared buffer;
     sti_shared_init(&buffer, NULL); /* the test keeps its reference */
     elect(fix, 0);
+
     for (unsigned i = 0; i < CALLS; i++) { /* large, large, small, large without an owner, large */
         produce_init(&calls[i], STI_ACKS_QUORUM);
         produce_add(&calls[i], "t", 0, 1, i == 2 ? 10 : LARGE, 0);
         calls[i].slices[0].owner = i == 3 ? NULL : &buffer.owner;
         produce_send(fix, &calls[i]);
         fix_wait_metric(fix, "streamit_produce_acks_waiting", i + 1);
+
         if (i == 1) {
             assert_int_equal(forwarded(fix, &buffer, 0, 1 << 20), 2);
         }
     }
+
     assert_int_equal(forwarded(fix, &buffer, 0, 1 << 20), 0); /* storage returns much more */
     assert_int_equal(forwarded(fix, &buffer, 0, LARGE + 1000), 1);
     assert_int_equal(forwarded(fix, &buffer, 1, 1), 1);
     assert_int_equal(forwarded(fix, &buffer, 2, 1), 0);
     assert_int_equal(forwarded(fix, &buffer, 3, 1), 0);
     assert_int_equal(forwarded(fix, &buffer, 4, 1 << 20), 1);
+
     safe(fix, 0, CALLS);
     for (unsigned i = 0; i < CALLS; i++) {
         produce_fini(&calls[i]);
     }
+
     assert_int_equal(forwarded(fix, &buffer, 4, 1 << 20), 0);
     assert_int_equal(sti_shared_refs(&buffer), 1);
 }
@@ -267,13 +286,16 @@ static void test_a_follower_copies(void **state)
         assert_int_equal(replicate(fix, 0), 0);
         same(fix);
     }
+
     /* It knows the epochs of its leader, and can lead. */
     int64_t end = fake_storage_check_dense(fix->fs, "t", 1);
     safe(fix, 1, end + 100); /* further than its log */
     assert_int_equal(fix_partition(fix, "t", 1).high_watermark, end);
+
     elect(fix, 1);
     assert_int_equal(fix_produce(fix, "t", 1, 1), end);
     assert_int_equal(replicate(fix, 1), 0);
+
     same(fix);
 }
 
@@ -283,37 +305,46 @@ static void test_appends_are_repeated(void **state)
     struct sti_slice slices[8];
     struct sti_replica_read read;
     struct sti_replica_append append;
+
     elect(fix, 0);
     for (int i = 0; i < 4; i++) {
         fix_produce(fix, "t", 0, 10);
     }
+
     struct fake_replication_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
     assert_int_equal(read_from(&leader, &read, 0, -1, slices, 8), STI_OK);
+
     for (int i = 0; i < 2; i++) {
         assert_int_equal(append_to(&follower, &append, 1, slices, read.read->slice_count), STI_OK);
         assert_int_equal(append.end_offset, 40);
         assert_int_equal(append.last_epoch, 1);
     }
+
     same(fix);
+
     /* Of another epoch, corrupt, or not what follows. */
     assert_int_equal(append_to(&follower, &append, 0, slices, 1), STI_E_STALE_EPOCH);
     assert_int_equal(append_to(&follower, &append, 2, slices, 1), STI_E_UNKNOWN_EPOCH);
     assert_int_equal(append_to(&leader, &append, 1, slices, 1), STI_E_STALE_EPOCH);
+
     slices[0].len--;
     assert_int_equal(append_to(&follower, &append, 1, slices, 1), STI_E_CORRUPT_BATCH);
     slices[0].len++;
     uint8_t other[1000];
     struct sti_slice changed = sti_slice_borrow(other, slices[0].len);
     assert_true(slices[0].len <= sizeof other);
+
     memcpy(other, slices[0].data, slices[0].len);
     other[STI_BATCH_PATCH_LEN - 1] = 0; /* its epoch: the log has another batch there */
     assert_int_equal(append_to(&follower, &append, 1, &changed, 1), STI_OK); /* not known */
+
     other[STI_BATCH_PATCH_LEN - 1] = 2;
     assert_int_equal(append_to(&follower, &append, 1, &changed, 1), STI_E_PRECONDITION);
     assert_int_equal(truncate_to(&follower, 0, 0), STI_OK);
     assert_int_equal(read.read->slice_count, 4); /* one for each batch */
     assert_int_equal(append_to(&follower, &append, 1, &slices[1], 1), STI_E_PRECONDITION);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 1), 0);
+
     for (uint32_t i = 0; i < read.read->slice_count; i++) {
         sti_slice_release(&slices[i]);
     }
@@ -339,14 +370,17 @@ static void test_small_copies_are_appended_here(void **state)
         assert_int_equal(replicate(fix, 0), 0);
         here = appended_here(fix);
     }
+
     assert_true(here);
     fix->conf.partitions.inline_append_bytes_max = 100;
+
     for (int i = 0; i < 10; i++) {
         elect(fix, 0);
         fix_produce(fix, "t", 0, 20);
         assert_int_equal(replicate(fix, 0), 0);
         assert_false(appended_here(fix));
     }
+
     same(fix);
 }
 
@@ -360,6 +394,7 @@ static void test_many_copies_wait_for_the_producer_state(void **state)
     struct sti_replica_read read;
     struct sti_replica_append append;
     elect(fix, 0);
+
     for (int i = 0; i < BATCHES; i++) {
         struct produce_call call;
         produce_init(&call, STI_ACKS_LEADER);
@@ -368,13 +403,16 @@ static void test_many_copies_wait_for_the_producer_state(void **state)
         produce_send(fix, &call);
         produce_fini(&call);
     }
+
     struct fake_replication_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
     assert_int_equal(read_from(&leader, &read, 0, -1, slices, BATCHES), STI_OK);
+
     for (int i = 0; i < 10; i++) {
         assert_int_equal(truncate_to(&follower, 0, 0), STI_OK); /* drops the state */
         assert_int_equal(append_to(&follower, &append, 1, slices, BATCHES), STI_OK);
         same(fix);
     }
+
     for (int i = 0; i < BATCHES; i++) {
         sti_slice_release(&slices[i]);
     }
@@ -391,6 +429,7 @@ static bool appended_without_readers(struct fixture *fix)
 static void test_only_a_follower_has_no_readers(void **state)
 {
     struct fixture *fix = *state;
+
     elect(fix, 0);
     fix_produce(fix, "t", 0, 1);
     assert_false(appended_without_readers(fix));
@@ -406,16 +445,20 @@ static void test_a_gap_across_the_end(void **state)
     struct sti_replica_append append;
     uint8_t bytes[STI_BATCH_HEADER_LEN] = {0};
     const struct sti_slice gap = sti_slice_borrow(bytes, sizeof bytes);
+
     elect(fix, 0);
     fix_produce(fix, "t", 0, 10);
     assert_int_equal(replicate(fix, 0), 0);
+
     struct fake_replication_partition follower = part_of(fix, 1);
     sti_batch_gap(bytes, 4, 24, 1);
+
     for (int i = 0; i < 2; i++) { /* the second time it has all of it */
         assert_int_equal(append_to(&follower, &append, 1, &gap, 1), STI_OK);
         assert_int_equal(append.end_offset, 25);
         assert_int_equal(fake_storage_check_dense(fix->fs, "t", 1), 25);
     }
+
     sti_batch_gap(bytes, 26, 30, 1);
     assert_int_equal(append_to(&follower, &append, 1, &gap, 1), STI_E_PRECONDITION);
 }
@@ -427,13 +470,16 @@ static void test_a_copied_gap_is_remembered(void **state)
     struct sti_replica_append append;
     uint8_t bytes[STI_BATCH_HEADER_LEN] = {0};
     const struct sti_slice gap = sti_slice_borrow(bytes, sizeof bytes);
+
     elect(fix, 0);
     struct fake_replication_partition follower = part_of(fix, 1);
     sti_batch_gap(bytes, 0, 24, 1);
     assert_int_equal(append_to(&follower, &append, 1, &gap, 1), STI_OK);
+
     fix_restart(fix);
     struct broker_partition *part = part_of(fix, 1).ctx;
     broker_compacted_load(part->log);
+
     pthread_mutex_lock(&part->mu);
     int64_t end = broker_compacted_empty_end(part);
     pthread_mutex_unlock(&part->mu);
@@ -447,19 +493,24 @@ static void test_failed_appends(void **state)
     struct sti_slice slices[8];
     struct sti_replica_read read;
     struct sti_replica_append append;
+
     elect(fix, 0);
     for (int i = 0; i < 4; i++) {
         fix_produce(fix, "t", 0, 10);
     }
+
     struct fake_replication_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
     assert_int_equal(read_from(&leader, &read, 0, -1, slices, 8), STI_OK);
     assert_int_equal(append_to(&follower, &append, 1, slices, 2), STI_OK);
+
     FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
     assert_int_equal(append_to(&follower, &append, 1, slices, 4), STI_E_DISK_FULL);
     assert_int_equal(append.end_offset, 20);
+
     FAKE_SET(fix->fs, append_status, STI_OK);
     assert_int_equal(append_to(&follower, &append, 1, slices, 4), STI_OK);
     same(fix);
+
     for (uint32_t i = 0; i < read.read->slice_count; i++) {
         sti_slice_release(&slices[i]);
     }
@@ -469,20 +520,24 @@ static void test_failed_appends(void **state)
 static void test_logs_part(void **state)
 {
     struct fixture *fix = *state;
+
     elect(fix, 0);
     fix_produce(fix, "t", 0, 10);
     fix_produce(fix, "t", 0, 10);
     assert_int_equal(replicate(fix, 0), 0);
+
     safe(fix, 0, 20);
     fix_produce(fix, "t", 0, 10); /* not replicated */
     elect(fix, 1);
     fix_produce(fix, "t", 1, 5);
     assert_int_equal(replicate(fix, 1), 1);
+
     same(fix);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 25);
     elect(fix, 0);
     assert_int_equal(fix_produce(fix, "t", 0, 5), 25);
     assert_int_equal(replicate(fix, 0), 0);
+
     same(fix);
 }
 
@@ -491,14 +546,17 @@ static void test_logs_part(void **state)
 static void test_an_epoch_of_its_own(void **state)
 {
     struct fixture *fix = *state;
+
     elect(fix, 0);
     fix_produce(fix, "t", 0, 10);
     assert_int_equal(replicate(fix, 0), 0);
+
     fix_produce(fix, "t", 0, 90); /* not replicated */
     elect(fix, 1);
     fix_produce(fix, "t", 1, 20); /* neither is this */
     elect(fix, 0);
     assert_int_equal(replicate(fix, 0), 1);
+
     same(fix);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 1), 100);
 }
@@ -507,22 +565,26 @@ static void test_an_epoch_of_its_own(void **state)
 static void test_acknowledged_records_stay(void **state)
 {
     struct fixture *fix = *state;
+
     elect(fix, 0);
     for (int i = 0; i < 3; i++) {
         fix_produce(fix, "t", 0, 10);
     }
+
     safe(fix, 0, 20);
     elect(fix, 1);
     struct fake_replication_partition follower = part_of(fix, 0);
     assert_int_equal(truncate_to(&follower, 10, 1), STI_E_DATA_LOSS);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 30);
     assert_int_equal(truncate_to(&follower, 20, 1), STI_OK);
+
     fix->loss = true;
     elect(fix, 1);
     follower = part_of(fix, 0);
     assert_int_equal(truncate_to(&follower, 10, 1), STI_OK);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 10);
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 10);
+
     follower.role.leader_epoch--;
     assert_int_equal(truncate_to(&follower, 0, 0), STI_E_STALE_EPOCH);
 }
@@ -534,6 +596,7 @@ static struct fake_replication_partition follow_after_a_loss(struct fixture *fix
     for (int i = 0; i < 3; i++) {
         fix_produce(fix, "t", 0, 10);
     }
+
     safe(fix, 0, 30);
     fix->loss = true;
     elect(fix, 1);
@@ -543,11 +606,13 @@ static struct fake_replication_partition follow_after_a_loss(struct fixture *fix
 static void test_no_truncation_without_the_cleaner_checkpoint(void **state)
 {
     struct fixture *fix = *state;
+
     FAKE_SET(fix->fs, unreadable_blob, "compaction-point");
     fix_restart(fix);
     struct fake_replication_partition follower = follow_after_a_loss(fix);
     assert_int_equal(truncate_to(&follower, 10, 1), STI_E_IO);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 30);
+
     FAKE_SET(fix->fs, unreadable_blob, NULL);
     assert_int_equal(truncate_to(&follower, 10, 1), STI_OK);
 }
@@ -556,10 +621,12 @@ static void test_no_truncation_without_the_cleaner_checkpoint(void **state)
 static void test_truncation_inside_a_batch(void **state)
 {
     struct fixture *fix = *state;
+
     elect(fix, 0);
     fix_produce(fix, "t", 0, 10);
     fix_produce(fix, "t", 0, 10);
     elect(fix, 1);
+
     struct fake_replication_partition follower = part_of(fix, 0);
     assert_int_equal(follower.role.high_watermark, 0);
     assert_int_equal(truncate_to(&follower, 13, 1), STI_OK);
@@ -570,6 +637,7 @@ static void test_a_failed_truncation_publishes_its_effect(void **state)
 {
     struct fixture *fix = *state;
     struct fake_replication_partition follower = follow_after_a_loss(fix);
+
     FAKE_SET(fix->fs, truncate_status, STI_E_IO);
     assert_int_equal(truncate_to(&follower, 30, 1), STI_E_IO); /* the end stays */
     assert_int_equal(part_of(fix, 0).role.generation, follower.role.generation);
@@ -577,6 +645,7 @@ static void test_a_failed_truncation_publishes_its_effect(void **state)
     assert_int_equal(part_of(fix, 0).role.generation, follower.role.generation + 1);
     assert_int_equal(part_of(fix, 0).role.written_end, 10);
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 10);
+
     elect(fix, 0);
     assert_int_equal(fix_produce(fix, "t", 0, 1), 10);
 }
@@ -587,6 +656,7 @@ static void test_truncation_beside_appends(void **state)
     struct fixture *fix = *state;
     struct outcome outcome = {.status = 0};
     struct produce_call p;
+
     elect(fix, 0);
     fix_produce(fix, "t", 0, 10);
     FAKE_SET(fix->fs, hold_appends, true);
@@ -595,6 +665,7 @@ static void test_truncation_beside_appends(void **state)
     produce_send(fix, &p);
     fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
     (void)fix_role_begin(fix, "t", 0, OTHER, 2);
+
     struct fake_replication_partition part = part_of(fix, 0);
     struct sti_replica_truncate op = {.struct_size = sizeof op,
                                       .leader_epoch = part.role.leader_epoch + 1,
@@ -605,6 +676,7 @@ static void test_truncation_beside_appends(void **state)
     assert_int_equal(flag_get(&outcome.done), 0);
     assert_int_equal(fake_storage_release_appends(fix->fs), 1);
     assert_int_equal(outcome_wait(&outcome, STI_OK), STI_OK);
+
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_E_NOT_LEADER);
     produce_fini(&p);
@@ -616,6 +688,7 @@ static void test_late_events(void **state)
 {
     struct fixture *fix = *state;
     struct produce_call leader, quorum;
+
     assert_int_equal(fix_alter(fix, "t", -1, "flush.policy", "commit"), STI_OK);
     elect(fix, 0);
     produce_init(&leader, STI_ACKS_NONE);
@@ -623,10 +696,12 @@ static void test_late_events(void **state)
     produce_send(fix, &leader);
     produce_fini(&leader);
     fake_storage_sync(fix->fs, "t", 0);
+
     struct fake_replication_partition old = part_of(fix, 0);
     elect(fix, 1);
     struct fake_replication_partition follower = part_of(fix, 0);
     assert_int_equal(truncate_to(&follower, 0, 0), STI_OK);
+
     elect(fix, 0);
     produce_init(&leader, STI_ACKS_LEADER);
     produce_add(&leader, "t", 0, 5, 10, 0);
@@ -639,13 +714,16 @@ static void test_late_events(void **state)
     old.ops->set_high_watermark(old.ctx, old.role.generation, 10, 2, 2);
     assert_int_equal(flag_get(&leader.done) + flag_get(&quorum.done), 0);
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, -1); /* not known in this epoch */
+
     fake_storage_sync(fix->fs, "t", 0);
     produce_wait(&leader);
     assert_int_equal(leader.rows[0].status, STI_OK);
     assert_int_equal(flag_get(&quorum.done), 0);
+
     safe(fix, 0, 10);
     produce_wait(&quorum);
     assert_int_equal(quorum.rows[0].status, STI_OK);
+
     produce_fini(&leader);
     produce_fini(&quorum);
 }
@@ -654,11 +732,14 @@ static void test_late_events(void **state)
 static void test_log_start(void **state)
 {
     struct fixture *fix = *state;
+
     FAKE_SET(fix->fs, segment_batches, 1);
     elect(fix, 0);
+
     for (int i = 0; i < 4; i++) {
         fix_produce(fix, "t", 0, 10);
     }
+
     assert_int_equal(replicate(fix, 0), 0);
     struct fake_replication_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
     safe(fix, 0, 40);
@@ -671,14 +752,17 @@ static void test_log_start(void **state)
     fix_settle(fix, "t", 1);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 0);
     assert_int_equal(fix_partition(fix, "t", 1).log_start, 20);
+
     /* A client has deleted records up to the middle of a segment, and another one past the high
      * watermark of this replica. */
     follower.ops->set_log_start(follower.ctx, follower.role.generation, 25);
     fix_settle(fix, "t", 1);
     assert_int_equal(fix_partition(fix, "t", 1).log_start, 25);
+
     follower.ops->set_log_start(follower.ctx, follower.role.generation, 35);
     fix_settle(fix, "t", 1);
     assert_int_equal(fix_partition(fix, "t", 1).log_start, 30);
+
     /* That was the start of a leader that leads no more. */
     elect(fix, 0);
     safe(fix, 1, 40);
@@ -692,19 +776,24 @@ static void test_log_start(void **state)
 static void test_a_new_log_begins(void **state)
 {
     struct fixture *fix = *state;
+
     elect(fix, 0);
     fix_produce(fix, "t", 0, 10);
     assert_int_equal(replicate(fix, 0), 0);
+
     for (int i = 0; i < 4; i++) {
         fix_produce(fix, "t", 0, 10);
     }
+
     struct fake_replication_partition old = part_of(fix, 1);
     for (int i = 0; i < 2; i++) { /* as with each response of the leader */
         old.ops->set_log_start(old.ctx, old.role.generation, 30);
     }
+
     do { /* it may wait for an append that ends */
         fix_settle(fix, "t", 1);
     } while (part_of(fix, 1).role.generation == old.role.generation);
+
     fix_settle(fix, "t", 1);
     struct fake_replication_partition follower = part_of(fix, 1);
     assert_int_equal(follower.role.generation, old.role.generation + 1);
@@ -714,6 +803,7 @@ static void test_a_new_log_begins(void **state)
     assert_int_equal(follower.role.last_epoch, -1);
     assert_int_equal(replicate(fix, 0), 0);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 1), 50);
+
     elect(fix, 1); /* and it can lead */
     assert_int_equal(fix_produce(fix, "t", 1, 1), 50);
     assert_int_equal(fix_partition(fix, "t", 1).log_start, 30);
@@ -724,24 +814,30 @@ static void test_a_new_log_begins(void **state)
 static void test_a_new_log_begins_within_a_batch(void **state)
 {
     struct fixture *fix = *state;
+
     elect(fix, 0);
     for (int i = 0; i < 4; i++) {
         fix_produce(fix, "t", 0, 10);
     }
+
     struct fake_replication_partition old = part_of(fix, 1);
     old.ops->set_log_start(old.ctx, old.role.generation, 25);
+
     do {
         fix_settle(fix, "t", 1);
     } while (part_of(fix, 1).role.generation == old.role.generation);
+
     fix_settle(fix, "t", 1);
     struct fake_replication_partition follower = part_of(fix, 1);
     assert_int_equal(follower.role.written_end, 25);
     assert_int_equal(replicate(fix, 0), 0);
     assert_int_equal(part_of(fix, 1).role.generation, follower.role.generation);
+
     safe(fix, 1, 40); /* with the leader's response, as its start */
     follower.ops->set_log_start(follower.ctx, follower.role.generation, 25);
     fix_settle(fix, "t", 1);
     assert_int_equal(fix_partition(fix, "t", 1).log_start, 25);
+
     elect(fix, 1);
     assert_int_equal(fix_produce(fix, "t", 1, 1), 40);
 }
@@ -753,12 +849,14 @@ static void check_start_after_failure(struct fixture *fix, int32_t epoch, int st
     struct sti_replica_read read;
     struct sti_replica_append append;
     struct sti_slice slice;
+
     elect(fix, 0);
     fix_produce(fix, "t", 0, 20);
     fix_produce(fix, "t", 0, 10);
     struct fake_replication_partition leader = part_of(fix, 0), follower = part_of(fix, 1);
     assert_int_equal(truncate_at(&follower, 25, -1, 25), STI_OK);
     assert_int_equal(read_from(&leader, &read, 25, -1, &slice, 1), STI_OK);
+
     FAKE_SET(fix->fs, append_status, STI_E_DISK_FULL);
     assert_int_equal(append_to(&follower, &append, epoch, &slice, 1), status);
     FAKE_SET(fix->fs, append_status, STI_OK);
@@ -783,15 +881,18 @@ static void test_the_start_stays_if_its_batch_is_stale(void **state)
 static void test_logs_diverge_below_the_start(void **state)
 {
     struct fixture *fix = *state;
+
     elect(fix, 0);
     for (int i = 0; i < 4; i++) {
         fix_produce(fix, "t", 0, 10);
     }
+
     assert_int_equal(replicate(fix, 0), 0);
     safe(fix, 1, 20);
     struct fake_replication_partition follower = part_of(fix, 1);
     assert_int_equal(truncate_at(&follower, 15, -1, 15), STI_E_DATA_LOSS);
     assert_int_equal(truncate_at(&follower, 25, -1, 25), STI_OK);
+
     follower = part_of(fix, 1);
     assert_int_equal(follower.role.log_start, 25);
     assert_int_equal(follower.role.written_end, 25);
@@ -799,6 +900,7 @@ static void test_logs_diverge_below_the_start(void **state)
     assert_int_equal(replicate(fix, 0), 0);
     assert_int_equal(truncate_at(&follower, 35, follower.role.leader_epoch, 35), STI_OK);
     assert_int_equal(part_of(fix, 1).role.written_end, 35);
+
     /* An empty log has no epoch, and diverges if it begins above the leader's end. */
     struct fake_replication_partition leader = part_of(fix, 0);
     struct sti_replica_read read;
@@ -821,6 +923,7 @@ static void create_replicated(struct fixture *fix, int32_t partitions)
     uint8_t bytes[256];
     uint64_t index;
     struct sti_err err;
+
     setting.key = key;
     setting.value = value;
     topic.name = name;
@@ -834,6 +937,7 @@ static void create_replicated(struct fixture *fix, int32_t partitions)
     command.version = 2;
     command.command_case = STREAMIT__INTERNAL__COMMAND__COMMAND_CREATE_TOPIC;
     command.create_topic = &topic;
+
     size_t len = streamit__internal__command__pack(&command, bytes);
     assert_int_equal(fake_metadata_commit(fix->fm, bytes, len, &index, &err), STI_OK);
     fix_wait_idle(fix);
@@ -847,10 +951,12 @@ static void isr_done(struct sti_isr_change *op, int status, const struct sti_err
 static int produce_quorum(struct fixture *fix, int32_t partition)
 {
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_QUORUM);
     produce_add(&p, "r", partition, 1, 10, 0);
     produce_send(fix, &p);
     produce_wait(&p);
+
     int status = p.rows[0].status;
     produce_fini(&p);
     return status;
@@ -862,6 +968,7 @@ static int change_isr(struct fixture *fix, struct sti_isr_change *op, struct out
 {
     static const int32_t nodes[] = {SELF, OTHER, 3};
     struct fake_replication_partition part = fake_replication_partition(fix->fr, "r", 0);
+
     *outcome = (struct outcome){.status = 0};
     *op = (struct sti_isr_change){.struct_size = sizeof *op,
                                   .partition_epoch = partition_epoch,
@@ -887,20 +994,24 @@ static void test_isr_changes(void **state)
     struct fixture *fix = *state;
     struct sti_isr_change op;
     struct outcome outcome;
+
     FAKE_SET(fix->fr, hold, false);
     create_replicated(fix, 1);
     assert_int_equal(produce_quorum(fix, 0), STI_OK);
     assert_int_equal(change_isr(fix, &op, &outcome, 0, 2), STI_E_INVALID_ARGUMENT);
     assert_int_equal(change_isr(fix, &op, &outcome, 1, 0), STI_E_STALE_EPOCH);
     assert_int_equal(produce_quorum(fix, 0), STI_OK);
+
     /* While it is not known which one is in force, the smaller ISR counts. */
     FAKE_SET(fix->fm, commit_status, STI_E_TIMED_OUT);
     assert_int_equal(change_isr(fix, &op, &outcome, 0, 0), STI_E_TIMED_OUT);
     assert_int_equal(produce_quorum(fix, 0), STI_E_NOT_ENOUGH_REPLICAS);
+
     FAKE_SET(fix->fm, commit_status, STI_OK);
     assert_int_equal(change_isr(fix, &op, &outcome, 0, 0), STI_OK);
     assert_int_equal(isr_count(fix, 1), 1);
     assert_int_equal(change_isr(fix, &op, &outcome, 0, 0), STI_E_STALE_EPOCH);
+
     FAKE_SET(fix->fm, hold, true);
     assert_int_equal(change_isr(fix, &op, &outcome, 1, 1), STI_OK);
     assert_int_equal(produce_quorum(fix, 0), STI_E_NOT_ENOUGH_REPLICAS);
@@ -908,6 +1019,7 @@ static void test_isr_changes(void **state)
     assert_int_equal(outcome_wait(&outcome, STI_OK), STI_OK);
     assert_int_equal(isr_count(fix, 2), 2);
     assert_int_equal(produce_quorum(fix, 0), STI_OK);
+
     fix_role(fix, "r", 0, OTHER, 2);
     assert_int_equal(change_isr(fix, &op, &outcome, 3, 0), STI_E_NOT_LEADER);
 }
@@ -920,9 +1032,11 @@ static void test_isr_changes_together(void **state)
     struct fixture *fix = *state;
     struct sti_isr_change ops[3];
     struct outcome outcomes[3] = {{.status = 0}};
+
     create_replicated(fix, 3);
     FAKE_SET(fix->fm, hold, true);
     unsigned proposals = fix->fm->proposals;
+
     for (int32_t i = 0; i < 3; i++) {
         struct fake_replication_partition part = fake_replication_partition(fix->fr, "r", i);
         ops[i] = (struct sti_isr_change){.struct_size = sizeof ops[i],
@@ -933,6 +1047,7 @@ static void test_isr_changes_together(void **state)
                                          .user = &outcomes[i]};
         assert_int_equal(part.ops->change_isr(part.ctx, &ops[i]), STI_OK);
     }
+
     assert_int_equal(fix->fm->proposals, proposals + 1);
     assert_int_equal(fake_metadata_release(fix->fm), 1);
     assert_int_equal(outcome_wait(&outcomes[0], STI_OK), STI_OK);
@@ -941,6 +1056,7 @@ static void test_isr_changes_together(void **state)
     assert_int_equal(fix->fm->proposals, proposals + 2);
     assert_int_equal(fix_partition(fix, "r", 1).isr_count, 1);
     assert_int_equal(fix_partition(fix, "r", 2).isr_count, 2);
+
     FAKE_SET(fix->fr, hold, false);
     assert_int_equal(produce_quorum(fix, 2), STI_OK); /* the refused one does not count */
 }

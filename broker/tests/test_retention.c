@@ -11,6 +11,7 @@
 static int setup_retention(void **state)
 {
     struct fixture *fix = fix_new();
+
     FAKE_SET(fix->fs, segment_batches, 2);
     fix->conf.partitions.retention_check_interval_ms = 10;
     fix->conf.defaults.retention_ms = -1;
@@ -22,6 +23,7 @@ static int setup_retention(void **state)
 static void produce_at(struct fixture *fix, int64_t timestamp_ms)
 {
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 1000, timestamp_ms);
     produce_send(fix, &p);
@@ -49,6 +51,7 @@ static void offsets_send(struct fixture *fix, offsets_fn fn, struct offsets_call
                          const char *topic, int32_t partition, int64_t argument)
 {
     struct sti_err err;
+
     *o = (struct offsets_call){
         .call = {.struct_size = sizeof o->call, .row_count = 1, .done = offsets_done}};
     o->rows[0] = (struct sti_list_offsets_row){.struct_size = sizeof o->rows[0],
@@ -84,18 +87,22 @@ static void test_by_bytes(void **state)
     struct fixture *fix = *state;
     struct offsets_call o;
     struct fetch_call f;
+
     assert_int_equal(fix_create(fix, "t", 1, "retention.bytes", "3000"), STI_OK);
     for (int i = 0; i < 10; i++) { /* a batch has some 1,070 bytes, a segment two */
         produce_at(fix, 1000 + i);
     }
+
     fix_wait_metric(fix, "streamit_retention_segments_total", 3);
     const struct sti_list_offsets_row *row = offset_of(fix, &o, "t", 0, STI_OFFSET_EARLIEST);
     assert_int_equal(row->offset, 6); /* dropping one more would leave less than 3,000 */
+
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 5);
     fetch_send(fix, &f);
     assert_int_equal(f.rows[0].status, STI_E_OFFSET_OUT_OF_RANGE);
     assert_int_equal(f.rows[0].log_start, 6);
+
     fetch_fini(&f);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 10);
 }
@@ -107,6 +114,7 @@ static void test_by_age(void **state)
     struct fixture *fix = *state;
     struct fetch_call f;
     int64_t now = sti_now_ms(&fix->host);
+
     assert_int_equal(fix_create(fix, "t", 1, "retention.ms", "3600000"), STI_OK);
     produce_at(fix, now - 2 * HOUR_MS);
     produce_at(fix, now - 2 * HOUR_MS);
@@ -117,23 +125,29 @@ static void test_by_age(void **state)
     fix_settle(fix, "t", 0);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 2);
     assert_int_equal(fake_replication_partition(fix->fr, "t", 0).role.log_start, 2);
+
     /* The active segment is deleted too. A consumer at the log end continues there. */
     assert_int_equal(fix_alter(fix, "t", -1, "retention.ms", "0"), STI_OK);
     fix_wait_metric(fix, "streamit_retention_segments_total", 3);
     fix_settle(fix, "t", 0);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 5);
+
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 5);
     fetch_send(fix, &f);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_OK);
+
     fetch_fini(&f);
+
     /* An empty log is left alone. */
     unsigned trims = fake_storage_get(fix->fs, &fix->fs->trims);
+
     for (int i = 0; i < 3; i++) {
         broker_retention_check_now(fix->self, NULL);
         fix_settle(fix, "t", 0);
     }
+
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->trims), trims);
     produce_at(fix, now + HOUR_MS / 2);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 6);
@@ -143,6 +157,7 @@ static void test_by_age(void **state)
 static void test_corrupt(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     produce_at(fix, sti_now_ms(&fix->host) - HOUR_MS);
     fake_storage_corrupt(fix->fs, "t", 0);
@@ -154,6 +169,7 @@ static void test_corrupt(void **state)
 static void test_at_start(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     produce_at(fix, sti_now_ms(&fix->host) - 2 * HOUR_MS);
     fix_stop(fix);
@@ -187,9 +203,11 @@ static void restart_with(struct fixture *fix, int64_t settle_ms)
 static void test_clock_jumps(void **state)
 {
     struct fixture *fix = *state;
+
     restart_with(fix, 24 * HOUR_MS);
     assert_int_equal(fix_create(fix, "t", 1, "retention.ms", "3600000"), STI_OK);
     assert_int_equal(fix_create(fix, "large", 1, "retention.bytes", "0"), STI_OK);
+
     produce_at(fix, sti_now_ms(&fix->host));
     for (int i = 0; i < 5; i++) {
         broker_retention_check_now(fix->self, NULL);
@@ -199,10 +217,12 @@ static void test_clock_jumps(void **state)
         assert_true(test_host_wait_logged(fix->th, "clock_jumped", (unsigned)i + 1) >=
                     (unsigned)i + 1);
     }
+
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->trims), 0);
     for (int i = 0; i < 3; i++) {
         assert_int_equal(fix_produce(fix, "large", 0, 1), i);
     }
+
     fix_wait_metric(fix, "streamit_retention_segments_total", 1); /* retention by size continues */
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 0);
     assert_int_equal(test_host_logged(fix->th, "clock_settled"), 0);
@@ -211,6 +231,7 @@ static void test_clock_jumps(void **state)
 static void test_clock_settles(void **state)
 {
     struct fixture *fix = *state;
+
     restart_with(fix, 20);
     assert_int_equal(fix_create(fix, "t", 1, "retention.ms", "3600000"), STI_OK);
     produce_at(fix, sti_now_ms(&fix->host));
@@ -226,19 +247,25 @@ static void test_early_timestamps(void **state)
 {
     struct fixture *fix = *state;
     int64_t now = sti_now_ms(&fix->host);
+
     FAKE_SET(fix->fs, arrived_ms, now);
     assert_int_equal(fix_create(fix, "t", 1, "retention.ms", "3600000"), STI_OK);
+
     for (int i = 0; i < 4; i++) {
         produce_at(fix, now / 1000);
     }
+
     produce_at(fix, -1);
     assert_int_equal(test_host_logged(fix->th, "timestamp_too_early"), 1);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_timestamps_early_total", NULL), 4);
+
     broker_retention_check_now(fix->self, NULL);
     fix_settle(fix, "t", 0);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->trims), 0);
+
     FAKE_SET(fix->fs, arrived_ms, now - 2 * HOUR_MS);
     fix_wait_metric(fix, "streamit_retention_segments_total", 3);
+
     /* Storage before 0.4 does not say when they came. */
     FAKE_SET(fix->fs, arrived_ms, 5);
     produce_at(fix, 5);
@@ -251,11 +278,14 @@ static void test_early_timestamps(void **state)
 static void test_watermark_bounds(void **state)
 {
     struct fixture *fix = *state;
+
     FAKE_SET(fix->fr, hold, true);
     assert_int_equal(fix_create(fix, "t", 1, "retention.bytes", "0"), STI_OK);
+
     for (int i = 0; i < 6; i++) {
         produce_at(fix, 1000);
     }
+
     fix_settle(fix, "t", 0);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->trims), 0);
     fake_replication_release(fix->fr);
@@ -267,11 +297,14 @@ static void test_watermark_bounds(void **state)
 static void test_trim_fails(void **state)
 {
     struct fixture *fix = *state;
+
     FAKE_SET(fix->fs, trim_status, STI_E_IO);
     assert_int_equal(fix_create(fix, "t", 1, "retention.bytes", "0"), STI_OK);
+
     for (int i = 0; i < 4; i++) {
         produce_at(fix, 1000);
     }
+
     fake_storage_wait(fix->fs, &fix->fs->trims, 1);
     fix_settle(fix, "t", 0);
     assert_true(test_host_logged(fix->th, "retention_failed") > 0);
@@ -283,31 +316,38 @@ static void test_offsets(void **state)
 {
     struct fixture *fix = *state;
     struct offsets_call o;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     produce_at(fix, 100);
     produce_at(fix, 200);
     produce_at(fix, 300);
+
     const struct sti_list_offsets_row *row = offset_of(fix, &o, "t", 0, STI_OFFSET_LATEST);
     assert_int_equal(row->offset, 3);
     assert_int_equal(row->found_ms, -1);
     assert_int_equal(row->leader_epoch, 0);
+
     row = offset_of(fix, &o, "t", 0, 150);
     assert_int_equal(row->offset, 1);
     assert_int_equal(row->found_ms, 200);
+
     row = offset_of(fix, &o, "t", 0, 301); /* all are older */
     assert_int_equal(row->status, STI_OK);
     assert_int_equal(row->offset, -1);
+
     FAKE_SET(fix->fr, hold, true);
     produce_at(fix, 400); /* not yet for consumers */
     row = offset_of(fix, &o, "t", 0, 400);
     assert_int_equal(row->status, STI_OK);
     assert_int_equal(row->offset, -1);
+
     row = offset_of(fix, &o, "t", 0, -3);
     assert_int_equal(row->status, STI_E_INVALID_ARGUMENT);
     assert_string_equal(row->err.msg, "timestamp -3: expected -1 (end), -2 (start) or a time");
     assert_int_equal(offset_of(fix, &o, "t", 1, 0)->status, STI_E_UNKNOWN_PARTITION);
     assert_int_equal(offset_of(fix, &o, "u", 0, 0)->status, STI_E_UNKNOWN_TOPIC);
     assert_int_equal(fix_create(fix, "off", 1, NULL, NULL), STI_OK);
+
     FAKE_SET(fix->fs, open_status, STI_E_IO);
     (void)fix_alter(fix, "off", 2, NULL, NULL);
     assert_int_equal(offset_of(fix, &o, "off", 1, STI_OFFSET_LATEST)->status, STI_E_IO);
@@ -328,20 +368,25 @@ static void test_delete_records(void **state)
                  {6, STI_E_OFFSET_OUT_OF_RANGE, -1},
                  {-5, STI_E_OFFSET_OUT_OF_RANGE, -1},
                  {STI_OFFSET_LATEST, STI_OK, 5}};
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     assert_int_equal(fix_create(fix, "compacted", 1, "cleanup.policy", "compact"), STI_OK);
+
     for (int i = 0; i < 5; i++) {
         produce_at(fix, 1000);
     }
+
     for (size_t i = 0; i < sizeof steps / sizeof steps[0]; i++) {
         const struct sti_list_offsets_row *row =
             offsets_run(fix, fix->vt->delete_records, &o, "t", 0, steps[i].before);
         assert_int_equal(row->status, steps[i].status);
         assert_int_equal(row->offset, steps[i].start);
     }
+
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 5);
     assert_int_equal(fake_replication_partition(fix->fr, "t", 0).role.log_start,
                      5); /* for the replicas */
+
     produce_at(fix, 1000);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 6);
     assert_int_equal(offsets_run(fix, fix->vt->delete_records, &o, "compacted", 0, 0)->status,
@@ -366,18 +411,22 @@ static void test_delete_records_needs_quota(void **state)
                                            .trace_id = ""};
     struct fixture *fix = *state;
     struct offsets_call o;
+
     fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
     fix_restart(fix);
     const struct broker *broker = fix->self;
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
+
     for (int i = 0; i < 5; i++) {
         produce_at(fix, 1000);
     }
+
     offsets_caller = &eve;
     assert_int_equal(offsets_run(fix, fix->vt->delete_records, &o, "t", 0, 1)->status, STI_OK);
     assert_int_equal(
         quota_left(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, sti_now_us(broker->host)), 0);
     assert_int_equal(offsets_run(fix, fix->vt->delete_records, &o, "t", 0, 2)->status, STI_OK);
+
     quota_charge(&broker->limits->quota, &eve, QUOTA_PRODUCE_BYTES, 1000000,
                  sti_now_us(broker->host));
     const struct sti_list_offsets_row *row =
@@ -385,6 +434,7 @@ static void test_delete_records_needs_quota(void **state)
     assert_int_equal(row->status, STI_E_THROTTLED);
     assert_in_range(row->retry_after_ms, 1, 1020000);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, 2);
+
     /* A repetition writes nothing. */
     assert_int_equal(offsets_run(fix, fix->vt->delete_records, &o, "t", 0, 2)->status, STI_OK);
     offsets_caller = NULL;
@@ -418,6 +468,7 @@ static void blocker_release(struct blocker *blocker)
 static struct broker_partition *filled_partition(struct fixture *fix)
 {
     struct broker_partition *part;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     fix_produce(fix, "t", 0, BACKLOG);
     fix_settle(fix, "t", 0);
@@ -446,19 +497,24 @@ static void test_deletions_take_turns(void **state)
     struct fair_queue *turns = &part->broker->fair_queues.syncs;
     static struct offsets_call calls[BACKLOG];
     struct blocker blocker;
+
     block_strand(fix, part, &blocker);
     for (int i = 0; i < BACKLOG; i++) {
         offsets_send(fix, fix->vt->delete_records, &calls[i], "t", 0, i + 1);
     }
+
     test_host_settle(fix->th, NULL);
+
     pthread_mutex_lock(&turns->mu);
     bool limited = turns->running < turns->max && !list_is_empty(&turns->waiting);
     pthread_mutex_unlock(&turns->mu);
+
     blocker_release(&blocker);
     for (int i = 0; i < BACKLOG; i++) {
         flag_wait(&calls[i].done, 1);
         assert_int_equal(calls[i].rows[0].status, STI_OK);
     }
+
     assert_true(limited);
     assert_int_equal(fix_partition(fix, "t", 0).log_start, BACKLOG);
     broker_partition_unref(part);
@@ -471,17 +527,21 @@ static void test_a_deletion_behind_a_failed_reopen(void **state)
     struct broker_partition *part = filled_partition(fix);
     struct offsets_call call;
     struct blocker blocker;
+
     block_strand(fix, part, &blocker);
+
     pthread_mutex_lock(&part->mu);
     broker_partition_set_state(part, BROKER_PART_OFFLINE,
                                &(struct sti_err){.code = STI_E_TIMED_OUT});
     pthread_mutex_unlock(&part->mu);
+
     FAKE_SET(fix->fs, open_status, STI_E_IO);
     (void)broker_recovery_run(part->broker);
     offsets_send(fix, fix->vt->delete_records, &call, "t", 0, 1);
     blocker_release(&blocker);
     flag_wait(&call.done, 1);
     assert_int_equal(call.rows[0].status, STI_E_IO);
+
     broker_partition_unref(part);
 }
 
@@ -503,17 +563,20 @@ static void test_an_append_behind_deletions_does_not_hang(void **state)
     struct broker_deletion deletions[BACKLOG];
     struct blocker blocker;
     struct produce_call p;
+
     block_strand(fix, part, &blocker);
     for (int i = 0; i < BACKLOG; i++) {
         deletions[i] = (struct broker_deletion){.offset = i + 1, .done = check_for_stalls};
         broker_partition_ref(part);
         broker_records_delete(part, &deletions[i]);
     }
+
     produce_start(fix, &p);
     blocker_release(&blocker);
     produce_wait(&p);
     produce_fini(&p);
     assert_int_equal(hung, 0);
+
     broker_partition_unref(part);
 }
 
@@ -524,28 +587,35 @@ static void test_an_append_without_a_thread_hangs_only_if_all_do(void **state)
     struct blocker threads[THREADS], strand;
     struct produce_call p;
     uint32_t with_progress = 0, without = 0;
+
     for (int i = 0; i < THREADS; i++) {
         threads[i] = (struct blocker){.task.run = blocker_run};
         fix->host.post(fix->host.ctx, &threads[i].task);
         flag_wait(&threads[i].begun, 1);
     }
+
     block_strand(fix, part, &strand);
     produce_start(fix, &p);
+
     for (int i = 0; i < BACKLOG; i++) {
         atomic_store(&part->broker->partitions->progressed, true);
         with_progress += broker_progress_check(fix->self, false).hung;
     }
+
     for (int i = 0; i < BACKLOG; i++) {
         without += broker_progress_check(fix->self, false).hung;
     }
+
     for (int i = 0; i < THREADS; i++) {
         blocker_release(&threads[i]);
     }
+
     blocker_release(&strand);
     produce_wait(&p);
     produce_fini(&p);
     assert_int_equal(with_progress, 0);
     assert_true(without > 0);
+
     broker_partition_unref(part);
 }
 
@@ -568,6 +638,7 @@ static void test_tasks_that_write_nothing_are_progress(void **state)
     struct fixture *fix = *state;
     struct broker_partition *part = filled_partition(fix);
     struct broker_deletion job = {.task.run = release_log, .part = part};
+
     (void)has_progressed(fix, part);
     broker_retention_post(part);
     assert_true(has_progressed(fix, part));
@@ -594,14 +665,17 @@ static void test_an_append_does_not_hang_while_a_move_holds_it(void **state)
     struct broker_deletion job = {.task.run = hold_for_a_move, .part = part};
     struct produce_call p;
     uint32_t count = 0;
+
     assert_true(broker_log_try_pause_appends(part, &job.task, BROKER_PAUSE_TASK));
     test_host_settle(fix->th, &part->strand);
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, part->topic, part->index, 1, 10, 1000);
     produce_send(fix, &p);
+
     for (int i = 0; i < BACKLOG; i++) {
         count += broker_progress_check(fix->self, false).hung;
     }
+
     broker_log_resume_appends(part, BROKER_PAUSE_MOVE);
     produce_wait(&p);
     produce_fini(&p);
@@ -616,26 +690,32 @@ static void test_a_sync_does_not_hang_while_its_settings_wait_for_a_thread(void 
     struct topic_config values = part->config.values;
     struct blocker threads[THREADS];
     uint32_t count = 0;
+
     test_host_settle(fix->th, NULL);
     for (int i = 0; i < THREADS; i++) {
         threads[i] = (struct blocker){.task.run = blocker_run};
         fix->host.post(fix->host.ctx, &threads[i].task);
         flag_wait(&threads[i].begun, 1);
     }
+
     values.flush_policy = STI_FLUSH_COMMIT;
     broker_partition_update_config(part, &values);
+
     pthread_mutex_lock(&part->mu);
     atomic_store(&part->offsets.synced_end, 0);
     counts_of(part)->synced_end = 0;
     counts_of(part)->sync = 1; /* a request has waited for the sync */
     pthread_mutex_unlock(&part->mu);
+
     for (int i = 0; i < BACKLOG; i++) {
         atomic_store(&part->broker->partitions->progressed, true);
         count += broker_progress_check(fix->self, false).hung;
     }
+
     for (int i = 0; i < THREADS; i++) {
         blocker_release(&threads[i]);
     }
+
     assert_int_equal(count, 0);
     broker_partition_unref(part);
 }
@@ -645,19 +725,23 @@ static void test_a_sync_hangs_only_if_its_disk_completes_no_other(void **state)
     struct fixture *fix = *state;
     struct broker_partition *part = filled_partition(fix);
     uint32_t with_progress = 0, without = 0;
+
     pthread_mutex_lock(&part->mu);
     atomic_store(&part->live.acks_need_sync, true);
     atomic_store(&part->offsets.synced_end, 0);
     counts_of(part)->synced_end = 0;
     counts_of(part)->sync = 1; /* a request has waited for the sync */
     pthread_mutex_unlock(&part->mu);
+
     for (int i = 0; i < BACKLOG; i++) {
         broker_activity_synced(part);
         with_progress += broker_progress_check(fix->self, false).hung;
     }
+
     for (int i = 0; i < BACKLOG; i++) {
         without += broker_progress_check(fix->self, false).hung;
     }
+
     assert_int_equal(with_progress, 0);
     assert_true(without > 0);
     broker_partition_unref(part);
@@ -668,10 +752,12 @@ static void test_a_long_deletion_runs_in_steps(void **state)
 {
     struct fixture *fix = *state;
     struct offsets_call o;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     for (int i = 0; i < 140; i++) { /* 70 segments */
         produce_at(fix, 1000);
     }
+
     const struct sti_list_offsets_row *row =
         offsets_run(fix, fix->vt->delete_records, &o, "t", 0, 135);
     assert_int_equal(row->status, STI_OK);
@@ -686,21 +772,26 @@ static void test_an_append_does_not_hang_while_its_log_is_synced(void **state)
     struct broker_partition *part = filled_partition(fix);
     struct produce_call p;
     uint32_t with_progress = 0, without = 0;
+
     FAKE_SET(fix->fs, hold_appends, true);
     produce_start(fix, &p);
     fake_storage_wait(fix->fs, &fix->fs->appends_held, 1);
+
     for (int i = 0; i < BACKLOG; i++) {
         atomic_store(&part->offsets.synced_end, i + 1);
         with_progress += broker_progress_check(fix->self, false).hung;
     }
+
     for (int i = 0; i < BACKLOG; i++) {
         without += broker_progress_check(fix->self, false).hung;
     }
+
     fake_storage_release_appends(fix->fs);
     produce_wait(&p);
     produce_fini(&p);
     assert_int_equal(with_progress, 0);
     assert_true(without > 0);
+
     broker_partition_unref(part);
 }
 
@@ -717,18 +808,23 @@ static void test_a_long_load_of_producers_does_not_hang(void **state)
     struct broker_partition *part = filled_partition(fix);
     struct broker_deletion job = {.task.run = load_producers, .part = part, .offset = -1};
     struct blocker after;
+
     for (int i = 0; i < 300; i++) {
         produce_at(fix, 1000);
     }
+
     fix_settle(fix, "t", 0);
+
     pthread_mutex_lock(&part->mu);
     part->progressed = false;
     broker_strand_post(part, &job.task);
     pthread_mutex_unlock(&part->mu);
+
     block_strand(fix, part, &after);
     blocker_release(&after);
     assert_int_equal(job.offset, STI_OK);
     assert_true(broker_partition_activity(part).progressed);
+
     broker_partition_unref(part);
 }
 

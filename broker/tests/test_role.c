@@ -34,6 +34,7 @@ static void test_leadership_is_lost(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call written, appending, queued, later;
+
     start(fix, &written);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
     FAKE_SET(fix->fs, hold_appends, true);
@@ -44,30 +45,36 @@ static void test_leadership_is_lost(void **state)
     start(fix, &later); /* the change waits for the append */
     assert_int_equal(flag_get(&written.done) + flag_get(&queued.done), 0);
     assert_int_equal(fake_storage_release_appends(fix->fs), 1);
+
     moved(&written, OTHER, true);
     moved(&appending, OTHER, true);
     moved(&queued, OTHER, false);
     moved(&later, OTHER, false);
     assert_int_equal(fake_storage_check_dense(fix->fs, "t", 0), 2);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_acks_waiting", NULL), 0);
+
     start(fix, &later);
     produce_wait(&later);
     assert_string_equal(later.rows[0].err.msg, "t-0: node 2 leads it, not this one");
+
     moved(&later, OTHER, false);
     fix_role(fix, "t", 0, NOBODY, 3);
     start(fix, &later);
     produce_wait(&later);
     assert_string_equal(later.rows[0].err.msg, "t-0 has no leader now");
+
     moved(&later, NOBODY, false);
 }
 
 static void test_it_leads_again(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
+
     assert_int_equal(fix_produce(fix, "t", 0, 3), 0);
     fix_role(fix, "t", 0, OTHER, 3);
     fix_role(fix, "t", 0, SELF, 3);
     assert_int_equal(fix_produce(fix, "t", 0, 3), 3);
+
     int32_t leader = -1;
     struct sti_partition_info part = fix_partition(fix, "t", 0);
     assert_int_equal(fix_leader(fix, "t", 0, &leader), 2);
@@ -80,6 +87,7 @@ static void test_the_epoch_is_raised(void **state)
 {
     struct fixture *fix = with_topic(state, "flush.policy", "commit");
     struct produce_call before, after;
+
     start(fix, &before);
     fix_wait_metric(fix, "streamit_produce_acks_waiting", 1);
     fix_role(fix, "t", 0, SELF, 1);
@@ -91,6 +99,7 @@ static void test_the_epoch_is_raised(void **state)
     assert_int_equal(before.rows[0].status, STI_OK);
     assert_int_equal(before.rows[0].leader_epoch, 0);
     assert_int_equal(after.rows[0].leader_epoch, 1);
+
     produce_fini(&before);
     produce_fini(&after);
 }
@@ -104,11 +113,13 @@ static void test_an_old_role_is_ignored(void **state)
     const struct catalog_partition old = {
         .leader = OTHER, .leader_epoch = 0, .replica_count = 1, .replicas = nodes};
     struct broker_partition *part = NULL;
+
     fix_role(fix, "t", 0, SELF, 1);
     assert_int_equal(broker_lookup(fix->self, "t", any, 0, &part, NULL), STI_OK);
     broker_partition_update_role(part, broker_role_new(&old));
     broker_partition_unref(part);
     fix_settle(fix, "t", 0);
+
     int32_t leader = -1;
     assert_int_equal(fix_leader(fix, "t", 0, &leader), 1);
     assert_int_equal(leader, SELF);
@@ -120,6 +131,7 @@ static void test_changes_under_load(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     int64_t appended = 0, unknown = 0;
+
     FAKE_SET(fix->fs, append_delay_us, 20); /* on a thread of its own */
     for (int round = 0; round < 60; round++) {
         struct produce_call p[8];
@@ -129,6 +141,7 @@ static void test_changes_under_load(void **state)
                 (void)fix_role_begin(fix, "t", 0, round % 2 == 0 ? OTHER : SELF, 3);
             }
         }
+
         for (int i = 0; i < 8; i++) {
             produce_wait(&p[i]);
             int status = p[i].rows[0].status;
@@ -138,6 +151,7 @@ static void test_changes_under_load(void **state)
             produce_fini(&p[i]);
         }
     }
+
     fix_settle(fix, "t", 0);
     int64_t end = fake_storage_check_dense(fix->fs, "t", 0);
     assert_true(appended > 0 && end >= appended && end <= appended + unknown);
@@ -156,6 +170,7 @@ static void test_fetches(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct fetch_call f;
+
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
@@ -163,6 +178,7 @@ static void test_fetches(void **state)
     fix_role(fix, "t", 0, OTHER, 3);
     expect_moved(&f);
     assert_int_equal(f.rows[0].bytes, 0);
+
     fetch_init(&f, 60000);
     fetch_add(&f, "t", 0, 0);
     fetch_send(fix, &f);
@@ -194,10 +210,12 @@ static void test_offsets_and_leader(void **state)
                                     .user = &done};
     struct sti_node_info node = {.struct_size = sizeof node};
     struct sti_err err;
+
     assert_int_equal(fix->vt->find_leader(fix->self, NULL, "t", 0, &node, &err), STI_OK);
     assert_int_equal(node.node_id, SELF);
     fix_role(fix, "t", 0, OTHER, 3);
     assert_int_equal(fix->vt->list_offsets(fix->self, &call, &err), STI_OK);
+
     flag_wait(&done, 1);
     assert_int_equal(row.status, STI_E_NOT_LEADER);
     assert_int_equal(row.leader_epoch, 1);
@@ -211,6 +229,7 @@ static void latest(struct fixture *fix, struct list_call *l, int64_t timestamp_m
         .row = {.struct_size = sizeof l->row, .topic = "t", .timestamp_ms = timestamp_ms},
         .rows = {&l->row},
         .call = {.struct_size = sizeof l->call, .row_count = 1, .done = offsets_done}};
+
     struct sti_err err;
     l->call.rows = l->rows;
     l->call.user = &l->done;
@@ -225,6 +244,7 @@ static void test_a_new_leader_waits(void **state)
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct fetch_call below, beyond;
     struct list_call end, start_of_log;
+
     FAKE_SET(fix->fr, hold, true);
     fix_produce(fix, "t", 0, 5);
     struct fake_replication_partition part = fake_replication_partition(fix->fr, "t", 0);
@@ -233,6 +253,7 @@ static void test_a_new_leader_waits(void **state)
     fix_role(fix, "t", 0, OTHER, 3);
     fix_role(fix, "t", 0, SELF, 3);
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, -1);
+
     fetch_init(&below, 60000);
     fetch_add(&below, "t", 0, 0);
     fetch_send(fix, &below);
@@ -240,6 +261,7 @@ static void test_a_new_leader_waits(void **state)
     assert_int_equal(below.rows[0].status, STI_OK);
     assert_int_equal(below.rows[0].next_offset, 5); /* these are safe in any case */
     assert_int_equal(below.rows[0].high_watermark, -1);
+
     fetch_fini(&below);
     fetch_init(&beyond, 60000);
     fetch_add(&beyond, "t", 0, 8);
@@ -250,13 +272,16 @@ static void test_a_new_leader_waits(void **state)
     flag_wait(&start_of_log.done, 1);
     assert_int_equal(start_of_log.row.status, STI_OK);
     assert_int_equal(flag_get(&end.done), 0);
+
     part = fake_replication_partition(fix->fr, "t", 0);
     part.ops->set_high_watermark(part.ctx, part.role.generation - 1, 6, 3, 0); /* an old word */
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, -1);
+
     part.ops->set_high_watermark(part.ctx, part.role.generation, 10, 3, 0);
     flag_wait(&end.done, 1);
     assert_int_equal(end.row.status, STI_OK);
     assert_int_equal(end.row.offset, 10);
+
     fetch_wait(&beyond);
     assert_int_equal(beyond.rows[0].next_offset, 10);
     fetch_fini(&beyond);
@@ -268,6 +293,7 @@ static void test_a_watermark_that_stays(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);
     struct list_call end;
+
     fix_produce(fix, "t", 0, 5);
     FAKE_SET(fix->fr, hold, true);
     fix->conf.partitions.opening_wait_max_ms = 1;
@@ -276,6 +302,7 @@ static void test_a_watermark_that_stays(void **state)
     latest(fix, &end, STI_OFFSET_LATEST);
     flag_wait(&end.done, 1);
     assert_int_equal(end.row.status, STI_E_UNAVAILABLE);
+
     struct fake_replication_partition part = fake_replication_partition(fix->fr, "t", 0);
     part.ops->set_high_watermark(part.ctx, part.role.generation, 5, 3, 0);
     latest(fix, &end, STI_OFFSET_LATEST);

@@ -11,11 +11,13 @@ static void produce_times(struct fixture *fix, int codec, const int64_t *times, 
     struct produce_call p;
     const uint8_t *data = NULL;
     size_t len = 0;
+
     assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
     for (int i = 0; i < count; i++) {
         assert_int_equal(
             sti_batch_builder_append(builder, times[i], NULL, 0, "v", 1, NULL, 0, NULL), STI_OK);
     }
+
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, "t", 0, 1, 1, 1);
@@ -23,6 +25,7 @@ static void produce_times(struct fixture *fix, int codec, const int64_t *times, 
     produce_send(fix, &p);
     produce_wait(&p);
     assert_int_equal(p.rows[0].status, STI_OK);
+
     produce_fini(&p);
     sti_batch_builder_free(builder);
 }
@@ -45,12 +48,14 @@ static void seek_init(struct seek *s, const struct sti_request *request, int64_t
     *s = (struct seek){
         .call = {
             .struct_size = sizeof s->call, .request = request, .row_count = 2, .done = seek_done}};
+
     for (int i = 0; i < 2; i++) {
         s->rows[i] = (struct sti_list_offsets_row){.struct_size = sizeof s->rows[i],
                                                    .topic = "t",
                                                    .timestamp_ms = i == 0 ? first : second};
         s->row_ptrs[i] = &s->rows[i];
     }
+
     s->call.rows = s->row_ptrs;
     s->call.user = s;
 }
@@ -71,8 +76,10 @@ static void seek_start(struct fixture *fix, struct seek *s, int64_t first, int64
 static void expect(struct fixture *fix, int64_t timestamp_ms, int64_t offset, int64_t found_ms)
 {
     struct seek s;
+
     seek_start(fix, &s, timestamp_ms, timestamp_ms);
     flag_wait(&s.done, 1);
+
     for (int i = 0; i < 2; i++) {
         assert_string_equal(s.rows[i].err.msg, "");
         assert_int_equal(s.rows[i].status, STI_OK);
@@ -85,6 +92,7 @@ static void test_inside_batches(void **state)
 {
     static const int64_t first[] = {100, 110, 105, 130}, second[] = {90, 200};
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     produce_times(fix, STI_CODEC_NONE, first, 4);
     produce_times(fix, STI_CODEC_ZSTD, second, 2);
@@ -100,11 +108,13 @@ static void test_start_within_a_batch(void **state)
 {
     static const int64_t first[] = {500, 50, 60}, second[] = {70}, third[] = {80, 400};
     struct fixture *fix = *state;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     produce_times(fix, STI_CODEC_NONE, first, 3);
     produce_times(fix, STI_CODEC_NONE, second, 1);
     produce_times(fix, STI_CODEC_NONE, third, 2);
     expect(fix, 300, 0, 500);
+
     fake_storage_move_start(fix->fs, "t", 0, 1);
     expect(fix, 55, 2, 60);
     expect(fix, 300, 5, 400);
@@ -117,6 +127,7 @@ static void test_reads_that_wait(void **state)
     static const int64_t times[] = {100, 200, 300};
     struct fixture *fix = *state;
     struct seek s;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     produce_times(fix, STI_CODEC_NONE, times, 3);
     produce_times(fix, STI_CODEC_NONE, times, 3);
@@ -124,6 +135,7 @@ static void test_reads_that_wait(void **state)
     seek_start(fix, &s, 150, 250);
     fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
     assert_int_equal(flag_get(&s.done), 0);
+
     fake_storage_move_start(fix->fs, "t", 0, 3);
     assert_int_equal(fake_storage_release_reads(fix->fs), 1);
     flag_wait(&s.done, 1);
@@ -145,18 +157,22 @@ static struct fixture *with_times(void **state)
 static void test_nobody_waits(void **state)
 {
     struct fixture *fix = with_times(state);
+
     for (int late = 0; late <= 1; late++) {
         struct sti_request request = {.struct_size = sizeof request, .principal = "User:anonymous"};
         struct seek s;
         fix_clock_stop();
         request.deadline_us = late == 1 ? sti_now_us(&fix->host) + 50000 : 0;
         FAKE_SET(fix->fs, hold_reads, true);
+
         unsigned held = fake_storage_get(fix->fs, &fix->fs->reads_held);
         seek_from(fix, &s, &request, 150, 250);
         fake_storage_wait(fix->fs, &fix->fs->reads_held, held + 1);
         fix_clock_resume();
+
         while (late == 1 && sti_now_us(&fix->host) < request.deadline_us) {
         }
+
         __atomic_store_n(&request.cancelled, late == 0 ? 1 : 0, __ATOMIC_RELAXED);
         assert_int_equal(fake_storage_release_reads(fix->fs), 1);
         flag_wait(&s.done, 1);
@@ -177,11 +193,13 @@ static void test_lookups_take_turns(void **state)
     struct sti_request connections[MANY];
     other.principal = "User:other";
     FAKE_SET(fix->fs, hold_reads, true);
+
     for (int i = 0; i < MANY; i++) {
         connections[i] = one;
         connections[i].connection = (uint64_t)i;
         seek_from(fix, &many[i], &connections[i], 150, 250);
     }
+
     fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
     seek_from(fix, &s, &one, STI_OFFSET_LATEST, STI_OFFSET_EARLIEST); /* which reads nothing */
     flag_wait(&s.done, 1);
@@ -190,6 +208,7 @@ static void test_lookups_take_turns(void **state)
     test_host_settle(fix->th, NULL);
     assert_int_equal(fake_storage_get(fix->fs, &fix->fs->reads_held), 2);
     assert_int_equal(fake_storage_release_reads(fix->fs), 2);
+
     flag_wait(&s.done, 1);
     for (int i = 0; i < MANY; i++) {
         flag_wait(&many[i].done, 1);
@@ -209,25 +228,31 @@ static void test_many_rows_take_turns(void **state)
     FAKE_SET(fix->fs, hold_reads, true);
     seek_start(fix, &held, 150, 250);
     fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
+
     for (int i = 0; i < ROWS; i++) {
         rows[i] = (struct sti_list_offsets_row){.struct_size = sizeof rows[i], .topic = "t"};
         pointers[i] = &rows[i];
     }
+
     s = (struct seek){.call = held.call};
     s.call.rows = pointers;
     s.call.row_count = ROWS;
     s.call.user = &s;
     assert_int_equal(fix->vt->delete_records(fix->self, &s.call, NULL), STI_OK);
+
     flag_wait(&s.done, 1);
     assert_int_equal(rows[ROWS - 1].status, STI_OK);
+
     for (int i = 0; i < ROWS; i++) {
         rows[i].timestamp_ms = STI_OFFSET_LATEST;
     }
+
     memset((void *)s.call.state, 0, sizeof s.call.state);
     assert_int_equal(fix->vt->list_offsets(fix->self, &s.call, NULL), STI_OK);
     test_host_settle(fix->th, NULL);
     assert_int_equal(flag_get(&s.done), 1);
     assert_int_equal(fake_storage_release_reads(fix->fs), 1);
+
     flag_wait(&held.done, 1);
     flag_wait(&s.done, 2);
     assert_int_equal(rows[ROWS - 1].status, STI_OK);
@@ -237,25 +262,30 @@ static void test_reads_of_headers_take_turns(void **state)
 {
     static const int64_t asked[] = {STI_OFFSET_EARLIEST, STI_OFFSET_EPOCH_END};
     struct fixture *fix = with_times(state);
+
     ((struct broker *)fix->self)->fair_queues.cpu.per_client_max = 1; /* as with one core */
     struct seek held, s[2];
     FAKE_SET(fix->fs, hold_reads, true);
     seek_start(fix, &held, 150, 250);
     fake_storage_wait(fix->fs, &fix->fs->reads_held, 1);
+
     for (int i = 0; i < 2; i++) {
         seek_init(&s[i], NULL, STI_OFFSET_LATEST, asked[i]);
         s[i].rows[1].flags = STI_OFFSETS_EPOCHS;
         s[i].rows[1].known_epoch = -1;
         assert_int_equal(fix->vt->list_offsets(fix->self, &s[i].call, NULL), STI_OK);
     }
+
     test_host_settle(fix->th, NULL);
     unsigned done = flag_get(&s[0].done) + flag_get(&s[1].done);
     assert_int_equal(fake_storage_release_reads(fix->fs), 1);
+
     flag_wait(&held.done, 1);
     for (int i = 0; i < 2; i++) {
         flag_wait(&s[i].done, 1);
         assert_int_equal(s[i].rows[1].status, STI_OK);
     }
+
     assert_int_equal(done, 0);
 }
 
@@ -265,6 +295,7 @@ static void test_failures(void **state)
     struct fixture *fix = *state;
     struct fetch_call f;
     struct seek s;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     produce_times(fix, STI_CODEC_NONE, times, 2);
     FAKE_SET(fix->fs, read_status, STI_E_IO);
@@ -274,6 +305,7 @@ static void test_failures(void **state)
     assert_string_equal(s.rows[0].err.msg, "t-0: offset 0: reading or writing stored data failed");
     assert_int_equal(s.rows[0].offset, -1);
     assert_int_equal(s.rows[1].offset, 2);
+
     FAKE_SET(fix->fs, read_status, STI_OK);
     fetch_init(&f, 0);
     fetch_add(&f, "t", 0, 0);

@@ -153,6 +153,7 @@ static void test_defaults_and_overrides(void **state)
 {
     struct broker_conf conf;
     (void)state;
+
     fix_conf_defaults(&conf);
     for (int r = 0; r < ROWS; r++) {
         struct catalog_setting own = {.key = (char *)(uintptr_t)rows[r].key,
@@ -161,12 +162,14 @@ static void test_defaults_and_overrides(void **state)
         struct sti_topic_config out;
         char value[96];
         int i = setting_index(&conf.defaults, rows[r].key);
+
         assert_true(i >= 0);
         topic_config_describe(i, &conf.defaults, &topic, value, sizeof value, &out);
         assert_string_equal(value, rows[r].def);
         assert_string_equal(out.value, rows[r].def);
         assert_int_equal(out.source, STI_CONFIG_DEFAULT);
         assert_true(strlen(out.help) > 10);
+
         topic.setting_count = 1;
         topic_config_describe(i, &conf.defaults, &topic, value, sizeof value, &out);
         assert_string_equal(value, rows[r].good);
@@ -183,16 +186,19 @@ static void test_source(void **state)
     struct broker_conf conf;
     struct catalog_topic none = {.setting_count = 0};
     (void)state;
+
     fix_conf_defaults(&conf);
     conf.defaults.retention_ms = 5;
     conf.defaults.flush_policy = STI_FLUSH_COMMIT;
     conf.defaults.storage = "other";
+
     int node = 0;
     for (int i = 0; i < topic_setting_count; i++) {
         struct sti_topic_config out;
         char value[96];
         topic_config_describe(i, &conf.defaults, &none, value, sizeof value, &out);
         node += out.source == STI_CONFIG_NODE ? 1 : 0;
+
         for (size_t c = 0; c < 3; c++) {
             if (strcmp(out.key, changed[c].key) == 0) {
                 assert_string_equal(value, changed[c].value);
@@ -200,12 +206,14 @@ static void test_source(void **state)
             }
         }
     }
+
     assert_int_equal(node, 3);
 }
 
 static void test_refusals(void **state)
 {
     (void)state;
+
     for (int r = 0; r < ROWS; r++) {
         struct sti_err err;
         assert_int_equal(topic_config_check(rows[r].key, rows[r].good, &err), STI_OK);
@@ -220,17 +228,20 @@ static void test_every_setting_is_covered(void **state)
     struct broker_conf conf;
     struct catalog_topic none = {.setting_count = 0};
     (void)state;
+
     fix_conf_defaults(&conf);
     for (int i = 0; i < topic_setting_count; i++) {
         struct sti_topic_config out;
         char value[96];
         bool found = topic_settings[i].group != SETTINGS_COMMON;
+
         topic_config_describe(i, &conf.defaults, &none, value, sizeof value, &out);
         for (int r = 0; r < ROWS; r++) {
             found = found || strcmp(rows[r].key, out.key) == 0;
         }
         assert_true(found);
     }
+
     /* and each that the node can default has its option */
     for (int r = 0; r < ROWS; r++) {
         bool found = rows[r].option == NULL;
@@ -246,6 +257,7 @@ static void test_did_you_mean(void **state)
     char long_key[200];
     struct sti_err err;
     (void)state;
+
     assert_int_equal(topic_config_check_key("retention.ms", &err), STI_OK);
     assert_int_equal(topic_config_check_key("retention.mss", &err), STI_E_INVALID_ARGUMENT);
     assert_string_equal(err.msg,
@@ -257,6 +269,7 @@ static void test_did_you_mean(void **state)
                      STI_E_INVALID_ARGUMENT);
     assert_string_equal(err.msg, "unknown topic setting \"completely.different.thing\"");
     assert_int_equal(topic_config_check_key("", &err), STI_E_INVALID_ARGUMENT);
+
     memset(long_key, 'k', sizeof long_key - 1);
     long_key[sizeof long_key - 1] = '\0';
     assert_int_equal(topic_config_check_key(long_key, &err), STI_E_INVALID_ARGUMENT);
@@ -273,11 +286,13 @@ static void test_resolve(void **state)
     struct topic_config values;
     struct broker_conf conf;
     (void)state;
+
     fix_conf_defaults(&conf);
     conf.defaults.segment_ms = 77;
     struct catalog_topic topic = {.replication = 1, .setting_count = 3, .settings = own};
     topic_config_of(&conf.defaults, &topic, &values);
     assert_int_equal(values.min_insync_replicas, 1);
+
     topic.replication = 3;
     topic_config_of(&conf.defaults, &topic, &values);
     assert_int_equal(values.min_insync_replicas, 2);
@@ -285,6 +300,7 @@ static void test_resolve(void **state)
     assert_string_equal(values.storage, "fast");
     assert_int_equal(values.segment_bytes, 20000);
     assert_int_equal(values.segment_ms, 77);
+
     topic_config_for_storage(&values, &out);
     assert_int_equal(out.struct_size, sizeof out);
     assert_int_equal(out.flush_policy, STI_FLUSH_INTERVAL);
@@ -310,12 +326,14 @@ static void test_flush_limits(void **state)
                  {"commit", "flush.ms", "5000", STI_FLUSH_COMMIT, 1000}};
     struct broker_conf conf;
     (void)state;
+
     fix_conf_defaults(&conf);
     for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         const struct catalog_setting own[] = {{"flush.policy", cases[i].policy},
                                               {cases[i].key, cases[i].value}};
         const struct catalog_topic topic = {.replication = 1, .setting_count = 2, .settings = own};
         struct topic_config values;
+
         topic_config_of(&conf.defaults, &topic, &values);
         assert_int_equal(values.flush_policy, cases[i].effective);
         assert_int_equal(values.flush_interval_ms, cases[i].interval_ms);

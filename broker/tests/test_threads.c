@@ -28,6 +28,7 @@ static void *producer_main(void *arg)
         p.call.timeout_ms = i % 7 == 0 ? 1 : 0;
         produce_send(w->fix, &p);
         produce_wait(&p);
+
         for (int r = 0; r < 2; r++) {
             if (p.rows[r].status == STI_OK && strcmp(p.rows[r].topic, "t") == 0) {
                 w->acked[p.rows[r].partition] += r == 0 ? 1 + i % 2 : 1;
@@ -35,6 +36,7 @@ static void *producer_main(void *arg)
         }
         produce_fini(&p);
     }
+
     return NULL;
 }
 
@@ -47,14 +49,18 @@ static void *fetcher_main(void *arg)
         fetch_init(&f, 5);
         fetch_add(&f, "t", 0, at[0]);
         fetch_add(&f, "t", 1, at[1]);
+
         if (w->number == 0) {
             fetch_add(&f, "churn", 0, 0);
         }
+
         f.call.min_bytes = w->number == 1 ? 300 : 1;
         fetch_send(w->fix, &f);
+
         if (w->number == 2) {
             w->fix->vt->fetch_cancel(w->fix->self, &f.call);
         }
+
         fetch_wait(&f);
         for (int p = 0; p < PARTITIONS; p++) {
             for (uint32_t s = 0; s < f.rows[p].slice_count; s++) {
@@ -69,6 +75,7 @@ static void *fetcher_main(void *arg)
         }
         fetch_fini(&f);
     }
+
     return NULL;
 }
 
@@ -90,8 +97,10 @@ static void test_all_at_once(void **state)
     struct fixture *fix = *state;
     struct worker w[PRODUCERS + FETCHERS + 1];
     _Atomic bool over = false;
+
     memset(w, 0, sizeof w);
     assert_int_equal(fix_create(fix, "t", PARTITIONS, NULL, NULL), STI_OK);
+
     for (int i = 0; i < PRODUCERS + FETCHERS + 1; i++) {
         bool producer = i < PRODUCERS, last = i == PRODUCERS + FETCHERS;
         w[i].fix = fix;
@@ -104,9 +113,11 @@ static void test_all_at_once(void **state)
                                         &w[i]),
                          0);
     }
+
     for (int i = 0; i < PRODUCERS; i++) {
         pthread_join(w[i].thread, NULL);
     }
+
     atomic_store(&over, true);
     int64_t acked[PARTITIONS] = {0};
     for (int i = 0; i < PRODUCERS + FETCHERS + 1; i++) {
@@ -117,11 +128,13 @@ static void test_all_at_once(void **state)
             acked[p] += w[i].acked[p];
         }
     }
+
     for (int p = 0; p < PARTITIONS; p++) {
         assert_true(fake_storage_check_dense(fix->fs, "t", p) >=
                     acked[p]); /* a timeout may be stored */
         assert_true(acked[p] > 0);
     }
+
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_inflight_bytes", NULL), 0);
     assert_int_equal(test_host_metric(fix->th, "streamit_produce_acks_waiting", NULL), 0);
     assert_int_equal(test_host_metric(fix->th, "streamit_fetch_parked", NULL), 0);
@@ -130,6 +143,7 @@ static void test_all_at_once(void **state)
 static int setup_threaded(void **state)
 {
     struct fixture *fix = fix_new();
+
     FAKE_SET(fix->fs, append_delay_us, 300);
     FAKE_SET(fix->fs, auto_sync, true);
     fix->conf.partitions.retention_check_interval_ms = 10;

@@ -38,6 +38,7 @@ static int object_put(const struct sti_objects_call *call)
     *object = (struct object){.key = strdup(call->key),
                               .data = malloc(sti_slices_len(call->slices, call->slice_count))};
     assert_non_null(object->data);
+
     for (uint32_t i = 0; i < call->slice_count; i++) {
         memcpy(object->data + object->len, call->slices[i].data, call->slices[i].len);
         object->len += call->slices[i].len;
@@ -73,6 +74,7 @@ static void store_respond(struct sti_task *task)
 {
     struct store_request *request = STI_CONTAINER_OF(task, struct store_request, timer.task);
     struct sti_objects_call *call = request->call;
+
     free(request);
     store.waiting--;
     int status = call->slices != NULL   ? object_put(call)
@@ -87,6 +89,7 @@ static int store_call(void *self, struct sti_objects_call *call, struct sti_err 
     struct store_request *request = malloc(sizeof *request);
     (void)self;
     (void)err;
+
     assert_non_null(request);
     *request = (struct store_request){.timer.task.run = store_respond, .call = call};
     store.waiting++;
@@ -125,6 +128,7 @@ int setup(void **state)
                                    .last_end = STI_END_UNCLEAN, /* it finalizes the newest level */
                                    .data_dir = "/nonexistent",
                                    .disk_id = "00000000000000000000000000000001"};
+
     vh = virtual_host_new(1);
     struct virtual_node *node = virtual_node_new(vh, &facts, "00000000000000000000000000000001");
     struct fixture *fix = fix_new_on(virtual_node_host(node, "broker"));
@@ -146,6 +150,7 @@ int teardown(void **state)
 {
     fix_free(*state);
     virtual_host_free(vh);
+
     for (unsigned i = 0; i < store.count; i++) {
         free(store.objects[i].key);
         free(store.objects[i].data);
@@ -162,6 +167,7 @@ static void produce(struct fixture *fix, const char *topic, int32_t partition, s
                     int64_t timestamp_ms)
 {
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, topic, partition, 1, len, timestamp_ms);
     produce_send(fix, &p);
@@ -177,9 +183,11 @@ static void create_remote(struct fixture *fix, const char *topic, int32_t partit
     for (int i = 0; i < partitions * records; i++) {
         produce(fix, topic, i / records, len, first_ms + i % records);
     }
+
     assert_int_equal(fix_alter(fix, topic, -1, "remote.storage.enable", "true"), STI_OK);
     assert_int_equal(fix_alter(fix, topic, -1, "local.retention.ms", "1"), STI_OK);
     run_s(30);
+
     for (int32_t i = 0; i < partitions; i++) {
         assert_int_equal(fix_partition(fix, topic, i).local_start, records);
     }
@@ -197,12 +205,14 @@ static int64_t past_ms(struct fixture *fix)
 static int fetch_both(struct fixture *fix, int64_t *offset)
 {
     struct fetch_call f;
+
     fetch_init(&f, 500);
     fetch_add(&f, "old", 0, *offset);
     fetch_add(&f, "live", 0, 0);
     fetch_send(fix, &f);
     fetch_wait(&f);
     assert_int_equal(f.rows[1].next_offset, 1);
+
     *offset = f.rows[0].bytes > 0 ? f.rows[0].next_offset : *offset;
     fetch_fini(&f);
     return f.rows[0].status;
@@ -220,19 +230,24 @@ static void test_a_load_outlives_its_fetch_until_it_is_read(void **state)
     struct fixture *fix = *state;
     const struct tier_cache *cache = &((struct broker *)fix->self)->tiering->cache;
     int64_t offset = 0;
+
     create_both(fix, 2, 100);
     assert_int_equal(fetch_both(fix, &offset), STI_OK);
     assert_int_equal(offset, 0);
+
     run_s(700);
     assert_int_equal(store.gets, 3); /* manifest, index and block */
     assert_int_equal(fetch_both(fix, &offset), STI_OK);
     assert_int_equal(offset, 1);
+
     run_s(15);
     assert_int_equal(cache->bytes, 0);
     assert_int_equal(fetch_both(fix, &offset), STI_OK);
+
     run_s(1);
     assert_true(cache->bytes > 0);
     assert_int_equal(fix_delete(fix, "old"), STI_OK);
+
     run_s(2);
     assert_int_equal(cache->bytes, 0);
 }
@@ -242,12 +257,15 @@ static void test_a_slow_consumer_reads_ahead(void **state)
     struct fixture *fix = *state;
     int64_t offset = 0;
     int fetches = 0;
+
     fix->fs->segment_batches = 0;
     create_both(fix, 8, TIER_BLOCK_BYTES);
+
     for (; offset < 8 && fetches < 9; fetches++) {
         assert_int_equal(fetch_both(fix, &offset), STI_OK);
         run_s(12);
     }
+
     assert_int_equal(offset, 8); /* only the first fetch was empty */
     assert_in_range(store.gets, 3, 2 + 8);
 }
@@ -256,9 +274,11 @@ static void test_a_fast_consumer_does_not_evict_what_a_slow_one_waits_for(void *
 {
     struct fixture *fix = *state;
     int64_t offset = 0;
+
     create_both(fix, 1, TIER_BLOCK_BYTES);
     create_remote(fix, "large", 1, 40, TIER_BLOCK_BYTES, past_ms(fix)); /* more than the cache */
     assert_int_equal(fetch_both(fix, &offset), STI_OK);
+
     run_s(6);
     for (int64_t at = 0; at < 40;) {
         struct fetch_call f;
@@ -269,6 +289,7 @@ static void test_a_fast_consumer_does_not_evict_what_a_slow_one_waits_for(void *
         assert_true(f.rows[0].next_offset > at);
         at = f.rows[0].next_offset;
     }
+
     assert_int_equal(fetch_both(fix, &offset), STI_OK);
     assert_int_equal(offset, 1);
 }
@@ -277,15 +298,18 @@ static void test_a_slow_consumer_gets_the_error_of_its_load(void **state)
 {
     struct fixture *fix = *state;
     int64_t offset = 0;
+
     create_both(fix, 1, 100);
     struct object *log = store.objects;
     while (strstr(log->key, ".log") == NULL) {
         log++;
     }
+
     log->data[100] ^= 1;
     assert_int_equal(fetch_both(fix, &offset), STI_OK);
     run_s(12);
     assert_int_equal(fetch_both(fix, &offset), STI_E_DATA_LOSS);
+
     log->data[100] ^= 1;
     assert_int_equal(fetch_both(fix, &offset), STI_OK);
     run_s(12);
@@ -303,15 +327,18 @@ static void test_the_cache_is_charged_what_it_keeps(void **state)
     const struct tier_cache *cache = &((struct broker *)fix->self)->tiering->cache;
     int64_t offset = 0;
     create_both(fix, 1, 100);
+
     for (struct object *at = store.objects; at < store.objects + store.count; at++) {
         bool is_index = strstr(at->key, ".index") != NULL;
         if (!is_index && at->key[0] != 'm') {
             continue;
         }
+
         void *message = broker_frame_unpack(is_index ? &streamit__internal__remote_index__descriptor
                                                      : &streamit__internal__manifest__descriptor,
                                             at->data, at->len);
         assert_non_null(message);
+
         free(at->data);
         if (is_index) {
             tier_index index = *(tier_index *)message;
@@ -327,6 +354,7 @@ static void test_the_cache_is_charged_what_it_keeps(void **state)
         }
         protobuf_c_message_free_unpacked(message, NULL);
     }
+
     assert_int_equal(fetch_both(fix, &offset), STI_OK);
     run_s(1);
     assert_in_range(cache->bytes, sizeof aborted, sizeof aborted + (64 << 10));
@@ -336,11 +364,14 @@ static void test_the_partitions_of_a_fetch_load_side_by_side(void **state)
 {
     struct fixture *fix = *state;
     struct fetch_call f;
+
     create_remote(fix, "t", FIX_ROWS, 1, 100, past_ms(fix));
     fetch_init(&f, 500);
+
     for (int32_t i = 0; i < FIX_ROWS; i++) {
         fetch_add(&f, "t", i, 0);
     }
+
     fetch_send(fix, &f);
     fetch_fini(&f);
     run_s(1);
@@ -372,6 +403,7 @@ static void search_send(struct fixture *fix, int64_t timestamp_ms)
                                       .done = search_done,
                                       .user = &search.done},
                              .request = broker_internal_request};
+
     for (int32_t i = 0; i < WIDE; i++) {
         search.rows[i] = (struct sti_list_offsets_row){
             .struct_size = sizeof search.rows[i],
@@ -382,6 +414,7 @@ static void search_send(struct fixture *fix, int64_t timestamp_ms)
             .known_epoch = -1};
         search.row_ptrs[i] = &search.rows[i];
     }
+
     assert_int_equal(fix->vt->list_offsets(fix->self, &search.call, NULL), STI_OK);
 }
 
@@ -399,15 +432,18 @@ static void test_the_partitions_of_a_search_load_side_by_side(void **state)
 {
     struct fixture *fix = *state;
     int64_t first_ms = past_ms(fix);
+
     fix->fs->segment_batches = 0;
     create_remote(fix, "t", WIDE, 3, 100, first_ms);
     search_send(fix, first_ms + 1);
     flag_wait(&search.done, 1);
+
     for (int i = 0; i < WIDE; i++) {
         assert_int_equal(search.rows[i].status, STI_OK);
         assert_int_equal(search.rows[i].offset, 1 + i % 2);
         assert_int_equal(search.rows[i].found_ms, first_ms + 1 + i % 2);
     }
+
     assert_int_equal(store.waiting_max, 64);
     assert_int_equal(store.gets, 3 * WIDE);
 }
@@ -415,6 +451,7 @@ static void test_the_partitions_of_a_search_load_side_by_side(void **state)
 static void test_a_search_ends_if_the_store_hangs(void **state)
 {
     struct fixture *fix = *state;
+
     create_remote(fix, "t", WIDE, 1, 100, past_ms(fix));
     store.delay_us = 15 * (uint64_t)SECOND_US;
     search_send(fix, 0);
@@ -438,15 +475,18 @@ static void test_retention_of_a_backlog_drops_what_it_would_without_tiering(void
         int64_t log_start;
     } steps[] = {{"retention.ms", "20d", 10}, {"retention.bytes", "5000", 25}};
     struct fixture *fix = *state;
+
     for (int t = 0; t < 2; t++) {
         assert_int_equal(fix_create(fix, topics[t], 1, "retention.ms", "-1"), STI_OK);
         for (int64_t age = 29; age >= 0; age--) {
             produce(fix, topics[t], 0, 1000, past_ms(fix) - age * DAY_MS);
         }
     }
+
     assert_int_equal(fix_alter(fix, "tiered", -1, "remote.storage.enable", "true"), STI_OK);
     run_s(10);
     assert_int_equal(fix_partition(fix, "tiered", 0).remote_end, 30);
+
     for (int i = 0; i < 4; i++) {
         const char *topic = topics[i % 2];
         assert_int_equal(fix_alter(fix, topic, -1, steps[i / 2].key, steps[i / 2].value), STI_OK);
@@ -459,17 +499,21 @@ static void test_workers_read_from_the_store(void **state)
 {
     struct fixture *fix = *state;
     struct worker w[3];
+
     create_remote(fix, "t", 1, 3, 100, past_ms(fix));
     queue_create(fix);
+
     for (int i = 0; i < 3; i++) {
         worker_open(fix, &w[i], NULL);
         assert_int_equal(worker_send(&w[i], 1, 5000), STI_OK);
     }
+
     for (int i = 0; i < 3; i++) {
         int64_t offset = strtol(worker_wait(&w[i]), NULL, 10);
         ACK(&w[i], ACCEPT, offset, offset);
         worker_close(&w[i]);
     }
+
     assert_int_equal(queue_metric(fix, "g", "accepts_total"), 3);
     assert_true(store.gets > 0);
 }
@@ -515,22 +559,26 @@ static void test_dead_letters_are_copied_from_the_store(void **state)
     queue_set(fix, "errors.deadletterqueue.topic.name", "dead");
     queue_set(fix, "errors.deadletterqueue.copy.record.enable", "true");
     assert_int_equal(fix_create(fix, "dead", 1, "cleanup.policy", "compact"), STI_OK); /* refused */
+
     worker_open(fix, &w, NULL);
     for (int64_t offset = 0; offset < 3; offset++) {
         assert_int_equal(worker_send(&w, 1, 5000), STI_OK);
         (void)worker_wait(&w);
         ACK(&w, REJECT, offset, offset);
     }
+
     worker_close(&w);
     fix_restart(fix); /* this empties the cache */
     run_s(5);
     assert_int_equal(fix_alter(fix, "dead", -1, "cleanup.policy", "delete"), STI_OK);
+
     store.gets = 0;
     worker_open(fix, &w, NULL);
     TAKE(&w, 1, "");
     run_s(2);
     assert_int_equal(queue_metric(fix, "g", "dead_letters_total"), 3);
     assert_true(store.gets > 0);
+
     worker_close(&w);
     for (int64_t offset = 0; offset < 3; offset++) {
         fetch_init(&f, 0);

@@ -49,8 +49,10 @@ struct call {
 static void expire(struct broker_timeout *wait)
 {
     struct call *call = (struct call *)(void *)wait;
+
     call->expired++;
     call->expired_us = now_us;
+
     if (call->again != NULL && call->expired < 3) {
         call->due_us = now_us + 5000;
         broker_timeout_start(call->again, wait, call->due_us);
@@ -60,6 +62,7 @@ static void expire(struct broker_timeout *wait)
 static struct broker_timeouts *timeouts_new(void)
 {
     struct broker_timeouts *p = malloc(sizeof *p);
+
     assert_non_null(p);
     now_us = 1000000007;
     armed = NULL;
@@ -105,22 +108,27 @@ static void test_expires_once_and_never_early(void **state)
 {
     static const uint64_t in_us[] = {0,       1,       3999,     4000,      4001,     50000,
                                      4096000, 4100000, 12345678, 300000000, 40000000, 8192000};
+
     enum { CALLS = sizeof in_us / sizeof in_us[0] };
     struct broker_timeouts *p = timeouts_new();
     struct call calls[CALLS];
     (void)state;
+
     for (size_t i = 0; i < CALLS; i++) {
         put(p, &calls[i], in_us[i]);
     }
+
     for (size_t i = 0; i < CALLS; i++) {
         pass_until(calls[i].due_us > now_us ? calls[i].due_us - 1 : now_us);
         assert_true(calls[i].expired == 0 || calls[i].expired_us >= calls[i].due_us);
     }
+
     pass_until(now_us + 400000000);
     for (size_t i = 0; i < CALLS; i++) {
         in_time(&calls[i]);
         assert_false(broker_timeout_cancel(p, &calls[i].wait));
     }
+
     assert_null(armed); /* nothing waits: no timer */
     timeouts_free(p);
 }
@@ -133,17 +141,21 @@ static void test_cancelled(void **state)
     (void)state;
     struct call never = {.wait = {.expire = expire}};
     assert_false(broker_timeout_cancel(p, &never.wait));
+
     for (size_t i = 0; i < CALLS; i++) {
         put(p, &calls[i], 1000000 + i % 7 * 4000); /* many share a slot */
     }
+
     for (size_t i = 0; i < CALLS; i += 2) {
         assert_true(broker_timeout_cancel(p, &calls[i].wait));
         assert_false(broker_timeout_cancel(p, &calls[i].wait));
     }
+
     pass_until(now_us + 2000000);
     for (size_t i = 0; i < CALLS; i++) {
         assert_int_equal(calls[i].expired, i % 2);
     }
+
     free(calls);
     timeouts_free(p);
 }
@@ -155,9 +167,11 @@ static void test_many_waits_one_timer(void **state)
     struct broker_timeouts *p = timeouts_new();
     struct call *calls = calloc(CALLS, sizeof *calls);
     (void)state;
+
     for (size_t i = 0; i < CALLS; i++) {
         put(p, &calls[i], 30000000 + i);
     }
+
     assert_true(arms <= 2);
     for (int round = 0; round < 10; round++) {
         for (size_t i = 0; i < CALLS; i++) {
@@ -166,11 +180,14 @@ static void test_many_waits_one_timer(void **state)
         }
         pass_until(now_us + 1000000);
     }
+
     assert_true(arms <= 10); /* ten seconds: once a round of four */
     pass_until(now_us + 60000000);
+
     for (size_t i = 0; i < CALLS; i++) {
         in_time(&calls[i]);
     }
+
     assert_true(arms <= 40);
     free(calls);
     timeouts_free(p);
@@ -185,18 +202,23 @@ static void test_later_turns_are_not_visited(void **state)
     struct call soon,
         *calls = mmap(NULL, len, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     (void)state;
+
     for (size_t i = 0; i < CALLS; i++) {
         put(p, &calls[i], 30000000 + i * BROKER_TICK_US);
     }
+
     put(p, &soon, 1000);
     assert_int_equal(mprotect(calls, len, PROT_NONE), 0);
     pass_until(now_us + 20000000);
     assert_int_equal(mprotect(calls, len, PROT_READ | PROT_WRITE), 0);
+
     in_time(&soon);
     pass_until(now_us + 20000000);
+
     for (size_t i = 0; i < CALLS; i++) {
         in_time(&calls[i]);
     }
+
     (void)munmap(calls, len);
     timeouts_free(p);
 }
@@ -208,20 +230,24 @@ static void test_timer_moves(void **state)
     struct broker_timeouts *p = timeouts_new();
     struct call late, soon, again, jumped;
     (void)state;
+
     put(p, &late, 9000000);
     put(p, &soon, 20000);
     assert_true(armed->due_us < soon.due_us + BROKER_TICK_US);
+
     put(p, &again, 8000);
     again.again = p;
     pass_until(now_us + 100000);
     in_time(&soon);
     assert_int_equal(again.expired, 3);
     assert_int_equal(late.expired, 0);
+
     put(p, &jumped, 5000000);
     now_us += 60000000;
     pass_until(now_us);
     assert_int_equal(late.expired, 1);
     assert_int_equal(jumped.expired, 1);
+
     timeouts_free(p);
 }
 
@@ -230,9 +256,11 @@ static void test_stopped(void **state)
     struct broker_timeouts *p = timeouts_new();
     struct call call;
     (void)state;
+
     put(p, &call, 1000);
     broker_timeouts_stop(p);
     assert_null(armed);
+
     pass_until(now_us + 1000000);
     assert_int_equal(call.expired, 0);
     assert_true(broker_timeout_cancel(p, &call.wait));

@@ -39,6 +39,7 @@ static void test_declared(void **state)
     static const struct broker_declared *const rows[] = {&row_a, &row_b}, *const other[] = {&more};
     (void)state;
     struct fixture *fix = fix_new();
+
     declare(fix, rows, 2);
     fix_start(fix);
     assert_int_equal(partitions_of(fix, "a"), 3); /* there when start returns */
@@ -47,16 +48,19 @@ static void test_declared(void **state)
                      128 << 20); /* of b, the newest */
     assert_int_equal(fix_produce(fix, "a", 2, 1), 0);
     assert_int_equal(test_host_logged(fix->th, "topic_declared"), 2);
+
     fix_restart(fix);
     assert_int_equal(test_host_logged(fix->th, "topic_declared"), 2);
     assert_int_equal(test_host_logged(fix->th, "topic_differs"), 0);
     assert_int_equal(fix_alter(fix, "a", -1, "retention.ms", "6"), STI_OK);
+
     declare(fix, other, 1);
     fix_restart(fix);
     assert_int_equal(test_host_logged(fix->th, "topic_differs"), 2);
     assert_int_equal(partitions_of(fix, "a"), 3); /* never altered */
     assert_int_equal(fix_produce(fix, "a", 2, 1), 1);
     assert_int_equal(fix_delete(fix, "a"), STI_OK);
+
     fix_restart(fix);
     assert_int_equal(partitions_of(fix, "a"), 5); /* created again */
     fix_free(fix);
@@ -67,9 +71,11 @@ static void test_declared_and_half_deleted(void **state)
     static const struct broker_declared *const rows[] = {&row_a};
     (void)state;
     struct fixture *fix = fix_new();
+
     declare(fix, rows, 1);
     fix_start(fix);
     assert_int_equal(fix_produce(fix, "a", 0, 4), 0);
+
     FAKE_SET(fix->fm, note_status, STI_E_IO); /* that its files are gone is forgotten */
     assert_int_equal(fix_delete(fix, "a"), STI_OK);
     fix_restart(fix);
@@ -83,6 +89,7 @@ static void refused(struct fixture *fix, const struct broker_declared *const *ro
 {
     struct sti_err err;
     void *self = NULL;
+
     sti_err_clear(&err);
     declare(fix, rows, count);
     assert_int_equal(sti_broker_plugin.life->create(&fix->host, &fix->conf, &self, &err),
@@ -110,6 +117,7 @@ static void test_declared_wrong(void **state)
     static const struct broker_declared *const five[] = {&pair}, *const six[] = {&both};
     (void)state;
     struct fixture *fix = fix_new();
+
     fix_start(fix); /* the plugins are known from now on */
     fix_stop(fix);
     refused(fix, one, 1,
@@ -125,6 +133,7 @@ static void test_declared_wrong(void **state)
     refused(fix, five, 1, "f:1: topics[0].config: expected KEY=VALUE, found \"segment.bytes\"");
     refused(fix, six, 1, "f:1: topics[0]: topic r: segment.ms is given twice");
     assert_int_equal(fix->fm->proposals, 0);
+
     fix->conf.topics.topics_max = 1;
     refused(fix, two, 2, "f:2: topics[1]: 2 topics are declared, broker.topics_max = 1");
     fix_free(fix);
@@ -139,6 +148,7 @@ static void test_declared_where_it_cannot_be(void **state)
     (void)state;
     struct fixture *fix = fix_new();
     struct sti_err err;
+
     fix_start(fix);
     assert_int_equal(fix_create(fix, "x", 2, NULL, NULL), STI_OK);
     fix_stop(fix);
@@ -151,15 +161,18 @@ static void test_declared_where_it_cannot_be(void **state)
     assert_int_equal(sti_broker_plugin.life->start(fix->self, &err), STI_E_CONFIG);
     assert_string_equal(err.msg, "node.cfg:8: topics[1]: topic b: 1 more partitions would exceed "
                                  "broker.partitions_max = 2 (2 exist)");
+
     sti_broker_plugin.life->destroy(fix->self);
     fix->conf.topics.partitions_max = 20;
     declare(fix, plain, 1); /* a disk that fails stops no start */
     FAKE_SET(fix->fs, open_status, STI_E_IO);
     fix_start(fix);
     assert_int_equal(test_host_logged(fix->th, "topic_declared_failed"), 1);
+
     FAKE_SET(fix->fs, open_status, STI_OK);
     fix_restart(fix);
     assert_int_equal(fix_produce(fix, "b", 0, 1), 0);
+
     fix_free(fix);
 }
 
@@ -168,10 +181,12 @@ static void test_declared_where_it_cannot_be(void **state)
 static int produce_to(struct fixture *fix, const char *topic, struct sti_err *err)
 {
     struct produce_call p;
+
     produce_init(&p, STI_ACKS_LEADER);
     produce_add(&p, topic, 0, 1, 10, 1000);
     produce_send(fix, &p);
     produce_wait(&p);
+
     int status = p.rows[0].status;
     assert_int_equal(p.rows[0].retry_after_ms > 0, status == STI_E_UNAVAILABLE);
     *err = p.rows[0].err;
@@ -185,20 +200,24 @@ static void test_auto(void **state)
     struct sti_node_info node = {.struct_size = sizeof node};
     struct fetch_call f;
     struct sti_err err;
+
     assert_int_equal(produce_to(fix, "t", &err), STI_E_UNKNOWN_TOPIC); /* off by default */
     assert_string_equal(err.msg, "topic t does not exist");
     fix->conf.topics.auto_create_topics = fix->conf.topics.auto_create_kafka_only = true;
     assert_int_equal(produce_to(fix, "t", &err), STI_E_UNKNOWN_TOPIC);
     assert_int_equal(fix->vt->find_leader(fix->self, NULL, "t", 0, &node, &err),
                      STI_E_UNKNOWN_TOPIC);
+
     fix->conf.topics.auto_create_kafka_only = false;
     fix->conf.topics.default_partitions = 3;
     assert_int_equal(produce_to(fix, "t", &err), STI_E_UNAVAILABLE);
     assert_string_equal(err.msg, "topic t is being created; try again");
+
     fix_wait_metric(fix, "streamit_topics_auto_created_total", 1);
     assert_int_equal(produce_to(fix, "t", &err), STI_OK);
     assert_int_equal(partitions_of(fix, "t"), 3);
     assert_int_equal(fix->vt->find_leader(fix->self, NULL, "u", 0, &node, &err), STI_E_UNAVAILABLE);
+
     fix_wait_metric(fix, "streamit_topics_auto_created_total", 2);
     assert_int_equal(fix->vt->find_leader(fix->self, NULL, "u", 0, &node, &err), STI_OK);
     fetch_init(&f, 0); /* looking makes nothing */
@@ -206,6 +225,7 @@ static void test_auto(void **state)
     fetch_send(fix, &f);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_E_UNKNOWN_TOPIC);
+
     fetch_fini(&f);
     assert_int_equal(produce_to(fix, "__consumer_offsets", &err), STI_E_UNKNOWN_TOPIC);
     assert_string_equal(
@@ -214,6 +234,7 @@ static void test_auto(void **state)
     assert_int_equal(produce_to(fix, "..", &err), STI_E_INVALID_ARGUMENT);
     assert_int_equal(produce_to(fix, "t", &err), STI_OK);
     assert_int_equal(test_host_metric(fix->th, "streamit_topics", NULL), 2);
+
     fix->conf.topics.topics_max = 2;
     assert_int_equal(produce_to(fix, "w", &err), STI_E_RESOURCE_EXHAUSTED);
     assert_string_equal(err.msg, "topic w would exceed broker.topics_max = 2");
@@ -223,21 +244,26 @@ static void test_auto_once_for_many(void **state)
 {
     struct fixture *fix = *state;
     struct sti_err err;
+
     fix->conf.topics.auto_create_topics = true;
     fix->conf.topics.auto_create_parallel = 1;
     FAKE_SET(fix->fm, hold, true);
+
     for (int i = 0; i < MANY; i++) {
         assert_int_equal(produce_to(fix, "t", &err), STI_E_UNAVAILABLE);
     }
+
     assert_int_equal(fix->fm->held_count, 1);
     assert_int_equal(produce_to(fix, "u", &err), STI_E_UNAVAILABLE);
     assert_non_null(strstr(err.msg, "as many as broker.auto_create_parallel allows"));
     assert_int_equal(fake_metadata_release(fix->fm), 1);
+
     fix_wait_metric(fix, "streamit_topics_auto_created_total", 1);
     assert_int_equal(produce_to(fix, "t", &err), STI_OK);
     FAKE_SET(fix->fm, commit_status, STI_E_DISK_FULL);
     (void)produce_to(fix, "u", &err);
     assert_int_equal(test_host_wait_logged(fix->th, "topic_auto_create_failed", 1), 1);
+
     FAKE_SET(fix->fm, commit_status, STI_OK);
     assert_int_equal(produce_to(fix, "u", &err), STI_E_UNAVAILABLE); /* tried again */
     fix_wait_metric(fix, "streamit_topics_auto_created_total", 2);
@@ -252,39 +278,48 @@ static void test_limits_at_once(void **state)
     struct fixture *fix = *state;
     struct topic_call t[MANY];
     char names[MANY][8];
+
     fix->conf.topics.topics_max = 10;
     for (int round = 0; round < 2; round++) {
         int good = 0, exhausted = 0;
         FAKE_SET(fix->fm, hold, true);
         FAKE_SET(fix->fm, commit_status, round == 0 ? STI_E_IO : STI_OK);
+
         for (int i = 0; i < MANY; i++) {
             snprintf(names[i], sizeof names[i], "t%d", i);
             topic_call_init(&t[i], names[i], 2);
             topic_call_send(fix, fix->vt->create_topic, &t[i]);
         }
+
         assert_int_equal(fake_metadata_release(fix->fm), 10);
         for (int i = 0; i < MANY; i++) {
             flag_wait(&t[i].done, 1);
             good += t[i].call.status == STI_OK ? 1 : 0;
             exhausted += t[i].call.status == STI_E_RESOURCE_EXHAUSTED ? 1 : 0;
         }
+
         assert_int_equal(good, round == 0 ? 0 : 10);
         assert_int_equal(exhausted, MANY - 10);
     }
+
     assert_int_equal(
         test_host_metric(fix->th, "streamit_limit_refusals_total", "limit=\"topics_max\""),
         2 * (MANY - 10));
+
     fix->conf.topics.partitions_max = 25; /* 20 are there */
     FAKE_SET(fix->fm, hold, true);
+
     for (int i = 0; i < 4; i++) {
         topic_call_init(&t[i], names[i], 4);
         topic_call_send(fix, fix->vt->alter_topic, &t[i]);
     }
+
     fake_metadata_release(fix->fm);
     for (int i = 0; i < 4; i++) {
         flag_wait(&t[i].done, 1);
         assert_int_equal(t[i].call.status, i < 2 ? STI_OK : STI_E_RESOURCE_EXHAUSTED);
     }
+
     assert_int_equal(
         test_host_metric(fix->th, "streamit_limit_refusals_total", "limit=\"partitions_max\""), 2);
     struct broker *broker = fix->self;
@@ -296,6 +331,7 @@ static void test_reserved_names(void **state)
 {
     struct fixture *fix = *state;
     struct topic_call t;
+
     topic_call_init(&t, "__consumer_offsets", 1);
     assert_int_equal(topic_call_run(fix, fix->vt->create_topic, &t), STI_E_INVALID_ARGUMENT);
     assert_string_equal(t.call.err.msg,

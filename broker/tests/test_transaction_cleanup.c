@@ -20,6 +20,7 @@ enum { CHECK_MS = 100, SECOND_US = 1000000, PURGE_US = 25 * SECOND_US, MIB = 1 <
 static int64_t put(struct fixture *fix, const char *key)
 {
     struct produce_call c;
+
     produce_init(&c, STI_ACKS_QUORUM);
     c.key = key;
     produce_add(&c, "t", 0, 1, 10, 1000);
@@ -59,11 +60,13 @@ static struct sti_batch_header header_at(struct fixture *fix, int64_t offset)
 {
     struct fetch_call f;
     struct sti_batch_header header;
+
     fetch_from(fix, &f, offset, STI_READ_UNCOMMITTED);
     fetch_wait(&f);
     assert_int_equal(
         sti_batch_header_decode(f.rows[0].slices[0].data, STI_BATCH_HEADER_LEN, &header, NULL),
         STI_OK);
+
     fetch_fini(&f);
     return header;
 }
@@ -80,6 +83,7 @@ static const char *shape(struct fixture *fix)
                                    ? 1 + h.base_sequence
                                    : 3 + ((h.attributes & STI_BATCH_TRANSACTIONAL) != 0)];
     }
+
     text[high] = '\0';
     return text;
 }
@@ -106,9 +110,11 @@ static int64_t ask(struct fixture *fix, bool deletes, int64_t value)
                                     .row_count = 1,
                                     .done = listed,
                                     .user = &done};
+
     assert_int_equal(
         (deletes ? fix->vt->delete_records : fix->vt->list_offsets)(fix->self, &call, NULL),
         STI_OK);
+
     flag_wait(&done, 1);
     return row.status == STI_OK ? row.offset : row.status;
 }
@@ -118,6 +124,7 @@ static int64_t ask(struct fixture *fix, bool deletes, int64_t value)
 static void test_deletion_stops_at_the_lso(void **state)
 {
     struct fixture *fix = *state;
+
     FAKE_SET(fix->fs, segment_batches, 1);
     fix->conf.partitions.retention_check_interval_ms = CHECK_MS;
     struct producer p = start(fix, "a", 0);
@@ -129,10 +136,12 @@ static void test_deletion_stops_at_the_lso(void **state)
     assert_int_equal(ask(fix, true, 3), STI_E_OFFSET_OUT_OF_RANGE);
     assert_int_equal(ask(fix, true, 1), 1);
     assert_int_equal(fix_alter(fix, "t", -1, "retention.bytes", "0"), STI_OK);
+
     virtual_host_run(vh, SECOND_US);
     assert_int_equal(ask(fix, false, STI_OFFSET_EARLIEST), 2);
     assert_int_equal(ask(fix, true, STI_OFFSET_LATEST), 2);
     assert_int_equal(end(fix, &p, true), STI_OK);
+
     virtual_host_run(vh, SECOND_US);
     assert_int_equal(ask(fix, false, STI_OFFSET_EARLIEST), 4);
 }
@@ -148,11 +157,13 @@ static void test_transactions_end_on_a_full_disk(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0), dead = start(fix, "b", 0);
+
     SEND(&p, 0);
     SEND(&dead, 0);
     fill_disk(fix, 5 * MIB);
     assert_int_equal(send_one(fix, &p, 0), STI_E_DISK_FULL);
     assert_int_equal(end(fix, &p, true), STI_OK);
+
     virtual_host_run(vh, TIMEOUT_MS * 1000);
     assert_string_equal(visible(fix, 0), "0 <4");
 }
@@ -161,9 +172,11 @@ static void test_no_transaction_begins_in_the_rest_of_the_reserve(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT);
+
     fill_disk(fix, 5 * MIB);
     assert_int_equal(call_once(fix, &p, STI_TRANSACTION_ADD, 0), STI_E_UNAVAILABLE);
     assert_non_null(strstr(p.err.msg, "is full"));
+
     fill_disk(fix, 900 * MIB);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
 }
@@ -179,10 +192,12 @@ static int replicate(struct fixture *fix, int64_t offset, bool transactional)
     struct fake_replication_partition part = fake_replication_partition(fix->fr, "t", 0);
     struct produce_call c;
     int status = 1;
+
     produce_init(&c, STI_ACKS_NONE);
     produce_add(&c, "t", 0, 1, 10, 1000);
     sti_batch_patch(c.bytes[0], offset, c.slices[0].len, part.role.leader_epoch);
     sti_batch_set_transactional(c.bytes[0] + STI_BATCH_PATCH_LEN, c.slices[0].len, transactional);
+
     struct sti_replica_append op = {.struct_size = sizeof op,
                                     .leader_epoch = part.role.leader_epoch,
                                     .slices = c.slices,
@@ -190,6 +205,7 @@ static int replicate(struct fixture *fix, int64_t offset, bool transactional)
                                     .done = replicated,
                                     .user = &status};
     assert_int_equal(part.ops->append(part.ctx, &op), STI_OK);
+
     virtual_host_run(vh, MOMENT_US);
     free(c.bytes[0]);
     return status;
@@ -198,11 +214,13 @@ static int replicate(struct fixture *fix, int64_t offset, bool transactional)
 static void test_a_full_follower_reaches_the_marker(void **state)
 {
     struct fixture *fix = *state;
+
     (void)start(fix, "a", 0);
     (void)fix_role_begin(fix, "t", 0, 2, 2);
     fill_disk(fix, 5 * MIB);
     uint64_t reserve = broker_disk_find(fix->self, "storage_mmap")->refuse_below;
     assert_int_equal(replicate(fix, 0, true), STI_E_DISK_FULL);
+
     fill_disk(fix, reserve - MIB);
     assert_int_equal(replicate(fix, 0, false), STI_E_DISK_FULL);
     assert_int_equal(replicate(fix, 0, true), STI_OK);
@@ -222,20 +240,24 @@ static void assert_deletion_without_followers(struct fixture *fix, bool commit)
     SEND(&p, 0);
     SEND(&p, 0);
     SEND(&other, 0);
+
     struct broker_partition *part = partition_of(fix, 0);
     struct sti_task hold = {.run = keep_the_hold};
     part->role->min_insync = 2;
     atomic_store(&part->min_insync, 2);
     assert_int_equal(ask(fix, true, STI_OFFSET_LATEST), 0);
+
     /* Hold the log until the coordinator has stored its decision. */
     assert_true(broker_log_try_pause_appends(part, &hold, BROKER_PAUSE_TASK));
     assert_int_equal(end(fix, &p, commit), STI_OK);
+
     FAKE_SET(fix->fr, hold, true);
     broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     virtual_host_run(vh, SECOND_US); /* less than the timeout of the transaction */
     assert_int_equal(fix_partition(fix, "t", 0).high_watermark, 3);
     assert_int_equal(ask(fix, true, 1), 1);
     assert_int_equal(fix_alter(fix, "t", -1, "retention.bytes", "0"), STI_OK);
+
     virtual_host_run(vh, SECOND_US);
     assert_int_equal(atomic_load(&part->offsets.local_start), 2);
     broker_partition_unref(part);
@@ -256,10 +278,12 @@ static void test_nothing_expires_by_a_clock_that_has_jumped(void **state)
 {
     const int64_t jump_us = INT64_C(40) * 24 * 3600 * SECOND_US;
     struct fixture *fix = *state;
+
     fix->conf.partitions.retention_clock_settle_ms = 5000;
     virtual_node_clock_jump(vnode, -jump_us);
     struct producer p = start(fix, "a", 0);
     assert_int_equal(commit(fix, NULL, 0, 1), STI_OK);
+
     virtual_node_clock_jump(vnode, 2 * jump_us);
     virtual_host_run(vh, 3 * TICK_US);
     virtual_node_clock_jump(vnode, -jump_us);
@@ -268,6 +292,7 @@ static void test_nothing_expires_by_a_clock_that_has_jumped(void **state)
     virtual_host_run(vh, 3 * TICK_US);
     assert_int_equal(committed(fix, 0), 1);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
+
     virtual_node_clock_jump(vnode, jump_us); /* this time it stays */
     virtual_host_run(vh, 8 * TICK_US);
     assert_int_equal(committed(fix, 0), -1);
@@ -278,6 +303,7 @@ static void test_a_search_by_timestamp(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
+
     transact(fix, &p, NULL, true);
     assert_int_equal(ask(fix, false, 1000), 0);
     assert_int_equal(ask(fix, false, 1001), -1);
@@ -289,13 +315,16 @@ static int64_t restart_and_check(struct fixture *fix)
 {
     fix->conf.partitions.transactions_aborted_max = 2;
     struct producer p = start(fix, "a", 0), q = start(fix, "b", 0);
+
     for (int i = 0; i < 20; i++) {
         transact(fix, &p, NULL, i % 7 == 1);
     }
+
     SEND(&q, 0);
     transact(fix, &p, NULL, false);
     restart_with_snapshot(fix);
     assert_int_equal(ask(fix, false, STI_OFFSET_LATEST), 40);
+
     struct broker_partition *part = partition_of(fix, 0);
     int64_t saved_end = part->producers.saved_end;
     broker_partition_unref(part);
@@ -309,6 +338,7 @@ static int64_t restart_and_check(struct fixture *fix)
 static void test_a_snapshot_through_a_restart(void **state)
 {
     struct fixture *fix = *state;
+
     assert_int_equal(restart_and_check(fix), 43);
     virtual_host_run(vh, 2 * TICK_US);
     fix_stop(fix);
@@ -320,6 +350,7 @@ static void test_a_snapshot_through_a_restart(void **state)
 static void test_storage_without_blobs(void **state)
 {
     struct fixture *fix = *state;
+
     fix_stop(fix);
     fix->fs->vtable.iface.caps &= ~(uint64_t)STI_STORAGE_BLOBS;
     fix->fs->vtable.blob_put = NULL;
@@ -341,12 +372,14 @@ static void test_a_corrupted_log_fails_and_can_be_deleted(void **state)
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
     struct fetch_call f;
+
     transact(fix, &p, NULL, true);
     fix->fs->vtable.headers = corrupt_headers;
     restart_with_snapshot(fix);
     fetch_from(fix, &f, 0, STI_READ_COMMITTED);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].status, STI_E_DATA_LOSS);
+
     fetch_fini(&f);
     assert_int_equal(ask(fix, false, STI_OFFSET_LATEST), STI_E_DATA_LOSS);
     assert_string_equal(shape(fix), "tc");
@@ -387,6 +420,7 @@ static int setup_compacted(void **state)
                                    .last_end = STI_END_UNCLEAN,
                                    .data_dir = "/nonexistent",
                                    .disk_id = "00000000000000000000000000000001"};
+
     vh = virtual_host_new(1);
     struct virtual_node *node = virtual_node_new(vh, &facts, facts.disk_id);
     struct fixture *fix = *state = fix_new_on(virtual_node_host(node, "broker"));
@@ -396,6 +430,7 @@ static int setup_compacted(void **state)
                                              &engine.self, NULL),
                      STI_OK);
     assert_int_equal(sti_plugin.life->start(engine.self, NULL), STI_OK);
+
     engine.vtable = *(const struct sti_storage *)(const void *)sti_plugin.provides[0];
     engine.vtable.read = engine_read;
     virtual_node_provide(node, "storage_mmap", &engine.vtable.iface, engine.self);
@@ -429,6 +464,7 @@ static void test_aborted_records_go_first_and_markers_later(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0), q = start(fix, "b", 0);
+
     assert_int_equal(fix_alter(fix, "t", -1, "delete.retention.ms", "3000"), STI_OK);
     put(fix, "x");
     transact(fix, &p, "x", true);
@@ -439,9 +475,11 @@ static void test_aborted_records_go_first_and_markers_later(void **state)
     transact(fix, &p, "y", true);
     virtual_host_run(vh, SECOND_US);
     assert_string_equal(shape(fix), ".rc.attc");
+
     virtual_host_run(vh, 2 * SECOND_US);
     assert_string_equal(shape(fix), ".r...ttc");
     assert_int_equal(end(fix, &q, false), STI_OK);
+
     virtual_host_run(vh, 5 * SECOND_US);
     assert_string_equal(shape(fix), ".r....r..");
 }
@@ -452,6 +490,7 @@ static void test_a_queue_finishes_what_compaction_has_removed(void **state)
     struct produce_call c;
     struct offsets o;
     struct worker w;
+
     queue_create(fix);
     worker_open(fix, &w, NULL);
     put(fix, "x");
@@ -465,6 +504,7 @@ static void test_a_queue_finishes_what_compaction_has_removed(void **state)
     produce_fini(&c);
     virtual_host_run(vh, 3 * SECOND_US);
     assert_int_equal(header_at(fix, 2).record_count, 1);
+
     TAKE(&w, 9, "2-3");
     ACK(&w, GAP, 2, 2);
     ACK(&w, ACCEPT, 3, 3);
@@ -476,12 +516,14 @@ static void test_a_queue_finishes_what_compaction_has_removed(void **state)
 static void test_no_compaction_begins_during_a_load(void **state)
 {
     struct fixture *fix = *state;
+
     put(fix, "x");
     put(fix, "x");
     struct broker_partition *part = partition_of(fix, 0);
     atomic_store(&broker_cleaner_of(part)->replays, 1);
     virtual_host_run(vh, 30 * SECOND_US);
     assert_string_equal(shape(fix), "rr");
+
     atomic_store(&broker_cleaner_of(part)->replays, 0);
     broker_partition_unref(part);
     virtual_host_run(vh, 30 * SECOND_US);
@@ -494,34 +536,43 @@ static void test_a_long_log_throttles_its_large_writers(void **state)
     static const char *const keys[] = {"a", "b", "c", "d", "e", "f"};
     struct fixture *fix = *state;
     struct broker_partition *part = partition_of(fix, 0);
+
     backlog.broker = fix->self;
     fix->conf.partitions.coordinator_log_bytes_max = 200;
+
     for (size_t i = 0; i < sizeof keys / sizeof *keys; i++) {
         put(fix, keys[i]);
     }
+
     const struct sti_request eve = {.principal = "User:eve"}, bob = {.principal = "User:bob"};
     struct list_node entry = {0};
     uint32_t retry_ms = 0;
     backlog.topic = "t";
     atomic_store(&broker_cleaner_of(part)->replays, 1); /* no compaction begins */
+
     for (int minute = 0; minute < 2; minute++) {
         virtual_host_run(vh, minute == 0 ? 0 : 60 * SECOND_US);
         broker_backlog_watch(&backlog, part);
         assert_int_equal(broker_backlog_admit(&backlog, &eve, &retry_ms, NULL), STI_OK);
+
         broker_backlog_add(&backlog, eve.principal, &entry);
         assert_true(broker_backlog_begin(&backlog));
         assert_ptr_equal(broker_backlog_next(&backlog), &entry);
+
         broker_backlog_charge(&backlog, 51);
         assert_int_equal(broker_backlog_admit(&backlog, &eve, &retry_ms, NULL), STI_E_THROTTLED);
         assert_true(retry_ms > 0);
         assert_int_equal(broker_backlog_admit(&backlog, &bob, &retry_ms, NULL), STI_OK);
     }
+
     atomic_store(&broker_cleaner_of(part)->replays, 0);
     virtual_host_run(vh, 30 * SECOND_US);
     assert_string_equal(shape(fix), "rrrrrr");
+
     broker_backlog_watch(&backlog, part);
     assert_false(backlog.is_long);
     assert_int_equal(broker_backlog_admit(&backlog, &eve, &retry_ms, NULL), STI_OK);
+
     broker_partition_unref(part);
 }
 
@@ -540,10 +591,12 @@ static void test_extra_checks_do_not_repeat_retention(void **state)
 {
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
+
     engine.vtable.roll = count_roll;
     assert_int_equal(fix_alter(fix, "t", -1, "max.compaction.lag.ms", "600000"), STI_OK);
     put(fix, "x");
     rolls = 0;
+
     for (int i = 0; i < 100; i++) {
         broker_periodic_task_schedule(&broker->compaction->periodic_task, virtual_host_now_us(vh));
         virtual_host_run(vh, SECOND_US / 100);
@@ -558,25 +611,30 @@ static void test_a_fetch_overlaps_a_compaction(void **state)
     struct fetch_call f;
     struct sti_batch_header header;
     enum sti_outcome outcome;
+
     assert_int_equal(fix_alter(fix, "t", -1, "segment.ms", "1000"), STI_OK);
     int64_t producer_id = p.t.producer_id;
     transact(fix, &p, "x", false);
     assert_string_equal(shape(fix), "ta");
+
     engine.holds = true;
     fetch_from(fix, &f, 0, STI_READ_COMMITTED);
     virtual_host_run(vh, 3 * SECOND_US);
     assert_string_equal(shape(fix), ".a");
+
     engine.done(engine.held, STI_OK, NULL);
     fetch_wait(&f);
     assert_int_equal(
         sti_batch_header_decode(f.rows[0].slices[0].data, STI_BATCH_HEADER_LEN, &header, NULL),
         STI_OK);
     assert_int_equal(header.record_count, 0);
+
     fetch_fini(&f);
     struct broker_partition *part = partition_of(fix, 0);
     assert_int_equal(broker_transaction_outcome(part, part->log, producer_id, 0, NULL, &outcome),
                      STI_OK);
     assert_int_equal(outcome, STI_OUTCOME_ABORT);
+
     broker_partition_unref(part);
 }
 
@@ -584,20 +642,25 @@ static void test_a_fetch_overlaps_a_compaction(void **state)
 static const char *snapshot_before_compaction(struct fixture *fix, bool open)
 {
     struct producer p = start(fix, "a", 0);
+
     assert_int_equal(fix_alter(fix, "t", -1, "cleanup.policy", "delete"), STI_OK);
     transact(fix, &p, "x", false);
+
     if (open) {
         SEND(&p, 0);
     }
+
     put(fix, "y");
     restart_with_snapshot(fix);
     assert_int_equal(fix_alter(fix, "t", -1, "cleanup.policy", "compact"), STI_OK);
+
     virtual_host_run(vh, TIMEOUT_MS * 1000 + PURGE_US);
     fix_restart(fix);
     virtual_host_run(vh, MOMENT_US);
     struct broker_partition *part = partition_of(fix, 0);
     assert_int_equal(part->transactions.index.aborted.count + part->transactions.index.open.count,
                      0);
+
     broker_partition_unref(part);
     return shape(fix);
 }
@@ -618,6 +681,7 @@ static void test_offsets_survive_compaction(void **state)
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
     struct broker_partition *part;
+
     for (int64_t offset = 1; offset <= 3; offset++) { /* committed, aborted and open */
         struct offsets o;
         offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
@@ -628,16 +692,19 @@ static void test_offsets_survive_compaction(void **state)
         assert_int_equal(offset == 3 ? STI_OK : end(fix, &p, offset == 1), STI_OK);
         virtual_host_run(vh, SECOND_US);
     }
+
     for (int round = 0; round < 2;
          round++) { /* while the last one is open, and after its timeout */
         fix_restart(fix);
         assert_int_equal(committed(fix, 0), 1);
         virtual_host_run(vh, TIMEOUT_MS * 1000 + PURGE_US);
     }
+
     virtual_host_run(vh, 300 * SECOND_US); /* internal topics have their own delete.retention.ms */
     assert_int_equal(broker_lookup(fix->self, CATALOG_OFFSETS_TOPIC, any, 0, &part, NULL), STI_OK);
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     assert_int_equal(snapshot.compacted.end, snapshot.written_end);
+
     broker_partition_unref(part);
     fix_restart(fix);
     assert_int_equal(committed(fix, 0), 1);
@@ -648,15 +715,18 @@ static int end_after(struct fixture *fix, int64_t bytes_max, uint64_t seconds)
 {
     struct producer p = start(fix, "a", 0);
     struct offsets o;
+
     p.timeout_ms = 600000;
     struct producer again = p;
     assert_int_equal(call(fix, &p, STI_TRANSACTION_INIT, 0), STI_OK);
+
     offsets_init(&o, STI_GROUP_COMMIT, "g", NULL);
     offsets_add(&o, "t", 0, 1);
     o.call.transaction = &p.t;
     o.call.request = &p.request;
     assert_int_equal(offsets_run(fix, &o), STI_OK);
     assert_int_equal(o.rows[0].status, STI_OK);
+
     again.timeout_ms = 1; /* a repeated init must not make the transaction look younger */
     assert_int_equal(call(fix, &again, STI_TRANSACTION_INIT, 0), STI_OK);
     fix->conf.partitions.coordinator_log_bytes_max = bytes_max;
@@ -678,23 +748,28 @@ static void test_an_evicted_transaction_ends_without_its_marker(void **state)
     struct broker *broker = fix->self;
     struct broker_partition *part = partition_of(fix, 0);
     struct producer p = start(fix, "a", 0);
+
     p.key = "k";
     SEND(&p, 0);
     virtual_host_run(vh, TXN_ROUND_US - sti_now_us(broker->host) % TXN_ROUND_US);
+
     struct txn *txn = NULL;
     for (struct coordinator_shard **shard = broker->transactions->coordinator.shards; txn == NULL;
          shard++) {
         txn = *shard == NULL ? NULL : txn_find(txn_shard_of(*shard), "a");
     }
+
     struct txn_client *owner = txn->client;
     owner->round = sti_now_us(broker->host) / TXN_ROUND_US;
     owner->flying = TXN_WINDOW;
     assert_int_equal(end(fix, &p, false), STI_OK);
+
     virtual_host_run(vh, TXN_ROUND_US / 10);
     assert_string_equal(shape(fix), "t");
     broker_transactions_evict(part, INT64_MAX, 1);
     virtual_host_run(vh, TXN_ROUND_US / 10);
     assert_string_equal(shape(fix), "ta");
+
     broker_partition_unref(part);
 }
 
@@ -718,24 +793,30 @@ static void model_check(struct fixture *fix, const struct model *m)
         struct fetch_call f;
         struct sti_batch_header h;
         size_t count;
+
         fetch_from(fix, &f, offset, STI_READ_COMMITTED);
         fetch_wait(&f);
         assert_int_equal(f.rows[0].status, STI_OK);
+
         const struct sti_aborted *aborted = sti_fetch_aborted(&f.rows[0], &count);
         assert_int_equal(
             sti_batch_header_decode(f.rows[0].slices[0].data, STI_BATCH_HEADER_LEN, &h, NULL),
             STI_OK);
+
         if (h.record_count > 0 && sti_batch_is_visible(&h, aborted, count)) {
             assert_true(m->at[offset].committed);
             seen[m->at[offset].key] = offset + 1;
         }
+
         if (count > 0) {
             assert_true((header_at(fix, aborted[0].last_offset).attributes & STI_BATCH_CONTROL) !=
                         0);
         }
+
         offset = sti_batch_last_offset(&h) + 1;
         fetch_fini(&f);
     }
+
     for (int64_t offset = 0; offset < stable; offset++) {
         wanted[m->at[offset].key] =
             m->at[offset].committed ? offset + 1 : wanted[m->at[offset].key];
@@ -751,6 +832,7 @@ static void model_end(struct fixture *fix, struct model *m, struct producer *p, 
         assert_true(rc == STI_E_MUST_ABORT || rc == STI_E_NO_TRANSACTION);
         assert_int_equal(end(fix, p, false), STI_OK);
     }
+
     for (int64_t offset = 0; offset < m->end; offset++) {
         if (m->at[offset].writer == writer + 1) {
             m->at[offset].writer = 0;
@@ -765,11 +847,13 @@ static void test_random_transactions(void **state)
     struct fixture *fix = *state;
     struct model m = {.end = 0};
     struct producer writers[WRITERS] = {start(fix, "a", 0), start(fix, "b", 0), start(fix, "c", 0)};
+
     fix->conf.partitions.transactions_aborted_max = 2;
     for (int step = 1; step <= STEPS; step++) {
         int writer = (int)(virtual_host_random(vh) % WRITERS),
             key = (int)(virtual_host_random(vh) % KEYS);
         struct produce_call c;
+
         if (virtual_host_random(vh) % 2 == 0) {
             model_end(fix, &m, &writers[writer], writer, key % 2 == 0);
         } else {
@@ -781,6 +865,7 @@ static void test_random_transactions(void **state)
             m.at[m.end - 1].key = key;
             m.at[m.end - 1].writer = writer + 1;
         }
+
         virtual_host_run(vh, MOMENT_US);
         if (step % 10 == 0) {
             model_check(fix, &m);
@@ -789,11 +874,14 @@ static void test_random_transactions(void **state)
             restart_with_snapshot(fix);
         }
     }
+
     for (int writer = 0; writer < WRITERS; writer++) {
         model_end(fix, &m, &writers[writer], writer, true);
     }
+
     virtual_host_run(vh, PURGE_US);
     model_check(fix, &m);
+
     for (int64_t offset = 0; offset < m.end; offset++) {
         assert_int_equal(header_at(fix, offset).attributes & STI_BATCH_TRANSACTIONAL, 0);
     }

@@ -91,15 +91,18 @@ static void each_call_needs_its_right(void **state)
     SEND(&eve, 0);
     broker->limits->auth.vtable = &guard.iface;
     broker->limits->has_auth = true;
+
     for (size_t i = 0; i < sizeof needs / sizeof *needs; i++) {
         deny(needs[i][1], needs[i][2]);
         assert_int_equal(call(fix, &eve, needs[i][0], 0), STI_E_PERMISSION_DENIED);
     }
+
     assert_int_equal(stage(fix, &eve, "g", &o), STI_E_PERMISSION_DENIED); /* by the topic */
     assert_false(o.call.transaction_refused);
     deny(ID, STI_OP_WRITE);
     assert_int_equal(stage(fix, &eve, "g", &o), STI_E_PERMISSION_DENIED);
     assert_true(o.call.transaction_refused);
+
     produce_init(&c, STI_ACKS_QUORUM);
     c.rows[0] = (struct sti_produce_row){.struct_size = sizeof c.rows[0], .topic = "t"};
     c.row_ptrs[0] = &c.rows[0];
@@ -107,37 +110,46 @@ static void each_call_needs_its_right(void **state)
     c.call.transaction = &eve.t;
     c.call.request = &eve.request;
     assert_int_equal(fix->vt->produce(fix->self, &c.call, NULL), STI_E_PERMISSION_DENIED);
+
     deny(STI_RESOURCE_TOPIC, STI_OP_WRITE);
     assert_int_equal(send_one(fix, &eve, 1), STI_E_PERMISSION_DENIED);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_ADD, 1), STI_OK);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_LIST, 0), STI_OK);
     assert_true(eve.visits == 1 && eve.state == STI_TRANSACTION_OPEN && eve.rows == 1);
+
     deny(STI_RESOURCE_TOPIC, STI_OP_DESCRIBE);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
     assert_int_equal(eve.rows, 0);
+
     deny(ID, STI_OP_DESCRIBE);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_LIST, 0), STI_OK);
     assert_int_equal(eve.visits, 0);
+
     broker->limits->has_auth = false;
 }
 
 static void a_user_neither_uses_up_nor_replaces_the_ids_of_others(void **state)
 {
     struct fixture *fix = *state;
+
     fix->conf.limits.retained_bytes_max = fix_total_for(fix, 4000);
     fix_restart(fix);
     (void)start_as(fix, "User:bob", "other");
     struct producer bob = start_as(fix, "User:bob", id_of(fix, 0)), eve;
+
     int count = 0;
     do {
         eve = user("User:eve", id_of(fix, ++count));
     } while (call(fix, &eve, STI_TRANSACTION_INIT, 0) == STI_OK);
+
     assert_in_range(count - 1, 8, 12);
     fix_restart(fix);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_E_RESOURCE_EXHAUSTED);
+
     (void)start_as(fix, "User:bob", id_of(fix, 20));
     virtual_host_run(vh, UINT64_C(3601000000));
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_E_RESOURCE_EXHAUSTED);
+
     SEND(&bob, 0);
     fix->conf.transactions.expiration_ms = 3600000;
     virtual_host_run(vh, 2 * TICK_US);
@@ -147,6 +159,7 @@ static void a_user_neither_uses_up_nor_replaces_the_ids_of_others(void **state)
 static void ids_and_verifications_have_limits(void **state)
 {
     struct fixture *fix = *state;
+
     fix->conf.transactions.bytes_max = fix_total_for(fix, 1600);
     fix->conf.limits.retained_bytes_max = fix_total_for(fix, 600);
     fix_restart(fix);
@@ -154,6 +167,7 @@ static void ids_and_verifications_have_limits(void **state)
     SEND(&eve, 0);
     assert_int_equal(send_one(fix, &eve, 1), STI_E_RESOURCE_EXHAUSTED);
     assert_int_equal(call(fix, &more, STI_TRANSACTION_INIT, 0), STI_E_RESOURCE_EXHAUSTED);
+
     struct producer bob = start_as(fix, "User:bob", "c");
     assert_int_equal(end(fix, &eve, true), STI_OK);
     struct broker *broker = fix->self;
@@ -161,6 +175,7 @@ static void ids_and_verifications_have_limits(void **state)
     pool_force(asked, 1600);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(send_one(fix, &eve, 0), STI_E_THROTTLED);
+
     SEND(&bob, 0);
     pool_give(asked, 1600);
     pool_close(asked);
@@ -173,10 +188,12 @@ static void loaded_state_beyond_a_limit_does_not_stop_another_client(void **stat
     for (char id[] = "a"; id[0] <= 'j'; id[0]++) {
         (void)start_as(fix, "User:eve", id);
     }
+
     fix->node.client_share_percent = 40;
     fix->conf.limits.retained_bytes_max = 3000;
     fix_restart(fix);
     virtual_host_run(vh, TICK_US);
+
     struct producer eve = user("User:eve", "x"), bob = start_as(fix, "User:bob", "y");
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_E_RESOURCE_EXHAUSTED);
     SEND(&bob, 0);
@@ -185,12 +202,14 @@ static void loaded_state_beyond_a_limit_does_not_stop_another_client(void **stat
 static void open_transactions_keep_their_owner_after_a_restart(void **state)
 {
     struct fixture *fix = *state;
+
     fix->conf.partitions.transactions_open_max = 64;
     struct producer bob = start_as(fix, "User:bob", "b"), eve;
     int count = 0;
     do {
         eve = start_as(fix, "User:eve", id_of(fix, ++count));
     } while (send_one(fix, &eve, 0) == STI_OK);
+
     assert_int_equal(count - 1, 56);
     fix_restart(fix);
     virtual_host_run(vh, TICK_US / 4); /* in steps of four, the questions would take 1.4 s */
@@ -213,6 +232,7 @@ static const struct broker_partitions_callbacks *keep_questions(struct broker_pa
 {
     static struct broker_partitions_callbacks keeping;
     const struct broker_partitions_callbacks *usual = parts->callbacks;
+
     keeping = *usual;
     keeping.ask = keep_question;
     parts->callbacks = &keeping;
@@ -226,16 +246,19 @@ static void transactions_of_unknown_owners_keep_the_reserve_closed(void **state)
     struct broker_partitions *parts = ((struct broker *)fix->self)->partitions;
     struct producer eve = start_as(fix, "User:eve", "first"); /* creates the topic for id_of */
     int count = 0;
+
     fix->conf.partitions.transactions_open_max = 16;
     do {
         eve = start_as(fix, "User:eve", id_of(fix, ++count));
     } while (send_one(fix, &eve, 0) == STI_OK);
+
     const struct broker_partitions_callbacks *usual = keep_questions(parts);
     fix_role(fix, "t", 0, 1, 1);
     virtual_host_run(vh, MOMENT_US);
     parts->callbacks = usual;
     assert_int_equal(send_one(fix, &eve, 0), STI_E_THROTTLED);
     assert_int_equal(question_count, 14); /* all of them, because the partition is nearly full */
+
     for (unsigned i = 0; i < question_count; i++) {
         questions[i]->status = STI_E_UNAVAILABLE;
         questions[i]->done(questions[i]);
@@ -249,14 +272,17 @@ static void a_new_leader_asks_about_a_few_transactions_at_a_time(void **state)
     struct fixture *fix = *state;
     struct broker_partitions *parts = ((struct broker *)fix->self)->partitions;
     int64_t ids[OPEN];
+
     char id[] = "a";
     for (int i = 0; i < OPEN; i++, id[0]++) {
         struct producer eve = start_as(fix, "User:eve", id);
         SEND(&eve, 0);
         ids[i] = eve.t.producer_id;
     }
+
     const struct broker_partitions_callbacks *usual = keep_questions(parts);
     fix_role(fix, "t", 0, 1, 1);
+
     for (unsigned i = 0; i < OPEN; i++) {
         if (i % AT_A_TIME == 0) {
             virtual_host_run(vh, 6 * MOMENT_US);
@@ -266,6 +292,7 @@ static void a_new_leader_asks_about_a_few_transactions_at_a_time(void **state)
         questions[i]->status = STI_E_UNAVAILABLE;
         questions[i]->done(questions[i]);
     }
+
     parts->callbacks = usual;
 }
 
@@ -286,10 +313,12 @@ static void a_batch_that_has_timed_out_causes_no_question(void **state)
                                  .timed_out = true,
                                  .done = late_batch_done};
     const struct broker_partitions_callbacks *usual = keep_questions(parts);
+
     assert_int_equal(broker_verification_check(part, &batch, NULL), BROKER_MUST_DELAY);
     broker_verification_delay(part, &batch);
     parts->callbacks = usual;
     assert_true(question_count == 0 && part->transactions.entry_count == 0);
+
     broker_partition_unref(part);
 }
 
@@ -298,19 +327,23 @@ static void writes_count_against_the_quota(void **state)
     static const struct quota_rule rule = {.principal = "User:eve", .rate = {500}};
     static const void *const rules[] = {&rule};
     struct fixture *fix = *state;
+
     fix->conf.limits.quota.rules = (struct sti_option_rows){.rows = rules, .count = 1};
     fix_restart(fix);
     struct producer open = start_as(fix, "User:eve", "a"), eve = start_as(fix, "User:eve", "b");
     struct producer bob = start_as(fix, "User:bob", "c");
     assert_int_equal(call(fix, &open, STI_TRANSACTION_ADD, 0), STI_OK);
+
     int count = 0;
     while (count < 1000 && end(fix, &eve, false) == STI_OK) {
         count++;
     }
+
     assert_in_range(count, 10, 200);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_E_THROTTLED);
     assert_int_equal(call(fix, &open, STI_TRANSACTION_ADD, 1), STI_E_THROTTLED);
     assert_int_equal(end(fix, &open, true), STI_OK);
+
     SEND(&bob, 0);
 }
 
@@ -329,8 +362,10 @@ static void clients_take_turns(void **state)
     static struct sti_transaction_call calls[FLOOD];
     struct fixture *fix = *state;
     struct producer eve = user("User:eve", "a"), bob = start_as(fix, "User:bob", "a");
+
     eve.t.id = id_of(fix, 0);
     virtual_host_run(vh, TICK_US);
+
     for (int i = 0; i < FLOOD; i++) {
         bool last = i == FLOOD - 1;
         calls[i] = (struct sti_transaction_call){.struct_size = sizeof calls[i],
@@ -341,6 +376,7 @@ static void clients_take_turns(void **state)
                                                  .user = last ? &bob : NULL};
         assert_int_equal(fix->vt->transaction(fix->self, &calls[i], NULL), STI_OK);
     }
+
     flag_wait(&answers, FLOOD);
     assert_in_range(place, 1, 2);
 }
@@ -361,6 +397,7 @@ static void a_client_lists_and_describes_one_at_a_time(void **state)
     struct sti_transaction_row row = {.struct_size = sizeof row, .topic = "t"}, *rows[] = {&row};
     struct sti_transaction_call calls[3];
     unsigned before = flag_get(&answers);
+
     fair_queue_enter(turns, &running);
     for (int i = 0; i < 3; i++) {
         calls[i] = (struct sti_transaction_call){.struct_size = sizeof calls[i],
@@ -373,6 +410,7 @@ static void a_client_lists_and_describes_one_at_a_time(void **state)
         assert_int_equal(fix->vt->transaction(fix->self, &calls[i], NULL), STI_OK);
         assert_int_equal(call(fix, &bob, operations[i], 0), STI_OK);
     }
+
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(flag_get(&answers), before);
     fair_queue_leave(turns, running.client_key);
@@ -389,22 +427,27 @@ static void a_listing_in_slices_shows_each_id_once(void **state)
     struct broker *broker = fix->self;
     char id[16];
     int32_t index, leader;
+
     for (int i = 0, count = 0; count < IDS; i++) {
         snprintf(id, sizeof id, "%d", i);
         (void)state_topic_find(&broker->transactions->coordinator.topic, id, &index, &leader, NULL);
         p = user("User:eve", id);
+
         if (index == 0) {
             assert_int_equal(call(fix, &p, STI_TRANSACTION_INIT, 0), STI_OK);
             assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
             count++;
         }
     }
+
     p.t.id = ""; /* no pattern */
     assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_OK);
     assert_int_equal(p.visits, IDS);
+
     p.t.id = "(.?){1000}"; /* it is slow, so the listing takes many slices */
     assert_int_equal(call(fix, &p, STI_TRANSACTION_LIST, 0), STI_OK);
     assert_int_equal(p.visits, IDS);
+
     slow_down(&txn_shard_of(((struct broker *)fix->self)->transactions->coordinator.shards[0])
                    ->base.calls);
     p.request.deadline_us = virtual_host_now_us(vh) + IDS * UINT64_C(50);
@@ -418,16 +461,19 @@ static void batches_with_a_stolen_producer_id_do_not_delay_its_owner(void **stat
     struct fixture *fix = *state;
     struct producer bob = start_as(fix, "User:bob", "b");
     const struct broker *broker = fix->self;
+
     for (int i = 0; i < FLOOD; i++) {
         thieves[i] = user("User:eve", id_of(fix, i));
         thieves[i].t.producer_id = bob.t.producer_id;
         send_begin(fix, &thieves[i], 0, &calls[i]);
     }
+
     send_begin(fix, &bob, 0, &calls[FLOOD]);
     for (int i = 0; i <= FLOOD; i++) {
         produce_fini(&calls[i]);
         assert_int_equal(calls[i].rows[0].status, i < FLOOD ? STI_E_UNKNOWN_PRODUCER : STI_OK);
     }
+
     /* The leader has refused the last ones itself: it had already asked for bob. */
     assert_null(strstr(calls[FLOOD - 1].rows[0].err.msg, "expired"));
     assert_int_equal(atomic_load(&broker->transactions->verifications.used), 0);
@@ -439,9 +485,11 @@ static void pending_offsets_hold_back_no_other_reader(void **state)
     struct producer eve = start_as(fix, "User:eve", "a"), bob = start_as(fix, "User:bob", "b");
     struct fetch_call f;
     struct offsets o;
+
     assert_int_equal(stage(fix, &eve, "e", &o), STI_OK); /* in the partition of "g" */
     assert_int_equal(stage(fix, &bob, "g", &o), STI_OK);
     assert_int_equal(end(fix, &bob, true), STI_OK);
+
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(committed(fix, 0), 1);
     fetch_init(&f, 0);
@@ -450,6 +498,7 @@ static void pending_offsets_hold_back_no_other_reader(void **state)
     fetch_send(fix, &f);
     fetch_wait(&f);
     assert_true(f.rows[0].next_offset == 3 && f.rows[0].last_stable == 3);
+
     fetch_fini(&f);
     fix_restart(fix);
     assert_int_equal(committed(fix, 0), 1);
@@ -458,6 +507,7 @@ static void pending_offsets_hold_back_no_other_reader(void **state)
 static void markers_that_keep_failing_are_sent_less_often(void **state)
 {
     struct fixture *fix = *state;
+
     (void)start_as(fix, "User:bob", "creates the topics");
     struct producer eve = start_as(fix, "User:eve", id_of(fix, 0));
     struct broker_partition *part = partition_of(fix, 0);
@@ -465,20 +515,24 @@ static void markers_that_keep_failing_are_sent_less_often(void **state)
     const struct txn *txn =
         txn_find(txn_shard_of(broker->transactions->coordinator.shards[0]), eve.t.id);
     static const uint64_t steps[][2] = {{10000000, 1000000}, {MOMENT_US, 20000}};
+
     for (int i = 0; i < 2; i++) { /* the next transaction begins with short pauses again */
         SEND(&eve, 0);
         atomic_store(&part->min_insync, 2);
         assert_int_equal(end(fix, &eve, true), STI_OK);
+
         virtual_host_run(vh, steps[i][0]);
         uint64_t due_us = txn->due_us;
         virtual_host_run(vh, due_us + 1000 - virtual_host_now_us(vh));
         assert_in_range(txn->due_us - due_us, steps[i][1], steps[i][1] + 1000);
         assert_int_equal(call(fix, &eve, STI_TRANSACTION_ABORT, 0), STI_E_NO_TRANSACTION);
         assert_non_null(strstr(eve.err.msg, "already committed"));
+
         atomic_store(&part->min_insync, 1);
         virtual_host_run(vh, steps[i][1] + MOMENT_US);
         assert_int_equal(txn->state, STI_TRANSACTION_IDLE);
     }
+
     broker_partition_unref(part);
 }
 
@@ -498,34 +552,42 @@ static void markers_have_a_window_that_a_stalled_partition_cannot_block(void **s
     const struct broker *broker = fix->self;
     fix->conf.topics.partitions_per_topic_max = fix->conf.topics.partitions_max = 2 * WIDE;
     assert_int_equal(fix_create(fix, "t", WIDE, NULL, NULL), STI_OK);
+
     (void)start_as(fix, "User:bob", "creates the topics");
     struct producer eve = start_as(fix, "User:eve", id_of(fix, 0));
     struct producer bob = start_as(fix, "User:bob", id_of(fix, 1));
     const struct txn *txn =
         txn_find(txn_shard_of(broker->transactions->coordinator.shards[0]), eve.t.id);
+
     for (int i = 0; i < WIDE; i++) {
         assert_int_equal(call(fix, &eve, STI_TRANSACTION_ADD, i), STI_OK);
     }
+
     assert_int_equal(call(fix, &bob, STI_TRANSACTION_ADD, WIDE - 1), STI_OK);
     struct broker_partition *stalled = partition_of(fix, 0);
+
     pthread_mutex_lock(&stalled->mu);
     broker_log_pause_appends(stalled, NULL, BROKER_PAUSE_TASK);
     pthread_mutex_unlock(&stalled->mu);
+
     virtual_host_run(vh, TXN_ROUND_US - virtual_host_now_us(vh) % TXN_ROUND_US);
     assert_int_equal(end(fix, &eve, false), STI_OK);
     assert_int_equal(end(fix, &bob, false), STI_OK);
+
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(count_markers(txn, TXN_MARKER_SENT), TXN_WINDOW);
     assert_int_equal(count_markers(txn, TXN_MARKER_WRITTEN), 0);
     assert_int_equal(txn_find(txn_shard_of(broker->transactions->coordinator.shards[0]), bob.t.id)
                          ->partition_count,
                      0);
+
     virtual_host_run(vh, TXN_ROUND_US);
     assert_int_equal(count_markers(txn, TXN_MARKER_WRITTEN), WIDE - TXN_WINDOW);
     broker_log_resume_appends(stalled, BROKER_PAUSE_TASK);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(txn->state, STI_TRANSACTION_IDLE);
     assert_int_equal(txn->client->flying, 0);
+
     broker_partition_unref(stalled);
 }
 
@@ -534,27 +596,34 @@ static void a_leader_with_many_markers_takes_one_for_each_partition(void **state
     struct fixture *fix = *state;
     const struct broker *broker = fix->self;
     struct producer eve[2];
+
     (void)start_as(fix, "User:bob", "creates the topics");
     for (int i = 0; i < 2; i++) {
         eve[i] = start_as(fix, "User:eve", id_of(fix, i));
         assert_int_equal(call(fix, &eve[i], STI_TRANSACTION_ADD, 0), STI_OK);
     }
+
     struct broker_partition *stalled = partition_of(fix, 0);
     atomic_store(&broker->partitions->markers, TXN_MARKERS_HELD);
+
     pthread_mutex_lock(&stalled->mu);
     broker_log_pause_appends(stalled, NULL, BROKER_PAUSE_TASK);
     pthread_mutex_unlock(&stalled->mu);
+
     assert_int_equal(end(fix, &eve[0], false), STI_OK);
     assert_int_equal(end(fix, &eve[1], false), STI_OK);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(atomic_load(&stalled->transactions.markers), 1);
+
     broker_log_resume_appends(stalled, BROKER_PAUSE_TASK);
     virtual_host_run(vh, TXN_ROUND_US);
+
     for (int i = 0; i < 2; i++) {
         const struct txn *txn =
             txn_find(txn_shard_of(broker->transactions->coordinator.shards[0]), eve[i].t.id);
         assert_int_equal(txn->state, STI_TRANSACTION_IDLE);
     }
+
     assert_int_equal(atomic_load(&broker->partitions->markers), TXN_MARKERS_HELD);
     broker_partition_unref(stalled);
 }
@@ -580,21 +649,26 @@ static void a_change_does_not_wait_for_the_wide_transactions_of_another_user(voi
     struct fixture *fix = *state;
     const struct broker *broker = fix->self;
     (void)start_as(fix, "User:bob", "creates the topics");
+
     struct producer bob = start_as(fix, "User:bob", id_of(fix, WIDE));
     struct overtaking o = {.shard = txn_shard_of(broker->transactions->coordinator.shards[0])};
+
     for (int i = 0; i < WIDE; i++) {
         struct producer eve = start_as(fix, "User:eve", id_of(fix, i));
         assert_int_equal(call(fix, &eve, STI_TRANSACTION_ADD, 0), STI_OK);
     }
+
     LIST_FOR_EACH (txn, &o.shard->active, struct txn, node) {
         assert_int_equal(txn_resize(txn, ROWS, NULL), STI_OK);
         while (txn->partition_count < ROWS) {
             txn->partitions[txn->partition_count++] = txn->partitions[0];
         }
     }
+
     for (int i = 0; i < WIDE; i++) {
         txn_changed(o.shard, txn_find(o.shard, id_of(fix, i)));
     }
+
     o.shard->base.backlog.shared_us = BROKER_NEVER;
     struct sti_transaction_call init = {.struct_size = sizeof init,
                                         .operation = STI_TRANSACTION_INIT,
@@ -604,6 +678,7 @@ static void a_change_does_not_wait_for_the_wide_transactions_of_another_user(voi
                                         .done = count_dirty,
                                         .user = &o};
     assert_int_equal(fix->vt->transaction(fix->self, &init, NULL), STI_OK);
+
     flag_wait(&o.done, 1);
     assert_int_equal(init.status, STI_OK);
     assert_int_equal(o.dirty, WIDE - 1);
@@ -614,12 +689,14 @@ static void a_tombstone_is_written_before_the_next_use_of_its_id(void **state)
 {
     struct fixture *fix = *state;
     const struct broker *broker = fix->self;
+
     (void)start_as(fix, "User:bob", "creates the topics");
     struct producer bob = start_as(fix, "User:bob", id_of(fix, 0));
     struct txn_shard *shard = txn_shard_of(broker->transactions->coordinator.shards[0]);
     txn_find(shard, bob.t.id)->used_ms -= fix->conf.transactions.expiration_ms;
     txn_expire(shard);
     assert_false(list_is_empty(&shard->dropped));
+
     bob = user("User:bob", id_of(fix, 0));
     assert_int_equal(call(fix, &bob, STI_TRANSACTION_INIT, 0), STI_OK);
     fix_restart(fix);
@@ -630,10 +707,12 @@ static void a_tombstone_is_written_before_the_next_use_of_its_id(void **state)
 static void a_load_continues_above_the_stored_numbers(void **state)
 {
     struct fixture *fix = *state;
+
     (void)start_as(fix, "User:bob", "creates the topics");
     struct producer bob = start_as(fix, "User:bob", id_of(fix, 0));
     txn_shard_of(((struct broker *)fix->self)->transactions->coordinator.shards[0])->counter = 1000;
     assert_int_equal(call(fix, &bob, STI_TRANSACTION_ADD, 0), STI_OK);
+
     fix_restart(fix);
     assert_int_equal(call(fix, &bob, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
     assert_int_equal(
@@ -647,14 +726,17 @@ static void lists_of_aborted_transactions_end_a_fetch(void **state)
     struct fixture *fix = *state;
     struct producer eves[COUNT];
     (void)start_as(fix, "User:bob", "creates the topics");
+
     for (int i = 0; i < COUNT; i++) {
         eves[i] = start_as(fix, "User:eve", id_of(fix, i));
         SEND(&eves[i], 0);
         SEND(&eves[i], 1);
     }
+
     for (int i = 0; i < COUNT; i++) {
         assert_int_equal(end(fix, &eves[i], false), STI_OK);
     }
+
     virtual_host_run(vh, MOMENT_US);
     for (uint32_t more = 0; more < 2; more++) {
         struct fetch_call f;
@@ -669,6 +751,7 @@ static void lists_of_aborted_transactions_end_a_fetch(void **state)
         assert_int_equal(f.rows[0].aborted.len, COUNT * sizeof(struct sti_aborted));
         assert_int_equal(f.rows[1].status, STI_OK);
         assert_int_equal(f.rows[1].slice_count, more);
+
         fetch_fini(&f);
     }
 }
@@ -687,6 +770,7 @@ static void fetch_committed(struct fixture *fix, struct fetch_call *f,
 static void lists_of_aborted_transactions_have_limits(void **state)
 {
     struct fixture *fix = *state;
+
     fix->conf.requests.fetch_copy_bytes_max = fix_total_for(fix, sizeof(struct sti_aborted));
     fix_restart(fix);
     struct producer eve = start_as(fix, "User:eve", "a"), bob = user("User:bob", "b");
@@ -694,24 +778,29 @@ static void lists_of_aborted_transactions_have_limits(void **state)
     struct fetch_call held, f;
     SEND(&eve, 0);
     assert_int_equal(end(fix, &eve, false), STI_OK);
+
     virtual_host_run(vh, MOMENT_US);
     fetch_committed(fix, &held, &eve.request);
     fetch_committed(fix, &f, &eve.request);
     assert_int_equal(f.rows[0].status, STI_E_THROTTLED);
     assert_non_null(
         strstr(f.rows[0].err.msg, "node.client_share_percent of broker.fetch_copy_bytes_max"));
+
     fetch_fini(&f);
     delaying.flags |= STI_REQUEST_DELAY;
     fetch_committed(fix, &f, &delaying);
     assert_int_equal(f.rows[0].status, STI_OK);
     assert_int_equal(f.rows[0].slice_count, 0);
+
     fetch_fini(&f);
     fetch_committed(fix, &f, &bob.request);
     assert_int_equal(f.rows[0].aborted.len, sizeof(struct sti_aborted));
+
     fetch_fini(&f);
     fetch_fini(&held);
     fetch_committed(fix, &f, &eve.request);
     assert_int_equal(f.rows[0].aborted.len, sizeof(struct sti_aborted));
+
     fetch_fini(&f);
 }
 
@@ -722,6 +811,7 @@ static void syncs_wait_for_their_turn(void **state)
     struct broker_partition *part = partition_of(fix, 0);
     struct fair_queue *syncing = &part->broker->partitions->syncing;
     struct produce_call c;
+
     SEND(&eve, 0);
     FAKE_SET(fix->fs, auto_sync, false);
     syncing->owners[syncing->running++] = 0; /* takes the only place */
@@ -729,25 +819,30 @@ static void syncs_wait_for_their_turn(void **state)
     send_begin(fix, &eve, 0, &c);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(atomic_load(&part->offsets.synced_end), 1);
+
     fair_queue_leave(syncing, 0);
     produce_fini(&c);
     assert_int_equal(c.rows[0].status, STI_OK);
     assert_int_equal(syncing->running, 0);
+
     broker_partition_unref(part);
 }
 
 static void scans_for_aborted_transactions_wait_for_their_turn(void **state)
 {
     struct fixture *fix = *state;
+
     fix->conf.partitions.transactions_aborted_max = 2;
     struct producer eve = start_as(fix, "User:eve", "a");
     struct broker *broker = fix->self;
     struct fair_queue *scanning = &broker->fair_queues.reads;
     struct fetch_call f;
+
     for (int i = 0; i < 3; i++) { /* the first two are merged */
         SEND(&eve, 0);
         assert_int_equal(end(fix, &eve, false), STI_OK);
     }
+
     virtual_host_run(vh, MOMENT_US);
     scanning->owners[scanning->running++] = 0; /* takes the only place */
     scanning->max = 1;
@@ -757,33 +852,40 @@ static void scans_for_aborted_transactions_wait_for_their_turn(void **state)
     fetch_send(fix, &f);
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(f.rows[0].slice_count, 0);
+
     fair_queue_leave(scanning, 0);
     fetch_wait(&f);
     assert_int_equal(f.rows[0].aborted.len, 3 * sizeof(struct sti_aborted));
+
     fetch_fini(&f);
 }
 
 static void a_stolen_producer_id_with_many_epochs_does_not_delay_its_owner(void **state)
 {
     struct fixture *fix = *state;
+
     enum { COUNT = 80 };
     static struct produce_call calls[COUNT + 1];
     static struct producer thieves[COUNT];
     (void)start_as(fix, "User:bob", "creates the topics");
+
     struct producer bob = start_as(fix, "User:bob", id_of(fix, 0));
     struct producer eve = user("User:eve", id_of(fix, 1));
     eve.t.producer_id = bob.t.producer_id; /* her id then takes it for its previous producer */
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_OK);
+
     for (int i = 0; i < COUNT; i++) {
         thieves[i] = eve;
         thieves[i].t.producer_id = bob.t.producer_id;
         thieves[i].t.epoch = i;
         send_begin(fix, &thieves[i], 0, &calls[i]);
     }
+
     send_begin(fix, &bob, 0, &calls[COUNT]);
     for (int i = 0; i <= COUNT; i++) {
         produce_fini(&calls[i]);
     }
+
     assert_int_equal(calls[0].rows[0].status, STI_E_FENCED);
     assert_int_equal(calls[1].rows[0].status, STI_E_UNKNOWN_PRODUCER); /* bob has joined by then */
     assert_int_equal(calls[COUNT - 1].rows[0].status, STI_E_UNAVAILABLE);
@@ -796,27 +898,33 @@ static void each_producer_has_its_own_delayed_batches(void **state)
     struct producer p[2] = {start(fix, "a", 0), start(fix, "b", 0)};
     struct broker_partition *part = partition_of(fix, 0);
     struct produce_call calls[2];
+
     virtual_host_jitter(vh, 2000);
     for (int i = 0; i < 2; i++) {
         send_begin(fix, &p[i], 0, &calls[i]);
     }
+
     for (int i = 0; i < MOMENT_US && list_is_empty(&part->transactions.delayed); i++) {
         virtual_host_run(vh, 1);
     }
+
     virtual_host_jitter(vh, 0);
     struct broker_unverified *delayed =
         LIST_OBJECT(list_first(&part->transactions.delayed), struct broker_unverified, node);
     assert_non_null(delayed);
+
     struct broker_batch *batch = delayed->queue.head;
     assert_ptr_equal(batch, delayed->queue.tail);
     int late = batch->header.producer_id == p[1].t.producer_id;
     assert_true(broker_batch_cancel(part, batch));
     assert_false(list_is_linked(&delayed->node));
+
     batch->done(batch, STI_E_TIMED_OUT, &(struct sti_err){.code = STI_E_TIMED_OUT});
     for (int i = 0; i < 2; i++) {
         produce_fini(&calls[i]);
         assert_int_equal(calls[i].rows[0].status, i == late ? STI_E_TIMED_OUT : STI_OK);
     }
+
     p[late].sequences[0] = 0;
     SEND(&p[late], 0);
     broker_partition_unref(part);
@@ -828,6 +936,7 @@ static int64_t check_join(struct broker_partition *part, int64_t producer_id, in
     struct broker_batch batch = {.request = &broker_internal_request,
                                  .header.producer_id = producer_id};
     clock_t began = clock(); /* clock_gettime is virtual here */
+
     for (int i = 0; i < times; i++) {
         assert_int_equal(broker_verification_check(part, &batch, NULL), BROKER_MUST_DELAY);
     }
@@ -842,19 +951,24 @@ static void a_batch_does_not_pay_for_the_transactions_of_others(void **state)
     struct fixture *fix = *state;
     int64_t oldest = 0, newest = INT64_MAX;
     fix->conf.partitions.transactions_open_max = 2 * JOINS;
+
     struct producer p = start(fix, "a", 0);
     SEND(&p, 0);
     assert_int_equal(end(fix, &p, true), STI_OK);
+
     virtual_host_run(vh, MOMENT_US);
     struct broker_partition *part = partition_of(fix, 0);
+
     for (int64_t id = 1; id <= JOINS; id++) {
         (void)check_join(part, id, 1);
     }
+
     for (int i = 0; i < ROUNDS; i++) {
         int64_t first = check_join(part, 1, TIMES), last = check_join(part, JOINS, TIMES);
         oldest = MAX(oldest, first);
         newest = MIN(newest, last);
     }
+
     broker_verification_clear(part);
     broker_partition_unref(part);
     assert_true(newest <= oldest * FACTOR);
@@ -867,14 +981,17 @@ static void descriptions_of_producers_do_not_keep_appends_waiting(void **state)
     struct broker_partition *part = partition_of(fix, 0);
     struct sti_task other = {.run = keep_turn}; /* the description of another client */
     struct produce_call c;
+
     assert_int_equal(broker_producers_pause_appends(part, &other, NULL), STI_OK);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_OK);
     send_begin(fix, &eve, 0, &c);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_E_THROTTLED);
+
     broker_log_resume_appends(part, BROKER_PAUSE_DESCRIBE);
     produce_fini(&c);
     assert_int_equal(c.rows[0].status, STI_OK);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_PRODUCERS, 0), STI_OK);
+
     broker_partition_unref(part);
 }
 
@@ -887,6 +1004,7 @@ static void aborted_transactions_have_a_limit_and_free_their_memory(void **state
                                      .shares = &parts->span_bytes,
                                      .high_watermark = INT64_MAX};
     struct txnindex logs[2] = {{.account = NULL}, {.account = NULL}};
+
     parts->span_bytes.limits.per_client = 3000;
     for (limits.client_key = 0; limits.client_key < 2; limits.client_key++) {
         struct txnindex *log = &logs[limits.client_key];
@@ -898,21 +1016,25 @@ static void aborted_transactions_have_a_limit_and_free_their_memory(void **state
         }
         assert_int_equal(log->aborted.count, 64);
     }
+
     txnindex_clear(&logs[0]);
     txnindex_trim(&logs[1], 400);
     assert_in_range(atomic_load(&parts->span_bytes.used), 1, 1000);
+
     txnindex_clear(&logs[1]);
 }
 
 static void a_long_transaction_needs_no_scan_of_merged_aborts(void **state)
 {
     struct fixture *fix = *state;
+
     fix->conf.partitions.transactions_aborted_max = 4;
     struct producer slow = start_as(fix, "User:eve", "a"), eve = start_as(fix, "User:eve", "b");
     struct broker_partition *part = partition_of(fix, 0);
     enum sti_outcome outcome;
     int64_t since = 0, id = slow.t.producer_id;
     SEND(&eve, 0);
+
     for (int i = 0; i < 8; i++) {
         if (i == 1) {
             SEND(&slow, 0); /* offset 3, within the first merged span */
@@ -920,6 +1042,7 @@ static void a_long_transaction_needs_no_scan_of_merged_aborts(void **state)
         assert_int_equal(end(fix, &eve, false), STI_OK);
         SEND(&eve, 0);
     }
+
     assert_int_equal(broker_transaction_outcome(part, NULL, id, 3, &since, &outcome), STI_OK);
     assert_int_equal(end(fix, &slow, false), STI_OK);
     assert_int_equal(end(fix, &eve, true), STI_OK);
@@ -928,6 +1051,7 @@ static void a_long_transaction_needs_no_scan_of_merged_aborts(void **state)
                      STI_E_WOULD_BLOCK);
     assert_int_equal(broker_transaction_outcome(part, NULL, id, 3, &since, &outcome), STI_OK);
     assert_int_equal(outcome, STI_OUTCOME_ABORT);
+
     broker_partition_unref(part);
 }
 
@@ -938,16 +1062,20 @@ static void a_user_has_a_part_of_the_reserve_of_a_full_disk(void **state)
     struct producer wide = start_as(fix, "User:eve", "c");
     struct broker_partition *empty = partition_of(fix, 1);
     struct offsets o;
+
     SEND(&bob, 0);
     assert_int_equal(stage(fix, &bob, "g", &o), STI_OK);
     assert_int_equal(call(fix, &wide, STI_TRANSACTION_ADD, 1), STI_OK);
+
     FAKE_SET(fix->fs, space_total, 2000000); /* the reserve is 5 % */
     FAKE_SET(fix->fs, space_free, 60000);
     virtual_host_run(vh, 2 * TICK_US);
+
     int count = 0;
     while (count < 1000 && call(fix, &eve, STI_TRANSACTION_INIT, 0) == STI_OK) {
         count++;
     }
+
     assert_in_range(count, 100, 500); /* more than a 16th, because nobody else needs the space */
     assert_int_equal(stage(fix, &eve, "g", &o), STI_E_THROTTLED);
     assert_int_equal(end(fix, &wide, true), STI_OK);
@@ -955,10 +1083,12 @@ static void a_user_has_a_part_of_the_reserve_of_a_full_disk(void **state)
     assert_string_equal(visible(fix, 0), "0 <2");
     assert_int_equal(call(fix, &bob, STI_TRANSACTION_INIT, 0), STI_OK);
     assert_int_equal(atomic_load(&empty->offsets.written_end), 0);
+
     FAKE_SET(fix->fs, space_free, 1900000);
     virtual_host_run(vh, 2 * TICK_US);
     assert_int_equal(atomic_load(&empty->offsets.written_end), 1);
     assert_int_equal(call(fix, &eve, STI_TRANSACTION_INIT, 0), STI_OK);
+
     broker_partition_unref(empty);
 }
 

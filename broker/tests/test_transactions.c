@@ -12,6 +12,7 @@ static void test_commit_and_abort(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
+
     SEND(&p, 0);
     SEND(&p, 1);
     fix_produce(fix, "t", 0, 1);
@@ -20,6 +21,7 @@ static void test_commit_and_abort(void **state)
     assert_true(p.visits == 1 && p.state == STI_TRANSACTION_OPEN && p.rows == 2);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_PRODUCERS, 0), STI_OK);
     assert_int_equal(p.visits, 1);
+
     struct producer before = p;
     assert_int_equal(end(fix, &p, true), STI_OK);
     SEND(&p, 0); /* at once: it waits for the markers */
@@ -41,13 +43,16 @@ static void test_a_commit_wakes_a_reader_and_batches_keep_their_order(void **sta
     struct producer p = start(fix, "a", 0);
     struct produce_call c[4];
     struct fetch_call f;
+
     for (int i = 0; i < 4; i++) {
         send_begin(fix, &p, 0, &c[i]);
     }
+
     for (int i = 0; i < 4; i++) {
         produce_fini(&c[i]);
         assert_int_equal(c[i].rows[0].base_offset, i);
     }
+
     fetch_init(&f, 5000);
     fetch_add(&f, "t", 0, 0);
     f.call.isolation = STI_READ_COMMITTED;
@@ -56,9 +61,11 @@ static void test_a_commit_wakes_a_reader_and_batches_keep_their_order(void **sta
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(flag_get(&f.done), 0);
     assert_int_equal(end(fix, &p, true), STI_OK);
+
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(flag_get(&f.done), 1);
     assert_int_equal(f.rows[0].next_offset, 5);
+
     fetch_fini(&f);
 }
 
@@ -66,17 +73,21 @@ static void test_fencing_timeout_and_operators(void **state)
 {
     struct fixture *fix = *state;
     struct producer zombie = start(fix, "a", 0);
+
     SEND(&zombie, 0);
     struct producer p = start(fix, "a", 0), thief = p;
     assert_string_equal(visible(fix, 0), "<2");
     assert_int_equal(send_one(fix, &zombie, 0), STI_E_FENCED);
     assert_int_equal(end(fix, &zombie, true), STI_E_FENCED);
     assert_int_equal(call(fix, &zombie, STI_TRANSACTION_INIT, 0), STI_E_FENCED);
+
     SEND(&p, 0);
     thief.t.id = "b";
     assert_int_equal(send_one(fix, &thief, 0), STI_E_UNKNOWN_PRODUCER);
+
     virtual_host_run(vh, TIMEOUT_MS * 1000);
     assert_string_equal(visible(fix, 0), "<4");
+
     for (int operation = STI_TRANSACTION_ABORT; operation <= STI_TRANSACTION_ABORT_PRODUCER;
          operation++) {
         assert_int_equal(end(fix, &p, true), STI_E_FENCED);
@@ -85,6 +96,7 @@ static void test_fencing_timeout_and_operators(void **state)
         SEND(&p, 0);
         assert_int_equal(call(fix, &p, operation, 0), STI_OK);
     }
+
     assert_string_equal(visible(fix, 0), "<8");
 }
 
@@ -92,6 +104,7 @@ static void test_a_refused_transaction_takes_no_offset(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
+
     SEND(&p, 1);
     for (int i = 0; i < 2; i++) {
         assert_int_equal(fix_alter(fix, "t", -1, "append.mode", i == 0 ? "mirror" : "conditional"),
@@ -102,6 +115,7 @@ static void test_a_refused_transaction_takes_no_offset(void **state)
         assert_string_equal(visible(fix, 0), "<0");
         assert_string_equal(visible(fix, 1), "<2"); /* an open transaction still gets its marker */
     }
+
     assert_int_equal(fix_alter(fix, "t", -1, "append.mode", "any"), STI_OK);
     SEND(&p, 0);
 }
@@ -110,15 +124,18 @@ static void test_restart(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
+
     SEND(&p, 0);
     assert_int_equal(end(fix, &p, false), STI_OK);
     SEND(&p, 0);
     fix_restart(fix);
     assert_string_equal(visible(fix, 0), "<2");
+
     SEND(&p, 0);
     SEND(&p, 1);
     struct producer before = p;
     assert_int_equal(end(fix, &p, true), STI_OK);
+
     fix_restart(fix);
     assert_int_equal(end(fix, &before, true), STI_OK);
     assert_memory_equal(visible(fix, 0), "2 3 <", 5); /* markers may be repeated */
@@ -129,14 +146,17 @@ static void test_old_protocol_and_a_delayed_commit(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT), delayed = p;
+
     assert_int_equal(send_one(fix, &p, 0), STI_E_NO_TRANSACTION);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD_GROUP, 0), STI_OK);
+
     SEND(&p, 0);
     p.request.connection = 2;
     assert_int_equal(end(fix, &p, true), STI_OK);
     assert_int_equal(p.t.epoch, delayed.t.epoch);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+
     SEND(&p, 0);
     assert_int_equal(call_once(fix, &delayed, STI_TRANSACTION_END, true), STI_E_UNAVAILABLE);
     assert_int_equal(delayed.leader_hint, 1);
@@ -155,6 +175,7 @@ static void test_a_marker_of_another_transaction(void **state)
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
     struct broker_marker marker = {.done = marked};
+
     SEND(&p, 0);
     struct broker_partition *part = partition_of(fix, 0);
     broker_marker_init(
@@ -169,11 +190,13 @@ static void test_the_next_batch_does_not_delay_a_marker(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
+
     SEND(&p, 0);
     struct broker_partition *part = partition_of(fix, 0);
     broker_verification_clear(part);    /* like a new leader whose first question has failed */
     atomic_store(&part->min_insync, 2); /* the first marker fails, so the batch comes before it */
     assert_int_equal(end(fix, &p, true), STI_OK);
+
     atomic_store(&part->min_insync, 1);
     broker_partition_unref(part);
     SEND(&p, 0);
@@ -185,10 +208,12 @@ static void test_an_abort_waits_for_the_markers_of_the_last_transaction(void **s
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
+
     SEND(&p, 0);
     struct broker_partition *part = partition_of(fix, 0);
     atomic_store(&part->min_insync, 2); /* the markers fail */
     assert_int_equal(end(fix, &p, true), STI_OK);
+
     int32_t epoch = p.t.epoch;
     assert_int_equal(end(fix, &p, false), STI_E_CONCURRENT_TRANSACTIONS);
     atomic_store(&part->min_insync, 1);
@@ -201,6 +226,7 @@ static void test_a_transaction_that_the_coordinator_has_lost(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
+
     SEND(&p, 0);
     fix_stop(fix);
     fake_storage_cut(fix->fs, CATALOG_TRANSACTIONS_TOPIC,
@@ -215,11 +241,13 @@ static void test_a_loss_cancels_an_unfinished_commit_of_the_old_protocol(void **
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT);
+
     assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
     SEND(&p, 0);
     struct broker_partition *part = partition_of(fix, 0);
     atomic_store(&part->min_insync, 2); /* the markers fail */
     assert_int_equal(end(fix, &p, true), STI_OK);
+
     fix->loss = true;
     (void)fix_role_begin(fix, CATALOG_TRANSACTIONS_TOPIC,
                          (int32_t)(p.t.producer_id % PRODUCER_ID_COORDINATORS), 1, 2);
@@ -251,15 +279,18 @@ static void test_an_old_loss_of_a_single_replica_cancels_no_commit(void **state)
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT);
     int32_t index = (int32_t)(p.t.producer_id % PRODUCER_ID_COORDINATORS);
+
     fix->loss = true;
     (void)fix_role_begin(fix, CATALOG_TRANSACTIONS_TOPIC, index, 1, 1);
     fix->loss = false;
     virtual_host_run(vh, TICK_US);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+
     SEND(&p, 0);
     struct broker_partition *part = partition_of(fix, 0);
     atomic_store(&part->min_insync, 2); /* the markers fail */
     assert_int_equal(end(fix, &p, true), STI_OK);
+
     (void)fix_role_begin(fix, CATALOG_TRANSACTIONS_TOPIC, index, 1, 2);
     virtual_host_run(vh, TICK_US);
     atomic_store(&part->min_insync, 1);
@@ -274,11 +305,13 @@ static void test_the_lso_waits_for_the_watermark(void **state)
     struct txnindex log = {.account = NULL};
     const struct txnindex_limits limits = {.spans_max = 4, .high_watermark = 1};
     struct sti_batch_header header = {.producer_id = 7, .attributes = STI_BATCH_TRANSACTIONAL};
+
     for (int64_t offset = 0; offset < 2; offset++) {
         assert_true(txnindex_reserve(&log, &limits));
         txnindex_note(&log, &limits, &header, offset);
         header.attributes |= STI_BATCH_CONTROL;
     }
+
     size_t len = 1, used;
     uint8_t *data = txnindex_save(&log, calloc(1, 1), &len);
     txnindex_clear(&log);
@@ -286,6 +319,7 @@ static void test_the_lso_waits_for_the_watermark(void **state)
     assert_true(used == len - 1 && log.aborted.count == 1);
     assert_true(txnindex_stable(&log, 1) == 0 && txnindex_is_pending(&log, 7, 0, 1));
     assert_true(txnindex_stable(&log, 2) == 2 && !txnindex_is_pending(&log, 7, 0, 2));
+
     txnindex_clear(&log);
     free(data);
 }
@@ -294,6 +328,7 @@ static void test_a_single_replica_is_synced(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
+
     SEND(&p, 0);
     FAKE_SET(fix->fs, auto_sync, false);
     SEND(&p, 0);
@@ -305,17 +340,21 @@ static void test_a_single_replica_is_synced(void **state)
 static void test_limits_and_the_last_epoch(void **state)
 {
     struct fixture *fix = *state;
+
     fix->conf.partitions.transactions_aborted_max = fix->conf.partitions.transactions_open_max = 2;
     fix->conf.transactions.first_epoch = TXN_EPOCH_LAST - 2;
     assert_int_equal(fix_create(fix, "t", 2, "producers.per.partition.max", "1"), STI_OK);
+
     struct producer p = start(fix, "a", 0), q = start(fix, "b", 0), r = start(fix, "c", 0);
     int64_t first_id = p.t.producer_id;
     SEND(&q, 0);
+
     for (int i = 0; i < 7; i++) {
         SEND(&p, 0);
         assert_int_equal(send_one(fix, &r, 0), STI_E_THROTTLED);
         assert_int_equal(end(fix, &p, i % 3 == 1), STI_OK);
     }
+
     assert_true(p.t.producer_id != first_id);
     assert_string_equal(visible(fix, 0), "<0");
     SEND(&q, 0); /* it was not evicted */
@@ -327,17 +366,21 @@ static void test_a_failed_write_and_a_deleted_topic(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
+
     SEND(&p, 0);
     FAKE_SET(fix->fs, append_status, STI_E_RESOURCE_EXHAUSTED);
     assert_int_equal(call_once(fix, &p, STI_TRANSACTION_END, true), STI_E_UNAVAILABLE);
+
     FAKE_SET(fix->fs, append_status, STI_OK);
     virtual_host_run(vh, TICK_US);
     assert_string_equal(visible(fix, 0), "<0");
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
     assert_int_equal(end(fix, &p, true), STI_OK);
+
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
     assert_int_equal(p.state, STI_TRANSACTION_IDLE);
+
     fix->conf.transactions.expiration_ms = 1000;
     virtual_host_run(vh, 3 * TICK_US);
     fix_restart(fix);
@@ -353,17 +396,21 @@ static void use_the_id_again(struct fixture *fix)
     size_t len = 0;
     struct sti_err err;
     const struct catalog_image *image = catalog_get(((struct broker *)fix->self)->catalog);
+
     memcpy(id, catalog_find(image, "t")->id, sizeof id);
     catalog_unref(image);
     assert_int_equal(fix_delete(fix, "t"), STI_OK);
+
     for (int i = 0; i < CATALOG_DELETED_MAX; i++) {
         assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
         assert_int_equal(fix_delete(fix, "t"), STI_OK);
     }
+
     const struct catalog_create again = {
         .name = "t", .id = id, .partitions = 1, .replication = 1, .replicas = &fix->node.node_id};
     uint8_t *command = catalog_encode_create(&again, &len);
     assert_int_equal(fake_metadata_commit(fix->fm, command, len, &index, &err), STI_OK);
+
     free(command);
     virtual_host_run(vh, MOMENT_US);
 }
@@ -373,10 +420,12 @@ static void test_a_topic_id_is_used_again(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
+
     SEND(&p, 0);
     SEND(&p, 1);
     use_the_id_again(fix);
     assert_int_equal(end(fix, &p, true), STI_OK);
+
     virtual_host_run(vh, MOMENT_US);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
     assert_int_equal(p.state, STI_TRANSACTION_IDLE);
@@ -387,6 +436,7 @@ static void test_a_transaction_writes_to_both_topics_of_an_id(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
+
     SEND(&p, 0);
     use_the_id_again(fix);
     p.sequences[0] = 0;
@@ -399,6 +449,7 @@ static void test_a_volatile_replica_restarts(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", 0);
+
     fix->fs->vtable.iface.caps &= ~(uint64_t)STI_STORAGE_DURABLE;
     SEND(&p, 0);
     fix_restart(fix);
@@ -413,13 +464,16 @@ static void test_a_sequence_of_an_ended_transaction_is_no_retry(void **state)
 {
     struct fixture *fix = *state;
     struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT);
+
     assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
     for (int i = 0; i <= PRODUCERS_BATCHES; i++) {
         SEND(&p, 0);
     }
+
     struct producer again = p;
     assert_int_equal(end(fix, &p, false), STI_OK);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+
     for (int sent = 0; sent < 2; sent++) { /* before the first batch, and after it */
         again.sequences[0] = PRODUCERS_BATCHES;
         assert_int_equal(send_one(fix, &again, 0), STI_E_MUST_ABORT);
@@ -427,6 +481,7 @@ static void test_a_sequence_of_an_ended_transaction_is_no_retry(void **state)
         assert_int_equal(send_one(fix, &again, 0), STI_E_MUST_ABORT);
         SEND(&p, 0);
     }
+
     again.sequences[0] = PRODUCERS_BATCHES + 1;
     assert_int_equal(send_one(fix, &again, 0), STI_E_IDEMPOTENT_REPLAY);
     again.sequences[0] = p.sequences[0] + 1;
@@ -446,6 +501,7 @@ static int seconds_left(struct fixture *fix, int64_t jump_s)
     virtual_node_clock_jump(vnode, jump_s * SECOND_US);
     fix_start(fix);
     virtual_host_run(vh, SECOND_US / 2);
+
     do {
         assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_OK);
         virtual_host_run(vh, SECOND_US);
@@ -475,11 +531,13 @@ static void test_a_loss_counts_after_a_reassignment_to_one_replica(void **state)
     struct producer p = start(fix, "a", STI_TRANSACTION_EXPLICIT);
     uint8_t id[16];
     size_t len = 0;
+
     cl_join(fix, SELF);
     cl_join(fix, SECOND);
     cl_move(fix, cl_self_second, 2);
     cl_in_sync(fix, cl_self_second, 2);
     assert_int_equal(call(fix, &p, STI_TRANSACTION_ADD, 0), STI_OK);
+
     cl_elect(fix, SECOND);
     cl_in_sync(fix, cl_second, 1);
     cl_fence(fix, SECOND);
@@ -488,6 +546,7 @@ static void test_a_loss_counts_after_a_reassignment_to_one_replica(void **state)
     apply_command(fix, catalog_encode_elect(&unclean, 1, 0, &len), &len);
     cl_move(fix, cl_self, 1);
     assert_int_equal(cl_agreed(fix, id).replica_count, 1);
+
     fix_restart(fix);
     assert_int_equal(end(fix, &p, true), STI_E_MUST_ABORT);
 }
@@ -495,15 +554,18 @@ static void test_a_loss_counts_after_a_reassignment_to_one_replica(void **state)
 static void test_old_ids_stay_and_keep_room_for_their_transactions(void **state)
 {
     struct fixture *fix = *state;
+
     fix->conf.transactions.bytes_max = fix_total_for(fix, 4000);
     fix->conf.limits.retained_bytes_max = fix->conf.transactions.bytes_max;
     fix_restart(fix);
     struct producer first = start(fix, "first", 0), more;
+
     char id[] = "A";
     do {
         more = (struct producer){.t = {.id = id, .producer_id = -1}, .request = first.request};
         id[0]++;
     } while (call(fix, &more, STI_TRANSACTION_INIT, 0) == STI_OK);
+
     assert_int_equal(more.err.code, STI_E_RESOURCE_EXHAUSTED);
     SEND(&first, 0);
 }
@@ -519,6 +581,7 @@ static void snapshots_wait_for_their_turn(void **state)
     struct fixture *fix = *state;
     struct broker *broker = fix->self;
     struct fair_queue *syncs = &broker->fair_queues.syncs;
+
     assert_int_equal(fix_create(fix, "t", 1, NULL, NULL), STI_OK);
     struct broker_partition *part = partition_of(fix, 0);
     syncs->owners[syncs->running++] = 0; /* takes the only slot */
@@ -528,10 +591,12 @@ static void snapshots_wait_for_their_turn(void **state)
     (void)fix_produce(fix, "t", 0, 1);
     virtual_host_run(vh, MOMENT_US);
     assert_true(atomic_load(&broker->partitions->snapshot_bytes) > 0);
+
     fair_queue_leave(syncs, 0);
     virtual_host_run(vh, MOMENT_US);
     assert_false(atomic_load(&part->producers.saving));
     assert_int_equal(atomic_load(&broker->partitions->snapshot_bytes), 0);
+
     broker_partition_unref(part);
 }
 

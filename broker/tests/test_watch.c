@@ -33,6 +33,7 @@ static void send_next(struct follower *w, uint32_t max_wait_ms)
 static void expect(struct follower *w, const char *rows)
 {
     char got[2 * ROWS + 1] = "", *at = got;
+
     fetch_wait(&w->f);
     for (uint32_t i = 0; i < w->f.call.row_count; i++) {
         const struct sti_fetch_row *row = w->f.call.rows[i];
@@ -41,6 +42,7 @@ static void expect(struct follower *w, const char *rows)
             *at++ = row->status != STI_OK ? '!' : '*';
         }
     }
+
     sti_fetch_release(&w->f.call);
     assert_string_equal(got, rows);
 }
@@ -61,17 +63,21 @@ static void produce(struct follower *w, int32_t partition)
 static int setup(void **state)
 {
     struct follower *w = calloc(1, sizeof *w);
+
     assert_non_null(w);
     assert_int_equal(fix_setup(state), 0);
     w->fix = *state;
     *state = w;
     assert_int_equal(fix_create(w->fix, "t", ROWS, NULL, NULL), STI_OK);
+
     fetch_init(&w->f, 0);
     w->f.call.watch = w->watch = w->fix->vt->watch_open(w->fix->self);
+
     for (int32_t i = 0; i < ROWS; i++) {
         fetch_add(&w->f, "t", i, 0);
         update(w, i, 0);
     }
+
     expect_now(w, "0123");
     return 0;
 }
@@ -88,12 +94,14 @@ static int teardown(void **state)
 static void test_only_rows_with_news_are_read(void **state)
 {
     struct follower *w = *state;
+
     expect_now(w, "");
     send_next(w, LONG_MS);
     fix_wait_delayed(w->fix, 1);
     produce(w, 2);
     expect(w, "2*");
     expect_now(w, "2*"); /* the caller has not moved on */
+
     update(w, 2, 1);
     expect_now(w, "2");
     produce(w, 1); /* between two fetches */
@@ -106,6 +114,7 @@ static void test_only_rows_with_news_are_read(void **state)
 static void test_min_bytes_count_over_all_rows(void **state)
 {
     struct follower *w = *state;
+
     produce(w, 0);
     expect_now(w, "0*");
     w->f.call.min_bytes = 3 * (uint32_t)w->f.rows[0].bytes;
@@ -114,6 +123,7 @@ static void test_min_bytes_count_over_all_rows(void **state)
     produce(w, 3);
     produce(w, 3);
     assert_int_equal(flag_get(&w->f.done), 0);
+
     produce(w, 1);
     expect(w, "03*1*");
 }
@@ -121,10 +131,12 @@ static void test_min_bytes_count_over_all_rows(void **state)
 static void test_rows_take_turns(void **state)
 {
     struct follower *w = *state;
+
     w->f.call.max_bytes = 1;
     for (int32_t i = 0; i < 3; i++) {
         produce(w, i);
     }
+
     expect_now(w, "0*12");
     expect_now(w, "1*20");
     update(w, 2, 0);
@@ -134,6 +146,7 @@ static void test_rows_take_turns(void **state)
 static void test_a_new_leader_is_news(void **state)
 {
     struct follower *w = *state;
+
     send_next(w, LONG_MS);
     fix_role(w->fix, "t", 1, 2, 2);
     expect(w, "1!");
@@ -144,16 +157,21 @@ static void test_a_new_leader_is_news(void **state)
 static void test_a_deleted_topic_is_news(void **state)
 {
     struct follower *w = *state;
+
     assert_int_equal(fix_delete(w->fix, "t"), STI_OK);
     fix_wait_idle(w->fix);
     assert_int_equal(fix_create(w->fix, "t", ROWS, NULL, NULL), STI_OK);
+
     send_next(w, LONG_MS);
     fetch_wait(&w->f);
+
     for (int i = 0; i < ROWS; i++) {
         assert_int_equal(w->f.rows[i].status, STI_E_UNKNOWN_TOPIC);
     }
+
     send_next(w, 0);
     fetch_wait(&w->f);
+
     for (int i = 0; i < ROWS; i++) {
         assert_int_equal(w->f.rows[i].status, STI_OK);
     }
@@ -162,10 +180,12 @@ static void test_a_deleted_topic_is_news(void **state)
 static void test_cancel(void **state)
 {
     struct follower *w = *state;
+
     send_next(w, LONG_MS);
     fix_wait_delayed(w->fix, 1);
     w->fix->vt->fetch_cancel(w->fix->self, &w->f.call);
     expect(w, "");
+
     produce(w, 0);
     expect_now(w, "0*");
 }
@@ -173,6 +193,7 @@ static void test_cancel(void **state)
 static void test_a_refused_fetch_has_no_rows(void **state)
 {
     struct follower *w = *state;
+
     fetch_add(&w->f, "t", 0, 0); /* a second row of partition 0 */
     assert_int_equal(w->fix->vt->watch_update(w->fix->self, w->watch, &w->f.rows[ROWS]), STI_OK);
     update(w, 0, 0);

@@ -43,18 +43,22 @@ int call_once(struct fixture *fix, struct producer *p, int operation, int32_t va
                                         .visit_producer = visited_producer,
                                         .done = called,
                                         .user = p};
+
     p->done.raised = p->visits = 0;
     p->request.received_us = virtual_host_now_us(vh);
     assert_int_equal(fix->vt->transaction(fix->self, &call, NULL), STI_OK);
+
     flag_wait(&p->done, 1);
     p->leader_hint = call.leader_hint;
     p->err = call.err;
+
     if (call.producer_id >= 0 &&
         (call.producer_id != p->t.producer_id || call.epoch != p->t.epoch)) {
         p->t.producer_id = call.producer_id;
         p->t.epoch = call.epoch;
         p->sequences[0] = p->sequences[1] = 0;
     }
+
     return call.status;
 }
 
@@ -126,8 +130,10 @@ const char *visible(struct fixture *fix, int32_t partition)
 {
     static char text[TEXT_MAX];
     int64_t offset = 0, stable = 1;
+
     text[0] = '\0';
     virtual_host_run(vh, MOMENT_US);
+
     while (offset < stable) {
         struct fetch_call f;
         fetch_init(&f, 0);
@@ -137,11 +143,13 @@ const char *visible(struct fixture *fix, int32_t partition)
         fetch_send(fix, &f);
         fetch_wait(&f);
         assert_int_equal(f.rows[0].status, STI_OK);
+
         print_visible(&f.rows[0], text);
         offset = f.rows[0].next_offset;
         stable = f.rows[0].last_stable;
         fetch_fini(&f);
     }
+
     snprintf(text + strlen(text), TEXT_MAX - strlen(text), "<%d", (int)stable);
     return text;
 }

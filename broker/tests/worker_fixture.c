@@ -23,6 +23,7 @@ void queue_set(struct fixture *fix, const char *key, const char *value)
                                       .config_count = 1,
                                       .done = altered,
                                       .user = &done};
+
     assert_int_equal(fix->vt->group_settings(fix->self, &call, NULL), STI_OK);
     flag_wait(&done, 1);
     assert_int_equal(call.status, STI_OK);
@@ -49,6 +50,7 @@ static int send_heartbeat(struct fixture *fix, int32_t epoch)
                                   .heartbeat = &heartbeat,
                                   .done = polled,
                                   .user = &done};
+
     assert_int_equal(fix->vt->group_poll(fix->self, &call, NULL), STI_OK);
     flag_wait(&done, 1);
     return call.status;
@@ -57,10 +59,12 @@ static int send_heartbeat(struct fixture *fix, int32_t epoch)
 void queue_create(struct fixture *fix)
 {
     int rc;
+
     queue_set(fix, "share.auto.offset.reset", "earliest");
     while ((rc = send_heartbeat(fix, 0)) == STI_E_UNAVAILABLE) {
         (void)nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
     }
+
     assert_int_equal(rc, STI_OK);
     assert_int_equal(send_heartbeat(fix, STI_MEMBER_LEAVES), STI_OK);
 }
@@ -84,6 +88,7 @@ int64_t queue_metric(struct fixture *fix, const char *group, const char *name)
 {
     struct sti_collector *collector = &((struct broker *)fix->self)->queues->collector;
     struct series series = {.value = -1};
+
     snprintf(series.name, sizeof series.name, "streamit_queue_%s", name);
     snprintf(series.labels, sizeof series.labels, "group=\"%s\"", group);
     collector->collect(collector, &(struct sti_metrics_visitor){.value = visit}, &series);
@@ -94,9 +99,11 @@ STI_PRINTF(2, 3) static void describe(struct worker *w, const char *format, ...)
 {
     size_t len = strlen(w->got);
     va_list args;
+
     va_start(args, format);
     (void)vsnprintf(w->got + len, sizeof w->got - len, format, args);
     va_end(args);
+
     if (len == 0) { /* remove the first space */
         memmove(w->got, w->got + 1, strlen(w->got));
     }
@@ -110,24 +117,30 @@ static int64_t check_batches(struct worker *w, struct sti_fetch_row *row,
     struct buffer all = {0};
     struct sti_batch_header header;
     int64_t covered = 0;
+
     for (uint32_t i = 0; i < row->slice_count; i++) {
         buffer_put(&all, row->slices[i].data, row->slices[i].len);
         sti_slice_release(&row->slices[i]);
     }
+
     assert_int_equal(all.len, row->bytes);
     assert_int_equal(row->aborted.len, 0);
+
     for (size_t pos = 0; pos < all.len; pos += header.total_len, w->batches++) {
         int64_t before = covered;
         assert_int_equal(sti_batch_header_decode(all.data + pos, all.len - pos, &header, NULL),
                          STI_OK);
+
         for (uint32_t i = 0; i < delivery->lock_count; i++) {
             int64_t first = MAX(delivery->locks[i].first, header.base_offset);
             int64_t last = MIN(delivery->locks[i].last, sti_batch_last_offset(&header));
             covered += MAX(last + 1 - first, 0);
         }
+
         assert_int_equal(covered == before, (header.attributes & STI_BATCH_CONTROL) != 0);
         assert_true(header.total_len <= all.len - pos);
     }
+
     free(all.data);
     return covered;
 }
@@ -136,17 +149,21 @@ static void responded(struct sti_queue_call *call)
 {
     struct worker *w = call->user;
     int64_t covered = 0;
+
     w->got[0] = '\0';
     w->records = w->batches = call->row_count = 0;
+
     for (uint32_t i = 0; i < call->fetched_count; i++) {
         struct sti_fetch_row *row = call->fetched[i];
         if (row->status != STI_OK) {
             describe(w, " %s", sti_status_name(row->status));
         }
+
         for (uint32_t k = 0; k < call->deliveries[i].lock_count; k++) {
             const struct sti_queue_lock *lock = &call->deliveries[i].locks[k];
             describe(w, " %.0d%s%d", row->partition, row->partition > 0 ? ":" : "",
                      (int)lock->first);
+
             if (lock->last > lock->first) {
                 describe(w, "-%d", (int)lock->last);
             }
@@ -157,6 +174,7 @@ static void responded(struct sti_queue_call *call)
         }
         covered += check_batches(w, row, &call->deliveries[i]);
     }
+
     assert_int_equal(covered, w->records);
     flag_raise(&w->done);
 }
@@ -167,6 +185,7 @@ void worker_open(struct fixture *fix, struct worker *w, const struct sti_request
     uint32_t count = (uint32_t)topic->partition_count;
     struct sti_queue_row *rows = calloc(count, sizeof *rows);
     struct sti_queue_row **pointers = (struct sti_queue_row **)calloc(count, sizeof *pointers);
+
     *w = (struct worker){.fix = fix,
                          .row.struct_size = sizeof w->row,
                          .rows = {&w->row},
@@ -180,12 +199,14 @@ void worker_open(struct fixture *fix, struct worker *w, const struct sti_request
                                   .user = w}};
     memcpy(w->row.topic_id, topic->id, sizeof topic->id);
     broker_topic_unref(topic);
+
     for (uint32_t i = 0; i < count; i++) {
         rows[i] = w->row;
         rows[i].partition = (int32_t)i;
         rows[i].flags = STI_QUEUE_ROW_ADD;
         pointers[i] = &rows[i];
     }
+
     assert_int_equal(fix->vt->queue_open(fix->self, request, "g", &w->call.session, NULL), STI_OK);
     TAKE(w, 0, "");
     w->call.rows = w->rows;

@@ -50,18 +50,22 @@ static struct tier_partition *partition_find(struct tier_cache *cache,
 bool tier_cache_lock(struct tier_lookup *lookup)
 {
     struct tier_cache *cache = &lookup->tiering->cache;
+
     pthread_mutex_lock(&cache->mu);
     if ((lookup->cached = partition_find(cache, lookup->part)) != NULL) {
         return true;
     }
+
     struct tier_partition *cached = malloc(sizeof *cached);
     if (cached != NULL) {
         *cached = (struct tier_partition){.part = lookup->part};
     }
+
     if (cached == NULL || tsearch(cached, &cache->tree, partition_compare) == NULL) {
         free(cached);
         return false;
     }
+
     broker_partition_ref(cached->part);
     list_push_back(&cache->partitions, &cached->node);
     broker_periodic_task_schedule(&cache->periodic_task, lookup->now_us + IDLE_US);
@@ -109,22 +113,26 @@ struct tier_reader *tier_reader_get(const struct tier_lookup *lookup, int64_t of
             found = reader;
         }
     }
+
     if (found == NULL && cache->reader_count == READERS_MAX) {
         struct list *list =
             list_is_empty(&cache->idle_readers) ? &cache->active_readers : &cache->idle_readers;
         reader_free(cache, STI_CONTAINER_OF(list_first(list), struct tier_reader, node));
     }
+
     if (found == NULL && (found = malloc(sizeof *found)) != NULL) {
         *found = (struct tier_reader){.from = offset, .next = offset};
         cache->reader_count++;
         list_push_back(&lookup->cached->readers, &found->partition_node);
     }
+
     if (found != NULL) {
         found->wanted = -1;
         found->client_key = lookup->client_key;
         found->used_us = lookup->now_us;
         reader_set_active(cache, found, true);
     }
+
     return found;
 }
 
@@ -133,10 +141,12 @@ struct tier_reader *tier_reader_get(const struct tier_lookup *lookup, int64_t of
 static void entry_free(struct sti_shared *shared)
 {
     struct tier_entry *entry = STI_CONTAINER_OF(shared, struct tier_entry, shared);
+
     tier_io_clear(&entry->io);
     if (entry->parent != NULL) {
         sti_shared_unref(&entry->parent->shared);
     }
+
     broker_partition_unref(entry->part);
     free(entry);
 }
@@ -147,6 +157,7 @@ static void entry_account(struct tier_entry *entry, uint64_t cost, bool pinned)
     struct tier_cache *cache = &tiering->cache;
     uint64_t bytes = pinned ? MIN(cost, tiering->cache_bytes_max / 2) : 0;
     STI_ASSERT_LOCKED(&cache->mu);
+
     cache->bytes += cost - entry->cost;
     cache->pinned += bytes - entry->pinned;
     cache->client_pinned[entry->client_key_slot] += bytes - entry->pinned;
@@ -164,6 +175,7 @@ static void entry_place(struct tier_entry *entry, uint64_t cost, uint64_t now_us
                           : entry->unread                  ? TIER_RANK_UNREAD
                           : entry->kind == TIER_BLOCKS     ? TIER_RANK_BLOCKS
                                                            : TIER_RANK_METADATA;
+
     entry_account(entry, cost, rank >= TIER_RANK_PINNED);
     list_remove(&entry->node);
     list_push_back(&entry->io.tiering->cache.entries[rank], &entry->node);
@@ -189,6 +201,7 @@ void tier_cache_use(const struct tier_lookup *lookup, struct tier_entry *entry, 
 {
     entry->unread = false;
     entry->consumed |= consumed;
+
     if (entry->state == TIER_FAILED && entry_is_expired(entry, lookup->now_us)) {
         entry_evict(entry); /* the client's retry must not get an old error again */
     } else if (list_is_linked(&entry->node)) {
@@ -217,6 +230,7 @@ struct tier_entry *tier_cache_find(struct tier_lookup *lookup, int64_t offset,
 {
     struct tier_entry *best = NULL;
     STI_ASSERT_LOCKED(&lookup->tiering->cache.mu);
+
     lookup->blocks_at = INT64_MAX;
     LIST_FOR_EACH (entry, &lookup->cached->entries, struct tier_entry, partition_node) {
         if (entry->generation != lookup->view.generation) {
@@ -230,12 +244,14 @@ struct tier_entry *tier_cache_find(struct tier_lookup *lookup, int64_t offset,
             best = entry;
         }
     }
+
     if (best != NULL && best->state == TIER_READY) {
         best->used_us = lookup->now_us;
         entry_place(best, best->cost, lookup->now_us);
     } else if (best != NULL && best->state == TIER_DOWNLOADING) {
         best->unread |= !lookup->ahead;
     }
+
     return best;
 }
 
@@ -252,22 +268,26 @@ static bool make_room(const struct tier_lookup *lookup, size_t slot, uint64_t co
     struct tier_cache *cache = &lookup->tiering->cache;
     struct tier_entry *entry;
     uint64_t capacity = lookup->tiering->cache_bytes_max;
+
     cost = MIN(cost, capacity / 2); /* a batch may be larger than the cache */
     while ((entry = oldest_of(cache, TIER_RANK_PINNED)) != NULL &&
            lookup->now_us >= entry->used_us + PIN_US) {
         entry_place(entry, entry->cost, lookup->now_us);
     }
+
     uint64_t own = cache->client_pinned[slot];
     uint64_t left = capacity - MIN(capacity, cache->pinned - own);
     if (own + cost > (own == 0 ? left : left / 4 * 3) ||
         (lookup->ahead && cache->pinned + cost > capacity / 8 * 5)) {
         return false;
     }
+
     for (enum tier_rank rank = TIER_RANK_BLOCKS; rank < TIER_RANK_PINNED; rank++) {
         while (cache->bytes + cost > capacity && (entry = oldest_of(cache, rank)) != NULL) {
             entry_evict(entry);
         }
     }
+
     return true;
 }
 
@@ -276,12 +296,14 @@ void tier_cache_wake_one(struct tier_cache *cache)
     pthread_mutex_lock(&cache->mu);
     struct tier_partition *first =
         LIST_OBJECT(list_pop_front(&cache->starved), struct tier_partition, starved_node);
+
     struct broker_partition *part = first == NULL ? NULL : first->part;
     if (part != NULL) {
         cache->starved_count--;
         broker_partition_ref(part);
     }
     pthread_mutex_unlock(&cache->mu);
+
     if (part != NULL) {
         broker_remote_loaded(part);
         broker_partition_unref(part);
@@ -310,14 +332,17 @@ static bool download_failed(struct tier_entry *entry)
     int64_t end = range == entry && entry->kind == TIER_BLOCKS
                       ? entry->parent->io.index->ends[entry->block]
                       : range->end;
+
     /* A garbage collection removes the manifests and pages that later manifests do not name. */
     bool outdated =
         entry->kind <= TIER_PAGE && manifest_of(entry)->object.nonce != view.committed.nonce;
+
     /* A deposed leader and an old cluster state name garbage-collected manifests too. A publish finds out. */
     bool unchecked = io->status == STI_E_DATA_LOSS && entry->kind == TIER_MANIFEST && io->missing;
     if (unchecked) {
         broker_remote_set_manifest_missing(part, entry->object.nonce, true);
     }
+
     if (io->status == STI_E_DATA_LOSS && tiered && !outdated && !unchecked &&
         end > view.committed.start) {
         tier_report_corruption(io, part->topic, part->index,
@@ -327,6 +352,7 @@ static bool download_failed(struct tier_entry *entry)
         io->err.code = STI_E_UNAVAILABLE;
         io->err.traits = sti_status_traits(STI_E_UNAVAILABLE);
     }
+
     return outdated;
 }
 
@@ -338,6 +364,7 @@ static void readers_continue(struct tier_lookup *lookup, const struct tier_entry
             reader->wanted >= MIN(entry->end, lookup->view.committed.end)) {
             continue;
         }
+
         lookup->client_key = reader->client_key;
         const struct tier_entry *next = entry->state == TIER_READY && entry->kind != TIER_BLOCKS
                                             ? tier_cache_blocks(lookup, reader->wanted, reader)
@@ -361,6 +388,7 @@ static bool list_shrink(struct tier_manifest *list, enum tier_kind kind)
         all->folders = NULL;
         all->n_folders = 0;
     }
+
     streamit__internal__manifest__free_unpacked(all, NULL);
     return list->message != NULL || kind != TIER_MANIFEST;
 }
@@ -374,8 +402,10 @@ static uint64_t decoded_bytes(const struct tier_io *io)
         return io->manifest.count * sizeof *io->manifest.objects +
                (m != NULL ? m->n_folders * CATALOG_FOLDER_SIZE : 0);
     }
+
     uint64_t bytes = (3 * index->n_ends + index->n_aborted) * sizeof *index->ends +
                      index->n_crcs * sizeof *index->crcs;
+
     for (unsigned i = 0; i < index->base.n_unknown_fields; i++) {
         bytes += 2 * sizeof *index->base.unknown_fields + index->base.unknown_fields[i].len;
     }
@@ -386,38 +416,47 @@ static void download_done(struct tier_io *io)
 {
     struct tier_entry *entry = STI_CONTAINER_OF(io, struct tier_entry, io);
     struct broker_tiering *tiering = io->tiering;
+
     if (io->status == STI_OK && entry->kind <= TIER_PAGE &&
         !list_shrink(&io->manifest, entry->kind)) {
         io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     }
+
     bool outdated = io->status != STI_OK && download_failed(entry);
     struct tier_lookup lookup = {.tiering = tiering, .part = entry->part};
     bool tiered = broker_remote_view(entry->part, false, &lookup.view);
+
     pthread_mutex_lock(&tiering->cache.mu);
     lookup.cached = partition_find(&tiering->cache, entry->part);
     entry->state = io->status == STI_OK ? TIER_READY : TIER_FAILED;
     entry->used_us = lookup.now_us = sti_now_us(tiering->broker->host);
+
     if (entry->kind == TIER_BLOCKS) { /* the blocks behind a corrupted one are downloaded again */
         entry->block_count = io->status == STI_OK ? io->intact : 1;
         entry->end = entry->parent->io.index->ends[entry->block + entry->block_count - 1];
     }
+
     uint64_t cost = io->status != STI_OK         ? ENTRY_COST
                     : entry->kind == TIER_BLOCKS ? entry->cost
                                                  : ENTRY_COST + decoded_bytes(io);
     entry_place(entry, cost, lookup.now_us);
+
     if (outdated && entry->parent != NULL && list_is_linked(&entry->parent->node)) {
         entry_evict(entry->parent);
     }
+
     if (entry->kind == TIER_INDEX) { /* it must not keep an evicted list in memory */
         sti_shared_unref(&entry->parent->shared);
         entry->parent = NULL;
     }
+
     if (tiered && lookup.view.generation == entry->generation) {
         readers_continue(&lookup, entry);
     } else {
         entry_evict(entry);
     }
     pthread_mutex_unlock(&tiering->cache.mu);
+
     broker_remote_loaded(entry->part);
     sti_shared_unref(&entry->shared);
     sti_work_end(tiering->work);
@@ -435,6 +474,7 @@ static uint64_t entry_plan(struct tier_entry *entry, const struct tier_lookup *l
         tier_folder_of(entry->part, entry->generation, entry->folder);
         return 0;
     }
+
     size_t at = tier_entry_search(parent, offset);
     if (parent->kind != TIER_INDEX) {
         const struct tier_object *objects = parent->io.manifest.objects;
@@ -446,11 +486,13 @@ static uint64_t entry_plan(struct tier_entry *entry, const struct tier_lookup *l
                        tier_object_folder(&manifest_of(parent)->io.manifest, &objects[at]));
         return 0;
     }
+
     const tier_index *index = parent->io.index;
     size_t end = at + tier_blocks_within(index, at, bytes);
     while (end > at + 1 && index->ends[end - 1] > lookup->blocks_at) {
         end--;
     }
+
     entry->kind = TIER_BLOCKS;
     entry->block = at;
     entry->block_count = end - at;
@@ -463,6 +505,7 @@ static void entry_start(struct tier_entry *entry)
 {
     const struct tier_entry *parent = entry->parent;
     int32_t partition = entry->part->index;
+
     if (tier_store_failure(entry->io.tiering, &entry->io.err) != STI_OK) {
         tier_continue(&entry->io, STI_E_UNAVAILABLE, download_done);
     } else if (entry->kind == TIER_BLOCKS) {
@@ -480,6 +523,7 @@ struct tier_entry *tier_cache_download(struct tier_lookup *lookup, struct tier_e
     struct broker_tiering *tiering = lookup->tiering;
     struct tier_cache *cache = &tiering->cache;
     struct tier_entry *entry = calloc(1, sizeof *entry);
+
     broker_periodic_task_schedule(&cache->periodic_task, lookup->now_us + TICK_US);
     if (entry != NULL) {
         sti_shared_init(&entry->shared, entry_free);
@@ -490,11 +534,13 @@ struct tier_entry *tier_cache_download(struct tier_lookup *lookup, struct tier_e
             client_key_slot(cache->owners, TIER_CLIENT_SLOTS, lookup->client_key);
         entry->unread = !lookup->ahead;
         entry->io.tiering = tiering;
+
         entry->parent = parent;
         if (parent != NULL) {
             sti_shared_ref(&parent->shared);
             tier_cache_use(lookup, parent, true);
         }
+
         uint64_t cost = ENTRY_COST + entry_plan(entry, lookup, offset, bytes);
         if (make_room(lookup, entry->client_key_slot, cost)) {
             list_push_back(&lookup->cached->entries, &entry->partition_node);
@@ -506,6 +552,7 @@ struct tier_entry *tier_cache_download(struct tier_lookup *lookup, struct tier_e
         }
         sti_shared_unref(&entry->shared);
     }
+
     if (!lookup->ahead && !list_is_linked(&lookup->cached->starved_node)) {
         list_push_back(&cache->starved, &lookup->cached->starved_node);
         cache->starved_count++;
@@ -536,6 +583,7 @@ static bool partition_expire(struct tier_cache *cache, struct tier_partition *ca
             entry_evict(entry);
         }
     }
+
     LIST_FOR_EACH_SAFE (reader, &cached->readers, struct tier_reader, partition_node) {
         if (all || now_us > reader->used_us + KEEP_US) {
             reader_free(cache, reader);
@@ -543,10 +591,12 @@ static bool partition_expire(struct tier_cache *cache, struct tier_partition *ca
             reader_set_active(cache, reader, false);
         }
     }
+
     if (all && list_is_linked(&cached->starved_node)) {
         list_remove(&cached->starved_node);
         cache->starved_count--;
     }
+
     partition_free_if_empty(cache, cached);
     return busy;
 }
@@ -567,14 +617,18 @@ uint64_t tier_cache_tick(void *ctx)
     struct broker_tiering *tiering = ctx;
     struct tier_cache *cache = &tiering->cache;
     bool stopped = atomic_load(&tiering->broker->state) == BROKER_STOPPED, busy = false;
+
     pthread_mutex_lock(&cache->mu);
     uint64_t now_us = sti_now_us(tiering->broker->host);
+
     LIST_FOR_EACH_SAFE (cached, &cache->partitions, struct tier_partition, node) {
         busy = partition_expire(cache, cached, now_us, stopped) || busy;
     }
+
     bool empty = list_is_empty(&cache->partitions);
     uint32_t starved = cache->starved_count;
     pthread_mutex_unlock(&cache->mu);
+
     for (; starved > 0; starved--) {
         tier_cache_wake_one(cache);
     }

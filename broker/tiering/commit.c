@@ -16,10 +16,12 @@ static int verdict_of(const struct catalog_image *image, const struct catalog_co
     if (topic == NULL || topic->remotes == NULL || topic->remote_generation != commit->generation) {
         return STI_E_STALE_EPOCH;
     }
+
     const struct catalog_remote *row = &topic->remotes[commit->partition];
     if (row->version == commit->remote.version && row->nonce == commit->remote.nonce) {
         return STI_OK;
     }
+
     return row->version == commit->replaces && row->start <= commit->remote.start &&
                    row->end <= commit->remote.end &&
                    topic->partitions[commit->partition].leader_epoch == commit->remote.epoch
@@ -40,6 +42,7 @@ static void commits_done(struct broker *broker, struct list *commits, int status
     const struct catalog_image *image = catalog_get(broker->catalog);
     (void)status;
     (void)err;
+
     LIST_FOR_EACH_SAFE (commit, commits, struct tier_commit, node) {
         int verdict = verdict_of(image, &commit->value);
         list_remove(&commit->node);
@@ -58,9 +61,11 @@ static uint8_t *commits_encode(struct list *commits, uint32_t count, size_t *len
     if (rows == NULL) {
         return NULL;
     }
+
     LIST_FOR_EACH (commit, commits, struct tier_commit, node) {
         *row++ = &commit->value;
     }
+
     uint8_t *command = catalog_encode_commit(rows, count, len);
     free((void *)rows);
     return command;
@@ -85,6 +90,7 @@ void tier_commit(struct tier_io *io, struct tier_commit *commit, tier_step *next
 void tier_commits_stop(struct broker_tiering *tiering)
 {
     struct list unsent = {0};
+
     broker_proposals_stop(&tiering->commits, &unsent);
     while (!list_is_empty(&unsent)) {
         commit_end(STI_CONTAINER_OF(list_pop_front(&unsent), struct tier_commit, node),

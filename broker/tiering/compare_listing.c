@@ -31,6 +31,7 @@ static const struct tier_object *object_find(const struct tier_manifest *manifes
             end = middle;
         }
     }
+
     /* A page follows its objects, and the first batch of an object may begin in an earlier one. */
     for (; at < manifest->count; at++) {
         const struct tier_object *object = &manifest->objects[at];
@@ -43,6 +44,7 @@ static const struct tier_object *object_find(const struct tier_manifest *manifes
             break;
         }
     }
+
     return NULL;
 }
 
@@ -53,9 +55,11 @@ static void key_listed(struct sti_objects_call *call, const char *key, uint64_t 
     struct tier_object name;
     enum tier_kind kind;
     int32_t partition;
+
     if (!tier_key_parse(key, &kind, folder, &partition, &name)) {
         return;
     }
+
     const struct tier_object *object = object_find(&listing->manifest, kind, folder, &name);
     if (object == NULL && listing->unnamed != NULL) {
         listing->unnamed(listing, key, folder, &name);
@@ -70,6 +74,7 @@ static void lost_find(struct tier_listing *listing)
     for (uint32_t i = 0; i < manifest->count && listing->lost == NULL; i++) {
         const struct tier_object *object = &manifest->objects[i];
         bool has_index = (listing->found[i] >> TIER_INDEX & 1u) != 0;
+
         bool has_blocks = (listing->found[i] >> TIER_BLOCKS & 1u) != 0;
         if (object->page_objects == 0 && !(has_index && has_blocks)) {
             listing->lost = object;
@@ -93,6 +98,7 @@ static void folder_next(struct tier_io *io)
 {
     struct tier_listing *listing = STI_CONTAINER_OF(io, struct tier_listing, io);
     const Streamit__Internal__Manifest *m = listing->manifest.message;
+
     if (io->status != STI_OK) {
         listing->done(io);
     } else if (listing->next < m->n_folders) {
@@ -112,11 +118,13 @@ static void page_downloaded(struct tier_io *io)
         !tier_manifest_expand(&listing->manifest, listing->next, &io->manifest)) {
         io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     }
+
     if (io->status == STI_OK) {
         listing->next += io->manifest.count + 1;
         page_next(listing);
         return;
     }
+
     if (io->status == STI_E_DATA_LOSS) {
         listing->lost = &listing->manifest.objects[listing->next];
         io->status = STI_OK;
@@ -128,15 +136,18 @@ static void page_next(struct tier_listing *listing)
 {
     const struct tier_manifest *manifest = &listing->manifest;
     struct tier_io *io = &listing->io;
+
     while (listing->next < manifest->count && manifest->objects[listing->next].page_objects == 0) {
         listing->next++;
     }
+
     if (listing->next < manifest->count) {
         const struct tier_object *page = &manifest->objects[listing->next];
         tier_fetch(io, TIER_PAGE, tier_object_folder(manifest, page), manifest->message->partition,
                    page, page_downloaded);
         return;
     }
+
     listing->next = 0;
     listing->found = calloc(manifest->count + 1u, 1);
     io->status =

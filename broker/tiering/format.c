@@ -46,6 +46,7 @@ void tier_key(char key[TIER_KEY_SIZE], enum tier_kind kind, const char *folder, 
 {
     int len = snprintf(key, TIER_KEY_SIZE, "%s/%.*s/", kind == TIER_MANIFEST ? "manifests" : "logs",
                        CATALOG_FOLDER_SIZE - 1, folder);
+
     if (partition >= 0) {
         len += snprintf(key + len, TIER_KEY_SIZE - (size_t)len, "%d/", partition);
     }
@@ -73,14 +74,18 @@ bool tier_key_parse(const char *key, enum tier_kind *kind, char folder[CATALOG_F
     const char *name = strchr(key, '/'), *at = name == NULL ? NULL : strchr(++name, '/');
     const char *dot = strrchr(key, '.');
     char again[TIER_KEY_SIZE];
+
     if (at == NULL || dot == NULL) {
         return false;
     }
+
     (void)snprintf(folder, CATALOG_FOLDER_SIZE, "%.*s", (int)(at++ - name), name);
     *kind = TIER_MANIFEST;
+
     for (enum tier_kind k = TIER_PAGE; k <= TIER_BLOCKS; k++) {
         *kind = strcmp(dot, suffixes[k]) == 0 ? k : *kind;
     }
+
     *partition = (int32_t)(number_next(&at, 10) & INT32_MAX);
     *object = (struct tier_object){
         .start = *kind == TIER_MANIFEST ? 0 : (int64_t)(number_next(&at, 10) & INT64_MAX)};
@@ -134,12 +139,14 @@ static uint64_t bytes_sum(const struct tier_manifest *manifest)
 static bool objects_take(struct tier_manifest *out)
 {
     Streamit__Internal__Manifest *m = out->message;
+
     out->objects = calloc(m->n_objects + 1, sizeof *out->objects);
     bool valid = out->objects != NULL;
     uint64_t total = 0;
     for (size_t i = 0; i < m->n_objects; i++) {
         const Streamit__Internal__RemoteObject *from = m->objects[i];
         total += MAX(from->page_objects, 1);
+
         valid = valid && object_is_valid(from) && total <= OBJECTS_MAX &&
                 (i == 0 ||
                  (out->objects[i - 1].end < from->end && out->objects[i - 1].start <= from->start));
@@ -157,6 +164,7 @@ static bool objects_take(struct tier_manifest *out)
         }
         streamit__internal__remote_object__free_unpacked(m->objects[i], NULL);
     }
+
     m->n_objects = 0;
     return valid;
 }
@@ -187,6 +195,7 @@ static bool names_are_valid(const Streamit__Internal__Manifest *m)
     for (size_t i = 0; valid && i < m->n_folders; i++) {
         valid = folder_is_valid(m->folders[i]);
     }
+
     for (const char *list = m->taken; valid && catalog_folders_next(&list, folder);) {
         valid = folder_is_valid(folder);
     }
@@ -206,6 +215,7 @@ static bool manifest_is_valid(const struct tier_manifest *manifest, const struct
 {
     const Streamit__Internal__Manifest *m = manifest->message;
     const struct catalog_remote *row = &manifest->remote;
+
     return row->version == name->version && row->epoch == name->epoch &&
            row_is_valid(row, bytes_sum(manifest)) &&
            (name->end == 0 || (row->start == name->start && row->end == name->end)) &&
@@ -222,6 +232,7 @@ bool tier_manifest_decode(enum tier_kind kind, const struct tier_object *name, c
 {
     *out = (struct tier_manifest){
         .message = broker_frame_unpack(&streamit__internal__manifest__descriptor, data, len)};
+
     bool valid = out->message != NULL && out->message->row != NULL &&
                  out->message->row->nonce == name->nonce && objects_take(out);
     if (valid) {
@@ -230,6 +241,7 @@ bool tier_manifest_decode(enum tier_kind kind, const struct tier_object *name, c
                                   : manifest_is_valid(out, name) &&
                                         len - out->message->state->producers.len <= TIER_LIST_BYTES;
     }
+
     if (!valid) {
         tier_manifest_clear(out);
     }
@@ -242,9 +254,11 @@ uint8_t *tier_manifest_encode(const Streamit__Internal__Manifest *head,
 {
     Streamit__Internal__Manifest m = *head;
     Streamit__Internal__RemoteRow row_message;
+
     catalog_remote_message(row, &row_message);
     m.row = &row_message;
     m.n_objects = count;
+
     m.objects = catalog_alloc_repeated(count, sizeof **m.objects);
     for (uint32_t i = 0; m.objects != NULL && i < count; i++) {
         Streamit__Internal__RemoteObject *to = m.objects[i];
@@ -260,6 +274,7 @@ uint8_t *tier_manifest_encode(const Streamit__Internal__Manifest *head,
         to->folder = objects[i].folder;
         to->page_objects = objects[i].page_objects;
     }
+
     uint8_t *data = m.objects == NULL ? NULL : broker_frame_pack(&m.base, len);
     free(m.objects);
     return data;
@@ -297,14 +312,17 @@ tier_index *tier_index_decode(const struct tier_object *object, const uint8_t *d
                  index->n_max_timestamps == count && index->n_crcs == count &&
                  index->n_aborted % 3 == 0 && index->ends[count - 1] == object->end &&
                  index->positions[count - 1] == object->bytes;
+
     for (size_t i = 0; valid && i < count; i++) {
         valid = index->ends[i] > (i == 0 ? object->start : index->ends[i - 1]) &&
                 index->positions[i] > tier_block_pos(index, i);
     }
+
     for (size_t i = 0; valid && i < index->n_aborted; i += 3) {
         valid = is_within(index->aborted[i + 1], -1, NUMBER_MAX) &&
                 is_within(index->aborted[i + 2], 0, NUMBER_MAX);
     }
+
     if (!valid) {
         streamit__internal__remote_index__free_unpacked(index, NULL);
     }
@@ -331,13 +349,16 @@ static bool block_is_intact(const tier_index *index, size_t block, const uint8_t
             header.total_len > len - pos || (next >= 0 && header.base_offset != next)) {
             return false;
         }
+
         struct sti_slice batch = sti_slice_borrow(data + pos, header.total_len);
         if (sti_batch_check(&batch, 1, STI_CHECK_CRC, batch.len, &header, NULL) != STI_OK) {
             return false;
         }
+
         crc = sti_crc32c(crc, batch.data, STI_BATCH_HEADER_LEN);
         next = sti_batch_last_offset(&header) + 1;
     }
+
     return crc == index->crcs[block] && next == index->ends[block];
 }
 

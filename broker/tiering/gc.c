@@ -26,6 +26,7 @@ static void gc_end(struct tier_io *io)
 {
     struct tier_gc *gc = gc_of(io);
     struct broker_tiering *tiering = io->tiering;
+
     tier_listing_clear(&gc->listing);
     free(gc->keys.data);
     free(gc->taken);
@@ -50,9 +51,11 @@ static void remove_next(struct tier_io *io)
         gc_end(io);
         return;
     }
+
     if (gc->pos > 0) {
         STI_CRASH_POINT("tiering.after_remove");
     }
+
     (void)snprintf(io->key, sizeof io->key, "%s", (const char *)gc->keys.data + gc->pos);
     gc->pos += strlen(io->key) + 1;
     tier_remove(io, remove_next);
@@ -79,6 +82,7 @@ static void object_unnamed(struct tier_listing *listing, const char *key, const 
     bool is_ours = strcmp(folder, gc->folder) == 0 ? object->version <= gc->view.committed.version
                                                    : catalog_folders_have(gc->taken, folder);
     bool is_copied = !is_manifest && object->start < gc->copied_end;
+
     if (is_ours && (is_copied || is_kept(listing->manifest.message, folder, object->version))) {
         gc->kept += !is_manifest && strcmp(strrchr(key, '.'), ".log") == 0;
     } else if (is_ours) {
@@ -94,6 +98,7 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     enum tier_kind kind;
     int32_t partition;
     (void)len;
+
     if (tier_key_parse(key, &kind, folder, &partition, &name) &&
         name.nonce != gc->view.committed.nonce) {
         object_unnamed(&gc->listing, key, folder, &name);
@@ -123,6 +128,7 @@ static void listing_compared(struct tier_io *io)
         corruption_report(gc, lost->start, lost->end, lost->page_objects > 0);
         io->status = STI_E_DATA_LOSS;
     }
+
     gc->pos = 0;
     remove_next(io);
 }
@@ -132,6 +138,7 @@ static void manifests_list(struct tier_io *io)
     struct tier_gc *gc = gc_of(io);
     const char *list = gc->taken + gc->pos;
     char folder[CATALOG_FOLDER_SIZE];
+
     if (io->status != STI_OK) {
         gc_end(io);
     } else if (catalog_folders_next(&list, folder)) {
@@ -147,15 +154,18 @@ static void manifests_list(struct tier_io *io)
 static void manifest_downloaded(struct tier_io *io)
 {
     struct tier_gc *gc = gc_of(io);
+
     if (io->status == STI_E_DATA_LOSS && io->missing) {
         broker_remote_set_manifest_missing(gc->part, gc->view.committed.nonce, true);
     } else if (io->status == STI_E_DATA_LOSS) {
         corruption_report(gc, gc->view.committed.start, gc->view.committed.end, true);
     }
+
     if (io->status != STI_OK) {
         gc_end(io);
         return;
     }
+
     gc->listing.manifest = io->manifest;
     io->manifest = (struct tier_manifest){.count = 0};
     tier_key(io->key, TIER_MANIFEST, gc->folder, gc->part->index, NULL);
@@ -179,8 +189,10 @@ static void partition_begin(struct tier_io *io)
     const struct tier_object name = tier_name_of(&gc->view.committed);
     const struct catalog_image *image = catalog_get(io->tiering->broker->catalog);
     const struct catalog_topic *topic = catalog_find_id(image, gc->part->topic_id);
+
     gc->taken = strdup(topic != NULL ? topic->taken : "");
     tier_folder_of(gc->part, gc->view.generation, gc->folder);
+
     for (struct catalog_cursor at = {0};
          gc->taken != NULL && (topic = catalog_next(image, &at)) != NULL;) {
         if (topic->remotes != NULL && gc->part->index < topic->partition_count &&
@@ -188,6 +200,7 @@ static void partition_begin(struct tier_io *io)
             gc->copied_end = MAX(gc->copied_end, topic->remotes[gc->part->index].end);
         }
     }
+
     catalog_unref(image);
     if (gc->taken == NULL) {
         tier_continue(io, STI_E_NO_MEMORY, gc_end);
@@ -215,10 +228,12 @@ static void deleted_confirmed(struct tier_io *io)
 {
     struct tier_gc *gc = gc_of(io);
     size_t len = 0;
+
     if (io->status != STI_OK || gc->count > 0 || !gc->forgets) {
         remove_next(io);
         return;
     }
+
     uint8_t *command = catalog_encode_store(0, gc->folder, &len);
     gc->proposal.done = forgotten;
     broker_propose(io->tiering->broker, &gc->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
@@ -249,6 +264,7 @@ static void deleted_list_manifests(struct tier_io *io)
 {
     struct tier_gc *gc = gc_of(io);
     char aside[CATALOG_FOLDER_SIZE];
+
     if (io->status != STI_OK) {
         gc_end(io);
     } else if (gc->asides == 0 || gc->keys.len > gc->pos) {
@@ -256,6 +272,7 @@ static void deleted_list_manifests(struct tier_io *io)
             gc->keys.len -= gc->pos;
             memmove(gc->keys.data, gc->keys.data + gc->pos, gc->keys.len);
         }
+
         gc->pos = gc->keys.len;
         tier_aside_folder(gc->folder, ++gc->asides, aside);
         tier_key(io->key, TIER_MANIFEST, aside, -1, NULL);

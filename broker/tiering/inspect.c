@@ -28,16 +28,19 @@ static void logs_visit(struct tier_io *io)
     struct sti_remote_call *call = job->call;
     uint32_t count;
     struct tier_found **all = tier_found_all(job, &count);
+
     for (uint32_t i = 0, length; io->status == STI_OK && i < count; i += length) {
         struct sti_remote_topic topic;
         char name[CATALOG_FOLDER_SIZE];
         length = tier_log_length(all + i, count - i);
         tier_describe(broker, all + i, length, name, &topic);
+
         if (broker_is_authorized(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
                                  topic.name)) {
             call->visit_topic(call, &topic);
         }
     }
+
     tier_call_end(io);
 }
 
@@ -52,10 +55,12 @@ static void summary_download(struct tier_worker *worker);
 static void summary_downloaded(struct tier_io *io)
 {
     struct tier_worker *worker = worker_of(io);
+
     if (io->status == STI_E_DATA_LOSS) {
         summary_download(worker);
         return;
     }
+
     Streamit__Internal__Manifest *m = io->status == STI_OK ? malloc(sizeof *m) : NULL;
     if (m != NULL) { /* only what tier_describe reads is kept */
         streamit__internal__manifest__init(m);
@@ -67,6 +72,7 @@ static void summary_downloaded(struct tier_io *io)
     } else if (io->status == STI_OK) {
         io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     }
+
     tier_work_done(worker, io->status);
 }
 
@@ -98,10 +104,12 @@ static int row_get(struct tier_worker *worker, struct catalog_remote *row, char 
     const struct catalog_image *image = catalog_get(worker->job->io.tiering->broker->catalog);
     const struct catalog_topic *topic = catalog_find_id(image, worker->job->topic_id);
     bool exists = topic != NULL && topic->remotes != NULL;
+
     *row = exists ? topic->remotes[worker->info.partition] : (struct catalog_remote){.version = 0};
     if (exists && folder != NULL) {
         catalog_remote_folder(topic, folder);
     }
+
     catalog_unref(image);
     return exists ? STI_OK
                   : sti_err_set(&worker->listing.io.err, STI_E_UNKNOWN_TOPIC,
@@ -112,6 +120,7 @@ static int row_get(struct tier_worker *worker, struct catalog_remote *row, char 
 static void partition_end(struct tier_worker *worker, int status)
 {
     struct tier_call *job = worker->job;
+
     if (status == STI_OK) {
         pthread_mutex_lock(&job->mu);
         job->call->visit_partition(job->call, &worker->info);
@@ -129,16 +138,19 @@ static void partition_corrupt(struct tier_worker *worker, int64_t from, int64_t 
     struct catalog_remote row;
     int rc = row_get(worker, &row, NULL);
     bool has_changed = row.nonce != worker->nonce && io->missing;
+
     if (rc == STI_OK && has_changed && (to <= row.start || (is_list && worker->repeats++ < 2))) {
         tier_listing_clear(&worker->listing);
         partition_begin(worker);
         return;
     }
+
     if (rc == STI_OK) {
         tier_report_corruption(io, worker->job->call->topic, worker->info.partition,
                                MAX(from, worker->info.start), to);
         worker->info.err = io->err;
     }
+
     partition_end(worker, rc);
 }
 
@@ -149,6 +161,7 @@ static void records_next(struct tier_io *io)
     const struct tier_manifest *manifest = &worker->listing.manifest;
     const struct tier_object *object = &manifest->objects[worker->step];
     tier_index *index = worker->index;
+
     if (io->status == STI_E_DATA_LOSS) {
         bool is_block = index != NULL && !io->missing;
         partition_corrupt(
@@ -156,6 +169,7 @@ static void records_next(struct tier_io *io)
             is_block ? index->ends[worker->block] : object->end, false);
         return;
     }
+
     if (io->index != NULL) {
         index = worker->index = io->index;
         io->index = NULL;
@@ -166,9 +180,11 @@ static void records_next(struct tier_io *io)
         index = worker->index = NULL;
         worker->step++;
     }
+
     while (worker->step < manifest->count && manifest->objects[worker->step].page_objects > 0) {
         worker->step++;
     }
+
     object = &manifest->objects[worker->step];
     if (io->status != STI_OK || worker->step == manifest->count) {
         partition_end(worker, io->status);
@@ -198,6 +214,7 @@ static void partition_compared(struct tier_io *io)
 static void manifest_downloaded(struct tier_io *io)
 {
     struct tier_worker *worker = worker_of(io);
+
     if (io->status == STI_E_DATA_LOSS) {
         partition_corrupt(worker, worker->info.start, worker->info.end, true);
     } else if (io->status != STI_OK) {
@@ -218,18 +235,21 @@ static void partition_begin(struct tier_worker *worker)
     const struct sti_remote_call *call = worker->job->call;
     char folder[CATALOG_FOLDER_SIZE];
     struct catalog_remote row;
+
     streamit__internal__remote_index__free_unpacked(worker->index, NULL);
     worker->index = NULL;
     worker->step = 0;
     worker->info = (struct sti_remote_partition){
         .struct_size = sizeof worker->info,
         .partition = call->partition >= 0 ? call->partition : (int32_t)worker->item};
+
     int rc = row_get(worker, &row, folder);
     const struct tier_object name = tier_name_of(&row);
     worker->nonce = row.nonce;
     worker->info.start = row.start;
     worker->info.end = row.end;
     worker->info.bytes = row.bytes;
+
     if (rc != STI_OK || row.version == 0) {
         partition_end(worker, rc);
     } else {
@@ -245,6 +265,7 @@ static void verify_begin(struct tier_call *job)
     const struct catalog_image *image = catalog_get(io->tiering->broker->catalog);
     const struct catalog_topic *topic = catalog_find(image, call->topic);
     uint32_t count = topic == NULL || call->partition >= 0 ? 1 : (uint32_t)topic->partition_count;
+
     if (topic == NULL) {
         io->status =
             sti_err_set(&io->err, STI_E_UNKNOWN_TOPIC, "topic %s does not exist", call->topic);
@@ -258,6 +279,7 @@ static void verify_begin(struct tier_call *job)
     } else {
         memcpy(job->topic_id, topic->id, sizeof job->topic_id);
     }
+
     catalog_unref(image);
     if (io->status != STI_OK) {
         tier_call_end(io);
@@ -273,6 +295,7 @@ static void verify_begin(struct tier_call *job)
 static void store_confirmed(struct tier_io *io)
 {
     struct tier_call *job = job_of(io);
+
     if (io->status != STI_OK) {
         tier_call_end(io);
     } else if (job->call->operation == STI_REMOTE_VERIFY) {
@@ -287,6 +310,7 @@ static int call_check(struct broker *broker, const struct sti_remote_call *call,
 {
     const struct sti_request *request = call->request;
     uint32_t retry_after_ms;
+
     int rc = broker_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK && (call->operation != STI_REMOTE_LIST || call->topic[0] != '\0')) {
         rc = broker_topic_name_check(call->topic, err);
@@ -294,6 +318,7 @@ static int call_check(struct broker *broker, const struct sti_remote_call *call,
     if (rc != STI_OK) {
         return rc;
     }
+
     switch (call->operation) {
     case STI_REMOTE_LIST:
         return broker_authorize_action(broker, request, STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER, "",
@@ -313,6 +338,7 @@ int broker_remote_call(void *self, struct sti_remote_call *call, struct sti_err 
 {
     struct broker *broker = self;
     struct broker_tiering *tiering = broker->tiering;
+
     int rc = call_check(broker, call, err);
     if (rc != STI_OK) {
         return rc;
@@ -323,9 +349,11 @@ int broker_remote_call(void *self, struct sti_remote_call *call, struct sti_err 
             "node %d has no object store: add the plugin objects_s3 or objects_folder",
             broker->host->node->node_id);
     }
+
     bool is_admin =
         broker_is_authorized(broker, call->request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
     bool has_room = atomic_fetch_add(&tiering->calls, 1) < (is_admin ? CALLS_MAX : CALLS_MAX / 2);
+
     struct tier_call *job = has_room ? calloc(1, sizeof *job) : NULL;
     if (job == NULL) {
         atomic_fetch_sub(&tiering->calls, 1);
@@ -334,6 +362,7 @@ int broker_remote_call(void *self, struct sti_remote_call *call, struct sti_err 
                         : sti_err_set(err, STI_E_THROTTLED,
                                       "too many calls work on the object store; try again");
     }
+
     call->status = STI_OK;
     memset(call->topic_id, 0, sizeof call->topic_id);
     sti_err_clear(&call->err);

@@ -46,6 +46,7 @@ static void publish_end(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     struct broker_tiering *tiering = io->tiering;
+
     tier_io_clear(io);
     tier_manifest_clear(&publish->manifest);
     tier_manifest_clear(&publish->left);
@@ -74,6 +75,7 @@ static bool has_failed(struct tier_io *io)
 static void offer_done(struct broker_remote_snapshot_offer *offer, bool taken)
 {
     struct tier_publish *publish = STI_CONTAINER_OF(offer, struct tier_publish, offer);
+
     /* This only delays the next attempt; nothing is wrong with the store. */
     sti_err_set(&publish->io.err, STI_E_WOULD_BLOCK,
                 "%.80s-%d: its last uploaded batch is corrupted in the local log",
@@ -98,6 +100,7 @@ static void kept_report(const struct tier_publish *publish)
     const struct broker_partition *part = publish->part;
     const char *id = strrchr(publish->aside, '.');
     char message[320];
+
     (void)snprintf(
         message, sizeof message,
         "%.80s-%d: the object store has records that its log lacks or may delete. They are "
@@ -114,11 +117,14 @@ static void committed(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     const struct catalog_remote *row = row_of(publish);
+
     if (has_failed(io)) {
         return;
     }
+
     STI_CRASH_POINT("tiering.after_commit");
     publish->checked = true;
+
     if (publish->rebuilt) {
         sti_log(io->tiering->broker->host, STI_LOG_WARN | STI_LOG_EVERY, "remote_log_rebuilt",
                 "a manifest was missing or corrupted: the local log had all records, and they were "
@@ -128,6 +134,7 @@ static void committed(struct tier_io *io)
     } else if (publish->kept.last > 0) {
         kept_report(publish);
     }
+
     sti_log(io->tiering->broker->host, publish->adopted ? STI_LOG_INFO : STI_LOG_DEBUG,
             publish->adopted ? "remote_log_adopted" : "remote_log_changed",
             publish->adopted ? "the object store had a newer manifest than the cluster state: the "
@@ -142,6 +149,7 @@ static void committed(struct tier_io *io)
 static void store_confirmed(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
+
     if (!has_failed(io)) {
         slot_leave(publish);
         tier_wake(io->tiering);
@@ -170,12 +178,15 @@ static void row_summarize(struct tier_publish *publish)
 {
     const struct tier_manifest *manifest = &publish->manifest;
     struct catalog_remote *row = row_of(publish);
+
     row->bytes = 0;
     row->max_timestamp = -1;
+
     for (uint32_t i = 0; i < manifest->count; i++) {
         row->bytes += manifest->objects[i].bytes;
         row->max_timestamp = MAX(row->max_timestamp, manifest->objects[i].max_timestamp);
     }
+
     row->first_bytes = manifest->count > 0 ? manifest->objects[0].bytes : 0;
     row->first_timestamp = manifest->count > 0 ? age_timestamp(&manifest->objects[0]) : -1;
 }
@@ -186,12 +197,14 @@ static bool state_finish(struct tier_publish *publish)
     Streamit__Internal__RemoteState *state = &publish->state;
     const struct catalog_remote *row = row_of(publish);
     const struct producers_end end = {row->end, row->last_epoch, state->last_crc};
+
     int64_t idle_ms = (int64_t)publish->limits.idle_max_s * 1000, idle_end = 0;
     for (uint32_t i = 0; publish->now_ms >= 0 && i < publish->manifest.count &&
                          publish->manifest.objects[i].time_ms < publish->now_ms - idle_ms;
          i++) {
         idle_end = publish->manifest.objects[i].end;
     }
+
     producers_forget(&publish->producers, &publish->limits, idle_end);
     state->producers.data = producers_save(&publish->producers, &end, &state->producers.len);
     producers_clear(&publish->producers);
@@ -201,13 +214,16 @@ static bool state_finish(struct tier_publish *publish)
     state->epochs = (int32_t *)(void *)publish->epochs.data;
     state->epoch_starts = (int64_t *)(void *)publish->epoch_starts.data;
     state->n_epochs = publish->epochs.len / sizeof *state->epochs;
+
     if (state->producers.data == NULL || publish->epochs.failed || publish->epoch_starts.failed) {
         return false;
     }
+
     for (; state->n_epochs > 1 && state->epoch_starts[1] < row->start; state->n_epochs--) {
         state->epochs++;
         state->epoch_starts++;
     }
+
     state->n_epoch_starts = state->n_epochs;
     return true;
 }
@@ -226,11 +242,13 @@ static void taken_keep(Streamit__Internal__Manifest *m)
         Streamit__Internal__KeptVersions versions;
         char folder[CATALOG_FOLDER_SIZE];
     };
+
     char folder[CATALOG_FOLDER_SIZE];
     size_t count = 0;
     for (const char *list = m->taken; catalog_folders_next(&list, folder);) {
         count++;
     }
+
     m->kept = catalog_alloc_repeated(count + 1, sizeof(struct range));
     for (const char *list = m->taken; m->kept != NULL && m->n_kept < count; m->n_kept++) {
         struct range *range = STI_CONTAINER_OF(m->kept[m->n_kept], struct range, versions);
@@ -246,17 +264,21 @@ static void kept_fill(struct tier_publish *publish, Streamit__Internal__Manifest
 {
     const Streamit__Internal__Manifest *old = newest_read(publish);
     size_t count = old != NULL ? old->n_kept : 0;
+
     if (old == NULL) {
         taken_keep(m);
     } else {
         m->kept = (Streamit__Internal__KeptVersions **)calloc(count + 1, sizeof(void *));
     }
+
     for (; m->kept != NULL && m->n_kept < count; m->n_kept++) {
         m->kept[m->n_kept] = old->kept[m->n_kept];
     }
+
     if (m->kept == NULL || publish->kept.last == 0) {
         return;
     }
+
     if (count >= KEPT_MAX && strcmp(m->kept[count - 1]->folder, publish->folder) == 0) {
         m->n_kept--;
         publish->kept.after = MIN(publish->kept.after, m->kept[m->n_kept]->after);
@@ -273,6 +295,7 @@ static uint8_t *manifest_encode(struct tier_publish *publish, const struct catal
     char texts[2][UNITS_TEXT_MAX], *folder = publish->folder;
     const Streamit__Internal__Manifest *old = publish->manifest.message;
     Streamit__Internal__Manifest m = STREAMIT__INTERNAL__MANIFEST__INIT;
+
     m.topic = publish->part->topic;
     m.partition = publish->part->index;
     m.partition_count = topic->partition_count;
@@ -281,20 +304,24 @@ static uint8_t *manifest_encode(struct tier_publish *publish, const struct catal
     m.taken = (char *)(uintptr_t)topic->taken;
     m.state = &publish->state;
     m.state->settings_crc = catalog_settings_crc(topic);
+
     m.settings = catalog_alloc_repeated(topic->setting_count + 2u, sizeof **m.settings);
     for (uint32_t i = 0; m.settings != NULL && i < topic->setting_count + 2u; i++) {
         struct catalog_setting setting =
             i < 2 ? (struct catalog_setting){keys[i], texts[i]} : topic->settings[i - 2];
+
         if (i < 2) {
             units_text(NULL, values[i], texts[i]);
         } else if (strcmp(setting.key, keys[0]) == 0 || strcmp(setting.key, keys[1]) == 0) {
             continue;
         }
+
         Streamit__Internal__Setting *to = m.settings[m.n_settings++];
         streamit__internal__setting__init(to);
         to->key = (char *)(uintptr_t)setting.key;
         to->value = (char *)(uintptr_t)setting.value;
     }
+
     kept_fill(publish, &m);
     uint8_t *data = m.settings == NULL || m.kept == NULL || !state_finish(publish)
                         ? NULL
@@ -325,15 +352,18 @@ static void aside_write(struct tier_publish *publish, tier_step *next)
     char **folders = (char **)calloc(m.n_folders + 1, sizeof *folders), nothing[] = "";
     uint8_t *data = NULL;
     size_t len = 0;
+
     state.nonce = row.nonce = row_of(publish)->nonce; /* no key is written twice */
     m.state = &state;
     m.taken = nothing;
+
     if (folders != NULL) {
         memcpy((void *)folders, (const void *)m.folders, m.n_folders * sizeof *folders);
         folders[m.n_folders++] = publish->aside;
         m.folders = folders;
         data = tier_manifest_encode(&m, &row, publish->left.objects, publish->left.count, &len);
     }
+
     free((void *)folders);
     const struct tier_object name = tier_name_of(&row);
     tier_key(publish->io.key, TIER_MANIFEST, publish->aside, publish->part->index, &name);
@@ -348,6 +378,7 @@ static void aside_listed(struct sti_objects_call *call, const char *key, uint64_
     enum tier_kind kind;
     int32_t partition;
     (void)len;
+
     if (tier_key_parse(key, &kind, folder, &partition, &name) &&
         name.version != publish->left.remote.version) {
         publish->aside_is_used = true;
@@ -364,10 +395,12 @@ static void aside_find(struct tier_io *io)
     if (has_failed(io)) {
         return;
     }
+
     if (publish->aside_number > 0 && !publish->aside_is_used) {
         aside_write(publish, manifest_write);
         return;
     }
+
     publish->aside_is_used = false;
     tier_aside_folder(publish->folder, ++publish->aside_number, publish->aside);
     tier_key(io->key, TIER_MANIFEST, publish->aside, publish->part->index, NULL);
@@ -379,13 +412,16 @@ static void manifest_write(struct tier_io *io)
     struct tier_publish *publish = publish_of(io);
     const struct tier_object name = tier_name_of(row_of(publish));
     size_t len = 0;
+
     if (has_failed(io)) {
         return;
     }
+
     if (publish->left.message != NULL && publish->aside[0] == '\0') {
         aside_find(io);
         return;
     }
+
     publish->checked = false; /* the put may take effect even if the publish fails */
     row_summarize(publish);
     const struct catalog_image *image = catalog_get(io->tiering->broker->catalog);
@@ -393,12 +429,15 @@ static void manifest_write(struct tier_io *io)
     bool current = topic != NULL && is_current(publish);
     uint8_t *data = current ? manifest_encode(publish, topic, &len) : NULL;
     catalog_unref(image);
+
     if (!current) {
         tier_continue(io, STI_E_STALE_EPOCH, publish_end);
         return;
     }
+
     STI_CRASH_POINT("tiering.after_index");
     tier_key(io->key, TIER_MANIFEST, publish->folder, publish->part->index, &name);
+
     /* The replicas delete their records after the commit, so the manifest must be readable. */
     struct tier_manifest decoded = {.count = 0};
     if (data != NULL && (len > TIER_MANIFEST_BYTES ||
@@ -409,6 +448,7 @@ static void manifest_write(struct tier_io *io)
         tier_continue(io, STI_E_RESOURCE_EXHAUSTED, publish_end);
         return;
     }
+
     tier_manifest_clear(&decoded);
     tier_put_data(io, data, len, manifest_written);
 }
@@ -424,10 +464,12 @@ static void page_write(struct tier_publish *publish)
         plain += manifest->objects[i].page_objects == 0;
         run = manifest->objects[i].page_objects == 0 ? run + 1 : 0;
     }
+
     if (run < size || plain < 2 * size || publish->object_count == 0) {
         manifest_write(io);
         return;
     }
+
     /* A publish adds several objects, so the run may be longer than a page. */
     uint32_t count = run == plain ? size : run;
     struct tier_object *first = &manifest->objects[manifest->count - count];
@@ -436,10 +478,12 @@ static void page_write(struct tier_publish *publish)
     size_t len = 0;
     page.start = first->start;
     page.page_objects = count;
+
     for (uint32_t i = 0; i + 1 < count; i++) {
         page.bytes += first[i].bytes;
         page.max_timestamp = MAX(page.max_timestamp, first[i].max_timestamp);
     }
+
     uint8_t *data = tier_manifest_encode(&head, &(struct catalog_remote){.nonce = page.nonce},
                                          first, count, &len);
     *first = page;
@@ -464,9 +508,11 @@ static void upload_next(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     const struct catalog_remote *row = row_of(publish);
+
     if (has_failed(io)) {
         return;
     }
+
     if (row->end < row->start) { /* a deletion has split this batch */
         tier_upload(publish, row->start, upload_next);
     } else if (row->end < publish->view.committed.end) { /* the remote end never moves back */
@@ -504,6 +550,7 @@ static void first_page_downloaded(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     struct tier_manifest *manifest = &publish->manifest;
+
     if (io->status == STI_E_DATA_LOSS) {
         tier_report_corruption(io, publish->part->topic, publish->part->index,
                                row_of(publish)->start, manifest->objects[0].end);
@@ -516,6 +563,7 @@ static void first_page_downloaded(struct tier_io *io)
             io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
         }
     }
+
     objects_drop(io);
 }
 
@@ -527,25 +575,31 @@ static void objects_drop(struct tier_io *io)
     struct tier_manifest *manifest = &publish->manifest;
     struct catalog_remote *row = row_of(publish);
     uint32_t dropped = 0;
+
     if (has_failed(io)) {
         return;
     }
+
     for (row_summarize(publish); dropped < manifest->count; dropped++) {
         const struct tier_object *object = &manifest->objects[dropped];
         row->first_bytes = object->bytes;
         row->first_timestamp = age_timestamp(object);
+
         if (object->end > row->start && (needs_page(publish, object) ||
                                          !tier_is_expired(&publish->view, row, publish->now_ms))) {
             break;
         }
+
         row->start = MAX(row->start, object->end);
         row->bytes -= object->bytes;
     }
+
     if (dropped > 0) {
         manifest->count -= dropped;
         memmove(manifest->objects, manifest->objects + dropped,
                 manifest->count * sizeof *manifest->objects);
     }
+
     if (manifest->count > 0 && needs_page(publish, &manifest->objects[0])) {
         tier_fetch(io, TIER_PAGE, tier_object_folder(manifest, &manifest->objects[0]),
                    publish->part->index, &manifest->objects[0], first_page_downloaded);
@@ -562,15 +616,18 @@ static int version_begin(struct tier_publish *publish, struct sti_err *err)
     const struct broker_remote_view *view = &publish->view;
     struct catalog_commit *commit = &publish->commit.value;
     struct producers_end end;
+
     *commit = (struct catalog_commit){.partition = publish->part->index,
                                       .generation = view->generation,
                                       .replaces = view->committed.version,
                                       .remote = publish->manifest.remote};
     memcpy(commit->id, publish->part->topic_id, sizeof commit->id);
+
     if (old == NULL) {
         commit->remote.start = commit->remote.end = view->local_start;
         commit->remote.last_epoch = -1;
     }
+
     publish->old_start = commit->remote.start;
     publish->old_end = commit->remote.end;
     commit->remote.start = MAX(commit->remote.start, view->committed.start);
@@ -578,8 +635,10 @@ static int version_begin(struct tier_publish *publish, struct sti_err *err)
     commit->remote.epoch = view->leader_epoch;
     commit->remote.time_ms = broker_clock_stamp(publish->part->broker);
     host->random(host->ctx, &commit->remote.nonce, sizeof commit->remote.nonce);
+
     /* Only the last manifest of one version and epoch can be committed, so it must be the newest. */
     commit->remote.nonce = (uint64_t)publish->attempt << 48 | commit->remote.nonce >> 16;
+
     if (old == NULL && view->committed.version > 0 && view->local_start == view->committed.end) {
         const int64_t last =
             view->committed.end - 1; /* the log begins again, and may get no batch */
@@ -588,18 +647,22 @@ static int version_begin(struct tier_publish *publish, struct sti_err *err)
                    sizeof view->committed.last_epoch);
         buffer_put(&publish->epoch_starts, &last, sizeof last);
     }
+
     if (old == NULL) {
         return STI_OK;
     }
+
     const Streamit__Internal__RemoteState *state = old->state;
     publish->state.last_crc = state->last_crc;
     buffer_put(&publish->epochs, state->epochs, state->n_epochs * sizeof *state->epochs);
     buffer_put(&publish->epoch_starts, state->epoch_starts,
                state->n_epochs * sizeof *state->epoch_starts);
+
     int rc = state->producers.len == 0
                  ? STI_OK
                  : producers_load(&publish->producers, &publish->limits, state->producers.data,
                                   state->producers.len, 0, &end);
+
     /* Like a replica, go on without producers that cannot be decoded. */
     return rc == STI_E_NO_MEMORY ? sti_err_set(err, rc, "out of memory") : STI_OK;
 }
@@ -616,6 +679,7 @@ static int version_check(struct tier_publish *publish, struct sti_err *err)
     if (publish->kept.last == 0) {
         return STI_OK;
     }
+
     const struct catalog_image *image = catalog_get(part->broker->catalog);
     int rc = catalog_level_require(image, CATALOG_LEVEL_KEPT_OBJECTS,
                                    "uploads that set records aside", err);
@@ -631,6 +695,7 @@ static void version_plan(struct tier_io *io)
     struct catalog_remote *row = row_of(publish);
     int64_t deleted =
         MAX(publish->view.wait_offsets[BROKER_WAIT_DELETE], publish->view.committed.start);
+
     io->status = version_begin(publish, &io->err);
     if (io->status == STI_OK) {
         io->status = version_check(publish, &io->err);
@@ -638,6 +703,7 @@ static void version_plan(struct tier_io *io)
     if (io->status == STI_OK && deleted > row->end) {
         io->status = tier_skip(publish, deleted, &io->err);
     }
+
     row->start = MAX(row->start, deleted);
     objects_drop(io);
 }
@@ -650,6 +716,7 @@ static bool header_before(struct broker_partition *part, int64_t end,
                           struct sti_batch_header *header)
 {
     struct broker_log *log = broker_log_get(part);
+
     *header = (struct sti_batch_header){.leader_epoch = -1};
     if (log != NULL) {
         (void)broker_read_header(log, end - 1, header, NULL);
@@ -685,22 +752,27 @@ static void manifest_lost(struct tier_io *io)
     const struct broker_remote_view *view = &publish->view;
     int64_t deleted = view->wait_offsets[BROKER_WAIT_DELETE];
     struct broker_remote_view now;
+
     publish->checked = false;
     bool is_local = view->leads && view->local_start <= MAX(view->committed.start, deleted);
     bool deletes_all = deleted >= view->committed.end && deleted > view->committed.start;
+
     if (is_local && !publish->has_listed) {
         manifests_list(io);
         return;
     }
+
     if (is_local && !deletes_all && broker_uploadable_end(publish->part) < view->committed.end) {
         tier_continue(io, STI_E_WOULD_BLOCK, publish_end); /* a new leader cannot upload them yet */
         return;
     }
+
     if (publish->has_listed && (is_local || deletes_all)) {
         publish->rebuilt = view->local_start <= view->committed.start && publish->kept.last == 0;
         log_restart(publish);
         return;
     }
+
     if (broker_remote_view(publish->part, false, &now) &&
         now.committed.nonce == view->committed.nonce && now.generation == view->generation &&
         view->leads &&
@@ -708,6 +780,7 @@ static void manifest_lost(struct tier_io *io)
         tier_report_corruption(io, publish->part->topic, publish->part->index,
                                view->committed.start, view->committed.end);
     }
+
     publish_end(io);
 }
 
@@ -718,6 +791,7 @@ static void manifest_cut(struct tier_io *io)
     struct tier_publish *publish = publish_of(io);
     struct tier_manifest *manifest = &publish->manifest;
     const struct catalog_remote *row = &publish->view.committed;
+
     if (io->status == STI_OK && manifest->message == NULL) {
         *manifest = io->manifest;
         io->manifest = (struct tier_manifest){.count = 0};
@@ -725,14 +799,17 @@ static void manifest_cut(struct tier_io *io)
                !tier_manifest_expand(manifest, --manifest->count, &io->manifest)) {
         io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     }
+
     if (io->status != STI_OK) {
         (io->status == STI_E_DATA_LOSS ? manifest_lost : publish_end)(io);
         return;
     }
+
     while (manifest->count > 0 && (manifest->remote.start >= row->end ||
                                    manifest->objects[manifest->count - 1].start >= row->end)) {
         manifest->count--;
     }
+
     const struct tier_object *last =
         manifest->count > 0 ? &manifest->objects[manifest->count - 1] : NULL;
     if (last != NULL && last->end > row->end && last->page_objects > 0) {
@@ -740,10 +817,12 @@ static void manifest_cut(struct tier_io *io)
                    manifest_cut);
         return;
     }
+
     Streamit__Internal__RemoteState *state = manifest->message->state;
     while (state->n_epochs > 1 && state->epoch_starts[state->n_epochs - 1] >= row->end) {
         state->n_epochs--;
     }
+
     if (last == NULL) { /* the later versions have deleted all these records */
         state->n_epochs = 1;
         state->epochs[0] = row->last_epoch;
@@ -756,10 +835,12 @@ static void manifest_cut(struct tier_io *io)
         manifest_lost(io);
         return;
     }
+
     struct sti_batch_header header;
     (void)header_before(publish->part, row->end, &header);
     state->last_crc = header.crc;
     state->producers.len = 0;
+
     int64_t start = last == NULL ? row->end : manifest->remote.start;
     manifest->remote = *row;
     manifest->remote.start = start;
@@ -770,19 +851,23 @@ static void manifest_downloaded(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     const struct broker_remote_view *view = &publish->view;
+
     if (io->status == STI_E_DATA_LOSS &&
         publish->next.version > 0) { /* it was garbage-collected since */
         tier_fetch(io, TIER_MANIFEST, publish->folder, publish->part->index, &publish->next,
                    manifest_cut);
         return;
     }
+
     if (io->status != STI_OK) {
         (io->status == STI_E_DATA_LOSS ? manifest_lost : publish_end)(io);
         return;
     }
+
     broker_remote_set_manifest_missing(publish->part, view->committed.nonce, false);
     publish->manifest = io->manifest;
     io->manifest = (struct tier_manifest){.count = 0};
+
     if (!view->leads || view->wants_snapshot) {
         snapshot_offer(publish, publish->manifest.message->state);
     } else {
@@ -829,6 +914,7 @@ static bool retention_is_old(const struct broker_remote_view *view,
     for (size_t i = 0; m != NULL && !view->outdated && i < m->n_settings; i++) {
         const char *key = m->settings[i]->key;
         int64_t theirs = strtoll(m->settings[i]->value, NULL, 10);
+
         int64_t ours = strcmp(key, "retention.ms") == 0      ? view->retention_ms
                        : strcmp(key, "retention.bytes") == 0 ? view->retention_bytes
                                                              : -1;
@@ -842,6 +928,7 @@ static bool retention_is_old(const struct broker_remote_view *view,
 static void adopted_downloaded(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
+
     if (!has_failed(io)) {
         publish->adopted = true;
         publish->manifest = io->manifest;
@@ -855,21 +942,25 @@ static void newest_downloaded(struct tier_io *io)
     struct tier_publish *publish = publish_of(io);
     const struct broker_remote_view *view = &publish->view;
     struct sti_batch_header header;
+
     if (io->status == STI_OK && !header_before(publish->part, io->manifest.remote.end, &header)) {
         io->status = STI_E_STALE_EPOCH;
     }
     if (io->status != STI_E_DATA_LOSS && has_failed(io)) {
         return;
     }
+
     bool adopts = io->status == STI_OK && log_continues(publish, &io->manifest, &header);
     bool keeps_all = retention_is_old(view, &io->manifest);
     if (adopts && !keeps_all) {
         adopted_downloaded(io);
         return;
     }
+
     publish->left = io->manifest;
     io->manifest = (struct tier_manifest){.count = 0};
     versions_keep(publish, keeps_all ? 0 : view->committed.version);
+
     if (adopts) {
         tier_fetch(io, TIER_MANIFEST, publish->folder, publish->part->index, &publish->newest,
                    adopted_downloaded);
@@ -880,10 +971,12 @@ static void newest_downloaded(struct tier_io *io)
         /* A manifest needs the epoch of its last batch, so this cannot wait for a full segment. */
         publish->upload_end = view->stopped ? -1 : broker_uploadable_end(publish->part);
         publish->uploads_all = true;
+
         if (MAX(publish->upload_end, view->wait_offsets[BROKER_WAIT_DELETE]) > view->local_start) {
             log_restart(publish);
             return;
         }
+
         io->status = sti_err_set(&io->err, STI_E_PRECONDITION,
                                  "%.80s-%d: its log begins above the remote end; the remote log "
                                  "begins again with the next upload",
@@ -903,6 +996,7 @@ static void state_confirmed(struct tier_io *io)
                  topic->remote_generation == publish->view.generation &&
                  topic->remotes[index].version == publish->view.committed.version &&
                  topic->partitions[index].leader_epoch == publish->view.leader_epoch;
+
     catalog_unref(image);
     if (leads) {
         tier_fetch(io, TIER_MANIFEST, publish->folder, index, &publish->newest, newest_downloaded);
@@ -937,6 +1031,7 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     enum tier_kind kind;
     int32_t partition;
     (void)len;
+
     /* A stray key must not use up the versions. Those that may follow the row always count. */
     if (tier_key_parse(key, &kind, folder, &partition, &name) &&
         name.version <= MAX(TIER_VERSION_MAX / 2, publish->view.committed.version + UINT32_MAX)) {
@@ -952,12 +1047,15 @@ static void manifests_listed(struct tier_io *io)
 {
     struct tier_publish *publish = publish_of(io);
     const struct catalog_remote *row = &publish->view.committed;
+
     if (has_failed(io)) {
         return;
     }
+
     publish->has_listed = true;
     bool is_ahead = publish->newest.version > row->version;
     publish->newest = is_ahead ? publish->newest : tier_name_of(row);
+
     publish->checked = !is_ahead && !has_gap(&publish->view);
     if (publish->checked) {
         manifest_download(io);
@@ -984,6 +1082,7 @@ static void manifests_list(struct tier_io *io)
 void tier_publish_start(struct tier_publish *publish)
 {
     struct broker_partition *part = publish->part;
+
     tier_folder_of(part, publish->view.generation, publish->folder);
     streamit__internal__remote_state__init(&publish->state);
     publish->limits = (struct producers_limits){
@@ -991,6 +1090,7 @@ void tier_publish_start(struct tier_publish *publish)
         .idle_max_s = atomic_load(&broker_live_config(part)->producer_idle_max_s)};
     atomic_fetch_add(publish->slot, 1);
     sti_work_begin(publish->io.tiering->work);
+
     /* Until this leader has committed, a manifest of the one before it may still arrive. */
     const struct broker_remote_view *view = &publish->view;
     bool lists = !publish->checked || view->committed.version == 0 ||

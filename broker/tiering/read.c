@@ -45,6 +45,7 @@ static uint64_t bytes_of(const struct tier_entry *entry)
     if (entry->kind != TIER_BLOCKS) {
         return entry->object.bytes;
     }
+
     const tier_index *index = entry->parent->io.index;
     return tier_block_pos(index, entry->block + entry->block_count) -
            tier_block_pos(index, entry->block);
@@ -58,6 +59,7 @@ static void read_ahead(struct tier_lookup *lookup, const struct tier_reader *rea
     int64_t end = MIN(lookup->view.committed.end, lookup->view.local_start);
     uint64_t bytes = entry->kind == TIER_BLOCKS ? 0 : bytes_of(entry);
     uint64_t piece = tier_reader_piece(reader);
+
     lookup->ahead = true;
     for (int i = 0; i < AHEAD_STEPS_MAX && entry->end < end && bytes + piece <= reader->window;
          i++) {
@@ -67,6 +69,7 @@ static void read_ahead(struct tier_lookup *lookup, const struct tier_reader *rea
         }
         bytes += bytes_of(entry); /* the blocks of a new index are requested by a later call */
     }
+
     /* A fast reader must not wait for the index of the next object. */
     if (entry->kind == TIER_BLOCKS && entry->parent->end < end && piece > TIER_BLOCK_BYTES) {
         struct tier_entry *next = tier_cache_find(lookup, entry->parent->end, TIER_INDEX);
@@ -81,11 +84,13 @@ static void reader_advance(const struct tier_lookup *lookup, struct tier_reader 
 {
     const struct broker_tiering *tiering = lookup->tiering;
     uint64_t share = tiering->cache_bytes_max / 2 / tiering->cache.active_count;
+
     if (op->next_offset > reader->next) {
         reader->window =
             MIN(reader->window + 2 * op->bytes, (uint64_t)TIER_PIECES * TIER_PIECE_BYTES);
         reader->window = MIN(reader->window, share);
     }
+
     reader->from = op->offset;
     reader->next = op->next_offset;
 }
@@ -101,8 +106,10 @@ static void blocks_read(struct tier_entry *entry, struct sti_storage_read *op,
     uint64_t len = tier_block_pos(index, entry->block + entry->block_count) - base;
     uint64_t pos = tier_block_pos(index, tier_entry_search(entry->parent, op->offset)) - base;
     uint64_t first = pos;
+
     op->next_offset = op->offset;
     op->last_epoch = -1;
+
     for (struct sti_batch_header header; pos < len; pos += header.total_len) {
         (void)sti_batch_header_decode(entry->io.data + pos, len - pos, &header, NULL);
         bool is_older = more->searches && header.max_timestamp < more->timestamp_ms &&
@@ -117,8 +124,10 @@ static void blocks_read(struct tier_entry *entry, struct sti_storage_read *op,
             op->last_epoch = header.leader_epoch;
         }
     }
+
     op->bytes = pos - first;
     op->slice_count = op->bytes > 0 ? 1 : 0;
+
     if (op->bytes > 0) {
         op->slices[0] = sti_shared_slice(&entry->shared, entry->io.data + first, op->bytes);
     }
@@ -145,6 +154,7 @@ static int range_check(const struct tier_lookup *lookup, bool tiered, int64_t of
         return sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE, "%s-%d: offset %lld was deleted",
                            part->topic, part->index, (long long)offset);
     }
+
     return tiered && offset < lookup->view.committed.end
                ? STI_OK
                : sti_err_set(err, STI_E_UNAVAILABLE,
@@ -161,6 +171,7 @@ static int blocks_acquire(struct tier_lookup *lookup, int64_t offset, bool searc
     if (rc == STI_OK) {
         struct tier_reader *reader = searches ? NULL : tier_reader_get(lookup, offset);
         struct tier_entry *entry = tier_cache_blocks(lookup, offset, reader);
+
         rc = entry_status(lookup, entry, err);
         if (rc == STI_OK) {
             sti_shared_ref(&entry->shared);
@@ -183,6 +194,7 @@ int broker_remote_read(struct broker_partition *part, struct sti_storage_read *o
     bool tiered = lookup_init(&lookup, part, more->client_key);
     struct tier_cache *cache = &lookup.tiering->cache;
     struct tier_entry *entry = NULL;
+
     int rc = range_check(&lookup, tiered, op->offset, err);
     if (rc == STI_OK) {
         rc = blocks_acquire(&lookup, op->offset, more->searches, &entry, err);
@@ -190,22 +202,26 @@ int broker_remote_read(struct broker_partition *part, struct sti_storage_read *o
     if (entry == NULL) {
         return rc;
     }
+
     blocks_read(entry, op, more);
     if (more->committed && op->bytes > 0) {
         aborted_collect(entry->parent->io.index, op, &more->aborted);
     }
+
     more->held = entry->io.len;
     more->has_empty = entry->parent->io.index->has_empty;
     sti_metric_add(lookup.tiering->metrics.served, op->bytes);
     bool finished = more->searches || op->next_offset >= entry->end;
     bool has_reader = tier_cache_lock(&lookup) && !more->searches;
     tier_cache_use(&lookup, entry, finished);
+
     struct tier_reader *reader = has_reader ? tier_reader_get(&lookup, op->offset) : NULL;
     if (reader != NULL) {
         reader_advance(&lookup, reader, op);
         read_ahead(&lookup, reader, entry);
     }
     pthread_mutex_unlock(&cache->mu);
+
     sti_shared_unref(&entry->shared);
     if (finished) {
         tier_cache_wake_one(cache);
@@ -237,22 +253,27 @@ int broker_remote_find_time(struct broker_partition *part, uint64_t owner, int64
     struct tier_lookup lookup;
     bool tiered = lookup_init(&lookup, part, owner);
     int64_t end = MIN(lookup.view.committed.end, lookup.view.local_start);
+
     *offset = MAX(*offset, lookup.view.committed.start);
     if (!tiered || lookup.view.committed.max_timestamp < timestamp_ms) {
         *offset = MAX(*offset, lookup.view.committed.end);
         return STI_OK;
     }
+
     int rc = cache_lock(&lookup, err);
     while (rc == STI_OK && *offset < end) {
         struct tier_entry *entry = tier_cache_find(&lookup, *offset, TIER_INDEX);
         int64_t before = *offset;
+
         if (entry != NULL && (rc = entry_status(&lookup, entry, err)) != STI_OK) {
             break;
         }
+
         if (entry != NULL) {
             tier_cache_use(&lookup, entry, true);
             *offset = skip_older(entry, *offset, timestamp_ms);
         }
+
         if (*offset == before && entry != NULL && entry->kind == TIER_INDEX) {
             break;
         }

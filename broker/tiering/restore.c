@@ -54,6 +54,7 @@ static void manifest_remove(struct tier_worker *worker)
     const struct tier_restore *restore = worker->job->restore;
     int32_t partition = found_of(worker)->partition;
     const struct tier_object name = tier_name_of(&restore->rows[partition]);
+
     worker->listing.io.request = NULL;
     tier_key(worker->listing.io.key, TIER_MANIFEST, restore->folder, partition, &name);
     tier_remove(&worker->listing.io, work_end);
@@ -79,13 +80,16 @@ static void created(struct tier_io *io)
     struct broker *broker = io->tiering->broker;
     const struct tier_restore *restore = job->restore;
     const struct sti_topic_change *creation = &restore->creation.call;
+
     io->err = creation->err;
     io->err.code = io->status;
+
     if (io->status != STI_OK &&
         ((creation->err.traits | sti_status_traits(io->status)) & STI_TRAIT_INDEFINITE) == 0) {
         undo(job, &io->err);
         return;
     }
+
     if (io->status == STI_OK) {
         memcpy(job->call->topic_id, restore->creation.id, sizeof job->call->topic_id);
         broker_audit_done(broker, job->call->request, STI_OP_CREATE, STI_RESOURCE_TOPIC,
@@ -95,6 +99,7 @@ static void created(struct tier_io *io)
                 STI_F_STR("from", restore->found[0]->folder),
                 STI_F_BOOL("take_over", restore->taken[0] != '\0'));
     }
+
     tier_call_end(io);
 }
 
@@ -107,10 +112,12 @@ static void creation_done(struct sti_topic_change *creation)
 static void manifests_written(struct tier_io *io)
 {
     struct tier_call *job = job_of(io);
+
     if (io->status != STI_OK) {
         undo(job, &io->err);
         return;
     }
+
     job->after = created;
     job->restore->creation.call.flags = 0;
     broker_topic_restore(io->tiering->broker, &job->restore->creation);
@@ -130,6 +137,7 @@ static void manifest_write(struct tier_worker *worker)
         (Streamit__Internal__KeptVersions **)calloc(m.n_kept + 1, sizeof(void *));
     uint8_t *data = NULL;
     size_t len = 0;
+
     /* The old cluster may have uploaded more, or may still do so. A take-over must not remove that. */
     later.folder = m.folders[m.n_folders - 1];
     later.after = found->manifest.remote.version;
@@ -141,10 +149,12 @@ static void manifest_write(struct tier_worker *worker)
     m.topic = (char *)(uintptr_t)restore->creation.call.name;
     m.partition_count = restore->creation.call.partitions;
     m.taken = restore->taken;
+
     if (folders != NULL && kept != NULL) {
         for (size_t i = 0; i < m.n_kept; i++) {
             kept[i] = m.kept[i];
         }
+
         kept[m.n_kept++] = &later;
         m.kept = kept;
         memcpy((void *)folders, (const void *)m.folders, m.n_folders * sizeof *folders);
@@ -152,6 +162,7 @@ static void manifest_write(struct tier_worker *worker)
         m.folders = folders;
         data = tier_manifest_encode(&m, row, found->manifest.objects, found->manifest.count, &len);
     }
+
     free((void *)folders);
     free((void *)kept);
     tier_key(worker->listing.io.key, TIER_MANIFEST, restore->folder, found->partition, &name);
@@ -177,6 +188,7 @@ static void restore_visit(struct tier_call *job)
     struct sti_remote_call *call = job->call;
     struct sti_remote_topic topic;
     char name[CATALOG_FOLDER_SIZE], *settings[SETTINGS_MAX];
+
     tier_describe(job->io.tiering->broker, restore->found, restore->count, name, &topic);
     for (size_t i = 0; i < newest->n_settings && topic.setting_count < SETTINGS_MAX; i++) {
         const Streamit__Internal__Setting *setting = newest->settings[i];
@@ -185,11 +197,14 @@ static void restore_visit(struct tier_call *job)
             topic.setting_count++;
         }
     }
+
     topic.settings = (const char *const *)settings;
     call->visit_topic(call, &topic);
+
     while (topic.setting_count > 0) {
         free(settings[--topic.setting_count]);
     }
+
     uint32_t next = 0;
     for (int32_t i = 0; i < topic.partition_count; i++) {
         struct sti_remote_partition empty = {.struct_size = sizeof empty, .partition = i};
@@ -198,6 +213,7 @@ static void restore_visit(struct tier_call *job)
                         "%.80s-%d has objects, but no manifest: it is restored without records",
                         call->topic, i);
         }
+
         bool has = next < restore->count && restore->found[next]->partition == i;
         call->visit_partition(call, has ? &restore->found[next++]->info : &empty);
     }
@@ -206,10 +222,12 @@ static void restore_visit(struct tier_call *job)
 static void creation_checked(struct tier_io *io)
 {
     struct tier_call *job = job_of(io);
+
     io->err = job->restore->creation.call.err;
     if (io->status == STI_OK) {
         restore_visit(job);
     }
+
     if (io->status != STI_OK || (job->call->flags & STI_REMOTE_DRY_RUN) != 0) {
         tier_call_end(io);
     } else {
@@ -229,6 +247,7 @@ static bool is_kept(struct broker *broker, const Streamit__Internal__Setting *se
             return false;
         }
     }
+
     return topic_config_check(setting->key, setting->value, NULL) == STI_OK &&
            (strcmp(setting->key, "storage") != 0 ||
             broker_disk_find(broker, setting->value) != NULL) &&
@@ -256,6 +275,7 @@ static void creation_fill(struct tier_call *job, int32_t partitions)
     const struct catalog_image *image = catalog_get(broker->catalog);
     int32_t replication =
         call->replication == -1 ? broker_topic_replication(broker, image) : call->replication;
+
     catalog_unref(image);
     restore->creation = (struct broker_restoration){
         .call = {.struct_size = sizeof restore->creation.call,
@@ -272,15 +292,18 @@ static void creation_fill(struct tier_call *job, int32_t partitions)
     config_add(restore, "cleanup.policy", "delete");
     config_add(restore, "retention.ms", "-1");
     config_add(restore, "retention.bytes", "-1");
+
     for (size_t i = 0; i < newest->n_settings; i++) {
         if (is_kept(broker, newest->settings[i], replication)) {
             config_add(restore, newest->settings[i]->key, newest->settings[i]->value);
         }
     }
+
     struct catalog_topic draft = {.name = restore->creation.call.name};
     broker_topic_id_new(broker, restore->creation.id);
     memcpy(draft.id, restore->creation.id, sizeof draft.id);
     catalog_remote_folder(&draft, restore->folder);
+
     int32_t epoch = 0;
     for (uint32_t i = 0; i < restore->count; i++) {
         epoch = MAX(epoch, restore->found[i]->manifest.remote.epoch);
@@ -290,6 +313,7 @@ static void creation_fill(struct tier_call *job, int32_t partitions)
         row->time_ms = sti_now_ms(broker->host);
         broker->host->random(broker->host->ctx, &row->nonce, sizeof row->nonce);
     }
+
     for (int32_t i = 0; i < partitions; i++) { /* also those that have uploaded nothing */
         restore->rows[i].epoch =
             MIN(epoch, INT32_MAX - CATALOG_RECOVERED_EPOCHS) + CATALOG_RECOVERED_EPOCHS;
@@ -310,16 +334,19 @@ static bool folders_note(struct tier_restore *restore, bool takes)
     char folder[CATALOG_FOLDER_SIZE];
     bool fits = list_add(restore->sources, restore->found[0]->folder) &&
                 (!takes || list_add(restore->taken, restore->found[0]->folder));
+
     for (const char *list = newest_of(restore)->taken;
          takes && catalog_folders_next(&list, folder);) {
         fits = fits && list_add(restore->taken, folder);
     }
+
     for (uint32_t i = 0; i < restore->count; i++) {
         const Streamit__Internal__Manifest *m = restore->found[i]->manifest.message;
         for (size_t k = 0; k < m->n_folders; k++) {
             fits = fits && list_add(restore->sources, m->folders[k]);
         }
     }
+
     return fits;
 }
 
@@ -330,6 +357,7 @@ static int use_check(struct tier_call *job, const struct sti_remote_topic *topic
     struct broker *broker = job->io.tiering->broker;
     struct tier_restore *restore = job->restore;
     bool takes = (job->call->flags & STI_REMOTE_TAKE_OVER) != 0;
+
     if (topic->partition_count > broker->topics->conf->partitions_per_topic_max) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                            "topic %.150s: %d partitions exceed broker.partitions_per_topic_max",
@@ -339,6 +367,7 @@ static int use_check(struct tier_call *job, const struct sti_remote_topic *topic
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "topic %.150s was restored too often",
                            job->call->topic);
     }
+
     for (uint32_t i = 0; takes && i < restore->count; i++) {
         const struct tier_found *found = restore->found[i];
         if (found->manifest.remote.nonce != found->names[0].nonce) {
@@ -347,6 +376,7 @@ static int use_check(struct tier_call *job, const struct sti_remote_topic *topic
                                found->info.err.msg);
         }
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     int rc = catalog_check_restore(image, restore->sources, restore->taken, err);
     catalog_unref(image);
@@ -361,6 +391,7 @@ static void object_listed(struct sti_objects_call *call, const char *key, uint64
     enum tier_kind kind;
     int32_t partition;
     (void)len;
+
     if (tier_key_parse(key, &kind, folder, &partition, &name) &&
         partition < job->restore->creation.call.partitions) {
         job->restore->has_objects[partition] = true;
@@ -370,10 +401,12 @@ static void object_listed(struct sti_objects_call *call, const char *key, uint64
 static void creation_check(struct tier_io *io)
 {
     struct tier_call *job = job_of(io);
+
     if (io->status != STI_OK) {
         tier_call_end(io);
         return;
     }
+
     job->after = creation_checked;
     broker_topic_restore(io->tiering->broker, &job->restore->creation);
 }
@@ -383,10 +416,12 @@ static void manifests_chosen(struct tier_io *io)
     struct tier_call *job = job_of(io);
     struct sti_remote_topic topic = {.partition_count = 0};
     char name[CATALOG_FOLDER_SIZE];
+
     if (io->status == STI_OK) {
         tier_describe(io->tiering->broker, job->restore->found, job->restore->count, name, &topic);
         io->status = use_check(job, &topic, &io->err);
     }
+
     size_t rows_len =
         (size_t)topic.partition_count * (sizeof(struct catalog_remote) + sizeof(bool));
     struct tier_restore *grown =
@@ -397,10 +432,12 @@ static void manifests_chosen(struct tier_io *io)
         tier_call_end(io);
         return;
     }
+
     job->restore = grown;
     memset(grown->rows, 0, rows_len);
     creation_fill(job, topic.partition_count);
     grown->has_objects = (bool *)&grown->rows[topic.partition_count];
+
     if (grown->count < (uint32_t)topic.partition_count) { /* their manifests may be lost */
         tier_key(io->key, TIER_BLOCKS, grown->found[0]->folder, -1, NULL);
         tier_list(io, object_listed, creation_check);
@@ -428,6 +465,7 @@ static void candidate_take(struct tier_worker *worker)
         kept -= expanded ? object->page_objects : 0;
         manifest->objects[kept++] = *object;
     }
+
     manifest->count = kept;
     tier_manifest_clear(&found->manifest);
     found->manifest = *manifest;
@@ -438,6 +476,7 @@ static void candidate_take(struct tier_worker *worker)
                                                 .end = found->manifest.remote.end,
                                                 .objects = objects,
                                                 .bytes = found->manifest.remote.bytes};
+
     if (worker->step > 1) {
         sti_err_set(&found->info.err, STI_E_DATA_LOSS,
                     "%.60s-%d ends at offset %lld, because its manifest of version %llu is "
@@ -459,12 +498,14 @@ static void candidate_compared(struct tier_io *io)
         tier_work_done(worker, io->status);
         return;
     }
+
     if (found->manifest.message == NULL) { /* it is used if no manifest has all its objects */
         tier_report_corruption(io, worker->job->call->topic, found->partition, lost->start,
                                lost->end);
         candidate_take(worker);
         found->info.err = worker->step > 1 ? found->info.err : io->err;
     }
+
     tier_listing_clear(&worker->listing);
     candidate_next(worker);
 }
@@ -488,6 +529,7 @@ static void candidate_next(struct tier_worker *worker)
 {
     const struct tier_found *found = found_of(worker);
     struct tier_io *io = &worker->listing.io;
+
     if (worker->step < found->count) {
         tier_fetch(io, TIER_MANIFEST, found->folder, found->partition,
                    &found->names[worker->step++], candidate_downloaded);
@@ -507,11 +549,13 @@ static int log_choose(struct tier_call *job, struct tier_restore *restore, struc
     const struct sti_remote_call *call = job->call;
     uint32_t count, matches = 0, unknown = 0;
     struct tier_found **all = tier_found_all(job, &count);
+
     for (uint32_t i = 0, length; i < count; i += length) {
         struct sti_remote_topic topic;
         char name[CATALOG_FOLDER_SIZE];
         length = tier_log_length(all + i, count - i);
         tier_describe(job->io.tiering->broker, all + i, length, name, &topic);
+
         if (broker_id_is_zero(call->id) || memcmp(topic.id, call->id, sizeof topic.id) == 0) {
             if (unknown == 0) {
                 restore->found = all + i;
@@ -521,12 +565,14 @@ static int log_choose(struct tier_call *job, struct tier_restore *restore, struc
             unknown += topic.use == STI_REMOTE_UNKNOWN;
         }
     }
+
     if (matches > 1 && unknown != 1) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "the object store has %u topics named %.100s: choose one by its id, "
                            "which `streamit list-remote` shows",
                            matches, call->topic);
     }
+
     char location[TIER_LOCATION_SIZE];
     (void)tier_store_get(job->io.tiering, location);
     return matches > 0 ? STI_OK

@@ -32,6 +32,7 @@ void tier_call_end(struct tier_io *io)
     if (io->status != STI_OK) {
         call->err = io->err;
     }
+
     tier_io_clear(io);
     tdestroy(job->tree, found_free);
     free(job->found.data);
@@ -74,15 +75,18 @@ static struct tier_found *found_get(struct tier_call *job, const struct tier_fou
     if (node != NULL) {
         return *node;
     }
+
     struct tier_found *found =
         job->found.len / sizeof(void *) < FOUND_MAX ? malloc(sizeof *found) : NULL;
     if (found != NULL) {
         *found = *key;
     }
+
     if (found == NULL || tsearch(found, &job->tree, found_compare) == NULL) {
         free(found);
         return NULL;
     }
+
     buffer_put(&job->found, (const void *)&found, sizeof(void *));
     return found;
 }
@@ -95,6 +99,7 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     struct tier_object name;
     enum tier_kind kind;
     (void)len;
+
     size_t length = tier_key_parse(key, &kind, wanted.folder, &wanted.partition, &name)
                         ? name_length(wanted.folder)
                         : 0;
@@ -102,13 +107,16 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
                                              strncmp(wanted.folder, topic, length) != 0))) {
         return;
     }
+
     struct tier_found *found = found_get(job, &wanted);
     job->too_many |= found == NULL;
+
     for (uint32_t i = 0; found != NULL && i < TIER_CANDIDATES; i++) {
         if (i == found->count) {
             found->names[found->count++] = name;
             break;
         }
+
         if (tier_is_newer(&name, &found->names[i])) {
             struct tier_object older = found->names[i];
             found->names[i] = name;
@@ -122,6 +130,7 @@ static void manifests_listed(struct tier_io *io)
     struct tier_call *job = job_of(io);
     uint32_t count;
     struct tier_found **all = tier_found_all(job, &count);
+
     if (io->status == STI_OK && (job->too_many || job->found.failed)) {
         io->status = sti_err_set(&io->err, STI_E_RESOURCE_EXHAUSTED,
                                  "the object store has too many partitions to list: name a topic");
@@ -157,13 +166,16 @@ void tier_describe(struct broker *broker, struct tier_found *const *found, uint3
     int32_t use = catalog_is_in_use(image, folder)          ? STI_REMOTE_IN_USE
                   : catalog_is_being_removed(image, folder) ? STI_REMOTE_DELETING
                                                             : STI_REMOTE_UNKNOWN;
+
     *out = (struct sti_remote_topic){.struct_size = sizeof *out, .use = use, .name = name};
     catalog_unref(image);
     (void)snprintf(name, CATALOG_FOLDER_SIZE, "%.*s", (int)length, folder);
+
     for (size_t i = 0; i < sizeof out->id; i++) {
         const char digits[] = {folder[length + 1 + 2 * i], folder[length + 2 + 2 * i], '\0'};
         out->id[i] = (uint8_t)strtoul(digits, NULL, 16);
     }
+
     for (uint32_t i = 0; i < count; i++) {
         const struct tier_manifest *manifest = &found[i]->manifest;
         if (manifest->message != NULL) {
@@ -183,21 +195,25 @@ static void item_next(struct tier_io *io)
 {
     struct tier_worker *worker = STI_CONTAINER_OF(io, struct tier_worker, listing.io);
     struct tier_call *job = worker->job;
+
     pthread_mutex_lock(&job->mu);
     if (io->status != STI_OK && job->io.status == STI_OK) {
         job->io.status = io->status;
         job->io.err = io->err;
     }
+
     bool works = job->io.status == STI_OK && job->next_item < job->item_count;
     bool is_last = !works && --job->workers == 0;
     worker->item = job->next_item;
     job->next_item += works;
     pthread_mutex_unlock(&job->mu);
+
     if (works) {
         worker->step = worker->repeats = 0;
         job->work(worker);
         return;
     }
+
     free(worker);
     if (is_last) {
         job->after(&job->io);
@@ -221,15 +237,18 @@ void tier_fan_out(struct tier_call *job, uint32_t count, uint32_t parallel,
            (workers[made] = calloc(1, sizeof **workers)) != NULL) {
         made++;
     }
+
     job->io.status = STI_OK;
     job->next_item = 0;
     job->item_count = count;
     job->workers = made;
     job->work = work;
     job->after = after;
+
     if (made == 0) {
         tier_continue(&job->io, sti_err_set(&job->io.err, STI_E_NO_MEMORY, "out of memory"), after);
     }
+
     for (uint32_t i = 0; i < made; i++) { /* the job lives until its last worker has started */
         workers[i]->job = job;
         workers[i]->listing.io.tiering = job->io.tiering;

@@ -63,13 +63,16 @@ static void call_done(struct sti_objects_call *call, int status, const struct st
     struct broker_tiering *tiering = io->tiering;
     bool failed =
         status == STI_E_UNAVAILABLE || (status == STI_E_TIMED_OUT && !io->has_short_timeout);
+
     pthread_mutex_lock(&tiering->store.mu);
     list_remove(&io->node);
     tiering->store.ready = tiering->store.ready && !failed;
     pthread_mutex_unlock(&tiering->store.mu);
+
     if (status != STI_OK) {
         sti_err_set(&io->err, status, "%s", err != NULL ? err->msg : sti_status_text(status));
     }
+
     if (failed) {
         sti_metric_add(tiering->metrics.failures, 1);
         tier_wake(tiering);
@@ -83,18 +86,22 @@ static void call_start(struct tier_io *io, enum operation operation, tier_step *
     struct broker_tiering *tiering = io->tiering;
     struct tier_store *store = &tiering->store;
     uint64_t now_us = sti_now_us(tiering->broker->host);
+
     int rc = io->request == NULL ? STI_OK : broker_request_status_at(io->request, now_us);
     if (rc == STI_OK) {
         uint64_t left_ms = (broker_deadline_us(io->request) - now_us) / 1000 + 1;
         io->has_short_timeout = left_ms < io->call.timeout_ms;
         io->call.timeout_ms = (uint32_t)MIN(io->call.timeout_ms, left_ms);
     }
+
     io->call.struct_size = sizeof io->call;
     io->call.done = call_done;
     io->next = next;
+
     pthread_mutex_lock(&store->mu);
     io->objects = store->objects;
     const struct sti_objects *vt = sti_objects_of(&io->objects);
+
     if (rc != STI_OK) {
         sti_err_set(&io->err, rc, "%s", sti_status_text(rc));
     } else if (store->stopping) {
@@ -109,11 +116,13 @@ static void call_start(struct tier_io *io, enum operation operation, tier_step *
               : operation == LIST ? vt->list
                                   : vt->remove)(store->objects.self, &io->call, &io->err);
     }
+
     if (rc == STI_OK) {
         list_push_back(&store->calls, &io->node);
         sti_metric_add(tiering->metrics.requests[operation], 1);
     }
     pthread_mutex_unlock(&store->mu);
+
     if (rc != STI_OK) {
         tier_continue(io, rc, next);
     }
@@ -138,6 +147,7 @@ void tier_put_data(struct tier_io *io, uint8_t *data, size_t len, tier_step *nex
     free(io->data);
     io->data = data;
     io->slice = sti_slice_borrow(data, len);
+
     if (data == NULL) {
         tier_continue(io, sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory"), next);
     } else {
@@ -180,6 +190,7 @@ void tier_store_set(struct broker_tiering *tiering, const struct sti_binding *ob
 {
     struct tier_store *store = &tiering->store;
     const struct sti_objects *vt = sti_objects_of(objects);
+
     pthread_mutex_lock(&store->mu);
     calls_cancel(store);
     store->objects = *objects;
@@ -195,6 +206,7 @@ struct sti_binding tier_store_get(struct broker_tiering *tiering, char location[
 {
     pthread_mutex_lock(&tiering->store.mu);
     struct sti_binding objects = tiering->store.objects;
+
     if (location != NULL) {
         memcpy(location, tiering->store.location, TIER_LOCATION_SIZE);
     }
@@ -220,6 +232,7 @@ static void marker_key(char *key, size_t size, uint64_t id)
 static void marker_read(struct tier_io *io)
 {
     struct broker_tiering *tiering = io->tiering;
+
     if (io->status == STI_E_NOT_FOUND && io->marker_id == 0) { /* the cluster has no marker yet */
         io->status = STI_OK;
     } else if (io->status == STI_E_NOT_FOUND) {
@@ -232,6 +245,7 @@ static void marker_read(struct tier_io *io)
         pthread_mutex_unlock(&tiering->store.mu);
         tier_wake(tiering);
     }
+
     io->after_marker(io);
 }
 
@@ -240,6 +254,7 @@ void tier_confirm(struct tier_io *io, tier_step *next)
     io->marker_id = store_id(io->tiering);
     io->after_marker = next;
     marker_key(io->marker, sizeof io->marker, io->marker_id);
+
     /* It may wait behind the downloads of the cache, which must not make an upload fail. */
     bool is_quick = io == &io->tiering->store.probe || io->request != NULL;
     uint64_t cache_bytes = MIN(io->tiering->cache_bytes_max, TIER_OBJECT_BYTES);
@@ -272,6 +287,7 @@ static void fetch_more(struct tier_io *io, uint64_t len)
         tier_continue(io, sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory"), fetch_received);
         return;
     }
+
     uint64_t pos =
         io->kind == TIER_BLOCKS ? tier_block_pos(io->blocks_of, io->first_block) : io->len;
     io->data = data;
@@ -293,12 +309,15 @@ static void large_start(struct tier_io *io)
 static void large_next(struct tier_io *io, uint64_t len)
 {
     struct tier_store *store = &io->tiering->store;
+
     pthread_mutex_lock(&store->mu);
     store->large_bytes -= io->large_len;
     io->large_len = len;
+
     if (len > 0) {
         list_push_back(&store->large_gets, &io->node);
     }
+
     LIST_FOR_EACH_SAFE (first, &store->large_gets, struct tier_io, node) {
         if (store->large_bytes > 0 && store->large_bytes + first->large_len > LARGE_BYTES_MAX) {
             break;
@@ -316,6 +335,7 @@ static void fetch_attempt(struct tier_io *io)
                        ? FIRST_GET
                        : tier_block_pos(io->blocks_of, io->first_block + io->block_count) -
                              tier_block_pos(io->blocks_of, io->first_block);
+
     io->tries++;
     io->len = 0;
     (len > TIER_PIECE_BYTES ? large_next : fetch_more)(io, len);
@@ -328,6 +348,7 @@ static bool fetch_is_intact(struct tier_io *io)
         io->intact = tier_blocks_check(io->blocks_of, io->first_block, io->data, io->len);
         return io->intact > 0;
     }
+
     if (io->kind == TIER_INDEX) {
         io->index = tier_index_decode(&io->object, io->data, io->len);
         return io->index != NULL;
@@ -351,6 +372,7 @@ static void fetch_received(struct tier_io *io)
         uint64_t total = io->call.object_len;
         uint64_t len = MIN(io->call.len, total - MIN(total, io->call.pos));
         sti_metric_add(io->tiering->metrics.downloaded, len);
+
         io->len += len;
         if (io->kind != TIER_BLOCKS && io->call.pos == 0 && io->len < total &&
             total <= (io->kind == TIER_MANIFEST ? TIER_MANIFEST_BYTES : TIER_LIST_BYTES)) {
@@ -358,6 +380,7 @@ static void fetch_received(struct tier_io *io)
             return;
         }
     }
+
     io->missing = io->status == STI_E_NOT_FOUND;
     bool bad = io->missing || io->status == STI_E_OFFSET_OUT_OF_RANGE ||
                io->status == STI_E_INVALID_ARGUMENT ||
@@ -366,9 +389,11 @@ static void fetch_received(struct tier_io *io)
         free(io->data);
         io->data = NULL;
     }
+
     if (io->large_len > 0) {
         large_next(io, 0);
     }
+
     if (!bad) {
         io->after_fetch(io);
     } else if (io->tries < 2) {
@@ -433,6 +458,7 @@ void tier_report_corruption(struct tier_io *io, const char *topic, int32_t parti
     struct broker_tiering *tiering = io->tiering;
     const struct sti_host *host = tiering->broker->host;
     const char *name = strrchr(io->key, '/');
+
     io->status = sti_err_set(
         &io->err, STI_E_DATA_LOSS,
         "%.80s-%d: offsets %" PRId64 " to %" PRId64
@@ -455,9 +481,11 @@ static void probe_end(struct tier_io *io, uint64_t verified)
     struct tier_store *store = &tiering->store;
     const struct sti_host *host = tiering->broker->host;
     bool works = io->status == STI_OK;
+
     if (works) {
         sti_err_clear(&io->err);
     }
+
     tier_io_clear(io);
     if (io->status != STI_E_CANCELLED && (!works || store->failure.code != STI_OK)) {
         host->health(host->ctx, "object_store", works ? STI_HEALTH_OK : STI_HEALTH_DEGRADED,
@@ -469,7 +497,9 @@ static void probe_end(struct tier_io *io, uint64_t verified)
                 works ? "the object store works again" : io->err.msg,
                 STI_F_STR("code", sti_status_name(io->status)));
     }
+
     sti_metric_set(tiering->metrics.store_up, works);
+
     pthread_mutex_lock(&store->mu);
     store->failure = io->err;
     store->ready = works && io->objects.name == store->objects.name; /* a reload may intervene */
@@ -478,6 +508,7 @@ static void probe_end(struct tier_io *io, uint64_t verified)
     store->retry_us = sti_now_us(host) + ((uint64_t)PROBE_PAUSE_US << store->failures);
     store->probing = false;
     pthread_mutex_unlock(&store->mu);
+
     tier_wake(tiering);
     sti_work_end(tiering->work);
 }
@@ -497,6 +528,7 @@ static void marker_decided(struct tier_io *io)
     struct tier_store *store = &io->tiering->store;
     uint64_t id = store_id(io->tiering);
     bool lost = id != 0 && id != store->candidate; /* another node was first */
+
     store->candidate = id == 0 ? store->candidate : 0;
     if (lost) {
         tier_remove(io, probe_again);
@@ -516,11 +548,13 @@ static void marker_written(struct tier_io *io)
 {
     struct tier_store *store = &io->tiering->store;
     size_t len = 0;
+
     if (io->status != STI_OK) {
         store->candidate = 0;
         probe_end(io, 0);
         return;
     }
+
     uint8_t *command = catalog_encode_store(store->candidate, "", &len);
     store->proposal.done = marker_proposed;
     broker_propose(io->tiering->broker, &store->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
@@ -535,6 +569,7 @@ static void marker_create(struct tier_io *io)
         marker_written(io);
         return;
     }
+
     host->random(host->ctx, &store->candidate, sizeof store->candidate);
     store->candidate |= 1;
     marker_key(io->key, sizeof io->key, store->candidate);
@@ -563,15 +598,18 @@ int tier_store_check(struct broker_tiering *tiering, bool needed, struct sti_err
     struct tier_store *store = &tiering->store;
     uint64_t id = store_id(tiering);
     bool creates = needed && id == 0;
+
     pthread_mutex_lock(&store->mu);
     bool ready = store->ready && store->verified == id && !creates;
     bool probes = !ready && !store->probing && sti_now_us(tiering->broker->host) >= store->retry_us;
     store->probing |= probes;
     pthread_mutex_unlock(&store->mu);
+
     if (probes) {
         sti_work_begin(tiering->work);
         tier_continue(&store->probe, STI_OK, creates ? marker_create : probe_again);
     }
+
     return ready                                        ? STI_OK
            : tier_store_failure(tiering, err) != STI_OK ? err->code
                                                         : STI_E_WOULD_BLOCK;

@@ -97,18 +97,22 @@ static void publish_collect(struct round *round, struct tier_log *log)
         status == STI_E_WOULD_BLOCK
             ? publish->view.leads && log->failures >= REFUSALS_MAX
             : status != STI_OK && status != STI_E_STALE_EPOCH && status != STI_E_CANCELLED;
+
     if (publish->view.leader_epoch == log->term.leader_epoch &&
         publish->view.generation == log->term.generation) {
         log->term.checked = publish->checked;
         log->term.quiet_high = -1;
         log->term.gc_us = publish->adopted ? 0 : log->term.gc_us;
     }
+
     if ((publish->checked && !publish->adopted) || status == STI_E_PRECONDITION) {
         broker_remote_absent(log->part, publish->view.generation);
     }
+
     log->failures = status == STI_OK ? 0 : MIN(log->failures + 1, RETRY_DOUBLINGS);
     log->retry_us = status == STI_OK ? 0 : round->now_us + ((uint64_t)RETRY_US << log->failures);
     free(log->failure);
+
     log->failure = is_error ? malloc(sizeof *log->failure) : NULL;
     if (log->failure != NULL) {
         /* For a client, TIMED_OUT would mean that its upload goes on. */
@@ -121,6 +125,7 @@ static void publish_collect(struct round *round, struct tier_log *log)
                 STI_F_INT("partition", log->part->index),
                 STI_F_STR("code", sti_status_name(status)));
     }
+
     free(log->publish);
     log->publish = NULL;
 }
@@ -159,6 +164,7 @@ static void waiting_update(const struct round *round, struct tier_log *log,
         term->waiting_us = term->mark_us;
         term->mark = 0;
     }
+
     if (view->high_watermark <= uploaded_end(view) || view->stopped) {
         term->waiting_us = 0;
     } else if (term->waiting_us == 0) {
@@ -167,6 +173,7 @@ static void waiting_update(const struct round *round, struct tier_log *log,
         term->waiting_us =
             round->now_us - (is_older ? oldest_age_us(round, log->part, uploaded_end(view)) : 0);
     }
+
     term->has_looked = term->has_looked || term->waiting_us != 0 ||
                        view->high_watermark >= broker_log_end(log->part);
 }
@@ -177,6 +184,7 @@ static int64_t upload_plan(struct round *round, struct tier_log *log,
 {
     struct tier_term *term = &log->term;
     int64_t from = uploaded_end(view);
+
     *all = view->wait_offsets[BROKER_WAIT_UPLOAD] > from ||
            (term->waiting_us != 0 &&
             (round->now_us - term->waiting_us) / 1000 >= (uint64_t)view->upload_ms);
@@ -184,6 +192,7 @@ static int64_t upload_plan(struct round *round, struct tier_log *log,
         (!*all && view->high_watermark == term->quiet_high && !log->tight)) {
         return -1;
     }
+
     round->active = true;
     int64_t stable = broker_uploadable_end(log->part);
     bool due = stable > from && (*all || tier_segment_is_closed(log->part, from, stable));
@@ -212,10 +221,12 @@ static void publish_try(struct round *round, struct tier_log *log,
         (log->publish = malloc(sizeof *log->publish)) == NULL) {
         return;
     }
+
     log->term.attempt = log->term.attempted == view->committed.version
                             ? (uint16_t)MIN(log->term.attempt + 1, UINT16_MAX)
                             : 0;
     log->term.attempted = view->committed.version;
+
     /* A deletion comes alone: it may be the way around what makes the upload fail. */
     *log->publish = (struct tier_publish){
         .io.tiering = tiering,
@@ -228,10 +239,12 @@ static void publish_try(struct round *round, struct tier_log *log,
         .now_ms = round->now_ms,
         .slot = slot};
     log->publish->view.leads = view->leads && view->online;
+
     if (upload_end >= 0 && log->term.mark == 0) {
         log->term.mark = upload_end;
         log->term.mark_us = round->now_us;
     }
+
     list_remove(&log->node);
     list_push_back(&round->started, &log->node);
     tier_publish_start(log->publish);
@@ -242,12 +255,14 @@ static void publish_consider(struct round *round, struct tier_log *log,
 {
     bool leads = view->leads && view->online, all = false;
     uint32_t waits = leads ? waits_of(view) : 0;
+
     int64_t upload_end = leads && !view->wants_snapshot ? upload_plan(round, log, view, &all) : -1;
     if (upload_end < 0 && !view->wants_snapshot && !(leads && manifest_is_due(round, log, view))) {
         free(log->failure); /* whatever has failed is no longer needed */
         log->failure = NULL;
         return;
     }
+
     round->active = true;
     if (round->store != STI_OK && round->store != STI_E_WOULD_BLOCK) {
         round->failing++;
@@ -257,6 +272,7 @@ static void publish_consider(struct round *round, struct tier_log *log,
             broker_waits_fail(log->part, waits, &round->store_err, round->now_us + TIER_SECOND_US);
         }
     }
+
     /* A failure drops the waits, so one that is there now is new, and gets an attempt at once. */
     bool pauses = round->now_us < log->retry_us && (waits == 0 || log->failure == NULL);
     if (round->store == STI_OK && !pauses) {
@@ -271,6 +287,7 @@ static void gc_log(const struct tier_gc *gc)
     const struct tier_io *io = &gc->listing.io;
     bool failed =
         io->status != STI_OK && io->status != STI_E_DATA_LOSS && io->status != STI_E_CANCELLED;
+
     if (gc->kept > 0) {
         sti_log(io->tiering->broker->host, STI_LOG_INFO, "remote_objects_kept",
                 "objects that are not in the log stay in the store: they were set aside, or a "
@@ -294,12 +311,14 @@ static void gc_take_result(struct round *round, struct tier_log *log)
     struct tier_term *term = &log->term;
     const struct tier_gc *gc = log->gc;
     int status = gc->listing.io.status;
+
     if (gc->view.committed.nonce == term->collected.nonce && term->gc_us != 0) {
         term->is_daily = status == STI_E_DATA_LOSS || (status == STI_OK && !gc->has_more);
         term->gc_us = round->now_us + (term->is_daily     ? round->delay_us * DELAYS_PER_DAY
                                        : status == STI_OK ? 0
                                                           : round->delay_us);
     }
+
     gc_log(gc);
     free(log->gc);
     log->gc = NULL;
@@ -313,21 +332,26 @@ static void gc_consider(struct round *round, struct tier_log *log,
     const struct sti_host *host = tiering->broker->host;
     struct tier_term *term = &log->term;
     uint64_t day_us = round->delay_us * DELAYS_PER_DAY;
+
     if (term->gc_us == 0 || (term->is_daily && term->collected.nonce != view->committed.nonce)) {
         /* A new leader of an idle partition waits for a random part of a day. */
         uint64_t extra_us = 0;
+
         term->is_daily =
             term->gc_us == 0 && round->now_ms - view->committed.time_ms > (int64_t)(day_us / 1000);
         if (term->is_daily) {
             host->random(host->ctx, &extra_us, sizeof extra_us);
         }
+
         term->collected = view->committed;
         term->gc_us = round->now_us + round->delay_us + extra_us % day_us;
     }
+
     if (round->now_us < term->gc_us || round->store != STI_OK || tiering->gc_jobs >= GC_JOBS_MAX ||
         log->failure != NULL || (log->gc = calloc(1, sizeof *log->gc)) == NULL) {
         return;
     }
+
     log->gc->listing.io.tiering = tiering;
     log->gc->part = log->part;
     log->gc->view = *view;
@@ -345,6 +369,7 @@ static struct emptied *emptied_get(struct broker_tiering *tiering, const char *f
             return emptied;
         }
     }
+
     struct emptied *emptied = calloc(1, sizeof *emptied);
     if (emptied != NULL) {
         (void)snprintf(emptied->folder, sizeof emptied->folder, "%s", folder);
@@ -367,18 +392,21 @@ static void removal_collect(struct round *round)
     struct tier_gc *gc = tiering->removal;
     struct emptied *emptied = emptied_get(tiering, gc->folder);
     bool ok = gc->listing.io.status == STI_OK;
+
     if (emptied != NULL) {
         emptied->was_empty = ok && gc->count == 0;
         emptied->due_us = round->now_us + (emptied->was_empty ? round->delay_us * DELAYS_PER_HOUR
                                            : ok               ? 0
                                                 : MIN(round->delay_us, 10u * TIER_SECOND_US));
         list_remove(&emptied->node);
+
         if (emptied->was_empty && gc->forgets) {
             free(emptied);
         } else {
             list_push_back(&tiering->emptied, &emptied->node);
         }
     }
+
     gc_log(gc);
     free(gc);
     tiering->removal = NULL;
@@ -395,6 +423,7 @@ static void removal_consider(struct round *round, const struct catalog_image *im
             (void)emptied_get(tiering, removals->entries[i]);
         }
     }
+
     LIST_FOR_EACH (emptied, &tiering->emptied, struct emptied, node) {
         if (emptied->due_us <= round->now_us && catalog_is_in_use(image, emptied->folder)) {
             emptied->due_us = round->now_us + round->delay_us;
@@ -430,6 +459,7 @@ static void trim_consider(const struct round *round, struct tier_log *log,
     uint64_t every_us = tight                ? TIGHT_TRIM_US
                         : view->local_ms < 0 ? UINT64_MAX
                                              : (uint64_t)MIN(view->local_ms / 4, INT32_MAX) * 1000u;
+
     bool has_records = view->local_start < (tight ? view->high_watermark : view->committed.end);
     if (tight != log->tight ||
         (has_records && round->now_us - log->trim_us >= MAX(every_us, TIER_SECOND_US))) {
@@ -448,6 +478,7 @@ static void log_visit(struct round *round, struct tier_log *log)
     if (log->gc != NULL && atomic_load(&log->gc->ended)) {
         gc_take_result(round, log);
     }
+
     bool idle = log->publish == NULL && log->gc == NULL;
     if (!broker_remote_view(log->part, idle, &view)) {
         if (idle) {
@@ -456,23 +487,28 @@ static void log_visit(struct round *round, struct tier_log *log)
         }
         return;
     }
+
     if (view.generation != log->term.generation || view.leader_epoch != log->term.leader_epoch) {
         log->term =
             (struct tier_term){.generation = view.generation, .leader_epoch = view.leader_epoch};
         log->retry_us = 0;
     }
+
     trim_consider(round, log, &view);
     bool leads = view.leads && view.online;
     if (leads) {
         waiting_update(round, log, &view);
         round->bytes += view.committed.bytes;
     }
+
     uint64_t lag_us = leads && log->term.waiting_us != 0 ? round->now_us - log->term.waiting_us : 0;
     round->lag_us = MAX(round->lag_us, lag_us);
     uint32_t failing = round->failing;
+
     if (log->publish == NULL) {
         publish_consider(round, log, &view);
     }
+
     if (log->failure != NULL && round->failing == failing) {
         round->failing++;
         round->failure = log->failure;
@@ -482,6 +518,7 @@ static void log_visit(struct round *round, struct tier_log *log)
                     "%.60s-%d is late: the store is too slow, or a transaction is open",
                     log->part->topic, log->part->index);
     }
+
     if (leads && log->gc == NULL && view.committed.version > 0 && !view.wants_snapshot) {
         gc_consider(round, log, &view);
     }
@@ -492,9 +529,11 @@ static void round_report(const struct round *round)
     struct broker_tiering *tiering = round->tiering;
     const struct sti_host *host = tiering->broker->host;
     char detail[400];
+
     sti_metric_set(tiering->metrics.bytes, round->bytes);
     sti_metric_set(tiering->metrics.upload_lag, round->lag_us / TIER_SECOND_US);
     sti_metric_set(tiering->metrics.failing, round->failing);
+
     if (round->failing > 0 || tiering->upload_reported) {
         (void)snprintf(detail, sizeof detail,
                        "%u partitions cannot upload; a record waits for %llu s: %s", round->failing,
@@ -512,15 +551,18 @@ static bool removals_visit(struct round *round, const struct catalog_image *imag
 {
     struct broker_tiering *tiering = round->tiering;
     uint32_t count = image->removals == NULL ? 0 : image->removals->count;
+
     if (tiering->removal != NULL && atomic_load(&tiering->removal->ended)) {
         removal_collect(round);
     }
+
     if (!is_controller || count == 0) {
         emptied_clear(tiering);
         tiering->removals_seen = 0;
     } else if (tiering->removal == NULL && round->store == STI_OK) {
         removal_consider(round, image);
     }
+
     sti_metric_set(tiering->metrics.removals, count);
     return count > 0 || tiering->removal != NULL;
 }
@@ -534,12 +576,15 @@ static uint64_t tick(void *ctx)
                           .delay_us = (uint64_t)tiering->conf->delete_delay_ms * 1000u};
     uint64_t term;
     int32_t controller;
+
     pthread_mutex_lock(&tiering->mu);
     list_move_all(&tiering->logs, &tiering->arrivals);
     pthread_mutex_unlock(&tiering->mu);
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     bool is_controller =
         sti_metadata_of(&broker->metadata)->is_leader(broker->metadata.self, &term, &controller);
+
     bool needed = !list_is_empty(&tiering->logs) ||
                   (is_controller && image->removals != NULL && image->removals->count > 0);
     if (needed || tier_store_get(tiering, NULL).vtable != NULL) {
@@ -547,16 +592,20 @@ static uint64_t tick(void *ctx)
     } else {
         broker->host->health(broker->host->ctx, "object_store", STI_HEALTH_OK, "");
     }
+
     if (!needed || !broker_clock_read(broker, &round.now_ms)) {
         round.now_ms = -1;
     }
+
     LIST_FOR_EACH_SAFE (log, &tiering->logs, struct tier_log, node) {
         log_visit(&round, log);
     }
+
     list_move_all(&tiering->logs, &round.started);
     needed = removals_visit(&round, image, is_controller) || needed;
     catalog_unref(image);
     round_report(&round);
+
     bool has_alarm = tier_alarms_expire(tiering, round.now_us);
     return round.active || round.store == STI_E_WOULD_BLOCK ? round.now_us + ACTIVE_TICK_US
            : needed || round.store != STI_OK || has_alarm   ? round.now_us + TIER_SECOND_US
@@ -568,18 +617,22 @@ static uint64_t tick(void *ctx)
 void broker_tiering_changed(struct broker_partition *part, bool attach)
 {
     struct broker_tiering *tiering = part->broker->tiering;
+
     if (attach) {
         struct tier_log *log = calloc(1, sizeof *log);
         if (log == NULL) {
             broker_fatal(part->broker, "out of memory while applying a committed remote log");
         }
+
         broker_partition_ref(part);
         log->part = part;
         atomic_fetch_add(&tiering->log_count, 1);
+
         pthread_mutex_lock(&tiering->mu);
         list_push_back(&tiering->arrivals, &log->node);
         pthread_mutex_unlock(&tiering->mu);
     }
+
     tier_wake(tiering);
 }
 
@@ -595,6 +648,7 @@ bool broker_tiering_init(struct broker *broker, const void *options)
     if (tiering == NULL) {
         return false;
     }
+
     tiering->broker = broker;
     tiering->conf = conf;
     uint64_t cache_bytes = pool_total(broker->host, POOL_REMOTE_CACHE, conf->cache_bytes);
@@ -618,10 +672,12 @@ void broker_tiering_fini(struct broker *broker)
     if (tiering == NULL) {
         return;
     }
+
     list_move_all(&tiering->logs, &tiering->arrivals);
     LIST_FOR_EACH_SAFE (log, &tiering->logs, struct tier_log, node) {
         log_free(tiering, log);
     }
+
     emptied_clear(tiering);
     free(tiering->removal);
     broker_proposals_fini(&tiering->commits);
@@ -665,10 +721,12 @@ static void metrics_register(struct broker_tiering *tiering)
          "Deleted topics that may still have objects in the store."},
         {&m->store_up, "streamit_remote_store_up",
          "1 if the last probe of the object store has succeeded, else 0."}};
+
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         int type = strstr(rows[i].name, "_total") != NULL ? STI_METRIC_COUNTER : STI_METRIC_GAUGE;
         *rows[i].metric = broker_metric(tiering->broker, type, rows[i].name, NULL, rows[i].help);
     }
+
     for (size_t i = 0; i < sizeof operations / sizeof operations[0]; i++) {
         m->requests[i] =
             broker_metric(tiering->broker, STI_METRIC_COUNTER, "streamit_remote_requests_total",
@@ -682,6 +740,7 @@ int broker_tiering_bind(struct broker *broker, const char *name, struct sti_err 
     struct broker_tiering *tiering = broker->tiering;
     struct sti_binding objects;
     struct sti_err cause;
+
     int rc = host->bind(host->ctx, STI_OBJECTS_ID, name, STI_OBJECTS_MAJOR, 0, &objects, &cause);
     if (rc == STI_OK) {
         metrics_register(tiering);
@@ -690,6 +749,7 @@ int broker_tiering_bind(struct broker *broker, const char *name, struct sti_err 
     } else {
         return sti_err_set(err, rc, "broker.objects: %.200s", cause.msg);
     }
+
     if (objects.name != tier_store_get(tiering, NULL).name) { /* each instance has its own string */
         tier_store_set(tiering, &objects);
     }
@@ -702,11 +762,13 @@ int broker_tiering_check(struct broker *broker, const struct sti_binding *next, 
     if (present == NULL || (next != NULL && next->name == present)) {
         return STI_OK;
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic *topic;
     struct catalog_cursor at = {0};
     while ((topic = catalog_next(image, &at)) != NULL && topic->remotes == NULL) {
     }
+
     int rc = STI_OK;
     if (topic != NULL) {
         rc = sti_err_set(err, STI_E_CONFIG,
@@ -719,6 +781,7 @@ int broker_tiering_check(struct broker *broker, const struct sti_binding *next, 
                          "until streamit_remote_topics_deleting is 0",
                          present);
     }
+
     catalog_unref(image);
     return rc;
 }
@@ -726,6 +789,7 @@ int broker_tiering_check(struct broker *broker, const struct sti_binding *next, 
 bool broker_tiering_uses(struct broker *broker, const struct sti_binding *objects)
 {
     struct tier_store *store = &broker->tiering->store;
+
     pthread_mutex_lock(&store->mu);
     bool used = store->objects.name == objects->name;
     LIST_FOR_EACH (io, &store->calls, struct tier_io, node) {

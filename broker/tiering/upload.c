@@ -31,9 +31,11 @@ static int64_t segment_end(struct broker_partition *part, int64_t offset)
     struct broker_log *log = broker_log_get(part);
     int64_t end = INT64_MAX, newest_ms;
     uint64_t bytes;
+
     if (log == NULL) {
         return INT64_MAX;
     }
+
     int rc = log->vt->segment(log->store, offset, &end, &bytes, &newest_ms);
     broker_log_put(log);
     return rc == STI_OK && end > offset ? end : INT64_MAX;
@@ -54,6 +56,7 @@ static int batch_note(struct tier_publish *publish, const struct sti_batch_heade
         buffer_put(&publish->epochs, &header->leader_epoch, sizeof header->leader_epoch);
         buffer_put(&publish->epoch_starts, &header->base_offset, sizeof header->base_offset);
     }
+
     row->last_epoch = header->leader_epoch;
     row->end = sti_batch_last_offset(header) + 1;
     publish->state.last_crc = header->crc;
@@ -71,6 +74,7 @@ static int skip_header(void *arg, const struct sti_batch_header *header)
     if (sti_batch_last_offset(header) < skip->offset) {
         return batch_note(skip->publish, header);
     }
+
     struct catalog_remote *row = &skip->publish->commit.value.remote;
     row->end = MAX(row->end, header->base_offset); /* the caller uploads this batch */
     return STI_OK;
@@ -86,17 +90,21 @@ int tier_skip(struct tier_publish *publish, int64_t offset, struct sti_err *err)
     struct broker_partition *part = publish->part;
     struct broker_log *log = broker_log_get(part);
     struct skip skip = {publish, offset};
+
     if (log == NULL) {
         return not_open(part, err);
     }
+
     const struct sti_storage *vt = log->vt;
     int64_t from =
         MIN(MAX(publish->commit.value.remote.end, publish->view.local_start), offset - 1);
     sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+
     int rc = vt->headers(log->store, from, offset, skip_header, &skip, err);
     if (rc == STI_E_DATA_LOSS) { /* a deletion is the way to get rid of corrupted records */
         rc = vt->headers(log->store, offset - 1, offset, skip_header, &skip, err);
     }
+
     broker_log_put(log);
     return rc;
 }
@@ -118,19 +126,23 @@ static void upload_end(struct tier_io *io)
     struct tier_manifest added = {.objects = &upload->object, .count = 1};
     struct buffer *const buffers[] = {&upload->slices,         &upload->ends, &upload->positions,
                                       &upload->max_timestamps, &upload->crcs, &upload->aborted};
+
     slices_release(&upload->slices);
     for (size_t i = 0; i < sizeof buffers / sizeof buffers[0]; i++) {
         free(buffers[i]->data);
     }
+
     if (io->status == STI_OK &&
         !tier_manifest_expand(&publish->manifest, publish->manifest.count, &added)) {
         io->status = sti_err_set(&io->err, STI_E_NO_MEMORY, "out of memory");
     }
+
     if (io->status == STI_OK) {
         sti_metric_add(io->tiering->metrics.uploaded, upload->object.bytes);
         publish->object_count++;
         publish->object_bytes += upload->object.bytes;
     }
+
     upload->done(io);
 }
 
@@ -140,11 +152,13 @@ static void blocks_written(struct tier_io *io)
     struct tier_upload *upload = &publish->upload;
     tier_index index = STREAMIT__INTERNAL__REMOTE_INDEX__INIT;
     size_t len = 0;
+
     slices_release(&upload->slices);
     if (io->status != STI_OK) {
         upload_end(io);
         return;
     }
+
     STI_CRASH_POINT("tiering.after_object");
     index.n_ends = index.n_positions = index.n_max_timestamps = index.n_crcs =
         upload->ends.len / sizeof *index.ends;
@@ -156,6 +170,7 @@ static void blocks_written(struct tier_io *io)
     index.n_aborted = upload->aborted.len / sizeof *index.aborted;
     index.has_empty = upload->has_empty;
     index.nonce = upload->object.nonce;
+
     bool failed = upload->ends.failed || upload->positions.failed ||
                   upload->max_timestamps.failed || upload->crcs.failed;
     uint8_t *data = failed ? NULL : broker_frame_pack(&index.base, &len);
@@ -172,6 +187,7 @@ static void block_end(struct tier_upload *upload)
                    sizeof upload->block_timestamp);
         buffer_put(&upload->crcs, &upload->block_crc, sizeof upload->block_crc);
     }
+
     upload->block_pos = upload->object.bytes;
     upload->block_timestamp = -1;
     upload->block_crc = 0;
@@ -187,11 +203,14 @@ static int batch_add(struct tier_publish *publish, struct cursor *at)
     struct sti_batch_header header;
     uint8_t head[STI_BATCH_HEADER_LEN];
     struct cursor peek = *at;
+
     if (!cursor_copy(&peek, head, sizeof head) ||
         sti_batch_header_decode(head, sizeof head, &header, NULL) != STI_OK) {
         return STI_E_DATA_LOSS;
     }
+
     size_t count = cursor_get_slices(at, header.total_len, false, slices, STEP_SLICES);
+
     /* The checksum of a batch does not cover its offset and its epoch. */
     if (count == 0 ||
         sti_batch_check(slices, count, STI_CHECK_CRC, UINT64_MAX, &header, NULL) != STI_OK ||
@@ -200,6 +219,7 @@ static int batch_add(struct tier_publish *publish, struct cursor *at)
         header.leader_epoch < MAX(row->last_epoch, 0) || header.leader_epoch > row->epoch) {
         return STI_E_DATA_LOSS;
     }
+
     object->start = object->bytes == 0 ? header.base_offset : object->start;
     object->end = sti_batch_last_offset(&header) + 1;
     object->bytes += header.total_len;
@@ -208,6 +228,7 @@ static int batch_add(struct tier_publish *publish, struct cursor *at)
     upload->block_crc = sti_crc32c(upload->block_crc, head, sizeof head);
     upload->markers += (header.attributes & STI_BATCH_CONTROL) != 0;
     upload->has_empty |= header.record_count == 0;
+
     if (object->bytes - upload->block_pos >= TIER_BLOCK_BYTES) {
         block_end(upload);
     }
@@ -239,27 +260,34 @@ static int batches_read(struct tier_publish *publish, struct broker_log *log, st
                                   .max_bytes = MIN(room, (uint64_t)STEP_BYTES),
                                   .slices = slices,
                                   .slice_max = STEP_SLICES};
+
     if (row->end >= upload->limit || room == 0 || upload->markers >= MARKERS_MAX) {
         return STI_E_END;
     }
+
     sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: its log has changed", publish->part->topic,
                 publish->part->index);
+
     int rc = sti_storage_read_wait(log->vt->read, log->store, &op, err);
     if (rc != STI_OK || op.bytes == 0) {
         return rc != STI_OK ? rc : STI_E_UNAVAILABLE;
     }
+
     rc = upload->object.bytes > 0 && op.bytes > room ? STI_E_END : STI_OK;
     for (struct cursor at = cursor_of_slices(slices, op.slice_count);
          rc == STI_OK && at.left > 0;) {
         rc = batch_add(publish, &at);
     }
+
     if (rc == STI_OK) {
         buffer_put(&upload->slices, slices, op.slice_count * sizeof slices[0]);
         rc = upload->slices.failed ? STI_E_NO_MEMORY : STI_OK;
     }
+
     for (uint32_t i = 0; rc != STI_OK && i < op.slice_count; i++) {
         sti_slice_release(&slices[i]);
     }
+
     return rc == STI_E_DATA_LOSS   ? corruption_report(publish->part, log, row->end, err)
            : rc == STI_E_NO_MEMORY ? sti_err_set(err, rc, "out of memory")
                                    : rc;
@@ -272,11 +300,13 @@ static int aborted_list(struct tier_publish *publish, struct broker_log *log, st
     struct broker_partition *part = publish->part;
     struct tier_upload *upload = &publish->upload;
     uint32_t version = broker_transactions_version(part);
+
     int rc = broker_aborted_find(part, log, MAX(upload->object.start, broker_local_start(part)),
                                  upload->object.end, &upload->aborted);
     if (rc == STI_OK && version != broker_transactions_version(part)) {
         rc = STI_E_UNAVAILABLE;
     }
+
     return rc == STI_OK
                ? rc
                : sti_err_set(err, rc, "%.80s-%d: its aborted transactions are not known: %s",
@@ -291,16 +321,19 @@ static void read_step(struct tier_io *io)
     struct broker_log *log = broker_log_get(part);
     int rc = log == NULL ? not_open(part, &io->err) : batches_read(publish, log, &io->err);
     bool complete = rc == STI_E_END;
+
     if (complete) {
         rc = aborted_list(publish, log, &io->err);
     }
     if (log != NULL) {
         broker_log_put(log);
     }
+
     if (rc != STI_OK || !complete) {
         tier_continue(io, rc, rc == STI_OK ? read_step : upload_end);
         return;
     }
+
     block_end(upload);
     tier_key(io->key, TIER_BLOCKS, publish->folder, part->index, &upload->object);
     tier_put(io, (const struct sti_slice *)(void *)upload->slices.data,
@@ -313,6 +346,7 @@ void tier_upload(struct tier_publish *publish, int64_t limit, tier_step *done)
     const Streamit__Internal__Manifest *old = publish->manifest.message;
     int64_t end = segment_end(publish->part, row->end);
     STI_ASSERT(row->end < limit);
+
     publish->upload = (struct tier_upload){
         .object = tier_name_of(row), .limit = MIN(limit, end), .block_timestamp = -1, .done = done};
     publish->upload.object.nonce += publish->object_count; /* two objects may begin in one batch */

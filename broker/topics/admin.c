@@ -72,6 +72,7 @@ static struct call_state *state_of(struct sti_topic_change *call)
 static void change_unlink(struct broker *broker, struct broker_change *change)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
+
     list_remove(&change->node);
     broker->topics->reserved_topics -= change->reserved_topics;
     broker->topics->reserved_partitions -= change->reserved_partitions;
@@ -82,6 +83,7 @@ static void change_unlink(struct broker *broker, struct broker_change *change)
 void broker_change_applied(struct broker *broker, const struct catalog_topic *topic)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
+
     LIST_FOR_EACH_SAFE (change, &broker->topics->reserved, struct broker_change, node) {
         if (memcmp(change->id, topic->id, sizeof change->id) == 0 &&
             topic->partition_count >= change->reserved_until) {
@@ -194,6 +196,7 @@ void broker_changes_take(struct broker_topic *topic, struct broker_change **list
     while (*end != NULL) {
         end = &(*end)->next;
     }
+
     *end = *list;
     *list = topic->waiting;
     topic->waiting = NULL;
@@ -223,6 +226,7 @@ static void deletions_respond(struct broker *broker, const uint8_t id[16],
                               const struct sti_err *failure)
 {
     struct list ready = {0};
+
     pthread_mutex_lock(&broker->admin_mu);
     LIST_FOR_EACH_SAFE (change, &broker->topics->deletions, struct broker_change, node) {
         if (memcmp(change->id, id, sizeof change->id) == 0) {
@@ -235,6 +239,7 @@ static void deletions_respond(struct broker *broker, const uint8_t id[16],
         }
     }
     pthread_mutex_unlock(&broker->admin_mu);
+
     LIST_FOR_EACH_SAFE (change, &ready, struct broker_change, node) {
         deletion_respond(change, change->failure.code, &change->failure);
     }
@@ -255,13 +260,16 @@ static void deletion_done(struct sti_proposal *proposal, int status, const struc
 {
     struct broker_change *change = STI_CONTAINER_OF(proposal, struct broker_change, proposal);
     struct broker *broker = change->broker;
+
     pthread_mutex_lock(&broker->admin_mu);
     change->committed = true;
+
     bool response = status != STI_OK || change->purged;
     if (response) {
         list_remove(&change->node);
     }
     pthread_mutex_unlock(&broker->admin_mu);
+
     if (status != STI_OK) {
         deletion_respond(change, status, err);
     } else if (response) {
@@ -290,6 +298,7 @@ void broker_change_settled(struct broker_topic *topic, struct broker_change *wai
         changes_fail(topic, waiting, failure);
         return;
     }
+
     respond_to_waiting(waiting, failure); /* a client may delete the topic from here on */
     if (gone) {
         deletions_respond(topic->broker, topic->id, failure);
@@ -306,6 +315,7 @@ static void call_rejected(const struct broker_change *change, int status, const 
     bool creates =
         status == STI_E_ALREADY_EXISTS && change->creation && !broker_id_is_zero(call->topic_id);
     struct sti_err cause;
+
     if (!alters && !creates) {
         broker_topic_call_respond(call, status, err);
     } else if (broker_topic_call_run(change->broker, call, state_of(call)->kind, &cause) !=
@@ -323,15 +333,19 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
     struct broker *broker = change->broker;
     struct sti_topic_change *call = change->call;
     struct sti_err failure;
+
     sti_err_clear(&failure);
+
     pthread_mutex_lock(&broker->admin_mu);
     change_unlink(broker, change); /* in case the command was not applied */
+
     if (status != STI_OK) {
         pthread_mutex_unlock(&broker->admin_mu);
         call_rejected(change, status, err);
         change_free(change);
         return;
     }
+
     struct broker_topic *topic = NULL;
     bool waits = false;
     const struct catalog_topic *catalog = catalog_find_id(broker->catalog->image, change->id);
@@ -340,15 +354,18 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
         call->replication_factor = catalog->replication;
         memcpy(call->topic_id, catalog->id, sizeof call->topic_id);
         topic = broker_topic_get(broker, catalog->name);
+
         /* The partitions may be open already, while the note is not written yet. */
         bool unnoted = topic != NULL && topic->undone && topic->first_failure.code == STI_OK;
         if (unnoted && topic->pending == 0) {
             broker_applied_index_schedule(broker);
         }
+
         if (topic != NULL && (topic->pending > 0 || unnoted)) {
             change->next = topic->waiting;
             topic->waiting = change;
             waits = true;
+
             /* Some partitions may still be in the queue from the start of the node. */
             for (int32_t i = 0; i < topic->partition_count; i++) {
                 if (topic->partitions[i] != NULL) {
@@ -360,11 +377,13 @@ static void change_done(struct sti_proposal *proposal, int status, const struct 
         }
     }
     pthread_mutex_unlock(&broker->admin_mu);
+
     if (!waits && failure.code != STI_OK) {
         changes_fail(topic, change, &failure);
     } else if (!waits) {
         respond_to_waiting(change, &failure);
     }
+
     broker_topic_unref(topic);
 }
 
@@ -396,6 +415,7 @@ static bool client_has_room(struct broker *broker, uint64_t client)
 static bool turn_begin(struct broker_change *change)
 {
     struct broker *broker = change->broker;
+
     pthread_mutex_lock(&broker->admin_mu);
     bool room = client_has_room(broker, change->client);
     list_push_back(room ? &broker->topics->flying : &broker->topics->queued, &change->turn);
@@ -409,16 +429,19 @@ static struct broker_change *turn_next(struct broker *broker, uint64_t client,
                                        struct broker_change *ended)
 {
     struct broker_change *next = NULL;
+
     pthread_mutex_lock(&broker->admin_mu);
     if (ended != NULL) {
         list_remove(&ended->turn);
     }
+
     LIST_FOR_EACH (change, &broker->topics->queued, struct broker_change, turn) {
         if (change->client == client) {
             next = client_has_room(broker, client) ? change : NULL;
             break;
         }
     }
+
     if (next != NULL) {
         list_remove(&next->turn);
         list_push_back(&broker->topics->flying, &next->turn);
@@ -433,6 +456,7 @@ static void turn_end(struct broker_change *change, int status)
 {
     struct broker *broker = change->broker;
     bool stuck = status == STI_E_TIMED_OUT || status == STI_E_NOT_CONTROLLER;
+
     struct broker_change *next = turn_next(broker, change->client, change);
     while (next != NULL) {
         struct sti_err err;
@@ -440,6 +464,7 @@ static void turn_end(struct broker_change *change, int status)
                                      "the cluster did not commit an earlier change; try again")
                        : change_submit(next, &err);
         struct broker_change *failed = rc == STI_OK ? NULL : next;
+
         next = turn_next(broker, change->client, failed);
         if (failed != NULL) {
             change_ended(failed, rc, &err);
@@ -468,10 +493,12 @@ void broker_topic_call_init(struct broker *broker, struct sti_topic_change *call
     call->partition_count = 0;
     call->replication_factor = 0;
     call->retry_after_ms = 0;
+
     bool takes_id = kind->operation == STI_OP_CREATE || (call->flags & STI_TOPIC_MATCH_ID) != 0;
     if (!takes_id || call->request == NULL) {
         memset(call->topic_id, 0, sizeof call->topic_id);
     }
+
     call->refused = STI_TOPIC_PART_NONE;
     sti_err_clear(&call->err);
 }
@@ -514,6 +541,7 @@ static struct broker_change *change_new(struct broker *broker, const uint8_t id[
         free(command);
         return NULL;
     }
+
     change->broker = broker;
     change->command = command;
     change->creation = kind == BROKER_CHANGE_CREATE;
@@ -532,11 +560,13 @@ static struct broker_change *change_new(struct broker *broker, const uint8_t id[
 static int change_send(struct broker_change *change, struct sti_err *err)
 {
     struct broker *broker = change->broker;
+
     if (change->deletion) {
         pthread_mutex_lock(&broker->admin_mu);
         list_push_front(&broker->topics->deletions, &change->node);
         pthread_mutex_unlock(&broker->admin_mu);
     }
+
     int rc = change->growth.partitions > 0 ? change_reserve(broker, change, err) : STI_OK;
     if (rc == STI_OK && (change->cost == 0 || turn_begin(change))) {
         rc = change_submit(change, err);
@@ -544,12 +574,14 @@ static int change_send(struct broker_change *change, struct sti_err *err)
             turn_end(change, rc);
         }
     }
+
     if (rc != STI_OK) {
         pthread_mutex_lock(&broker->admin_mu);
         change_unlink(broker, change);
         pthread_mutex_unlock(&broker->admin_mu);
         change_free(change);
     }
+
     return rc;
 }
 
@@ -581,16 +613,20 @@ static bool roll_back(struct broker_topic *topic, struct broker_change *waiting,
     struct broker_partition *part;
     bool created = false;
     bool unused = !broker->clustered && atomic_load(&broker->state) == BROKER_SERVING;
+
     for (const struct broker_change *change = waiting; change != NULL; change = change->next) {
         created = created || change->creation;
     }
+
     for (int32_t at = 0; created && unused && (part = broker_partition_next(topic, &at)) != NULL;) {
         unused = broker_partition_suspend_if_empty(part, failure);
         broker_partition_unref(part);
     }
+
     if (!created || !unused) {
         return false;
     }
+
     size_t len = 0;
     uint8_t *command = catalog_encode_delete(topic->id, &len);
     struct broker_change *change =
@@ -598,6 +634,7 @@ static bool roll_back(struct broker_topic *topic, struct broker_change *waiting,
     if (change == NULL) {
         return false;
     }
+
     change->waiting = waiting;
     change->cause = *failure;
     return change_send(change, NULL) == STI_OK;
@@ -610,6 +647,7 @@ int32_t broker_topic_default_replication(const struct broker *broker,
      * them. Later, a node of node.cluster that is not registered has been removed. */
     const uint64_t forming_us = 20000000;
     bool forming = sti_now_us(broker->host) < atomic_load(&broker->topics->joined_us) + forming_us;
+
     if ((broker->partitions->replication.vtable->caps & STI_REPLICATION_MANY) == 0) {
         return 1;
     }
@@ -675,6 +713,7 @@ int32_t *broker_topic_place(struct broker *broker, const struct sti_topic_change
         for (int32_t i = 0; i < replication; i++) {
             up += catalog_node_is_up(image, replicas[i]);
         }
+
         if (up < min_insync && up < (uint32_t)replication) {
             rc = sti_err_set(err, STI_E_UNAVAILABLE,
                              "replication %d with min.insync.replicas=%u needs %u nodes that are "
@@ -717,8 +756,10 @@ int broker_topic_call_run(struct broker *broker, struct sti_topic_change *call,
     if (rc != STI_OK) {
         return rc;
     }
+
     sti_err_clear(&cause);
     broker_topic_call_init(broker, call, kind);
+
     rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
                               &call->retry_after_ms, &cause);
     if (rc == STI_OK && (call->flags & STI_TOPIC_DEFAULTS) == 0) {
@@ -728,14 +769,17 @@ int broker_topic_call_run(struct broker *broker, struct sti_topic_change *call,
         rc = sti_err_set(&cause, STI_E_INVALID_ARGUMENT,
                          "to change the defaults of all topics, leave out the topic name");
     }
+
     if (rc == STI_OK) {
         rc = call_authorize(broker, call, kind->operation, &cause);
     }
+
     if (rc == STI_OK) {
         char caller[CLIENT_NAME_SIZE];
         broker_owner_of(broker, call->request, caller);
         rc = kind->run(broker, call, caller, &cause);
     }
+
     if (rc != STI_OK) {
         broker_topic_call_respond(call, rc, &cause);
     }

@@ -23,12 +23,14 @@ static struct catalog_setting *settings_merge(const struct catalog_topic *topic,
 {
     uint32_t old_count = topic == NULL ? 0 : topic->setting_count;
     struct catalog_setting *merged = calloc(old_count + change_count + 1u, sizeof *merged);
+
     *count = 0;
     for (uint32_t i = 0; merged != NULL && i < change_count; i++) {
         if (changes[i].value != NULL) {
             merged[(*count)++] = changes[i];
         }
     }
+
     for (uint32_t i = 0; merged != NULL && i < old_count; i++) {
         bool changed = false;
         for (uint32_t j = 0; j < change_count; j++) {
@@ -38,6 +40,7 @@ static struct catalog_setting *settings_merge(const struct catalog_topic *topic,
             merged[(*count)++] = topic->settings[i];
         }
     }
+
     return merged;
 }
 
@@ -64,11 +67,13 @@ static int move_check(struct broker *broker, const struct sti_topic_change *call
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "storage %s is not durable: an internal topic cannot move there", to);
     }
+
     rc = catalog_level_require(broker->catalog->image, CATALOG_LEVEL_VOLATILE_MOVES,
                                "moves to storage that is not durable", err);
     if (rc != STI_OK) {
         return rc;
     }
+
     return (call->flags & STI_TOPIC_ALLOW_DATA_LOSS) != 0
                ? STI_OK
                : sti_err_set(
@@ -82,6 +87,7 @@ static int move_check(struct broker *broker, const struct sti_topic_change *call
 static int32_t replicas_fewest(const struct catalog_topic *topic)
 {
     uint32_t fewest = (uint32_t)topic->replication;
+
     for (int32_t i = 0; i < topic->partition_count; i++) {
         const struct catalog_partition *p = &topic->partitions[i];
         fewest = MIN(fewest, p->target > 0 ? p->target : p->replica_count);
@@ -99,18 +105,22 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
     STI_ASSERT_LOCKED(&broker->admin_mu);
     struct catalog_topic draft = draft_of(catalog);
     struct topic_config values, before;
+
     struct catalog_setting *merged =
         settings_merge(catalog, settings->entries, settings->count, &draft.setting_count);
     if (merged == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     draft.settings = merged;
     topic_config_of(broker->defaults, &draft, &values);
+
     int rc = topic_config_check_combination(settings->entries, settings->count,
                                             replicas_fewest(catalog), &values, err);
     if (rc == STI_OK) {
         rc = broker_topic_storage_check(broker->host, &values, err);
     }
+
     topic_config_of(broker->defaults, catalog, &before);
     if (rc == STI_OK && strcmp(before.storage, values.storage) != 0) {
         rc = move_check(broker, call, values.storage, err);
@@ -121,10 +131,12 @@ static int alter_check_storage(struct broker *broker, struct sti_topic_change *c
     if (rc == STI_OK) {
         rc = catalog_check_tiering(broker->catalog->image, &draft, err);
     }
+
     rc = broker_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
     if (rc == STI_OK && call->partitions > catalog->partition_count) {
         rc = broker_disk_check_create(broker, values.storage, call->name, err);
     }
+
     free(merged);
     return rc;
 }
@@ -146,12 +158,14 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
                  ? sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "the number of partitions cannot be set as a default of all topics")
                  : STI_OK;
+
     defaults.settings = merged;
     while (rc == STI_OK && (topic = catalog_next(image, &at)) != NULL) {
         struct catalog_topic draft = draft_of(topic);
         struct topic_config values;
         draft.defaults = &defaults;
         topic_config_of(broker->defaults, &draft, &values);
+
         /* A missing storage instance is no error: it may exist on other nodes only. */
         if (broker_topic_storage_check(broker->host, &values, &cause) == STI_E_UNSUPPORTED) {
             rc = broker_is_authorized(broker, call->request, STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
@@ -162,6 +176,7 @@ static int defaults_check_storage(struct broker *broker, const struct sti_topic_
                                    "a topic that you may not describe: %.180s", cause.msg);
         }
     }
+
     catalog_unref(image);
     free(merged);
     return rc;
@@ -180,6 +195,7 @@ static int partitions_check(struct broker *broker, struct sti_topic_change *call
             call->name, catalog->partition_count, call->partitions);
         return broker_topic_blame(call, STI_TOPIC_PART_PARTITIONS, rc);
     }
+
     return broker_topic_replicas_check(broker, broker->catalog->image, call,
                                        keeps ? 0 : call->partitions - catalog->partition_count,
                                        catalog->replication, err);
@@ -194,6 +210,7 @@ static int growth_check(struct broker *broker, const struct sti_topic_change *ca
 {
     const struct catalog_image *image = broker->catalog->image;
     bool owned = catalog->owner[0] != '\0';
+
     target->limits = broker_topic_limits(broker, image, call, owned || caller[0] != '\0');
     bool foreign = caller[0] != '\0' && strcmp(caller, catalog->owner) != 0;
     int rc = broker_topic_limits_check(broker, call, foreign ? "" : catalog->owner, target->more,
@@ -206,6 +223,7 @@ static int growth_check(struct broker *broker, const struct sti_topic_change *ca
                            "(broker.partitions_per_client_max = %lld)",
                            (long long)broker->topics->owners.partitions.limits.per_client);
     }
+
     return rc != STI_OK || owned ? rc
                                  : catalog_check_limits(image, &target->limits, catalog->name, "",
                                                         0, (uint32_t)target->more, err);
@@ -221,6 +239,7 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call, con
         return broker_topic_blame(call, STI_TOPIC_PART_CONFIG,
                                   defaults_check_storage(broker, call, settings, err));
     }
+
     pthread_mutex_lock(&broker->admin_mu);
     const struct catalog_topic *catalog = catalog_find(broker->catalog->image, call->name);
     if (catalog == NULL) {
@@ -228,13 +247,16 @@ static int alter_check(struct broker *broker, struct sti_topic_change *call, con
     } else if ((rc = partitions_check(broker, call, catalog, err)) == STI_OK) {
         target->partitions = catalog->partition_count;
         target->more = call->partitions == -1 ? 0 : call->partitions - catalog->partition_count;
+
         if (caller[0] != '\0' &&
             catalog_level_finalized(broker->catalog->image, CATALOG_LEVEL_TOPIC_LIMITS)) {
             target->paid = target->partitions + target->more;
         }
+
         target->replication = catalog->replication;
         target->min_insync = catalog_min_insync(catalog, (uint32_t)catalog->replication);
         memcpy(target->id, catalog->id, sizeof target->id);
+
         /* A limit that was lowered must not block changes that add no partitions. */
         if (target->more > 0) {
             rc = growth_check(broker, call, caller, catalog, target, err);
@@ -254,11 +276,13 @@ static int alter_propose(struct broker *broker, struct sti_topic_change *call, c
     const uint8_t *id = target->id;
     int32_t more = target->more, replication = target->replication;
     size_t len = 0;
+
     int32_t *replicas =
         broker_topic_place(broker, call, more, replication, target->min_insync, err);
     if (replicas == NULL) {
         return err->code;
     }
+
     struct catalog_alter alter = {.id = (call->flags & STI_TOPIC_DEFAULTS) != 0 ? NULL : id,
                                   .partitions = call->partitions == -1 ? 0 : call->partitions,
                                   .replicas = replicas,
@@ -306,6 +330,7 @@ static int alter_run(struct broker *broker, struct sti_topic_change *call, const
     struct broker_settings *settings = NULL;
     struct target target = {.replication = 1, .min_insync = 1};
     const struct catalog_image *image = catalog_get(broker->catalog);
+
     int rc = only_throttles(call) || only_moves(call, caller)
                  ? STI_OK
                  : broker_topic_check_not_reserved(call->name, err);
@@ -315,15 +340,18 @@ static int alter_run(struct broker *broker, struct sti_topic_change *call, const
     if (rc == STI_OK) {
         rc = alter_check(broker, call, caller, settings, &target, err);
     }
+
     bool dry_run = (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0;
     if (rc == STI_OK && !dry_run) {
         rc = broker_mutations_take(broker, call, target.more, err);
     }
+
     if (rc == STI_OK && dry_run) {
         broker_topic_call_respond(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
         rc = alter_propose(broker, call, caller, settings, &target, err);
     }
+
     catalog_unref(image);
     free(settings);
     return rc;

@@ -37,6 +37,7 @@ int broker_applied_index_load(struct broker *broker, struct sti_err *err)
     if (done != NULL) {
         broker_note_sort(done->undone, done->n_undone);
     }
+
     broker->topics->stored_note = done;
     return rc;
 }
@@ -45,10 +46,12 @@ void broker_applied_index_unload(struct broker *broker)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     Streamit__Internal__Done *done = broker->topics->stored_note;
+
     /* If the metadata has lost its newest commands, their indexes will be used again. */
     if (done->index > broker->catalog->image->index) {
         broker_applied_index_schedule(broker);
     }
+
     streamit__internal__done__free_unpacked(done, NULL);
     broker->topics->stored_note = NULL;
 }
@@ -75,6 +78,7 @@ void broker_applied_index_track(struct broker_topic *topic)
 {
     STI_ASSERT_LOCKED(&topic->broker->admin_mu);
     struct broker_topics *topics = topic->broker->topics;
+
     topic->noted = false;
     if (!topic->undone) {
         atomic_fetch_add_explicit(&topic->refs, 1, memory_order_relaxed);
@@ -94,6 +98,7 @@ static bool is_unfinished(const struct broker_topic *topic, int32_t partition)
     if (partition >= topic->partition_count) {
         return true; /* it is postponed */
     }
+
     return topic->partitions[partition] != NULL &&
            broker_partition_is_new(topic->partitions[partition]);
 }
@@ -125,6 +130,7 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
         t->noted = t->pending == 0;
         most += (size_t)committed_count(t) + 1;
     }
+
     done.index = broker->topics->index;
     done.undone = catalog_alloc_repeated(most, sizeof **done.undone);
     for (struct broker_topic *t = broker->topics->undone; done.undone != NULL && t != NULL;
@@ -138,6 +144,7 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
             }
         }
     }
+
     uint8_t *data = done.undone == NULL ? NULL : catalog_pack(&done.base, len);
     free(done.undone);
     return data;
@@ -149,6 +156,7 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
 static void note_ended(struct broker *broker)
 {
     struct broker_change *waiting = NULL;
+
     pthread_mutex_lock(&broker->admin_mu);
     for (struct broker_topic **at = &broker->topics->undone; *at != NULL;) {
         struct broker_topic *topic = *at;
@@ -156,9 +164,11 @@ static void note_ended(struct broker *broker)
         for (int32_t i = -1; !left && i < committed_count(topic); i++) {
             left = is_unfinished(topic, i);
         }
+
         if (topic->noted) {
             broker_changes_take(topic, &waiting);
         }
+
         if (left) {
             at = &topic->undone_next;
         } else {
@@ -176,17 +186,21 @@ static bool note_write(struct broker *broker)
 {
     struct sti_err err;
     size_t len = 0;
+
     pthread_mutex_lock(&broker->admin_mu);
     bool wanted = broker->topics->note_needed;
     broker->topics->note_needed = false;
     uint8_t *data = wanted ? note_make(broker, &len) : NULL;
     pthread_mutex_unlock(&broker->admin_mu);
+
     if (!wanted) {
         return true;
     }
+
     STI_CRASH_POINT("topics.before_note");
     int rc = broker_note_save(broker, note_name, data, len, &err);
     STI_CRASH_POINT("topics.after_note");
+
     if (rc != STI_OK) {
         sti_log(broker->host, STI_LOG_WARN, "topic_note_failed", err.msg,
                 STI_F_STR("code", sti_status_name(rc)));
@@ -194,6 +208,7 @@ static bool note_write(struct broker *broker)
         broker->topics->note_needed = true;
         pthread_mutex_unlock(&broker->admin_mu);
     }
+
     note_ended(broker);
     return rc == STI_OK;
 }
@@ -209,10 +224,12 @@ void broker_applied_index_stop(struct broker *broker)
     pthread_mutex_lock(&broker->admin_mu);
     broker->topics->note_needed |= broker->topics->undone != NULL;
     pthread_mutex_unlock(&broker->admin_mu);
+
     (void)note_write(broker);
     streamit__internal__done__free_unpacked(broker->topics->stored_note,
                                             NULL); /* if never booted */
     broker->topics->stored_note = NULL;
+
     while (broker->topics->undone != NULL) {
         struct broker_topic *topic = broker->topics->undone;
         broker->topics->undone = topic->undone_next;

@@ -45,6 +45,7 @@ static struct broker_topic *topic_new(struct broker *broker, const struct catalo
     if (topic == NULL || (topic->name = strdup(from->name)) == NULL) {
         broker_fatal(broker, "out of memory while applying a committed topic");
     }
+
     atomic_init(&topic->refs, 1);
     topic->broker = broker;
     memcpy(topic->id, from->id, sizeof topic->id);
@@ -72,17 +73,20 @@ static struct broker_partition *partition_new(struct broker_topic *topic,
 {
     bool create = may_create(topic->broker, from, i);
     struct broker_watermarks_entry checkpoint;
+
     struct broker_partition *part =
         broker_partition_new(topic, i, broker_role_new(&from->partitions[i]), values, create);
     if (part == NULL) {
         broker_fatal(topic->broker, "out of memory while applying committed partitions");
     }
+
     broker_remote_update(part, from);
     bool stored = !topic->broker->topics->booted &&
                   broker_watermarks_find(topic->broker, topic->id, i, &checkpoint);
     if (stored) {
         broker_partition_restore(part, &checkpoint);
     }
+
     return part;
 }
 
@@ -95,10 +99,12 @@ static void topic_grow(struct broker_topic *topic, const struct catalog_topic *f
     struct broker_table_shard *shard = broker_shard_of(broker, topic->name);
     int32_t old_count = topic->partition_count;
     struct topic_config values;
+
     struct broker_partition **grown = calloc((size_t)count, sizeof(*grown));
     if (grown == NULL) {
         broker_fatal(broker, "out of memory while applying committed partitions");
     }
+
     topic_config_of(broker->defaults, from, &values);
     for (int32_t i = 0; i < count; i++) {
         grown[i] = i < old_count ? topic->partitions[i]
@@ -106,6 +112,7 @@ static void topic_grow(struct broker_topic *topic, const struct catalog_topic *f
                        ? partition_new(topic, from, i, &values)
                        : NULL;
     }
+
     pthread_rwlock_wrlock(&shard->lock);
     struct broker_partition **old = topic->partitions;
     topic->partitions = grown;
@@ -136,8 +143,10 @@ static bool has_backlog(const struct broker *broker, uint64_t owner)
 static void topic_set_postponed(struct broker_topic *topic, int32_t count)
 {
     struct broker_local_topic *local = broker_local_of(topic);
+
     local->postponed = count;
     list_remove(&local->node);
+
     if (count > 0) {
         list_push_back(&topic->broker->topics->postponed, &local->node);
     }
@@ -149,13 +158,16 @@ static void topic_extend(struct broker_topic *topic, const struct catalog_topic 
 {
     int32_t old_count = topic->partition_count;
     bool unfinished = postpone;
+
     topic_set_postponed(topic, postpone ? from->partition_count - old_count : 0);
     if (!postpone) {
         topic_grow(topic, from, from->partition_count);
     }
+
     for (int32_t i = old_count; i < topic->partition_count; i++) {
         unfinished |= topic->partitions[i] != NULL && broker_partition_is_new(topic->partitions[i]);
     }
+
     if (unfinished) {
         broker_applied_index_track(topic);
     }
@@ -167,6 +179,7 @@ static void topic_pending_add(struct broker_topic *topic)
     if (topic->pending == 0) {
         sti_err_clear(&topic->first_failure);
     }
+
     topic->pending++;
     sti_work_begin(topic->broker->pending);
 }
@@ -234,6 +247,7 @@ static void owner_resume(struct broker *broker, uint64_t owner)
     if (list_is_empty(&topics->postponed) || !topics->booted || has_backlog(broker, owner)) {
         return;
     }
+
     LIST_FOR_EACH_SAFE (local, &topics->postponed, struct broker_local_topic, node) {
         struct broker_topic *topic = &local->topic;
         int32_t old_count = topic->partition_count;
@@ -269,6 +283,7 @@ static void count_metrics(struct broker *broker)
 static void partition_enter(struct broker_topic *topic, const struct catalog_topic *from, int32_t i)
 {
     struct topic_config values;
+
     topic_config_of(topic->broker->defaults, from, &values);
     struct broker_partition *part = partition_new(topic, from, i, &values);
     broker_table_put(topic, i, part);
@@ -303,6 +318,7 @@ static void partition_left(struct broker_topic *topic, struct broker_partition *
     struct broker *broker = topic->broker;
     const struct catalog_topic *catalog = catalog_find_id(broker->catalog->image, topic->id);
     int32_t i = part->index;
+
     broker_topic_metrics_leave(topic, part);
     if (broker->topics->booted && catalog != NULL && i < catalog->partition_count &&
         has_local_replica(broker, &catalog->partitions[i])) {
@@ -315,6 +331,7 @@ void broker_purge_moved_replica(struct broker *broker, const struct sti_partitio
     struct topic_config values;
     struct broker_watermarks_entry checkpoint;
     int32_t i = id->partition;
+
     pthread_mutex_lock(&broker->admin_mu);
     struct broker_topic *topic = broker_topic_get(broker, id->topic);
     const struct catalog_topic *catalog = catalog_find_id(broker->catalog->image, id->topic_id);
@@ -322,6 +339,7 @@ void broker_purge_moved_replica(struct broker *broker, const struct sti_partitio
                  !broker_local_of(topic)->waits_for_name && i < topic->partition_count &&
                  topic->partitions[i] == NULL &&
                  !has_local_replica(broker, &catalog->partitions[i]);
+
     bool older = moved && broker_watermarks_find(broker, id->topic_id, i, &checkpoint) &&
                  checkpoint.partition_epoch < catalog->partitions[i].epoch;
     if (older) {
@@ -332,6 +350,7 @@ void broker_purge_moved_replica(struct broker *broker, const struct sti_partitio
         partition_leave(topic, part, &catalog->partitions[i]);
     }
     pthread_mutex_unlock(&broker->admin_mu);
+
     broker_topic_unref(topic);
     if (moved) {
         sti_log(broker->host, older ? STI_LOG_INFO : STI_LOG_WARN,
@@ -361,6 +380,7 @@ static void open_if_needed(struct broker_partition *part, const struct catalog_p
     if (part == NULL) {
         return;
     }
+
     int32_t at = catalog_replica_index(state, part->broker->host->node->node_id);
     bool is_missed = state->leader >= 0 && at >= 0 && (state->isr >> at & 1) == 0 &&
                      (uint32_t)__builtin_popcount(state->isr) < state->min_insync;
@@ -376,6 +396,7 @@ static void partition_alter(struct broker_topic *topic, const struct catalog_top
     struct broker_partition *part = topic->partitions[i];
     const struct catalog_partition *current = &after->partitions[i];
     bool local = has_local_replica(topic->broker, current);
+
     if (part == NULL) {
         if (local) {
             partition_enter(topic, after, i);
@@ -407,11 +428,13 @@ static void topic_add_local(struct broker *broker, const struct catalog_topic *f
                             const struct broker_topic *undone, bool urgent)
 {
     struct broker_topic *topic = topic_new(broker, from);
+
     broker_local_of(topic)->waits_for_name = name_is_closing(undone, from->name);
     topic_extend(topic, from, broker->topics->booted && has_backlog(broker, topic->client_key));
     broker_topic_metrics_add(broker, topic, from->owner);
     validator_note(broker, from);
     topic_open(topic, 0, urgent);
+
     for (int32_t i = 0; !urgent && i < topic->partition_count; i++) {
         open_if_needed(topic->partitions[i], &from->partitions[i]);
     }
@@ -424,9 +447,11 @@ static void topic_alter(struct broker *broker, const struct catalog_topic *befor
     struct topic_config values;
     struct broker_topic *topic = broker_topic_get(broker, after->name);
     int32_t old_count = topic->partition_count;
+
     for (int32_t i = 0; i < old_count; i++) {
         const struct catalog_partition *previous = &before->partitions[i],
                                        *current = &after->partitions[i];
+
         /* The remote log comes first: a new leader checks its log against it. */
         if (topic->partitions[i] != NULL && (before->remotes != NULL || after->remotes != NULL)) {
             broker_remote_update(topic->partitions[i], after);
@@ -435,20 +460,24 @@ static void topic_alter(struct broker *broker, const struct catalog_topic *befor
             partition_alter(topic, after, i);
         }
     }
+
     if (before->altered != after->altered || before->replication != after->replication) {
         validator_note(broker, before);
         validator_note(broker, after);
         topic_config_of(broker->defaults, after, &values);
+
         for (int32_t i = 0; i < old_count; i++) {
             if (topic->partitions[i] != NULL) {
                 broker_partition_update_config(topic->partitions[i], &values);
             }
         }
+
         if (after->partition_count > old_count) {
             topic_extend(topic, after, has_backlog(broker, topic->client_key));
             topic_open(topic, old_count, true);
         }
     }
+
     broker_topic_unref(topic);
 }
 
@@ -456,12 +485,14 @@ static void topic_drop(struct broker *broker, const struct catalog_topic *from)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     struct broker_topic *topic = broker_topic_get(broker, from->name);
+
     topic->deleted = true;
     topic_set_postponed(topic, 0);
     sti_err_clear(&topic->first_failure);
     broker_topic_metrics_remove(broker, topic);
     validator_note(broker, from);
     topic_close(topic, true);
+
     if (topic->pending > 0) {
         broker_applied_index_track(topic);
     } else { /* this node has no files of the topic */
@@ -471,6 +502,7 @@ static void topic_drop(struct broker *broker, const struct catalog_topic *from)
             broker_applied_index_schedule(broker);
         }
     }
+
     broker_topic_unref(topic); /* the reference from broker_topic_get */
     broker_topic_unref(topic); /* the table's; each partition holds its own until it is closed */
 }
@@ -479,10 +511,12 @@ static void on_changed(void *ctx, const struct catalog_topic *before,
                        const struct catalog_topic *after)
 {
     struct broker *broker = ctx;
+
     if (after == NULL) {
         topic_drop(broker, before);
         return;
     }
+
     broker_change_applied(broker, after);
     if (before == NULL) {
         topic_add_local(broker, after, broker->topics->undone, true);
@@ -535,12 +569,15 @@ static void image_install(struct broker *broker, struct catalog_image *image)
 static void purge_retry(struct broker *broker, const struct catalog_topic *from, int32_t count)
 {
     struct broker_topic *topic = topic_new(broker, from);
+
     topic->deleted = true;
     topic_grow(topic, from, count);
     broker_applied_index_track(topic);
+
     for (int32_t i = 0; i < topic->partition_count; i++) {
         broker_partition_adopt(topic->partitions[i]);
     }
+
     topic_close(topic, true);
     broker_topic_unref(topic);
 }
@@ -552,16 +589,19 @@ static void purge_retry(struct broker *broker, const struct catalog_topic *from,
 static void purge_missed(struct broker *broker, const struct catalog_page *deleted)
 {
     int64_t tries = broker_topics_capacity(broker->host, broker->topics->conf).partitions;
+
     for (uint32_t i = 0; deleted != NULL && i < deleted->count; i++) {
         const struct catalog_topic *topic = deleted->slots[i].topic;
         if (broker_was_applied(broker, topic->deleted, topic->id, -1)) {
             continue;
         }
+
         int32_t count = 0;
         while (count < topic->partition_count &&
                (broker_was_noted(broker, topic->partitions[count].added) || tries-- > 0)) {
             count++;
         }
+
         if (count > 0) {
             purge_retry(broker, topic, count);
         }
@@ -574,6 +614,7 @@ static void replace_unusable(struct broker *broker)
     STI_ASSERT_LOCKED(&broker->admin_mu);
     struct catalog_cursor at = {0};
     const struct catalog_topic *from;
+
     while (broker->topics->booted && (from = catalog_next(broker->catalog->image, &at)) != NULL) {
         struct broker_topic *topic = broker_topic_get(broker, from->name);
         for (int32_t i = 0; i < topic->partition_count; i++) {
@@ -590,10 +631,12 @@ static void replace_unusable(struct broker *broker)
 uint64_t broker_recheck_run(void *ctx)
 {
     struct broker *broker = ctx;
+
     pthread_mutex_lock(&broker->admin_mu);
     if (broker->clustered) {
         replace_unusable(broker);
     }
+
     const struct catalog_page *deleted = broker->catalog->image->deleted;
     for (struct broker_topic *topic = broker->topics->undone; topic != NULL;
          topic = topic->undone_next) {
@@ -618,6 +661,7 @@ static int fsm_apply(void *ctx, uint64_t index, const void *command, size_t len,
 {
     struct broker *broker = ctx;
     struct catalog_image *next;
+
     /* Only this thread replaces the current image. */
     int rc = catalog_apply(broker->catalog->image, index, command, len, &next, verdict, err);
     if (rc == STI_OK) {
@@ -635,6 +679,7 @@ static int fsm_recovered(void *ctx, uint64_t index, struct sti_err *err)
     uint8_t *command = catalog_encode_recovery_bump(NULL, CATALOG_RECOVERED_EPOCHS, &len);
     int rc = command == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a command")
                              : fsm_apply(ctx, index, command, len, &verdict, err);
+
     free(command);
     return rc;
 }
@@ -652,6 +697,7 @@ static int fsm_restore(void *ctx, uint64_t index, const void *data, size_t len, 
 {
     struct broker *broker = ctx;
     struct catalog_image *image;
+
     int rc = catalog_restore(index, data, len, &image, err);
     if (rc == STI_OK) {
         image_install(broker, image);
@@ -710,6 +756,7 @@ static void topic_removed(struct broker_topic *topic)
     STI_ASSERT_LOCKED(&topic->broker->admin_mu);
     struct broker *broker = topic->broker;
     bool failed = topic->first_failure.code != STI_OK;
+
     topic->removal = failed ? BROKER_REMOVAL_FAILED : BROKER_REMOVED;
     if (failed) {
         broker_topics_schedule_recheck(broker);
@@ -721,6 +768,7 @@ void broker_topic_settled(struct broker_topic *topic, struct broker_partition *p
 {
     struct broker *broker = part->broker;
     struct broker_change *waiting = NULL;
+
     atomic_store(&broker->topics->progress_us, sti_now_us(broker->host));
 
     pthread_mutex_lock(&broker->admin_mu);
@@ -730,29 +778,35 @@ void broker_topic_settled(struct broker_topic *topic, struct broker_partition *p
     } else if (!closed && status == STI_E_DATA_LOSS && broker->clustered) {
         broker_topics_schedule_recheck(broker);
     }
+
     /* For a deleted topic only failed closes count; for any other topic only failed opens. */
     if (status != STI_OK && closed == topic->deleted && topic->first_failure.code == STI_OK) {
         topic->first_failure = *err;
         topic->first_failure.code = status;
     }
+
     STI_ASSERT(topic->pending > 0);
     bool last = --topic->pending == 0, gone = closed && topic->deleted;
     struct sti_err failure = topic->first_failure;
+
     if (last && gone) {
         topic_removed(topic);
         topic_release(broker, topic->name);
         owner_resume(broker, topic->client_key);
     }
+
     bool note = last && topic->undone && failure.code == STI_OK;
     if (note) {
         broker_applied_index_schedule(broker);
     }
+
     bool response = last && ((closed && !left) || !note); /* else note_ended answers */
     if (response) {
         waiting = topic->waiting;
         topic->waiting = NULL;
     }
     pthread_mutex_unlock(&broker->admin_mu);
+
     broker_offline_report(broker);
     if (response) {
         broker_change_settled(topic, waiting, gone, &failure);
@@ -760,6 +814,7 @@ void broker_topic_settled(struct broker_topic *topic, struct broker_partition *p
     if (closed) {
         broker_topic_unref(topic);
     }
+
     sti_work_end(broker->pending);
 }
 
@@ -769,6 +824,7 @@ void broker_topics_open_all(struct broker *broker)
 {
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     broker_watermarks_load(broker); /* outside admin_mu, because it reads a file */
     broker_orphans_remove_deleted(broker);
 
@@ -776,11 +832,13 @@ void broker_topics_open_all(struct broker *broker)
     const struct catalog_image *image = broker->catalog->image;
     broker_open_queue_pause(broker);
     purge_missed(broker, image->deleted); /* first, so that a new topic of the same name waits */
+
     const struct broker_topic *purged =
         broker->topics->undone; /* the others go in front of these */
     while ((topic = catalog_next(image, &at)) != NULL) {
         topic_add_local(broker, topic, purged, false);
     }
+
     broker_applied_index_unload(broker);
     broker->topics->index = image->index;
     broker->topics->booted = true;

@@ -40,6 +40,7 @@ struct broker_auto_creation {
 static struct broker_auto_creation *auto_find(struct broker *broker, const char *name)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
+
     LIST_FOR_EACH (entry, &broker->topics->auto_creations, struct broker_auto_creation, node) {
         if (strcmp(entry->name, name) == 0) {
             return entry;
@@ -63,10 +64,12 @@ static void auto_done(struct sti_topic_change *call)
 {
     struct broker_auto_creation *entry = call->user;
     struct broker *broker = entry->broker;
+
     pthread_mutex_lock(&broker->admin_mu);
     list_remove(&entry->node);
     broker->topics->auto_count--;
     pthread_mutex_unlock(&broker->admin_mu);
+
     /* Report the result only now, so that the caller can start another creation. */
     if (call->status == STI_OK) {
         sti_metric_add(broker->metrics.auto_created, 1);
@@ -76,10 +79,12 @@ static void auto_done(struct sti_topic_change *call)
         sti_log(broker->host, STI_LOG_WARN, "topic_auto_create_failed", call->err.msg,
                 STI_F_STR("topic", entry->name), STI_F_STR("code", sti_status_name(call->status)));
     }
+
     pthread_mutex_lock(&broker->admin_mu);
     bool last = entry->ended;
     entry->ended = true;
     pthread_mutex_unlock(&broker->admin_mu);
+
     if (last) {
         free(entry);
     }
@@ -91,6 +96,7 @@ static struct broker_auto_creation *auto_begin(struct broker *broker, const char
                                                const char *owner, int *rc, struct sti_err *err)
 {
     struct broker_auto_creation *entry = NULL;
+
     pthread_mutex_lock(&broker->admin_mu);
     if (auto_find(broker, name) != NULL || catalog_find(broker->catalog->image, name) != NULL ||
         broker_is_being_deleted(broker, name)) {
@@ -126,6 +132,7 @@ static int auto_create(struct broker *broker, const struct sti_request *request,
         broker_node_check_serving(broker, NULL) != STI_OK) {
         return STI_E_UNKNOWN_TOPIC;
     }
+
     int rc = broker_topic_name_check(name, err);
     if (rc == STI_OK && sti_topic_is_internal(name) && !asked) {
         return sti_err_set(err, STI_E_UNKNOWN_TOPIC,
@@ -138,18 +145,22 @@ static int auto_create(struct broker *broker, const struct sti_request *request,
     if (rc != STI_OK) {
         return rc;
     }
+
     if (sti_topic_is_internal(name)) {
         return broker->topics->create_internal(broker, name)
                    ? sti_err_set(err, STI_E_UNAVAILABLE, "topic %s is being created; try again",
                                  name)
                    : STI_E_UNKNOWN_TOPIC;
     }
+
     char owner[CLIENT_NAME_SIZE];
     broker_owner_of(broker, request, owner);
+
     struct broker_auto_creation *entry = auto_begin(broker, name, owner, &rc, err);
     if (entry == NULL) {
         return rc;
     }
+
     if (request != NULL) {
         sti_log(broker->host, STI_LOG_INFO, "topic_auto_create",
                 "a request uses a topic that does not exist; creating it", STI_F_STR("topic", name),
@@ -157,11 +168,14 @@ static int auto_create(struct broker *broker, const struct sti_request *request,
                 STI_F_STR("client_id", request->client_id), STI_F_STR("peer", request->peer),
                 STI_F_STR("trace_id", request->trace_id));
     }
+
     broker_topic_create_for(broker, &entry->call, owner);
     rc = sti_err_set(err, STI_E_UNAVAILABLE, "topic %s is being created; try again", name);
+
     pthread_mutex_lock(&broker->admin_mu);
     bool last = entry->ended;
     entry->ended = true;
+
     if (last && entry->call.status != STI_OK && entry->call.status != STI_E_ALREADY_EXISTS) {
         rc = entry->call.status;
         if (err != NULL) {
@@ -169,6 +183,7 @@ static int auto_create(struct broker *broker, const struct sti_request *request,
         }
     }
     pthread_mutex_unlock(&broker->admin_mu);
+
     if (last) {
         free(entry);
     }
@@ -204,6 +219,7 @@ void broker_topic_log_missing(struct broker *broker, const struct sti_request *r
             return;
         }
     }
+
     sti_log(broker->host, stored ? STI_LOG_INFO | STI_LOG_EVERY : STI_LOG_INFO, "topic_missing",
             "a client asks for a topic that does not exist; create it, or set "
             "broker.auto_create_topics = true",

@@ -35,6 +35,7 @@ static int replication_check(const struct broker *broker, const struct catalog_i
                            "keeps 1 replica",
                            call->name, call->replication, broker->partitions->replication.name);
     }
+
     return catalog_check_replication(image, broker->host->node->cluster_count, call->replication,
                                      err);
 }
@@ -48,6 +49,7 @@ static int counts_check(struct broker *broker, const struct catalog_image *image
     if (call->replication == -1) {
         call->replication = broker_topic_replication(broker, image);
     }
+
     if (call->partitions < 1 || call->replication < 1) {
         int rc =
             sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic %s: %s must be at least 1, found %d",
@@ -57,6 +59,7 @@ static int counts_check(struct broker *broker, const struct catalog_image *image
             call, call->replication < 1 ? STI_TOPIC_PART_REPLICATION : STI_TOPIC_PART_PARTITIONS,
             rc);
     }
+
     int rc =
         broker_topic_replicas_check(broker, image, call, call->partitions, call->replication, err);
     return rc != STI_OK ? rc
@@ -74,6 +77,7 @@ static uint32_t setting_pin(struct catalog_setting *settings, uint32_t count, co
             return count;
         }
     }
+
     settings[count] = (struct catalog_setting){.key = key, .value = value};
     return count + 1;
 }
@@ -102,6 +106,7 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, co
                                         .settings = settings->entries,
                                         .defaults = defaults};
     struct topic_config values;
+
     topic_config_of(broker->defaults, &draft, &values);
     int rc = topic_config_check_combination(settings->entries, settings->count, call->replication,
                                             &values, err);
@@ -111,6 +116,7 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, co
     if (rc == STI_OK) {
         rc = broker_topic_objects_check(broker->host, &values, err);
     }
+
     rc = broker_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
     bool reserve = (call->flags & BROKER_TOPIC_INTERNAL) != 0 &&
                    broker_disk_has_reserve(broker_disk_find(broker, values.storage),
@@ -118,15 +124,18 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, co
     if (rc == STI_OK && !reserve) {
         rc = broker_disk_check_create(broker, values.storage, call->name, err);
     }
+
     if (rc == STI_OK) {
         pthread_mutex_lock(&broker->admin_mu);
         const struct catalog_topic *catalog = catalog_find(broker->catalog->image, call->name);
         bool repeated = catalog != NULL && !broker_id_is_zero(call->topic_id) &&
                         memcmp(catalog->id, call->topic_id, CHOSEN_ID_BYTES) == 0;
         *more = repeated ? 0 : call->partitions;
+
         if (repeated) {
             memcpy(call->topic_id, catalog->id, sizeof call->topic_id);
         }
+
         if (repeated && call->partitions <= catalog->partition_count) {
             rc = STI_OK;
         } else if (catalog != NULL) {
@@ -141,6 +150,7 @@ static int create_check(struct broker *broker, struct sti_topic_change *call, co
         }
         pthread_mutex_unlock(&broker->admin_mu);
     }
+
     /* A repeat proposes the whole ID. A node that is cut off may not know that it was deleted. */
     return rc == STI_OK && *more == 0 ? broker_check_metadata_current(broker, err) : rc;
 }
@@ -154,16 +164,19 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
     bool shares = owner[0] != '\0';
     const struct catalog_topic draft = {
         .setting_count = count, .settings = settings, .defaults = image->defaults};
+
     int32_t *replicas =
         broker_topic_place(broker, call, call->partitions, call->replication,
                            catalog_min_insync(&draft, (uint32_t)call->replication), err);
     if (replicas == NULL) {
         return err->code;
     }
+
     broker_topic_id_new(broker, id);
     if (!broker_id_is_zero(call->topic_id)) {
         memcpy(id, call->topic_id, more == 0 ? sizeof id : CHOSEN_ID_BYTES);
     }
+
     struct catalog_create create = {.name = call->name,
                                     .id = id,
                                     .partitions = call->partitions,
@@ -173,6 +186,7 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
                                     .setting_count = count,
                                     .owner = owner,
                                     .limits = broker_topic_limits(broker, image, call, shares)};
+
     if (call->request == NULL && (call->flags & RESTORES) != 0) {
         const struct broker_restoration *from =
             STI_CONTAINER_OF(call, struct broker_restoration, call);
@@ -181,12 +195,14 @@ static int create_propose(struct broker *broker, struct sti_topic_change *call, 
         create.taken = from->taken;
         create.sources = from->sources;
     }
+
     uint8_t *command = catalog_encode_create(&create, &len);
     const struct broker_quota_charge quota_charge = {owner, call->partitions};
     const struct broker_growth growth = {.partitions = more,
                                          .replication = call->replication,
                                          .replicas = replicas,
                                          .reserves = !shares};
+
     /* A repeated creation and a restore are never rolled back: their logs may have records. */
     enum broker_change_kind kind =
         more > 0 && create.remotes == NULL ? BROKER_CHANGE_CREATE : BROKER_CHANGE_ADD_PARTITIONS;
@@ -204,6 +220,7 @@ static int name_check(const struct catalog_image *image, struct sti_topic_change
     if ((call->flags & BROKER_TOPIC_INTERNAL) != 0) {
         return STI_OK;
     }
+
     return broker_topic_blame(call, STI_TOPIC_PART_NAME,
                               broker_topic_check_not_reserved(call->name, err));
 }
@@ -218,6 +235,7 @@ static void settings_show(struct broker *broker, const struct catalog_image *ima
                                         .setting_count = settings->count,
                                         .settings = settings->entries,
                                         .defaults = image->defaults};
+
     if (call->visit_config != NULL &&
         broker_is_authorized(broker, call->request, STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_TOPIC,
                              call->name)) {
@@ -233,6 +251,7 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, cons
     int32_t more = 0;
     const struct catalog_image *image = catalog_get(broker->catalog);
     const char *owner = catalog_level_finalized(image, CATALOG_LEVEL_TOPIC_OWNERS) ? caller : "";
+
     int rc = name_check(image, call, err);
     if (rc == STI_OK) {
         rc = counts_check(broker, image, call, err);
@@ -243,14 +262,17 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, cons
     if (rc == STI_OK) {
         rc = create_check(broker, call, owner, &more, image->defaults, settings, err);
     }
+
     bool dry_run = (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0;
     if (rc == STI_OK && !dry_run) {
         rc = broker_mutations_take(broker, call, call->partitions, err);
     }
+
     if (rc == STI_OK) {
         settings->count = settings_pin(broker, image->defaults, settings->entries, settings->count);
         settings_show(broker, image, call, settings);
     }
+
     if (rc == STI_OK && dry_run) {
         call->partition_count = call->partitions;
         call->replication_factor = call->replication;
@@ -259,6 +281,7 @@ static int create_run(struct broker *broker, struct sti_topic_change *call, cons
         rc = create_propose(broker, call, owner, image, settings->entries, settings->count, more,
                             err);
     }
+
     catalog_unref(image);
     free(settings);
     return rc;
@@ -275,8 +298,10 @@ void broker_topic_create_for(struct broker *broker, struct sti_topic_change *cal
                              const char *owner)
 {
     struct sti_err cause;
+
     sti_err_clear(&cause);
     broker_topic_call_init(broker, call, &creation);
+
     int rc = broker_topic_name_check(call->name, &cause);
     if (rc == STI_OK) {
         rc = create_run(broker, call, owner, &cause);

@@ -65,15 +65,18 @@ static int call_init(struct declared_call *d, const struct broker_declared *row,
     for (size_t i = 0; i < count; i++) {
         bytes += strlen(row->config.items[i]) + 1;
     }
+
     *d = (struct declared_call){.entries = calloc(count + 1, sizeof *d->entries),
                                 .settings = calloc(count + 1, sizeof *d->settings),
                                 .rows = calloc(count + 1, sizeof(*d->rows)),
                                 .texts = malloc(bytes)};
     pthread_mutex_init(&d->mu, NULL);
     pthread_cond_init(&d->responded, NULL);
+
     if (d->entries == NULL || d->settings == NULL || d->rows == NULL || d->texts == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", row->where);
     }
+
     d->call = (struct sti_topic_change){
         .struct_size = sizeof d->call,
         .partitions = row->partitions == 0 ? -1 : (int32_t)row->partitions,
@@ -83,21 +86,25 @@ static int call_init(struct declared_call *d, const struct broker_declared *row,
         .config_count = (uint32_t)count,
         .done = call_done,
         .user = d};
+
     char *at = d->texts;
     for (size_t i = 0; i < count; i++) {
         size_t len = strlen(row->config.items[i]) + 1;
         memcpy(at, row->config.items[i], len);
+
         char *equals = strchr(at, '=');
         if (equals == NULL) {
             return sti_err_set(err, STI_E_CONFIG, "%s.config: expected KEY=VALUE, found \"%.80s\"",
                                row->where, at);
         }
+
         *equals = '\0';
         d->entries[i] = (struct sti_config_entry){.key = at, .value = equals + 1};
         d->settings[i] = (struct catalog_setting){.key = at, .value = equals + 1};
         d->rows[i] = &d->entries[i];
         at += len;
     }
+
     return STI_OK;
 }
 
@@ -109,17 +116,20 @@ static int row_check(const struct sti_host *host, const struct topic_config_defa
     struct declared_call d;
     struct topic_config values;
     struct sti_err cause;
+
     sti_err_clear(&cause);
     int rc = broker_topic_name_check(row->name, &cause);
     if (rc != STI_OK) {
         return sti_err_set(err, STI_E_CONFIG, "%s.name: %s", row->where, cause.msg);
     }
+
     for (size_t k = 0; k < i; k++) {
         if (strcmp(row_at(conf, k)->name, row->name) == 0) {
             return sti_err_set(err, STI_E_CONFIG, "%s: topic %s is declared twice, see %s",
                                row->where, row->name, row_at(conf, k)->where);
         }
     }
+
     if (row->partitions > conf->partitions_per_topic_max) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%s: topic %s: %lld partitions exceed broker.partitions_per_topic_max "
@@ -127,6 +137,7 @@ static int row_check(const struct sti_host *host, const struct topic_config_defa
                            row->where, row->name, (long long)row->partitions,
                            (long long)conf->partitions_per_topic_max);
     }
+
     rc = call_init(&d, row, &cause);
     if (rc == STI_OK) {
         rc = broker_topic_settings_check(&d.call, false, &cause);
@@ -137,6 +148,7 @@ static int row_check(const struct sti_host *host, const struct topic_config_defa
             rc = broker_topic_storage_check(host, &values, &cause);
             rc = rc == STI_OK ? broker_topic_objects_check(host, &values, &cause) : rc;
         }
+
         if (rc != STI_OK) {
             rc = sti_err_set(err, STI_E_CONFIG, "%s: topic %s: %s", row->where, row->name,
                              cause.msg);
@@ -144,6 +156,7 @@ static int row_check(const struct sti_host *host, const struct topic_config_defa
     } else if (err != NULL) {
         *err = cause;
     }
+
     call_fini(&d);
     return rc;
 }
@@ -158,6 +171,7 @@ int broker_declared_check(const struct sti_host *host, const struct topic_config
             err, STI_E_CONFIG, "%s: %zu topics are declared, broker.topics_max = %lld",
             row_at(conf, (size_t)topics_max)->where, conf->declared.count, (long long)topics_max);
     }
+
     for (size_t i = 0; rc == STI_OK && i < conf->declared.count; i++) {
         rc = row_check(host, defaults, conf, i, err);
     }
@@ -179,6 +193,7 @@ static void warn_if_number_differs(struct broker *broker, const struct broker_de
                                    const char *what, int32_t current, int64_t declared)
 {
     char a[TEXT_MAX], b[TEXT_MAX];
+
     if (declared != 0 && declared != current) {
         snprintf(a, sizeof a, "%d", current);
         snprintf(b, sizeof b, "%lld", (long long)declared);
@@ -191,15 +206,19 @@ static void compare(struct broker *broker, const struct broker_declared *row,
                     const struct declared_call *d, const struct catalog_topic *catalog)
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
+
     warn_if_number_differs(broker, row, "partitions", catalog->partition_count, row->partitions);
     warn_if_number_differs(broker, row, "replication", catalog->replication, row->replication);
+
     for (uint32_t i = 0; i < d->call.config_count; i++) {
         const char *key = d->settings[i].key;
         char a[TEXT_MAX], b[TEXT_MAX];
         const struct catalog_topic draft = {
             .replication = catalog->replication, .setting_count = 1, .settings = &d->settings[i]};
+
         topic_config_text(key, broker->defaults, catalog, a, sizeof a);
         topic_config_text(key, broker->defaults, &draft, b, sizeof b);
+
         if (strcmp(a, b) != 0) {
             warn_differs(broker, row, key, a, b);
         }
@@ -236,9 +255,11 @@ static int creation_result(struct broker *broker, const struct broker_declared *
                 STI_F_STR("topic", row->name), STI_F_INT("partitions", call->partition_count));
         return STI_OK;
     }
+
     if (is_config_error(call->status)) {
         return sti_err_set(err, STI_E_CONFIG, "%s: %s", row->where, call->err.msg);
     }
+
     sti_log(broker->host, STI_LOG_ERROR, "topic_declared_failed", call->err.msg,
             STI_F_STR("topic", row->name), STI_F_STR("code", sti_status_name(call->status)),
             STI_F_STR("where", row->where));
@@ -250,11 +271,13 @@ static int create(struct broker *broker, const struct broker_declared *row, stru
                   struct sti_err *err)
 {
     broker_topic_create(broker, &d->call);
+
     pthread_mutex_lock(&d->mu);
     while (!d->done) {
         pthread_cond_wait(&d->responded, &d->mu);
     }
     pthread_mutex_unlock(&d->mu);
+
     STI_CRASH_POINT("declared.after_create");
     return creation_result(broker, row, &d->call, err);
 }
@@ -266,11 +289,13 @@ int broker_declared_start(struct broker *broker, struct sti_err *err)
     for (size_t i = 0; rc == STI_OK && i < conf->declared.count; i++) {
         const struct broker_declared *row = row_at(conf, i);
         struct declared_call d;
+
         rc = call_init(&d, row, err);
         if (rc == STI_OK) {
             STI_CRASH_POINT("declared.before_create");
             pthread_mutex_lock(&broker->admin_mu);
             await_deletion(broker, row->name);
+
             const struct catalog_topic *catalog = catalog_find(broker->catalog->image, row->name);
             if (catalog != NULL) {
                 compare(broker, row, &d, catalog);
@@ -280,6 +305,7 @@ int broker_declared_start(struct broker *broker, struct sti_err *err)
         }
         call_fini(&d);
     }
+
     return rc;
 }
 
@@ -299,11 +325,13 @@ static void background_done(struct sti_topic_change *call)
     struct sti_err err;
     int rc = call->status;
     bool retry = rc == STI_E_UNAVAILABLE || rc == STI_E_TIMED_OUT || rc == STI_E_NOT_CONTROLLER;
+
     if (!retry && rc != STI_E_ALREADY_EXISTS && /* another node created it first */
         creation_result(broker, background->row, call, &err) != STI_OK) {
         sti_log(broker->host, STI_LOG_ERROR, "topic_declared_failed", err.msg,
                 STI_F_STR("topic", background->row->name));
     }
+
     broker->topics->declared += retry ? 0 : 1;
     call_fini(&background->d);
     free(background);
@@ -317,30 +345,37 @@ uint64_t broker_declared_run(void *ctx)
     struct broker *broker = ctx;
     const struct broker_topics_conf *conf = broker->topics->conf;
     struct sti_err err;
+
     if (broker->topics->declared == conf->declared.count) {
         return BROKER_NEVER;
     }
+
     struct background_call *background = calloc(1, sizeof *background);
     if (background == NULL) {
         return sti_now_us(broker->host) + RETRY_MS * UINT64_C(1000);
     }
+
     background->broker = broker;
     background->row = row_at(conf, broker->topics->declared);
     bool ok = call_init(&background->d, background->row, &err) == STI_OK;
     background->d.call.done = background_done;
     background->d.call.user = background;
+
     pthread_mutex_lock(&broker->admin_mu);
     const struct catalog_topic *catalog =
         catalog_find(broker->catalog->image, background->row->name);
     bool wait = catalog == NULL && broker_is_being_deleted(broker, background->row->name);
+
     if (catalog != NULL && ok) {
         compare(broker, background->row, &background->d, catalog);
     }
     pthread_mutex_unlock(&broker->admin_mu);
+
     if (ok && catalog == NULL && !wait) {
         broker_topic_create(broker, &background->d.call);
         return BROKER_NEVER;
     }
+
     broker->topics->declared += catalog != NULL ? 1 : 0;
     call_fini(&background->d);
     free(background);

@@ -8,6 +8,7 @@ static int delete_run(struct broker *broker, struct sti_topic_change *call, cons
 {
     uint8_t id[16];
     int32_t partitions = 0;
+
     int rc = broker_topic_check_not_reserved(call->name, err);
     if (rc == STI_OK) {
         pthread_mutex_lock(&broker->admin_mu);
@@ -22,10 +23,12 @@ static int delete_run(struct broker *broker, struct sti_topic_change *call, cons
         }
         pthread_mutex_unlock(&broker->admin_mu);
     }
+
     bool dry_run = (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0;
     if (rc == STI_OK && !dry_run) {
         rc = broker_mutations_take(broker, call, partitions, err);
     }
+
     if (rc == STI_OK && dry_run) {
         broker_topic_call_respond(call, STI_OK, NULL);
     } else if (rc == STI_OK) {
@@ -35,6 +38,7 @@ static int delete_run(struct broker *broker, struct sti_topic_change *call, cons
         rc = broker_change_propose(broker, call, id, command, len, quota_charge,
                                    BROKER_CHANGE_DELETE, (struct broker_growth){0}, err);
     }
+
     return rc;
 }
 

@@ -24,6 +24,7 @@ static struct sti_topic_info info_of(const struct catalog_topic *topic)
                                   .replication = topic->replication,
                                   .partition_count = (uint32_t)topic->partition_count,
                                   .name = topic->name};
+
     memcpy(info.topic_id, topic->id, sizeof info.topic_id);
     for (int32_t i = 0; i < topic->partition_count; i++) {
         info.leaderless += topic->partitions[i].leader < 0;
@@ -40,6 +41,7 @@ int broker_list_topics(void *self, const struct sti_request *request,
     struct catalog_cursor at = {0};
     uint32_t retry_after_ms;
     size_t count = 0;
+
     int rc = broker_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK) {
         rc = broker_audit_unrestricted(broker, request, "list", STI_RESOURCE_TOPIC, err);
@@ -47,6 +49,7 @@ int broker_list_topics(void *self, const struct sti_request *request,
     if (rc != STI_OK) {
         return rc;
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic **topics = calloc(image->topic_count + 1u, sizeof *topics), *topic;
     while (topics != NULL && (topic = catalog_next(image, &at)) != NULL) {
@@ -56,15 +59,18 @@ int broker_list_topics(void *self, const struct sti_request *request,
             topics[count++] = topic;
         }
     }
+
     if (topics == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "list topics: out of memory");
     } else {
         qsort(topics, count, sizeof *topics, by_name);
     }
+
     for (size_t i = 0; i < count; i++) {
         const struct sti_topic_info info = info_of(topics[i]);
         visit(arg, &info);
     }
+
     free(topics);
     catalog_unref(image);
     return rc;
@@ -87,11 +93,14 @@ static void partition_describe(struct broker_partition *part, const char *storag
                                struct sti_partition_info *out)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     out->log_start = out->local_start = out->high_watermark = out->log_end = out->last_stable = -1;
     out->status = STI_E_UNAVAILABLE;
+
     if (part == NULL) {
         return;
     }
+
     struct broker_log *log = broker_log_get(part);
     if (log != NULL) {
         state = broker_log_state(log);
@@ -102,16 +111,19 @@ static void partition_describe(struct broker_partition *part, const char *storag
         out->high_watermark = broker_high_watermark(part);
         out->log_end = broker_log_end(part);
     }
+
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     out->storage = snapshot.storage.name;
     if (out->storage != NULL && strcmp(out->storage, storage) != 0) {
         out->bytes_to_move = out->bytes - MIN(out->bytes, broker_move_copied(part));
     }
+
     if (snapshot.leads && !snapshot.high_known) {
         out->high_watermark = -1;
     } else if (snapshot.leads && snapshot.readable) {
         out->last_stable = broker_stable_offset_load(part);
     }
+
     if (snapshot.state == BROKER_PART_ONLINE || snapshot.state == BROKER_PART_OFFLINE) {
         out->status = snapshot.offline_code;
     }
@@ -122,6 +134,7 @@ static void partitions_fill(struct broker *broker, const struct catalog_topic *t
 {
     int32_t *isr = d->isr;
     struct topic_config values;
+
     topic_config_of(broker->defaults, topic, &values);
     for (int32_t i = 0; i < topic->partition_count; i++) {
         const struct catalog_partition *from = &topic->partitions[i];
@@ -137,16 +150,19 @@ static void partitions_fill(struct broker *broker, const struct catalog_topic *t
         d->partitions[i].target_count = from->target;
         d->partitions[i].remote_end = topic->remotes == NULL ? -1 : topic->remotes[i].end;
         d->partitions[i].remote_bytes = topic->remotes == NULL ? 0 : topic->remotes[i].bytes;
+
         for (uint32_t k = 0; k < from->replica_count; k++) {
             if ((from->isr >> k & 1u) != 0) {
                 *isr++ = from->replicas[k];
                 d->partitions[i].isr_count++;
             }
         }
+
         partition_describe(part, values.storage, &d->partitions[i]);
         if (from->leader >= 0 && from->leader != broker->host->node->node_id) {
             d->partitions[i].status = STI_OK; /* the local status is not the leader's */
         }
+
         d->partition_rows[i] = &d->partitions[i];
         if (part != NULL) {
             broker_partition_unref(part);
@@ -161,27 +177,33 @@ static int description_fill(struct broker *broker, const struct catalog_topic *t
     for (size_t i = 0; i < count; i++) {
         replicas += topic->partitions[i].replica_count;
     }
+
     d->partitions = calloc(count + 1, sizeof *d->partitions);
     d->partition_rows = calloc(count + 1, sizeof(void *));
+
     d->isr = calloc(replicas + 1, sizeof *d->isr);
     if (d->partitions == NULL || d->partition_rows == NULL || d->isr == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "describe: out of memory");
     }
+
     partitions_fill(broker, topic, d);
     uint32_t shown = 0;
     for (int i = 0; i < topic_setting_count; i++) {
         topic_config_describe(i, broker->defaults, topic, d->values[i], BROKER_VALUE_SIZE,
                               &d->config[i]);
+
         if (strcmp(d->config[i].key, "max.message.bytes") == 0 &&
             strtoull(d->values[i], NULL, 10) > broker_replicable_bytes_max(broker)) {
             d->config[i].help = "No effect. message_bytes_max of the peer plugin is lower.";
         }
+
         bool matters =
             topic_settings[i].group == SETTINGS_COMMON || d->config[i].source != STI_CONFIG_DEFAULT;
         if (matters && (count == 0 || topic_settings[i].scope != SCOPE_CLUSTER_ONLY)) {
             d->config_rows[shown++] = &d->config[i];
         }
     }
+
     d->info = info_of(topic);
     d->info.config_count = shown;
     d->info.partitions = d->partition_rows;
@@ -207,6 +229,7 @@ int broker_describe_topic(void *self, const struct sti_request *request, const c
     struct broker *broker = self;
     struct description *d = NULL;
     uint32_t retry_after_ms;
+
     int rc = broker_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK) {
         rc = broker_authorize(broker, request, STI_OP_DESCRIBE, name, err);
@@ -214,10 +237,13 @@ int broker_describe_topic(void *self, const struct sti_request *request, const c
     if (rc != STI_OK) {
         return rc;
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
+
     /* An empty name describes the settings of a topic that overrides nothing. */
     const struct catalog_topic any = {
         .replication = CATALOG_REPLICATION_MAX, .defaults = image->defaults, .name = ""};
+
     const struct catalog_topic *topic = name[0] == '\0' ? &any : find_topic(image, name, err);
     if (topic == NULL) {
         rc = STI_E_UNKNOWN_TOPIC;
@@ -230,15 +256,18 @@ int broker_describe_topic(void *self, const struct sti_request *request, const c
             d->info.config_count = 0;
         }
     }
+
     if (rc == STI_OK) {
         visit(arg, &d->info);
     }
+
     if (d != NULL) {
         free(d->partitions);
         free(d->partition_rows);
         free(d->isr);
         free(d);
     }
+
     catalog_unref(image);
     return rc;
 }
@@ -249,6 +278,7 @@ int broker_describe_settings(void *self, const struct sti_request *request, cons
 {
     struct broker *broker = self;
     uint32_t retry_after_ms;
+
     int rc = broker_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK && name[0] != '\0') {
         rc = broker_topic_name_check(name, err);
@@ -259,14 +289,17 @@ int broker_describe_settings(void *self, const struct sti_request *request, cons
     if (rc != STI_OK) {
         return rc;
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic any = {.replication = broker_topic_replication(broker, image),
                                       .defaults = image->defaults,
                                       .name = ""};
+
     const struct catalog_topic *topic = name[0] == '\0' ? &any : find_topic(image, name, err);
     if (topic != NULL) {
         broker_topic_settings_visit(broker, topic, visit, arg);
     }
+
     catalog_unref(image);
     return topic != NULL ? STI_OK : STI_E_UNKNOWN_TOPIC;
 }
@@ -276,9 +309,11 @@ static bool leads_locally(struct broker *broker, const char *name, int32_t parti
 {
     static const uint8_t any[16];
     struct broker_partition *part;
+
     if (broker_lookup(broker, name, any, partition, &part, NULL) != STI_OK) {
         return false;
     }
+
     bool leads = broker_partition_check_serving(part, -1, NULL, NULL) == STI_OK;
     broker_partition_unref(part);
     return leads;
@@ -289,6 +324,7 @@ int broker_find_leader(void *self, const struct sti_request *request, const char
 {
     struct broker *broker = self;
     uint32_t retry_after_ms;
+
     int rc = broker_request_enter(broker, request, sti_now_us(broker->host), &retry_after_ms, err);
     if (rc == STI_OK) {
         rc = broker_authorize(broker, request, STI_OP_DESCRIBE, name, err);
@@ -300,6 +336,7 @@ int broker_find_leader(void *self, const struct sti_request *request, const char
     if (rc != STI_OK) {
         return rc;
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic *topic = find_topic(image, name, err);
     if (topic == NULL) {
@@ -319,6 +356,7 @@ int broker_find_leader(void *self, const struct sti_request *request, const char
                                                  topic->partitions[partition].leader_epoch};
         sti_result_copy(out, &leader);
     }
+
     catalog_unref(image);
     return rc;
 }

@@ -65,6 +65,7 @@ void broker_owners_init(struct broker *broker)
 {
     const struct catalog_limits limits = broker_topics_capacity(broker->host, broker->topics->conf);
     struct broker_owners *owners = &broker->topics->owners;
+
     pool_init(&owners->topics,
               &(struct pool_limits){.resource = "topics",
                                     .what = "topics",
@@ -88,11 +89,13 @@ void broker_owners_fini(struct broker *broker)
     struct broker_owners *owners = &broker->topics->owners;
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     pthread_mutex_lock(&broker->admin_mu);
     while ((topic = catalog_next(broker->catalog->image, &at)) != NULL) {
         broker_owner_recount(broker, topic, NULL);
     }
     pthread_mutex_unlock(&broker->admin_mu);
+
     pool_fini(&owners->partitions);
     pool_fini(&owners->topics);
 }
@@ -101,6 +104,7 @@ void broker_owner_of(struct broker *broker, const struct sti_request *request,
                      char owner[CLIENT_NAME_SIZE])
 {
     bool unlimited = broker_is_authorized(broker, request, STI_OP_ALTER, STI_RESOURCE_CLUSTER, "");
+
     client_name_of(unlimited ? NULL : request, owner);
     const char *subject = principal_subject(owner);
     if (subject != NULL) { /* a new rule for the subject must not give the client a second share */
@@ -117,6 +121,7 @@ static void pool_adjust(const struct broker *broker, struct resource_pool *pool,
     if (by == 0) {
         return;
     }
+
     struct pool_account *account = pool_open(pool, owner);
     if (account == NULL) {
         broker_fatal(broker, "out of memory while counting topics");
@@ -124,11 +129,13 @@ static void pool_adjust(const struct broker *broker, struct resource_pool *pool,
     if (pool_held(account) == 0) {
         (void)pool_ref(account);
     }
+
     if (by > 0) {
         pool_force(account, (uint64_t)by);
     } else {
         pool_give(account, (uint64_t)llabs(by));
     }
+
     unsigned refs = pool_held(account) == 0 ? 2 : 1;
     while (refs-- > 0) {
         pool_close(account);
@@ -161,6 +168,7 @@ static int room_check(struct resource_pool *pool, const char *owner, int32_t amo
     if (account == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     int rc = STI_OK;
     enum pool_verdict verdict = pool_take(account, (uint64_t)amount);
     if (verdict == POOL_OK) {
@@ -168,6 +176,7 @@ static int room_check(struct resource_pool *pool, const char *owner, int32_t amo
     } else {
         rc = pool_refusal(account, verdict, STI_E_RESOURCE_EXHAUSTED, err);
     }
+
     pool_close(account);
     return rc;
 }
@@ -177,9 +186,11 @@ int broker_owner_limits_check(struct broker *broker, const char *owner, int32_t 
 {
     STI_ASSERT_LOCKED(&broker->admin_mu);
     struct broker_owners *owners = &broker->topics->owners;
+
     if (owner[0] == '\0') {
         return STI_OK;
     }
+
     int rc = room_check(&owners->topics, owner, topics, err);
     return rc == STI_OK ? room_check(&owners->partitions, owner, partitions, err) : rc;
 }
@@ -202,6 +213,7 @@ int broker_mutations_take(struct broker *broker, struct sti_topic_change *call, 
                    partitions > 0 ? (uint64_t)partitions : 1, sti_now_us(broker->host), &refusal)) {
         return STI_OK;
     }
+
     call->retry_after_ms = refusal.retry_after_ms;
     call->refused = STI_TOPIC_PART_PARTITIONS;
     return broker_quota_refused(call->request, &refusal, err);
@@ -234,10 +246,12 @@ static const char *setting_refusal(const struct broker *broker,
     if (setting->value == NULL) {
         return NULL;
     }
+
     if (strcmp(setting->key, "storage") == 0) { /* another one may be small, like storage_memory */
         bool is_default = strcmp(setting->value, broker->defaults->storage) == 0;
         return is_default ? NULL : broker->defaults->storage;
     }
+
     for (size_t i = 0; i < sizeof ranges / sizeof ranges[0]; i++) {
         if (strcmp(setting->key, ranges[i].key) == 0) {
             int64_t value = strtoll(setting->value, NULL, 10);
@@ -245,6 +259,7 @@ static const char *setting_refusal(const struct broker *broker,
             return allowed ? NULL : ranges[i].range;
         }
     }
+
     return NULL;
 }
 

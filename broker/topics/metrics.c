@@ -45,6 +45,7 @@ static void partition_add(struct sums *to, struct broker_partition *part)
 static void topic_add(struct sums *to, struct broker_topic *topic)
 {
     struct broker_partition *part;
+
     counts_add(&to->counts, &topic->moved);
     for (int32_t at = 0; (part = broker_partition_next(topic, &at)) != NULL;) {
         partition_add(to, part);
@@ -67,6 +68,7 @@ static void row_remove(struct broker_topic_series *series, size_t index)
 static void make_room(struct broker_topic_series *series, uint64_t held)
 {
     struct pool_usage usage;
+
     pool_usage(&series->owners, &usage);
     for (size_t i = series->own_count; usage.top_used >= held + 2 && i-- > 0;) {
         if (strcmp(series->own[i].account->owner, usage.top_owner) == 0) {
@@ -88,19 +90,23 @@ void broker_topic_metrics_add(struct broker *broker, struct broker_topic *topic,
     struct broker_topic_series *series = &broker->topics->series;
     size_t max = (size_t)broker->topics->conf->metrics_topics_max;
     struct pool_account *account = pool_open(&series->owners, owner);
+
     pthread_mutex_lock(&series->mu);
     if (series->own == NULL) {
         series->own = calloc(max + 1, sizeof *series->own);
     }
+
     bool possible = account != NULL && series->own != NULL;
     if (possible && series->own_count == max) {
         make_room(series, pool_held(account));
     }
+
     topic->own_series = possible && series->own_count < max;
     if (topic->own_series) {
         pool_force(account, 1);
         series->own[series->own_count++] = (struct broker_own_series){topic, pool_ref(account)};
     }
+
     broker_table_add(broker, topic);
     pthread_mutex_unlock(&series->mu);
     pool_close(account);
@@ -109,20 +115,24 @@ void broker_topic_metrics_add(struct broker *broker, struct broker_topic *topic,
 void broker_topic_metrics_remove(struct broker *broker, struct broker_topic *topic)
 {
     struct broker_topic_series *series = &broker->topics->series;
+
     pthread_mutex_lock(&series->mu);
     if (!topic->own_series) {
         counts_add(&series->gone, &topic->moved);
     }
+
     for (int32_t i = 0; !topic->own_series && i < topic->partition_count; i++) {
         if (topic->partitions[i] != NULL) {
             counts_add(&series->gone, broker_partition_counts(topic->partitions[i]));
         }
     }
+
     for (size_t i = 0; topic->own_series; i++) {
         if (series->own[i].topic == topic) {
             row_remove(series, i);
         }
     }
+
     broker_table_remove(broker, topic);
     pthread_mutex_unlock(&series->mu);
 }
@@ -179,11 +189,14 @@ static void collect_topics(struct broker *broker, struct broker_topic **topics, 
     STI_ASSERT_LOCKED(&broker->topics->series.mu);
     struct sums *rows = calloc(broker->topics->series.own_count + 1, sizeof *rows);
     size_t count = 1;
+
     if (rows == NULL) {
         return; /* out of memory: skip this collection */
     }
+
     (void)snprintf(rows[0].labels, sizeof rows[0].labels, "topic=\"" OTHERS "\"");
     rows[0].counts = broker->topics->series.gone;
+
     for (int64_t i = 0; i < topic_count; i++) {
         struct sums *row = &rows[0];
         if (topics[i]->own_series) {
@@ -192,11 +205,13 @@ static void collect_topics(struct broker *broker, struct broker_topic **topics, 
         }
         topic_add(row, topics[i]);
     }
+
     rows_report(rows, count, visitor, arg);
     uint64_t partitions = 0;
     for (size_t i = 0; i < count; i++) {
         partitions += rows[i].partitions;
     }
+
     free(rows);
     sti_metric_set(broker->metrics.memory,
                    sizeof *broker + (uint64_t)topic_count * sizeof(struct broker_topic) +
@@ -210,13 +225,16 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
         STI_CONTAINER_OF(collector, struct broker_topic_series, collector);
     struct broker *broker = series->broker;
     struct broker_topic **topics;
+
     if (visitor->value == NULL) {
         return;
     }
+
     pthread_mutex_lock(&series->mu);
     int64_t count = broker_table_all(broker, &topics);
     collect_topics(broker, topics, count, visitor, arg);
     pthread_mutex_unlock(&series->mu);
+
     for (int64_t i = 0; i < count; i++) {
         broker_topic_unref(topics[i]);
     }
@@ -235,6 +253,7 @@ void broker_topic_metrics_fini(struct broker_topic_series *series)
         pool_give(series->own[i].account, 1);
         pool_close(series->own[i].account);
     }
+
     free(series->own);
     pool_fini(&series->owners);
     pthread_mutex_destroy(&series->mu);

@@ -57,15 +57,18 @@ static bool is_known(struct broker *broker, const struct sti_partition_id *id)
     bool moved =
         known && !broker_id_is_zero(id->topic_id) &&
         catalog_replica_index(&catalog->partitions[id->partition], broker->host->node->node_id) < 0;
+
     catalog_unref(image);
     if (moved) {
         broker_purge_moved_replica(broker, id);
     }
+
     if (!known) {
         pthread_mutex_lock(&broker->admin_mu);
         known = broker_is_being_deleted(broker, id->topic);
         pthread_mutex_unlock(&broker->admin_mu);
     }
+
     return known;
 }
 
@@ -73,30 +76,36 @@ static int on_partition(void *arg, const struct sti_partition_id *id)
 {
     struct search *s = arg;
     size_t i = 0;
+
     if (atomic_load(&s->broker->state) >= BROKER_DRAINING) {
         return STI_E_CANCELLED;
     }
     if (is_known(s->broker, id)) {
         return STI_OK;
     }
+
     while (i < s->count && (memcmp(s->found[i].id, id->topic_id, 16) != 0 ||
                             strcmp(s->found[i].topic, id->topic) != 0)) {
         i++;
     }
+
     if (s->second) {
         if (i < s->count) {
             s->found[i].partitions++;
         }
         return STI_OK;
     }
+
     if (s->found == NULL && (s->found = calloc(TOPICS_MAX, sizeof *s->found)) == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     if (i == s->count && i < TOPICS_MAX) {
         snprintf(s->found[i].topic, sizeof s->found[i].topic, "%s", id->topic);
         memcpy(s->found[i].id, id->topic_id, sizeof s->found[i].id);
         s->count++;
     }
+
     return STI_OK;
 }
 
@@ -140,19 +149,23 @@ static bool search_all(struct broker *broker)
     const struct sti_host *host = broker->host;
     struct search s = {.broker = broker};
     char detail[256] = "";
+
     host->each(host->ctx, STI_STORAGE_ID, search_instance, &s);
     if (s.topics > 0) {
         snprintf(detail, sizeof detail,
                  "%u topics have data but are not in the metadata, for example %.40s: restore the "
                  "metadata from a backup, or remove their folders to delete the data",
                  s.topics, s.first);
+
         if (!broker->topics->orphans.reported) {
             sti_log(host, STI_LOG_WARN, "topics_orphaned", detail, STI_F_UINT("topics", s.topics));
         }
+
         pthread_mutex_lock(&broker->admin_mu);
         broker->topics->orphans.reported = true;
         pthread_mutex_unlock(&broker->admin_mu);
     }
+
     if (broker->topics->orphans.reported) {
         host->health(host->ctx, "orphaned_topics",
                      s.topics > 0 ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);
@@ -163,6 +176,7 @@ static bool search_all(struct broker *broker)
 uint64_t broker_orphans_run(void *ctx)
 {
     struct broker *broker = ctx;
+
     /* Opening partitions has priority over the search. */
     bool opening = atomic_load(&broker->partitions->open_queue.pending) > 0;
     if (!opening && !search_all(broker)) {

@@ -63,6 +63,7 @@ int broker_topic_settings_check(const struct sti_topic_change *call, bool alter,
             }
         }
     }
+
     return STI_OK;
 }
 
@@ -103,6 +104,7 @@ static bool items_contain(const char *list, const char *item, size_t len)
 static void items_append(char *out, const char *list, const char *except)
 {
     size_t len, used = strlen(out);
+
     for (const char *item; (item = item_next(&list, &len)) != NULL;) {
         if (!items_contain(out, item, len) && !items_contain(except, item, len)) {
             used += (size_t)snprintf(out + used, TEXT_SIZE - used, "%s%.*s", used > 0 ? "," : "",
@@ -118,14 +120,17 @@ static void list_rewrite(const struct broker *broker, const struct catalog_topic
 {
     char current[TEXT_SIZE] = "";
     bool subtracts = operation == STI_CONFIG_SUBTRACT;
+
     if (operation != STI_CONFIG_SET) {
         topic_config_text(entry->key, broker->defaults, topic, current, sizeof current);
     }
+
     bool fits = strlen(current) + 1 + strlen(entry->value) < TEXT_SIZE;
     if (!fits || (operation == STI_CONFIG_APPEND && strcmp(current, "*") == 0)) {
         snprintf(out, TEXT_SIZE, "*");
         return;
     }
+
     char removed[TEXT_SIZE] = "";
     items_append(removed, subtracts ? entry->value : "", "");
     items_append(out, current, removed);
@@ -196,9 +201,11 @@ static int settings_rewrite(const struct broker *broker, const struct catalog_im
     const struct catalog_topic *found = alter ? catalog_find(image, call->name) : NULL;
     const struct catalog_topic *topic = found != NULL ? found : &draft;
     const uint8_t *operations = alter ? call->operations : NULL;
+
     if (call->config_count > 2 * (uint32_t)topic_setting_count) {
         return too_many(err);
     }
+
     for (uint32_t i = 0; i < call->config_count; i++) {
         struct sti_config_entry entry = *call->config[i];
         if (alter && changes_nothing(broker, topic, &entry)) {
@@ -207,18 +214,21 @@ static int settings_rewrite(const struct broker *broker, const struct catalog_im
         if (out->count == (uint32_t)topic_setting_count) {
             return too_many(err);
         }
+
         /* Check this first, because a list takes long to rewrite. */
         for (uint32_t j = 0; j < out->count; j++) {
             if (strcmp(entries[j].key, entry.key) == 0) {
                 return given_twice(entry.key, err);
             }
         }
+
         if (entry.value != NULL) {
             int operation = operations != NULL ? operations[i] : STI_CONFIG_SET;
             int rc = value_rewrite(broker, topic, &entry, operation, out->texts[out->count], err);
             if (rc != STI_OK) {
                 return rc;
             }
+
             entry.value = out->texts[out->count];
             if (operation != STI_CONFIG_SET &&
                 catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_SETTINGS)) {
@@ -226,11 +236,13 @@ static int settings_rewrite(const struct broker *broker, const struct catalog_im
                     .key = entry.key, .value = catalog_setting(topic, entry.key, NULL)};
             }
         }
+
         entries[out->count] = entry;
         config[out->count] = &entries[out->count];
         out->entries[out->count++] =
             (struct catalog_setting){.key = entry.key, .value = entry.value};
     }
+
     const struct sti_topic_change rewritten = {
         .flags = call->flags, .config = config, .config_count = out->count};
     return broker_topic_settings_check(&rewritten, alter, err);
@@ -282,6 +294,7 @@ static int mode_authorize(struct broker *broker, const struct catalog_topic *top
             (topic != NULL && is_mirror(catalog_setting(topic, row->key, NULL)))) {
         return STI_OK;
     }
+
     int rc = broker_authorize(broker, request, STI_OP_ALTER, "", err);
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "a change to or from append.mode=mirror");
 }
@@ -292,29 +305,35 @@ int broker_topic_settings_prepare(struct broker *broker, const struct catalog_im
 {
     size_t texts = MIN(call->config_count, (size_t)topic_setting_count);
     struct broker_settings *settings = calloc(1, sizeof *settings + texts * TEXT_SIZE);
+
     *out = settings;
     if (settings == NULL) {
         (void)sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
         return STI_E_NO_MEMORY;
     }
+
     bool lenient = (call->flags & STI_TOPIC_LENIENT) != 0;
     int rc = lenient ? settings_rewrite(broker, image, call, alter, settings, err)
                      : broker_topic_settings_check(call, alter, err);
+
     /* Checked keys are known and differ, so they fit. */
     for (uint32_t i = 0; rc == STI_OK && !lenient && i < call->config_count; i++) {
         settings->entries[settings->count++] =
             (struct catalog_setting){.key = call->config[i]->key, .value = call->config[i]->value};
     }
+
     for (uint32_t i = 0; rc == STI_OK && i < settings->count; i++) {
         struct catalog_setting *row = &settings->entries[i];
         const char *given = row->value;
         row->value = topic_config_stored(row->key, given, settings->texts[i]);
+
         rc = cluster_check(broker, image, row, given, err);
         if (rc == STI_OK && caller[0] != '\0') {
             rc = mode_authorize(broker, alter ? catalog_find(image, call->name) : NULL,
                                 call->request, row, err);
         }
     }
+
     if (rc == STI_OK) {
         rc = broker_owner_settings_check(broker, caller, settings->entries, settings->count, err);
     }
@@ -322,6 +341,7 @@ int broker_topic_settings_prepare(struct broker *broker, const struct catalog_im
         rc = broker_validator_check_settings(broker, alter ? catalog_find(image, call->name) : NULL,
                                              settings->entries, settings->count, err);
     }
+
     return broker_topic_blame(call, STI_TOPIC_PART_CONFIG, rc);
 }
 
@@ -340,6 +360,7 @@ void broker_topic_settings_visit(const struct broker *broker, const struct catal
         config.values[STI_CONFIG_NODE] = strcmp(of_node, of_table) != 0 ? of_node : NULL;
         config.values[STI_CONFIG_CLUSTER] = catalog_setting(&shared, config.key, NULL);
         config.values[STI_CONFIG_TOPIC] = config.source == STI_CONFIG_TOPIC ? config.value : NULL;
+
         /* A default of min.insync.replicas is shown as it was set, not capped by the replicas. */
         if (topic->name[0] == '\0' && config.source == STI_CONFIG_CLUSTER) {
             config.value = config.values[STI_CONFIG_CLUSTER];

@@ -5,6 +5,7 @@
 bool broker_topics_init(struct broker *broker, const void *conf)
 {
     struct broker_topics *topics = broker->topics;
+
     topics->conf = conf;
     pthread_mutex_init(&topics->wanted_mu, NULL);
     broker_topic_metrics_init(&topics->series);

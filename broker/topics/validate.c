@@ -16,6 +16,7 @@ int broker_topic_name_check(const char *name, struct sti_err *err)
     if (strcmp(name, ".") == 0 || strcmp(name, "..") == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a topic cannot be named \"%s\"", name);
     }
+
     size_t good = strspn(name, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-");
     if (good != len) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -23,6 +24,7 @@ int broker_topic_name_check(const char *name, struct sti_err *err)
                            "digits, dot, underscore and hyphen",
                            name, good + 1);
     }
+
     return STI_OK;
 }
 
@@ -36,9 +38,11 @@ static void find_storage_visit(void *arg, const struct sti_binding *binding)
 {
     struct find_storage *find = arg;
     size_t len = strlen(find->known);
+
     if (strcmp(binding->name, find->name) == 0) {
         find->vt = sti_storage_of(binding);
     }
+
     snprintf(find->known + len, sizeof find->known - len, "%s%s", len == 0 ? "" : ", ",
              binding->name);
 }
@@ -53,6 +57,7 @@ int broker_topic_objects_check(const struct sti_host *host, const struct topic_c
                                struct sti_err *err)
 {
     bool found = values->tiered == 0;
+
     host->each(host->ctx, STI_OBJECTS_ID, note_instance, &found);
     return found ? STI_OK
                  : sti_err_set(err, STI_E_UNSUPPORTED,
@@ -64,11 +69,13 @@ int broker_topic_storage_check(const struct sti_host *host, const struct topic_c
                                struct sti_err *err)
 {
     struct find_storage find = {.name = values->storage};
+
     host->each(host->ctx, STI_STORAGE_ID, find_storage_visit, &find);
     if (find.vt == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "no storage instance \"%s\"; this node has %s",
                            values->storage, find.known[0] == '\0' ? "none" : find.known);
     }
+
     if (values->flush_policy != STI_FLUSH_ONROLL &&
         (find.vt->iface.caps & STI_STORAGE_DURABLE) == 0) {
         return sti_err_set(err, STI_E_UNSUPPORTED,
@@ -98,6 +105,7 @@ static const char *replicas_refusal(const struct broker *broker, const struct ca
                        : node == NULL || node->controller_only || node->leaving) {
             return "one of its nodes does not exist, or takes no partitions";
         }
+
         for (int32_t k = 0; k < i; k++) {
             if (nodes[k] == nodes[i]) {
                 return "it has a node twice";
@@ -105,6 +113,7 @@ static const char *replicas_refusal(const struct broker *broker, const struct ca
         }
         up = up || !node->fenced;
     }
+
     return up ? NULL : "none of its nodes is up";
 }
 
@@ -124,6 +133,7 @@ int broker_topic_replicas_check(const struct broker *broker, const struct catalo
                          "replicas (1 to %d)",
                          call->name, more, CATALOG_REPLICATION_MAX);
     }
+
     for (int32_t i = 0; rc == STI_OK && i < more; i++) {
         const int32_t *nodes = call->replicas + (size_t)i * (size_t)replication;
         const char *refusal = replicas_refusal(broker, image, nodes, replication);
@@ -132,6 +142,7 @@ int broker_topic_replicas_check(const struct broker *broker, const struct catalo
                              "topic %s: replica list %d is invalid: %s", call->name, i, refusal);
         }
     }
+
     return broker_topic_blame(call, STI_TOPIC_PART_REPLICAS, rc);
 }
 

@@ -38,11 +38,14 @@ static void call_visit(void *arg, const struct sti_binding *binding)
     struct call *call = arg;
     const struct sti_validator *validator = sti_validator_of(binding);
     struct sti_err err;
+
     if (strcmp(binding->name, call->instance) != 0) {
         return;
     }
+
     sti_err_clear(&err);
     call->found = true;
+
     if (validator->configure == NULL && call->config[0] != '\0') {
         call->status = sti_err_set(&err, STI_E_UNSUPPORTED, "it takes no validator.config");
     } else if (call->batch != NULL) {
@@ -50,6 +53,7 @@ static void call_visit(void *arg, const struct sti_binding *binding)
     } else if (validator->configure != NULL) {
         call->status = validator->configure(binding->self, call->config, &err);
     }
+
     if (call->status != STI_OK) {
         const char *reason = err.msg[0] != '\0' ? err.msg : "the validator gives no reason";
         (void)escape_text(call->reason, sizeof call->reason, reason,
@@ -64,16 +68,19 @@ static int call_run(const struct broker *broker, struct call *call)
     if (call->instance[0] == '\0') {
         return STI_OK;
     }
+
     /* A search that overlaps the switch of a reload can miss both the old and the new instance. */
     for (int i = 0; i < 2 && !call->found; i++) {
         host->each(host->ctx, STI_VALIDATOR_ID, call_visit, call);
     }
+
     if (!call->found) {
         call->status = STI_E_NOT_FOUND;
         (void)snprintf(call->reason, sizeof call->reason,
                        "node %d has no such instance: add it to the plugins of every node",
                        host->node->node_id);
     }
+
     return call->status;
 }
 
@@ -85,6 +92,7 @@ static int batch_check(struct broker_batch *batch, const struct catalog_topic *t
     const struct broker_partition *part = batch->part;
     struct call call = call_of(topic);
     char client[CLIENT_NAME_SIZE];
+
     client_name_of(batch->request, client);
     struct sti_validation validation = {
         .struct_size = sizeof validation,
@@ -97,15 +105,18 @@ static int batch_check(struct broker_batch *batch, const struct catalog_topic *t
         .records = &records,
         .record = -1};
     call.batch = &validation;
+
     const struct sti_host *host = part->broker->host;
     uint64_t began_us = sti_now_us(host);
     int rc = call_run(part->broker, &call);
+
     int64_t duration_ms = (int64_t)((sti_now_us(host) - began_us) / 1000u);
     if (duration_ms >= SLOW_MS) {
         sti_log(host, STI_LOG_WARN, "validator_slow", "a validator has taken long to check a batch",
                 STI_F_STR("instance", call.instance), STI_F_STR("topic", part->topic),
                 STI_F_STR("client", client), STI_F_INT("duration_ms", duration_ms));
     }
+
     if (rc == STI_E_INVALID_ARGUMENT) {
         bool exists = validation.record >= 0 && validation.record < batch->header.record_count;
         broker_batch_refuse(batch, exists ? validation.record : -1, "%s", call.reason);
@@ -114,6 +125,7 @@ static int batch_check(struct broker_batch *batch, const struct catalog_topic *t
         return sti_err_set(err, STI_E_UNAVAILABLE, "%.50s-%d: validator %.32s: %s", part->topic,
                            part->index, call.instance, call.reason);
     }
+
     return STI_OK;
 }
 
@@ -122,6 +134,7 @@ int broker_validator_check_batch(struct broker_batch *batch, const struct sti_ba
 {
     struct broker_partition *part = batch->part;
     struct broker_partition_snapshot role;
+
     *wait_ms = 0;
     int rc = broker_partition_check_serving(part, -1, &role, err);
     if (rc != STI_OK) {
@@ -129,6 +142,7 @@ int broker_validator_check_batch(struct broker_batch *batch, const struct sti_ba
         batch->data->leader_epoch = role.leads ? -1 : role.leader_epoch;
         return rc;
     }
+
     const struct catalog_image *image = catalog_get(part->broker->catalog);
     const struct catalog_topic *topic = catalog_find_id(image, part->topic_id);
     rc = topic != NULL ? batch_check(batch, topic, *records, wait_ms, err)
@@ -147,6 +161,7 @@ int broker_validator_check_settings(const struct broker *broker, const struct ca
     const struct catalog_topic draft = {
         .settings = changes, .setting_count = count, .defaults = topic};
     struct call before = call_of(topic), after = call_of(&draft);
+
     bool same_config = strcmp(before.config, after.config) == 0;
     if (!same_config && after.config[0] != '\0' && after.instance[0] == '\0') {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -156,6 +171,7 @@ int broker_validator_check_settings(const struct broker *broker, const struct ca
         call_run(broker, &after) == STI_OK) {
         return STI_OK;
     }
+
     return sti_err_set(err, after.found ? STI_E_INVALID_ARGUMENT : STI_E_NOT_FOUND,
                        "validator %.64s: %s", after.instance, after.reason);
 }
@@ -167,11 +183,13 @@ static int reload_check(const struct broker *broker, const struct catalog_topic 
     if (before.instance[0] == '\0' || call_run(broker, &before) != STI_OK) {
         return STI_OK;
     }
+
     for (size_t i = 0; i < planned.count; i++) {
         if (strcmp(planned.bindings[i].vtable->id, STI_VALIDATOR_ID) == 0) {
             call_visit(&after, &planned.bindings[i]);
         }
     }
+
     if (!after.found) {
         return sti_err_set(
             err, STI_E_CONFIG,
@@ -179,6 +197,7 @@ static int reload_check(const struct broker *broker, const struct catalog_topic 
             "`streamit alter-topic --config validator=`",
             after.instance, topic->name);
     }
+
     return after.status == STI_OK
                ? STI_OK
                : sti_err_set(err, STI_E_CONFIG, "plugins.%.32s does not fit the topic %.44s: %s",
@@ -195,6 +214,7 @@ int broker_validators_check_reload(struct broker *broker, struct reload_bindings
          rc == STI_OK && (topic = catalog_next(image, &at)) != NULL;) {
         rc = reload_check(broker, topic, planned, err);
     }
+
     catalog_unref(image);
     return rc;
 }
@@ -210,9 +230,11 @@ uint64_t broker_validators_report(void *ctx)
     struct broker *broker = ctx;
     struct catalog_cursor at = {0};
     char detail[256] = "";
+
     pthread_mutex_lock(&broker->admin_mu); /* the change that has scheduled this run is published */
     const struct catalog_image *image = catalog_get(broker->catalog);
     pthread_mutex_unlock(&broker->admin_mu);
+
     for (const struct catalog_topic *topic;
          detail[0] == '\0' && (topic = catalog_next(image, &at)) != NULL;) {
         struct call call = call_of(topic);
@@ -221,6 +243,7 @@ uint64_t broker_validators_report(void *ctx)
                            topic->name, call.instance, call.reason);
         }
     }
+
     catalog_unref(image);
     broker->host->health(broker->host->ctx, "validator_missing",
                          detail[0] != '\0' ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, detail);

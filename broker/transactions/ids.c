@@ -59,12 +59,14 @@ static struct txn_client *owner_open(struct txn_shard *shard, const char *name)
             return owner;
         }
     }
+
     struct txn_client *owner = calloc(1, sizeof *owner);
     if (owner == NULL ||
         (owner->account = pool_open(&shard->broker->transactions->state, name)) == NULL) {
         free(owner);
         return NULL;
     }
+
     owner->count = 1;
     list_push_back(list, &owner->node);
     return owner;
@@ -87,6 +89,7 @@ static void uncharge(struct txn *txn)
         list_remove(&txn->by_client);
         owner_close(txn->client);
     }
+
     txn->client = NULL;
     txn->account = NULL;
 }
@@ -106,6 +109,7 @@ static void set_owner(struct txn *txn, struct txn_client *owner)
 void txn_free(struct txn *txn)
 {
     STI_ASSERT(list_is_empty(&txn->blocked) && list_is_empty(&txn->awaiting_write));
+
     list_remove(&txn->node);
     list_remove(&txn->by_writer);
     list_remove(&txn->unstored);
@@ -120,6 +124,7 @@ void txn_clear(struct txn_shard *shard)
     LIST_FOR_EACH_SAFE (txn, &shard->idle, struct txn, node) {
         txn_free(txn);
     }
+
     LIST_FOR_EACH_SAFE (dropped, &shard->dropped, struct txn, unstored) {
         txn_free(dropped);
     }
@@ -131,6 +136,7 @@ static void relink(struct txn_shard *shard, struct txn *txn)
     list_remove(&txn->node);
     list_remove(&txn->by_client);
     list_remove(&txn->by_writer);
+
     if (txn->state == STI_TRANSACTION_IDLE) {
         list_push_back(&shard->idle, &txn->node);
     } else {
@@ -143,25 +149,30 @@ int txn_replay(struct txn_shard *shard, const struct sti_record *record, struct 
 {
     char owner[CLIENT_NAME_SIZE];
     struct txn *txn;
+
     int rc = txn_record_read(record, &txn, owner, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     struct txn *old = txn_find(shard, txn->id);
     if (old != NULL) {
         table_remove(shard, old);
         txn_free(old);
     }
+
     if (txn->dropped) {
         txn_free(txn);
         return STI_OK;
     }
+
     struct txn_client *payer = owner_open(shard, owner);
     if (payer == NULL || !hash_table_add(&shard->ids, &txn->by_id, hash_of(shard, txn->id))) {
         owner_close(payer);
         txn_free(txn);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     set_owner(txn, payer);
     relink(shard, txn);
     return STI_OK;
@@ -183,6 +194,7 @@ void txn_changed(struct txn_shard *shard, struct txn *txn)
     txn->used_ms = broker_clock_stamp(shard->broker);
     txn->loss_epoch = shard->loss_epoch;
     relink(shard, txn);
+
     if (!txn->dirty) {
         broker_backlog_add(&shard->base.backlog, txn->account->owner, mark_dirty(shard, txn));
     }
@@ -193,10 +205,12 @@ static bool drop_oldest(struct txn_shard *shard, int64_t idle_ms)
 {
     struct txn *txn = LIST_OBJECT(list_first(&shard->idle), struct txn, node);
     int64_t now_ms;
+
     if (txn == NULL || !broker_clock_read(shard->broker, &now_ms) ||
         now_ms - txn->used_ms < idle_ms) {
         return false;
     }
+
     table_remove(shard, txn);
     uncharge(txn);
     txn->dropped = true;
@@ -281,6 +295,7 @@ int txn_admit(struct txn_shard *shard, const char *id, const struct sti_request 
 int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err)
 {
     uint64_t bytes = partitions_cost(count);
+
     if (count == 0) {
         pool_give(txn->account, txn->charged - bytes);
         free(txn->partitions);
@@ -289,10 +304,12 @@ int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err)
         txn->charged = bytes;
         return STI_OK;
     }
+
     if (count > STI_TRANSACTION_PARTITIONS_MAX) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "a transaction has at most %u partitions",
                            STI_TRANSACTION_PARTITIONS_MAX);
     }
+
     int rc = charge(txn->client, bytes - txn->charged, err);
     struct txn_participant *rows =
         rc == STI_OK ? realloc(txn->partitions, count * sizeof *rows) : NULL;
@@ -303,6 +320,7 @@ int txn_resize(struct txn *txn, uint32_t count, struct sti_err *err)
         pool_give(txn->account, bytes - txn->charged);
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     return rc;
 }
 
@@ -314,8 +332,10 @@ static void id_arrived(struct sti_init_producer *call)
 {
     struct txn_shard *shard = call->user;
     pthread_mutex_t *mu = &shard->broker->transactions->coordinator.mu;
+
     pthread_mutex_lock(mu);
     shard->id_requested = false;
+
     if (call->status == STI_OK) {
         shard->spare_id = producer_id_transactional(call->producer_id, shard->base.index);
         coordinator_post_check(&shard->base);
@@ -326,32 +346,38 @@ static void id_arrived(struct sti_init_producer *call)
 bool txn_has_id(struct txn_shard *shard)
 {
     pthread_mutex_t *mu = &shard->broker->transactions->coordinator.mu;
+
     pthread_mutex_lock(mu);
     bool has = shard->spare_id != 0, asks = !has && !shard->id_requested;
     shard->id_requested = shard->id_requested || asks;
     pthread_mutex_unlock(mu);
+
     if (asks) {
         struct sti_init_producer *call = &shard->id_call;
         *call = (struct sti_init_producer){.struct_size = sizeof *call,
                                            .request = &broker_internal_request,
                                            .done = id_arrived,
                                            .user = shard};
+
         int rc = broker_init_producer(shard->broker, call, NULL);
         if (rc != STI_OK) {
             call->status = rc;
             id_arrived(call);
         }
     }
+
     return has;
 }
 
 struct txn_producer txn_take_id(struct txn_shard *shard)
 {
     struct broker_transactions *all = shard->broker->transactions;
+
     pthread_mutex_lock(&all->coordinator.mu);
     const struct txn_producer producer = {.id = shard->spare_id, .epoch = all->conf->first_epoch};
     shard->spare_id = 0;
     pthread_mutex_unlock(&all->coordinator.mu);
+
     (void)txn_has_id(shard); /* request the next one */
     return producer;
 }

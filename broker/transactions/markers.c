@@ -70,11 +70,13 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
                                              .coordinator_epoch = m->coordinator_epoch,
                                              .number = m->number,
                                              .commit = m->commit != 0};
+
     struct appends *appends =
         calloc(1, sizeof *appends + m->n_rows * (sizeof *appends->rows + sizeof *appends->written));
     if (appends == NULL) {
         return false;
     }
+
     *appends =
         (struct appends){.broker = broker,
                          .done = done,
@@ -82,6 +84,7 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
                          .pending = 1,
                          .written = (protobuf_c_boolean *)(void *)(appends->rows + m->n_rows),
                          .count = m->n_rows};
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     for (size_t i = 0; i < m->n_rows; i++) {
         const Streamit__Internal__ReplicaOf *of = m->rows[i];
@@ -90,24 +93,29 @@ static bool append_all(struct broker *broker, const Streamit__Internal__MarkersR
         struct append *row = &appends->rows[i];
         struct broker_partition *part;
         struct sti_err err;
+
         if (topic == NULL ||
             broker_lookup(broker, topic->name, topic->id, of->partition, &part, &err) != STI_OK) {
             continue;
         }
+
         if (!broker_marker_admit(part, TXN_MARKERS_HELD)) {
             broker_partition_unref(part);
             continue;
         }
+
         row->of = appends;
         row->marker.done = append_done;
         broker_marker_init(&row->marker, part, &decision);
         atomic_fetch_add(&appends->pending, 1);
+
         if (broker_log_append(part, &row->marker.batch, BROKER_APPEND_NEW, &err) != STI_OK) {
             broker_marker_release(part);
             broker_partition_unref(part);
             atomic_fetch_sub(&appends->pending, 1); /* this function still holds a count */
         }
     }
+
     catalog_unref(image);
     appends_put(appends);
     return true;
@@ -127,6 +135,7 @@ void broker_transactions_serve_markers(struct broker *broker, struct sti_peer_in
     Streamit__Internal__MarkersRequest *m =
         broker_peer_unpack(&streamit__internal__markers_request__descriptor, incoming->request,
                            incoming->request_count);
+
     bool valid = m != NULL && m->number != 0 && producer_id_is_transactional(m->producer_id);
     if (!valid || broker_node_check_serving(broker, NULL) != STI_OK ||
         !append_all(broker, m, served_done, incoming)) {
@@ -162,6 +171,7 @@ static void advance(struct txn_shard *shard, struct txn *txn)
         written += txn->partitions[i].marker == TXN_MARKER_WRITTEN;
         due += txn->partitions[i].marker == TXN_MARKER_DUE;
     }
+
     bool complete = written == txn->partition_count;
     if (complete) {
         txn->failed_us = 0;
@@ -175,6 +185,7 @@ static void advance(struct txn_shard *shard, struct txn *txn)
     } else {
         txn->due_us = BROKER_NEVER;
     }
+
     coordinator_schedule(&shard->base, txn->due_us);
     if (complete) {
         txn->state = STI_TRANSACTION_IDLE;
@@ -194,6 +205,7 @@ static void delivery_done(struct coordinator_operation *operation)
             delivery->txn->partitions[delivery->rows[i].index].marker =
                 delivery->rows[i].written ? TXN_MARKER_WRITTEN : TXN_MARKER_DUE;
         }
+
         struct txn_client *owner = delivery->txn->client; /* it does not change before the end */
         owner->flying -= delivery->round == owner->round ? delivery->count : 0;
         send_waiting(shard, owner);
@@ -223,6 +235,7 @@ static void delivered_there(struct sti_peer_call *call, int status, const struct
                          : broker_peer_unpack(&streamit__internal__markers_response__descriptor,
                                               call->response, call->response_count);
     (void)err;
+
     delivered(STI_CONTAINER_OF(call, struct delivery, call), m == NULL ? NULL : m->written,
               m == NULL ? 0 : m->n_written);
     streamit__internal__markers_response__free_unpacked(m, NULL);
@@ -241,12 +254,14 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
     Streamit__Internal__MarkersRequest m = STREAMIT__INTERNAL__MARKERS_REQUEST__INIT;
     int32_t node = targets->leader;
     struct delivery *delivery = calloc(1, sizeof *delivery + count * sizeof *delivery->rows);
+
     m.rows = catalog_alloc_repeated(count, sizeof **m.rows);
     if (delivery == NULL || m.rows == NULL) {
         free(delivery);
         free((void *)m.rows);
         return;
     }
+
     /* Before the rows: the padding of the struct overlaps the first one. */
     *delivery = (struct delivery){
         .call = {.timeout_ms = TIMEOUT_MS, .method = "markers", .done = delivered_there},
@@ -254,12 +269,14 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
         .round = txn->client->round,
         .txn = txn};
     m.producer_id = txn->writer.id;
+
     /* As in Kafka, the marker has the raised epoch. */
     m.epoch = txn->writer.epoch +
               (txn->current.id != txn->writer.id || txn->current.epoch != txn->writer.epoch);
     m.coordinator_epoch = shard->base.leader_epoch;
     m.number = txn->number;
     m.commit = txn->state == STI_TRANSACTION_COMMITTING;
+
     for (struct target *target = targets; target < targets + count; target++) {
         if (target->leader == node) {
             uint32_t i = target->index;
@@ -273,15 +290,18 @@ static void deliver(struct txn_shard *shard, struct txn *txn, struct target *tar
             m.rows[m.n_rows++]->partition = row->partition;
         }
     }
+
     delivery->count = (uint32_t)m.n_rows;
     txn->client->flying += delivery->count;
     coordinator_operation_begin(&shard->base, &delivery->operation, delivery_done);
+
     if (node == shard->broker->host->node->node_id
             ? !append_all(shard->broker, &m, delivered_here, delivery)
             : !coordinator_peer_send(&shard->broker->transactions->coordinator, node,
                                      txn_client_key(txn), &delivery->call, &m.base)) {
         delivered(delivery, NULL, 0);
     }
+
     free((void *)m.rows);
 }
 
@@ -291,13 +311,16 @@ static void send_some(struct txn_shard *shard, struct txn *txn)
     struct target targets[TXN_WINDOW];
     uint32_t count = 0;
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
+
     for (; txn->next_partition < txn->partition_count && count < TXN_WINDOW;
          txn->next_partition++) {
         struct txn_participant *row = &txn->partitions[txn->next_partition];
         if (row->marker != TXN_MARKER_DUE) {
             continue;
         }
+
         const struct catalog_topic *topic = catalog_find_id(image, row->participant.topic_id);
+
         /* The ID of a deleted topic can return, as a topic that takes no markers. */
         if (topic != NULL && row->participant.partition < topic->partition_count &&
             topic->partitions[row->participant.partition].added <= row->participant.added) {
@@ -308,6 +331,7 @@ static void send_some(struct txn_shard *shard, struct txn *txn)
             row->marker = TXN_MARKER_WRITTEN; /* the partition was deleted, and is not too new */
         }
     }
+
     catalog_unref(image);
     for (uint32_t i = 0; i < count; i++) {
         if (targets[i].leader >= 0) {
@@ -325,6 +349,7 @@ static void send_waiting(struct txn_shard *shard, struct txn_client *owner)
         owner->round = round;
         owner->flying = 0;
     }
+
     while (!list_is_empty(&owner->ending) && owner->flying < TXN_WINDOW) {
         struct txn *txn = STI_CONTAINER_OF(list_first(&owner->ending), struct txn, by_client);
         list_remove(&txn->by_client);
@@ -340,10 +365,12 @@ void txn_send_markers(struct txn_shard *shard, struct txn *txn)
     if (!txn_is_ending(txn) || list_is_linked(&txn->unstored)) {
         return;
     }
+
     if (!list_is_linked(&txn->by_client)) {
         txn->next_partition = 0;
         list_push_back(&txn->client->ending, &txn->by_client);
     }
+
     send_waiting(shard, txn->client);
     advance(shard, txn);
 }

@@ -53,6 +53,7 @@ static void put_value(struct buffer *out, const struct txn *txn)
     buffer_put64(out, (uint64_t)txn->used_ms);
     put_text(out, txn->account->owner);
     buffer_put32(out, txn->partition_count);
+
     for (uint32_t i = 0; i < txn->partition_count; i++) {
         const struct broker_participant *row = &txn->partitions[i].participant;
         buffer_put(out, row->topic_id, sizeof row->topic_id);
@@ -75,12 +76,15 @@ int txn_record_write(struct sti_batch_builder *builder, const struct txn *txn, i
 {
     struct buffer out = {0};
     bool has_value = txn != NULL && !txn->dropped;
+
     buffer_put16(&out, KEY_VERSION);
     put_text(&out, txn == NULL ? "" : txn->id);
     size_t key_len = out.len;
+
     if (has_value) {
         put_value(&out, txn);
     }
+
     int rc = out.failed ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
                         : sti_batch_builder_append(builder, now_ms, out.data, key_len,
                                                    has_value ? out.data + key_len : NULL,
@@ -94,6 +98,7 @@ static int get_value(struct cursor *in, struct txn *txn, char owner[CLIENT_NAME_
     if (cursor_get16(in) != VALUE_VERSION) {
         return STI_E_UNSUPPORTED;
     }
+
     txn->current = get_producer(in);
     txn->previous = get_producer(in);
     txn->writer = get_producer(in);
@@ -106,6 +111,7 @@ static int get_value(struct cursor *in, struct txn *txn, char owner[CLIENT_NAME_
     txn->started_ms = (int64_t)cursor_get64(in);
     txn->used_ms = (int64_t)cursor_get64(in);
     get_text(in, (int16_t)cursor_get16(in), owner, CLIENT_NAME_SIZE);
+
     uint32_t count = cursor_get32(in);
     if (in->failed || count > in->left / TXN_PARTICIPANT_LEN ||
         txn->state > STI_TRANSACTION_ABORTING || txn->started_ms < 0 || txn->used_ms < 0) {
@@ -114,6 +120,7 @@ static int get_value(struct cursor *in, struct txn *txn, char owner[CLIENT_NAME_
     if (count > 0 && (txn->partitions = calloc(count, sizeof *txn->partitions)) == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     for (; txn->partition_count < count; txn->partition_count++) {
         struct broker_participant *row = &txn->partitions[txn->partition_count].participant;
         (void)cursor_copy(in, row->topic_id, sizeof row->topic_id);
@@ -124,6 +131,7 @@ static int get_value(struct cursor *in, struct txn *txn, char owner[CLIENT_NAME_
         row->added = cursor_get64(in);
         row->is_volatile = cursor_get8(in) != 0;
     }
+
     return STI_OK;
 }
 
@@ -134,6 +142,7 @@ int txn_record_read(const struct sti_record *record, struct txn **out, char owne
     struct cursor value = cursor_of_bytes(record->value, record->value_len);
     char id[STI_TRANSACTIONAL_ID_MAX + 1];
     bool known = cursor_get16(&key) == KEY_VERSION;
+
     get_text(&key, (int16_t)cursor_get16(&key), id, sizeof id);
     struct txn *txn = *out = txn_new(id);
     int rc = txn == NULL             ? STI_E_NO_MEMORY
@@ -147,6 +156,7 @@ int txn_record_read(const struct sti_record *record, struct txn **out, char owne
         return sti_err_set(err, rc, "the record of a transactional id cannot be read: %s",
                            sti_status_name(rc));
     }
+
     txn->dropped = record->value == NULL;
     return STI_OK;
 }

@@ -35,10 +35,12 @@ static void respond(struct sti_transaction_call *call)
 static void call_end(struct broker *broker, struct sti_transaction_call *call)
 {
     struct broker_transactions *all = broker->transactions;
+
     if (!is_inquiry(call)) {
         respond(call);
         return;
     }
+
     fair_queue_leave(&all->inquiring, client_key_of(call->request));
     respond(call);
     sti_work_end(all->coordinator.pending);
@@ -48,6 +50,7 @@ static void request_end(struct txn_request *request)
 {
     struct sti_transaction_call *call = request->call;
     struct broker *broker = request->broker;
+
     call->err = request->err;
     call->leader_hint = request->leader;
     broker_regex_free(request->listing.regex);
@@ -78,24 +81,29 @@ static void listing_next(struct sti_task *task)
 {
     struct txn_request *request = STI_CONTAINER_OF(task, struct txn_request, listing.next);
     struct broker *broker = request->broker;
+
     int rc = broker_request_check_alive(broker, request->call->request);
     if (rc != STI_OK && request->err.code == STI_OK) {
         (void)sti_err_set(&request->err, rc, "the call ended before the listing was complete");
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic *topic = catalog_find(image, CATALOG_TRANSACTIONS_TOPIC);
     int32_t index = request->index + (request->listing.bucket == 0);
+
     int32_t count = topic == NULL || request->err.code != STI_OK ? 0 : topic->partition_count;
     while (topic != NULL && index < count &&
            topic->partitions[index].leader != broker->host->node->node_id) {
         index++;
     }
+
     catalog_unref(image);
     if (index < count) {
         request->listing.bucket = index == request->index ? request->listing.bucket : 0;
         txn_submit(request, index);
         return;
     }
+
     if (request->err.code == STI_OK) {
         request->leader = state_topic_next_node(&broker->transactions->coordinator.topic);
     }
@@ -114,6 +122,7 @@ static int list(struct broker *broker, struct sti_transaction_call *call)
     const char *pattern = call->transaction.id;
     int rc = broker_audit_unrestricted(broker, call->request, "list transactions",
                                        STI_RESOURCE_TRANSACTIONAL_ID, &call->err);
+
     struct txn_request *request = rc == STI_OK ? request_new(broker, call, 0) : NULL;
     if (request == NULL) {
         return rc != STI_OK ? rc : no_memory(call);
@@ -121,6 +130,7 @@ static int list(struct broker *broker, struct sti_transaction_call *call)
     if (pattern != NULL && pattern[0] != '\0') {
         (void)broker_regex_new(pattern, &request->listing.regex, &request->err);
     }
+
     request->index = request->leader = -1;
     request->done = listing_post;
     listing_post(request);
@@ -140,6 +150,7 @@ static void detached_end(struct broker_verification *verification)
         STI_CONTAINER_OF(verification, struct detached_call, verification);
     struct sti_transaction_call *call = detached->call;
     struct broker *broker = detached->broker;
+
     call->err = verification->err;
     free(detached);
     call_end(broker, call);
@@ -153,10 +164,12 @@ static int abort_producer(struct broker *broker, struct sti_transaction_call *ca
                          !producer_id_is_transactional(call->transaction.producer_id))) {
         rc = sti_err_set(&call->err, STI_E_NO_TRANSACTION, "no such transaction is open");
     }
+
     struct detached_call *detached = rc == STI_OK ? malloc(sizeof *detached) : NULL;
     if (detached == NULL) {
         return rc != STI_OK ? rc : no_memory(call);
     }
+
     *detached =
         (struct detached_call){.verification = {.kind = BROKER_ASK_ABORT,
                                                 .producer_id = call->transaction.producer_id,
@@ -173,6 +186,7 @@ static void producers_run(struct sti_task *task)
     struct detached_call *detached =
         STI_CONTAINER_OF(task, struct detached_call, verification.task);
     struct broker_partition *part = detached->verification.part;
+
     (void)broker_producers_describe(part, detached->call, &detached->verification.err);
     broker_log_resume_appends(part, BROKER_PAUSE_DESCRIBE);
     broker_partition_unref(part);
@@ -184,9 +198,11 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
     static const uint8_t any[16];
     struct broker_partition *part = NULL;
     int32_t epoch;
+
     if (call->row_count != 1 || call->rows[0]->topic[0] == '\0') {
         return sti_err_set(&call->err, STI_E_INVALID_ARGUMENT, "name exactly one partition");
     }
+
     const struct sti_transaction_row *row = call->rows[0];
     int rc = broker_authorize(broker, call->request, STI_OP_READ, row->topic, &call->err);
     if (rc == STI_OK && (rc = broker_lookup(broker, row->topic, any, row->partition, &part,
@@ -198,10 +214,12 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
             rc = STI_OK; /* detached_end replaces the error */
         }
     }
+
     if (rc == STI_E_NOT_LEADER) {
         (void)broker_not_leader_error(broker, row->topic, row->partition, &call->leader_hint,
                                       &epoch, &call->err);
     }
+
     struct detached_call *detached = rc == STI_OK ? malloc(sizeof *detached) : NULL;
     if (detached != NULL) {
         *detached =
@@ -214,6 +232,7 @@ static int producers(struct broker *broker, struct sti_transaction_call *call)
         }
         call->retry_after_ms = BROKER_RETRY_AFTER_MS;
     }
+
     free(detached);
     if (part != NULL) {
         broker_partition_unref(part);
@@ -234,6 +253,7 @@ static bool resolve_rows(struct broker *broker, const struct catalog_image *imag
         const struct catalog_topic *topic = catalog_find(image, row->topic);
         int rc = broker_authorize_action(broker, call->request, STI_OP_WRITE, STI_RESOURCE_TOPIC,
                                          row->topic, NULL, NULL);
+
         row->status = rc != STI_OK                        ? rc
                       : sti_topic_is_internal(row->topic) ? STI_E_INVALID_ARGUMENT
                       : topic == NULL                     ? STI_E_UNKNOWN_TOPIC
@@ -244,10 +264,12 @@ static bool resolve_rows(struct broker *broker, const struct catalog_image *imag
             request->partitions[count++] = txn_partition_of(topic, row->partition);
         }
     }
+
     for (uint32_t i = 0; count < call->row_count && i < call->row_count; i++) {
         call->rows[i]->status =
             call->rows[i]->status == STI_OK ? STI_E_CANCELLED : call->rows[i]->status;
     }
+
     qsort(request->partitions, count, sizeof *request->partitions, txn_partition_compare);
     for (uint32_t i = 0; i < count; i++) {
         if (i == 0 || txn_partition_compare(&request->partitions[request->partition_count - 1],
@@ -255,6 +277,7 @@ static bool resolve_rows(struct broker *broker, const struct catalog_image *imag
             request->partitions[request->partition_count++] = request->partitions[i];
         }
     }
+
     return count == call->row_count;
 }
 
@@ -265,21 +288,25 @@ static int resolve_group(struct broker *broker, const struct catalog_image *imag
     struct sti_transaction_call *call = request->call;
     const struct catalog_topic *topic = catalog_find(image, CATALOG_OFFSETS_TOPIC);
     int32_t index, leader;
+
     int rc = broker_group_name_check(call->group, &call->err);
     if (rc == STI_OK) {
         rc = broker_authorize_action(broker, call->request, STI_OP_READ, STI_RESOURCE_GROUP,
                                      call->group, NULL, &call->err);
     }
+
     if (rc != STI_OK) {
         call->refused = STI_TRANSACTION_PART_GROUP;
         return rc;
     }
+
     (void)state_topic_find(broker->transactions->offsets_topic, call->group, &index, &leader, NULL);
     if (topic == NULL) {
         call->leader_hint = broker->host->node->node_id;
         return sti_err_set(&call->err, STI_E_UNAVAILABLE,
                            "the topic " CATALOG_OFFSETS_TOPIC " is being created; try again");
     }
+
     request->partitions[request->partition_count++] = txn_partition_of(topic, index);
     return STI_OK;
 }
@@ -291,9 +318,11 @@ static int check_call(struct broker *broker, const struct catalog_image *image,
     int operation = call->operation;
     int64_t max_ms = broker->transactions->conf->timeout_max_ms;
     bool describes = operation == STI_TRANSACTION_FIND || operation == STI_TRANSACTION_DESCRIBE;
+
     if (broker_transactional_id_check(id, &call->err) != STI_OK) {
         return call->err.code;
     }
+
     int rc = broker_authorize_action(broker, call->request,
                                      describes                            ? STI_OP_DESCRIBE
                                      : operation == STI_TRANSACTION_ABORT ? STI_OP_DELETE
@@ -307,6 +336,7 @@ static int check_call(struct broker *broker, const struct catalog_image *image,
         return sti_err_set(&call->err, STI_E_NOT_FOUND, "transactional id %.120s does not exist",
                            id);
     }
+
     rc = catalog_level_require(image, CATALOG_LEVEL_TRANSACTIONS, "transactions", &call->err);
     if (rc != STI_OK) {
         return rc;
@@ -314,17 +344,20 @@ static int check_call(struct broker *broker, const struct catalog_image *image,
     if (operation == STI_TRANSACTION_INIT && call->timeout_ms == 0) {
         call->timeout_ms = (uint32_t)MIN(TIMEOUT_DEFAULT_MS, max_ms);
     }
+
     if (operation == STI_TRANSACTION_INIT && call->timeout_ms > max_ms) {
         call->refused = STI_TRANSACTION_PART_TIMEOUT;
         return sti_err_set(&call->err, STI_E_INVALID_ARGUMENT,
                            "a timeout of %u ms exceeds broker.transaction_timeout_max_ms = %lld",
                            call->timeout_ms, (long long)max_ms);
     }
+
     if (operation == STI_TRANSACTION_ADD && call->row_count > STI_TRANSACTION_PARTITIONS_MAX) {
         return sti_err_set(&call->err, STI_E_RESOURCE_EXHAUSTED,
                            "a transaction has at most %u partitions",
                            STI_TRANSACTION_PARTITIONS_MAX);
     }
+
     return STI_OK;
 }
 
@@ -335,6 +368,7 @@ static int route(struct broker *broker, const struct catalog_image *image,
     const char *id = call->transaction.id;
     bool adds = call->operation == STI_TRANSACTION_ADD;
     int32_t index = 0;
+
     int rc = check_call(broker, image, call);
     if (rc != STI_OK) {
         return rc;
@@ -342,20 +376,24 @@ static int route(struct broker *broker, const struct catalog_image *image,
     if (call->operation == STI_TRANSACTION_FIND) {
         return state_topic_find(&coordinator->topic, id, &index, &call->leader_hint, &call->err);
     }
+
     rc = coordinator_route(coordinator, id, &index, &call->leader_hint, &call->err);
     if (rc != STI_OK) {
         return rc;
     }
+
     struct txn_request *request = request_new(broker, call, adds ? call->row_count : 1);
     if (request == NULL) {
         return no_memory(call);
     }
+
     if ((adds && !resolve_rows(broker, image, request)) ||
         (call->operation == STI_TRANSACTION_ADD_GROUP &&
          (rc = resolve_group(broker, image, request)) != STI_OK)) {
         free(request);
         return rc;
     }
+
     txn_submit(request, index);
     return STARTED;
 }
@@ -372,6 +410,7 @@ static void call_run(struct broker *broker, struct sti_transaction_call *call)
              : operation >= STI_TRANSACTION_FIND && operation <= STI_TRANSACTION_ABORT
                  ? route(broker, image, call)
                  : sti_err_set(&call->err, STI_E_UNSUPPORTED, "unknown operation %d", operation);
+
     catalog_unref(image);
     if (rc != STARTED) {
         call_end(broker, call);
@@ -389,6 +428,7 @@ static void inquiry_run(struct sti_task *task)
     struct inquiry *inquiry = STI_CONTAINER_OF(task, struct inquiry, turn.task);
     struct sti_transaction_call *call = inquiry->call;
     struct broker *broker = inquiry->broker;
+
     free(inquiry);
     int rc = broker_request_check_alive(broker, call->request);
     if (rc == STI_OK) {
@@ -407,6 +447,7 @@ static void inquiry_enter(struct broker *broker, struct sti_transaction_call *ca
         respond(call);
         return;
     }
+
     *inquiry = (struct inquiry){
         .turn = {.task.run = inquiry_run, .client_key = client_key_of(call->request)},
         .broker = broker,
@@ -418,14 +459,17 @@ static void inquiry_enter(struct broker *broker, struct sti_transaction_call *ca
 int broker_transaction(void *self, struct sti_transaction_call *call, struct sti_err *err)
 {
     struct broker *broker = self;
+
     call->refused = STI_TRANSACTION_PART_ID;
     call->producer_id = call->epoch = call->leader_hint = -1;
     sti_err_clear(&call->err);
+
     int rc = broker_request_enter(broker, call->request, sti_now_us(broker->host),
                                   &call->retry_after_ms, &call->err);
     if (rc == STI_E_UNAVAILABLE) {
         return sti_err_set(err, rc, "%s", call->err.msg);
     }
+
     if (rc != STI_OK) {
         respond(call);
     } else if (is_inquiry(call)) {
@@ -433,5 +477,6 @@ int broker_transaction(void *self, struct sti_transaction_call *call, struct sti
     } else {
         call_run(broker, call);
     }
+
     return STI_OK;
 }

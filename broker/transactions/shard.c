@@ -16,6 +16,7 @@ static int check_serving(struct txn_shard *shard, bool writes, int32_t *leader, 
     if (rc != STI_OK || !writes) {
         return rc;
     }
+
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(shard->base.part);
     return (int64_t)snapshot.isr_count_min >= snapshot.min_insync
                ? STI_OK
@@ -54,6 +55,7 @@ static void respond_when_stored(struct txn_shard *shard, struct txn_request *req
                                 struct txn *txn)
 {
     bool replicated = broker_partition_snapshot(shard->base.part).replica_count > 1;
+
     if (txn != NULL && txn->dirty) {
         list_push_back(&shard->waiting, &request->node);
         list_push_back(&txn->awaiting_write, &request->by_id);
@@ -72,6 +74,7 @@ static int check_quota(struct txn_shard *shard, struct txn_request *request)
     if (txn_is_exempt(shard, request)) {
         return STI_OK;
     }
+
     const struct sti_request *client = txn_client(request);
     uint32_t unused, *retry_ms = request->call != NULL ? &request->call->retry_after_ms : &unused;
     int rc = broker_backlog_admit(&shard->base.backlog, client, retry_ms, &request->err);
@@ -99,19 +102,23 @@ static void run(struct txn_shard *shard, struct txn_request *request)
 {
     bool reads = request->call != NULL && only_reads(request->call);
     struct txn *txn;
+
     sti_err_clear(&request->err);
     if (check_serving(shard, !reads, &request->leader, &request->err) != STI_OK ||
         (!reads && check_quota(shard, request) != STI_OK)) {
         respond(request);
         return;
     }
+
     uint64_t changes = shard->changes;
     int rc = txn_apply(shard, request, &txn);
     STI_ASSERT(rc == TXN_BLOCKED || rc == request->err.code);
     coordinator_schedule(&shard->base, request->arrived_us + TXN_BLOCKED_US);
+
     if (!reads) {
         charge_quota(shard, request, shard->changes != changes ? txn : NULL);
     }
+
     if (reads || rc == STI_E_UNAVAILABLE) { /* these responses confirm nothing */
         respond(request);
     } else if (rc != TXN_BLOCKED) {
@@ -138,16 +145,19 @@ static void unload(struct coordinator_shard *base, int32_t leader, const struct 
     LIST_FOR_EACH (txn, &shard->active, struct txn, node) {
         list_move_all(&requests, &txn->blocked);
     }
+
     list_move_all(&requests, &shard->awaiting_id);
     list_move_all(&requests, &shard->sent);
     list_move_all(&requests, &shard->unsent);
     list_move_all(&requests, &shard->waiting);
+
     LIST_FOR_EACH_SAFE (request, &requests, struct txn_request, node) {
         request->leader = leader;
         request->err = *err;
         request->err.traits |= STI_TRAIT_INDEFINITE;
         respond(request);
     }
+
     txn_clear(shard);
     atomic_store(&shard->oldest_ms, 0);
 }
@@ -169,18 +179,23 @@ static int replay(struct coordinator_shard *base, const struct sti_batch_header 
 static bool loaded(struct coordinator_shard *base, int status, const struct sti_err *err)
 {
     struct txn_shard *shard = txn_shard_of(base);
+
     if (status != STI_OK) {
         reload_later(shard, "transactions_not_loaded", err);
         return false;
     }
+
     shard->loss_epoch = broker_partition_snapshot(base->part).loss_epoch;
+
     /* An id must not get a number again in this epoch. Records are not stored in the order of
      * their numbers, so a number can be above the count of records. */
     shard->counter = (uint64_t)base->replay.end;
+
     HASH_FOR_EACH (txn, &shard->ids, struct txn, by_id) {
         shard->counter = MAX(shard->counter, txn->number & COUNTER_MASK);
         txn_adopt(shard, txn);
     }
+
     coordinator_schedule(base, sti_now_us(shard->broker->host));
     return true;
 }
@@ -191,10 +206,12 @@ static bool loaded(struct coordinator_shard *base, int status, const struct sti_
 static void add_record(struct txn_shard *shard, struct txn *txn, struct list *to)
 {
     struct state_topic_writer *writer = &shard->base.writer;
+
     writer->status =
         txn_record_write(writer->builder, txn, sti_now_ms(shard->broker->host), &writer->err);
     txn->dirty = false;
     list_push_back(to, &txn->unstored);
+
     for (struct list_node *node; (node = list_pop_front(&txn->awaiting_write)) != NULL;) {
         struct txn_request *request = STI_CONTAINER_OF(node, struct txn_request, by_id);
         list_remove(&request->node);
@@ -215,30 +232,37 @@ static bool fill_batch(struct coordinator_shard *base)
     struct state_topic_writer *writer = &base->writer;
     struct list gone = {0};
     struct list_node *node;
+
     broker_backlog_watch(&base->backlog, base->part);
     bool changes = broker_backlog_begin(&base->backlog);
     sti_batch_builder_reset(writer->builder);
     writer->status = STI_OK;
+
     while (has_room(shard) && (node = list_pop_front(&shard->dropped)) != NULL) {
         add_record(shard, STI_CONTAINER_OF(node, struct txn, unstored), &gone);
     }
+
     while (changes && has_room(shard) && (node = broker_backlog_next(&base->backlog)) != NULL) {
         struct txn *txn = STI_CONTAINER_OF(node, struct txn, unstored);
         add_record(shard, txn, &shard->writing);
         broker_backlog_charge(&base->backlog, txn_record_len(txn));
     }
+
     if (list_is_empty(&shard->dropped)) { /* a response may be about the absence of an id */
         list_move_all(&shard->sent, &shard->unsent);
     }
+
     LIST_FOR_EACH_SAFE (txn, &gone, struct txn, unstored) {
         txn_free(txn);
     }
+
     if (writer->status != STI_OK || sti_batch_builder_count(writer->builder) > 0) {
         return true;
     }
     if (list_is_empty(&shard->sent)) {
         return false;
     }
+
     writer->status =
         txn_record_write(writer->builder, NULL, sti_now_ms(shard->broker->host), &writer->err);
     return true;
@@ -250,13 +274,16 @@ static void written(struct coordinator_shard *base)
     if (base->write_generation != base->generation) {
         return;
     }
+
     if (base->writer.status != STI_OK) {
         reload_later(shard, "transaction_write_failed", &base->writer.err);
         return;
     }
+
     LIST_FOR_EACH_SAFE (request, &shard->sent, struct txn_request, node) {
         respond(request);
     }
+
     for (struct list_node *node; (node = list_pop_front(&shard->writing)) != NULL;) {
         struct txn *txn = STI_CONTAINER_OF(node, struct txn, unstored);
         txn_send_markers(shard, txn);
@@ -271,6 +298,7 @@ static uint64_t tick_id(struct txn_shard *shard, struct txn *txn, bool writes, u
     if (txn->due_us > now) {
         return txn->due_us;
     }
+
     if (txn_is_ending(txn)) {
         txn_send_markers(shard, txn);
     } else if (!writes) {
@@ -293,21 +321,26 @@ static uint64_t tick(struct coordinator_shard *base, uint64_t *visited)
     uint32_t open_count = 0;
     int32_t leader;
     bool writes = check_serving(shard, true, &leader, &err) == STI_OK;
+
     sti_err_set(&concurrent, STI_E_CONCURRENT_TRANSACTIONS,
                 "the previous transaction has not ended in all of its partitions yet; try again");
     list_move_all(&active, &shard->active); /* a change moves an id within the list */
+
     for (struct list_node *node; (node = list_pop_front(&active)) != NULL;) {
         struct txn *txn = STI_CONTAINER_OF(node, struct txn, node);
         list_push_back(&shard->active, node);
+
         if (txn->state != STI_TRANSACTION_IDLE &&
             (open_count++ == 0 || txn->started_ms < oldest_ms)) {
             oldest_ms = txn->started_ms;
         }
+
         next = fail_old(shard, &txn->blocked, TXN_BLOCKED_US, &concurrent);
         due = MIN(due, next);
         next = tick_id(shard, txn, writes, now);
         due = MIN(due, next);
     }
+
     *visited = open_count;
     atomic_store(&shard->oldest_ms, oldest_ms);
     atomic_store(&shard->open_count, open_count);
@@ -321,9 +354,11 @@ static uint64_t tick(struct coordinator_shard *base, uint64_t *visited)
     (void)fail_old(shard, &shard->sent, TXN_RESPONSE_US, &err);
     (void)fail_old(shard, &shard->unsent, TXN_RESPONSE_US, &err);
     (void)fail_old(shard, &shard->waiting, TXN_RESPONSE_US, &err);
+
     if (writes) {
         txn_expire(shard);
     }
+
     bool has_work =
         shard->ids.count > 0 || base->writer.busy || !list_is_empty(&shard->awaiting_id);
     return has_work ? due : BROKER_NEVER;
@@ -341,10 +376,12 @@ static void request_run(struct sti_task *task)
 void txn_submit(struct txn_request *request, int32_t index)
 {
     struct broker *broker = request->broker;
+
     request->index = index;
     request->arrived_us = sti_now_us(broker->host);
     request->leader = -1;
     request->task.run = request_run;
+
     if (coordinator_submit(&broker->transactions->coordinator, index, txn_client(request),
                            &request->task, false, &request->shard, &request->err) != STI_OK) {
         respond(request);

@@ -41,6 +41,7 @@ static int refuse(const struct txn *txn, struct txn_producer producer, struct st
             "expired: initialize the producer again",
             (long long)producer.id);
     }
+
     return sti_err_set(err, STI_E_FENCED, "transactional id %.80s: epoch %d is over: %s", txn->id,
                        producer.epoch,
                        !is_same(txn->previous, producer) ? "another producer has taken the id"
@@ -61,6 +62,7 @@ static void decide(struct txn_shard *shard, struct txn *txn, bool commit)
 {
     const struct broker_metrics *metrics = &shard->broker->metrics;
     STI_ASSERT(txn->state == STI_TRANSACTION_OPEN);
+
     txn->state = commit ? STI_TRANSACTION_COMMITTING : STI_TRANSACTION_ABORTING;
     txn->outcome = commit ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT;
     txn->due_us = 0;
@@ -78,6 +80,7 @@ static void raise_epoch(struct txn_shard *shard, struct txn *txn, enum sti_outco
 {
     txn->previous = txn->current;
     txn->previous_outcome = outcome;
+
     if (!needs_id(txn)) {
         txn->current.epoch++;
     } else if (txn_has_id(shard)) {
@@ -166,6 +169,7 @@ struct broker_participant txn_partition_of(const struct catalog_topic *topic, in
                                              .leader_epoch =
                                                  topic->partitions[partition].leader_epoch,
                                              .added = topic->partitions[partition].added};
+
     memcpy(participant.topic_id, topic->id, sizeof participant.topic_id);
     return participant;
 }
@@ -201,6 +205,7 @@ static void merge_rows(struct txn_shard *shard, struct txn *txn,
                        const struct broker_participant *rows, uint32_t count, uint32_t total)
 {
     const struct catalog_image *image = catalog_get(shard->broker->catalog);
+
     for (uint32_t old = txn->partition_count, at = total; at > old;) {
         int order =
             old == 0 ? -1 : txn_partition_compare(&txn->partitions[old - 1], &rows[count - 1]);
@@ -208,6 +213,7 @@ static void merge_rows(struct txn_shard *shard, struct txn *txn,
             order >= 0 ? txn->partitions[--old] : row_of(image, &rows[count - 1]);
         count -= order <= 0;
     }
+
     txn->partition_count = total;
     catalog_unref(image);
 }
@@ -221,9 +227,11 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     if (txn_is_ending(txn)) {
         return block(&txn->blocked, request);
     }
+
     for (uint32_t i = 0; i < count; i++) {
         total += row_find(txn, &rows[i]) == NULL;
     }
+
     if (total == txn->partition_count) {
         return STI_OK;
     }
@@ -232,6 +240,7 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
         return sti_err_set(&request->err, STI_E_UNAVAILABLE,
                            "no transaction can begin: the disk of its coordinator is full");
     }
+
     int rc = txn_resize(txn, total, &request->err);
     if (rc == STI_E_RESOURCE_EXHAUSTED &&
         client_key_of(txn_client(request)) != txn_client_key(txn)) { /* hide the owner's name */
@@ -241,9 +250,11 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
     if (rc != STI_OK) {
         return rc;
     }
+
     request->marker_bytes +=
         (size_t)(total - txn->partition_count) * (STI_MARKER_LEN + TXN_PARTICIPANT_LEN);
     merge_rows(shard, txn, rows, count, total);
+
     if (txn->state == STI_TRANSACTION_IDLE) {
         txn->state = STI_TRANSACTION_OPEN;
         txn->writer = txn->current;
@@ -252,6 +263,7 @@ static int add(struct txn_shard *shard, struct txn_request *request, struct txn 
         txn->due_us = sti_now_us(shard->broker->host) + txn->timeout_ms * UINT64_C(1000);
         coordinator_schedule(&shard->base, txn->due_us);
     }
+
     txn_changed(shard, txn);
     return STI_OK;
 }
@@ -305,6 +317,7 @@ static int init(struct txn_shard *shard, struct txn_request *request, struct txn
     struct sti_transaction_call *call = request->call;
     struct txn_producer producer = producer_of(call);
     struct txn *txn = *subject;
+
     /* The epoch of this producer was already raised, by a timeout or by an earlier attempt. */
     bool resumes = txn != NULL && is_same(txn->previous, producer);
     if (!request->applied && txn != NULL && producer.id >= 0 && !resumes &&
@@ -315,16 +328,19 @@ static int init(struct txn_shard *shard, struct txn_request *request, struct txn
     if (txn != NULL && txn_is_ending(txn)) {
         return block(&txn->blocked, request);
     }
+
     if (request->applied) {
         return STI_OK;
     }
     if ((resumes ? txn->current.epoch == TXN_EPOCH_SPENT : needs_id(txn)) && !txn_has_id(shard)) {
         return block(&shard->awaiting_id, request);
     }
+
     int rc = txn_admit(shard, call->transaction.id, call->request, subject, &request->err);
     if (rc != STI_OK) {
         return rc;
     }
+
     txn = *subject;
     if (!resumes) {
         if (txn->state == STI_TRANSACTION_OPEN) {
@@ -335,6 +351,7 @@ static int init(struct txn_shard *shard, struct txn_request *request, struct txn
     } else if (txn->current.epoch == TXN_EPOCH_SPENT) {
         txn->current = txn_take_id(shard);
     }
+
     txn->timeout_ms = call->timeout_ms;
     txn_changed(shard, txn);
     broker_caller_set(&txn->caller, call->request);
@@ -349,6 +366,7 @@ static int ended(struct txn_request *request, const struct txn *txn, enum sti_ou
     if (request->call->commit == (outcome == STI_OUTCOME_COMMIT)) {
         return give_current(request->call, txn);
     }
+
     return request->call->commit
                ? sti_err_set(&request->err, STI_E_MUST_ABORT,
                              "the transaction of %.80s was aborted, by its producer or because a "
@@ -372,6 +390,7 @@ static int end_of_old_epoch(struct txn_request *request, const struct txn *txn)
     if (is_previous && txn->previous_outcome != STI_OUTCOME_NONE) { /* a retry */
         return ended(request, txn, txn->previous_outcome);
     }
+
     /* After a timeout, Kafka's clients continue with an abort instead of an init. */
     if (is_previous && !keeps_epoch(call) && !call->commit && is_current(txn, txn->current)) {
         return give_current(call, txn);
@@ -385,6 +404,7 @@ static int end_without_transaction(struct txn_request *request, const struct txn
     if (is_same(txn->writer, txn->current)) { /* a retry */
         return ended(request, txn, txn->outcome);
     }
+
     return !request->call->commit
                ? give_current(request->call, txn)
                : sti_err_set(&request->err, STI_E_NO_TRANSACTION,
@@ -396,6 +416,7 @@ static int end_now(struct txn_shard *shard, struct txn_request *request, struct 
 {
     bool commit = request->call->commit && !has_loss(shard, txn);
     enum sti_outcome outcome = commit ? STI_OUTCOME_COMMIT : STI_OUTCOME_ABORT;
+
     if (commit != request->call->commit) {
         log_abort(shard, txn, "a partition may have lost records of the transaction");
     }
@@ -417,6 +438,7 @@ static int end(struct txn_shard *shard, struct txn_request *request, struct txn 
     if (txn->state != STI_TRANSACTION_OPEN && (keeps_epoch(call) || call->commit)) {
         return end_without_transaction(request, txn);
     }
+
     if (keeps_epoch(call) &&
         !broker_caller_admit(&txn->caller, call->request, sti_now_us(shard->broker->host))) {
         request->leader = shard->broker->host->node->node_id;
@@ -424,12 +446,14 @@ static int end(struct txn_shard *shard, struct txn_request *request, struct txn 
             &request->err, STI_E_UNAVAILABLE,
             "the call came on another connection, and may be a delayed one; try again");
     }
+
     if (txn_is_ending(txn)) { /* its markers would wait for each new epoch to be stored */
         return block(&txn->blocked, request);
     }
     if (!keeps_epoch(call) && needs_id(txn) && !txn_has_id(shard)) {
         return block(&shard->awaiting_id, request);
     }
+
     return end_now(shard, request, txn);
 }
 
@@ -446,11 +470,13 @@ static int abort_open(struct txn_shard *shard, struct txn *txn, int kind, struct
     if (txn == NULL || txn->state != STI_TRANSACTION_OPEN) {
         return sti_err_set(err, STI_E_NO_TRANSACTION, "no such transaction is open");
     }
+
     /* In the old protocol, a delayed verification can meet the next transaction of its producer. */
     if (kind == BROKER_ASK_EVICT &&
         sti_now_ms(shard->broker->host) < txn->started_ms + BROKER_EVICT_US / 1000) {
         return sti_err_set(err, STI_E_NO_TRANSACTION, "the transaction is too young");
     }
+
     txn_abort(shard, txn,
               kind == BROKER_ASK_ABORT
                   ? "a client has asked to abort the transaction"
@@ -466,6 +492,7 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
     struct broker *broker = shard->broker;
     bool idle = txn->state == STI_TRANSACTION_IDLE;
     struct sti_transaction_row **rows = catalog_alloc_repeated(txn->partition_count, sizeof **rows);
+
     struct sti_transaction_info info = {
         .struct_size = sizeof info,
         .state = (int32_t)txn->state,
@@ -480,6 +507,7 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
     if (rows == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic *topic = NULL;
     bool allowed = false;
@@ -490,6 +518,7 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
             allowed = topic != NULL && broker_is_authorized(broker, call->request, STI_OP_DESCRIBE,
                                                             STI_RESOURCE_TOPIC, topic->name);
         }
+
         if (allowed) {
             *rows[info.row_count++] =
                 (struct sti_transaction_row){.struct_size = sizeof **rows,
@@ -497,9 +526,11 @@ static int show(struct txn_shard *shard, struct sti_transaction_call *call, cons
                                              .topic = topic->name};
         }
     }
+
     if (call->operation != STI_TRANSACTION_LIST || info.age_ms >= call->age_min_ms) {
         call->visit(call, &info);
     }
+
     catalog_unref(image);
     free((void *)rows);
     return STI_OK;
@@ -523,33 +554,40 @@ static int list_ids(struct txn_shard *shard, struct txn_request *request)
     struct txn_listing *listing = &request->listing;
     uint64_t steps = 0, before = broker_regex_steps(listing->regex);
     int rc = STI_OK;
+
     if (listing->bucket != 0 && listing->generation != shard->base.generation) {
         return sti_err_set(&request->err, STI_E_UNAVAILABLE,
                            "the ids were loaded again; try again");
     }
+
     listing->generation = shard->base.generation;
     for (bool more = shard->ids.bucket_count > 0; more;) {
         HASH_FOR_BUCKET (txn, &shard->ids, listing->bucket, const struct txn, by_id) {
             if (rc != STI_OK) {
                 break;
             }
+
             bool shown = (call->age_min_ms < 0 || txn->state != STI_TRANSACTION_IDLE) &&
                          broker_is_authorized(shard->broker, call->request, STI_OP_DESCRIBE,
                                               STI_RESOURCE_TRANSACTIONAL_ID, txn->id);
             steps += ID_STEPS;
+
             if (shown && listing->regex != NULL) {
                 rc = broker_regex_match(listing->regex, txn->id, &shown, &request->err);
             }
+
             if (shown) {
                 steps += SHOW_STEPS + (uint64_t)txn->partition_count * ROW_STEPS;
                 rc = show(shard, call, txn, &request->err);
             }
         }
+
         steps += BUCKET_STEPS;
         listing->bucket = bucket_after(shard, listing->bucket);
         uint64_t work = steps + broker_regex_steps(listing->regex) - before;
         more = rc == STI_OK && listing->bucket != 0 && work < SLICE_STEPS;
     }
+
     return rc;
 }
 
@@ -559,6 +597,7 @@ static int apply_call(struct txn_shard *shard, struct txn_request *request, stru
     if (call->operation == STI_TRANSACTION_LIST) {
         return list_ids(shard, request);
     }
+
     struct txn *txn = *subject = txn_find(shard, call->transaction.id);
     switch (call->operation) {
     case STI_TRANSACTION_INIT:
@@ -591,6 +630,7 @@ static int verify_partition(struct txn_shard *shard, struct txn_request *request
     if (!is_current(txn, producer)) {
         return refuse(txn, producer, &request->err);
     }
+
     struct txn_participant *row =
         txn->state == STI_TRANSACTION_OPEN ? row_find(txn, &v->participant) : NULL;
     if (row == NULL) {
@@ -600,11 +640,13 @@ static int verify_partition(struct txn_shard *shard, struct txn_request *request
                                  txn->id)
                    : add(shard, request, txn, &v->participant, 1);
     }
+
     if (v->participant.added >
         row->participant.added) { /* it has taken the ID of a deleted topic */
         row->participant = v->participant;
         txn_changed(shard, txn);
     }
+
     return STI_OK;
 }
 
@@ -648,6 +690,7 @@ static int apply_verification(struct txn_shard *shard, struct txn_request *reque
              : v->kind == BROKER_ASK_ABORT || v->kind == BROKER_ASK_EVICT
                  ? abort_open(shard, txn, v->kind, &request->err)
                  : STI_OK;
+
     struct txn_participant *row =
         rc == STI_OK && txn != NULL ? row_find(txn, &v->participant) : NULL;
     if (row != NULL) {
@@ -655,11 +698,13 @@ static int apply_verification(struct txn_shard *shard, struct txn_request *reque
             !row->participant.is_volatile) {
             set_volatile(shard, txn, row, v->participant.leader_epoch);
         }
+
         v->number = txn->number;
         v->client_key = txn_client_key(txn);
         v->outcome = txn_is_ending(txn) ? (int)txn->outcome : STI_OUTCOME_NONE;
         v->left_ms = txn->due_us > now ? (uint32_t)((txn->due_us - now) / 1000) : 0;
     }
+
     return rc;
 }
 
@@ -669,6 +714,7 @@ bool txn_is_exempt(const struct txn_shard *shard, const struct txn_request *requ
     if (call == NULL) {
         return request->verification->kind != BROKER_ASK_ADD;
     }
+
     const struct txn *txn =
         call->operation == STI_TRANSACTION_END ? txn_find(shard, call->transaction.id) : NULL;
     return request->applied ||

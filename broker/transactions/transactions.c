@@ -9,6 +9,7 @@ bool broker_transactions_init(struct broker *broker, const void *options)
 {
     const struct broker_transactions_conf *conf = options;
     struct broker_transactions *all = broker->transactions;
+
     all->conf = conf;
     all->broker = broker;
     pool_init_shared(&all->state, broker->host,
@@ -18,6 +19,7 @@ bool broker_transactions_init(struct broker *broker, const void *options)
                          .companion = &broker->limits->retained,
                          .total_option = "broker.transaction_bytes_max",
                          .total = pool_total(broker->host, POOL_TRANSACTIONS, conf->bytes_max)});
+
     struct pool_limits limits = all->state.limits;
     limits.companion = NULL;
     limits.resource = "transaction_question_bytes";
@@ -45,9 +47,11 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     struct broker_transactions *all =
         STI_CONTAINER_OF(collector, struct broker_transactions, collector);
     int64_t now_ms = sti_now_ms(all->broker->host), age_ms = 0, count = 0;
+
     if (visitor->value == NULL) {
         return;
     }
+
     pthread_mutex_lock(&all->coordinator.mu);
     for (int i = 0; i < PRODUCER_ID_COORDINATORS; i++) {
         struct txn_shard *shard = txn_shard_of(all->coordinator.shards[i]);
@@ -58,6 +62,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
         }
     }
     pthread_mutex_unlock(&all->coordinator.mu);
+
     visitor->value(arg, STI_METRIC_GAUGE, "streamit_transactions_open", NULL,
                    "Transactions that this node coordinates and that have not ended in all of "
                    "their partitions",
@@ -71,6 +76,7 @@ void broker_transactions_start(struct broker *broker)
 {
     const struct sti_host *host = broker->host;
     struct broker_transactions *all = broker->transactions;
+
     pool_publish(&all->state, host);
     pool_publish(&all->verifications, host);
     all->collector.collect = collect;
@@ -87,6 +93,7 @@ void broker_transactions_stop(struct broker *broker)
 {
     struct broker_transactions *all = broker->transactions;
     const struct sti_host *host = broker->host;
+
     pool_unpublish(&all->state);
     pool_unpublish(&all->verifications);
     host->collector_remove(host->ctx, &all->collector);
@@ -104,6 +111,7 @@ void broker_transactions_on_role(struct broker_partition *part)
     if (strcmp(part->topic, CATALOG_TRANSACTIONS_TOPIC) != 0) {
         return;
     }
+
     pthread_mutex_lock(&all->coordinator.mu);
     struct coordinator_shard *shard = coordinator_shard_get(&all->coordinator, part->index);
     if (shard != NULL) {

@@ -18,10 +18,12 @@ static void complete(struct broker_verification *v, int status, const struct sti
     bool verdict = status == STI_OK || status == STI_E_FENCED || status == STI_E_UNKNOWN_PRODUCER ||
                    status == STI_E_NO_TRANSACTION || status == STI_E_CONCURRENT_TRANSACTIONS ||
                    status == STI_E_RESOURCE_EXHAUSTED || status == STI_E_THROTTLED;
+
     if (v->account != NULL) {
         pool_give(v->account, VERIFICATION_BYTES);
         pool_close(v->account);
     }
+
     v->status = status;
     if (status != STI_OK) {
         v->status =
@@ -29,6 +31,7 @@ static void complete(struct broker_verification *v, int status, const struct sti
                         verdict ? "" : "no answer from the transaction coordinator: ",
                         err != NULL && err->msg[0] != '\0' ? err->msg : sti_status_text(status));
     }
+
     v->done(v);
 }
 
@@ -45,6 +48,7 @@ static void ask_here(struct broker *broker, struct broker_verification *v)
         complete(v, STI_E_NO_MEMORY, NULL);
         return;
     }
+
     *request = (struct txn_request){.broker = broker,
                                     .verification = v,
                                     .client = broker_verification_request(v),
@@ -65,6 +69,7 @@ static void answered_there(struct sti_peer_call *call, int status, const struct 
         v->left_ms = m->left_ms;
         v->client_key = m->owner;
     }
+
     complete(v, status == STI_OK && m == NULL ? STI_E_NO_MEMORY : status, err);
     streamit__internal__question_response__free_unpacked(m, NULL);
     free(call);
@@ -75,6 +80,7 @@ static void ask_there(struct broker *broker, struct broker_verification *v, int3
     Streamit__Internal__Question m = STREAMIT__INTERNAL__QUESTION__INIT;
     struct sti_peer_call *call = malloc(sizeof *call);
     const struct sti_request client = broker_verification_request(v);
+
     m.principal = v->principal;
     m.client_id = v->client_id;
     m.peer = v->peer;
@@ -89,10 +95,12 @@ static void ask_there(struct broker *broker, struct broker_verification *v, int3
     m.leader_epoch = v->participant.leader_epoch;
     m.added = v->participant.added;
     m.is_volatile = v->participant.is_volatile;
+
     if (call != NULL) {
         *call = (struct sti_peer_call){
             .timeout_ms = TIMEOUT_MS, .method = "question", .done = answered_there, .user = v};
     }
+
     if (call == NULL || !coordinator_peer_send(&broker->transactions->coordinator, node,
                                                client_key_of(&client), call, &m.base)) {
         free(call);
@@ -105,17 +113,20 @@ static int admit(struct broker *broker, struct broker_verification *v, struct st
 {
     const struct sti_request client = broker_verification_request(v);
     char owner[CLIENT_NAME_SIZE];
+
     client_name_of(&client, owner);
     struct pool_account *account = pool_open(&broker->transactions->verifications, owner);
     if (account == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     enum pool_verdict verdict = pool_check(account, VERIFICATION_BYTES, 0);
     if (verdict != POOL_OK) {
         int rc = pool_refusal(account, verdict, STI_E_THROTTLED, err);
         pool_close(account);
         return rc;
     }
+
     pool_force(account, VERIFICATION_BYTES);
     v->account = account;
     return STI_OK;
@@ -124,10 +135,12 @@ static int admit(struct broker *broker, struct broker_verification *v, struct st
 void broker_transactions_ask(struct broker *broker, struct broker_verification *v)
 {
     struct sti_err err;
+
     if (v->kind == BROKER_ASK_ADD && admit(broker, v, &err) != STI_OK) {
         complete(v, err.code, &err);
         return;
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic *state_topic = catalog_find(image, CATALOG_TRANSACTIONS_TOPIC);
     const struct catalog_topic *topic = catalog_find_id(image, v->participant.topic_id);
@@ -135,11 +148,13 @@ void broker_transactions_ask(struct broker *broker, struct broker_verification *
     int32_t node = state_topic != NULL && index < state_topic->partition_count
                        ? state_topic->partitions[index].leader
                        : -1;
+
     if (topic != NULL && v->participant.partition < topic->partition_count) {
         v->participant.added = topic->partitions[v->participant.partition].added;
     } else if (v->kind == BROKER_ASK_ADD) {
         node = -1; /* the partition is opened before its image is published */
     }
+
     catalog_unref(image);
     if (node < 0) {
         complete(v, STI_E_UNAVAILABLE, NULL);
@@ -161,10 +176,12 @@ static void served(struct broker_verification *v)
 {
     struct incoming *in = STI_CONTAINER_OF(v, struct incoming, verification);
     Streamit__Internal__QuestionResponse m = STREAMIT__INTERNAL__QUESTION_RESPONSE__INIT;
+
     m.number = v->number;
     m.outcome = v->outcome;
     m.left_ms = v->left_ms;
     m.owner = v->client_key;
+
     if (v->status == STI_OK) {
         broker_peer_respond(in->broker, in->call, &m.base);
     } else {
@@ -180,6 +197,7 @@ void broker_transactions_serve_verification(struct broker *broker,
         &streamit__internal__question__descriptor, incoming->request, incoming->request_count);
     bool valid = m != NULL && m->topic_id.len == 16 && m->partition >= 0 &&
                  producer_id_is_transactional(m->producer_id);
+
     struct incoming *in = valid ? malloc(sizeof *in) : NULL;
     if (in == NULL) {
         sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_UNAVAILABLE, NULL, NULL, 0);
@@ -205,5 +223,6 @@ void broker_transactions_serve_verification(struct broker *broker,
         (void)snprintf(in->verification.peer, sizeof in->verification.peer, "%s", m->peer);
         ask_here(broker, &in->verification);
     }
+
     streamit__internal__question__free_unpacked(m, NULL);
 }

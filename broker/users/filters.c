@@ -20,6 +20,7 @@ static bool name_matches(const struct sti_acl_filter *filter, const struct sti_a
     if (filter->name == NULL || acl->resource == STI_RESOURCE_CLUSTER) {
         return true;
     }
+
     bool covering = filter->match == STI_MATCH_COVERING;
     len -= prefix || (covering && strcmp(acl->name, "*") == 0);
     return strncmp(filter->name, acl->name, len) == 0 &&
@@ -45,14 +46,17 @@ static void found_add(struct broker_found *found, const struct sti_acl *acl)
             found->no_memory = true;
             return;
         }
+
         found->acls = (struct sti_acl **)acls;
         found->capacity = capacity;
     }
+
     struct sti_acl *copy = malloc(sizeof *copy + strlen(acl->principal) + strlen(acl->name) + 2);
     if (copy == NULL) {
         found->no_memory = true;
         return;
     }
+
     char *principal = (char *)(copy + 1), *name = stpcpy(principal, acl->principal) + 1;
     memcpy(name, acl->name, strlen(acl->name) + 1);
     *copy =
@@ -82,18 +86,22 @@ int broker_filters_run(struct broker *broker, struct sti_auth_change *change, st
                                       .password = "",
                                       .visit_acl = on_acl,
                                       .arg = users};
+
     int rc = auth->manage(broker->limits->auth.self, &step, change, err);
     if (rc == STI_OK && found->no_memory) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the rules that were found");
     }
+
     uint64_t version = change->version;
     uint32_t count = users->command.operation == STI_ACCESS_FIND_ACLS ? 0 : found->count;
     step.operation = STI_ACCESS_REMOVE_ACLS;
+
     for (uint32_t at = 0; rc == STI_OK && at < count; at += STI_ACLS_MAX) {
         step.acls = (const struct sti_acl *const *)found->acls + at;
         step.acl_count = MIN(count - at, STI_ACLS_MAX);
         rc = auth->manage(broker->limits->auth.self, &step, change, err);
     }
+
     change->version = version; /* if the entries have changed since the list, the commit fails */
     return rc;
 }
@@ -109,9 +117,11 @@ void broker_filters_end(struct broker_users *users, bool visit)
             }
         }
     }
+
     while (found->count > 0) {
         free(found->acls[--found->count]);
     }
+
     free((void *)found->acls);
     *found = (struct broker_found){0};
 }

@@ -71,6 +71,7 @@ static void identify(struct sti_login *call)
     uint64_t user = trusted_user_of(name_of(call));
     const uint64_t keys[BROKER_LOGIN_KEYS] = {origin.address, user, origin.subnet, origin.network,
                                               siphash_slot(0, peer, strlen(peer))};
+
     *state_of(call) = (struct login_state){.user = user, .address = origin.address};
     for (int key = 0; key < BROKER_LOGIN_KEYS; key++) {
         state_of(call)->counters[key] = (uint16_t)(keys[key] % BROKER_LOGIN_COUNTERS);
@@ -122,9 +123,11 @@ static struct sti_login *dequeue(struct broker_logins *logins, struct sti_login 
     if (link == NULL) {
         return NULL;
     }
+
     struct sti_login *call = *link;
     *link = state_of(call)->next;
     logins->count--;
+
     for (int key = 0; key < BROKER_LOGIN_KEYS; key++) {
         counter_of(logins, call, key)->waiting--;
     }
@@ -141,11 +144,13 @@ static struct sti_login **find_next(struct broker_logins *logins, int *turn, uin
     uint32_t lowest = UINT32_MAX;
     double lightest = 0;
     bool by_age = *turn == BROKER_LOGIN_KEYS;
+
     for (struct sti_login **at = &logins->waiting; *at != NULL; at = &state_of(*at)->next) {
         uint32_t count = by_age ? 0 : count_of(logins, *at, *turn);
         if (count > lowest) {
             continue;
         }
+
         double weight = by_age ? 0 : weight_of(logins, *at);
         if ((count < lowest || weight <= lightest) &&
             (early_us == BROKER_NEVER || early_due_us(logins, *at) <= early_us)) {
@@ -154,6 +159,7 @@ static struct sti_login **find_next(struct broker_logins *logins, int *turn, uin
             lightest = weight;
         }
     }
+
     *turn = (*turn + (found != NULL)) % (BROKER_LOGIN_KEYS + 1);
     return found;
 }
@@ -185,13 +191,16 @@ static void complete(struct broker *broker, struct sti_login *call, int status)
         call->done(call);
         return;
     }
+
     /* Cut the name at the first unusual character: it may be a token that was entered by
      * mistake. */
     char name[STI_PRINCIPAL_MAX + 1] = "";
+
     const char *given = name_of(call);
     for (size_t i = 0; i < STI_PRINCIPAL_MAX && given[i] > ' ' && given[i] < '~'; i++) {
         name[i] = given[i];
     }
+
     /* A login can end between a failed early check and its turn. Only the operator may learn that
      * its password was wrong: the client would learn that the user exists. */
     bool concealed = state_of(call)->early == EARLY_REFUSED && status != STI_E_UNAUTHENTICATED;
@@ -214,9 +223,11 @@ static int check(struct broker *broker, struct sti_login *call)
 {
     const struct sti_auth *auth = broker_managed_auth(broker);
     void *self = broker->limits->auth.self;
+
     if (state_of(call)->early == EARLY_REFUSED) {
         return STI_E_UNAUTHENTICATED;
     }
+
     return call->exchange == NULL
                ? auth->login(self, call->credentials, &call->token, &call->err)
                : auth->exchange(self, call->credentials, call->exchange, &call->token, &call->err);
@@ -235,9 +246,11 @@ static void remember(struct broker_logins *logins, struct sti_login *call)
     if (call->exchange != NULL && !call->exchange->complete) {
         return;
     }
+
     pthread_mutex_lock(&logins->mu);
     int index = trusted_add(&logins->known, state_of(call)->user, state_of(call)->address);
     pthread_mutex_unlock(&logins->mu);
+
     if (call->exchange == NULL) {
         digest_of(logins, call, logins->users[index].digest);
     }
@@ -248,28 +261,34 @@ static void run_turn(struct broker *broker)
 {
     struct broker_logins *logins = &broker->users->logins;
     uint64_t began_us = sti_now_us(broker->host);
+
     pthread_mutex_lock(&logins->mu);
     decay(logins, began_us);
     struct sti_login *call = began_us < logins->resume_us
                                  ? NULL
                                  : dequeue(logins, find_next(logins, &logins->turn, BROKER_NEVER));
     pthread_mutex_unlock(&logins->mu);
+
     if (call == NULL) {
         return;
     }
+
     int rc = check(broker, call);
     if (rc == STI_OK) {
         remember(logins, call);
     } else if (rc == STI_E_UNAUTHENTICATED) {
         uint64_t now_us = sti_now_us(broker->host), pause_us = (now_us - began_us) * PAUSE_FACTOR;
         pause_us = MAX(pause_us, call->exchange != NULL ? EXCHANGE_PAUSE_US : 0);
+
         pthread_mutex_lock(&logins->mu);
         for (int key = 0; key < BROKER_LOGIN_KEYS; key++) {
             counter_of(logins, call, key)->failed++;
         }
+
         logins->resume_us = MAX(logins->resume_us, now_us + MIN(pause_us, PAUSE_MAX_US));
         pthread_mutex_unlock(&logins->mu);
     }
+
     complete(broker, call, rc);
 }
 
@@ -284,6 +303,7 @@ static uint64_t *pause_of(struct broker_logins *logins, struct sti_login *call, 
     if (index == TRUSTED_NONE) {
         return NULL;
     }
+
     int address = trusted_find_address(&logins->known, index, state_of(call)->address);
     *pause_us = address == TRUSTED_NONE ? OTHER_ADDRESS_PAUSE_US : KNOWN_ADDRESS_PAUSE_US;
     return &logins->users[index].resume_us[address == TRUSTED_NONE ? TRUSTED_ADDRESSES : address];
@@ -296,6 +316,7 @@ static uint64_t early_due_us(struct broker_logins *logins, struct sti_login *cal
     if (state_of(call)->early != EARLY_UNTRIED || logins->resume_us == BROKER_NEVER) {
         return BROKER_NEVER;
     }
+
     const uint64_t *resume_us = pause_of(logins, call, &pause_us);
     return is_first_step(call) ? 0 : resume_us == NULL ? BROKER_NEVER : *resume_us;
 }
@@ -308,12 +329,15 @@ static int check_early(struct broker *broker, struct sti_login *call)
     if (call->exchange != NULL) {
         return check(broker, call);
     }
+
     uint64_t digest[2];
     uint64_t *right = logins->users[trusted_find_user(&logins->known, state_of(call)->user)].digest;
     digest_of(logins, call, digest);
+
     if (((digest[0] ^ right[0]) | (digest[1] ^ right[1])) != 0) {
         return STI_E_NOT_FOUND;
     }
+
     int rc = check(broker, call);
     if (rc != STI_OK) { /* the password has changed */
         explicit_bzero(right, sizeof digest);
@@ -325,19 +349,24 @@ static int check_early(struct broker *broker, struct sti_login *call)
 static void run_early(struct broker *broker, uint64_t now_us)
 {
     struct broker_logins *logins = &broker->users->logins;
+
     pthread_mutex_lock(&logins->mu);
     struct sti_login **next = find_next(logins, &logins->early_turn, now_us);
     struct sti_login *call = next == NULL ? NULL : *next;
     logins->early = call;
     pthread_mutex_unlock(&logins->mu);
+
     if (call == NULL) {
         return;
     }
+
     int rc = check_early(broker, call);
     uint64_t pause_us = 0;
+
     pthread_mutex_lock(&logins->mu);
     logins->early = NULL;
     uint64_t *resume_us = pause_of(logins, call, &pause_us);
+
     if (rc == STI_OK) {
         struct sti_login **link = &logins->waiting;
         while (*link != call) {
@@ -351,6 +380,7 @@ static void run_early(struct broker *broker, uint64_t now_us)
         }
     }
     pthread_mutex_unlock(&logins->mu);
+
     if (rc == STI_OK) {
         remember(logins, call);
         complete(broker, call, rc);
@@ -364,6 +394,7 @@ static void end_abandoned(struct broker *broker, uint64_t now_us)
 {
     struct broker_logins *logins = &broker->users->logins;
     struct sti_login *next = NULL;
+
     pthread_mutex_lock(&logins->mu);
     for (struct sti_login **at = &logins->waiting; *at != NULL;) {
         struct sti_login *call = *at;
@@ -376,6 +407,7 @@ static void end_abandoned(struct broker *broker, uint64_t now_us)
         }
     }
     pthread_mutex_unlock(&logins->mu);
+
     for (struct sti_login *call = next; call != NULL; call = next) {
         next = state_of(call)->next;
         complete(broker, call, sti_err_set(&call->err, call->status, "the login waited too long"));
@@ -387,9 +419,11 @@ uint64_t broker_logins_run(void *ctx)
     struct broker *broker = ctx;
     struct broker_logins *logins = &broker->users->logins;
     uint64_t now_us = sti_now_us(broker->host), next_us = BROKER_NEVER;
+
     end_abandoned(broker, now_us);
     run_early(broker, now_us);
     run_turn(broker);
+
     pthread_mutex_lock(&logins->mu);
     for (struct sti_login *call = logins->waiting; call != NULL && next_us > now_us;
          call = state_of(call)->next) {
@@ -406,9 +440,11 @@ static struct sti_login *enqueue(struct broker *broker, struct sti_login *call)
 {
     struct broker_logins *logins = &broker->users->logins;
     STI_ASSERT_LOCKED(&logins->mu);
+
     for (int key = 0; key < BROKER_LOGIN_KEYS; key++) {
         counter_of(logins, call, key)->waiting++;
     }
+
     state_of(call)->next = logins->waiting;
     logins->waiting = call;
     bool full = ++logins->count > broker->limits->conf->logins_waiting_max;
@@ -420,6 +456,7 @@ int broker_login(void *self, struct sti_login *call, struct sti_err *err)
     struct broker *broker = self;
     struct broker_logins *logins = &broker->users->logins;
     uint64_t now_us = sti_now_us(broker->host);
+
     sti_err_clear(&call->err);
     if (broker_check_auth_plugin(broker, err) != STI_OK) {
         return STI_E_UNAVAILABLE;
@@ -432,24 +469,30 @@ int broker_login(void *self, struct sti_login *call, struct sti_err *err)
         return sti_err_set(err, STI_E_UNSUPPORTED, "broker.auth is %s, which has no OAUTHBEARER",
                            broker->limits->auth.name);
     }
+
     if (!broker->limits->has_auth) { /* authentication is not yet enabled on this node */
         call->token = (struct sti_token){OPEN_TOKEN_MS, STI_PRINCIPAL_ANONYMOUS, "anonymous"};
         call->status = STI_OK;
         call->done(call);
         return STI_OK;
     }
+
     if (broker_managed_auth(broker) == NULL) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "%s does not support logins: use a token",
                            broker->limits->auth.name);
     }
+
     identify(call);
+
     pthread_mutex_lock(&logins->mu);
     uint64_t due_us = early_due_us(logins, call);
     due_us = MIN(due_us, MIN(logins->resume_us, now_us + CLEANUP_US));
+
     /* Check under the lock, so that broker_logins_stop finds every queued login. */
     int rc = broker_node_check_serving(broker, err);
     struct sti_login *refused = rc == STI_OK ? enqueue(broker, call) : NULL;
     pthread_mutex_unlock(&logins->mu);
+
     broker_periodic_task_schedule(&logins->periodic_task, MAX(due_us, now_us));
     if (refused != NULL) {
         sti_metric_add(broker->metrics.logins_throttled, 1);
@@ -457,6 +500,7 @@ int broker_login(void *self, struct sti_login *call, struct sti_err *err)
                  sti_err_set(&refused->err, STI_E_THROTTLED,
                              "too many logins are waiting (broker.logins_waiting_max)"));
     }
+
     return rc;
 }
 
@@ -472,11 +516,14 @@ void broker_logins_pause(struct broker *broker, uint64_t resume_us)
 void broker_logins_stop(struct broker *broker)
 {
     struct broker_logins *logins = &broker->users->logins;
+
     broker_periodic_task_stop(&logins->periodic_task);
+
     pthread_mutex_lock(&logins->mu);
     struct sti_login *next = logins->waiting;
     logins->waiting = NULL;
     pthread_mutex_unlock(&logins->mu);
+
     for (struct sti_login *call = next; call != NULL; call = next) {
         next = state_of(call)->next;
         complete(broker, call, broker_node_check_serving(broker, &call->err));

@@ -41,11 +41,14 @@ static bool entry_parse(const char *entry, char name[QUOTA_NAME_MAX + 1], struct
     if (!out->of_client_id && strncmp(entry, OF_PRINCIPAL, HEAD_LEN) != 0) {
         return false;
     }
+
     size_t len = strcspn(entry + HEAD_LEN, "\t");
     char *end;
+
     if (len > QUOTA_NAME_MAX) {
         return false;
     }
+
     *(char *)mempcpy(name, entry + HEAD_LEN, len) = '\0';
     out->produce_bytes_per_s = strtoll(entry + HEAD_LEN + len, &end, 10);
     out->fetch_bytes_per_s = strtoll(end, &end, 10);
@@ -60,6 +63,7 @@ void broker_quotas_advise(struct broker *broker)
     for (int k = 0; k < QUOTA_KINDS; k++) {
         active |= atomic_load(&broker->limits->quota.active[k]);
     }
+
     if (broker->limits->has_auth) {
         broker->host->health(broker->host->ctx, "no_quotas",
                              (active & 1u << QUOTA_PRINCIPAL) == 0 ? STI_HEALTH_ADVICE
@@ -76,6 +80,7 @@ int broker_quotas_load(struct broker *broker, const struct catalog_entries *acce
     if (count > 0 && rows == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %u stored quotas", count);
     }
+
     for (uint32_t i = 0; i < count; i++) {
         struct sti_quota quota;
         if (!entry_parse(access->entries[i], rows[i].name, &quota)) {
@@ -83,12 +88,14 @@ int broker_quotas_load(struct broker *broker, const struct catalog_entries *acce
             return sti_err_set(err, STI_E_DATA_LOSS,
                                "cannot read stored quota %u: a newer version wrote it", i);
         }
+
         rows[i].by = quota.of_client_id ? QUOTA_CLIENT_ID : QUOTA_PRINCIPAL;
         rows[i].rate[QUOTA_PRODUCE_BYTES] = (double)quota.produce_bytes_per_s;
         rows[i].rate[QUOTA_FETCH_BYTES] = (double)quota.fetch_bytes_per_s;
         rows[i].rate[QUOTA_TIME] = quota.request_percentage;
         rows[i].rate[QUOTA_MUTATIONS] = quota.controller_mutation_rate;
     }
+
     return quota_store(&broker->limits->quota, rows, count, err);
 }
 
@@ -100,11 +107,13 @@ static int quota_validate(const struct sti_quota *quota, struct sti_err *err)
     while ((uint8_t)quota->name[len] >= ' ') {
         len++;
     }
+
     if (len == 0 || len > QUOTA_NAME_MAX || quota->name[len] != '\0') {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "the name of a quota must have 1 to %d bytes, and no control characters",
                            QUOTA_NAME_MAX);
     }
+
     for (size_t i = 0; i < sizeof rates / sizeof rates[0]; i++) {
         if (!isfinite(rates[i]) ||
             (rates[i] < 0 && islessgreater(rates[i], (double)STI_QUOTA_KEEP))) {
@@ -112,6 +121,7 @@ static int quota_validate(const struct sti_quota *quota, struct sti_err *err)
                                "a rate must not be negative or infinite");
         }
     }
+
     return STI_OK;
 }
 
@@ -119,6 +129,7 @@ static int quota_change(const struct catalog_image *image, const struct sti_acce
                         struct sti_auth_change *change, struct sti_err *err)
 {
     const struct catalog_entries *access = image->access;
+
     /* An older transport passes a shorter struct. */
     struct sti_quota whole = {.request_percentage = STI_QUOTA_KEEP,
                               .controller_mutation_rate = STI_QUOTA_KEEP};
@@ -127,10 +138,12 @@ static int quota_change(const struct catalog_image *image, const struct sti_acce
     char entry[ENTRY_SIZE], name[QUOTA_NAME_MAX + 1];
     struct sti_quota old = {0};
     uint32_t count = broker_quotas_count(access);
+
     int rc = quota_validate(given, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     bool is_new = given->request_percentage > 0 || given->controller_mutation_rate > 0;
     if (!catalog_level_finalized(image,
                                  is_new ? CATALOG_LEVEL_FOUR_QUOTAS : CATALOG_LEVEL_KAFKA_ACCESS)) {
@@ -138,18 +151,22 @@ static int quota_change(const struct catalog_image *image, const struct sti_acce
                            "older versions cannot read this quota: upgrade all nodes, then run "
                            "`streamit cluster finalize-upgrade`");
     }
+
     size_t len = (size_t)snprintf(entry, sizeof entry, "%s%s\t",
                                   given->of_client_id ? OF_CLIENT_ID : OF_PRINCIPAL, given->name);
+
     for (uint32_t i = 0; old.name == NULL && i < count; i++) {
         if (strncmp(access->entries[i], entry, len) == 0) {
             (void)entry_parse(access->entries[i], name, &old);
         }
     }
+
     int64_t produce = (given->produce_bytes_per_s < 0 ? &old : given)->produce_bytes_per_s;
     int64_t fetch = (given->fetch_bytes_per_s < 0 ? &old : given)->fetch_bytes_per_s;
     double percent = (given->request_percentage < 0 ? &old : given)->request_percentage;
     double mutations =
         (given->controller_mutation_rate < 0 ? &old : given)->controller_mutation_rate;
+
     bool stays = produce > 0 || fetch > 0 || percent > 0 || mutations > 0;
     if (stays && old.name == NULL && count >= QUOTAS_MAX) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "at most %d quotas can be stored",
@@ -158,6 +175,7 @@ static int quota_change(const struct catalog_image *image, const struct sti_acce
     if ((command->flags & STI_ACCESS_VALIDATE_ONLY) != 0) {
         return STI_OK;
     }
+
     change->remove(change, entry);
     if (stays) {
         len += (size_t)snprintf(entry + len, sizeof entry - len, "%" PRId64 "\t%" PRId64, produce,
@@ -167,6 +185,7 @@ static int quota_change(const struct catalog_image *image, const struct sti_acce
         }
         change->add(change, entry);
     }
+
     return STI_OK;
 }
 
@@ -174,10 +193,12 @@ int broker_quotas_run(const struct catalog_image *image, const struct sti_access
                       struct sti_auth_change *change, struct sti_err *err)
 {
     const struct catalog_entries *access = image->access;
+
     change->version = access == NULL ? 0 : access->version;
     if (command->operation == STI_ACCESS_SET_QUOTA) {
         return quota_change(image, command, change, err);
     }
+
     for (uint32_t i = 0, count = broker_quotas_count(access); i < count; i++) {
         char name[QUOTA_NAME_MAX + 1];
         struct sti_quota quota;

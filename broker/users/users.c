@@ -46,6 +46,7 @@ static void strings_add(struct change *change, struct catalog_strings *list, con
     if (items != NULL) {
         list->items = items;
     }
+
     if (items != NULL && (items[list->count] = strdup(text)) != NULL) {
         list->count++;
     } else {
@@ -118,13 +119,16 @@ static int authorize_or_audit(struct broker *broker, const struct sti_access *ca
     const struct sti_acl *const *acls = has_rules(command->operation) ? command->acls : NULL;
     uint32_t count = acls == NULL ? 1 : command->acl_count;
     int rc = STI_OK;
+
     if (done && has_filters(command->operation)) {
         acls = (const struct sti_acl *const *)broker->users->found.acls;
         count = broker->users->found.count;
     }
+
     for (uint32_t i = 0; rc == STI_OK && i < count; i++) {
         char text[600];
         const char *name = text;
+
         if (acls != NULL) {
             const struct sti_acl *acl = acls[i];
             (void)snprintf(text, sizeof text, "%s %.255s %s %s%s%.256s",
@@ -138,6 +142,7 @@ static int authorize_or_audit(struct broker *broker, const struct sti_access *ca
         } else {
             name = command->user;
         }
+
         if (done) {
             broker_audit_done(broker, call->request, need->operation, need->resource, name);
         } else {
@@ -145,6 +150,7 @@ static int authorize_or_audit(struct broker *broker, const struct sti_access *ca
                                            name, err);
         }
     }
+
     return rc;
 }
 
@@ -167,6 +173,7 @@ static void queue_append(struct broker_users *users, struct sti_access *call)
 static struct sti_access *queue_take(struct broker_users *users)
 {
     struct sti_access *first = users->head, *own = NULL, **own_end = &own, *next;
+
     users->head = NULL;
     for (struct sti_access *call = state_of(first)->next; call != NULL; call = next) {
         next = state_of(call)->next;
@@ -177,11 +184,13 @@ static struct sti_access *queue_take(struct broker_users *users)
             queue_append(users, call);
         }
     }
+
     *own_end = NULL;
     for (struct sti_access *call = own; call != NULL; call = next) {
         next = state_of(call)->next;
         queue_append(users, call);
     }
+
     return first;
 }
 
@@ -191,13 +200,16 @@ static int enqueue(struct broker *broker, struct sti_access *call, uint64_t dela
                    struct sti_err *err)
 {
     struct broker_users *users = broker->users;
+
     state_of(call)->owner = client_key_of(call->request);
+
     pthread_mutex_lock(&users->mu);
     bool stopped = users->stopped;
     if (!stopped) {
         queue_append(users, call);
     }
     pthread_mutex_unlock(&users->mu);
+
     broker_periodic_task_schedule(&users->periodic_task, sti_now_us(broker->host) + delay_us);
     return stopped ? stopping(err) : STI_OK;
 }
@@ -207,14 +219,18 @@ static void current_end(struct broker *broker, bool retry)
 {
     struct broker_users *users = broker->users;
     struct sti_access *call = users->current;
+
     broker_filters_end(users, !retry && call->status == STI_OK);
+
     pthread_mutex_lock(&users->mu);
     bool more = users->head != NULL;
     users->current = NULL;
     pthread_mutex_unlock(&users->mu);
+
     if (more) {
         broker_periodic_task_schedule(&users->periodic_task, sti_now_us(broker->host));
     }
+
     if (!retry || enqueue(broker, call, 0, &call->err) != STI_OK) {
         if (retry) {
             call->status = STI_E_UNAVAILABLE;
@@ -255,16 +271,19 @@ static int current_check(struct broker *broker, struct sti_access *call,
 {
     struct sti_access_command *command = &broker->users->command;
     const struct catalog_image *image = catalog_get(broker->catalog);
+
     *command = (struct sti_access_command){0}; /* an older transport passes a shorter struct */
     memcpy(command, call->command, MIN(call->command->struct_size, sizeof *command));
     command->struct_size = sizeof *command;
     command->flags &= ~(STI_ACCESS_NEW_ENTRIES | STI_ACCESS_KAFKA_RULES);
+
     if (catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
         command->flags |= STI_ACCESS_NEW_ENTRIES;
     }
     if (catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_RULES)) {
         command->flags |= STI_ACCESS_KAFKA_RULES;
     }
+
     int rc = is_about_quotas(command->operation)
                  ? broker_quotas_run(image, command, change, &call->err)
              : has_filters(command->operation)
@@ -275,6 +294,7 @@ static int current_check(struct broker *broker, struct sti_access *call,
         rc = catalog_level_require(image, CATALOG_LEVEL_KAFKA_ACCESS,
                                    "stored quotas and Kafka's credentials and rules", &call->err);
     }
+
     catalog_unref(image);
     return rc;
 }
@@ -283,16 +303,19 @@ static void current_run(struct broker *broker, struct sti_access *call)
 {
     struct change change = {.out = {.add = on_add, .remove = on_remove}};
     size_t len = 0;
+
     sti_err_clear(&call->err);
     int rc = broker_request_check_alive(broker, call->request);
     if (rc == STI_OK) {
         rc = current_check(broker, call, &change.out);
     }
+
     call->status = rc;
     if (rc != STI_OK) {
         strings_free(&change.add);
         strings_free(&change.remove);
     }
+
     if (change.add.count + change.remove.count > 0 || change.no_memory || rc == STI_E_NOT_FOUND ||
         rc == STI_E_ALREADY_EXISTS ||
         (rc == STI_OK && call->command->operation == STI_ACCESS_REMOVE_FOUND_ACLS)) {
@@ -306,6 +329,7 @@ static void current_run(struct broker *broker, struct sti_access *call)
     } else {
         current_end(broker, false);
     }
+
     strings_free(&change.add);
     strings_free(&change.remove);
 }
@@ -314,12 +338,15 @@ static uint64_t queue_run(void *ctx)
 {
     struct broker *broker = ctx;
     struct broker_users *users = broker->users;
+
     pthread_mutex_lock(&users->mu);
     struct sti_access *call = NULL;
+
     if (users->current == NULL && users->head != NULL) {
         call = users->current = queue_take(users);
     }
     pthread_mutex_unlock(&users->mu);
+
     if (call != NULL) {
         current_run(broker, call);
     }
@@ -347,6 +374,7 @@ static int command_check(struct broker *broker, const struct sti_access_command 
         return sti_err_set(err, STI_E_UNSUPPORTED, "%s does not support SCRAM",
                            broker->limits->auth.name);
     }
+
     uint32_t count = has_rules(operation)     ? command->acl_count
                      : has_filters(operation) ? command->filter_count
                                               : 1;
@@ -360,6 +388,7 @@ int broker_access(void *self, struct sti_access *call, struct sti_err *err)
 {
     struct broker *broker = self;
     uint32_t retry_after_ms;
+
     int rc = command_check(broker, call->command, err);
     if (rc == STI_OK) {
         rc = broker_request_enter(broker, call->request, sti_now_us(broker->host), &retry_after_ms,
@@ -375,9 +404,11 @@ int broker_offer(void *self, uint32_t offers, struct sti_err *err)
 {
     struct broker *broker = self;
     const struct sti_auth *auth = broker_managed_auth(broker);
+
     if (broker_is_reloading(broker)) {
         return STI_OK; /* in a reload, the kernel checks all listeners together */
     }
+
     broker->users->offers |= offers;
     return --broker->users->transports > 0 || auth == NULL
                ? STI_OK
@@ -400,6 +431,7 @@ int broker_users_load(struct broker *broker, const struct catalog_entries *now, 
     if (now == NULL || now->version == atomic_load(&broker->users->loaded)) {
         return STI_OK;
     }
+
     uint32_t own = broker_quotas_count(now);
     if (!broker->limits->has_auth && now->count > own && !broker->users->warned) {
         broker->users->warned = true;
@@ -409,13 +441,16 @@ int broker_users_load(struct broker *broker, const struct catalog_entries *now, 
         broker->host->health(broker->host->ctx, "users_ignored", STI_HEALTH_ADVICE, open);
         sti_log(broker->host, STI_LOG_WARN, "users_ignored", open);
     }
+
     sti_err_clear(err);
     int rc = broker_quotas_load(broker, now, err);
     broker_quotas_advise(broker);
+
     if (rc == STI_OK && auth != NULL) {
         rc = auth->load(broker->limits->auth.self, now->version, now->entries + own,
                         now->count - own, err);
     }
+
     atomic_store(&broker->users->loaded, now->version);
     return rc;
 }
@@ -425,9 +460,11 @@ static void on_bootstrapped(struct sti_access *call)
     struct broker *broker = call->user;
     const struct sti_host *host = broker->host;
     const struct sti_err reason = call->err; /* the call may run again before this returns */
+
     broker_logins_pause(broker, sti_now_us(host));
     host->health(host->ctx, "no_superuser",
                  call->status == STI_OK ? STI_HEALTH_OK : STI_HEALTH_DEGRADED, call->err.msg);
+
     if (call->status != STI_OK && enqueue(broker, call, RETRY_US, NULL) == STI_OK) {
         sti_log(host, STI_LOG_WARN, "superuser_not_created", reason.msg);
     }
@@ -446,6 +483,7 @@ void broker_users_start(struct broker *broker)
                                                       .operation = STI_ACCESS_BOOTSTRAP,
                                                       .user = "",
                                                       .password = ""};
+
     broker_quotas_advise(broker);
     if (broker_managed_auth(broker) != NULL) {
         broker->users->bootstrap =
@@ -453,10 +491,12 @@ void broker_users_start(struct broker *broker)
         broker->users->upgrade =
             (struct sti_access){.command = &command, .done = on_upgraded, .user = broker};
         atomic_store(&broker->users->upgrade_due, true);
+
         const struct catalog_image *image = catalog_get(broker->catalog);
         if (catalog_level_finalized(image, CATALOG_LEVEL_KAFKA_ACCESS)) {
             atomic_store(&broker->users->upgrade_due, false);
         }
+
         catalog_unref(image);
         broker_logins_pause(broker, BROKER_NEVER); /* logins wait until the superuser exists */
         (void)enqueue(broker, &broker->users->bootstrap, 0, NULL);
@@ -466,13 +506,16 @@ void broker_users_start(struct broker *broker)
 void broker_users_stop(struct broker *broker)
 {
     struct broker_users *users = broker->users;
+
     broker_logins_stop(broker);
     broker_periodic_task_stop(&users->periodic_task);
+
     pthread_mutex_lock(&users->mu);
     struct sti_access *next = users->head;
     users->head = NULL;
     users->stopped = true;
     pthread_mutex_unlock(&users->mu);
+
     for (struct sti_access *call = next; call != NULL; call = next) {
         next = state_of(call)->next;
         call->status = stopping(&call->err);
@@ -490,6 +533,7 @@ bool broker_users_init(struct broker *broker, const void *conf)
 {
     (void)conf;
     struct broker_users *users = broker->users;
+
     users->proposal.done = on_committed;
     broker->host->each(broker->host->ctx, STI_TRANSPORT_ID, count_one, &users->transports);
     pthread_mutex_init(&users->mu, NULL);

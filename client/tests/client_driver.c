@@ -67,6 +67,7 @@ __attribute__((visibility("default"))) grpc_connectivity_state
 grpc_channel_check_connectivity_state(grpc_channel *channel, int try_to_connect)
 {
     grpc_connectivity_state (*check)(grpc_channel *, int);
+
     *(void **)&check = dlsym(RTLD_NEXT, "grpc_channel_check_connectivity_state");
     grpc_connectivity_state state = check(channel, try_to_connect);
     return try_to_connect && state == GRPC_CHANNEL_READY && atomic_exchange(&d.stale, false)
@@ -134,6 +135,7 @@ static int send_one(int32_t partition, const char *value, size_t len, uint32_t f
 static void on_delivery(void *arg, const struct sti_delivery *delivery)
 {
     (void)arg;
+
     for (uint32_t i = 0; i < delivery->count; i++) {
         say("report %s %d %lld %s %u %llu %s", delivery->topic, delivery->partition,
             (long long)(delivery->status == STI_OK ? delivery->base_offset + i : -1),
@@ -141,6 +143,7 @@ static void on_delivery(void *arg, const struct sti_delivery *delivery)
             (unsigned long long)(uintptr_t)delivery->opaques[i],
             delivery->err == NULL ? "" : delivery->err->msg);
     }
+
     if (delivery->refused_record >= 0) {
         say("refused %llu",
             (unsigned long long)(uintptr_t)delivery->opaques[delivery->refused_record]);
@@ -148,6 +151,7 @@ static void on_delivery(void *arg, const struct sti_delivery *delivery)
     if (delivery->lost_end >= 0) {
         say("gone %s %d %lld", delivery->topic, delivery->partition, (long long)delivery->lost_end);
     }
+
     if (d.resend == 1) {
         struct sti_err err;
         d.resend = 2;
@@ -169,6 +173,7 @@ static int32_t by_last_digit(void *arg, const char *topic, const struct sti_prod
 static int client_make(char **words, struct sti_err *err)
 {
     struct sti_client_config config;
+
     sti_client_config_init(&config);
     config.servers = words[1];
     config.timeout_ms = (uint32_t)number(words, "timeout_ms", config.timeout_ms);
@@ -190,6 +195,7 @@ static int client_make(char **words, struct sti_err *err)
 static int producer_make(char **words, struct sti_err *err)
 {
     struct sti_producer_config config;
+
     sti_producer_config_init(&config);
     config.acks = (int)number(words, "acks", STI_PRODUCER_ACKS_LEADER);
     config.codec = (int)number(words, "codec", 0);
@@ -213,6 +219,7 @@ static int producer_make(char **words, struct sti_err *err)
 static int consumer_make(char **words, struct sti_err *err)
 {
     struct sti_consumer_config config;
+
     sti_consumer_config_init(&config);
     config.prefetch_bytes = number(words, "prefetch_bytes", config.prefetch_bytes);
     config.fetch_bytes = (uint32_t)number(words, "fetch_bytes", config.fetch_bytes);
@@ -228,13 +235,16 @@ static int send_many(char **words, uint32_t flags, struct sti_err *err)
     long count = num(words[1]), size = words[4] == NULL ? 0 : num(words[4]);
     char *value = calloc(1, (size_t)size + 300);
     int rc = STI_OK;
+
     if (value == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for values of %ld bytes", size);
     }
+
     for (long i = 0; rc == STI_OK && i < count; i++) {
         int len = snprintf(value, 300, "%s%ld", words[3], i);
         rc = send_one(num(words[2]), value, (size_t)(len > size ? len : size), flags, err);
     }
+
     free(value);
     return rc;
 }
@@ -266,6 +276,7 @@ static int send_threads(char **words, struct sti_err *err)
             .index = i, .count = num(words[2]), .partition = num(words[3]), .rc = STI_OK};
         pthread_create(&senders[i].thread, NULL, sender_main, &senders[i]);
     }
+
     for (int i = 0; i < n; i++) {
         pthread_join(senders[i].thread, NULL);
         rc = senders[i].rc != STI_OK ? senders[i].rc : rc;
@@ -277,6 +288,7 @@ static int poll_some(uint32_t timeout_ms, long *left, struct sti_err *err)
 {
     struct sti_records records;
     int rc = sti_consumer_poll(d.consumer, timeout_ms, &records, err);
+
     d.records = records;
     if (rc == STI_E_WOULD_BLOCK) {
         return sti_err_set(err, rc, "nothing came");
@@ -286,16 +298,19 @@ static int poll_some(uint32_t timeout_ms, long *left, struct sti_err *err)
             (long long)records.lost_from, (long long)records.lost_end,
             (records.flags & STI_RECORDS_SKIPPED) != 0 ? " skipped" : "");
     }
+
     if (rc == STI_OK && records.epoch != d.epoch) {
         d.epoch = records.epoch;
         say("epoch %u", records.epoch);
     }
+
     for (size_t i = 0; rc == STI_OK && i < records.count; i++) {
         const struct sti_record *r = &records.records[i];
         say("record %s %d %lld %.*s", records.topic, records.partition, (long long)r->offset,
             (int)(r->value_len > 40 ? 40 : r->value_len), (const char *)r->value);
         (*left)--;
     }
+
     return rc;
 }
 
@@ -305,10 +320,12 @@ static int consume(char **words, struct sti_err *err)
     int32_t partition = words[1] != NULL && words[2] != NULL ? num(words[2]) : 0;
     struct sti_assigned to = {.topic = topic, .partition = partition, .timestamp_ms = -1};
     int64_t offset;
+
     if (words[1] != NULL && words[2] != NULL && words[3] != NULL) {
         to.offset = strtoll(words[3], NULL, 10);
         to.epoch = words[4] != NULL ? (uint32_t)num(words[4]) : 0;
     }
+
     if (strcmp(words[0], "assign") == 0) {
         return sti_consumer_assign(d.consumer, &to, 1, err);
     }
@@ -321,9 +338,11 @@ static int consume(char **words, struct sti_err *err)
     if (strcmp(words[0], "pause") == 0) {
         return sti_consumer_pause(d.consumer, topic, partition, err);
     }
+
     if (strcmp(words[0], "resume") == 0) {
         return sti_consumer_resume(d.consumer, topic, partition, err);
     }
+
     int rc = sti_consumer_position(d.consumer, topic, partition, &offset, err);
     if (rc == STI_OK) {
         say("position %lld", (long long)offset);
@@ -338,6 +357,7 @@ static void on_rebalance(void *arg, enum sti_rebalance what, const struct sti_as
 {
     static const char *const words[] = {"", "assigned", "revoked", "removed"};
     (void)arg;
+
     for (size_t i = 0; i < count; i++) {
         say("%s %s %d %lld", words[what], partitions[i].topic, partitions[i].partition,
             (long long)partitions[i].offset);
@@ -349,12 +369,15 @@ static int subscribe(char **words, struct sti_err *err)
     struct sti_subscription s;
     const char *topics[8];
     char *save = NULL;
+
     sti_subscription_init(&s);
     s.group = "g";
     s.topics = topics;
+
     for (char *t = strtok_r(words[1], ",", &save); t != NULL; t = strtok_r(NULL, ",", &save)) {
         topics[s.topic_count++] = t;
     }
+
     s.session_timeout_ms = (uint32_t)number(words, "session_timeout_ms", s.session_timeout_ms);
     s.rebalance_timeout_ms =
         (uint32_t)number(words, "rebalance_timeout_ms", s.rebalance_timeout_ms);
@@ -377,12 +400,14 @@ static int commit(char **words, struct sti_err *err)
 {
     bool named = words[1] != NULL;
     struct sti_assigned to = {.timestamp_ms = -1};
+
     if (named) {
         to.topic = words[1];
         to.partition = num(words[2]);
         to.offset = num(words[3]);
         to.epoch = words[4] == NULL ? 0 : (uint32_t)num(words[4]);
     }
+
     return strcmp(words[0], "commit") == 0
                ? sti_consumer_commit(d.consumer, named ? &to : NULL, named ? 1 : 0, err)
                : sti_consumer_commit_start(d.consumer, named ? &to : NULL, named ? 1 : 0,
@@ -396,6 +421,7 @@ static int groups(struct sti_err *err)
     for (size_t i = 0; rc == STI_OK && i < list->count; i++) {
         say("group %s %s %d", list->groups[i].name, list->groups[i].state, list->groups[i].members);
     }
+
     sti_admin_groups_free(list);
     return rc;
 }
@@ -405,6 +431,7 @@ static bool group_command(char **words, int *rc, struct sti_err *err)
 {
     const char *what = words[0];
     int64_t offset;
+
     if (strcmp(what, "subscribe") == 0) {
         *rc = subscribe(words, err);
     } else if (strcmp(what, "commit") == 0 || strcmp(what, "commitstart") == 0) {
@@ -420,6 +447,7 @@ static bool group_command(char **words, int *rc, struct sti_err *err)
     } else {
         return false;
     }
+
     return true;
 }
 
@@ -432,6 +460,7 @@ static int transaction_print(const char *id, const char *topic, struct sti_err *
     struct sti_admin_producers *producers = NULL;
     int rc = sti_admin_describe_transaction(d.client, id, &one, err);
     const struct sti_admin_transaction *t = rc == STI_OK ? one->transactions : NULL;
+
     for (size_t i = 0; rc == STI_OK && producers == NULL && i < t->partition_count; i++) {
         int32_t partition = t->partitions[i].partition;
         if (strcmp(t->partitions[i].topic, topic) == 0) {
@@ -442,6 +471,7 @@ static int transaction_print(const char *id, const char *topic, struct sti_err *
                 producers->count == 0 ? -1 : (long long)producers->producers[0].first_offset);
         }
     }
+
     sti_admin_producers_free(producers);
     sti_admin_transactions_free(one);
     return rc;
@@ -454,6 +484,7 @@ static int transactions(const char *topic, struct sti_err *err)
     for (size_t i = 0; rc == STI_OK && i < list->count; i++) {
         rc = transaction_print(list->transactions[i].id, topic, err);
     }
+
     sti_admin_transactions_free(list);
     return rc;
 }
@@ -478,6 +509,7 @@ static bool transaction_command(char **words, int *rc, struct sti_err *err)
     } else {
         return false;
     }
+
     if (*rc != STI_OK) {
         (void)sti_err_wrap(err, *rc, "%s%s", remedies[sti_transaction_remedy(err)],
                            (err->traits & STI_TRAIT_INDEFINITE) != 0 ? ",indefinite" : "");
@@ -492,6 +524,7 @@ static void *cancel_main(void *arg)
         sti_consumer_wakeup(d.consumer);
         return NULL;
     }
+
     while (d.cancelling) { /* a cancel has no effect on a call that has not begun */
         sti_client_cancel(d.client);
         usleep(10000);
@@ -528,13 +561,16 @@ static void close_blocked(char **words)
         senders[i] = (struct sender){.partition = num(words[2]), .rc = STI_OK};
         pthread_create(&senders[i].thread, NULL, blocked_main, &senders[i]);
     }
+
     for (uint32_t waiting = 0; waiting < (uint32_t)n; usleep(1000)) {
         pthread_mutex_lock(&d.producer->mu);
         waiting = d.producer->waiting;
         pthread_mutex_unlock(&d.producer->mu);
     }
+
     sti_producer_close(d.producer, 0);
     d.producer = NULL;
+
     for (int i = 0; i < n; i++) {
         pthread_join(senders[i].thread, NULL);
         say("callback %s", sti_status_name(senders[i].rc));
@@ -569,6 +605,7 @@ static bool produce_command(char **words, int *rc, struct sti_err *err)
     } else {
         return false;
     }
+
     return true;
 }
 
@@ -580,6 +617,7 @@ static int command(char **words, struct sti_err *err)
         transaction_command(words, &rc, err)) {
         return rc;
     }
+
     if (strcmp(what, "client") == 0) {
         rc = client_make(words, err);
     } else if (strcmp(what, "consumer") == 0) {
@@ -613,12 +651,14 @@ static int command(char **words, struct sti_err *err)
     } else {
         rc = consume(words, err);
     }
+
     return rc;
 }
 
 int main(void)
 {
     char line[4096];
+
     while (fgets(line, sizeof line, stdin) != NULL) {
         char *words[16] = {NULL}, *save = NULL;
         struct sti_err err = {.code = STI_OK};
@@ -627,18 +667,21 @@ int main(void)
              word = strtok_r(NULL, " \n", &save)) {
             words[count++] = word;
         }
+
         if (count == 0) {
             continue;
         }
         if (strcmp(words[0], "end") == 0) {
             break;
         }
+
         int rc = command(words, &err);
         if (strcmp(words[0], "cancel") != 0 && atomic_exchange(&d.cancelling, false)) {
             pthread_join(d.canceller, NULL);
         }
         respond(rc, &err);
     }
+
     sti_producer_close(d.producer, 0);
     sti_consumer_close(d.consumer);
     sti_client_free(d.client);

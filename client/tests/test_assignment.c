@@ -48,31 +48,39 @@ static void test_answers(void **state)
     (void)state;
     struct client_assignment_entry first[] = {entry("b", 0, 1, 5), entry("a", 1, 1, 7),
                                               entry("a", 0, 1, 6)};
+
     assert_true(client_assignment_update(&assignment, first, 3));
     assert_string_equal(told(&assignment), "a-0g a-1g b-0g");
+
     /* A partition that was never started is removed at once, or gets the newest offset. */
     struct client_assignment_entry second[] = {entry("a", 1, 1, 8), entry("c", 0, 1, 9)};
     assert_true(client_assignment_update(&assignment, second, 2));
     assert_string_equal(told(&assignment), "a-1g c-0g");
     assert_int_equal(assignment.rows[0].offset, 8);
+
     apply(&assignment);
+
     /* A started partition is revoked, and can be assigned again before it is released. */
     struct client_assignment_entry third[] = {entry("c", 0, 1, 100), entry("d", 0, 1, 0)};
     assert_true(client_assignment_update(&assignment, third, 2));
     assert_string_equal(told(&assignment), "a-1t c-0r d-0g");
     assert_int_equal(assignment.rows[1].offset, 9);
     assert_int_equal(client_assignment_count(&assignment, ENTRY_REVOKED), 1);
+
     struct client_assignment_entry fourth[] = {entry("a", 1, 1, 100)};
     assert_true(client_assignment_update(&assignment, fourth, 1));
     assert_string_equal(told(&assignment), "a-1r c-0t");
+
     apply(&assignment);
     assert_string_equal(told(&assignment), "a-1r");
+
     /* A topic that was created again: the old partition goes, the new one comes. */
     struct client_assignment_entry fifth[] = {entry("a", 1, 2, 0)};
     assert_true(client_assignment_update(&assignment, fifth, 1));
     assert_string_equal(told(&assignment), "a-1t a-1g");
     assert_true(client_assignment_update(&assignment, NULL, 0));
     assert_string_equal(told(&assignment), "a-1t");
+
     apply(&assignment);
     assert_string_equal(told(&assignment), "");
     client_assignment_free(&assignment);
@@ -92,9 +100,11 @@ static void test_random_answers(void **state)
     struct client_assignment assignment = {.count = 0};
     int expected[PARTITIONS]; /* -1: not there */
     (void)state;
+
     for (int i = 0; i < PARTITIONS; i++) {
         expected[i] = -1;
     }
+
     for (int round = 0; round < 2000; round++) {
         struct client_assignment_entry response[PARTITIONS];
         size_t count = 0;
@@ -106,21 +116,25 @@ static void test_random_answers(void **state)
             expected[i] = expected[i] <= ENTRY_ASSIGNED ? (named ? ENTRY_ASSIGNED : -1)
                                                         : (named ? ENTRY_READING : ENTRY_REVOKED);
         }
+
         for (size_t i = count; i > 1; i--) { /* in any order */
             size_t other = some((unsigned)i);
             struct client_assignment_entry moved = response[other];
             response[other] = response[i - 1];
             response[i - 1] = moved;
         }
+
         assert_true(client_assignment_update(&assignment, response, count));
         size_t there = 0;
         for (int i = 0; i < PARTITIONS; i++) {
             there += expected[i] >= 0;
         }
+
         assert_int_equal(assignment.count, there);
         for (size_t i = 0; i < assignment.count; i++) {
             assert_int_equal(assignment.rows[i].state, expected[assignment.rows[i].partition]);
         }
+
         if (some(3) == 0) {
             apply(&assignment);
             for (int i = 0; i < PARTITIONS; i++) {
@@ -128,6 +142,7 @@ static void test_random_answers(void **state)
             }
         }
     }
+
     client_assignment_free(&assignment);
 }
 

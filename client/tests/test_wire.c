@@ -28,10 +28,12 @@ static void test_murmur2_is_kafkas(void **state)
                    {"lkjh234lh9fiuh90y23oiuhsafujhadof229phr9h19h89h8", -58897971},
                    {"abc", 479470107}};
     (void)state;
+
     for (size_t i = 0; i < sizeof vectors / sizeof *vectors; i++) {
         assert_int_equal((int32_t)sti_murmur2(vectors[i].key, strlen(vectors[i].key)),
                          vectors[i].hash);
     }
+
     for (int i = 0; i < 1000; i++) {
         int32_t partition = sti_partition_of_key(&i, sizeof i, 7);
         assert_in_range(partition, 0, 6);
@@ -46,6 +48,7 @@ static void check_request(const struct client_produce_head *head, const char *to
     Streamit__V1__ProducePartition *rows[] = {&row};
     uint8_t text[CLIENT_PRODUCE_HEAD_MAX + CLIENT_PRODUCE_ROW_MAX];
     uint8_t *batch = malloc(len + 1);
+
     memset(batch, 0x5a, len);
     request.id = head->id;
     request.answered = head->answered;
@@ -58,18 +61,22 @@ static void check_request(const struct client_produce_head *head, const char *to
     request.partitions = rows;
     row.topic = (char *)(uintptr_t)topic;
     row.partition = partition;
+
     uint8_t id[16] = {[15] = (uint8_t)(len % 2)}; /* zero: the row has no topic id */
     row.topic_id = (ProtobufCBinaryData){.len = id[15] * sizeof id, .data = id};
     row.batch.data = batch;
     row.batch.len = len;
+
     size_t packed_len = streamit__v1__produce_stream_request__get_packed_size(&request);
     uint8_t *packed = malloc(packed_len);
     streamit__v1__produce_stream_request__pack(&request, packed);
     size_t head_len = client_encode_produce_head(text, head);
     assert_true(head_len <= CLIENT_PRODUCE_HEAD_MAX);
+
     head_len += client_encode_produce_partition(text + head_len, topic, partition, id, len);
     assert_int_equal(head_len + len, packed_len);
     assert_memory_equal(text, packed, head_len);
+
     free(packed);
     free(batch);
 }
@@ -79,9 +86,11 @@ static void test_produce_request_is_protobuf(void **state)
     char longest[250];
     struct client_produce_head head = {.id = 1};
     (void)state;
+
     memset(longest, 't', 249);
     longest[249] = '\0';
     check_request(&head, "t", 0, 100);
+
     head = (struct client_produce_head){.id = 300, .answered = 127, .acks = 1, .timeout_ms = 30000};
     check_request(&head, "orders", 3, 61);
     head = (struct client_produce_head){.id = UINT64_MAX,
@@ -93,6 +102,7 @@ static void test_produce_request_is_protobuf(void **state)
     check_request(&head, longest, INT32_MAX, 1 << 20);
     check_request(&head, longest, 1, 127);
     check_request(&head, "t", 128, 128);
+
     Streamit__V1__Transaction transaction = STREAMIT__V1__TRANSACTION__INIT;
     char id[256] = "";
     transaction.id = memset(id, 'i', sizeof id - 1);
@@ -110,6 +120,7 @@ static uint8_t *fetch_message(size_t *len)
     Streamit__V1__FetchResult *rows[] = {&row[0], &row[1]};
     static uint8_t batches[] = "batches";
     static char topic[] = "t", message[] = "gone";
+
     response.n_partitions = 2;
     response.partitions = rows;
     row[0].topic = row[1].topic = topic;
@@ -119,6 +130,7 @@ static uint8_t *fetch_message(size_t *len)
     row[0].next_offset = 70;
     row[0].batches.data = batches;
     row[0].batches.len = sizeof batches;
+
     Streamit__V1__AbortedTransaction aborted = STREAMIT__V1__ABORTED_TRANSACTION__INIT;
     Streamit__V1__AbortedTransaction *twice[] = {&aborted, &aborted};
     aborted.producer_id = 300;
@@ -131,6 +143,7 @@ static uint8_t *fetch_message(size_t *len)
     err.message = message;
     row[1].error = &err;
     *len = streamit__v1__fetch_response__get_packed_size(&response);
+
     uint8_t *data = malloc(*len);
     streamit__v1__fetch_response__pack(&response, data);
     return data;
@@ -163,17 +176,21 @@ static void row_check(void *arg, struct client_fetch_partition *row)
 {
     struct seen *seen = arg;
     char batches[8];
+
     assert_string_equal(row->topic, "t");
     assert_int_equal(row->partition, 4 + seen->rows);
+
     if (seen->rows++ == 0) {
         assert_false(row->has_error);
         assert_int_equal(row->high_watermark, 77);
         assert_int_equal(row->log_start, 5);
         assert_int_equal(row->batches.left, 8);
+
         struct sti_aborted aborted[2];
         assert_int_equal(row->aborted_count, 2);
         client_decode_aborted(row, aborted);
         assert_memory_equal(&aborted[1], (&(struct sti_aborted){300, 0, 9}), sizeof *aborted);
+
         struct sti_slice pieces[8];
         struct client_cursor behind = row->batches;
         size_t at = 0, count = client_cursor_take(&behind, 8, pieces);
@@ -181,6 +198,7 @@ static void row_check(void *arg, struct client_fetch_partition *row)
             assert_memory_equal(pieces[i].data, &"batches"[at], pieces[i].len);
             at += pieces[i].len;
         }
+
         assert_int_equal(at, 8);
         assert_int_equal(behind.left, 0);
         assert_int_equal(client_cursor_take(&behind, 1, pieces), 0);
@@ -201,6 +219,7 @@ static void test_fetch_response_is_read(void **state)
     (void)state;
     uint8_t *data = fetch_message(&len);
     grpc_slice *slices = calloc(len, sizeof *slices);
+
     for (size_t piece = 1; piece <= len; piece++) {
         struct seen seen = {0};
         size_t count = scatter(data, len, piece, slices);
@@ -208,6 +227,7 @@ static void test_fetch_response_is_read(void **state)
         assert_int_equal(seen.rows, 2);
         unref(slices, count);
     }
+
     free(slices);
     free(data);
 }
@@ -215,8 +235,10 @@ static void test_fetch_response_is_read(void **state)
 static void row_touch(void *arg, struct client_fetch_partition *row)
 {
     struct seen *seen = arg;
+
     seen->rows++;
     seen->bytes += row->batches.left;
+
     while (row->batches.left > 0) {
         uint8_t byte;
         assert_true(client_cursor_copy(&row->batches, &byte, 1));
@@ -231,6 +253,7 @@ static void test_fetch_response_survives_corruption(void **state)
     size_t len, refused = 0, whole = 0;
     (void)state;
     uint8_t *data = fetch_message(&len);
+
     for (size_t cut = 1; cut < len; cut++) {
         struct seen seen = {0};
         size_t count = scatter(data, cut, 7, slices);
@@ -238,25 +261,30 @@ static void test_fetch_response_survives_corruption(void **state)
         whole += seen.rows == 2 ? 1 : 0;
         unref(slices, count);
     }
+
     assert_int_equal(refused, len - 2); /* a message that ends between rows is valid */
     assert_int_equal(whole, 0);
+
     for (size_t i = 0; i < len * 256; i++) {
         struct seen seen = {0};
         uint8_t *copy = malloc(len);
         memcpy(copy, data, len);
         copy[i / 256] = (uint8_t)i;
+
         size_t count = scatter(copy, len, 5 + i % 9, slices);
         free(copy);
         (void)client_decode_fetch(client_cursor_make(slices, count), row_touch, &seen);
         assert_true(seen.bytes <= len);
         unref(slices, count);
     }
+
     free(data);
 }
 
 static void test_only_known_failures_are_repeated(void **state)
 {
     (void)state;
+
     assert_true(client_may_retry(sti_status_traits(STI_E_THROTTLED), false));
     assert_true(client_may_retry(sti_status_traits(STI_E_UNAVAILABLE), false));
     assert_true(client_may_retry(sti_status_traits(STI_E_NOT_LEADER), false));
@@ -274,21 +302,25 @@ static void test_statuses_become_codes(void **state)
     Streamit__V1__Error error = STREAMIT__V1__ERROR__INIT;
     static char message[] = "slow down";
     (void)state;
+
     client_failure_from_status(&failure, "h:1", GRPC_STATUS_UNAVAILABLE, "Socket closed", 13, NULL,
                                0);
     assert_int_equal(failure.err.code, STI_E_CONNECTION_LOST);
     assert_string_equal(failure.err.msg, "h:1: Socket closed");
+
     client_failure_from_status(&failure, "h:1", GRPC_STATUS_DEADLINE_EXCEEDED, "", 0, NULL, 0);
     assert_int_equal(failure.err.code, STI_E_TIMED_OUT);
     error.code = STREAMIT__V1__ERROR_CODE__THROTTLED;
     error.message = message;
     error.retriable = 1;
     error.retry_after_ms = 40;
+
     size_t len = streamit__v1__error__pack(&error, trailer);
     client_failure_from_status(&failure, "h:1", GRPC_STATUS_UNAVAILABLE, "x", 1, trailer, len);
     assert_int_equal(failure.err.code, STI_E_THROTTLED);
     assert_int_equal(failure.retry_after_ms, 40);
     assert_true(client_may_retry(failure.err.traits, false));
+
     client_failure_from_status(&failure, "h:1", GRPC_STATUS_INTERNAL, "x", 1, trailer, 3);
     assert_int_equal(failure.err.code, STI_E_INTERNAL);
 }
@@ -306,10 +338,12 @@ static uint64_t fired_latest;
 static void timer_fire(struct client_timer *timer, bool cancelled)
 {
     struct test_timer *t = STI_CONTAINER_OF(timer, struct test_timer, timer);
+
     if (!cancelled) {
         assert_true(timer->due_us >= fired_latest);
         fired_latest = timer->due_us;
     }
+
     t->cancelled = cancelled;
     t->fired++;
 }
@@ -327,6 +361,7 @@ static void test_timers_fire_in_order(void **state)
     sti_client_config_init(&config);
     config.metadata_refresh_ms = 0;
     assert_int_equal(sti_client_new(&client, &config, NULL), STI_OK);
+
     for (int round = 0; round < 20; round++) {
         fired_latest = 0;
         for (int i = 0; i < COUNT; i++) {
@@ -335,28 +370,34 @@ static void test_timers_fire_in_order(void **state)
             /* An hour away, so that the poll thread leaves them alone. */
             client_timer_start(client, &timers[i].timer, now + 3600000000u + (seed >> 40));
         }
+
         for (int i = 0; i < COUNT; i += 3) {
             client_timer_cancel(client, &timers[i].timer);
         }
+
         for (int i = 0; i < COUNT; i += 3) {
             while (timers[i].fired == 0) {
                 usleep(100);
             }
         }
+
         uint64_t due = 0;
         for (int i = 0; i < COUNT; i++) {
             due =
                 timers[i].fired == 0 && timers[i].timer.due_us > due ? timers[i].timer.due_us : due;
         }
+
         for (int i = 0; i < COUNT; i++) {
             assert_int_equal(timers[i].fired, i % 3 == 0 ? 1 : 0);
             assert_int_equal(timers[i].cancelled, i % 3 == 0);
         }
+
         (void)client_timers_fire(client, due);
         for (int i = 0; i < COUNT; i++) {
             assert_int_equal(timers[i].fired, 1);
         }
     }
+
     sti_client_free(client);
     free(timers);
 }
@@ -365,6 +406,7 @@ static void test_backoff_grows_and_stays_in_bounds(void **state)
 {
     struct sti_client client = {.config = {.backoff_min_ms = 20, .backoff_max_ms = 1000}};
     (void)state;
+
     for (uint32_t failures = 0; failures < 40; failures++) {
         uint64_t whole = failures < 6 ? 20000u << failures : 1000000u;
         for (int i = 0; i < 100; i++) {
@@ -393,6 +435,7 @@ static void test_only_a_steady_stream_is_held(void **state)
     struct pace pace = {0};
     uint64_t now = 1000000;
     (void)state;
+
     assert_int_equal(pace_stream(&pace, &now, 1000, 50, 100, false), 1000); /* one at a time */
     assert_int_equal(pace_stream(&pace, &now, 1000, 2 * PACE_US, 100, true), 1000);
     assert_int_equal(pace_stream(&pace, &now, PACE_STREAK_MIN, 1, 100, true), PACE_STREAK_MIN);
@@ -409,6 +452,7 @@ static void test_holding_in_vain_becomes_rare(void **state)
     uint64_t now = 1000000;
     int misses = 0;
     (void)state;
+
     for (int i = 0; i < 10 * PACE_STREAK_MAX; i++) {
         if (pace_stream(&pace, &now, 1, 50, 100, true) == 0) {
             now = pace_pause_us(&pace);
@@ -416,6 +460,7 @@ static void test_holding_in_vain_becomes_rare(void **state)
             misses++;
         }
     }
+
     assert_in_range(misses, 10, 14);
     (void)pace_stream(&pace, &now, 2 * PACE_STREAK_MAX, 50, 100, true); /* it no longer waits */
     assert_int_equal(pace.penalty, 0);
@@ -433,14 +478,17 @@ static void test_a_backlog_waits_only_for_a_server_that_stores(void **state)
     sti_producer_config_init(&producer.config);
     list_push_back(&producer.unreported, &queued.node);
     assert_int_equal(producer_backlog_due_us(&part, MIB), 0);
+
     part.load++;
     assert_int_equal(producer_backlog_due_us(&part, MIB), 1000 + STALL_US); /* not connected */
     part.stream = &stream;
     assert_int_equal(producer_backlog_due_us(&part, MIB), 7000 + STALL_US);
+
     producer.config.window_bytes = 64 * MIB; /* a larger window takes a larger burst */
     assert_int_equal(producer_backlog_due_us(&part, MIB), 0);
     part.load = 20 * MIB;
     assert_int_equal(producer_backlog_due_us(&part, MIB), 7000 + STALL_US);
+
     part.queue.head = NULL; /* large records, all in flight */
     assert_int_equal(producer_backlog_due_us(&part, MIB), 0);
 }
@@ -465,6 +513,7 @@ enum { SENDING = 1, RECORD_BYTES = 1000, HOUR_MS = 3600000 };
 static int backlog_setup(void **state)
 {
     struct backlog *b = *state = calloc(1, sizeof *b);
+
     assert_non_null(b);
     b->producer = (struct sti_producer){.client = &b->client, .expiry_armed = true};
     sti_producer_config_init(&b->producer.config);
@@ -498,6 +547,7 @@ static void batches_free(struct batch *batch)
 static int backlog_teardown(void **state)
 {
     struct backlog *b = *state;
+
     batches_free(b->part.open);
     batches_free(b->part.queue.head);
     batches_free(b->reported.head);
@@ -514,6 +564,7 @@ static void *sender_main(void *arg)
     struct backlog *b = arg;
     struct sti_producer_record record = {
         .value = value, .value_len = sizeof value, .flags = b->flags};
+
     atomic_store(&b->status, sti_producer_send(&b->topic, &record, NULL));
     return NULL;
 }
@@ -530,6 +581,7 @@ static bool send_waits(struct backlog *b, uint32_t flags)
     b->flags = flags;
     atomic_store(&b->status, SENDING);
     assert_int_equal(pthread_create(&b->sender, NULL, sender_main, b), 0);
+
     while (atomic_load(&b->status) == SENDING) {
         pthread_mutex_lock(&b->producer.mu);
         bool waits = b->producer.waiting > 0;
@@ -539,6 +591,7 @@ static bool send_waits(struct backlog *b, uint32_t flags)
         }
         (void)sched_yield();
     }
+
     expect_send_returns(b, STI_OK);
     return false;
 }
@@ -549,6 +602,7 @@ static void test_large_batches_share_huge_pages(void **state)
     static const size_t lens[] = {BLOCK_BYTES / 2, BLOCK_BYTES / 2, 1, sizeof value, 1};
     const uint8_t *blocks[sizeof lens / sizeof *lens];
     struct backlog *b = *state;
+
     b->producer.config.window_bytes = 8 * (uint64_t)BLOCK_BYTES;
     for (size_t i = 0; i < sizeof lens / sizeof *lens; i++) {
         struct sti_producer_record record = {
@@ -556,6 +610,7 @@ static void test_large_batches_share_huge_pages(void **state)
         assert_int_equal(sti_producer_send(&b->topic, &record, NULL), STI_OK);
         blocks[i] = b->part.open->block;
     }
+
     assert_null(blocks[0]);
     assert_ptr_equal(b->part.queue.head->next->data, blocks[1]);
     assert_int_equal((uintptr_t)blocks[1] % (2 * (size_t)BLOCK_BYTES), 0);
@@ -568,6 +623,7 @@ static void test_small_batches_get_few_huge_pages(void **state)
 {
     struct backlog *b = *state;
     const struct sti_producer_record record = {.flags = STI_SEND_NO_WAIT};
+
     b->producer.config.window_bytes = 2 * (uint64_t)BLOCK_BYTES;
     for (int i = 0; i < 6; i++) { /* as in six partitions whose last batches were large */
         b->part.fills_blocks = true;
@@ -626,6 +682,7 @@ static void test_a_partition_that_stalls_alone_delays_one_send(void **state)
 static void check_address(const char *in, const char *out)
 {
     char *got = client_address_normalise(in, strlen(in));
+
     if (out == NULL) {
         assert_null(got);
     } else {
@@ -638,6 +695,7 @@ static void check_address(const char *in, const char *out)
 static void test_addresses(void **state)
 {
     (void)state;
+
     check_address("localhost", "localhost:8080");
     check_address(" h:1 ", "h:1");
     check_address("[::1]:9", "[::1]:9");

@@ -58,19 +58,23 @@ static int check_named(const struct kernel_registry *registry, struct kernel_con
 {
     const char **name = string_of(opt, conf);
     const char *where = kernel_config_where(config, pool, item->section, opt->key);
+
     struct providers found = providers_of(registry, pool, opt->iface, *name);
     if (*name == NULL || found.has_wanted || (where == NULL && found.count == 0)) {
         return STI_OK;
     }
+
     if (where != NULL) {
         return sti_err_set(err, STI_E_CONFIG, "%s: no instance '%s' provides %s; this node has %s",
                            where, *name, opt->iface, found.names);
     }
+
     if (found.count > 1) {
         return sti_err_set(err, STI_E_CONFIG,
                            "this node has no instance '%s': set %s.%s to one of %s", *name,
                            item->section, opt->key, found.names);
     }
+
     *name = found.first;
     return STI_OK;
 }
@@ -103,6 +107,7 @@ int kernel_check_providers(const struct kernel_registry *registry, struct kernel
             status = status == STI_OK ? found : status; /* later defaults are still replaced */
         }
     }
+
     for (size_t i = 0; status == STI_OK && desc->needs != NULL && desc->needs[i] != NULL; i++) {
         status = check_choice(registry, pool, item, desc->needs[i]->iface, conf, err);
     }
@@ -121,12 +126,14 @@ int kernel_check_logins(const struct kernel_registry *registry, struct sti_err *
         if (item->state != KERNEL_CREATED && item->state != KERNEL_STARTED) {
             continue;
         }
+
         const struct sti_transport *transport =
             (const void *)kernel_registry_provides(item, STI_TRANSPORT_ID);
         if (transport != NULL) {
             offers |= transport->offers(item->self);
             transports++;
         }
+
         const struct sti_auth *found = (const void *)kernel_registry_provides(item, STI_AUTH_ID);
         if (found != NULL && kernel_registry_chooser(item, STI_AUTH_ID) == NULL) { /* no wrapper */
             auth = found;
@@ -134,10 +141,12 @@ int kernel_check_logins(const struct kernel_registry *registry, struct sti_err *
             auths++;
         }
     }
+
     if (transports == 0 || auths != 1 || (auth->iface.caps & STI_AUTH_MANAGED) == 0 ||
         !STI_IFACE_HAS(auth, reachable)) {
         return STI_OK;
     }
+
     int status = auth->reachable(owner->self, offers, err);
     return status == STI_OK ? status : sti_err_wrap(err, STI_E_CONFIG, "%s", owner->section);
 }
@@ -152,6 +161,7 @@ static struct place place_of(const struct kernel_instance *item)
 {
     struct place place = {.host = NULL};
     const struct sti_option *const *opt = item->plugin.desc->options;
+
     bool listens =
         !item->plugin.optional && (kernel_registry_provides(item, STI_TRANSPORT_ID) != NULL ||
                                    kernel_registry_provides(item, STI_PEER_ID) != NULL ||
@@ -165,6 +175,7 @@ static struct place place_of(const struct kernel_instance *item)
             place.host = *string_of(*opt, item->conf);
         }
     }
+
     return place.host != NULL ? place : (struct place){.host = ""};
 }
 
@@ -197,6 +208,7 @@ const struct plugin_marker **kernel_markers_of(const struct kernel_node *node, a
 {
     size_t count = node->registry->count;
     const struct plugin_marker **engines = apr_pcalloc(pool, (count + 1) * sizeof *engines);
+
     for (size_t i = 0; i < count; i++) {
         const struct kernel_instance *item = node->registry->items[i];
         struct plugin_marker *engine = apr_pcalloc(pool, sizeof *engine);
@@ -222,10 +234,12 @@ static int check_data_dir(const struct kernel_node *node, struct sti_err *err)
                              STI_F_STR("data_dir", node->data_dir));
             return STI_OK;
         }
+
         return errno == ENOENT ? STI_OK
                                : sti_err_set(err, STI_E_IO, "data folder %s: %s", node->data_dir,
                                              strerror(errno));
     }
+
     int status = datadir_identity_check(node->data_dir, (int32_t)node->conf.node_id, err);
     return status == STI_OK ? kernel_check_engines(node, err) : status;
 }
@@ -234,6 +248,7 @@ static int check_data_dir(const struct kernel_node *node, struct sti_err *err)
 static int check_audit_folder(const struct kernel_node *node, struct sti_err *err)
 {
     const char *path = node->conf.audit.path;
+
     path = path[0] == '/' ? path : apr_pstrcat(node->pool, node->data_dir, "/", path, NULL);
     const char *folder = dirname(apr_pstrdup(node->pool, path));
     bool missing = providers_of(node->registry, node->pool, STI_AUTH_ID, NULL).count > 0 &&

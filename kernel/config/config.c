@@ -54,6 +54,7 @@ static const char *found_text(apr_pool_t *pool, const struct sti_option *opt,
                               const config_setting_t *at)
 {
     bool secret = opt == NULL || (opt->flags & STI_OPT_SECRET) != 0;
+
     switch (at->type) {
     case CONFIG_TYPE_GROUP:
         return "a group";
@@ -76,10 +77,12 @@ static int wrong_type(apr_pool_t *pool, const struct sti_option *opt, const char
                       const config_setting_t *at, struct sti_err *err)
 {
     const char *expected = kernel_option_type_text(opt->type);
+
     for (size_t i = 0; opt->type == STI_OPT_ENUM && opt->choices[i] != NULL; i++) {
         expected = i == 0 ? apr_psprintf(pool, "one of \"%s\"", opt->choices[i])
                           : apr_psprintf(pool, "%s, \"%s\"", expected, opt->choices[i]);
     }
+
     return sti_err_set(err, STI_E_CONFIG, "%s: expected %s, found %s", where, expected,
                        found_text(pool, opt, at));
 }
@@ -105,8 +108,10 @@ static int fill_strings(struct kernel_config *config, apr_pool_t *pool,
     if (!config_setting_is_list(at) && !config_setting_is_array(at)) {
         return wrong_type(pool, opt, where, at, err);
     }
+
     size_t count = (size_t)config_setting_length(at);
     const char **items = apr_pcalloc(pool, (count + 1) * sizeof *items);
+
     for (unsigned i = 0; i < count; i++) {
         config_setting_t *item = config_setting_get_elem(at, i);
         if (item->type != CONFIG_TYPE_STRING) {
@@ -114,6 +119,7 @@ static int fill_strings(struct kernel_config *config, apr_pool_t *pool,
         }
         items[i] = item->value.sval;
     }
+
     struct sti_option_strings strings = {.count = count, .items = items};
     return kernel_option_store_strings(pool, opt, where, strings, conf, err);
 }
@@ -135,26 +141,32 @@ static int fill_rows(struct kernel_config *config, apr_pool_t *pool, const struc
     if (!config_setting_is_list(at)) {
         return wrong_type(pool, opt, where, at, err);
     }
+
     size_t count = (size_t)config_setting_length(at);
     if (opt->max > 0 && ((int64_t)count < opt->min || (int64_t)count > opt->max)) {
         return sti_err_set(err, STI_E_CONFIG, "%s: %zu groups: expected %" PRId64 " to %" PRId64,
                            where, count, opt->min, opt->max);
     }
+
     const void **rows = apr_pcalloc(pool, (count + 1) * sizeof *rows);
     for (unsigned i = 0; i < count; i++) {
         config_setting_t *item = config_setting_get_elem(at, i);
         const char *row_path = apr_psprintf(pool, "%s[%u]", path, i);
+
         if (!config_setting_is_group(item)) {
             return wrong_type(pool, opt, place(config, pool, item, row_path), item, err);
         }
+
         void *row = apr_pcalloc(pool, opt->nested_size);
         fill_places(opt->nested, place(config, pool, item, row_path), row);
+
         int status = fill_group(config, pool, row_path, item, opt->nested, false, row, err);
         if (status != STI_OK) {
             return status;
         }
         rows[i] = row;
     }
+
     struct sti_option_rows value = {.count = count, .rows = rows};
     memcpy((char *)conf + opt->offset, &value, sizeof value);
     return STI_OK;
@@ -170,6 +182,7 @@ static int fill_int(struct kernel_config *config, apr_pool_t *pool, const struct
     if (at->type != CONFIG_TYPE_INT && at->type != CONFIG_TYPE_INT64) {
         return wrong_type(pool, opt, where, at, err);
     }
+
     return kernel_option_store_int(
         opt, where, at->type == CONFIG_TYPE_INT ? at->value.ival : at->value.llval, conf, err);
 }
@@ -181,6 +194,7 @@ static int fill_value(struct kernel_config *config, apr_pool_t *pool, const stru
     if (at->type == CONFIG_TYPE_STRING && kernel_option_is_scalar_reference(opt, at->value.sval)) {
         return kernel_option_store_text(pool, opt, where, at->value.sval, conf, err);
     }
+
     switch (opt->type) {
     case STI_OPT_INT:
         return fill_int(config, pool, opt, path, at, conf, err);
@@ -226,10 +240,12 @@ static const struct sti_option *resolve_key(struct kernel_config *config,
     const struct sti_option *opt = find_option(table, key);
     const struct kernel_retired *old =
         opt == NULL ? kernel_retired_find(config->reader, key) : NULL;
+
     *removed = old != NULL && old->successor == NULL;
     if (old == NULL) {
         return opt;
     }
+
     APR_ARRAY_PUSH(config->warnings, const char *) =
         *removed ? apr_psprintf(config->pool, "%s has no effect: remove it, and see %s", where,
                                 old->instead)
@@ -251,34 +267,41 @@ static int apply_sets(struct kernel_config *config, apr_pool_t *pool, const char
                       struct sti_err *err)
 {
     size_t len = strlen(path);
+
     for (size_t i = 0; i < config->set_count; i++) {
         struct set *set = &config->sets[i];
         if (strncmp(set->path, path, len) != 0 || set->path[len] != '.') {
             continue;
         }
+
         const char *key = set->path + len + 1;
         const char *where = set->where;
         bool removed;
         const struct sti_option *opt = resolve_key(config, table, key, where, &removed);
         set->used = true;
+
         if (removed || (opt == NULL && has_file && strcmp(key, file_key) == 0)) {
             continue;
         }
+
         if (opt == NULL) {
             const char *what = apr_psprintf(pool, "option '%s'", key);
             return unknown_key(where, what, suggest_option(key, table, has_file), err);
         }
+
         int status = kernel_option_store_text(pool, opt, where, set->value, conf, err);
         if (status != STI_OK) {
             return status;
         }
     }
+
     return STI_OK;
 }
 
 static bool has_set(const struct kernel_config *config, const char *path, const char *key)
 {
     size_t len = strlen(path);
+
     for (size_t i = 0; i < config->set_count; i++) {
         const char *set = config->sets[i].path;
         if (strncmp(set, path, len) == 0 && set[len] == '.' && strcmp(set + len + 1, key) == 0) {
@@ -300,6 +323,7 @@ static int fill_group(struct kernel_config *config, apr_pool_t *pool, const char
         const char *at_path = apr_pstrcat(pool, path, ".", at->name, NULL);
         const char *where = place(config, pool, at, at_path);
         bool removed;
+
         const struct sti_option *opt = resolve_key(config, table, at->name, where, &removed);
         if (opt != NULL && (opt->flags & STI_OPT_ROOT) != 0) {
             status = sti_err_set(
@@ -315,17 +339,20 @@ static int fill_group(struct kernel_config *config, apr_pool_t *pool, const char
             status = unknown_key(where, what, suggest_option(at->name, table, has_file), err);
         }
     }
+
     for (size_t i = 0; status == STI_OK && table != NULL && table[i] != NULL; i++) {
         const struct sti_option *opt = table[i];
         if ((opt->flags & STI_OPT_REQUIRED) == 0 || has_set(config, path, opt->key) ||
             (group != NULL && config_setting_get_member(group, opt->key) != NULL)) {
             continue;
         }
+
         const char *where = group == NULL ? apr_psprintf(pool, "%s: %s", config->path, path)
                                           : place(config, pool, group, path);
         return sti_err_set(err, STI_E_CONFIG, "%s: missing option '%s': expected %s, found nothing",
                            where, opt->key, kernel_option_type_text(opt->type));
     }
+
     return status;
 }
 
@@ -361,11 +388,13 @@ static int parse_sets(struct kernel_config *config, const char *const *sets, siz
                                "--set %.*s: expected PATH=VALUE, such as node.data_dir=data",
                                (int)len, sets[i]);
         }
+
         config->sets[i] = (struct set){
             .path = apr_pstrndup(config->pool, sets[i], (apr_size_t)(equals - sets[i])),
             .value = equals + 1,
             .where = apr_psprintf(config->pool, "--set %.*s", (int)len, sets[i])};
     }
+
     config->set_count = count;
     return STI_OK;
 }
@@ -383,11 +412,14 @@ static const char **top_words(const struct kernel_config *config)
 {
     size_t count = word_count(config->builtins), root_count = word_count(config->roots);
     const char **words = apr_pcalloc(config->pool, (count + root_count + 3) * sizeof *words);
+
     words[0] = "node";
     words[1] = "plugins";
+
     for (size_t i = 0; i < count; i++) {
         words[i + 2] = config->builtins[i];
     }
+
     for (size_t i = 0; config->roots != NULL && i < root_count; i++) {
         words[count + 2 + i] = config->roots[i];
     }
@@ -408,24 +440,29 @@ static int check_top(struct kernel_config *config, struct sti_err *err)
 {
     config_setting_t *root = config_root_setting(&config->cfg);
     const char **words = top_words(config);
+
     for (int i = 0; i < config_setting_length(root); i++) {
         config_setting_t *at = config_setting_get_elem(root, (unsigned)i);
         const char *where = place(config, config->pool, at, at->name);
+
         if (!is_word(at->name, words)) {
             const char *what = apr_psprintf(config->pool, "group '%s'", at->name);
             return unknown_key(where, what, kernel_option_suggest(at->name, words), err);
         }
+
         bool is_root = config->roots != NULL && is_word(at->name, config->roots);
         if (!is_root && !config_setting_is_group(at)) {
             return sti_err_set(err, STI_E_CONFIG, "%s: expected a group, found %s", where,
                                found_text(config->pool, NULL, at));
         }
     }
+
     config->plugins = config_setting_get_member(root, "plugins");
     for (size_t i = 0; i < kernel_config_instance_count(config); i++) {
         config_setting_t *at = config_setting_get_elem(config->plugins, (unsigned)i);
         const char *path = apr_pstrcat(config->pool, "plugins.", at->name, NULL);
         const char *where = place(config, config->pool, at, path);
+
         if (!config_setting_is_group(at)) {
             return sti_err_set(err, STI_E_CONFIG, "%s: expected a group, found %s", where,
                                found_text(config->pool, NULL, at));
@@ -435,6 +472,7 @@ static int check_top(struct kernel_config *config, struct sti_err *err)
                                is_word(at->name, words) ? "taken" : "longer than 64 bytes");
         }
     }
+
     return STI_OK;
 }
 
@@ -455,18 +493,22 @@ int kernel_config_read(apr_pool_t *pool, const char *path, const char *const *se
     config->builtins = builtins;
     config->roots = roots;
     config->warnings = apr_array_make(pool, 0, sizeof(const char *));
+
     int status = kernel_config_text_read(pool, path, &config->text, err);
     if (status != STI_OK) {
         return status;
     }
+
     config_init(&config->cfg);
     apr_pool_cleanup_register(pool, &config->cfg, destroy_cfg, apr_pool_cleanup_null);
+
     if (config_read_string(&config->cfg, config->text.text) != CONFIG_TRUE) {
         struct kernel_config_line origin =
             kernel_config_text_origin(&config->text, (unsigned)config_error_line(&config->cfg));
         return sti_err_set(err, STI_E_CONFIG, "%s:%u: %s", origin.file, origin.line,
                            config_error_text(&config->cfg));
     }
+
     status = check_top(config, err);
     if (status == STI_OK) {
         status = parse_sets(config, sets, set_count, err);
@@ -474,6 +516,7 @@ int kernel_config_read(apr_pool_t *pool, const char *path, const char *const *se
     if (status == STI_OK) {
         *out = config;
     }
+
     return status;
 }
 
@@ -495,8 +538,10 @@ int kernel_config_instance_file(struct kernel_config *config, apr_pool_t *pool,
     config_setting_t *at = config_setting_get_member(group, file_key);
     const char *path = apr_pstrcat(pool, "plugins.", instance, NULL);
     const char *file_path = apr_pstrcat(pool, path, ".", file_key, NULL);
+
     *file = apr_pstrcat(pool, instance, ".so", NULL);
     *where = place(config, pool, at == NULL ? group : at, at == NULL ? path : file_path);
+
     if (at != NULL && at->type != CONFIG_TYPE_STRING) {
         return sti_err_set(err, STI_E_CONFIG, "%s: expected a string, found %s", *where,
                            found_text(pool, NULL, at));
@@ -504,12 +549,14 @@ int kernel_config_instance_file(struct kernel_config *config, apr_pool_t *pool,
     if (at != NULL) {
         *file = apr_pstrdup(pool, at->value.sval);
     }
+
     for (size_t i = 0; i < config->set_count; i++) {
         if (strcmp(config->sets[i].path, file_path) == 0) {
             *file = config->sets[i].value;
             *where = apr_psprintf(pool, "--set %s", file_path);
         }
     }
+
     return STI_OK;
 }
 
@@ -523,6 +570,7 @@ void kernel_config_override(struct kernel_config *config, const char *path, cons
 {
     struct set *sets = apr_pcalloc(config->pool, (config->set_count + 1) * sizeof *sets);
     size_t at = config->override_count++;
+
     memcpy(sets, config->sets, at * sizeof *sets);
     memcpy(sets + at + 1, config->sets + at, (config->set_count - at) * sizeof *sets);
     sets[at] = (struct set){
@@ -552,10 +600,12 @@ int kernel_config_section(struct kernel_config *config, apr_pool_t *pool, const 
 {
     static const char prefix[] = "plugins.";
     config_setting_t *group = config_setting_get_member(config_root_setting(&config->cfg), section);
+
     bool is_instance = strncmp(section, prefix, sizeof prefix - 1) == 0;
     if (is_instance && config->plugins != NULL) {
         group = config_setting_get_member(config->plugins, section + sizeof prefix - 1);
     }
+
     config->reader = plugin;
     void *filled = table == NULL || *table == NULL ? NULL : apr_pcalloc(pool, conf_size);
     int status = fill_group(config, pool, section, group, table, is_instance, filled, err);
@@ -565,6 +615,7 @@ int kernel_config_section(struct kernel_config *config, apr_pool_t *pool, const 
     if (status == STI_OK) {
         status = apply_sets(config, pool, section, table, is_instance, filled, err);
     }
+
     *conf = status == STI_OK ? filled : NULL;
     return status;
 }
@@ -574,6 +625,7 @@ const char *kernel_config_where(struct kernel_config *config, apr_pool_t *pool, 
 {
     const char *path = apr_pstrcat(pool, section, ".", key, NULL);
     config_setting_t *at = config_lookup(&config->cfg, path);
+
     if (has_set(config, section, key)) {
         return apr_pstrcat(pool, "--set ", path, NULL);
     }
@@ -588,6 +640,7 @@ const char *kernel_config_warning(const struct kernel_config *config, int i)
 void kernel_config_skip(struct kernel_config *config, const char *section)
 {
     size_t len = strlen(section);
+
     for (size_t i = 0; i < config->set_count; i++) {
         if (strncmp(config->sets[i].path, section, len) == 0 && config->sets[i].path[len] == '.') {
             config->sets[i].used = true;
@@ -602,25 +655,31 @@ int kernel_config_finish(struct kernel_config *config, struct sti_err *err)
         if (set->used) {
             continue;
         }
+
         const char *where = set->where;
         char *head = apr_pstrdup(config->pool, set->path);
         char *dot = strchr(head, '.');
         *dot = '\0';
+
         if (config->roots != NULL && is_word(head, config->roots)) {
             return sti_err_set(err, STI_E_CONFIG,
                                "%s: a list of groups can only be given in the configuration file",
                                where);
         }
+
         if (strcmp(head, "plugins") != 0) {
             const char *what = apr_psprintf(config->pool, "group '%s'", head);
             return unknown_key(where, what, kernel_option_suggest(head, top_words(config)), err);
         }
+
         char *end = strchr(dot + 1, '.');
         if (end != NULL) {
             *end = '\0';
         }
+
         size_t count = kernel_config_instance_count(config);
         const char **names = apr_pcalloc(config->pool, (count + 1) * sizeof *names);
+
         for (size_t k = 0; k < count; k++) {
             names[k] = kernel_config_instance(config, k);
             if (end == NULL && strcmp(names[k], dot + 1) == 0) {
@@ -629,9 +688,11 @@ int kernel_config_finish(struct kernel_config *config, struct sti_err *err)
                                    where, where);
             }
         }
+
         const char *what =
             apr_psprintf(config->pool, "instance '%s' (not in %s)", dot + 1, config->path);
         return unknown_key(where, what, kernel_option_suggest(dot + 1, names), err);
     }
+
     return STI_OK;
 }

@@ -37,14 +37,17 @@ static int grow(void **array, size_t *capacity, size_t need, size_t item)
     if (need <= *capacity) {
         return STI_OK;
     }
+
     size_t next = *capacity == 0 ? 256 : *capacity;
     while (next < need) {
         next *= 2;
     }
+
     void *more = realloc(*array, next * item);
     if (more == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     *array = more;
     *capacity = next;
     return STI_OK;
@@ -55,10 +58,12 @@ static int put(struct builder *b, const char *bytes, size_t len)
     if (b->len + len > BYTES_MAX) {
         return sti_err_set(b->err, STI_E_CONFIG, "configuration of more than %d bytes", BYTES_MAX);
     }
+
     void *text = b->text;
     if (grow(&text, &b->capacity, b->len + len + 1, 1) != STI_OK) {
         return sti_err_set(b->err, STI_E_NO_MEMORY, "configuration: out of memory");
     }
+
     b->text = text;
     memcpy(b->text + b->len, bytes, len);
     b->len += len;
@@ -73,6 +78,7 @@ static int mark_line(struct builder *b, const struct reader *r)
     if (grow(&origin, &b->line_capacity, b->line_count + 1, sizeof *b->origin) != STI_OK) {
         return sti_err_set(b->err, STI_E_NO_MEMORY, "configuration: out of memory");
     }
+
     b->origin = origin;
     b->origin[b->line_count++] = (struct kernel_config_line){.file = r->file, .line = r->line};
     return STI_OK;
@@ -85,16 +91,20 @@ static int copy_to(struct builder *b, struct reader *r, const char *to)
         const char *newline = memchr(r->at, '\n', (size_t)(to - r->at));
         const char *stop = newline == NULL ? to : newline + 1;
         int status = put(b, r->at, (size_t)(stop - r->at));
+
         r->at = stop;
         r->line_start = newline != NULL;
+
         if (status == STI_OK && newline != NULL) {
             r->line++;
             status = mark_line(b, r);
         }
+
         if (status != STI_OK) {
             return status;
         }
     }
+
     return STI_OK;
 }
 
@@ -132,13 +142,16 @@ static bool is_name(char c)
 static int copy_number(struct builder *b, struct reader *r)
 {
     const char *p = r->at;
+
     p += *p == '-' || *p == '+' ? 1 : 0;
     bool hex = p + 1 < r->end && p[0] == '0' && (p[1] == 'x' || p[1] == 'X');
     const char *digits = p + (hex ? 2 : 0);
+
     p = digits;
     while (p < r->end && (hex ? isxdigit((unsigned char)*p) : isdigit((unsigned char)*p))) {
         p++;
     }
+
     bool integer = p > digits && (p == r->end || (!is_name(*p) && *p != '.'));
     char number[72];
     size_t len = (size_t)(p - r->at);
@@ -149,15 +162,18 @@ static int copy_number(struct builder *b, struct reader *r)
         }
         return copy_to(b, r, p);
     }
+
     memcpy(number, r->at, len);
     number[len] = '\0';
     errno = 0;
     long long value = strtoll(number, NULL, hex ? 16 : 10);
+
     if (errno != 0) { /* the message leaves it out: it may be an unquoted password */
         return sti_err_set(b->err, STI_E_CONFIG,
                            "%s:%u: a number is out of range: expected %" PRId64 " to %" PRId64,
                            r->file, r->line, INT64_MIN, INT64_MAX);
     }
+
     int status = copy_to(b, r, p);
     if (status == STI_OK && (value > INT32_MAX || value < INT32_MIN)) {
         status = put(b, "L", 1);
@@ -174,12 +190,14 @@ static int copy_include(struct builder *b, struct reader *r, const char *word, i
     while (p < r->end && (*p == ' ' || *p == '\t')) {
         p++;
     }
+
     const char *close =
         p < r->end && *p == '"' ? memchr(p + 1, '"', (size_t)(r->end - p - 1)) : NULL;
     if (close == NULL || memchr(p, '\n', (size_t)(close - p)) != NULL) {
         return sti_err_set(b->err, STI_E_CONFIG, "%s:%u: @include: expected a file name in quotes",
                            r->file, r->line);
     }
+
     char *name = apr_pstrndup(b->pool, p + 1, (apr_size_t)(close - p - 1));
     const char *slash = strrchr(r->file, '/');
     if (name[0] != '/' && slash != NULL) {
@@ -192,8 +210,10 @@ static int copy_include(struct builder *b, struct reader *r, const char *word, i
             "%s:%u: @include '%s': nested more than %d levels deep: does the file include itself?",
             r->file, r->line, name, LEVELS_MAX);
     }
+
     r->at = close + 1;
     r->line_start = false;
+
     int status = read_file(b, name, r, level + 1);
     if (status == STI_OK) {
         status = put(b, "\n", 1);
@@ -216,6 +236,7 @@ static int scan(struct builder *b, struct reader *r, int level)
     while (status == STI_OK && r->at < r->end) {
         const char *word = r->line_start ? include_here(r) : NULL;
         char c = *r->at, next = r->at + 1 < r->end ? r->at[1] : '\0';
+
         if (word != NULL) {
             status = copy_include(b, r, word, level);
         } else if (c == '"') {
@@ -237,6 +258,7 @@ static int scan(struct builder *b, struct reader *r, int level)
             status = copy_to(b, r, r->at + 1);
         }
     }
+
     return status;
 }
 
@@ -248,9 +270,11 @@ static char *read_bytes(struct builder *b, const char *path, const struct reader
     if (from != NULL) {
         (void)snprintf(where, sizeof where, "%s:%u: @include: ", from->file, from->line);
     }
+
     FILE *file = fopen(path, "re");
     char *bytes = file == NULL ? NULL : malloc(BYTES_MAX + 1);
     *status = STI_E_CONFIG;
+
     if (bytes == NULL) {
         sti_err_set(b->err, STI_E_CONFIG, "%scannot read %s: %s", where, path, strerror(errno));
     } else {
@@ -262,6 +286,7 @@ static char *read_bytes(struct builder *b, const char *path, const struct reader
             bytes = NULL;
         }
     }
+
     if (file != NULL) {
         (void)fclose(file);
     }
@@ -273,6 +298,7 @@ static int read_file(struct builder *b, const char *path, const struct reader *f
     if (++b->file_count > FILES_MAX) {
         return sti_err_set(b->err, STI_E_CONFIG, "configuration of more than %d files", FILES_MAX);
     }
+
     size_t len = 0;
     int status = STI_OK;
     char *bytes = read_bytes(b, path, from, &len, &status);
@@ -282,6 +308,7 @@ static int read_file(struct builder *b, const char *path, const struct reader *f
     if (b->line_count > 0) {
         b->line_count--; /* the included file starts on the line of the @include */
     }
+
     struct reader r = {.file = apr_pstrdup(b->pool, path),
                        .at = bytes,
                        .end = bytes + len,
@@ -301,12 +328,14 @@ int kernel_config_text_read(apr_pool_t *pool, const char *path, struct kernel_co
     if (status == STI_OK) {
         status = put(&b, "", 0);
     }
+
     if (status == STI_OK) {
         out->text = apr_pmemdup(pool, b.text, b.len + 1);
         out->len = b.len;
         out->origin = apr_pmemdup(pool, b.origin, b.line_count * sizeof *b.origin);
         out->line_count = b.line_count;
     }
+
     free(b.text);
     free(b.origin);
     return status;

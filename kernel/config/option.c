@@ -91,6 +91,7 @@ int kernel_option_store_int(const struct sti_option *opt, const char *where, int
                                  where, is, least, opt->max == INT64_MAX ? "or more" : "to ",
                                  opt->max == INT64_MAX ? "" : most);
     }
+
     memcpy(slot_of(opt, conf), &value, sizeof value);
     return STI_OK;
 }
@@ -100,9 +101,11 @@ int kernel_option_store_number(const struct sti_option *opt, const char *where, 
 {
     char expected[UNITS_EXPECTED_MAX];
     int64_t value;
+
     if (units_parse(opt->unit, text, &value)) {
         return kernel_option_store_int(opt, where, value, conf, err);
     }
+
     units_expected(opt->unit, opt->min, opt->max, expected);
     return sti_err_set(err, STI_E_CONFIG, "%s: expected %s, found '%.40s'", where, expected,
                        shown(opt, text));
@@ -121,6 +124,7 @@ int kernel_option_store_string(apr_pool_t *pool, const struct sti_option *opt, c
     if (status != STI_OK) {
         return status;
     }
+
     int64_t len = (int64_t)strlen(value);
     if (opt->max > 0 && (len < opt->min || len > opt->max)) {
         return sti_err_set(err, STI_E_CONFIG,
@@ -128,6 +132,7 @@ int kernel_option_store_string(apr_pool_t *pool, const struct sti_option *opt, c
                            " bytes",
                            where, len, opt->min, opt->max);
     }
+
     memcpy(slot_of(opt, conf), &value, sizeof value);
     return STI_OK;
 }
@@ -146,6 +151,7 @@ int kernel_option_store_enum(const struct sti_option *opt, const char *where, co
             snprintf(list + used, sizeof list - used, "%s%s", i == 0 ? "" : ", ", opt->choices[i]);
         used += n > 0 && (size_t)n < sizeof list - used ? (size_t)n : 0;
     }
+
     const char *meant = kernel_option_suggest(word, opt->choices);
     return sti_err_set(err, STI_E_CONFIG, "%s: expected one of %s, found '%s'%s%s%s", where, list,
                        shown(opt, word), meant == NULL ? "" : "; did you mean '",
@@ -161,6 +167,7 @@ int kernel_option_store_strings(apr_pool_t *pool, const struct sti_option *opt, 
                            "%s: %" PRId64 " strings: expected %" PRId64 " to %" PRId64, where,
                            count, opt->min, opt->max);
     }
+
     const char **values = apr_pcalloc(pool, (strings.count + 1) * sizeof *values);
     for (size_t i = 0; i < strings.count; i++) {
         int status = secret_resolve(pool, opt, where, strings.items[i], &values[i], err);
@@ -168,6 +175,7 @@ int kernel_option_store_strings(apr_pool_t *pool, const struct sti_option *opt, 
             return status;
         }
     }
+
     strings.items = values;
     memcpy(slot_of(opt, conf), &strings, sizeof strings);
     return STI_OK;
@@ -179,9 +187,11 @@ static const char *trimmed(apr_pool_t *pool, const char *from, const char *to)
     while (from < to && isspace((unsigned char)*from)) {
         from++;
     }
+
     while (to > from && isspace((unsigned char)to[-1])) {
         to--;
     }
+
     if (to - from >= 2 && *from == '"' && to[-1] == '"') {
         from++;
         to--;
@@ -196,6 +206,7 @@ static struct sti_option_strings split(apr_pool_t *pool, const char *text)
         from++;
         end--;
     }
+
     const char **items = apr_pcalloc(pool, (strlen(text) + 1) * sizeof *items);
     struct sti_option_strings out = {.count = 0, .items = items};
     while (from <= end) {
@@ -207,6 +218,7 @@ static struct sti_option_strings split(apr_pool_t *pool, const char *text)
         }
         from = stop + 1;
     }
+
     return out;
 }
 
@@ -222,17 +234,21 @@ int kernel_option_store_text(apr_pool_t *pool, const struct sti_option *opt, con
     /* A mistaken reference may lead to a password, so only a number is quoted. Such values are not
      * masked like strings: that would replace every "1" or "true" in the log. */
     struct sti_option hidden = *opt;
+
     hidden.flags |= STI_OPT_SECRET;
     if (kernel_option_is_scalar_reference(opt, text)) {
         const char *reference = text;
         int64_t number;
+
         int status = secret_resolve(pool, &hidden, where, reference, &text, err);
         if (status != STI_OK) {
             return status;
         }
+
         where = apr_psprintf(pool, "%s (%.120s)", where, reference);
         opt = opt->type == STI_OPT_INT && units_parse(opt->unit, text, &number) ? opt : &hidden;
     }
+
     switch (opt->type) {
     case STI_OPT_INT:
         return kernel_option_store_number(opt, where, text, conf, err);
@@ -264,15 +280,18 @@ int kernel_option_defaults(apr_pool_t *pool, const struct sti_option *const *tab
         if (opt->def == NULL || opt->type == STI_OPT_TABLE || opt->type == STI_OPT_PLACE) {
             continue;
         }
+
         const char *text = opt->def;
         if (opt->type == STI_OPT_STRING || opt->type == STI_OPT_ENUM) {
             text = trimmed(pool, text, text + strlen(text));
         }
+
         int status = kernel_option_store_text(pool, opt, where, text, conf, err);
         if (status != STI_OK) {
             return status;
         }
     }
+
     return STI_OK;
 }
 
@@ -311,11 +330,14 @@ static bool same_text(const char *a, const char *b)
 static bool same_rows(const struct sti_option *opt, const void *slot_a, const void *slot_b)
 {
     struct sti_option_rows a, b;
+
     memcpy(&a, slot_a, sizeof a);
     memcpy(&b, slot_b, sizeof b);
+
     if (a.count != b.count) {
         return false;
     }
+
     for (size_t i = 0; i < a.count; i++) {
         for (const struct sti_option *const *row = opt->nested; *row != NULL; row++) {
             if (!kernel_option_equal(*row, a.rows[i], b.rows[i])) {
@@ -323,34 +345,40 @@ static bool same_rows(const struct sti_option *opt, const void *slot_a, const vo
             }
         }
     }
+
     return true;
 }
 
 bool kernel_option_equal(const struct sti_option *opt, const void *conf_a, const void *conf_b)
 {
     const void *slot_a = slot_of_const(opt, conf_a), *slot_b = slot_of_const(opt, conf_b);
+
     if (opt->type == STI_OPT_STRING) {
         const char *a, *b;
         memcpy(&a, slot_a, sizeof a);
         memcpy(&b, slot_b, sizeof b);
         return same_text(a, b);
     }
+
     if (opt->type == STI_OPT_STRINGS) {
         struct sti_option_strings a, b;
         memcpy(&a, slot_a, sizeof a);
         memcpy(&b, slot_b, sizeof b);
+
         bool same = a.count == b.count;
         for (size_t i = 0; same && i < a.count; i++) {
             same = same_text(a.items[i], b.items[i]);
         }
         return same;
     }
+
     if (opt->type == STI_OPT_TABLE) {
         return same_rows(opt, slot_a, slot_b);
     }
     if (opt->type == STI_OPT_PLACE) {
         return true; /* a group that only moved in the file has not changed */
     }
+
     return memcmp(slot_a, slot_b, value_size(opt)) == 0;
 }
 
@@ -367,6 +395,7 @@ static bool key_is_sound(const char *key)
     if (len == 0 || len > KEY_MAX || !islower((unsigned char)key[0])) {
         return false;
     }
+
     for (const char *c = key; *c != '\0'; c++) {
         if (!islower((unsigned char)*c) && !isdigit((unsigned char)*c) && *c != '_') {
             return false;
@@ -392,6 +421,7 @@ static int check_head(const struct sti_option *const *table, size_t index, struc
                            "and '_': rename it",
                            index, opt->key == NULL ? "" : opt->key);
     }
+
     for (size_t i = 0; i < index; i++) {
         if (strcmp(table[i]->key, opt->key) == 0) {
             return sti_err_set(err, STI_E_PLUGIN_REFUSED,
@@ -399,12 +429,14 @@ static int check_head(const struct sti_option *const *table, size_t index, struc
                                opt->key, i, index);
         }
     }
+
     if (opt->type < STI_OPT_INT || opt->type > STI_OPT_PLACE) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "option '%s': type %" PRIu32
                            ", kernel supports %d to %d: upgrade StreamIt or rebuild the plugin",
                            opt->key, opt->type, STI_OPT_INT, STI_OPT_PLACE);
     }
+
     return STI_OK;
 }
 
@@ -423,6 +455,7 @@ static int check_body(const struct sti_option *opt, uint64_t conf_size, struct s
                            "table",
                            opt->key, opt->offset, value_align(opt));
     }
+
     if (opt->min > opt->max) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "option '%s': min %" PRId64 " exceeds max %" PRId64
@@ -433,6 +466,7 @@ static int check_body(const struct sti_option *opt, uint64_t conf_size, struct s
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "option '%s': help is null, expected a sentence: add it", opt->key);
     }
+
     if (opt->type == STI_OPT_PLACE && (opt->def != NULL || (opt->flags & STI_OPT_REQUIRED) != 0)) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "option '%s': a place takes no default and cannot be required: correct "
@@ -444,11 +478,13 @@ static int check_body(const struct sti_option *opt, uint64_t conf_size, struct s
                            "option '%s': choices is empty, expected at least 1 word: add them",
                            opt->key);
     }
+
     if ((opt->flags & STI_OPT_REQUIRED) != 0 && opt->def != NULL) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "option '%s': required and with default '%s': keep one of the two",
                            opt->key, opt->def);
     }
+
     return STI_OK;
 }
 
@@ -468,28 +504,33 @@ static int check_level(apr_pool_t *scratch, const struct sti_option *const *tabl
                            "conf_size %" PRIu64 ", expected 1 to %d: correct the descriptor",
                            conf_size, CONF_BYTES_MAX);
     }
+
     for (size_t i = 0; table[i] != NULL; i++) {
         int status = check_head(table, i, err);
         if (status == STI_OK) {
             status = check_body(table[i], conf_size, err);
         }
+
         if (status == STI_OK && table[i]->type == STI_OPT_TABLE) {
             if (table[i]->nested == NULL || table[i]->nested[0] == NULL) {
                 return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                                    "option '%s': nested is empty, expected at least 1 row",
                                    table[i]->key);
             }
+
             status = check_level(scratch, table[i]->nested, table[i]->nested_size, depth + 1, err);
             if (status != STI_OK) {
                 return sti_err_wrap(err, status, "option '%s'", table[i]->key);
             }
         }
+
         if (status == STI_OK) {
             const struct sti_option *const row[] = {table[i], NULL};
             const char *where = apr_psprintf(scratch, "option '%s': default", table[i]->key);
             void *conf = apr_pcalloc(scratch, conf_size);
             status = kernel_option_defaults(scratch, row, where, conf, err);
         }
+
         if (status != STI_OK) {
             if (err != NULL) {
                 err->code = STI_E_PLUGIN_REFUSED;
@@ -497,6 +538,7 @@ static int check_level(apr_pool_t *scratch, const struct sti_option *const *tabl
             return STI_E_PLUGIN_REFUSED;
         }
     }
+
     return STI_OK;
 }
 

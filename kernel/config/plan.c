@@ -46,6 +46,7 @@ static const char *plugin_obstacle(const struct kernel_plan *plan,
 {
     static const char *const verbs[] = {
         [KERNEL_ADDED] = "add", [KERNEL_REMOVED] = "remove", [KERNEL_REPLACED] = "replace"};
+
     const char *iface = kernel_interface_below(
         plugin->desc, action == KERNEL_REPLACED ? KERNEL_SWAP_ALL : KERNEL_SWAP_ADD_REMOVE);
     if (iface != NULL) {
@@ -64,6 +65,7 @@ static const char *obstacle(const struct kernel_plan *plan, const struct kernel_
                             enum kernel_action action)
 {
     const char *reason = NULL;
+
     if (action != KERNEL_ADDED) {
         const struct kernel_instance *user = user_of(plan->node->registry, change->old);
         reason = plugin_obstacle(plan, &change->old->plugin, action);
@@ -71,6 +73,7 @@ static const char *obstacle(const struct kernel_plan *plan, const struct kernel_
             reason = apr_psprintf(plan->scratch, "the instance %s may use it", user->name);
         }
     }
+
     if (reason == NULL && change->plugin.desc != NULL) {
         reason = plugin_obstacle(plan, &change->plugin, action);
     }
@@ -107,6 +110,7 @@ static void hold_listeners(struct kernel_plan *plan)
         auth_waits |=
             change->action == KERNEL_RESTART && (unknown || provides(change, STI_AUTH_ID));
     }
+
     for (size_t i = 0; auth_waits && i < plan->count; i++) {
         struct kernel_change *change = &plan->changes[i];
         if ((change->action == KERNEL_ADDED || kernel_change_drops(change)) &&
@@ -157,6 +161,7 @@ static void merge(struct kernel_plan *plan, struct kernel_change *change,
             change->differs = true;
             continue;
         }
+
         kernel_option_copy(opt, change->conf, running);
         if (!equal) {
             const char *path = path_of(plan, change, opt);
@@ -164,6 +169,7 @@ static void merge(struct kernel_plan *plan, struct kernel_change *change,
                           apr_psprintf(plan->scratch, "%s changes only with a restart", path));
         }
     }
+
     if (change->differs && change->action == KERNEL_UNCHANGED) {
         change->action = KERNEL_RELOADED;
     }
@@ -173,6 +179,7 @@ static void merge(struct kernel_plan *plan, struct kernel_change *change,
 static int read_options(struct kernel_plan *plan, struct kernel_change *change, struct sti_err *err)
 {
     const struct sti_plugin *desc = change->old->plugin.desc;
+
     apr_pool_create(&change->pool, change->old->pool);
     int status = kernel_config_section(plan->config, change->pool, change->section, desc->name,
                                        desc->options, desc->conf_size, &change->conf, err);
@@ -196,6 +203,7 @@ static int compare_options(struct kernel_plan *plan, struct kernel_change *chang
 {
     int status = read_options(plan, change, err);
     const struct sti_option *opt = status == STI_OK ? fixed_change(change) : NULL;
+
     if (status == STI_OK && plan->renew != NULL && strcmp(plan->renew, change->name) == 0) {
         propose(plan, change, KERNEL_REPLACED, "");
     } else if (opt != NULL && obstacle(plan, change, KERNEL_REPLACED) == NULL) {
@@ -213,6 +221,7 @@ static int compare_plugins(struct kernel_plan *plan, struct kernel_change *chang
 {
     struct kernel_node *node = plan->node;
     struct sti_err cause = {0};
+
     kernel_config_skip(plan->config, change->section); /* the new code may have other options */
     if (kernel_loader_is_stale(node->mapped, path)) {
         char real[PATH_MAX];
@@ -220,17 +229,21 @@ static int compare_plugins(struct kernel_plan *plan, struct kernel_change *chang
             strcmp(real, change->old->plugin.path) == 0) {
             (void)read_options(plan, change, NULL); /* after an upgrade, they still apply */
         }
+
         needs_restart(plan, change, apr_pstrcat(plan->scratch, change->section, ".file", NULL),
                       "its file has changed since it was loaded: new code needs a new file name, "
                       "or a restart");
         return STI_OK;
     }
+
     int status = kernel_loader_open(plan->scratch, node->plugin_dir, file, &change->plugin, &cause);
     kernel_loader_note(node->mapped, &change->plugin);
+
     if (status == STI_OK && change->old != NULL &&
         strcmp(change->old->plugin.desc->name, change->plugin.desc->name) == 0) {
         (void)read_options(plan, change, NULL); /* in case the old instance stays */
     }
+
     if (status == STI_OK) {
         propose(plan, change, change->old == NULL ? KERNEL_ADDED : KERNEL_REPLACED,
                 change->old == NULL ? "" : apr_psprintf(plan->scratch, "its file is now %s", file));
@@ -238,6 +251,7 @@ static int compare_plugins(struct kernel_plan *plan, struct kernel_change *chang
         change->reason = apr_pstrcat(plan->scratch, "it is left out: ", cause.msg, NULL);
         status = STI_OK;
     }
+
     return status == STI_OK ? status : sti_err_set(err, status, "%s", cause.msg);
 }
 
@@ -246,10 +260,12 @@ static int compare_instance(struct kernel_plan *plan, const char *name, struct s
     const char *file, *where;
     struct kernel_change *change =
         change_add(plan, name, apr_pstrcat(plan->scratch, "plugins.", name, NULL));
+
     int status = kernel_config_instance_file(plan->config, plan->scratch, name, &file, &where, err);
     if (status != STI_OK) {
         return status;
     }
+
     const char *path =
         file[0] == '/' ? file : apr_pstrcat(plan->scratch, plan->node->plugin_dir, "/", file, NULL);
     return change->old != NULL && kernel_loader_is_loaded(&change->old->plugin, path)
@@ -271,26 +287,32 @@ static int compare_all(struct kernel_plan *plan, struct sti_err *err)
     const struct kernel_registry *running = plan->node->registry;
     const char **builtin = plan->node->builtin_names;
     size_t count = kernel_config_instance_count(plan->config);
+
     plan->changes =
         apr_pcalloc(plan->scratch, (1 + running->count + count) * sizeof *plan->changes);
     plan->changes[plan->count++] =
         (struct kernel_change){.name = "node", .section = "node", .reason = ""};
+
     int status =
         kernel_config_section(plan->config, plan->scratch, "node", "node", kernel_node_options,
                               sizeof *plan->node_conf, &plan->changes[0].conf, err);
     plan->node_conf = plan->changes[0].conf;
+
     for (; status == STI_OK && *builtin != NULL; builtin++) {
         status = read_options(plan, change_add(plan, *builtin, *builtin), err);
     }
+
     for (size_t i = 0; status == STI_OK && i < count; i++) {
         status = compare_instance(plan, kernel_config_instance(plan->config, i), err);
     }
+
     for (size_t i = 0; status == STI_OK && i < running->count; i++) {
         const struct kernel_instance *item = running->items[i];
         if (!is_planned(plan, item)) {
             propose(plan, change_add(plan, item->name, item->section), KERNEL_REMOVED, "");
         }
     }
+
     return status;
 }
 
@@ -302,16 +324,19 @@ static int instance_make(struct kernel_plan *plan, apr_pool_t *pool,
 {
     struct kernel_instance *item =
         kernel_instance_new(plan->node, pool, change->name, change->section);
+
     registry->items[registry->count++] = change->next = item;
     item->plugin = change->plugin.desc != NULL ? change->plugin : change->old->plugin;
     item->plugin.file = apr_pstrdup(pool, item->plugin.file);
     item->plugin.path = apr_pstrdup(pool, item->plugin.path);
     item->role = KERNEL_PLANNED;
     item->planned = registry;
+
     if (change->old != NULL) {
         item->generation = change->old->generation + 1;
         item->plugin.optional = false; /* otherwise a failure would end both instances */
     }
+
     return kernel_config_section(plan->config, item->pool, item->section, item->plugin.desc->name,
                                  item->plugin.desc->options, item->plugin.desc->conf_size,
                                  &item->conf, err);
@@ -322,13 +347,16 @@ static int registry_make(struct kernel_plan *plan, struct sti_err *err)
     apr_pool_t *pool = plan->dry_run ? plan->scratch : plan->node->pool;
     bool swaps = false;
     int status = STI_OK;
+
     for (size_t i = 0; i < plan->count; i++) {
         swaps |= plan->changes[i].action == KERNEL_ADDED || kernel_change_drops(&plan->changes[i]);
     }
+
     plan->life = plan->node->life;
     if (!swaps) {
         return STI_OK;
     }
+
     struct kernel_registry *registry = kernel_registry_new(pool, plan->count);
     for (size_t i = 0; status == STI_OK && i < plan->count; i++) {
         struct kernel_change *change = &plan->changes[i];
@@ -338,6 +366,7 @@ static int registry_make(struct kernel_plan *plan, struct sti_err *err)
             registry->items[registry->count++] = change->old;
         }
     }
+
     return status == STI_OK ? kernel_lifecycle_order(&plan->life, pool, registry, err) : status;
 }
 
@@ -350,6 +379,7 @@ static int options_finish(struct kernel_plan *plan, struct kernel_change *change
     if (next != NULL) {
         return kernel_check_providers(registry, plan->config, plan->scratch, next, next->conf, err);
     }
+
     if (old != NULL && change->conf != NULL) {
         /* This is for the defaults. An option may name an instance that waits for a restart. */
         (void)kernel_check_providers(registry, plan->config, plan->scratch, old, change->conf,
@@ -363,6 +393,7 @@ static int options_finish(struct kernel_plan *plan, struct kernel_change *change
 int kernel_plan_make(struct kernel_plan *plan, struct sti_err *err)
 {
     struct kernel_node *node = plan->node;
+
     plan->waiting = apr_array_make(plan->scratch, 8, sizeof(const char *));
     int status = kernel_config_read(plan->scratch, node->args.config_path, node->args.sets,
                                     node->args.set_count, node->builtin_names, node->root_keys,
@@ -373,14 +404,17 @@ int kernel_plan_make(struct kernel_plan *plan, struct sti_err *err)
     if (status == STI_OK) {
         status = compare_all(plan, err);
     }
+
     if (status == STI_OK) {
         hold_listeners(plan);
         merge(plan, &plan->changes[0], kernel_node_options, &node->conf, true);
         status = registry_make(plan, err);
     }
+
     for (size_t i = 0; status == STI_OK && i < plan->count; i++) {
         status = options_finish(plan, &plan->changes[i], err);
     }
+
     if (status == STI_OK) {
         status = kernel_log_levels_check(plan->config, node->builtin_names, plan->node_conf, err);
     }

@@ -48,14 +48,17 @@ static int options_apply(struct kernel_change *change, struct sti_err *err)
 {
     const struct kernel_instance *item = change->old;
     struct sti_err cause = {0};
+
     if (item == NULL || kernel_change_drops(change) ||
         kernel_instance_state(item) != KERNEL_STARTED) {
         return STI_OK;
     }
+
     const struct sti_plugin *desc = item->plugin.desc;
     if (desc->life->reload == NULL || !(change->differs || names_file(desc->options, item->conf))) {
         return STI_OK;
     }
+
     int status = desc->life->reload(item->self, conf_of(change), &cause);
     change->called = status == STI_OK;
     return status == STI_OK ? status
@@ -69,6 +72,7 @@ static void options_undo(struct kernel_plan *plan, struct sti_err *err)
     if (plan->offered) {
         (void)kernel_check_logins(plan->node->registry, NULL);
     }
+
     for (size_t i = 0; i < plan->count; i++) {
         const struct kernel_change *change = &plan->changes[i];
         struct kernel_instance *item = change->old;
@@ -95,6 +99,7 @@ static int broker_prepare(struct kernel_plan *plan, struct sti_err *err)
     const struct kernel_registry *registry = plan->life.registry;
     apr_array_header_t *rows = apr_array_make(plan->scratch, 16, sizeof(struct sti_binding));
     const void *conf = NULL;
+
     for (size_t i = 0; i < registry->count; i++) {
         const struct kernel_instance *item = registry->items[i];
         const struct sti_iface *const *vtable = item->plugin.desc->provides;
@@ -102,9 +107,11 @@ static int broker_prepare(struct kernel_plan *plan, struct sti_err *err)
             APR_ARRAY_PUSH(rows, struct sti_binding) = kernel_registry_binding(item, *vtable);
         }
     }
+
     for (size_t i = 0; reloads->broker != NULL && i < plan->count; i++) {
         conf = plan->changes[i].old == reloads->broker ? conf_of(&plan->changes[i]) : conf;
     }
+
     const struct reload_bindings planned = {.bindings = (const void *)rows->elts,
                                             .count = (size_t)rows->nelts};
     return reloads->broker == NULL
@@ -120,12 +127,15 @@ static int start_all(struct kernel_plan *plan, struct sti_err *err)
     if (plan->offered) { /* the auth plugin checks its new options against the new listeners */
         (void)kernel_check_logins(plan->life.registry, NULL);
     }
+
     for (size_t i = 0; status == STI_OK && i < plan->count; i++) {
         status = options_apply(&plan->changes[i], err);
     }
+
     if (status != STI_OK || !has_swaps(plan)) {
         return status;
     }
+
     status = kernel_check_logins(plan->life.registry, err);
     if (status == STI_OK) {
         status = kernel_lifecycle_start(&plan->life, err);
@@ -137,12 +147,14 @@ static int prepare(struct kernel_plan *plan, struct sti_err *err)
 {
     struct kernel_node *node = plan->node;
     struct sti_err unchecked = {0};
+
     int status = node->args.precheck == NULL ? STI_OK : node->args.precheck(&node->args, err);
     if (status == STI_E_UNAVAILABLE) { /* a node that lacks resources must still change quotas */
         unchecked = *err;
         kernel_log_event(node->args.log, STI_LOG_WARN, "reload_not_checked", err->msg);
         status = STI_OK;
     }
+
     if (status == STI_OK) {
         status = kernel_plan_make(plan, err);
     }
@@ -152,11 +164,13 @@ static int prepare(struct kernel_plan *plan, struct sti_err *err)
     if (status != STI_OK) {
         return status;
     }
+
     for (size_t i = 0; i < plan->count; i++) {
         if (plan->changes[i].old != NULL) {
             plan->changes[i].old->leaving = kernel_change_drops(&plan->changes[i]);
         }
     }
+
     status = kernel_lifecycle_create(&plan->life, err);
     if (status == STI_OK) {
         status = broker_prepare(plan, err);
@@ -167,6 +181,7 @@ static int prepare(struct kernel_plan *plan, struct sti_err *err)
     if (status != STI_OK || plan->dry_run) {
         kernel_lifecycle_destroy(&plan->life);
     }
+
     return status;
 }
 
@@ -180,6 +195,7 @@ static void log_change(struct kernel_node *node, const struct kernel_change *cha
                  [KERNEL_REMOVED] = {"plugin_removed", "removed a plugin instance"},
                  [KERNEL_REPLACED] = {"plugin_replaced", "replaced a plugin instance"}};
     const struct kernel_instance *item = change->next != NULL ? change->next : change->old;
+
     if (change->action == KERNEL_ADDED || kernel_change_drops(change)) {
         kernel_log_event(node->args.log, STI_LOG_INFO | STI_LOG_EVERY, lines[change->action].event,
                          lines[change->action].msg, STI_F_STR("instance", item->name),
@@ -197,8 +213,10 @@ static void switch_all(struct kernel_plan *plan)
 {
     struct kernel_node *node = plan->node;
     bool swaps = has_swaps(plan);
+
     node->life = plan->life;
     node->services.registry = node->registry = plan->life.registry;
+
     for (size_t i = 0; i < plan->count; i++) {
         struct kernel_change *change = &plan->changes[i];
         if (kernel_change_drops(change)) {
@@ -206,26 +224,32 @@ static void switch_all(struct kernel_plan *plan)
         } else if (change->called) {
             change->old->conf = conf_of(change);
         }
+
         if (change->next != NULL) {
             change->next->role = KERNEL_CURRENT;
         }
+
         if (change->next != NULL && change->next->state == KERNEL_FAILED) {
             change->action = KERNEL_UNCHANGED;
             change->reason = "it is optional, and is left out: the log has the error";
         }
     }
+
     if (plan->changes[0].differs) {
         node->conf = *plan->node_conf;
         kernel_log_levels_keep(node);
         kernel_log_levels_apply(node->args.log, &node->conf);
     }
+
     if (node->reloads.broker != NULL) {
         node->reloads.provider->commit(node->reloads.broker->self, node->reloads.broker->conf);
     }
+
     if (swaps) {
         kernel_node_write_markers(node, plan->scratch);
         kernel_host_warn_open(&node->services);
     }
+
     for (size_t i = 0; i < plan->count; i++) {
         log_change(node, &plan->changes[i]);
     }
@@ -243,12 +267,14 @@ static struct sti_instance_info info_of(const char *name, const struct kernel_in
                                      .version = "",
                                      .action = action_words[action],
                                      .reason = reason};
+
     if (item != NULL && kernel_instance_state(item) != KERNEL_FAILED) {
         info.plugin = item->plugin.desc->name;
         info.file = item->plugin.file;
         info.version = item->plugin.desc->version;
         info.generation = item->generation;
     }
+
     return info;
 }
 
@@ -256,9 +282,11 @@ static struct sti_instance_info info_of(const char *name, const struct kernel_in
 static void waiting_keep(const struct kernel_plan *plan)
 {
     struct kernel_reloads *reloads = &plan->node->reloads;
+
     pthread_mutex_lock(&reloads->mu);
     apr_pool_clear(reloads->pool);
     reloads->waiting = apr_table_make(reloads->pool, 4);
+
     for (size_t i = 0; i < plan->count; i++) {
         if (plan->changes[i].action == KERNEL_RESTART) {
             apr_table_add(reloads->waiting, plan->changes[i].name, plan->changes[i].reason);
@@ -280,6 +308,7 @@ static const char *report(const struct kernel_plan *plan)
         kernel_log_event(node->args.log, STI_LOG_WARN, "reload_waits",
                          "the change takes effect after a restart", STI_F_STR("option", path));
     }
+
     waiting_keep(plan);
     sti_metric_set(node->reloads.restart_changes, (uint64_t)count);
     kernel_host_health(&node->services, NULL, "restart_needed",
@@ -340,6 +369,7 @@ static bool is_used(void *arg, const struct kernel_instance *item)
     const struct kernel_reloads *reloads = arg;
     const struct sti_iface *const *vtable = item->plugin.desc->provides;
     bool used = item->visitors > 0 || (item->leaving && item->bound_by != NULL);
+
     for (; item->leaving && reloads->broker != NULL && vtable != NULL && *vtable != NULL;
          vtable++) {
         const struct sti_binding binding = kernel_registry_binding(item, *vtable);
@@ -354,6 +384,7 @@ static void retire(const struct kernel_plan *plan, bool switched)
     struct kernel_node *node = plan->node;
     char detail[160];
     struct kernel_registry *list = kernel_registry_new(plan->scratch, plan->count);
+
     for (size_t i = 0; i < plan->count; i++) {
         const struct kernel_change *change = &plan->changes[i];
         struct kernel_instance *item = switched ? change->old : change->next;
@@ -363,14 +394,17 @@ static void retire(const struct kernel_plan *plan, bool switched)
             list->items[list->count++] = item;
         }
     }
+
     kernel_lifecycle_retire(&node->life, list,
                             (uint32_t)MIN(node->conf.drain_timeout_ms, RETIRE_MS_MAX), is_used,
                             &node->reloads);
+
     for (size_t i = 0; i < list->count; i++) {
         struct kernel_instance *item = list->items[i];
         if (item->state == KERNEL_DESTROYED || item->state == KERNEL_FAILED) {
             continue;
         }
+
         node->reloads.stuck = item;
         (void)snprintf(
             detail, sizeof detail,
@@ -389,11 +423,13 @@ static int reload(struct kernel_node *node, struct sti_plugins_call *call, const
     struct kernel_plan plan = {.node = node,
                                .dry_run = call != NULL && call->operation == STI_PLUGINS_DRY_RUN,
                                .renew = renew};
+
     apr_pool_create(&plan.scratch, node->pool);
     sti_err_clear(err);
     int status = prepare(&plan, err);
     bool switched = status == STI_OK && !plan.dry_run;
     const char *needs_restart = NULL;
+
     if (switched) {
         switch_all(&plan);
         needs_restart = report(&plan);
@@ -403,15 +439,18 @@ static int reload(struct kernel_node *node, struct sti_plugins_call *call, const
         kernel_node_write_markers(node, plan.scratch); /* a new instance may have linked a folder */
         report_failure(node, err);
     }
+
     if (call != NULL) {
         respond(&plan, call, status, err);
     }
+
     if (switched) {
         /* An old listener accepts connections, with its old options, until it drains. Whoever
          * waits for the log line must get the new one. */
         retire(&plan, true);
         log_reloaded(node, needs_restart);
     }
+
     kernel_plan_clear(&plan);
     apr_pool_destroy(plan.scratch);
     return status;
@@ -423,12 +462,15 @@ static void list(struct kernel_node *node, struct sti_plugins_call *call)
 {
     struct kernel_reloads *reloads = &node->reloads;
     const struct kernel_registry *registry = node->services.registry;
+
     pthread_mutex_lock(&reloads->mu);
     const apr_array_header_t *rows = apr_table_elts(reloads->waiting);
     const apr_table_entry_t *waiting = (const void *)rows->elts;
+
     for (size_t i = 0; i < registry->count; i++) {
         const struct kernel_instance *item = registry->items[i];
         struct sti_instance_info info = info_of(item->name, item, KERNEL_UNCHANGED, "");
+
         for (int k = 0; k < rows->nelts; k++) {
             if (strcmp(waiting[k].key, item->name) == 0) {
                 info = info_of(item->name, item, KERNEL_RESTART, waiting[k].val);
@@ -436,6 +478,7 @@ static void list(struct kernel_node *node, struct sti_plugins_call *call)
         }
         call->visit(call, &info);
     }
+
     for (int k = 0; k < rows->nelts; k++) {
         const struct sti_instance_info info =
             info_of(waiting[k].key, NULL, KERNEL_RESTART, waiting[k].val);
@@ -452,20 +495,24 @@ static int submit(void *ctx, struct sti_plugins_call *call, struct sti_err *err)
 {
     struct kernel_node *node = ctx;
     struct kernel_reloads *reloads = &node->reloads;
+
     if (call->operation == STI_PLUGINS_LIST) {
         list(node, call);
         return STI_OK;
     }
+
     pthread_mutex_lock(&reloads->mu);
     bool idle = !reloads->busy && reloads->call == NULL && node->args.wake != NULL &&
                 node->services.state == STI_NODE_READY;
     reloads->call = idle ? call : reloads->call;
     pthread_mutex_unlock(&reloads->mu);
+
     if (!idle) {
         return sti_err_set(err, STI_E_UNAVAILABLE,
                            "node %d has not finished its start or an earlier reload",
                            node->services.node.node_id);
     }
+
     node->args.wake();
     return STI_OK;
 }
@@ -474,6 +521,7 @@ static int submit(void *ctx, struct sti_plugins_call *call, struct sti_err *err)
 static struct sti_plugins_call *set_busy(struct kernel_node *node, bool busy)
 {
     struct kernel_reloads *reloads = &node->reloads;
+
     pthread_mutex_lock(&reloads->mu);
     struct sti_plugins_call *call = reloads->call;
     reloads->call = NULL;
@@ -489,6 +537,7 @@ static int run(struct kernel_node *node, bool own, const char *renew, struct sti
     if (call != NULL) {
         (void)reload(node, call, NULL, err);
     }
+
     int status = own ? reload(node, NULL, renew, err) : STI_OK;
     (void)set_busy(node, false);
     return status;
@@ -513,11 +562,13 @@ void kernel_node_serve_call(struct kernel_node *node)
 void kernel_reloads_start(struct kernel_node *node)
 {
     struct kernel_reloads *reloads = &node->reloads;
+
     apr_pool_create(&reloads->pool, node->pool);
     reloads->waiting = apr_table_make(reloads->pool, 1);
     reloads->restart_changes = kernel_metrics_value(
         node->services.metrics, STI_METRIC_GAUGE, "streamit_restart_needed_changes", NULL,
         "Changes that the last reload has found, and that need a restart.");
+
     for (size_t i = 0; node->builtin_names[i] != NULL; i++) {
         const struct kernel_instance *item = node->registry->items[i];
         const struct reload_provider *provider =

@@ -31,6 +31,7 @@ static json_t *interface_json(const char *id, unsigned major, unsigned minor, ui
 static json_t *option_json(const struct sti_option *opt)
 {
     json_t *row = json_object();
+
     (void)json_object_set_new(row, "key", json_string(opt->key));
     (void)json_object_set_new(row, "type", json_string(kernel_option_type_text(opt->type)));
     (void)json_object_set_new(row, "default",
@@ -45,9 +46,11 @@ static json_t *plugin_json(const char *instance, const struct kernel_plugin *plu
     const struct sti_plugin *desc = plugin->desc;
     json_t *row = json_object(), *ids = json_array(), *provides = json_array(),
            *needs = json_array(), *options = json_array();
+
     if (instance != NULL) {
         (void)json_object_set_new(row, "instance", json_string(instance));
     }
+
     (void)json_object_set_new(row, "file", json_string(plugin->file));
     (void)json_object_set_new(row, "path", json_string(plugin->path));
     (void)json_object_set_new(row, "name", json_string(desc->name));
@@ -55,18 +58,22 @@ static json_t *plugin_json(const char *instance, const struct kernel_plugin *plu
     (void)json_object_set_new(row, "abi", version_text(desc->abi_major, desc->abi_minor));
     (void)json_object_set_new(row, "license", json_string(desc->license));
     (void)json_object_set_new(row, "summary", json_string(desc->summary));
+
     for (size_t i = 0; desc->provides != NULL && desc->provides[i] != NULL; i++) {
         const struct sti_iface *f = desc->provides[i];
         (void)json_array_append_new(ids, json_string(f->id));
         (void)json_array_append_new(provides, interface_json(f->id, f->major, f->minor, f->caps));
     }
+
     for (size_t i = 0; desc->needs != NULL && desc->needs[i] != NULL; i++) {
         const struct sti_requirement *n = desc->needs[i];
         (void)json_array_append_new(needs, interface_json(n->iface, n->major, n->minor, n->caps));
     }
+
     for (size_t i = 0; desc->options != NULL && desc->options[i] != NULL; i++) {
         (void)json_array_append_new(options, option_json(desc->options[i]));
     }
+
     (void)json_object_set_new(row, "interfaces", ids);
     (void)json_object_set_new(row, "provides", provides);
     (void)json_object_set_new(row, "needs", needs);
@@ -78,12 +85,15 @@ static json_t *plugin_json(const char *instance, const struct kernel_plugin *plu
 static void plugin_line(const char *instance, const struct kernel_plugin *plugin, FILE *out)
 {
     const struct sti_plugin *desc = plugin->desc;
+
     fprintf(out, "%-24s %s %s  ABI %u.%u ", plugin->file, desc->name, desc->version,
             desc->abi_major, desc->abi_minor);
+
     for (size_t i = 0; desc->provides != NULL && desc->provides[i] != NULL; i++) {
         const struct sti_iface *f = desc->provides[i];
         fprintf(out, " %s %u.%u", f->id, f->major, f->minor);
     }
+
     if (instance != NULL && strcmp(instance, desc->name) != 0) {
         fprintf(out, "  (instance %s)", instance);
     }
@@ -93,6 +103,7 @@ static void plugin_line(const char *instance, const struct kernel_plugin *plugin
 int kernel_node_list(struct kernel_node *node, FILE *out, bool json, struct sti_err *err)
 {
     json_t *rows = json ? json_array() : NULL;
+
     for (size_t i = 0; i < node->registry->count; i++) {
         const struct kernel_instance *item = node->registry->items[i];
         if (json) {
@@ -101,11 +112,13 @@ int kernel_node_list(struct kernel_node *node, FILE *out, bool json, struct sti_
             plugin_line(item->name, &item->plugin, out);
         }
     }
+
     if (json) {
         (void)json_dumpf(rows, out, JSON_INDENT(2));
         fputc('\n', out);
         json_decref(rows);
     }
+
     if (fflush(out) != 0) {
         return sti_err_set(err, STI_E_IO, "cannot write the list: %s", strerror(errno));
     }
@@ -115,13 +128,16 @@ int kernel_node_list(struct kernel_node *node, FILE *out, bool json, struct sti_
 static void describe_text(const struct kernel_plugin *plugin, FILE *out)
 {
     const struct sti_plugin *desc = plugin->desc;
+
     plugin_line(NULL, plugin, out);
     fprintf(out, "  summary  %s\n  license  %s\n", desc->summary, desc->license);
+
     for (size_t i = 0; desc->needs != NULL && desc->needs[i] != NULL; i++) {
         const struct sti_requirement *n = desc->needs[i];
         fprintf(out, "  needs    %s %u.%u%s\n", n->iface, n->major, n->minor,
                 (n->flags & STI_NEED_OPTIONAL) != 0 ? " (optional)" : "");
     }
+
     for (size_t i = 0; desc->options != NULL && desc->options[i] != NULL; i++) {
         const struct sti_option *opt = desc->options[i];
         fprintf(out, "  option   %s = %s: %s\n", opt->key, opt->def == NULL ? "(none)" : opt->def,
@@ -139,16 +155,19 @@ static int with_plugin(const char *path,
     if (full == NULL) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED, "%s: %s", path, strerror(errno));
     }
+
     if (apr_initialize() != APR_SUCCESS || apr_pool_create(&pool, NULL) != APR_SUCCESS) {
         free(full);
         return sti_err_set(err, STI_E_NO_MEMORY, "kernel: cannot set up memory pools");
     }
+
     struct kernel_plugin plugin;
     int status = kernel_loader_open(pool, "", full, &plugin, err);
     if (status == STI_OK) {
         visit(arg, &plugin);
         kernel_loader_close(&plugin);
     }
+
     apr_pool_destroy(pool);
     apr_terminate();
     free(full);
@@ -164,12 +183,14 @@ static void check_visit(void *arg, const struct kernel_plugin *plugin)
 {
     struct check *check = arg;
     size_t size = 0;
+
     if (check->json) {
         json_t *row = plugin_json(NULL, plugin);
         check->text = json_dumps(row, JSON_INDENT(2));
         json_decref(row);
         return;
     }
+
     FILE *out = open_memstream(&check->text, &size);
     if (out != NULL) {
         describe_text(plugin, out);
@@ -184,6 +205,7 @@ int kernel_plugin_check(const char *path, bool json, char **text, struct sti_err
     if (status == STI_OK && check.text == NULL) {
         status = sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", path);
     }
+
     *text = check.text;
     return status;
 }

@@ -183,6 +183,7 @@ static int check_slots(const struct sti_iface *iface, const struct kernel_interf
                                    "%s: slot %s is null, expected a function: fill it in",
                                    iface->id, slot->name);
             }
+
             return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                                "%s: caps 0x%" PRIx64 " promise 0x%" PRIx64
                                ", which needs slot %s, and that is null: fill it in or withdraw "
@@ -190,6 +191,7 @@ static int check_slots(const struct sti_iface *iface, const struct kernel_interf
                                iface->id, iface->caps, slot->caps, slot->name);
         }
     }
+
     return STI_OK;
 }
 
@@ -207,6 +209,7 @@ int kernel_interface_check(const struct sti_iface *iface, struct sti_err *err)
                            "streamit.storage: correct the descriptor",
                            ID_MAX);
     }
+
     const struct kernel_interface *known = kernel_interface_find(iface->id);
     if (known == NULL) {
         return STI_OK;
@@ -218,6 +221,7 @@ int kernel_interface_check(const struct sti_iface *iface, struct sti_err *err)
             "against this SDK",
             iface->id, iface->major, iface->minor, known->major, known->minor, known->major);
     }
+
     if (iface->minor < known->minor_min) {
         return sti_err_set(err, STI_E_ABI_MISMATCH,
                            "%s: interface %u.%u, kernel needs %u.%u or later: rebuild the plugin "
@@ -230,6 +234,7 @@ int kernel_interface_check(const struct sti_iface *iface, struct sti_err *err)
                            "rebuild the plugin",
                            iface->id, iface->minor, known->minor);
     }
+
     if (iface->struct_size < known->size_min) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "%s: struct_size %" PRIu32 ", expected at least %zu: rebuild the plugin "
@@ -243,5 +248,6 @@ int kernel_interface_check(const struct sti_iface *iface, struct sti_err *err)
                            "%s: one of the slots stage and replace is null: fill in both, or none",
                            iface->id);
     }
+
     return check_slots(iface, known, err);
 }

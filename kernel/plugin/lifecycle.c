@@ -40,6 +40,7 @@ static int check_need(const struct kernel_registry *registry, const struct kerne
     for (size_t i = 0; i < registry->count; i++) {
         const struct kernel_instance *item = registry->items[i];
         const struct sti_iface *vtable = kernel_registry_provides(item, need->iface);
+
         int state = kernel_instance_state(item);
         if (vtable == NULL || item == who || state == KERNEL_FAILED ||
             (running && state != KERNEL_STARTED)) {
@@ -52,6 +53,7 @@ static int check_need(const struct kernel_registry *registry, const struct kerne
             near = item;
         }
     }
+
     if (near == NULL) {
         return (need->flags & STI_NEED_OPTIONAL) != 0
                    ? STI_OK
@@ -61,6 +63,7 @@ static int check_need(const struct kernel_registry *registry, const struct kerne
                                  who->name, who->plugin.file, need->iface, need->major,
                                  need->minor);
     }
+
     const struct sti_iface *has = kernel_registry_provides(near, need->iface);
     if (has->major != need->major || has->minor < need->minor) {
         return sti_err_set(err, STI_E_ABI_MISMATCH,
@@ -69,6 +72,7 @@ static int check_need(const struct kernel_registry *registry, const struct kerne
                            who->name, who->plugin.file, need->iface, need->major, need->minor,
                            near->name, near->plugin.file, has->major, has->minor);
     }
+
     return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                        "'%s' (%s) needs %s with caps 0x%" PRIx64 ", '%s' (%s) provides 0x%" PRIx64
                        ": choose another plugin",
@@ -133,6 +137,7 @@ static int print_cycle(const struct kernel_lifecycle *life, size_t placed, apr_p
     for (size_t step = 0; step < life->registry->count && who != NULL; step++) {
         who = waits_for(life, placed, who);
     }
+
     const char *text = "";
     const struct kernel_instance *at = who;
     while (at != NULL) {
@@ -143,6 +148,7 @@ static int print_cycle(const struct kernel_lifecycle *life, size_t placed, apr_p
         }
         at = next == who ? NULL : next;
     }
+
     return sti_err_set(err, STI_E_PLUGIN_REFUSED, "cycle of requirements: %s", text);
 }
 
@@ -151,12 +157,14 @@ int kernel_lifecycle_order(struct kernel_lifecycle *life, apr_pool_t *pool,
 {
     life->registry = registry;
     life->order = apr_pcalloc(pool, (registry->count + 1) * sizeof(struct kernel_instance *));
+
     for (size_t i = 0; i < registry->count; i++) {
         int status = check_needs(registry, registry->items[i], false, err);
         if (status != STI_OK) {
             return status;
         }
     }
+
     size_t placed = 0;
     while (placed < registry->count) {
         struct kernel_instance *next = NULL, *stuck = NULL;
@@ -168,11 +176,13 @@ int kernel_lifecycle_order(struct kernel_lifecycle *life, apr_pool_t *pool,
             stuck = item;
             next = waits_for(life, placed, item) == NULL ? item : NULL;
         }
+
         if (next == NULL) {
             return print_cycle(life, placed, pool, stuck, err);
         }
         life->order[placed++] = next;
     }
+
     return STI_OK;
 }
 
@@ -185,6 +195,7 @@ static bool skip_if_optional(struct kernel_lifecycle *life, struct kernel_instan
     if (!item->plugin.optional) {
         return false;
     }
+
     kernel_log_event(life->log, STI_LOG_WARN, "plugin_left_out",
                      "an optional plugin failed to start and is not used",
                      STI_F_STR("instance", item->name), STI_F_STR("phase", phase),
@@ -212,9 +223,11 @@ int kernel_lifecycle_create(struct kernel_lifecycle *life, struct sti_err *err)
     for (size_t i = 0; i < life->registry->count; i++) {
         struct kernel_instance *item = life->order[i];
         struct sti_err cause = {0};
+
         if (kernel_instance_state(item) != KERNEL_LOADED) {
             continue;
         }
+
         uint64_t since = kernel_clock_us(STI_CLOCK_MONOTONIC);
         int status = item->plugin.desc->life->create(&item->host, item->conf, &item->self, &cause);
         if (status == STI_OK) {
@@ -222,17 +235,21 @@ int kernel_lifecycle_create(struct kernel_lifecycle *life, struct sti_err *err)
             log_transition(life, item, "plugin_created", "created a plugin instance", since);
             continue;
         }
+
         kernel_host_forget(item->services, item);
         if (skip_if_optional(life, item, "create", &cause)) {
             continue;
         }
+
         kernel_lifecycle_destroy(life);
         if (status != STI_E_NO_MEMORY) {
             status = STI_E_CONFIG;
         }
+
         return sti_err_set(err, status, "%s (%s): create: %s", item->section, item->plugin.file,
                            cause.msg[0] == '\0' ? sti_status_text(status) : cause.msg);
     }
+
     return STI_OK;
 }
 
@@ -259,27 +276,33 @@ static int start_one(struct kernel_lifecycle *life, struct kernel_instance *item
 {
     struct sti_err cause = {0};
     uint64_t since = kernel_clock_us(STI_CLOCK_MONOTONIC);
+
     int status = check_needs(life->registry, item, true, &cause);
     if (status == STI_OK && has_separate_disk(item)) {
         status = kernel_executor_for_disk(item->services->executor, item->name,
                                           &item->disk_executor, &cause);
     }
+
     if (status == STI_OK) {
         kernel_instance_set(item, KERNEL_STARTING);
         status = item->plugin.desc->life->start(item->self, &cause);
     }
+
     if (status == STI_OK) {
         kernel_instance_set(item, KERNEL_STARTED);
         log_transition(life, item, "plugin_started", "started a plugin instance", since);
         return STI_OK;
     }
+
     kernel_instance_set(item, KERNEL_CREATED);
     kernel_host_forget(item->services, item);
+
     if (item->plugin.optional) {
         destroy_one(item);
         (void)skip_if_optional(life, item, "start", &cause);
         return STI_OK;
     }
+
     return sti_err_set(err, status, "%s (%s): start: %s", item->section, item->plugin.file,
                        cause.msg[0] == '\0' ? sti_status_text(status) : cause.msg);
 }
@@ -291,6 +314,7 @@ void kernel_lifecycle_unwind(struct kernel_lifecycle *life)
         kernel_lifecycle_destroy(life);
         return;
     }
+
     kernel_log_event(life->log, STI_LOG_ERROR, "unwind_failed",
                      "plugins that were started before the failure did not stop",
                      STI_F_STR("error", later.msg));
@@ -391,9 +415,11 @@ static void watchdog_end(struct watchdog *dog)
     dog->over = true;
     pthread_cond_signal(&dog->wake);
     pthread_mutex_unlock(&dog->mu);
+
     if (dog->started) {
         pthread_join(dog->thread, NULL);
     }
+
     pthread_mutex_destroy(&dog->mu);
     pthread_cond_destroy(&dog->wake);
 }
@@ -408,10 +434,12 @@ static void drain_one(struct kernel_lifecycle *life, struct kernel_instance *ite
 {
     struct sti_err cause = {0};
     uint64_t since = kernel_clock_us(STI_CLOCK_MONOTONIC);
+
     kernel_sockets_release(item);
     if (item->plugin.desc->life->drain == NULL) {
         return;
     }
+
     int status = item->plugin.desc->life->drain(item->self, left_ms(due_us), &cause);
     if (status != STI_OK) {
         kernel_log_event(
@@ -419,6 +447,7 @@ static void drain_one(struct kernel_lifecycle *life, struct kernel_instance *ite
             "a plugin instance did not finish its work in time", STI_F_STR("instance", item->name),
             STI_F_STR("status", sti_status_name(status)), STI_F_STR("error", cause.msg));
     }
+
     log_transition(life, item, "plugin_drained", "a plugin instance stops taking new work", since);
 }
 
@@ -428,8 +457,10 @@ static int stop_one(struct kernel_lifecycle *life, struct kernel_instance *item,
     struct sti_err cause = {0};
     uint64_t since = kernel_clock_us(STI_CLOCK_MONOTONIC);
     int status = item->plugin.desc->life->stop(item->self, left_ms(due_us), &cause);
+
     kernel_instance_set(item, KERNEL_STOPPED);
     kernel_host_forget(item->services, item);
+
     if (status != STI_OK) {
         kernel_log_event(life->log, STI_LOG_ERROR, "stop_failed", "a plugin instance did not stop",
                          STI_F_STR("instance", item->name),
@@ -438,6 +469,7 @@ static int stop_one(struct kernel_lifecycle *life, struct kernel_instance *item,
         return sti_err_set(err, status, "'%s' (%s): stop: %s", item->name, item->plugin.file,
                            cause.msg[0] == '\0' ? sti_status_text(status) : cause.msg);
     }
+
     log_transition(life, item, "plugin_stopped", "stopped a plugin instance", since);
     return STI_OK;
 }
@@ -524,6 +556,7 @@ static void *retiree_main(void *arg)
         }
         (void)usleep(POLL_US);
     }
+
     drain_one(&all->life, row->item, all->drain_due_us);
     row->stopped = stop_one(&all->life, row->item, all->stop_due_us, NULL) == STI_OK;
     return NULL;
@@ -549,25 +582,30 @@ void kernel_lifecycle_retire(struct kernel_lifecycle *life, const struct kernel_
     uint64_t now = kernel_clock_us(STI_CLOCK_MONOTONIC);
     struct retirement *all = calloc(1, sizeof *all + list->count * sizeof *all->rows);
     bool joined = true;
+
     if (all == NULL) {
         return;
     }
+
     *all = (struct retirement){.life = *life,
                                .drain_due_us = now + (uint64_t)deadline_ms * 750u,
                                .stop_due_us = now + (uint64_t)deadline_ms * 1000u,
                                .is_used = is_used,
                                .arg = arg};
+
     for (size_t i = 0; i < list->count; i++) {
         if (kernel_instance_state(list->items[i]) == KERNEL_STARTED) {
             all->rows[all->count++] = (struct retiree){.all = all, .item = list->items[i]};
         }
     }
+
     for (struct retiree *row = all->rows; row < all->rows + all->count; row++) {
         row->started = pthread_create(&row->thread, NULL, retiree_main, row) == 0;
         if (!row->started) {
             (void)retiree_main(row);
         }
     }
+
     for (struct retiree *row = all->rows; row < all->rows + all->count; row++) {
         bool ended = retiree_join(row);
         if (ended && row->stopped) {
@@ -575,6 +613,7 @@ void kernel_lifecycle_retire(struct kernel_lifecycle *life, const struct kernel_
         }
         joined = joined && ended;
     }
+
     if (joined) {
         free(all);
     }

@@ -38,6 +38,7 @@ static int check_head(const struct sti_plugin *desc, size_t known, struct sti_er
                            ": not a StreamIt plugin, or built for another byte order",
                            desc->magic, STI_PLUGIN_MAGIC);
     }
+
     if (desc->abi_major == 0) {
         return sti_err_set(err, STI_E_ABI_MISMATCH,
                            "plugin ABI 0.%u, kernel provides %u.%u: the plugin was built for "
@@ -45,6 +46,7 @@ static int check_head(const struct sti_plugin *desc, size_t known, struct sti_er
                            "(ABI_HISTORY.md lists what to change)",
                            desc->abi_minor, STI_ABI_MAJOR, STI_ABI_MINOR);
     }
+
     if (desc->abi_major != STI_ABI_MAJOR) {
         return sti_err_set(err, STI_E_ABI_MISMATCH,
                            "plugin ABI %u.%u, kernel provides %u.%u (abi_major %u, expected %u): "
@@ -55,6 +57,7 @@ static int check_head(const struct sti_plugin *desc, size_t known, struct sti_er
                                ? "upgrade StreamIt or rebuild the plugin"
                                : "rebuild the plugin against this SDK");
     }
+
     if (desc->abi_minor > STI_ABI_MINOR) {
         return sti_err_set(
             err, STI_E_ABI_MISMATCH,
@@ -70,6 +73,7 @@ static int check_head(const struct sti_plugin *desc, size_t known, struct sti_er
                            "%zu: rebuild the plugin against this SDK",
                            desc->struct_size, sizeof *desc, known);
     }
+
     return STI_OK;
 }
 
@@ -92,6 +96,7 @@ static int check_identity(const struct sti_plugin *desc, bool *optional, struct 
                            ", kernel supports 0x%x: upgrade StreamIt or rebuild the plugin",
                            desc->flags, STI_PLUGIN_FLAGS);
     }
+
     *optional = (desc->flags & STI_PLUGIN_OPTIONAL) != 0;
     if (!name_is_sound(desc->name)) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
@@ -99,6 +104,7 @@ static int check_identity(const struct sti_plugin *desc, bool *optional, struct 
                            "rename the plugin",
                            desc->name == NULL ? "(null)" : desc->name, NAME_MAX_BYTES);
     }
+
     const char *const texts[] = {desc->version, desc->license, desc->summary};
     static const char *const names[] = {"version", "license", "summary"};
     for (size_t i = 0; i < sizeof texts / sizeof texts[0]; i++) {
@@ -107,6 +113,7 @@ static int check_identity(const struct sti_plugin *desc, bool *optional, struct 
                                names[i], texts[i] == NULL ? "null" : "empty");
         }
     }
+
     return STI_OK;
 }
 
@@ -121,6 +128,7 @@ static int check_lifecycle(const struct sti_lifecycle *life, struct sti_err *err
                            "plugin",
                            life->struct_size, sizeof *life);
     }
+
     const char *missing = life->create == NULL    ? "create"
                           : life->start == NULL   ? "start"
                           : life->stop == NULL    ? "stop"
@@ -130,6 +138,7 @@ static int check_lifecycle(const struct sti_lifecycle *life, struct sti_err *err
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "life: slot %s is null, expected a function: fill it in", missing);
     }
+
     return STI_OK;
 }
 
@@ -152,10 +161,12 @@ static int check_provides(const struct sti_plugin *desc, struct sti_err *err)
             return sti_err_set(err, STI_E_PLUGIN_REFUSED, "provides: more than %d interfaces",
                                INTERFACES_MAX);
         }
+
         int status = kernel_interface_check(desc->provides[i], err);
         if (status != STI_OK) {
             return status;
         }
+
         for (size_t k = 0; k < i; k++) {
             if (strcmp(desc->provides[k]->id, desc->provides[i]->id) == 0) {
                 return sti_err_set(err, STI_E_PLUGIN_REFUSED,
@@ -164,6 +175,7 @@ static int check_provides(const struct sti_plugin *desc, struct sti_err *err)
             }
         }
     }
+
     return STI_OK;
 }
 
@@ -181,10 +193,12 @@ static int check_needs(const struct sti_plugin *desc, struct sti_err *err)
                                "rebuild the plugin",
                                i, need->struct_size, sizeof *need);
         }
+
         if (need->iface == NULL || need->iface[0] == '\0') {
             return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                                "needs: row %zu: iface is empty, expected an interface", i);
         }
+
         const struct kernel_interface *known = kernel_interface_find(need->iface);
         if (known != NULL && (need->major != known->major || need->minor > known->minor)) {
             return sti_err_set(
@@ -196,6 +210,7 @@ static int check_needs(const struct sti_plugin *desc, struct sti_err *err)
             return STI_E_ABI_MISMATCH;
         }
     }
+
     return STI_OK;
 }
 
@@ -213,6 +228,7 @@ int kernel_loader_check(apr_pool_t *scratch, const struct sti_plugin *desc, size
     if (status == STI_OK) {
         status = check_options(scratch, desc, err);
     }
+
     if (status == STI_OK) {
         status = check_provides(desc, err);
     }
@@ -229,6 +245,7 @@ int kernel_loader_default_dir(apr_pool_t *pool, const char **dir, struct sti_err
         return sti_err_set(err, STI_E_IO, "cannot find the program's own folder: %s",
                            strerror(errno));
     }
+
     program[len] = '\0';
     for (int up = 0; up < 2; up++) {
         char *slash = strrchr(program, '/');
@@ -236,6 +253,7 @@ int kernel_loader_default_dir(apr_pool_t *pool, const char **dir, struct sti_err
             *slash = '\0';
         }
     }
+
     *dir = apr_pstrcat(pool, program, "/lib/streamit", NULL);
     return STI_OK;
 }
@@ -269,6 +287,7 @@ static int check_writers(const char *what, const char *path, bool above, struct 
                            "program (%u): chown it",
                            what, path, (unsigned)st.st_uid, (unsigned)geteuid());
     }
+
     mode_t others = !above ? S_IWGRP | S_IWOTH : (st.st_mode & S_ISVTX) != 0 ? 0 : S_IWOTH;
     if ((st.st_mode & others) != 0) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
@@ -277,6 +296,7 @@ static int check_writers(const char *what, const char *path, bool above, struct 
                            what, path, (unsigned)st.st_mode & 07777u,
                            (unsigned)st.st_mode & 07777u & ~(unsigned)(S_IWGRP | S_IWOTH));
     }
+
     return STI_OK;
 }
 
@@ -292,12 +312,14 @@ static int check_path(apr_pool_t *pool, const char *path, struct sti_err *err)
 {
     char program[PATH_MAX];
     ssize_t len = readlink("/proc/self/exe", program, sizeof program - 1);
+
     program[len < 0 ? 0 : len] = '\0';
     char *dir = dirname(apr_pstrdup(pool, path));
     int status = check_writers("file", path, false, err);
     if (status == STI_OK) {
         status = check_writers("folder", dir, false, err);
     }
+
     while (status == STI_OK && !contains(dir = dirname(dir), program)) {
         status = check_writers("folder", dir, true, err);
     }
@@ -311,18 +333,21 @@ static int check_rights(apr_pool_t *pool, const char **path, struct sti_err *err
 {
     char target[PATH_MAX];
     const char *step = *path;
+
     int status = check_path(pool, step, err);
     for (int i = 0; i < LINKS_MAX && status == STI_OK; i++) {
         ssize_t len = readlink(step, target, sizeof target - 1);
         if (len <= 0) {
             break;
         }
+
         target[len] = '\0';
         step = target[0] == '/'
                    ? apr_pstrdup(pool, target)
                    : apr_pstrcat(pool, dirname(apr_pstrdup(pool, step)), "/", target, NULL);
         status = check_path(pool, step, err);
     }
+
     if (status == STI_OK && realpath(*path, target) != NULL && strcmp(*path, target) != 0) {
         *path = apr_pstrdup(pool, target);
         status = check_path(pool, target, err);
@@ -334,11 +359,13 @@ static int check_rights(apr_pool_t *pool, const char **path, struct sti_err *err
 static int map_library(struct kernel_plugin *plugin, size_t *known, struct sti_err *err)
 {
     int mode = RTLD_NOW | RTLD_LOCAL | (STREAMIT_SANITIZED ? RTLD_NODELETE : 0);
+
     (void)stat(plugin->path, &plugin->loaded);
     plugin->library = dlopen(plugin->path, mode);
     if (plugin->library == NULL) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED, "cannot be loaded: %s", dlerror());
     }
+
     const struct sti_plugin *desc = dlsym(plugin->library, "sti_plugin");
     Dl_info info;
     const ElfW(Sym) *symbol = NULL;
@@ -351,6 +378,7 @@ static int map_library(struct kernel_plugin *plugin, size_t *known, struct sti_e
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "symbol sti_plugin is not a data object: not a StreamIt plugin");
     }
+
     *known = symbol->st_size;
     plugin->desc = desc;
     return STI_OK;
@@ -380,6 +408,7 @@ int kernel_loader_open(apr_pool_t *pool, const char *dir, const char *file,
                            "if the build has left it out",
                            file, out->path, strerror(ENOENT));
     }
+
     size_t known = 0;
     int status = check_rights(pool, &out->path, err);
     if (status == STI_OK) {
@@ -391,12 +420,14 @@ int kernel_loader_open(apr_pool_t *pool, const char *dir, const char *file,
     if (status != STI_OK) {
         return refuse(out, status, err);
     }
+
     if ((out->desc->flags & STI_PLUGIN_RESIDENT) != 0) {
         void *again = dlopen(out->path, RTLD_NOW | RTLD_LOCAL | RTLD_NOLOAD | RTLD_NODELETE);
         if (again != NULL) {
             (void)dlclose(again);
         }
     }
+
     return STI_OK;
 }
 
@@ -433,6 +464,7 @@ bool kernel_loader_is_stale(apr_hash_t *mapped, const char *path)
     char real[PATH_MAX];
     const struct kernel_plugin *known =
         realpath(path, real) == NULL ? NULL : apr_hash_get(mapped, real, APR_HASH_KEY_STRING);
+
     void *library = known == NULL || kernel_loader_is_loaded(known, real)
                         ? NULL
                         : dlopen(real, RTLD_NOW | RTLD_LOCAL | RTLD_NOLOAD);

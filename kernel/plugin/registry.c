@@ -55,6 +55,7 @@ static const struct kernel_instance *find(const struct kernel_registry *registry
                                           const char *name, const struct kernel_instance **several)
 {
     const struct kernel_instance *found = NULL;
+
     *several = NULL;
     for (size_t i = 0; i < registry->count; i++) {
         const struct kernel_instance *item = registry->items[i];
@@ -63,12 +64,14 @@ static const struct kernel_instance *find(const struct kernel_registry *registry
             kernel_instance_state(item) == KERNEL_FAILED) {
             continue;
         }
+
         if (found != NULL) {
             *several = item;
             return found;
         }
         found = item;
     }
+
     return found;
 }
 
@@ -91,6 +94,7 @@ int kernel_registry_refuse_several(const struct kernel_registry *registry,
 {
     const struct kernel_instance *second, *first = find(registry, iface, NULL, &second);
     const struct sti_option *opt = kernel_registry_chooser(who, iface);
+
     if (first == NULL || second == NULL) { /* one of them has failed meanwhile */
         return sti_err_set(err, status, "several instances provide %s", iface);
     }
@@ -100,6 +104,7 @@ int kernel_registry_refuse_several(const struct kernel_registry *registry,
                            "remove the other instance",
                            first->name, second->name, iface, who->section, opt->key);
     }
+
     return sti_err_set(err, status, "both '%s' and '%s' provide %s: remove one of these instances",
                        first->name, second->name, iface);
 }
@@ -122,6 +127,7 @@ int kernel_registry_bind(const struct kernel_registry *registry, const struct ke
     if (state != KERNEL_STARTING && state != KERNEL_STARTED) {
         return sti_err_set(err, STI_E_PRECONDITION, "bind %s: not allowed before start", iface);
     }
+
     const struct kernel_instance *second;
     const struct kernel_instance *found = find(registry, iface, instance, &second);
     if (found == NULL) {
@@ -132,9 +138,11 @@ int kernel_registry_bind(const struct kernel_registry *registry, const struct ke
     if (second != NULL) {
         return kernel_registry_refuse_several(registry, who, iface, STI_E_PRECONDITION, err);
     }
+
     if (kernel_interface_check_need(iface, major, minor_min, err) != STI_OK) {
         return STI_E_ABI_MISMATCH;
     }
+
     const struct sti_iface *vtable = kernel_registry_provides(found, iface);
     if (vtable->major != major || vtable->minor < minor_min) {
         return sti_err_set(err, STI_E_ABI_MISMATCH,
@@ -147,12 +155,14 @@ int kernel_registry_bind(const struct kernel_registry *registry, const struct ke
                            "'%s' is not started: list %s under needs of '%s'", found->name, iface,
                            who->name);
     }
+
     if (who->plugin.path[0] != '\0' && !is_needed(who, iface)) {
         kernel_registry_find(registry, found->name)->bound_by = who;
     }
     if (found->role == KERNEL_RETIRED) { /* last, so that a retirement either waits or is seen */
         return sti_err_set(err, STI_E_NOT_FOUND, "a reload has just dropped '%s'", found->name);
     }
+
     *out = kernel_registry_binding(found, vtable);
     return STI_OK;
 }
@@ -162,12 +172,14 @@ void kernel_registry_each(const struct kernel_registry *registry, const struct k
                           void (*visit)(void *arg, const struct sti_binding *binding), void *arg)
 {
     bool creating = kernel_instance_state(who) == KERNEL_LOADED;
+
     for (size_t i = 0; i < registry->count; i++) {
         struct kernel_instance *item = registry->items[i];
         const struct sti_iface *vtable = kernel_registry_provides(item, iface);
         if (vtable == NULL) {
             continue;
         }
+
         item->visitors++; /* first, so that a retirement either waits for this visit or is seen */
         if (item->role != KERNEL_RETIRED &&
             (creating ? kernel_instance_state(item) != KERNEL_FAILED : is_serving(item))) {

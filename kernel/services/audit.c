@@ -116,6 +116,7 @@ static uint64_t hash_of(uint64_t seed, const char *text, size_t len)
         } else {
             memcpy(&word, text + at, len - at);
         }
+
         __uint128_t product = (__uint128_t)(hash ^ word) * UINT64_C(0x9e3779b97f4a7c15);
         hash = (uint64_t)product ^ (uint64_t)(product >> 64);
     }
@@ -135,22 +136,28 @@ static void key_fill(struct key *key, uint64_t seed, const struct sti_audit *eve
     const char *const fields[FIELDS] = {event->principal, event->action,   event->resource,
                                         event->peer,      event->listener, event->name,
                                         event->reason};
+
     key->len = key->client_len = 0;
     key->kind = kind_of(event);
+
     for (int i = 0; i < FIELDS; i++) {
         const char *text = fields[i] == NULL ? "" : fields[i];
         size_t len = strnlen(text, i == NAME ? kinds[key->kind].name_max : FIELD_MAX);
+
         const char *port = i == ADDRESS ? memrchr(text, ':', len) : NULL;
         if (port != NULL) {
             len = (size_t)(port - text);
         }
+
         memcpy(key->text + key->len, text, len);
         key->len += (uint32_t)len;
         key->text[key->len++] = '\0';
+
         if (i == kinds[key->kind].client) {
             key->client_len = key->len;
         }
     }
+
     key->hash = hash_of(seed, key->text, key->len);
 }
 
@@ -191,6 +198,7 @@ static bool has_room(const struct kernel_audit *audit, enum kind kind, uint32_t 
     int64_t max = audit->conf.entries_max * factor;
     int64_t own = (int64_t)usage->clients[client] * 8 / eighths;
     int64_t bytes = (usage->client_bytes[client] + line_len) * kinds[kind].bytes_part * 8 / eighths;
+
     return room == ROOM_UNLIMITED ||
            (own < max / kinds[kind].client_part && own < max / kinds[kind].part - usage->all &&
             bytes <= audit->conf.bytes_per_client_max * factor);
@@ -203,6 +211,7 @@ static struct entry *entry_new(struct kernel_audit *audit, const struct key *key
     uint64_t hash = hash_of(audit->seed, key->text, key->client_len);
     uint32_t client = (uint32_t)client_key_slot(usage->keys, CLIENTS, hash);
     uint32_t line_len = line_len_of(key);
+
     struct entry *entry = has_room(audit, key->kind, client, line_len, room)
                               ? calloc(1, sizeof *entry + key->len)
                               : NULL;
@@ -217,6 +226,7 @@ static struct entry *entry_new(struct kernel_audit *audit, const struct key *key
         usage->clients[client]++;
         usage->client_bytes[client] += line_len;
     }
+
     return entry;
 }
 
@@ -224,21 +234,26 @@ static struct entry *entry_new(struct kernel_audit *audit, const struct key *key
 static bool count(struct kernel_audit *audit, const struct sti_audit *event, enum room room)
 {
     struct key key;
+
     key_fill(&key, audit->seed, event);
     struct shard *shard = &audit->shards[key.hash % SHARDS];
     struct entry **at = &audit->buckets[key.hash % (BUCKETS * SHARDS)];
     uint64_t now_us = kernel_clock_us(STI_CLOCK_REALTIME);
+
     pthread_mutex_lock(&shard->mu);
     while (*at != NULL && ((*at)->hash != key.hash || (*at)->kind != key.kind ||
                            (*at)->len != key.len || memcmp((*at)->text, key.text, key.len) != 0)) {
         at = &(*at)->chain;
     }
+
     bool is_new = *at == NULL && (*at = entry_new(audit, &key, room)) != NULL;
     struct entry *entry = *at;
+
     if (is_new) {
         entry->next = shard->entries;
         shard->entries = entry;
     }
+
     if (entry != NULL) {
         if (entry->count++ == 0) {
             entry->first_us = now_us;
@@ -246,6 +261,7 @@ static bool count(struct kernel_audit *audit, const struct sti_audit *event, enu
         entry->last_us = now_us;
     }
     pthread_mutex_unlock(&shard->mu);
+
     if (is_new || key.kind == DONE) {
         schedule_writer(audit, kernel_clock_us(STI_CLOCK_MONOTONIC) + SOON_US);
     }
@@ -285,6 +301,7 @@ int kernel_audit_add(struct kernel_audit *audit, const struct sti_audit *event)
         (kind == ALLOWED && count_apart(audit, event, room_of(event)))) {
         return STI_OK;
     }
+
     /* A description is served without its name in the log, unless the log cannot be written. */
     bool refused = kind == ALLOWED && (room_of(event) != ROOM_MOST || audit->error != 0);
     struct sti_audit rest = *event;
@@ -292,11 +309,13 @@ int kernel_audit_add(struct kernel_audit *audit, const struct sti_audit *event)
     rest.peer = kind == ALLOWED && !refused ? "*" : rest.peer; /* addresses must not multiply it */
     rest.name = "*";
     rest.reason = "too many different events to list";
+
     if (!count(audit, &rest, ROOM_DOUBLE)) {
         rest.principal = kind == UNAUTHENTICATED ? NULL : "*";
         rest.peer = "*";
         (void)count(audit, &rest, ROOM_UNLIMITED);
     }
+
     audit->refused += refused;
     return refused ? STI_E_THROTTLED : STI_OK;
 }
@@ -310,6 +329,7 @@ static void entry_free(struct kernel_audit *audit, struct entry *entry)
     while (*at != entry) {
         at = &(*at)->chain;
     }
+
     *at = entry->chain;
     audit->usage[entry->kind].all--;
     audit->usage[entry->kind].clients[entry->client]--;
@@ -323,15 +343,18 @@ static size_t shard_take(struct kernel_audit *audit, struct shard *shard, bool a
 {
     uint64_t now_us = kernel_clock_us(STI_CLOCK_MONOTONIC);
     size_t taken = 0;
+
     pthread_mutex_lock(&shard->mu);
     for (struct entry **at = &shard->entries; *at != NULL && taken < max;) {
         struct entry *entry = *at;
         if (entry->seen != entry->count) {
             entry->seen_us = now_us;
         }
+
         entry->seen = entry->count;
         bool stopped =
             entry->kind >= DENIED && !entry->stopped && now_us - entry->seen_us >= TICK_US;
+
         bool due = all || entry->written_us == 0 ||
                    now_us - entry->written_us >= (uint64_t)audit->conf.repeat_ms * 1000u;
         if (entry->count > 0 && (due || stopped || entry->kind == DONE)) {
@@ -356,8 +379,10 @@ static void line_print(FILE *out, const struct line *line)
                                               "listener",  "name",   "reason"};
     const char *text = line->entry->text;
     char when[64];
+
     kernel_log_time(line->first_us, when, sizeof when);
     fprintf(out, "{\"time\":\"%s\",\"result\":\"%s\"", when, kinds[line->entry->kind].result);
+
     for (int i = 0; i < FIELDS; i++, text += strlen(text) + 1) {
         if (text[0] != '\0') {
             fprintf(out, ",\"%s\":", names[i]);
@@ -366,10 +391,12 @@ static void line_print(FILE *out, const struct line *line)
             for (; text[len] != '\0'; len++) {
                 shown[len] = (uint8_t)text[len] < ' ' ? '?' : text[len];
             }
+
             shown[len] = '\0';
             kernel_log_quote(out, shown);
         }
     }
+
     if (line->count > 1) {
         kernel_log_time(line->last_us, when, sizeof when);
         fprintf(out, ",\"last_time\":\"%s\"", when);
@@ -400,6 +427,7 @@ static bool last_line_is_cut(const char *path)
     if (fd < 0) {
         return false;
     }
+
     char last;
     bool cut = st.st_size > 0 && pread(fd, &last, 1, st.st_size - 1) == 1 && last != '\n';
     (void)close(fd);
@@ -411,21 +439,26 @@ static void lines_make(struct kernel_audit *audit, bool all)
 {
     size_t max = entry_count(audit), taken = 0;
     struct line *lines = max == 0 ? NULL : malloc(max * sizeof *lines);
+
     FILE *out = lines == NULL ? NULL : open_memstream(&audit->unwritten, &audit->len);
     if (out != NULL) {
         for (size_t i = 0; i < SHARDS; i++) {
             taken += shard_take(audit, &audit->shards[i], all, lines + taken, max - taken);
         }
+
         qsort(lines, taken, sizeof *lines, by_time);
         if (audit->lines == 0 && last_line_is_cut(audit->conf.path)) {
             fputc('\n', out);
         }
+
         for (size_t i = 0; i < taken; i++) {
             line_print(out, &lines[i]);
         }
+
         (void)fclose(out);
         audit->lines += taken;
     }
+
     free(lines);
 }
 
@@ -500,9 +533,11 @@ static bool lines_write(struct kernel_audit *audit, bool last)
                          "cannot write the audit log; its lines are kept and retried",
                          STI_F_STR("file", audit->conf.path), STI_F_STR("error", strerror(error)));
     }
+
     if (error != 0 && !last) {
         return false;
     }
+
     char *rest = audit->unwritten;
     while (error != 0 && rest != NULL && *rest != '\0') {
         const char *line = strsep(&rest, "\n");
@@ -510,6 +545,7 @@ static bool lines_write(struct kernel_audit *audit, bool last)
             kernel_log_event(audit->log, STI_LOG_ERROR | STI_LOG_EVERY, "audit_line", line);
         }
     }
+
     free(audit->unwritten);
     audit->unwritten = NULL;
     audit->len = audit->sent = 0;
@@ -529,13 +565,16 @@ static void flush(struct kernel_audit *audit, bool all)
 static void writer_run(struct sti_task *task)
 {
     struct kernel_audit *audit = (struct kernel_audit *)(void *)task;
+
     pthread_mutex_lock(&audit->timer_mu);
     audit->wanted_us = 0;
     pthread_mutex_unlock(&audit->timer_mu);
+
     flush(audit, false);
     if (entry_count(audit) > 0) {
         schedule_writer(audit, kernel_clock_us(STI_CLOCK_MONOTONIC) + TICK_US);
     }
+
     pthread_mutex_lock(&audit->timer_mu);
     audit->running = audit->wanted_us != 0;
     if (audit->running) {
@@ -558,10 +597,12 @@ struct kernel_audit *kernel_audit_new(const struct kernel_audit_conf *conf,
         kernel_host_random(NULL, &audit->seed, sizeof audit->seed);
         pthread_mutex_init(&audit->timer_mu, NULL);
         pthread_mutex_init(&audit->write_mu, NULL);
+
         for (size_t i = 0; i < SHARDS; i++) {
             pthread_mutex_init(&audit->shards[i].mu, NULL);
         }
     }
+
     return audit;
 }
 
@@ -595,6 +636,7 @@ void kernel_audit_free(struct kernel_audit *audit)
     if (audit == NULL) {
         return;
     }
+
     flush(audit, true);
     for (size_t i = 0; i < SHARDS; i++) {
         for (struct entry *next, *entry = audit->shards[i].entries; entry != NULL; entry = next) {
@@ -603,6 +645,7 @@ void kernel_audit_free(struct kernel_audit *audit)
         }
         pthread_mutex_destroy(&audit->shards[i].mu);
     }
+
     pthread_mutex_destroy(&audit->write_mu);
     pthread_mutex_destroy(&audit->timer_mu);
     free(audit);

@@ -92,6 +92,7 @@ static struct subqueue *subqueue_next(struct kernel_executor *ex)
     if (node_subqueue != NULL && !ex->owners_next) {
         return node_subqueue;
     }
+
     bool plenty = ex->running < ex->threads_max - ex->threads_max / RESERVE_DIVISOR;
     LIST_FOR_EACH (subqueue, &ex->waiting, struct subqueue, node) {
         if (plenty || subqueue->running == 0) {
@@ -106,9 +107,11 @@ static struct sti_task *subqueue_take(struct kernel_executor *ex, struct subqueu
 {
     STI_ASSERT_LOCKED(&ex->mu);
     struct sti_task *task = subqueue->head;
+
     subqueue->head = task->next;
     ex->queued--;
     ex->owners_next = subqueue == &ex->node_subqueue;
+
     if (subqueue != &ex->node_subqueue) {
         list_remove(&subqueue->node);
         if (subqueue->head != NULL) {
@@ -131,6 +134,7 @@ static void subqueue_add(struct kernel_executor *ex, uint64_t owner, struct sti_
     if (ex->queued == 0) {
         ex->owners_next = owner != 0; /* the first to come is served first */
     }
+
     task->next = NULL;
     *(subqueue->head != NULL ? &subqueue->tail->next : &subqueue->head) = task;
     subqueue->tail = task;
@@ -159,24 +163,29 @@ static bool wake_thread(struct kernel_executor *ex)
     if (ex->waking || ex->stopping || subqueue_next(ex) == NULL) {
         return false;
     }
+
     if (ex->idle > 0) {
         ex->idle--;
         ex->waking = true;
         return true;
     }
+
     if (ex->thread_count < ex->threads_max &&
         pthread_create(&ex->threads[ex->thread_count], NULL, worker_main, ex) == 0) {
         ex->thread_count++;
         ex->waking = true;
     }
+
     return false;
 }
 
 static void *worker_main(void *arg)
 {
     struct kernel_executor *ex = arg;
+
     pthread_mutex_lock(&ex->mu);
     ex->waking = false;
+
     for (;;) {
         struct subqueue *subqueue;
         while ((subqueue = subqueue_next(ex)) == NULL && !ex->stopping) {
@@ -187,27 +196,34 @@ static void *worker_main(void *arg)
             pthread_mutex_lock(&ex->mu);
             ex->waking = false;
         }
+
         if (subqueue == NULL) {
             break; /* if a subqueue still has tasks, one of its threads takes them */
         }
+
         struct sti_task *task = subqueue_take(ex, subqueue);
         subqueue->running++;
         ex->running++;
         uint64_t posted_us = task == ex->probe ? ex->probe_us : 0;
+
         if (task == ex->probe) {
             ex->probe = NULL;
         }
+
         bool wake = wake_thread(ex);
         pthread_mutex_unlock(&ex->mu);
+
         if (wake) {
             (void)sem_post(&ex->wakes);
         }
+
         atomic_fetch_add_explicit(&ex->tasks_run, 1, memory_order_relaxed);
         if (posted_us == 0) {
             task->run(task);
         } else {
             run_measured(ex, task, posted_us);
         }
+
         pthread_mutex_lock(&ex->mu);
         subqueue->running--;
         ex->running--;
@@ -223,23 +239,28 @@ int kernel_executor_new(struct kernel_executor **out, uint32_t threads_max, stru
     if (ex == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "executor: out of memory");
     }
+
     ex->threads = calloc(threads_max, sizeof *ex->threads);
     if (ex->threads == NULL) {
         free(ex);
         return sti_err_set(err, STI_E_NO_MEMORY, "executor: out of memory");
     }
+
     ex->threads_max = threads_max;
     pthread_mutex_init(&ex->mu, NULL);
     pthread_mutex_init(&ex->timer_mu, NULL);
     (void)sem_init(&ex->wakes, 0, 0);
     pthread_cond_init(&ex->timer_wake, NULL);
+
     int rc = pthread_create(&ex->threads[0], NULL, worker_main, ex);
     ex->thread_count = rc == 0 ? 1 : 0; /* the thread reads this only after a post */
+
     if (rc != 0) {
         kernel_executor_free(ex);
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "executor: cannot start a thread: %s",
                            strerror(rc));
     }
+
     *out = ex;
     return STI_OK;
 }
@@ -299,16 +320,20 @@ static void threads_join(struct kernel_executor *ex)
     pthread_cond_signal(&ex->timer_wake);
     bool timer_started = ex->timer_started;
     pthread_mutex_unlock(&ex->timer_mu);
+
     if (timer_started) {
         pthread_join(ex->timer_thread, NULL);
     }
+
     pthread_mutex_lock(&ex->mu);
     ex->stopping = true;
     uint32_t count = ex->thread_count;
     pthread_mutex_unlock(&ex->mu);
+
     for (uint32_t i = 0; i < count; i++) {
         (void)sem_post(&ex->wakes);
     }
+
     for (uint32_t i = 0; i < count; i++) {
         pthread_join(ex->threads[i], NULL);
     }
@@ -349,12 +374,15 @@ static void post_for(struct kernel_executor *ex, uint64_t owner, struct sti_task
 {
     pthread_mutex_lock(&ex->mu);
     subqueue_add(ex, owner, task);
+
     if (ex->wait_us != NULL && ex->posts++ % PROBE_EVERY == 0 && ex->probe == NULL) {
         ex->probe = task;
         ex->probe_us = kernel_clock_us(STI_CLOCK_MONOTONIC);
     }
+
     bool wake = wake_thread(ex);
     pthread_mutex_unlock(&ex->mu);
+
     if (wake) {
         (void)sem_post(&ex->wakes);
     }
@@ -400,14 +428,17 @@ static bool strand_run_task(struct strand *s, struct sti_task *task)
 {
     struct sti_strand *strand = (struct sti_strand *)(void *)s;
     struct strand *outer = running_strand;
+
     atomic_fetch_add_explicit(&s->executor->tasks_run, 1, memory_order_relaxed);
     running_strand = s;
     strand_set_current(strand, true);
     task->run(task);
+
     bool alive = running_strand != NULL;
     if (alive) {
         strand_set_current(strand, false);
     }
+
     running_strand = outer;
     return alive;
 }
@@ -415,11 +446,13 @@ static bool strand_run_task(struct strand *s, struct sti_task *task)
 static void strand_run(struct sti_task *self)
 {
     struct strand *s = (struct strand *)(void *)self;
+
     strand_set_queued((struct sti_strand *)(void *)s, false);
     for (int burst = 0; burst < STRAND_BURST; burst++) {
         if (s->ready == NULL) {
             strand_gather(s);
         }
+
         if (s->ready == NULL) {
             struct sti_task *expected = BUSY;
             if (atomic_compare_exchange_strong_explicit(
@@ -428,12 +461,15 @@ static void strand_run(struct sti_task *self)
             }
             continue;
         }
+
         struct sti_task *task = s->ready;
         s->ready = task->next;
+
         if (!strand_run_task(s, task)) {
             return;
         }
     }
+
     strand_queue(s);
 }
 
@@ -450,10 +486,12 @@ void kernel_strand_post(struct sti_strand *strand, struct sti_task *task)
 {
     struct strand *s = strand_of(strand);
     struct sti_task *old = atomic_load_explicit(&s->inbox, memory_order_relaxed);
+
     do {
         task->next = old == IDLE ? BUSY : old;
     } while (!atomic_compare_exchange_weak_explicit(&s->inbox, &old, task, memory_order_acq_rel,
                                                     memory_order_relaxed));
+
     if (old == IDLE) {
         strand_queue(s);
     }
@@ -467,6 +505,7 @@ bool kernel_strand_try_run(struct sti_strand *strand, struct sti_task *task)
                                                  memory_order_relaxed)) {
         return false;
     }
+
     bool alive = strand_run_task(s, task);
     expected = BUSY;
     if (alive && !atomic_compare_exchange_strong_explicit(
@@ -515,9 +554,11 @@ static void heap_down(struct kernel_executor *ex, size_t pos)
         if (ex->heap[child]->due_us >= timer->due_us) {
             break;
         }
+
         heap_place(ex, pos, ex->heap[child]);
         pos = child;
     }
+
     heap_place(ex, pos, timer);
 }
 
@@ -525,6 +566,7 @@ static void heap_remove(struct kernel_executor *ex, struct sti_timer *timer)
 {
     size_t pos = (size_t)timer->words[0];
     struct sti_timer *last = ex->heap[ex->heap_count--];
+
     timer->words[0] = 0;
     if (last != timer) {
         heap_place(ex, pos, last);
@@ -539,6 +581,7 @@ static void timer_wait(struct kernel_executor *ex)
         pthread_cond_wait(&ex->timer_wake, &ex->timer_mu);
         return;
     }
+
     uint64_t due = ex->heap[1]->due_us;
     struct timespec ts = {.tv_sec = (time_t)(due / 1000000u),
                           .tv_nsec = (long)(due % 1000000u) * 1000};
@@ -548,15 +591,18 @@ static void timer_wait(struct kernel_executor *ex)
 static void *timer_main(void *arg)
 {
     struct kernel_executor *ex = arg;
+
     pthread_mutex_lock(&ex->timer_mu);
     while (!ex->timer_stopping) {
         if (ex->heap_count == 0 || ex->heap[1]->due_us > kernel_clock_us(STI_CLOCK_MONOTONIC)) {
             timer_wait(ex);
             continue;
         }
+
         struct sti_timer *timer = ex->heap[1];
         struct sti_strand *strand = timer->strand;
         heap_remove(ex, timer);
+
         /* Post under the lock. After a failed cancel, the caller may then rely on the task being
          * posted, and end the strand after it. From here on the timer belongs to its task. */
         if (strand != NULL) {
@@ -578,11 +624,13 @@ static void heap_reserve(struct kernel_executor *ex)
     if (ex->heap_count + 1 < ex->heap_capacity) {
         return;
     }
+
     size_t capacity = ex->heap_capacity == 0 ? 64 : ex->heap_capacity * 2;
     struct sti_timer **heap = realloc(ex->heap, capacity * sizeof(*heap));
     if (heap == NULL) {
         abort();
     }
+
     ex->heap = heap;
     ex->heap_capacity = capacity;
 }
@@ -594,6 +642,7 @@ void kernel_timer_arm(struct kernel_executor *ex, struct sti_timer *timer, uint6
     timer->due_us = due_us;
     ex->heap[++ex->heap_count] = timer;
     heap_up(ex, ex->heap_count);
+
     if (!ex->timer_started && !ex->timer_stopping) {
         ex->timer_started = pthread_create(&ex->timer_thread, NULL, timer_main, ex) == 0;
     } else if (timer->words[0] == 1) {
@@ -622,6 +671,7 @@ void kernel_executor_stats(struct kernel_executor *ex, struct kernel_executor_st
         out->threads_idle += ex->idle;
         out->queued += ex->queued;
         pthread_mutex_unlock(&ex->mu);
+
         pthread_mutex_lock(&ex->timer_mu);
         out->timers += ex->heap_count;
         pthread_mutex_unlock(&ex->timer_mu);

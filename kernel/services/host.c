@@ -143,11 +143,13 @@ static void visit_own(struct kernel_services *s, const struct sti_metrics_visito
     struct kernel_log_stats log;
     struct kernel_audit_stats audit;
     char labels[128];
+
     kernel_executor_stats(s->executor, &ex);
     kernel_log_stats(s->log, &log);
     kernel_audit_stats(s->audit, &audit);
     (void)snprintf(labels, sizeof labels, "version=\"%s\",commit=\"%s\",node=\"%" PRId32 "\"",
                    s->node.version, s->node.commit, s->node.node_id);
+
     const struct {
         int type;
         const char *name, *labels, *help;
@@ -201,6 +203,7 @@ static void visit_own(struct kernel_services *s, const struct sti_metrics_visito
 static void host_metrics_visit(void *ctx, const struct sti_metrics_visitor *visitor, void *arg)
 {
     struct kernel_services *s = services_of(ctx);
+
     if (visitor->value != NULL) {
         visit_own(s, visitor, arg);
         kernel_resources_visit_metrics(&s->resources, visitor, arg);
@@ -275,6 +278,7 @@ static uint32_t host_provider_count(void *ctx, const char *iface)
 static void host_cluster_id(void *ctx, char id[STI_CLUSTER_ID_LEN + 1])
 {
     struct datadir_identity *identity = services_of(ctx)->identity;
+
     id[0] = '\0';
     if (identity != NULL) {
         pthread_mutex_lock(&identity->mu);
@@ -291,6 +295,7 @@ static int host_cluster_join(void *ctx, const char *id, struct sti_err *err)
 static void host_announce(void *ctx, const char *address)
 {
     struct kernel_services *s = services_of(ctx);
+
     pthread_mutex_lock(&s->mu);
     bool room = s->listener_count < KERNEL_LISTENERS_MAX;
     if (room) {
@@ -299,6 +304,7 @@ static void host_announce(void *ctx, const char *address)
         (void)snprintf(l->address, sizeof l->address, "%s", address);
     }
     pthread_mutex_unlock(&s->mu);
+
     if (!room) {
         kernel_log_event(s->log, STI_LOG_WARN, "listener_not_listed",
                          "too many listeners: this one is missing in the ready line",
@@ -311,6 +317,7 @@ static struct kernel_condition *
 find_condition(struct kernel_services *s, const struct kernel_instance *owner, const char *name)
 {
     STI_ASSERT_LOCKED(&s->mu);
+
     for (size_t i = 0; i < s->condition_count; i++) {
         if (s->conditions[i].owner == owner && strcmp(s->conditions[i].name, name) == 0) {
             return &s->conditions[i];
@@ -323,10 +330,13 @@ void kernel_host_health(struct kernel_services *s, const struct kernel_instance 
                         const char *condition, int level, const char *detail)
 {
     char name[sizeof s->conditions->name];
+
     (void)snprintf(name, sizeof name, "%s", condition == NULL ? "" : condition);
     bool full = false;
+
     pthread_mutex_lock(&s->mu);
     struct kernel_condition *c = find_condition(s, owner, name);
+
     if (level == STI_HEALTH_OK) {
         if (c != NULL) {
             *c = s->conditions[--s->condition_count];
@@ -335,6 +345,7 @@ void kernel_host_health(struct kernel_services *s, const struct kernel_instance 
         if (c == NULL && s->condition_count < KERNEL_CONDITIONS_MAX) {
             c = &s->conditions[s->condition_count++];
         }
+
         full = c == NULL;
         if (c != NULL) {
             c->owner = owner;
@@ -345,6 +356,7 @@ void kernel_host_health(struct kernel_services *s, const struct kernel_instance 
         }
     }
     pthread_mutex_unlock(&s->mu);
+
     if (full) {
         kernel_log_event(s->log, STI_LOG_ERROR, "health_not_listed",
                          "too many health conditions: this one is missing in the list",
@@ -385,10 +397,12 @@ void kernel_host_warn_open(struct kernel_services *s)
 {
     struct kernel_listener listeners[KERNEL_LISTENERS_MAX];
     char open[sizeof s->open] = "";
+
     pthread_mutex_lock(&s->mu);
     size_t count = s->listener_count;
     memcpy(listeners, s->listeners, count * sizeof *listeners);
     pthread_mutex_unlock(&s->mu);
+
     for (size_t i = 0, len = 0; i < count && len < sizeof open; i++) {
         const struct kernel_listener *l = &listeners[i];
         if (kernel_instance_is_shown(l->owner) && is_open(s->registry, l)) {
@@ -396,9 +410,11 @@ void kernel_host_warn_open(struct kernel_services *s)
                                     l->address, l->owner->name);
         }
     }
+
     pthread_mutex_lock(&s->mu);
     memcpy(s->open, open, sizeof open);
     pthread_mutex_unlock(&s->mu);
+
     if (open[0] != '\0') {
         kernel_log_event(s->log, STI_LOG_WARN, "no_authentication",
                          "these ports accept connections without authentication: "
@@ -410,12 +426,14 @@ void kernel_host_warn_open(struct kernel_services *s)
 static void visit_open_listener(struct kernel_services *s, system_limits_visit *visit, void *arg)
 {
     char detail[sizeof s->conditions->detail] = "";
+
     pthread_mutex_lock(&s->mu);
     if (s->open[0] != '\0') {
         (void)snprintf(detail, sizeof detail, "no authentication is needed to connect to %.138s",
                        s->open);
     }
     pthread_mutex_unlock(&s->mu);
+
     if (detail[0] != '\0') {
         visit(arg, "kernel", "no_authentication", STI_HEALTH_ADVICE, detail);
     }
@@ -427,9 +445,11 @@ static void host_health_visit(void *ctx,
                               void *arg)
 {
     struct kernel_services *s = services_of(ctx);
+
     pthread_mutex_lock(&s->mu);
     size_t count = s->condition_count;
     struct kernel_condition *copy = count == 0 ? NULL : malloc(count * sizeof *copy);
+
     size_t shown = 0;
     for (size_t i = 0; copy != NULL && i < count; i++) {
         if (kernel_instance_is_shown(s->conditions[i].owner)) {
@@ -437,21 +457,26 @@ static void host_health_visit(void *ctx,
         }
     }
     pthread_mutex_unlock(&s->mu);
+
     for (size_t i = 0; i < shown; i++) {
         visit(arg, copy[i].owner == NULL ? "kernel" : copy[i].owner->name, copy[i].name,
               copy[i].level, copy[i].detail);
     }
+
     if (copy == NULL && count > 0) {
         visit(arg, "kernel", "memory", STI_HEALTH_DEGRADED,
               "out of memory: the health conditions are unknown");
     }
+
     free(copy);
     struct kernel_audit_stats audit;
     kernel_audit_stats(s->audit, &audit);
+
     if (audit.error != 0) {
         visit(arg, "kernel", "audit_log", STI_HEALTH_DEGRADED,
               "the audit log cannot be written; its lines are kept and retried");
     }
+
     struct system_limits machine;
     system_limits_measure(s->node.data_dir, &machine);
     system_limits_check(&machine, visit, arg);
@@ -472,6 +497,7 @@ int kernel_services_init(struct kernel_services *s, struct sti_err *err)
     if (s->conditions == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "kernel: out of memory");
     }
+
     pthread_mutex_init(&s->mu, NULL);
     pthread_mutex_init(&s->resources.mu, NULL);
     pthread_mutex_init(&s->resources.limits_mu, NULL);
@@ -538,18 +564,21 @@ void kernel_host_forget(struct kernel_services *s, struct kernel_instance *insta
     if (instance->role != KERNEL_CURRENT) {
         kernel_metrics_disown(s->metrics, instance);
     }
+
     pthread_mutex_lock(&s->mu);
     for (size_t i = s->condition_count; i > 0; i--) {
         if (s->conditions[i - 1].owner == instance) {
             s->conditions[i - 1] = s->conditions[--s->condition_count];
         }
     }
+
     size_t kept = 0;
     for (size_t i = 0; i < s->listener_count; i++) {
         if (s->listeners[i].owner != instance) {
             s->listeners[kept++] = s->listeners[i];
         }
     }
+
     s->listener_count = kept;
     pthread_mutex_unlock(&s->mu);
 }

@@ -89,11 +89,13 @@ static void *relay_run(void *arg)
     struct kernel_log *log = arg;
     char buf[CHUNK_BYTES];
     ssize_t len;
+
     while ((len = read(log->relay_from, buf, sizeof buf)) > 0) {
         ssize_t done = 0;
         while (done < len) {
             ssize_t n = write(log->relay_to, buf + done, (size_t)(len - done));
             done += n > 0 ? n : 0;
+
             if (n < 0 && errno == EAGAIN) { /* another process has set O_NONBLOCK */
                 struct pollfd room = {.fd = log->relay_to, .events = POLLOUT};
                 (void)poll(&room, 1, -1);
@@ -101,11 +103,13 @@ static void *relay_run(void *arg)
                 break;
             }
         }
+
         pthread_mutex_lock(&log->mu);
         log->relay_done += (uint64_t)len;
         pthread_cond_broadcast(&log->relayed);
         pthread_mutex_unlock(&log->mu);
     }
+
     return NULL;
 }
 
@@ -113,13 +117,16 @@ static void relay_start(struct kernel_log *log, int fd)
 {
     int ends[2];
     sigset_t all, before;
+
     if (pipe2(ends, O_CLOEXEC) != 0) {
         return;
     }
+
     log->relay_from = ends[0];
     log->relay_to = fd;
     (void)sigfillset(&all);
     (void)pthread_sigmask(SIG_BLOCK, &all, &before);
+
     if (fcntl(ends[1], F_SETFL, O_NONBLOCK) == 0 &&
         pthread_create(&log->relay, NULL, relay_run, log) == 0) {
         log->fd = ends[1];
@@ -129,6 +136,7 @@ static void relay_start(struct kernel_log *log, int fd)
         (void)close(ends[0]);
         (void)close(ends[1]);
     }
+
     (void)pthread_sigmask(SIG_SETMASK, &before, NULL);
 }
 
@@ -140,12 +148,15 @@ static void sink_open(struct kernel_log *log, int fd)
 {
     struct stat st = {0};
     char path[32];
+
     log->fd = fd;
     log->relay_from = -1;
+
     if (fstat(fd, &st) != 0 || S_ISREG(st.st_mode) || S_ISSOCK(st.st_mode)) {
         log->is_socket = S_ISSOCK(st.st_mode);
         return;
     }
+
     (void)snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
     int own = open(path, O_WRONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
     if (own >= 0) {
@@ -169,6 +180,7 @@ static bool sink_close(struct kernel_log *log)
     if (pthread_timedjoin_np(log->relay, NULL, &until) != 0) {
         return false;
     }
+
     (void)close(log->relay_from);
     return true;
 }
@@ -209,12 +221,14 @@ void kernel_log_levels_set(struct kernel_log *log, int level,
                            const struct kernel_log_component *rows, size_t count)
 {
     int least = level;
+
     pthread_mutex_lock(&log->mu);
     count = MIN(count, KERNEL_LOG_COMPONENTS_MAX);
     for (size_t i = 0; i < count; i++) {
         log->components[i] = rows[i];
         least = MIN(least, rows[i].level);
     }
+
     atomic_store_explicit(&log->component_count, count, memory_order_relaxed);
     atomic_store_explicit(&log->level, level, memory_order_relaxed);
     atomic_store_explicit(&log->least, least, memory_order_relaxed);
@@ -227,6 +241,7 @@ bool kernel_log_enabled(struct kernel_log *log, const char *component, int level
     if (level < atomic_load_explicit(&log->least, memory_order_relaxed)) {
         return false;
     }
+
     int from = atomic_load_explicit(&log->level, memory_order_relaxed);
     if (atomic_load_explicit(&log->component_count, memory_order_relaxed) > 0) {
         pthread_mutex_lock(&log->mu);
@@ -238,6 +253,7 @@ bool kernel_log_enabled(struct kernel_log *log, const char *component, int level
         }
         pthread_mutex_unlock(&log->mu);
     }
+
     return level >= from;
 }
 
@@ -254,6 +270,7 @@ static size_t clean(const char *text, char *out)
     size_t left = strnlen(text, TEXT_BYTES_MAX + 1), used = 0;
     const unsigned char *p = (const unsigned char *)text;
     bool cut = left > TEXT_BYTES_MAX;
+
     left = MIN(left, TEXT_BYTES_MAX);
     while (left > 0) {
         uint32_t point;
@@ -261,16 +278,19 @@ static size_t clean(const char *text, char *out)
         if (len == 0 && cut && left < 4 && (p[0] & 0xc0) == 0xc0) {
             break; /* the truncation has split this sequence */
         }
+
         memcpy(out + used, len == 0 ? (const void *)"\xef\xbf\xbd" : (const void *)p,
                len == 0 ? 3 : len);
         used += len == 0 ? 3 : len;
         p += len == 0 ? 1 : len;
         left -= len == 0 ? 1 : len;
     }
+
     if (cut) {
         memcpy(out + used, "...", 3);
         used += 3;
     }
+
     out[used] = '\0';
     return used;
 }
@@ -281,6 +301,7 @@ static json_t *text_value(const char *text)
     if (text == NULL) {
         return json_null();
     }
+
     size_t len = clean(text, buf);
     return json_stringn_nocheck(buf, len);
 }
@@ -292,6 +313,7 @@ static json_t *masked_value(const char *text)
     if (text == NULL) {
         return json_null();
     }
+
     secret_mask(text, masked, sizeof masked);
     return text_value(masked);
 }
@@ -334,9 +356,11 @@ void kernel_log_time(uint64_t us, char *out, size_t size)
 {
     time_t seconds = (time_t)(us / 1000000u);
     struct tm tm;
+
     if (gmtime_r(&seconds, &tm) == NULL) {
         memset(&tm, 0, sizeof tm);
     }
+
     (void)snprintf(out, size, "%04d-%02d-%02dT%02d:%02d:%02d.%06uZ", tm.tm_year + 1900,
                    tm.tm_mon + 1, tm.tm_mday, tm.tm_hour, tm.tm_min, tm.tm_sec,
                    (unsigned)(us % 1000000u));
@@ -346,6 +370,7 @@ void kernel_log_time(uint64_t us, char *out, size_t size)
 static void set_field(json_t *line, const char *key, json_t *value)
 {
     char own[KEY_BYTES_MAX + 1], name[3 * KEY_BYTES_MAX + 9]; /* "_" before the cleaned name */
+
     (void)snprintf(own, sizeof own, "%s", key == NULL ? "" : key);
     name[0] = '_';
     (void)clean(own, name + 1);
@@ -357,6 +382,7 @@ static json_t *build(struct kernel_log *log, int level, const char *component, c
                      const char *msg, const struct sti_field *const *fields, uint64_t suppressed)
 {
     char when[64];
+
     kernel_log_time(log->clock_us(STI_CLOCK_REALTIME), when, sizeof when);
     json_t *line = json_object();
     (void)json_object_set_new_nocheck(line, "time", json_string_nocheck(when));
@@ -364,9 +390,11 @@ static json_t *build(struct kernel_log *log, int level, const char *component, c
     (void)json_object_set_new_nocheck(line, "component", text_value(component));
     (void)json_object_set_new_nocheck(line, "event", text_value(event));
     (void)json_object_set_new_nocheck(line, "message", masked_value(msg));
+
     for (size_t i = 0; fields != NULL && fields[i] != NULL; i++) {
         set_field(line, fields[i]->key, field_value(fields[i]));
     }
+
     if (suppressed > 0) {
         set_field(line, "suppressed", json_integer((json_int_t)suppressed));
     }
@@ -378,16 +406,19 @@ static char *render_text(json_t *line)
 {
     static const char *const head[] = {"time", "level", "component", "event", "message"};
     const char *part[5];
+
     for (size_t i = 0; i < 5; i++) {
         const char *text = json_string_value(json_object_get(line, head[i]));
         part[i] = text == NULL ? "" : text;
     }
+
     char *out = NULL;
     size_t size = 0;
     FILE *stream = open_memstream(&out, &size);
     if (stream == NULL) {
         return NULL;
     }
+
     const char *clock_part = strchr(part[0], 'T');
     fprintf(stream, "%.15s %-5s %s %s: %s", clock_part == NULL ? "" : clock_part + 1, part[1],
             part[2], part[3], part[4]);
@@ -395,6 +426,7 @@ static char *render_text(json_t *line)
     json_t *value;
     size_t index = 0;
     json_object_foreach(line, key, value)
+
     {
         if (index++ < 5) {
             continue;
@@ -403,6 +435,7 @@ static char *render_text(json_t *line)
         fprintf(stream, "%s%s=%s", index == 6 ? "  " : " ", key, text == NULL ? "" : text);
         free(text);
     }
+
     (void)fclose(stream);
     return out;
 }
@@ -442,6 +475,7 @@ static struct slot *slot_find(struct slot *table, uint64_t key, uint64_t now_us)
             slot = next;
         }
     }
+
     if (slot->key != key) {
         *slot = (struct slot){.key = key, .second.start_us = now_us, .minute.start_us = now_us};
     }
@@ -451,6 +485,7 @@ static struct slot *slot_find(struct slot *table, uint64_t key, uint64_t now_us)
     if (now_us - slot->minute.start_us >= MINUTE_US) {
         slot->minute = (struct window){.start_us = now_us};
     }
+
     slot->used_us = now_us;
     return slot;
 }
@@ -474,33 +509,40 @@ static bool rate_limit_allows(struct kernel_log *log, const char *component, con
     STI_ASSERT_LOCKED(&log->mu);
     const char *name = field_text(fields, "principal"), *peer = field_text(fields, "peer");
     bool known = name[0] != '\0' && strcmp(name, STI_PRINCIPAL_ANONYMOUS) != 0;
+
     *suppressed = 0;
     if (every && !known) {
         return true; /* there may be no audit log that has the event */
     }
+
     uint64_t now_us = log->clock_us(STI_CLOCK_MONOTONIC);
     uint64_t key = hash64_text(hash64_step(hash64_text(HASH64_INIT, component), 0xff), event);
     struct slot *own = NULL, *full = NULL;
+
     if (known || peer[0] != '\0') {
         const char *client = known ? name : peer, *port = known ? NULL : strrchr(peer, ':');
         size_t len = port == NULL ? strlen(client) : (size_t)(port - client);
         key = hash64_step(key, 0xfe);
         own = slot_find(log->clients, hash64_step(key, client_key(client, len)), now_us);
+
         bool over = every ? own->minute.count >= KERNEL_LOG_CHANGES_PER_MINUTE
                           : own->second.count >= KERNEL_LOG_BURST ||
                                 own->minute.count >= KERNEL_LOG_CLIENT_PER_MINUTE;
         full = over ? own : NULL;
     }
+
     struct slot *all = slot_find(log->events, key, now_us);
     uint32_t most = own == NULL ? KERNEL_LOG_BURST : KERNEL_LOG_CLIENTS_BURST;
     if (full == NULL && !every && all->second.count >= most) {
         full = all;
     }
+
     if (full != NULL) {
         full->suppressed++;
         log->stats.suppressed++;
         return false;
     }
+
     *suppressed = slot_pass(all) + (own == NULL ? 0 : slot_pass(own));
     return true;
 }
@@ -525,6 +567,7 @@ static bool write_all(struct kernel_log *log, const char *text, size_t len)
         ssize_t n = log->is_socket ? send(log->fd, text + done, part, MSG_DONTWAIT | MSG_NOSIGNAL)
                                    : write(log->fd, text + done, part);
         struct pollfd room = {.fd = log->fd, .events = POLLOUT};
+
         int left = n < 0 && errno == EAGAIN ? wait_ms(log, since_us) : 0;
         if (n < 0 && errno != EINTR && (left == 0 || poll(&room, 1, left) == 0)) {
             log->torn = log->torn || done > 0;
@@ -532,6 +575,7 @@ static bool write_all(struct kernel_log *log, const char *text, size_t len)
         }
         done += n > 0 ? (size_t)n : 0;
     }
+
     return true;
 }
 
@@ -543,6 +587,7 @@ static bool relay_wait(struct kernel_log *log, size_t len)
     const struct timespec until = timespec_in_ms(CLOCK_MONOTONIC, WAIT_MS);
     uint64_t end = log->relay_given += len;
     int rc = 0;
+
     while (log->relay_done < end && !log->stuck && rc == 0) {
         rc = pthread_cond_clockwait(&log->relayed, &log->mu, CLOCK_MONOTONIC, &until);
     }
@@ -554,6 +599,7 @@ static void emit(struct kernel_log *log, char *text)
 {
     STI_ASSERT_LOCKED(&log->mu);
     bool written = false, through = false;
+
     if (text != NULL) {
         size_t len = strlen(text);
         char *line = malloc(len + 2);
@@ -568,6 +614,7 @@ static void emit(struct kernel_log *log, char *text)
             free(line);
         }
     }
+
     log->stuck = !through;
     log->stats.written += written ? 1 : 0;
     log->stats.dropped += written ? 0 : 1;
@@ -594,6 +641,7 @@ void kernel_log_visit(struct kernel_log *log, uint64_t after,
 {
     char *lines[KERNEL_LOG_RECENT];
     size_t count = 0;
+
     pthread_mutex_lock(&log->mu);
     uint64_t end = log->recent_count,
              oldest = end > KERNEL_LOG_RECENT ? end - KERNEL_LOG_RECENT : 0;
@@ -601,6 +649,7 @@ void kernel_log_visit(struct kernel_log *log, uint64_t after,
         lines[count++] = strdup(log->recent[n % KERNEL_LOG_RECENT]);
     }
     pthread_mutex_unlock(&log->mu);
+
     for (size_t i = 0; i < count; i++) {
         if (lines[i] != NULL) {
             visit(arg, end - count + i + 1, lines[i]);
@@ -615,18 +664,22 @@ void kernel_log_write_object(struct kernel_log *log, int level, const char *comp
                              const struct kernel_log_pair *pairs, size_t pair_count)
 {
     bool every = (level & STI_LOG_EVERY) != 0;
+
     level &= ~STI_LOG_EVERY;
     uint64_t suppressed = 0;
     const char *who = component == NULL ? "" : component, *what = event == NULL ? "" : event;
     if (!kernel_log_enabled(log, who, level)) {
         return;
     }
+
     pthread_mutex_lock(&log->mu);
     bool pass = rate_limit_allows(log, who, what, every, fields, &suppressed);
     pthread_mutex_unlock(&log->mu);
+
     if (!pass) {
         return;
     }
+
     json_t *line = build(log, level, who, what, msg, fields, suppressed);
     if (key != NULL) {
         json_t *object = json_object();
@@ -635,11 +688,14 @@ void kernel_log_write_object(struct kernel_log *log, int level, const char *comp
         }
         set_field(line, key, object);
     }
+
     char *text = render(line, log->format);
     if (level >= STI_LOG_INFO && line != NULL) {
         keep(log, line, text);
     }
+
     json_decref(line);
+
     pthread_mutex_lock(&log->mu);
     emit(log, text);
     pthread_mutex_unlock(&log->mu);

@@ -15,9 +15,11 @@ static bool is_component(const struct kernel_config *config, const char *const *
                          const char *name)
 {
     bool found = strcmp(name, "kernel") == 0;
+
     for (; *builtins != NULL; builtins++) {
         found = found || strcmp(*builtins, name) == 0;
     }
+
     for (size_t i = 0; i < kernel_config_instance_count(config); i++) {
         found = found || strcmp(kernel_config_instance(config, i), name) == 0;
     }
@@ -32,13 +34,16 @@ static int parse(const char *row, struct kernel_log_component *out, struct sti_e
         return sti_err_set(err, STI_E_CONFIG,
                            "node.log_levels: expected COMPONENT=LEVEL, found \"%.80s\"", row);
     }
+
     memcpy(out->name, row, len);
     out->name[len] = '\0';
+
     for (out->level = 0; kernel_level_words[out->level] != NULL; out->level++) {
         if (strcmp(kernel_level_words[out->level], equals + 1) == 0) {
             return STI_OK;
         }
     }
+
     return sti_err_set(err, STI_E_CONFIG,
                        "node.log_levels: %s: expected debug, info, warn or error, found \"%.40s\"",
                        out->name, equals + 1);
@@ -50,10 +55,12 @@ int kernel_log_levels_check(const struct kernel_config *config, const char *cons
     struct kernel_log_component row;
     size_t count = conf->log_levels.count;
     int status = STI_OK;
+
     if (count > KERNEL_LOG_COMPONENTS_MAX) {
         return sti_err_set(err, STI_E_CONFIG, "node.log_levels: %zu rows, expected at most %d",
                            count, KERNEL_LOG_COMPONENTS_MAX);
     }
+
     for (size_t i = 0; status == STI_OK && i < count; i++) {
         status = parse(conf->log_levels.items[i], &row, err);
         if (status == STI_OK && !is_component(config, builtins, row.name)) {
@@ -64,6 +71,7 @@ int kernel_log_levels_check(const struct kernel_config *config, const char *cons
                             row.name);
         }
     }
+
     return status;
 }
 
@@ -80,6 +88,7 @@ void kernel_log_levels_keep(struct kernel_node *node)
 {
     struct sti_option_strings *levels = &node->conf.log_levels;
     const char **items = apr_pcalloc(node->pool, (levels->count + 1) * sizeof *items);
+
     for (size_t i = 0; i < levels->count; i++) {
         items[i] = apr_pstrdup(node->pool, levels->items[i]);
     }

@@ -88,6 +88,7 @@ void kernel_metrics_free(struct kernel_metrics *m)
     if (m == NULL) {
         return;
     }
+
     struct family *f = atomic_load(&m->first);
     while (f != NULL) {
         struct family *next = atomic_load(&f->next);
@@ -97,9 +98,11 @@ void kernel_metrics_free(struct kernel_metrics *m)
             value_free(v);
             v = v_next;
         }
+
         family_free(f);
         f = next;
     }
+
     pthread_mutex_destroy(&m->mu);
     pthread_mutex_destroy(&m->collect_mu);
     pthread_cond_destroy(&m->collect_idle);
@@ -126,23 +129,27 @@ static struct family *family_get(struct kernel_metrics *m, int type, const char 
                                  const char *help)
 {
     STI_ASSERT_LOCKED(&m->mu);
+
     for (struct family *f = atomic_load(&m->first); f != NULL; f = atomic_load(&f->next)) {
         if (strcmp(f->name, name) == 0) {
             return f->type == type ? f : NULL;
         }
     }
+
     struct family *f = calloc(1, sizeof *f);
     if (f == NULL || (f->name = strdup(name)) == NULL ||
         (f->help = strdup(help == NULL ? "" : help)) == NULL) {
         family_free(f);
         return NULL;
     }
+
     f->type = type;
     if (m->last == NULL) {
         atomic_store_explicit(&m->first, f, memory_order_release);
     } else {
         atomic_store_explicit(&m->last->next, f, memory_order_release);
     }
+
     m->last = f;
     return f;
 }
@@ -155,27 +162,33 @@ static struct value *value_add(struct kernel_metrics *m, int type, const char *n
     if (atomic_load(&m->count) >= m->values_max) {
         return NULL;
     }
+
     struct family *f = family_get(m, type, name, help);
     size_t size = CACHE_LINE + (type == STI_METRIC_HISTOGRAM ? sizeof(struct sti_histogram)
                                                              : sizeof(struct sti_metric));
+
     struct value *v = f == NULL ? NULL : aligned_alloc(CACHE_LINE, size);
     if (v == NULL) {
         return NULL;
     }
+
     memset(v, 0, size);
     v->labels = strdup(labels);
     if (v->labels == NULL) {
         value_free(v);
         return NULL;
     }
+
     v->family = f;
     v->hash_next = m->buckets[bucket];
     m->buckets[bucket] = v;
+
     if (f->last == NULL) {
         atomic_store_explicit(&f->first, v, memory_order_release);
     } else {
         atomic_store_explicit(&f->last->list_next, v, memory_order_release);
     }
+
     f->last = v;
     atomic_fetch_add(&m->count, 1);
     atomic_fetch_add(&m->bytes, size);
@@ -190,18 +203,22 @@ static struct value *value_get(struct kernel_metrics *m, int type, const char *n
         atomic_fetch_add(&m->refused, 1);
         return NULL;
     }
+
     size_t bucket = hash(name, text);
+
     pthread_mutex_lock(&m->mu);
     struct value *v = m->buckets[bucket];
     while (v != NULL && (strcmp(v->family->name, name) != 0 || strcmp(v->labels, text) != 0)) {
         v = v->hash_next;
     }
+
     if (v == NULL) {
         v = value_add(m, type, name, text, help, bucket);
     } else if (v->family->type != type) {
         v = NULL;
     }
     pthread_mutex_unlock(&m->mu);
+
     if (v == NULL) {
         atomic_fetch_add(&m->refused, 1);
     }
@@ -215,6 +232,7 @@ struct sti_metric *kernel_metrics_value(struct kernel_metrics *m, int type, cons
         atomic_fetch_add(&m->refused, 1);
         return NULL;
     }
+
     struct value *v = value_get(m, type, name, labels, help);
     return v == NULL ? NULL : cells_of(v);
 }
@@ -224,13 +242,16 @@ void kernel_metrics_own(struct kernel_metrics *m, struct sti_metric *gauge,
 {
     struct value *v = (struct value *)(void *)((char *)gauge - CACHE_LINE);
     size_t at = OWNERS;
+
     pthread_mutex_lock(&m->mu);
     for (size_t i = 0; i < OWNERS; i++) {
         at = v->owners[i] == owner || (v->owners[i] == NULL && at == OWNERS) ? i : at;
     }
+
     if (at < OWNERS) {
         v->owners[at] = owner;
     }
+
     v->shared |= at == OWNERS;
     v->hidden = false;
     pthread_mutex_unlock(&m->mu);
@@ -308,6 +329,7 @@ void kernel_metrics_collector_remove(struct kernel_metrics *m, struct sti_collec
     while (m->collecting) {
         pthread_cond_wait(&m->collect_idle, &m->collect_mu);
     }
+
     for (struct sti_collector **at = &m->collectors; *at != NULL; at = &(*at)->next) {
         if (*at == collector) {
             *at = collector->next;
@@ -324,14 +346,17 @@ static void collect(struct kernel_metrics *m, const struct sti_metrics_visitor *
     while (m->collecting) {
         pthread_cond_wait(&m->collect_idle, &m->collect_mu);
     }
+
     m->collecting = true;
     struct sti_collector *c = m->collectors;
     pthread_mutex_unlock(&m->collect_mu);
+
     for (; c != NULL; c = c->next) {
         if (kernel_instance_is_shown(c->owner)) {
             c->collect(c, visitor, arg);
         }
     }
+
     pthread_mutex_lock(&m->collect_mu);
     m->collecting = false;
     pthread_cond_broadcast(&m->collect_idle);

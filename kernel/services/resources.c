@@ -26,11 +26,13 @@ void kernel_resources_add(struct kernel_resources *all, struct sti_meter *resour
 {
     resource->next = NULL;
     resource->owner = owner;
+
     pthread_mutex_lock(&all->mu);
     struct sti_meter **at = &all->first;
     while (*at != NULL) {
         at = &(*at)->next;
     }
+
     *at = resource;
     pthread_mutex_unlock(&all->mu);
 }
@@ -78,9 +80,11 @@ static struct kernel_limit *limit_find(struct kernel_resources *all, const char 
             return limit;
         }
     }
+
     if (all->limit_count == KERNEL_LIMITS_MAX) {
         return NULL;
     }
+
     all->limit_count++;
     limit->instance = instance;
     (void)snprintf(limit->option, sizeof limit->option, "%s", option);
@@ -91,6 +95,7 @@ bool kernel_resources_limit_reached(struct kernel_resources *all, const char *in
                                     const char *option, const char *client, uint64_t now_us)
 {
     bool is_due = true;
+
     pthread_mutex_lock(&all->limits_mu);
     struct kernel_limit *limit = limit_find(all, instance, or_empty(option));
     if (limit != NULL) {
@@ -100,6 +105,7 @@ bool kernel_resources_limit_reached(struct kernel_resources *all, const char *in
             limit->count == 0 || now_us >= limit->logged_us + (is_same ? LOG_AGAIN_US : SECOND_US);
         limit->count++;
         limit->acted_us = now_us;
+
         if (is_due) {
             limit->logged_us = now_us;
             memcpy(limit->logged_client, limit->client, sizeof limit->client);
@@ -125,6 +131,7 @@ static void row_fill(struct row *row, struct sti_meter *resource)
 {
     struct sti_meter_reading *usage = &row->usage;
     const struct kernel_instance *instance = resource->owner;
+
     usage->struct_size = sizeof *usage;
     resource->measure(resource, usage);
     (void)snprintf(row->instance, sizeof row->instance, "%s", instance->name);
@@ -141,12 +148,15 @@ static void row_fill(struct row *row, struct sti_meter *resource)
 static struct row *measure_all(struct kernel_resources *all, size_t *count)
 {
     size_t listed = 0;
+
     pthread_mutex_lock(&all->mu);
     for (const struct sti_meter *r = all->first; r != NULL; r = r->next) {
         listed++;
     }
+
     struct row *rows = calloc(listed + 1, sizeof *rows);
     *count = 0;
+
     for (struct sti_meter *r = all->first; rows != NULL && r != NULL; r = r->next) {
         if (kernel_instance_is_shown(r->owner)) {
             row_fill(&rows[(*count)++], r);
@@ -178,6 +188,7 @@ void kernel_resources_visit_metrics(struct kernel_resources *all,
     };
     size_t count;
     struct row *rows = measure_all(all, &count);
+
     for (size_t f = 0; f < sizeof families / sizeof families[0]; f++) {
         bool named = families[f].at == AT(top_used);
         for (size_t i = 0; i < count; i++) {
@@ -191,6 +202,7 @@ void kernel_resources_visit_metrics(struct kernel_resources *all,
                            (double)value);
         }
     }
+
     free(rows);
 #undef AT
     struct kernel_limit limit;
@@ -216,11 +228,13 @@ static void row_report(const struct row *row, system_limits_visit *visit, void *
     bool share = is_nearly_used(usage->top_used, usage->share);
     char name[80], holder[KERNEL_CLIENT_SIZE + 32] = "no client holds any", limit[160] = "",
                                                detail[512];
+
     if (usage->top_used > 0) {
         (void)snprintf(holder, sizeof holder, "%s holds %" PRIu64, row->owner, usage->top_used);
     } else if (!total) {
         return;
     }
+
     if (total || share) {
         (void)snprintf(limit, sizeof limit, " (%s = %" PRIu64 ")",
                        total ? row->total_option : row->share_option,
@@ -228,11 +242,13 @@ static void row_report(const struct row *row, system_limits_visit *visit, void *
     } else if (strcmp(row->instance, "broker") != 0) { /* each listener has the same resources */
         (void)snprintf(limit, sizeof limit, " (%.100s)", row->instance);
     }
+
     (void)snprintf(name, sizeof name, "%s:%s",
                    total   ? "limit_nearly_used"
                    : share ? "share_nearly_used"
                            : "largest_holder",
                    row->name);
+
     if (total || share) {
         (void)snprintf(detail, sizeof detail, "%s of the %" PRIu64 " %s in use%s", holder,
                        usage->used, row->what, limit);
@@ -240,6 +256,7 @@ static void row_report(const struct row *row, system_limits_visit *visit, void *
         (void)snprintf(detail, sizeof detail, "%s in use: %" PRIu64 ", of which %s%s", row->what,
                        usage->used, holder, limit);
     }
+
     visit(arg, row->instance, name, total || share ? STI_HEALTH_ADVICE : STI_HEALTH_OK, detail);
 }
 
@@ -247,6 +264,7 @@ void kernel_resources_visit_health(struct kernel_resources *all, uint64_t now_us
                                    system_limits_visit *visit, void *arg)
 {
     struct kernel_limit limit;
+
     for (size_t i = 0; limit_copy(all, i, &limit); i++) {
         if (now_us < limit.acted_us + RECENT_US) {
             char detail[512];
@@ -256,8 +274,10 @@ void kernel_resources_visit_health(struct kernel_resources *all, uint64_t now_us
             visit(arg, limit.instance, "limit_reached", STI_HEALTH_ADVICE, detail);
         }
     }
+
     size_t count;
     struct row *rows = measure_all(all, &count);
+
     for (size_t i = 0; i < count; i++) {
         row_report(&rows[i], visit, arg);
     }

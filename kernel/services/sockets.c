@@ -23,11 +23,13 @@ static bool is_same(const struct kernel_instance *who, const union listen_addres
                     const struct kernel_instance *owner, const struct kernel_socket *old)
 {
     union listen_address has = old->wanted;
+
     if (wanted->v4.sin_port != 0) {
         has.v4.sin_port = old->port;
     } else if (strcmp(who->name, owner->name) != 0) {
         return false;
     }
+
     /* listen_resolve has zeroed the bytes that an IPv4 address does not use. */
     return memcmp((const uint8_t *)&has, (const uint8_t *)wanted, sizeof has) == 0;
 }
@@ -45,6 +47,7 @@ static int socket_get(const struct kernel_instance *who, struct kernel_socket *o
             if (old->taken == who->planned) {
                 continue;
             }
+
             if (is_same(who, &out->wanted, owner, old)) {
                 old->taken = who->planned;
                 out->fd = fcntl(old->fd, F_DUPFD_CLOEXEC, 0);
@@ -53,11 +56,13 @@ static int socket_get(const struct kernel_instance *who, struct kernel_socket *o
             beside = old->port == out->wanted.v4.sin_port ? old->fd : beside;
         }
     }
+
     int status = listen_open(&out->wanted, beside, &out->fd, err);
     if ((status == STI_E_IN_USE || status == STI_E_PERMISSION_DENIED) && err != NULL) {
         struct sti_err cause = *err;
         sti_err_set(err, status, "%s; change %s.port", cause.msg, who->section);
     }
+
     return status;
 }
 
@@ -67,14 +72,17 @@ int kernel_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd
     struct kernel_instance *who = ctx;
     union listen_address bound = {.v4.sin_port = 0};
     socklen_t len = sizeof bound;
+
     *fd = -1;
     if (kernel_instance_state(who) != KERNEL_STARTING) {
         return sti_err_set(err, STI_E_PRECONDITION, "listen: only allowed inside start");
     }
+
     struct kernel_socket *own = calloc(1, sizeof *own);
     if (own == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "listen: out of memory");
     }
+
     own->fd = -1;
     int status = listen_resolve(address, port, &own->wanted, err);
     if (status == STI_OK) {
@@ -84,6 +92,7 @@ int kernel_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd
         status = sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "cannot listen on %.100s:%u: %s",
                              address, port, strerror(errno));
     }
+
     if (status != STI_OK) {
         if (own->fd >= 0) {
             (void)close(own->fd);
@@ -91,6 +100,7 @@ int kernel_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd
         free(own);
         return status;
     }
+
     (void)getsockname(own->fd, &bound.any, &len);
     own->port = bound.v4.sin_port;
     own->next = who->sockets;

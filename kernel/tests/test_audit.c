@@ -51,10 +51,12 @@ static struct sum sum_of(const char *key, const char *value)
 {
     struct sum sum = {0};
     char text[8192];
+
     FILE *file = fopen(path, "r");
     while (file != NULL && fgets(text, sizeof text, file) != NULL && strchr(text, '\n') != NULL) {
         json_t *line = json_loads(text, JSON_REJECT_DUPLICATES, NULL);
         assert_non_null(line);
+
         const char *has = json_string_value(json_object_get(line, key));
         if (has != NULL && strcmp(has, value) == 0) {
             sum.lines++;
@@ -62,6 +64,7 @@ static struct sum sum_of(const char *key, const char *value)
         }
         json_decref(line);
     }
+
     if (file != NULL) {
         fclose(file);
     }
@@ -79,6 +82,7 @@ static void expect_soon(const char *name, int events)
 static void *repeat(void *arg)
 {
     char peer[32];
+
     for (int i = 0; i < REPEATS; i++) {
         snprintf(peer, sizeof peer, "[::1]:%d", i);
         (void)add(true, "User:a", peer, "t");
@@ -90,14 +94,18 @@ static void test_repeats_become_one_line(void **state)
 {
     (void)state;
     pthread_t threads[THREADS];
+
     assert_int_equal(add(true, "User:a", "[::1]:1", "t"), STI_OK);
     expect_soon("t", 1);
+
     for (int i = 0; i < THREADS; i++) {
         assert_int_equal(pthread_create(&threads[i], NULL, repeat, NULL), 0);
     }
+
     for (int i = 0; i < THREADS; i++) {
         pthread_join(threads[i], NULL);
     }
+
     kernel_audit_flush(audit);
     assert_int_equal(sum_of("address", "[::1]").lines, 2);
     assert_int_equal(sum_of("result", "allowed").events, 1 + THREADS * REPEATS);
@@ -106,9 +114,11 @@ static void test_repeats_become_one_line(void **state)
 static void test_denials_are_written_when_they_stop(void **state)
 {
     (void)state;
+
     add(false, "User:a", "h:1", "t");
     expect_soon("t", 1);
     assert_int_equal(unlink(path), 0); /* rotated */
+
     add(false, "User:a", "h:1", "t");
     add(false, "User:a", "h:1", "t");
     expect_soon("t", 2);
@@ -134,12 +144,16 @@ static void test_floods_are_counted_and_leave_room(void **state)
         assert_int_equal(add(false, "User:addresses", text, "t"), STI_OK);
         allowed += add(true, "User:greedy", "h:1", text) == STI_OK;
     }
+
     assert_int_equal(allowed, ENTRIES_MAX / 2 - 1); /* one entry counts the address */
+
     /* One of them may share the counter of the greedy one. */
     allowed += add(true, "User:b", "h:1", "t") == STI_OK;
     allowed += add(true, "User:c", "h:1", "t") == STI_OK;
     assert_true(allowed >= ENTRIES_MAX / 2);
+
     kernel_audit_flush(audit);
+
     /* The entry of the address has two lines if the writer has run between its events. */
     int address_lines = sum_of("reason", "the names are in the lines with the address *").lines;
     assert_true(address_lines >= 1);
@@ -154,14 +168,17 @@ static void test_long_names_have_a_share_of_the_file(void **state)
     char name[256];
     struct stat st;
     int allowed = 0;
+
     for (int i = 0; i < 2000; i++) {
         snprintf(name, sizeof name, "%255d", i);
         memset(name, 0x7f, 250); /* each is escaped */
         allowed += add(true, "User:greedy", "h:1", name) == STI_OK;
     }
+
     kernel_audit_flush(audit);
     assert_int_equal(stat(path, &st), 0);
     assert_in_range(st.st_size, BYTES_MAX / 2, BYTES_MAX);
+
     /* The entry of the address has two lines if the writer has run between its events. */
     int address_lines = sum_of("reason", "the names are in the lines with the address *").lines;
     assert_true(address_lines >= 1);
@@ -173,11 +190,13 @@ static void test_many_machines_with_many_names_are_not_refused(void **state)
 {
     (void)state;
     char peer[32], name[32];
+
     for (int i = 0; i < 50 * 50; i++) {
         snprintf(peer, sizeof peer, "h%d:1", i / 50);
         snprintf(name, sizeof name, "t%d", i % 50);
         assert_int_equal(add(true, "User:shop", peer, name), STI_OK);
     }
+
     kernel_audit_flush(audit);
     assert_int_equal(sum_of("address", "h49").events, 50);
     assert_int_equal(sum_of("name", "t49").events, 50);
@@ -186,6 +205,7 @@ static void test_many_machines_with_many_names_are_not_refused(void **state)
 static int add_for_admin(const char *action, const char *resource, int number)
 {
     char name[256];
+
     snprintf(name, sizeof name, "%255d", number);
     return kernel_audit_add(audit, &(struct sti_audit){.allowed = true,
                                                        .principal = "User:admin",
@@ -198,18 +218,22 @@ static int add_for_admin(const char *action, const char *resource, int number)
 static void test_the_names_of_another_client_do_not_lock_an_administrator_out(void **state)
 {
     (void)state;
+
     for (int i = 0; i < 2000; i++) {
         assert_int_equal(add_for_admin("describe", "group", i), STI_OK);
     }
+
     int deleted = 0;
     for (int i = 0; i < 2000; i++) {
         deleted += add_for_admin("delete", "group", i) == STI_OK;
     }
+
     assert_in_range(deleted, 50, 200);
     assert_int_equal(add_for_admin("describe", "cluster", 0), STI_OK);
     assert_int_equal(add_for_admin("login", "user", 0), STI_OK);
     assert_int_equal(add_for_admin("delete", "user", 0), STI_OK);
     assert_int_equal(add_for_admin("delete", "acl", 0), STI_OK);
+
     kernel_audit_flush(audit);
     assert_int_equal(sum_of("result", "denied").events, 2000 - deleted);
     assert_true(sum_of("reason", "too many different events to list").events > 3000);
@@ -219,12 +243,15 @@ static void test_lines_wait_for_the_file(void **state)
 {
     (void)state;
     struct kernel_audit_stats stats = {0};
+
     assert_int_equal(symlink("/dev/full", path), 0);
     add(true, "User:a", "h:1", "first");
+
     for (int i = 0; i < 3000 && stats.error == 0; i++) {
         usleep(10000);
         kernel_audit_stats(audit, &stats);
     }
+
     assert_int_equal(stats.error, ENOSPC);
     assert_int_equal(add(true, "User:a", "h:1", "second"), STI_OK);
     assert_int_equal(unlink(path), 0);
@@ -236,6 +263,7 @@ static void test_the_last_lines_go_to_the_log(void **state)
 {
     (void)state;
     char text[4096] = "";
+
     assert_int_equal(mkdir(path, 0700), 0);
     assert_int_equal(kernel_audit_check(audit, NULL), STI_E_CONFIG);
     add(true, "User:a", "h:1", "the_topic");
@@ -248,6 +276,7 @@ static void test_a_cut_line_does_not_spoil_the_next(void **state)
 {
     (void)state;
     FILE *file = fopen(path, "w");
+
     assert_non_null(file);
     fputs("{\"name\":\"before\",\"count\":1}", file);
     fclose(file);
@@ -280,11 +309,13 @@ static void test_a_full_file_replaces_the_previous_one(void **state)
 static int set_up(void **state)
 {
     (void)state;
+
     dir = test_dir_new("audit");
     snprintf(path, sizeof path, "%s/audit.log", dir);
     log_file = tmpfile();
     node_log = kernel_log_new(fileno(log_file), KERNEL_LOG_JSON, STI_LOG_INFO);
     assert_int_equal(kernel_executor_new(&executor, 2, NULL), STI_OK);
+
     audit = kernel_audit_new(
         &(struct kernel_audit_conf){path, 600000, ENTRIES_MAX, BYTES_MAX, FILE_MAX}, executor,
         node_log);
@@ -294,6 +325,7 @@ static int set_up(void **state)
 static int tear_down(void **state)
 {
     (void)state;
+
     kernel_executor_free(executor);
     kernel_audit_free(audit);
     kernel_log_free(node_log);

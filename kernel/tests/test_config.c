@@ -70,9 +70,11 @@ static char *dir, main_path[512];
 static void write_file(const char *name, const char *text)
 {
     char path[512];
+
     snprintf(path, sizeof path, "%s/%s", dir, name);
     FILE *file = fopen(path, "w");
     assert_non_null(file);
+
     fputs(text, file);
     fclose(file);
 }
@@ -83,9 +85,11 @@ static int fill(const char *text, const char *const *sets, struct conf *out, str
     struct kernel_config *config;
     size_t count = 0;
     void *conf = NULL;
+
     while (sets != NULL && sets[count] != NULL) {
         count++;
     }
+
     write_file("main.cfg", text);
     int status = kernel_config_read(pool, main_path, sets, count, builtins, roots, &config, err);
     if (status == STI_OK) {
@@ -98,6 +102,7 @@ static int fill(const char *text, const char *const *sets, struct conf *out, str
     if (status == STI_OK) {
         *out = *(struct conf *)conf;
     }
+
     return status;
 }
 
@@ -106,6 +111,7 @@ static void expect_error(const char *text, const char *const *sets, const char *
 {
     struct conf conf;
     struct sti_err err = {0};
+
     assert_int_equal(fill(text, sets, &conf, &err), STI_E_CONFIG);
     size_t len = strlen(dir) + 1;
     const char *msg = strncmp(err.msg, dir, len - 1) == 0 ? err.msg + len : err.msg;
@@ -119,6 +125,7 @@ static void test_defaults(void **state)
     (void)state;
     struct conf conf;
     struct sti_err err = {0};
+
     assert_int_equal(fill("", NULL, &conf, &err), STI_OK);
     assert_int_equal(conf.port, 8080);
     assert_int_equal(conf.bytes, 64 << 20);
@@ -141,6 +148,7 @@ static void test_every_type(void **state)
         "plugins: { x: { file = \"y.so\"; port = 0; segment_bytes = 10737418240; tls = true;\n"
         "  host = \"h\"; password = \"p\"; flush = \"commit\"; tags = ( \"q\" );\n"
         "  topics: ( { name = \"t\"; partitions = 6; }, { name = \"u\"; } ); }; };\n";
+
     assert_int_equal(fill(text, NULL, &conf, &err), STI_OK);
     assert_int_equal(conf.port, 0);
     assert_int_equal(conf.bytes, 10737418240);
@@ -149,9 +157,11 @@ static void test_every_type(void **state)
     assert_int_equal(conf.mode, 0);
     assert_int_equal(conf.tags.count, 1);
     assert_int_equal(conf.topics.count, 2);
+
     const struct row *row = conf.topics.rows[0];
     assert_string_equal(row->name, "t");
     assert_int_equal(row->partitions, 6);
+
     row = conf.topics.rows[1];
     assert_int_equal(row->partitions, 1);
 }
@@ -161,6 +171,7 @@ static void test_bytes_suffixes(void **state)
     (void)state;
     struct conf conf;
     struct sti_err err = {0};
+
     assert_int_equal(fill(IN_X("segment_bytes = \"2G\";"), NULL, &conf, &err), STI_OK);
     assert_int_equal(conf.bytes, INT64_C(2) << 30);
     assert_int_equal(fill(IN_X("segment_bytes = \"16K\";"), NULL, &conf, &err), STI_OK);
@@ -180,6 +191,7 @@ static void test_bytes_suffixes(void **state)
 static void test_unknown(void **state)
 {
     (void)state;
+
     expect_error(IN_X("prot = 1;"), NULL,
                  "main.cfg:3: plugins.x.prot: unknown option 'prot'; did you mean 'port'?");
     expect_error(IN_X("quite_else = 1;"), NULL,
@@ -202,6 +214,7 @@ static void test_unknown(void **state)
 static void test_wrong_types(void **state)
 {
     (void)state;
+
     expect_error(IN_X("port = 1.5;"), NULL,
                  "main.cfg:3: plugins.x.port: expected an integer, found the fraction 1.5");
     expect_error(IN_X("tls = 1;"), NULL,
@@ -226,6 +239,7 @@ static void test_wrong_types(void **state)
 static void test_ranges_and_missing(void **state)
 {
     (void)state;
+
     expect_error(IN_X("port = 70000;"), NULL,
                  "main.cfg:3: plugins.x.port: 70000 is out of range: expected 0 to 65535");
     expect_error(IN_X("port = 4294967297;"), NULL,
@@ -252,6 +266,7 @@ static void test_syntax_and_includes(void **state)
     (void)state;
     struct conf conf;
     struct sti_err err = {0};
+
     expect_error("plugins: {\n x: { port = ; };\n};", NULL, "main.cfg:2: syntax error");
     expect_error(IN_X("port = 1;\n    port = 2;"), NULL, "main.cfg:4: duplicate setting name");
     write_file("part.cfg", "port = 81;\ntls = 5;\n");
@@ -259,11 +274,13 @@ static void test_syntax_and_includes(void **state)
                  "part.cfg:2: plugins.x.tls: expected true or false, found the integer 5");
     expect_error(IN_X("\n  @include \"part.cfg\"\n host = 3;"), NULL,
                  "part.cfg:2: plugins.x.tls: expected true or false, found the integer 5");
+
     write_file("part.cfg", "port = 81;");
     assert_int_equal(fill(IN_X("\n  @include \"part.cfg\"\n"), NULL, &conf, &err), STI_OK);
     assert_int_equal(conf.port, 81);
     expect_error(IN_X("\n  @include \"part.cfg\"\n host = 3;"), NULL,
                  "main.cfg:5: plugins.x.host: expected a string, found the integer 3");
+
     write_file("loop.cfg", "@include \"loop.cfg\"\n");
     struct sti_err loop = {0};
     assert_int_equal(fill("@include \"loop.cfg\"\n", NULL, &conf, &loop), STI_E_CONFIG);
@@ -283,6 +300,7 @@ static void test_numbers_in_words_and_comments(void **state)
     static const char text[] = "# 99999999999999999999\n// @include \"gone\"\n"
                                "/* 99999999999999999999\n@include \"gone\" */\n" IN_X(
                                    "host = \"9999999999\"; segment_bytes = 0x100000000;");
+
     assert_int_equal(fill(text, NULL, &conf, &err), STI_OK);
     assert_string_equal(conf.host, "9999999999");
     assert_int_equal(conf.bytes, INT64_C(1) << 32);
@@ -297,6 +315,7 @@ static void test_sets(void **state)
                                 "plugins.x.segment_bytes=1M", "plugins.x.tags=a, b,c",
                                 "plugins.x.host=a=b",         "plugins.x.flush=commit",
                                 "plugins.x.tls=true",         NULL};
+
     assert_int_equal(fill(IN_X("port = 99;"), sets, &conf, &err), STI_OK);
     assert_int_equal(conf.port, 2);
     assert_int_equal(conf.bytes, 1 << 20);
@@ -328,6 +347,7 @@ static void test_set_errors(void **state)
                  "--set port: expected PATH=VALUE, such as node.data_dir=data");
     expect_error(IN_X(""), SET("nod.x=1"),
                  "--set nod.x: unknown group 'nod'; did you mean 'node'?");
+
     struct conf conf;
     struct sti_err err = {0};
     assert_int_equal(fill(IN_X(""), SET("plugins.y.port=1"), &conf, &err), STI_E_CONFIG);
@@ -342,6 +362,7 @@ static void test_instances_and_files(void **state)
     struct sti_err err = {0};
     const char *file, *where;
     const char *const sets[] = {"plugins.c.file=/lib/d.so"};
+
     write_file("main.cfg", "plugins: { b: { }; a: { file = \"other.so\"; }; c: { }; };\n");
     assert_int_equal(kernel_config_read(pool, main_path, sets, 1, builtins, roots, &config, &err),
                      STI_OK);
@@ -382,6 +403,7 @@ static int fill_root(const char *text, const char *const *sets, struct root_conf
 {
     struct kernel_config *config;
     void *conf = NULL;
+
     write_file("main.cfg", text);
     int status = kernel_config_read(pool, main_path, sets, sets == NULL ? 0 : 1, builtins, roots,
                                     &config, err);
@@ -392,6 +414,7 @@ static int fill_root(const char *text, const char *const *sets, struct root_conf
     if (status == STI_OK) {
         status = kernel_config_finish(config, err);
     }
+
     if (status == STI_OK) {
         *out = *(struct root_conf *)conf;
     }
@@ -405,17 +428,21 @@ static void test_roots_and_places(void **state)
     struct root_conf conf = {.topics = {.count = 0}};
     struct sti_err err = {0};
     char text[600];
+
     assert_int_equal(
         fill_root("topics: (\n  { name = \"a\"; },\n  { name = \"b\"; }\n);\n", NULL, &conf, &err),
         STI_OK);
     assert_int_equal(conf.topics.count, 2);
+
     snprintf(text, sizeof text, "%s:3: topics[1]", main_path);
     assert_non_null(conf.topics.rows);
+
     if (conf.topics.rows != NULL) { /* the analyser does not know what an assertion does */
         const struct placed *second = conf.topics.rows[1];
         assert_string_equal(second->name, "b");
         assert_string_equal(second->where, text);
     }
+
     assert_int_equal(fill_root("", NULL, &conf, &err), STI_OK);
     assert_int_equal(conf.topics.count, 0);
     assert_int_equal(fill_root("topics: { };\n", NULL, &conf, &err), STI_E_CONFIG);
@@ -441,9 +468,11 @@ static void test_where_a_value_comes_from(void **state)
     struct kernel_config *config;
     struct sti_err err = {0};
     char text[600];
+
     write_file("main.cfg", "\nbroker: { a = 1; };\n");
     assert_int_equal(kernel_config_read(pool, main_path, sets, 1, builtins, roots, &config, &err),
                      STI_OK);
+
     snprintf(text, sizeof text, "%s:2: broker.a", main_path);
     assert_string_equal(kernel_config_where(config, pool, "broker", "a"), text);
     assert_string_equal(kernel_config_where(config, pool, "broker", "b"), "--set broker.b");

@@ -35,6 +35,7 @@ static void gate_wait(int times)
     while (gate.open < times) {
         pthread_cond_wait(&gate.cond, &gate.mu);
     }
+
     gate.open -= times;
     pthread_mutex_unlock(&gate.mu);
 }
@@ -59,8 +60,10 @@ static void numbered_run(struct sti_task *task)
     if (atomic_fetch_add(&inside, 1) != 0 || next_number[n->poster]++ != n->number) {
         atomic_store(&order_broken, true);
     }
+
     atomic_fetch_sub(&inside, 1);
     free(n);
+
     if (atomic_fetch_add(&tasks_done, 1) + 1 == POSTERS * TASKS) {
         gate_open();
     }
@@ -92,18 +95,23 @@ static void *poster_main(void *arg)
 static void strand_under_load(struct sti_strand *strand, bool enters)
 {
     struct poster posters[POSTERS];
+
     memset(next_number, 0, sizeof next_number);
     atomic_store(&tasks_done, 0);
     kernel_strand_init(executor, strand);
+
     for (int i = 0; i < POSTERS; i++) {
         posters[i] = (struct poster){.strand = strand, .enters = enters, .number = i};
         assert_int_equal(pthread_create(&posters[i].thread, NULL, poster_main, &posters[i]), 0);
     }
+
     for (int i = 0; i < POSTERS; i++) {
         pthread_join(posters[i].thread, NULL);
     }
+
     gate_wait(1);
     assert_false(atomic_load(&order_broken));
+
     for (int i = 0; i < POSTERS; i++) {
         assert_int_equal(next_number[i], TASKS);
     }
@@ -157,12 +165,14 @@ static void test_try_run(void **state)
     (void)state;
     static struct sti_strand idle;
     static struct entered e;
+
     e = (struct entered){
         .task = {.run = entered_run}, .late = {.run = behind_run}, .strand = &idle, .nested = true};
     kernel_strand_init(executor, &idle);
     assert_true(kernel_strand_try_run(&idle, &e.task));
     assert_true(pthread_equal(e.thread, pthread_self()));
     assert_false(e.nested);
+
     gate_wait(1); /* what was posted meanwhile follows on the executor */
     assert_false(pthread_equal(e.late_thread, pthread_self()));
 }
@@ -191,6 +201,7 @@ static void mortal_last(struct sti_task *task)
 static void test_last_task_frees_its_strand(void **state)
 {
     (void)state;
+
     for (int i = 0; i < 200; i++) {
         struct mortal *m = calloc(1, sizeof *m);
         kernel_strand_init(executor, &m->strand);
@@ -198,6 +209,7 @@ static void test_last_task_frees_its_strand(void **state)
         m->last.run = mortal_last;
         kernel_strand_post(&m->strand, &m->first);
     }
+
     gate_wait(200);
     struct kernel_executor_stats stats;
     kernel_executor_stats(executor, &stats);
@@ -217,16 +229,20 @@ static void fire(struct sti_task *task)
 static void test_timers_fire_in_order_and_cancel(void **state)
 {
     (void)state;
+
     /* Static: the strand is looked at once more after its last task has opened the gate. */
     static struct sti_timer timers[5];
     static struct sti_strand order;
     uint64_t now = kernel_clock_us(STI_CLOCK_MONOTONIC);
+
     kernel_strand_init(executor, &order);
     atomic_store(&fired_count, 0);
+
     for (int i = 0; i < 5; i++) {
         timers[i] = (struct sti_timer){
             .task = {.run = fire}, .strand = &order, .words = {0, 0, (uint64_t)i}};
     }
+
     assert_false(kernel_timer_cancel(executor, &timers[0])); /* never armed */
     kernel_timer_arm(executor, &timers[4], now + 3600000000u);
     kernel_timer_arm(executor, &timers[0], now + 3000);
@@ -235,6 +251,7 @@ static void test_timers_fire_in_order_and_cancel(void **state)
     kernel_timer_arm(executor, &timers[3], now + 3600000000u);
     assert_true(kernel_timer_cancel(executor, &timers[3]));
     assert_false(kernel_timer_cancel(executor, &timers[3]));
+
     gate_wait(3);
     assert_int_equal(atomic_load(&fired_count), 3);
     assert_int_equal(fired[0], 1);
@@ -242,6 +259,7 @@ static void test_timers_fire_in_order_and_cancel(void **state)
     assert_int_equal(fired[2], 0);
     assert_true(kernel_clock_us(STI_CLOCK_MONOTONIC) >= now + 3000);
     assert_false(kernel_timer_cancel(executor, &timers[0])); /* it has fired */
+
     kernel_timer_arm(executor, &timers[0], 0); /* and may be armed again; past: at once */
     gate_wait(1);
     assert_true(kernel_timer_cancel(executor, &timers[4]));
@@ -255,15 +273,19 @@ static void test_many_timers_cancel_anywhere(void **state)
     struct sti_timer *timers = calloc(MANY, sizeof *timers);
     struct kernel_executor_stats stats;
     uint64_t far = kernel_clock_us(STI_CLOCK_MONOTONIC) + 3600000000u;
+
     for (unsigned i = 0; i < MANY; i++) {
         timers[i].task.run = fire;
         kernel_timer_arm(executor, &timers[i], far + i * 7919u % MANY);
     }
+
     kernel_executor_stats(executor, &stats);
     assert_int_equal(stats.timers, MANY);
+
     for (unsigned i = 0; i < MANY; i++) {
         assert_true(kernel_timer_cancel(executor, &timers[i * 271u % MANY]));
     }
+
     kernel_executor_stats(executor, &stats);
     assert_int_equal(stats.timers, 0);
     free(timers);
@@ -278,7 +300,9 @@ static struct gate release = {PTHREAD_MUTEX_INITIALIZER, PTHREAD_COND_INITIALIZE
 static void block(struct sti_task *task)
 {
     (void)task;
+
     gate_open();
+
     pthread_mutex_lock(&release.mu);
     while (release.open == 0) {
         pthread_cond_wait(&release.cond, &release.mu);
@@ -292,13 +316,16 @@ static void test_threads_grow_when_tasks_block(void **state)
     (void)state;
     static struct blocker blockers[4];
     struct kernel_executor_stats stats;
+
     for (int i = 0; i < 4; i++) {
         blockers[i].task = (struct sti_task){.run = block};
         kernel_executor_post(executor, &blockers[i].task);
     }
+
     gate_wait(4); /* all four run at the same time */
     kernel_executor_stats(executor, &stats);
     assert_int_equal(stats.threads, 4);
+
     pthread_mutex_lock(&release.mu);
     release.open = 1;
     pthread_cond_broadcast(&release.cond);
@@ -320,11 +347,13 @@ static void test_free_runs_what_is_queued(void **state)
     struct kernel_executor *ex;
     struct sti_err err;
     static struct sti_task tasks[100];
+
     assert_int_equal(kernel_executor_new(&ex, 2, &err), STI_OK);
     for (int i = 0; i < 100; i++) {
         tasks[i].run = late_run;
         kernel_executor_post(ex, &tasks[i]);
     }
+
     kernel_executor_free(ex);
     assert_int_equal(atomic_load(&late), 100);
 }
@@ -368,15 +397,19 @@ static void test_owners_take_turns(void **state)
     static const char posted[] = "1111220000";
     struct owned blocker, strands[sizeof posted - 1];
     struct kernel_executor *ex;
+
     assert_int_equal(kernel_executor_new(&ex, 1, NULL), STI_OK);
+
     pthread_rwlock_wrlock(&disk);
     owned_post(ex, &blocker, 0, wait_for_disk);
     gate_wait(1);
+
     for (size_t i = 0; posted[i] != '\0'; i++) {
         owned_post(ex, &strands[i], (uint64_t)(posted[i] - '0'), note_owner);
         assert_true(strand_is_queued(&strands[i].strand));
     }
     pthread_rwlock_unlock(&disk);
+
     gate_wait((int)strlen(posted));
     kernel_executor_free(ex);
     assert_string_equal(order, "1020102011");
@@ -386,21 +419,25 @@ static void test_owners_take_turns(void **state)
 static void test_an_owner_leaves_threads_to_others(void **state)
 {
     (void)state;
+
     enum { THREADS = 8, STRANDS = 20 };
     struct owned other, strands[STRANDS];
     struct kernel_executor *ex;
     memset(order, 0, sizeof order);
     assert_int_equal(kernel_executor_new(&ex, THREADS, NULL), STI_OK);
+
     pthread_rwlock_wrlock(&disk);
     for (int i = 0; i < STRANDS; i++) {
         owned_post(ex, &strands[i], 1, wait_for_disk);
     }
+
     gate_wait(THREADS - 1);
     owned_post(ex, &other, 2, note_owner);
     gate_wait(1);
     assert_string_equal(order, "2");
     assert_true(strand_is_queued(&strands[THREADS - 1].strand));
     pthread_rwlock_unlock(&disk);
+
     kernel_executor_free(ex);
     gate_wait(STRANDS - (THREADS - 1));
 }

@@ -50,17 +50,20 @@ static int actor_create(const struct sti_host *host, const void *conf, void **se
                         struct sti_err *err)
 {
     struct actor *actor = calloc(1, sizeof *actor);
+
     actor->host = host;
     if (is(fail_create, actor)) {
         free(actor);
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "I do not like it");
     }
+
     const struct actor_conf *c = conf;
     actor->level = c->level;
     actor->size = c->size;
     struct sti_binding binding;
     assert_int_equal(host->bind(host->ctx, "test.a", NULL, 0, 0, &binding, NULL),
                      STI_E_PRECONDITION);
+
     tell("create", host->instance);
     *self = actor;
     return STI_OK;
@@ -72,6 +75,7 @@ static int actor_start(void *self, struct sti_err *err)
     if (is(fail_start, actor)) {
         return sti_err_set(err, STI_E_IO, "the port is taken");
     }
+
     tell("start", actor->host->instance);
     started_host = actor->host;
     actor->host->announce(actor->host->ctx, "127.0.0.1:1");
@@ -82,9 +86,11 @@ static int actor_reload(void *self, const void *conf, struct sti_err *err)
 {
     struct actor *actor = self;
     const struct actor_conf *c = conf;
+
     if (is(fail_reload, actor)) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "not now");
     }
+
     actor->level = c->level;
     assert_int_equal(c->size, actor->size); /* not reloadable: as it was */
     tell(c->level == 7 ? "reload-7" : "reload", actor->host->instance);
@@ -104,9 +110,11 @@ static int actor_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct actor *actor = self;
     (void)deadline_ms;
+
     while (is(hang_in_stop, actor)) {
         pause();
     }
+
     tell("stop", actor->host->instance);
     return fail_stop == 0 ? STI_OK : sti_err_set(err, STI_E_TIMED_OUT, "a thread still runs");
 }
@@ -200,6 +208,7 @@ static int open_node(const struct sti_plugin *const *builtins, struct kernel_nod
                      struct sti_err *err)
 {
     static const char *sets[1];
+
     sets[0] = data_set;
     struct kernel_node_args args = {.config_path = config_path,
                                     .sets = sets,
@@ -214,6 +223,7 @@ static void expect_refused(const struct sti_plugin *const *builtins, int code, c
 {
     struct kernel_node *node;
     struct sti_err err = {0};
+
     assert_int_equal(open_node(builtins, &node, &err), code);
     assert_string_equal(err.msg, text);
     assert_null(node);
@@ -225,10 +235,12 @@ static void test_order(void **state)
     (void)state;
     struct kernel_node *node;
     struct sti_err err = {0};
+
     assert_int_equal(open_node(PLUGINS(&top, &middle, &base), &node, &err), STI_OK);
     assert_int_equal(kernel_node_start(node, &err), STI_OK);
     assert_string_equal(story, "create base, create middle, create top, "
                                "start base, start middle, start top");
+
     story[0] = '\0';
     assert_int_equal(kernel_node_stop(node, &err), STI_OK);
     assert_string_equal(story, "drain top, drain middle, drain base, stop top, stop middle, "
@@ -243,12 +255,14 @@ static void test_check_touches_nothing(void **state)
     struct sti_err err = {0};
     char data[600];
     struct stat st;
+
     snprintf(data, sizeof data, "%s", strchr(data_set, '=') + 1);
     test_dir_remove(strdup(data));
     assert_int_equal(open_node(PLUGINS(&top, &middle, &base), &node, &err), STI_OK);
     assert_int_equal(kernel_node_check(node, &err), STI_OK);
     assert_string_equal(story, "create base, create middle, create top, "
                                "destroy top, destroy middle, destroy base");
+
     kernel_node_free(node);
     assert_int_not_equal(stat(data, &st), 0);
 }
@@ -256,6 +270,7 @@ static void test_check_touches_nothing(void **state)
 static void test_requirements(void **state)
 {
     (void)state;
+
     expect_refused(PLUGINS(&middle, &ring, &top), STI_E_PLUGIN_REFUSED,
                    "cycle of requirements: 'middle' needs test.a of 'ring', 'ring' needs test.b of "
                    "'middle'");
@@ -275,9 +290,11 @@ static void test_failed_create_unwinds(void **state)
     (void)state;
     struct kernel_node *node;
     struct sti_err err = {0};
+
     fail_create = "top";
     assert_int_equal(open_node(PLUGINS(&top, &middle, &base), &node, &err), STI_OK);
     assert_int_equal(kernel_node_start(node, &err), STI_E_CONFIG);
+
     fail_create = NULL;
     assert_string_equal(err.msg, "top (built in): create: I do not like it");
     assert_string_equal(story, "create base, create middle, destroy middle, destroy base");
@@ -289,18 +306,23 @@ static void test_failed_start_unwinds(void **state)
     (void)state;
     struct kernel_node *node;
     struct sti_err err = {0};
+
     fail_start = "middle";
     assert_int_equal(open_node(PLUGINS(&top, &middle, &base), &node, &err), STI_OK);
     assert_int_equal(kernel_node_start(node, &err), STI_E_IO);
+
     fail_start = NULL;
     assert_string_equal(err.msg, "middle (built in): start: the port is taken");
     assert_string_equal(story, "create base, create middle, create top, start base, drain base, "
                                "stop base, destroy top, destroy middle, destroy base");
+
     kernel_node_free(node);
+
     /* the data folder is free again */
     assert_int_equal(open_node(PLUGINS(&base), &node, &err), STI_OK);
     assert_int_equal(kernel_node_start(node, &err), STI_OK);
     assert_int_equal(kernel_node_stop(node, &err), STI_OK);
+
     kernel_node_free(node);
 }
 
@@ -309,9 +331,11 @@ static void test_optional_is_left_out(void **state)
     (void)state;
     struct kernel_node *node;
     struct sti_err err = {0};
+
     fail_start = "extra";
     assert_int_equal(open_node(PLUGINS(&extra, &base), &node, &err), STI_OK);
     assert_int_equal(kernel_node_start(node, &err), STI_OK);
+
     fail_start = NULL;
     assert_string_equal(story, "create base, create extra, start base, destroy extra");
     assert_int_equal(kernel_node_stop(node, &err), STI_OK);
@@ -336,6 +360,7 @@ static void run_urgent(struct sti_task *task)
 static void test_urgent_tasks_do_not_wait_for_blocked_threads(void **state)
 {
     (void)state;
+
     enum { THREADS = 2, TASKS = 5 };
     struct kernel_node *node;
     struct sti_err err = {0};
@@ -347,23 +372,28 @@ static void test_urgent_tasks_do_not_wait_for_blocked_threads(void **state)
     write_config("node: { executor_threads = 2; };\n");
     assert_int_equal(open_node(PLUGINS(&base), &node, &err), STI_OK);
     assert_int_equal(kernel_node_start(node, &err), STI_OK);
+
     const struct sti_host *host = started_host;
     for (int i = 0; i < TASKS; i++) {
         tasks[i].run = run_blocking;
         host->post(host->ctx, &tasks[i]);
     }
+
     for (int i = 0; i < THREADS; i++) {
         (void)sem_wait(&blocked);
     }
+
     host->strand_post(host->ctx, host->urgent, &task);
     (void)sem_wait(&urgent);
     timer.strand = host->urgent;
     host->timer_arm(host->ctx, &timer, sti_now_us(host) + 1000);
     (void)sem_wait(&urgent);
     assert_int_equal(sem_trywait(&blocked), -1); /* the others still wait for a thread */
+
     for (int i = 0; i < TASKS; i++) {
         (void)sem_post(&release);
     }
+
     assert_int_equal(kernel_node_stop(node, &err), STI_OK);
     kernel_node_free(node);
     write_config("");
@@ -374,28 +404,35 @@ static void test_reload(void **state)
     (void)state;
     struct kernel_node *node;
     struct sti_err err = {0};
+
     write_config("base: { level = 1; size = 5; };\n");
     assert_int_equal(open_node(PLUGINS(&middle, &base), &node, &err), STI_OK);
     assert_int_equal(kernel_node_start(node, &err), STI_OK);
+
     story[0] = '\0';
     assert_int_equal(kernel_node_reload(node, &err), STI_OK);
     assert_string_equal(story, ""); /* nothing has changed */
+
     write_config("base: { level = 7; size = 6; };\n");
     assert_int_equal(kernel_node_reload(node, &err), STI_OK);
     assert_string_equal(story, "reload-7 base");
+
     write_config("base: { level = 8; };\nmiddle: { level = \"x\"; };\n");
     assert_int_equal(kernel_node_reload(node, &err), STI_E_CONFIG);
     assert_string_equal(story, "reload-7 base"); /* refused as a whole */
+
     write_config("base: { level = 9; };\nmiddle: { level = 7; };\n");
     fail_reload = "base";
     assert_int_equal(kernel_node_reload(node, &err), STI_E_UNAVAILABLE);
     assert_string_equal(err.msg, "base (built in): reload: not now");
     assert_string_equal(story, "reload-7 base, reload-7 middle, reload middle"); /* undone */
+
     fail_reload = NULL;
     assert_int_equal(kernel_node_reload(node, &err), STI_OK);
     assert_string_equal(
         story, "reload-7 base, reload-7 middle, reload middle, reload-7 middle, reload base");
     assert_int_equal(kernel_node_stop(node, &err), STI_OK);
+
     kernel_node_free(node);
     write_config("");
 }
@@ -420,6 +457,7 @@ static void test_deadline(void **state)
                                         .builtins = PLUGINS(&base),
                                         .log = log_,
                                         .missed = missed};
+
         hang_in_stop = "base";
         if (kernel_node_open(&args, &node, &err) == STI_OK &&
             kernel_node_start(node, &err) == STI_OK) {
@@ -427,6 +465,7 @@ static void test_deadline(void **state)
         }
         _exit(43);
     }
+
     int status = 0;
     assert_int_equal(waitpid(pid, &status, 0), pid);
     assert_true(WIFEXITED(status));
@@ -441,6 +480,7 @@ static void test_failed_stop_frees_nothing(void **state)
         struct kernel_node *node;
         struct sti_err err = {0};
         int rc = 1;
+
         fail_stop = 1;
         if (open_node(PLUGINS(&base), &node, &err) == STI_OK &&
             kernel_node_start(node, &err) == STI_OK &&
@@ -452,6 +492,7 @@ static void test_failed_stop_frees_nothing(void **state)
         }
         _exit(rc);
     }
+
     int status = 0;
     assert_int_equal(waitpid(pid, &status, 0), pid);
     assert_true(WIFEXITED(status) && WEXITSTATUS(status) == 0);
@@ -460,6 +501,7 @@ static void test_failed_stop_frees_nothing(void **state)
 static int setup(void **state)
 {
     (void)state;
+
     dir = test_dir_new("lifecycle");
     snprintf(config_path, sizeof config_path, "%s/main.cfg", dir);
     snprintf(data_set, sizeof data_set, "node.data_dir=%s/data", dir);

@@ -27,16 +27,19 @@ static apr_pool_t *pool;
 static void copy_subject(const char *name, mode_t mode, char *path, size_t size)
 {
     char from[512], buf[65536];
+
     snprintf(from, sizeof from, "%s/%s.so", SUBJECT_DIR, name);
     snprintf(path, size, "%s/%s.so", dir, name);
     (void)remove(path); /* a library that is still mapped keeps its bytes */
     FILE *in = fopen(from, "rb"), *out = fopen(path, "wb");
     assert_non_null(in);
     assert_non_null(out);
+
     size_t n;
     while ((n = fread(buf, 1, sizeof buf, in)) > 0) {
         assert_int_equal(fwrite(buf, 1, n, out), n);
     }
+
     fclose(in);
     fclose(out);
     assert_int_equal(chmod(path, mode), 0);
@@ -47,6 +50,7 @@ static void expect_refusal(const char *name, int code, const char *text)
     char path[512], file[80];
     struct kernel_plugin plugin;
     struct sti_err err = {0};
+
     copy_subject(name, 0644, path, sizeof path);
     snprintf(file, sizeof file, "%s.so", name);
     assert_int_equal(kernel_loader_open(pool, dir, file, &plugin, &err), code);
@@ -66,10 +70,12 @@ static void expect_refused_so(const char *name, const char *start)
     char path[512], file[80];
     struct kernel_plugin plugin;
     struct sti_err err = {0};
+
     copy_subject(name, 0644, path, sizeof path);
     snprintf(file, sizeof file, "%s.so", name);
     assert_int_equal(kernel_loader_open(pool, dir, file, &plugin, &err), STI_E_PLUGIN_REFUSED);
     assert_memory_equal(err.msg, start, strlen(start));
+
     const char *rest = err.msg + strlen(start);
     assert_true(STREAMIT_SANITIZED || strncmp(rest, "88", 2) == 0);
     assert_non_null(strstr(rest, ": rebuild the plugin against this SDK"));
@@ -81,6 +87,7 @@ static void test_good_loads_by_bare_name_and_by_path(void **state)
     char path[512];
     struct kernel_plugin by_name, by_path;
     struct sti_err err = {0};
+
     copy_subject("good", 0644, path, sizeof path);
     assert_int_equal(kernel_loader_open(pool, dir, "good.so", &by_name, &err), STI_OK);
     assert_int_equal(kernel_loader_open(pool, "/nowhere", path, &by_path, &err), STI_OK);
@@ -88,6 +95,7 @@ static void test_good_loads_by_bare_name_and_by_path(void **state)
     assert_ptr_equal(by_name.desc, by_path.desc);
     assert_string_equal(by_path.file, "good.so");
     assert_false(by_name.optional);
+
     kernel_loader_close(&by_name);
     kernel_loader_close(&by_path);
 }
@@ -98,9 +106,11 @@ static void test_rights_come_first(void **state)
     char path[512], text[640];
     struct kernel_plugin plugin;
     struct sti_err err = {0};
+
     copy_subject("magic", 0646, path, sizeof path);
     assert_int_equal(kernel_loader_open(pool, dir, "magic.so", &plugin, &err),
                      STI_E_PLUGIN_REFUSED);
+
     snprintf(text, sizeof text,
              "magic.so: file %s may be written by others (mode 0646, expected 0644): chmod go-w it",
              path);
@@ -109,6 +119,7 @@ static void test_rights_come_first(void **state)
     assert_int_equal(chmod(dir, 0770), 0);
     assert_int_equal(kernel_loader_open(pool, dir, "magic.so", &plugin, &err),
                      STI_E_PLUGIN_REFUSED);
+
     snprintf(
         text, sizeof text,
         "magic.so: folder %s may be written by others (mode 0770, expected 0750): chmod go-w it",
@@ -125,12 +136,15 @@ static void test_owner(void **state)
                                           deep[128];
     struct kernel_plugin plugin;
     struct sti_err err = {0};
+
     if (geteuid() != 0) {
         skip();
     }
+
     copy_subject("good", 0644, path, sizeof path);
     assert_int_equal(chown(path, 65533, 65533), 0);
     assert_int_equal(kernel_loader_open(pool, dir, "good.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
+
     snprintf(text, sizeof text,
              "good.so: file %s belongs to user 65533, expected root or the user who runs this "
              "program (0): chown it",
@@ -150,6 +164,7 @@ static void test_owner(void **state)
     assert_non_null(strstr(err.msg, "belongs to user 65533"));
     assert_int_equal(chown(dir, 0, 0), 0);
     assert_int_equal(kernel_loader_open(pool, top, "good.so", &plugin, &err), STI_OK);
+
     kernel_loader_close(&plugin);
     snprintf(below, sizeof below, "%s/below", top);
     snprintf(deep, sizeof deep, "%s/good.so", below);
@@ -172,18 +187,22 @@ static void test_links_through_a_folder_of_another_user(void **state)
                                            theirs[] = "/tmp/streamit-owner-XXXXXX";
     struct kernel_plugin plugin;
     struct sti_err err = {0};
+
     if (geteuid() != 0) {
         skip();
     }
+
     copy_subject("good", 0644, path, sizeof path);
     assert_non_null(mkdtemp(top));
     assert_non_null(mkdtemp(theirs));
+
     snprintf(first, sizeof first, "%s/good.so", top);
     snprintf(second, sizeof second, "%s/good.so", theirs);
     assert_int_equal(symlink(second, first), 0);
     assert_int_equal(symlink(path, second), 0);
     assert_int_equal(kernel_loader_open(pool, top, "good.so", &plugin, &err), STI_OK);
     assert_string_equal(plugin.path, path); /* no link is followed again after the check */
+
     kernel_loader_close(&plugin);
     assert_int_equal(chown(theirs, 65533, 65533), 0);
     assert_int_equal(kernel_loader_open(pool, top, "good.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
@@ -199,12 +218,14 @@ static void test_names(void **state)
     (void)state;
     struct kernel_plugin plugin;
     struct sti_err err = {0};
+
     assert_int_equal(kernel_loader_open(pool, dir, "sub/x.so", &plugin, &err),
                      STI_E_PLUGIN_REFUSED);
     assert_string_equal(err.msg, "file 'sub/x.so': expected a bare name or an absolute path");
     assert_int_equal(kernel_loader_open(pool, dir, "gone.so", &plugin, &err), STI_E_PLUGIN_REFUSED);
     assert_non_null(strstr(err.msg, "gone.so: file "));
     assert_non_null(strstr(err.msg, "No such file or directory: check the name"));
+
     char path[512];
     snprintf(path, sizeof path, "%s/text.so", dir);
     FILE *out = fopen(path, "w");
@@ -217,6 +238,7 @@ static void test_names(void **state)
 static void test_symbol(void **state)
 {
     (void)state;
+
     expect_refused("no_symbol",
                    "no_symbol.so: it exports no symbol sti_plugin: not a StreamIt plugin");
     expect_refused("function",
@@ -228,6 +250,7 @@ static void test_symbol(void **state)
 static void test_versions(void **state)
 {
     (void)state;
+
     expect_refused("magic", "magic.so: magic 0x12345678, kernel expects 0x49545331: not a StreamIt "
                             "plugin, or built for another byte order");
     expect_refusal("abi_major", STI_E_ABI_MISMATCH,
@@ -249,6 +272,7 @@ static void test_versions(void **state)
 static void test_identity(void **state)
 {
     (void)state;
+
     expect_refused("flags",
                    "flags.so: flags 0x80, kernel supports 0x7: upgrade StreamIt or rebuild "
                    "the plugin");
@@ -266,6 +290,7 @@ static void test_identity(void **state)
 static void test_options(void **state)
 {
     (void)state;
+
     expect_refused("option_size",
                    "option_size.so: option 0: struct_size 24, expected at least 104: "
                    "rebuild the plugin");
@@ -292,9 +317,11 @@ static void test_interfaces(void **state)
 {
     (void)state;
     char text[256];
+
     expect_refused("iface_size", "iface_size.so: interface: struct_size 8, expected at least 24: "
                                  "rebuild the plugin");
     expect_refused("twice", "twice.so: provides: test.echo is listed in rows 0 and 1: keep one");
+
     snprintf(text, sizeof text,
              "storage_size.so: streamit.storage: struct_size 32, expected at least %zu: rebuild "
              "the plugin against this SDK",
@@ -305,16 +332,19 @@ static void test_interfaces(void **state)
     expect_refused("storage_caps",
                    "storage_caps.so: streamit.storage: caps 0x4 promise 0x4, which needs slot "
                    "blob_get, and that is null: fill it in or withdraw the promise");
+
     snprintf(text, sizeof text,
              "storage_major.so: streamit.storage: interface 4.%d, kernel expects 1.%d (major 1): "
              "rebuild the plugin against this SDK",
              STI_STORAGE_MINOR, STI_STORAGE_MINOR);
     expect_refusal("storage_major", STI_E_ABI_MISMATCH, text);
+
     snprintf(text, sizeof text,
              "auth_minor.so: streamit.auth: interface 0.4, kernel needs 0.%d or later: rebuild the "
              "plugin against this SDK",
              STI_AUTH_MINOR_MIN);
     expect_refusal("auth_minor", STI_E_ABI_MISMATCH, text);
+
     snprintf(text, sizeof text,
              "auth_newer.so: streamit.auth: interface 0.77, kernel supports up to 0.%d: upgrade "
              "StreamIt or rebuild the plugin",
@@ -325,6 +355,7 @@ static void test_interfaces(void **state)
 static void test_needs(void **state)
 {
     (void)state;
+
     expect_refused("need_size", "need_size.so: needs: row 0: struct_size 4, expected at least 32: "
                                 "rebuild the plugin");
     char text[256];
@@ -333,6 +364,7 @@ static void test_needs(void **state)
              "rebuild the plugin",
              STI_STORAGE_MINOR);
     expect_refusal("need_major", STI_E_ABI_MISMATCH, text);
+
     snprintf(text, sizeof text,
              "need_minor.so: needs streamit.broker 0.19, which has changed in 0.%d: rebuild the "
              "plugin against this SDK",
@@ -346,6 +378,7 @@ static void test_optional_is_known_of_a_refused_one(void **state)
     char path[512];
     struct kernel_plugin plugin;
     struct sti_err err = {0};
+
     copy_subject("iface_id", 0644, path, sizeof path);
     assert_int_equal(kernel_loader_open(pool, dir, "iface_id.so", &plugin, &err),
                      STI_E_PLUGIN_REFUSED);
@@ -366,6 +399,7 @@ static void test_every_sdk_interface_is_known(void **state)
             assert_true(known->slots[i].offset + sizeof(void *) <= known->size_min);
         }
     }
+
     assert_int_equal(count, 11);
     assert_null(kernel_interface_find("streamit.nothing"));
 }
@@ -375,14 +409,17 @@ static void test_plugin_check_describes(void **state)
     (void)state;
     char path[512], *text;
     struct sti_err err = {0};
+
     copy_subject("good", 0644, path, sizeof path);
     assert_int_equal(kernel_plugin_check(path, false, &text, &err), STI_OK);
     assert_non_null(strstr(text, "good.so"));
     assert_non_null(strstr(text, "subject 0.1.0  ABI 1.2  test.echo 1.2"));
     assert_non_null(strstr(text, "option   port = 8080: TCP port."));
+
     free(text);
     assert_int_equal(kernel_plugin_check(path, true, &text, &err), STI_OK);
     assert_non_null(strstr(text, "\"abi\": \"1.2\""));
+
     free(text);
     copy_subject("abi_minor", 0644, path, sizeof path);
     assert_int_equal(kernel_plugin_check(path, false, &text, &err), STI_E_ABI_MISMATCH);

@@ -38,6 +38,7 @@ static void publish(struct resource_pool *counted, struct sti_host *host, const 
                                               .per_client = 100};
     static struct kernel_instance owners[8];
     static size_t owner_count;
+
     assert_in_range(owner_count, 0, 7);
     owners[owner_count].name = instance;
     *host = (struct sti_host){.struct_size = sizeof *host,
@@ -55,6 +56,7 @@ static void note_value(void *arg, int type, const char *name, const char *labels
     (void)arg;
     (void)type;
     (void)help;
+
     (void)snprintf(seen + len, sizeof seen - len, "%s{%s} %g\n",
                    strchr(name + strlen("streamit_"), '_') + 1, labels, value);
 }
@@ -93,6 +95,7 @@ static void test_families_span_instances(void **state)
     struct sti_host hosts[2];
     struct resource_pool pools[2];
     (void)state;
+
     publish(&pools[0], &hosts[0], "a");
     publish(&pools[1], &hosts[1], "b");
     struct pool_account *eve = pool_open(&pools[1], "Cert:\"e\\\n\x1b\xff");
@@ -110,6 +113,7 @@ static void test_families_span_instances(void **state)
         "largest_holder{plugin=\"b\",resource=\"seats\",owner=\"Cert:%22e%5C%0A%1B%FF\"} 7\n"
         "refusals_total{plugin=\"a\",resource=\"seats\"} 0\n"
         "refusals_total{plugin=\"b\",resource=\"seats\"} 1\n");
+
     give_all_and_close(eve);
     pool_unpublish(&pools[0]);
     pool_fini(&pools[0]);
@@ -122,19 +126,24 @@ static void test_conditions(void **state)
     struct sti_host host;
     struct resource_pool counted;
     (void)state;
+
     publish(&counted, &host, "a");
     struct pool_account *bob = pool_open(&counted, "User:bob"), *node = pool_open(&counted, "");
     pool_force(node, 79);
     assert_string_equal(health(), "");
+
     pool_force(bob, 1);
     assert_string_equal(
         health(), "a largest_holder:seats 0: seats in use: 80, of which User:bob holds 1 (a)");
+
     pool_force(bob, 79);
     assert_string_equal(health(), "a share_nearly_used:seats -1: User:bob holds 80 of the 159 "
                                   "seats in use (seats_per_client_max = 100)");
+
     pool_force(node, 1);
     assert_string_equal(health(), "a limit_nearly_used:seats -1: User:bob holds 80 of the 160 "
                                   "seats in use (seats_max = 200)");
+
     give_all_and_close(bob);
     give_all_and_close(node);
     pool_fini(&counted);
@@ -151,11 +160,13 @@ static void test_a_limit_that_acts_is_visible(void **state)
     struct sti_host host;
     struct resource_pool counted;
     (void)state;
+
     publish(&counted, &host, "a");
     host.limit_reached = on_limit;
     struct pool_account *bob = pool_open(&counted, "bob"), *eve = pool_open(&counted, "eve\n");
     assert_int_equal(pool_take(bob, 101), POOL_OVER_CLIENT);
     assert_int_equal(pool_take(eve, 101), POOL_OVER_CLIENT);
+
     now_us += 1000000;
     assert_int_equal(pool_take(bob, 101), POOL_OVER_CLIENT);
     assert_int_equal(logged, 1);
@@ -165,6 +176,7 @@ static void test_a_limit_that_acts_is_visible(void **state)
                                   "(a; count for all clients: 4)");
     assert_int_equal(pool_overdraw(eve, 201), POOL_OVER_TOTAL);
     assert_int_equal(logged, 3);
+
     pool_close(bob);
     pool_close(eve);
     pool_fini(&counted);
@@ -190,14 +202,17 @@ static void test_pool_sizes(void **state)
                             .provider_count = four_providers};
     uint64_t sum = 0;
     (void)state;
+
     for (enum memory_pool pool = 0; pool < MEMORY_POOLS; pool++) {
         sum += pool_total(&host, pool, -1) * (pool_sizes[pool].divided_by != NULL ? 4 : 1);
     }
+
     assert_in_range(sum - pool_total(&host, POOL_INFLIGHT, -1), 50 << 20, 100 << 20);
     assert_int_equal(pool_total(&host, POOL_REQUESTS, 7), 7);
     assert_int_equal(pool_client_limit(&host, 0), 0);
     assert_int_equal(pool_client_limit(&host, 1), 1);
     assert_int_equal(pool_client_limit(&host, INT64_MAX), INT64_MAX / 10 + 1);
+
     host.abi_minor = 0;
     assert_int_equal(pool_total(&host, POOL_REQUESTS, -1), 1 << 30);
     assert_int_equal(pool_client_limit(&host, 100), 50);

@@ -9,10 +9,12 @@ bool address_advertised_host(char *out, size_t size, const char *named, const ch
 {
     bool all = strcmp(host, "0.0.0.0") == 0 || strcmp(host, "::") == 0 ||
                strcmp(host, "[::]") == 0 || host[0] == '\0';
+
     if (named != NULL && named[0] != '\0') {
         host = named;
         all = false;
     }
+
     (void)snprintf(out, size, "%s", host);
     if (all && (gethostname(out, size - 1) != 0 || out[0] == '\0')) {
         (void)snprintf(out, size, "localhost");

@@ -16,9 +16,11 @@ size_t base64_encode(char *out, const void *data, size_t len, bool padded)
             out[n++] = digits[bits >> (have - 6) & 63];
         }
     }
+
     if (have > 0) {
         out[n++] = digits[bits << (6 - have) & 63];
     }
+
     while (padded && n % 4 != 0) {
         out[n++] = '=';
     }
@@ -37,6 +39,7 @@ bool base64_decode(void *out, size_t *out_len, const char *text, size_t len)
             ((uint8_t *)out)[n++] = (uint8_t)(bits >> have);
         }
     }
+
     *out_len = n;
     return len % 4 == 0 && len - i <= 2 && memcmp(text + i, "==", len - i) == 0;
 }

@@ -13,11 +13,13 @@ static bool grow(struct buffer *buf, size_t len)
     if (len > SIZE_MAX / 4 || buf->capacity > SIZE_MAX / 4) {
         return false;
     }
+
     size_t capacity = 2 * buf->capacity + len + CAPACITY_MIN;
     uint8_t *data = (buf->resize != NULL ? buf->resize : realloc)(buf->data, capacity);
     if (data == NULL) {
         return false;
     }
+
     buf->data = data;
     buf->capacity = capacity;
     return true;
@@ -31,6 +33,7 @@ uint8_t *buffer_extend(struct buffer *buf, size_t len)
     if (buf->failed) {
         return NULL;
     }
+
     uint8_t *at = buf->data + buf->len;
     buf->len += len;
     return at;

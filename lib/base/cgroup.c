@@ -20,6 +20,7 @@ static bool read_line(const char *path, const char *part, char line[PATH_MAX])
         found = strstr(line, part) != NULL;
         line[strcspn(line, "\n")] = '\0';
     }
+
     if (file != NULL) {
         (void)fclose(file);
     }

@@ -26,10 +26,12 @@ static const uint8_t *consume(struct cursor *cur, uint64_t *len)
             cur->owner = cur->next->owner;
         }
     }
+
     const uint8_t *at = cur->at;
     if (*len > (uint64_t)(cur->end - at)) {
         *len = (uint64_t)(cur->end - at);
     }
+
     cur->at += *len;
     cur->left -= *len;
     return at;
@@ -40,11 +42,13 @@ bool cursor_copy(struct cursor *cur, void *out, uint64_t len)
     if (!require(cur, len)) {
         return false;
     }
+
     if (out == NULL && len > 0 && len <= (uint64_t)(cur->end - cur->at)) {
         cur->at += len; /* most skips stay in one slice */
         cur->left -= len;
         return true;
     }
+
     for (uint64_t done = 0, piece; done < len; done += piece) {
         piece = len - done;
         const uint8_t *at = consume(cur, &piece);
@@ -52,6 +56,7 @@ bool cursor_copy(struct cursor *cur, void *out, uint64_t len)
             memcpy((uint8_t *)out + done, at, (size_t)piece);
         }
     }
+
     return true;
 }
 
@@ -85,17 +90,20 @@ uint64_t cursor_get_uvarint(struct cursor *cur)
         cur->left--; /* most varints have one byte */
         return *cur->at++;
     }
+
     uint64_t value = 0;
     for (unsigned shift = 0; shift < 64; shift += 7) {
         uint8_t byte = cursor_get8(cur);
         if (cur->failed || (shift == 63 && byte > 1)) {
             break;
         }
+
         value |= (uint64_t)(byte & 0x7fu) << shift;
         if (byte < 0x80) {
             return value;
         }
     }
+
     cur->failed = true;
     return 0;
 }
@@ -108,6 +116,7 @@ const uint8_t *cursor_get_bytes(struct cursor *cur, size_t len)
     if (len == 0) {
         return cur->at != NULL ? cur->at : (const uint8_t *)"";
     }
+
     uint64_t piece = len;
     const uint8_t *at = consume(cur, &piece);
     cur->failed = piece < len;
@@ -126,9 +135,11 @@ size_t cursor_count_slices(const struct cursor *cur, uint64_t len)
 {
     struct cursor copy = *cur;
     size_t count = 0;
+
     if (!require(&copy, len)) {
         return 0;
     }
+
     for (uint64_t piece; len > 0; len -= piece, count++) {
         piece = len;
         (void)consume(&copy, &piece);
@@ -143,16 +154,19 @@ size_t cursor_get_slices(struct cursor *cur, uint64_t len, bool ref, struct sti_
     if (!require(cur, len)) {
         return 0;
     }
+
     for (uint64_t piece; len > 0; len -= piece, count++) {
         if (count == out_max) {
             cur->failed = true;
             return 0;
         }
+
         piece = len;
         const uint8_t *at = consume(cur, &piece);
         out[count] = sti_slice_borrow(at, (size_t)piece);
         out[count].owner = ref ? cur->owner : NULL;
     }
+
     for (size_t i = 0; i < count; i++) {
         sti_slice_ref(&out[i]);
     }
@@ -162,6 +176,7 @@ size_t cursor_get_slices(struct cursor *cur, uint64_t len, bool ref, struct sti_
 uint8_t *slices_join(const struct sti_slice *slices, size_t count, size_t *len)
 {
     struct cursor cur = cursor_of_slices(slices, count);
+
     *len = (size_t)cur.left;
     uint8_t *bytes = malloc(*len + 1); /* not NULL for an empty message */
     if (bytes != NULL) {

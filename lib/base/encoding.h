@@ -48,6 +48,7 @@ static inline size_t store_uvarint(uint8_t *at, uint64_t value)
     for (; value >= 0x80; value >>= 7) {
         at[len++] = (uint8_t)(value | 0x80);
     }
+
     at[len++] = (uint8_t)value;
     return len;
 }

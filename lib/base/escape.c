@@ -11,11 +11,13 @@ size_t utf8_decode(const uint8_t *text, size_t len, uint32_t *point)
         uint8_t mask, lead;
         uint32_t least;
     } forms[] = {{0x80, 0x00, 0}, {0xe0, 0xc0, 0x80}, {0xf0, 0xe0, 0x800}, {0xf8, 0xf0, 0x10000}};
+
     *point = 0;
     for (size_t count = 1; count <= 4; count++) {
         if ((text[0] & forms[count - 1].mask) != forms[count - 1].lead) {
             continue;
         }
+
         *point = (uint32_t)(text[0] & (uint8_t)~forms[count - 1].mask);
         for (size_t i = 1; i < count; i++) {
             if (i >= len || (text[i] & 0xc0) != 0x80) {
@@ -23,9 +25,11 @@ size_t utf8_decode(const uint8_t *text, size_t len, uint32_t *point)
             }
             *point = *point << 6 | (text[i] & 0x3fu);
         }
+
         bool surrogate = *point >= 0xd800 && *point <= 0xdfff;
         return *point < forms[count - 1].least || *point > 0x10ffff || surrogate ? 0 : count;
     }
+
     return 0;
 }
 
@@ -45,6 +49,7 @@ size_t escape_text(char *out, size_t size, const void *text, size_t len)
         uint32_t point;
         size_t step = utf8_decode(bytes + at, len - at, &point);
         const char *shown = code;
+
         if (step == 0) {
             (void)snprintf(code, sizeof code, "\\x%02x", (unsigned)bytes[at]);
         } else if (point == '\n' || point == '\r' || point == '\t') {
@@ -54,14 +59,17 @@ size_t escape_text(char *out, size_t size, const void *text, size_t len)
         } else {
             shown = NULL;
         }
+
         size_t shown_len = shown == NULL ? step : strlen(shown);
         if (shown_len >= size - used) {
             break;
         }
+
         memcpy(out + used, shown == NULL ? (const char *)bytes + at : shown, shown_len);
         used += shown_len;
         at += step == 0 ? 1 : step;
     }
+
     out[used] = '\0';
     return at;
 }
@@ -80,6 +88,7 @@ char *escape_copy(const char *text)
     if (text == NULL) {
         return NULL;
     }
+
     size_t len = strlen(text), size = len * ESCAPE_GROWTH + 1;
     char *copy = malloc(size);
     if (copy != NULL) {

@@ -30,10 +30,12 @@ static void grow(struct hash_table *table)
     if (grown.buckets == NULL) {
         return;
     }
+
     for (struct hash_node *node = hash_table_next(table, NULL), *next; node != NULL; node = next) {
         next = hash_table_next(table, node);
         append(&grown, node);
     }
+
     free((void *)table->buckets);
     *table = grown;
 }
@@ -56,6 +58,7 @@ bool hash_table_add(struct hash_table *table, struct hash_node *node, uint64_t h
     if (table->bucket_count == 0) {
         return false;
     }
+
     node->hash = hash;
     append(table, node);
     return true;

@@ -19,13 +19,16 @@ int listen_resolve(const char *name, uint16_t port, union listen_address *out, s
                                    .ai_flags = AI_PASSIVE | AI_NUMERICSERV};
     struct addrinfo *found = NULL;
     char service[8];
+
     (void)snprintf(service, sizeof service, "%u", port);
     memset(out, 0, sizeof *out);
+
     int rc = getaddrinfo(localhost_resolve(name), service, &hints, &found);
     if (rc != 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "cannot listen on %.100s:%u: %s", name,
                            port, gai_strerror(rc));
     }
+
     memcpy(out, found->ai_addr, MIN(found->ai_addrlen, sizeof *out));
     freeaddrinfo(found);
     return STI_OK;
@@ -34,6 +37,7 @@ int listen_resolve(const char *name, uint16_t port, union listen_address *out, s
 static int open_error(const union listen_address *at, int error, struct sti_err *err)
 {
     char host[NI_MAXHOST] = "?", address[100];
+
     (void)getnameinfo(&at->any, sizeof *at, host, sizeof host, NULL, 0, NI_NUMERICHOST);
     address_format(address, sizeof address, strcmp(host, "::") == 0 ? "0.0.0.0" : host,
                    ntohs(at->v4.sin_port)); /* at the same place in both families */
@@ -59,24 +63,29 @@ int listen_open(const union listen_address *at, int beside, int *fd, struct sti_
     if (*fd < 0) {
         return open_error(at, errno, err);
     }
+
     option_set(*fd, SOL_SOCKET, SO_REUSEADDR, 1);
     if (at->any.sa_family == AF_INET6) {
         option_set(*fd, IPPROTO_IPV6, IPV6_V6ONLY, !IN6_IS_ADDR_UNSPECIFIED(&at->v6.sin6_addr));
     }
+
     if (beside >= 0) {
         option_set(beside, SOL_SOCKET, SO_REUSEPORT, 1);
         option_set(*fd, SOL_SOCKET, SO_REUSEPORT, 1);
     }
+
     int error = bind(*fd, &at->any, sizeof *at) == 0 && listen(*fd, BACKLOG) == 0 ? 0 : errno;
     if (beside >= 0) {
         option_set(beside, SOL_SOCKET, SO_REUSEPORT, 0);
         option_set(*fd, SOL_SOCKET, SO_REUSEPORT, 0);
     }
+
     if (error != 0) {
         (void)close(*fd);
         *fd = -1;
         return open_error(at, error, err);
     }
+
     return STI_OK;
 }
 

@@ -14,6 +14,7 @@ static inline uint32_t murmur2(const void *data, size_t len)
     const uint8_t *p = data;
     const uint32_t m = 0x5bd1e995u;
     uint32_t h = 0x9747b28cu ^ (uint32_t)len;
+
     for (; len >= 4; p += 4, len -= 4) {
         uint32_t k = load_le32(p);
         k *= m;
@@ -22,16 +23,19 @@ static inline uint32_t murmur2(const void *data, size_t len)
         h *= m;
         h ^= k;
     }
+
     if (len == 3) {
         h ^= (uint32_t)p[2] << 16;
     }
     if (len >= 2) {
         h ^= (uint32_t)p[1] << 8;
     }
+
     if (len >= 1) {
         h ^= p[0];
         h *= m;
     }
+
     h ^= h >> 13;
     h *= m;
     h ^= h >> 15;

@@ -11,6 +11,7 @@ static int try_serve(struct peer_claim *claim, struct sti_err *err)
 {
     const struct sti_host *host = claim->host;
     int rc = sti_peer_of(&claim->peer)->serve(claim->peer.self, &claim->service, err);
+
     claim->serving = rc == STI_OK;
     claim->retrying = rc == STI_E_ALREADY_EXISTS;
     if (claim->retrying) {
@@ -23,11 +24,14 @@ static int try_serve(struct peer_claim *claim, struct sti_err *err)
 static void retry_run(struct sti_task *task)
 {
     struct peer_claim *claim = STI_CONTAINER_OF(task, struct peer_claim, retry.task);
+
     pthread_mutex_lock(&claim->mu);
     claim->retrying = false;
+
     if (!claim->ending) {
         (void)try_serve(claim, NULL);
     }
+
     pthread_cond_signal(&claim->idle);
     pthread_mutex_unlock(&claim->mu);
 }
@@ -40,9 +44,11 @@ int peer_claim_start(struct peer_claim *claim, const struct sti_host *host,
         .host = host, .peer = *peer, .service = *service, .retry.task.run = retry_run};
     pthread_mutex_init(&claim->mu, NULL);
     pthread_cond_init(&claim->idle, NULL);
+
     pthread_mutex_lock(&claim->mu);
     int rc = try_serve(claim, err);
     pthread_mutex_unlock(&claim->mu);
+
     if (rc != STI_OK) {
         peer_claim_end(claim);
     }
@@ -55,16 +61,20 @@ void peer_claim_end(struct peer_claim *claim)
     if (host == NULL) {
         return;
     }
+
     pthread_mutex_lock(&claim->mu);
     claim->ending = true;
+
     claim->retrying = claim->retrying && !host->timer_cancel(host->ctx, &claim->retry);
     while (claim->retrying) {
         pthread_cond_wait(&claim->idle, &claim->mu);
     }
     pthread_mutex_unlock(&claim->mu);
+
     if (claim->serving) {
         (void)sti_peer_of(&claim->peer)->withdraw(claim->peer.self, claim->service.name, NULL);
     }
+
     pthread_cond_destroy(&claim->idle);
     pthread_mutex_destroy(&claim->mu);
     claim->host = NULL;

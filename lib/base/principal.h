@@ -25,6 +25,7 @@ static inline const char *principal_without_subject(const char *principal,
     if (subject == NULL) {
         return principal;
     }
+
     size_t len = (size_t)(subject - principal) - 1;
     buffer[len] = '\0';
     return memcpy(buffer, principal, len);

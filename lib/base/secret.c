@@ -33,11 +33,13 @@ static bool remember(const char *value, const char *reference)
                strcmp(known[i].value, value) != 0) {
             i++;
         }
+
         old = known[i];
         memmove(known + 1, known, i * sizeof *known);
         known[0] = row;
         pthread_mutex_unlock(&mu);
     }
+
     secret_free(old.value);
     free(old.reference);
     return made;
@@ -55,6 +57,7 @@ static size_t match_len(const char *text, size_t pos, const char *value)
     while (value[len] != '\0' && text[pos + len] == value[len]) {
         len++;
     }
+
     bool cut = len >= PART_MIN && strchr("'\":", text[pos + len]) != NULL; /* also at the end */
     bool found = value[len] == '\0' || cut;
     return found && !inside_word(text, pos) && !inside_word(text, pos + len) ? len : 0;
@@ -63,6 +66,7 @@ static size_t match_len(const char *text, size_t pos, const char *value)
 void secret_mask(const char *text, char *out, size_t size)
 {
     size_t used = 0;
+
     pthread_mutex_lock(&mu);
     for (size_t pos = 0; text[pos] != '\0' && used + 1 < size;) {
         const char *reference = NULL;
@@ -74,6 +78,7 @@ void secret_mask(const char *text, char *out, size_t size)
                 reference = known[i].reference;
             }
         }
+
         if (reference == NULL) {
             out[used++] = text[pos++];
         } else {
@@ -101,14 +106,17 @@ const char *secret_read(int fd, char **out)
     char *bytes = malloc(SECRET_BYTES_MAX + 1);
     size_t len = 0;
     ssize_t got = 1;
+
     *out = NULL;
     if (bytes == NULL) {
         return "out of memory";
     }
+
     while (got > 0 && len <= SECRET_BYTES_MAX) {
         got = read(fd, bytes + len, SECRET_BYTES_MAX + 1 - len);
         len += got > 0 ? (size_t)got : 0;
     }
+
     if (got < 0 || len > SECRET_BYTES_MAX || memchr(bytes, '\0', len) != NULL) {
         const char *why = got < 0                  ? strerror(errno)
                           : len > SECRET_BYTES_MAX ? "the file is larger than 64 KiB"
@@ -117,9 +125,11 @@ const char *secret_read(int fd, char **out)
         free(bytes);
         return why;
     }
+
     if (len > 0 && bytes[len - 1] == '\n') {
         len -= len > 1 && bytes[len - 2] == '\r' ? 2 : 1;
     }
+
     bytes[len] = '\0';
     *out = bytes;
     return NULL;
@@ -133,10 +143,12 @@ static const char *file_read(const char *path, char **out)
     if (stat(path, &st) == 0 && !S_ISREG(st.st_mode)) {
         return "not a regular file";
     }
+
     int fd = open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
     if (fd < 0) {
         return strerror(errno);
     }
+
     const char *why = secret_read(fd, out);
     (void)close(fd);
     return why;
@@ -160,16 +172,19 @@ int secret_resolve(apr_pool_t *pool, const struct sti_option *opt, const char *w
 {
     const char *value = text, *why = "the environment variable is not set";
     char *content = NULL;
+
     if (strncmp(text, file, strlen(file)) == 0) {
         why = file_read(text + strlen(file), &content);
         value = content;
     } else if (strncmp(text, env, strlen(env)) == 0) {
         value = getenv(text + strlen(env));
     }
+
     *out = "";
     if (value == NULL) {
         return sti_err_set(err, STI_E_CONFIG, "%s: cannot read %.120s: %s", where, text, why);
     }
+
     bool safe = value == text || (opt->flags & STI_OPT_SECRET) != 0 || remember(value, text);
     *out = apr_pstrdup(pool, value);
     apr_pool_cleanup_register(pool, *out, wipe, apr_pool_cleanup_null);

@@ -23,6 +23,7 @@ static inline uint64_t sip_rotate(uint64_t x, int bits)
 static inline void sip_round(struct sip *s)
 {
     uint64_t *v = s->v;
+
     v[0] += v[1];
     v[2] += v[3];
     v[1] = sip_rotate(v[1], 13) ^ v[0];
@@ -59,6 +60,7 @@ static inline void sip_bytes(struct sip *s, const void *data, size_t len, int ro
         memcpy(&word, at, sizeof word);
         sip_word(s, le64toh(word), rounds);
     }
+
     word = 0;
     memcpy(&word, at, len % sizeof word);
     sip_word(s, le64toh(word) | (uint64_t)len << 56, rounds);
@@ -77,6 +79,7 @@ static inline void siphash128(const uint64_t secret[2], const void *data, size_t
                               uint64_t out[2])
 {
     struct sip s = sip_begin(secret);
+
     s.v[1] ^= 0xee;
     sip_bytes(&s, data, len, 2);
     s.v[2] ^= 0xee;
@@ -97,13 +100,17 @@ static inline uint64_t siphash_slot(uint64_t number, const void *data, size_t le
         address = getauxval(AT_RANDOM);
         atomic_store_explicit(&cached, address, memory_order_relaxed);
     }
+
     uint64_t secret[2];
+
     /* NOLINTNEXTLINE(performance-no-int-to-ptr): getauxval returns an address as a number */
     memcpy(secret, (const void *)address, sizeof secret);
     struct sip s = sip_begin(secret);
+
     if (number != 0) {
         sip_word(&s, number, 1);
     }
+
     sip_bytes(&s, data, len, 1);
     s.v[2] ^= 0xff;
     return sip_end(&s, 3);

@@ -7,6 +7,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     (void)host;
     (void)conf;
     (void)err;
+
     *self = (void *)(uintptr_t)&no_state;
     return STI_OK;
 }

@@ -13,6 +13,7 @@ static size_t distance(const char *a, const char *b)
     if (la >= SIDE || lb >= SIDE) {
         return SIZE_MAX;
     }
+
     size_t d[SIDE][SIDE];
     for (size_t i = 0; i <= la; i++) {
         for (size_t j = 0; j <= lb; j++) {
@@ -20,8 +21,10 @@ static size_t distance(const char *a, const char *b)
                 d[i][j] = i + j;
                 continue;
             }
+
             size_t best = d[i - 1][j - 1] + (a[i - 1] == b[j - 1] ? 0u : 1u);
             best = MIN(best, d[i - 1][j] + 1);
+
             best = MIN(best, d[i][j - 1] + 1);
             if (i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] &&
                 d[i - 2][j - 2] + 1 < best) {
@@ -30,6 +33,7 @@ static size_t distance(const char *a, const char *b)
             d[i][j] = best;
         }
     }
+
     return d[la][lb];
 }
 

@@ -22,6 +22,7 @@ static inline bool unfinished_ends_at(struct sti_log_walk *walk, uint64_t pos, u
     size_t len = (size_t)(end - pos);
     uint8_t *copy = malloc(len);
     int rc = copy == NULL ? STI_E_NO_MEMORY : STI_OK;
+
     for (size_t at = 0, step; rc == STI_OK && at < len; at += step) {
         const uint8_t *data;
         step = MIN(len - at, walk->buf_capacity);
@@ -29,11 +30,13 @@ static inline bool unfinished_ends_at(struct sti_log_walk *walk, uint64_t pos, u
             memcpy(copy + at, data, step);
         }
     }
+
     if (rc == STI_OK) {
         const struct sti_slice slice = sti_slice_borrow(copy, len);
         sti_batch_patch(copy, 0, len, 0);
         rc = sti_batch_check(&slice, 1, STI_CHECK_CRC | STI_CHECK_RECORDS, len, &header, NULL);
     }
+
     free(copy);
     return rc != STI_E_CORRUPT_BATCH;
 }
@@ -46,10 +49,12 @@ static inline uint64_t unfinished_skip(struct sti_log_walk *walk, uint64_t pos, 
     enum { HEAD = STI_BATCH_HEADER_LEN, CRC_FROM = 21 };
     struct sti_batch_header bad, next;
     const uint8_t *raw;
+
     if (sti_log_walk_bytes(walk, pos, HEAD, &raw, NULL) != STI_OK ||
         sti_batch_header_decode(raw, HEAD, &bad, NULL) != STI_OK || bad.base_offset != offset) {
         return pos + 1;
     }
+
     uint32_t crc = sti_crc32c(0, raw + CRC_FROM, HEAD - CRC_FROM);
     uint64_t end = pos + bad.total_len;
     for (uint64_t at = pos + HEAD; at < end && at + HEAD <= walk->limit; at++) {
@@ -61,6 +66,7 @@ static inline uint64_t unfinished_skip(struct sti_log_walk *walk, uint64_t pos, 
         }
         crc = sti_crc32c(crc, raw, 1);
     }
+
     return end;
 }
 

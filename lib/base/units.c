@@ -36,6 +36,7 @@ static const struct family *family_of(const char *unit)
                                      "500ms, 30s, 10m, 12h, 7d"};
     static const struct family s = {durations + 2, 4, 1000000, "a duration", "30s, 10m, 12h, 7d"};
     static const struct family bytes = {sizes, 4, 1, "a size", "64k, 4M, 2G"};
+
     return unit == NULL                 ? &none
            : strcmp(unit, "bytes") == 0 ? &bytes
            : strcmp(unit, "ms") == 0    ? &ms
@@ -48,22 +49,27 @@ bool units_parse(const char *unit, const char *text, int64_t *out)
 {
     const struct family *family = family_of(unit);
     char *end = NULL;
+
     *out = 0;
     if (!isdigit((unsigned char)text[0]) && !(text[0] == '-' && isdigit((unsigned char)text[1]))) {
         return false; /* strtoll would accept blanks and a plus */
     }
+
     errno = 0;
     int64_t number = strtoll(text, &end, 10);
+
     if (errno != 0 || *end == '\0') {
         *out = number;
         return errno == 0;
     }
+
     for (size_t i = 0; i < family->count && text[0] != '-'; i++) {
         const struct suffix *suffix = &family->suffixes[i];
         if ((family->suffixes == sizes ? strcasecmp : strcmp)(suffix->text, end) == 0) {
             return !__builtin_mul_overflow(number, suffix->factor / family->base, out);
         }
     }
+
     return false;
 }
 
@@ -86,17 +92,21 @@ void units_expected(const char *unit, int64_t min, int64_t max, char out[UNITS_E
     const struct family *family = family_of(unit);
     char least[UNITS_TEXT_MAX], most[UNITS_TEXT_MAX], range[64] = "", forms[80] = "";
     bool or_less = min < 0 && family->count > 0; /* "-1 or a size" */
+
     units_text(unit, or_less ? 0 : min, least);
     units_text(unit, max, most);
+
     if (max < INT64_MAX && (min != 0 || max != 0)) {
         snprintf(range, sizeof range, " from %s to %s", least, most);
     } else if (min > 0 || (min == 0 && max > 0 && family->count == 0)) {
         snprintf(range, sizeof range, " of at least %s", least);
     }
+
     if (family->count > 0) {
         snprintf(forms, sizeof forms, " (such as %s; a plain number counts %s)", family->forms,
                  unit);
     }
+
     snprintf(out, UNITS_EXPECTED_MAX, "%s%s%s%s", or_less ? "-1 or " : "", family->noun, range,
              forms);
 }
@@ -113,6 +123,7 @@ static bool digits(const char **at, int count, char separator, int *out)
         }
         *out = *out * 10 + (**at - '0');
     }
+
     if (separator != '\0' && *(*at)++ != separator) {
         return false;
     }
@@ -124,6 +135,7 @@ static bool zone(const char *at, int *out)
 {
     int hours = 0, minutes = 0;
     char sign = *at++;
+
     *out = 0;
     if (sign == 'Z' || sign == 'z') {
         return *at == '\0';
@@ -131,10 +143,12 @@ static bool zone(const char *at, int *out)
     if ((sign != '+' && sign != '-') || !digits(&at, 2, '\0', &hours)) {
         return false;
     }
+
     at += *at == ':' ? 1 : 0;
     if (*at != '\0' && !digits(&at, 2, '\0', &minutes)) {
         return false;
     }
+
     *out = (sign == '-' ? -60 : 60) * (hours * 60 + minutes);
     return *at == '\0' && hours < 24 && minutes < 60;
 }
@@ -145,24 +159,29 @@ static bool iso(const char *at, int64_t *out)
     struct tm tm = {.tm_sec = 0}, given;
     int64_t ms = 0;
     int east;
+
     if (!digits(&at, 4, '-', &tm.tm_year) || !digits(&at, 2, '-', &tm.tm_mon) ||
         !digits(&at, 2, '\0', &tm.tm_mday) || (*at != 'T' && *at != 't' && *at != ' ')) {
         return false;
     }
+
     at++;
     if (!digits(&at, 2, ':', &tm.tm_hour) || !digits(&at, 2, '\0', &tm.tm_min) ||
         (*at == ':' && (at++, !digits(&at, 2, '\0', &tm.tm_sec)))) {
         return false;
     }
+
     if (*at == '.') {
         at++;
         for (int scale = 100; isdigit((unsigned char)*at); at++, scale /= 10) {
             ms += scale * (*at - '0');
         }
     }
+
     if (!zone(at, &east)) {
         return false;
     }
+
     tm.tm_year -= 1900;
     tm.tm_mon -= 1;
     given = tm;
@@ -176,6 +195,7 @@ static bool iso(const char *at, int64_t *out)
 bool units_time(const char *text, int64_t now_ms, int64_t *out)
 {
     int64_t ago;
+
     *out = 0;
     if (text[0] == '@') {
         return units_parse(NULL, text + 1, out) && *out >= 0;
@@ -183,12 +203,14 @@ bool units_time(const char *text, int64_t now_ms, int64_t *out)
     if (text[0] != '-') {
         return iso(text, out);
     }
+
     /* A number without a suffix is refused: -15 would mean milliseconds, which is never intended.
      */
     if (!units_parse("ms", text + 1, &ago) || ago < 0 ||
         isdigit((unsigned char)text[strlen(text) - 1])) {
         return false;
     }
+
     *out = now_ms > ago ? now_ms - ago : 0;
     return true;
 }

@@ -34,6 +34,7 @@ static void on_cluster(void *arg, const struct sti_cluster_info *info)
     struct cluster *cluster = arg;
     static const char *const states[] = {"up", "fenced", "draining"};
     json_t *nodes = json_array();
+
     for (uint32_t i = 0; i < info->node_count && i < CONSOLE_ROWS_MAX; i++) {
         const struct sti_cluster_node *node = info->nodes[i];
         char host[256] = ""; /* the description lacks the host of this node */
@@ -42,6 +43,7 @@ static void on_cluster(void *arg, const struct sti_cluster_info *info)
                 ->find_node(cluster->query->console->broker.self, cluster->request, node->node_id,
                             host, &(struct sti_node_info){0});
         }
+
         json_t *row =
             json_pack("{s:i,s:s,s:i,s:o,s:o,s:o,s:i,s:i,s:b}", "id", node->node_id, "state",
                       NAME_OF(states, node->state), "port", node->port, "host",
@@ -50,6 +52,7 @@ static void on_cluster(void *arg, const struct sti_cluster_info *info)
                       node->leads, "replicas", node->replicas, "voter", (int)node->voter);
         (void)json_array_append_new(nodes, row);
     }
+
     cluster->out =
         json_pack("{s:s,s:i,s:i,s:i,s:i,s:i,s:i,s:o}", "id", info->cluster_id, "controller",
                   info->controller, "partitions", info->partitions, "leaderless", info->offline,
@@ -68,6 +71,7 @@ void console_cluster(struct console_query *q)
     if (!console_may_describe(q)) { /* before the listener is replaced: the audit log needs it */
         return;
     }
+
     const struct console *console = q->console;
     struct sti_request request = q->request;
     const char *listener = NULL;
@@ -75,12 +79,14 @@ void console_cluster(struct console_query *q)
     struct cluster cluster = {.query = q, .request = &request};
     console->host->each(console->host->ctx, "streamit.transport", first_name, (void *)&listener);
     request.listener = listener == NULL ? "" : listener; /* selects the addresses that are shown */
+
     int rc = console_broker(q)->describe_cluster(console->broker.self, &request, on_cluster,
                                                  &cluster, &err);
     if (rc != STI_OK) {
         console_fail(q, rc, &err);
         return;
     }
+
     json_t *out = cluster.out;
     (void)json_object_set_new(out, "node", json_integer(console->host->node->node_id));
     (void)json_object_set_new(out, "records", json_boolean(q->local || !console_is_anonymous(q)));
@@ -104,13 +110,16 @@ static void on_listed(void *arg, const struct sti_topic_info *topic)
 {
     struct topics *topics = arg;
     json_t *list = topics->lists[topic->leaderless > 0 ? 0 : topic->under_replicated > 0 ? 1 : 2];
+
     if (!topics->internal && topic->leaderless == 0 && sti_topic_is_internal(topic->name)) {
         return;
     }
+
     topics->count++;
     if (topics->find != NULL && strcasestr(topic->name, topics->find) == NULL) {
         return;
     }
+
     topics->found++;
     if (json_array_size(list) < topics->limit) {
         json_t *row =
@@ -139,6 +148,7 @@ static void on_totals(void *arg, const struct sti_topic_info *topic)
             sums[3] += p->high_watermark;
         }
     }
+
     for (size_t i = 0; sums[0] > 0 && i < 4; i++) {
         (void)json_array_append_new(totals->row, json_integer(sums[i]));
     }
@@ -167,11 +177,14 @@ void console_topics(struct console_query *q)
                                                                            : (size_t)limit};
     struct sti_err err = {0};
     json_t *rows = json_array();
+
     for (size_t i = 0; i < SEVERITIES; i++) {
         topics.lists[i] = json_array();
     }
+
     int rc = console_broker(q)->list_topics(q->console->broker.self, &q->request, on_listed,
                                             &topics, &err);
+
     for (size_t i = 0; i < SEVERITIES; i++) {
         for (size_t k = 0;
              k < json_array_size(topics.lists[i]) && json_array_size(rows) < topics.limit; k++) {
@@ -179,6 +192,7 @@ void console_topics(struct console_query *q)
         }
         json_decref(topics.lists[i]);
     }
+
     bool throttled = rc == STI_OK && console_number(q, "sizes", 0) != 0 && !totals_add(q, rows);
     if (rc == STI_OK) {
         console_finish(q,
@@ -201,6 +215,7 @@ static json_t *settings_of(const struct sti_topic_info *info)
 {
     static const char *const sources[] = {"default", "node", "topic", "cluster"};
     json_t *out = json_array();
+
     for (uint32_t i = 0; i < info->config_count; i++) {
         const struct sti_topic_config *config = info->config[i];
         (void)json_array_append_new(
@@ -214,6 +229,7 @@ static void on_topic(void *arg, const struct sti_topic_info *info)
 {
     struct topic *topic = arg;
     json_t *partitions = json_array();
+
     for (int64_t i = topic->from; i < info->partition_count && i < topic->from + CONSOLE_ROWS_MAX;
          i++) {
         const struct sti_partition_info *p = info->partitions[i];
@@ -222,6 +238,7 @@ static void on_topic(void *arg, const struct sti_topic_info *info)
                                 ids(p->isr, p->isr_count), "start", (json_int_t)p->log_start, "end",
                                 (json_int_t)p->high_watermark, "bytes", (json_int_t)p->bytes,
                                 "status", sti_status_name(p->status));
+
         if (p->remote_end >= 0) {
             (void)json_object_set_new(row, "tiers",
                                       json_pack("[I,I,I]", (json_int_t)p->local_start,
@@ -230,6 +247,7 @@ static void on_topic(void *arg, const struct sti_topic_info *info)
         }
         (void)json_array_append_new(partitions, row);
     }
+
     topic->out = json_pack("{s:o,s:i,s:i,s:o,s:o}", "name", console_text(info->name), "replication",
                            info->replication, "count", (int)info->partition_count, "settings",
                            settings_of(info), "partitions", partitions);
@@ -241,6 +259,7 @@ void console_topic(struct console_query *q)
     int64_t from = console_number(q, "from", 0);
     struct topic topic = {.from = from < 0 ? 0 : from};
     struct sti_err err = {0};
+
     int rc = name == NULL || name[0] == '\0'
                  ? sti_err_set(&err, STI_E_INVALID_ARGUMENT, "name: missing")
                  : console_broker(q)->describe_topic(q->console->broker.self, &q->request, name,
@@ -264,6 +283,7 @@ static void on_condition(void *arg, const char *instance, const char *condition,
     if (level <= STI_HEALTH_OK) {
         return;
     }
+
     (void)json_array_append_new(arg, json_pack("[o,o,s,o]", console_text(instance),
                                                console_text(condition), NAME_OF(levels, level),
                                                console_text(detail)));
@@ -274,6 +294,7 @@ static void on_value(void *arg, int type, const char *name, const char *labels, 
 {
     (void)type;
     (void)help;
+
     bool shown = strcmp(name, "streamit_disk_free_bytes") == 0 ||
                  strcmp(name, "streamit_disk_total_bytes") == 0;
     if (shown && isfinite(value)) {
@@ -299,8 +320,10 @@ static void on_event(void *arg, uint64_t number, const char *line)
         strstr(line, "\"event\":\"metrics\"") != NULL) {
         return;
     }
+
     (void)json_array_append_new(arg,
                                 json_pack("[I,o]", (json_int_t)number, json_loads(line, 0, NULL)));
+
     if (json_array_size(arg) > EVENTS_MAX) {
         (void)json_array_remove(arg, 0);
     }
@@ -314,14 +337,17 @@ void console_node(struct console_query *q)
     static const struct sti_metrics_visitor visitor = {.struct_size = sizeof visitor,
                                                        .value = on_value};
     const struct sti_host *host = q->console->host;
+
     if (!console_may_describe(q)) {
         return;
     }
+
     json_t *conditions = json_array(), *metrics = json_object(), *events = json_array();
     int64_t after = console_number(q, "after", 0);
     host->health_visit(host->ctx, on_condition, conditions);
     host->metrics_visit(host->ctx, &visitor, metrics);
     host->log_visit(host->ctx, after < 0 ? 0 : (uint64_t)after, on_event, events);
+
     json_t *options = json_object();
     if (console_number(q, "options", 0) != 0 &&
         console_broker(q)->describe_options(q->console->broker.self, &q->request, on_option,
@@ -329,6 +355,7 @@ void console_node(struct console_query *q)
         json_decref(options);
         options = json_null();
     }
+
     json_t *samples =
         console_history_rows(&q->console->history, (uint64_t)MAX(console_number(q, "since", 0), 0));
     console_finish(q, json_pack("{s:i,s:s,s:s,s:I,s:I,s:o,s:o,s:o,s:o,s:o}", "id",
@@ -345,6 +372,7 @@ static void on_instance(struct sti_plugins_call *call, const struct sti_instance
 {
     const struct console_query *q = call->user;
     bool listens = STI_HAS(info, host);
+
     (void)json_array_append_new(
         q->work,
         json_pack("{s:o,s:o,s:o,s:o,s:o,s:i}", "name", console_text(info->name), "plugin",
@@ -356,6 +384,7 @@ static void on_instance(struct sti_plugins_call *call, const struct sti_instance
 static void on_plugins(struct sti_plugins_call *call)
 {
     struct console_query *q = call->user;
+
     if (call->status == STI_OK) {
         console_finish(q, json_pack("{s:o}", "plugins", q->work));
     } else {
@@ -369,10 +398,12 @@ void console_plugins(struct console_query *q)
 {
     struct sti_plugins_call *call = malloc(sizeof *call);
     struct sti_err err = {0};
+
     if (call == NULL) {
         console_fail(q, STI_E_NO_MEMORY, NULL);
         return;
     }
+
     *call = (struct sti_plugins_call){.struct_size = sizeof *call,
                                       .operation = STI_PLUGINS_LIST,
                                       .request = &q->request,
@@ -380,6 +411,7 @@ void console_plugins(struct console_query *q)
                                       .done = on_plugins,
                                       .user = q};
     q->work = json_array();
+
     int rc = console_broker(q)->plugins(q->console->broker.self, call, &err);
     if (rc != STI_OK) {
         call->status = rc;

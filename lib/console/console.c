@@ -31,9 +31,11 @@ json_t *console_text(const char *text)
     for (char *at = ascii; at != NULL && *at != '\0'; at++) {
         *at = (unsigned char)*at < 0x80 ? *at : '?';
     }
+
     if (ascii != NULL) {
         out = json_string(ascii);
     }
+
     free(ascii);
     return out;
 }
@@ -58,21 +60,25 @@ void console_place_leave(struct console_query *q)
 static int place_take(struct console_query *q)
 {
     char owner[CLIENT_NAME_SIZE];
+
     client_name_of(&q->request, owner);
     if (q->place != NULL && strcmp(q->place->owner, owner) == 0) {
         return STI_OK;
     }
+
     console_place_leave(q);
     struct pool_account *account = pool_open(&q->console->places, owner);
     if (account == NULL) {
         return sti_err_set(&q->err, STI_E_NO_MEMORY, "out of memory");
     }
+
     enum pool_verdict verdict = pool_take(account, 1);
     if (verdict != POOL_OK) {
         int rc = pool_refusal(account, verdict, STI_E_THROTTLED, &q->err);
         pool_close(account);
         return rc;
     }
+
     q->place = account;
     return STI_OK;
 }
@@ -84,14 +90,17 @@ static void turn_run(struct sti_task *task)
     struct console_query *q =
         LIST_OBJECT(list_pop_front(&console->waiting), struct console_query, node);
     struct list later = {0};
+
     LIST_FOR_EACH_SAFE (other, &console->waiting, struct console_query, node) {
         if (other->place == q->place) {
             list_remove(&other->node);
             list_push_back(&later, &other->node);
         }
     }
+
     list_move_all(&console->waiting, &later);
     q->next(q); /* it may free the query */
+
     console->turn_posted = !list_is_empty(&console->waiting);
     if (console->turn_posted) {
         console->host->strand_post(console->host->ctx, &console->strand, &console->turn);
@@ -110,6 +119,7 @@ static void turn_wait(struct console_query *q, bool begun)
         }
         before = &other->node;
     }
+
     list_insert_after(before != NULL ? before : list_sentinel(&console->waiting), &q->node);
     if (!console->turn_posted) {
         console->turn_posted = true;
@@ -142,10 +152,12 @@ bool console_is_gone(struct console_query *q)
 static void end(struct console_query *q)
 {
     struct console *console = q->console;
+
     json_decref(q->args);
     q->args = NULL;
     console_place_leave(q);
     q->done(q);
+
     pthread_mutex_lock(&console->mu);
     console->active--;
     pthread_cond_broadcast(&console->idle);
@@ -157,6 +169,7 @@ void console_fail(struct console_query *q, int status, const struct sti_err *err
     q->status = status;
     q->login = q->console->auth && (status == STI_E_UNAUTHENTICATED ||
                                     (status == STI_E_PERMISSION_DENIED && console_is_anonymous(q)));
+
     if (err != NULL && err != &q->err) {
         q->err = *err;
     }
@@ -172,6 +185,7 @@ void console_finish_text(struct console_query *q, char *body, size_t len)
         console_fail(q, STI_E_NO_MEMORY, NULL);
         return;
     }
+
     q->body = body;
     q->len = len;
     end(q);
@@ -181,6 +195,7 @@ char *console_dump(json_t *value)
 {
     char *raw = value == NULL ? NULL : json_dumps(value, JSON_COMPACT | JSON_REAL_PRECISION(12));
     char *escaped = escape_copy(raw);
+
     json_decref(value);
     free(raw);
     char *fitted = escaped == NULL ? NULL : realloc(escaped, strlen(escaped) + 1);
@@ -216,6 +231,7 @@ int console_refused(const struct console_query *q, const char *action, const cha
                                     .resource = resource,
                                     .name = name,
                                     .reason = err->msg};
+
     if (q->console->auth) {
         (void)host->audit(host->ctx, &event);
     }
@@ -256,6 +272,7 @@ static int find_broker(struct console *console, struct sti_err *err)
     if (host->node_state(host->ctx) != STI_NODE_READY) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the node is starting or stopping");
     }
+
     return console->broker.vtable != NULL
                ? STI_OK
                : host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
@@ -269,6 +286,7 @@ static int authenticate(struct console_query *q, struct sti_err *err)
     if (console_is_forwarded(q)) {
         return STI_OK;
     }
+
     int rc = console_broker(q)->authenticate(q->console->broker.self, &q->from, q->principal,
                                              sizeof q->principal, err);
     if (rc == STI_E_UNSUPPORTED && strcmp(q->from.mechanism, "plain") == 0) {
@@ -287,6 +305,7 @@ static void dispatch(struct console_query *q)
     while (i < count && strcmp(answers[i].what, q->what) != 0) {
         i++;
     }
+
     q->node_id = (int32_t)console_number(q, "node", host->node->node_id);
     if (i == count) {
         console_fail(q, STI_E_NOT_FOUND, NULL);
@@ -320,8 +339,10 @@ static void begin(struct sti_task *task)
 {
     struct console_query *q = query_of(task);
     struct sti_err err = {0};
+
     q->request.received_us = sti_now_us(q->console->host);
     q->request.deadline_us = q->request.received_us + CONSOLE_TIMEOUT_MS * 1000u;
+
     int rc = console_is_gone(q) ? STI_E_CANCELLED : find_broker(q->console, &err);
     if (rc == STI_OK && q->console->auth && !console_is_forwarded(q) &&
         strcmp(q->from.mechanism, "plain") == 0) {
@@ -330,9 +351,11 @@ static void begin(struct sti_task *task)
             return;
         }
     }
+
     if (rc == STI_OK || rc == STI_E_UNSUPPORTED) {
         rc = authenticate(q, &err);
     }
+
     if (rc == STI_OK) {
         console_authenticated(q);
     } else {
@@ -356,10 +379,12 @@ void console_query_start(struct console *console, struct console_query *q)
                                       .trace_id = "",
                                       .connection = q->from.connection};
     sti_err_clear(&q->err);
+
     pthread_mutex_lock(&console->mu);
     bool open = console->started && !console->closed;
     console->active++;
     pthread_mutex_unlock(&console->mu);
+
     int rc = open ? place_take(q) : sti_err_set(&q->err, STI_E_UNAVAILABLE, "the node is stopping");
     if (rc == STI_OK) {
         q->task.run = begin;
@@ -409,6 +434,7 @@ struct console *console_new(const struct sti_host *host, uint64_t total, uint64_
         pthread_mutex_init(&console->mu, NULL);
         pthread_cond_init(&console->idle, NULL);
     }
+
     return console;
 }
 
@@ -435,12 +461,15 @@ static bool wait_until(struct console *console, bool (*is)(const struct console 
 {
     struct timespec until;
     int rc = 0;
+
     (void)clock_gettime(CLOCK_MONOTONIC, &until);
     until.tv_sec += deadline_ms / 1000 + 1;
+
     pthread_mutex_lock(&console->mu);
     while (!is(console) && rc == 0) {
         rc = pthread_cond_clockwait(&console->idle, &console->mu, CLOCK_MONOTONIC, &until);
     }
+
     bool done = is(console);
     pthread_mutex_unlock(&console->mu);
     return done;
@@ -454,8 +483,10 @@ static void last_run(struct sti_task *task)
         console->ending = true;
         return;
     }
+
     console_peers_hang_up(console);
     console->host->strand_fini(console->host->ctx, &console->strand);
+
     pthread_mutex_lock(&console->mu);
     console->strand_gone = true;
     pthread_cond_broadcast(&console->idle);
@@ -468,13 +499,16 @@ bool console_drain(struct console *console, uint32_t deadline_ms)
     bool first = console->started && !console->closed;
     console->closed = true;
     pthread_mutex_unlock(&console->mu);
+
     if (first) {
         console_peers_withdraw(console);
         pool_unpublish(&console->places);
     }
+
     if (!wait_until(console, is_idle, deadline_ms)) {
         return false;
     }
+
     if (console->started && console->last.run == NULL) {
         console->last.run = last_run;
         console->host->strand_post(console->host->ctx, &console->strand, &console->last);

@@ -31,6 +31,7 @@ static void call(struct console_query *q, int operation, const char *group, cons
     struct group_work *work = calloc(1, sizeof *work);
     struct sti_err err = {0};
     int rc = STI_E_NO_MEMORY;
+
     if (work != NULL) {
         work->row = (struct sti_group_row){.struct_size = sizeof work->row, .topic = topic};
         work->rows[0] = &work->row;
@@ -47,6 +48,7 @@ static void call(struct console_query *q, int operation, const char *group, cons
                                     .user = q};
         rc = broker->group_call(q->console->broker.self, &work->call, &err);
     }
+
     if (rc != STI_OK) {
         free(work);
         console_fail(q, rc, &err);
@@ -73,18 +75,22 @@ static void on_groups(struct sti_group_call *call)
         console_fail(q, rc, &err);
         return;
     }
+
     json_t *rows = json_array(), *lag = json_object(), *queues = json_array();
     for (uint32_t i = 0; i < call->group_count && i < CONSOLE_ROWS_MAX; i++) {
         const struct sti_group_info *group = call->groups[i];
         json_t *name = console_text(group->name);
         (void)json_object_set_new(lag, json_string_value(name), lag_of(group));
+
         if (group->kind == STI_GROUP_QUEUE) {
             (void)json_array_append(queues, name);
         }
+
         (void)json_array_append_new(
             rows, json_pack("[o,s,i,o*]", name, state_of(group), (int)group->member_count,
                             has_causes(group) && group->keeps_rebalancing ? json_true() : NULL));
     }
+
     json_t *out = json_pack("{s:I,s:o,s:o,s:o}", "count", (json_int_t)call->group_count, "groups",
                             rows, "lag", lag, "queues", queues);
     free(call);
@@ -101,6 +107,7 @@ void console_groups(struct console_query *q)
 static json_t *members_of(const struct sti_group_info *group)
 {
     json_t *out = json_array();
+
     for (uint32_t i = 0; i < group->member_count && i < CONSOLE_ROWS_MAX; i++) {
         const struct sti_group_member *member = group->members[i];
         (void)json_array_append_new(out, json_pack("[o,o,o]", console_text(member->id),
@@ -113,6 +120,7 @@ static json_t *members_of(const struct sti_group_info *group)
 static json_t *waits_of(const struct sti_group_info *group)
 {
     json_t *out = json_array();
+
     for (uint32_t i = 0; STI_HAS(group, waits) && i < group->wait_count; i++) {
         const struct sti_group_wait *wait = group->waits[i];
         (void)json_array_append_new(
@@ -130,6 +138,7 @@ static json_t *rebalances_of(const struct sti_group_info *group)
     if (!STI_HAS(group, rebalances)) {
         return json_null();
     }
+
     const struct sti_group_rebalances *from = group->rebalances;
     return json_pack("[I,I,I,o]", (json_int_t)from->count, (json_int_t)from->first_ms,
                      (json_int_t)from->last_ms, console_text(from->departure));
@@ -143,6 +152,7 @@ static json_t *partition_of(const struct sti_group_info *group, const struct sti
             ? NULL
             : json_pack("[I,I,I,I]", (json_int_t)row->delivered_end, (json_int_t)row->unfinished,
                         (json_int_t)row->dead, (json_int_t)sti_group_row_lag(row));
+
     return json_pack("[o,i,I,I,I,o,I,o*]", console_text(row->topic), row->partition,
                      (json_int_t)row->offset, (json_int_t)row->end, (json_int_t)row->lag_ms,
                      console_text(row->member_id), (json_int_t)row->start, queue);
@@ -168,6 +178,7 @@ static json_t *settings_of(struct console_query *q, const struct sti_group_info 
     if (group->kind != STI_GROUP_QUEUE) {
         return NULL;
     }
+
     struct sti_group_settings call = {.struct_size = sizeof call,
                                       .operation = STI_GROUP_SETTINGS_DESCRIBE,
                                       .request = &q->request,
@@ -185,12 +196,14 @@ static void on_group(struct sti_group_call *call)
     struct sti_err err = call->err;
     json_t *rows = json_array(), *out = NULL;
     int rc = call->status;
+
     q->node_id = call->leader_hint;
     if (rc == STI_OK && call->group_count > 0) {
         const struct sti_group_info *group = call->groups[0];
         for (uint32_t i = 0; i < group->row_count && i < CONSOLE_ROWS_MAX; i++) {
             (void)json_array_append_new(rows, partition_of(group, group->rows[i]));
         }
+
         out =
             json_pack("{s:o,s:s,s:i,s:o,s:O,s:o,s:o,s:o*,s:o*}", "name", console_text(group->name),
                       "state", state_of(group), "count", (int)group->row_count, "members",
@@ -198,8 +211,10 @@ static void on_group(struct sti_group_call *call)
                       rebalances_of(group), "settings", settings_of(q, group), "memberWaits",
                       has_causes(group) && group->member_waits ? json_true() : NULL);
     }
+
     json_decref(rows);
     free(call);
+
     if (rc == STI_OK) {
         console_finish(q, out);
     } else if (rc == STI_E_COORDINATOR_MOVED && q->node_id >= 0 && !console_is_forwarded(q)) {

@@ -25,9 +25,11 @@ static void sample_take(struct console_history *history, const struct sti_host *
     uint64_t in = counter_read(host, "streamit_produce_bytes_total");
     uint64_t out = counter_read(host, "streamit_fetch_bytes_total");
     struct console_sample *sample = &history->samples[history->count++ % CONSOLE_SAMPLES];
+
     sample->end_s = end_s;
     sample->in = (in - history->in) * 1000 / ms;
     sample->out = (out - history->out) * 1000 / ms;
+
     for (size_t b = 0; b < STI_HISTOGRAM_BUCKETS; b++) {
         uint64_t total = 0;
         for (size_t i = 0; latency != NULL && i < STI_METRIC_SHARDS; i++) {
@@ -36,6 +38,7 @@ static void sample_take(struct console_history *history, const struct sti_host *
         sample->latency[b] = (uint32_t)MIN(total - history->latency[b], UINT32_MAX);
         history->latency[b] = total;
     }
+
     history->at_us = now_us;
     history->in = in;
     history->out = out;
@@ -53,11 +56,13 @@ static void timer_run(struct sti_task *task)
 {
     struct console *console = STI_CONTAINER_OF(task, struct console, history.timer.task);
     const struct sti_host *host = console->host;
+
     if (console->ending) {
         console->history.armed = false;
         host->strand_post(host->ctx, &console->strand, &console->last);
         return;
     }
+
     if (host->node_state(host->ctx) == STI_NODE_READY) {
         sample_take(&console->history, host,
                     sti_now_ms(host) / CONSOLE_SAMPLE_MS * (CONSOLE_SAMPLE_MS / 1000));
@@ -83,15 +88,19 @@ json_t *console_history_rows(const struct console_history *history, uint64_t sin
         while (end > 0 && sample->latency[end - 1] == 0) {
             end--;
         }
+
         while (first < end && sample->latency[first] == 0) {
             first++;
         }
+
         json_t *row = json_pack("[I,I,I,I,i]", (json_int_t)n + 1, (json_int_t)sample->end_s,
                                 (json_int_t)sample->in, (json_int_t)sample->out, (int)first);
+
         for (size_t b = first; b < end; b++) {
             (void)json_array_append_new(row, json_integer(sample->latency[b]));
         }
         (void)json_array_append_new(rows, row);
     }
+
     return rows;
 }

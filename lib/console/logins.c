@@ -42,12 +42,14 @@ static void logged_in(struct sti_task *task)
     struct console_query *q = STI_CONTAINER_OF(task, struct console_query, task);
     struct login *login = q->work;
     int status = login->call.status;
+
     q->console->cancelled_logins -= !list_is_linked(&login->node);
     list_remove(&login->node);
     q->err = login->call.err;
     memcpy(q->principal, login->call.token.principal, sizeof q->principal);
     login_free(login);
     cancel_abandoned(q->console);
+
     if (status == STI_OK) {
         console_authenticated(q);
     } else {
@@ -71,16 +73,19 @@ int console_login_start(struct console_query *q, struct sti_err *err)
                           "certificate");
         return console_refused(q, "login", "user", NULL, err);
     }
+
     struct login *login = malloc(sizeof *login);
     if (login == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a login");
     }
+
     *login = (struct login){.call = {.struct_size = sizeof login->call,
                                      .request = &q->request,
                                      .credentials = &q->from,
                                      .done = on_login,
                                      .user = q}};
     q->work = login;
+
     int rc = console_broker(q)->login(q->console->broker.self, &login->call, err);
     if (rc == STI_OK) {
         list_push_back(&q->console->logins, &login->node);
@@ -88,5 +93,6 @@ int console_login_start(struct console_query *q, struct sti_err *err)
     } else {
         login_free(login);
     }
+
     return rc;
 }

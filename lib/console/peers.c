@@ -65,26 +65,31 @@ static struct console_peer *connect_to(struct console *console, int32_t node_id,
     while (*at != NULL && (*at)->node_id != node_id) {
         at = &(*at)->next;
     }
+
     if (*at != NULL && strcmp((*at)->address, address) == 0) {
         return *at;
     }
     if (*at != NULL) { /* the node's address has changed */
         hang_up(console, at);
     }
+
     size_t len = strlen(address) + 1;
     struct console_peer *peer = malloc(sizeof *peer + len);
     if (peer == NULL) {
         (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory to connect to node %d", node_id);
         return NULL;
     }
+
     *peer = (struct console_peer){.next = console->peers, .node_id = node_id};
     memcpy(peer->address, address, len);
+
     const struct sti_peer_dial dial = {
         .struct_size = sizeof dial, .node_id = node_id, .address = peer->address};
     if (peer_of(console)->dial(console->peer.self, &dial, &peer->connection, err) != STI_OK) {
         free(peer);
         return NULL;
     }
+
     console->peers = peer;
     return peer;
 }
@@ -95,6 +100,7 @@ static void on_response(struct sti_peer_call *call, int status, const struct sti
     size_t len = 0;
     char *body =
         status == STI_OK ? (char *)slices_join(call->response, call->response_count, &len) : NULL;
+
     free(call);
     if (status == STI_OK) {
         console_finish_text(q, body, len);
@@ -109,12 +115,14 @@ static int ask(struct console_query *q, struct console_peer *peer, struct sti_er
     json_t *request = json_pack("{s:O,s:s,s:s,s:b}", "args", q->args, "principal", q->principal,
                                 "peer", q->request.peer, "local", (int)q->local);
     char *text = request == NULL ? NULL : json_dumps(request, JSON_COMPACT);
+
     json_decref(request);
     if (call == NULL || text == NULL) {
         free(call);
         free(text);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to ask node %d", peer->node_id);
     }
+
     const struct sti_slice slice = sti_slice_borrow(text, strlen(text));
     *call = (struct sti_peer_call){.struct_size = sizeof *call,
                                    .timeout_ms = CONSOLE_TIMEOUT_MS,
@@ -124,8 +132,10 @@ static int ask(struct console_query *q, struct console_peer *peer, struct sti_er
                                    .request_count = 1,
                                    .done = on_response,
                                    .user = q};
+
     int rc = peer_of(q->console)->call(peer->connection, call, err);
     free(text);
+
     if (rc != STI_OK) {
         free(call);
     }
@@ -138,6 +148,7 @@ void console_forward(struct console_query *q)
     struct search search = {.node_id = q->node_id};
     struct sti_err err = {0};
     struct console_peer *peer = NULL;
+
     int rc = console_broker(q)->describe_cluster(console->broker.self, &q->request, find_address,
                                                  &search, &err);
     if (rc == STI_OK && console->peer.vtable != NULL && search.address != NULL) {
@@ -146,6 +157,7 @@ void console_forward(struct console_query *q)
     } else if (rc == STI_OK) {
         rc = sti_err_set(&err, STI_E_NOT_FOUND, "the cluster has no node %d", q->node_id);
     }
+
     free(search.address);
     if (rc != STI_OK) {
         console_fail(q, rc, &err);
@@ -183,6 +195,7 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
     struct served *served = calloc(1, sizeof *served);
     char *text = (char *)slices_join(incoming->request, incoming->request_count, &len);
     json_t *request = text == NULL ? NULL : json_loadb(text, len, 0, NULL);
+
     free(text);
     json_t *args = json_object_get(request, "args");
     const char *principal = json_string_value(json_object_get(request, "principal"));
@@ -193,6 +206,7 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
         peer_of(console)->respond(incoming, status, NULL, NULL, 0);
         return;
     }
+
     served->incoming = incoming;
     struct console_query *q = &served->query;
     *q = (struct console_query){.what = incoming->method,
@@ -201,6 +215,7 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
                                 .is_gone = is_late,
                                 .done = on_served};
     (void)snprintf(q->principal, sizeof q->principal, "%s", principal);
+
     const char *peer = json_string_value(json_object_get(request, "peer"));
     (void)snprintf(served->peer, sizeof served->peer, "%s", peer == NULL ? "" : peer);
     q->from.peer = served->peer;
@@ -213,9 +228,11 @@ int console_peers_serve(struct console *console, struct sti_err *err)
     const struct sti_host *host = console->host;
     const struct sti_peer_service service = {
         .struct_size = sizeof service, .name = SERVICE, .handle = on_incoming, .ctx = console};
+
     if (host->node->cluster_count == 0) {
         return STI_OK;
     }
+
     int rc = host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &console->peer, err);
     return rc == STI_OK ? peer_claim_start(&console->claim, host, &console->peer, &service, err)
                         : rc;

@@ -66,6 +66,7 @@ static json_t *hex_of(const uint8_t *data, size_t len)
         hex[2 * i] = digits[data[i] >> 4];
         hex[2 * i + 1] = digits[data[i] & 15];
     }
+
     json_t *out = hex == NULL ? NULL : json_stringn_nocheck(hex, 2 * len);
     free(hex);
     return out;
@@ -79,9 +80,11 @@ static json_t *bytes_of(const uint8_t *data, size_t len)
     if (data == NULL) {
         return json_null();
     }
+
     while (cut < len && cut > shown - 4 && (data[cut] & 0xc0) == 0x80) {
         cut--; /* do not split a UTF-8 character */
     }
+
     json_t *text = json_stringn((const char *)data, cut);
     return text != NULL
                ? json_pack("[I,o]", (json_int_t)len, text)
@@ -100,6 +103,7 @@ static json_t *piece_of(const uint8_t *data, size_t len, int64_t pos)
 static json_t *row_of(const struct records *work, const struct sti_record *record)
 {
     json_int_t offset = record->offset, timestamp = record->timestamp;
+
     return work->pos < 0
                ? json_pack("[I,I,o,o]", offset, timestamp, bytes_of(record->key, record->key_len),
                            bytes_of(record->value, record->value_len))
@@ -122,6 +126,7 @@ static bool matches(const struct records *work, const struct sti_record *record)
                               memcmp(record->key, work->key, work->key_len) != 0)) {
         return false;
     }
+
     return work->text == NULL || has_text(work, record->key, record->key_len) ||
            has_text(work, record->value, record->value_len) ||
            has_text(work, record->headers, record->headers_len);
@@ -150,6 +155,7 @@ static int batch_search(struct records *work, const uint8_t *data, size_t len)
 {
     struct sti_record found[RECORDS_MAX], record;
     size_t count = 0, room = work->last ? SIZE_MAX : work->limit - json_array_size(work->out);
+
     int rc = sti_batch_iter_init(&work->iter, data, len, INFLATED_BYTES, &work->err);
     while (rc == STI_OK && count < room &&
            (rc = sti_batch_iter_next(&work->iter, &record, &work->err)) == STI_OK &&
@@ -159,6 +165,7 @@ static int batch_search(struct records *work, const uint8_t *data, size_t len)
             work->next = record.offset + 1;
         }
     }
+
     for (size_t i = count - MIN(count, work->limit); i < count; i++) {
         if (json_array_append_new(work->out, row_of(work, &found[i % RECORDS_MAX])) != 0) {
             return sti_err_set(&work->err, STI_E_NO_MEMORY, "no memory to show a record");
@@ -167,6 +174,7 @@ static int batch_search(struct records *work, const uint8_t *data, size_t len)
             (void)json_array_remove(work->out, 0);
         }
     }
+
     return rc == STI_E_END ? STI_OK : rc;
 }
 
@@ -175,6 +183,7 @@ static int batches_search(struct records *work, const uint8_t *data, size_t len)
     struct sti_batch_header header;
     size_t count;
     const struct sti_aborted *aborted = sti_fetch_aborted(&work->row, &count);
+
     for (size_t pos = 0; pos < len && !is_over(work); pos += (size_t)header.total_len) {
         int rc = sti_batch_header_decode(data + pos, len - pos, &header, &work->err);
         if (rc != STI_OK) {
@@ -191,15 +200,18 @@ static int batches_search(struct records *work, const uint8_t *data, size_t len)
                      ? STI_E_MESSAGE_TOO_LARGE
                      : batch_search(work, data + pos, (size_t)header.total_len);
         }
+
         int64_t end = MIN(header.base_offset + header.last_offset_delta + 1, work->to);
         if (rc == STI_E_MESSAGE_TOO_LARGE) {
             work->skipped += end - MAX(header.base_offset, work->next);
         } else if (rc != STI_OK) {
             return rc;
         }
+
         work->bytes += header.total_len;
         work->next = is_full(work) ? work->next : MAX(work->next, end);
     }
+
     return STI_OK;
 }
 
@@ -209,6 +221,7 @@ static int slices_search(struct records *work, const struct sti_slice *slices, s
     if (count == 1) {
         return batches_search(work, slices->data, (size_t)slices->len);
     }
+
     size_t len;
     uint8_t *data = slices_join(slices, count, &len);
     int rc = data == NULL ? STI_E_NO_MEMORY : batches_search(work, data, len);
@@ -231,6 +244,7 @@ static void respond(struct console_query *q)
 static void finish(struct records *work, int rc)
 {
     struct console_query *q = work->query;
+
     q->status = rc;
     q->err = work->err;
     q->work =
@@ -271,6 +285,7 @@ static void fetched(struct sti_task *task)
                          "the object store has not sent the records at offset %lld yet",
                          (long long)work->next);
     }
+
     sti_fetch_release(&work->fetch);
     if (rc != STI_OK || work->next == before || is_over(work)) {
         finish(work, rc);
@@ -288,6 +303,7 @@ static void on_fetched(struct sti_fetch *call)
 static void fetch(struct records *work)
 {
     struct console_query *q = work->query;
+
     work->rows[0] = &work->row;
     work->row = (struct sti_fetch_row){.struct_size = sizeof work->row,
                                        .partition = (int32_t)console_number(q, "partition", 0),
@@ -305,6 +321,7 @@ static void fetch(struct records *work)
                                      .max_bytes = FETCH_BYTES,
                                      .done = on_fetched,
                                      .user = work};
+
     int rc = console_is_gone(q)
                  ? STI_E_CANCELLED
                  : console_broker(q)->fetch(q->console->broker.self, &work->fetch, &work->err);
@@ -322,6 +339,7 @@ static void sought(struct sti_task *task)
         finish(work, row->status);
         return;
     }
+
     work->from = work->next = row->offset < 0 ? work->to : MIN(row->offset, work->to);
     fetch(work);
 }
@@ -336,6 +354,7 @@ static void begin(struct sti_task *task)
 {
     struct records *work = STI_CONTAINER_OF(task, struct records, turn.task);
     struct console_query *q = work->query;
+
     work->began_us = sti_now_us(q->console->host);
     work->seek_rows[0] = &work->seek_row;
     work->seek_row =
@@ -351,10 +370,12 @@ static void begin(struct sti_task *task)
                                            .rows = work->seek_rows,
                                            .done = on_sought,
                                            .user = work};
+
     if (work->seek_row.timestamp_ms < 0) {
         fetch(work);
         return;
     }
+
     int rc = console_broker(q)->list_offsets(q->console->broker.self, &work->seek, &work->err);
     if (rc != STI_OK) {
         finish(work, rc);
@@ -386,6 +407,7 @@ static int find_ends(struct console_query *q, struct ends *ends, struct sti_err 
 {
     const char *topic = console_arg(q, "topic");
     int32_t self = q->console->host->node->node_id;
+
     if (!q->local && console_is_anonymous(q)) {
         (void)sti_err_set(err, STI_E_PERMISSION_DENIED,
                           q->console->auth
@@ -396,6 +418,7 @@ static int find_ends(struct console_query *q, struct ends *ends, struct sti_err 
                                 "remote_records and host_names of metrics_prom");
         return console_refused(q, "read", "topic", topic, err);
     }
+
     if (topic == NULL || topic[0] == '\0') {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic: missing");
     }
@@ -403,6 +426,7 @@ static int find_ends(struct console_query *q, struct ends *ends, struct sti_err 
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the text to find has more than %d bytes",
                            TEXT_BYTES);
     }
+
     int rc = console_broker(q)->describe_topic(q->console->broker.self, &q->request, topic,
                                                on_topic, ends, err);
     if (rc != STI_OK) {
@@ -415,6 +439,7 @@ static int find_ends(struct console_query *q, struct ends *ends, struct sti_err 
     if (ends->leader < 0 || (ends->leader == self && ends->end < 0)) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the partition has no leader that is ready");
     }
+
     return ends->leader == self
                ? STI_OK
                : sti_err_set(err, STI_E_NOT_LEADER, "node %d leads the partition", ends->leader);
@@ -442,6 +467,7 @@ static void range_set(struct records *work)
         work->limit = (size_t)limit;
         work->pos = -1;
     }
+
     work->next = work->from;
 }
 
@@ -449,17 +475,20 @@ void console_records(struct console_query *q)
 {
     struct ends ends = {.partition = console_number(q, "partition", 0), .leader = -1};
     struct sti_err err = {0};
+
     int rc = find_ends(q, &ends, &err);
     if (rc == STI_E_NOT_LEADER && !console_is_forwarded(q)) {
         q->node_id = ends.leader;
         console_forward(q);
         return;
     }
+
     struct records *work = rc == STI_OK ? calloc(1, sizeof *work) : NULL;
     if (work == NULL) {
         console_fail(q, rc == STI_OK ? STI_E_NO_MEMORY : rc, &err);
         return;
     }
+
     work->query = q;
     work->out = json_array();
     work->start = ends.start;

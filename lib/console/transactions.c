@@ -21,16 +21,19 @@ static void on_transaction(struct sti_transaction_call *call,
                          info->age_ms) {
         at--;
     }
+
     listing->found++;
     if (at == CONSOLE_ROWS_MAX) {
         return;
     }
+
     json_t *partitions = json_array();
     for (uint32_t i = 0; i < info->row_count && i < PARTITIONS_SHOWN; i++) {
         (void)json_array_append_new(
             partitions,
             json_pack("[o,i]", console_text(info->rows[i]->topic), info->rows[i]->partition));
     }
+
     const char *state = info->state == STI_TRANSACTION_OPEN         ? "open"
                         : info->state == STI_TRANSACTION_COMMITTING ? "committing"
                                                                     : "aborting";
@@ -50,6 +53,7 @@ static void respond(struct console_query *q)
     } else {
         console_fail(q, listing->call.status, &listing->call.err);
     }
+
     json_decref(listing->rows);
     free(listing);
 }
@@ -63,10 +67,12 @@ void console_transactions(struct console_query *q)
 {
     struct listing *listing = malloc(sizeof *listing);
     struct sti_err err = {0};
+
     if (listing == NULL) {
         console_fail(q, STI_E_NO_MEMORY, NULL);
         return;
     }
+
     *listing = (struct listing){.call = {.struct_size = sizeof listing->call,
                                          .operation = STI_TRANSACTION_LIST,
                                          .request = &q->request,
@@ -75,6 +81,7 @@ void console_transactions(struct console_query *q)
                                          .user = q},
                                 .rows = json_array()};
     q->work = listing;
+
     int rc = console_broker(q)->transaction(q->console->broker.self, &listing->call, &err);
     if (rc != STI_OK) {
         listing->call.status = rc;

@@ -47,8 +47,10 @@ static void on_listed(struct sti_access *call)
     json_t *out = rc != STI_OK
                       ? NULL
                       : json_pack("{s:I,s:O}", "found", listing->found, "rows", listing->rows);
+
     json_decref(listing->rows);
     free(listing);
+
     if (rc == STI_OK) {
         console_finish(q, out);
     } else {
@@ -60,10 +62,12 @@ void console_users(struct console_query *q)
 {
     struct listing *listing = malloc(sizeof *listing);
     struct sti_err err = {0};
+
     if (listing == NULL) {
         console_fail(q, STI_E_NO_MEMORY, NULL);
         return;
     }
+
     *listing = (struct listing){.call = {.struct_size = sizeof listing->call,
                                          .request = &q->request,
                                          .command = &listing->command,
@@ -80,6 +84,7 @@ void console_users(struct console_query *q)
                                             .arg = listing},
                                 .find = console_arg(q, "find"),
                                 .rows = json_array()};
+
     int rc = console_broker(q)->access(q->console->broker.self, &listing->call, &err);
     if (rc != STI_OK) {
         listing->call.status = rc;

@@ -20,9 +20,11 @@ static size_t text_for(const char *state, const struct stat *st, char text[CLEAN
     char boot[BOOT_ID_LEN + 1] = "";
     int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
     ssize_t n = fd < 0 ? 0 : read(fd, boot, BOOT_ID_LEN);
+
     if (fd >= 0) {
         (void)close(fd);
     }
+
     return n != BOOT_ID_LEN ? 0
                             : (size_t)snprintf(text, CLEAN_SHUTDOWN_MAX, "%s %s %ju\n", state, boot,
                                                (uintmax_t)st->st_ino);
@@ -45,9 +47,11 @@ static bool is_copy(int fd, const struct stat *st)
     enum { INODE_AT = STATE_LEN + BOOT_ID_LEN + 1 };
     char text[CLEAN_SHUTDOWN_MAX] = "", *end;
     struct statx times;
+
     if (pread(fd, text, sizeof text - 1, 0) <= INODE_AT) {
         return false;
     }
+
     uintmax_t inode = strtoumax(text + INODE_AT, &end, 10);
     if (*end == '\n' && inode != (uintmax_t)st->st_ino) {
         return true;
@@ -56,6 +60,7 @@ static bool is_copy(int fd, const struct stat *st)
         (times.stx_mask & STATX_BTIME) == 0) {
         return false;
     }
+
     return st->st_mtim.tv_sec != times.stx_btime.tv_sec
                ? st->st_mtim.tv_sec < times.stx_btime.tv_sec
                : st->st_mtim.tv_nsec < (long)times.stx_btime.tv_nsec;
@@ -66,10 +71,12 @@ int32_t clean_shutdown_read(const char *data_dir)
     char path[PATH_MAX], found[CLEAN_SHUTDOWN_MAX], expected[CLEAN_SHUTDOWN_MAX];
     struct stat st;
     int32_t end = STI_END_UNCLEAN;
+
     int fd = path_of(data_dir, path) ? open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW) : -1;
     if (fd < 0) {
         return end;
     }
+
     bool known = fstat(fd, &st) == 0;
     if (known && is_copy(fd, &st)) {
         end = STI_END_COPIED;
@@ -78,12 +85,14 @@ int32_t clean_shutdown_read(const char *data_dir)
         bool own = len > 0 && read(fd, found, sizeof found) == (ssize_t)len &&
                    memcmp(found + behind, expected + behind, len - behind) == 0;
         bool same_boot = own && memcmp(found + STATE_LEN, expected + STATE_LEN, BOOT_ID_LEN) == 0;
+
         if (own && memcmp(found, "running ", STATE_LEN) == 0) {
             end = same_boot ? STI_END_UNCLEAN : STI_END_POWER_LOST;
         } else if (same_boot && memcmp(found, expected, STATE_LEN) == 0) {
             end = STI_END_ORDERLY;
         }
     }
+
     (void)close(fd);
     return end;
 }
@@ -94,12 +103,15 @@ static void note(const char *data_dir, const char *state)
 {
     char path[PATH_MAX], text[CLEAN_SHUTDOWN_MAX];
     struct stat st;
+
     int fd = path_of(data_dir, path) ? open(path, O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640)
                                      : -1;
     if (fd < 0) {
         return;
     }
+
     size_t len = fstat(fd, &st) == 0 ? text_for(state, &st, text) : 0;
+
     /* The text of a copy may be longer, because it has another inode number. */
     bool written = len > 0 && pwrite(fd, text, len, 0) == (ssize_t)len &&
                    (st.st_size <= (off_t)len || ftruncate(fd, (off_t)len) == 0) &&
@@ -111,6 +123,7 @@ static void note(const char *data_dir, const char *state)
             (void)close(dir_fd);
         }
     }
+
     if (!written && unlink(path) != 0 && ftruncate(fd, 0) != 0) {
         /* The old text stays, and may hide the next crash. */
     }
@@ -122,6 +135,7 @@ size_t clean_shutdown_keep(const char *data_dir, char text[CLEAN_SHUTDOWN_MAX])
     char path[PATH_MAX];
     int fd = path_of(data_dir, path) ? open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW) : -1;
     ssize_t len = fd < 0 ? 0 : read(fd, text, CLEAN_SHUTDOWN_MAX);
+
     if (fd >= 0) {
         (void)close(fd);
     }

@@ -36,9 +36,11 @@ static int sync_folder(const char *path, struct sti_err *err)
     int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     int rc = fd < 0 ? -1 : fsync(fd);
     int cause = errno;
+
     if (fd >= 0) {
         (void)close(fd);
     }
+
     return rc == 0
                ? STI_OK
                : sti_err_set(err, STI_E_IO, "folder %s: cannot sync it: %s", path, strerror(cause));
@@ -51,17 +53,20 @@ static int make_folder(const char *path, struct datadir_identity *out, struct st
     if ((size_t)snprintf(part, sizeof part, "%s", path) >= sizeof part) {
         return sti_err_set(err, STI_E_IO, "data folder %.100s...: the path is too long", path);
     }
+
     for (char *slash = part + 1;; slash++) {
         const char *name = path + (slash - part);
         slash = strchr(slash, '/');
         if (slash != NULL) {
             *slash = '\0';
         }
+
         int rc = mkdir(part, 0750);
         if (rc != 0 && errno != EEXIST) {
             return sti_err_set(err, STI_E_IO, "data folder %s: cannot create %s: %s", path, part,
                                strerror(errno));
         }
+
         STI_CRASH_POINT("identity.after_mkdir");
         if (rc == 0 && out->made == NULL) {
             out->made = name;
@@ -78,6 +83,7 @@ static int sync_names(const struct datadir_identity *identity, struct sti_err *e
 {
     char parent[PATH_MAX];
     int status = STI_OK;
+
     /* An earlier process may have created the folder and died before this sync. */
     const char *last = strrchr(identity->data_dir, '/') + 1;
     for (const char *name = identity->made == NULL ? last : identity->made;
@@ -89,6 +95,7 @@ static int sync_names(const struct datadir_identity *identity, struct sti_err *e
         name = strchr(name, '/');
         name = name == NULL ? NULL : name + 1;
     }
+
     return status;
 }
 
@@ -117,24 +124,29 @@ static int take_lock(const char *data_dir, int dir_fd, struct datadir_identity *
     if (fd < 0) {
         return refuse_lock_file(data_dir, errno, err);
     }
+
     int cause = lock_file(dir_fd);
     if (cause == 0) {
         cause = lock_file(fd);
     }
+
     if (cause != 0) {
         ssize_t len = pread(fd, pid, sizeof pid - 1, 0);
         pid[len > 0 ? (size_t)len : 0] = '\0';
         pid[strcspn(pid, " \n")] = '\0';
         (void)close(fd);
+
         if (cause != EWOULDBLOCK) {
             return sti_err_set(err, STI_E_IO, "data folder %s: cannot lock it: %s", data_dir,
                                strerror(cause));
         }
+
         return sti_err_set(err, STI_E_IN_USE,
                            "data folder %s is in use by process %s: stop that daemon, or choose "
                            "another node.data_dir",
                            data_dir, pid[0] == '\0' ? "(unknown)" : pid);
     }
+
     /* The process id is only for the message above. It is padded and overwrites the old one in
      * place, because a full disk may have no new block for it. */
     int len = snprintf(pid, sizeof pid, "%-20ld\n", (long)getpid());
@@ -144,6 +156,7 @@ static int take_lock(const char *data_dir, int dir_fd, struct datadir_identity *
         return sti_err_set(err, STI_E_IO, "data folder %s: cannot write its lock file: %s",
                            data_dir, strerror(cause));
     }
+
     STI_CRASH_POINT("identity.after_lock");
     out->lock_fd = fd;
     out->dir_fd = dir_fd;
@@ -164,6 +177,7 @@ static int damaged(const char *data_dir, const char *what, struct sti_err *err)
 static bool value_of(const char *text, const char *key, char *out, size_t size)
 {
     size_t key_len = strlen(key);
+
     for (const char *line = text; line != NULL && *line != '\0';) {
         const char *end = strchr(line, '\n');
         size_t len = end == NULL ? strlen(line) : (size_t)(end - line);
@@ -192,16 +206,20 @@ static int parse(const char *data_dir, const char *text, int32_t node_id,
     if (sum_at == NULL || !value_of(sum_at, checksum_key, value, sizeof value)) {
         return damaged(data_dir, "no checksum", err);
     }
+
     uint32_t sum = datadir_identity_sum(text, (size_t)(sum_at - text));
     (void)snprintf(expected, sizeof expected, "%s%08" PRIx32 "\n", checksum_key, sum);
+
     if (strcmp(sum_at, expected) != 0) { /* the checksum line must also end the file */
         char what[80];
         (void)snprintf(what, sizeof what, "checksum %.8s, its content has %08" PRIx32, value, sum);
         return damaged(data_dir, what, err);
     }
+
     if (!value_of(text, "format_version=", value, sizeof value)) {
         return damaged(data_dir, "no format_version", err);
     }
+
     long format = strtol(value, NULL, 10);
     if (format > DATADIR_IDENTITY_FORMAT) {
         return sti_err_set(err, STI_E_PRECONDITION,
@@ -212,6 +230,7 @@ static int parse(const char *data_dir, const char *text, int32_t node_id,
     if (!value_of(text, "node_id=", value, sizeof value)) {
         return damaged(data_dir, "no node_id", err);
     }
+
     long owner = strtol(value, NULL, 10);
     if (owner != node_id) {
         return sti_err_set(err, STI_E_PRECONDITION,
@@ -222,10 +241,12 @@ static int parse(const char *data_dir, const char *text, int32_t node_id,
     if (!value_of(text, "cluster_id=", value, sizeof value) || !is_id(value, true)) {
         return damaged(data_dir, "no cluster_id", err);
     }
+
     memcpy(out->cluster_id, value, DATADIR_CLUSTER_ID_LEN + 1);
     if (value_of(text, "disk_id=", value, sizeof value) && !is_id(value, false)) {
         return damaged(data_dir, "no disk_id", err);
     }
+
     memcpy(out->disk_id, value, DATADIR_CLUSTER_ID_LEN + 1);
     out->node_id = node_id;
     return STI_OK;
@@ -237,6 +258,7 @@ static int choose_id(char out[DATADIR_CLUSTER_ID_LEN + 1])
     if (getrandom(id, sizeof id, 0) != (ssize_t)sizeof id) {
         return STI_E_IO;
     }
+
     for (size_t i = 0; i < sizeof id; i++) {
         (void)snprintf(out + 2 * i, 3, "%02x", id[i]);
     }
@@ -250,6 +272,7 @@ static int choose_new(const char *data_dir, int32_t node_id, bool joins,
         return sti_err_set(err, STI_E_IO, "data folder %s: no random bytes for its identity",
                            data_dir);
     }
+
     out->node_id = node_id;
     out->created = 1;
     return STI_OK;
@@ -263,6 +286,7 @@ static int write_new(const struct datadir_identity *identity, int dir_fd)
         text, sizeof text, "format_version=%d\ndisk_id=%s\ncluster_id=%s\nnode_id=%" PRId32 "\n",
         DATADIR_IDENTITY_FORMAT, identity->disk_id, identity->cluster_id, identity->node_id);
     uint32_t sum = datadir_identity_sum(text, (size_t)len);
+
     len += snprintf(text + len, sizeof text - (size_t)len, "%s%08" PRIx32 "\n", checksum_key, sum);
     int fd = openat(dir_fd, "identity.tmp", O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
     int cause = fd < 0 ? errno : STI_FAULT("identity.before_write");
@@ -270,6 +294,7 @@ static int write_new(const struct datadir_identity *identity, int dir_fd)
         ssize_t n = write(fd, text, (size_t)len);
         cause = n < 0 ? errno : n < len ? ENOSPC : fsync(fd) != 0 ? errno : 0;
     }
+
     if (fd >= 0) {
         (void)close(fd);
     }
@@ -277,6 +302,7 @@ static int write_new(const struct datadir_identity *identity, int dir_fd)
         renameat(dir_fd, "identity.tmp", dir_fd, "identity") != 0) {
         cause = errno;
     }
+
     STI_CRASH_POINT("identity.after_rename");
     return cause;
 }
@@ -287,6 +313,7 @@ static int write_durably(const struct datadir_identity *identity, struct sti_err
     const char *data_dir = identity->data_dir;
     int dir_fd = open(data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     int cause = dir_fd < 0 ? errno : write_new(identity, dir_fd);
+
     if (dir_fd >= 0) {
         (void)close(dir_fd);
     }
@@ -306,6 +333,7 @@ int datadir_identity_sync(struct datadir_identity *identity, struct sti_err *err
     if (sync_names(identity, err) != STI_OK) {
         return STI_E_IO;
     }
+
     pthread_mutex_lock(&identity->mu);
     int rc = write_durably(identity, err);
     pthread_mutex_unlock(&identity->mu);
@@ -316,6 +344,7 @@ int datadir_identity_join(struct datadir_identity *identity, const char *cluster
                           struct sti_err *err)
 {
     int rc = STI_OK;
+
     pthread_mutex_lock(&identity->mu);
     if (identity->cluster_id[0] == '\0') {
         (void)snprintf(identity->cluster_id, sizeof identity->cluster_id, "%s", cluster_id);
@@ -350,8 +379,10 @@ static int read_or_make(const char *data_dir, int dir_fd, int32_t node_id, bool 
     if (fd < 0 && errno == ENOENT) {
         return choose_new(data_dir, node_id, joins, out, err);
     }
+
     ssize_t len = fd < 0 ? -1 : pread(fd, text, sizeof text - 1, 0);
     int cause = errno;
+
     if (fd >= 0) {
         (void)close(fd);
     }
@@ -359,6 +390,7 @@ static int read_or_make(const char *data_dir, int dir_fd, int32_t node_id, bool 
         return sti_err_set(err, STI_E_IO, "data folder %s: cannot read its file identity: %s",
                            data_dir, strerror(cause));
     }
+
     text[len] = '\0';
     return parse(data_dir, text, node_id, out, err);
 }
@@ -373,6 +405,7 @@ static int check_writable(const char *data_dir, int dir_fd, struct sti_err *err)
     const char *name = faccessat(dir_fd, "lock", F_OK, AT_EACCESS) == 0 ? "lock" : ".";
     int cause = faccessat(dir_fd, name, W_OK, AT_EACCESS) == 0 ? 0 : errno;
     bool fails = cause == EROFS || (cause == EACCES && is_owner);
+
     return fails && lock_file(dir_fd) != EWOULDBLOCK ? refuse_lock_file(data_dir, cause, err)
                                                      : STI_OK;
 }
@@ -384,10 +417,12 @@ int datadir_identity_check(const char *data_dir, int32_t node_id, struct sti_err
     if (dir_fd < 0) {
         return sti_err_set(err, STI_E_IO, "data folder %s: %s", data_dir, strerror(errno));
     }
+
     int status = check_writable(data_dir, dir_fd, err);
     if (status == STI_OK) {
         status = read_or_make(data_dir, dir_fd, node_id, false, &identity, err);
     }
+
     (void)close(dir_fd);
     return status;
 }
@@ -398,19 +433,23 @@ int datadir_identity_open(const char *data_dir, int32_t node_id, bool joins,
     *out = (struct datadir_identity){
         .dir_fd = -1, .lock_fd = -1, .node_id = node_id, .data_dir = data_dir};
     (void)pthread_mutex_init(&out->mu, NULL);
+
     int status = make_folder(data_dir, out, err);
     if (status != STI_OK) {
         return status;
     }
+
     int dir_fd = open(data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (dir_fd < 0) {
         return sti_err_set(err, STI_E_IO, "data folder %s: %s", data_dir, strerror(errno));
     }
+
     status = take_lock(data_dir, dir_fd, out, err);
     if (status != STI_OK) {
         (void)close(dir_fd);
         return status;
     }
+
     status = read_or_make(data_dir, dir_fd, node_id, joins, out, err);
     if (status != STI_OK) {
         datadir_identity_close(out);

@@ -28,13 +28,16 @@ static bool parse_text(const char *text, size_t len, char engine[ENGINE_NAME_MAX
 {
     char expected[TEXT_BYTES_MAX];
     const char *name = text + strlen("engine=");
+
     if (len < strlen("engine=") || strncmp(text, "engine=", strlen("engine=")) != 0) {
         return false;
     }
+
     size_t name_len = strcspn(name, "\n");
     if (name_len == 0 || name_len >= ENGINE_NAME_MAX) {
         return false;
     }
+
     memcpy(engine, name, name_len);
     engine[name_len] = '\0';
     return format_text(engine, expected, sizeof expected) == (int)len &&
@@ -46,13 +49,16 @@ static int read_marker(const char *data_dir, const char *instance, int dir_fd,
                        char engine[ENGINE_NAME_MAX], struct sti_err *err)
 {
     char text[TEXT_BYTES_MAX];
+
     engine[0] = '\0';
     int fd = openat(dir_fd, PLUGIN_MARKER_FILE, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0 && errno == ENOENT) {
         return STI_OK;
     }
+
     ssize_t len = fd < 0 ? -1 : pread(fd, text, sizeof text - 1, 0);
     int cause = errno;
+
     if (fd >= 0) {
         (void)close(fd);
     }
@@ -60,6 +66,7 @@ static int read_marker(const char *data_dir, const char *instance, int dir_fd,
         return sti_err_set(err, STI_E_IO, "%s/%s/" PLUGIN_MARKER_FILE ": %s", data_dir, instance,
                            strerror(cause));
     }
+
     text[len] = '\0';
     if (len == 0) {
         return STI_OK; /* a power failure has left an empty file */
@@ -67,6 +74,7 @@ static int read_marker(const char *data_dir, const char *instance, int dir_fd,
     if (parse_text(text, (size_t)len, engine)) {
         return STI_OK;
     }
+
     return sti_err_set(err, STI_E_DATA_LOSS,
                        "%.100s/%s/" PLUGIN_MARKER_FILE
                        " is corrupt: restore it, or remove it if the "
@@ -79,9 +87,11 @@ bool plugin_marker_link(int dir_fd, const char *file, char path[PATH_MAX])
     char text[PATH_MAX];
     int fd = openat(dir_fd, file, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     ssize_t len = fd < 0 ? -1 : pread(fd, text, sizeof text - 1, 0);
+
     if (fd >= 0) {
         (void)close(fd);
     }
+
     text[len > 0 ? len : 0] = '\0';
     const char *from = strstr(text, " /");
     if (from != NULL) {
@@ -97,17 +107,20 @@ static bool has_entries(int dir_fd, const char *own)
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     bool found = false;
     struct dirent *entry;
+
     while (dir != NULL && !found && (entry = readdir(dir)) != NULL) {
         const char *name = entry->d_name;
         found = strcmp(name, ".") != 0 && strcmp(name, "..") != 0 && strcmp(name, own) != 0 &&
                 strcmp(name, "lost+found") != 0 &&
                 strncmp(name, PLUGIN_MARKER_FILE, strlen(PLUGIN_MARKER_FILE)) != 0;
     }
+
     if (dir != NULL) {
         (void)closedir(dir);
     } else if (fd >= 0) {
         (void)close(fd);
     }
+
     return found;
 }
 
@@ -118,9 +131,11 @@ static bool holds_data(int dir_fd)
     if (!plugin_marker_link(dir_fd, PLUGIN_MARKER_LINK, path)) {
         return has_entries(dir_fd, "");
     }
+
     int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     bool found = fd < 0 || faccessat(fd, PLUGIN_MARKER_ID, F_OK, 0) != 0 ||
                  has_entries(fd, PLUGIN_MARKER_ID) || has_entries(dir_fd, PLUGIN_MARKER_LINK);
+
     if (fd >= 0) {
         (void)close(fd);
     }
@@ -147,11 +162,13 @@ static int check_one(const char *data_dir, const char *name, int dir_fd,
         (configured != NULL && strcmp(configured->engine, engine) == 0) || !holds_data(dir_fd)) {
         return status;
     }
+
     if (configured != NULL) {
         return sti_err_set(err, STI_E_CONFIG,
                            "plugins.%s loads %s, but %.80s/%s holds data of %s: load %s there; %s",
                            name, configured->engine, data_dir, name, engine, engine, guide);
     }
+
     if (plugin_marker_link(dir_fd, PLUGIN_MARKER_LINK, path)) {
         return sti_err_set(
             err, STI_E_CONFIG,
@@ -159,6 +176,7 @@ static int check_one(const char *data_dir, const char *name, int dir_fd,
             "not mounted: see \"Removing a disk\" in docs/guides/swapping-plugins.md",
             name, path);
     }
+
     return sti_err_set(err, STI_E_CONFIG,
                        "%.80s/%s holds data of %s, and plugins has no instance %s: configure it; "
                        "%s",
@@ -174,6 +192,7 @@ static int forget_one(const char *data_dir, const char *name, int dir_fd,
         holds_data(dir_fd)) {
         return STI_OK;
     }
+
     return unlinkat(dir_fd, PLUGIN_MARKER_LINK, 0) == 0 && fsync(dir_fd) == 0
                ? STI_OK
                : sti_err_set(err, STI_E_IO, "%s/%s/" PLUGIN_MARKER_LINK ": %s", data_dir, name,
@@ -191,19 +210,23 @@ static int folders_visit(const char *data_dir, const struct plugin_marker *const
     if (dir == NULL) {
         return sti_err_set(err, STI_E_IO, "data folder %s: %s", data_dir, strerror(errno));
     }
+
     int status = STI_OK;
     struct dirent *entry;
+
     while (status == STI_OK && (entry = readdir(dir)) != NULL) {
         /* A plugin that has replaced its corrupted folder keeps it as <instance>.damaged-<time>. */
         if (entry->d_name[0] == '.' || strstr(entry->d_name, ".damaged-") != NULL) {
             continue;
         }
+
         int fd = openat(dirfd(dir), entry->d_name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
         if (fd >= 0) {
             status = visit(data_dir, entry->d_name, fd, find(engines, count, entry->d_name), err);
             (void)close(fd);
         }
     }
+
     (void)closedir(dir);
     return status;
 }
@@ -225,21 +248,26 @@ static int write_marker(int dir_fd, const char *engine)
 {
     char text[TEXT_BYTES_MAX];
     int len = format_text(engine, text, sizeof text), cause = 0;
+
     int fd = openat(dir_fd, PLUGIN_MARKER_FILE ".tmp",
                     O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0640);
     if (fd < 0) {
         return errno;
     }
+
     errno = ENOSPC; /* of a short write */
+
     /* Sync before the rename, so that a power failure cannot leave a partial marker. */
     if (write(fd, text, (size_t)len) != len || fsync(fd) != 0) {
         cause = errno;
     }
+
     (void)close(fd);
     if (cause == 0 &&
         renameat(dir_fd, PLUGIN_MARKER_FILE ".tmp", dir_fd, PLUGIN_MARKER_FILE) != 0) {
         cause = errno;
     }
+
     if (cause != 0) {
         (void)unlinkat(dir_fd, PLUGIN_MARKER_FILE ".tmp", 0);
         return cause;
@@ -255,18 +283,21 @@ int plugin_marker_write(const char *data_dir, const struct plugin_marker *engine
     int fd = parent < 0 ? -1
                         : openat(parent, engine->instance,
                                  O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
+
     if (parent >= 0) {
         (void)close(parent);
     }
     if (fd < 0) {
         return STI_OK; /* the instance has no folder */
     }
+
     int cause = 0;
     if (strlen(engine->engine) < ENGINE_NAME_MAX &&
         (read_marker(data_dir, engine->instance, fd, said, NULL) != STI_OK ||
          strcmp(said, engine->engine) != 0)) {
         cause = write_marker(fd, engine->engine);
     }
+
     (void)close(fd);
     return cause == 0 ? STI_OK
                       : sti_err_set(err, STI_E_IO, "%s/%s/" PLUGIN_MARKER_FILE ": %s", data_dir,

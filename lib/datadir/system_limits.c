@@ -35,6 +35,7 @@ static uint64_t number_in(const char *path, const char *key, uint64_t other)
     char line[256], *end;
     FILE *file = fopen(path, "re");
     size_t len = strlen(key);
+
     while (file != NULL && fgets(line, sizeof line, file) != NULL) {
         if (strncmp(line, key, len) == 0) {
             uint64_t value = strtoull(line + len, &end, 10);
@@ -44,6 +45,7 @@ static uint64_t number_in(const char *path, const char *key, uint64_t other)
             break;
         }
     }
+
     if (file != NULL) {
         (void)fclose(file);
     }
@@ -75,6 +77,7 @@ uint64_t system_limits_memory(void)
 void system_limits_measure(const char *data_dir, struct system_limits *out)
 {
     struct statfs disk;
+
     *out = (struct system_limits){
         .files_max = limit_of(RLIMIT_NOFILE),
         .file_bytes_max = limit_of(RLIMIT_FSIZE),
@@ -84,6 +87,7 @@ void system_limits_measure(const char *data_dir, struct system_limits *out)
         .swapped_bytes = kib_in("/proc/self/status", "VmSwap:", 0),
         .disk_bytes = SYSTEM_LIMITS_UNLIMITED,
         .disk_free_bytes = SYSTEM_LIMITS_UNLIMITED};
+
     if (statfs(data_dir, &disk) == 0) {
         out->disk_type = (uint32_t)disk.f_type;
         out->disk_bytes = (uint64_t)disk.f_blocks * (uint64_t)disk.f_bsize;
@@ -137,6 +141,7 @@ void system_limits_check(const struct system_limits *m, system_limits_visit *vis
     };
     char text[128];
     const char *detail = NULL, *disk = disk_condition(m->disk_type, &detail);
+
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         if (rows[i].bad) {
             (void)snprintf(text, sizeof text, "%s %" PRIu64 " %s", rows[i].what, rows[i].value,
@@ -144,6 +149,7 @@ void system_limits_check(const struct system_limits *m, system_limits_visit *vis
             visit(arg, "kernel", rows[i].name, STI_HEALTH_ADVICE, text);
         }
     }
+
     if (disk != NULL) {
         visit(arg, "kernel", disk, STI_HEALTH_ADVICE, detail);
     }

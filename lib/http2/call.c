@@ -42,6 +42,7 @@ void h2_call_unref(struct h2_call *call)
 void h2_call_set_client(struct h2_call *call, uint64_t client)
 {
     struct conn *conn = call->conn;
+
     net_conn_set_client(&conn->base, client);
     if (conn->h2->conf.net.authenticates && !call->named) {
         call->named = conn->named = true;
@@ -90,8 +91,10 @@ void h2_call_count_request(struct h2_call *call)
 void h2_call_set_account(struct h2_call *call, struct pool_account *account, uint64_t key)
 {
     struct conn *conn = call->conn;
+
     call->account = pool_ref(account);
     conn->last_key = key;
+
     if (conn->last_account != account) {
         pool_close(conn->last_account);
         conn->last_account = pool_ref(account);
@@ -111,6 +114,7 @@ struct h2_call *h2_call_new(struct conn *conn)
     if (call == NULL) {
         return NULL;
     }
+
     atomic_init(&call->refs, 1);
     net_conn_ref(&conn->base);
     call->conn = conn;
@@ -141,12 +145,14 @@ static void charge_output(struct h2_call *call)
     if (call->account == NULL || call->output_bytes == 0 || call->conn->base.closed) {
         return;
     }
+
     enum pool_verdict verdict = POOL_OK;
     if (call->output_bytes <= SMALL_OUTPUT_BYTES) {
         pool_force(call->account, call->output_bytes);
     } else {
         verdict = pool_take(call->account, call->output_bytes);
     }
+
     call->output_charged = verdict == POOL_OK;
     if (!call->output_charged) {
         struct sti_err err;
@@ -161,17 +167,21 @@ static void call_close(struct h2_call *call, const struct h2_status *status)
 {
     struct conn *conn = call->conn;
     struct message *message = call->out;
+
     if (call->closed) {
         return;
     }
+
     call->closed = true;
     if (conn->in.call == call) {
         conn->in.call = NULL;
     }
+
     if (call->has_stream) {
         (void)nghttp2_session_set_stream_user_data(conn->session, call->stream, NULL);
         call->has_stream = false;
     }
+
     h2_call_drop_in(call);
     if (message != NULL && message->output_end > conn->base.sent_bytes) {
         /* The output still points into the first slices. The others could keep files open. */
@@ -180,10 +190,12 @@ static void call_close(struct h2_call *call, const struct h2_status *status)
         }
         h2_message_queued(call);
     }
+
     while ((message = call->out) != NULL) {
         call->out = message->next;
         message_free(message);
     }
+
     call->out_end = &call->out;
     free(call->trailers); /* they will not be delivered */
     call->trailers = NULL;
@@ -192,17 +204,21 @@ static void call_close(struct h2_call *call, const struct h2_status *status)
     list_remove(&call->conn_node);
     conn->named_calls -= call->named ? 1 : 0;
     (void)atomic_fetch_sub(&conn->h2->calls, 1);
+
     if (call->refused) {
         conn->refused_calls--;
         h2_conn_resume(conn);
     }
+
     conn->h2->events->closed(call, status);
     charge_output(call); /* after `closed`, which releases the charge for the response */
+
     if (call->dialed) {
         h2_conn_goaway(conn, NGHTTP2_NO_ERROR);
     } else if (list_is_empty(&conn->calls)) {
         net_conn_set_idle(&conn->base);
     }
+
     h2_call_unref(call);
 }
 
@@ -220,6 +236,7 @@ int h2_call_submit_trailers(struct h2_call *call, const struct final_status *fin
     int32_t rc =
         nghttp2_submit_headers(session, NGHTTP2_FLAG_END_STREAM, call->stream, NULL,
                                final_status->fields + skip, final_status->count - skip, call);
+
     call->headers_sent = true;
     return rc < 0 ? -1 : 0;
 }
@@ -236,6 +253,7 @@ static uint32_t reset_code(int code)
 static void abort_call(struct h2_call *call, int code, const struct final_status *final_status)
 {
     const struct message *message = call->out;
+
     if (call->has_stream && !call->last_queued) {
         bool half = message != NULL && message->left > 0 && message->left < message->len;
         if (call->dialed || half || final_status == NULL ||
@@ -271,10 +289,12 @@ void h2_call_fail(struct h2_call *call, int code, const char *text)
 {
     char formatted[MESSAGE_SIZE];
     struct h2_status status = {.code = code, .message = text};
+
     if (!call->dialed) {
         format_message(formatted, code, text);
         status.message = formatted;
     }
+
     struct final_status *final_status = final_status_new(&status);
     abort_call(call, code, final_status);
     free(final_status);
@@ -286,6 +306,7 @@ void h2_call_throttle(struct h2_call *call, const struct sti_err *err)
     if (events->throttled != NULL) {
         events->throttled(call, err);
     }
+
     if ((atomic_load(&call->requests) & REQUEST_ABORT) != 0 && call->abort_status != NULL) {
         abort_call(call, call->abort_status->code, call->abort_status);
     } else {
@@ -301,6 +322,7 @@ static void reject_stream(struct conn *conn, int32_t stream, const char *http, i
 {
     char digits[4], formatted[MESSAGE_SIZE];
     int len = snprintf(digits, sizeof digits, "%d", code);
+
     format_message(formatted, code, text);
     const nghttp2_nv fields[] = {H2_FIELD(":status", http, 3),
                                  H2_FIELD("content-type", "application/grpc", 16),
@@ -322,30 +344,36 @@ static bool is_grpc(const struct headers *headers)
 void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
 {
     struct headers *headers = conn->headers;
+
     if (conn->base.lacks_tls) {
         reject_stream(conn, stream, "200", H2_GRPC_UNAUTHENTICATED, "this port requires TLS");
         net_conn_drain(&conn->base);
         return;
     }
+
     if (headers->too_large) {
         reject_stream(conn, stream, "200", H2_GRPC_RESOURCE_EXHAUSTED,
                       "the headers are larger than 16 KiB");
         return;
     }
+
     if (!is_grpc(headers)) {
         reject_stream(conn, stream, "415", H2_GRPC_INTERNAL, "this port supports only gRPC");
         return;
     }
+
     if (conn->base.refusal != NULL) {
         reject_stream(conn, stream, "200", H2_GRPC_RESOURCE_EXHAUSTED, conn->base.refusal);
         net_conn_drain(&conn->base);
         return;
     }
+
     struct h2_call *call = h2_call_new(conn);
     if (call == NULL) {
         reject_stream(conn, stream, "200", H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
         return;
     }
+
     const char *authority = h2_headers_find(headers, ":authority");
     const char *timeout = h2_headers_find(headers, "grpc-timeout");
     uint64_t timeout_us = timeout != NULL ? h2_timeout_us(timeout) : UINT64_MAX;
@@ -354,10 +382,12 @@ void h2_call_begin(struct conn *conn, int32_t stream, bool ended)
     call->in_ended = ended;
     call->window_out = conn->stream_window_out;
     h2_schedule_stall_check(conn);
+
     if (timeout_us != UINT64_MAX) {
         call->deadline_us = h2_now_us(conn) + timeout_us;
         net_check_at(&conn->base, call->deadline_us);
     }
+
     (void)nghttp2_session_set_stream_user_data(conn->session, stream, call);
     net_conn_set_busy(&conn->base);
     list_push_back(&conn->calls, &call->conn_node);
@@ -398,9 +428,11 @@ static void deliver_trailers(struct h2_call *call)
 {
     struct headers *headers = call->trailers;
     struct loop *loop = call->conn->loop;
+
     if (headers == NULL || call->ready != NULL) {
         return;
     }
+
     const char *code = h2_headers_find(headers, "grpc-status");
     char *text = (char *)(uintptr_t)h2_headers_find(headers, "grpc-message");
     struct h2_status status = {.code =
@@ -409,9 +441,11 @@ static void deliver_trailers(struct h2_call *call)
                                           : code != NULL ? ""
                                                          : "the other side does not use gRPC",
                                .trailers = headers->rows};
+
     if (text != NULL) {
         h2_percent_decode(text);
     }
+
     h2_headers_keep_metadata(headers);
     status.trailer_count = headers->count;
     call->trailers = NULL;
@@ -447,17 +481,20 @@ void h2_call_disconnected(struct h2_call *call, const struct h2_status *status)
 void h2_call_response_headers(struct h2_call *call, bool ended)
 {
     const char *http = h2_headers_find(call->conn->headers, ":status");
+
     if (!ended) {
         if (http == NULL || strcmp(http, "200") != 0) {
             h2_call_fail(call, H2_GRPC_UNAVAILABLE, "the other side does not use gRPC");
         }
         return;
     }
+
     call->in_ended = true;
     if (call->prefix_have > 0) {
         h2_call_fail(call, H2_GRPC_INTERNAL, "the other side stopped in the middle of a message");
         return;
     }
+
     call->trailers = call->conn->headers;
     call->conn->headers = NULL;
     h2_call_deliver(call);
@@ -489,10 +526,12 @@ static void put_slices(struct message *message, uint8_t *text, struct sti_slice 
 {
     struct sti_slice *last = message->slices;
     uint64_t len = sti_slices_len(slices, count);
+
     text[0] = 0; /* not compressed */
     store_be32(text + 1, (uint32_t)len);
     *last = sti_slice_borrow(text, PREFIX);
     text += PREFIX;
+
     for (size_t i = 0; i < count; i++) {
         struct sti_slice *slice = &slices[i];
         if (slice->len == 0) {
@@ -508,6 +547,7 @@ static void put_slices(struct message *message, uint8_t *text, struct sti_slice 
             text += slice->len;
         }
     }
+
     message->count = (uint32_t)(last - message->slices) + 1;
     message->len = message->left = len + PREFIX;
 }
@@ -518,14 +558,17 @@ static struct message *message_new(struct h2_call *call, struct sti_slice *slice
                                    const struct h2_status *status)
 {
     size_t copied = PREFIX, final_status = status != NULL ? h2_final_status_size(status) : 0;
+
     for (size_t i = 0; i < count; i++) {
         copied += slices[i].owner == NULL ? (size_t)slices[i].len : 0;
     }
+
     size_t head = sizeof(struct message) + (count + 1) * sizeof *slices;
     struct message *message = malloc(head + final_status + copied);
     if (message == NULL) {
         return NULL;
     }
+
     *message = (struct message){.call = call};
     if (final_status > 0) {
         message->final_status = h2_final_status_put((char *)message + head, status);
@@ -533,6 +576,7 @@ static struct message *message_new(struct h2_call *call, struct sti_slice *slice
     if (count > 0 || status == NULL) {
         put_slices(message, (uint8_t *)message + head + final_status, slices, count);
     }
+
     message->memory_bytes =
         sizeof *call + head + final_status + net_slices_memory(message->slices, message->count);
     h2_call_ref(call);
@@ -543,10 +587,12 @@ static void on_message_done(struct net_mark *mark, bool sent)
 {
     struct message *message = STI_CONTAINER_OF(mark, struct message, mark);
     struct h2_call *call = message->call;
+
     call->output_bytes -= message->memory_bytes;
     if (call->output_charged) {
         pool_give(call->account, message->memory_bytes);
     }
+
     if (sent && !call->closed) {
         call->out_us = h2_now_us(call->conn);
         if (!message->last) {
@@ -555,6 +601,7 @@ static void on_message_done(struct net_mark *mark, bool sent)
             call_close_with(call, H2_GRPC_OK, "");
         }
     }
+
     message_free(message);
 }
 
@@ -566,6 +613,7 @@ void h2_message_queued(struct h2_call *call)
     if (call->out == NULL) {
         call->out_end = &call->out;
     }
+
     /* The output may have copied short pieces of files. */
     uint64_t uncounted = message->len - MIN(message->memory_bytes, message->len);
     message->memory_bytes += MIN(uncounted, base->queued_bytes - base->sent_bytes);
@@ -581,10 +629,12 @@ static void run_message(struct net_task *task)
         message_free(message);
         return;
     }
+
     if (call->out == NULL) {
         call->out_us = h2_now_us(call->conn);
         h2_schedule_stall_check(call->conn);
     }
+
     message->next = NULL;
     *call->out_end = message;
     call->out_end = &message->next;
@@ -596,6 +646,7 @@ static int send_message(struct h2_call *call, struct message *message)
     if (message == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     message->task.run = run_message;
     if (!net_post(&call->conn->base, &message->task)) {
         message_free(message);
@@ -612,18 +663,21 @@ int h2_call_finish(struct h2_call *call, struct sti_slice *slices, size_t count,
                    const struct h2_status *status)
 {
     static const struct h2_status none = {.message = ""};
+
     if (atomic_exchange(&call->finish_requested, true)) {
         for (size_t i = 0; i < count; i++) {
             sti_slice_release(&slices[i]);
         }
         return STI_OK;
     }
+
     struct message *message = message_new(call, slices, count, status != NULL ? status : &none);
     if (message == NULL) {
         atomic_store(&call->finish_requested, false);
     } else {
         message->last = true;
     }
+
     return send_message(call, message);
 }
 
@@ -637,6 +691,7 @@ static void run_requests(struct net_task *task)
         abort_call(call, call->abort_status != NULL ? call->abort_status->code : H2_GRPC_CANCELLED,
                    call->abort_status);
     }
+
     if (!call->closed) {
         call->open = call->open || (requests & REQUEST_OPEN) != 0;
         call->reads += requests / REQUEST_READ;
@@ -645,6 +700,7 @@ static void run_requests(struct net_task *task)
         h2_schedule_window_update(call);
         deliver_trailers(call);
     }
+
     h2_call_unref(call);
 }
 
@@ -692,11 +748,13 @@ bool h2_call_defer(struct h2_call *call, void (*fn)(struct h2_call *call))
     if (!net_on_loop(&call->conn->base)) {
         return false;
     }
+
     if (call->deferred_fn == NULL) {
         h2_call_ref(call);
         call->deferred_task.run = run_deferred;
         net_defer(&call->conn->base, &call->deferred_task);
     }
+
     call->deferred_fn = fn;
     return true;
 }

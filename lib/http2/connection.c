@@ -26,6 +26,7 @@ enum {
 static bool on_open(struct net_conn *base)
 {
     struct conn *conn = h2_conn_of(base);
+
     conn->h2 = base->ctx;
     conn->loop = &conn->h2->loops[base->loop_index];
     conn->window_out = INITIAL_WINDOW;
@@ -34,10 +35,12 @@ static bool on_open(struct net_conn *base)
     conn->in.preface_left = base->dialed ? 0 : PREFACE;
     conn->unacked_bytes =
         CONNECTION_WINDOW - INITIAL_WINDOW; /* announced after the SETTINGS frame */
+
     if (h2_session_new(conn) != 0) {
         net_conn_set_error(base, "out of memory");
         return false;
     }
+
     conn->takes_calls = !base->dialed;
     (void)atomic_fetch_add(&conn->h2->taking_calls, conn->takes_calls);
     return !base->dialed || h2_dial_connected(conn);
@@ -101,11 +104,13 @@ void h2_conn_reject(struct conn *conn, uint32_t error)
 static void on_abort(struct net_conn *base, enum net_abort reason)
 {
     struct conn *conn = h2_conn_of(base);
+
     if (reason != NET_ABORT_STOP) {
         h2_conn_goaway(conn,
                        reason == NET_ABORT_IDLE ? NGHTTP2_NO_ERROR : NGHTTP2_ENHANCE_YOUR_CALM);
         return;
     }
+
     LIST_FOR_EACH_SAFE (call, &conn->calls, struct h2_call, conn_node) {
         h2_call_fail(call, H2_GRPC_UNAVAILABLE, "the node is stopping");
     }
@@ -119,13 +124,16 @@ static void on_closed(struct net_conn *base)
                                .message = base->error[0] != '\0' ? base->error
                                                                  : "the connection was closed",
                                .refused = base->connect_refused};
+
     calls_refuse(conn);
     LIST_FOR_EACH_SAFE (call, &conn->calls, struct h2_call, conn_node) {
         h2_call_disconnected(call, &status);
     }
+
     if (!base->dialed && h2->events->disconnected != NULL) {
         h2->events->disconnected(h2->ctx, base->id);
     }
+
     (void)atomic_fetch_sub(&h2->backlog_bytes, conn->backlog_bytes);
     nghttp2_session_del(conn->session);
     conn->session = NULL;
@@ -152,6 +160,7 @@ void h2_schedule_stall_check(struct conn *conn)
 static uint64_t backlog_of(const struct conn *conn, bool blocked)
 {
     uint64_t bytes = (uint64_t)conn->block_bytes * BLOCK_TIMES;
+
     if (blocked) {
         size_t frames = nghttp2_session_get_outbound_queue_size(conn->session);
         bytes += (conn->refused_calls + frames) * STATUS_BYTES;
@@ -175,10 +184,12 @@ static uint64_t check_backlog(struct conn *conn, uint64_t now_us)
     if (max == 0 || (conn->backlog_bytes == 0 && backlog_of(conn, true) == 0)) {
         return UINT64_MAX;
     }
+
     uint64_t bytes = backlog_of(conn, conn->base.blocked);
     uint64_t more = bytes - conn->backlog_bytes; /* wraps if the backlog has shrunk */
     uint64_t sum = atomic_fetch_add(&conn->h2->backlog_bytes, more) + more;
     conn->backlog_bytes = bytes;
+
     if (bytes == 0) {
         return now_us + BACKLOG_CHECK_US; /* the next flush may fill the socket */
     }
@@ -206,14 +217,17 @@ static uint64_t check_call(struct h2_call *call, uint64_t now_us)
     struct h2 *h2 = call->conn->h2;
     uint64_t stall_us = (uint64_t)h2->conf.net.stall_ms * 1000;
     uint64_t since_us = stall_us > 0 ? stalled_since(call, now_us) : UINT64_MAX;
+
     if (now_us >= call->deadline_us) {
         h2_call_fail(call, H2_GRPC_DEADLINE_EXCEEDED, "the deadline has passed");
         return UINT64_MAX;
     }
+
     if (since_us == UINT64_MAX) {
         call->lingers_us = 0;
         return call->deadline_us;
     }
+
     if (now_us - since_us >= stall_us) {
         (void)atomic_fetch_add(&h2->stalled, 1);
         h2_call_fail(call, H2_GRPC_RESOURCE_EXHAUSTED,
@@ -222,12 +236,14 @@ static uint64_t check_call(struct h2_call *call, uint64_t now_us)
                          : "the client did not read the response in time");
         return UINT64_MAX;
     }
+
     if (now_us >= call->lingers_us) {
         if (call->lingers_us != 0 && h2->events->lingers != NULL) {
             h2->events->lingers(call);
         }
         call->lingers_us = now_us + stall_us;
     }
+
     return MIN(call->deadline_us, since_us + stall_us);
 }
 
@@ -237,14 +253,17 @@ static uint64_t check_keepalive(struct conn *conn, uint64_t now_us)
 {
     uint64_t interval_us = (uint64_t)conn->h2->conf.keepalive_ms * 1000;
     uint64_t timeout_us = (uint64_t)conn->h2->conf.keepalive_timeout_ms * 1000;
+
     if (interval_us == 0) {
         return UINT64_MAX;
     }
+
     if (conn->pinged_us == 0 && now_us - conn->base.read_us >= interval_us) {
         conn->pinged_us = now_us;
         (void)nghttp2_submit_ping(conn->session, 0, NULL);
         net_schedule_flush(&conn->base);
     }
+
     if (conn->pinged_us == 0) {
         return conn->base.read_us + interval_us;
     }
@@ -260,10 +279,12 @@ static uint64_t on_check(struct net_conn *base)
         net_conn_close(base);
         return UINT64_MAX;
     }
+
     LIST_FOR_EACH_SAFE (call, &conn->calls, struct h2_call, conn_node) {
         uint64_t call_us = check_call(call, now_us);
         due_us = MIN(due_us, call_us);
     }
+
     uint64_t backlog_us = check_backlog(conn, now_us);
     if (backlog_us == 0) {
         (void)atomic_fetch_add(&conn->h2->stalled, 1);
@@ -271,6 +292,7 @@ static uint64_t on_check(struct net_conn *base)
         net_conn_close(base);
         return UINT64_MAX;
     }
+
     due_us = MIN(due_us, backlog_us);
     if (!base->draining) {
         return due_us;
@@ -278,6 +300,7 @@ static uint64_t on_check(struct net_conn *base)
     if (now_us >= conn->final_goaway_us) {
         h2_conn_final_goaway(conn);
     }
+
     return MIN(due_us, conn->final_goaway_us);
 }
 

@@ -20,11 +20,13 @@ static struct dial_request *request_new(const struct h2_dial *dial)
         {"te", "trailers", 8},
         {"content-type", "application/grpc", 16},
     };
+
     enum { FIRST = sizeof first / sizeof *first };
     size_t count = FIRST + dial->header_count, size = 0;
     for (size_t i = 0; i < count; i++) {
         size += h2_field_size(i < FIRST ? &first[i] : &dial->headers[i - FIRST]);
     }
+
     struct dial_request *request = malloc(sizeof *request + count * sizeof(nghttp2_nv) + size);
     if (request != NULL) {
         char *text = (char *)&request->fields[count];
@@ -34,6 +36,7 @@ static struct dial_request *request_new(const struct h2_dial *dial)
                                 i < FIRST ? &first[i] : &dial->headers[i - FIRST]);
         }
     }
+
     return request;
 }
 
@@ -41,29 +44,35 @@ int h2_call_dial(struct h2 *h2, const struct h2_dial *dial, struct h2_call **out
                  struct sti_err *err)
 {
     struct net_conn *base;
+
     *out = NULL;
     int rc =
         net_dial_new(h2->net, dial->address, dial->connect_timeout_ms, dial->urgent, &base, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     struct conn *conn = h2_conn_of(base);
     conn->h2 = h2;
     struct dial_request *request = request_new(dial);
+
     struct h2_call *call = request != NULL ? h2_call_new(conn) : NULL;
     if (call == NULL) {
         free(request);
         net_conn_unref(base);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to connect to %.100s", dial->address);
     }
+
     call->user = dial->user;
     call->request = request;
     list_push_back(&conn->calls, &call->conn_node);
     h2_call_ref(call); /* for the caller */
+
     if (net_dial_start(base)) {
         *out = call;
         return STI_OK;
     }
+
     (void)atomic_fetch_sub(&h2->calls, 1);
     h2_call_unref(call); /* the caller's reference */
     h2_call_unref(call); /* the loop's reference */
@@ -82,6 +91,7 @@ bool h2_dial_connected(struct conn *conn)
         net_conn_set_error(&conn->base, nghttp2_strerror(call->stream));
         return false;
     }
+
     call->has_stream = call->headers_sent = true;
     call->window_out = conn->stream_window_out;
     call->out_us = h2_now_us(conn);

@@ -44,6 +44,7 @@ static void count_input(struct conn *conn)
     if (conn->named_calls > 0 || !conn->named || ++conn->unnamed_input < UNNAMED_MAX) {
         return;
     }
+
     if (conn->unnamed_input < 2 * UNNAMED_MAX) {
         net_conn_drain(&conn->base);
     } else {
@@ -71,6 +72,7 @@ int64_t h2_window_increment(const struct h2_call *call)
     int64_t window = window_of(call);
     int64_t unread = MIN((int64_t)call->ready_bytes, window);
     int64_t rest = call->in != NULL ? (int64_t)(call->in->len - call->in_have) : 0;
+
     /* A frame is subtracted from window_in when it begins, but `rest` includes its unread part. */
     int64_t granted = call->window_in + (call->conn->in.call == call ? call->conn->in.left : 0);
     int64_t more = window - unread + rest - granted;
@@ -105,10 +107,12 @@ static void data_begin(struct conn *conn, uint32_t len)
 {
     int32_t stream = (int32_t)(load_be32(conn->in.header + 5) & INT32_MAX);
     struct h2_call *call = nghttp2_session_get_stream_user_data(conn->session, stream);
+
     conn->in.pad = 0;
     conn->in.pad_known = (conn->in.header[4] & NGHTTP2_FLAG_PADDED) == 0;
     conn->in.call = call != NULL && !call->in_ended ? call : NULL; /* else nghttp2 handles it */
     conn->unacked_bytes += len;
+
     if (conn->in.call != NULL) {
         call->window_in -= len;
         if (call->window_in < 0) {
@@ -122,10 +126,12 @@ static int frame_begin(struct conn *conn)
 {
     const uint8_t *h = conn->in.header;
     uint32_t len = load_be32(h) >> 8;
+
     count_input(conn);
     conn->in.frames++;
     conn->in.left = len;
     conn->in.call = NULL;
+
     /* Ignore two violations of HTTP/2 for which nghttp2 would close the connection. gRPC's C core
      * resets a cancelled call whose headers it never sent. gRPC for Go sends GOAWAY with one of its
      * own stream IDs when it closes; a client's GOAWAY has no meaning here. */
@@ -136,20 +142,24 @@ static int frame_begin(struct conn *conn)
     if (conn->in.ignored) {
         return 0;
     }
+
     if (len > FRAME_IN_MAX) {
         h2_conn_reject(conn, NGHTTP2_FRAME_SIZE_ERROR);
         return 0;
     }
+
     if (h[3] == NGHTTP2_DATA) {
         data_begin(conn, len);
         return 0;
     }
+
     if (h[3] == NGHTTP2_WINDOW_UPDATE) {
         if (len != WINDOW_UPDATE) {
             h2_conn_reject(conn, NGHTTP2_FRAME_SIZE_ERROR);
         }
         return 0;
     }
+
     if (is_headers(conn)) {
         conn->block_bytes += len;
         if (conn->block_bytes > HEADER_BLOCK_MAX) {
@@ -157,6 +167,7 @@ static int frame_begin(struct conn *conn)
             return 0;
         }
     }
+
     return feed(conn, h, FRAME_HEADER);
 }
 
@@ -164,22 +175,26 @@ static int frame_end(struct conn *conn)
 {
     uint8_t header[FRAME_HEADER] = {0};
     int32_t stream = (int32_t)(load_be32(conn->in.header + 5) & INT32_MAX);
+
     conn->in.have = 0;
     if (conn->in.header[3] == NGHTTP2_WINDOW_UPDATE) {
         h2_window_update_received(conn, stream, load_be32(conn->in.update) & INT32_MAX);
         return 0;
     }
+
     if (is_headers(conn) && (conn->in.header[4] & NGHTTP2_FLAG_END_HEADERS) != 0) {
         conn->block_bytes = 0;
     }
     if (!is_data(conn)) {
         return 0;
     }
+
     if (conn->in.call != NULL && (conn->in.header[4] & NGHTTP2_FLAG_END_STREAM) == 0) {
         h2_schedule_window_update(conn->in.call);
         conn->in.call = NULL;
         return 0;
     }
+
     conn->in.call = NULL;
     header[4] = conn->in.header[4] & NGHTTP2_FLAG_END_STREAM;
     memcpy(header + 5, conn->in.header + 5, 4);
@@ -192,18 +207,22 @@ static int payload(struct conn *conn, const uint8_t *data, size_t len)
     if (conn->in.ignored) {
         return 0;
     }
+
     if (conn->in.header[3] == NGHTTP2_WINDOW_UPDATE) {
         memcpy(conn->in.update + WINDOW_UPDATE - conn->in.left, data, len);
         return 0;
     }
+
     if (!is_data(conn)) {
         return feed(conn, data, len);
     }
+
     if (!conn->in.pad_known) { /* the caller passes the pad length alone */
         conn->in.pad = data[0];
         conn->in.pad_known = true;
         return conn->in.pad > conn->in.left - 1 ? -1 : 0;
     }
+
     size_t data_left = conn->in.left > conn->in.pad ? conn->in.left - conn->in.pad : 0;
     if (conn->in.call != NULL && data_left > 0) {
         h2_call_data(conn->in.call, data, MIN(len, data_left));
@@ -234,6 +253,7 @@ static int pause_input(struct conn *conn, const uint8_t *data, size_t len)
         net_conn_set_error(&conn->base, "out of memory");
         return -1;
     }
+
     memcpy(conn->in.rest, data, len);
     conn->in.rest_len = len;
     net_pause_reading(&conn->base, false);
@@ -263,22 +283,26 @@ static int parse_input(struct conn *conn, const uint8_t *data, size_t len)
     while (len > 0 && !conn->base.closing) {
         size_t n;
         int rc = 0;
+
         if (conn->in.have == 0 &&
             (conn->base.moving || is_backlogged(conn) || is_turn_over(conn))) {
             return pause_input(conn, data, len);
         }
+
         if (conn->in.preface_left > 0) {
             if (conn->in.preface_left == PREFACE && data[0] != 'P') {
                 conn->in.mismatch = mismatch_of(data[0]);
                 h2_conn_reject(conn, NGHTTP2_PROTOCOL_ERROR);
                 return 0;
             }
+
             n = MIN(len, conn->in.preface_left);
             rc = feed(conn, data, n);
             conn->in.preface_left = (uint8_t)(conn->in.preface_left - n);
         } else if (conn->in.have < FRAME_HEADER) {
             n = MIN(len, (size_t)FRAME_HEADER - conn->in.have);
             memcpy(conn->in.header + conn->in.have, data, n);
+
             conn->in.have = (uint8_t)(conn->in.have + n);
             if (conn->in.have == FRAME_HEADER) {
                 rc = frame_begin(conn);
@@ -294,12 +318,15 @@ static int parse_input(struct conn *conn, const uint8_t *data, size_t len)
                 rc = frame_end(conn);
             }
         }
+
         if (rc != 0) {
             return -1;
         }
+
         data += n;
         len -= n;
     }
+
     h2_schedule_backlog_check(conn);
     return 0;
 }
@@ -313,6 +340,7 @@ static struct iovec direct_target(const struct conn *conn)
         conn->in.left <= conn->in.pad) {
         return (struct iovec){0};
     }
+
     size_t space = call->in->len - call->in_have, left = conn->in.left - conn->in.pad;
     space = MIN(space, left);
     return (struct iovec){call->in->data + call->in_have, space >= DIRECT_MIN ? space : 0};
@@ -349,6 +377,7 @@ bool h2_conn_read(struct net_conn *base)
         conn->pinged_us = 0;
         int rc = parse_input(conn, rest, conn->in.rest_len);
         free(rest);
+
         if (rc != 0) {
             return false;
         }
@@ -358,17 +387,21 @@ bool h2_conn_read(struct net_conn *base)
         struct iovec iov[2] = {direct_target(conn), {loop->scratch, 0}};
         size_t direct = iov[0].iov_len, scratch = scratch_size(conn, direct);
         iov[1].iov_len = scratch;
+
         ssize_t got = direct > 0 ? net_read(base, iov, 2) : net_read(base, iov + 1, 1);
         if (got <= 0) {
             return got == 0;
         }
+
         conn->pinged_us = 0;
         count_input(conn);
+
         size_t filled = MIN((size_t)got, direct);
         if ((filled > 0 && advance_direct(conn, filled) != 0) ||
             parse_input(conn, loop->scratch, (size_t)got - filled) != 0) {
             return false;
         }
+
         if ((size_t)got < direct + scratch && !net_read_pending(base)) {
             break; /* the socket is empty; epoll reports further input */
         }

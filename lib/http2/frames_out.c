@@ -40,10 +40,12 @@ static void put_window_update(struct conn *conn, int32_t stream, uint64_t increm
 static void put_window_updates(struct conn *conn)
 {
     struct list_node *at;
+
     if (conn->unacked_bytes >= CONNECTION_WINDOW / 4) {
         put_window_update(conn, 0, conn->unacked_bytes);
         conn->unacked_bytes = 0;
     }
+
     while ((at = list_first(&conn->window_updates)) != NULL && has_room(conn)) {
         struct h2_call *call = STI_CONTAINER_OF(at, struct h2_call, window_update_node);
         int64_t increment = h2_window_increment(call);
@@ -64,6 +66,7 @@ static int put_control_frames(struct conn *conn)
     while (has_room(conn) && (len = nghttp2_session_mem_send(conn->session, &data)) > 0) {
         net_out_copy(&conn->base, data, (size_t)len);
     }
+
     if (len < 0) {
         net_conn_set_error(&conn->base, nghttp2_strerror((int)len));
         return -1;
@@ -80,9 +83,11 @@ static int64_t put_slice(struct conn *conn, struct message *message, uint64_t le
     if (!net_out_slice(&conn->base, slice, message->pos, len)) {
         return -1;
     }
+
     message->output_end = conn->base.queued_bytes;
     message->pos += len;
     message->left -= len;
+
     if (message->pos == slice->len) {
         message->pos = 0;
         message->at++;
@@ -106,23 +111,27 @@ static int put_data(struct conn *conn, struct h2_call *call, uint64_t len_max)
     uint8_t *header = net_out_reserve(&conn->base, FRAME_HEADER);
     uint8_t flags = 0;
     uint64_t len = 0;
+
     while (message != NULL && message->left > 0 && len < len_max &&
            net_out_pieces_left(&conn->base) > 1) {
         int64_t n = put_slice(conn, message, len_max - len);
         if (n < 0) {
             return -1;
         }
+
         len += (uint64_t)n;
         if (message->left == 0 && !message->last) {
             h2_message_queued(call);
             message = call->out;
         }
     }
+
     if (call->dialed && message != NULL && message->last && message->left == 0) {
         flags = NGHTTP2_FLAG_END_STREAM;
         call->last_queued = true;
         h2_message_queued(call);
     }
+
     frame_header(header, len, NGHTTP2_DATA, flags, call->stream);
     count_data(conn, call, len);
     return 0;
@@ -156,6 +165,7 @@ static int send_headers(struct h2_call *call)
 {
     const nghttp2_nv fields[] = {H2_FIELD(":status", "200", 3),
                                  H2_FIELD("content-type", "application/grpc", 16)};
+
     call->headers_sent = true;
     return nghttp2_submit_headers(call->conn->session, NGHTTP2_FLAG_NONE, call->stream, NULL,
                                   fields, 2, call) < 0
@@ -168,10 +178,12 @@ static int send_headers(struct h2_call *call)
 static int serve_call(struct conn *conn, struct h2_call *call)
 {
     int rc = 1;
+
     list_remove(&call->sending_node);
     if (!call->headers_sent && (call->open || has_data(call))) {
         rc = send_headers(call) == 0 ? put_control_frames(conn) : -1;
     }
+
     if (rc == 1 && has_data(call)) {
         int64_t window = MAX(MIN(conn->window_out, call->window_out), 0);
         int64_t share = list_is_empty(&conn->sending) ? FRAME_OUT_ALONE : FRAME_OUT_SHARED;
@@ -180,12 +192,14 @@ static int serve_call(struct conn *conn, struct h2_call *call)
             rc = put_data(conn, call, (uint64_t)len_max) == 0 ? 1 : -1;
         }
     }
+
     if (rc == 1 && call->out != NULL && call->out->left == 0 && !call->dialed) {
         call->last_queued = true;
         rc = h2_call_submit_trailers(call, call->out->final_status) == 0 ? put_control_frames(conn)
                                                                          : -1;
         h2_message_queued(call);
     }
+
     if (rc >= 0) {
         h2_call_schedule_send(call);
     }
@@ -203,28 +217,34 @@ enum net_fill h2_conn_fill(struct net_conn *base)
 {
     struct conn *conn = h2_conn_of(base);
     struct list_node *at;
+
     if (has_output(conn)) {
         int rc = put_control_frames(conn);
         if (rc == 1) {
             put_window_updates(conn);
         }
+
         while (rc == 1 && (at = list_first(&conn->sending)) != NULL && has_room(conn)) {
             rc = serve_call(conn, STI_CONTAINER_OF(at, struct h2_call, sending_node));
         }
+
         if (rc < 0) {
             return NET_FILL_FAILED;
         }
+
         h2_conn_resume(conn);
         if (has_output(conn)) {
             return NET_FILL_MORE;
         }
     }
+
     return nghttp2_session_want_read(conn->session) != 0 ? NET_FILL_DONE : NET_FILL_LAST;
 }
 
 void h2_window_update_received(struct conn *conn, int32_t stream, uint32_t increment)
 {
     struct h2_call *call = NULL;
+
     if (increment == 0) { /* RFC 9113, 6.9 */
         h2_conn_reject(conn, NGHTTP2_PROTOCOL_ERROR);
     } else if (stream != 0) {
@@ -242,6 +262,7 @@ void h2_window_update_received(struct conn *conn, int32_t stream, uint32_t incre
             }
         }
     }
+
     if (conn->window_out > INT32_MAX || (call != NULL && call->window_out > INT32_MAX)) {
         h2_conn_reject(conn, NGHTTP2_FLOW_CONTROL_ERROR);
     }

@@ -23,6 +23,7 @@ void h2_headers_add(struct headers *headers, const uint8_t *name, size_t name_le
         headers->too_large = true;
         return;
     }
+
     char *text = headers->text + headers->used;
     memcpy(text, name, name_len);
     text[name_len] = '\0';
@@ -52,6 +53,7 @@ void h2_headers_keep_metadata(struct headers *headers)
             strcmp(row->name, "content-type") == 0 || strncmp(row->name, "grpc-", 5) == 0) {
             continue;
         }
+
         if (is_binary(row->name, strlen(row->name))) {
             char *value = (char *)(uintptr_t)row->value; /* gRPC needs no padding */
             (void)base64_decode(value, &row->value_len, value, row->value_len);
@@ -59,6 +61,7 @@ void h2_headers_keep_metadata(struct headers *headers)
         }
         headers->rows[kept++] = *row;
     }
+
     headers->count = kept;
 }
 
@@ -68,9 +71,11 @@ uint64_t h2_timeout_us(const char *text)
     static const uint64_t us[] = {3600000000u, 60000000u, 1000000u, 1000u, 1u, 0u};
     uint64_t n = 0;
     size_t digits = 0;
+
     for (; text[digits] >= '0' && text[digits] <= '9' && digits < 8; digits++) {
         n = n * 10 + (uint64_t)(text[digits] - '0');
     }
+
     const char *unit = text[digits] != '\0' ? strchr(units, text[digits]) : NULL;
     if (digits == 0 || unit == NULL || text[digits + 1] != '\0') {
         return UINT64_MAX;
@@ -109,12 +114,14 @@ size_t h2_field_size(const struct h2_header *header)
 char *h2_field_put(nghttp2_nv *field, char *at, const struct h2_header *header)
 {
     size_t name_len = strlen(header->name), value_len = header->value_len;
+
     memcpy(at, header->name, name_len);
     if (is_binary(header->name, name_len)) {
         value_len = base64_encode(at + name_len, header->value, value_len, false);
     } else if (value_len > 0) {
         memcpy(at + name_len, header->value, value_len);
     }
+
     *field = (nghttp2_nv){.name = (uint8_t *)at,
                           .value = (uint8_t *)at + name_len,
                           .namelen = name_len,
@@ -144,6 +151,7 @@ size_t h2_final_status_size(const struct h2_status *status)
 {
     size_t size = sizeof(struct final_status) +
                   (status->trailer_count + 2 + RESPONSE_FIELDS) * sizeof(nghttp2_nv);
+
     size += strlen(status->message) * 4 + 1;
     for (size_t i = 0; i < status->trailer_count; i++) {
         size += h2_field_size(&status->trailers[i]);
@@ -156,15 +164,19 @@ struct final_status *h2_final_status_put(void *at, const struct h2_status *statu
     struct final_status *final_status = at;
     char *text = (char *)&final_status->fields[status->trailer_count + 2 + RESPONSE_FIELDS];
     size_t len = strlen(status->message);
+
     final_status->code = status->code;
     final_status->message = text;
     memcpy(text, status->message, len + 1);
     text += len + 1;
+
     unsigned code = (unsigned)status->code % 100;
     size_t digits = 0;
+
     if (code >= 10) {
         final_status->digits[digits++] = (char)('0' + code / 10);
     }
+
     final_status->digits[digits++] = (char)('0' + code % 10);
     final_status->digits[digits] = '\0';
     final_status->fields[0] = H2_FIELD(":status", "200", 3);
@@ -172,11 +184,13 @@ struct final_status *h2_final_status_put(void *at, const struct h2_status *statu
     final_status->fields[2] = H2_FIELD("grpc-accept-encoding", "identity", 8);
     final_status->fields[3] = H2_FIELD("grpc-status", final_status->digits, digits);
     final_status->count = 4;
+
     if (len > 0) {
         size_t coded = percent_encode(text, status->message);
         final_status->fields[final_status->count++] = H2_FIELD("grpc-message", text, coded);
         text += coded;
     }
+
     for (size_t i = 0; i < status->trailer_count; i++) {
         text =
             h2_field_put(&final_status->fields[final_status->count++], text, &status->trailers[i]);

@@ -9,20 +9,24 @@ int h2_new(const struct sti_host *host, const struct h2_conf *conf, const struct
            void *ctx, struct h2 **out, struct sti_err *err)
 {
     struct h2 *h2 = calloc(1, sizeof *h2 + conf->net.loops * sizeof *h2->loops);
+
     *out = NULL;
     if (h2 == NULL || h2_session_setup(h2) != 0) {
         h2_free(h2);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the network loops");
     }
+
     h2->host = host;
     h2->conf = *conf;
     h2->events = events;
     h2->ctx = ctx;
+
     int rc = net_new(host, &conf->net, &h2_protocol, h2, &h2->net, err);
     if (rc != STI_OK) {
         h2_free(h2);
         return rc;
     }
+
     *out = h2;
     return STI_OK;
 }
@@ -47,6 +51,7 @@ int h2_stop(struct h2 *h2, uint32_t deadline_ms, struct sti_err *err)
     if (net_stop(h2->net, deadline_ms, NULL) == STI_OK) {
         return STI_OK;
     }
+
     h2_stats(h2, &stats);
     return sti_err_set(
         err, STI_E_TIMED_OUT, "%llu calls and %llu connections did not end within %u ms",
@@ -58,10 +63,12 @@ void h2_free(struct h2 *h2)
     if (h2 == NULL) {
         return;
     }
+
     net_free(h2->net);
     for (unsigned i = 0; i < h2->conf.net.loops; i++) {
         free(h2->loops[i].spare_headers);
     }
+
     nghttp2_option_del(h2->option);
     nghttp2_session_callbacks_del(h2->callbacks);
     free(h2);

@@ -59,6 +59,7 @@ static bool evict_stalled(struct loop *loop, const struct conn *conn,
         if (h2_now_us(call->conn) - call->progress_us < EVICT_AFTER_US) {
             return false; /* the list is sorted by progress_us */
         }
+
         if ((conn == NULL || call->conn == conn) && (account == NULL || call->account == account) &&
             (include_waiting || !net_waiter_is_queued(&call->waiter))) {
             (void)atomic_fetch_add(&call->conn->h2->stalled, 1);
@@ -70,6 +71,7 @@ static bool evict_stalled(struct loop *loop, const struct conn *conn,
             return true;
         }
     }
+
     return false;
 }
 
@@ -86,10 +88,12 @@ static unsigned charge_first_window(struct h2_call *call, uint64_t bytes, unsign
     struct conn *conn = call->conn;
     bool include_waiting = bytes < STREAM_WINDOW, node_full, share_full;
     unsigned exceeded;
+
     do {
         bool conn_empty = net_budget_used(&conn->base, NET_LIMIT_CONN) == 0;
         bool ignore_total = (conn_empty && bytes <= SMALL_BYTES) ||
                             net_budget_used(&conn->base, NET_LIMIT_TOTAL) == 0;
+
         exceeded = net_budget_take(&conn->base, call->account, bytes,
                                    ignore | (conn_empty ? NET_LIMIT_CONN : 0u) |
                                        (ignore_total ? NET_LIMIT_TOTAL : 0u));
@@ -98,6 +102,7 @@ static unsigned charge_first_window(struct h2_call *call, uint64_t bytes, unsign
         node_full = (exceeded & NET_LIMIT_TOTAL) != 0 && !share_full;
     } while (exceeded != 0 && evict_stalled(conn->loop, node_full || share_full ? NULL : conn,
                                             share_full ? call->account : NULL, include_waiting));
+
     if (node_full) {
         /* The other loops make room for the next message. */
         net_budget_reclaim(&conn->base, include_waiting);
@@ -109,6 +114,7 @@ static unsigned charge_first_window(struct h2_call *call, uint64_t bytes, unsign
 static void refuse_message(struct h2_call *call, unsigned exceeded)
 {
     struct sti_err err;
+
     if (call->account != NULL && exceeded != NET_LIMIT_CONN) {
         (void)pool_refusal(call->account,
                            exceeded == NET_LIMIT_CLIENT ? POOL_OVER_CLIENT : POOL_OVER_TOTAL,
@@ -128,23 +134,28 @@ static bool message_begin(struct h2_call *call)
     const uint8_t *p = call->prefix;
     size_t len = load_be32(p + 1);
     struct conn *conn = call->conn;
+
     conn->in.bulk = len >= BULK_MIN;
     if (p[0] != 0) {
         h2_call_fail(call, H2_GRPC_UNIMPLEMENTED, "compressed messages are not supported");
         return false;
     }
+
     bool lowered = call->message_max < conn->h2->conf.message_bytes_max;
     if (len > call->message_max + (lowered ? 0 : conn->h2->conf.message_slack_bytes)) {
         fail_too_large(call, len);
         return false;
     }
+
     uint64_t window = STREAM_WINDOW;
     if (h2_is_tight(call)) { /* window_in no longer includes the current frame */
         window = MIN(window, (uint64_t)call->window_in + conn->in.left);
     }
+
     uint64_t charged = MIN(len, window) + sizeof(struct net_buffer);
     list_remove(&call->incoming_node);             /* the call must not evict itself */
     bool small = lowered && call->account != NULL; /* see h2_call_set_message_max */
+
     unsigned exceeded = small && call->ready_bytes > 2 * call->message_max
                             ? NET_LIMIT_CONN
                             : charge_first_window(call, charged, small ? NET_LIMIT_CLIENT : 0u);
@@ -152,12 +163,14 @@ static bool message_begin(struct h2_call *call)
         refuse_message(call, exceeded);
         return false;
     }
+
     call->in = net_buffer_new(&conn->base, call->account, len, charged);
     if (call->in == NULL) {
         net_budget_give(&conn->base, call->account, charged);
         h2_call_fail(call, H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
         return false;
     }
+
     call->in_have = 0;
     note_progress(call);
     h2_schedule_stall_check(conn);
@@ -170,6 +183,7 @@ static void report_arriving(struct h2_call *call)
 {
     struct conn *conn = call->conn;
     uint64_t interval_us = (uint64_t)conn->h2->conf.keepalive_ms * 1000 / 2;
+
     conn->h2->events->arriving(call);
     if (interval_us > 0 && call->in_us >= conn->reply_ping_us) {
         conn->reply_ping_us = call->in_us + interval_us;
@@ -181,8 +195,10 @@ static void report_arriving(struct h2_call *call)
 void h2_call_advance_in(struct h2_call *call, size_t len)
 {
     struct net_buffer *buffer = call->in;
+
     call->in_have += len;
     call->in_us = h2_now_us(call->conn);
+
     if (call->in_have < buffer->len) {
         if (call->in_have - call->progress_pos >= PROGRESS_BYTES) {
             note_progress(call);
@@ -192,6 +208,7 @@ void h2_call_advance_in(struct h2_call *call, size_t len)
         }
         return;
     }
+
     call->in = NULL;
     call->prefix_have = 0;
     buffer->next = NULL;
@@ -209,11 +226,13 @@ void h2_call_data(struct h2_call *call, const uint8_t *data, size_t len)
         if (call->prefix_have == 0 && !call->dialed && atomic_load(&call->finish_requested)) {
             return; /* nobody will read it, and a refused call has no account to charge */
         }
+
         if (call->prefix_have < PREFIX) {
             n = MIN(len, (size_t)PREFIX - call->prefix_have);
             memcpy(call->prefix + call->prefix_have, data, n);
             call->prefix_have = (uint8_t)(call->prefix_have + n);
             call->in_us = h2_now_us(call->conn);
+
             if (call->prefix_have == PREFIX) {
                 if (!message_begin(call)) {
                     return;
@@ -227,6 +246,7 @@ void h2_call_data(struct h2_call *call, const uint8_t *data, size_t len)
             memcpy(call->in->data + call->in_have, data, n);
             h2_call_advance_in(call, n);
         }
+
         data += n;
         len -= n;
     }
@@ -242,11 +262,13 @@ void h2_call_deliver(struct h2_call *call)
         if (call->ready == NULL) {
             call->ready_end = &call->ready;
         }
+
         call->ready_bytes -= buffer->charged_bytes;
         call->reads--;
         note_progress(call);
         events->received(call, &message);
     }
+
     for (; call->in_ended && call->ready == NULL && call->reads > 0; call->reads--) {
         events->received(call, NULL);
     }
@@ -256,15 +278,18 @@ void h2_call_drop_in(struct h2_call *call)
 {
     net_waiter_cancel(&call->waiter);
     list_remove(&call->incoming_node);
+
     if (call->in != NULL) {
         net_buffer_free(call->in);
         call->in = NULL;
     }
+
     while (call->ready != NULL) {
         struct net_buffer *buffer = call->ready;
         call->ready = buffer->next;
         net_buffer_free(buffer);
     }
+
     call->ready_end = &call->ready;
     call->ready_bytes = 0;
 }

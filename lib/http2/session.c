@@ -28,17 +28,20 @@ static int on_begin_headers(nghttp2_session *session, const nghttp2_frame *frame
     struct conn *conn = user;
     struct loop *loop = conn->loop;
     (void)session;
+
     conn->last_stream = MAX(conn->last_stream, frame->hd.stream_id);
     if (conn->headers == NULL) {
         conn->headers = loop->spare_headers;
         loop->spare_headers = NULL;
     }
+
     if (conn->headers == NULL) {
         conn->headers = malloc(sizeof *conn->headers);
     }
     if (conn->headers == NULL) {
         return NGHTTP2_ERR_CALLBACK_FAILURE;
     }
+
     memory_unpoison(conn->headers, sizeof *conn->headers);
     conn->headers->too_large = false;
     conn->headers->used = conn->headers->counted = conn->headers->count = 0;
@@ -53,6 +56,7 @@ static int on_header(nghttp2_session *session, const nghttp2_frame *frame, const
     (void)session;
     (void)frame;
     (void)flags;
+
     h2_headers_add(conn->headers, name, name_len, value, value_len);
     return 0;
 }
@@ -83,8 +87,10 @@ static void count_cost(struct conn *conn, uint64_t cost)
 {
     uint64_t now_us = h2_now_us(conn);
     uint64_t decay = (now_us - conn->cost_us) * RESETS_PER_S / 1000000;
+
     conn->cost = (conn->cost > decay ? conn->cost - decay : 0) + cost;
     conn->cost_us = now_us;
+
     if (conn->cost > RESETS_BURST) {
         h2_conn_reject(conn, NGHTTP2_ENHANCE_YOUR_CALM);
     }
@@ -95,13 +101,16 @@ static void on_settings(struct conn *conn)
     uint32_t window =
         nghttp2_session_get_remote_settings(conn->session, NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE);
     int64_t more = (int64_t)window - conn->stream_window_out;
+
     count_cost(conn, SETTINGS_COST);
     conn->frame_out_max =
         nghttp2_session_get_remote_settings(conn->session, NGHTTP2_SETTINGS_MAX_FRAME_SIZE);
     conn->stream_window_out = window;
+
     if (more == 0) {
         return;
     }
+
     LIST_FOR_EACH (call, &conn->calls, struct h2_call, conn_node) {
         call->window_out += more;
         h2_call_schedule_send(call);
@@ -127,6 +136,7 @@ static void choose_loop(struct conn *conn, const nghttp2_settings *settings)
 static void on_headers(struct conn *conn, const nghttp2_frame *frame, struct h2_call *call)
 {
     bool ended = (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) != 0;
+
     if (frame->headers.cat == NGHTTP2_HCAT_REQUEST) {
         h2_call_begin(conn, frame->hd.stream_id, ended);
     } else if (call != NULL && call->dialed) {
@@ -134,6 +144,7 @@ static void on_headers(struct conn *conn, const nghttp2_frame *frame, struct h2_
     } else if (call != NULL && ended) {
         h2_call_in_ended(call);
     }
+
     if (conn->headers != NULL) { /* else a dialed call has kept them as its trailers */
         h2_headers_release(conn->loop, conn->headers);
         conn->headers = NULL;
@@ -144,21 +155,25 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
 {
     struct conn *conn = user;
     struct h2_call *call = nghttp2_session_get_stream_user_data(session, frame->hd.stream_id);
+
     switch (frame->hd.type) {
     case NGHTTP2_HEADERS:
         on_headers(conn, frame, call);
         break;
+
     case NGHTTP2_DATA:
         if (call != NULL && (frame->hd.flags & NGHTTP2_FLAG_END_STREAM) != 0) {
             h2_call_in_ended(call);
         }
         break;
+
     case NGHTTP2_SETTINGS:
         if ((frame->hd.flags & NGHTTP2_FLAG_ACK) == 0) {
             on_settings(conn);
             choose_loop(conn, &frame->settings);
         }
         break;
+
     case NGHTTP2_PING:
         if ((frame->hd.flags & NGHTTP2_FLAG_ACK) == 0) {
             on_ping(conn);
@@ -166,9 +181,11 @@ static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *
             h2_conn_final_goaway(conn);
         }
         break;
+
     default:
         break;
     }
+
     return 0;
 }
 
@@ -195,6 +212,7 @@ static int on_stream_close(nghttp2_session *session, int32_t stream, uint32_t er
 {
     struct h2_call *call = nghttp2_session_get_stream_user_data(session, stream);
     (void)user;
+
     if (call != NULL) {
         h2_call_stream_closed(call, error);
     }
@@ -207,6 +225,7 @@ int h2_session_setup(struct h2 *h2)
         nghttp2_session_callbacks_new(&h2->callbacks) != 0) {
         return -1;
     }
+
     nghttp2_option_set_no_auto_window_update(h2->option, 1);
     nghttp2_option_set_no_closed_streams(h2->option, 1);
     nghttp2_option_set_no_http_messaging(h2->option, 1);

@@ -14,6 +14,7 @@ enum { CA_CACHE_S = 60, POLL_MS_MAX = 60000 };
 bool https_connection_set(CURL *curl, const char *ca_file, int64_t stall_timeout_ms)
 {
     long stall_s = (long)(stall_timeout_ms + 999) / 1000;
+
     return SET(PROXY, "") && SET(NOSIGNAL, 1L) && SET(QUICK_EXIT, 1L) &&
            SET(HTTP_VERSION, (long)CURL_HTTP_VERSION_1_1) && SET(USERAGENT, "StreamIt") &&
            SET(SSLVERSION, (long)CURL_SSLVERSION_TLSv1_2) &&
@@ -34,6 +35,7 @@ bool https_url_is_secure(const char *url)
 {
     CURLU *parsed = curl_url();
     bool is_secure = false;
+
     if (parsed != NULL && curl_url_set(parsed, CURLUPART_URL, url, 0) == CURLUE_OK) {
         bool is_local = part_is(parsed, CURLUPART_HOST, "localhost") ||
                         part_is(parsed, CURLUPART_HOST, "127.0.0.1") ||
@@ -41,6 +43,7 @@ bool https_url_is_secure(const char *url)
         is_secure = part_is(parsed, CURLUPART_SCHEME, "https") ||
                     (is_local && part_is(parsed, CURLUPART_SCHEME, "http"));
     }
+
     curl_url_cleanup(parsed);
     return is_secure;
 }
@@ -61,6 +64,7 @@ static size_t on_write(char *data, size_t size, size_t count, void *arg)
     if (len > response->bytes_max - response->body.len) {
         return 0;
     }
+
     buffer_put(&response->body, data, len);
     return response->body.failed ? 0 : len;
 }
@@ -75,6 +79,7 @@ static CURLcode transfer(struct https_worker *worker, CURL *curl)
             code = curl_multi_poll(worker->multi, NULL, 0, POLL_MS_MAX, NULL);
         }
     }
+
     const CURLMsg *done = curl_multi_info_read(worker->multi, &queued);
     CURLcode result = done != NULL       ? done->data.result
                       : code == CURLM_OK ? CURLE_ABORTED_BY_CALLBACK
@@ -95,15 +100,18 @@ static int explain(const struct response *response, CURLcode code, struct sti_er
         return sti_err_set(err, STI_E_UNAVAILABLE, "the response is larger than %zu bytes",
                            response->bytes_max);
     }
+
     if (code != CURLE_OK) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "%.200s",
                            response->error[0] != '\0' ? response->error : curl_easy_strerror(code));
     }
+
     if (response->status != 200) {
         return sti_err_set(err, response->status == 404 ? STI_E_NOT_FOUND : STI_E_UNAVAILABLE,
                            "the server answered HTTP %ld%s", response->status,
                            response->status / 100 == 3 ? "; redirects are not followed" : "");
     }
+
     return STI_OK;
 }
 
@@ -112,6 +120,7 @@ int https_get(struct https_worker *worker, const struct https_request *request, 
 {
     struct response response = {.bytes_max = request->bytes_max};
     CURLcode code = CURLE_OUT_OF_MEMORY;
+
     CURL *curl = curl_easy_init();
     if (curl != NULL && https_connection_set(curl, request->ca_file, request->timeout_ms) &&
         SET(URL, request->url) && SET(PROTOCOLS_STR, "http,https") &&
@@ -121,12 +130,15 @@ int https_get(struct https_worker *worker, const struct https_request *request, 
         code = transfer(worker, curl);
         (void)curl_easy_getinfo(curl, CURLINFO_RESPONSE_CODE, &response.status);
     }
+
     curl_easy_cleanup(curl);
     if (response.status == 404 && request->accepts_404) {
         response.status = 200;
     }
+
     int rc = explain(&response, code, err);
     *body = rc == STI_OK ? response.body : (struct buffer){0};
+
     if (rc != STI_OK) {
         free(response.body.data);
     }
@@ -138,6 +150,7 @@ int https_get(struct https_worker *worker, const struct https_request *request, 
 static void *worker_main(void *arg)
 {
     struct https_worker *worker = arg;
+
     (void)pthread_setname_np(pthread_self(), "https");
     while (!worker->stopping) {
         worker->woken = false;
@@ -154,10 +167,12 @@ int https_worker_start(struct https_worker *worker, uint32_t (*run)(void *arg), 
 {
     worker->run = run;
     worker->arg = arg;
+
     if (curl_global_init(CURL_GLOBAL_DEFAULT) != CURLE_OK ||
         (worker->multi = curl_multi_init()) == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "cannot initialize libcurl");
     }
+
     int error = pthread_create(&worker->thread, NULL, worker_main, worker);
     return error == 0
                ? STI_OK

@@ -37,6 +37,7 @@ static inline uint64_t client_key_hash_address(const char *name, size_t len)
     if (len < sizeof(uint64_t)) {
         return hash64_bytes(HASH64_INIT, name, len);
     }
+
     size_t last = len - sizeof(uint64_t);
     uint64_t hash = len;
     for (size_t at = 0; at < last; at += sizeof(uint64_t)) {
@@ -81,6 +82,7 @@ static inline bool client_key_is_address(uint64_t key)
 static inline size_t client_key_slot(_Atomic uint64_t *keys, size_t count, uint64_t key)
 {
     size_t half = count / 2, first = client_key_is_address(key) ? half : 0;
+
     for (size_t i = 0; i < CLIENT_PROBES; i++) {
         size_t at = first + (size_t)((key + i) % half);
         uint64_t found = atomic_load_explicit(&keys[at], memory_order_relaxed);

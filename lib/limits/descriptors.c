@@ -9,6 +9,7 @@ enum { SEGMENTS_PART = 16, MARGIN_PART = 8 };
 void descriptors_init(struct descriptors *all, const struct sti_host *host)
 {
     struct rlimit files = {.rlim_cur = RLIM_INFINITY};
+
     (void)getrlimit(RLIMIT_NOFILE, &files);
     all->limit = (int64_t)MIN(files.rlim_cur, (rlim_t)INT32_MAX);
     all->connections =

@@ -58,21 +58,25 @@ static struct fair_task *take_next(struct fair_queue *queue)
     if (queue->running == queue->max) {
         return NULL;
     }
+
     LIST_FOR_EACH (turn, &queue->waiting, struct fair_task, node) {
         if (may_start(queue, turn)) {
             struct fair_task *next =
                 LIST_OBJECT(list_pop_front(&turn->later), struct fair_task, node);
             list_remove(&turn->node);
             *find_first(queue, turn->client_key) = next != NULL ? next : turn->in_bucket;
+
             if (next != NULL) {
                 next->in_bucket = turn->in_bucket;
                 list_move_all(&next->later, &turn->later);
                 list_push_back(&queue->waiting, &next->node);
             }
+
             queue->owners[queue->running++] = turn->client_key;
             return turn;
         }
     }
+
     return NULL;
 }
 
@@ -86,6 +90,7 @@ static void start_and_unlock(struct fair_queue *queue)
         started[count++] = turn;
     }
     pthread_mutex_unlock(&queue->mu);
+
     for (uint32_t i = 0; i < count; i++) {
         host->post(host->ctx, &started[i]->task);
     }
@@ -99,10 +104,12 @@ void fair_queue_enter(struct fair_queue *queue, struct fair_task *turn)
 void fair_queue_enter_limited(struct fair_queue *queue, struct fair_task *turn, uint32_t owner_max)
 {
     STI_ASSERT(owner_max >= 1);
+
     turn->owner_max = owner_max < queue->per_client_max ? owner_max : queue->per_client_max;
     turn->node = (struct list_node){0};
     turn->later = (struct list){0};
     turn->in_bucket = NULL;
+
     pthread_mutex_lock(&queue->mu);
     struct fair_task **first = find_first(queue, turn->client_key);
     if (*first == NULL) {
@@ -117,10 +124,12 @@ void fair_queue_enter_limited(struct fair_queue *queue, struct fair_task *turn, 
 void fair_queue_leave(struct fair_queue *queue, uint64_t owner)
 {
     uint32_t slot = 0;
+
     pthread_mutex_lock(&queue->mu);
     while (slot < queue->running && queue->owners[slot] != owner) {
         slot++;
     }
+
     STI_ASSERT(slot < queue->running);
     queue->owners[slot] = queue->owners[--queue->running];
     start_and_unlock(queue);

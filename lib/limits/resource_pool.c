@@ -28,6 +28,7 @@ void pool_init_shared(struct resource_pool *pool, const struct sti_host *host,
                       const struct pool_limits *limits)
 {
     struct pool_limits shared = *limits;
+
     shared.per_client =
         limits->per_client != 0 ? limits->per_client : pool_client_limit(host, limits->total);
     shared.per_client_option = pool->per_client_option;
@@ -50,11 +51,13 @@ static inline const char *owner_of(const struct sti_request *request, size_t *ou
 {
     const char *name = request == NULL || request->principal == NULL ? "" : request->principal;
     const char *port = NULL;
+
     bool anonymous = name[0] == '\0' || strcmp(name, STI_PRINCIPAL_ANONYMOUS) == 0;
     if (anonymous && request != NULL && request->peer != NULL && request->peer[0] != '\0') {
         name = request->peer;
         port = strrchr(name, ':');
     }
+
     size_t len = port == NULL ? strlen(name) : (size_t)(port - name);
     *out_len = len < CLIENT_NAME_SIZE ? len : CLIENT_NAME_SIZE - 1;
     return name;
@@ -100,6 +103,7 @@ struct pool_account *pool_open(struct resource_pool *pool, const char *owner)
 {
     struct list *bucket = &pool->buckets[hash32_text(HASH32_INIT, owner) % POOL_BUCKETS];
     struct pool_account *found = NULL;
+
     pthread_mutex_lock(&pool->mu);
     LIST_FOR_EACH (account, bucket, struct pool_account, node) {
         if (strcmp(account->owner, owner) == 0) {
@@ -107,12 +111,14 @@ struct pool_account *pool_open(struct resource_pool *pool, const char *owner)
             break;
         }
     }
+
     if (found == NULL) {
         found = account_new(pool, owner);
         if (found != NULL) {
             list_push_back(bucket, &found->node);
         }
     }
+
     if (found != NULL) {
         (void)pool_ref(found);
     }
@@ -130,12 +136,14 @@ struct pool_account *pool_ref(struct pool_account *account)
 __attribute__((noinline)) static void close_last(struct pool_account *account)
 {
     struct resource_pool *pool = account->pool;
+
     pthread_mutex_lock(&pool->mu);
     bool last = atomic_fetch_sub(&account->refs, 1) == 1;
     if (last) {
         list_remove(&account->node);
     }
     pthread_mutex_unlock(&pool->mu);
+
     if (last) {
         STI_ASSERT(pool_held(account) == 0);
         pool_close(account->companion);
@@ -148,6 +156,7 @@ void pool_close(struct pool_account *account)
     if (account == NULL) {
         return;
     }
+
     uint32_t refs = atomic_load(&account->refs);
     while (refs > 1) {
         if (atomic_compare_exchange_weak(&account->refs, &refs, refs - 1)) {
@@ -163,12 +172,14 @@ static bool add_within(_Atomic uint64_t *counter, uint64_t amount, uint64_t limi
                        uint64_t *out_sum)
 {
     uint64_t now = atomic_load_explicit(counter, memory_order_relaxed);
+
     do {
         if (limit != 0 && (amount > limit || now > limit - amount)) {
             return false;
         }
     } while (!atomic_compare_exchange_weak_explicit(counter, &now, now + amount,
                                                     memory_order_relaxed, memory_order_relaxed));
+
     *out_sum = now + amount;
     return true;
 }
@@ -188,6 +199,7 @@ static inline void account_sub(struct pool_account *account, uint64_t amount)
     struct resource_pool *pool = account->pool;
     uint64_t held = atomic_fetch_sub_explicit(&account->used, amount, memory_order_relaxed);
     STI_ASSERT(held >= amount);
+
     if (held > pool->small_max) {
         atomic_fetch_sub_explicit(&pool->excess, MIN(amount, held - pool->small_max),
                                   memory_order_release);
@@ -200,6 +212,7 @@ static bool fits_firm_reserve(const struct resource_pool *pool, uint64_t held, u
     if (pool->small_max == UINT64_MAX || held > pool->small_max) {
         return false;
     }
+
     /* `excess` rises before `used`, and falls after it. With the larger of two readings, a
      * concurrent charge or return of a large client rarely makes the difference too high. */
     uint64_t excess = atomic_load(&pool->excess), used = atomic_load(&pool->used);
@@ -220,22 +233,27 @@ static enum pool_verdict take(struct pool_account *account, uint64_t amount, uin
 {
     struct resource_pool *pool = account->pool;
     enum pool_verdict verdict = POOL_OVER_CLIENT;
+
     if (amount == 0) {
         return POOL_OK;
     }
+
     uint64_t held, used;
     if (add_within(&account->used, amount, per_client, &held)) {
         excess_add(pool, held, amount);
         if (add_within(&pool->used, amount, total_for(&pool->limits, held), &used)) {
             return POOL_OK;
         }
+
         if (fits_firm_reserve(pool, held, amount)) {
             atomic_fetch_add_explicit(&pool->used, amount, memory_order_relaxed);
             return POOL_OK;
         }
+
         account_sub(account, amount);
         verdict = POOL_OVER_TOTAL;
     }
+
     return pool_report(account, verdict);
 }
 
@@ -261,12 +279,14 @@ enum pool_verdict pool_check(struct pool_account *account, uint64_t amount, uint
         (total == 0 || used <= own + total - total / 4)) {
         return POOL_OK;
     }
+
     /* Here `own` counts for the total, or a request that grows in steps could take the reserve. */
     bool over_client = per_client != 0 && held + amount > per_client;
     if (!over_client && (total == 0 || used + amount <= total_for(&pool->limits, wanted) ||
                          fits_firm_reserve(pool, wanted, amount))) {
         return POOL_OK;
     }
+
     return pool_report(account, over_client ? POOL_OVER_CLIENT : POOL_OVER_TOTAL);
 }
 
@@ -277,6 +297,7 @@ enum pool_verdict pool_fits(const struct pool_account *account, uint64_t amount)
     if (limits->per_client != 0 && held > limits->per_client) {
         return POOL_OVER_CLIENT;
     }
+
     uint64_t used = atomic_load(&account->pool->used) + amount;
     return used <= limits->total / 2 || limits->total == 0 || used <= total_for(limits, held)
                ? POOL_OK
@@ -290,6 +311,7 @@ static inline uint64_t grant_within(const struct pool_account *account, enum poo
     if (limit == 0 || used + wanted <= limit / 2) {
         return wanted;
     }
+
     uint64_t part = MAX((limit - MIN(used, limit)) / POOL_GRANT_PART, 1);
     if (used + part <= limit / 2) {
         return limit / 2 - used;
@@ -336,6 +358,7 @@ enum pool_verdict pool_report(const struct pool_account *account, enum pool_verd
 {
     struct resource_pool *pool = account->pool;
     const struct pool_limits *limits = &pool->limits;
+
     atomic_fetch_add_explicit(&pool->refusals, 1, memory_order_relaxed);
     sti_limit_reached(
         pool->host, verdict == POOL_OVER_CLIENT ? limits->per_client_option : limits->total_option,
@@ -348,11 +371,13 @@ int pool_refusal(const struct pool_account *account, enum pool_verdict verdict, 
 {
     const struct pool_limits *limits = &account->pool->limits;
     STI_ASSERT(verdict != POOL_OK);
+
     if (verdict == POOL_OVER_CLIENT) {
         return sti_err_set(err, code, "%.80s would exceed its share of %s (%s = %" PRIu64 ")",
                            account->owner, limits->what, limits->per_client_option,
                            limits->per_client);
     }
+
     return sti_err_set(err, code, "the node has no room for more %s of %.80s (%s = %" PRIu64 ")",
                        limits->what, account->owner, limits->total_option, limits->total);
 }
@@ -361,6 +386,7 @@ void pool_usage(struct resource_pool *pool, struct pool_usage *usage)
 {
     *usage = (struct pool_usage){.used = atomic_load(&pool->used),
                                  .refusals = atomic_load(&pool->refusals)};
+
     pthread_mutex_lock(&pool->mu);
     for (unsigned i = 0; i < POOL_BUCKETS; i++) {
         LIST_FOR_EACH (account, &pool->buckets[i], struct pool_account, node) {
@@ -378,6 +404,7 @@ static void measure(struct sti_meter *resource, struct sti_meter_reading *out)
 {
     struct resource_pool *pool = STI_CONTAINER_OF(resource, struct resource_pool, resource);
     struct pool_usage usage;
+
     pool_usage(pool, &usage);
     out->name = pool->limits.resource;
     out->what = pool->limits.what;

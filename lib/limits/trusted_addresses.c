@@ -19,6 +19,7 @@ struct origin origin_of(const char *peer)
     char text[INET6_ADDRSTRLEN];
     struct in6_addr ip = {.s6_addr = {[10] = 0xff, [11] = 0xff}}; /* IPv4 is mapped to IPv6 */
     bool bracket = peer[0] == '[';
+
     peer += bracket;
     (void)snprintf(text, sizeof text, "%.*s", (int)strcspn(peer, bracket ? "]%" : ":"), peer);
     (void)(bracket ? inet_pton(AF_INET6, text, &ip) : inet_pton(AF_INET, text, &ip.s6_addr[12]));
@@ -79,11 +80,14 @@ int trusted_add(struct trusted_addresses *known, uint64_t user, uint32_t address
                 index = neighbor(user, i);
             }
         }
+
         known->users[index] = user;
         known->addresses[index] = (struct user_addresses){0};
     }
+
     struct user_addresses *addresses = &known->addresses[index];
     addresses->added = ++known->additions;
+
     if (trusted_find_address(known, index, address) == TRUSTED_NONE) {
         addresses->hashes[addresses->next] = address;
         addresses->next = (addresses->next + 1) % TRUSTED_ADDRESSES;

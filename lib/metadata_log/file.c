@@ -23,10 +23,12 @@ int metalog_write_all(int fd, const void *data, size_t len, uint64_t pos)
         if (n <= 0) {
             return n < 0 ? errno : ENOSPC;
         }
+
         bytes += n;
         len -= (size_t)n;
         pos += (uint64_t)n;
     }
+
     return 0;
 }
 
@@ -47,6 +49,7 @@ int metalog_read_upto(int fd, void *data, size_t len, uint64_t pos, size_t *got)
         }
         *got += (size_t)n;
     }
+
     return 0;
 }
 

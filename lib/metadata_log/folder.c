@@ -23,10 +23,12 @@ static const char snapshot_prefix[] = "snapshot-";
 int metalog_folder_open(const char *path, int *dir_fd, struct sti_err *err)
 {
     bool created = mkdir(path, 0750) == 0;
+
     *dir_fd = -1;
     if (!created && errno != EEXIST) {
         return metalog_io_error(path, err, "creating the folder", errno);
     }
+
     int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0) {
         return metalog_io_error(path, err, "opening the folder", errno);
@@ -34,6 +36,7 @@ int metalog_folder_open(const char *path, int *dir_fd, struct sti_err *err)
     if (created) {
         STI_CRASH_POINT("metadata.open.after_mkdir");
     }
+
     /* The kernel has locked the data folder, but this folder may be a link or a mount point. */
     if (flock(fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) {
         (void)close(fd);
@@ -42,6 +45,7 @@ int metalog_folder_open(const char *path, int *dir_fd, struct sti_err *err)
                            "node, or choose another folder",
                            path);
     }
+
     *dir_fd = fd;
     return STI_OK;
 }
@@ -52,12 +56,15 @@ int metalog_folder_sync_parent(const char *path, struct sti_err *err)
     if (parent == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to begin %s", metalog_path_tail(path));
     }
+
     *strrchr(parent, '/') = '\0';
     int fd = open(parent, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     int error = fd < 0 || fsync(fd) != 0 ? errno : 0;
+
     if (fd >= 0) {
         (void)close(fd);
     }
+
     free(parent);
     return error == 0 ? STI_OK : metalog_io_error(path, err, "syncing the folder above it", error);
 }
@@ -67,9 +74,11 @@ static bool parse_file_name(const char *name, const char *prefix, uint64_t *inde
 {
     size_t prefix_len = strlen(prefix);
     uint64_t value = 0;
+
     if (strncmp(name, prefix, prefix_len) != 0) {
         return false;
     }
+
     const char *at = name + prefix_len;
     for (int i = 0; i < INDEX_DIGITS; i++, at++) {
         if (*at < '0' || *at > '9' || value > (UINT64_MAX - 9) / 10) {
@@ -77,6 +86,7 @@ static bool parse_file_name(const char *name, const char *prefix, uint64_t *inde
         }
         value = value * 10 + (uint64_t)(*at - '0');
     }
+
     *tmp = strcmp(at, ".tmp") == 0;
     *index = value;
     return *tmp || *at == '\0';
@@ -108,6 +118,7 @@ static bool indexes_add(struct metalog_indexes *list, uint64_t index)
         list->items = items;
         list->capacity = capacity;
     }
+
     list->items[list->count++] = index;
     return true;
 }
@@ -132,20 +143,24 @@ int metalog_folder_list(int dir_fd, const char *path, struct metalog_listing *ou
         }
         return metalog_io_error(path, err, "listing it", error);
     }
+
     int rc = STI_OK;
     for (;;) {
         uint64_t index;
         bool tmp, is_log;
         errno = 0;
+
         const struct dirent *entry = readdir(dir);
         if (entry == NULL) {
             rc = errno != 0 ? metalog_io_error(path, err, "listing it", errno) : STI_OK;
             break;
         }
+
         is_log = parse_file_name(entry->d_name, log_prefix, &index, &tmp);
         if (!is_log && !parse_file_name(entry->d_name, snapshot_prefix, &index, &tmp)) {
             continue;
         }
+
         if (tmp) {
             (void)unlinkat(dir_fd, entry->d_name, 0);
         } else if (!indexes_add(is_log ? &out->logs : &out->snapshots, index)) {
@@ -153,11 +168,13 @@ int metalog_folder_list(int dir_fd, const char *path, struct metalog_listing *ou
             break;
         }
     }
+
     (void)closedir(dir);
     if (rc != STI_OK) {
         metalog_listing_fini(out);
         return rc;
     }
+
     sort(&out->logs);
     sort(&out->snapshots);
     return STI_OK;

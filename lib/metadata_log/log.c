@@ -37,11 +37,13 @@ static int grow_frame_buffer(struct metalog_log *log, size_t len, struct sti_err
     if (len <= log->frame_capacity) {
         return STI_OK;
     }
+
     uint8_t *frame = realloc(log->frame, len);
     if (frame == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory for a frame of %zu bytes",
                            metalog_path_tail(log->path), len);
     }
+
     log->frame = frame;
     log->frame_capacity = len;
     return STI_OK;
@@ -52,15 +54,18 @@ static int grow_frame_buffer(struct metalog_log *log, size_t len, struct sti_err
 void metalog_log_reserve(struct metalog_log *log)
 {
     uint64_t ahead = log->reserved_pos > log->pos ? log->reserved_pos - log->pos : 0;
+
     log->space_low = false;
     if (ahead > log->reserve_bytes / 2) {
         return;
     }
+
     for (uint64_t len = log->reserve_bytes; len > ahead && len >= METALOG_SECTOR; len /= 2) {
         if (fallocate(log->fd, FALLOC_FL_KEEP_SIZE, (off_t)log->pos, (off_t)len) == 0) {
             log->reserved_pos = log->pos + len;
             return;
         }
+
         if (sti_errno_status(errno) != STI_E_DISK_FULL) {
             return;
         }
@@ -84,6 +89,7 @@ static int log_init(struct metalog_log *log, const char *dir_path, uint64_t base
                     uint64_t reserve_bytes, struct sti_err *err)
 {
     char name[32];
+
     metalog_log_name(name, base);
     *log = (struct metalog_log){.fd = -1,
                                 .base = base,
@@ -91,6 +97,7 @@ static int log_init(struct metalog_log *log, const char *dir_path, uint64_t base
                                 .pos = METALOG_LOG_HEADER_LEN,
                                 .reserved_pos = METALOG_LOG_HEADER_LEN,
                                 .reserve_bytes = reserve_bytes};
+
     log->path = metalog_path_join(dir_path, name);
     if (log->path == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", name);
@@ -104,11 +111,13 @@ int metalog_log_create(struct metalog_log *log, int dir_fd, const char *dir_path
     char name[32], tmp[40];
     uint8_t header[METALOG_LOG_HEADER_LEN];
     const char *what = "creating it";
+
     *uncertain = false;
     int rc = log_init(log, dir_path, base, reserve_bytes, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     metalog_log_name(name, base);
     (void)snprintf(tmp, sizeof tmp, "%s.tmp", name);
     sti_command_log_header_put(header, base);
@@ -118,39 +127,48 @@ int metalog_log_create(struct metalog_log *log, int dir_fd, const char *dir_path
     if (log->fd < 0) {
         error = errno;
     }
+
     if (error == 0) {
         what = "writing its header";
         error = STI_FAULT("metadata.log.before_header");
     }
+
     if (error == 0) {
         error = metalog_write_all(log->fd, header, sizeof header, 0);
     }
+
     if (error == 0) {
         what = "syncing it";
         metalog_log_reserve(log);
         error = STI_FAULT("metadata.log.before_sync");
     }
+
     if (error == 0) {
         error = fdatasync(log->fd) != 0 ? errno : STI_FAULT("metadata.log.before_rename");
     }
+
     if (error == 0) {
         what = "renaming it";
         error = renameat(dir_fd, tmp, dir_fd, name) != 0 ? errno : 0;
     }
+
     STI_CRASH_POINT("metadata.log.after_rename");
     if (error == 0 && fsync(dir_fd) != 0) {
         what = "syncing its folder";
         error = errno;
         *uncertain = true;
     }
+
     if (error == 0) {
         log->ready = true;
         return STI_OK;
     }
+
     rc = metalog_io_error(log->path, err, what, error);
     if (!*uncertain) {
         (void)unlinkat(dir_fd, tmp, 0);
     }
+
     metalog_log_close(log);
     return rc;
 }
@@ -159,13 +177,16 @@ static int log_check_header(const struct metalog_log *log, struct sti_err *err)
 {
     uint8_t header[METALOG_LOG_HEADER_LEN];
     size_t got;
+
     int error = metalog_read_upto(log->fd, header, sizeof header, 0, &got);
     if (error != 0) {
         return metalog_io_error(log->path, err, "reading its header", error);
     }
+
     struct sti_err cause;
     uint64_t base;
     size_t pos;
+
     int rc = sti_command_log_header_get(header, got, &base, &pos, &cause);
     if (rc == STI_E_UNSUPPORTED) {
         return sti_err_set(err, rc, "%s: %s", metalog_path_tail(log->path), cause.msg);
@@ -173,6 +194,7 @@ static int log_check_header(const struct metalog_log *log, struct sti_err *err)
     if (rc != STI_OK) {
         return metalog_corruption(log->path, err, pos, cause.msg);
     }
+
     return base == log->base
                ? STI_OK
                : metalog_corruption(log->path, err, 16, "the header belongs to another file");
@@ -186,6 +208,7 @@ int metalog_log_open(struct metalog_log *log, int dir_fd, const char *dir_path, 
     if (rc != STI_OK) {
         return rc;
     }
+
     metalog_log_name(name, base);
     log->fd = openat(dir_fd, name, O_RDWR | O_CLOEXEC);
     if (log->fd < 0) {
@@ -193,6 +216,7 @@ int metalog_log_open(struct metalog_log *log, int dir_fd, const char *dir_path, 
     } else {
         rc = log_check_header(log, err);
     }
+
     if (rc != STI_OK) {
         metalog_log_close(log);
     }
@@ -215,28 +239,35 @@ static int frame_read(struct metalog_log *log, uint64_t pos, struct sti_command_
                       int *state, struct sti_err *err)
 {
     size_t got;
+
     *state = STI_FRAME_BAD;
     *header = (struct sti_command_frame){0};
+
     int rc = grow_frame_buffer(log, METALOG_SECTOR, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     int error = metalog_read_upto(log->fd, log->frame, METALOG_SECTOR, pos, &got);
     if (error != 0) {
         return metalog_io_error(log->path, err, "reading a frame", error);
     }
+
     *state = sti_command_frame_head(log->frame, got, header);
     if (*state != STI_FRAME_SOUND) {
         return STI_OK;
     }
+
     rc = grow_frame_buffer(log, header->len, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     error = metalog_read_upto(log->fd, log->frame, header->len, pos, &got);
     if (error != 0) {
         return metalog_io_error(log->path, err, "reading a frame", error);
     }
+
     *state = sti_command_frame_judge(log->frame, got, header);
     return STI_OK;
 }
@@ -250,11 +281,14 @@ static int scan_tail(struct metalog_log *log, uint64_t pos, uint64_t size, bool 
     int state;
     uint8_t *block = malloc(SCAN_BLOCK);
     int rc = STI_OK;
+
     *data_found = false;
     *frame_found = false;
+
     if (block == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to scan a log");
     }
+
     for (uint64_t at = pos; rc == STI_OK && !*frame_found && at < size; at += SCAN_BLOCK) {
         size_t got;
         int error = metalog_read_upto(log->fd, block, SCAN_BLOCK, at, &got);
@@ -262,6 +296,7 @@ static int scan_tail(struct metalog_log *log, uint64_t pos, uint64_t size, bool 
             rc = metalog_io_error(log->path, err, "scanning it", error);
             break;
         }
+
         *data_found = *data_found || !all_zero(block, got);
         for (size_t i = at == pos ? METALOG_SECTOR : 0;
              rc == STI_OK && !*frame_found && i + METALOG_FRAME_HEADER_LEN <= got;
@@ -273,6 +308,7 @@ static int scan_tail(struct metalog_log *log, uint64_t pos, uint64_t size, bool 
             }
         }
     }
+
     free(block);
     return rc;
 }
@@ -283,9 +319,11 @@ static int classify_tail(struct metalog_log *log, int state, struct sti_err *err
 {
     struct stat st;
     bool data_found, frame_found;
+
     if (fstat(log->fd, &st) != 0) {
         return metalog_io_error(log->path, err, "asking its size", errno);
     }
+
     uint64_t size = (uint64_t)st.st_size;
     int rc = scan_tail(log, log->pos, size, &data_found, &frame_found, err);
     if (rc != STI_OK) {
@@ -298,6 +336,7 @@ static int classify_tail(struct metalog_log *log, int state, struct sti_err *err
     if (state == STI_FRAME_BAD) {
         return metalog_corruption(log->path, err, log->pos, "the frame's checksum is wrong");
     }
+
     log->cut_bytes = data_found ? size - log->pos : 0;
     return STI_OK;
 }
@@ -310,6 +349,7 @@ static int frame_visit(struct metalog_log *log, const struct sti_command_frame *
     size_t at = 0, len;
     uint32_t taken = 0;
     int rc;
+
     while ((rc = sti_command_next(log->frame, header, &taken, &at, &command, &len)) == STI_OK) {
         uint64_t index = header->first + taken - 1;
         rc = index > after ? visit(arg, index, command, len, err) : STI_OK;
@@ -317,6 +357,7 @@ static int frame_visit(struct metalog_log *log, const struct sti_command_frame *
             return rc;
         }
     }
+
     return rc == STI_E_END
                ? STI_OK
                : metalog_corruption(log->path, err, log->pos, "its commands do not fill the frame");
@@ -328,6 +369,7 @@ int metalog_log_replay(struct metalog_log *log, uint64_t after, metalog_visit_fn
     for (;;) {
         struct sti_command_frame header;
         int state;
+
         int rc = frame_read(log, log->pos, &header, &state, err);
         if (rc != STI_OK) {
             return rc;
@@ -339,10 +381,12 @@ int metalog_log_replay(struct metalog_log *log, uint64_t after, metalog_visit_fn
             return metalog_corruption(log->path, err, log->pos,
                                       "the frame's index does not follow");
         }
+
         rc = frame_visit(log, &header, after, visit, arg, err);
         if (rc != STI_OK) {
             return rc;
         }
+
         log->end_index += header.count;
         log->last_pos = log->pos;
         log->pos += round_up(header.len);
@@ -364,21 +408,27 @@ int metalog_log_recover_tail(struct metalog_log *log, struct sti_err *err)
     if (fstat(log->fd, &st) != 0) {
         return metalog_io_error(log->path, err, "asking its size", errno);
     }
+
     STI_CRASH_POINT("metadata.tail.before_cut");
+
     /* Truncate even a tail of zeros, so that the space after the end is newly allocated. */
     if ((uint64_t)st.st_size > log->pos && ftruncate(log->fd, (off_t)log->pos) != 0) {
         return metalog_io_error(log->path, err, "cutting its tail", errno);
     }
+
     STI_CRASH_POINT("metadata.tail.after_cut");
     log->reserved_pos = existing_reserve_end(log);
     metalog_log_reserve(log);
+
     if (log->last_pos > 0) {
         struct sti_command_frame header;
         int state;
+
         int rc = frame_read(log, log->last_pos, &header, &state, err);
         if (rc != STI_OK) {
             return rc;
         }
+
         int error = state == STI_FRAME_SOUND
                         ? metalog_write_all(log->fd, log->frame, header.len, log->last_pos)
                         : EIO;
@@ -386,10 +436,12 @@ int metalog_log_recover_tail(struct metalog_log *log, struct sti_err *err)
             return metalog_io_error(log->path, err, "writing its last frame again", error);
         }
     }
+
     STI_CRASH_POINT("metadata.tail.before_sync");
     if (fdatasync(log->fd) != 0) {
         return metalog_io_error(log->path, err, "syncing it", errno);
     }
+
     log->ready = true;
     return STI_OK;
 }
@@ -406,6 +458,7 @@ static size_t frame_build(struct metalog_log *log, const struct metalog_command 
         memcpy(at + METALOG_COMMAND_OVERHEAD, commands[i].data, commands[i].len);
         at += METALOG_COMMAND_OVERHEAD + commands[i].len;
     }
+
     memset(frame + len, 0, padded - len);
     sti_command_frame_seal(frame, (uint32_t)len, (uint32_t)count, log->end_index + 1);
     return padded;
@@ -428,46 +481,57 @@ int metalog_log_append(struct metalog_log *log, const struct metalog_command *co
                        size_t count, bool *uncertain, struct sti_err *err)
 {
     size_t len = METALOG_FRAME_OVERHEAD;
+
     *uncertain = false;
     for (size_t i = 0; i < count; i++) {
         len += METALOG_COMMAND_OVERHEAD + commands[i].len;
     }
+
     if (count == 0 || count > METALOG_GROUP_COUNT_MAX || len > METALOG_FRAME_LEN_MAX) {
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE, "%zu commands of %zu bytes in one frame",
                            count, len);
     }
+
     int rc = grow_frame_buffer(log, (size_t)round_up(len), err);
     if (rc != STI_OK) {
         return rc;
     }
+
     STI_ASSERT(log->pos % METALOG_SECTOR == 0 && log->end_index >= log->base);
     size_t padded = frame_build(log, commands, count, len);
     metalog_log_reserve(log);
+
     int error = allocate_frame_space(log, padded);
     if (error != 0) {
         return metalog_io_error(log->path, err, "appending to it", error);
     }
+
     error = STI_FAULT("metadata.append.before_write");
     if (error == 0) {
         error = append_frame(log, padded);
     }
+
     if (error != 0) {
         rc = metalog_io_error(log->path, err, "appending to it", error);
         STI_CRASH_POINT("metadata.append.before_undo");
+
         /* Remove the partial frame, so that a refused command cannot appear after a restart. */
         if (ftruncate(log->fd, (off_t)log->pos) != 0 || fdatasync(log->fd) != 0) {
             *uncertain = true;
             log->ready = false;
             return rc;
         }
+
         log->reserved_pos = log->pos;
         metalog_log_reserve(log);
         return rc;
     }
+
     error = STI_FAULT("metadata.append.before_sync");
     if (error == 0 && fdatasync(log->fd) != 0) {
         error = errno;
     }
+
     STI_CRASH_POINT("metadata.append.after_sync");
     if (error != 0) {
         *uncertain = true;
@@ -475,6 +539,7 @@ int metalog_log_append(struct metalog_log *log, const struct metalog_command *co
         return sti_err_set(err, STI_E_IO, "%s: position %" PRIu64 ": syncing it: %s",
                            metalog_path_tail(log->path), log->pos, strerror(error));
     }
+
     log->last_pos = log->pos;
     log->pos += padded;
     log->end_index += count;
@@ -495,6 +560,7 @@ void metalog_log_close(struct metalog_log *log)
     if (log->fd >= 0) {
         (void)close(log->fd);
     }
+
     free(log->path);
     free(log->frame);
     *log = (struct metalog_log){.fd = -1};

@@ -38,6 +38,7 @@ static int writer_flush(struct writer *w, struct sti_err *err)
     if (error != 0) {
         return metalog_io_error(w->path, err, "writing it", error);
     }
+
     w->pos += w->buffered;
     w->buffered = 0;
     return STI_OK;
@@ -47,6 +48,7 @@ static int writer_write(void *ctx, const void *data, size_t len, struct sti_err 
 {
     struct writer *w = ctx;
     const uint8_t *bytes = data;
+
     w->crc = sti_crc32c(w->crc, data, len);
     while (len > 0) {
         size_t part = MIN(BUFFER_LEN - w->buffered, len);
@@ -54,11 +56,13 @@ static int writer_write(void *ctx, const void *data, size_t len, struct sti_err 
         w->buffered += part;
         bytes += part;
         len -= part;
+
         int rc = w->buffered == BUFFER_LEN ? writer_flush(w, err) : STI_OK;
         if (rc != STI_OK) {
             return rc;
         }
     }
+
     return STI_OK;
 }
 
@@ -68,6 +72,7 @@ static int snapshot_fill(struct writer *w, uint64_t index, metalog_fill_fn *fill
 {
     uint8_t header[METALOG_SNAPSHOT_HEADER_LEN];
     const struct sti_metadata_sink sink = {.write = writer_write, .ctx = w};
+
     int rc = fill(fill_ctx, &sink, err);
     if (rc == STI_OK) {
         rc = writer_flush(w, err);
@@ -75,10 +80,12 @@ static int snapshot_fill(struct writer *w, uint64_t index, metalog_fill_fn *fill
     if (rc != STI_OK) {
         return rc;
     }
+
     sti_command_snapshot_put(
         header, &(struct sti_command_snapshot){.index = index,
                                                .payload_len = w->pos - METALOG_SNAPSHOT_HEADER_LEN,
                                                .payload_crc = w->crc});
+
     int error = STI_FAULT("metadata.snapshot.before_header");
     if (error == 0) {
         error = metalog_write_all(w->fd, header, sizeof header, 0);
@@ -87,6 +94,7 @@ static int snapshot_fill(struct writer *w, uint64_t index, metalog_fill_fn *fill
         fdatasync(w->fd) != 0) {
         error = errno;
     }
+
     return error == 0 ? STI_OK : metalog_io_error(w->path, err, "closing it", error);
 }
 
@@ -94,27 +102,33 @@ static int file_write(int dir_fd, const char *dir_path, const char *name, uint64
                       metalog_fill_fn *fill, void *fill_ctx, uint64_t *len, struct sti_err *err)
 {
     char tmp[STI_METADATA_NOTE_MAX + 16];
+
     (void)snprintf(tmp, sizeof tmp, "%s.tmp", name);
     char *path = metalog_path_join(dir_path, name);
     struct writer w = {
         .fd = -1, .pos = METALOG_SNAPSHOT_HEADER_LEN, .buffer = malloc(BUFFER_LEN), .path = path};
     int rc = STI_OK;
     *len = 0;
+
     if (path == NULL || w.buffer == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory to write %s", name);
         goto free_writer;
     }
+
     w.fd = openat(dir_fd, tmp, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
     if (w.fd < 0) {
         rc = metalog_io_error(path, err, "creating it", errno);
         goto free_writer;
     }
+
     rc = snapshot_fill(&w, index, fill, fill_ctx, err);
     (void)close(w.fd);
     STI_CRASH_POINT("metadata.snapshot.before_rename");
+
     if (rc == STI_OK && renameat(dir_fd, tmp, dir_fd, name) != 0) {
         rc = metalog_io_error(path, err, "renaming it", errno);
     }
+
     STI_CRASH_POINT("metadata.snapshot.after_rename");
     if (rc != STI_OK) {
         (void)unlinkat(dir_fd, tmp, 0);
@@ -123,6 +137,7 @@ static int file_write(int dir_fd, const char *dir_path, const char *name, uint64
     } else {
         *len = w.pos;
     }
+
 free_writer:
     free(w.buffer);
     free(path);
@@ -135,6 +150,7 @@ static int snapshot_check(const char *path, const uint8_t *file, uint64_t len, u
     struct sti_command_snapshot header;
     struct sti_err cause;
     size_t pos;
+
     int rc = sti_command_snapshot_get(file, (size_t)len, &header, &pos, &cause);
     if (rc == STI_E_UNSUPPORTED) {
         return sti_err_set(err, rc, "%s: %s", metalog_path_tail(path), cause.msg);
@@ -145,6 +161,7 @@ static int snapshot_check(const char *path, const uint8_t *file, uint64_t len, u
     if (header.index != index) {
         return metalog_corruption(path, err, 16, "the header belongs to another file");
     }
+
     if (header.payload_len != len - METALOG_SNAPSHOT_HEADER_LEN) {
         return metalog_corruption(path, err, len,
                                   "the file has another length than its header says");
@@ -154,6 +171,7 @@ static int snapshot_check(const char *path, const uint8_t *file, uint64_t len, u
         return metalog_corruption(path, err, METALOG_SNAPSHOT_HEADER_LEN,
                                   "the payload's checksum is wrong");
     }
+
     return STI_OK;
 }
 
@@ -164,37 +182,45 @@ static int file_read(int dir_fd, const char *dir_path, const char *name, uint64_
     size_t got = 0;
     uint8_t *bytes = NULL;
     int rc;
+
     *file = NULL;
     *len = 0;
+
     char *path = metalog_path_join(dir_path, name);
     if (path == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to read %s", name);
     }
+
     int fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC);
     if (fd < 0 || fstat(fd, &st) != 0) {
         rc = metalog_io_error(path, err, "opening it", errno);
         goto close_fd;
     }
+
     bytes = malloc((size_t)st.st_size + 1);
     if (bytes == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory for its %" PRIu64 " bytes",
                          metalog_path_tail(path), (uint64_t)st.st_size);
         goto close_fd;
     }
+
     int error = metalog_read_upto(fd, bytes, (size_t)st.st_size, 0, &got);
     rc = error != 0 ? metalog_io_error(path, err, "reading it", error)
                     : snapshot_check(path, bytes, got, index, err);
+
 close_fd:
     if (fd >= 0) {
         (void)close(fd);
     }
     free(path);
+
     if (rc == STI_OK) {
         *file = bytes;
         *len = got;
     } else {
         free(bytes);
     }
+
     return rc;
 }
 
@@ -243,17 +269,21 @@ int metalog_note_read(int dir_fd, const char *dir_path, const char *name, void *
     char file[STI_METADATA_NOTE_MAX + 8];
     uint8_t *bytes = NULL;
     uint64_t size;
+
     *data = NULL;
     *len = 0;
     (void)snprintf(file, sizeof file, "note-%s", name);
+
     if (faccessat(dir_fd, file, F_OK, 0) != 0 && errno == ENOENT) {
         return sti_err_set(err, STI_E_NOT_FOUND, "there is no note %s", name);
     }
+
     int rc = file_read(dir_fd, dir_path, file, 0, &bytes, &size, err);
     if (rc == STI_OK && bytes != NULL) {
         *len = (size_t)size - METALOG_SNAPSHOT_HEADER_LEN;
         memmove(bytes, bytes + METALOG_SNAPSHOT_HEADER_LEN, *len);
         *data = bytes;
     }
+
     return rc;
 }

@@ -70,26 +70,32 @@ static bool address_enter(struct net_conn *conn)
     struct net *net = conn->net;
     uint32_t limit = net->conf.connections_per_address_max, count = 0;
     size_t size = sizeof(struct net_address) + net->conf.loops * sizeof(struct net_handshakes);
+
     pthread_mutex_lock(&net->mu);
     struct net_address **at = &net->addresses[conn->address_hash % ADDRESS_BUCKETS];
     while (*at != NULL && (*at)->hash != conn->address_hash) {
         at = &(*at)->next;
     }
+
     if (*at == NULL && (*at = calloc(1, size)) != NULL) {
         (*at)->hash = conn->address_hash;
     }
+
     if (*at != NULL && (limit == 0 || (*at)->count < limit)) {
         conn->address = *at;
         count = ++conn->address->count;
     }
+
     conn->known = trusted_has_address(&net->known, conn->origin);
     pthread_mutex_unlock(&net->mu);
+
     uint64_t full_queues = MIN(net_node_bytes(net->host) / FULL_QUEUE_BYTES, FULL_QUEUES_MAX);
     if (count > MAX(full_queues, FULL_QUEUES_MIN)) {
         const int unsent = UNSENT_BYTES_MAX, received = RECEIVE_BYTES_MAX;
         (void)setsockopt(conn->fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent, sizeof unsent);
         (void)setsockopt(conn->fd, SOL_SOCKET, SO_RCVBUF, &received, sizeof received);
     }
+
     return conn->address != NULL || limit == 0;
 }
 
@@ -100,7 +106,9 @@ void net_address_leave(struct net_conn *conn)
     if (address == NULL) {
         return;
     }
+
     conn->address = NULL;
+
     pthread_mutex_lock(&net->mu);
     if (--address->count == 0) {
         struct net_address **at = &net->addresses[address->hash % ADDRESS_BUCKETS];
@@ -119,6 +127,7 @@ static const struct net_address *busiest_address(const struct net_conn *conn, ui
 {
     struct net *net = conn->net;
     const struct net_address *busiest = conn->address;
+
     pthread_mutex_lock(&net->mu);
     for (unsigned i = 0; busiest != NULL && i < ADDRESS_BUCKETS; i++) {
         for (const struct net_address *at = net->addresses[i]; at != NULL; at = at->next) {
@@ -127,6 +136,7 @@ static const struct net_address *busiest_address(const struct net_conn *conn, ui
             }
         }
     }
+
     *count = busiest == NULL ? 0 : busiest->count;
     pthread_mutex_unlock(&net->mu);
     return busiest;
@@ -139,6 +149,7 @@ static void set_peer(struct net_conn *conn, const union net_sockaddr *from)
     char text[INET6_ADDRSTRLEN] = "?";
     int family = from->any.sa_family;
     size_t len = 4;
+
     if (family == AF_INET6 && IN6_IS_ADDR_V4MAPPED(v6)) {
         ip = v6->s6_addr + 12;
         family = AF_INET;
@@ -146,10 +157,12 @@ static void set_peer(struct net_conn *conn, const union net_sockaddr *from)
         ip = v6;
         len = 16;
     }
+
     (void)inet_ntop(family, ip, text, sizeof text);
     (void)snprintf(conn->peer, sizeof conn->peer, len == 16 ? "[%s]:%u" : "%s:%u", text,
                    (unsigned)ntohs(from->v4.sin_port));
     conn->address_hash = siphash_slot(0, ip, len) | UINT64_C(1) << 63; /* as in client_key.h */
+
     const struct origin origin = origin_of(conn->peer);
     conn->origin = origin.address;
     conn->network = origin.network;
@@ -176,9 +189,11 @@ void net_unauthenticated_leave(struct net_conn *conn, uint64_t user)
     if (!list_is_linked(&conn->unauthenticated_node)) {
         return;
     }
+
     list_remove(&conn->unauthenticated_node);
     conn->loop->unauthenticated_count--;
     net_handshakes_of(conn)->unauthenticated--;
+
     if (user != 0) {
         remember(conn, user);
     }
@@ -200,9 +215,11 @@ static struct net_conn *find_unauthenticated(struct net_loop *loop)
     uint64_t count = atomic_load(&loop->net->connections) / loop->net->conf.loops, highest = 0;
     struct net_conn *found = NULL;
     unsigned visited = 0;
+
     if (loop->unauthenticated_count <= count / 8 + 1) {
         return NULL;
     }
+
     LIST_FOR_EACH (conn, &loop->unauthenticated, struct net_conn, unauthenticated_node) {
         uint64_t of_address = net_handshakes_of(conn)->unauthenticated;
         uint64_t rank = of_address > count / 16 + 1 ? 2 + of_address : conn->known ? 1 : 2;
@@ -210,10 +227,12 @@ static struct net_conn *find_unauthenticated(struct net_loop *loop)
             found = conn;
             highest = rank;
         }
+
         if (++visited == UNAUTHENTICATED_VISITED) {
             break;
         }
     }
+
     return found;
 }
 
@@ -242,6 +261,7 @@ static void evict(struct net_conn *conn)
 {
     report(conn, total_option);
     (void)atomic_fetch_add(&conn->net->evicted, 1);
+
     if (!list_is_linked(&conn->idle_node)) {
         net_conn_set_error(conn, "the node has too many connections (connections_max)");
         net_conn_abort(conn, NET_ABORT_CROWDED);
@@ -254,6 +274,7 @@ static void evict(struct net_conn *conn)
 static bool has_many_unused(struct net_loop *loop)
 {
     uint64_t count = 0, most = atomic_load(&loop->conn_count) / 8 + 1;
+
     LIST_FOR_EACH (conn, &loop->unused, struct net_conn, idle_node) {
         if (++count > most) {
             return true;
@@ -277,6 +298,7 @@ bool net_evict_idle(struct net_loop *loop)
     if (conn == NULL && (conn = find_idle_of(loop, NULL)) == NULL) {
         return false;
     }
+
     evict(conn);
     return true;
 }
@@ -305,10 +327,12 @@ static struct net_conn *find_greedy(struct net_loop *loop, uint64_t most)
 {
     uint64_t user = 0, lead = 0, count = 0;
     struct net_conn *silent = NULL;
+
     LIST_FOR_EACH (conn, &loop->conns, struct net_conn, loop_node) { /* a majority vote */
         user = lead == 0 ? user_of(conn) : user;
         lead = user == user_of(conn) ? lead + 1 : lead - 1;
     }
+
     LIST_FOR_EACH (conn, &loop->conns, struct net_conn, loop_node) {
         if (user != 0 && user_of(conn) == user) {
             count++;
@@ -331,6 +355,7 @@ static void search_charge(struct net *net, uint64_t began_us)
 {
     uint64_t now_us = sti_now_us(net->host);
     uint64_t old_us = atomic_load(&net->searches_paid_us), new_us;
+
     do {
         new_us = MIN(MAX(old_us, began_us) + (now_us - began_us) * SEARCH_TIME_PART,
                      now_us + 2 * (uint64_t)SEARCH_DEBT_US);
@@ -353,8 +378,10 @@ static bool evict_greedy(struct net_loop *loop, uint64_t max)
     if (silent == NULL) {
         return false;
     }
+
     uint32_t left = 1 + searches_saved(loop);
     uint64_t user = user_of(silent);
+
     LIST_FOR_EACH_SAFE (conn, &loop->idle, struct net_conn, idle_node) {
         if (user_of(conn) == user) {
             evict(conn);
@@ -363,10 +390,12 @@ static bool evict_greedy(struct net_loop *loop, uint64_t max)
             }
         }
     }
+
     if (!silent->closed) { /* the loop frees a closed connection at the end of its pass */
         evict(silent);
         left--;
     }
+
     LIST_FOR_EACH_SAFE (conn, &loop->conns, struct net_conn, loop_node) {
         if (left == 0) {
             break;
@@ -376,6 +405,7 @@ static bool evict_greedy(struct net_loop *loop, uint64_t max)
             left--;
         }
     }
+
     return true;
 }
 
@@ -386,10 +416,12 @@ static struct net_conn *choose_victim_or_signal(const struct net_conn *conn, uin
     struct net_loop *loop = conn->loop;
     uint64_t count;
     const struct net_address *busiest = busiest_address(conn, &count);
+
     struct net_conn *victim = count > max / 16 ? find_idle_of(loop, busiest) : NULL;
     if (victim != NULL || (busiest == conn->address && count > max / 2 + 1)) {
         return victim;
     }
+
     victim = find_idle_of(loop, NULL);
     if (victim == NULL && busiest != conn->address) {
         victim = find_silent(loop, busiest);
@@ -397,6 +429,7 @@ static struct net_conn *choose_victim_or_signal(const struct net_conn *conn, uin
     if (victim == NULL) {
         net_signal(conn->net, loop, SIGNAL_EVICT);
     }
+
     return victim;
 }
 
@@ -409,6 +442,7 @@ static int64_t excess_of(const struct net_conf *conf)
     if (all->connections == NULL) {
         return INT32_MIN;
     }
+
     int64_t available = descriptors_connections_max(all) - descriptors_borrowed(all);
     return gauge_value(all->connections) - MIN(available, (int64_t)conf->all_connections_max);
 }
@@ -429,6 +463,7 @@ void net_accept_make_room(struct net_loop *loop)
 {
     const struct net_conf *conf = &loop->net->conf;
     bool is_large;
+
     while ((is_large = has_over_half(conf, atomic_load(&loop->net->connections))) &&
            excess_of(conf) > 0) {
         struct net_conn *unauthenticated = find_unauthenticated(loop);
@@ -436,14 +471,17 @@ void net_accept_make_room(struct net_loop *loop)
             evict(unauthenticated);
             continue;
         }
+
         uint64_t began_us = sti_now_us(loop->net->host);
         bool evicted =
             search_debt_us(loop) <= SEARCH_DEBT_US && evict_greedy(loop, conf->all_connections_max);
         search_charge(loop->net, began_us);
+
         if (!evicted) {
             break;
         }
     }
+
     loop->make_room_us = is_large ? loop->now_us + MAKE_ROOM_US : UINT64_MAX;
 }
 
@@ -464,6 +502,7 @@ static void choose_loop(struct net_conn *conn)
     if (count <= connections_max(&net->conf, count, 1)) {
         return;
     }
+
     for (unsigned i = 0; i < net->conf.loops; i++) {
         if (atomic_load(&net->loops[i].conn_count) > atomic_load(&conn->loop->conn_count)) {
             net_conn_set_loop(conn, &net->loops[i]);
@@ -479,17 +518,21 @@ static bool search_and_evict(const struct net_conn *conn, uint64_t max, bool *fr
     struct net_loop *loop = conn->loop;
     uint64_t began_us = sti_now_us(loop->net->host);
     bool greedy = false;
+
     if (loop->searches_skipped > 0 && searches_saved(loop) > 0) {
         loop->searches_skipped--;
     } else {
         greedy = evict_greedy(loop, max);
         loop->searches_skipped = greedy ? 0 : searches_saved(loop);
     }
+
     struct net_conn *victim = greedy ? NULL : choose_victim_or_signal(conn, max);
     *freed = victim == NULL ? greedy : victim->refusal == NULL;
+
     if (victim != NULL) {
         evict(victim);
     }
+
     search_charge(loop->net, began_us);
     return greedy || victim != NULL;
 }
@@ -501,6 +544,7 @@ static bool evict_for(const struct net_conn *conn, uint64_t count)
 {
     const struct net_conf *conf = &conn->net->conf;
     uint64_t max;
+
     for (bool freed = false; !freed && count > (max = connections_max(conf, count, 0)); count--) {
         struct net_conn *unauthenticated = find_unauthenticated(conn->loop);
         if (unauthenticated != NULL) {
@@ -512,6 +556,7 @@ static bool evict_for(const struct net_conn *conn, uint64_t count)
             return false;
         }
     }
+
     return true;
 }
 
@@ -521,12 +566,15 @@ void net_accept_admit(struct net_task *task)
     struct net_loop *loop = conn->loop;
     struct net *net = conn->net;
     uint64_t count = atomic_fetch_add(&net->connections, 1) + 1;
+
     sti_metric_add(net->conf.descriptors.connections, 1);
     (void)atomic_fetch_add(&loop->conn_count, 1);
     list_push_back(&loop->conns, &conn->loop_node);
+
     if (has_over_half(&net->conf, count)) {
         loop->make_room_us = MIN(loop->make_room_us, loop->now_us + MAKE_ROOM_US);
     }
+
     if (!address_enter(conn)) {
         conn->refusal = "the node takes no more connections from this address";
         (void)atomic_fetch_add(&net->refused_address, 1);
@@ -536,9 +584,11 @@ void net_accept_admit(struct net_task *task)
         (void)atomic_fetch_add(&net->refused, 1);
         report(conn, total_option);
     }
+
     conn->idle_us = loop->now_us;
     list_push_back(&loop->unused, &conn->idle_node);
     unauthenticated_enter(conn);
+
     if (loop->stop_phase != STOP_NONE ||
         (conn->address == NULL && loop->refused_handshakes.unauthenticated > REFUSED_MAX)) {
         net_conn_close_now(conn, NULL);
@@ -552,8 +602,10 @@ void net_accept_admit(struct net_task *task)
 void net_accept_pause(struct net_loop *loop, bool paused)
 {
     struct epoll_event event = {.events = paused ? 0 : EPOLLIN, .data.ptr = &loop->net->listener};
+
     (void)epoll_ctl(loop->epoll_fd, EPOLL_CTL_MOD, loop->net->listener, &event);
     loop->accept_paused = paused;
+
     if (paused) {
         loop->check_us = MIN(loop->check_us, loop->now_us + PAUSE_US);
     }
@@ -565,16 +617,19 @@ static void on_descriptors_exhausted(struct net_loop *loop)
     if (net_evict_idle(loop)) {
         return; /* the listener is still readable, so the next pass accepts */
     }
+
     net_signal(net, loop, SIGNAL_EVICT);
     if (net->spare_fd >= 0) {
         (void)close(net->spare_fd);
     }
+
     int fd = accept4(net->listener, NULL, NULL, SOCK_CLOEXEC);
     if (fd >= 0) {
         (void)close(fd);
     } else { /* another thread took the descriptor: pause, so that the loop does not spin */
         net_accept_pause(loop, true);
     }
+
     net->spare_fd = open("/dev/null", O_RDONLY | O_CLOEXEC);
     (void)atomic_fetch_add(&net->refused, 1);
     sti_limit_reached(net->host, "ulimit -n", "a new connection");
@@ -587,6 +642,7 @@ void net_accept(struct net_loop *loop)
             net_accept_pause(loop, true);
             return;
         }
+
         union net_sockaddr from = {0};
         socklen_t len = sizeof from;
         int fd = accept4(loop->net->listener, &from.any, &len, SOCK_NONBLOCK | SOCK_CLOEXEC);
@@ -594,20 +650,24 @@ void net_accept(struct net_loop *loop)
             on_descriptors_exhausted(loop);
             return;
         }
+
         if (fd < 0 && (errno == EAGAIN || errno == EWOULDBLOCK)) {
             return;
         }
         if (fd < 0) {
             continue; /* the client has already disconnected */
         }
+
         struct net_conn *conn = net_conn_new(loop->net, fd);
         if (conn == NULL) {
             (void)close(fd);
             return;
         }
+
         set_peer(conn, &from);
         choose_loop(conn);
         conn->task.run = net_accept_admit;
+
         if (conn->loop == loop) {
             net_accept_admit(&conn->task);
         } else if (!net_post(conn, &conn->task)) {

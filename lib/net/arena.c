@@ -27,6 +27,7 @@ void net_arena_share(const struct net_arena *arena, struct sti_slice *batch,
         message->len > MESSAGE_BYTES_MAX) {
         return;
     }
+
     const struct pool_limits *limits = &arena->account->pool->limits;
     uint64_t limit = limits->per_client != 0 ? limits->per_client : limits->total;
     if (limit == 0 || limit >= LIMIT_MIN) {
@@ -55,6 +56,7 @@ int net_arena_check(const struct net_arena *arena, uint64_t bytes, struct sti_er
     if (arena->account == NULL || arena->unchecked) {
         return STI_OK;
     }
+
     enum pool_verdict verdict =
         pool_check(arena->account, bytes, arena->charged + arena->message_bytes);
     return verdict == POOL_OK ? STI_OK
@@ -76,10 +78,12 @@ __attribute__((noinline)) static void *alloc_in_new_block(struct net_arena *aren
 {
     size_t least = arena->blocks == NULL ? FIRST_BYTES : BLOCK_BYTES;
     size_t capacity = padded > least ? padded : least;
+
     struct net_arena_block *block = malloc(sizeof *block + capacity);
     if (block == NULL) {
         return NULL;
     }
+
     block->capacity = capacity;
     block->next = arena->blocks;
     arena->blocks = block;
@@ -96,11 +100,13 @@ void *net_arena_alloc_raw(struct net_arena *arena, size_t len)
     if (len > SIZE_MAX / 2) {
         return NULL;
     }
+
     size_t padded = (len + POISON_GAP + align - 1) / align * align;
     struct net_arena_block *block = arena->blocks;
     if (block == NULL || block->capacity - arena->used < padded) {
         return alloc_in_new_block(arena, len, padded);
     }
+
     void *out = (char *)block->bytes + arena->used;
     arena->used += padded;
     memory_unpoison(out, len);
@@ -113,6 +119,7 @@ void *net_arena_alloc(struct net_arena *arena, size_t count, size_t size)
     if (__builtin_mul_overflow(count, size, &len)) {
         return NULL;
     }
+
     void *out = net_arena_alloc_raw(arena, len);
     if (out != NULL) {
         memset(out, 0, len);
@@ -137,6 +144,7 @@ void net_arena_rewind(struct net_arena *arena, struct net_arena_mark mark)
         arena->blocks = block->next;
         free(block);
     }
+
     arena->used = arena->blocks != NULL ? arena->blocks->capacity : 0;
     arena->spent = mark.spent;
     if (arena->charged > mark.spent) {

@@ -46,6 +46,7 @@ static unsigned account_take(struct pool_account *account, uint64_t bytes, unsig
         pool_force(account, bytes);
         return 0;
     }
+
     return verdict == POOL_OK            ? 0u
            : verdict == POOL_OVER_CLIENT ? NET_LIMIT_CLIENT
                                          : NET_LIMIT_TOTAL;
@@ -61,10 +62,12 @@ unsigned net_budget_take(struct net_conn *conn, struct pool_account *account, ui
     uint64_t total_bytes = atomic_fetch_add(&net->held_bytes, bytes) + bytes;
     unsigned exceeded = (conn_max > 0 && conn_bytes > conn_max ? NET_LIMIT_CONN : 0u) |
                         (total_max > 0 && total_bytes > total_max ? NET_LIMIT_TOTAL : 0u);
+
     exceeded &= ~ignore;
     if (exceeded == 0 && account != NULL) {
         exceeded = account_take(account, bytes, ignore);
     }
+
     if (exceeded != 0) {
         (void)atomic_fetch_sub(&conn->held_bytes, bytes);
         (void)atomic_fetch_sub(&net->held_bytes, bytes);
@@ -75,8 +78,10 @@ unsigned net_budget_take(struct net_conn *conn, struct pool_account *account, ui
 void net_budget_give(struct net_conn *conn, struct pool_account *account, uint64_t bytes)
 {
     STI_ASSERT(atomic_load(&conn->held_bytes) >= bytes);
+
     (void)atomic_fetch_sub(&conn->held_bytes, bytes);
     (void)atomic_fetch_sub(&conn->net->held_bytes, bytes);
+
     if (account != NULL) {
         pool_give(account, bytes);
     }
@@ -112,25 +117,30 @@ static unsigned try_fund(struct net_buffer *buffer)
 {
     struct net_conn *conn = buffer->conn;
     struct pool_account *account = buffer->account;
+
     uint64_t missing = missing_bytes(buffer);
     if (missing > 0) {
         unsigned ignore = (atomic_load(&conn->funded_buffers) == 0 ? NET_LIMIT_CONN : 0u) |
                           (atomic_load(&conn->net->funded_buffers) == 0 ? NET_LIMIT_TOTAL : 0u);
+
         if (account != NULL && atomic_load(&account->large) == 0) {
             ignore |= NET_LIMIT_CLIENT;
         } else if (account != NULL && pool_is_tight(account)) {
             (void)pool_report(account, POOL_OVER_CLIENT);
             return NET_LIMIT_CLIENT;
         }
+
         unsigned exceeded = net_budget_take(conn, account, missing, ignore);
         if (exceeded != 0) {
             return exceeded;
         }
+
         if (account != NULL) {
             buffer->large = true;
             (void)atomic_fetch_add(&account->large, 1);
         }
     }
+
     buffer->charged_bytes += missing;
     buffer->funded = true;
     (void)atomic_fetch_add(&conn->funded_buffers, 1);
@@ -153,6 +163,7 @@ static void drop_pages(struct net_buffer *buffer)
 {
     size_t page = (size_t)sysconf(_SC_PAGESIZE);
     size_t skip = (page - (uintptr_t)buffer->data % page) % page;
+
     size_t len =
         buffer->size_class == POOL_NONE ? buffer->len : class_size(buffer->size_class) - DATA_POS;
     if (len >= skip + page) {
@@ -177,16 +188,19 @@ bool net_buffer_fund(struct net_buffer *buffer, struct net_waiter *waiter,
     STI_ASSERT(net_on_loop(buffer->conn) && !buffer->funded);
     bool is_charged = missing_bytes(buffer) == 0;
     struct list *queue = is_charged ? &loop->waiters : queue_of(loop, buffer->account);
+
     bool is_first = buffer->account != NULL ? queue == &loop->waiters : list_is_empty(queue);
     if ((is_charged || is_first) && try_fund(buffer) == 0) {
         return true;
     }
+
     drop_pages(buffer);
     waiter->buffer = buffer;
     waiter->resume = resume;
     waiter->later = (struct list){0};
     list_push_back(queue, &waiter->node);
     (void)atomic_fetch_add(&loop->net->waiters, 1);
+
     /* Try once more: another thread may have returned memory before it saw the waiter. */
     (void)atomic_fetch_or(&loop->signals, SIGNAL_BUDGET);
     return false;
@@ -209,11 +223,13 @@ void net_budget_resume(struct net_loop *loop)
         struct net_waiter *waiter = STI_CONTAINER_OF(node, struct net_waiter, node);
         unsigned exceeded = try_fund(waiter->buffer);
         failures = (waiter->buffer->account == failing ? failures : 0) + (exceeded != 0);
+
         failing = waiter->buffer->account;
         if (exceeded == 0 ||
             (failures < TRIES_MAX && (exceeded != NET_LIMIT_CLIENT || !pool_is_tight(failing)))) {
             waiter_promote_next(waiter); /* it may fit */
         }
+
         node = list_next(&loop->waiters, node);
         if (exceeded == 0) {
             net_waiter_cancel(waiter);
@@ -260,11 +276,13 @@ static struct net_buffer *pool_pop(struct net_pool *pool, uint32_t size_class)
 static struct net_buffer *cache_take(struct net_pool *pool, uint32_t size_class, size_t size)
 {
     struct net_buffer *buffer = NULL;
+
     if (atomic_load(&pool->bytes) > 0) {
         pthread_mutex_lock(&pool->mu);
         buffer = pool_pop(pool, size_class);
         pthread_mutex_unlock(&pool->mu);
     }
+
     if (buffer == NULL) {
         void *at = mmap(NULL, class_size(size_class), PROT_READ | PROT_WRITE,
                         MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
@@ -274,6 +292,7 @@ static struct net_buffer *cache_take(struct net_pool *pool, uint32_t size_class,
         buffer = at;
         memory_poison((char *)at + size, class_size(size_class) - size);
     }
+
     memory_unpoison(buffer, size);
     return buffer;
 }
@@ -311,20 +330,24 @@ static bool cache_give(struct net *net, struct net_buffer *buffer)
     struct net_buffer *unused = NULL;
     uint64_t part = net->conf.memory_bytes_max / POOL_KEPT_PART;
     uint64_t bytes_max = part > 0 ? MIN(part, POOL_KEPT_MAX) : POOL_KEPT_MAX;
+
     memory_poison(buffer, class_size(buffer->size_class));
     memory_unpoison(&buffer->size_class, sizeof buffer->size_class); /* the pool uses these two */
     memory_unpoison((void *)&buffer->next, sizeof(struct net_buffer *));
+
     pthread_mutex_lock(&pool->mu);
     bool was_empty = atomic_fetch_add(&pool->bytes, class_size(buffer->size_class)) == 0;
     buffer->next = pooled->first;
     pooled->first = buffer;
     pooled->count++;
+
     while (atomic_load(&pool->bytes) > bytes_max) {
         buffer = pool_pop(pool, fullest_class(pool));
         buffer->next = unused;
         unused = buffer;
     }
     pthread_mutex_unlock(&pool->mu);
+
     unmap_all(unused);
     return was_empty && unused == NULL;
 }
@@ -335,7 +358,9 @@ void net_pool_trim(struct net_pool *pool, uint64_t now_us, bool all)
     if (!all && now_us - atomic_load(&pool->trimmed_us) < TRIM_US) {
         return;
     }
+
     atomic_store(&pool->trimmed_us, now_us);
+
     pthread_mutex_lock(&pool->mu);
     for (uint32_t c = 0; c < POOL_CLASSES; c++) {
         uint32_t n = all ? pool->classes[c].count : pool->classes[c].count_min;
@@ -355,6 +380,7 @@ struct net_buffer *net_buffer_new(struct net_conn *conn, struct pool_account *ac
 {
     uint32_t size_class = POOL_NONE;
     struct net_buffer *buffer;
+
     if (len + DATA_POS < POOL_SIZE_MIN) {
         buffer = malloc(sizeof *buffer + len);
     } else {
@@ -363,9 +389,11 @@ struct net_buffer *net_buffer_new(struct net_conn *conn, struct pool_account *ac
                      ? cache_take(&conn->net->pool, size_class, len + DATA_POS)
                      : NULL;
     }
+
     if (buffer == NULL) {
         return NULL;
     }
+
     *buffer = (struct net_buffer){.size_class = size_class,
                                   .conn = conn,
                                   .account = account != NULL ? pool_ref(account) : NULL,
@@ -383,18 +411,22 @@ void net_buffer_free(struct net_buffer *buffer)
     struct net_conn *conn = buffer->conn;
     struct pool_account *account = buffer->account;
     uint64_t charged = buffer->charged_bytes;
+
     if (buffer->large) {
         (void)atomic_fetch_sub(&account->large, 1);
     }
+
     if (buffer->funded) {
         (void)atomic_fetch_sub(&conn->funded_buffers, 1);
         (void)atomic_fetch_sub(&conn->net->funded_buffers, 1);
     }
+
     if (buffer->size_class == POOL_NONE) {
         free(buffer);
     } else if (cache_give(conn->net, buffer)) {
         net_loop_wake(&conn->net->loops[0]); /* it must set a timeout to trim the pool */
     }
+
     net_budget_give(conn, account, charged);
     pool_close(account);
     net_conn_unref(conn);

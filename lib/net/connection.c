@@ -72,6 +72,7 @@ struct net_conn *net_conn_new(struct net *net, int fd)
     if (conn == NULL) {
         return NULL;
     }
+
     atomic_init(&conn->refs, 1);
     (void)atomic_fetch_add(&net->refs, 1);
     conn->net = net;
@@ -110,6 +111,7 @@ bool net_conn_watch(struct net_conn *conn, int op, uint32_t events)
         net_conn_set_error(conn, strerror(errno));
         return false;
     }
+
     conn->events = events;
     return true;
 }
@@ -126,18 +128,22 @@ void net_conn_open(struct net_conn *conn)
 {
     const int on = 1;
     bool watched = conn->dialed || conn->net->conf.tls != NULL;
+
     net_dial_free(conn);
     conn->open = true;
     conn->open_us = conn->read_us = conn->loop->now_us;
     conn->lacks_tls = conn->tls == NULL && tls_required(conn->net->conf.tls);
     (void)setsockopt(conn->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+
     if (!net_conn_watch(conn, watched ? EPOLL_CTL_MOD : EPOLL_CTL_ADD, EPOLLIN) ||
         !conn->net->protocol->open(conn)) {
         net_conn_close_now(conn, NULL);
         return;
     }
+
     net_check_at(conn, conn->loop->now_us); /* the check computes the first timeouts */
     net_schedule_flush(conn);
+
     if (conn->dialed) {
         net_conn_flush(conn); /* a client's greeting is sent before anything is read */
     }
@@ -166,8 +172,10 @@ void net_conn_set_idle(struct net_conn *conn)
     if (conn->closed || conn->closing || list_is_linked(&conn->idle_node)) {
         return;
     }
+
     conn->idle_us = conn->loop->now_us;
     list_push_back(&conn->loop->idle, &conn->idle_node);
+
     if (idle_ms > 0) {
         net_check_at(conn, conn->idle_us + (uint64_t)idle_ms * 1000);
     }
@@ -178,6 +186,7 @@ void net_conn_set_idle(struct net_conn *conn)
 ssize_t net_read(struct net_conn *conn, const struct iovec *iov, int count)
 {
     struct iovec allowed;
+
     if (is_refused(conn)) {
         allowed.iov_base = iov->iov_base;
         allowed.iov_len = MIN(iov->iov_len, REFUSED_BYTES_MAX - conn->refused_bytes);
@@ -187,6 +196,7 @@ ssize_t net_read(struct net_conn *conn, const struct iovec *iov, int count)
         iov = &allowed;
         count = 1;
     }
+
     ssize_t len = conn->tls == NULL ? readv(conn->fd, iov, count) : tls_read(conn->tls, iov, count);
     if (len > 0) {
         conn->refused_bytes += is_refused(conn) ? (uint32_t)len : 0;
@@ -194,6 +204,7 @@ ssize_t net_read(struct net_conn *conn, const struct iovec *iov, int count)
         conn->gather.bytes += (uint64_t)len;
         return len;
     }
+
     if (len == 0) {
         net_conn_set_error(conn, peer_closed);
     } else if (errno == EAGAIN || errno == EINTR) {
@@ -203,6 +214,7 @@ ssize_t net_read(struct net_conn *conn, const struct iovec *iov, int count)
     } else {
         net_conn_set_error(conn, strerror(errno));
     }
+
     return -1;
 }
 
@@ -237,6 +249,7 @@ static bool run_read(struct net_conn *conn)
     if (conn->net->protocol->read(conn)) {
         return true;
     }
+
     conn->closing = true;
     (void)net_out_flush(conn); /* the protocol may have an error to send */
     net_conn_close_now(conn, NULL);
@@ -248,6 +261,7 @@ void net_conn_event(struct net_conn *conn, uint32_t events)
     if ((events & EPOLLOUT) != 0) {
         conn->blocked = false;
     }
+
     if (net_conn_may_read(conn)) {
         if ((events & ~(uint32_t)EPOLLOUT) != 0) {
             (void)run_read(conn);
@@ -341,9 +355,11 @@ void net_conn_close_now(struct net_conn *conn, const char *error)
 {
     int fd = conn->fd;
     STI_ASSERT(net_on_loop(conn) && !conn->closed);
+
     if (error != NULL) {
         net_conn_set_error(conn, error);
     }
+
     conn->closed = true;
     conn->fd = -1;
     conn->net->protocol->closed(conn);
@@ -382,6 +398,7 @@ static uint64_t check_idle(struct net_conn *conn)
     if (!conn->served) {
         (void)atomic_fetch_add(&conn->net->stalled, 1);
     }
+
     net_conn_drain(conn);
     return conn->served ? UINT64_MAX : conn->loop->now_us + REFUSED_US;
 }
@@ -390,17 +407,20 @@ uint64_t net_conn_check(struct net_conn *conn)
 {
     struct net *net = conn->net;
     uint64_t due_us = UINT64_MAX;
+
     if (!conn->open) {
         return conn->dialed ? net_dial_check(conn) : net_handshake_check(conn);
     }
     if (conn->out != NULL && net->conf.stall_ms > 0) {
         due_us = conn->write_us + (uint64_t)net->conf.stall_ms * 1000;
     }
+
     if (conn->loop->now_us >= due_us) {
         (void)atomic_fetch_add(&net->stalled, 1);
         net_conn_close_now(conn, "the other side did not read in time");
         return UINT64_MAX;
     }
+
     /* A drain waits for an unfinished request, which must not last for ever if it is the first. */
     bool overdue = conn->draining && !conn->served && !conn->dialed && net->conf.stall_ms > 0;
     if (is_refused(conn) || overdue) {
@@ -412,12 +432,14 @@ uint64_t net_conn_check(struct net_conn *conn)
             return UINT64_MAX;
         }
     }
+
     if (conn->muted_us > conn->loop->now_us) {
         due_us = MIN(due_us, conn->muted_us);
     } else if (conn->muted_us != 0) {
         conn->muted_us = 0;
         net_schedule_flush(conn);
     }
+
     uint64_t protocol_us = net->protocol->check != NULL ? net->protocol->check(conn) : UINT64_MAX;
     uint64_t idle_us = check_idle(conn);
     return MIN(due_us, MIN(protocol_us, idle_us));

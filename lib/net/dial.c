@@ -58,11 +58,13 @@ static void connect_next(struct net_conn *conn, int error)
     while (dial->next < dial->resolved.endpoints.count) {
         const union net_sockaddr *at = &dial->resolved.endpoints.at[dial->next++];
         socklen_t len = at->any.sa_family == AF_INET ? sizeof at->v4 : sizeof at->v6;
+
         conn->fd = socket(at->any.sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
         if (conn->fd >= 0 && (connect(conn->fd, &at->any, len) == 0 || errno == EINPROGRESS) &&
             epoll_ctl(conn->loop->epoll_fd, EPOLL_CTL_ADD, conn->fd, &event) == 0) {
             return;
         }
+
         error = errno;
         close_socket(conn);
     }
@@ -78,6 +80,7 @@ void net_dial_event(struct net_conn *conn)
     if (getsockopt(conn->fd, SOL_SOCKET, SO_ERROR, &error, &len) != 0) {
         error = errno;
     }
+
     if (error != 0) {
         connect_next(conn, error);
     } else if (conn->net->conf.tls == NULL || conn->dial->plain) {
@@ -177,11 +180,13 @@ static struct net_dial *dial_new(const char *address)
     if (dial == NULL) {
         return NULL;
     }
+
     const char *colon = strrchr(address, ':');
     size_t host_len = colon != NULL ? (size_t)(colon - address) : len;
     bool brackets = host_len > 1 && address[0] == '[' && address[host_len - 1] == ']';
     memcpy(dial->host, address + brackets, host_len - 2 * (size_t)brackets);
     dial->port = dial->host + host_len + 1;
+
     if (colon != NULL) {
         memcpy(dial->port, colon + 1, len - host_len - 1);
     }
@@ -196,15 +201,18 @@ int net_dial_new(struct net *net, const char *address, uint32_t timeout_ms, bool
     if (rc != STI_OK) {
         return rc;
     }
+
     struct net_dial *dial = dial_new(address);
     struct net_conn *conn = dial != NULL ? net_conn_new(net, -1) : NULL;
     if (conn == NULL) {
         free(dial);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to connect to %.100s", address);
     }
+
     dial->timeout_ms = timeout_ms;
     conn->dial = dial;
     conn->dialed = true;
+
     conn->urgent = urgent;
     if (net->conf.urgent_loop && !urgent) {
         net_conn_set_loop(conn, net_emptiest_loop(net));

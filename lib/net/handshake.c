@@ -18,9 +18,11 @@ void net_handshake_begin(struct net_conn *conn)
 {
     const int on = 1;
     const struct net_conf *conf = &conn->net->conf;
+
     conn->tls = tls_session_new(conf->tls, conn->fd, conn->peer, conn->dialed);
     conn->handshake_us = conn->read_us = conn->loop->now_us;
     (void)setsockopt(conn->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
+
     if (conn->tls == NULL || !net_conn_watch(conn, conn->dialed ? EPOLL_CTL_MOD : EPOLL_CTL_ADD,
                                              (conn->dialed ? EPOLLOUT : EPOLLIN) | EPOLLONESHOT)) {
         net_conn_close_now(conn, strerror(errno));
@@ -39,19 +41,23 @@ static void run_step(struct net_conn *conn)
         }
         return;
     }
+
     if (step == TLS_FAILED ||
         (step == TLS_PLAIN && conn->dialed && tls_required(conn->net->conf.tls))) {
         net_conn_close_now(conn, tls_error(conn->tls));
         return;
     }
+
     const char *name = step == TLS_DONE ? tls_name(conn->tls) : NULL;
     if (name != NULL) {
         net_unauthenticated_certified(conn, trusted_user_of(name));
     }
+
     if (step == TLS_PLAIN) {
         tls_session_free(conn->tls);
         conn->tls = NULL;
     }
+
     if (step == TLS_PLAIN && conn->dialed) {
         net_dial_plain(conn);
     } else {
@@ -62,6 +68,7 @@ static void run_step(struct net_conn *conn)
 void net_handshake_event(struct net_conn *conn)
 {
     struct net_loop *loop = conn->loop;
+
     if (conn->dialed) { /* the node's own connections do not wait behind those of clients */
         run_step(conn);
     } else if (!list_is_linked(&conn->handshake_node)) {
@@ -71,6 +78,7 @@ void net_handshake_event(struct net_conn *conn)
                                           : &loop->networks[conn->network % NETWORK_QUEUES];
             list_push_back(&queue->networks->addresses, &queue->node);
         }
+
         if (!list_is_linked(&queue->networks->node)) {
             list_push_back(&loop->handshakes, &queue->networks->node);
         }
@@ -83,8 +91,10 @@ void net_handshake_dequeue(struct net_conn *conn)
     if (!list_is_linked(&conn->handshake_node)) {
         return;
     }
+
     struct net_handshakes *queue = net_handshakes_of(conn);
     list_remove(&conn->handshake_node);
+
     if (list_is_empty(&queue->conns)) {
         list_remove(&queue->node);
     }
@@ -111,6 +121,7 @@ void net_handshakes_run(struct net_loop *loop)
             STI_CONTAINER_OF(list_first(&networks->addresses), struct net_handshakes, node);
         struct net_conn *conn =
             STI_CONTAINER_OF(list_first(&queue->conns), struct net_conn, handshake_node);
+
         requeue(&loop->handshakes, &networks->node);
         requeue(&networks->addresses, &queue->node);
         net_handshake_dequeue(conn);
@@ -127,6 +138,7 @@ uint64_t net_handshake_check(struct net_conn *conn)
     if (conn->loop->now_us - conn->handshake_us < timeout_us) {
         return conn->handshake_us + timeout_us;
     }
+
     (void)atomic_fetch_add(&conn->net->stalled, 1);
     net_conn_close_now(conn, NULL);
     return UINT64_MAX;

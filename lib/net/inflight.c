@@ -74,6 +74,7 @@ struct net_fetched net_unread_measure(const struct pool_account *account,
         out.aborted_bytes += row->aborted.len;
         out.file_bytes += limit != 0 ? file_bytes(row->slices, row->slice_count) : 0;
     }
+
     if (out.file_bytes > FILE_BYTES && (out.file_bytes > limit / FILES_PART ||
                                         pool_grant(account, out.file_bytes) < out.file_bytes)) {
         out.file_bytes = out.bytes;
@@ -82,6 +83,7 @@ struct net_fetched net_unread_measure(const struct pool_account *account,
                 net_slices_small_bytes(call->rows[i]->slices, call->rows[i]->slice_count);
         }
     }
+
     return out;
 }
 
@@ -92,6 +94,7 @@ int net_unread_charge(struct net_unread *unread, uint64_t bytes, uint64_t max_by
     if (bytes <= unread->bytes) {
         return STI_OK;
     }
+
     uint64_t limit = account->pool->limits.per_client, others = pool_held(account) - unread->bytes;
     uint64_t asked = MIN(bytes, max_bytes);
     uint64_t full = bytes <= limit / TINY_PART ? limit + limit / 4 : limit;
@@ -100,6 +103,7 @@ int net_unread_charge(struct net_unread *unread, uint64_t bytes, uint64_t max_by
          (asked > limit / POOL_GRANT_PART && others + asked > limit - limit / 4))) {
         return pool_refusal(account, pool_report(account, POOL_OVER_CLIENT), STI_E_THROTTLED, err);
     }
+
     pool_force(account, bytes - unread->bytes);
     unread->bytes = bytes;
     return STI_OK;
@@ -175,6 +179,7 @@ void net_claims_fini(struct net_claims *claims)
         }
         pthread_mutex_destroy(&shard->mu);
     }
+
     for (int i = 0; i < NET_CLAIM_KINDS; i++) {
         pool_fini(&claims->pools[i].pool);
     }
@@ -202,21 +207,25 @@ __attribute__((noinline)) static struct net_client *client_add(struct net_claims
             link = &client->next;
         }
     }
+
     client = calloc(1, sizeof *client);
     if (client == NULL) {
         return NULL;
     }
+
     client_name_of(arrival->request, owner);
     client->shard = shard;
     client->key = arrival->key;
     client->calls = pool_open(
         &claims->pools[arrival->is_public ? NET_CLAIM_PUBLIC : NET_CLAIM_CALLS].pool, owner);
     client->waiting = pool_open(&claims->pools[NET_CLAIM_WAITING].pool, owner);
+
     client->unread = pool_open(&claims->pools[NET_CLAIM_UNREAD].pool, owner);
     if (client->calls == NULL || client->waiting == NULL || client->unread == NULL) {
         client_free(client);
         return NULL;
     }
+
     *link = client;
     return client;
 }
@@ -229,19 +238,23 @@ static struct net_claim *find_idle_request(struct net_client *client, uint32_t p
                                            bool spare_pinned)
 {
     STI_ASSERT_LOCKED(&client->shard->mu);
+
     for (uint32_t i = 0;
          i < 2 * client->refs && pinned_max > 0 && !list_is_empty(&client->requests); i++) {
         struct net_claim *claim =
             STI_CONTAINER_OF(list_first(&client->requests), struct net_claim, node);
         bool progressed = atomic_exchange_explicit(&claim->progressed, false, memory_order_relaxed);
+
         if (spare_pinned && atomic_load_explicit(&claim->pinned, memory_order_relaxed)) {
             pinned_max--;
         } else if (!progressed) {
             return claim;
         }
+
         list_remove(&claim->node);
         list_push_back(&client->requests, &claim->node);
     }
+
     return NULL;
 }
 
@@ -254,10 +267,12 @@ static struct net_claim *find_idle_of_largest(struct net_client *client, uint64_
 {
     struct net_claim *found = NULL;
     uint64_t most = MAX(pool_held(client->calls), few), oldest = UINT64_MAX;
+
     for (unsigned b = 0; b < NET_CLAIMS_BUCKETS; b++) {
         for (struct net_client *c = client->shard->buckets[b]; c != NULL; c = c->next) {
             uint64_t count = MAX(pool_held(c->calls), few);
             bool loses = count > most || (count == most && c->entered < oldest);
+
             struct net_claim *idle = loses ? find_idle_request(c, UINT32_MAX, count == few) : NULL;
             if (idle != NULL) {
                 found = idle;
@@ -266,6 +281,7 @@ static struct net_claim *find_idle_of_largest(struct net_client *client, uint64_
             }
         }
     }
+
     return found;
 }
 
@@ -278,6 +294,7 @@ static int make_room(struct net_client *client, struct net_arrival *arrival,
     uint64_t total = pool->limits.total,
              limit = pool->limits.per_client != 0 ? pool->limits.per_client : total;
     struct net_claim *idle = NULL;
+
     if (client->closed_count > CLOSED_MAX && client->refs >= limit) {
         verdict = pool->limits.per_client != 0 ? POOL_OVER_CLIENT : POOL_OVER_TOTAL;
     } else if (verdict == POOL_OK) {
@@ -287,6 +304,7 @@ static int make_room(struct net_client *client, struct net_arrival *arrival,
     } else if (atomic_load(&pool->used) < total) {
         idle = find_idle_request(client, PINNED_MAX, true);
     }
+
     (void)pool_refusal(client->calls, pool_report(client->calls, verdict), STI_E_THROTTLED, err);
     if (arrival->is_public) { /* another client may get the text, so it names no address */
         (void)sti_err_set(err, STI_E_THROTTLED, "too many %s (%s = %llu)", pool->limits.what,
@@ -295,6 +313,7 @@ static int make_room(struct net_client *client, struct net_arrival *arrival,
     if (idle == NULL) {
         return STI_E_THROTTLED;
     }
+
     arrival->ref(idle);
     arrival->displaced = idle;
     idle->displaced = true;
@@ -309,15 +328,18 @@ int net_claim_enter(struct net_claims *claims, struct net_claim *claim, struct n
     struct net_claims_shard *shard =
         &claims->shards[arrival->is_public ? NET_CLAIMS_SHARDS
                                            : (arrival->key >> 32) % NET_CLAIMS_SHARDS];
+
     pthread_mutex_lock(&shard->mu);
     struct net_client *client = shard->buckets[arrival->key % NET_CLAIMS_BUCKETS];
     while (client != NULL && client->key != arrival->key) {
         client = client->next;
     }
+
     if (client == NULL && (client = client_add(claims, shard, arrival)) == NULL) {
         pthread_mutex_unlock(&shard->mu);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a call");
     }
+
     enum pool_verdict verdict = pool_fits(client->calls, 1);
     int rc = verdict == POOL_OK && client->closed_count <= CLOSED_MAX
                  ? STI_OK
@@ -341,6 +363,7 @@ static inline void remove_open(struct net_client *client, struct net_claim *clai
         list_remove(&claim->node);
         pool_give(client->calls, 1);
     }
+
     if (claim->waiting) {
         pool_give(client->waiting, 1);
     }
@@ -350,6 +373,7 @@ static inline void remove_open(struct net_client *client, struct net_claim *clai
 void net_claim_close(struct net_claim *claim)
 {
     struct net_client *client = claim->client;
+
     pthread_mutex_lock(&client->shard->mu);
     remove_open(client, claim);
     claim->closed = true;
@@ -360,12 +384,14 @@ void net_claim_close(struct net_claim *claim)
 void net_claim_leave(struct net_claim *claim)
 {
     struct net_client *client = claim->client;
+
     pthread_mutex_lock(&client->shard->mu);
     if (claim->closed) {
         client->closed_count--;
     } else {
         remove_open(client, claim);
     }
+
     client->refs--;
     claim->client = NULL;
     pthread_mutex_unlock(&client->shard->mu);

@@ -17,6 +17,7 @@ void net_memory_init(struct net_memory *memory, const struct sti_host *host, int
 {
     uint64_t total = pool_total(host, POOL_REQUESTS, bytes_max);
     uint64_t share = pool_client_limit(host, total);
+
     share = share != 0 ? MAX(share, SHARE_BYTES_MIN) : 0;
     uint64_t part = share / UNAUTHENTICATED_PART;
     (void)snprintf(memory->total_option, NET_OPTION_NAME_SIZE, "plugins.%.100s.memory_bytes_max",
@@ -111,6 +112,7 @@ void net_listener_announce(const struct sti_host *host, const struct sti_binding
 {
     const struct sti_broker *calls = sti_broker_of(broker);
     struct sti_err err;
+
     host->announce(host->ctx, address);
     if (calls->listener(broker->self, host->instance, advertised_host, advertised_port, &err) !=
         STI_OK) {

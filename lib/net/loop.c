@@ -57,6 +57,7 @@ void net_conn_set_requester(struct net_conn *conn, const struct sti_request *req
     if (conn->requester == NULL) {
         conn->requester = malloc(sizeof *conn->requester);
     }
+
     struct net_requester *to = conn->requester;
     if (to != NULL) {
         (void)snprintf(to->principal, sizeof to->principal, "%s", request->principal);
@@ -75,6 +76,7 @@ static void work_end(struct net_conn *conn, uint64_t began_us)
     if (began_us == 0 || conn->requester == NULL) {
         return;
     }
+
     const struct sti_binding *broker = conn->net->conf.broker;
     const struct sti_request client = {.struct_size = sizeof client,
                                        .principal = conn->requester->principal,
@@ -82,6 +84,7 @@ static void work_end(struct net_conn *conn, uint64_t began_us)
                                        .peer = conn->peer};
     uint64_t now_us = sti_now_us(conn->net->host);
     uint64_t ms = sti_broker_of(broker)->charge_time(broker->self, &client, now_us - began_us);
+
     bool has_read = conn->read_us == conn->loop->now_us; /* so output alone extends no mute */
     if (ms > MUTE_FROM_MS && has_read && conn->muted_us == 0) {
         conn->muted_us = now_us + (uint64_t)MUTE_MS * 1000;
@@ -119,6 +122,7 @@ bool net_post(struct net_conn *conn, struct net_task *task)
 {
     struct net_loop *loop = conn->loop;
     struct net_task *head = atomic_load(&loop->posted);
+
     task->conn = conn;
     do {
         if (head == &queue_closed) {
@@ -126,6 +130,7 @@ bool net_post(struct net_conn *conn, struct net_task *task)
         }
         task->next = head;
     } while (!atomic_compare_exchange_weak(&loop->posted, &head, task));
+
     if (loop != net_current_loop) {
         net_loop_wake(loop);
     }
@@ -145,6 +150,7 @@ static void run_measured(struct net_task *task)
 {
     struct net_conn *conn = task->conn;
     uint64_t began_us = work_begin(conn->loop);
+
     net_conn_ref(conn); /* the task may have the last reference */
     task->run(task);
     work_end(conn, began_us);
@@ -196,6 +202,7 @@ static void run_signals(struct net_loop *loop)
     if ((signals & SIGNAL_RESOLVED) != 0) {
         loop->check_us = loop->now_us; /* for net_dial_check */
     }
+
     if ((signals & SIGNAL_EVICT) != 0) {
         (void)net_evict_idle(loop);
     }
@@ -221,13 +228,16 @@ void net_check_at(struct net_conn *conn, uint64_t due_us)
 static void check_timeouts(struct net_loop *loop)
 {
     uint64_t began_us = sti_now_us(loop->net->host);
+
     loop->check_us = UINT64_MAX;
     if (loop->accept_paused && loop->stop_phase == STOP_NONE) {
         net_accept_pause(loop, false);
     }
+
     LIST_FOR_EACH_SAFE (conn, &loop->conns, struct net_conn, loop_node) {
         net_check_at(conn, net_conn_check(conn));
     }
+
     uint64_t took_us = sti_now_us(loop->net->host) - began_us;
     loop->rested_us = began_us + MIN(took_us * CHECK_PART, CHECK_MIN_US);
     loop->check_us = MAX(loop->check_us, loop->now_us + CHECK_MIN_US);
@@ -265,6 +275,7 @@ static void stop(struct net_loop *loop, int phase)
 {
     loop->stop_phase = phase;
     listener_close(loop);
+
     LIST_FOR_EACH_SAFE (conn, &loop->conns, struct net_conn, loop_node) {
         if (phase == STOP_ABORT) {
             net_conn_set_error(conn, "the node is stopping");
@@ -301,6 +312,7 @@ static void run_gathering(struct net_loop *loop)
 {
     struct list due = {0};
     struct list_node *node;
+
     list_move_all(&due, &loop->gathering);
     while ((node = list_pop_front(&due)) != NULL) {
         struct net_conn *conn = STI_CONTAINER_OF(node, struct net_conn, gather.node);
@@ -326,9 +338,11 @@ static void wait_for_gathering(struct net_loop *loop, int ms)
 {
     uint64_t now_us = sti_now_us(loop->net->host);
     uint64_t until_us = ms < 0 ? UINT64_MAX : now_us + (uint64_t)ms * 1000;
+
     LIST_FOR_EACH (conn, &loop->gathering, struct net_conn, gather.node) {
         until_us = MIN(until_us, conn->gather.until_us);
     }
+
     if (until_us > now_us) {
         struct timespec timeout = {.tv_sec = (time_t)((until_us - now_us) / 1000000),
                                    .tv_nsec = (long)((until_us - now_us) % 1000000 * 1000)};
@@ -340,15 +354,18 @@ static void wait_for_gathering(struct net_loop *loop, int ms)
 static int wait_for_events(struct net_loop *loop, struct epoll_event *events)
 {
     int ms = 0;
+
     if (!has_work(loop)) {
         int timeout_ms = wait_ms(loop);
         atomic_store(&loop->sleeping, true);
         ms = has_work(loop) ? 0 : timeout_ms;
     }
+
     if (ms != 0 && !list_is_empty(&loop->gathering)) {
         wait_for_gathering(loop, ms);
         ms = 0;
     }
+
     int count = epoll_wait(loop->epoll_fd, events, EVENTS_MAX, ms);
     atomic_store(&loop->sleeping, false);
     loop->now_us = sti_now_us(loop->net->host);
@@ -360,6 +377,7 @@ static void dispatch(struct net_conn *conn, uint32_t events)
     if (conn->closed || conn->closing) {
         return;
     }
+
     if (conn->open) {
         serve(conn, events);
     } else if (conn->tls != NULL) {
@@ -374,6 +392,7 @@ static void run_flushes(struct net_loop *loop)
 {
     struct list due = {0};
     struct list_node *node;
+
     list_move_all(&due, &loop->flushes);
     while ((node = list_pop_front(&due)) != NULL) {
         struct net_conn *conn = STI_CONTAINER_OF(node, struct net_conn, flush_node);
@@ -390,6 +409,7 @@ void net_loop_pass(struct net_loop *loop)
     struct list_node *node;
     bool acceptable = false;
     int count = wait_for_events(loop, events);
+
     loop->measures = net->conf.broker != NULL && sti_broker_limits_time(net->conf.broker);
     for (int i = 0; i < count; i++) {
         if (events[i].data.ptr == &net->listener) {
@@ -398,11 +418,13 @@ void net_loop_pass(struct net_loop *loop)
             dispatch(events[i].data.ptr, events[i].events);
         }
     }
+
     run_gathering(loop);
     run_posted(loop);
     run_deferred(loop);
     run_posted(loop);
     run_signals(loop);
+
     if (acceptable && loop->stop_phase == STOP_NONE) {
         net_accept(loop);
     }
@@ -415,14 +437,18 @@ void net_loop_pass(struct net_loop *loop)
     if (atomic_load(&loop->stop_requested) != loop->stop_phase) {
         stop(loop, atomic_load(&loop->stop_requested));
     }
+
     if (loop->now_us >= loop->check_us) {
         check_timeouts(loop);
     }
+
     run_flushes(loop);
     net_handshakes_run(loop);
+
     while ((node = list_pop_front(&loop->closed)) != NULL) {
         net_conn_unref(STI_CONTAINER_OF(node, struct net_conn, loop_node));
     }
+
     if (atomic_load(&net->pool.bytes) > 0) {
         net_pool_trim(&net->pool, loop->now_us, false);
     }

@@ -27,6 +27,7 @@ static bool loop_init(struct net *net, unsigned index)
 {
     struct net_loop *loop = &net->loops[index];
     struct epoll_event event = {.events = EPOLLIN | EPOLLET, .data.ptr = &loop->wake_fd};
+
     loop->net = net;
     loop->index = index;
     loop->check_us = UINT64_MAX;
@@ -49,12 +50,14 @@ static void close_all(struct net *net)
         free(loop->spare_out);
         loop->spare_out = NULL;
     }
+
     if (net->listener >= 0) {
         (void)close(net->listener);
     }
     if (net->spare_fd >= 0) {
         (void)close(net->spare_fd);
     }
+
     net->listener = net->spare_fd = -1;
 }
 
@@ -68,6 +71,7 @@ void net_unref(struct net *net)
                 (void)close(net->loops[i].wake_fd);
             }
         }
+
         net_pool_trim(&net->pool, 0, true);
         net_resolver_fini(net);
         pthread_mutex_destroy(&net->pool.mu);
@@ -92,11 +96,13 @@ int net_new(const struct sti_host *host, const struct net_conf *conf,
     STI_ASSERT(!conf->urgent_loop || (conf->loops > 1 && conf->broker == NULL));
 
     struct net *net = calloc(1, sizeof *net);
+
     *out = NULL;
     if (net == NULL || (net->loops = calloc(conf->loops, sizeof *net->loops)) == NULL) {
         free(net);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the network loops");
     }
+
     *net = (struct net){.host = host,
                         .conf = *conf,
                         .protocol = protocol,
@@ -109,16 +115,19 @@ int net_new(const struct sti_host *host, const struct net_conf *conf,
     pthread_mutex_init(&net->mu, NULL);
     pthread_mutex_init(&net->pool.mu, NULL);
     pthread_cond_init(&net->cond, NULL);
+
     bool ok = true;
     for (unsigned i = 0; i < conf->loops; i++) {
         ok = loop_init(net, i) && ok;
     }
+
     if (!ok) {
         int error = errno;
         net_free(net);
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "cannot create the network loops: %s",
                            strerror(error));
     }
+
     *out = net;
     return STI_OK;
 }
@@ -126,6 +135,7 @@ int net_new(const struct sti_host *host, const struct net_conf *conf,
 int net_start(struct net *net, struct sti_err *err)
 {
     int rc = 0;
+
     pthread_mutex_lock(&net->mu);
     bool stopped = net->stopped;
     while (!stopped && !net->started && rc == 0) {
@@ -133,6 +143,7 @@ int net_start(struct net *net, struct sti_err *err)
         char name[16];
         (void)snprintf(name, sizeof name, "%.13s%u", net->conf.thread_name, loop->index % 100);
         net_usage_init(loop);
+
         rc = pthread_create(&loop->thread, NULL, net_loop_main, loop);
         if (rc == 0) {
             (void)pthread_setname_np(loop->thread, name);
@@ -141,9 +152,11 @@ int net_start(struct net *net, struct sti_err *err)
         }
     }
     pthread_mutex_unlock(&net->mu);
+
     if (stopped) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
     }
+
     return rc == 0 ? STI_OK
                    : sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "cannot start a network thread: %s",
                                  strerror(rc));
@@ -163,6 +176,7 @@ int net_listen(struct net *net, const char *host, int *port, struct sti_err *err
     union net_sockaddr at = {0};
     socklen_t len = sizeof at;
     bool all = is_wildcard(host);
+
     int rc = kernel->listen(kernel->ctx, all ? "::" : host, (uint16_t)*port, &net->listener, err);
     if (all && rc == STI_E_INVALID_ARGUMENT) { /* the machine lacks IPv6 */
         rc = kernel->listen(kernel->ctx, "0.0.0.0", (uint16_t)*port, &net->listener, err);
@@ -173,6 +187,7 @@ int net_listen(struct net *net, const char *host, int *port, struct sti_err *err
     if (getsockname(net->listener, &at.any, &len) == 0) {
         *port = ntohs(at.v4.sin_port);
     }
+
     struct epoll_event event = {.events = EPOLLIN, .data.ptr = &net->listener};
     rc = epoll_ctl(net->loops[0].epoll_fd, EPOLL_CTL_ADD, net->listener, &event) != 0
              ? sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "cannot listen on %.100s:%d: %s", host,
@@ -181,6 +196,7 @@ int net_listen(struct net *net, const char *host, int *port, struct sti_err *err
     if (rc != STI_OK) {
         (void)net_stop(net, START_UNDO_MS, NULL); /* some threads may have started */
     }
+
     return rc;
 }
 
@@ -209,10 +225,12 @@ static bool wait_for_threads(struct net *net, const struct timespec *from, uint6
 {
     struct timespec until = timespec_add_ms(*from, ms);
     int rc = 0;
+
     pthread_mutex_lock(&net->mu);
     while (net->running > 0 && rc == 0) {
         rc = pthread_cond_clockwait(&net->cond, &net->mu, CLOCK_MONOTONIC, &until);
     }
+
     bool done = net->running == 0;
     pthread_mutex_unlock(&net->mu);
     return done;
@@ -221,10 +239,13 @@ static bool wait_for_threads(struct net *net, const struct timespec *from, uint6
 int net_stop(struct net *net, uint32_t deadline_ms, struct sti_err *err)
 {
     struct timespec now;
+
     (void)clock_gettime(CLOCK_MONOTONIC, &now);
+
     pthread_mutex_lock(&net->mu);
     net->stopped = true;
     pthread_mutex_unlock(&net->mu);
+
     request_stop(net, STOP_DRAIN);
     if (!wait_for_threads(net, &now, deadline_ms - deadline_ms / ABORT_PART)) {
         request_stop(net, STOP_ABORT);
@@ -233,9 +254,11 @@ int net_stop(struct net *net, uint32_t deadline_ms, struct sti_err *err)
                                (unsigned long long)atomic_load(&net->connections), deadline_ms);
         }
     }
+
     for (; net->threads > 0; net->threads--) {
         (void)pthread_join(net->loops[net->threads - 1].thread, NULL);
     }
+
     close_all(net);
     net_pool_trim(&net->pool, 0, true);
     return STI_OK;

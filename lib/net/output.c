@@ -90,12 +90,14 @@ static void add_piece(struct net_conn *conn, struct piece piece)
     struct net_output *out = conn->out;
     struct piece *next = &out->pieces[out->end];
     STI_ASSERT(piece.len > 0 && out->end < PIECES_MAX);
+
     conn->queued_bytes += piece.len;
     if (out->end > out->first && piece.data != NULL && next[-1].data != NULL &&
         next[-1].data + next[-1].len == piece.data) {
         next[-1].len += piece.len;
         return;
     }
+
     *next = piece;
     out->end++;
 }
@@ -141,6 +143,7 @@ static int read_file(int fd, uint64_t pos, void *data, size_t len, bool nowait)
             return errno;
         }
     }
+
     return 0;
 }
 
@@ -266,6 +269,7 @@ static void load_next(struct net_loop *loop)
 static void complete_marks(struct net_conn *conn)
 {
     struct net_mark *mark;
+
     while ((mark = conn->marks) != NULL && (mark->pos <= conn->sent_bytes || conn->closed)) {
         conn->marks = mark->next;
         if (conn->marks == NULL) {
@@ -382,13 +386,16 @@ static bool send_queued(struct net_conn *conn)
             uint64_t n = MIN(piece->len, (uint64_t)sent);
             piece->len -= n;
             piece->file_pos += n;
+
             if (piece->data != NULL) {
                 piece->data += n;
             }
+
             sent -= (ssize_t)n;
             out->first += piece->len == 0 ? 1 : 0;
         }
     }
+
     return true;
 }
 
@@ -399,12 +406,15 @@ static bool output_acquire(struct net_conn *conn)
     if (conn->out != NULL) {
         return true;
     }
+
     conn->out = loop->spare_out != NULL ? loop->spare_out : malloc(sizeof *conn->out);
     loop->spare_out = NULL;
+
     if (conn->out == NULL) {
         net_conn_set_error(conn, "out of memory");
         return false;
     }
+
     memory_unpoison(conn->out, sizeof *conn->out);
     conn->out->first = conn->out->end = 0;
     conn->out->copied = 0;

@@ -53,6 +53,7 @@ static bool is_dense(const struct net_conn *conn)
 static bool is_worth_a_pause(const struct net_conn *conn)
 {
     const struct net_gather *gather = &conn->gather;
+
     return conn->net->conf.gather_us > 0 && gather->requests > 1 && is_dense(conn) &&
            !gather->waited &&
            gather->owed_until_us <= conn->loop->now_us + DEBTS_FREE * debt_us(conn) &&
@@ -71,18 +72,22 @@ void net_gather_turn_end(struct net_conn *conn)
 {
     struct net_gather *gather = &conn->gather;
     struct net_loop *loop = conn->loop;
+
     if (list_is_linked(&gather->node)) {
         return; /* a turn for output, during the pause */
     }
+
     if (is_worth_a_pause(conn)) {
         gather->probing = gather->pauses++ % PROBE_EVERY == 0;
         gather->until_us = loop->now_us + conn->net->conf.gather_us;
         list_push_back(&loop->gathering, &gather->node);
         return;
     }
+
     if (gather->waited || (gather->pauses > 0 && gather->requests == 1)) {
         gather->owed_until_us = MAX(gather->owed_until_us, loop->now_us) + debt_us(conn);
     }
+
     gather->pauses = 0;
     gather->waited = false;
 }
@@ -94,6 +99,7 @@ bool net_gather_is_over(struct net_conn *conn)
     if (now_us < gather->until_us) {
         return false;
     }
+
     if (gather->probing) {
         gather->probing = false;
         gather->probed_bytes = unread_bytes(conn);
@@ -102,6 +108,7 @@ bool net_gather_is_over(struct net_conn *conn)
             return false;
         }
     }
+
     gather->waited = gather->probed_bytes > 0 && unread_bytes(conn) == gather->probed_bytes;
     gather->probed_bytes = 0;
     return true;

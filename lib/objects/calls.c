@@ -15,12 +15,15 @@ static void deliver(struct object_job *job, int status, const struct sti_err *ca
 {
     struct sti_objects_call *call = job->call;
     struct sti_err err;
+
     job->call = NULL;
     list_remove(&job->live);
     pthread_mutex_unlock(&job->calls->mu);
+
     if (call == NULL) {
         return;
     }
+
     if (status == STI_OK) {
         if (job->op == OBJECT_GET) {
             call->object_len = job->object_len;
@@ -28,6 +31,7 @@ static void deliver(struct object_job *job, int status, const struct sti_err *ca
         call->done(call, STI_OK, NULL);
         return;
     }
+
     struct sti_err own;
     if (job->aborted == STI_E_TIMED_OUT) {
         status = sti_err_set(&own, STI_E_TIMED_OUT, "timed out after %u ms", call->timeout_ms);
@@ -36,6 +40,7 @@ static void deliver(struct object_job *job, int status, const struct sti_err *ca
         status = sti_err_set(&own, STI_E_CANCELLED, "the call was cancelled");
         cause = &own;
     }
+
     /* The key comes last, because a long message is truncated. */
     (void)sti_err_set(&err, status, "%.100s: %s (%s \"%s\")", job->calls->location, cause->msg,
                       op_names[job->op], job->key);
@@ -45,9 +50,11 @@ static void deliver(struct object_job *job, int status, const struct sti_err *ca
 static void unref(struct object_job *job)
 {
     struct object_calls *calls = job->calls;
+
     pthread_mutex_lock(&calls->mu);
     bool is_last = --job->refs == 0;
     pthread_mutex_unlock(&calls->mu);
+
     if (is_last) {
         free(job);
         sti_work_end(calls->work);
@@ -59,10 +66,12 @@ static void abort_job(struct sti_task *task)
 {
     struct object_job *job = STI_CONTAINER_OF(task, struct object_job, timer.task);
     struct object_calls *calls = job->calls;
+
     pthread_mutex_lock(&calls->mu);
     if (!object_job_is_aborted(job)) {
         job->aborted = STI_E_TIMED_OUT;
     }
+
     if (list_is_linked(&job->queued)) {
         list_remove(&job->queued);
         calls->queued[job->op]--;
@@ -70,11 +79,13 @@ static void abort_job(struct sti_task *task)
     } else {
         (void)calls->wake(calls);
     }
+
     if (job->held) {
         pthread_mutex_unlock(&calls->mu); /* `release` runs `done` */
     } else {
         deliver(job, job->aborted, NULL);
     }
+
     unref(job);
 }
 
@@ -91,11 +102,14 @@ static void cancel_job(struct object_job *job)
 void object_job_finish(struct object_job *job, int status, const struct sti_err *cause)
 {
     struct object_calls *calls = job->calls;
+
     pthread_mutex_lock(&calls->mu);
     calls->running[job->op]--;
+
     if (calls->host->timer_cancel(calls->host->ctx, &job->timer)) {
         job->refs--;
     }
+
     deliver(job, status, cause);
     unref(job);
 }
@@ -117,6 +131,7 @@ static bool release(struct object_job *job)
 {
     pthread_mutex_lock(&job->calls->mu);
     job->held = false;
+
     if (object_job_is_aborted(job)) {
         deliver(job, job->aborted, NULL);
         return false;
@@ -129,10 +144,12 @@ bool object_job_read(struct object_job *job, uint64_t pos, void *to, size_t len)
 {
     STI_ASSERT(job->op == OBJECT_PUT && pos + len <= job->len);
     const struct sti_objects_call *call = hold(job);
+
     if (pos < job->slice_pos) {
         job->slice = 0;
         job->slice_pos = 0;
     }
+
     for (size_t copied = 0; call != NULL && copied < len;) {
         const struct sti_slice *slice = &call->slices[job->slice];
         uint64_t skip = pos + copied - job->slice_pos;
@@ -141,10 +158,12 @@ bool object_job_read(struct object_job *job, uint64_t pos, void *to, size_t len)
             job->slice_pos += slice->len;
             continue;
         }
+
         size_t part = slice->len - skip < len - copied ? (size_t)(slice->len - skip) : len - copied;
         memcpy((char *)to + copied, slice->data + skip, part);
         copied += part;
     }
+
     return release(job);
 }
 
@@ -183,11 +202,13 @@ static const char *flaw_of(enum object_op op, const struct sti_objects_call *cal
         (op == OBJECT_PUT && sti_slices_len(call->slices, call->slice_count) == 0)) {
         return "the length is 0";
     }
+
     for (uint32_t i = 0; op == OBJECT_PUT && i < call->slice_count; i++) {
         if (call->slices[i].len > 0 && call->slices[i].data == NULL) {
             return "a slice is not in memory";
         }
     }
+
     return NULL;
 }
 
@@ -198,11 +219,13 @@ static int enqueue(struct object_calls *calls, struct object_job *job, struct st
     if (calls->stopping) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "%s: the node is stopping", calls->location);
     }
+
     calls->queued[job->op]++;
     if (!calls->wake(calls)) {
         calls->queued[job->op]--;
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: cannot start a thread", calls->location);
     }
+
     list_push_back(&calls->queues[job->op], &job->queued);
     list_push_back(&calls->live, &job->live);
     sti_work_begin(calls->work);
@@ -219,22 +242,27 @@ static int submit(struct object_calls *calls, enum object_op op, struct sti_obje
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s (%s \"%s\")", flaw, op_names[op],
                            call->key == NULL ? "" : call->key);
     }
+
     struct object_job *job = malloc(sizeof *job);
     if (job == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", calls->location);
     }
+
     *job = (struct object_job){
         .op = op, .calls = calls, .call = call, .timer.task.run = abort_job, .refs = 2};
     memcpy(job->key, call->key, strlen(call->key));
+
     if (op == OBJECT_GET) {
         job->pos = call->pos < BYTES_MAX ? call->pos : BYTES_MAX;
         job->len = call->len < BYTES_MAX ? call->len : BYTES_MAX;
     } else if (op == OBJECT_PUT) {
         job->len = sti_slices_len(call->slices, call->slice_count);
     }
+
     pthread_mutex_lock(&calls->mu);
     int rc = enqueue(calls, job, err);
     pthread_mutex_unlock(&calls->mu);
+
     if (rc != STI_OK) {
         free(job);
     }
@@ -264,6 +292,7 @@ static int start_remove(void *self, struct sti_objects_call *call, struct sti_er
 static void cancel(void *self, const struct sti_objects_call *call)
 {
     struct object_calls *calls = self;
+
     pthread_mutex_lock(&calls->mu);
     LIST_FOR_EACH (job, &calls->live, struct object_job, live) {
         if (job->call == call) {
@@ -310,11 +339,14 @@ int object_calls_stop(struct object_calls *calls, uint32_t deadline_ms, struct s
 {
     pthread_mutex_lock(&calls->mu);
     calls->stopping = true;
+
     LIST_FOR_EACH (job, &calls->live, struct object_job, live) {
         cancel_job(job);
     }
+
     (void)calls->wake(calls);
     pthread_mutex_unlock(&calls->mu);
+
     int rc = sti_work_wait(calls->work, deadline_ms, err);
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%s does not respond", calls->location);
 }

@@ -61,6 +61,7 @@ static void insert(struct sti_peer_connection *c, struct entry *e)
 {
     STI_ASSERT_LOCKED(&c->mu);
     struct entry **bucket = &c->buckets[e->id % c->bucket_count];
+
     e->chain = *bucket;
     *bucket = e;
     list_push_back(&c->calls, &e->node);
@@ -86,6 +87,7 @@ static void remove_call(struct sti_peer_connection *c, struct entry *e, int stat
     while (*at != e) {
         at = &(*at)->chain;
     }
+
     *at = e->chain;
     list_remove(&e->node);
     STI_ASSERT(c->count > 0 && c->bytes >= e->bytes);
@@ -101,6 +103,7 @@ static void finish(struct sti_peer_connection *c, struct entry *e, const struct 
     STI_ASSERT(!list_is_linked(&e->node));
     struct sti_peer_call *call = e->call;
     int status = e->status;
+
     sti_histogram_record(c->core->seconds, sti_now_us(c->core->host) - e->start_us);
     free(e);
     call->response = response;
@@ -123,6 +126,7 @@ static void remove_due(struct sti_peer_connection *c, uint64_t now_us, int statu
                        struct list *ended)
 {
     STI_ASSERT_LOCKED(&c->mu);
+
     LIST_FOR_EACH_SAFE (e, &c->calls, struct entry, node) {
         if (e->due_us <= now_us) {
             remove_call(c, e, status);
@@ -134,6 +138,7 @@ static void remove_due(struct sti_peer_connection *c, uint64_t now_us, int statu
 static void drop_waiting(struct sti_peer_connection *c)
 {
     STI_ASSERT_LOCKED(&c->mu);
+
     while (c->waiting != NULL) {
         struct peerconn_message *message = c->waiting;
         c->waiting = message->next;
@@ -188,12 +193,14 @@ static void schedule_timer(struct sti_peer_connection *c, uint64_t due_us)
 {
     STI_ASSERT_LOCKED(&c->mu);
     const struct sti_host *host = c->core->host;
+
     if (c->hung_up || due_us == UINT64_MAX || (c->armed && c->timer.due_us <= due_us)) {
         return;
     }
     if (c->armed && !host->timer_cancel(host->ctx, &c->timer)) {
         return; /* it is firing, and will arm itself again */
     }
+
     c->armed = true;
     host->timer_arm(host->ctx, &c->timer, due_us);
 }
@@ -223,14 +230,17 @@ static void connect_attempt(struct sti_peer_connection *c)
 {
     struct peerconn *core = c->core;
     struct peerconn_link *link = core->ops->new_link(core->engine, c->address);
+
     pthread_mutex_lock(&c->mu);
     bool hung_up = c->hung_up;
     uint64_t now_us = sti_now_us(core->host);
+
     if (link != NULL) {
         peerconn_link_ref(link);
         link->urgent = c->urgent;
         link->connection = hung_up ? NULL : c;
     }
+
     if (!hung_up && link == NULL) {
         (void)sti_err_set(&c->reason, STI_E_UNAVAILABLE, "no memory for a connection to %s",
                           c->address);
@@ -245,15 +255,18 @@ static void connect_attempt(struct sti_peer_connection *c)
         schedule_timer(c, c->attempt_us);
     }
     pthread_mutex_unlock(&c->mu);
+
     if (link == NULL) {
         return;
     }
+
     core->ops->open(link);
     if (hung_up) {
         core->ops->close(link);
     } else if (!peerconn_link_hello(link, c->node_id, STI_OK, "")) {
         core->ops->close(link);
     }
+
     peerconn_link_unref(link);
 }
 
@@ -264,34 +277,42 @@ static void on_timer(struct sti_task *task)
     struct peerconn_link *timed_out = NULL;
     bool begin = false;
     uint64_t now_us = sti_now_us(c->core->host);
+
     pthread_mutex_lock(&c->mu);
     (void)atomic_fetch_add(&c->running, 1);
     c->armed = false;
     struct list expired = {0};
+
     if (!c->hung_up) {
         extend_timeouts(c);
         remove_due(c, now_us, STI_E_TIMED_OUT, &expired);
     }
+
     prune_waiting(c);
     if (!c->hung_up && c->phase != UP && c->attempt_us <= now_us) {
         begin = c->phase == WAITING;
         timed_out = c->phase == CONNECTING ? c->link : NULL;
         c->attempt_us = UINT64_MAX;
     }
+
     if (timed_out != NULL) {
         peerconn_link_ref(timed_out);
         (void)sti_err_set(&c->reason, STI_E_UNAVAILABLE, "%s did not answer within %lld ms",
                           c->address, (long long)c->core->conf->connect_timeout_ms);
     }
+
     schedule_timer(c, next_due_us(c));
     pthread_mutex_unlock(&c->mu);
+
     (void)sti_err_set(&err, STI_E_TIMED_OUT, "node %d at %s did not answer in time",
                       (int)c->node_id, c->address);
     finish_all(c, &expired, &err);
+
     if (timed_out != NULL) {
         c->core->ops->close(timed_out);
         peerconn_link_unref(timed_out);
     }
+
     if (begin) {
         connect_attempt(c);
     }
@@ -312,20 +333,24 @@ static void send_waiting(struct sti_peer_connection *c, struct peerconn_link *li
                          struct list *too_large)
 {
     STI_ASSERT_LOCKED(&c->mu);
+
     while (c->waiting != NULL) {
         struct peerconn_message *message = c->waiting;
         struct entry *e = lookup(c, message->id);
         c->waiting = message->next;
+
         if (e != NULL && message->payload_len <= link->payload_max) {
             (void)peerconn_link_send(link, message);
             continue;
         }
+
         peerconn_message_free(message);
         if (e != NULL) {
             remove_call(c, e, STI_E_MESSAGE_TOO_LARGE);
             list_push_back(too_large, &e->node);
         }
     }
+
     c->waiting_end = &c->waiting;
 }
 
@@ -336,9 +361,11 @@ void peerconn_connection_on_hello(struct peerconn_link *link, const struct peerc
     struct sti_err err;
     struct list refused = {0};
     int rc = hello->status;
+
     if (c == NULL) {
         return;
     }
+
     sti_err_clear(&err);
     if (rc != STI_OK) {
         (void)sti_err_set(&err, rc, "%s refused the connection: %.180s", c->address, hello->text);
@@ -350,9 +377,11 @@ void peerconn_connection_on_hello(struct peerconn_link *link, const struct peerc
     } else {
         rc = peerconn_certificate_check(link, &err);
     }
+
     if (rc != hello->status) {
         peerconn_report_refusal(core, c->address, &err);
     }
+
     pthread_mutex_lock(&c->mu);
     bool up = rc == STI_OK && c->link == link;
     if (up) {
@@ -364,6 +393,7 @@ void peerconn_connection_on_hello(struct peerconn_link *link, const struct peerc
         c->reason = err;
     }
     pthread_mutex_unlock(&c->mu);
+
     if (up) {
         core->ops->flush(link);
         sti_metric_add(core->connects, 1);
@@ -382,6 +412,7 @@ void peerconn_connection_on_hello(struct peerconn_link *link, const struct peerc
     } else {
         core->ops->close(link);
     }
+
     callback_end(c);
 }
 
@@ -391,10 +422,12 @@ void peerconn_connection_on_response(struct peerconn_link *link, const struct pe
     struct sti_slice inline_slices[PIECES_INLINE], *slices = inline_slices;
     struct sti_err err;
     struct sti_peer_connection *c = callback_begin(link);
+
     uint32_t pieces = (uint32_t)cursor_count_slices(cursor, frame->payload_len);
     if (pieces > PIECES_INLINE) {
         slices = malloc(pieces * sizeof *slices);
     }
+
     struct entry *e = NULL;
     if (c != NULL) {
         pthread_mutex_lock(&c->mu);
@@ -404,6 +437,7 @@ void peerconn_connection_on_response(struct peerconn_link *link, const struct pe
         }
         pthread_mutex_unlock(&c->mu);
     }
+
     sti_err_clear(&err);
     if (slices == NULL) {
         pieces = 0;
@@ -412,6 +446,7 @@ void peerconn_connection_on_response(struct peerconn_link *link, const struct pe
     } else {
         (void)cursor_get_slices(cursor, frame->payload_len, true, slices, pieces);
     }
+
     if (e != NULL) {
         if (slices == NULL) {
             e->status = STI_E_NO_MEMORY;
@@ -419,12 +454,15 @@ void peerconn_connection_on_response(struct peerconn_link *link, const struct pe
         if (e->status != STI_OK) {
             (void)sti_err_set(&err, e->status, "node %d: %.200s", (int)link->node_id, frame->text);
         }
+
         sti_metric_add(link->core->metrics[PEERCONN_IN].bytes, frame->payload_len);
         finish(c, e, &err, slices, pieces);
     }
+
     for (uint32_t i = 0; i < pieces; i++) {
         sti_slice_release(&slices[i]);
     }
+
     if (slices != inline_slices) {
         free(slices);
     }
@@ -448,9 +486,11 @@ void peerconn_connection_on_closed(struct peerconn_link *link, const struct sti_
     struct sti_peer_connection *c = callback_begin(link);
     struct peerconn *core = link->core;
     struct sti_err err = *reason;
+
     if (c == NULL) {
         return;
     }
+
     pthread_mutex_lock(&c->mu);
     bool was_up = c->phase == UP;
     if (was_up) {
@@ -463,23 +503,28 @@ void peerconn_connection_on_closed(struct peerconn_link *link, const struct sti_
         (void)sti_err_set(&err, STI_E_UNAVAILABLE, "cannot connect to %s: %.200s", c->address,
                           reason->msg);
     }
+
     struct list lost = {0};
     remove_due(c, UINT64_MAX, err.code, &lost);
     c->phase = WAITING;
     c->attempt_us = UINT64_MAX;
     c->reason = err;
+
     if (was_up) {
         (void)sti_err_set(&c->reason, STI_E_UNAVAILABLE, "%s", err.msg);
     }
+
     bool ours = c->link == link; /* false after hang_up */
     c->link = NULL;
     drop_waiting(c);
     pthread_mutex_unlock(&c->mu);
+
     if (was_up) {
         sti_metric_sub(core->metrics[PEERCONN_OUT].links, 1);
     } else {
         sti_metric_add(core->connect_failures, 1);
     }
+
     sti_log(core->host, was_up ? STI_LOG_WARN : STI_LOG_DEBUG,
             was_up ? "peer_lost" : "peer_unreachable",
             was_up ? "the connection to another node broke" : "another node cannot be reached",
@@ -491,6 +536,7 @@ void peerconn_connection_on_closed(struct peerconn_link *link, const struct sti_
                                                           : STI_PEER_DOWN,
                                              .err = &err});
     finish_all(c, &lost, &err);
+
     pthread_mutex_lock(&c->mu);
     if (!c->hung_up) {
         /* Reconnect at once, because only an attempt shows whether the remote process has ended.
@@ -502,6 +548,7 @@ void peerconn_connection_on_closed(struct peerconn_link *link, const struct sti_
         schedule_timer(c, c->attempt_us);
     }
     pthread_mutex_unlock(&c->mu);
+
     if (ours) {
         peerconn_link_unref(link);
     }
@@ -585,15 +632,18 @@ static int check_call(const struct sti_peer_connection *c, const struct sti_peer
                            "a name of a service or method must have 1 to %u printable characters",
                            STI_PEER_NAME_MAX);
     }
+
     if (call->request_count > STI_PEER_SLICE_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a request of %u slices; the limit is %u",
                            call->request_count, STI_PEER_SLICE_MAX);
     }
+
     if (len > (uint64_t)conf->message_bytes_max) {
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
                            "a request of %llu bytes; message_bytes_max is %lld",
                            (unsigned long long)len, (long long)conf->message_bytes_max);
     }
+
     return STI_OK;
 }
 
@@ -603,6 +653,7 @@ static int admit(const struct sti_peer_connection *c, uint64_t len, struct sti_e
     STI_ASSERT_LOCKED(&c->mu);
     const struct peerconn_conf *conf = c->core->conf;
     uint64_t bytes_max = (uint64_t)conf->bytes_in_flight_max;
+
     if (atomic_load(&c->core->draining) || c->hung_up) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "this node is stopping");
     }
@@ -614,23 +665,27 @@ static int admit(const struct sti_peer_connection *c, uint64_t len, struct sti_e
                            "too many calls in flight (calls_in_flight_max = %lld) to node %d",
                            (long long)conf->calls_in_flight_max, (int)c->node_id);
     }
+
     uint64_t unsent = 0;
     if (c->link != NULL) {
         pthread_mutex_lock(&c->link->mu);
         unsent = c->link->unsent;
         pthread_mutex_unlock(&c->link->mu);
     }
+
     if ((c->bytes > 0 && c->bytes + len > bytes_max) ||
         (unsent > 0 && unsent + len > bytes_max + bytes_max / 2)) {
         return sti_err_set(err, STI_E_THROTTLED,
                            "too many bytes in flight (bytes_in_flight_max = %lld) to node %d",
                            (long long)conf->bytes_in_flight_max, (int)c->node_id);
     }
+
     if (c->phase == UP && c->link != NULL && len > c->link->payload_max) {
         return sti_err_set(
             err, STI_E_MESSAGE_TOO_LARGE, "a request of %llu bytes; node %d accepts at most %llu",
             (unsigned long long)len, (int)c->node_id, (unsigned long long)c->link->payload_max);
     }
+
     return STI_OK;
 }
 
@@ -641,38 +696,46 @@ int peerconn_call(struct sti_peer_connection *c, struct sti_peer_call *call, str
     uint64_t now_us = sti_now_us(core->host);
     uint64_t len = sti_slices_len(call->request, call->request_count);
     struct peerconn_link *link = NULL;
+
     call->response = NULL;
     call->response_count = 0;
+
     int rc = check_call(c, call, len, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     (void)snprintf(frame.service, sizeof frame.service, "%s", call->service);
     (void)snprintf(frame.method, sizeof frame.method, "%s", call->method);
     struct entry *e = malloc(sizeof *e);
+
     struct peerconn_message *message =
         peerconn_message_new(&frame, call->request, call->request_count);
     if (e == NULL || message == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory for a call of %s", call->method);
         goto undo;
     }
+
     *e = (struct entry){
         .call = call,
         .bytes = len,
         .timeout_us = call->timeout_ms * UINT64_C(1000),
         .start_us = now_us,
         .due_us = call->timeout_ms == 0 ? UINT64_MAX : now_us + call->timeout_ms * UINT64_C(1000)};
+
     pthread_mutex_lock(&c->mu);
     rc = admit(c, len, err);
     if (rc != STI_OK) {
         pthread_mutex_unlock(&c->mu);
         goto undo;
     }
+
     e->id = ++c->next_id;
     peerconn_message_set_id(message, e->id);
     peerconn_call_started(core, PEERCONN_OUT);
     schedule_timer(c, e->due_us);
     insert(c, e);
+
     if (c->phase == UP) {
         link = c->link;
         peerconn_link_ref(link);
@@ -683,11 +746,14 @@ int peerconn_call(struct sti_peer_connection *c, struct sti_peer_call *call, str
         c->waiting_end = &message->next;
     }
     pthread_mutex_unlock(&c->mu);
+
     if (link != NULL) {
         core->ops->flush(link);
         peerconn_link_unref(link);
     }
+
     return STI_OK;
+
 undo:
     if (message != NULL) {
         peerconn_message_free(message);
@@ -699,19 +765,23 @@ undo:
 bool peerconn_cancel(struct sti_peer_connection *c, const struct sti_peer_call *call)
 {
     struct sti_err err;
+
     pthread_mutex_lock(&c->mu);
     struct entry *e = LIST_OBJECT(list_first(&c->calls), struct entry, node);
     while (e != NULL && e->call != call) {
         e = LIST_OBJECT(list_next(&c->calls, &e->node), struct entry, node);
     }
+
     if (e != NULL) {
         remove_call(c, e, STI_E_CANCELLED);
         prune_waiting(c);
     }
     pthread_mutex_unlock(&c->mu);
+
     if (e == NULL) {
         return false;
     }
+
     (void)sti_err_set(&err, STI_E_CANCELLED, "the call to node %d was cancelled", (int)c->node_id);
     finish(c, e, &err, NULL, 0);
     return true;
@@ -722,14 +792,17 @@ void peerconn_sever(struct sti_peer_connection *c)
     pthread_mutex_lock(&c->mu);
     struct peerconn_link *link = c->link;
     c->attempts = 0;
+
     if (c->phase == WAITING && !c->hung_up) {
         c->attempt_us = sti_now_us(c->core->host);
         schedule_timer(c, c->attempt_us);
     }
+
     if (link != NULL) {
         peerconn_link_ref(link);
     }
     pthread_mutex_unlock(&c->mu);
+
     if (link != NULL) {
         c->core->ops->close(link);
         peerconn_link_unref(link);
@@ -740,6 +813,7 @@ void peerconn_hang_up(struct sti_peer_connection *c)
 {
     struct peerconn *core = c->core;
     struct sti_err err;
+
     pthread_mutex_lock(&c->mu);
     c->hung_up = true;
     struct peerconn_link *link = c->link;
@@ -747,20 +821,25 @@ void peerconn_hang_up(struct sti_peer_connection *c)
     c->phase = WAITING;
     c->link = NULL;
     drop_waiting(c);
+
     struct list left = {0};
     remove_due(c, UINT64_MAX, STI_E_CANCELLED, &left);
+
     if (c->armed && core->host->timer_cancel(core->host->ctx, &c->timer)) {
         c->armed = false;
     }
+
     if (link != NULL) {
         pthread_mutex_lock(&link->mu);
         link->connection = NULL;
         pthread_mutex_unlock(&link->mu);
     }
     pthread_mutex_unlock(&c->mu);
+
     (void)sti_err_set(&err, STI_E_CANCELLED, "the connection to node %d was closed",
                       (int)c->node_id);
     finish_all(c, &left, &err);
+
     if (link != NULL) {
         if (was_up) {
             sti_metric_sub(core->metrics[PEERCONN_OUT].links, 1);
@@ -768,11 +847,13 @@ void peerconn_hang_up(struct sti_peer_connection *c)
         core->ops->close(link);
         peerconn_link_unref(link);
     }
+
     pthread_mutex_lock(&c->mu);
     while (atomic_load(&c->running) > 0 || c->armed) {
         (void)pthread_cond_wait(&c->idle, &c->mu);
     }
     pthread_mutex_unlock(&c->mu);
+
     pthread_mutex_lock(&core->mu);
     list_remove(&c->node);
     pthread_mutex_unlock(&core->mu);

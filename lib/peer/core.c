@@ -31,6 +31,7 @@ static struct sti_metric *calls_metric(struct peerconn *core, enum peerconn_dire
     struct peerconn_metrics *f = &core->metrics[direction];
     unsigned at =
         status <= 0 && status > -PEERCONN_STATUS_MAX ? (unsigned)-status : PEERCONN_STATUS_MAX - 1;
+
     struct sti_metric *calls = atomic_load_explicit(&f->calls[at], memory_order_acquire);
     if (calls == NULL) {
         char label[128];
@@ -46,6 +47,7 @@ static struct sti_metric *calls_metric(struct peerconn *core, enum peerconn_dire
 static void metrics_init(struct peerconn *core)
 {
     char label[128];
+
     for (int i = PEERCONN_IN; i <= PEERCONN_OUT; i++) {
         struct peerconn_metrics *f = &core->metrics[i];
         (void)snprintf(label, sizeof label, "direction=\"%s\"", direction_names[i]);
@@ -57,6 +59,7 @@ static void metrics_init(struct peerconn *core)
                           "Open connections between nodes, by direction.");
         (void)calls_metric(core, (enum peerconn_direction)i, STI_OK);
     }
+
     core->connects =
         metric(core, STI_METRIC_COUNTER, "streamit_peer_connects_total", "",
                "Connections to other nodes that were established, including reconnects.");
@@ -116,8 +119,10 @@ static bool wait_for(struct peerconn *core, bool (*reached)(const struct peercon
                      uint32_t deadline_ms)
 {
     struct timespec now, until = timespec_in_ms(CLOCK_MONOTONIC, deadline_ms);
+
     pthread_mutex_lock(&core->mu);
     atomic_store(&core->waiting, true);
+
     bool ok = reached(core), timed_out = false;
     while (!ok && !timed_out) {
         (void)clock_gettime(CLOCK_MONOTONIC, &now);
@@ -127,6 +132,7 @@ static bool wait_for(struct peerconn *core, bool (*reached)(const struct peercon
         (void)pthread_cond_clockwait(&core->changed, &core->mu, CLOCK_MONOTONIC, &wake);
         ok = reached(core);
     }
+
     atomic_store(&core->waiting, false);
     pthread_mutex_unlock(&core->mu);
     return ok;
@@ -138,6 +144,7 @@ static bool wait_for(struct peerconn *core, bool (*reached)(const struct peercon
 static struct peerconn_service *find(struct peerconn *core, const char *name)
 {
     STI_ASSERT_LOCKED(&core->mu);
+
     for (unsigned i = 0; i < PEERCONN_SERVICES_MAX; i++) {
         if (core->services[i].used && strcmp(core->services[i].name, name) == 0) {
             return &core->services[i];
@@ -150,11 +157,13 @@ int peerconn_serve(void *self, const struct sti_peer_service *service, struct st
 {
     struct peerconn *core = self;
     int rc = STI_OK;
+
     if (!peerconn_name_is_valid(service->name)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "the name of a service must have 1 to %u printable characters",
                            STI_PEER_NAME_MAX);
     }
+
     pthread_mutex_lock(&core->mu);
     struct peerconn_service *slot = NULL;
     for (unsigned i = 0; i < PEERCONN_SERVICES_MAX && slot == NULL; i++) {
@@ -162,6 +171,7 @@ int peerconn_serve(void *self, const struct sti_peer_service *service, struct st
             slot = &core->services[i];
         }
     }
+
     if (find(core, service->name) != NULL) {
         rc = sti_err_set(err, STI_E_ALREADY_EXISTS, "%s: the service %s is registered already",
                          core->host->instance, service->name);
@@ -243,11 +253,13 @@ int peerconn_info(void *self, struct sti_peer_info *out, struct sti_err *err)
     if (!atomic_load(&core->started)) {
         return sti_err_set(err, STI_E_PRECONDITION, "%s has not started", core->host->instance);
     }
+
     out->address = core->address;
     out->calls_max = (uint32_t)core->conf->calls_in_flight_max;
     out->message_bytes_max = (uint64_t)core->conf->message_bytes_max;
     out->bytes_max = (uint64_t)core->conf->bytes_in_flight_max;
     out->authenticated = core->authenticated;
+
     if (out->struct_size >= offsetof(struct sti_peer_info, threads) + sizeof out->threads) {
         out->threads = core->threads;
     }
@@ -301,6 +313,7 @@ void peerconn_start(struct peerconn *core, const char *address)
 int peerconn_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct peerconn *core = self;
+
     atomic_store(&core->draining, true);
     if (!wait_for(core, calls_ended, deadline_ms)) {
         return sti_err_set(err, STI_E_TIMED_OUT, "%u calls between nodes did not end within %u ms",
@@ -321,6 +334,7 @@ static void end_links(struct peerconn *core, void (*end)(struct peerconn_link *l
         }
     }
     pthread_mutex_unlock(&core->mu);
+
     for (unsigned i = 0; i < count; i++) {
         end(links[i]);
         peerconn_link_unref(links[i]);
@@ -334,6 +348,7 @@ int peerconn_stop(struct peerconn *core, uint32_t deadline_ms, struct sti_err *e
     atomic_store(&core->stopping, true);
     peerconn_hang_up_all(core);
     end_links(core, core->ops->finish); /* queued responses are still sent */
+
     if (!wait_for(core, all_ended, MIN(deadline_ms / 2, GRACEFUL_CLOSE_MS))) {
         end_links(core, core->ops->close);
     }
@@ -343,5 +358,6 @@ int peerconn_stop(struct peerconn *core, uint32_t deadline_ms, struct sti_err *e
             "%u calls from other nodes were not answered within %u ms, %u connections are left",
             atomic_load(&core->in_flight), deadline_ms, core->link_count);
     }
+
     return STI_OK;
 }

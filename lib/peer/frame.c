@@ -41,6 +41,7 @@ static int read_hello(struct cursor *cursor, struct peerconn_frame *out, struct 
     if (load_le32(at) != MAGIC) {
         return malformed(err, "a hello of another protocol");
     }
+
     out->hello.major = load_le16(at + 4);
     out->hello.minor = load_le16(at + 6);
     out->hello.node_id = (int32_t)load_le32(at + 8);
@@ -48,6 +49,7 @@ static int read_hello(struct cursor *cursor, struct peerconn_frame *out, struct 
     out->hello.incarnation = load_le64(at + 48);
     memcpy(out->hello.cluster_id, at + 16, PEERCONN_CLUSTER_ID_MAX);
     out->hello.cluster_id[PEERCONN_CLUSTER_ID_MAX] = '\0';
+
     size_t len = strlen(out->hello.cluster_id);
     return len == 0 || is_printable(out->hello.cluster_id, len) ? STI_OK
                                                                 : malformed(err, "its cluster id");
@@ -64,6 +66,7 @@ static int read_names(struct cursor *cursor, uint8_t service_len, uint8_t method
         !cursor_copy(cursor, out->method, method_len)) {
         return malformed(err, "it ends in a name");
     }
+
     out->service[service_len] = '\0';
     out->method[method_len] = '\0';
     return is_printable(out->service, service_len) && is_printable(out->method, method_len)
@@ -78,6 +81,7 @@ static int read_text(struct cursor *cursor, uint32_t len, struct peerconn_frame 
     if (len > PEERCONN_TEXT_MAX || !cursor_copy(cursor, out->text, len)) {
         return malformed(err, "the length of its sentence");
     }
+
     out->text[len] = '\0';
     for (uint32_t i = 0; i < len; i++) {
         if (out->text[i] < ' ' || out->text[i] > '~') {
@@ -92,23 +96,30 @@ int peerconn_frame_read(struct cursor *cursor, uint64_t payload_max, struct peer
 {
     uint8_t at[PEERCONN_FIXED_BYTES];
     uint64_t all = cursor->left;
+
     memset(out, 0, offsetof(struct peerconn_frame, service));
     out->service[0] = out->method[0] = out->text[0] = '\0';
     out->payload_len = 0;
+
     if (!cursor_copy(cursor, at, sizeof at)) {
         return malformed(err, "it is too short");
     }
+
     uint64_t len = load_le32(at);
     uint32_t text_len = load_le32(at + 20);
+
     if (len < PEERCONN_FIXED_BYTES || len > all) {
         return malformed(err, "its length");
     }
+
     out->kind = at[4];
     out->id = load_le64(at + 8);
+
     bool call = out->kind == PEERCONN_CALL;
     if (at[7] != 0 || (!call && (at[5] != 0 || at[6] != 0)) || (call && text_len != 0)) {
         return malformed(err, "a field that should be zero");
     }
+
     *(call ? (int32_t *)&out->timeout_ms : &out->status) = (int32_t)load_le32(at + 16);
     int rc = call                             ? read_names(cursor, at[5], at[6], out, err)
              : out->kind == PEERCONN_HELLO    ? read_hello(cursor, out, err)
@@ -120,15 +131,18 @@ int peerconn_frame_read(struct cursor *cursor, uint64_t payload_max, struct peer
     if (rc != STI_OK) {
         return rc;
     }
+
     uint64_t used = all - cursor->left;
     if (out->status > 0 || used > len) {
         return malformed(err, out->status > 0 ? "its status" : "it is shorter than what it holds");
     }
+
     out->payload_len = len - used;
     if (out->payload_len > payload_max ||
         (out->payload_len > 0 && (out->kind == PEERCONN_HELLO || out->status != 0))) {
         return malformed(err, "the length of its payload");
     }
+
     return STI_OK;
 }
 
@@ -144,11 +158,13 @@ static size_t write_head(uint8_t *at, const struct peerconn_frame *frame)
 {
     size_t text_len = frame->kind == PEERCONN_CALL ? 0 : strnlen(frame->text, PEERCONN_TEXT_MAX);
     size_t len = PEERCONN_FIXED_BYTES;
+
     memset(at, 0, PEERCONN_FIXED_BYTES + PEERCONN_HELLO_BYTES);
     at[4] = (uint8_t)frame->kind;
     store_le64(at + 8, frame->id);
     store_le32(at + 16, frame->kind == PEERCONN_CALL ? frame->timeout_ms : (uint32_t)frame->status);
     store_le32(at + 20, (uint32_t)text_len);
+
     if (frame->kind == PEERCONN_CALL) {
         at[5] = (uint8_t)strlen(frame->service);
         at[6] = (uint8_t)strlen(frame->method);
@@ -165,6 +181,7 @@ static size_t write_head(uint8_t *at, const struct peerconn_frame *frame)
         store_le64(at + len + 48, frame->hello.incarnation);
         len += PEERCONN_HELLO_BYTES;
     }
+
     memcpy(at + len, frame->text, text_len);
     return len + text_len;
 }
@@ -180,28 +197,33 @@ struct peerconn_message *peerconn_message_new(const struct peerconn_frame *frame
         copied += payload[i].owner == NULL ? payload[i].len : 0;
         len += payload[i].len;
     }
+
     store_le32(head, (uint32_t)len);
     size_t slices_len = ((size_t)payload_count + 1) * sizeof(struct sti_slice);
     struct peerconn_message *m = malloc(sizeof *m + slices_len + head_len + (size_t)copied);
     if (m == NULL) {
         return NULL;
     }
+
     *m = (struct peerconn_message){.id = frame->id,
                                    .len = len,
                                    .payload_len = len - head_len,
                                    .copied = copied,
                                    .slices = (struct sti_slice *)(void *)(m + 1)};
+
     uint8_t *at = (uint8_t *)(m + 1) + slices_len;
     sti_shared_init(&m->shared, message_destroy);
     memcpy(at, head, head_len);
     m->slices[m->slice_count] = sti_slice_borrow(at, head_len);
     m->slices[m->slice_count++].owner = &m->shared.owner;
     at += head_len;
+
     for (uint32_t i = 0; i < payload_count; i++) {
         struct sti_slice *slice = &m->slices[m->slice_count];
         if (payload[i].len == 0) {
             continue;
         }
+
         *slice = payload[i];
         if (slice->owner == NULL) {
             memcpy(at, payload[i].data, (size_t)payload[i].len);
@@ -211,6 +233,7 @@ struct peerconn_message *peerconn_message_new(const struct peerconn_frame *frame
         }
         m->slice_count++;
     }
+
     for (uint32_t i = 0; i < m->slice_count; i++) {
         sti_slice_ref(&m->slices[i]);
     }

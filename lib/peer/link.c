@@ -32,6 +32,7 @@ void peerconn_link_init(struct peerconn_link *link, struct peerconn *core, bool 
     link->node_id = link->certified_id = -1;
     atomic_init(&link->refs, 1);
     pthread_mutex_init(&link->mu, NULL);
+
     if (!incoming) {
         pthread_mutex_lock(&core->mu);
         register_link(link);
@@ -59,17 +60,22 @@ void peerconn_link_unref(struct peerconn_link *link)
     if (atomic_fetch_sub_explicit(&link->refs, 1, memory_order_acq_rel) != 1) {
         return;
     }
+
     struct peerconn *core = link->core;
     pthread_mutex_destroy(&link->mu);
+
     if (!link->listed) { /* peerconn_link_accept has not accepted it */
         core->ops->free(link);
         return;
     }
+
     pthread_mutex_lock(&core->mu);
     list_remove(&link->node);
     core->incoming_count -= link->incoming ? 1 : 0;
     pthread_mutex_unlock(&core->mu);
+
     core->ops->free(link);
+
     /* Decrement last, because the thread that waits in stop may then free the core. */
     pthread_mutex_lock(&core->mu);
     core->link_count--;
@@ -88,9 +94,11 @@ static struct peerconn_link *find_evictable(struct peerconn *core)
             found = link;
         }
     }
+
     if (found == NULL || !peerconn_link_try_ref(found)) {
         return NULL;
     }
+
     found->evicted = true;
     return found;
 }
@@ -99,26 +107,31 @@ bool peerconn_link_accept(struct peerconn_link *link)
 {
     struct peerconn *core = link->core;
     struct peerconn_link *victim = NULL;
+
     if (!atomic_load(&core->started)) {
         return false;
     }
+
     pthread_mutex_lock(&core->mu);
     bool accepted = !atomic_load(&core->stopping);
     if (accepted && core->incoming_count >= core->incoming_max) {
         victim = find_evictable(core);
         accepted = victim != NULL;
     }
+
     if (accepted) {
         register_link(link);
         core->incoming_count++;
     }
     pthread_mutex_unlock(&core->mu);
+
     sti_metric_add(accepted ? core->metrics[PEERCONN_IN].links : core->refused, 1);
     if (victim != NULL) {
         sti_metric_add(core->refused, 1);
         core->ops->close(victim);
         peerconn_link_unref(victim);
     }
+
     return accepted;
 }
 
@@ -126,6 +139,7 @@ bool peerconn_link_send(struct peerconn_link *link, struct peerconn_message *mes
 {
     struct peerconn *core = link->core;
     uint64_t payload_len = message->payload_len, copied = message->copied;
+
     pthread_mutex_lock(&link->mu);
     bool closed = link->closed;
     if (!closed) {
@@ -133,10 +147,12 @@ bool peerconn_link_send(struct peerconn_link *link, struct peerconn_message *mes
         core->ops->queue(link, message);
     }
     pthread_mutex_unlock(&link->mu);
+
     if (closed) {
         peerconn_message_free(message);
         return false;
     }
+
     sti_metric_add(core->metrics[link->incoming ? PEERCONN_IN : PEERCONN_OUT].bytes, payload_len);
     sti_metric_add(core->copied_bytes, copied);
     return true;
@@ -157,6 +173,7 @@ bool peerconn_link_can_read(struct peerconn_link *link)
     if (!link->incoming) {
         return true; /* responses are bounded by this node's own calls */
     }
+
     pthread_mutex_lock(&link->mu);
     bool can_read = is_below_limits(link);
     link->paused = !can_read;
@@ -171,6 +188,7 @@ static void maybe_resume(struct peerconn_link *link)
     bool resumes = link->paused && !link->closed && is_below_limits(link);
     link->paused = link->paused && !resumes;
     pthread_mutex_unlock(&link->mu);
+
     if (resumes) {
         link->core->ops->resume(link);
     }
@@ -182,6 +200,7 @@ void peerconn_link_sent(struct peerconn_link *link, uint64_t len)
     STI_ASSERT(link->unsent >= len);
     link->unsent -= len;
     pthread_mutex_unlock(&link->mu);
+
     if (link->incoming) {
         maybe_resume(link);
     }
@@ -190,10 +209,12 @@ void peerconn_link_sent(struct peerconn_link *link, uint64_t len)
 void peerconn_link_closed(struct peerconn_link *link, const struct sti_err *reason)
 {
     struct peerconn *core = link->core;
+
     pthread_mutex_lock(&link->mu);
     STI_ASSERT(!link->closed);
     link->closed = true;
     pthread_mutex_unlock(&link->mu);
+
     if (link->incoming) {
         sti_metric_sub(core->metrics[PEERCONN_IN].links, 1);
         sti_log(core->host, STI_LOG_DEBUG, "peer_left", "a connection from another node ended",
@@ -218,12 +239,15 @@ bool peerconn_link_hello(struct peerconn_link *link, int32_t expected_id, int st
                                              .node_id = node->node_id,
                                              .expected_id = expected_id,
                                              .incarnation = node->incarnation}};
+
     link->core->host->cluster_id(link->core->host->ctx, frame.hello.cluster_id);
     (void)snprintf(frame.text, sizeof frame.text, "%s", text);
+
     struct peerconn_message *message = peerconn_message_new(&frame, NULL, 0);
     if (message == NULL || !peerconn_link_send(link, message)) {
         return false;
     }
+
     link->core->ops->flush(link);
     return true;
 }
@@ -231,6 +255,7 @@ bool peerconn_link_hello(struct peerconn_link *link, int32_t expected_id, int st
 int peerconn_cluster_check(const struct sti_host *host, const char *other, struct sti_err *err)
 {
     char own[STI_CLUSTER_ID_LEN + 1];
+
     host->cluster_id(host->ctx, own);
     return own[0] == '\0' || other[0] == '\0' || strcmp(own, other) == 0
                ? STI_OK
@@ -252,10 +277,12 @@ void peerconn_report_refusal(struct peerconn *core, const char *address,
                              const struct sti_err *reason)
 {
     const struct sti_host *host = core->host;
+
     sti_metric_add(core->refused, 1);
     sti_log(host, STI_LOG_WARN, "peer_refused", "refused a connection with another node",
             STI_F_STR("peer", address), STI_F_STR("reason", reason->msg),
             STI_F_STR("code", sti_status_name(reason->code)));
+
     const struct sti_audit event = {.struct_size = sizeof event,
                                     .peer = address,
                                     .listener = host->instance,
@@ -279,6 +306,7 @@ static int check_hello(const struct sti_host *host, const struct peerconn_hello 
     if (peerconn_cluster_check(host, hello->cluster_id, err) != STI_OK) {
         return sti_err_wrap(err, STI_E_PERMISSION_DENIED, "node %d", (int)hello->node_id);
     }
+
     if (hello->expected_id != -1 && hello->expected_id != node->node_id) {
         return sti_err_set(err, STI_E_PRECONDITION, "this is node %d, not node %d",
                            (int)node->node_id, (int)hello->expected_id);
@@ -291,13 +319,16 @@ static bool on_hello(struct peerconn_link *link, const struct peerconn_frame *fr
     struct sti_err err;
     struct peerconn *core = link->core;
     uint64_t own_max = (uint64_t)core->conf->message_bytes_max;
+
     link->node_id = frame->hello.node_id;
     link->payload_max = MIN(frame->id, own_max);
+
     if (!link->incoming) {
         link->handshake_done = true;
         peerconn_connection_on_hello(link, frame);
         return true;
     }
+
     sti_err_clear(&err);
     int rc = peerconn_certificate_check(link, &err);
     if (rc == STI_OK) {
@@ -306,8 +337,10 @@ static bool on_hello(struct peerconn_link *link, const struct peerconn_frame *fr
     if (rc == STI_OK && frame->status != STI_OK) {
         return false; /* protocol error: only the dialed side may refuse */
     }
+
     link->handshake_done = rc == STI_OK;
     link->refused = rc != STI_OK;
+
     if (rc != STI_OK) {
         peerconn_report_refusal(core, link->from, &err);
     }
@@ -329,10 +362,12 @@ static bool on_call(struct peerconn_link *link, const struct peerconn_frame *fra
     struct peerconn *core = link->core;
     struct sti_err err;
     uint32_t pieces = (uint32_t)cursor_count_slices(cursor, frame->payload_len);
+
     struct incoming *call = malloc(sizeof *call + pieces * sizeof(struct sti_slice));
     if (call == NULL) {
         return false; /* closing the link fails the call */
     }
+
     *call = (struct incoming){.pub = {.struct_size = sizeof call->pub,
                                       .from_node = link->node_id,
                                       .request_count = pieces,
@@ -348,10 +383,12 @@ static bool on_call(struct peerconn_link *link, const struct peerconn_frame *fra
     call->pub.request = call->slices;
     (void)cursor_get_slices(cursor, frame->payload_len, true, call->slices, pieces);
     peerconn_link_ref(link);
+
     pthread_mutex_lock(&link->mu);
     link->open_calls++;
     link->open_bytes += call->bytes;
     pthread_mutex_unlock(&link->mu);
+
     peerconn_call_started(core, PEERCONN_IN);
     if (atomic_load(&core->draining)) {
         (void)sti_err_set(&err, STI_E_UNAVAILABLE, "node %d is stopping",
@@ -362,6 +399,7 @@ static bool on_call(struct peerconn_link *link, const struct peerconn_frame *fra
                           (int)core->host->node->node_id, frame->service);
         peerconn_respond(&call->pub, STI_E_UNAVAILABLE, &err, NULL, 0);
     }
+
     return true;
 }
 
@@ -373,6 +411,7 @@ void peerconn_respond(struct sti_peer_incoming *incoming, int status, const stru
     struct peerconn *core = link->core;
     struct peerconn_frame frame = {
         .kind = PEERCONN_RESPONSE, .id = call->id, .status = status < 0 ? status : STI_OK};
+
     if (status < 0) {
         (void)snprintf(frame.text, sizeof frame.text, "%s", err == NULL ? "" : err->msg);
         response_count = 0;
@@ -385,18 +424,22 @@ void peerconn_respond(struct sti_peer_incoming *incoming, int status, const stru
                        response_count, (unsigned long long)link->payload_max, STI_PEER_SLICE_MAX);
         response_count = 0;
     }
+
     struct peerconn_message *message = peerconn_message_new(&frame, response, response_count);
     if (message == NULL) {
         core->ops->close(link); /* closing the link fails the call */
     } else if (peerconn_link_send(link, message)) {
         core->ops->flush(link);
     }
+
     release_slices(call->slices, call->pub.request_count);
+
     pthread_mutex_lock(&link->mu);
     STI_ASSERT(link->open_calls > 0 && link->open_bytes >= call->bytes);
     link->open_calls--;
     link->open_bytes -= call->bytes;
     pthread_mutex_unlock(&link->mu);
+
     maybe_resume(link);
     free(call);
     peerconn_call_ended(core, PEERCONN_IN, frame.status);
@@ -416,6 +459,7 @@ bool peerconn_link_received(struct peerconn_link *link, const struct sti_slice *
     struct peerconn_frame frame;
     struct sti_err err;
     bool ok = true;
+
     struct cursor cursor = cursor_of_slices(slices, count);
     while (ok && cursor.left > 0) {
         ok = peerconn_frame_read(&cursor, (uint64_t)link->core->conf->message_bytes_max, &frame,
@@ -434,5 +478,6 @@ bool peerconn_link_received(struct peerconn_link *link, const struct sti_slice *
             peerconn_connection_on_response(link, &frame, &cursor);
         }
     }
+
     return ok;
 }

@@ -29,14 +29,17 @@ static void elements_count(const uint8_t *data, size_t len, size_t *count)
         for (size_t i = 2; i < head && i < len && body <= len; i++) {
             body = body << 8 | data[i];
         }
+
         if ((data[0] & DER_LONG_TAG) == DER_LONG_TAG || data[1] == DER_LONG_LENGTH ||
             head + body > len) {
             *count += len / 2;
             return;
         }
+
         if ((data[0] & DER_CONSTRUCTED) != 0 || data[0] == DER_OCTET_STRING) {
             elements_count(data + head, body, count);
         }
+
         data += head + body;
         len -= head + body;
     }
@@ -46,6 +49,7 @@ static const char *key_check(gnutls_x509_crt_t certificate)
 {
     gnutls_datum_t modulus, exponent;
     unsigned bits = 0;
+
     int kind = gnutls_x509_crt_get_pk_algorithm(certificate, &bits);
     if (kind == GNUTLS_PK_ECDSA || kind == GNUTLS_PK_EDDSA_ED25519 ||
         kind == GNUTLS_PK_EDDSA_ED448) {
@@ -54,6 +58,7 @@ static const char *key_check(gnutls_x509_crt_t certificate)
     if (gnutls_x509_crt_get_pk_rsa_raw(certificate, &modulus, &exponent) < 0) {
         return "chain has a key that is not RSA, ECDSA or EdDSA";
     }
+
     bool padded = exponent.size > 0 && exponent.data[0] == 0;
     bool small = bits <= RSA_BITS_MAX && exponent.size - padded <= RSA_EXPONENT_BYTES_MAX;
     gnutls_free(modulus.data);
@@ -66,6 +71,7 @@ static const char *purposes_check(gnutls_x509_crt_t certificate)
 {
     uint8_t extension[KEY_PURPOSES_BYTES_MAX];
     size_t size = sizeof extension;
+
     int code = gnutls_x509_crt_get_extension_by_oid(
         certificate, GNUTLS_X509EXT_OID_EXTENDED_KEY_USAGE, 0, extension, &size, NULL);
     if (code == GNUTLS_E_SHORT_MEMORY_BUFFER) {
@@ -77,6 +83,7 @@ static const char *purposes_check(gnutls_x509_crt_t certificate)
 const char *tls_cost_check(const gnutls_datum_t *der, size_t *elements)
 {
     gnutls_x509_crt_t certificate;
+
     elements_count(der->data, der->size, elements);
     if (*elements > ELEMENTS_MAX) {
         return "chain has more than 1024 ASN.1 elements, such as names and extensions";
@@ -84,12 +91,14 @@ const char *tls_cost_check(const gnutls_datum_t *der, size_t *elements)
     if (gnutls_x509_crt_init(&certificate) < 0) {
         return TLS_MALFORMED;
     }
+
     const char *reason = gnutls_x509_crt_import(certificate, der, GNUTLS_X509_FMT_DER) < 0
                              ? TLS_MALFORMED
                              : key_check(certificate);
     if (reason == NULL) {
         reason = purposes_check(certificate);
     }
+
     gnutls_x509_crt_deinit(certificate);
     return reason;
 }

@@ -40,6 +40,7 @@ bool tls_id_of(gnutls_x509_crt_t certificate, struct tls_id *out)
     bool ok = gnutls_x509_crt_get_raw_issuer_dn(certificate, &issuer) == 0 &&
               gnutls_x509_crt_get_serial(certificate, serial, &len) == 0 &&
               id_make(&issuer, serial, len, out);
+
     gnutls_free(issuer.data);
     return ok;
 }
@@ -87,9 +88,11 @@ void tls_holder_remove(struct tls *tls, struct tls_holder *holder)
 static size_t install(struct tls *tls, struct tls_crl *crl)
 {
     size_t ended = 0;
+
     pthread_mutex_lock(&tls->mu);
     struct tls_crl *old = tls->crl;
     tls->crl = crl;
+
     LIST_FOR_EACH (holder, &tls->holders, struct tls_holder, node) {
         if (revokes(crl, holder->ids, holder->count) && !atomic_exchange(&holder->revoked, true)) {
             (void)shutdown(holder->fd, SHUT_RDWR);
@@ -97,6 +100,7 @@ static size_t install(struct tls *tls, struct tls_crl *crl)
         }
     }
     pthread_mutex_unlock(&tls->mu);
+
     tls_crl_free(old);
     return ended;
 }
@@ -125,9 +129,11 @@ static bool is_signed(gnutls_x509_crl_t list, char *ca_text)
     gnutls_x509_crt_t *cas = NULL;
     unsigned count = 0;
     bool found = false;
+
     if (gnutls_x509_crt_list_import2(&cas, &count, &text, GNUTLS_X509_FMT_PEM, 0) < 0) {
         return false;
     }
+
     for (unsigned i = 0; i < count; i++) {
         unsigned status = 0;
         if (gnutls_x509_crl_verify(list, &cas[i], 1, 0, &status) >= 0) {
@@ -136,6 +142,7 @@ static bool is_signed(gnutls_x509_crl_t list, char *ca_text)
         }
         gnutls_x509_crt_deinit(cas[i]);
     }
+
     gnutls_free(cas);
     return found;
 }
@@ -145,24 +152,29 @@ static bool ids_add(struct tls_crl *crl, gnutls_x509_crl_t list)
 {
     gnutls_x509_crl_iter_t iter = NULL;
     gnutls_datum_t issuer = {0};
+
     int64_t next_s = gnutls_x509_crl_get_next_update(list);
     if (next_s >= 0 && next_s < crl->expires_s) {
         crl->expires_s = next_s;
     }
+
     bool ok = gnutls_x509_crl_get_raw_issuer_dn(list, &issuer) == 0;
     while (ok) {
         struct tls_id id;
         uint8_t serial[SERIAL_MAX];
         size_t len = sizeof serial;
+
         int code = gnutls_x509_crl_iter_crt_serial(list, &iter, serial, &len, NULL);
         if (code == GNUTLS_E_REQUESTED_DATA_NOT_AVAILABLE) {
             break;
         }
+
         ok = code >= 0 && id_make(&issuer, serial, len, &id);
         if (ok) {
             buffer_put(&crl->ids, &id, sizeof id);
         }
     }
+
     gnutls_x509_crl_iter_deinit(iter);
     gnutls_free(issuer.data);
     return ok;
@@ -175,9 +187,11 @@ static const char *parse(struct tls_crl *crl, char *pem, char *ca_text)
     gnutls_x509_crl_t *lists = NULL;
     unsigned count = 0;
     const char *reason = NULL;
+
     if (gnutls_x509_crl_list_import2(&lists, &count, &text, GNUTLS_X509_FMT_PEM, 0) < 0) {
         return "the file has no valid revocation list in PEM format";
     }
+
     crl->expires_s = INT64_MAX;
     for (unsigned i = 0; i < count; i++) {
         if (!is_signed(lists[i], ca_text)) {
@@ -187,6 +201,7 @@ static const char *parse(struct tls_crl *crl, char *pem, char *ca_text)
         }
         gnutls_x509_crl_deinit(lists[i]);
     }
+
     gnutls_free(lists);
     if (crl->ids.failed) {
         return "out of memory";
@@ -194,6 +209,7 @@ static const char *parse(struct tls_crl *crl, char *pem, char *ca_text)
     if (crl->ids.len > 0) {
         qsort(crl->ids.data, crl->ids.len / sizeof(struct tls_id), sizeof(struct tls_id), by_id);
     }
+
     return reason;
 }
 
@@ -207,10 +223,12 @@ static const char *text_read(const struct tls_files *files, char **text, uint8_t
     if (ca_text == NULL) {
         return "tls_ca is needed to verify it";
     }
+
     const char *reason = tls_text_read(files->conf->crl, text);
     if (reason != NULL || *text == NULL) {
         return reason != NULL ? reason : "out of memory";
     }
+
     (void)gnutls_hash_fast(GNUTLS_DIG_SHA256, *text, strlen(*text), both[0]);
     (void)gnutls_hash_fast(GNUTLS_DIG_SHA256, ca_text, strlen(ca_text), both[1]);
     (void)gnutls_hash_fast(GNUTLS_DIG_SHA256, both, sizeof both, digest);
@@ -221,6 +239,7 @@ int tls_crl_read(const struct tls_files *files, struct tls_crl **out, struct sti
 {
     const char *path = files->conf->crl;
     char *text = NULL;
+
     *out = NULL;
     if (!tls_has_crl(files->conf)) {
         return STI_OK;
@@ -229,19 +248,23 @@ int tls_crl_read(const struct tls_files *files, struct tls_crl **out, struct sti
         return sti_err_set(err, STI_E_CONFIG,
                            "tls_crl must be the path of a file, not its content");
     }
+
     struct tls_crl *crl = calloc(1, sizeof *crl);
     if (crl == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for tls_crl");
     }
+
     const char *reason = text_read(files, &text, crl->digest);
     if (reason == NULL) {
         reason = parse(crl, text, files->texts[TLS_CA]);
     }
+
     free(text);
     if (reason != NULL) {
         tls_crl_free(crl);
         return sti_err_set(err, STI_E_CONFIG, "tls_crl %.100s: %s", path, reason);
     }
+
     *out = crl;
     return STI_OK;
 }
@@ -253,8 +276,10 @@ static bool can_wait(struct tls *tls, bool at_once)
     char *text = NULL;
     bool readable = text_read(tls->files, &text, digest) == NULL;
     bool stable = memcmp(digest, tls->crl_seen, TLS_DIGEST) == 0;
+
     free(text);
     memcpy(tls->crl_seen, digest, TLS_DIGEST);
+
     if (readable && tls->crl != NULL && memcmp(digest, tls->crl->digest, TLS_DIGEST) == 0) {
         sti_err_clear(&tls->crl_failure);
         return true;
@@ -267,9 +292,11 @@ void tls_crl_check(struct tls *tls, bool at_once)
     struct tls_crl *crl;
     struct sti_err err = {0};
     STI_ASSERT_LOCKED(&tls->watch_mu);
+
     if (tls_has_crl(tls->files->conf) && can_wait(tls, at_once)) {
         return;
     }
+
     if (tls_crl_read(tls->files, &crl, &err) == STI_OK && (crl != NULL || tls->crl != NULL)) {
         size_t revoked = crl == NULL ? 0 : crl->ids.len / sizeof(struct tls_id);
         size_t ended = install(tls, crl);
@@ -277,6 +304,7 @@ void tls_crl_check(struct tls *tls, bool at_once)
                 STI_F_STR("file", tls->files->conf->crl), STI_F_UINT("certificates", revoked),
                 STI_F_UINT("connections_ended", ended));
     }
+
     tls->crl_failure = err;
 }
 

@@ -29,16 +29,19 @@ const char *tls_text_read(const char *path, char **out)
 {
     struct stat st;
     const char *reason = NULL;
+
     int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK); /* opening a FIFO must not block */
     if (fd < 0) {
         return strerror(errno);
     }
+
     if (fstat(fd, &st) != 0 || !S_ISREG(st.st_mode) || st.st_size > FILE_BYTES_MAX) {
         reason = "it is not a regular file of at most 1 MiB";
     } else if ((*out = calloc(1, (size_t)st.st_size + 1)) == NULL ||
                read(fd, *out, (size_t)st.st_size) < 0) {
         reason = strerror(errno);
     }
+
     (void)close(fd);
     return reason;
 }
@@ -47,17 +50,21 @@ int tls_files_read(const struct tls_conf *conf, struct tls_files **out, struct s
 {
     uint8_t digests[TLS_FILES][TLS_DIGEST] = {0};
     int rc = STI_OK;
+
     struct tls_files *files = *out = calloc(1, sizeof *files);
     if (files == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for certificates");
     }
+
     atomic_init(&files->refs, 1);
     files->conf = conf;
+
     for (enum tls_file i = 0; i < TLS_FILES && rc == STI_OK; i++) {
         const char *path = conf->paths[i], *reason;
         if (path == NULL || path[0] == '\0') {
             continue;
         }
+
         if (strstr(path, "-----BEGIN") != NULL) { /* a private key must not appear in an error */
             rc = sti_err_set(err, STI_E_CONFIG, "%s must be the path of a file, not its content",
                              keys[i]);
@@ -68,6 +75,7 @@ int tls_files_read(const struct tls_conf *conf, struct tls_files **out, struct s
                                    digests[i]);
         }
     }
+
     (void)gnutls_hash_fast(GNUTLS_DIG_SHA256, digests, sizeof digests, files->digest);
     return rc;
 }
@@ -80,6 +88,7 @@ void tls_files_unref(struct tls_files *files)
     if (files->credentials != NULL) {
         gnutls_certificate_free_credentials(files->credentials);
     }
+
     for (int i = 0; i < TLS_FILES; i++) {
         if (files->texts[i] != NULL) {
             explicit_bzero(files->texts[i], strlen(files->texts[i]));
@@ -109,12 +118,14 @@ static int chain_parse(struct tls_files *files, enum tls_file file, struct chain
     if (gnutls_x509_crt_list_import2(&out->items, &out->count, &text, GNUTLS_X509_FMT_PEM, 0) < 0) {
         *out = (struct chain){0};
     }
+
     for (unsigned i = 0; i < out->count; i++) {
         int64_t at_s = gnutls_x509_crt_get_expiration_time(out->items[i]);
         if (i == 0 || at_s < files->expires_s[file]) {
             files->expires_s[file] = at_s;
         }
     }
+
     return out->count > 0
                ? STI_OK
                : refuse(files, file, "the file has no valid certificate in PEM format", "", err);
@@ -137,6 +148,7 @@ static int ca_parse(struct tls_files *files, struct sti_err *err)
             gnutls_certificate_set_x509_trust(files->credentials, chain.items, (int)chain.count);
         rc = code < 0 ? refuse(files, TLS_CA, "", gnutls_strerror(code), err) : STI_OK;
     }
+
     chain_free(&chain);
     return rc;
 }
@@ -149,6 +161,7 @@ static int key_parse(struct tls_files *files, struct sti_err *err)
     if (code == GNUTLS_E_CERTIFICATE_KEY_MISMATCH) {
         return refuse(files, TLS_KEY, "the key does not match tls_certificate", "", err);
     }
+
     return code >= 0 ? STI_OK
                      : refuse(files, TLS_KEY,
                               "the file has no unencrypted private key in PEM format", "", err);
@@ -161,9 +174,11 @@ static int dates_check(const struct tls *tls, const struct tls_files *files, gnu
     time_t until_s = files->expires_s[TLS_CERTIFICATE];
     struct tm tm = {0};
     char date[40] = "";
+
     if (now_s >= from_s && now_s <= until_s) {
         return STI_OK;
     }
+
     (void)gmtime_r(now_s < from_s ? &from_s : &until_s, &tm);
     (void)strftime(date, sizeof date, "%Y-%m-%d %H:%M:%S UTC", &tm);
     return refuse(files, TLS_CERTIFICATE,
@@ -181,16 +196,19 @@ static int node_check(const struct tls *tls, const struct tls_files *files, cons
     const char *reason = tls_identify(files, TLS_PORT_PEER, own->items, own->count, &identity);
     gnutls_datum_t der;
     size_t elements = 0;
+
     for (unsigned i = 0;
          reason == NULL && gnutls_certificate_get_crt_raw(files->credentials, 0, i, &der) == 0;
          i++) {
         reason = tls_cost_check(&der, &elements);
     }
+
     if (reason == NULL && identity.node != tls->host->node->node_id) {
         (void)snprintf(text, sizeof text, "names node %d, but this is node %d", (int)identity.node,
                        (int)tls->host->node->node_id);
         reason = text;
     }
+
     return reason == NULL ? STI_OK
                           : refuse(files, TLS_CERTIFICATE, "the certificate ", reason, err);
 }
@@ -198,32 +216,39 @@ static int node_check(const struct tls *tls, const struct tls_files *files, cons
 int tls_files_parse(const struct tls *tls, struct tls_files *files, struct sti_err *err)
 {
     struct chain own;
+
     if (files->texts[TLS_CERTIFICATE] == NULL || files->texts[TLS_KEY] == NULL) {
         return sti_err_set(
             err, STI_E_CONFIG,
             "TLS needs tls_certificate and tls_key; streamit-certificates creates both");
     }
+
     if (files->texts[TLS_CA] == NULL && tls->client_certificate != TLS_OFF) {
         return sti_err_set(err, STI_E_CONFIG, "tls_ca is needed to verify the certificates of %s",
                            tls->port == TLS_PORT_PEER ? "other nodes" : "clients");
     }
+
     if (gnutls_certificate_allocate_credentials(&files->credentials) < 0) {
         files->credentials = NULL;
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for certificates");
     }
+
     int rc = chain_parse(files, TLS_CERTIFICATE, &own, err);
     if (own.count > 0) {
         (void)tls_id_of(own.items[0], &files->own_id);
         rc = dates_check(tls, files, own.items[0], err);
     }
+
     rc = rc == STI_OK ? key_parse(files, err) : rc;
     if (rc == STI_OK && files->texts[TLS_CA] != NULL) {
         rc = ca_parse(files, err);
     }
+
     if (rc == STI_OK && tls->port == TLS_PORT_PEER) {
         rc = tls_node_names_check(files->conf, err);
         rc = rc == STI_OK ? node_check(tls, files, &own, err) : rc;
     }
+
     chain_free(&own);
     return rc;
 }

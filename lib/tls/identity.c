@@ -24,9 +24,11 @@ static int32_t id_parse(const char *text, char end)
 {
     size_t digits = strspn(text, "0123456789");
     int64_t id = 0;
+
     if (digits == 0 || digits > 10 || text[digits] != end || (digits > 1 && text[0] == '0')) {
         return -1;
     }
+
     for (size_t i = 0; i < digits; i++) {
         id = id * 10 + (text[i] - '0');
     }
@@ -39,6 +41,7 @@ static int32_t node_of(const struct tls_conf *conf, const char *name)
     if (conf->node_names.count == 0) {
         return strncmp(name, "node-", 5) == 0 ? id_parse(name + 5, '\0') : -1;
     }
+
     for (size_t i = 0; i < conf->node_names.count; i++) {
         const char *item = conf->node_names.items[i], *equals = strchr(item, '=');
         if (equals != NULL && strcmp(equals + 1, name) == 0) {
@@ -63,6 +66,7 @@ int tls_node_names_check(const struct tls_conf *conf, struct sti_err *err)
                                "tls_node_names: \"%.100s\" is listed for two nodes", equals + 1);
         }
     }
+
     return STI_OK;
 }
 
@@ -70,6 +74,7 @@ static bool name_read(gnutls_x509_crt_t certificate, char out[TLS_NAME_MAX + 1])
 {
     char name[4 * TLS_NAME_MAX];
     size_t len = sizeof name, count = 0;
+
     int rc =
         gnutls_x509_crt_get_dn_by_oid(certificate, GNUTLS_OID_X520_COMMON_NAME, 0, 0, name, &len);
     if (rc == GNUTLS_E_REQUESTED_DATA_NOT_AVAILABLE) {
@@ -81,6 +86,7 @@ static bool name_read(gnutls_x509_crt_t certificate, char out[TLS_NAME_MAX + 1])
     } else if (rc == 0) {
         /* The value follows RFC 4514: it is escaped text, or "#" and hex digits for other data. */
         rc = name[0] == '#' ? -1 : 0;
+
         for (size_t i = 0; i < len; i++) {
             if (name[i] == '\\' && i + 1 < len && name[++i] == '0') {
                 rc = -1; /* an escaped zero byte */
@@ -89,9 +95,11 @@ static bool name_read(gnutls_x509_crt_t certificate, char out[TLS_NAME_MAX + 1])
         }
         len = count;
     }
+
     if (rc < 0 || !tls_name_valid(name, len)) {
         return false;
     }
+
     memcpy(out, name, len);
     out[len] = '\0';
     return true;
@@ -107,9 +115,11 @@ static unsigned chain_sort(gnutls_x509_crt_t *chain, unsigned count)
         while (i < count && gnutls_x509_crt_check_issuer(chain[sorted - 1], chain[i]) == 0) {
             i++;
         }
+
         if (i == count) {
             return sorted;
         }
+
         gnutls_x509_crt_t found = chain[i];
         chain[i] = chain[sorted];
         chain[sorted] = found;
@@ -125,6 +135,7 @@ static unsigned verify(const struct tls_files *files, gnutls_x509_crt_t *chain, 
     gnutls_typed_vdata_st data = {.type = GNUTLS_DT_KEY_PURPOSE_OID,
                                   .data = (unsigned char *)(uintptr_t)purpose};
     unsigned status = 0;
+
     gnutls_certificate_get_trust_list(files->credentials, &trusted);
     unsigned flags =
         GNUTLS_PROFILE_TO_VFLAGS(GNUTLS_PROFILE_MEDIUM) | GNUTLS_VERIFY_DO_NOT_ALLOW_UNSORTED_CHAIN;
@@ -145,11 +156,13 @@ static const char *status_text(unsigned status)
         {GNUTLS_CERT_NOT_ACTIVATED, "is not valid yet"},
         {GNUTLS_CERT_INSECURE_ALGORITHM, "has a weak key or signature"},
         {GNUTLS_CERT_PURPOSE_MISMATCH, "lacks the extended key usage clientAuth"}};
+
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         if ((status & rows[i].bits) != 0) {
             return rows[i].text;
         }
     }
+
     return "is invalid";
 }
 
@@ -158,6 +171,7 @@ const char *tls_identify(const struct tls_files *files, enum tls_port port,
 {
     *out = (struct tls_identity){.node = -1};
     count = chain_sort(chain, count);
+
     unsigned status = verify(files, chain, count, GNUTLS_KP_TLS_WWW_CLIENT);
     if (status != 0) {
         return status_text(status);
@@ -165,17 +179,21 @@ const char *tls_identify(const struct tls_files *files, enum tls_port port,
     if (!name_read(chain[0], out->name)) {
         return TLS_BAD_NAME;
     }
+
     if (port != TLS_PORT_PEER) {
         tls_subject_read(chain[0], out->subject);
         return NULL;
     }
+
     if (verify(files, chain, count, GNUTLS_KP_TLS_WWW_SERVER) != 0) {
         return "is for clients only: it lacks the extended key usage serverAuth";
     }
+
     out->node = node_of(files->conf, out->name);
     if (out->node >= 0) {
         return NULL;
     }
+
     return files->conf->node_names.count > 0
                ? "has a name that is not in tls_node_names"
                : "names no node: its name must be node-ID, or be in tls_node_names";

@@ -42,12 +42,14 @@ void tls_texts(struct tls *tls, uint64_t *version,
                void (*take)(void *arg, char *const texts[TLS_FILES]), void *arg)
 {
     struct tls_files *files = tls_files_ref(tls);
+
     pthread_mutex_lock(&tls->mu);
     bool newer = files->version > *version;
     if (newer) {
         *version = files->version;
     }
     pthread_mutex_unlock(&tls->mu);
+
     if (newer) {
         take(arg, files->texts);
     }
@@ -71,6 +73,7 @@ static void report_risks(const struct tls *tls)
     int64_t left_s = tls->files->expires_s[TLS_CERTIFICATE] - sti_now_ms(tls->host) / 1000;
     bool soon = left_s >= 0 && left_s / DAY_S < EXPIRY_WARNING_DAYS;
     bool readable = stat(tls->files->conf->paths[TLS_KEY], &st) == 0 && (st.st_mode & S_IROTH) != 0;
+
     set_health(tls->host, "tls_expires", soon ? STI_HEALTH_ADVICE : STI_HEALTH_OK,
                "the certificate expires within 14 days");
     set_health(tls->host, "tls_key_readable", readable ? STI_HEALTH_ADVICE : STI_HEALTH_OK,
@@ -81,12 +84,14 @@ static void report_risks(const struct tls *tls)
 static void report_crl(struct tls *tls)
 {
     struct sti_err problem;
+
     tls_crl_problem(tls, &problem);
     bool any = problem.code != STI_OK;
     if (any && strcmp(problem.msg, tls->crl_reported.msg) != 0) {
         sti_log(tls->host, STI_LOG_ERROR, "tls_crl_problem", problem.msg,
                 STI_F_STR("file", tls->files->conf->crl));
     }
+
     tls->crl_reported = problem;
     sti_metric_set(tls->crl_problem, any);
     set_health(tls->host, "tls_crl", any ? STI_HEALTH_DEGRADED : STI_HEALTH_OK, problem.msg);
@@ -98,11 +103,14 @@ static void report_missing_crl(struct tls *tls)
 {
     bool has_crl = tls_has_crl(tls->files->conf);
     uint64_t listeners = 0;
+
     sti_metric_add(tls->crl_listeners, (uint64_t)has_crl - tls->crl_counted);
     tls->crl_counted = has_crl;
+
     for (unsigned i = 0; tls->crl_listeners != NULL && i < STI_METRIC_SHARDS; i++) {
         listeners += __atomic_load_n(&tls->crl_listeners->cells[i].value, __ATOMIC_RELAXED);
     }
+
     bool missing = !has_crl && listeners > 0 && tls->client_certificate != TLS_OFF;
     set_health(tls->host, "tls_crl_missing", missing ? STI_HEALTH_ADVICE : STI_HEALTH_OK,
                "it accepts certificates and has no tls_crl, although another listener has one");
@@ -115,15 +123,18 @@ static void report(struct tls *tls)
     STI_ASSERT_LOCKED(&tls->watch_mu);
     bool failed = tls->failure.code != STI_OK;
     bool expired = sti_now_ms(host) / 1000 > tls->files->expires_s[TLS_CERTIFICATE];
+
     for (int i = 0; i < TLS_FILES; i++) {
         sti_metric_set(tls->expiry[i], (uint64_t)tls->files->expires_s[i]);
     }
+
     sti_metric_set(tls->reload_failed, failed);
     if (expired && !tls->expired) {
         sti_log(host, STI_LOG_ERROR, "tls_expired",
                 "the certificate has expired, so new TLS connections fail: replace it",
                 STI_F_STR("file", tls->files->conf->paths[TLS_CERTIFICATE]));
     }
+
     tls->expired = expired;
     set_health(host, "tls", failed || expired ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
                expired ? "the certificate has expired" : tls->failure.msg);
@@ -138,12 +149,15 @@ static void report(struct tls *tls)
 static void replace(struct tls *tls, struct tls_files *files, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&tls->watch_mu);
+
     if (files != NULL && err->code == STI_OK && tls_files_parse(tls, files, err) == STI_OK) {
         struct tls_files *old = tls->files;
         files->version = old->version + 1;
+
         pthread_mutex_lock(&tls->mu);
         tls->files = files;
         pthread_mutex_unlock(&tls->mu);
+
         sti_log(tls->host, STI_LOG_INFO, "tls_reloaded",
                 "reloaded the certificates for new connections",
                 STI_F_STR("file", files->conf->paths[TLS_CERTIFICATE]));
@@ -153,6 +167,7 @@ static void replace(struct tls *tls, struct tls_files *files, struct sti_err *er
                 "cannot reload the certificates; the old ones stay in use",
                 STI_F_STR("error", err->msg));
     }
+
     tls->failure = *err;
     tls_files_unref(files);
 }
@@ -163,24 +178,29 @@ static void check(struct tls *tls)
     struct tls_files *files;
     struct sti_err err = {0};
     STI_ASSERT_LOCKED(&tls->watch_mu);
+
     (void)tls_files_read(tls->files->conf, &files, &err);
     if (files == NULL) {
         return;
     }
+
     bool stable = memcmp(files->digest, tls->seen, TLS_DIGEST) == 0;
     memcpy(tls->seen, files->digest, TLS_DIGEST);
+
     if (memcmp(files->digest, tls->files->digest, TLS_DIGEST) == 0) {
         tls->failure = err;
     } else if (stable) {
         replace(tls, files, &err);
         return;
     }
+
     tls_files_unref(files);
 }
 
 static void on_timer(struct sti_task *task)
 {
     struct tls *tls = STI_CONTAINER_OF(task, struct tls, timer.task);
+
     pthread_mutex_lock(&tls->watch_mu);
     tls->armed = !tls->stopping;
     if (tls->armed) {
@@ -189,6 +209,7 @@ static void on_timer(struct sti_task *task)
         report(tls);
         tls->host->timer_arm(tls->host->ctx, &tls->timer, sti_now_us(tls->host) + CHECK_US);
     }
+
     pthread_cond_signal(&tls->idle);
     pthread_mutex_unlock(&tls->watch_mu);
 }
@@ -197,9 +218,11 @@ int tls_reload(struct tls *tls, const struct tls_conf *conf, struct sti_err *err
 {
     struct tls_files *files;
     struct sti_err reason = {0};
+
     if (tls == NULL) {
         return STI_OK;
     }
+
     pthread_mutex_lock(&tls->watch_mu);
     const struct tls_conf *old = tls->files->conf;
     if (tls_files_read(conf, &files, &reason) == STI_OK && tls_has_crl(conf) &&
@@ -208,6 +231,7 @@ int tls_reload(struct tls *tls, const struct tls_conf *conf, struct sti_err *err
         (void)tls_crl_read(files, &crl, &reason);
         tls_crl_free(crl);
     }
+
     replace(tls, files, &reason);
     tls_crl_check(tls, true);
     report(tls);
@@ -225,6 +249,7 @@ bool tls_required(const struct tls *tls)
 void tls_refused(struct tls *tls, const char *peer, const char *name, const char *reason)
 {
     const struct sti_host *host = tls->host;
+
     sti_metric_add(tls->refused, 1);
     sti_log(host, STI_LOG_WARN, "tls_refused", "a TLS handshake failed", STI_F_STR("peer", peer),
             STI_F_STR("certificate", name), STI_F_STR("reason", reason));
@@ -244,6 +269,7 @@ static void metrics_init(struct tls *tls)
 {
     const struct sti_host *host = tls->host;
     char labels[128];
+
     (void)snprintf(labels, sizeof labels, "listener=\"%.64s\"", host->instance);
     tls->handshakes = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_tls_handshakes_total",
                                    labels, "TLS handshakes that succeeded.");
@@ -258,6 +284,7 @@ static void metrics_init(struct tls *tls)
         "1 while the revocation list cannot be loaded, has expired, or revokes this node.");
     tls->crl_listeners = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_tls_crl_listeners",
                                       NULL, "Listeners that have a revocation list (tls_crl).");
+
     for (int i = 0; i < TLS_FILES; i++) {
         if (i == TLS_CERTIFICATE || (i == TLS_CA && tls->client_certificate != TLS_OFF)) {
             (void)snprintf(labels, sizeof labels, "listener=\"%.64s\",file=\"%s\"", host->instance,
@@ -279,11 +306,13 @@ int tls_new(const struct sti_host *host, const struct tls_conf *conf, enum tls_p
                    : sti_err_set(err, STI_E_CONFIG,
                                  "tls_client_certificate is \"require\", but tls is \"off\"");
     }
+
     struct tls *tls = calloc(1, sizeof *tls);
     if (tls == NULL || gnutls_priority_init(&tls->priority, priority, NULL) < 0) {
         free(tls);
         return sti_err_set(err, STI_E_NO_MEMORY, "cannot set up the TLS ciphers");
     }
+
     tls->timer.task.run = on_timer;
     tls->host = host;
     tls->port = port;
@@ -292,18 +321,23 @@ int tls_new(const struct sti_host *host, const struct tls_conf *conf, enum tls_p
     pthread_mutex_init(&tls->mu, NULL);
     pthread_mutex_init(&tls->watch_mu, NULL);
     pthread_cond_init(&tls->idle, NULL);
+
     int rc = tls_files_read(conf, &tls->files, err);
     rc = rc == STI_OK ? tls_files_parse(tls, tls->files, err) : rc;
+
     rc = rc == STI_OK ? tls_crl_read(tls->files, &tls->crl, err) : rc;
     if (rc != STI_OK) {
         tls_free(tls);
         return rc;
     }
+
     tls->files->version = 1;
     metrics_init(tls);
+
     pthread_mutex_lock(&tls->watch_mu);
     report_crl(tls); /* so that --check shows an expired list */
     pthread_mutex_unlock(&tls->watch_mu);
+
     *out = tls;
     return STI_OK;
 }
@@ -324,14 +358,18 @@ void tls_stop(struct tls *tls)
     if (tls == NULL) {
         return;
     }
+
     pthread_mutex_lock(&tls->watch_mu);
     tls->stopping = true;
+
     if (tls->armed && tls->host->timer_cancel(tls->host->ctx, &tls->timer)) {
         tls->armed = false;
     }
+
     while (tls->armed) {
         pthread_cond_wait(&tls->idle, &tls->watch_mu);
     }
+
     sti_metric_sub(tls->crl_listeners, tls->crl_counted); /* the other listeners may go on */
     tls->crl_counted = false;
     pthread_mutex_unlock(&tls->watch_mu);

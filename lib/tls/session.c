@@ -87,15 +87,18 @@ static enum tls_step peek(struct tls_session *session)
     if (got < 0 && (errno == EAGAIN || errno == EINTR)) {
         return TLS_WANTS_READ;
     }
+
     if (got <= 0) { /* a port probe that sends nothing is not reported */
         fail_code(session, GNUTLS_E_PULL_ERROR);
         return TLS_FAILED;
     }
+
     session->peer_uses_tls = first == RECORD_HANDSHAKE || first == RECORD_ALERT;
     if (!session->peer_uses_tls && tls_required(session->tls)) {
         fail(session, "TLS is required, but the other side does not use it", NULL);
         tls_refused(session->tls, session->peer, NULL, session->error);
     }
+
     return session->peer_uses_tls ? TLS_DONE : TLS_PLAIN;
 }
 
@@ -112,6 +115,7 @@ static int finish(struct tls_session *session)
     if (session->tls->client_certificate == TLS_REQUIRE && tls_name(session) == NULL) {
         return GNUTLS_E_CERTIFICATE_REQUIRED; /* even if GnuTLS has not called `verify` */
     }
+
     session->done = true;
     session->undelivered = 0;
     sti_metric_add(session->tls->handshakes, 1);
@@ -127,15 +131,18 @@ static ssize_t pull(gnutls_transport_ptr_t arg, void *data, size_t len)
         errno = EAGAIN;
         return -1;
     }
+
     session->pulls_left--;
     ssize_t got = recv(session->fd, data, len, 0);
     session->starved = got <= 0;
+
     session->undelivered += got > 0 ? (size_t)got : 0;
     if (session->undelivered > UNDELIVERED_BYTES_MAX) {
         fail(session, "the other side sent more than 40 KiB of TLS messages without data", NULL);
         errno = EMSGSIZE;
         return -1;
     }
+
     return got;
 }
 
@@ -143,15 +150,18 @@ static ssize_t push(gnutls_transport_ptr_t arg, const giovec_t *iov, int count)
 {
     struct tls_session *session = arg;
     size_t before = session->ciphertext_len;
+
     if (session->rest != NULL) { /* an alert cannot go into the middle of a record */
         errno = EAGAIN;
         return -1;
     }
+
     if (session->ciphertext == NULL) {
         struct msghdr msg = {.msg_iov = (struct iovec *)(uintptr_t)iov,
                              .msg_iovlen = (size_t)count};
         return sendmsg(session->fd, &msg, MSG_NOSIGNAL);
     }
+
     for (int i = 0; i < count; i++) {
         if (iov[i].iov_len > CIPHERTEXT_MAX - session->ciphertext_len) {
             errno = ENOBUFS;
@@ -160,6 +170,7 @@ static ssize_t push(gnutls_transport_ptr_t arg, const giovec_t *iov, int count)
         memcpy(session->ciphertext + session->ciphertext_len, iov[i].iov_base, iov[i].iov_len);
         session->ciphertext_len += iov[i].iov_len;
     }
+
     return (ssize_t)(session->ciphertext_len - before);
 }
 
@@ -170,9 +181,11 @@ static bool vector_take(gnutls_datum_t *in, unsigned width, gnutls_datum_t *out)
     for (unsigned i = 0; i < width && i < in->size; i++) {
         len = len << 8 | in->data[i];
     }
+
     if (width + len > in->size) {
         return false;
     }
+
     *out = (gnutls_datum_t){in->data + width, len};
     *in = (gnutls_datum_t){out->data + len, in->size - width - len};
     return true;
@@ -183,24 +196,29 @@ static int screen(gnutls_session_t gnutls, unsigned type, unsigned when, unsigne
                   const gnutls_datum_t *message)
 {
     (void)when;
+
     if (incoming && type == HANDSHAKE_COMPRESSED_CERTIFICATE) {
         /* It is never offered, but GnuTLS before 3.8 would decompress it, without these checks. */
         fail(gnutls_transport_get_ptr(gnutls), "the certificate is compressed", NULL);
         return GNUTLS_E_UNEXPECTED_HANDSHAKE_PACKET;
     }
+
     if (!incoming || type != GNUTLS_HANDSHAKE_CERTIFICATE_PKT) {
         return 0;
     }
+
     bool tls13 = gnutls_protocol_get_version(gnutls) == GNUTLS_TLS1_3;
     gnutls_datum_t rest = *message, list = {0}, der, skipped;
     size_t elements = 0;
     bool ok = (!tls13 || vector_take(&rest, 1, &skipped)) && vector_take(&rest, 3, &list);
+
     const char *reason = ok && rest.size == 0 ? NULL : TLS_MALFORMED;
     for (unsigned count = 0; reason == NULL && list.size > 0; count++) {
         ok = count < TLS_CHAIN_MAX && vector_take(&list, 3, &der) &&
              (!tls13 || vector_take(&list, 2, &skipped));
         reason = ok ? tls_cost_check(&der, &elements) : TLS_MALFORMED;
     }
+
     if (reason != NULL) {
         fail(gnutls_transport_get_ptr(gnutls), "the certificate ", reason);
     }
@@ -213,22 +231,27 @@ static int verify(gnutls_session_t gnutls)
     gnutls_x509_crt_t chain[TLS_CHAIN_MAX];
     struct tls_id *ids = session->holder.ids;
     unsigned count = 0, imported = 0;
+
     const gnutls_datum_t *sent = gnutls_certificate_get_peers(gnutls, &count);
     if (sent == NULL || count == 0) {
         return session->tls->client_certificate == TLS_REQUIRE ? GNUTLS_E_CERTIFICATE_REQUIRED : 0;
     }
+
     bool ok = count <= TLS_CHAIN_MAX;
     while (ok && imported < count && (ok = gnutls_x509_crt_init(&chain[imported]) == 0)) {
         ok = gnutls_x509_crt_import(chain[imported], &sent[imported], GNUTLS_X509_FMT_DER) == 0 &&
              tls_id_of(chain[imported], &ids[imported]);
         imported++;
     }
+
     const char *reason =
         ok ? tls_identify(session->files, session->tls->port, chain, count, &session->identity)
            : TLS_MALFORMED;
+
     while (imported > 0) {
         gnutls_x509_crt_deinit(chain[--imported]);
     }
+
     if (reason == NULL) {
         session->holder.fd = session->fd;
         session->holder.count = count;
@@ -237,6 +260,7 @@ static int verify(gnutls_session_t gnutls)
             atomic_store(&session->holder.revoked, true);
         }
     }
+
     if (reason != NULL) {
         fail(session, "the certificate ", reason);
     }
@@ -260,6 +284,7 @@ static bool configure(struct tls_session *session, gnutls_session_t gnutls)
     struct tls *tls = session->tls;
     const char *protocol = tls->port == TLS_PORT_HTTP ? "http/1.1" : "h2";
     const gnutls_datum_t alpn = {(unsigned char *)(uintptr_t)protocol, (unsigned)strlen(protocol)};
+
     session->gnutls = gnutls;
     session->files = tls_files_ref(tls);
     gnutls_transport_set_ptr(gnutls, session);
@@ -269,11 +294,13 @@ static bool configure(struct tls_session *session, gnutls_session_t gnutls)
     gnutls_handshake_set_max_packet_length(gnutls, HANDSHAKE_BYTES_MAX);
     gnutls_handshake_set_hook_function(gnutls, GNUTLS_HANDSHAKE_ANY, GNUTLS_HOOK_PRE, screen);
     gnutls_session_set_verify_function(gnutls, verify);
+
     if (!session->dialed && tls->client_certificate != TLS_OFF) {
         gnutls_certificate_server_set_request(gnutls, tls->client_certificate == TLS_REQUIRE
                                                           ? GNUTLS_CERT_REQUIRE
                                                           : GNUTLS_CERT_REQUEST);
     }
+
     return gnutls_priority_set(gnutls, tls->priority) == 0 &&
            gnutls_credentials_set(gnutls, GNUTLS_CRD_CERTIFICATE, session->files->credentials) ==
                0 &&
@@ -294,15 +321,18 @@ enum tls_step tls_handshake(struct tls_session *session)
     if (step != TLS_DONE && !(step == TLS_WANTS_READ && session->dialed)) {
         return step;
     }
+
     if (session->gnutls == NULL && !begin(session)) {
         fail(session, "out of memory for TLS", NULL);
         return TLS_FAILED;
     }
+
     session->pulls_left = PULLS_MAX;
     int code = gnutls_handshake(session->gnutls);
     if (code == GNUTLS_E_AGAIN || code == GNUTLS_E_INTERRUPTED) {
         return gnutls_record_get_direction(session->gnutls) == 1 ? TLS_WANTS_WRITE : TLS_WANTS_READ;
     }
+
     code = code == 0 ? finish(session) : code;
     if (code < 0) {
         fail_code(session, code);
@@ -312,6 +342,7 @@ enum tls_step tls_handshake(struct tls_session *session)
         }
         return TLS_FAILED;
     }
+
     return TLS_DONE;
 }
 
@@ -320,6 +351,7 @@ void tls_session_free(struct tls_session *session)
     if (session == NULL) {
         return;
     }
+
     tls_holder_remove(session->tls, &session->holder);
     if (session->plain_reply != NULL) {
         session->gnutls = NULL; /* its owner may have freed it, and does not tell why it failed */
@@ -338,9 +370,11 @@ void tls_session_free(struct tls_session *session)
     } else if (session->error[0] == '\0' && session->peer_uses_tls && !session->dialed) {
         tls_refused(session->tls, session->peer, NULL, "the handshake did not finish in time");
     }
+
     if (session->gnutls != NULL) {
         gnutls_deinit(session->gnutls);
     }
+
     tls_files_unref(session->files);
     free(session->rest);
     free(session);
@@ -377,6 +411,7 @@ static ssize_t adopted_pull(gnutls_transport_ptr_t arg, void *data, size_t len)
         (void)recv(session->fd, request, sizeof request, 0);
         (void)send(session->fd, session->plain_reply, strlen(session->plain_reply), MSG_NOSIGNAL);
     }
+
     session->pulls_left = 1; /* only UNDELIVERED_BYTES_MAX limits one call of GnuTLS */
     return step == TLS_PLAIN || step == TLS_FAILED ? 0 : pull(arg, data, len);
 }
@@ -413,6 +448,7 @@ bool tls_session_adopt(struct tls_session *session, void *gnutls, const char *pl
     gnutls_handshake_set_hook_function(gnutls, GNUTLS_HANDSHAKE_ANY, GNUTLS_HOOK_PRE,
                                        adopted_screen);
     gnutls_session_set_verify_function(gnutls, adopted_verify);
+
     if (session->tls->client_certificate == TLS_REQUIRE) { /* `finish` refuses, with a reason */
         gnutls_certificate_server_set_request(gnutls, GNUTLS_CERT_REQUEST);
     }
@@ -436,10 +472,12 @@ bool tls_pending(const struct tls_session *session)
 ssize_t tls_read(struct tls_session *session, const struct iovec *iov, int count)
 {
     size_t total = 0, pos = 0;
+
     if (atomic_load_explicit(&session->holder.revoked, memory_order_relaxed)) {
         fail(session, "the certificate has been revoked", NULL);
         session->ended = true; /* what it has sent already is not read */
     }
+
     session->pulls_left = tls_pending(session) ? 0 : PULLS_MAX;
     for (int i = 0; i < count && !session->ended;) {
         ssize_t got = gnutls_record_recv(session->gnutls, (uint8_t *)iov[i].iov_base + pos,
@@ -447,6 +485,7 @@ ssize_t tls_read(struct tls_session *session, const struct iovec *iov, int count
         if (got == GNUTLS_E_AGAIN || got == GNUTLS_E_INTERRUPTED) {
             break;
         }
+
         if (got <= 0) {
             session->ended = true;
             if (got < 0) {
@@ -454,17 +493,21 @@ ssize_t tls_read(struct tls_session *session, const struct iovec *iov, int count
             }
             break;
         }
+
         session->undelivered = 0;
         total += (size_t)got;
+
         pos += (size_t)got;
         if (pos == iov[i].iov_len) {
             pos = 0;
             i++;
         }
     }
+
     if (total > 0 || (session->ended && session->error[0] == '\0')) {
         return (ssize_t)total;
     }
+
     errno = session->ended ? EPROTO : EAGAIN;
     return -1;
 }
@@ -480,28 +523,35 @@ ssize_t tls_write(struct tls_session *session, const void *data, size_t len)
 {
     uint8_t ciphertext[CIPHERTEXT_MAX];
     ssize_t n = 0;
+
     session->ciphertext = ciphertext;
     session->ciphertext_len = 0;
+
     for (size_t pos = 0; n >= 0 && pos < len; pos += (size_t)n) {
         n = gnutls_record_send(session->gnutls, (const uint8_t *)data + pos, len - pos);
     }
+
     session->ciphertext = NULL;
     if (n < 0) {
         fail_code(session, (int)n);
         errno = EPROTO;
         return -1;
     }
+
     n = send_some(session, ciphertext, session->ciphertext_len);
     if (n < 0 || (size_t)n == session->ciphertext_len) {
         return n < 0 ? -1 : (ssize_t)len;
     }
+
     session->plain_len = len;
     session->rest_pos = 0;
     session->rest_len = session->ciphertext_len - (size_t)n;
+
     session->rest = malloc(session->rest_len);
     if (session->rest != NULL) {
         memcpy(session->rest, ciphertext + n, session->rest_len);
     }
+
     errno = session->rest != NULL ? EAGAIN : ENOMEM;
     return -1;
 }
@@ -511,16 +561,19 @@ ssize_t tls_flush(struct tls_session *session)
     if (session->rest == NULL) {
         return 0;
     }
+
     ssize_t n = send_some(session, session->rest + session->rest_pos,
                           session->rest_len - session->rest_pos);
     if (n < 0) {
         return -1;
     }
+
     session->rest_pos += (size_t)n;
     if (session->rest_pos < session->rest_len) {
         errno = EAGAIN;
         return -1;
     }
+
     free(session->rest);
     session->rest = NULL;
     return (ssize_t)session->plain_len;

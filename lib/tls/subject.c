@@ -58,11 +58,13 @@ static const char *keyword_of(const char *oid)
                                           {"2.5.4.11", "OU"},
                                           {"0.9.2342.19200300.100.1.1", "UID"},
                                           {"0.9.2342.19200300.100.1.25", "DC"}};
+
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         if (strcmp(rows[i][0], oid) == 0) {
             return rows[i][1];
         }
     }
+
     return NULL;
 }
 
@@ -80,9 +82,11 @@ static void put_value(struct text *text, const gnutls_datum_t *value, unsigned w
     while (first < end && character_at(value, width, first) == ' ') {
         first++;
     }
+
     while (first < end && character_at(value, width, end - 1) == ' ') {
         end--;
     }
+
     for (unsigned i = 0; i < count; i++) {
         unsigned c = character_at(value, width, i);
         if (i < first || i >= end || (c <= '~' && strchr(",=+<>#;\"\\", (int)c) != NULL)) {
@@ -96,18 +100,22 @@ static void put_attribute(struct text *text, const gnutls_x509_ava_st *ava)
 {
     char oid[TLS_NAME_MAX + 1];
     unsigned tag = (unsigned)ava->value_tag;
+
     (void)snprintf(oid, sizeof oid, "%.*s", (int)ava->oid.size, (const char *)ava->oid.data);
     const char *keyword = keyword_of(oid);
     put_string(text, keyword != NULL ? keyword : oid);
     put(text, '=');
+
     if (keyword != NULL && (tag == TAG_UTF8 || tag == TAG_PRINTABLE || tag == TAG_T61 ||
                             tag == TAG_IA5 || tag == TAG_GENERAL || tag == TAG_BMP)) {
         put_value(text, &ava->value, tag == TAG_BMP ? 2 : 1);
         return;
     }
+
     put(text, '#');
     put_hex(text, tag);
     put_hex(text, ava->value.size); /* a value whose length needs two bytes does not fit anyway */
+
     for (unsigned i = 0; i < ava->value.size && !text->invalid; i++) {
         put_hex(text, ava->value.data[i]);
     }
@@ -119,17 +127,20 @@ void tls_subject_read(gnutls_x509_crt_t certificate, char out[TLS_NAME_MAX + 1])
     gnutls_x509_dn_t dn = NULL;
     gnutls_x509_ava_st ava;
     int count = 0;
+
     text.invalid = gnutls_x509_crt_get_subject(certificate, &dn) != 0;
     while (!text.invalid && count < TLS_NAME_MAX &&
            gnutls_x509_dn_get_rdn_ava(dn, count, 0, &ava) == 0) {
         count++;
     }
+
     for (int part = count - 1; part >= 0; part--) {
         for (int i = 0; !text.invalid && gnutls_x509_dn_get_rdn_ava(dn, part, i, &ava) == 0; i++) {
             put_string(&text, i > 0 ? "+" : part < count - 1 ? "," : "");
             put_attribute(&text, &ava);
         }
     }
+
     out[text.invalid ? 0 : text.len] = '\0';
 }
 
@@ -137,14 +148,17 @@ bool tls_subject_of_pem(const char *pem, size_t len, char out[TLS_NAME_MAX + 1])
 {
     const gnutls_datum_t data = {(unsigned char *)(uintptr_t)pem, (unsigned)len};
     gnutls_x509_crt_t certificate;
+
     out[0] = '\0';
     if (len > UINT_MAX || gnutls_x509_crt_init(&certificate) != 0) {
         return false;
     }
+
     bool ok = gnutls_x509_crt_import(certificate, &data, GNUTLS_X509_FMT_PEM) == 0;
     if (ok) {
         tls_subject_read(certificate, out);
     }
+
     gnutls_x509_crt_deinit(certificate);
     return ok;
 }

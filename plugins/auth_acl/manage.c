@@ -41,6 +41,7 @@ static int user_create(const struct acl_job *job, struct sti_err *err)
     if (user != NULL && command->operation == STI_ACCESS_CREATE_USER) {
         return sti_err_set(err, STI_E_ALREADY_EXISTS, "user %s already exists", command->user);
     }
+
     int rc = acl_user_check(command->user, err);
     if (rc == STI_OK) {
         rc = acl_password_check(command->password, err);
@@ -51,6 +52,7 @@ static int user_create(const struct acl_job *job, struct sti_err *err)
     if (rc == STI_OK && !acl_password_keep(job, user, command->password)) {
         acl_password_store(job, command->user, command->password);
     }
+
     return rc;
 }
 
@@ -70,6 +72,7 @@ static int user_delete(const struct acl_job *job, bool with_rules, struct sti_er
             "%s is a superuser: first remove it from superusers in the configuration of all nodes",
             name);
     }
+
     remove_of_user(job, "user\t");
     if (with_rules) {
         remove_of_user(job, "rule\t" ACL_USER);
@@ -91,6 +94,7 @@ static int verifier_set(const struct acl_job *job, const struct acl_mechanism *m
 {
     const struct sti_verifier *given = job->command->verifier;
     const struct acl_user *user = acl_user_find(job->state, job->command->user);
+
     if (given->iterations < ITERATIONS_MIN || given->iterations > ITERATIONS_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "a verifier must have %d to %d iterations",
                            ITERATIONS_MIN, ITERATIONS_MAX);
@@ -101,11 +105,13 @@ static int verifier_set(const struct acl_job *job, const struct acl_mechanism *m
                            "%s needs a salt of 1 to %u bytes, and a salted password of %zu bytes",
                            mechanism->name, STI_SALT_MAX, mechanism->len);
     }
+
     struct acl_verifier verifier = {.mechanism = mechanism,
                                     .salt = given->salt,
                                     .salt_len = given->salt_len,
                                     .iterations = (uint32_t)given->iterations};
     acl_verifier_derive(&verifier, given->salted_password);
+
     if (!acl_verifier_keep(job, user, &verifier)) {
         acl_user_store(job, job->command->user, &verifier, other_verifier(user, mechanism));
     }
@@ -118,6 +124,7 @@ static int verifier_delete(const struct acl_job *job, const struct acl_mechanism
     const char *name = job->command->user;
     const struct acl_user *user = acl_user_find(job->state, name);
     const struct acl_verifier *other = other_verifier(user, mechanism);
+
     if (acl_verifier_find(user, mechanism) == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "user %s has no verifier for %s", name,
                            mechanism->name);
@@ -125,6 +132,7 @@ static int verifier_delete(const struct acl_job *job, const struct acl_mechanism
     if (other == NULL) {
         return user_delete(job, false, err);
     }
+
     acl_user_store(job, name, other, NULL);
     return STI_OK;
 }
@@ -136,6 +144,7 @@ static int verifier_change(const struct acl_job *job, bool set, struct sti_err *
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "the mechanism must be " STI_SCRAM_SHA_256 " or " STI_SCRAM_SHA_512);
     }
+
     int rc = acl_user_check(job->command->user, err);
     if (rc == STI_OK) {
         rc = check_level(job, STI_ACCESS_NEW_ENTRIES, err);
@@ -172,10 +181,12 @@ static int rules_change(const struct acl_job *job, bool add, struct sti_err *err
     for (uint32_t i = 0; i < job->command->acl_count; i++) {
         const struct sti_acl *rule = job->command->acls[i];
         char entry[ACL_ENTRY_SIZE];
+
         int rc = acl_rule_check(rule, err);
         if (rc == STI_OK && add && acl_rule_is_new(rule)) {
             rc = check_level(job, STI_ACCESS_NEW_ENTRIES, err);
         }
+
         bool marked = rc == STI_OK && add && gets_mark(job, rule);
         if (rc == STI_OK && add &&
             (marked || acl_is_subject(rule->principal) || acl_is(rule->principal, ACL_OIDC))) {
@@ -184,6 +195,7 @@ static int rules_change(const struct acl_job *job, bool add, struct sti_err *err
         if (rc != STI_OK) {
             return rc;
         }
+
         const char *user = rule->principal + ACL_KIND_LEN;
         bool exists = acl_rule_find(job->state, rule) != NULL;
         if (!add && !exists) {
@@ -199,10 +211,12 @@ static int rules_change(const struct acl_job *job, bool add, struct sti_err *err
                                "client certificate or Oidc:NAME for a JWT",
                                user);
         }
+
         more += !exists;
         acl_rule_entry(rule, marked, entry);
         (add ? job->change->add : job->change->remove)(job->change, entry);
     }
+
     return check_entry_limit(job, more, err);
 }
 
@@ -249,6 +263,7 @@ int acl_manage(void *self, const struct sti_access_command *command, struct sti_
     struct acl *acl = self;
     struct acl_state *state = acl_get(acl);
     struct sti_access_command whole = {0}; /* an older broker passes a shorter struct */
+
     memcpy(&whole, command, MIN(command->struct_size, sizeof whole));
     change->version = state->version;
     int rc = run(&(struct acl_job){acl, atomic_load(&acl->conf), state, &whole, change}, err);

@@ -24,6 +24,7 @@ static int listeners_check(const struct sti_host *host, const struct acl_conf *c
         struct search search = {.name = conf->anonymous_listeners.items[i]};
         host->each(host->ctx, STI_TRANSPORT_ID, on_listener, &search);
         host->each(host->ctx, STI_METRICS_ID, on_listener, &search);
+
         if (!search.found) {
             return sti_err_set(err, STI_E_CONFIG,
                                "anonymous_listeners: \"%.60s\" is not a listener of this node: use "
@@ -37,10 +38,12 @@ static int listeners_check(const struct sti_host *host, const struct acl_conf *c
 static void destroy(void *self)
 {
     struct acl *acl = self;
+
     acl_verified_free(acl);
     if (acl->shards[0].state != NULL) {
         sti_shared_unref(&acl->shards[0].state->shared);
     }
+
     for (size_t i = 0; i < STI_METRIC_SHARDS; i++) {
         pthread_mutex_destroy(&acl->shards[i].mu);
     }
@@ -51,10 +54,12 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 {
     uint8_t key[ACL_KEY_LEN];
     struct acl *acl = calloc(1, sizeof *acl);
+
     *self = NULL;
     if (acl == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
+
     acl->host = host;
     acl->conf = conf;
     acl->offers = STI_OFFERS_TLS | STI_OFFERS_CERTIFICATES; /* assumed until `reachable` runs */
@@ -64,9 +69,11 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
         host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_auth_rules", NULL, "ACL rules.");
     host->random(host->ctx, key, sizeof key);
     hmac_sha256_set_key(&acl->verified_key, sizeof key, key);
+
     for (size_t i = 0; i < STI_METRIC_SHARDS; i++) {
         pthread_mutex_init(&acl->shards[i].mu, NULL);
     }
+
     int rc = acl_load(acl, 0, NULL, 0, err);
     if (rc == STI_OK) {
         rc = listeners_check(host, conf, err);
@@ -74,10 +81,12 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     if (rc == STI_OK) {
         rc = acl_superuser_check(acl, conf, err);
     }
+
     if (rc != STI_OK) {
         destroy(acl);
         return rc;
     }
+
     *self = acl;
     return STI_OK;
 }
@@ -90,6 +99,7 @@ static int start(void *self, struct sti_err *err)
     const struct sti_host *host = acl->host;
     bool is_open = atomic_load(&acl->conf)->anonymous == ACL_ANONYMOUS_ALLOW;
     (void)err;
+
     host->health(host->ctx, "anonymous_allowed", is_open ? STI_HEALTH_ADVICE : STI_HEALTH_OK, open);
     if (is_open) {
         sti_log(host, STI_LOG_WARN, "anonymous_allowed", open);
@@ -104,6 +114,7 @@ static int reload(void *self, const void *conf, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
+
     acl->conf = conf;
     return start(acl, err);
 }
@@ -119,6 +130,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 static int reachable(void *self, uint32_t offers, struct sti_err *err)
 {
     struct acl *acl = self;
+
     acl->offers = offers;
     if (atomic_load(&acl->conf)->allow_plaintext) {
         sti_log(acl->host, STI_LOG_WARN, "plaintext_allowed",

@@ -41,11 +41,13 @@ static uint32_t own_operations(const struct sti_acl *rule)
     if (bits == BIT(ALL)) { /* only a rule that says so lets a client create every topic */
         return cluster && !rule->deny ? ~BIT(CREATE) : ~0u;
     }
+
     if (!rule->deny) {
         /* DESCRIBE of the cluster shows rules and metrics, which a producer should not see. */
         bits |= !cluster || bits == BIT(ALTER) ? BIT(DESCRIBE) : 0;
         bits |= (bits & BIT(ALTER_CONFIGS)) != 0 ? BIT(DESCRIBE_CONFIGS) : 0;
     }
+
     bits |= (bits & BIT(DESCRIBE)) != 0 ? BIT(DESCRIBE_CONFIGS) : 0;
     return bits | ((bits & BIT(ALTER)) != 0 ? BIT(ALTER_CONFIGS) : 0);
 }
@@ -57,8 +59,10 @@ static uint32_t kafka_operations(const struct sti_acl *rule)
     if (bits == BIT(ALL)) {
         return ~0u;
     }
+
     bits |= (bits & (BIT(READ) | BIT(WRITE) | BIT(DELETE) | BIT(ALTER))) != 0 ? BIT(DESCRIBE) : 0;
     bits |= (bits & BIT(ALTER_CONFIGS)) != 0 ? BIT(DESCRIBE_CONFIGS) : 0;
+
     /* Here DELETE aborts the transaction of an id. Kafka has no request that needs it. */
     return rule->resource == STI_RESOURCE_TRANSACTIONAL_ID ? bits & ~BIT(DELETE) : bits;
 }
@@ -69,6 +73,7 @@ bool acl_rule_needs_mark(const struct sti_acl *rule)
         return strcmp(rule->principal, ACL_USER "*") == 0 ||
                strcmp(rule->principal, KAFKA_ANONYMOUS) == 0;
     }
+
     bool has_settings = rule->resource != STI_RESOURCE_TRANSACTIONAL_ID;
     return (own_operations(rule) & ~kafka_operations(rule) & (has_settings ? ~0u : ~CONFIGS)) != 0;
 }
@@ -95,6 +100,7 @@ int acl_principal_check(const char *principal, struct sti_err *err)
     if (acl_is(principal, ACL_USER)) {
         return acl_user_check(principal + ACL_KIND_LEN, err);
     }
+
     return (acl_is(principal, ACL_CERT) || acl_is(principal, ACL_OIDC)) && is_printable(principal)
                ? STI_OK
                : sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -107,11 +113,13 @@ static int name_check(const struct sti_acl *rule, struct sti_err *err)
 {
     const char *name = rule->name;
     size_t len = 0;
+
     if (rule->resource == STI_RESOURCE_CLUSTER) {
         return name[0] == '\0'
                    ? STI_OK
                    : sti_err_set(err, STI_E_INVALID_ARGUMENT, "a rule for the cluster has no name");
     }
+
     if (rule->resource == STI_RESOURCE_TOPIC) {
         len = strspn(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-");
     } else {
@@ -119,12 +127,14 @@ static int name_check(const struct sti_acl *rule, struct sti_err *err)
             len++;
         }
     }
+
     bool prefix = name[len] == '*';
     if (name[0] == '\0' || len > ACL_NAME_MAX || name[len + prefix] != '\0') {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "a rule needs the name of a %s, a prefix that ends with *, or * alone",
                            sti_resource_name(rule->resource));
     }
+
     return STI_OK;
 }
 
@@ -141,6 +151,7 @@ int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "a rule needs a resource: topic, group, transactional id or cluster");
     }
+
     if ((uint32_t)rule->operation > STI_OP_IDEMPOTENT_WRITE ||
         ((operations[rule->resource] | BIT(DESCRIBE) | CONFIGS | BIT(ALL)) >> rule->operation &
          1u) == 0) {
@@ -155,6 +166,7 @@ int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
                                  "ASCII characters, and no *: use Cert:NAME instead",
                                  STI_PRINCIPAL_MAX - ACL_KIND_LEN);
     }
+
     bool wildcard = strcmp(rule->principal, ACL_USER "*") == 0 ||
                     strcmp(rule->principal, ACL_CERT "*") == 0 ||
                     strcmp(rule->principal, ACL_OIDC "*") == 0 ||
@@ -168,6 +180,7 @@ bool acl_rule_is_new(const struct sti_acl *rule)
     /* Older versions take every topic that begins with "__" for internal, and refuse such a prefix. */
     bool reserved_prefix = rule->resource == STI_RESOURCE_TOPIC && !rule->deny &&
                            strncmp(rule->name, "__", 2) == 0 && strchr(rule->name, '*') != NULL;
+
     return reserved_prefix || rule->resource == STI_RESOURCE_TRANSACTIONAL_ID ||
            rule->operation > STI_OP_ALL || rule->operation == STI_OP_CLUSTER_ACTION ||
            (rule->operation == STI_OP_CREATE && rule->resource == STI_RESOURCE_CLUSTER);
@@ -204,6 +217,7 @@ static struct acl_rule *rule_insert(struct acl_state *state, const struct sti_ac
 {
     struct acl_rule *rule = &state->rules[state->rule_count++];
     const struct acl_rule **bucket = bucket_of(state, acl);
+
     rule->acl = *acl;
     rule->len = (uint32_t)strcspn(rule->acl.name, "*");
     rule->prefix = rule->acl.name[rule->len] == '*';
@@ -211,6 +225,7 @@ static struct acl_rule *rule_insert(struct acl_state *state, const struct sti_ac
     *bucket = rule;
     state->prefix_lens[rule->len] |= rule->prefix;
     state->rule_len_max = rule->len > state->rule_len_max ? rule->len : state->rule_len_max;
+
     if (rule->acl.deny) {
         rule->next_deny = state->denies;
         state->denies = rule;
@@ -224,6 +239,7 @@ bool acl_rule_parse(char *const *fields, int count, struct acl_state *state)
     if (count != RULE_FIELDS && !marked) {
         return false;
     }
+
     const struct sti_acl acl = {
         .struct_size = sizeof acl,
         .principal = fields[0],
@@ -234,6 +250,7 @@ bool acl_rule_parse(char *const *fields, int count, struct acl_state *state)
     if (acl_rule_check(&acl, NULL) != STI_OK) {
         return false;
     }
+
     const struct acl_rule *found = acl_rule_find(state, &acl);
     struct acl_rule *rule =
         found != NULL ? &state->rules[found - state->rules] : rule_insert(state, &acl);
@@ -277,6 +294,7 @@ static bool rule_matches(const struct acl_rule *rule, const char *principal, int
 static void apply_rule(const struct acl_rule *rule, struct verdict *verdict)
 {
     uint32_t bits = own_operations(&rule->acl);
+
     if (rule->acl.deny) {
         verdict->denied |= bits;
         verdict->denied_by_marked |= rule->kafka ? bits : 0;
@@ -293,9 +311,11 @@ static void collect(const struct acl_state *state, const char *principal, int re
     bool wildcard = resource == STI_RESOURCE_TOPIC_PREFIX, internal = is_internal(resource, name);
     size_t name_len = strnlen(name, state->rule_len_max + 1);
     uint32_t hash = hash32_text(HASH32_INIT, principal);
+
     if (wildcard) {
         resource = STI_RESOURCE_TOPIC;
     }
+
     for (size_t len = 0; len <= name_len && len <= state->rule_len_max; len++) {
         bool whole = len == name_len && !wildcard;
         const struct acl_rule *rule =
@@ -308,6 +328,7 @@ static void collect(const struct acl_state *state, const char *principal, int re
         }
         hash = hash32_bytes(hash, name + len, 1);
     }
+
     for (const struct acl_rule *rule = state->denies; wildcard && rule != NULL;
          rule = rule->next_deny) {
         if (rule_matches(rule, principal, resource, name, name_len) &&
@@ -329,6 +350,7 @@ static struct verdict verdict_of(const struct acl_state *state, const struct cli
                                  int resource, const char *name)
 {
     struct verdict verdict = {0}, as_in_kafka = {0};
+
     collect(state, client->principal, resource, name, &verdict);
     if (client->all != NULL) {
         collect(state, client->all, resource, name, &verdict);
@@ -336,6 +358,7 @@ static struct verdict verdict_of(const struct acl_state *state, const struct cli
     if (client->subject != NULL) {
         collect(state, client->subject, resource, name, &verdict);
     }
+
     /* In Kafka every client is a user, so a deny rule from there must also reach the others. */
     if (!client->has_password && state->denies != NULL) {
         collect(state, ACL_USER "*", resource, name, &as_in_kafka);
@@ -343,6 +366,7 @@ static struct verdict verdict_of(const struct acl_state *state, const struct cli
             collect(state, KAFKA_ANONYMOUS, resource, name, &as_in_kafka);
         }
     }
+
     verdict.denied |= as_in_kafka.denied_by_marked;
     return verdict;
 }
@@ -368,6 +392,7 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
     bool is_user = acl_is(principal, ACL_USER), is_cert = acl_is(principal, ACL_CERT);
     bool is_oidc = acl_is(principal, ACL_OIDC);
     struct verdict verdict = {0};
+
     if ((is_user || is_cert || is_oidc) && acl_is_superuser(conf, principal)) {
         return STI_OK;
     }
@@ -379,9 +404,11 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
     if (anonymous && conf->anonymous == ACL_ANONYMOUS_ALLOW) {
         return STI_OK;
     }
+
     if (subject != NULL) {
         (void)snprintf(named, sizeof named, ACL_USER "%.255s", subject);
     }
+
     const struct client client = {.principal = principal,
                                   .all = anonymous ? NULL
                                          : is_cert ? ACL_CERT "*"
@@ -391,6 +418,7 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
                                       subject != NULL && acl_is_subject(named) ? named : NULL,
                                   .anonymous = anonymous,
                                   .has_password = is_user && !anonymous};
+
     struct acl_shard *shard = acl_lock(acl);
     if (is_cert || is_oidc || (anonymous && conf->anonymous == ACL_ANONYMOUS_RULES) ||
         (is_user && acl_user_find(shard->state, principal + ACL_KIND_LEN) != NULL)) {
@@ -402,9 +430,11 @@ int acl_authorize(void *self, const struct sti_request *request, int operation, 
         }
     }
     pthread_mutex_unlock(&shard->mu);
+
     if ((verdict.denied & bit_of(operation)) != 0) {
         return sti_err_set(err, STI_E_PERMISSION_DENIED, "a rule denies it");
     }
+
     return (verdict.allowed & bit_of(operation)) != 0
                ? STI_OK
                : sti_err_set(err, STI_E_PERMISSION_DENIED, "no rule allows it");

@@ -76,6 +76,7 @@ static bool base64_take(const char *text, uint8_t out[ACL_DIGEST_MAX + 4], size_
 {
     struct base64_decode_ctx ctx;
     size_t done = 0;
+
     base64_decode_init(&ctx);
     return strlen(text) == BASE64_ENCODE_RAW_LENGTH(len) &&
            base64_decode_update(&ctx, &done, out, strlen(text), text) &&
@@ -89,17 +90,20 @@ static void challenge(struct acl *acl, const struct acl_state *state, const char
     const struct acl_mechanism *mechanism = scram_of(exchange)->mechanism;
     uint8_t random[NONCE_BYTES], salt[ACL_KEY_LEN];
     struct hmac_sha256_ctx key = state->salt_key;
+
     hmac_sha256_update(&key, strlen(mechanism->name), (const uint8_t *)mechanism->name);
     acl_sign(&key, exchange->identity, strlen(exchange->identity), salt);
     const struct acl_verifier unknown = {.iterations =
                                              (uint32_t)atomic_load(&acl->conf)->password_iterations,
                                          .salt = salt,
                                          .salt_len = sizeof salt};
+
     const struct acl_verifier *verifier =
         acl_verifier_find(acl_user_find(state, exchange->identity), mechanism);
     if (verifier == NULL) {
         verifier = &unknown;
     }
+
     acl->host->random(acl->host->ctx, random, sizeof random);
     char *reply = (char *)exchange->reply, *at = stpcpy(stpcpy(reply, "r="), nonce);
     base16_encode_update(at, sizeof random, random);
@@ -114,22 +118,27 @@ static int step_first(struct acl *acl, const struct acl_state *state,
 {
     struct scram *scram = scram_of(exchange);
     char message[FIRST_MAX + 1], *rest = message;
+
     if (!message_copy(from, message, FIRST_MAX)) {
         return malformed(err);
     }
+
     char *at = stpcpy(stpcpy(scram->text, message), ",");
     const char *binding = strsep(&rest, ","), *acting_as = strsep(&rest, ",");
     const char *name = attribute(&rest, 'n'), *nonce = attribute(&rest, 'r');
     if (name == NULL || nonce == NULL || (strcmp(binding, "n") != 0 && strcmp(binding, "y") != 0)) {
         return malformed(err);
     }
+
     /* No user name is this long or has "," or "=", so it is neither unescaped nor checked. */
     (void)snprintf(exchange->identity, sizeof exchange->identity, "%.*s", (int)STI_PRINCIPAL_MAX,
                    name);
+
     if (acting_as[0] != '\0' &&
         (strncmp(acting_as, "a=", 2) != 0 || strcmp(acting_as + 2, name) != 0)) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "a user cannot act as another user");
     }
+
     challenge(acl, state, nonce, exchange);
     scram->header_len = (size_t)(name - 2 - message);
     scram->nonce_at = (size_t)(at + 2 - scram->text);
@@ -145,6 +154,7 @@ static bool continues(const struct scram *scram, char *message)
 {
     char header[BASE64_ENCODE_RAW_LENGTH(FIRST_MAX) + 1];
     const char *binding = attribute(&message, 'c'), *nonce = attribute(&message, 'r');
+
     (void)base64_put(header, scram->text, scram->header_len);
     return binding != NULL && nonce != NULL && strcmp(binding, header) == 0 &&
            strlen(nonce) >= scram->nonce_len &&
@@ -161,28 +171,35 @@ static int step_final(struct acl *acl, const struct acl_state *state,
     const struct acl_mechanism *mechanism = scram->mechanism;
     char message[FINAL_MAX + 1], signed_text[sizeof scram->text + FINAL_MAX];
     uint8_t key[ACL_DIGEST_MAX + 4], signature[ACL_DIGEST_MAX];
+
     char *proof = message_copy(from, message, FINAL_MAX) ? strrchr(message, ',') : NULL;
     if (proof == NULL || strncmp(proof, ",p=", 3) != 0 ||
         !base64_take(proof + 3, key, mechanism->len)) {
         return malformed(err);
     }
+
     *proof = '\0';
     size_t len = (size_t)(stpcpy(stpcpy(signed_text, scram->text + scram->header_len), message) -
                           signed_text);
+
     if (!continues(scram, message)) {
         return malformed(err);
     }
+
     const struct acl_user *user = acl_user_find(state, exchange->identity);
     const struct acl_verifier *verifier = acl_verifier_find(user, mechanism);
     const uint8_t *stored_key = (verifier == NULL ? &unknown : verifier)->stored_key;
     acl_hmac(mechanism, stored_key, signed_text, len, signature);
+
     for (size_t i = 0; i < mechanism->len; i++) {
         key[i] ^= signature[i];
     }
+
     acl_hash(mechanism, key);
     if (!memeql_sec(key, stored_key, mechanism->len) || verifier == NULL) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, ACL_WRONG_PASSWORD);
     }
+
     acl_hmac(mechanism, verifier->server_key, signed_text, len, signature);
     char *reply = (char *)exchange->reply;
     exchange->reply_len =
@@ -198,20 +215,24 @@ int acl_exchange(void *self, const struct sti_credentials *from, struct sti_exch
     struct acl *acl = self;
     struct scram *scram = scram_of(exchange);
     enum step step = scram->step;
+
     scram->step = STEP_ENDED; /* unless the first step succeeds */
     exchange->complete = false;
     exchange->reply_len = 0;
     *out = (struct sti_token){0};
+
     if (step == STEP_FIRST) {
         scram->mechanism = acl_mechanism(from->mechanism);
     }
     if (step == STEP_ENDED || scram->mechanism == NULL) {
         return malformed(err);
     }
+
     int rc = acl_plaintext_check(acl, from, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     struct acl_state *state = acl_get(acl);
     rc = step == STEP_FIRST ? step_first(acl, state, from, exchange, err)
                             : step_final(acl, state, from, exchange, out, err);

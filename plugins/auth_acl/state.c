@@ -9,6 +9,7 @@ enum { FIELDS_MAX = 7, SALT_FIELDS = 2 };
 static void state_free(struct sti_shared *shared)
 {
     struct acl_state *state = STI_CONTAINER_OF(shared, struct acl_state, shared);
+
     free(state->text);
     free(state->users);
     free(state->rules);
@@ -21,26 +22,32 @@ static struct acl_state *state_new(const char *const *entries, uint32_t count)
 {
     struct acl_state *state = calloc(1, sizeof *state);
     size_t len = 0, users = 0;
+
     if (state == NULL) {
         return NULL;
     }
+
     for (uint32_t i = 0; i < count; i++) {
         len += strlen(entries[i]) + 1;
         users += entries[i][0] == 'u';
     }
+
     while (state->bucket_mask < 2 * count) {
         state->bucket_mask = state->bucket_mask * 2 + 1;
     }
+
     sti_shared_init(&state->shared, state_free);
     state->text = malloc(len + 1);
     state->users = calloc(users + 1, sizeof *state->users);
     state->rules = calloc(count - users + 1, sizeof *state->rules);
+
     state->buckets = calloc(state->bucket_mask + 1u, sizeof(void *));
     if (state->text == NULL || state->users == NULL || state->rules == NULL ||
         state->buckets == NULL) {
         state_free(&state->shared);
         return NULL;
     }
+
     return state;
 }
 
@@ -51,13 +58,16 @@ static bool entry_parse(struct acl_state *state, char *entry)
     while (entry != NULL && count <= FIELDS_MAX) {
         fields[count++] = strsep(&entry, "\t");
     }
+
     if (count > 1 && strcmp(fields[0], "user") == 0) {
         return acl_user_parse(fields + 1, count - 1, &state->users[state->user_count++]);
     }
+
     if (count == SALT_FIELDS && strcmp(fields[0], "salt") == 0) {
         state->has_salt_key = true;
         return acl_key_parse(fields[1], &state->salt_key);
     }
+
     return count > 1 && strcmp(fields[0], "rule") == 0 &&
            acl_rule_parse(fields + 1, count - 1, state);
 }
@@ -70,9 +80,11 @@ int acl_load(void *self, uint64_t version, const char *const *entries, uint32_t 
     if (state == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %u users and rules", count);
     }
+
     state->version = version;
     for (size_t i = 0, at = 0; i < count; i++) {
         size_t size = strlen(entries[i]) + 1;
+
         /* Never skip a bad entry: it could be a deny rule. */
         if (!entry_parse(state, memcpy(state->text + at, entries[i], size))) {
             state_free(&state->shared);
@@ -83,19 +95,23 @@ int acl_load(void *self, uint64_t version, const char *const *entries, uint32_t 
         }
         at += size;
     }
+
     if (!state->has_salt_key) {
         uint8_t key[ACL_KEY_LEN]; /* derived, because anybody can have texts signed with it */
         acl_sign(state->user_count > 0 ? &state->users[0].signer : &acl->verified_key, "salt", 4,
                  key);
         hmac_sha256_set_key(&state->salt_key, sizeof key, key);
     }
+
     for (size_t i = 0; i < STI_METRIC_SHARDS; i++) {
         pthread_mutex_lock(&acl->shards[i].mu);
         acl->shards[i].state = state;
         pthread_mutex_unlock(&acl->shards[i].mu);
     }
+
     sti_metric_set(acl->users, state->user_count);
     sti_metric_set(acl->rules, state->rule_count);
+
     if (old != NULL) {
         sti_shared_unref(&old->shared);
     }

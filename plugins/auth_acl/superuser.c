@@ -76,9 +76,11 @@ static int line_read(const char *path, char *out, size_t size)
     int fd = open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC);
     ssize_t len = fd < 0 ? -1 : read(fd, out, size - 1);
     int error = len < 0 ? errno : 0;
+
     if (len > 0 && out[len - 1] == '\n') {
         len -= len > 1 && out[len - 2] == '\r' ? 2 : 1;
     }
+
     out[len < 0 ? 0 : len] = '\0';
     if (fd >= 0) {
         (void)close(fd);
@@ -92,11 +94,13 @@ static int from_password_file(const struct acl_conf *conf, const struct acl_job 
 {
     const char *path = conf->superuser_password_file, *name = first_user(conf, NULL);
     char password[ACL_PASSWORD_MAX + 4];
+
     if (path == NULL || name == NULL) {
         return sti_err_set(err, STI_E_CONFIG,
                            "no superuser could log in: set superuser_password_file to a file with "
                            "the password of the first user in superusers");
     }
+
     int error = line_read(path, password, sizeof password);
     int rc = error != 0 ? sti_err_set(err, STI_E_CONFIG, "%s", strerror(error))
                         : acl_password_check(password, err);
@@ -108,7 +112,9 @@ static int from_password_file(const struct acl_conf *conf, const struct acl_job 
             (void)acl_password_keep(job, user, password);
         }
     }
+
     explicit_bzero(password, sizeof password);
+
     /* The message omits the path: the option may hold the password itself by mistake. */
     return rc == STI_OK ? rc
                         : sti_err_wrap(err, STI_E_CONFIG,
@@ -132,8 +138,10 @@ static void write_marker(const struct acl *acl, const struct acl_conf *conf, con
     if (has_marker(acl, conf)) {
         return;
     }
+
     (void)snprintf(path, sizeof path, "%s/%s", acl->host->node->data_dir, acl->host->instance);
     (void)mkdir(path, 0750);
+
     int fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd >= 0) {
         (void)sti_file_replace(fd, "superuser", name, strlen(name), true);
@@ -150,6 +158,7 @@ static int names_check(const struct acl_conf *conf, struct sti_err *err)
             return sti_err_wrap(err, STI_E_CONFIG, "superusers[%zu]", i);
         }
     }
+
     return conf->superusers.count > 0
                ? STI_OK
                : sti_err_set(err, STI_E_CONFIG,
@@ -164,6 +173,7 @@ int acl_superuser_check(struct acl *acl, const struct acl_conf *conf, struct sti
         (has_kind(conf, ACL_CERT) && (acl->offers & STI_OFFERS_CERTIFICATES) != 0)) {
         return rc;
     }
+
     bool has_oidc = has_oidc_superuser(acl, conf);
     if (!has_oidc && first_user(conf, NULL) == NULL) {
         return sti_err_set(err, STI_E_CONFIG, "no superuser could log in: %s",
@@ -179,20 +189,24 @@ int acl_superuser_check(struct acl *acl, const struct acl_conf *conf, struct sti
             "Set tls, or allow_plaintext in auth_acl",
             has_oidc ? "tokens" : "passwords");
     }
+
     if (has_oidc) {
         return STI_OK;
     }
     if (acl->host->node_state(acl->host->ctx) == STI_NODE_STARTING) {
         return has_marker(acl, conf) ? STI_OK : from_password_file(conf, NULL, err);
     }
+
     struct acl_state *state = acl_get(acl); /* a reload creates no user */
     const char *name = first_user(conf, state);
     sti_shared_unref(&state->shared);
+
     if (name == NULL) {
         return sti_err_set(err, STI_E_CONFIG,
                            "no superuser could log in: none of them exists. Create one first, or "
                            "restart with superuser_password_file");
     }
+
     write_marker(acl, conf, name);
     return STI_OK;
 }
@@ -201,6 +215,7 @@ int acl_bootstrap(const struct acl_job *job, struct sti_err *err)
 {
     struct acl *acl = job->acl;
     const struct acl_conf *conf = job->conf;
+
     const char *existing = first_user(conf, job->state);
     if (existing != first_user(conf, NULL) && from_password_file(conf, job, err) == STI_OK) {
         const struct sti_audit event = {.struct_size = sizeof event,
@@ -209,18 +224,22 @@ int acl_bootstrap(const struct acl_job *job, struct sti_err *err)
                                         .resource = "user",
                                         .name = first_user(conf, NULL),
                                         .reason = "superuser_password_file"};
+
         (void)acl->host->audit(acl->host->ctx, &event);
         return STI_OK;
     }
+
     if (existing != NULL) {
         write_marker(acl, conf, existing);
     }
+
     /* A new cluster may create its superuser before it has reached its feature level. */
     if (existing != NULL && existing == first_user(conf, NULL) &&
         (job->command->flags & STI_ACCESS_NEW_ENTRIES) != 0 &&
         acl_user_find(job->state, existing)->has_old_form) {
         (void)from_password_file(conf, job, NULL);
     }
+
     return existing != NULL || has_kind(conf, ACL_CERT) || has_kind(conf, ACL_OIDC) ? STI_OK
                                                                                     : STI_E_CONFIG;
 }

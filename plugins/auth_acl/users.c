@@ -33,6 +33,7 @@ int acl_user_check(const char *name, struct sti_err *err)
                            "a user name must have 1 to %d letters, digits and . _ - @",
                            ACL_USER_MAX);
     }
+
     return strcmp(name, "anonymous") != 0
                ? STI_OK
                : sti_err_set(
@@ -64,6 +65,7 @@ void acl_verified_free(struct acl *acl)
     if (acl->verified_state != NULL) {
         sti_shared_unref(&acl->verified_state->shared);
     }
+
     free(acl->verified);
     acl->verified_state = NULL;
     acl->verified = NULL;
@@ -77,16 +79,19 @@ static bool verified_update(struct acl *acl, struct acl_state *state)
     if (old == state) {
         return true;
     }
+
     uint8_t(*entries)[ACL_KEY_LEN] = calloc(state->user_count + 1u, sizeof *entries);
     if (entries == NULL) {
         return false;
     }
+
     for (uint32_t i = 0; old != NULL && i < old->user_count; i++) {
         const struct acl_user *user = acl_user_find(state, old->users[i].name);
         if (user != NULL) {
             memcpy(entries[user - state->users], acl->verified[i], ACL_KEY_LEN);
         }
     }
+
     acl_verified_free(acl);
     sti_shared_ref(&state->shared);
     acl->verified_state = state;
@@ -103,15 +108,19 @@ static bool password_matches(struct acl *acl, const struct acl_verifier *verifie
     uint8_t quick[ACL_KEY_LEN];
     struct acl_verifier given = *verifier;
     struct hmac_sha256_ctx key = acl->verified_key;
+
     hmac_sha256_update(&key, ACL_KEY_LEN, verifier->stored_key);
     acl_sign(&key, from->secret, from->secret_len, quick);
+
     if (memeql_sec(entry, quick, ACL_KEY_LEN)) {
         return true;
     }
+
     acl_verifier_compute(&given, from->secret, from->secret_len);
     if (!memeql_sec(given.stored_key, verifier->stored_key, verifier->mechanism->len)) {
         return false;
     }
+
     memcpy(entry, quick, ACL_KEY_LEN);
     return true;
 }
@@ -138,6 +147,7 @@ static void token_sign(const struct acl_user *user, const char *text, size_t len
 void acl_token_issue(struct acl *acl, const struct acl_user *user, struct sti_token *out)
 {
     int64_t lifetime_ms = atomic_load(&acl->conf)->token_lifetime_ms;
+
     *out = (struct sti_token){.expires_in_ms = (uint64_t)lifetime_ms};
     int len = snprintf(out->text, sizeof out->text, "%s~%" PRId64 "~", user->name,
                        sti_now_ms(acl->host) + lifetime_ms);
@@ -150,21 +160,25 @@ int acl_login(void *self, const struct sti_credentials *from, struct sti_token *
 {
     static const uint8_t salt[ACL_KEY_LEN];
     struct acl *acl = self;
+
     /* An unknown user takes as long as a wrong password. */
     const struct acl_verifier unknown = {
         .mechanism = acl_mechanism(STI_SCRAM_SHA_256),
         .salt = salt,
         .salt_len = sizeof salt,
         .iterations = (uint32_t)atomic_load(&acl->conf)->password_iterations};
+
     *out = (struct sti_token){0};
     int rc = acl_plaintext_check(acl, from, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     struct acl_state *state = acl_get(acl);
     const struct acl_user *user = acl_user_find(state, from->identity);
     uint8_t uncached[ACL_KEY_LEN] = {0};
     bool cached = verified_update(acl, state) && user != NULL;
+
     uint8_t *entry = cached ? acl->verified[user - state->users] : uncached;
     if (from->secret_len > 0 && from->secret_len <= ACL_PASSWORD_MAX &&
         password_matches(acl, user == NULL ? &unknown : &user->verifiers[0], from, entry) &&
@@ -173,6 +187,7 @@ int acl_login(void *self, const struct sti_credentials *from, struct sti_token *
     } else {
         rc = sti_err_set(err, STI_E_UNAUTHENTICATED, ACL_WRONG_PASSWORD);
     }
+
     sti_shared_unref(&state->shared);
     return rc;
 }
@@ -189,6 +204,7 @@ static int token_check(struct acl *acl, const struct sti_credentials *from, bool
                      : 0;
     const char *end = len == 0 ? NULL : memchr(token, '~', len);
     bool valid = end != NULL && end - token <= ACL_USER_MAX;
+
     if (valid) {
         char signature[SIGNATURE_LEN];
         *(char *)mempcpy(name, token, (size_t)(end - token)) = '\0';
@@ -198,13 +214,16 @@ static int token_check(struct acl *acl, const struct sti_credentials *from, bool
         pthread_mutex_unlock(&shard->mu);
         valid = memeql_sec(signature, token + len, SIGNATURE_LEN) && user != NULL;
     }
+
     if (!valid) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "the token is not valid: log in again");
     }
+
     uint64_t expires_ms = 0;
     while (++end < token + len - 1) {
         expires_ms = expires_ms * 10 + (uint64_t)(*end - '0');
     }
+
     return !expires || (uint64_t)sti_now_ms(acl->host) < expires_ms
                ? STI_OK
                : sti_err_set(err, STI_E_UNAUTHENTICATED,
@@ -219,6 +238,7 @@ static int principal_set(char *out, size_t max, const char *kind, const char *na
     if (ACL_KIND_LEN + len >= max) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "the name of the client is too long");
     }
+
     memcpy(mempcpy(out, kind, ACL_KIND_LEN), name, len + 1);
     return STI_OK;
 }
@@ -232,14 +252,17 @@ static int subject_add(struct acl *acl, const struct sti_credentials *from, char
     if (from->secret_len == 0 || from->secret_len > STI_PRINCIPAL_MAX - ACL_KIND_LEN) {
         return STI_OK; /* no rule can name it */
     }
+
     char *subject = stpcpy(named, ACL_USER);
     *(char *)mempcpy(subject, from->secret, from->secret_len) = '\0';
     struct acl_shard *shard = acl_lock(acl);
     bool is_named = acl_has_rules(shard->state, named) && acl_is_subject(named);
     pthread_mutex_unlock(&shard->mu);
+
     if (!is_named) {
         return STI_OK;
     }
+
     size_t len = strlen(principal), size = len + 1 + strlen(subject) + 1;
     if (size > principal_max || size > STI_PRINCIPAL_MAX + 1) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED,
@@ -247,6 +270,7 @@ static int subject_add(struct acl *acl, const struct sti_credentials *from, char
                            "subject together are too long: use rules for %.80s instead",
                            principal);
     }
+
     principal[len] = '*';
     memcpy(principal + len + 1, subject, size - len - 1);
     return STI_OK;
@@ -268,6 +292,7 @@ int acl_authenticate(void *self, const struct sti_credentials *from, char *princ
 {
     struct acl *acl = self;
     const struct acl_conf *conf = atomic_load(&acl->conf);
+
     bool bearer = strcmp(from->mechanism, "bearer") == 0;
     if (bearer || strcmp(from->mechanism, "session") == 0) {
         char name[ACL_USER_MAX + 1];
@@ -278,11 +303,13 @@ int acl_authenticate(void *self, const struct sti_credentials *from, char *princ
         }
         return rc == STI_OK ? principal_set(principal, principal_max, ACL_USER, name, err) : rc;
     }
+
     if (strcmp(from->mechanism, "oidc") == 0) { /* auth_oidc has checked the token and the name */
         int rc = acl_plaintext_check(acl, from, err);
         return rc == STI_OK ? principal_set(principal, principal_max, ACL_OIDC, from->identity, err)
                             : rc;
     }
+
     if (strcmp(from->mechanism, "x509") == 0) {
         bool ok =
             principal_set(principal, principal_max, ACL_CERT, from->identity, NULL) == STI_OK &&
@@ -291,9 +318,11 @@ int acl_authenticate(void *self, const struct sti_credentials *from, char *princ
                   : sti_err_set(err, STI_E_UNAUTHENTICATED,
                                 "the name in the client certificate is too long or has a *");
     }
+
     if (strcmp(from->mechanism, "none") == 0 && admits_anonymous(conf, from->listener)) {
         return principal_set(principal, principal_max, ACL_USER, "anonymous", err);
     }
+
     return sti_err_set(err, STI_E_UNAUTHENTICATED,
                        "authentication is required: log in with a user and password, or use a "
                        "bearer token or a client certificate");

@@ -64,6 +64,7 @@ void acl_verifier_derive(struct acl_verifier *verifier, const uint8_t *salted_pa
 void acl_verifier_compute(struct acl_verifier *verifier, const void *password, size_t len)
 {
     uint8_t salted[ACL_DIGEST_MAX];
+
     (verifier->mechanism == &sha256 ? pbkdf2_hmac_sha256 : pbkdf2_hmac_sha512)(
         len, password, verifier->iterations, verifier->salt_len, verifier->salt,
         verifier->mechanism->len, salted);
@@ -100,6 +101,7 @@ static char *key_put(struct acl *acl, char *at, const char *hex)
     if (hex != NULL) {
         return stpcpy(stpcpy(at, "\t"), hex);
     }
+
     acl->host->random(acl->host->ctx, key, sizeof key);
     return hex_put(at, '\t', key, sizeof key);
 }
@@ -119,10 +121,12 @@ static void store(const struct acl_job *job, const char *name, const char *token
     const struct acl_verifier *verifiers[] = {newest, other, NULL};
     char entry[ACL_USER_ENTRY_SIZE];
     char *at = stpcpy(stpcpy(entry, "user\t"), name);
+
     if (acl_user_find(job->state, name) != NULL) {
         memcpy(at, "\t", 2);
         job->change->remove(job->change, entry);
     }
+
     at = key_put(job->acl, at, token_key);
     for (size_t i = 0; verifiers[i] != NULL; i++) {
         *at++ = '\t';
@@ -130,6 +134,7 @@ static void store(const struct acl_job *job, const char *name, const char *token
         *at++ = ':';
         at = verifier_put(at, ':', verifiers[i]);
     }
+
     job->change->add(job->change, entry);
     if (!job->state->has_salt_key) {
         (void)key_put(job->acl, stpcpy(entry, "salt"), NULL);
@@ -152,6 +157,7 @@ static struct acl_verifier verifier_new(const struct acl_job *job,
                                     .iterations = (uint32_t)job->conf->password_iterations,
                                     .salt = salt,
                                     .salt_len = ACL_KEY_LEN};
+
     job->acl->host->random(job->acl->host->ctx, salt, ACL_KEY_LEN);
     acl_verifier_compute(&verifier, password, strlen(password));
     return verifier;
@@ -169,11 +175,14 @@ static void store_completed(const struct acl_job *job, const char *name, const c
         store(job, name, token_key, first, &second);
         return;
     }
+
     char entry[ACL_USER_ENTRY_SIZE];
     char *at = entry + snprintf(entry, sizeof entry, "user\t%s\t", name);
+
     if (acl_user_find(job->state, name) != NULL) {
         job->change->remove(job->change, entry);
     }
+
     (void)key_put(job->acl, verifier_put(at, '\t', first), token_key);
     job->change->add(job->change, entry);
 }
@@ -215,6 +224,7 @@ bool acl_password_keep(const struct acl_job *job, const struct acl_user *user, c
     if (user == NULL) {
         return false;
     }
+
     size_t count = user->verifiers[1].mechanism == NULL ? 1 : 2;
     for (size_t i = 0; i < count; i++) {
         struct acl_verifier given = user->verifiers[i];
@@ -223,11 +233,13 @@ bool acl_password_keep(const struct acl_job *job, const struct acl_user *user, c
             return false;
         }
     }
+
     if (user->has_old_form || (count == 1 && (job->command->flags & STI_ACCESS_NEW_ENTRIES) != 0)) {
         store_completed(job, user->name, user->token_key, &user->verifiers[0], password);
     } else {
         store_again(job, user);
     }
+
     return true;
 }
 
@@ -249,6 +261,7 @@ bool acl_key_parse(const char *hex, struct hmac_sha256_ctx *out)
     if (!hex_parse(hex, key, sizeof key)) {
         return false;
     }
+
     hmac_sha256_set_key(out, sizeof key, key);
     return true;
 }
@@ -259,6 +272,7 @@ static bool verifier_parse(const struct acl_mechanism *mechanism, char *const *f
 {
     unsigned long iterations = strtoul(fields[0], NULL, 10);
     size_t salt_len = strlen(fields[1]) / 2;
+
     *out = (struct acl_verifier){.mechanism = mechanism,
                                  .iterations = (uint32_t)iterations,
                                  .salt = (const uint8_t *)fields[1],
@@ -277,14 +291,17 @@ bool acl_user_parse(char *const *fields, int count, struct acl_user *out)
     if (acl_user_check(out->name, NULL) != STI_OK) {
         return false;
     }
+
     if (count == OLD_FIELDS) {
         out->has_old_form = true;
         out->token_key = fields[5];
         return verifier_parse(&sha256, fields + 1, &out->verifiers[0]) &&
                acl_key_parse(fields[5], &out->signer);
     }
+
     bool ok = count > 2 && count <= 2 + ACL_MECHANISMS && acl_key_parse(fields[1], &out->signer);
     out->token_key = ok ? fields[1] : NULL;
+
     for (int i = 2; ok && i < count; i++) {
         char *parts[PARTS], *rest = fields[i];
         for (int part = 0; part < PARTS; part++) {
@@ -293,5 +310,6 @@ bool acl_user_parse(char *const *fields, int count, struct acl_user *out)
         ok = parts[PARTS - 1] != NULL && rest == NULL &&
              verifier_parse(acl_mechanism(parts[0]), parts + 1, &out->verifiers[i - 2]);
     }
+
     return ok;
 }

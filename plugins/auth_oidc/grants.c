@@ -39,6 +39,7 @@ static int expiry_check(const struct oidc *oidc, const struct sti_credentials *f
     if (late_ms < 0) {
         return STI_OK;
     }
+
     /* Other clients need the refusal, because it makes them get a new token. */
     bool is_kafka = strcmp(from->mechanism, "bearer") != 0;
     bool may_retry = is_kafka && late_ms < atomic_load(&oidc->conf)->clock_skew_ms;
@@ -63,6 +64,7 @@ static struct cache_key cache_key_of(struct oidc *oidc, struct oidc_text jwt)
 {
     struct cache_key key;
     struct sha256_ctx hash;
+
     sha256_init(&hash);
     sha256_update(&hash, jwt.len, (const uint8_t *)jwt.data);
     sha256_digest(&hash, sizeof key.digest, key.digest);
@@ -75,6 +77,7 @@ static struct cache_key cache_key_of(struct oidc *oidc, struct oidc_text jwt)
 static bool cache_find(const struct cache_key *key, struct oidc_grant *out)
 {
     bool found = false;
+
     pthread_mutex_lock(&key->shard->mu);
     for (size_t way = 0; !found && way < OIDC_CACHE_WAYS; way++) {
         if (memcmp(key->set->digests[way], key->digest, sizeof key->digest) == 0) {
@@ -89,6 +92,7 @@ static bool cache_find(const struct cache_key *key, struct oidc_grant *out)
 static void cache_add(const struct cache_key *key, const struct oidc_grant *grant)
 {
     struct oidc_cache_set *set = key->set;
+
     pthread_mutex_lock(&key->shard->mu);
     memcpy(set->digests[set->oldest], key->digest, sizeof key->digest);
     set->grants[set->oldest] = *grant;
@@ -105,13 +109,16 @@ static int unknown_key(struct oidc *oidc, const struct cache_key *key, uint64_t 
                        struct sti_err *err)
 {
     struct oidc_cache_set *set = key->set;
+
     pthread_mutex_lock(&key->shard->mu);
     if (memcmp(set->unknown_digest, key->digest, sizeof key->digest) != 0) {
         memcpy(set->unknown_digest, key->digest, sizeof key->digest);
         set->unknown_fetches = oidc->fetches;
     }
+
     bool is_certain = fetch > set->unknown_fetches;
     pthread_mutex_unlock(&key->shard->mu);
+
     return is_certain
                ? sti_err_set(err, STI_E_UNAUTHENTICATED,
                              "the token is not signed with a key of the issuer (kid)")
@@ -128,6 +135,7 @@ static int verify(struct oidc *oidc, const struct cache_key *key, struct oidc_to
         sti_shared_ref(&keys->shared);
     }
     pthread_mutex_unlock(&key->shard->mu);
+
     sti_metric_add(oidc->verifications, 1);
     int rc = oidc_token_verify(token, keys, err);
     if (rc == STI_OK) {
@@ -135,7 +143,9 @@ static int verify(struct oidc *oidc, const struct cache_key *key, struct oidc_to
     } else if (rc == STI_E_NOT_FOUND) {
         rc = unknown_key(oidc, key, keys == NULL ? 0 : keys->fetch, err);
     }
+
     oidc_keys_unref(keys);
+
     /* A wrong signature causes a fetch too, because some issuers give a new key the old ID. */
     if (rc != STI_OK && !atomic_exchange(&oidc->key_missing, true)) {
         https_worker_wake(&oidc->worker);
@@ -160,6 +170,7 @@ int oidc_grant_of_jwt(struct oidc *oidc, const struct sti_credentials *from, str
     if (cache_find(&key, out)) {
         return expiry_check(oidc, from, out, err);
     }
+
     _Atomic uint64_t *until_us =
         &oidc->charged_until_us[origin_of(from->peer).address % OIDC_ADDRESS_SLOTS];
     uint64_t began_us = sti_now_us(oidc->host);
@@ -167,6 +178,7 @@ int oidc_grant_of_jwt(struct oidc *oidc, const struct sti_credentials *from, str
         return sti_err_set(err, STI_E_UNAVAILABLE,
                            "too many new or invalid tokens come from this address: try again");
     }
+
     struct oidc_token token;
     int rc = oidc_token_parse(oidc->conf, jwt, sti_now_ms(oidc->host), &token, err);
     if (rc == STI_OK) {
@@ -175,6 +187,7 @@ int oidc_grant_of_jwt(struct oidc *oidc, const struct sti_credentials *from, str
     if (rc == STI_OK) {
         rc = verify(oidc, &key, &token, err);
     }
+
     charge(until_us, began_us, sti_now_us(oidc->host));
     *out = rc == STI_OK ? token.grant : (struct oidc_grant){0};
     return rc;
@@ -217,6 +230,7 @@ int oidc_grant_of_session(struct oidc *oidc, const struct sti_credentials *from,
     struct session session = {0};
     uint64_t mac[2];
     size_t len;
+
     bool is_valid = base64_decode(&session, &len, (const char *)from->secret + PREFIX_LEN,
                                   from->secret_len - PREFIX_LEN) &&
                     len > sizeof mac;
@@ -224,14 +238,18 @@ int oidc_grant_of_session(struct oidc *oidc, const struct sti_credentials *from,
         siphash128(oidc->session_secret, &session.grant, len - sizeof mac, mac);
         is_valid = memeql_sec(mac, session.mac, sizeof mac);
     }
+
     if (!is_valid) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "the session is not valid: log in again");
     }
+
     *out = session.grant;
     struct oidc_shard *shard = &oidc->shards[sti_metric_shard() % OIDC_SHARDS];
+
     pthread_mutex_lock(&shard->mu);
     is_valid = has_key(shard, out);
     pthread_mutex_unlock(&shard->mu);
+
     return is_valid ? expiry_check(oidc, from, out, err)
                     : sti_err_set(err, STI_E_UNAUTHENTICATED,
                                   "the issuer has removed the key of the token: get a new one");

@@ -27,6 +27,7 @@ size_t oidc_base64url_span(const char *text, size_t len)
                                        ['-'] = true,
                                        ['_'] = true};
     size_t span = 0;
+
     while (span < len && is_digit[(uint8_t)text[span]]) {
         span++;
     }
@@ -62,6 +63,7 @@ static json_t *number_of(const json_t *key, const char *name, size_t len_min, si
     if (text == NULL) {
         return NULL;
     }
+
     size_t len = oidc_base64url_span(text, strlen(text));
     bool is_valid = len >= len_min && len <= len_max && len % 4 != 1 &&
                     text[len + strspn(text + len, "=")] == '\0';
@@ -78,12 +80,14 @@ static json_t *public_part(const json_t *key, unsigned *algorithms)
                          number_of(key, "n", MODULUS_MIN, MODULUS_MAX), "e",
                          number_of(key, "e", EXPONENT_MIN, EXPONENT_MAX));
     }
+
     if (oidc_json_is(type, "EC") && oidc_json_is(json_object_get(key, "crv"), "P-256")) {
         *algorithms = OIDC_ES256;
         return json_pack("{ss ss so so}", "kty", "EC", "crv", "P-256", "x",
                          number_of(key, "x", COORDINATE_LEN, COORDINATE_LEN), "y",
                          number_of(key, "y", COORDINATE_LEN, COORDINATE_LEN));
     }
+
     return NULL;
 }
 
@@ -99,12 +103,15 @@ static void key_add(struct oidc_keys *keys, const json_t *key)
 {
     const json_t *kid = json_object_get(key, "kid"), *algorithm = json_object_get(key, "alg");
     struct oidc_key row = {0};
+
     if (!is_for_signatures(key) || json_string_length(kid) > OIDC_KID_MAX) {
         return;
     }
+
     json_t *part = public_part(key, &row.algorithms);
     char *text = part == NULL ? NULL : json_dumps(part, JSON_COMPACT);
     row.algorithms &= algorithm == NULL ? ~0u : oidc_algorithm_of(algorithm);
+
     if (text != NULL && row.algorithms != 0 &&
         (row.jwk = cjose_jwk_import(text, strlen(text), &(cjose_err){0})) != NULL) {
         (void)snprintf(row.kid, sizeof row.kid, "%s",
@@ -112,6 +119,7 @@ static void key_add(struct oidc_keys *keys, const json_t *key)
         keys->fingerprints[keys->count] = siphash_slot(0, text, strlen(text));
         keys->keys[keys->count++] = row;
     }
+
     ERR_clear_error();
     free(text);
     json_decref(part);
@@ -129,25 +137,30 @@ static void keys_free(struct sti_shared *shared)
 int oidc_keys_parse(const json_t *set, struct oidc_keys **out, struct sti_err *err)
 {
     const json_t *list = json_object_get(set, "keys");
+
     *out = NULL;
     if (!json_is_array(list) || json_array_size(list) > OIDC_KEYS_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "expected a JSON Web Key Set with at most %d keys", OIDC_KEYS_MAX);
     }
+
     struct oidc_keys *keys = calloc(1, sizeof *keys);
     if (keys == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     sti_shared_init(&keys->shared, keys_free);
     for (size_t i = 0; i < json_array_size(list); i++) {
         key_add(keys, json_array_get(list, i));
     }
+
     if (keys->count == 0) {
         free(keys);
         return sti_err_set(
             err, STI_E_NOT_FOUND,
             "the key set has no key for RS256, PS256 (2,048 to 8,192 bits) or ES256");
     }
+
     *out = keys;
     return STI_OK;
 }

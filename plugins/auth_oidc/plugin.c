@@ -25,6 +25,7 @@ static int principal_of(const struct sti_binding *inner, const struct sti_creden
                         struct sti_err *err)
 {
     struct sti_credentials proved = *from;
+
     proved.struct_size = sizeof proved;
     proved.mechanism = "oidc";
     proved.identity = grant->name;
@@ -40,6 +41,7 @@ static int authenticate(void *self, const struct sti_credentials *from, char *pr
     const struct oidc_text secret = {from->secret, from->secret_len};
     struct oidc_grant grant;
     int rc;
+
     if (oidc_is_session(from)) {
         rc = oidc_grant_of_session(self, from, &grant, err);
     } else if (strcmp(from->mechanism, "bearer") == 0 && oidc_is_jwt(secret)) {
@@ -55,25 +57,30 @@ static int oauthbearer(struct oidc *oidc, const struct sti_credentials *from,
 {
     struct oidc_sasl message;
     struct oidc_grant grant;
+
     *out = (struct sti_token){0};
     if (exchange->state[0] != 0 ||
         !oidc_sasl_parse((struct oidc_text){from->secret, from->secret_len}, &message)) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "the OAUTHBEARER message is not valid");
     }
+
     int rc = oidc_grant_of_jwt(oidc, from, message.token, &grant, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     memcpy(exchange->identity, grant.name, sizeof grant.name);
     if (message.authorization_id[0] != '\0' && strcmp(message.authorization_id, grant.name) != 0) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "a user cannot act as another user");
     }
+
     rc = principal_of(&oidc->inner, from, &grant, out->principal, sizeof out->principal, err);
     if (rc == STI_OK) {
         int64_t left_ms = grant.expires_ms - sti_now_ms(oidc->host);
         out->expires_in_ms = left_ms < 1 ? 1 : (uint64_t)MIN(left_ms, LIFETIME_MS_MAX);
         oidc_session_write(oidc, &grant, out->text);
     }
+
     return rc;
 }
 
@@ -84,6 +91,7 @@ static int exchange_step(void *self, const struct sti_credentials *from,
     if (strcmp(from->mechanism, STI_OAUTHBEARER) != 0) {
         return sti_auth_of(inner)->exchange(inner->self, from, exchange, out, err);
     }
+
     int rc = oauthbearer(self, from, exchange, out, err);
     exchange->complete = rc == STI_OK;
     exchange->state[0] = rc != STI_E_UNAVAILABLE; /* the exchange has ended */
@@ -139,6 +147,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
 static void metrics_create(struct oidc *oidc)
 {
     const struct sti_host *host = oidc->host;
+
     oidc->collector.collect = collect;
     oidc->key_count = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_oidc_keys", NULL,
                                    "Usable signing keys of the OIDC issuer.");
@@ -169,27 +178,34 @@ static int create(const struct sti_host *host, const void *given, void **self, s
 {
     const struct oidc_conf *conf = given;
     struct search search = {.name = conf->inner};
+
     *self = NULL;
     host->each(host->ctx, STI_AUTH_ID, on_auth, &search);
+
     if (!search.found) {
         return sti_err_set(err, STI_E_CONFIG,
                            "inner must name another auth plugin of this node that has users and "
                            "rules, such as auth_acl");
     }
+
     int rc = oidc_source_check(conf, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     struct oidc *oidc = calloc(1, sizeof *oidc);
     if (oidc == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     oidc->host = host;
     oidc->conf = conf;
     host->random(host->ctx, oidc->session_secret, sizeof oidc->session_secret);
+
     for (size_t i = 0; i < OIDC_SHARDS; i++) {
         pthread_mutex_init(&oidc->shards[i].mu, NULL);
     }
+
     metrics_create(oidc);
     *self = oidc;
     return STI_OK;
@@ -200,12 +216,14 @@ static int start(void *self, struct sti_err *err)
 {
     struct oidc *oidc = self;
     const struct sti_host *host = oidc->host;
+
     int rc = host->bind(host->ctx, STI_AUTH_ID, atomic_load(&oidc->conf)->inner, STI_AUTH_MAJOR,
                         STI_AUTH_MINOR, &oidc->inner, err);
     if (rc == STI_OK) {
         oidc_refresh_begin(oidc);
         rc = https_worker_start(&oidc->worker, oidc_refresh_run, oidc, err);
     }
+
     if (rc == STI_OK) {
         host->collector_add(host->ctx, &oidc->collector);
     }
@@ -229,6 +247,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct oidc *oidc = self;
     (void)deadline_ms;
     (void)err;
+
     oidc->host->collector_remove(oidc->host->ctx, &oidc->collector);
     https_worker_stop(&oidc->worker);
     return STI_OK;
@@ -237,8 +256,10 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 static void destroy(void *self)
 {
     struct oidc *oidc = self;
+
     https_worker_fini(&oidc->worker);
     oidc_keys_install(oidc, NULL);
+
     for (size_t i = 0; i < OIDC_SHARDS; i++) {
         pthread_mutex_destroy(&oidc->shards[i].mu);
     }

@@ -28,6 +28,7 @@ void oidc_keys_install(struct oidc *oidc, struct oidc_keys *keys)
         if (keys != NULL) {
             sti_shared_ref(&keys->shared);
         }
+
         pthread_mutex_lock(&shard->mu);
         struct oidc_keys *old = shard->keys;
         shard->keys = keys;
@@ -60,6 +61,7 @@ static int use_key_set(struct oidc *oidc, const json_t *set, int64_t fetched_ms,
         oidc->fetched_ms = 0;
         sti_metric_set(oidc->key_count, 0);
     }
+
     return rc;
 }
 
@@ -73,6 +75,7 @@ static int read_json(const char *path, json_t **out, struct sti_err *err)
     int error = realpath(path, real) == NULL
                     ? errno
                     : sti_file_read(AT_FDCWD, real, DOCUMENT_BYTES_MAX, &text, &len);
+
     *out = error == 0 ? json_loadb(text, len, 0, NULL) : NULL;
     free(text);
     return error == 0 ? STI_OK
@@ -87,6 +90,7 @@ static int get_json(struct oidc *oidc, const char *url, json_t **out, struct sti
                                           .timeout_ms = TIMEOUT_MS};
     struct buffer body;
     int rc = https_get(&oidc->worker, &request, &body, err);
+
     *out = body.len > 0 ? json_loadb((const char *)body.data, body.len, 0, NULL) : NULL;
     free(body.data);
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%.120s", url);
@@ -104,11 +108,13 @@ static int discover(struct oidc *oidc, const char *issuer, json_t **out, struct 
     char url[OIDC_URL_MAX + sizeof DISCOVERY_PATH];
     json_t *document;
     int len = (int)strlen(issuer);
+
     (void)snprintf(url, sizeof url, "%.*s" DISCOVERY_PATH, len - (issuer[len - 1] == '/'), issuer);
     int rc = get_json(oidc, url, &document, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     const char *named = json_string_value(json_object_get(document, "issuer"));
     const char *keys_url = json_string_value(json_object_get(document, "jwks_uri"));
     if (named == NULL || keys_url == NULL) {
@@ -123,6 +129,7 @@ static int discover(struct oidc *oidc, const char *issuer, json_t **out, struct 
     } else {
         rc = get_json(oidc, keys_url, out, err);
     }
+
     json_decref(document);
     return rc;
 }
@@ -141,15 +148,18 @@ int oidc_source_check(const struct oidc_conf *conf, struct sti_err *err)
                                  "%s must be an https:// URL, or http:// with localhost",
                                  has_url ? "jwks_url" : "issuer");
     }
+
     if (has_url) {
         return sti_err_set(err, STI_E_CONFIG, "set either jwks_url or jwks_file");
     }
+
     struct oidc_keys *keys = NULL;
     json_t *set;
     int rc = read_json(conf->jwks_file, &set, err);
     if (rc == STI_OK) {
         rc = oidc_keys_parse(set, &keys, err);
     }
+
     oidc_keys_unref(keys);
     json_decref(set);
     return rc == STI_OK ? rc : sti_err_wrap(err, STI_E_CONFIG, "jwks_file");
@@ -163,20 +173,24 @@ static void store(const struct oidc *oidc, const char *issuer, const json_t *set
     json_t *stored = json_pack("{ss sI sO}", "issuer", issuer, "fetched_ms",
                                (json_int_t)oidc->fetched_ms, "keys", json_object_get(set, "keys"));
     char *text = stored == NULL ? NULL : json_dumps(stored, JSON_COMPACT);
+
     (void)snprintf(folder, sizeof folder, "%s/%s", oidc->host->node->data_dir,
                    oidc->host->instance);
     (void)mkdir(folder, 0750);
+
     int fd = open(folder, O_RDONLY | O_DIRECTORY | O_CLOEXEC), error = errno;
     if (fd >= 0) {
         error = text == NULL ? ENOMEM : sti_file_replace(fd, STORED_FILE, text, strlen(text), true);
         (void)close(fd);
     }
+
     if (error != 0) {
         sti_log(
             oidc->host, STI_LOG_WARN, "oidc_keys_not_stored",
             "cannot store the keys of the issuer; the next start begins with older keys, or none",
             STI_F_STR("folder", folder), STI_F_STR("error", strerror(error)));
     }
+
     free(text);
     json_decref(stored);
 }
@@ -187,9 +201,11 @@ void oidc_refresh_begin(struct oidc *oidc)
     const struct oidc_conf *conf = oidc->conf;
     char path[PATH_MAX];
     json_t *set;
+
     (void)snprintf(path, sizeof path, "%s/%s/" STORED_FILE, oidc->host->node->data_dir,
                    oidc->host->instance);
     (void)read_json(conf->jwks_file != NULL ? conf->jwks_file : path, &set, NULL);
+
     if (conf->jwks_file != NULL) {
         (void)use_key_set(oidc, set, sti_now_ms(oidc->host), NULL);
     } else if (oidc_json_is(json_object_get(set, "issuer"), conf->issuer)) {
@@ -203,6 +219,7 @@ void oidc_refresh_begin(struct oidc *oidc)
 static int fetch(struct oidc *oidc, const struct oidc_conf *conf, struct sti_err *err)
 {
     json_t *set = NULL;
+
     oidc->fetches++;
     int rc = conf->jwks_file != NULL  ? read_json(conf->jwks_file, &set, err)
              : conf->jwks_url != NULL ? get_json(oidc, conf->jwks_url, &set, err)
@@ -210,10 +227,12 @@ static int fetch(struct oidc *oidc, const struct oidc_conf *conf, struct sti_err
     if (rc != STI_OK) {
         return rc;
     }
+
     rc = use_key_set(oidc, set, sti_now_ms(oidc->host), err);
     if ((rc == STI_OK || rc == STI_E_NOT_FOUND) && conf->jwks_file == NULL) {
         store(oidc, conf->issuer, set);
     }
+
     json_decref(set);
     return rc;
 }
@@ -229,6 +248,7 @@ static void report_failure(const struct oidc *oidc, const struct sti_err *err)
     } else {
         (void)snprintf(detail, sizeof detail, "this node has no keys of the issuer: %s", err->msg);
     }
+
     sti_metric_add(oidc->fetch_failures, 1);
     host->health(host->ctx, "oidc_keys", has_keys ? STI_HEALTH_ADVICE : STI_HEALTH_DEGRADED,
                  detail);
@@ -240,6 +260,7 @@ uint32_t oidc_refresh_run(void *self)
     struct oidc *oidc = self;
     const struct sti_host *host = oidc->host;
     uint64_t now_us = sti_now_us(host);
+
     uint64_t due_us = oidc->key_missing ? MIN(oidc->due_us, oidc->missing_due_us) : oidc->due_us;
     if (!atomic_exchange(&oidc->reloaded, false) && now_us < due_us) {
         return (uint32_t)((due_us - now_us + 999) / 1000);
@@ -247,9 +268,11 @@ uint32_t oidc_refresh_run(void *self)
     if (atomic_exchange(&oidc->key_missing, false)) {
         oidc->missing_due_us = now_us + OIDC_FETCH_PAUSE_US;
     }
+
     const struct oidc_conf *conf = oidc->conf;
     uint64_t pause_us = (uint64_t)conf->refresh_ms * 1000;
     struct sti_err err = {0};
+
     int rc = fetch(oidc, conf, &err);
     if (rc == STI_OK) {
         host->health(host->ctx, "oidc_keys", STI_HEALTH_OK, "");
@@ -258,6 +281,7 @@ uint32_t oidc_refresh_run(void *self)
         report_failure(oidc, &err);
         pause_us = MIN(pause_us, OIDC_FETCH_PAUSE_US);
     }
+
     oidc->due_us = sti_now_us(host) + pause_us;
     return 0;
 }

@@ -15,6 +15,7 @@ static bool skip(struct oidc_text *text, const char *prefix)
     if (text->len < len || strncasecmp(text->data, prefix, len) != 0) {
         return false;
     }
+
     *text = (struct oidc_text){text->data + len, text->len - len};
     return true;
 }
@@ -26,6 +27,7 @@ static bool take(struct oidc_text *text, char separator, struct oidc_text *out)
     if (end == NULL) {
         return false;
     }
+
     *out = (struct oidc_text){text->data, (size_t)(end - text->data)};
     *text = (struct oidc_text){end + 1, text->len - out->len - 1};
     return true;
@@ -50,6 +52,7 @@ static bool name_decode(struct oidc_text text, char name[OIDC_NAME_MAX + 1])
 bool oidc_sasl_parse(struct oidc_text message, struct oidc_sasl *out)
 {
     struct oidc_text field;
+
     *out = (struct oidc_sasl){0};
     if (!(skip(&message, "n,") || skip(&message, "y,")) || !take(&message, ',', &field) ||
         !skip(&message, "\1") || memchr(field.data, '\0', field.len) != NULL) {
@@ -58,10 +61,12 @@ bool oidc_sasl_parse(struct oidc_text message, struct oidc_sasl *out)
     if (field.len > 0 && !(skip(&field, "a=") && name_decode(field, out->authorization_id))) {
         return false;
     }
+
     while (take(&message, '\1', &field)) {
         if (field.len == 0) {
             return message.len == 0 && out->token.len > 0;
         }
+
         if (skip(&field, "auth=")) {
             if (out->token.data != NULL || !skip(&field, "Bearer ")) {
                 return false;
@@ -69,5 +74,6 @@ bool oidc_sasl_parse(struct oidc_text message, struct oidc_sasl *out)
             out->token = field;
         }
     }
+
     return false;
 }

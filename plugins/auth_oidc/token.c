@@ -46,9 +46,11 @@ static json_t *decode(struct oidc_text part)
     if (!cjose_base64url_decode(part.data, part.len, &bytes, &len, &(cjose_err){0})) {
         return NULL;
     }
+
     for (size_t i = 0; i < len; i++) {
         brackets += bytes[i] == '[' || bytes[i] == '{';
     }
+
     json_t *value = brackets > BRACKETS_MAX
                         ? NULL
                         : json_loadb((const char *)bytes, len,
@@ -70,9 +72,11 @@ static int header_check(const json_t *header, struct oidc_token *out, struct sti
     if (kid == NULL) {
         return STI_OK;
     }
+
     if (!json_is_string(kid) || json_string_length(kid) > OIDC_KID_MAX) {
         return REFUSE("the key ID of the token is not valid (kid)");
     }
+
     memcpy(out->kid, json_string_value(kid), json_string_length(kid) + 1);
     return STI_OK;
 }
@@ -170,6 +174,7 @@ int oidc_token_parse(const struct oidc_conf *conf, struct oidc_text text, int64_
     if (!split(text, parts)) {
         return REFUSE("the token is not a JWT");
     }
+
     json_t *header = decode(parts[HEADER]), *claims = decode(parts[CLAIMS]);
     int rc = json_is_object(header) && json_is_object(claims) ? header_check(header, out, err)
                                                               : REFUSE("the token is not a JWT");
@@ -180,6 +185,7 @@ int oidc_token_parse(const struct oidc_conf *conf, struct oidc_text text, int64_
         parts[SIGNATURE].len != ES256_SIGNATURE_LEN) {
         rc = REFUSE("the signature of the token has the wrong length");
     }
+
     json_decref(header);
     json_decref(claims);
     return rc;
@@ -208,15 +214,18 @@ int oidc_token_verify(struct oidc_token *token, const struct oidc_keys *keys, st
     if (key == NULL) {
         return sti_err_set(err, STI_E_NOT_FOUND, "the key of the token is unknown");
     }
+
     cjose_err ignored;
     cjose_jws_t *jws = cjose_jws_import(token->text.data, token->text.len, &ignored);
     bool is_valid = jws != NULL && cjose_jws_verify(jws, key->jwk, &ignored);
     cjose_jws_release(jws);
+
     if (!is_valid) {
         ERR_clear_error(); /* a TLS connection on this thread would take the error for its own */
         return sti_err_set(err, token->kid[0] == '\0' ? STI_E_NOT_FOUND : STI_E_UNAUTHENTICATED,
                            "the signature of the token is wrong");
     }
+
     token->grant.fingerprint = keys->fingerprints[key - keys->keys];
     return STI_OK;
 }

@@ -23,6 +23,7 @@ static void give_range(const struct sti_assignment_topic *topic, uint32_t subscr
     uint32_t each = topic->partition_count / subscribers;
     uint32_t more = topic->partition_count % subscribers;
     uint32_t begin = before * each + MIN(before, more);
+
     uint32_t end = begin + each + (before < more ? 1 : 0);
     for (uint32_t p = begin; p < end; p++) {
         assignees[topic->first + p] = member;
@@ -34,11 +35,13 @@ int crg_assign(void *self, const struct sti_assignment_input *input, uint32_t *a
 {
     (void)self;
     size_t members = input->member_count, topics = input->topic_count;
+
     uint32_t *memory = calloc(members + 2 * topics + 1, sizeof *memory);
     if (memory == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to assign %u partitions to %u members",
                            input->partition_count, input->member_count);
     }
+
     uint32_t *order = memory, *subscribers = order + members, *before = subscribers + topics;
     for (uint32_t i = 0; i < members; i++) {
         order[i] = i;
@@ -46,10 +49,12 @@ int crg_assign(void *self, const struct sti_assignment_input *input, uint32_t *a
             subscribers[input->members[i]->topics[j]]++;
         }
     }
+
     qsort_r(order, members, sizeof *order, compare, (void *)(uintptr_t)input);
     for (uint32_t p = 0; p < input->partition_count; p++) {
         assignees[p] = STI_ASSIGNMENT_NOBODY;
     }
+
     for (size_t i = 0; i < members; i++) {
         const struct sti_assignment_member *member = input->members[order[i]];
         for (uint32_t j = 0; j < member->topic_count; j++) {
@@ -57,6 +62,7 @@ int crg_assign(void *self, const struct sti_assignment_input *input, uint32_t *a
             give_range(input->topics[t], subscribers[t], before[t]++, order[i], assignees);
         }
     }
+
     free(memory);
     return STI_OK;
 }

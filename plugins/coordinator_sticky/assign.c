@@ -81,10 +81,12 @@ static void give(struct work *w, uint32_t t, uint32_t from, uint32_t to)
     while (assignees[at] != from) {
         at = (at + 1) % topic->partition_count;
     }
+
     w->partition_at[t] = at;
     assignees[at] = to;
     held_by(w, to)[t]++;
     w->load[to]++;
+
     if (from == NOBODY) {
         w->unassigned[t]--;
     } else {
@@ -103,6 +105,7 @@ static void keep_current(struct work *w)
             if (assignee != NOBODY && !subscribes(w->in->members[assignee], t)) {
                 assignee = NOBODY;
             }
+
             w->assignees[p] = assignee;
             if (assignee != NOBODY) {
                 w->load[assignee]++;
@@ -122,17 +125,20 @@ static bool take_free(struct work *w, uint32_t m)
     const uint32_t *held = held_by(w, m);
     uint32_t best = NOBODY;
     int64_t best_lack = 0; /* in units of 1 / subscribers[best] partitions */
+
     for (uint32_t i = 0; i < member->topic_count; i++) {
         uint32_t t = member->topics[i];
         if (w->unassigned[t] == 0) {
             continue;
         }
+
         int64_t lack = w->in->topics[t]->partition_count - (int64_t)held[t] * w->subscribers[t];
         if (best == NOBODY || lack * w->subscribers[best] > best_lack * w->subscribers[t]) {
             best = t;
             best_lack = lack;
         }
     }
+
     if (best != NOBODY) {
         give(w, best, NOBODY, m);
     }
@@ -143,17 +149,20 @@ static bool take_free(struct work *w, uint32_t m)
 static void assign_free(struct work *w)
 {
     uint32_t *waiting = w->found, count = w->in->member_count;
+
     memcpy(waiting, w->order, count * sizeof *waiting);
     for (uint32_t m = 0; m < count; m++) {
         for (uint32_t i = 0; i < w->in->members[m]->topic_count; i++) {
             w->subscribers[w->in->members[m]->topics[i]]++;
         }
     }
+
     while (count > 0) {
         uint32_t least = UINT32_MAX, left = 0;
         for (uint32_t i = 0; i < count; i++) {
             least = MIN(least, w->load[waiting[i]]);
         }
+
         for (uint32_t i = 0; i < count; i++) {
             uint32_t m = waiting[i];
             if (w->load[m] != least || take_free(w, m)) {
@@ -173,9 +182,11 @@ static uint32_t find_donors(struct work *w, uint32_t m, uint32_t *count, uint32_
     for (uint32_t i = 0; i < member->topic_count; i++) {
         uint32_t at = (w->topic_at[m] + i) % member->topic_count, t = member->topics[at];
         const struct sti_assignment_topic *topic = w->in->topics[t];
+
         if (w->topic_seen[t] >= w->search) {
             continue;
         }
+
         w->topic_seen[t] = w->search;
         for (uint32_t j = 0; j < topic->partition_count; j++) {
             uint32_t p = topic->first + (w->partition_at[t] + j) % topic->partition_count;
@@ -183,12 +194,15 @@ static uint32_t find_donors(struct work *w, uint32_t m, uint32_t *count, uint32_
             if (w->member_seen[donor] >= w->search) {
                 continue;
             }
+
             w->member_seen[donor] = w->search;
             w->moves_to[donor] = m;
             w->found[(*count)++] = donor;
+
             if (w->load[donor] > w->load[best]) {
                 best = donor;
             }
+
             if (w->load[best] == most) {
                 w->partition_at[t] = p - topic->first;
                 w->topic_at[m] = at;
@@ -196,6 +210,7 @@ static uint32_t find_donors(struct work *w, uint32_t m, uint32_t *count, uint32_
             }
         }
     }
+
     return best;
 }
 
@@ -218,6 +233,7 @@ static void pass_on(struct work *w, uint32_t from, uint32_t to)
     const uint32_t *has = held_by(w, from), *held = held_by(w, to);
     uint32_t best = 0;
     int64_t best_lead = INT64_MIN;
+
     for (uint32_t i = 0; i < member->topic_count; i++) {
         uint32_t t = member->topics[i];
         if (has[t] > 0 && (int64_t)has[t] - held[t] > best_lead) {
@@ -233,9 +249,11 @@ static void pass_on(struct work *w, uint32_t from, uint32_t to)
 static void balance_member(struct work *w, uint32_t receiver, uint32_t most)
 {
     uint32_t count = 1, best = receiver;
+
     w->search++;
     w->found[0] = receiver;
     w->member_seen[receiver] = w->search;
+
     for (uint32_t i = 0, level = 1; i < count && w->load[best] < w->load[receiver] + 2;
          level = count) {
         if (i > 0 && w->chain_steps > CHAIN_STEPS_MAX) {
@@ -246,10 +264,12 @@ static void balance_member(struct work *w, uint32_t receiver, uint32_t most)
             best = find_donors(w, w->found[i], &count, best, most);
         }
     }
+
     if (w->load[best] < w->load[receiver] + 2) {
         settle(w, count);
         return;
     }
+
     for (uint32_t m = best; m != receiver; m = w->moves_to[m]) {
         pass_on(w, m, w->moves_to[m]);
     }
@@ -269,6 +289,7 @@ static void balance(struct work *w)
                 most = MAX(most, w->load[m]);
             }
         }
+
         if (receiver == NOBODY || most < w->load[receiver] + 2) {
             return;
         }
@@ -284,6 +305,7 @@ int cst_assign(void *self, const struct sti_assignment_input *input, uint32_t *a
     uint32_t **const by_member[] = {&w.order,       &w.load,  &w.topic_at,
                                     &w.member_seen, &w.found, &w.moves_to};
     uint32_t **const by_topic[] = {&w.partition_at, &w.topic_seen, &w.subscribers, &w.unassigned};
+
     enum { BY_MEMBER = sizeof by_member / sizeof by_member[0], BY_TOPIC = 4 };
     uint32_t *memory =
         calloc((size_t)input->member_count * BY_MEMBER +
@@ -293,17 +315,21 @@ int cst_assign(void *self, const struct sti_assignment_input *input, uint32_t *a
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to assign %u partitions to %u members",
                            input->partition_count, input->member_count);
     }
+
     uint32_t *at = memory;
     for (size_t i = 0; i < BY_MEMBER; i++, at += input->member_count) {
         *by_member[i] = at;
     }
+
     for (size_t i = 0; i < BY_TOPIC; i++, at += input->topic_count) {
         *by_topic[i] = at;
     }
+
     w.held = at;
     for (uint32_t i = 0; i < input->member_count; i++) {
         w.order[i] = i;
     }
+
     qsort_r(w.order, input->member_count, sizeof *w.order, compare, (void *)(uintptr_t)input);
     keep_current(&w);
     assign_free(&w);

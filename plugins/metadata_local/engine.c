@@ -62,6 +62,7 @@ static void metrics_init(struct localmeta_engine *engine)
 {
     const struct sti_host *host = engine->host;
     struct engine_metrics *m = &engine->metrics;
+
     m->commands = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_metadata_commands_total",
                                NULL, "Cluster commands committed.");
     m->syncs = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_metadata_syncs_total", NULL,
@@ -94,14 +95,17 @@ int localmeta_engine_new(struct localmeta_engine **out, const struct sti_host *h
                          const struct localmeta_conf *conf, struct sti_err *err)
 {
     struct localmeta_engine *engine = calloc(1, sizeof *engine);
+
     *out = NULL;
     if (engine != NULL) {
         engine->ring = calloc((size_t)conf->proposals_max, sizeof(struct sti_proposal *));
     }
+
     if (engine == NULL || engine->ring == NULL) {
         free(engine);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory to create it", host->instance);
     }
+
     engine->host = host;
     engine->conf = *conf;
     engine->commit_task.run = commit_run;
@@ -128,8 +132,10 @@ static void report_log(struct localmeta_engine *engine)
 {
     const struct sti_host *host = engine->host;
     bool space_low = engine->store.log.space_low;
+
     sti_metric_set(engine->metrics.log_bytes, engine->store.log.pos);
     sti_metric_set(engine->metrics.index, engine->store.log.end_index);
+
     if (space_low != engine->disk_low) {
         engine->disk_low = space_low;
         host->health(host->ctx, "disk", space_low ? STI_HEALTH_DEGRADED : STI_HEALTH_OK,
@@ -144,13 +150,17 @@ static void report_log(struct localmeta_engine *engine)
 static void engine_set_broken(struct localmeta_engine *engine, const struct sti_err *err)
 {
     const struct sti_host *host = engine->host;
+
     engine->broken = true;
+
     pthread_mutex_lock(&engine->mu);
     engine->cause = *err;
+
     if (engine->state == ENGINE_OPEN) {
         engine->state = ENGINE_BROKEN;
     }
     pthread_mutex_unlock(&engine->mu);
+
     sti_metric_add(engine->metrics.sync_failures, 1);
     host->health(host->ctx, "metadata", STI_HEALTH_NOT_READY, err->msg);
     sti_log(host, STI_LOG_ERROR, "metadata_broken",
@@ -168,17 +178,21 @@ static void engine_snapshot(struct localmeta_engine *engine, bool force)
     uint64_t bytes_max = (uint64_t)engine->conf.snapshot_log_bytes;
     struct sti_err err;
     bool uncertain;
+
     if (bytes_max < store->snapshot_len) {
         bytes_max = store->snapshot_len;
     }
+
     bool grown = store->log.pos > bytes_max || store->log.end_index - store->log.base >=
                                                    (uint64_t)engine->conf.snapshot_log_commands;
     if (!force && (!grown || store->log.pos < engine->snapshot_retry_pos)) {
         return;
     }
+
     sti_err_clear(&err);
     int rc = localmeta_store_snapshot(store, &uncertain, &err);
     engine->snapshot_retry_pos = 0;
+
     if (rc == STI_OK) {
         sti_metric_add(engine->metrics.snapshots, 1);
         sti_log(host, STI_LOG_DEBUG, "metadata_snapshot", "stored a snapshot of the cluster state",
@@ -186,11 +200,13 @@ static void engine_snapshot(struct localmeta_engine *engine, bool force)
                 STI_F_UINT("bytes", store->snapshot_len));
         return;
     }
+
     sti_metric_add(engine->metrics.snapshot_failures, 1);
     engine->snapshot_retry_pos = store->log.pos + (uint64_t)engine->conf.snapshot_log_bytes / 4;
     sti_log(host, STI_LOG_WARN, "metadata_snapshot_failed",
             "no snapshot of the cluster state could be stored; the command log keeps growing",
             STI_F_STR("code", sti_status_name(rc)), STI_F_STR("cause", err.msg));
+
     if (uncertain) {
         engine_set_broken(engine, &err);
     }
@@ -206,6 +222,7 @@ static void report_recovery(struct localmeta_engine *engine)
                 "skipped a corrupted snapshot; an older one and its logs gave the same state",
                 STI_F_STR("cause", recovery->corruption.msg));
     }
+
     if (recovery->cut_bytes > 0) {
         sti_metric_add(engine->metrics.tail_bytes, recovery->cut_bytes);
         sti_log(host, STI_LOG_WARN, "metadata_tail_cut",
@@ -213,6 +230,7 @@ static void report_recovery(struct localmeta_engine *engine)
                 STI_F_UINT("bytes", recovery->cut_bytes),
                 STI_F_UINT("index", engine->store.log.end_index));
     }
+
     sti_log(host, STI_LOG_INFO, "metadata_open", "restored the cluster state",
             STI_F_UINT("snapshot_index", recovery->snapshot_index),
             STI_F_UINT("commands_replayed", recovery->commands),
@@ -224,14 +242,18 @@ int localmeta_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *
 {
     struct localmeta_engine *engine = self;
     const struct sti_host *host = engine->host;
+
     pthread_mutex_lock(&engine->mu);
     bool was_opened = engine->state != ENGINE_NEW;
     pthread_mutex_unlock(&engine->mu);
+
     if (was_opened) {
         return sti_err_set(err, STI_E_PRECONDITION, "%s: it is open already", host->instance);
     }
+
     struct sti_err local;
     sti_err_clear(&local);
+
     int rc = localmeta_store_open(&engine->store, host->node->data_dir, host->instance,
                                   (uint64_t)engine->conf.log_reserve_bytes, fsm, fsm_ctx, &local);
     if (rc != STI_OK) {
@@ -240,24 +262,30 @@ int localmeta_engine_open(void *self, const struct sti_metadata_fsm *fsm, void *
         }
         return rc;
     }
+
     engine->fsm = fsm;
     engine->fsm_ctx = fsm_ctx;
     report_recovery(engine);
     host->strand_init(host->ctx, &engine->strand);
+
     if (engine->store.recovery.snapshots_corrupt > 0) {
         engine_snapshot(engine, true);
     }
+
     report_log(engine);
+
     pthread_mutex_lock(&engine->mu);
     engine->state = engine->broken ? ENGINE_BROKEN : ENGINE_OPEN;
     engine->scheduled = engine->store.needs_log;
     pthread_mutex_unlock(&engine->mu);
+
     if (engine->store.needs_log) {
         host->strand_post(host->ctx, &engine->strand, &engine->commit_task); /* creates the log */
     }
     if (fsm->leadership != NULL) {
         fsm->leadership(fsm_ctx, true, LOCAL_TERM);
     }
+
     return STI_OK;
 }
 
@@ -267,14 +295,17 @@ int localmeta_engine_propose(void *self, struct sti_proposal *proposal, struct s
     const struct sti_host *host = engine->host;
     bool post = false;
     int rc = STI_OK;
+
     if (proposal->len == 0 || proposal->command == NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "an empty cluster command");
     }
+
     if (proposal->len > STI_METADATA_COMMAND_MAX) {
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
                            "a cluster command of %" PRIu64 " bytes; the limit is %u", proposal->len,
                            STI_METADATA_COMMAND_MAX);
     }
+
     pthread_mutex_lock(&engine->mu);
     if (engine->state == ENGINE_BROKEN) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "%s accepts no commands until a restart: %.150s",
@@ -293,12 +324,14 @@ int localmeta_engine_propose(void *self, struct sti_proposal *proposal, struct s
         engine->scheduled = true;
     }
     pthread_mutex_unlock(&engine->mu);
+
     if (post) {
         host->strand_post(host->ctx, &engine->strand, &engine->commit_task);
     }
     if (rc != STI_OK) {
         sti_metric_add(engine->metrics.refused, 1);
     }
+
     return rc;
 }
 
@@ -307,12 +340,14 @@ static size_t group_take(struct localmeta_engine *engine)
 {
     STI_ASSERT_ON_STRAND(&engine->strand);
     size_t count = 0, bytes = 0;
+
     pthread_mutex_lock(&engine->mu);
     while (engine->ring_count > 0 && count < METALOG_GROUP_COUNT_MAX) {
         struct sti_proposal *proposal = engine->ring[engine->ring_first];
         if (count > 0 && bytes + proposal->len > METALOG_GROUP_BYTES_MAX) {
             break;
         }
+
         bytes += proposal->len;
         engine->group[count] = proposal;
         engine->commands[count] =
@@ -340,15 +375,18 @@ static size_t group_filter_on_full_disk(struct localmeta_engine *engine, size_t 
 {
     size_t kept = 0;
     struct sti_err err;
+
     if (!engine->broken) {
         metalog_log_reserve(&engine->store.log);
     }
     if (!engine->store.log.space_low) {
         return count;
     }
+
     sti_err_set(&err, STI_E_DISK_FULL,
                 "%s: the disk is full; the remaining reserve is kept for commands that free space",
                 engine->host->instance);
+
     for (size_t i = 0; i < count; i++) {
         struct sti_proposal *proposal = engine->group[i];
         if ((proposal->flags & STI_PROPOSAL_FREES_SPACE) != 0) {
@@ -359,6 +397,7 @@ static size_t group_filter_on_full_disk(struct localmeta_engine *engine, size_t 
             proposal->done(proposal, STI_E_DISK_FULL, &err);
         }
     }
+
     return kept;
 }
 
@@ -367,12 +406,15 @@ static void group_apply(struct localmeta_engine *engine, size_t from, size_t cou
                         uint64_t first_index)
 {
     STI_ASSERT(first_index + count - 1 == engine->store.log.end_index);
+
     for (size_t i = 0; i < count; i++) {
         struct sti_proposal *proposal = engine->group[from + i];
         struct sti_err err;
         int verdict = STI_OK;
+
         sti_err_clear(&err);
         proposal->index = first_index + i;
+
         /* After a fatal error, apply does not return: see struct sti_metadata_fsm. */
         (void)engine->fsm->apply(engine->fsm_ctx, proposal->index, proposal->command,
                                  (size_t)proposal->len, &verdict, &err);
@@ -386,11 +428,13 @@ static int group_append(struct localmeta_engine *engine, size_t from, size_t cou
                         struct sti_err *err)
 {
     bool uncertain = false;
+
     sti_err_clear(err);
     if (engine->broken) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "%s accepts no commands until a restart",
                            engine->host->instance);
     }
+
     uint64_t start_us = sti_now_us(engine->host);
     int rc =
         metalog_log_append(&engine->store.log, engine->commands + from, count, &uncertain, err);
@@ -399,6 +443,7 @@ static int group_append(struct localmeta_engine *engine, size_t from, size_t cou
         sti_metric_add(engine->metrics.syncs, 1);
         return STI_OK;
     }
+
     if (uncertain) {
         engine_set_broken(engine, err);
         return sti_err_wrap(err, STI_E_IO, "the outcome of the command is unknown");
@@ -413,6 +458,7 @@ static int group_commit(struct localmeta_engine *engine, size_t from, size_t cou
     STI_ASSERT_ON_STRAND(&engine->strand);
     struct sti_err err;
     uint64_t first_index = engine->store.log.end_index + 1;
+
     int rc = group_append(engine, from, count, &err);
     if (rc == STI_OK) {
         STI_CRASH_POINT("metadata.commit.before_apply");
@@ -423,6 +469,7 @@ static int group_commit(struct localmeta_engine *engine, size_t from, size_t cou
         err.traits = sti_status_traits(rc);
         group_refuse(engine, from, count, rc, &err);
     }
+
     return rc;
 }
 
@@ -431,21 +478,25 @@ static int ensure_log(struct localmeta_engine *engine, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&engine->strand);
     bool uncertain;
+
     if (engine->broken || !engine->store.needs_log) {
         return STI_OK;
     }
+
     int rc = localmeta_store_create_log(&engine->store, &uncertain, err);
     if (rc != STI_OK) {
         sti_log(engine->host, STI_LOG_WARN, "metadata_log_not_begun",
                 "the first command log could not be created; the next cluster command tries again",
                 STI_F_STR("code", sti_status_name(rc)), STI_F_STR("cause", err->msg));
     }
+
     if (uncertain) {
         engine_set_broken(engine, err);
     }
     if (rc == STI_OK) {
         sti_log(engine->host, STI_LOG_DEBUG, "metadata_log_begun", "created the first command log");
     }
+
     return rc;
 }
 
@@ -454,6 +505,7 @@ static void commit_run(struct sti_task *task)
     struct localmeta_engine *engine = STI_CONTAINER_OF(task, struct localmeta_engine, commit_task);
     const struct sti_host *host = engine->host;
     struct sti_err err;
+
     sti_err_clear(&err);
     size_t count = group_take(engine);
     int rc = ensure_log(engine, &err);
@@ -463,24 +515,29 @@ static void commit_run(struct sti_task *task)
     } else {
         count = group_filter_on_full_disk(engine, count);
     }
+
     if (count > 0 && group_commit(engine, 0, count, count > 1) == STI_E_DISK_FULL && count > 1) {
         /* The group does not fit on the disk, but single commands may. */
         for (size_t i = 0; i < count; i++) {
             (void)group_commit(engine, i, 1, false);
         }
     }
+
     if (!engine->broken) {
         engine_snapshot(engine, false);
         report_log(engine);
     }
+
     pthread_mutex_lock(&engine->mu);
     STI_ASSERT(engine->scheduled);
     bool more = engine->ring_count > 0;
     engine->scheduled = more;
+
     if (!more) {
         pthread_cond_broadcast(&engine->idle);
     }
     pthread_mutex_unlock(&engine->mu);
+
     if (more) {
         host->strand_post(host->ctx, &engine->strand, &engine->commit_task);
     }
@@ -489,9 +546,11 @@ static void commit_run(struct sti_task *task)
 bool localmeta_engine_is_leader(void *self, uint64_t *term, int32_t *leader_id)
 {
     struct localmeta_engine *engine = self;
+
     pthread_mutex_lock(&engine->mu);
     bool open = engine->state == ENGINE_OPEN || engine->state == ENGINE_BROKEN;
     pthread_mutex_unlock(&engine->mu);
+
     if (term != NULL) {
         *term = open ? LOCAL_TERM : 0;
     }
@@ -520,7 +579,9 @@ static void strand_end_run(struct sti_task *task)
 {
     struct localmeta_engine *engine =
         STI_CONTAINER_OF(task, struct localmeta_engine, strand_end_task);
+
     engine->host->strand_fini(engine->host->ctx, &engine->strand);
+
     pthread_mutex_lock(&engine->mu);
     engine->strand_ended = true;
     pthread_cond_broadcast(&engine->idle);
@@ -531,6 +592,7 @@ void localmeta_engine_close(void *self)
 {
     struct localmeta_engine *engine = self;
     const struct sti_host *host = engine->host;
+
     pthread_mutex_lock(&engine->mu);
     bool was_open = engine->state == ENGINE_OPEN || engine->state == ENGINE_BROKEN;
     if (was_open) {
@@ -540,14 +602,18 @@ void localmeta_engine_close(void *self)
         }
     }
     pthread_mutex_unlock(&engine->mu);
+
     if (!was_open) {
         return;
     }
+
     host->strand_post(host->ctx, &engine->strand, &engine->strand_end_task);
+
     pthread_mutex_lock(&engine->mu);
     while (!engine->strand_ended) {
         pthread_cond_wait(&engine->idle, &engine->mu);
     }
+
     STI_ASSERT(engine->ring_count == 0);
     engine->state = ENGINE_CLOSED;
     pthread_mutex_unlock(&engine->mu);

@@ -19,6 +19,7 @@ static int store_restore(struct localmeta_store *store, const struct metalog_lis
         uint64_t index = files->snapshots.items[i - 1];
         uint8_t *file;
         uint64_t len;
+
         int rc = metalog_snapshot_read(store->dir_fd, store->path, index, &file, &len, err);
         if (rc == STI_E_DATA_LOSS) {
             if (recovery->snapshots_corrupt++ == 0 && err != NULL) {
@@ -26,9 +27,11 @@ static int store_restore(struct localmeta_store *store, const struct metalog_lis
             }
             continue;
         }
+
         if (rc != STI_OK) {
             return rc;
         }
+
         rc = store->fsm->restore(store->fsm_ctx, index, file + METALOG_SNAPSHOT_HEADER_LEN,
                                  (size_t)(len - METALOG_SNAPSHOT_HEADER_LEN), err);
         free(file);
@@ -37,6 +40,7 @@ static int store_restore(struct localmeta_store *store, const struct metalog_lis
         recovery->snapshot_index = index;
         return rc;
     }
+
     return STI_OK;
 }
 
@@ -46,11 +50,13 @@ static int replay_apply(void *arg, uint64_t index, const void *command, size_t l
     struct localmeta_store *store = arg;
     int verdict;
     int rc = store->fsm->apply(store->fsm_ctx, index, command, len, &verdict, err);
+
     store->recovery.commands++;
     if (rc != STI_OK) {
         return sti_err_wrap(err, rc, "%s: command %" PRIu64, metalog_path_tail(store->log.path),
                             index);
     }
+
     sti_err_clear(err);
     return STI_OK;
 }
@@ -62,6 +68,7 @@ static int store_gap_error(const struct localmeta_store *store, struct sti_err *
         *err = store->recovery.corruption;
         return STI_E_DATA_LOSS;
     }
+
     return sti_err_set(err, STI_E_DATA_LOSS,
                        "%s: position 0: no log holds the commands behind index %" PRIu64,
                        metalog_path_tail(store->path), store->snapshot_index);
@@ -76,9 +83,11 @@ static int store_replay(struct localmeta_store *store, const struct metalog_list
     while (first + 1 < logs->count && logs->items[first + 1] <= store->snapshot_index) {
         first++;
     }
+
     if (logs->count == 0 || logs->items[first] > store->snapshot_index) {
         return store_gap_error(store, err);
     }
+
     for (size_t i = first; i < logs->count; i++) {
         struct metalog_log *log = &store->log;
         int rc = metalog_log_open(log, store->dir_fd, store->path, logs->items[i],
@@ -92,6 +101,7 @@ static int store_replay(struct localmeta_store *store, const struct metalog_list
         if (i + 1 == logs->count) {
             return STI_OK;
         }
+
         if (log->end_index != logs->items[i + 1]) {
             return sti_err_set(err, STI_E_DATA_LOSS,
                                "%s: position %" PRIu64 ": ends with command %" PRIu64
@@ -101,6 +111,7 @@ static int store_replay(struct localmeta_store *store, const struct metalog_list
         }
         metalog_log_close(log);
     }
+
     return STI_OK;
 }
 
@@ -111,6 +122,7 @@ static int store_new_log(struct localmeta_store *store, uint64_t base, bool *unc
     struct metalog_log log;
     int rc = metalog_log_create(&log, store->dir_fd, store->path, base, store->reserve_bytes,
                                 uncertain, err);
+
     STI_CRASH_POINT("metadata.log.before_switch");
     if (rc == STI_OK) {
         metalog_log_release_reserve(&store->log);
@@ -128,6 +140,7 @@ int localmeta_store_create_log(struct localmeta_store *store, bool *uncertain, s
     if (rc != STI_OK) {
         return rc;
     }
+
     rc = store_new_log(store, 0, uncertain, err);
     store->needs_log = rc != STI_OK;
     return rc;
@@ -139,24 +152,30 @@ static int store_recover(struct localmeta_store *store, const struct metalog_lis
 {
     bool uncertain;
     int rc;
+
     if (files->logs.count == 0 && files->snapshots.count == 0) {
         store->needs_log = true;
         return STI_OK;
     }
+
     rc = store_restore(store, files, err);
     STI_CRASH_POINT("metadata.open.after_restore");
+
     if (rc == STI_OK) {
         rc = store_replay(store, files, err);
     }
+
     STI_CRASH_POINT("metadata.open.after_replay");
     if (rc != STI_OK) {
         return rc;
     }
+
     store->recovery.cut_bytes = store->log.cut_bytes;
     if (store->log.end_index < store->snapshot_index) {
         /* The snapshot is complete, but the log before it has lost its tail. */
         return store_new_log(store, store->snapshot_index, &uncertain, err);
     }
+
     return metalog_log_recover_tail(&store->log, err);
 }
 
@@ -174,6 +193,7 @@ int localmeta_store_open(struct localmeta_store *store, const char *data_dir, co
     if (store->path == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", instance);
     }
+
     int rc = metalog_folder_open(store->path, &store->dir_fd, err);
     if (rc == STI_OK) {
         rc = metalog_folder_list(store->dir_fd, store->path, &files, err);
@@ -181,6 +201,7 @@ int localmeta_store_open(struct localmeta_store *store, const char *data_dir, co
     if (rc == STI_OK) {
         rc = store_recover(store, &files, err);
     }
+
     metalog_listing_fini(&files);
     if (rc != STI_OK) {
         localmeta_store_close(store);
@@ -194,9 +215,11 @@ static void store_delete_old(struct localmeta_store *store, uint64_t newest, uin
 {
     struct metalog_listing files;
     char name[32];
+
     if (metalog_folder_list(store->dir_fd, store->path, &files, NULL) != STI_OK) {
         return;
     }
+
     for (size_t i = 0; i < files.snapshots.count; i++) {
         uint64_t index = files.snapshots.items[i];
         if (index != newest && index != older) {
@@ -205,6 +228,7 @@ static void store_delete_old(struct localmeta_store *store, uint64_t newest, uin
             STI_CRASH_POINT("metadata.drop.after_snapshot");
         }
     }
+
     for (size_t i = 0; i + 1 < files.logs.count; i++) {
         if (files.logs.items[i + 1] <= older) {
             metalog_log_name(name, files.logs.items[i]);
@@ -212,27 +236,32 @@ static void store_delete_old(struct localmeta_store *store, uint64_t newest, uin
             STI_CRASH_POINT("metadata.drop.after_log");
         }
     }
+
     metalog_listing_fini(&files);
 }
 
 int localmeta_store_snapshot(struct localmeta_store *store, bool *uncertain, struct sti_err *err)
 {
     uint64_t index = store->log.end_index, older = store->snapshot_index, len;
+
     *uncertain = false;
     int rc = metalog_snapshot_write(store->dir_fd, store->path, index, store->fsm->snapshot,
                                     store->fsm_ctx, &len, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     store->snapshot_index = index;
     store->snapshot_len = len;
     STI_CRASH_POINT("metadata.snapshot.before_new_log");
+
     if (store->log.base < index) {
         rc = store_new_log(store, index, uncertain, err);
     }
     if (rc == STI_OK && older < index) {
         store_delete_old(store, index, older);
     }
+
     return rc;
 }
 
@@ -242,6 +271,7 @@ void localmeta_store_close(struct localmeta_store *store)
     if (store->dir_fd >= 0) {
         (void)close(store->dir_fd);
     }
+
     free(store->path);
     *store = (struct localmeta_store){.dir_fd = -1, .log = {.fd = -1}};
 }

@@ -49,15 +49,18 @@ static int create_raft_log(struct quorum *quorum, const char *cluster_id, bool n
     const struct sti_host *host = quorum->host;
     struct quorum_records records = {.bytes = QUORUM_BUFFER};
     uint64_t raft_id = quorum_new_raft_id(host);
+
     if (new_cluster) {
         quorum_record_vote(&records, 1, 0);
         quorum_record_only_voter(&records, 1, 1, raft_id);
     }
+
     int rc = quorum_log_begin(&quorum->raft_log, cluster_id, raft_id, false, &records,
                               &quorum->stored, uncertain, err);
     if (rc == STI_OK) {
         rc = host->cluster_join(host->ctx, cluster_id, err);
     }
+
     quorum_buffer_fini(&records.bytes);
     return rc;
 }
@@ -72,9 +75,11 @@ static void on_raft_log_created(struct quorum *quorum, struct quorum_event *even
 {
     struct creation *creation = STI_CONTAINER_OF(event, struct creation, event);
     const struct sti_host *host = quorum->host;
+
     if (creation->status == STI_OK && !quorum->closing) {
         creation->status = quorum_start_raft(quorum, &creation->err);
     }
+
     quorum->creating = false;
     if (creation->status != STI_OK) {
         sti_log(host, STI_LOG_ERROR, "metadata_not_begun",
@@ -89,6 +94,7 @@ static void on_raft_log_created(struct quorum *quorum, struct quorum_event *even
         quorum_links_announce(quorum);
         quorum->fast_join_us = sti_now_us(host) + FAST_JOIN_US;
     }
+
     free(creation);
 }
 
@@ -98,12 +104,15 @@ static void create_raft_log_run(struct sti_task *task)
     struct quorum *quorum = creation->event.quorum;
     bool uncertain;
     STI_ASSERT_ON_STRAND(&quorum->disk);
+
     sti_err_clear(&creation->err);
     creation->status = create_raft_log(quorum, creation->cluster_id, creation->new_cluster,
                                        &uncertain, &creation->err);
+
     if (uncertain) {
         quorum_io_die(quorum->host, &creation->err); /* a retry would append to an unknown tail */
     }
+
     quorum_post(quorum, &creation->event, on_raft_log_created);
     quorum_work_end(quorum);
 }
@@ -114,6 +123,7 @@ static void schedule_creation(struct quorum *quorum, const char *cluster_id, boo
     if (creation == NULL) {
         return;
     }
+
     creation->task.run = create_raft_log_run;
     creation->event.quorum = quorum;
     creation->new_cluster = new_cluster;
@@ -128,6 +138,7 @@ static void schedule_creation(struct quorum *quorum, const char *cluster_id, boo
 static bool can_create_cluster(const struct quorum *quorum, const char **missing)
 {
     bool allowed = quorum->listed;
+
     *missing = NULL;
     for (const struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
         if (link->configured && (link->state != STI_PEER_UP || !link->identified)) {
@@ -156,16 +167,20 @@ static void discover_cluster(struct quorum *quorum)
 {
     const char *missing;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
+
     for (const struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
         if (link->identified && link->identity.raft_id != 0) {
             schedule_creation(quorum, link->identity.cluster_id, false);
             return;
         }
     }
+
     quorum->host->cluster_id(quorum->host->ctx, cluster_id);
+
     /* A node that has a cluster id but has lost its metadata waits until it finds that cluster. */
     bool allowed = can_create_cluster(quorum, &missing);
     log_missing_node(quorum, missing);
+
     if (cluster_id[0] == '\0' && allowed) {
         uint8_t bytes[STI_CLUSTER_ID_LEN / 2];
         quorum->host->random(quorum->host->ctx, bytes, sizeof bytes);
@@ -210,14 +225,17 @@ static void ensure_membership(struct quorum *quorum, uint64_t now_us)
         now_us < quorum->join_us || quorum->removed) {
         return;
     }
+
     quorum->join_us = now_us + JOIN_RETRY_US;
     struct buffer out = QUORUM_BUFFER;
     quorum_identity_put(&out, &quorum->self);
+
     if ((member != NULL && !leaderless) || quorum_leads(quorum)) {
         quorum_propose_internal(quorum, QUORUM_JOIN, out.data, out.len);
         quorum_buffer_fini(&out);
         return;
     }
+
     for (struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
         if (link->state == STI_PEER_UP && link->identified && link->identity.raft_id != 0 &&
             link->identity.raft_id != quorum->self.raft_id) {
@@ -227,7 +245,9 @@ static void ensure_membership(struct quorum *quorum, uint64_t now_us)
                               on_join_response);
         }
     }
+
     quorum_buffer_fini(&out);
+
     /* Retry soon at first: the other nodes may not be members yet either. */
     quorum->join_us =
         now_us + (now_us < quorum->fast_join_us ? QUORUM_FAST_STEP_US : JOIN_RETRY_US);
@@ -237,6 +257,7 @@ static void ensure_membership(struct quorum *quorum, uint64_t now_us)
 void quorum_bootstrap_step(struct quorum *quorum, uint64_t now_us)
 {
     STI_ASSERT_ON_STRAND(quorum->host->urgent);
+
     if (quorum->running) {
         ensure_membership(quorum, now_us);
     } else if (!quorum->creating) {

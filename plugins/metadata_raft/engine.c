@@ -27,6 +27,7 @@ void quorum_work_end(struct quorum *quorum)
     pthread_mutex_lock(&quorum->mu);
     STI_ASSERT(quorum->in_flight > 0);
     quorum->in_flight--;
+
     if (quorum->phase == QUORUM_CLOSING) {
         pthread_cond_broadcast(&quorum->changed);
     }
@@ -68,6 +69,7 @@ static void on_committed(struct raft_apply *req, int status, void *result)
 {
     struct append_request *append_request = (struct append_request *)(void *)req;
     (void)result;
+
     if (status == 0) {
         sti_histogram_record(append_request->quorum->metrics.commit_us,
                              sti_now_us(append_request->quorum->host) - append_request->start_us);
@@ -80,9 +82,11 @@ int quorum_append(struct quorum *quorum, struct buffer *entry)
     STI_ASSERT_ON_STRAND(quorum->host->urgent);
     struct append_request *append_request = quorum_alloc(sizeof *append_request);
     struct raft_buffer buf = {.base = entry->data, .len = entry->len};
+
     append_request->quorum = quorum;
     append_request->start_us = sti_now_us(quorum->host);
     *entry = QUORUM_BUFFER;
+
     int rv = raft_apply(&quorum->raft, &append_request->req, &buf, 1, on_committed);
     if (rv != 0) {
         raft_free(buf.base);
@@ -97,10 +101,12 @@ int quorum_append(struct quorum *quorum, struct buffer *entry)
 static void propose_lead(struct quorum *quorum, uint64_t term)
 {
     struct buffer entry = QUORUM_BUFFER, id = QUORUM_BUFFER;
+
     buffer_put64(&id, quorum->self.raft_id);
     quorum_entry_put(&entry, term, 0, 1);
     quorum_item_put(&entry, QUORUM_LEAD, 0, id.data, id.len);
     quorum_buffer_fini(&id);
+
     if (quorum_append(quorum, &entry) == STI_OK) {
         quorum->lead_term = term;
     }
@@ -127,6 +133,7 @@ static void check_leadership(struct quorum *quorum)
     bool leads = quorum_leads(quorum);
     raft_id leader;
     const char *address;
+
     if (reported != 0 && (!leads || reported != term)) {
         quorum->reported_term = 0;
         quorum->changing = false; /* C-Raft has abandoned the change */
@@ -134,23 +141,28 @@ static void check_leadership(struct quorum *quorum)
         sti_log(quorum->host, STI_LOG_INFO, "metadata_leader_lost",
                 "this node is no longer the leader of the cluster's metadata",
                 STI_F_UINT("term", reported));
+
         if (fsm->leadership != NULL) {
             fsm->leadership(quorum->fsm_ctx, false, reported);
         }
     }
+
     if (leads && quorum->lead_term != term) {
         propose_lead(quorum, term);
     }
+
     if (leads && quorum->reported_term == 0 && quorum->ready_term == term) {
         quorum->reported_term = term;
         quorum_publish(quorum);
         sti_metric_add(quorum->metrics.elections, 1);
         sti_log(quorum->host, STI_LOG_INFO, "metadata_leader",
                 "this node is now the leader of the cluster's metadata", STI_F_UINT("term", term));
+
         if (fsm->leadership != NULL) {
             fsm->leadership(quorum->fsm_ctx, true, term);
         }
     }
+
     raft_leader(&quorum->raft, &leader, &address);
     if (leader != quorum->leader_id || roles_changed(quorum)) {
         quorum->leader_id = leader;
@@ -202,6 +214,7 @@ static void step(struct quorum *quorum, uint64_t now_us)
     quorum_links_step(quorum, now_us);
     quorum_bootstrap_step(quorum, now_us);
     quorum_proposals_step(quorum, now_us);
+
     if (quorum->running) {
         quorum_restored_step(quorum, now_us);
         quorum_voters_step(quorum);
@@ -214,10 +227,12 @@ static void arm_timer(struct quorum *quorum)
 {
     const struct sti_host *host = quorum->host;
     uint64_t due_us = quorum->step_us;
+
     if (quorum->running) {
         uint64_t raft_us = quorum_io_due_ms(&quorum->io) * 1000u;
         due_us = MIN(due_us, raft_us);
     }
+
     if (quorum->election_us != 0 && quorum->election_us < due_us) {
         due_us = quorum->election_us;
     }
@@ -225,6 +240,7 @@ static void arm_timer(struct quorum *quorum)
         (quorum->timer.due_us <= due_us || !host->timer_cancel(host->ctx, &quorum->timer))) {
         return;
     }
+
     if (!quorum->armed) {
         quorum->armed = true;
         quorum_work_begin(quorum);
@@ -236,12 +252,14 @@ static void on_timer(struct sti_task *task)
 {
     struct quorum *quorum = STI_CONTAINER_OF(task, struct quorum, timer.task);
     uint64_t now_us = sti_now_us(quorum->host);
+
     quorum->armed = false;
     if (!quorum->closing) {
         if (quorum->election_us != 0 && quorum->election_us <= now_us) {
             quorum->election_us = 0;
             quorum_io_leader_gone(&quorum->io, quorum->lost_leader);
         }
+
         if (quorum->running && now_us / 1000u >= quorum_io_due_ms(&quorum->io)) {
             quorum_io_tick(&quorum->io);
         }
@@ -249,6 +267,7 @@ static void on_timer(struct sti_task *task)
             step(quorum, now_us);
         }
     }
+
     quorum_run_due_work(quorum);
     quorum_work_end(quorum);
 }
@@ -259,11 +278,13 @@ void quorum_run_due_work(struct quorum *quorum)
     if (quorum->running) {
         quorum_io_run_callbacks(&quorum->raft);
     }
+
     if (quorum->running && !quorum->closing) {
         check_leadership(quorum);
         announce_commit(quorum);
         quorum_proposals_flush(quorum, sti_now_us(quorum->host));
     }
+
     if (quorum->running) {
         quorum_io_start(&quorum->io);
     }
@@ -292,6 +313,7 @@ int quorum_start_raft(struct quorum *quorum, struct sti_err *err)
     STI_ASSERT(!quorum->running);
     const struct quorum_conf *conf = quorum->conf;
     char address[24];
+
     quorum->self.raft_id = quorum->stored.raft_id;
     memcpy(quorum->self.cluster_id, quorum->stored.cluster_id, sizeof quorum->self.cluster_id);
     quorum_io_init(&quorum->io, quorum->host, &quorum->raft_log, &quorum->disk, &quorum->stored);
@@ -300,6 +322,7 @@ int quorum_start_raft(struct quorum *quorum, struct sti_err *err)
     quorum->io.ctx = quorum;
     quorum_fsm_init(quorum);
     (void)snprintf(address, sizeof address, "%" PRIu64, quorum->self.raft_id);
+
     int rv = raft_init(&quorum->raft, &quorum->io.base, &quorum->raft_fsm, quorum->self.raft_id,
                        address);
     if (rv == 0) {
@@ -313,18 +336,22 @@ int quorum_start_raft(struct quorum *quorum, struct sti_err *err)
         raft_set_snapshot_trailing(&quorum->raft, INFLIGHT_MAX);
         rv = raft_start(&quorum->raft);
     }
+
     quorum_stored_fini(&quorum->stored);
     quorum->io.stored = NULL;
+
     if (rv == 0) {
         quorum->running = true;
         quorum->heard_us = sti_now_us(quorum->host);
         quorum_publish(quorum);
         return STI_OK;
     }
+
     if (quorum->failure.code != STI_OK) {
         *err = quorum->failure;
         return quorum->failure.code;
     }
+
     return sti_err_set(err, rv == RAFT_NOMEM ? STI_E_NO_MEMORY : STI_E_DATA_LOSS,
                        "%s: cannot start C-Raft: %s", quorum->host->instance,
                        raft_errmsg(&quorum->raft));
@@ -334,6 +361,7 @@ static void on_opened(struct quorum *quorum, struct quorum_event *event)
 {
     const struct sti_node *node = quorum->host->node;
     (void)event;
+
     for (uint32_t i = 0; i < node->cluster_count; i++) {
         (void)quorum_link_connect(quorum, node->cluster[i], true);
     }
@@ -346,6 +374,7 @@ static int start_member(struct quorum *quorum, struct sti_err *err)
 {
     const struct sti_host *host = quorum->host;
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
+
     if (quorum->stored.raft_id == 0) {
         host->cluster_id(host->ctx, cluster_id);
         int rc = host->node->cluster_count > 0 ? STI_OK
@@ -354,10 +383,12 @@ static int start_member(struct quorum *quorum, struct sti_err *err)
             return rc;
         }
     }
+
     int rc = host->cluster_join(host->ctx, quorum->stored.cluster_id, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     uint64_t entries = quorum->stored.count;
     rc = quorum_start_raft(quorum, err);
     if (rc == STI_OK) {
@@ -367,6 +398,7 @@ static int start_member(struct quorum *quorum, struct sti_err *err)
                 STI_F_UINT("snapshot_index", quorum->index), STI_F_UINT("entries", entries));
         quorum_restored_open(quorum);
     }
+
     return rc;
 }
 
@@ -378,15 +410,18 @@ static int quarantine_folder(const struct quorum *quorum, struct sti_err *err)
 {
     const struct sti_host *host = quorum->host;
     char cluster_id[STI_CLUSTER_ID_LEN + 1], *to = NULL;
+
     host->cluster_id(host->ctx, cluster_id);
     if (host->node->cluster_count < 2 || cluster_id[0] == '\0') {
         return STI_E_DATA_LOSS;
     }
+
     char *from = metalog_path_join(host->node->data_dir, host->instance);
     if (from == NULL || asprintf(&to, "%s.damaged-%" PRId64, from, (int64_t)sti_now_ms(host)) < 0) {
         free(from);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", host->instance);
     }
+
     int rc = rename(from, to) == 0 ? STI_OK : STI_E_DATA_LOSS;
     if (rc == STI_OK) {
         sti_log(host, STI_LOG_ERROR, "metadata_set_aside",
@@ -394,6 +429,7 @@ static int quarantine_folder(const struct quorum *quorum, struct sti_err *err)
                 "nodes and keeps its partitions; the corrupt folder can be removed",
                 STI_F_STR("cause", err->msg), STI_F_STR("folder", to));
     }
+
     free(from);
     free(to);
     return rc;
@@ -410,14 +446,17 @@ static int open_folder(struct quorum *quorum, struct sti_err *err)
 {
     const struct sti_host *host = quorum->host;
     struct sti_peer_info info = {.struct_size = sizeof info};
+
     int rc = sti_peer_of(&quorum->peer)->info(quorum->peer.self, &info, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     quorum->self.node_id = host->node->node_id;
     quorum->listed = host->node->cluster_count == 0;
     (void)snprintf(quorum->self.disk_id, sizeof quorum->self.disk_id, "%s", host->node->disk_id);
     (void)snprintf(quorum->self.address, sizeof quorum->self.address, "%s", info.address);
+
     rc = quorum_open_raft_log(quorum, err);
     if (rc == STI_E_DATA_LOSS && (rc = quarantine_folder(quorum, err)) == STI_OK) {
         rc = quorum_open_raft_log(quorum, err);
@@ -431,6 +470,7 @@ static int open_folder(struct quorum *quorum, struct sti_err *err)
                 "node that has it: restore it from a backup",
                 STI_F_STR("cause", err->msg));
     }
+
     return rc;
 }
 
@@ -439,24 +479,31 @@ int quorum_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, s
     struct quorum *quorum = self;
     const struct sti_host *host = quorum->host;
     struct sti_err local;
+
     sti_err_clear(&local);
+
     pthread_mutex_lock(&quorum->mu);
     bool was_opened = quorum->phase != QUORUM_NEW;
     pthread_mutex_unlock(&quorum->mu);
+
     if (was_opened) {
         return sti_err_set(err, STI_E_PRECONDITION, "%s: it is open already", host->instance);
     }
+
     quorum->fsm = fsm;
     quorum->fsm_ctx = fsm_ctx;
+
     int rc = open_folder(quorum, &local);
     if (rc == STI_OK) {
         host->strand_init(host->ctx, &quorum->disk);
         quorum->timer.strand = host->urgent;
         rc = start_member(quorum, &local);
     }
+
     if (rc == STI_OK) {
         rc = quorum_serve(quorum, &local);
     }
+
     if (rc != STI_OK) {
         quorum_stored_fini(&quorum->stored);
         quorum_log_close(&quorum->raft_log);
@@ -465,9 +512,11 @@ int quorum_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, s
         }
         return rc;
     }
+
     pthread_mutex_lock(&quorum->mu);
     quorum->phase = QUORUM_OPEN;
     pthread_mutex_unlock(&quorum->mu);
+
     quorum_post(quorum, &quorum->opened_event, on_opened);
     return STI_OK;
 }
@@ -491,14 +540,17 @@ void quorum_resign(void *self)
 {
     struct quorum *quorum = self;
     struct request *request = malloc(sizeof *request);
+
     pthread_mutex_lock(&quorum->mu);
     bool leads = quorum->phase == QUORUM_OPEN && quorum->leads;
     quorum->in_flight += leads;
     pthread_mutex_unlock(&quorum->mu);
+
     if (leads && request != NULL) {
         quorum_post(quorum, &request->event, resign_run);
         request = NULL;
     }
+
     if (leads) {
         quorum_work_end(quorum);
     }
@@ -509,10 +561,12 @@ static void remove_run(struct quorum *quorum, struct quorum_event *event)
 {
     struct request *request = (struct request *)(void *)event;
     struct buffer out = QUORUM_BUFFER;
+
     buffer_put64(&out, request->raft_id);
     if (!quorum->closing) {
         quorum_propose_internal(quorum, QUORUM_LEAVE, out.data, out.len);
     }
+
     quorum_buffer_fini(&out);
     free(request);
 }
@@ -524,9 +578,11 @@ int quorum_remove(void *self, int32_t node_id, struct sti_err *err)
     unsigned voters = 0;
     const struct quorum_member *target = NULL;
     int rc = STI_OK;
+
     if (request == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to remove node %d", (int)node_id);
     }
+
     pthread_mutex_lock(&quorum->mu);
     for (size_t i = 0; i < quorum->view.count; i++) {
         const struct quorum_member *member = &quorum->view.items[i];
@@ -535,6 +591,7 @@ int quorum_remove(void *self, int32_t node_id, struct sti_err *err)
             target = member;
         }
     }
+
     if (quorum->phase != QUORUM_OPEN || !quorum->leads) {
         rc = sti_err_set(err, STI_E_NOT_CONTROLLER, "this node does not lead the metadata");
     } else if (target == NULL) {
@@ -552,12 +609,14 @@ int quorum_remove(void *self, int32_t node_id, struct sti_err *err)
         quorum->in_flight++;
     }
     pthread_mutex_unlock(&quorum->mu);
+
     if (rc == STI_OK) {
         quorum_post(quorum, &request->event, remove_run);
         quorum_work_end(quorum);
     } else {
         free(request);
     }
+
     return rc;
 }
 
@@ -566,7 +625,9 @@ int quorum_remove(void *self, int32_t node_id, struct sti_err *err)
 static void on_raft_closed(struct raft *raft)
 {
     struct quorum *quorum = STI_CONTAINER_OF(raft, struct quorum, raft);
+
     quorum->running = false;
+
     pthread_mutex_lock(&quorum->mu);
     quorum->ended = true;
     pthread_cond_broadcast(&quorum->changed);
@@ -578,11 +639,13 @@ static void close_run(struct quorum *quorum, struct quorum_event *event)
     STI_ASSERT_ON_STRAND(quorum->host->urgent);
     const struct sti_host *host = quorum->host;
     (void)event;
+
     quorum->closing = true;
     if (quorum->armed && host->timer_cancel(host->ctx, &quorum->timer)) {
         quorum->armed = false;
         quorum_work_end(quorum);
     }
+
     quorum_proposals_fail_all(quorum);
     if (quorum->running) {
         raft_close(&quorum->raft, on_raft_closed);
@@ -615,14 +678,18 @@ static void wait_for(struct quorum *quorum, bool (*reached)(const struct quorum 
 {
     struct timespec until;
     int rc = 0;
+
     (void)clock_gettime(CLOCK_MONOTONIC, &until);
     until.tv_sec += CLOSE_MS / 1000;
+
     pthread_mutex_lock(&quorum->mu);
     while (!reached(quorum) && rc == 0) {
         rc = pthread_cond_clockwait(&quorum->changed, &quorum->mu, CLOCK_MONOTONIC, &until);
     }
+
     bool ok = reached(quorum);
     pthread_mutex_unlock(&quorum->mu);
+
     if (!ok) {
         sti_log(quorum->host, STI_LOG_ERROR, "metadata_not_closed",
                 "the disk does not respond; the process ends without waiting for it");
@@ -636,33 +703,41 @@ void quorum_close(void *self)
     const struct sti_host *host = quorum->host;
     const struct sti_peer *peer = sti_peer_of(&quorum->peer);
     struct quorum_event event;
+
     pthread_mutex_lock(&quorum->mu);
     bool was_open = quorum->phase == QUORUM_OPEN;
     if (was_open) {
         quorum->phase = QUORUM_CLOSING;
     }
     pthread_mutex_unlock(&quorum->mu);
+
     if (!was_open) {
         return;
     }
+
     (void)peer->withdraw(quorum->peer.self, QUORUM_SERVICE, NULL);
     quorum_post(quorum, &event, close_run);
     wait_for(quorum, has_ended);
+
     for (struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
         peer->hang_up(link->connection);
     }
+
     quorum_work_begin(quorum);
     host->strand_post(host->ctx, &quorum->disk, &quorum->strand_end_task);
     wait_for(quorum, is_idle);
+
     pthread_mutex_lock(&quorum->mu);
     STI_ASSERT(quorum->pending == 0 && list_is_empty(&quorum->inbox));
     quorum->phase = QUORUM_CLOSED;
     pthread_mutex_unlock(&quorum->mu);
+
     while (quorum->links != NULL) {
         struct quorum_link *next = quorum->links->next;
         raft_free(quorum->links);
         quorum->links = next;
     }
+
     quorum_log_close(&quorum->raft_log);
 }
 
@@ -672,6 +747,7 @@ static void metrics_init(struct quorum *quorum)
 {
     const struct sti_host *host = quorum->host;
     struct quorum_metrics *f = &quorum->metrics;
+
     f->commands = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_metadata_commands_total",
                                NULL, "Cluster commands committed.");
     f->refused = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_metadata_refused_total",
@@ -695,10 +771,12 @@ int quorum_new(struct quorum **out, const struct sti_host *host, const struct qu
                struct sti_err *err)
 {
     struct quorum *quorum = calloc(1, sizeof *quorum);
+
     *out = quorum;
     if (quorum == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory to create it", host->instance);
     }
+
     quorum->host = host;
     quorum->conf = conf;
     quorum->leader = -1;
@@ -716,6 +794,7 @@ int quorum_new(struct quorum **out, const struct sti_host *host, const struct qu
 void quorum_free(void *self)
 {
     struct quorum *quorum = self;
+
     quorum_members_fini(&quorum->members);
     quorum_members_fini(&quorum->view);
     quorum_buffer_fini(&quorum->parts);

@@ -36,14 +36,18 @@ void quorum_publish(struct quorum *quorum)
 {
     raft_id leader = 0;
     const char *address;
+
     if (quorum->running) {
         raft_leader(&quorum->raft, &leader, &address);
     }
+
     for (size_t i = 0; i < quorum->members.count; i++) {
         struct quorum_member *member = &quorum->members.items[i];
         member->role = quorum_role_of(quorum, member->identity.raft_id);
     }
+
     const struct quorum_member *leads = quorum_member_of(&quorum->members, leader);
+
     pthread_mutex_lock(&quorum->mu);
     quorum->leads = quorum->reported_term != 0;
     quorum->term = quorum->running ? raft_current_term(&quorum->raft) : 0;
@@ -59,6 +63,7 @@ void quorum_publish(struct quorum *quorum)
 static void notify_recovered(struct quorum *quorum)
 {
     struct sti_err err;
+
     quorum->index++;
     if (STI_HAS(quorum->fsm, recovered) &&
         quorum->fsm->recovered(quorum->fsm_ctx, quorum->index, &err) != STI_OK) {
@@ -71,39 +76,46 @@ static void apply_internal(struct quorum *quorum, enum quorum_item_kind kind, st
 {
     struct quorum_identity identity;
     struct quorum_member *member;
+
     switch (kind) {
     case QUORUM_LEAD:
         if (cursor_get64(in) == quorum->self.raft_id) {
             quorum->ready_term = term;
         }
         return;
+
     case QUORUM_JOIN:
         quorum_identity_get(in, &identity);
         if (!in->failed) {
             quorum_members_join(&quorum->members, &identity);
         }
         break;
+
     case QUORUM_LEAVE:
         member = quorum_member_of(&quorum->members, cursor_get64(in));
         if (member != NULL) {
             member->leaving = true;
         }
         break;
+
     case QUORUM_REMOVE:
         quorum_members_remove(&quorum->members, cursor_get64(in));
         break;
+
     case QUORUM_SOLE_MEMBER:
         quorum_identity_get(in, &identity);
         quorum->members.count = 0;
         quorum_members_join(&quorum->members, &identity);
         notify_recovered(quorum);
         break;
+
     default: {
         struct sti_err err;
         (void)sti_err_set(&err, STI_E_UNSUPPORTED, "an entry of kind %d", (int)kind);
         die(quorum, "an entry of a newer version; upgrade this node", &err);
     }
     }
+
     quorum->step_us = 0; /* run the periodic work now: the members have changed */
     quorum_publish(quorum);
 }
@@ -116,9 +128,11 @@ static void apply_item(struct quorum *quorum, struct cursor *in, uint64_t term, 
     const uint8_t *data = cursor_get_bytes(in, len);
     struct sti_err err;
     int verdict = STI_OK;
+
     if (data == NULL) {
         return;
     }
+
     sti_err_clear(&err);
     if (kind != QUORUM_COMMAND) {
         struct cursor own = cursor_of_bytes(data, len);
@@ -127,6 +141,7 @@ static void apply_item(struct quorum *quorum, struct cursor *in, uint64_t term, 
                STI_OK) {
         die(quorum, "the broker could not apply a command of the cluster", &err);
     }
+
     if (session == quorum->proposals.session) {
         quorum_proposals_applied(quorum, number, quorum->index, verdict, &err);
     }
@@ -139,29 +154,35 @@ static int fsm_apply(struct raft_fsm *raft_fsm, const struct raft_buffer *buf, v
     uint8_t version = cursor_get8(&in);
     uint64_t term = cursor_get64(&in), session = cursor_get64(&in);
     uint32_t count = cursor_get32(&in);
+
     *result = NULL;
     if (term > quorum->applied_term) {
         quorum->applied_term = term;
         quorum_proposals_term(quorum, term);
     }
+
     for (uint32_t i = 0; i < count && !in.failed; i++) {
         apply_item(quorum, &in, term, session);
     }
+
     if (in.failed || version != 1) {
         struct sti_err err;
         (void)sti_err_set(&err, STI_E_DATA_LOSS, "an entry of version %u is malformed", version);
         die(quorum, "an entry of the cluster's log cannot be read", &err);
     }
+
     sti_metric_add(quorum->metrics.commands, count);
     sti_metric_set(quorum->metrics.index, quorum->index);
     quorum->applied_bytes += buf->len;
     quorum->applied_commands += count;
+
     /* The time of a replay depends on the commands, and one entry can have many. */
     if (quorum->applied_bytes > (uint64_t)quorum->conf->snapshot_log_bytes ||
         quorum->applied_commands >
             (uint64_t)MAX(quorum->conf->snapshot_log_entries, QUORUM_GROUP_COUNT)) {
         raft_set_snapshot_threshold(&quorum->raft, 1); /* take a snapshot now */
     }
+
     return 0;
 }
 
@@ -200,16 +221,20 @@ static int fsm_snapshot(struct raft_fsm *raft_fsm, struct raft_buffer **bufs, un
     const struct sti_metadata_sink sink = {.write = sink_write, .ctx = &out};
     struct sti_err err;
     uint64_t now_us = sti_now_us(host);
+
     /* Guard: the library may request a snapshot after it has applied a configuration change, but
      * before it marks it as committed. The old configuration in it could lead to two majorities. */
     const struct raft *raft = &quorum->raft;
     bool changes = raft->configuration_uncommitted_index != 0 &&
                    raft->configuration_uncommitted_index <= raft->last_applied;
+
     if (changes || now_us < quorum->snapshot_us) {
         return RAFT_BUSY; /* the library retries */
     }
+
     quorum->snapshot_us = now_us + SNAPSHOT_PAUSE_US;
     quorum_state_put(&out, quorum->index, quorum->applied_term, &quorum->members);
+
     int rc = quorum->fsm->snapshot(quorum->fsm_ctx, &sink, &err);
     if (rc != STI_OK) {
         sti_log(host, STI_LOG_WARN, "metadata_snapshot_failed",
@@ -218,6 +243,7 @@ static int fsm_snapshot(struct raft_fsm *raft_fsm, struct raft_buffer **bufs, un
         quorum_buffer_fini(&out);
         return RAFT_INVALID;
     }
+
     raft_set_snapshot_trailing(&quorum->raft, trailing_count(quorum));
     raft_set_snapshot_threshold(&quorum->raft, (unsigned)quorum->conf->snapshot_log_entries);
     quorum->applied_bytes = quorum->applied_commands = 0;
@@ -233,11 +259,13 @@ static int fsm_restore(struct raft_fsm *raft_fsm, struct raft_buffer *buf)
     struct quorum *quorum = quorum_of(raft_fsm);
     struct cursor in = cursor_of_bytes(buf->base, buf->len);
     struct sti_err err;
+
     sti_err_clear(&err);
     uint8_t version = cursor_get8(&in);
     quorum->index = cursor_get64(&in);
     quorum->applied_term = cursor_get64(&in);
     quorum_members_get(&quorum->members, &in);
+
     int rc = in.failed || version != SNAPSHOT_VERSION
                  ? sti_err_set(&err, STI_E_UNSUPPORTED, "a snapshot of version %u", version)
                  : quorum->fsm->restore(quorum->fsm_ctx, quorum->index, in.at, in.left, &err);
@@ -245,9 +273,11 @@ static int fsm_restore(struct raft_fsm *raft_fsm, struct raft_buffer *buf)
         quorum->failure = err; /* open returns this error */
         return RAFT_INVALID;
     }
+
     if (rc != STI_OK) {
         die(quorum, "a snapshot of the cluster could not be restored", &err);
     }
+
     raft_free(buf->base);
     quorum->applied_bytes = quorum->applied_commands = 0;
     quorum_proposals_restored(quorum, quorum->applied_term);

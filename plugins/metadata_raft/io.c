@@ -60,6 +60,7 @@ _Noreturn void quorum_io_die(const struct sti_host *host, const struct sti_err *
 static struct quorum_op *op_add(struct quorum_io *io, enum op_kind kind)
 {
     struct quorum_op *op = quorum_alloc(sizeof *op);
+
     op->kind = kind;
     op->records.bytes = QUORUM_BUFFER;
     *(io->waiting == NULL ? &io->waiting : &io->last->next) = op;
@@ -99,17 +100,21 @@ static int snapshot_fill(void *ctx, const struct sti_metadata_sink *sink, struct
     const struct raft_snapshot *s = ctx;
     struct buffer head = QUORUM_BUFFER;
     struct raft_buffer conf;
+
     if (raft_configuration_encode(&s->configuration, &conf) != 0) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a snapshot");
     }
+
     buffer_put64(&head, s->term);
     buffer_put64(&head, s->configuration_index);
     buffer_put32(&head, (uint32_t)conf.len);
     buffer_put(&head, conf.base, conf.len);
+
     int rc = sink->write(sink->ctx, head.data, head.len, err);
     for (unsigned i = 0; rc == STI_OK && i < s->n_bufs; i++) {
         rc = sink->write(sink->ctx, s->bufs[i].base, s->bufs[i].len, err);
     }
+
     raft_free(conf.base);
     quorum_buffer_fini(&head);
     return rc;
@@ -124,6 +129,7 @@ static void op_run(struct sti_task *task)
     const struct raft_snapshot *s = op->snapshot;
     bool uncertain = false;
     STI_ASSERT_ON_STRAND(io->disk);
+
     sti_err_clear(&op->err);
     if (op->kind == OP_WRITE) {
         op->status = quorum_log_write(io->raft_log, &op->records, &uncertain, &op->err);
@@ -135,13 +141,16 @@ static void op_run(struct sti_task *task)
         op->status =
             quorum_log_read_snapshot(io->raft_log, &op->index, &op->file, &op->len, &op->err);
     }
+
     bool full = op->status == STI_E_DISK_FULL && !uncertain;
     io->disk_low = full || io->raft_log->log.space_low;
     io->log_bytes = io->raft_log->log.pos;
+
     if (full && (op->kind == OP_WRITE || op->trailing == 0)) {
         io->host->timer_arm(io->host->ctx, &io->retry, sti_now_us(io->host) + RETRY_US);
         return;
     }
+
     if (op->status != STI_OK && !(full && op->kind == OP_PUT)) {
         quorum_io_die(io->host, &op->err);
     }
@@ -157,6 +166,7 @@ static void op_retry(struct sti_task *task)
 void quorum_io_start(struct quorum_io *io)
 {
     STI_ASSERT_ON_STRAND(io->host->urgent);
+
     queue_vote(io);
     if (io->current == NULL && io->waiting != NULL) {
         io->current = io->waiting;
@@ -171,16 +181,19 @@ static struct raft_snapshot *snapshot_parse(const uint8_t *file, uint64_t len, u
     struct cursor in = cursor_of_bytes(file + METALOG_SNAPSHOT_HEADER_LEN,
                                        (size_t)len - METALOG_SNAPSHOT_HEADER_LEN);
     struct raft_snapshot *s = quorum_alloc(sizeof *s);
+
     s->index = index;
     s->term = cursor_get64(&in);
     s->configuration_index = cursor_get64(&in);
     size_t conf_len = cursor_get32(&in);
+
     struct raft_buffer conf = {.base = (void *)(uintptr_t)cursor_get_bytes(&in, conf_len),
                                .len = conf_len};
     if (in.failed || raft_configuration_decode(&conf, &s->configuration) != 0) {
         raft_free(s);
         return NULL;
     }
+
     s->n_bufs = 1;
     s->bufs = quorum_alloc(sizeof *s->bufs);
     s->bufs[0] = (struct raft_buffer){.base = quorum_alloc(in.left), .len = in.left};
@@ -193,11 +206,13 @@ static void op_finish(struct quorum_io *io, struct quorum_op *op, int status)
     for (size_t i = 0; op->kind == OP_WRITE && i < op->request_count; i++) {
         ((raft_io_append_cb)op->requests[i].callback)(op->requests[i].req, status);
     }
+
     if (op->kind == OP_PUT) {
         io->writing_snapshot = false;
         ((raft_io_snapshot_put_cb)op->requests[0].callback)(
             op->requests[0].req, status != 0 || op->status == STI_OK ? status : RAFT_NOSPACE);
     }
+
     struct raft_snapshot *s = op->kind == OP_GET && status == 0 && op->file != NULL
                                   ? snapshot_parse(op->file, op->len, op->index)
                                   : NULL;
@@ -206,6 +221,7 @@ static void op_finish(struct quorum_io *io, struct quorum_op *op, int status)
         io->read_term = s->term;
         ((raft_io_snapshot_get_cb)op->requests[0].callback)(op->requests[0].req, s, 0);
     }
+
     raft_free(op->requests);
     quorum_buffer_fini(&op->records.bytes);
     free(op->file);
@@ -228,12 +244,14 @@ static void release_held(struct quorum_io *io)
     if (io->held != NULL && io->held->vote <= io->votes_durable && !io->closing) {
         restart_election_timer(io);
     }
+
     while (io->held != NULL && io->held->vote <= io->votes_durable) {
         struct quorum_held *held = io->held;
         io->held = held->next;
         if (io->held == NULL) {
             io->held_end = &io->held;
         }
+
         io->send(io->ctx, held->to, &held->message);
         quorum_buffer_fini(&held->message);
         raft_free(held);
@@ -247,6 +265,7 @@ static void finish_close(struct quorum_io *io)
         io->waiting = op->next;
         op_finish(io, op, RAFT_CANCELED);
     }
+
     io->votes_durable = UINT64_MAX;
     release_held(io);
     raft_io_close_cb closed = io->closed;
@@ -259,11 +278,13 @@ void quorum_io_done(struct quorum_io *io)
     STI_ASSERT_ON_STRAND(io->host->urgent);
     struct quorum_op *op = io->current;
     STI_ASSERT(op != NULL && op->vote <= io->votes_queued);
+
     io->current = NULL;
     if (op->vote > 0) {
         io->votes_durable = op->vote;
         release_held(io);
     }
+
     op_finish(io, op, io->closing ? RAFT_CANCELED : 0);
     if (io->closing) {
         finish_close(io);
@@ -276,6 +297,7 @@ static int io_init(struct raft_io *base, raft_id id, const char *address)
 {
     struct quorum_io *io = io_of(base);
     (void)address;
+
     io->id = id;
     io->term = io->stored->term;
     io->vote = io->stored->vote;
@@ -285,8 +307,10 @@ static int io_init(struct raft_io *base, raft_id id, const char *address)
 static void io_close(struct raft_io *base, raft_io_close_cb callback)
 {
     struct quorum_io *io = io_of(base);
+
     io->closing = true;
     io->closed = callback;
+
     if (io->current == NULL) {
         finish_close(io);
     }
@@ -326,11 +350,13 @@ static bool stored_is_sole_voter(const struct quorum_stored *stored,
 static struct raft_entry *load_entries(const struct quorum_stored *stored)
 {
     struct raft_entry *entries = quorum_alloc(stored->count * sizeof *entries);
+
     for (size_t i = 0, end = 0; i < stored->count; i = end) {
         size_t size = 0;
         for (; end < stored->count && (end == i || size < BATCH_BYTES); end++) {
             size += stored->entries[end].len;
         }
+
         uint8_t *batch = quorum_alloc(size), *at = batch;
         for (size_t k = i; k < end; k++) {
             const struct quorum_stored_entry *entry = &stored->entries[k];
@@ -344,6 +370,7 @@ static struct raft_entry *load_entries(const struct quorum_stored *stored)
             at += entry->len;
         }
     }
+
     return entries;
 }
 
@@ -361,6 +388,7 @@ static int io_load(struct raft_io *base, raft_term *term, raft_id *vote,
             return RAFT_CORRUPT;
         }
     }
+
     /* Guard: a sole voter becomes leader without a new term. If it has lost entries of this term
      * that other nodes have, two different entries would get the same index and term. */
     if (stored_is_sole_voter(stored, *snapshot, io->id)) {
@@ -368,6 +396,7 @@ static int io_load(struct raft_io *base, raft_term *term, raft_id *vote,
         io->vote = io->id;
         io->vote_changed = true;
     }
+
     *term = io->term;
     *vote = io->vote;
     *count = stored->count;
@@ -418,10 +447,12 @@ static int io_send(struct raft_io *base, struct raft_io_send *req,
                    const struct raft_message *message, raft_io_send_cb callback)
 {
     struct quorum_io *io = io_of(base);
+
     queue_vote(io);
     if (message->server_id != io->id) { /* drop the response to quorum_io_tick's own request */
         struct buffer out = QUORUM_BUFFER;
         quorum_message_put(io, message, &out);
+
         if (io->votes_durable >= io->votes_queued) {
             io->send(io->ctx, message->server_id, &out);
             quorum_buffer_fini(&out);
@@ -433,6 +464,7 @@ static int io_send(struct raft_io *base, struct raft_io_send *req,
             io->held_end = &held->next;
         }
     }
+
     callback(req, 0); /* frees the message */
     return 0;
 }
@@ -441,13 +473,16 @@ static int io_append(struct raft_io *base, struct raft_io_append *req,
                      const struct raft_entry entries[], unsigned count, raft_io_append_cb callback)
 {
     struct quorum_io *io = io_of(base);
+
     queue_vote(io);
     struct quorum_op *op = op_write(io);
     op_request(op, req, (void (*)(void))callback);
+
     for (unsigned i = 0; i < count; i++) {
         quorum_record_entry(&op->records, io->next++, entries[i].term, (int)entries[i].type,
                             entries[i].buf.base, entries[i].buf.len);
     }
+
     io->last_term = entries[count - 1].term;
     return 0;
 }
@@ -464,15 +499,18 @@ static int io_snapshot_put(struct raft_io *base, unsigned trailing,
                            raft_io_snapshot_put_cb callback)
 {
     struct quorum_io *io = io_of(base);
+
     queue_vote(io);
     struct quorum_op *op = op_add(io, OP_PUT);
     op_request(op, req, (void (*)(void))callback);
     op->snapshot = snapshot;
+
     op->trailing = trailing;
     if (trailing == 0) {
         io->next = snapshot->index + 1;
         io->last_term = snapshot->term;
     }
+
     io->writing_snapshot = true;
     return 0;
 }
@@ -542,11 +580,13 @@ void quorum_io_tick(struct quorum_io *io)
 {
     STI_ASSERT_ON_STRAND(io->host->urgent);
     struct raft *raft = io->base.data;
+
     io->last_tick = io_time(&io->base);
     if (raft->state == RAFT_FOLLOWER && io->trust != QUORUM_TRUSTED) {
         raft->election_timer_start = io->last_tick; /* it must not stand for election */
         return;
     }
+
     if (raft->state == RAFT_FOLLOWER && is_sole_voter(&raft->configuration, io->id)) {
         /* Guard: a sole voter must lead in a new term, as in io_load. */
         adopt_term(io, raft->current_term + 1);
@@ -560,7 +600,9 @@ raft_time quorum_io_due_ms(const struct quorum_io *io)
     if (raft->state == RAFT_CANDIDATE && io->held != NULL) {
         return sti_now_us(io->host) / 1000u + HELD_MS; /* see restart_election_timer */
     }
+
     raft_time due = raft_timeout(raft);
+
     /* A leader that is ticked more often than it sends heartbeats considers its followers dead. */
     raft_time earliest = io->last_tick + (raft->state == RAFT_LEADER ? raft->heartbeat_timeout : 1);
     return MAX(due, earliest);
@@ -572,10 +614,12 @@ raft_time quorum_io_due_ms(const struct quorum_io *io)
 void quorum_io_leader_gone(struct quorum_io *io, raft_id leader)
 {
     struct raft_message m = {.type = RAFT_TIMEOUT_NOW, .server_id = leader, .server_address = "0"};
+
     m.timeout_now = (struct raft_timeout_now){.version = 1,
                                               .term = raft_current_term(io->base.data),
                                               .last_log_index = io->next - 1,
                                               .last_log_term = io->last_term};
+
     if (io->trust == QUORUM_TRUSTED && !io->contradicted) {
         io->receive(&io->base, &m);
     }
@@ -590,10 +634,12 @@ void quorum_io_rejoin(struct quorum_io *io, raft_term term, struct quorum_positi
     if (term > raft->current_term) {
         adopt_term(io, term);
     }
+
     if (raft->voted_for == 0) { /* it may have voted in this term, and forgotten that */
         raft->voted_for = io->id;
         (void)io_set_vote(&io->base, io->id);
     }
+
     io->trust = QUORUM_BEHIND;
     io->goal = goal;
 }
@@ -629,6 +675,7 @@ void quorum_io_run_callbacks(struct raft *raft)
         struct raft_apply *req = STI_CONTAINER_OF(at, struct raft_apply, queue);
         prev[0] = next;
         next[1] = prev;
+
         if (req->type == RAFT_COMMAND) {
             req->cb(req, req->status, req->result);
         } else if (req->type == RAFT_CHANGE) {

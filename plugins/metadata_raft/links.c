@@ -66,23 +66,28 @@ static void call_done(struct sti_peer_call *peer_call, int status, const struct 
     struct quorum_call *call = (struct quorum_call *)(void *)peer_call;
     struct quorum *quorum = call->event.quorum;
     (void)err;
+
     if (call->event.run == NULL && status == STI_E_TIMED_OUT) {
         call->event.run = on_call_timeout;
     }
+
     if (call->event.run == NULL) {
         quorum_call_free(call);
         quorum_work_end(quorum);
         return;
     }
+
     call->status = status;
     if (peer_call->response_count > 0) {
         call->response =
             slices_join(peer_call->response, peer_call->response_count, &call->response_len);
     }
+
     if (call->response == NULL && call->response_len > 0) {
         call->status = STI_E_NO_MEMORY;
         call->response_len = 0;
     }
+
     quorum_post(quorum, &call->event, call->event.run);
     quorum_work_end(quorum);
 }
@@ -92,6 +97,7 @@ static bool call_slices(struct quorum *quorum, struct quorum_link *link, const c
                         void (*run)(struct quorum *quorum, struct quorum_event *event))
 {
     STI_ASSERT_ON_STRAND(quorum->host->urgent);
+
     call->event = (struct quorum_event){.quorum = quorum, .run = run};
     call->link = link;
     call->call = (struct sti_peer_call){.struct_size = sizeof call->call,
@@ -103,9 +109,11 @@ static bool call_slices(struct quorum *quorum, struct quorum_link *link, const c
                                         .request_count = count,
                                         .done = call_done};
     quorum_work_begin(quorum);
+
     if (peer_of(quorum)->call(link->connection, &call->call, NULL) == STI_OK) {
         return true;
     }
+
     quorum_call_free(call);
     quorum_work_end(quorum);
     return false;
@@ -149,11 +157,13 @@ void quorum_send(void *ctx, raft_id to, const struct buffer *message)
         buffer_put64(&head, to);
         buffer_put8(&head,
                     (uint8_t)((at == 0 ? PART_FIRST : 0) | (end == message->len ? PART_LAST : 0)));
+
         struct sti_slice slices[] = {sti_slice_borrow(head.data, head.len),
                                      sti_slice_borrow(message->data + at, end - at)};
         bool sent = call_slices(quorum, link, "message", slices, 2,
                                 quorum_alloc(sizeof(struct quorum_call)), NULL);
         quorum_buffer_fini(&head);
+
         if (!sent) {
             return;
         }
@@ -188,6 +198,7 @@ static bool is_sender(struct quorum *quorum, int32_t sender, int32_t node_id, ui
                                         .reason = reason};
         (void)host->audit(host->ctx, &event);
     }
+
     return claimed == sender;
 }
 
@@ -262,6 +273,7 @@ static void put_addresses(const struct quorum *quorum, struct buffer *out)
             quorum_text_put(out, quorum->members.items[i].identity.address);
         }
     }
+
     for (const struct quorum_link *link = quorum->links; link != NULL; link = link->next) {
         const struct quorum_identity *other = &link->identity;
         if (link->identified && other->address[0] != '\0' && is_same_cluster(quorum, other) &&
@@ -270,6 +282,7 @@ static void put_addresses(const struct quorum *quorum, struct buffer *out)
             quorum_text_put(out, other->address);
         }
     }
+
     quorum_text_put(out, "");
 }
 
@@ -292,6 +305,7 @@ static void connect_addresses(struct quorum *quorum, struct cursor *in)
 static void on_hello(struct quorum *quorum, int32_t sender, struct cursor *in, struct buffer *out)
 {
     struct quorum_identity identity;
+
     read_sender_identity(quorum, sender, in, &identity);
     for (struct quorum_link *link = quorum->links; !in->failed && link != NULL; link = link->next) {
         if (link->identified && link->node_id == sender &&
@@ -305,6 +319,7 @@ static void on_hello(struct quorum *quorum, int32_t sender, struct cursor *in, s
             peer_of(quorum)->sever(link->connection);
         }
     }
+
     quorum_identity_put(out, &quorum->self);
     if (!in->failed && is_same_cluster(quorum, &identity)) {
         if (quorum_link_of(quorum, identity.raft_id) == NULL &&
@@ -320,6 +335,7 @@ static void on_hello(struct quorum *quorum, int32_t sender, struct cursor *in, s
 static int on_join(struct quorum *quorum, int32_t sender, struct cursor *in)
 {
     struct quorum_identity identity;
+
     read_sender_identity(quorum, sender, in, &identity);
     if (in->failed || identity.raft_id == 0) {
         return STI_E_INVALID_ARGUMENT;
@@ -330,12 +346,14 @@ static int on_join(struct quorum *quorum, int32_t sender, struct cursor *in)
     if (quorum_was_removed(&quorum->members, identity.raft_id)) {
         return STI_E_PRECONDITION;
     }
+
     if (quorum_member_of(&quorum->members, identity.raft_id) == NULL) {
         struct buffer out = QUORUM_BUFFER;
         quorum_identity_put(&out, &identity);
         quorum_propose_internal(quorum, QUORUM_JOIN, out.data, out.len);
         quorum_buffer_fini(&out);
     }
+
     return STI_OK;
 }
 
@@ -346,6 +364,7 @@ static void incoming_run(struct quorum *quorum, struct quorum_event *event)
     struct cursor in = cursor_of_bytes(incoming->bytes, incoming->len);
     struct buffer out = QUORUM_BUFFER;
     int status = STI_OK;
+
     if (quorum->closing) {
         status = STI_E_UNAVAILABLE;
     } else if (incoming->call == NULL) {
@@ -359,10 +378,12 @@ static void incoming_run(struct quorum *quorum, struct quorum_event *event)
     } else {
         status = STI_E_UNSUPPORTED;
     }
+
     if (incoming->call != NULL) {
         struct sti_slice slice = sti_slice_borrow(out.data, out.len);
         peer_of(quorum)->respond(incoming->call, status, NULL, &slice, out.len > 0 ? 1 : 0);
     }
+
     quorum_buffer_fini(&out);
     free(incoming);
 }
@@ -373,15 +394,18 @@ static void handle(void *ctx, struct sti_peer_incoming *call)
     struct quorum *quorum = ctx;
     struct cursor request = cursor_of_slices(call->request, call->request_count);
     size_t len = (size_t)request.left;
+
     struct incoming *incoming = malloc(sizeof *incoming + len);
     if (incoming == NULL) {
         peer_of(quorum)->respond(call, STI_E_NO_MEMORY, NULL, NULL, 0);
         return;
     }
+
     incoming->call = call;
     incoming->from_node = call->from_node;
     incoming->len = len;
     (void)cursor_copy(&request, incoming->bytes, len);
+
     if (strcmp(call->method, "message") == 0) {
         incoming->call = NULL;
         peer_of(quorum)->respond(call, STI_OK, NULL, NULL, 0);
@@ -406,34 +430,41 @@ static void on_hello_response(struct quorum *quorum, struct quorum_event *event)
     struct quorum_identity identity;
     uint64_t now_us = sti_now_us(quorum->host);
     bool greeted = link->greeted; /* false if the hello was outdated while it was in flight */
+
     link->hello_pending = link->greeted = false;
     link->hello_us = now_us + QUORUM_STEP_US;
+
     if (call->status == STI_E_TIMED_OUT && !quorum->closing) {
         on_call_timeout(quorum, event);
         return;
     }
+
     if (call->status == STI_OK && link->state == STI_PEER_UP) {
         read_sender_identity(quorum, link->node_id, &in, &identity);
         if (!in.failed) {
             link->identity = identity;
             link->identified = true;
             link->greeted = greeted && identity.raft_id != 0;
+
             if (is_same_cluster(quorum, &identity)) {
                 connect_addresses(quorum, &in);
                 quorum_report_get(quorum, link, &in);
             }
+
             if (link->configured && strcmp(identity.disk_id, quorum->self.disk_id) == 0) {
                 quorum->listed = true;
             }
             quorum->step_us = now_us; /* bootstrap may have waited for this node */
         }
     }
+
     quorum_call_free(call);
 }
 
 static void send_hello(struct quorum *quorum, struct quorum_link *link)
 {
     struct buffer out = QUORUM_BUFFER;
+
     quorum_identity_put(&out, &quorum->self);
     quorum_start_put(quorum, &out);
     link->hello_pending = quorum_call(quorum, link, "hello", &out,
@@ -466,18 +497,22 @@ static void schedule_election(struct quorum *quorum, const struct quorum_link *l
     raft_id leader = 0;
     const char *address;
     unsigned rank = 0;
+
     if (!quorum->running || quorum->election_us != 0) {
         return;
     }
+
     raft_leader(&quorum->raft, &leader, &address);
     if (leader == 0 || leader != link->identity.raft_id || leader == quorum->self.raft_id) {
         return;
     }
+
     const struct raft_configuration *conf = &quorum->raft.configuration;
     unsigned at = 0;
     while (at < conf->n && conf->servers[at].id != leader) {
         at++;
     }
+
     for (unsigned i = 1; i <= conf->n; i++) {
         const struct raft_server *server = &conf->servers[(at + i) % conf->n];
         if (server->id == quorum->self.raft_id) {
@@ -485,6 +520,7 @@ static void schedule_election(struct quorum *quorum, const struct quorum_link *l
         }
         rank += server->role == RAFT_VOTER && server->id != leader;
     }
+
     quorum->lost_leader = leader;
     quorum->election_us = sti_now_us(quorum->host) + 10000u + 50000u * rank;
 }
@@ -495,18 +531,22 @@ static void state_change_run(struct quorum *quorum, struct quorum_event *event)
     struct quorum_link *link = state_change->link;
     bool restarted =
         state_change->state == STI_PEER_UP && state_change->incarnation != link->incarnation;
+
     if (!quorum->closing && (state_change->state == STI_PEER_GONE || restarted)) {
         schedule_election(quorum, link);
     }
+
     link->state = state_change->state;
     link->hurried = link->hurried && link->state == STI_PEER_DOWN;
     link->identified = link->greeted = false;
     link->hello_us = 0;
+
     if (state_change->state == STI_PEER_UP) {
         link->node_id = state_change->node_id;
         link->incarnation = state_change->incarnation;
         quorum->step_us = 0; /* run the periodic work now, to send hello */
     }
+
     free(state_change);
 }
 
@@ -517,9 +557,11 @@ static void on_state(void *ctx, struct sti_peer_connection *connection,
     struct quorum_link *link = ctx;
     struct state_change *state_change = malloc(sizeof *state_change);
     (void)connection;
+
     if (state_change == NULL) {
         abort();
     }
+
     state_change->link = link;
     state_change->state = event->state;
     state_change->node_id = event->node_id;
@@ -535,14 +577,17 @@ struct quorum_link *quorum_link_connect(struct quorum *quorum, const char *addre
     while (link != NULL && strcmp(link->address, address) != 0) {
         link = link->next;
     }
+
     if (link != NULL || address[0] == '\0') {
         return link;
     }
+
     link = quorum_alloc(sizeof *link);
     link->quorum = quorum;
     link->configured = configured;
     link->identity.node_id = -1;
     (void)snprintf(link->address, sizeof link->address, "%s", address);
+
     const struct sti_peer_dial dial = {.struct_size = sizeof dial,
                                        .node_id = -1,
                                        .address = link->address,
@@ -556,6 +601,7 @@ struct quorum_link *quorum_link_connect(struct quorum *quorum, const char *addre
         raft_free(link); /* the address of a member is dialed again in the next step */
         return NULL;
     }
+
     link->next = quorum->links;
     quorum->links = link;
     return link;
@@ -598,13 +644,16 @@ static bool is_needed(struct quorum *quorum, const struct quorum_link *link, uin
 void quorum_links_step(struct quorum *quorum, uint64_t now_us)
 {
     STI_ASSERT_ON_STRAND(quorum->host->urgent);
+
     for (size_t i = 0; i < quorum->members.count; i++) {
         if (quorum->members.items[i].identity.raft_id != quorum->self.raft_id) {
             (void)quorum_link_connect(quorum, quorum->members.items[i].identity.address, false);
         }
     }
+
     bool searching =
         !quorum->removed && (!reaches_leader(quorum) || quorum->io.trust == QUORUM_ASKING);
+
     for (struct quorum_link **at = &quorum->links; *at != NULL;) {
         struct quorum_link *link = *at;
         if (!is_needed(quorum, link, now_us)) {
@@ -614,6 +663,7 @@ void quorum_links_step(struct quorum *quorum, uint64_t now_us)
             quorum->host->post(quorum->host->ctx, &link->drop);
             continue;
         }
+
         if (link->state == STI_PEER_UP && !link->hello_pending && link->hello_us <= now_us &&
             (!link->greeted || searching)) {
             send_hello(quorum, link);

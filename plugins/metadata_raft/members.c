@@ -83,6 +83,7 @@ void quorum_members_remove(struct quorum_members *members, uint64_t raft_id)
     if (member == NULL) {
         return;
     }
+
     size_t following = (size_t)(members->items + members->count - (member + 1));
     memmove(member, member + 1, following * sizeof *member);
     members->count--;
@@ -98,6 +99,7 @@ void quorum_members_put(const struct quorum_members *members, struct buffer *out
         quorum_identity_put(out, &members->items[i].identity);
         buffer_put8(out, members->items[i].leaving);
     }
+
     for (int i = 0; i < QUORUM_REMOVED_MAX; i++) {
         buffer_put64(out, members->removed_ids[i]);
     }
@@ -114,6 +116,7 @@ void quorum_members_get(struct quorum_members *members, struct cursor *in)
         reserve(members, members->count + 1);
         members->items[members->count++] = member;
     }
+
     for (int i = 0; i < QUORUM_REMOVED_MAX; i++) {
         members->removed_ids[i] = cursor_get64(in);
     }

@@ -36,7 +36,9 @@ static void put_snapshot(struct quorum_io *io, const struct raft_install_snapsho
     if (raft_configuration_encode(&s->conf, &conf) != 0) {
         abort(); /* out of memory */
     }
+
     buffer_put64(out, s->last_index);
+
     /* Guard: the snapshot that was read may be newer than the one that the library requested. The
      * library corrects the index but not the term, and the follower would write out of bounds. */
     buffer_put64(out, s->last_index == io->read_index ? io->read_term : s->last_term);
@@ -60,11 +62,14 @@ void quorum_message_put(struct quorum_io *io, const struct raft_message *m, stru
         buffer_put8(out, m->request_vote.disrupt_leader);
         buffer_put8(out, m->request_vote.pre_vote);
         break;
+
     case RAFT_REQUEST_VOTE_RESULT: {
         const struct raft_request_vote_result *v = &m->request_vote_result;
+
         /* Guard: a refused pre-vote carries the candidate's own term. If the only eligible node has
          * an old term, it would never learn the current one, and no leader would be elected. */
         bool hidden = v->pre_vote && !v->vote_granted && v->term < io->term;
+
         buffer_put8(out, v->version);
         buffer_put64(out, hidden ? io->term : v->term);
         buffer_put8(out, v->vote_granted);
@@ -73,6 +78,7 @@ void quorum_message_put(struct quorum_io *io, const struct raft_message *m, stru
         buffer_put32(out, v->capacity);
         break;
     }
+
     case RAFT_APPEND_ENTRIES:
         buffer_put8(out, m->append_entries.version);
         buffer_put64(out, m->append_entries.term);
@@ -81,6 +87,7 @@ void quorum_message_put(struct quorum_io *io, const struct raft_message *m, stru
         buffer_put64(out, m->append_entries.leader_commit);
         put_entries(&m->append_entries, out);
         break;
+
     case RAFT_APPEND_ENTRIES_RESULT:
         buffer_put8(out, m->append_entries_result.version);
         buffer_put64(out, m->append_entries_result.term);
@@ -90,11 +97,13 @@ void quorum_message_put(struct quorum_io *io, const struct raft_message *m, stru
         buffer_put32(out, m->append_entries_result.features);
         buffer_put32(out, m->append_entries_result.capacity);
         break;
+
     case RAFT_INSTALL_SNAPSHOT:
         buffer_put8(out, m->install_snapshot.version);
         buffer_put64(out, m->install_snapshot.term);
         put_snapshot(io, &m->install_snapshot, out);
         break;
+
     case RAFT_TIMEOUT_NOW:
         buffer_put8(out, m->timeout_now.version);
         buffer_put64(out, m->timeout_now.term);
@@ -112,6 +121,7 @@ static void deliver(struct quorum_io *io, struct raft_message *message, raft_ter
         term >= raft_current_term(raft_of(io))) {
         io->leader_ms = io->base.time(&io->base);
     }
+
     io->stale = term < raft_current_term(raft_of(io));
     io->receive(&io->base, message);
     io->stale = false;
@@ -122,6 +132,7 @@ static bool contradicts(const struct quorum_io *io, raft_index index, raft_term 
 {
     raft_index commit = raft_commit_index(raft_of(io));
     raft_term commit_term = quorum_io_term_of(io, commit), own = quorum_io_term_of(io, index);
+
     if (index > commit) {
         return term < commit_term;
     }
@@ -155,6 +166,7 @@ struct parsed_entry {
 static void guard_append(const struct quorum_io *io, struct raft_append_entries *a)
 {
     const struct raft_trail *trail = &raft_of(io)->trail;
+
     /* Guard: the library rejects entries that this node has compacted, or treats the first as new.
      * They are committed, so the correct response is that the log is complete up to the
      * snapshot. */
@@ -163,6 +175,7 @@ static void guard_append(const struct quorum_io *io, struct raft_append_entries 
         a->prev_log_term = trail->snapshot.term;
         a->n_entries = 0;
     }
+
     /* Guard: the library sets the commit index to the smaller of leader_commit and the last entry
      * of the message, even if that lowers it. The next snapshot would then be newer than its index,
      * and a restart would apply commands twice. */
@@ -178,8 +191,10 @@ static void copy_entries(struct raft_append_entries *a, const struct parsed_entr
     for (unsigned i = 0; i < a->n_entries; i++) {
         size += parsed[i].len;
     }
+
     uint8_t *batch = quorum_alloc(size), *at = batch;
     a->entries = quorum_alloc(a->n_entries * sizeof *a->entries);
+
     for (unsigned i = 0; i < a->n_entries; i++) {
         a->entries[i] = (struct raft_entry){.term = parsed[i].term,
                                             .type = (enum raft_entry_type)parsed[i].type,
@@ -197,14 +212,17 @@ static void copy_entries(struct raft_append_entries *a, const struct parsed_entr
 static void receive_append(struct quorum_io *io, struct raft_message *m, struct cursor *in)
 {
     struct raft_append_entries all = {.version = cursor_get8(in)};
+
     all.term = cursor_get64(in);
     all.prev_log_index = cursor_get64(in);
     all.prev_log_term = cursor_get64(in);
     all.leader_commit = cursor_get64(in);
+
     unsigned count = cursor_get32(in), first = 0;
     if (in->failed || count > in->left / 13) {
         return;
     }
+
     struct parsed_entry *parsed = quorum_alloc(count * sizeof *parsed);
     for (unsigned i = 0; i < count; i++) {
         parsed[i].term = cursor_get64(in);
@@ -212,49 +230,59 @@ static void receive_append(struct quorum_io *io, struct raft_message *m, struct 
         parsed[i].len = cursor_get32(in);
         parsed[i].data = cursor_get_bytes(in, parsed[i].len);
     }
+
     bool valid = !in->failed && check_leader(io, all.term, all.prev_log_index, all.prev_log_term);
     for (unsigned i = 0; valid && i < count; i++) {
         valid = check_leader(io, all.term, all.prev_log_index + 1 + i, parsed[i].term);
     }
+
     while (valid) {
         struct raft_append_entries *a = &m->append_entries;
         unsigned end = first < count ? first + 1 : count;
         while (end < count && parsed[end].type != RAFT_CHANGE) {
             end++;
         }
+
         *a = all;
         a->n_entries = end - first;
         a->prev_log_index += first;
         a->prev_log_term = first == 0 ? all.prev_log_term : parsed[first - 1].term;
         guard_append(io, a);
+
         if (a->n_entries > 0) {
             copy_entries(a, parsed + first);
         }
+
         deliver(io, m, a->term);
         first = end;
         if (first == count) {
             break;
         }
     }
+
     raft_free(parsed);
 }
 
 static void receive_snapshot(struct quorum_io *io, struct raft_message *m, struct cursor *in)
 {
     struct raft_install_snapshot *s = &m->install_snapshot;
+
     *s = (struct raft_install_snapshot){.version = cursor_get8(in)};
     s->term = cursor_get64(in);
     s->last_index = cursor_get64(in);
     s->last_term = cursor_get64(in);
     s->conf_index = cursor_get64(in);
+
     size_t len = cursor_get32(in);
     const uint8_t *bytes = cursor_get_bytes(in, len);
+
     /* Guard: the library dereferences NULL if a snapshot arrives while it writes another one. Drop
      * the message; the leader sends it again. */
     if (in->failed || io->writing_snapshot ||
         !check_leader(io, s->term, s->last_index, s->last_term)) {
         return;
     }
+
     struct raft_buffer conf = {.base = (void *)(uintptr_t)bytes, .len = len};
     if (raft_configuration_decode(&conf, &s->conf) == 0) {
         s->data.len = in->left;
@@ -277,18 +305,22 @@ static void receive_vote_request(struct quorum_io *io, struct raft_message *m)
             self = &raft->configuration.servers[i];
         }
     }
+
     struct quorum_position end = {m->request_vote.last_log_term, m->request_vote.last_log_index};
     if (io->trust == QUORUM_BEHIND && quorum_is_before(end, io->goal)) {
         return;
     }
+
     if (self == NULL || (self->role == RAFT_VOTER && io->trust == QUORUM_TRUSTED)) {
         deliver(io, m, m->request_vote.term);
         return;
     }
+
     int role = self->role;
     if (io->base.time(&io->base) - io->leader_ms >= raft->election_timeout) {
         m->request_vote.disrupt_leader = true;
     }
+
     self->role = RAFT_VOTER;
     deliver(io, m, m->request_vote.term);
     self->role = role;
@@ -310,11 +342,13 @@ static void guard_rejection(struct quorum_io *io, raft_id from,
 {
     struct raft *raft = raft_of(io);
     raft_index match;
+
     if (result->rejected == 0 || result->term != raft->current_term ||
         raft_match_index(raft, from, &match) != 0 ||
         (result->rejected > match && result->last_log_index >= match)) {
         return;
     }
+
     for (unsigned i = 0; i < raft->configuration.n; i++) {
         if (raft->configuration.servers[i].id == from) {
             STI_ASSERT(raft->leader_state.progress[i].match_index == match);
@@ -328,15 +362,18 @@ void quorum_io_receive(struct quorum_io *io, raft_id from, const uint8_t *data, 
     STI_ASSERT_ON_STRAND(io->host->urgent);
     struct cursor in = cursor_of_bytes(data, len);
     char address[24]; /* the library copies it */
+
     (void)snprintf(address, sizeof address, "%llu", from);
     struct raft_message m = {.type = (enum raft_message_type)cursor_get8(&in),
                              .server_id = from,
                              .server_address = address};
     raft_term term;
+
     if (io->trust == QUORUM_ASKING || io->contradicted ||
         (io->trust == QUORUM_BEHIND && m.type == RAFT_TIMEOUT_NOW)) {
         return;
     }
+
     switch (m.type) {
     case RAFT_REQUEST_VOTE:
         m.request_vote.version = cursor_get8(&in);
@@ -350,6 +387,7 @@ void quorum_io_receive(struct quorum_io *io, raft_id from, const uint8_t *data, 
             receive_vote_request(io, &m);
         }
         return;
+
     case RAFT_REQUEST_VOTE_RESULT:
         /* Guard: the library reads a candidate's flag from a union in any state. On a follower that
          * byte is part of a pointer. If it is 0, the node adopts the future term of a late
@@ -365,9 +403,11 @@ void quorum_io_receive(struct quorum_io *io, raft_id from, const uint8_t *data, 
         m.request_vote_result.features = (unsigned short)cursor_get32(&in);
         m.request_vote_result.capacity = (unsigned short)cursor_get32(&in);
         break;
+
     case RAFT_APPEND_ENTRIES:
         receive_append(io, &m, &in);
         return;
+
     case RAFT_APPEND_ENTRIES_RESULT:
         m.append_entries_result.version = cursor_get8(&in);
         m.append_entries_result.term = term = cursor_get64(&in);
@@ -377,18 +417,22 @@ void quorum_io_receive(struct quorum_io *io, raft_id from, const uint8_t *data, 
         m.append_entries_result.capacity = (unsigned short)cursor_get32(&in);
         guard_rejection(io, from, &m.append_entries_result);
         break;
+
     case RAFT_INSTALL_SNAPSHOT:
         receive_snapshot(io, &m, &in);
         return;
+
     case RAFT_TIMEOUT_NOW:
         m.timeout_now.version = cursor_get8(&in);
         m.timeout_now.term = term = cursor_get64(&in);
         m.timeout_now.last_log_index = cursor_get64(&in);
         m.timeout_now.last_log_term = cursor_get64(&in);
         break;
+
     default:
         return;
     }
+
     if (!in.failed) {
         deliver(io, &m, term);
     }

@@ -7,8 +7,10 @@
 static bool raft_is_leader(void *self, uint64_t *term, int32_t *leader_id)
 {
     struct quorum *quorum = self;
+
     pthread_mutex_lock(&quorum->mu);
     bool leads = quorum->leads;
+
     if (term != NULL) {
         *term = quorum->term;
     }
@@ -25,10 +27,12 @@ static int raft_members(void *self,
 {
     struct quorum *quorum = self;
     struct quorum_members copy = {0};
+
     pthread_mutex_lock(&quorum->mu);
     quorum_members_copy(&copy, &quorum->view);
     int32_t leader = quorum->leader;
     pthread_mutex_unlock(&quorum->mu);
+
     for (size_t i = 0; i < copy.count; i++) {
         const struct quorum_member *member = &copy.items[i];
         const struct sti_metadata_member out = {.struct_size = sizeof out,
@@ -39,6 +43,7 @@ static int raft_members(void *self,
                                                           member->identity.node_id == leader};
         visit(arg, &out);
     }
+
     quorum_members_fini(&copy);
     return STI_OK;
 }
@@ -77,6 +82,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 {
     const struct quorum_conf *options = conf;
     struct quorum *quorum = NULL;
+
     *self = NULL;
     if (options->heartbeat_ms * 3 > options->election_timeout_ms) {
         return sti_err_set(err, STI_E_CONFIG,
@@ -88,6 +94,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     if (options->voters_max % 2 == 0) {
         return sti_err_set(err, STI_E_CONFIG, "voters_max must be 1, 3 or 5");
     }
+
     int rc = quorum_new(&quorum, host, conf, err);
     *self = quorum;
     return rc;

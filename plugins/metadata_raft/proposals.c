@@ -96,6 +96,7 @@ static void drain_inbox(struct quorum *quorum, struct quorum_event *event)
 {
     STI_ASSERT_ON_STRAND(quorum->host->urgent);
     (void)event;
+
     pthread_mutex_lock(&quorum->mu);
     list_move_all(&quorum->proposals.waiting, &quorum->inbox);
     quorum->inbox_posted = false;
@@ -107,18 +108,22 @@ int quorum_propose(void *self, struct sti_proposal *proposal, struct sti_err *er
     struct quorum *quorum = self;
     const struct sti_host *host = quorum->host;
     int rc = STI_OK;
+
     if (proposal->len == 0 || proposal->command == NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "an empty cluster command");
     }
+
     if (proposal->len > STI_METADATA_COMMAND_MAX) {
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
                            "a cluster command of %" PRIu64 " bytes; the limit is %u", proposal->len,
                            STI_METADATA_COMMAND_MAX);
     }
+
     struct quorum_pending *pending = malloc(sizeof *pending);
     if (pending == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a cluster command");
     }
+
     *pending =
         (struct quorum_pending){.proposal = proposal,
                                 .due_us = deadline_us(quorum),
@@ -126,8 +131,10 @@ int quorum_propose(void *self, struct sti_proposal *proposal, struct sti_err *er
                                 .frees_space = (proposal->flags & STI_PROPOSAL_FREES_SPACE) != 0,
                                 .len = (size_t)proposal->len,
                                 .data = proposal->command};
+
     pthread_mutex_lock(&quorum->mu);
     bool post = false;
+
     if (quorum->phase != QUORUM_OPEN) {
         rc = sti_err_set(err, STI_E_UNAVAILABLE, "%s is not open", host->instance);
     } else if (quorum->pending >= (size_t)quorum->conf->proposals_max) {
@@ -142,10 +149,12 @@ int quorum_propose(void *self, struct sti_proposal *proposal, struct sti_err *er
         quorum->in_flight += post;
     }
     pthread_mutex_unlock(&quorum->mu);
+
     if (post) {
         quorum_post(quorum, &quorum->inbox_event, drain_inbox);
         quorum_work_end(quorum);
     }
+
     if (rc != STI_OK) {
         free(pending);
         sti_metric_add(quorum->metrics.refused, 1);
@@ -161,6 +170,7 @@ void quorum_propose_internal(struct quorum *quorum, enum quorum_item_kind kind, 
     if (pending == NULL) {
         abort(); /* as everywhere on this strand: see alloc.h */
     }
+
     *pending = (struct quorum_pending){.due_us = deadline_us(quorum),
                                        .kind = kind,
                                        .frees_space = true,
@@ -174,8 +184,10 @@ static void complete(struct quorum *quorum, struct quorum_pending *pending, int 
                      const struct sti_err *err)
 {
     struct sti_proposal *proposal = pending->proposal;
+
     list_remove(&pending->node);
     free(pending);
+
     if (proposal != NULL) {
         pthread_mutex_lock(&quorum->mu);
         STI_ASSERT(quorum->pending > 0);
@@ -189,6 +201,7 @@ static void refuse(struct quorum *quorum, struct quorum_pending *pending, int st
                    const char *reason)
 {
     struct sti_err err;
+
     if (pending->kind == QUORUM_LEAVE && !quorum->closing) {
         /* No periodic work repeats this item, and applying it twice does no harm. */
         pending->due_us = deadline_us(quorum);
@@ -196,6 +209,7 @@ static void refuse(struct quorum *quorum, struct quorum_pending *pending, int st
         move_to(&quorum->proposals.waiting, pending);
         return;
     }
+
     (void)sti_err_set(&err, status, "%s: %s", quorum->host->instance, reason);
     sti_metric_add(quorum->metrics.refused, 1);
     complete(quorum, pending, status, &err);
@@ -212,6 +226,7 @@ static void build_group(struct quorum *quorum, struct list *from, uint64_t term,
     size_t bytes = 0;
     uint32_t count = 0;
     bool frees_space = false;
+
     LIST_FOR_EACH_SAFE (pending, from, struct quorum_pending, node) {
         if (from == &p->sent && !(pending->in_doubt && pending->term == term)) {
             continue;
@@ -221,16 +236,20 @@ static void build_group(struct quorum *quorum, struct list *from, uint64_t term,
              pending->frees_space != frees_space)) {
             break;
         }
+
         move_to(group, pending);
         frees_space = pending->frees_space;
         bytes += pending->len;
         count++;
     }
+
     if (count == 0) {
         return;
     }
+
     buffer_put8(entry, frees_space);
     quorum_entry_put(entry, term, p->session, count);
+
     LIST_FOR_EACH (pending, group, struct quorum_pending, node) {
         if (!pending->in_doubt) {
             pending->number = ++p->next_number;
@@ -286,6 +305,7 @@ static void on_group_result(struct quorum *quorum, uint64_t first, uint64_t last
     if (status == STI_OK) {
         return;
     }
+
     if (resend || (sti_status_traits(status) & STI_TRAIT_INDEFINITE) != 0) {
         LIST_FOR_EACH (p, &quorum->proposals.sent, struct quorum_pending, node) {
             p->in_doubt =
@@ -298,6 +318,7 @@ static void on_group_result(struct quorum *quorum, uint64_t first, uint64_t last
     } else {
         requeue_group(quorum, first, last, term);
     }
+
     quorum->proposals.retry_us = sti_now_us(quorum->host) + RETRY_DELAY_US;
 }
 
@@ -305,6 +326,7 @@ static void on_propose_response(struct quorum *quorum, struct quorum_event *even
 {
     struct quorum_call *call = quorum_call_of(event);
     STI_ASSERT(quorum->proposals.calls > 0);
+
     quorum->proposals.calls--;
     if (!quorum->closing) {
         on_group_result(quorum, call->first, call->last, call->term, call->resend, call->status);
@@ -318,16 +340,19 @@ static bool send_group(struct quorum *quorum, struct list *from, struct quorum_l
 {
     struct list group = {0};
     struct buffer entry = QUORUM_BUFFER;
+
     if (leader == NULL || quorum->proposals.calls < CALLS_MAX) {
         build_group(quorum, from, term, &group, &entry);
     }
     if (list_is_empty(&group)) {
         return false;
     }
+
     bool resend = from == &quorum->proposals.sent;
     uint64_t first = pending_of(list_first(&group))->number;
     uint64_t last = pending_of(list_last(&group))->number;
     add_sent(&quorum->proposals.sent, &group, !resend);
+
     if (leader == NULL) {
         struct cursor in = cursor_of_bytes(entry.data, entry.len);
         int rc = quorum_proposals_accept(quorum, &in);
@@ -335,15 +360,18 @@ static bool send_group(struct quorum *quorum, struct list *from, struct quorum_l
         quorum_buffer_fini(&entry);
         return rc == STI_OK || rc == STI_E_DISK_FULL;
     }
+
     struct quorum_call *call = quorum_alloc(sizeof *call);
     call->first = first;
     call->last = last;
     call->term = term;
     call->resend = resend;
+
     if (!quorum_call(quorum, leader, "propose", &entry, call, on_propose_response)) {
         on_group_result(quorum, first, last, term, resend, STI_E_UNAVAILABLE);
         return false;
     }
+
     quorum->proposals.link = leader;
     quorum->proposals.link_term = term;
     quorum->proposals.calls++;
@@ -357,9 +385,11 @@ void quorum_proposals_flush(struct quorum *quorum, uint64_t now_us)
     struct quorum_link *link = NULL;
     raft_id leader;
     const char *address;
+
     if ((list_is_empty(&p->waiting) && list_is_empty(&p->sent)) || now_us < p->retry_us) {
         return;
     }
+
     raft_leader(&quorum->raft, &leader, &address);
     if (leader != quorum->self.raft_id) {
         link = leader == 0 ? NULL : quorum_link_of(quorum, leader);
@@ -367,20 +397,24 @@ void quorum_proposals_flush(struct quorum *quorum, uint64_t now_us)
             return;
         }
     }
+
     uint64_t term = raft_current_term(&quorum->raft);
     if (p->calls > 0 && p->link_term == term && link != p->link) {
         return; /* a call on another link could overtake the earlier ones */
     }
+
     /* Resend the proposals in doubt first: the leader skips numbers below the last one it has. */
     bool more = true;
     while (more && !list_is_empty(&p->sent)) {
         more = send_group(quorum, &p->sent, link, term);
     }
+
     LIST_FOR_EACH (left, &p->sent, struct quorum_pending, node) {
         if (left->in_doubt && left->term == term) {
             return;
         }
     }
+
     while (!list_is_empty(&p->waiting) && send_group(quorum, &p->waiting, link, term)) {
     }
 }
@@ -395,16 +429,19 @@ static struct quorum_session *session_of(struct quorum *quorum, uint64_t session
         raft_free(p->sessions);
         p->sessions = next;
     }
+
     p->sessions_term = term;
     struct quorum_session *state = p->sessions;
     while (state != NULL && state->session != session) {
         state = state->next;
     }
+
     if (state == NULL) {
         state = quorum_alloc(sizeof *state);
         *state = (struct quorum_session){.next = p->sessions, .session = session};
         p->sessions = state;
     }
+
     return state;
 }
 
@@ -415,6 +452,7 @@ int quorum_proposals_accept(struct quorum *quorum, struct cursor *in)
     uint8_t version = cursor_get8(in);
     uint64_t term = cursor_get64(in), session = cursor_get64(in);
     uint32_t count = cursor_get32(in);
+
     if (in->failed || version != ENTRY_VERSION) {
         return STI_E_UNSUPPORTED;
     }
@@ -424,14 +462,17 @@ int quorum_proposals_accept(struct quorum *quorum, struct cursor *in)
     if (quorum->io.disk_low && !frees_space) {
         return STI_E_DISK_FULL;
     }
+
     struct quorum_session *state = session_of(quorum, session, term);
     struct buffer items = QUORUM_BUFFER, entry = QUORUM_BUFFER;
     uint32_t taken = 0;
+
     uint64_t last = state->last;
     for (uint32_t i = 0; i < count && !in->failed; i++) {
         enum quorum_item_kind kind = (enum quorum_item_kind)cursor_get8(in);
         uint64_t number = cursor_get64(in);
         size_t len = cursor_get32(in);
+
         const uint8_t *data = cursor_get_bytes(in, len);
         if (data != NULL && number > last) {
             quorum_item_put(&items, kind, number, data, len);
@@ -439,15 +480,18 @@ int quorum_proposals_accept(struct quorum *quorum, struct cursor *in)
             taken++;
         }
     }
+
     int rc = in->failed ? STI_E_INVALID_ARGUMENT : STI_OK;
     if (rc == STI_OK && taken > 0) {
         quorum_entry_put(&entry, term, session, taken);
         buffer_put(&entry, items.data, items.len);
         rc = quorum_append(quorum, &entry);
     }
+
     if (rc == STI_OK) {
         state->last = last;
     }
+
     quorum_buffer_fini(&items);
     return rc;
 }
@@ -461,6 +505,7 @@ void quorum_proposals_applied(struct quorum *quorum, uint64_t number, uint64_t i
     while (pending != NULL && pending->number < number) {
         pending = pending_of(list_next(&quorum->proposals.sent, &pending->node));
     }
+
     if (pending != NULL && pending->number == number) {
         if (pending->proposal != NULL) {
             pending->proposal->index = index;
@@ -505,6 +550,7 @@ void quorum_proposals_step(struct quorum *quorum, uint64_t now_us)
 {
     STI_ASSERT_ON_STRAND(quorum->host->urgent);
     uint64_t latest_us = latest_due_us(quorum, now_us);
+
     LIST_FOR_EACH_SAFE (pending, &quorum->proposals.sent, struct quorum_pending, node) {
         pending->due_us = MIN(pending->due_us, latest_us);
         if (pending->due_us <= now_us) {
@@ -512,6 +558,7 @@ void quorum_proposals_step(struct quorum *quorum, uint64_t now_us)
                    "the command was not applied in time; it may still be applied later");
         }
     }
+
     LIST_FOR_EACH_SAFE (pending, &quorum->proposals.waiting, struct quorum_pending, node) {
         pending->due_us = MIN(pending->due_us, latest_us);
         if (pending->due_us <= now_us) {
@@ -524,15 +571,18 @@ void quorum_proposals_step(struct quorum *quorum, uint64_t now_us)
 void quorum_proposals_fail_all(struct quorum *quorum)
 {
     struct quorum_proposals *p = &quorum->proposals;
+
     drain_inbox(quorum, NULL);
     while (!list_is_empty(&p->sent)) {
         refuse(quorum, pending_of(list_first(&p->sent)), STI_E_TIMED_OUT,
                "the node is stopping; the command may still be applied later");
     }
+
     while (!list_is_empty(&p->waiting)) {
         refuse(quorum, pending_of(list_first(&p->waiting)), STI_E_UNAVAILABLE,
                "the node is stopping");
     }
+
     (void)session_of(quorum, 0, UINT64_MAX); /* frees all sessions, and creates one */
     raft_free(p->sessions);
     p->sessions = NULL;

@@ -52,12 +52,15 @@ void quorum_record_only_voter(struct quorum_records *records, uint64_t index, ui
     struct raft_configuration conf;
     struct raft_buffer buf = {0};
     char address[24];
+
     (void)snprintf(address, sizeof address, "%" PRIu64, raft_id);
     raft_configuration_init(&conf);
+
     if (raft_configuration_add(&conf, raft_id, address, RAFT_VOTER) != 0 ||
         raft_configuration_encode(&conf, &buf) != 0) {
         abort(); /* out of memory */
     }
+
     quorum_record_entry(records, index, term, RAFT_CHANGE, buf.base, buf.len);
     raft_free(buf.base);
     raft_configuration_close(&conf);
@@ -88,6 +91,7 @@ static const char *load_entry(struct quorum_stored *stored, struct cursor *in)
     if (in->failed || index == 0 || term == 0) {
         return "a record of an entry is malformed";
     }
+
     if (stored->count == 0 || index < stored->first) {
         stored->first = index;
         stored->count = 0;
@@ -95,6 +99,7 @@ static const char *load_entry(struct quorum_stored *stored, struct cursor *in)
     } else if (index > stored->first + stored->count) {
         return "entries are missing before it";
     }
+
     stored->count = (size_t)(index - stored->first);
     if (stored->count == stored->capacity) {
         stored->capacity = 2 * stored->capacity + 64;
@@ -105,6 +110,7 @@ static const char *load_entry(struct quorum_stored *stored, struct cursor *in)
         }
         stored->entries = entries;
     }
+
     stored->entries[stored->count++] = (struct quorum_stored_entry){
         .term = term, .at = stored->bytes.len, .len = in->left, .type = type};
     buffer_put(&stored->bytes, in->at, in->left);
@@ -134,6 +140,7 @@ static const char *load_record(struct quorum_stored *stored, const uint8_t *reco
     default:
         return "a record of an unknown kind, perhaps of a newer version";
     }
+
     return in.failed ? "a record is malformed" : NULL;
 }
 
@@ -156,6 +163,7 @@ static int write_all(struct quorum_log *raft_log, struct quorum_records *records
                      struct sti_err *err)
 {
     struct metalog_command commands[METALOG_GROUP_COUNT_MAX];
+
     while (records->written < records->bytes.len) {
         struct cursor in = cursor_of_bytes(records->bytes.data + records->written,
                                            records->bytes.len - records->written);
@@ -165,21 +173,26 @@ static int write_all(struct quorum_log *raft_log, struct quorum_records *records
             if (count > 0 && bytes + len > METALOG_GROUP_BYTES_MAX) {
                 break;
             }
+
             commands[count++] =
                 (struct metalog_command){.data = cursor_get_bytes(&in, len), .len = len};
             bytes += len;
             taken += 4 + len;
         }
+
         int rc = metalog_log_append(&raft_log->log, commands, count, uncertain, err);
         if (rc != STI_OK) {
             return rc;
         }
+
         for (size_t i = 0; i < count; i++) {
             track_record(raft_log, commands[i].data, commands[i].len);
         }
+
         STI_ASSERT(records->written + taken <= records->bytes.len);
         records->written += taken;
     }
+
     return STI_OK;
 }
 
@@ -187,6 +200,7 @@ int quorum_log_write(struct quorum_log *raft_log, struct quorum_records *records
                      struct sti_err *err)
 {
     int rc = STI_OK;
+
     *uncertain = false;
     if (raft_log->log.end_index == raft_log->log.base && raft_log->head.raft_id != 0) {
         struct quorum_records head = {.bytes = QUORUM_BUFFER};
@@ -207,9 +221,11 @@ static int files_add(struct quorum_log *raft_log, uint64_t base, struct sti_err 
             return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s",
                                metalog_path_tail(raft_log->path));
         }
+
         raft_log->files = files;
         raft_log->file_capacity = capacity;
     }
+
     raft_log->files[raft_log->file_count++] = (struct quorum_log_file){.base = base};
     return STI_OK;
 }
@@ -239,11 +255,13 @@ static int roll(struct quorum_log *raft_log, bool *uncertain, struct sti_err *er
         if (rc != STI_OK) {
             return rc;
         }
+
         STI_CRASH_POINT("metadata.roll.after_create");
         metalog_log_release_reserve(&raft_log->log);
         metalog_log_close(&raft_log->log);
         raft_log->log = log;
     }
+
     return quorum_log_write(raft_log, &none, uncertain, err);
 }
 
@@ -253,6 +271,7 @@ int quorum_log_begin(struct quorum_log *raft_log, const char *cluster_id, uint64
 {
     struct quorum_records all = {.bytes = QUORUM_BUFFER};
     int rc = STI_OK;
+
     *uncertain = false;
     if (raft_log->log.fd < 0) {
         rc = metalog_folder_sync_parent(raft_log->path, err);
@@ -264,20 +283,25 @@ int quorum_log_begin(struct quorum_log *raft_log, const char *cluster_id, uint64
             rc = files_add(raft_log, 0, err);
         }
     }
+
     if (rc != STI_OK) {
         return rc;
     }
+
     record_member(&all, cluster_id, raft_id);
     if (!keep_entries) {
         record_reset(&all, 1); /* an earlier attempt may have left entries */
         quorum_stored_fini(stored);
     }
+
     buffer_put(&all.bytes, records->bytes.data, records->bytes.len);
     rc = quorum_log_write(raft_log, &all, uncertain, err);
+
     for (struct cursor in = cursor_of_bytes(all.bytes.data, all.bytes.len); in.left > 0;) {
         size_t len = cursor_get32(&in);
         (void)load_record(stored, cursor_get_bytes(&in, len), len);
     }
+
     quorum_buffer_fini(&all.bytes);
     return rc;
 }
@@ -290,6 +314,7 @@ static void delete_old_files(struct quorum_log *raft_log, uint64_t snapshot_inde
     struct metalog_listing listing;
     char name[32];
     size_t deleted = 0;
+
     if (metalog_folder_list(raft_log->dir_fd, raft_log->path, &listing, NULL) == STI_OK) {
         for (size_t i = 0; i < listing.snapshots.count; i++) {
             if (listing.snapshots.items[i] < snapshot_index) {
@@ -299,6 +324,7 @@ static void delete_old_files(struct quorum_log *raft_log, uint64_t snapshot_inde
         }
         metalog_listing_fini(&listing);
     }
+
     while (deleted + 1 < raft_log->file_count &&
            (keep == 0 || raft_log->files[deleted].last < keep)) {
         metalog_log_name(name, raft_log->files[deleted].base);
@@ -307,6 +333,7 @@ static void delete_old_files(struct quorum_log *raft_log, uint64_t snapshot_inde
         }
         deleted++;
     }
+
     raft_log->file_count -= deleted;
     memmove(raft_log->files, raft_log->files + deleted,
             raft_log->file_count * sizeof *raft_log->files);
@@ -319,6 +346,7 @@ int quorum_log_snapshot(struct quorum_log *raft_log, uint64_t index, uint64_t ke
     int rc = metalog_snapshot_write(raft_log->dir_fd, raft_log->path, index, fill, fill_ctx,
                                     &raft_log->snapshot_len, err);
     STI_CRASH_POINT("metadata.roll.before_new_log");
+
     if (rc == STI_OK) {
         rc = roll(raft_log, uncertain, err);
     }
@@ -328,6 +356,7 @@ int quorum_log_snapshot(struct quorum_log *raft_log, uint64_t index, uint64_t ke
     if (rc == STI_OK) {
         delete_old_files(raft_log, index, keep);
     }
+
     return rc;
 }
 
@@ -335,14 +364,17 @@ int quorum_log_read_snapshot(const struct quorum_log *raft_log, uint64_t *index,
                              uint64_t *len, struct sti_err *err)
 {
     struct metalog_listing listing;
+
     *index = 0;
     *file = NULL;
     *len = 0;
+
     int rc = metalog_folder_list(raft_log->dir_fd, raft_log->path, &listing, err);
     if (rc == STI_OK && listing.snapshots.count > 0) {
         *index = listing.snapshots.items[listing.snapshots.count - 1];
         rc = metalog_snapshot_read(raft_log->dir_fd, raft_log->path, *index, file, len, err);
     }
+
     metalog_listing_fini(&listing);
     return rc;
 }
@@ -363,6 +395,7 @@ static int replay_record(void *arg, uint64_t index, const void *record, size_t l
         return sti_err_set(err, STI_E_DATA_LOSS, "%s: record %" PRIu64 ": %s",
                            metalog_path_tail(replay->raft_log->log.path), index, problem);
     }
+
     track_record(replay->raft_log, record, len);
     return STI_OK;
 }
@@ -380,6 +413,7 @@ static int replay_files(struct quorum_log *raft_log, const struct metalog_indexe
                                    metalog_path_tail(log->path), log->pos, log->end_index,
                                    logs->items[i])
                      : STI_OK;
+
         metalog_log_close(log);
         if (rc == STI_OK) {
             rc = files_add(raft_log, logs->items[i], err);
@@ -391,10 +425,12 @@ static int replay_files(struct quorum_log *raft_log, const struct metalog_indexe
         if (rc == STI_OK) {
             rc = metalog_log_replay(log, 0, replay_record, &replay, err);
         }
+
         if (rc != STI_OK) {
             return rc;
         }
     }
+
     return logs->count == 0 ? STI_OK : metalog_log_recover_tail(&raft_log->log, err);
 }
 
@@ -405,12 +441,14 @@ static int reconcile_with_snapshot(const struct quorum_log *raft_log, struct quo
                                    bool *dropped, struct sti_err *err)
 {
     uint64_t at = stored->snapshot_index, first = stored->first, last = first + stored->count - 1;
+
     *dropped = false;
     if (stored->count > 0 && first > at + 1) {
         return sti_err_set(err, STI_E_DATA_LOSS,
                            "%s: entries %" PRIu64 " to %" PRIu64 " are missing",
                            metalog_path_tail(raft_log->path), at + 1, first - 1);
     }
+
     if (at > 0 && stored->count > 0 &&
         (last < at || (first <= at && stored->entries[at - first].term != stored->snapshot_term))) {
         stored->count = 0;
@@ -424,6 +462,7 @@ static int recover(struct quorum_log *raft_log, const struct metalog_indexes *lo
 {
     struct quorum_records none = {.bytes = QUORUM_BUFFER};
     bool dropped = false, uncertain;
+
     int rc = quorum_log_read_snapshot(raft_log, &stored->snapshot_index, &stored->snapshot,
                                       &stored->snapshot_len, err);
     if (rc == STI_OK && stored->snapshot != NULL) {
@@ -433,6 +472,7 @@ static int recover(struct quorum_log *raft_log, const struct metalog_indexes *lo
         stored->snapshot_term = cursor_get64(&in);
         raft_log->snapshot_len = stored->snapshot_len;
     }
+
     if (rc == STI_OK) {
         rc = replay_files(raft_log, logs, stored, err);
     }
@@ -443,9 +483,11 @@ static int recover(struct quorum_log *raft_log, const struct metalog_indexes *lo
     if (rc == STI_OK) {
         rc = reconcile_with_snapshot(raft_log, stored, &dropped, err);
     }
+
     if (rc != STI_OK || stored->raft_id == 0) {
         return rc;
     }
+
     /* If a crash has left the last file empty, either write restores its membership and vote. */
     return dropped ? reset(raft_log, stored->snapshot_index + 1, &uncertain, err)
                    : quorum_log_write(raft_log, &none, &uncertain, err);
@@ -455,6 +497,7 @@ int quorum_log_open(struct quorum_log *raft_log, const char *data_dir, const cha
                     uint64_t reserve_bytes, struct quorum_stored *stored, struct sti_err *err)
 {
     struct metalog_listing listing = {0};
+
     *stored = (struct quorum_stored){.bytes = QUORUM_BUFFER};
     *raft_log = (struct quorum_log){.dir_fd = -1,
                                     .log = {.fd = -1},
@@ -463,6 +506,7 @@ int quorum_log_open(struct quorum_log *raft_log, const char *data_dir, const cha
     if (raft_log->path == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open %s", instance);
     }
+
     int rc = metalog_folder_open(raft_log->path, &raft_log->dir_fd, err);
     if (rc == STI_OK) {
         rc = metalog_folder_list(raft_log->dir_fd, raft_log->path, &listing, err);
@@ -470,11 +514,13 @@ int quorum_log_open(struct quorum_log *raft_log, const char *data_dir, const cha
     if (rc == STI_OK) {
         rc = recover(raft_log, &listing.logs, stored, err);
     }
+
     metalog_listing_fini(&listing);
     if (rc != STI_OK) {
         quorum_stored_fini(stored);
         quorum_log_close(raft_log);
     }
+
     return rc;
 }
 
@@ -484,6 +530,7 @@ void quorum_log_close(struct quorum_log *raft_log)
     if (raft_log->dir_fd >= 0) {
         (void)close(raft_log->dir_fd);
     }
+
     free(raft_log->path);
     free(raft_log->files);
     quorum_stored_fini(&raft_log->head);

@@ -43,10 +43,12 @@ static int read_recover(const struct quorum *quorum, char id[STI_CLUSTER_ID_LEN 
     char text[STI_CLUSTER_ID_LEN + 2];
     size_t got = 0;
     int fd = openat(quorum->raft_log.dir_fd, recover_file, O_RDONLY | O_CLOEXEC);
+
     id[0] = '\0';
     if (fd < 0 && errno == ENOENT) {
         return STI_OK;
     }
+
     int error = fd < 0 ? errno : metalog_read_upto(fd, text, sizeof text, 0, &got);
     if (fd >= 0) {
         (void)close(fd);
@@ -56,6 +58,7 @@ static int read_recover(const struct quorum *quorum, char id[STI_CLUSTER_ID_LEN 
                            metalog_path_tail(quorum->raft_log.path), recover_file,
                            error != 0 ? strerror(error) : "it is too short");
     }
+
     memcpy(id, text, STI_CLUSTER_ID_LEN);
     id[STI_CLUSTER_ID_LEN] = '\0';
     return STI_OK;
@@ -70,6 +73,7 @@ static int become_only_voter(struct quorum *quorum, const char *cluster_id, stru
     uint64_t term = stored->term + 1, raft_id = quorum_new_raft_id(quorum->host);
     bool uncertain;
     struct quorum_identity self = quorum->self;
+
     self.raft_id = raft_id;
     memcpy(self.cluster_id, cluster_id, sizeof self.cluster_id);
     quorum_identity_put(&identity, &self);
@@ -77,6 +81,7 @@ static int become_only_voter(struct quorum *quorum, const char *cluster_id, stru
     quorum_record_vote(&records, term, 0);
     quorum_record_only_voter(&records, last + 1, term, raft_id);
     put_items(&records, last + 2, term, &item, 1);
+
     int rc = quorum_log_begin(&quorum->raft_log, cluster_id, raft_id, true, &records, stored,
                               &uncertain, err);
     quorum_buffer_fini(&records.bytes);
@@ -92,8 +97,10 @@ static int recover_majority(struct quorum *quorum, struct sti_err *err)
     if (rc != STI_OK || id[0] == '\0') {
         return rc;
     }
+
     char joined[STI_CLUSTER_ID_LEN + 1];
     quorum->host->cluster_id(quorum->host->ctx, joined);
+
     if (strcmp(id, joined) != 0) {
         return sti_err_set(err, STI_E_PRECONDITION,
                            "`streamit cluster recover` was interrupted: run it again");
@@ -106,6 +113,7 @@ static int recover_majority(struct quorum *quorum, struct sti_err *err)
     if (strcmp(id, quorum->stored.cluster_id) != 0) { /* equal: done before a crash */
         rc = become_only_voter(quorum, id, err);
     }
+
     if (rc == STI_OK) {
         (void)unlinkat(quorum->raft_log.dir_fd, recover_file, 0);
         sti_log(quorum->host, STI_LOG_WARN, "cluster_recovered",
@@ -113,6 +121,7 @@ static int recover_majority(struct quorum *quorum, struct sti_err *err)
                 "`streamit cluster recover --join`",
                 STI_F_STR("cluster_id", id));
     }
+
     return rc;
 }
 
@@ -135,6 +144,7 @@ static int fill_snapshot(void *ctx, const struct sti_metadata_sink *sink, struct
     struct quorum_members none = {0};
     struct buffer head = QUORUM_BUFFER;
     struct quorum_records conf = {.bytes = QUORUM_BUFFER};
+
     quorum_record_only_voter(&conf, 1, 1, im->raft_id);
     size_t conf_len = conf.bytes.len - QUORUM_ENTRY_HEAD;
     buffer_put64(&head, 1); /* term */
@@ -142,6 +152,7 @@ static int fill_snapshot(void *ctx, const struct sti_metadata_sink *sink, struct
     buffer_put32(&head, (uint32_t)conf_len);
     buffer_put(&head, conf.bytes.data + QUORUM_ENTRY_HEAD, conf_len);
     quorum_state_put(&head, im->index, 1, &none);
+
     int rc = sink->write(sink->ctx, head.data, head.len, err);
     quorum_buffer_fini(&head);
     quorum_buffer_fini(&conf.bytes);
@@ -162,6 +173,7 @@ static int import_command(void *arg, uint64_t index, const void *command, size_t
 {
     struct import *im = arg;
     struct buffer item = QUORUM_BUFFER;
+
     quorum_item_put(&item, QUORUM_COMMAND, 0, command, len);
     put_items(&im->records, im->next++, 1, &item, 1);
     quorum_buffer_fini(&item);
@@ -179,6 +191,7 @@ static int import_logs(struct import *im, int dir_fd, const char *path,
         if (i + 1 < logs->count && logs->items[i + 1] <= im->index) {
             continue;
         }
+
         rc = metalog_log_open(&log, dir_fd, path, logs->items[i], 0, err);
         if (rc == STI_OK && log.base > im->index) {
             rc = sti_err_set(err, STI_E_DATA_LOSS, "%s: commands are missing before it",
@@ -189,6 +202,7 @@ static int import_logs(struct import *im, int dir_fd, const char *path,
         }
         metalog_log_close(&log);
     }
+
     return rc == STI_OK ? write_entries(im, err) : rc;
 }
 
@@ -202,6 +216,7 @@ static void move_notes(const struct quorum *quorum, int dir_fd)
             (void)renameat(dir_fd, entry->d_name, quorum->raft_log.dir_fd, entry->d_name);
         }
     }
+
     if (dir != NULL) {
         (void)closedir(dir);
     }
@@ -219,12 +234,14 @@ static int import(struct quorum *quorum, int dir_fd, const char *path, struct st
     uint8_t *file = NULL;
     uint64_t len;
     bool uncertain;
+
     quorum->host->cluster_id(quorum->host->ctx, cluster_id);
     int rc = metalog_folder_list(dir_fd, path, &listing, err);
     if (rc == STI_OK && listing.snapshots.count > 0) {
         im.index = listing.snapshots.items[listing.snapshots.count - 1];
         rc = metalog_snapshot_read(dir_fd, path, im.index, &file, &len, err);
     }
+
     if (rc == STI_OK) {
         quorum_record_vote(&im.records, 1, 0);
         quorum_record_only_voter(&im.records, 1, 1, im.raft_id);
@@ -233,14 +250,17 @@ static int import(struct quorum *quorum, int dir_fd, const char *path, struct st
         quorum_buffer_fini(&im.records.bytes);
         im.records.written = 0;
     }
+
     if (rc == STI_OK && file != NULL) {
         im.snapshot = file + METALOG_SNAPSHOT_HEADER_LEN;
         im.snapshot_len = (size_t)len - METALOG_SNAPSHOT_HEADER_LEN;
         rc = quorum_log_snapshot(raft_log, 1, 1, fill_snapshot, &im, &uncertain, err);
     }
+
     if (rc == STI_OK) {
         rc = import_logs(&im, dir_fd, path, &listing.logs, err);
     }
+
     free(file);
     metalog_listing_fini(&listing);
     return rc;
@@ -251,15 +271,18 @@ static int delete_partial_import(struct quorum *quorum, struct sti_err *err)
 {
     struct metalog_listing listing;
     char name[32];
+
     int rc = metalog_folder_list(quorum->raft_log.dir_fd, quorum->raft_log.path, &listing, err);
     for (size_t i = 0; rc == STI_OK && i < listing.logs.count; i++) {
         metalog_log_name(name, listing.logs.items[i]);
         (void)unlinkat(quorum->raft_log.dir_fd, name, 0);
     }
+
     for (size_t i = 0; rc == STI_OK && i < listing.snapshots.count; i++) {
         metalog_snapshot_name(name, listing.snapshots.items[i]);
         (void)unlinkat(quorum->raft_log.dir_fd, name, 0);
     }
+
     metalog_listing_fini(&listing);
     return rc;
 }
@@ -278,6 +301,7 @@ static int import_standalone(struct quorum *quorum, struct sti_err *err)
     if (dir_fd < 0) {
         return STI_OK;
     }
+
     char *path = metalog_path_join(quorum->raft_log.path, standalone);
     int rc = path == NULL ? STI_E_NO_MEMORY : delete_partial_import(quorum, err);
     if (rc == STI_OK) {
@@ -286,6 +310,7 @@ static int import_standalone(struct quorum *quorum, struct sti_err *err)
     if (rc == STI_OK) {
         rc = import(quorum, dir_fd, path, err);
     }
+
     if (rc == STI_OK) {
         move_notes(quorum, dir_fd);
         if (renameat(quorum->raft_log.dir_fd, standalone, quorum->raft_log.dir_fd,
@@ -295,13 +320,16 @@ static int import_standalone(struct quorum *quorum, struct sti_err *err)
                              strerror(errno));
         }
     }
+
     (void)close(dir_fd);
     free(path);
+
     if (rc == STI_OK) {
         rc = reopen(quorum, err);
         sti_log(quorum->host, STI_LOG_INFO, "cluster_from_standalone",
                 "the standalone node is now the first voter of a cluster");
     }
+
     return rc;
 }
 

@@ -40,6 +40,7 @@ static struct quorum_start *start_of(struct quorum_starts *starts, uint64_t raft
             return &starts->others[i];
         }
     }
+
     starts->others = quorum_realloc(starts->others, (starts->count + 1) * sizeof *starts->others);
     starts->others[starts->count] = (struct quorum_start){.raft_id = raft_id};
     return &starts->others[starts->count++];
@@ -48,9 +49,11 @@ static struct quorum_start *start_of(struct quorum_starts *starts, uint64_t raft
 static void note_put(const struct quorum *quorum, struct buffer *out)
 {
     const struct quorum_starts *starts = &quorum->starts;
+
     buffer_put64(out, quorum->self.raft_id);
     buffer_put64(out, starts->previous + 1);
     buffer_put8(out, quorum->io.trust != QUORUM_TRUSTED);
+
     for (size_t i = 0; i < starts->count; i++) {
         const struct quorum_start *start = &starts->others[i];
         if (start->number != 0 && !quorum_was_removed(&quorum->members, start->raft_id)) {
@@ -68,13 +71,16 @@ static bool note_read(struct quorum *quorum)
     void *data;
     size_t len;
     struct sti_err err;
+
     int rc = metalog_note_read(quorum->raft_log.dir_fd, quorum->raft_log.path, note_name, &data,
                                &len, &err);
     if (rc != STI_OK) {
         return rc != STI_E_NOT_FOUND;
     }
+
     struct cursor in = cursor_of_bytes(data, len);
     bool restored = false;
+
     if (cursor_get64(&in) == quorum->self.raft_id) {
         quorum->starts.previous = cursor_get64(&in);
         restored = cursor_get8(&in) != 0;
@@ -84,6 +90,7 @@ static bool note_read(struct quorum *quorum)
             start->incarnation = cursor_get64(&in);
         }
     }
+
     free(data);
     return restored;
 }
@@ -109,6 +116,7 @@ static void on_note_written(struct quorum *quorum, struct quorum_event *event)
 {
     struct note_write *job = STI_CONTAINER_OF(event, struct note_write, event);
     struct quorum_starts *starts = &quorum->starts;
+
     starts->writing = false;
     if (job->status != STI_OK) {
         starts->saved = false;
@@ -132,6 +140,7 @@ static void note_write_run(struct sti_task *task)
 static void schedule_note_write(struct quorum *quorum)
 {
     struct note_write *job = quorum_alloc(sizeof *job);
+
     *job = (struct note_write){.task = {.run = note_write_run},
                                .event = {.quorum = quorum},
                                .bytes = QUORUM_BUFFER,
@@ -162,6 +171,7 @@ void quorum_restored_open(struct quorum *quorum)
         distrust(quorum,
                  copied ? "the data folder is a copy" : "an earlier start did not catch up");
     }
+
     if (copied) { /* the host reports it only once; after an error, the periodic work retries */
         struct buffer bytes = QUORUM_BUFFER;
         note_put(quorum, &bytes);
@@ -196,18 +206,21 @@ void quorum_report_put(struct quorum *quorum, uint64_t raft_id, struct cursor *i
 {
     struct quorum_start *known = start_of(&quorum->starts, raft_id);
     struct quorum_report report = own_report(quorum);
+
     uint64_t number = cursor_get64(in), incarnation = cursor_get64(in);
     if (!in->failed && number > known->number && raft_id != quorum->self.raft_id) {
         known->number = number;
         known->incarnation = incarnation;
         quorum->starts.saved = false;
     }
+
     buffer_put64(out, known->number);
     buffer_put64(out, known->incarnation);
     buffer_put64(out, report.term);
     buffer_put64(out, report.end.term);
     buffer_put64(out, report.end.index);
     buffer_put8(out, report.voter_count);
+
     for (unsigned i = 0; i < report.voter_count; i++) {
         buffer_put64(out, report.voters[i]);
     }
@@ -219,13 +232,16 @@ void quorum_report_get(struct quorum *quorum, struct quorum_link *link, struct c
 {
     struct quorum_report *report = &link->report;
     uint64_t number = cursor_get64(in), incarnation = cursor_get64(in);
+
     *report = (struct quorum_report){.raft_id = link->identity.raft_id, .term = cursor_get64(in)};
     report->end.term = cursor_get64(in);
     report->end.index = cursor_get64(in);
+
     uint8_t count = cursor_get8(in);
     while (report->voter_count < MIN(count, QUORUM_VOTERS_MAX)) {
         report->voters[report->voter_count++] = cursor_get64(in);
     }
+
     if (number > quorum->starts.previous && incarnation != quorum->host->node->incarnation) {
         quorum->starts.previous = number;
         distrust(quorum, "another node knows a later start of this node");
@@ -255,6 +271,7 @@ static unsigned evaluate_reports(struct quorum *quorum)
             best = link->report;
         }
     }
+
     unsigned others = 0, reported = 0;
     for (unsigned i = 0; i < best.voter_count; i++) {
         if (best.voters[i] != quorum->self.raft_id) {
@@ -262,16 +279,19 @@ static unsigned evaluate_reports(struct quorum *quorum)
             reported += has_reported(quorum, best.voters[i]);
         }
     }
+
     unsigned needed = best.voter_count == 0 ? 1 : MIN((best.voter_count + 1u) / 2u, others);
     if (reported < needed) {
         return needed - reported;
     }
+
     if (others == 0) {
         quorum->io.trust = QUORUM_TRUSTED; /* the only voter has nobody to ask */
         quorum->starts.saved = false;
     } else {
         quorum_io_rejoin(&quorum->io, term, best.end);
     }
+
     return 0;
 }
 
@@ -281,6 +301,7 @@ static void report_contradiction(struct quorum *quorum)
         "the leader of the cluster's metadata lacks changes that this node has committed, "
         "probably because a node was restored from a snapshot; do not restart this node before "
         "you have read \"The metadata has diverged\" in docs/guides/cluster.md";
+
     quorum->starts.alarmed = true;
     quorum->host->health(quorum->host->ctx, "membership", STI_HEALTH_NOT_READY, reason);
     sti_log(quorum->host, STI_LOG_ERROR, "metadata_diverged", reason);
@@ -290,6 +311,7 @@ void quorum_restored_step(struct quorum *quorum, uint64_t now_us)
 {
     STI_ASSERT_ON_STRAND(quorum->host->urgent);
     struct quorum_starts *starts = &quorum->starts;
+
     unsigned missing = quorum->io.trust == QUORUM_ASKING ? evaluate_reports(quorum) : 0;
     if (missing > 0 && now_us >= starts->warn_us) {
         starts->warn_us = now_us + WARN_INTERVAL_US;
@@ -297,12 +319,14 @@ void quorum_restored_step(struct quorum *quorum, uint64_t now_us)
                 "this node was restored from a copy, and waits for more voters; start them",
                 STI_F_UINT("missing", missing));
     }
+
     if (quorum->io.trust == QUORUM_BEHIND && quorum_io_has_caught_up(&quorum->io)) {
         quorum->io.trust = QUORUM_TRUSTED;
         starts->saved = false;
         sti_log(quorum->host, STI_LOG_INFO, "metadata_caught_up",
                 "this node has all metadata that it may have forgotten");
     }
+
     if (quorum->io.contradicted && !starts->alarmed) {
         report_contradiction(quorum);
     }

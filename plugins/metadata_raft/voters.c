@@ -71,6 +71,7 @@ static bool is_leaving(struct quorum *quorum, const struct quorum_member *member
     if (member->leaving) {
         return true;
     }
+
     for (size_t i = (size_t)(member - quorum->members.items) + 1; i < quorum->members.count; i++) {
         const struct quorum_identity *later = &quorum->members.items[i].identity;
         if (later->node_id == member->identity.node_id && is_reachable(quorum, later->raft_id)) {
@@ -98,6 +99,7 @@ static bool can_remove_voter(struct quorum *quorum, uint64_t raft_id)
             rest++;
         }
     }
+
     unsigned needed = is_reachable(quorum, raft_id) ? rest : rest / 2 + 1;
     return rest >= 2 && ready >= needed && raft_id != quorum->self.raft_id;
 }
@@ -280,18 +282,22 @@ static bool add_standby(struct quorum *quorum)
         const struct quorum_member *member = &quorum->members.items[i];
         int role = quorum_role_of(quorum, member->identity.raft_id);
         char address[24]; /* C-Raft only needs a unique address; links.c has the real one */
+
         if ((role != -1 && role != RAFT_SPARE) || is_leaving(quorum, member)) {
             continue;
         }
+
         if (role == -1) {
             (void)snprintf(address, sizeof address, "%" PRIu64, member->identity.raft_id);
             quorum->changing = raft_add(&quorum->raft, &quorum->change, member->identity.raft_id,
                                         address, on_change_done) == 0;
             return true;
         }
+
         assign_role(quorum, member->identity.raft_id, RAFT_STANDBY);
         return true;
     }
+
     return false;
 }
 
@@ -420,9 +426,11 @@ static bool remove_leaving(struct quorum *quorum)
         const struct quorum_member *member = &quorum->members.items[i];
         uint64_t id = member->identity.raft_id;
         int role = quorum_role_of(quorum, id);
+
         if (!is_leaving(quorum, member)) {
             continue;
         }
+
         if (role == -1) {
             struct buffer out = QUORUM_BUFFER;
             buffer_put64(&out, id);
@@ -430,11 +438,13 @@ static bool remove_leaving(struct quorum *quorum)
             quorum_buffer_fini(&out);
             return true;
         }
+
         if (role != RAFT_VOTER || can_remove_voter(quorum, id)) {
             quorum->changing = raft_remove(&quorum->raft, &quorum->change, id, on_change_done) == 0;
             return true;
         }
     }
+
     return false;
 }
 
@@ -497,6 +507,7 @@ void quorum_transfer(struct quorum *quorum)
     const struct raft_configuration *conf = &quorum->raft.configuration;
     raft_id best = 0;
     raft_index best_match = 0, match;
+
     for (unsigned i = 0; i < conf->n; i++) {
         raft_id id = conf->servers[i].id;
         if (conf->servers[i].role == RAFT_VOTER && id != quorum->self.raft_id &&
@@ -506,6 +517,7 @@ void quorum_transfer(struct quorum *quorum)
             best_match = match;
         }
     }
+
     if (best != 0 && !quorum->transferring) {
         quorum->transferring =
             raft_transfer(&quorum->raft, &quorum->transfer, best, on_transfer_done) == 0;

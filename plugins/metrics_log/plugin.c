@@ -48,6 +48,7 @@ static struct sti_field field_of(const struct logexport_stat *entry)
 {
     struct sti_field field = {
         .key = entry->key, .type = STI_FIELD_DOUBLE, .value.d = entry->change};
+
     if (is_whole(entry->change)) {
         field.type = STI_FIELD_INT;
         field.value.i = (int64_t)entry->change;
@@ -62,15 +63,19 @@ static void line(struct exporter *exporter, const struct logexport_stat *const *
     const struct sti_host *host = exporter->host;
     struct sti_field own[LINE_METRICS + 2];
     const struct sti_field *fields[LINE_METRICS + 3];
+
     own[0] = (struct sti_field){
         .key = "interval_s", .type = STI_FIELD_DOUBLE, .value.d = (double)took_us / 1e6};
     own[1] = (struct sti_field){.key = "part", .type = STI_FIELD_UINT, .value.u = part};
+
     for (size_t i = 0; i < count; i++) {
         own[2 + i] = field_of(list[i]);
     }
+
     for (size_t i = 0; i < count + 2; i++) {
         fields[i] = &own[i];
     }
+
     fields[count + 2] = NULL;
     host->log(host->ctx, STI_LOG_INFO, "metrics", "metrics of the last interval", fields);
     sti_metric_add(exporter->lines, 1);
@@ -82,19 +87,23 @@ static void write_lines(struct exporter *exporter)
     const struct logexport_stat *list[LINE_METRICS];
     uint64_t now = sti_now_us(exporter->host), took = now - exporter->last_us;
     size_t count = 0, part = 0;
+
     exporter->last_us = now;
     logexport_stats_visit(stats, exporter->host);
+
     for (size_t i = 0; i < stats->now.count; i++) {
         const struct logexport_stat *entry = &stats->now.rows[i];
         if (entry->changed && part < LINES_MAX) {
             list[count++] = entry;
         }
+
         stats->left_out += entry->changed && part == LINES_MAX ? 1 : 0;
         if (count == LINE_METRICS || (count > 0 && i + 1 == stats->now.count)) {
             line(exporter, list, count, took, ++part);
             count = 0;
         }
     }
+
     sti_metric_add(exporter->left_out, stats->left_out);
 }
 
@@ -102,14 +111,18 @@ static void run(struct sti_task *task)
 {
     struct exporter *exporter = STI_CONTAINER_OF(task, struct exporter, timer.task);
     const struct sti_host *host = exporter->host;
+
     write_lines(exporter);
+
     pthread_mutex_lock(&exporter->mu);
     exporter->busy = false;
+
     if (!exporter->stopping) {
         exporter->busy = true;
         host->timer_arm(host->ctx, &exporter->timer,
                         sti_now_us(host) + (uint64_t)exporter->conf->interval_ms * 1000u);
     }
+
     pthread_cond_signal(&exporter->idle);
     pthread_mutex_unlock(&exporter->mu);
 }
@@ -122,6 +135,7 @@ static int export_now(void *self, void (*write)(void *arg, const char *text, siz
     static const char *const all[] = {"*"};
     const struct exporter *exporter = self;
     struct logexport_stats stats = {.match = all, .match_count = 1, .series_max = SIZE_MAX};
+
     logexport_stats_visit(&stats, exporter->host);
     for (size_t i = 0; i < stats.now.count; i++) {
         const struct logexport_stat *entry = &stats.now.rows[i];
@@ -131,6 +145,7 @@ static int export_now(void *self, void (*write)(void *arg, const char *text, siz
         write(arg, entry->key, strlen(entry->key));
         write(arg, number, (size_t)len);
     }
+
     logexport_stats_fini(&stats);
     return stats.left_out == 0
                ? STI_OK
@@ -149,10 +164,12 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 {
     const struct conf *options = conf;
     struct exporter *exporter = calloc(1, sizeof *exporter);
+
     *self = NULL;
     if (exporter == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
+
     exporter->host = host;
     exporter->conf = options;
     exporter->stats = (struct logexport_stats){.match = options->match.items,
@@ -170,6 +187,7 @@ static int start(void *self, struct sti_err *err)
     struct exporter *exporter = self;
     const struct sti_host *host = exporter->host;
     (void)err;
+
     exporter->left_out =
         host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_metrics_log_left_out_total", NULL,
                      "Values that were not written because there were more than series_max, or "
@@ -190,15 +208,19 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     const struct sti_host *host = exporter->host;
     (void)deadline_ms;
     (void)err;
+
     pthread_mutex_lock(&exporter->mu);
     exporter->stopping = true;
+
     if (host->timer_cancel(host->ctx, &exporter->timer)) {
         exporter->busy = false;
     }
+
     while (exporter->busy) {
         pthread_cond_wait(&exporter->idle, &exporter->mu);
     }
     pthread_mutex_unlock(&exporter->mu);
+
     write_lines(exporter);
     return STI_OK;
 }

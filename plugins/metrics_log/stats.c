@@ -45,6 +45,7 @@ static void compare(const struct logexport_list *before, struct logexport_stat *
         before->count == 0 ? NULL
                            : bsearch(entry, before->rows, before->count, sizeof *entry, by_key);
     double was = old == NULL ? 0 : old->value;
+
     entry->change = grows && entry->value >= was ? entry->value - was : entry->value;
     entry->changed = fpclassify(entry->change) != FP_ZERO || (!grows && fpclassify(was) != FP_ZERO);
 }
@@ -58,15 +59,18 @@ static void add(struct logexport_stats *stats, bool grows, const char *name, con
     for (size_t i = 0; i < stats->match_count && !wanted; i++) {
         wanted = fnmatch(stats->match[i], name, 0) == 0;
     }
+
     if (!wanted) {
         return;
     }
+
     if (list->count == stats->series_max || (list->count == list->capacity && !list_grow(list)) ||
         asprintf(&entry.key, "%s%s%s%s%s", name, suffix, some ? "{" : "", some ? labels : "",
                  some ? "}" : "") < 0) {
         stats->left_out++;
         return;
     }
+
     compare(&stats->before, &entry, grows);
     list->rows[list->count++] = entry;
 }
@@ -93,12 +97,15 @@ void logexport_stats_visit(struct logexport_stats *stats, const struct sti_host 
     const struct sti_metrics_visitor visitor = {
         .struct_size = sizeof visitor, .value = visit_value, .histogram = visit_histogram};
     struct logexport_list spare = stats->before;
+
     stats->before = stats->now;
     stats->now = spare;
     stats->left_out = 0;
+
     if (stats->before.count > 0) {
         qsort(stats->before.rows, stats->before.count, sizeof *stats->before.rows, by_key);
     }
+
     host->metrics_visit(host->ctx, &visitor, stats);
     list_clear(&stats->before);
 }

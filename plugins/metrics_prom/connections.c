@@ -64,6 +64,7 @@ static uint64_t rank_of(const struct prom_connections *all,
     uint64_t total = all->pool.limits.total, few = total / FEW_PART;
     uint64_t network = all->networks[connection->origin.network % PROM_NETWORKS];
     uint64_t address = pool_held(connection->address);
+
     if (connection->known && all->known_count <= total / 2) {
         return 0;
     }
@@ -77,6 +78,7 @@ static void enforce_limits(struct prom_connections *all, const struct prom_conne
     if (!over_client && all->count <= all->pool.limits.total) {
         return;
     }
+
     struct prom_connection *victim = longest_idle(all);
     uint64_t highest = 0;
     LIST_FOR_EACH (at, &all->list, struct prom_connection, node) {
@@ -86,6 +88,7 @@ static void enforce_limits(struct prom_connections *all, const struct prom_conne
             highest = rank;
         }
     }
+
     (void)pool_report(victim->address, over_client ? POOL_OVER_CLIENT : POOL_OVER_TOTAL);
     cut(all, victim);
 }
@@ -105,11 +108,13 @@ static void arm(struct prom_connections *all)
 static void timer_run(struct sti_task *task)
 {
     struct prom_connections *all = STI_CONTAINER_OF(task, struct prom_connections, timer.task);
+
     pthread_mutex_lock(&all->mu);
     uint64_t now = sti_now_us(all->host), timeout_us = (uint64_t)all->conf->timeout_ms * 1000u;
     while (longest_idle(all) != NULL && longest_idle(all)->since_us + timeout_us <= now) {
         cut(all, longest_idle(all));
     }
+
     arm(all);
     pthread_cond_signal(&all->idle);
     pthread_mutex_unlock(&all->mu);
@@ -120,6 +125,7 @@ static void timer_run(struct sti_task *task)
 void prom_peer_format(const struct sockaddr *from, char out[PROM_PEER_SIZE])
 {
     char host[INET6_ADDRSTRLEN] = "?";
+
     if (from->sa_family == AF_INET6) {
         const struct sockaddr_in6 *in6 = (const struct sockaddr_in6 *)(const void *)from;
         (void)inet_ntop(AF_INET6, &in6->sin6_addr, host, sizeof host);
@@ -135,21 +141,26 @@ struct prom_connection *prom_connection_open(struct prom_connections *all, int f
                                              const struct sockaddr *from)
 {
     char peer[PROM_PEER_SIZE], owner[CLIENT_NAME_SIZE];
+
     prom_peer_format(from, peer);
     client_name_of(&(struct sti_request){.peer = peer}, owner);
+
     struct prom_connection *connection = calloc(1, sizeof *connection);
     if (connection == NULL || (connection->address = pool_open(&all->pool, owner)) == NULL) {
         free(connection);
         (void)shutdown(fd, SHUT_RDWR);
         return NULL;
     }
+
     connection->fd = fd;
     memcpy(connection->peer, peer, sizeof peer);
     connection->origin = origin_of(peer);
+
     pthread_mutex_lock(&all->mu);
     connection->known = trusted_has_address(&all->known, connection->origin.address);
     track(all, connection);
     enforce_limits(all, connection);
+
     if (!all->armed) {
         arm(all);
     }
@@ -163,6 +174,7 @@ void prom_connection_encrypt(struct prom_connection *connection, struct tls *tls
                                   "Content-Type: text/plain\r\nContent-Length: 37\r\n\r\n"
                                   "this port requires TLS: use https://\n";
     const int on = 1;
+
     (void)setsockopt(connection->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
     connection->tls = tls_session_new(tls, connection->fd, connection->peer, false);
     if (connection->tls == NULL || !tls_session_adopt(connection->tls, gnutls, refusal)) {
@@ -200,6 +212,7 @@ void prom_connection_authenticated(struct prom_connections *all, struct prom_con
                                    const char *principal)
 {
     uint64_t user = trusted_user_of(principal);
+
     pthread_mutex_lock(&all->mu);
     if (connection != NULL && !connection->cut) {
         (void)trusted_add(&all->known, user, connection->origin.address);
@@ -216,6 +229,7 @@ void prom_connection_close(struct prom_connections *all, struct prom_connection 
         untrack(all, connection);
     }
     pthread_mutex_unlock(&all->mu);
+
     tls_session_free(prom_connection_tls(connection));
     pool_close(connection == NULL ? NULL : connection->address);
     free(connection);
@@ -248,13 +262,16 @@ void prom_connections_fini(struct prom_connections *all)
 {
     pthread_mutex_lock(&all->mu);
     all->stopping = true;
+
     if (all->armed && all->host->timer_cancel(all->host->ctx, &all->timer)) {
         all->armed = false;
     }
+
     while (all->armed) {
         pthread_cond_wait(&all->idle, &all->mu);
     }
     pthread_mutex_unlock(&all->mu);
+
     pool_unpublish(&all->pool);
     pool_fini(&all->pool);
     pthread_cond_destroy(&all->idle);

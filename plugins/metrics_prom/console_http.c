@@ -27,13 +27,16 @@ bool prom_is_local(const struct sockaddr *from, const char *host, bool forwarded
 {
     char name[64] = "";
     struct in_addr in;
+
     if (!prom_is_loopback(from) || host == NULL || forwarded) {
         return false;
     }
+
     size_t len = host[0] == '[' ? strcspn(host, "]") + 1 : strcspn(host, ":");
     if (len < sizeof name && len <= strlen(host)) {
         memcpy(name, host, len);
     }
+
     return strcasecmp(name, "localhost") == 0 || strcmp(name, "[::1]") == 0 ||
            (inet_pton(AF_INET, name, &in) == 1 && ntohl(in.s_addr) >> 24 == 127);
 }
@@ -48,13 +51,16 @@ static void credentials_fill(struct prom_query *q, const char *url)
     static const char scheme[] = "Bearer ";
     const char *header = header_of(q->connection, MHD_HTTP_HEADER_AUTHORIZATION);
     struct sti_credentials *from = &q->console.from;
+
     *from = (struct sti_credentials){.struct_size = sizeof *from,
                                      .mechanism = header == NULL ? "none" : "unknown",
                                      .identity = "",
                                      .peer = q->peer,
                                      .target = url};
+
     const struct tls_session *tls = prom_connection_tls(q->client);
     from->encrypted = tls != NULL;
+
     q->user = MHD_basic_auth_get_username_password(q->connection, &q->password);
     if (q->user != NULL && q->password != NULL) {
         from->mechanism = "plain";
@@ -100,6 +106,7 @@ struct prom_query *prom_query_start(struct console *console, struct MHD_Connecti
     if (q == NULL) {
         return NULL;
     }
+
     const struct sockaddr *from =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
     bool forwarded = header_of(connection, "X-Forwarded-For") != NULL ||
@@ -185,13 +192,16 @@ struct MHD_Response *prom_query_response(struct prom_query *query, unsigned *sta
         q->body = console_dump(error);
         q->len = q->body == NULL ? 0 : strlen(q->body);
     }
+
     struct MHD_Response *response =
         MHD_create_response_from_buffer(q->len, q->body, MHD_RESPMEM_MUST_FREE);
     if (response == NULL) {
         return NULL;
     }
+
     q->body = NULL; /* it belongs to the response now */
     (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONTENT_TYPE, "application/json");
+
     /* Only the query `login` makes the browser ask for a password. It then redirects to the page.
      */
     bool is_login = strcmp(q->what, "login") == 0;
@@ -202,6 +212,7 @@ struct MHD_Response *prom_query_response(struct prom_query *query, unsigned *sta
         (void)MHD_add_response_header(response, MHD_HTTP_HEADER_WWW_AUTHENTICATE,
                                       "Basic realm=\"StreamIt\", charset=\"UTF-8\"");
     }
+
     return response;
 }
 

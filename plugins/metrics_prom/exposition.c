@@ -39,6 +39,7 @@ static void family_begin(struct walk *walk, const char *name, const char *suffix
     if (walk->family != NULL && strcmp(walk->family, name) == 0) {
         return;
     }
+
     walk->family = name;
     if (help != NULL && help[0] != '\0') {
         (void)fprintf(walk->out, "# HELP %s%s ", name, suffix);
@@ -50,6 +51,7 @@ static void family_begin(struct walk *walk, const char *name, const char *suffix
         }
         (void)fputc('\n', walk->out);
     }
+
     (void)fprintf(walk->out, "# TYPE %s%s %s\n", name, suffix, type_name(type));
 }
 
@@ -65,6 +67,7 @@ static void put_labels(FILE *out, const char *at)
         while (at[len] >= ' ' && at[len] <= '~' && at[len] != '\\') {
             len++;
         }
+
         if (len > 0) {
             (void)fwrite(at, 1, len, out);
         } else if (at[0] == '\\') {
@@ -85,8 +88,10 @@ static void line_begin(FILE *out, const char *name, const char *suffix, const ch
                        const char *le)
 {
     bool some = labels != NULL && labels[0] != '\0';
+
     (void)fprintf(out, "%s%s%s", name, suffix, some || le != NULL ? "{" : "");
     put_labels(out, some ? labels : "");
+
     if (le != NULL) {
         (void)fprintf(out, "%sle=\"%s\"", some ? "," : "", le);
     }
@@ -98,6 +103,7 @@ static void visit_value(void *arg, int type, const char *name, const char *label
 {
     struct walk *walk = arg;
     const char *suffix = type == STI_METRIC_COUNTER && !ends_with(name, "_total") ? "_total" : "";
+
     family_begin(walk, name, suffix, help, type);
     line_begin(walk->out, name, suffix, labels, NULL);
     prom_put_number(walk->out, value);
@@ -110,18 +116,22 @@ static void visit_histogram(void *arg, const char *name, const char *labels, con
     struct walk *walk = arg;
     bool seconds = ends_with(name, "_seconds");
     uint64_t below = 0;
+
     family_begin(walk, name, "", help, STI_METRIC_HISTOGRAM);
     for (unsigned i = 0; i < STI_HISTOGRAM_BUCKETS; i++) {
         char le[40] = "+Inf";
         below += totals->buckets[i];
+
         if (i + 1 < STI_HISTOGRAM_BUCKETS && seconds) {
             (void)snprintf(le, sizeof le, "%.9g", (double)(UINT64_C(1) << i) / 1e6);
         } else if (i + 1 < STI_HISTOGRAM_BUCKETS) {
             (void)snprintf(le, sizeof le, "%" PRIu64, (UINT64_C(1) << i) - 1);
         }
+
         line_begin(walk->out, name, "_bucket", labels, le);
         (void)fprintf(walk->out, "%" PRIu64 "\n", below);
     }
+
     line_begin(walk->out, name, "_sum", labels, NULL);
     prom_put_number(walk->out, (double)totals->sum / (seconds ? 1e6 : 1));
     (void)fputc('\n', walk->out);
@@ -132,6 +142,7 @@ static void visit_histogram(void *arg, const char *name, const char *labels, con
 void prom_exposition(FILE *out, const struct sti_host *host)
 {
     struct walk walk = {.out = out};
+
     (void)__fsetlocking(out, FSETLOCKING_BYCALLER); /* one thread writes */
     const struct sti_metrics_visitor visitor = {
         .struct_size = sizeof visitor, .value = visit_value, .histogram = visit_histogram};

@@ -13,6 +13,7 @@ bool prom_is_loopback(const struct sockaddr *address)
             &((const struct sockaddr_in6 *)(const void *)address)->sin6_addr;
         return IN6_IS_ADDR_LOOPBACK(in6) || (IN6_IS_ADDR_V4MAPPED(in6) && in6->s6_addr[12] == 127);
     }
+
     return address->sa_family == AF_INET &&
            ntohl(((const struct sockaddr_in *)(const void *)address)->sin_addr.s_addr) >> 24 == 127;
 }
@@ -22,14 +23,17 @@ static bool name_of(const char *host, char name[PROM_NAME_SIZE])
 {
     static const char allowed[] =
         "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.";
+
     size_t len = host[0] == '[' ? strcspn(host, "]") + 1 : strspn(host, allowed);
     if (len == 0 || len >= PROM_NAME_SIZE || len > strlen(host)) {
         return false;
     }
+
     const char *rest = host + len;
     if (*rest == ':') {
         rest += 1 + strspn(rest + 1, "0123456789");
     }
+
     len -= host[len - 1] == '.';
     memcpy(name, host, len);
     name[len] = '\0';
@@ -40,9 +44,11 @@ static bool is_ip_address(const char *name)
 {
     struct in6_addr address;
     char inner[PROM_NAME_SIZE] = "";
+
     if (name[0] != '[') {
         return inet_pton(AF_INET, name, &address) == 1;
     }
+
     memcpy(inner, name + 1, strlen(name) - 2);
     return inet_pton(AF_INET6, inner, &address) == 1;
 }
@@ -73,11 +79,13 @@ bool prom_names_accept(const struct prom_names *names, const char *host, bool re
     if (host == NULL || !name_of(host, name)) {
         return false;
     }
+
     for (size_t i = 0; i < names->more.count; i++) {
         if (matches(name, names->more.items[i])) {
             return true;
         }
     }
+
     return is_ip_address(name) || matches(name, "localhost") || matches(name, "*.localhost") ||
            strcasecmp(name, names->machine) == 0 || strcasecmp(name, names->address) == 0 ||
            (lenient && is_private(name));

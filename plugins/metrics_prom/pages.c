@@ -66,9 +66,11 @@ static void visit_condition(void *arg, const char *instance, const char *conditi
 {
     struct conditions *conditions = arg;
     FILE *out = conditions->out;
+
     if (level <= STI_HEALTH_OK) {
         return;
     }
+
     conditions->worst = MAX(conditions->worst, level);
     conditions->catching_up |= strcmp(condition, STI_CONDITION_CATCHING_UP) == 0;
     (void)fputs(conditions->count++ > 0 ? ",{\"instance\":" : "{\"instance\":", out);
@@ -87,14 +89,17 @@ static void readiness(struct prom_page *page, FILE *out, const struct sti_host *
     size_t len = 0;
     struct conditions conditions = {.out = open_memstream(&list, &len), .brief = page->brief};
     int state = host->node_state(host->ctx);
+
     if (conditions.out != NULL) {
         host->health_visit(host->ctx, visit_condition, &conditions);
     }
+
     if (conditions.out == NULL || !prom_close(conditions.out)) {
         page->status = 500;
         free(list);
         return;
     }
+
     bool ready = state == STI_NODE_READY && conditions.worst < STI_HEALTH_NOT_READY &&
                  !(in_sync && conditions.catching_up);
     const char *status = !ready                              ? "not_ready"
@@ -121,6 +126,7 @@ static void page_version(struct prom_page *page, FILE *out, const struct sti_hos
 {
     char cluster_id[STI_CLUSTER_ID_LEN + 1];
     uint64_t up_us = sti_now_us(host) - host->node->started_us;
+
     host->cluster_id(host->ctx, cluster_id);
     page->content_type = type_json;
     (void)fputs("{\"name\":\"streamit\",\"version\":", out);
@@ -187,6 +193,7 @@ void prom_page_make(struct prom_page *page, const struct sti_host *host, const c
 {
     size_t i = 0;
     FILE *out;
+
     *page = (struct prom_page){.status = 200,
                                .content_type = type_text,
                                .brief = (flags & (PROM_UNAUTHORIZED | PROM_FOREIGN)) != 0};
@@ -194,11 +201,13 @@ void prom_page_make(struct prom_page *page, const struct sti_host *host, const c
         page->status = 500;
         return;
     }
+
     while (
         i < sizeof routes / sizeof routes[0] &&
         (strcmp(path, routes[i].path) != 0 || (routes[i].console && (flags & PROM_CONSOLE) == 0))) {
         i++;
     }
+
     if (strcmp(method, "GET") != 0 && strcmp(method, "HEAD") != 0) {
         page->status = 405;
         page->allow = "GET, HEAD";
@@ -216,6 +225,7 @@ void prom_page_make(struct prom_page *page, const struct sti_host *host, const c
     } else {
         routes[i].make(page, out, host);
     }
+
     if (!prom_close(out) || page->status == 500) {
         free(page->body);
         page->body = NULL;

@@ -26,14 +26,17 @@ static int prom_export_now(void *self, void (*write)(void *arg, const char *text
     const struct prom *prom = self;
     char *text = NULL;
     size_t len = 0;
+
     FILE *out = open_memstream(&text, &len);
     if (out != NULL) {
         prom_exposition(out, prom->host);
     }
+
     bool whole = out != NULL && prom_close(out);
     if (whole) {
         write(arg, text, len);
     }
+
     free(text);
     return whole ? STI_OK
                  : sti_err_set(err, STI_E_NO_MEMORY, "out of memory for the export of metrics");
@@ -56,6 +59,7 @@ static int tls_create(struct prom *prom, struct sti_err *err)
             STI_F_STR("option", "tls"));
         return STI_OK;
     }
+
     if (conf->mode == TLS_REQUIRE && MHD_is_feature_supported(MHD_FEATURE_TLS) != MHD_YES) {
         return sti_err_set(err, STI_E_CONFIG, "tls needs a libmicrohttpd that is built with HTTPS");
     }
@@ -67,6 +71,7 @@ static int prom_create(const struct sti_host *host, const void *conf, void **sel
 {
     struct prom *prom = calloc(1, sizeof *prom);
     bool asks = ((const struct prom_conf *)conf)->console || console_has_auth(host);
+
     *self = prom;
     if (prom != NULL) {
         prom->host = host;
@@ -76,15 +81,18 @@ static int prom_create(const struct sti_host *host, const void *conf, void **sel
                                pool_client_limit(host, (uint64_t)prom->conf->queries_max))
                  : NULL;
     }
+
     if (prom == NULL || (asks && prom->console == NULL)) {
         free(prom);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
+
     int rc = tls_create(prom, err);
     if (rc != STI_OK) {
         console_free(prom->console);
         free(prom);
     }
+
     return rc;
 }
 
@@ -116,6 +124,7 @@ static int prom_start(void *self, struct sti_err *err)
     struct prom *prom = self;
     int rc =
         prom->console == NULL ? STI_OK : console_start(prom->console, prom->conf->console, err);
+
     rc = rc == STI_OK ? prom_server_start(&prom->server, prom->host, prom->conf, prom->console,
                                           prom->tls, err)
                       : rc;
@@ -124,6 +133,7 @@ static int prom_start(void *self, struct sti_err *err)
     } else {
         tls_start(prom->tls);
     }
+
     if (rc == STI_OK && prom->conf->console) {
         console_history_start(prom->console);
     }

@@ -16,6 +16,7 @@ static bool read_proc(const char *path, char *out, size_t capacity)
     if (file == NULL) {
         return false;
     }
+
     size_t len = fread(out, 1, capacity - 1, file);
     out[len] = '\0';
     (void)fclose(file);
@@ -26,6 +27,7 @@ static bool read_proc(const char *path, char *out, size_t capacity)
 static bool find_number(const char *text, const char *key, double *out)
 {
     size_t key_len = strlen(key);
+
     for (const char *line = text; line != NULL && *line != '\0';) {
         if (strncmp(line, key, key_len) == 0) {
             *out = strtod(line + key_len, NULL);
@@ -48,6 +50,7 @@ static void put_memory(FILE *out)
 {
     char status[8192];
     double kib;
+
     if (!read_proc("/proc/self/status", status, sizeof status)) {
         return;
     }
@@ -59,6 +62,7 @@ static void put_memory(FILE *out)
         put(out, "process_resident_memory_bytes", "gauge", "Resident memory size in bytes.",
             kib * 1024);
     }
+
     if (find_number(status, "RssAnon:", &kib)) {
         put(out, "process_anonymous_memory_bytes", "gauge",
             "Resident memory that is not backed by files, in bytes.", kib * 1024);
@@ -72,6 +76,7 @@ static void put_files(FILE *out)
 {
     struct rlimit limit;
     unsigned count = 0;
+
     DIR *dir = opendir("/proc/self/fd");
     if (dir != NULL) {
         while (readdir(dir) != NULL) {
@@ -82,6 +87,7 @@ static void put_files(FILE *out)
         put(out, "process_open_fds", "gauge", "Open file descriptors.",
             count > 3 ? (double)(count - 3) : 0.0);
     }
+
     if (getrlimit(RLIMIT_NOFILE, &limit) == 0) {
         put(out, "process_max_fds", "gauge", "Limit on open file descriptors.",
             (double)limit.rlim_cur);
@@ -112,6 +118,7 @@ void prom_process(FILE *out, const struct sti_host *host)
             "User and system CPU time spent, in seconds.",
             seconds_of(usage.ru_utime) + seconds_of(usage.ru_stime));
     }
+
     put_memory(out);
     put_files(out);
     put(out, "process_start_time_seconds", "gauge",

@@ -35,9 +35,11 @@ static void finish(struct prom_renderer *renderer, struct prom_scrape *scrape,
 {
     list_remove(&scrape->node);
     renderer->count--;
+
     if (shared != NULL) {
         atomic_fetch_add(&shared->refs, 1);
     }
+
     scrape->result = shared;
     MHD_resume_connection(scrape->connection);
 }
@@ -67,20 +69,24 @@ static void render(struct prom_renderer *renderer)
 {
     uint64_t round = ++renderer->round, began_us = clock_us(CLOCK_THREAD_CPUTIME_ID);
     pthread_mutex_unlock(&renderer->mu);
+
     struct prom_shared_page *shared = calloc(1, sizeof *shared);
     if (shared != NULL) {
         atomic_init(&shared->refs, 1);
         prom_page_make(&shared->page, renderer->host, "GET", "/metrics", 0);
     }
+
     uint64_t pause_us = (clock_us(CLOCK_THREAD_CPUTIME_ID) - began_us) * PAUSE_FACTOR;
     uint64_t until_us = clock_us(CLOCK_MONOTONIC) + MIN(pause_us, PAUSE_MAX_US);
     const struct timespec until = {(time_t)(until_us / 1000000), (long)(until_us % 1000000) * 1000};
+
     pthread_mutex_lock(&renderer->mu);
     LIST_FOR_EACH_SAFE (scrape, &renderer->waiting, struct prom_scrape, node) {
         if (scrape->round == round) {
             finish(renderer, scrape, shared);
         }
     }
+
     prom_shared_page_unref(shared);
     int rc = 0;
     while (rc == 0 && !renderer->stopping) {
@@ -91,6 +97,7 @@ static void render(struct prom_renderer *renderer)
 static void *run(void *arg)
 {
     struct prom_renderer *renderer = arg;
+
     pthread_mutex_lock(&renderer->mu);
     while (renderer->count > 0 || !renderer->stopping) {
         drop_gone(renderer, 0);
@@ -127,13 +134,16 @@ struct prom_renderer *prom_renderer_start(const struct sti_host *host, uint32_t 
     if (renderer == NULL) {
         return NULL;
     }
+
     *renderer = (struct prom_renderer){.host = host, .count_max = waiting_max};
     pthread_mutex_init(&renderer->mu, NULL);
     pthread_cond_init(&renderer->changed, NULL);
+
     if (pthread_create(&renderer->thread, NULL, run, renderer) != 0) {
         prom_renderer_free(renderer);
         return NULL;
     }
+
     (void)pthread_setname_np(renderer->thread, "http-metrics");
     return renderer;
 }

@@ -67,8 +67,10 @@ static bool address_show(int fd, char out[ADDRESS_LEN], uint16_t *port)
     } bound;
     socklen_t len = sizeof bound;
     char host[INET6_ADDRSTRLEN] = "?";
+
     memset(&bound, 0, sizeof bound);
     (void)getsockname(fd, &bound.any, &len);
+
     if (bound.any.sa_family == AF_INET6) {
         *port = ntohs(bound.in6.sin6_port);
         (void)inet_ntop(AF_INET6, &bound.in6.sin6_addr, host, sizeof host);
@@ -78,6 +80,7 @@ static bool address_show(int fd, char out[ADDRESS_LEN], uint16_t *port)
         (void)inet_ntop(AF_INET, &bound.in.sin_addr, host, sizeof host);
         (void)snprintf(out, ADDRESS_LEN, "%s:%u", host, *port);
     }
+
     return prom_is_loopback(&bound.any);
 }
 
@@ -87,12 +90,15 @@ static void on_connection(void *arg, struct MHD_Connection *connection, void **c
                           enum MHD_ConnectionNotificationCode what)
 {
     struct prom_server *server = arg;
+
     if (what == MHD_CONNECTION_NOTIFY_STARTED) {
         server->open++;
+
         /* On any other thread, this call races with the daemon's own use of the listener. */
         if (server->handing_over && server->released < 0) {
             server->released = MHD_quiesce_daemon(server->daemon);
         }
+
         int fd = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
         *context = prom_connection_open(
             &server->all, fd,
@@ -129,11 +135,13 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **co
     struct prom_server *server = arg;
     struct request *request = *context;
     (void)how;
+
     prom_connection_progress(&server->all, client_of(connection));
     if (request != NULL) {
         if (request->charged > 0) {
             pool_give(request->account, request->charged);
         }
+
         pool_close(request->account);
         prom_shared_page_unref(request->scrape.result);
         prom_query_free(request->query);
@@ -156,6 +164,7 @@ static enum MHD_Result send_response(struct prom_server *server, struct MHD_Conn
 {
     prom_connection_progress(&server->all, client_of(connection));
     sti_metric_add(server->requests, 1);
+
     if (status >= 400 && status != 503) {
         sti_metric_add(server->errors, 1);
     }
@@ -165,10 +174,12 @@ static enum MHD_Result send_response(struct prom_server *server, struct MHD_Conn
     if (server->handing_over) {
         (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONNECTION, "close");
     }
+
     (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CACHE_CONTROL, "no-store");
     (void)MHD_add_response_header(response, "Content-Security-Policy", policy);
     (void)MHD_add_response_header(response, "X-Content-Type-Options", "nosniff");
     (void)MHD_add_response_header(response, "Cross-Origin-Resource-Policy", "same-origin");
+
     /* A page that has opened the console must not steer it to further searches. */
     (void)MHD_add_response_header(response, "Cross-Origin-Opener-Policy", "same-origin");
     (void)MHD_add_response_header(response, "Referrer-Policy", "no-referrer");
@@ -208,20 +219,24 @@ static int charge(struct prom_server *server, struct MHD_Connection *connection,
 {
     const struct pool_limits *limits = &server->answers.limits;
     char owner[CLIENT_NAME_SIZE];
+
     if (request->query != NULL) {
         prom_query_client(request->query, owner);
     } else {
         (void)snprintf(owner, sizeof owner, "%s", prom_connection_address(client_of(connection)));
     }
+
     request->account = pool_open(&server->answers, owner);
     if (request->account == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     uint64_t amount = MIN(len, MIN(limits->per_client, limits->total / 2));
     enum pool_verdict verdict = pool_take(request->account, amount);
     if (verdict != POOL_OK) {
         return pool_refusal(request->account, verdict, STI_E_THROTTLED, err);
     }
+
     request->charged = amount;
     return STI_OK;
 }
@@ -232,16 +247,19 @@ static enum MHD_Result serve_metrics(struct prom_server *server, struct MHD_Conn
 {
     struct prom_scrape *scrape = &request->scrape;
     struct sti_err err = {0};
+
     if (scrape->connection == NULL) {
         *scrape = (struct prom_scrape){.connection = connection, .client = client_of(connection)};
         return prom_renderer_add(server->renderer, scrape) ? MHD_YES : MHD_NO;
     }
+
     if (scrape->result == NULL) {
         return MHD_NO;
     }
     if (charge(server, connection, request, scrape->result->page.len, &err) == STI_OK) {
         return send_page(server, connection, &scrape->result->page, MHD_RESPMEM_PERSISTENT);
     }
+
     prom_shared_page_unref(scrape->result);
     scrape->result = NULL;
     const struct prom_page refusal = {
@@ -254,10 +272,12 @@ static enum MHD_Result serve_query(struct prom_server *server, struct MHD_Connec
 {
     struct sti_err err = {0};
     unsigned status;
+
     if (prom_query_succeeded(request->query) &&
         charge(server, connection, request, prom_query_size(request->query), &err) != STI_OK) {
         prom_query_refuse(request->query, &err);
     }
+
     struct MHD_Response *response = prom_query_response(request->query, &status);
     return send_response(server, connection, status, response);
 }
@@ -295,9 +315,11 @@ static enum MHD_Result on_header(void *arg, enum MHD_ValueKind kind, const char 
 {
     struct sender *sender = arg;
     (void)kind;
+
     if (strcasecmp(key, MHD_HTTP_HEADER_HOST) == 0) {
         sender->host = sender->host_count++ == 0 ? value : NULL;
     }
+
     sender->browser |= strcasecmp(key, MHD_HTTP_HEADER_ACCEPT_LANGUAGE) == 0 ||
                        strcasecmp(key, MHD_HTTP_HEADER_REFERER) == 0 ||
                        (strcasecmp(key, MHD_HTTP_HEADER_USER_AGENT) == 0 && value != NULL &&
@@ -312,6 +334,7 @@ static bool is_foreign(const struct prom_server *server, struct MHD_Connection *
     struct sender sender = {0};
     const struct sockaddr *from =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
+
     (void)MHD_get_connection_values(connection, MHD_HEADER_KIND, on_header, &sender);
     return server->tls == NULL && !prom_names_accept(&server->names, sender.host,
                                                      !sender.browser && !prom_is_loopback(from));
@@ -361,29 +384,36 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     (void)version;
     (void)upload_data;
     (void)upload_data_size;
+
     if (request == NULL && server->tls != NULL && !session_admits(connection)) {
         return MHD_NO;
     }
+
     if (request == NULL && !has_body(connection)) {
         *context = calloc(1, sizeof *request);
         server->active += *context != NULL;
         return *context != NULL ? MHD_YES : MHD_NO;
     }
+
     /* A daemon that is stopping drops a response, and may ask again. It is charged only once. */
     if (request != NULL && request->account != NULL) {
         return MHD_NO;
     }
+
     if (is_cross_site(connection, url)) {
         char text[] = "Requests from other sites are refused. Open the console of this node.\n";
         const struct prom_page refusal = {
             .status = 403, .content_type = "text/plain", .body = text, .len = sizeof text - 1};
         return send_page(server, connection, &refusal, MHD_RESPMEM_MUST_COPY);
     }
+
     bool foreign = is_foreign(server, connection);
     unsigned flags = server->flags | (foreign ? PROM_FOREIGN : 0);
+
     if (request == NULL) {
         return respond(server, connection, method, url, flags | PROM_HAS_BODY);
     }
+
     if (request->query != NULL) {
         const char *principal = prom_query_principal(request->query);
         if (principal != NULL) {
@@ -398,6 +428,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
                                           counts_as_local(server, connection));
         return request->query != NULL ? MHD_YES : MHD_NO;
     }
+
     bool allowed = (flags & (PROM_UNAUTHORIZED | PROM_FOREIGN)) == 0;
     return allowed && is_read(method) && strcmp(url, "/metrics") == 0
                ? serve_metrics(server, connection, request)
@@ -412,6 +443,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
         MHD_get_daemon_info(server->daemon, MHD_DAEMON_INFO_CURRENT_CONNECTIONS);
     (void)visitor;
     (void)arg;
+
     if (info != NULL) {
         sti_metric_set(server->connections, info->num_connections);
     }
@@ -440,13 +472,16 @@ static bool threads_start(struct prom_server *server, const struct prom_conf *co
     /* With epoll, libmicrohttpd spins while a handshake waits for the client. */
     unsigned flags = server->tls == NULL ? MHD_USE_EPOLL_INTERNAL_THREAD
                                          : MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_TLS;
+
     /* A connection that was cut stays open while the renderer or console has it. */
     unsigned limit =
         (unsigned)(2 * conf->connections_max + conf->queries_max) + CONSOLE_LOGINS_MAX + CLOSING;
+
     server->renderer = prom_renderer_start(server->host, (uint32_t)conf->connections_max);
     if (server->renderer == NULL) {
         return false;
     }
+
     server->daemon = MHD_start_daemon(
         flags | MHD_ALLOW_SUSPEND_RESUME, 0, NULL, NULL, on_request, server,
         MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT, limit,
@@ -468,6 +503,7 @@ static void server_free(struct prom_server *server)
     if (server->released >= 0) {
         (void)close(server->released);
     }
+
     prom_renderer_free(server->renderer);
     prom_connections_fini(&server->all);
     pool_unpublish(&server->answers);
@@ -482,26 +518,31 @@ int prom_server_start(struct prom_server **out, const struct sti_host *host,
     char address[ADDRESS_LEN];
     const int unsent = UNSENT_BYTES;
     int fd = -1;
+
     *out = NULL;
     struct prom_server *server = calloc(1, sizeof *server);
     if (server == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory to start", host->instance);
     }
+
     int rc = host->listen(host->ctx, conf->address, (uint16_t)conf->port, &fd, err);
     if (rc != STI_OK) {
         free(server);
         return rc;
     }
+
     (void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent, sizeof unsent); /* inherited */
     server->host = host;
     server->released = -1;
     server->console = console;
     server->tls = tls;
+
     if (console != NULL) {
         server->flags = (conf->console ? PROM_CONSOLE : 0) |
                         (console_authenticates(console) ? PROM_UNAUTHORIZED : 0);
         server->remote_records = conf->remote_records && !console_authenticates(console);
     }
+
     server->requests = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_http_requests_total",
                                     NULL, "Requests answered by the HTTP server.");
     server->errors = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_http_errors_total", NULL,
@@ -518,12 +559,14 @@ int prom_server_start(struct prom_server **out, const struct sti_host *host,
                          .total_option = "metrics_prom.response_bytes_max",
                          .total = pool_total(host, POOL_HTTP_RESPONSES, conf->response_bytes_max)});
     pool_publish(&server->answers, host);
+
     if (!threads_start(server, conf, fd)) {
         (void)close(fd);
         server_free(server);
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "no HTTP server on %s could be started",
                            address);
     }
+
     collector_join(server);
     host->announce(host->ctx, address);
     *out = server;
@@ -541,6 +584,7 @@ static void daemon_wake(struct prom_server *server)
     const struct sockaddr_in from = {.sin_family = AF_INET,
                                      .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     int pair[2];
+
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, pair) == 0) {
         (void)close(pair[0]);
         (void)MHD_add_connection(server->daemon, pair[1], (const struct sockaddr *)&from,
@@ -551,8 +595,10 @@ static void daemon_wake(struct prom_server *server)
 void prom_server_hand_over(struct prom_server *server, uint32_t deadline_ms)
 {
     uint64_t began_us = sti_now_us(server->host);
+
     server->handing_over = true;
     daemon_wake(server);
+
     for (uint64_t ms = 0; ms < deadline_ms; ms = (sti_now_us(server->host) - began_us) / 1000) {
         bool accepts = server->released < 0;
         if (server->active == 0 && (ms >= IDLE_HANDOVER_MS || (!accepts && server->open == 0))) {

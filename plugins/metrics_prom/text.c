@@ -10,6 +10,7 @@ void prom_put_json(FILE *out, const char *str)
         (void)fputs("null", out);
         return;
     }
+
     (void)fputc('"', out);
     for (; *str != '\0'; str++) {
         unsigned char c = (unsigned char)*str;
@@ -21,6 +22,7 @@ void prom_put_json(FILE *out, const char *str)
 void prom_put_number(FILE *out, double value)
 {
     char number[40];
+
     if (fabs(value) < 1e15 && fabs(value - trunc(value)) <= 0) { /* a fast path for whole numbers */
         (void)snprintf(number, sizeof number, "%lld", (long long)value);
     } else if (isnan(value) || isinf(value)) {

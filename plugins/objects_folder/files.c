@@ -77,11 +77,13 @@ static int open_parent(int root, const char *path, bool create)
             (mkdirat(dir, name, 0770) == 0 || errno == EEXIST)) {
             child = open_child(dir, name);
         }
+
         int error = errno;
         (void)close(dir);
         errno = error;
         dir = child;
     }
+
     return dir;
 }
 
@@ -92,6 +94,7 @@ static int unlink_path(int root, const char *path, int flags)
     if (dir < 0) {
         return errno;
     }
+
     int error = unlinkat(dir, name_of(path), flags) == 0 ? 0 : errno;
     (void)close(dir);
     return error;
@@ -114,6 +117,7 @@ static int sync_folders(int root, const char *key)
 {
     char path[PATH_BYTES];
     int error = 0;
+
     (void)snprintf(path, sizeof path, "%s", key);
     for (bool more = true; more && error == 0;) {
         int fd = open_parent(root, path, false);
@@ -125,6 +129,7 @@ static int sync_folders(int root, const char *key)
         }
         more = cut_to_parent(path);
     }
+
     return error;
 }
 
@@ -136,20 +141,24 @@ static void remove_stale_files(struct ofo_folder *folder, int temp_dir, int fd)
 {
     uint64_t now = sti_now_us(folder->host);
     struct stat fresh, st;
+
     if (now < folder->cleanup_due_us || fstat(fd, &fresh) != 0) {
         return;
     }
+
     folder->cleanup_due_us = now + STALE_S * UINT64_C(1000000);
     DIR *dir = open_listing(open_child(temp_dir, "."));
     if (dir == NULL) {
         return;
     }
+
     for (const struct dirent *entry; (entry = readdir(dir)) != NULL;) {
         if (fstatat(dirfd(dir), entry->d_name, &st, AT_SYMLINK_NOFOLLOW) == 0 &&
             S_ISREG(st.st_mode) && st.st_mtime < fresh.st_mtime - STALE_S) {
             (void)unlinkat(dirfd(dir), entry->d_name, 0);
         }
     }
+
     (void)closedir(dir);
 }
 
@@ -163,6 +172,7 @@ static int write_content(int fd, struct object_job *job)
             error = ECANCELED;
             break;
         }
+
         ssize_t written = write(fd, chunk, len);
         if (written > 0) {
             pos += (uint64_t)written;
@@ -170,10 +180,12 @@ static int write_content(int fd, struct object_job *job)
             error = written == 0 ? EIO : errno;
         }
     }
+
     free(chunk);
     if (error == 0 && fdatasync(fd) != 0) {
         error = errno;
     }
+
     /* Old records are rarely read, and should not push recent ones out of the page cache. */
     (void)posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
     return error;
@@ -199,12 +211,15 @@ static int write_and_publish(struct ofo_folder *folder, int root, int temp_dir,
 {
     char temp[33];
     uint64_t id[2];
+
     folder->host->random(folder->host->ctx, id, sizeof id);
     (void)snprintf(temp, sizeof temp, "%016" PRIx64 "%016" PRIx64, id[0], id[1]);
+
     int fd = openat(temp_dir, temp, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0660);
     if (fd < 0) {
         return errno;
     }
+
     remove_stale_files(folder, temp_dir, fd);
     int error = write_content(fd, job);
     if (close(fd) != 0 && error == 0) {
@@ -216,6 +231,7 @@ static int write_and_publish(struct ofo_folder *folder, int root, int temp_dir,
     if (error != 0) {
         (void)unlinkat(temp_dir, temp, 0);
     }
+
     return error;
 }
 
@@ -225,6 +241,7 @@ static int put_file(struct ofo_folder *folder, int root, struct object_job *job)
     if (temp_dir < 0) {
         return errno;
     }
+
     int error = write_and_publish(folder, root, temp_dir, job);
     (void)close(temp_dir);
     return error != 0 ? error : sync_folders(root, job->key);
@@ -245,6 +262,7 @@ static int read_content(int fd, struct object_job *job, uint64_t len)
             error = got == 0 ? EIO : errno;
         }
     }
+
     free(chunk);
     return error;
 }
@@ -257,14 +275,17 @@ static int get_file(int root, struct object_job *job)
     if (dir < 0) {
         return is_absent(errno) ? ENOMSG : errno;
     }
+
     /* Without O_NONBLOCK, opening a FIFO would wait for a writer. A socket gives ENXIO. */
     int fd =
         openat(dir, name_of(job->key), O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
     int error = fd < 0 ? errno : 0;
     (void)close(dir);
+
     if (fd < 0) {
         return is_absent(error) || error == ENXIO ? ENOMSG : error;
     }
+
     if (fstat(fd, &st) != 0) {
         error = errno;
     } else if (!S_ISREG(st.st_mode)) {
@@ -276,6 +297,7 @@ static int get_file(int root, struct object_job *job)
         uint64_t left = job->object_len - job->pos;
         error = read_content(fd, job, left < job->len ? left : job->len);
     }
+
     (void)close(fd);
     return error;
 }
@@ -289,19 +311,23 @@ static int list_folder(int fd, struct object_job *job, char path[PATH_BYTES], si
     if (dir == NULL) {
         return is_absent(errno) ? 0 : errno;
     }
+
     int error = 0;
     while (error == 0) {
         struct stat st;
         errno = 0;
+
         const struct dirent *entry = readdir(dir);
         if (entry == NULL || object_job_is_aborted(job)) {
             error = entry == NULL ? errno : ECANCELED;
             break;
         }
+
         size_t end = len + (size_t)snprintf(path + len, PATH_BYTES - len, "%s", entry->d_name);
         if (!sti_objects_key_ok(path, false)) {
             continue;
         }
+
         if (fstatat(dirfd(dir), entry->d_name, &st, AT_SYMLINK_NOFOLLOW) != 0) {
             error = is_absent(errno) ? 0 : errno;
         } else if (S_ISDIR(st.st_mode)) {
@@ -311,6 +337,7 @@ static int list_folder(int fd, struct object_job *job, char path[PATH_BYTES], si
             error = ECANCELED;
         }
     }
+
     (void)closedir(dir);
     return error;
 }
@@ -322,8 +349,10 @@ static int remove_file(int root, const char *key)
     if (error != 0 && !is_absent(error) && error != EISDIR) {
         return error;
     }
+
     /* Only an empty folder can be removed. A put that needs it creates it again. */
     (void)snprintf(path, sizeof path, "%s", key);
+
     for (error = 0; (error == 0 || error == ENOENT) && cut_to_parent(path);) {
         error = unlink_path(root, path, AT_REMOVEDIR);
     }
@@ -338,6 +367,7 @@ int ofo_run(struct ofo_folder *folder, struct object_job *job, struct sti_err *e
         return sti_err_set(err, STI_E_UNAVAILABLE, "cannot open the folder: %s%s", strerror(errno),
                            errno == ENOENT ? "; create or mount it, or correct `path`" : "");
     }
+
     if (job->op == OBJECT_GET) {
         error = get_file(root, job);
     } else if (job->op == OBJECT_PUT) {
@@ -348,6 +378,7 @@ int ofo_run(struct ofo_folder *folder, struct object_job *job, struct sti_err *e
     } else if (!object_job_is_aborted(job)) {
         error = remove_file(root, job->key);
     }
+
     (void)close(root);
     if (job->op == OBJECT_GET && error == ENOMSG) {
         return sti_err_set(err, STI_E_NOT_FOUND, "no such object");
@@ -356,6 +387,7 @@ int ofo_run(struct ofo_folder *folder, struct object_job *job, struct sti_err *e
         return sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE, "the object has no byte %" PRIu64,
                            job->pos);
     }
+
     return error == 0 ? STI_OK
                       : sti_err_set(err, error == ENOMEM ? STI_E_NO_MEMORY : STI_E_UNAVAILABLE,
                                     "%s", strerror(error));

@@ -25,7 +25,9 @@ static void *work(void *arg)
 {
     struct store *store = arg;
     struct object_calls *calls = &store->calls;
+
     (void)pthread_setname_np(pthread_self(), "objects-folder");
+
     pthread_mutex_lock(&calls->mu);
     while (!calls->stopping) {
         struct sti_err err;
@@ -35,6 +37,7 @@ static void *work(void *arg)
             continue;
         }
         pthread_mutex_unlock(&calls->mu);
+
         object_job_finish(job, ofo_run(&store->folder, job, &err), &err);
         pthread_mutex_lock(&calls->mu);
     }
@@ -46,18 +49,22 @@ static bool wake(struct object_calls *calls)
 {
     struct store *store = STI_CONTAINER_OF(calls, struct store, calls);
     size_t wanted = 0;
+
     if (calls->stopping) {
         pthread_cond_broadcast(&store->changed);
         return false;
     }
+
     for (int op = 0; op < OBJECT_OPS; op++) {
         size_t jobs = calls->queued[op] + calls->running[op];
         wanted += jobs < calls->running_max ? jobs : calls->running_max;
     }
+
     if (store->thread_count < wanted &&
         pthread_create(&store->threads[store->thread_count], NULL, work, store) == 0) {
         store->thread_count++;
     }
+
     pthread_cond_signal(&store->changed);
     return store->thread_count > 0;
 }
@@ -77,20 +84,24 @@ static int create(const struct sti_host *host, const void *given, void **self, s
     const struct conf *conf = given;
     size_t calls_max = (size_t)conf->calls_max;
     struct store *store = calloc(1, sizeof *store + OBJECT_OPS * calls_max * sizeof(pthread_t));
+
     *self = NULL;
     if (store == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     store->calls = (struct object_calls){
         .host = host, .location = conf->path, .running_max = calls_max, .wake = wake};
     store->folder.host = host;
     store->folder.path = conf->path;
     pthread_cond_init(&store->changed, NULL);
+
     int rc = object_calls_init(&store->calls, err);
     if (rc != STI_OK) {
         destroy(store);
         return rc;
     }
+
     *self = store;
     return STI_OK;
 }

@@ -22,10 +22,12 @@ static int parse_endpoint(const char *endpoint, char **host, struct sti_err *err
         return sti_err_set(err, STI_E_CONFIG,
                            "endpoint: it must not contain a user; use credentials_file");
     }
+
     CURLU *url = curl_url();
     if (url == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     size_t scheme_len = strncmp(endpoint, "https://", 8) == 0  ? 8
                         : strncmp(endpoint, "http://", 7) == 0 ? 7
                                                                : 0;
@@ -47,13 +49,16 @@ static int set_bucket_url(struct s3_address *address, const struct s3_conf *conf
     struct in_addr ip;
     char *host = NULL;
     int rc = parse_endpoint(conf->endpoint, &host, err);
+
     if (host == NULL) {
         return rc;
     }
+
     bool is_ip = host[0] == '[' || inet_pton(AF_INET, host, &ip) == 1;
     curl_free(host);
     const char *authority = strchr(conf->endpoint, '/') + 2;
     int scheme_len = (int)(authority - conf->endpoint), len = (int)strcspn(authority, "/");
+
     if (conf->path_style) {
         (void)snprintf(address->bucket_url, sizeof address->bucket_url, "%.*s/%s", scheme_len + len,
                        conf->endpoint, conf->bucket);
@@ -64,6 +69,7 @@ static int set_bucket_url(struct s3_address *address, const struct s3_conf *conf
         (void)snprintf(address->bucket_url, sizeof address->bucket_url, "%.*s%s.%.*s", scheme_len,
                        conf->endpoint, conf->bucket, len, authority);
     }
+
     return STI_OK;
 }
 
@@ -72,6 +78,7 @@ static int check_ca(const struct s3_conf *conf, struct sti_err *err)
     if (strncmp(conf->endpoint, "https:", 6) != 0) {
         return sti_err_set(err, STI_E_CONFIG, "tls_ca: it needs an endpoint with https://");
     }
+
     X509_STORE *store = X509_STORE_new();
     errno = 0;
     bool is_loaded = store != NULL && X509_STORE_load_file(store, conf->tls_ca) == 1;
@@ -87,22 +94,26 @@ int s3_address_init(struct s3_address *address, const struct s3_conf *conf, stru
 {
     const char *prefix = conf->prefix == NULL ? "" : conf->prefix;
     bool is_folder = sti_objects_key_ok(prefix, true);
+
     if (!is_name(conf->bucket) || !is_name(conf->region)) {
         bool is_region = is_name(conf->bucket);
         return sti_err_set(
             err, STI_E_CONFIG, "%s: expected letters, digits, \".\", \"_\" and \"-\", found \"%s\"",
             is_region ? "region" : "bucket", is_region ? conf->region : conf->bucket);
     }
+
     if (!is_folder && !sti_objects_key_ok(prefix, false)) {
         return sti_err_set(err, STI_E_CONFIG,
                            "prefix: expected names of letters, digits, \".\", \"_\" and \"-\" with "
                            "\"/\" between them, found \"%s\"",
                            prefix);
     }
+
     int rc = set_bucket_url(address, conf, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     (void)snprintf(address->prefix, sizeof address->prefix, "%s%s", prefix, is_folder ? "" : "/");
     int len = snprintf(address->location, sizeof address->location, "%s/%s", address->bucket_url,
                        address->prefix);

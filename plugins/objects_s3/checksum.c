@@ -37,15 +37,19 @@ bool s3_checksum_end(struct s3_checksum *sum)
     uint8_t bytes[EVP_MAX_MD_SIZE];
     char text[2 * 32 + 1];
     unsigned len = 4;
+
     store_be32(bytes, sum->crc);
     if (sum->kind != S3_CRC32C && !sum->failed) {
         sum->failed = EVP_DigestFinal_ex(sum->digest, bytes, &len) != 1;
     }
+
     EVP_MD_CTX_free(sum->digest);
     sum->digest = NULL;
+
     if (sum->failed) {
         return false;
     }
+
     if (sum->kind == S3_SHA256) {
         for (unsigned i = 0; i < len; i++) {
             (void)snprintf(text + 2 * i, 3, "%02x", bytes[i]);
@@ -53,6 +57,7 @@ bool s3_checksum_end(struct s3_checksum *sum)
     } else {
         (void)EVP_EncodeBlock((uint8_t *)text, bytes, (int)len);
     }
+
     (void)snprintf(sum->header, sizeof sum->header, "%s: %s", headers[sum->kind], text);
     return true;
 }

@@ -25,6 +25,7 @@ const char *s3_value_copy(char *to, size_t size, const char *value)
             return "the value has a quote, a space or a character that is not ASCII";
         }
     }
+
     explicit_bzero(to, size);
     return (size_t)snprintf(to, size, "%s", value) < size ? NULL : "the value is too long";
 }
@@ -42,6 +43,7 @@ static const char *parse_setting(char *line, struct s3_credentials *out)
     if (strcmp(name, "aws_secret_access_key") == 0) {
         return s3_value_copy(out->secret, sizeof out->secret, trim(line));
     }
+
     if (strcmp(name, "aws_session_token") == 0) {
         return s3_value_copy(out->token, sizeof out->token, trim(line));
     }
@@ -54,15 +56,18 @@ static int parse(char *text, struct s3_credentials *out, struct sti_err *err)
     for (unsigned number = 1; text != NULL; number++) {
         char *line = trim(strsep(&text, "\n"));
         const char *flaw = NULL;
+
         if (line[0] == '[') {
             is_default = strcmp(line, "[default]") == 0;
         } else if (is_default && line[0] != '\0' && line[0] != '#' && line[0] != ';') {
             flaw = parse_setting(line, out);
         }
+
         if (flaw != NULL) {
             return sti_err_set(err, STI_E_CONFIG, "line %u: %s", number, flaw);
         }
     }
+
     if (out->key[0] == '\0' || out->secret[0] == '\0') {
         return sti_err_set(err, STI_E_CONFIG, "%s is missing from the profile [default]",
                            out->key[0] == '\0' ? "aws_access_key_id" : "aws_secret_access_key");
@@ -85,28 +90,33 @@ int s3_credentials_from_environment(struct s3_credentials *out, struct sti_err *
     } rows[] = {{"AWS_ACCESS_KEY_ID", out->key, sizeof out->key},
                 {"AWS_SECRET_ACCESS_KEY", out->secret, sizeof out->secret},
                 {"AWS_SESSION_TOKEN", out->token, sizeof out->token}};
+
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         const char *flaw = s3_value_copy(rows[i].to, rows[i].size, s3_variable(rows[i].name, ""));
         if (flaw != NULL) {
             return sti_err_set(err, STI_E_CONFIG, "%s: %s", rows[i].name, flaw);
         }
     }
+
     if (out->key[0] == '\0' || out->secret[0] == '\0') {
         return sti_err_set(err, STI_E_CONFIG,
                            "no credentials: set credentials_file, or AWS_ACCESS_KEY_ID and "
                            "AWS_SECRET_ACCESS_KEY, or credentials = \"web_identity\", "
                            "\"container\" or \"instance\"");
     }
+
     return STI_OK;
 }
 
 char *s3_secret_read(const char *path, size_t *len, struct sti_err *err)
 {
     char *text = NULL;
+
     *len = 0;
     char *real = realpath(path, NULL); /* Kubernetes mounts a secret as a symbolic link */
     int error = real == NULL ? errno : sti_file_read(AT_FDCWD, real, FILE_BYTES_MAX, &text, len);
     free(real);
+
     if (text == NULL) {
         (void)sti_err_set(err, STI_E_CONFIG, "%s",
                           error == EFBIG ? "expected a file of at most 64 KiB" : strerror(error));
@@ -126,9 +136,11 @@ int s3_credentials_read(const char *path, struct s3_credentials *out, struct sti
 {
     size_t len;
     char *text = s3_secret_read(path, &len, err);
+
     explicit_bzero(out, sizeof *out);
     int rc = text != NULL ? parse(text, out, err) : STI_E_CONFIG;
     s3_secret_free(text, len);
+
     if (rc != STI_OK) {
         explicit_bzero(out, sizeof *out);
         return sti_err_wrap(err, rc, "credentials_file: %.130s", path);

@@ -34,6 +34,7 @@ static int init_credentials(struct s3_store *store, const struct s3_conf *conf, 
     if (!is_static) {
         return s3_provider_init(&store->provider, conf, err);
     }
+
     return conf->credentials_file != NULL
                ? s3_credentials_read(conf->credentials_file, &store->client.credentials, err)
                : s3_credentials_from_environment(&store->client.credentials, err);
@@ -43,15 +44,18 @@ static int create(const struct sti_host *host, const void *given, void **self, s
 {
     const struct s3_conf *conf = given;
     struct s3_store *store = calloc(1, sizeof *store);
+
     *self = NULL;
     if (store == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     store->client.conf = conf;
     store->calls = (struct object_calls){.host = host,
                                          .location = store->client.address.location,
                                          .running_max = (size_t)conf->calls_max,
                                          .wake = wake};
+
     int rc = object_calls_init(&store->calls, err);
     if (rc == STI_OK) {
         rc = s3_address_init(&store->client.address, conf, err);
@@ -59,10 +63,12 @@ static int create(const struct sti_host *host, const void *given, void **self, s
     if (rc == STI_OK) {
         rc = init_credentials(store, conf, err);
     }
+
     if (rc != STI_OK) {
         destroy(store);
         return rc;
     }
+
     *self = store;
     return STI_OK;
 }
@@ -76,18 +82,22 @@ static int start(void *self, struct sti_err *err)
         (store->multi = curl_multi_init()) == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "cannot initialize libcurl");
     }
+
     (void)curl_multi_setopt(store->multi, CURLMOPT_MAXCONNECTS,
                             (long)(OBJECT_OPS * store->calls.running_max));
+
     if (store->client.conf->credentials != S3_STATIC) {
         sti_log(store->calls.host, STI_LOG_INFO, "credentials_endpoint",
                 "the object store will be used with temporary credentials",
                 STI_F_STR("endpoint", store->provider.name));
     }
+
     int error = pthread_create(&store->thread, NULL, s3_store_main, store);
     if (error != 0) {
         (void)curl_multi_cleanup(store->multi);
         return sti_err_set(err, STI_E_NO_MEMORY, "cannot start a thread: %s", strerror(error));
     }
+
     return STI_OK;
 }
 
@@ -97,11 +107,14 @@ static int reload(void *self, const void *conf, struct sti_err *err)
     struct s3_store *store = self;
     struct s3_credentials fresh;
     (void)conf;
+
     if (store->client.conf->credentials_file == NULL) {
         return STI_OK;
     }
+
     int rc = s3_credentials_read(store->client.conf->credentials_file, &fresh, err);
     explicit_bzero(&fresh, sizeof fresh);
+
     if (rc == STI_OK) {
         store->must_reread = true;
     }

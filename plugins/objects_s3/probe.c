@@ -33,6 +33,7 @@ static bool is_mismatch(const struct s3_request *request)
 static bool next_put(struct s3_probe *probe, int status)
 {
     const struct s3_request *request = probe->request;
+
     if (probe->step == S3_PROBE_RIGHT && status == STI_OK) {
         probe->step = S3_PROBE_WRONG;
         if (prepare_put(probe)) {
@@ -42,6 +43,7 @@ static bool next_put(struct s3_probe *probe, int status)
         sti_err_clear(&probe->err);
         return false;
     }
+
     probe->err = request->err;
     if (status == STI_OK) {
         (void)sti_err_set(&probe->err, STI_E_UNAVAILABLE,
@@ -50,12 +52,14 @@ static bool next_put(struct s3_probe *probe, int status)
     } else if (request->http_status != 400 && request->http_status != 501) {
         return false; /* the failure has nothing to do with this kind */
     }
+
     probe->step = S3_PROBE_RIGHT;
     while (++probe->kind < S3_KINDS) {
         if (prepare_put(probe)) {
             return true;
         }
     }
+
     return false;
 }
 
@@ -65,10 +69,12 @@ bool s3_probe_next(struct s3_probe *probe, int status)
     if (probe->step == S3_PROBE_REMOVE) {
         return false; /* after a failure, the next probe deletes the object */
     }
+
     probe->has_object |= request->moved > 0 && request->http_status < 300;
     if (next_put(probe, status)) {
         return true;
     }
+
     probe->step = S3_PROBE_REMOVE;
     request->op = OBJECT_REMOVE;
     return probe->has_object;

@@ -31,6 +31,7 @@ static bool is_local(const char *host)
     if (inet_pton(AF_INET, host, ip) == 1) {
         return ip[0] == 127 || (ip[0] == 169 && ip[1] == 254);
     }
+
     return strcmp(host, "localhost") == 0 || strcmp(host, "[::1]") == 0 ||
            strncmp(host, "[fd00:ec2::", 11) == 0;
 }
@@ -45,12 +46,14 @@ static int set_url(struct s3_provider *provider, const char *variable, const cha
         base = s3_variable(variable, NULL);
         setting = variable;
     }
+
     base = base == NULL ? fallback : base;
     int len = (int)strlen(base);
     len -= base[len - 1] == '/' && (path[0] == '/' || provider->conf->credentials == S3_INSTANCE);
     bool is_tls = strncmp(base, "https://", 8) == 0;
     char *host = NULL, *port = NULL;
     CURLU *url = curl_url();
+
     bool is_valid =
         url != NULL && (is_tls || strncmp(base, "http://", 7) == 0) &&
         snprintf(provider->url, sizeof provider->url, "%.*s%s", len, base, path) < S3_URL_BYTES &&
@@ -61,6 +64,7 @@ static int set_url(struct s3_provider *provider, const char *variable, const cha
     if (is_valid) {
         (void)snprintf(provider->name, sizeof provider->name, "%.90s:%s", host, port);
     }
+
     curl_free(host);
     curl_free(port);
     curl_url_cleanup(url);
@@ -75,13 +79,16 @@ static int init_web_identity(struct s3_provider *provider, struct sti_err *err)
 {
     const char *region = provider->conf->region;
     char sts[S3_NAME_MAX + 40];
+
     provider->role_arn = s3_variable("AWS_ROLE_ARN", NULL);
     provider->session_name = s3_variable("AWS_ROLE_SESSION_NAME", "streamit");
+
     if (provider->role_arn == NULL || s3_variable("AWS_WEB_IDENTITY_TOKEN_FILE", NULL) == NULL) {
         return sti_err_set(err, STI_E_CONFIG,
                            "credentials: \"web_identity\" needs the variables AWS_ROLE_ARN and "
                            "AWS_WEB_IDENTITY_TOKEN_FILE");
     }
+
     (void)snprintf(sts, sizeof sts, "https://sts.%s.amazonaws.com%s", region,
                    strncmp(region, "cn-", 3) == 0 ? ".cn" : "");
     return set_url(provider, "AWS_ENDPOINT_URL_STS", sts, "", err);
@@ -93,6 +100,7 @@ static int init_container(struct s3_provider *provider, struct sti_err *err)
                       full[] = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
     const char *path = s3_variable(relative, "");
     bool is_relative = path[0] != '\0';
+
     if (is_relative && path[0] != '/') { /* it could change the host */
         return sti_err_set(err, STI_E_CONFIG, "%s: it must begin with /", relative);
     }
@@ -110,6 +118,7 @@ static int init_instance(struct s3_provider *provider, struct sti_err *err)
         return sti_err_set(err, STI_E_CONFIG,
                            "credentials: AWS_EC2_METADATA_DISABLED forbids \"instance\"");
     }
+
     return set_url(provider, "AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://169.254.169.254", "",
                    err);
 }
@@ -122,10 +131,12 @@ static bool set_token(struct s3_fetch *fetch, const char *text, size_t len)
     while (len > 0 && (text[len - 1] == '\n' || text[len - 1] == '\r')) {
         len--;
     }
+
     bool is_valid = len > 0 && len < sizeof fetch->token;
     for (size_t i = 0; is_valid && i < len; i++) {
         is_valid = text[i] >= ' ' && text[i] <= '~';
     }
+
     if (is_valid) {
         *(char *)mempcpy(fetch->token, text, len) = '\0';
     }
@@ -138,11 +149,13 @@ static int read_token(struct s3_provider *provider, struct sti_err *err)
     if (provider->conf->credentials == S3_INSTANCE) {
         return STI_OK;
     }
+
     const char *variable = provider->conf->credentials == S3_WEB_IDENTITY
                                ? "AWS_WEB_IDENTITY_TOKEN_FILE"
                                : "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
     const char *path = s3_variable(variable, NULL);
     bool is_valid;
+
     if (path != NULL) {
         size_t len;
         char *text = s3_secret_read(path, &len, err);
@@ -156,6 +169,7 @@ static int read_token(struct s3_provider *provider, struct sti_err *err)
         const char *text = s3_variable(variable, NULL);
         is_valid = text == NULL || set_token(&provider->fetch, text, strlen(text));
     }
+
     return is_valid ? STI_OK
                     : sti_err_set(err, STI_E_CONFIG,
                                   "%s: expected one line of 1 to %zu ASCII characters", variable,
@@ -171,6 +185,7 @@ int s3_provider_init(struct s3_provider *provider, const struct s3_conf *conf, s
     if (rc == STI_OK) {
         rc = read_token(provider, err);
     }
+
     explicit_bzero(provider->fetch.token, sizeof provider->fetch.token);
     return rc;
 }
@@ -186,6 +201,7 @@ static size_t on_write(char *data, size_t size, size_t count, void *arg)
     if (len > S3_RESPONSE_BYTES_MAX - fetch->body_len) {
         return 0;
     }
+
     memcpy(fetch->body + fetch->body_len, data, len);
     fetch->body_len += len;
     return len;
@@ -205,6 +221,7 @@ static bool set_sts_form(struct s3_provider *provider)
     char *role = curl_easy_escape(fetch->curl, provider->role_arn, 0);
     char *session = curl_easy_escape(fetch->curl, provider->session_name, 0);
     char *token = curl_easy_escape(fetch->curl, fetch->token, 0), *form = NULL;
+
     bool is_set = role != NULL && session != NULL && token != NULL &&
                   asprintf(&form,
                            "Action=AssumeRoleWithWebIdentity&Version=2011-06-15&RoleArn=%s"
@@ -214,6 +231,7 @@ static bool set_sts_form(struct s3_provider *provider)
         is_set = SET(COPYPOSTFIELDS, form);
         s3_secret_free(form, strlen(form));
     }
+
     curl_free(role);
     curl_free(session);
     curl_free(token);
@@ -241,6 +259,7 @@ static void close_request(struct s3_fetch *fetch, CURLM *multi)
     if (fetch->curl != NULL) {
         (void)curl_multi_remove_handle(multi, fetch->curl);
     }
+
     curl_easy_cleanup(fetch->curl);
     curl_slist_free_all(fetch->headers);
     fetch->headers = NULL;
@@ -253,6 +272,7 @@ static int send_request(struct s3_provider *provider, CURLM *multi, const char *
 {
     struct s3_fetch *fetch = &provider->fetch;
     char url[sizeof provider->url + sizeof ROLES_PATH + ROLE_LEN_MAX];
+
     (void)snprintf(url, sizeof url, "%s%s%.*s", provider->url, path, ROLE_LEN_MAX, role);
     close_request(fetch, multi);
     fetch->curl = curl_easy_init();
@@ -269,6 +289,7 @@ static int send_request(struct s3_provider *provider, CURLM *multi, const char *
 int s3_provider_begin(struct s3_provider *provider, CURLM *multi, struct sti_err *err)
 {
     bool is_instance = provider->conf->credentials == S3_INSTANCE;
+
     provider->fetch.step = is_instance ? S3_ASK_SESSION : S3_ASK_CREDENTIALS;
     int rc = read_token(provider, err);
     return rc != STI_OK
@@ -289,10 +310,12 @@ static const char *parse_expiration(const char *text, int64_t *out_ms)
 {
     struct tm parts = {0};
     const char *at = strptime(text, "%Y-%m-%dT%H:%M:%S", &parts);
+
     at = at == NULL ? NULL : strptime(at + strspn(at, ".0123456789"), "%z", &parts);
     if (at == NULL || *at != '\0') {
         return "Expiration is not a time";
     }
+
     long zone_s = parts.tm_gmtoff; /* timegm clears it */
     *out_ms = ((int64_t)timegm(&parts) - zone_s) * 1000;
     return NULL;
@@ -302,6 +325,7 @@ static const char *take_field(void *arg, const char *name, const char *text)
 {
     struct s3_fetch *fetch = arg;
     struct s3_credentials *out = &fetch->credentials;
+
     if (strcmp(name, "AccessKeyId") == 0) {
         return s3_value_copy(out->key, sizeof out->key, text);
     }
@@ -326,6 +350,7 @@ static const char *parse_json(struct s3_fetch *fetch)
                               json_is_string(value) ? json_string_value(value) : "");
         }
     }
+
     json_decref(root);
     return flaw;
 }
@@ -337,6 +362,7 @@ static const char *parse_response(struct s3_provider *provider)
     if (fetch->step == S3_ASK_SESSION) {
         return set_token(fetch, fetch->body, fetch->body_len) ? NULL : "it is not a token";
     }
+
     if (fetch->step == S3_ASK_ROLE) {
         fetch->body[fetch->body_len] = '\0';
         size_t len = strcspn(fetch->body, "\r\n");
@@ -345,6 +371,7 @@ static const char *parse_response(struct s3_provider *provider)
                        strspn(fetch->body, ".") < len;
         return is_name ? NULL : "it is not the name of a role";
     }
+
     fetch->expires_ms = INT64_MAX;
     const char *flaw = provider->conf->credentials == S3_WEB_IDENTITY
                            ? s3_xml_fields(fetch->body, fetch->body_len,
@@ -362,6 +389,7 @@ static const char *take_sts_error(void *advice, const char *name, const char *te
         {"InvalidIdentityToken", "the token is not valid; check the OIDC provider in IAM"},
         {"IDP", "the identity provider is down, or has rejected the token"},
         {"ValidationError", "AWS_ROLE_ARN or AWS_ROLE_SESSION_NAME is not valid"}};
+
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         if (strcmp(name, "Code") == 0 && strncmp(text, rows[i][0], strlen(rows[i][0])) == 0) {
             *(const char **)advice = rows[i][1];
@@ -373,19 +401,23 @@ static const char *take_sts_error(void *advice, const char *name, const char *te
 static int check_transfer(const struct s3_fetch *fetch, CURLcode code, struct sti_err *err)
 {
     long status = 0;
+
     (void)curl_easy_getinfo(fetch->curl, CURLINFO_RESPONSE_CODE, &status);
     if (code == CURLE_WRITE_ERROR) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the response is larger than %d bytes",
                            S3_RESPONSE_BYTES_MAX);
     }
+
     if (code != CURLE_OK) {
         bool is_lost = code == CURLE_OPERATION_TIMEDOUT && fetch->step == S3_ASK_SESSION;
         return sti_err_set(err, STI_E_UNAVAILABLE, "%s%s", curl_easy_strerror(code),
                            is_lost ? "; a container needs a metadata hop limit of 2" : "");
     }
+
     if (status == 200) {
         return STI_OK;
     }
+
     const char *advice = status == 404 && fetch->step == S3_ASK_ROLE
                              ? "the instance has no IAM role"
                              : "the endpoint refused the request";
@@ -401,14 +433,17 @@ int s3_provider_next(struct s3_provider *provider, CURLM *multi, CURLcode code, 
     if (rc != STI_OK) {
         return rc;
     }
+
     const char *flaw = parse_response(provider);
     if (flaw != NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the response is not valid: %s", flaw);
     }
+
     if (fetch->step == S3_ASK_CREDENTIALS) {
         fetch->is_complete = true;
         return STI_OK;
     }
+
     const char *role = fetch->step == S3_ASK_ROLE ? fetch->body : "";
     fetch->step++;
     return send_request(provider, multi, ROLES_PATH, role, err);

@@ -28,11 +28,13 @@ static size_t on_read(char *to, size_t size, size_t count, void *arg)
     struct s3_request *request = arg;
     uint64_t left = content_len(request) - request->moved;
     size_t len = left < size * count ? (size_t)left : size * count;
+
     if (request->job == NULL) {
         memcpy(to, &S3_PROBE_CONTENT[request->moved], len);
     } else if (!object_job_read(request->job, request->moved, to, len)) {
         return CURL_READFUNC_ABORT;
     }
+
     request->moved += len;
     return len;
 }
@@ -51,6 +53,7 @@ static bool take_number(const char **at, const char *before, uint64_t *out)
     if (strncmp(*at, before, strlen(before)) != 0) {
         return false;
     }
+
     *at += strlen(before);
     size_t digits = strspn(*at, "0123456789");
     *out = strtoull(*at, NULL, 10);
@@ -65,6 +68,7 @@ static int check_range(struct s3_request *request)
     struct curl_header *header;
     uint64_t first = 0, last = 0, total = 0;
     curl_off_t len = -1;
+
     if (curl_easy_header(request->curl, "Content-Range", 0, CURLH_HEADER, -1, &header) ==
         CURLHE_OK) {
         const char *at = header->value;
@@ -76,15 +80,18 @@ static int check_range(struct s3_request *request)
     } else {
         /* The whole object is a valid response if the range covers it. */
         (void)curl_easy_getinfo(request->curl, CURLINFO_CONTENT_LENGTH_DOWNLOAD_T, &len);
+
         if (request->http_status != 200 || job->pos > 0 || len <= 0 || (uint64_t)len > job->len) {
             return UNAVAILABLE(request,
                                "the server ignores the header Range (HTTP %ld); "
                                "is `endpoint` an S3 server?",
                                request->http_status);
         }
+
         total = (uint64_t)len;
         last = total - 1;
     }
+
     job->object_len = total;
     request->expected = last + 1 - first;
     return STI_OK;
@@ -100,10 +107,12 @@ static bool take_object(struct s3_request *request, const char *data, size_t len
     if (request->expected == 0 && check_range(request) != STI_OK) {
         return false;
     }
+
     if (len > request->expected - request->moved) {
         (void)UNAVAILABLE(request, "the server sent more bytes than the range has");
         return false;
     }
+
     request->moved += len;
     return object_job_write(request->job, request->moved - len, data, len);
 }
@@ -112,21 +121,25 @@ static size_t on_write(char *data, size_t size, size_t count, void *arg)
 {
     struct s3_request *request = arg;
     size_t len = size * count;
+
     (void)curl_easy_getinfo(request->curl, CURLINFO_RESPONSE_CODE, &request->http_status);
     if (request->op == OBJECT_GET && is_success(request)) {
         return take_object(request, data, len) ? len : 0;
     }
+
     size_t max =
         request->op == OBJECT_LIST && is_success(request) ? PAGE_BYTES_MAX : ERROR_BYTES_MAX;
     if (request->body.len + len > max) {
         (void)UNAVAILABLE(request, "the response is larger than %zu bytes", max);
         return 0;
     }
+
     buffer_put(&request->body, data, len);
     if (request->body.failed) {
         (void)sti_err_set(&request->err, STI_E_NO_MEMORY, "out of memory");
         return 0;
     }
+
     return len;
 }
 
@@ -139,13 +152,16 @@ static char *url_of(const struct s3_request *request)
 {
     const struct s3_address *address = &request->client->address;
     char *url = NULL, folder[sizeof address->prefix + STI_OBJECTS_KEY_MAX + 2];
+
     (void)snprintf(folder, sizeof folder, "%s%s", address->prefix, request->key);
     if (request->op != OBJECT_LIST) {
         return asprintf(&url, "%s/%s", address->bucket_url, folder) < 0 ? NULL : url;
     }
+
     /* Without encoding-type, a foreign key with a control character makes the XML invalid. */
     char *prefix = curl_easy_escape(request->curl, folder, 0);
     char *token = curl_easy_escape(request->curl, request->token, 0);
+
     bool is_first = request->token[0] == '\0';
     if (prefix == NULL || token == NULL ||
         asprintf(&url, "%s?%s%s%sencoding-type=url&list-type=2&max-keys=%" PRId64 "&prefix=%s",
@@ -153,6 +169,7 @@ static char *url_of(const struct s3_request *request)
                  is_first ? "" : "&", request->client->conf->list_page_keys, prefix) < 0) {
         url = NULL;
     }
+
     curl_free(prefix);
     curl_free(token);
     return url;
@@ -171,6 +188,7 @@ static bool set_headers(struct s3_request *request)
     CURL *curl = request->curl;
     char token[sizeof credentials->token + 32];
     bool is_put = request->op == OBJECT_PUT;
+
     (void)snprintf(token, sizeof token, "x-amz-security-token: %s", credentials->token);
     memcpy(request->session_start, credentials->token, sizeof request->session_start - 1);
     return (credentials->token[0] == '\0' || add_header(request, token)) &&
@@ -185,6 +203,7 @@ static bool set_method(struct s3_request *request)
 {
     CURL *curl = request->curl;
     char range[48];
+
     switch (request->op) {
     case OBJECT_GET:
         (void)snprintf(range, sizeof range, "%" PRIu64 "-%" PRIu64, request->job->pos,
@@ -204,11 +223,13 @@ static bool set_method(struct s3_request *request)
 int s3_request_open(struct s3_request *request)
 {
     const struct s3_conf *conf = request->client->conf;
+
     request->http_status = 0;
     request->error = (struct s3_error){0};
     request->moved = request->expected = 0;
     request->curl_error[0] = '\0';
     sti_err_clear(&request->err);
+
     CURL *curl = request->curl = curl_easy_init();
     char *url = curl == NULL ? NULL : url_of(request);
     bool is_set = url != NULL && SET(URL, url) && SET(PRIVATE, request) &&
@@ -259,9 +280,11 @@ bool s3_request_is_denied(const struct s3_request *request)
 static const char *advice_of(const struct s3_request *request)
 {
     const struct s3_conf *conf = request->client->conf;
+
     if (has_code(request, "NoSuchBucket")) {
         return "the bucket does not exist; create it, or correct `bucket`";
     }
+
     if (has_code(request, "SignatureDoesNotMatch")) {
         return WITH_SOURCE(conf, "the secret key in ", " is wrong");
     }
@@ -274,15 +297,19 @@ static const char *advice_of(const struct s3_request *request)
     if (has_code(request, "RequestTimeTooSkewed")) {
         return "the clocks of this node and the server differ too much";
     }
+
     if (has_code(request, "AuthorizationHeaderMalformed") || has_code(request, "InvalidRegion")) {
         return "`region` is wrong";
     }
+
     if (request->http_status < 400) {
         return "redirects are not followed; check `endpoint` and `region`";
     }
+
     if (request->error.code[0] == '\0' && request->http_status < 500) {
         return "the response is not from S3; check `endpoint`";
     }
+
     if (request->http_status == 403) {
         return WITH_SOURCE(conf, "access denied; check ", " and the permissions of the key");
     }
@@ -303,6 +330,7 @@ static int explain_status(struct s3_request *request)
 {
     struct s3_error *error = &request->error;
     struct curl_header *header;
+
     s3_xml_error(request->body.data, request->body.len, error);
     if (request->http_status == 404 && has_code(request, "NoSuchKey")) {
         if (request->op == OBJECT_GET) {
@@ -312,16 +340,19 @@ static int explain_status(struct s3_request *request)
             return STI_OK;
         }
     }
+
     if (request->http_status == 416 && request->op == OBJECT_GET) {
         return sti_err_set(&request->err, STI_E_OFFSET_OUT_OF_RANGE,
                            "the object has no byte %" PRIu64, request->job->pos);
     }
+
     const char *advice = advice_of(request), *region = error->region;
     if (curl_easy_header(request->curl, "x-amz-bucket-region", 0, CURLH_HEADER, -1, &header) ==
             CURLHE_OK &&
         sti_objects_key_ok(header->value, false)) {
         region = header->value;
     }
+
     bool is_elsewhere = region[0] != '\0' && strcmp(region, request->client->conf->region) != 0;
     return UNAVAILABLE(request, "%s%s%.30s (HTTP %ld%s%s)",
                        advice != NULL ? advice : message_of(request),
@@ -333,6 +364,7 @@ static int explain_transfer(struct s3_request *request, CURLcode code)
 {
     const char *detail =
         request->curl_error[0] != '\0' ? request->curl_error : curl_easy_strerror(code);
+
     switch (code) {
     case CURLE_OUT_OF_MEMORY:
         return sti_err_set(&request->err, STI_E_NO_MEMORY, "out of memory");
@@ -362,6 +394,7 @@ static bool visit_key(void *arg, const char *key, uint64_t size)
     if (strncmp(key, prefix, strlen(prefix)) != 0) {
         return true;
     }
+
     key += strlen(prefix);
     return strncmp(key, request->key, strlen(request->key)) != 0 ||
            !sti_objects_key_ok(key, false) || object_job_visit(request->job, key, size);
@@ -374,10 +407,12 @@ static int take_page(struct s3_request *request)
     if (flaw == NULL && next[0] != '\0' && strcmp(next, request->token) == 0) {
         flaw = "it repeats the page before";
     }
+
     if (flaw != NULL) {
         return UNAVAILABLE(request, "the listing is not valid: %s; is `endpoint` an S3 server?",
                            flaw);
     }
+
     memcpy(request->token, next, strlen(next) + 1);
     return STI_OK;
 }
@@ -394,21 +429,25 @@ int s3_request_result(struct s3_request *request, CURLcode code)
     if (code != CURLE_OK) {
         return explain_transfer(request, code);
     }
+
     if (request->http_status != 200 &&
         request->http_status != (request->op == OBJECT_GET ? 206 : 204)) {
         return UNAVAILABLE(request, "unexpected response (HTTP %ld); is `endpoint` an S3 server?",
                            request->http_status);
     }
+
     if (request->op == OBJECT_LIST) {
         return take_page(request);
     }
     if (request->op == OBJECT_GET && request->expected == 0 && check_range(request) != STI_OK) {
         return request->err.code;
     }
+
     uint64_t whole = request->op == OBJECT_PUT ? content_len(request) : request->expected;
     if (request->moved != whole) {
         return UNAVAILABLE(request, "the transfer ended after %" PRIu64 " of %" PRIu64 " bytes",
                            request->moved, whole);
     }
+
     return STI_OK;
 }

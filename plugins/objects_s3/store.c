@@ -32,6 +32,7 @@ static void take_credentials(struct s3_store *store, int status, const struct s3
                              const struct sti_err *err)
 {
     const struct sti_host *host = store->calls.host;
+
     if (status != STI_OK) {
         sti_log(host, STI_LOG_WARN, "credentials_not_read",
                 "cannot read the credentials of the object store; any old ones stay in use",
@@ -49,9 +50,11 @@ static void reread_credentials(struct s3_store *store)
     const char *path = store->client.conf->credentials_file;
     struct s3_credentials fresh;
     struct sti_err err;
+
     if (path == NULL) {
         return;
     }
+
     store->reread_due_us = sti_now_us(store->calls.host) + REREAD_US;
     take_credentials(store, s3_credentials_read(path, &fresh, &err), &fresh, &err);
     explicit_bzero(&fresh, sizeof fresh);
@@ -78,14 +81,17 @@ static void finish(struct s3_store *store, struct transfer *transfer, int status
                    const struct sti_err *err)
 {
     struct s3_request *request = &transfer->request;
+
     list_remove(&transfer->node);
     close_request(store, request);
+
     if (request->checksum.digest != NULL) {
         (void)s3_checksum_end(&request->checksum);
     }
     if (request->job != NULL) {
         object_job_finish(request->job, status, err);
     }
+
     free(transfer);
     store->has_finished = true;
 }
@@ -97,11 +103,13 @@ static void send_request(struct s3_store *store, struct transfer *transfer)
         sti_now_us(store->calls.host) >= store->reread_due_us) {
         reread_credentials(store);
     }
+
     transfer->generation = store->generation;
     if (store->client.credentials.key[0] == '\0') {
         move_to(&store->delayed, transfer);
         return;
     }
+
     move_to(&store->running, transfer);
     if (s3_request_open(request) != STI_OK ||
         curl_multi_add_handle(store->multi, request->curl) != CURLM_OK) {
@@ -120,13 +128,16 @@ static void hash_step(struct s3_store *store, struct transfer *transfer)
 {
     struct s3_request *request = &transfer->request;
     uint64_t left = request->job->len - transfer->hashed;
+
     size_t len = left < sizeof store->chunk ? (size_t)left : sizeof store->chunk;
     if (!object_job_read(request->job, transfer->hashed, store->chunk, len)) {
         finish(store, transfer, STI_E_CANCELLED, &request->err);
         return;
     }
+
     s3_checksum_add(&request->checksum, store->chunk, len);
     transfer->hashed += len;
+
     if (len < left) {
         move_to(&store->hashing, transfer);
     } else if (s3_checksum_end(&request->checksum)) {
@@ -148,6 +159,7 @@ static void end_probe(struct s3_store *store)
                 STI_F_STR("checksum", s3_checksum_name(probe->kind)),
                 STI_F_STR("store", store->calls.location));
     }
+
     LIST_FOR_EACH_SAFE (transfer, &store->waiting, struct transfer, node) {
         if (store->state == S3_PROBED) {
             begin_hashing(store, transfer);
@@ -165,6 +177,7 @@ static void begin_probe(struct s3_store *store)
         end_probe(store);
         return;
     }
+
     store->state = S3_PROBING;
     transfer->request.client = &store->client;
     s3_probe_begin(&store->probe, &transfer->request, store->calls.host->node->disk_id);
@@ -176,12 +189,14 @@ static void advance(struct s3_store *store, struct transfer *transfer, int statu
 {
     struct s3_request *request = &transfer->request;
     bool is_probe = request->job == NULL;
+
     transfer->is_repeat = false;
     if (is_probe ? s3_probe_next(&store->probe, status)
                  : status == STI_OK && request->token[0] != '\0') {
         send_request(store, transfer);
         return;
     }
+
     finish(store, transfer, status, &request->err);
     if (is_probe) {
         end_probe(store);
@@ -195,8 +210,10 @@ static void on_result(struct s3_store *store, struct transfer *transfer, int sta
         advance(store, transfer, status);
         return;
     }
+
     transfer->is_repeat = true;
     reread_credentials(store);
+
     if (transfer->generation != store->generation) {
         send_request(store, transfer);
     } else if (store->client.conf->credentials != S3_STATIC) {
@@ -210,14 +227,17 @@ static void begin_job(struct s3_store *store, struct object_job *job)
 {
     struct transfer *transfer = calloc(1, sizeof *transfer);
     struct sti_err err;
+
     if (transfer == NULL) {
         object_job_finish(job, sti_err_set(&err, STI_E_NO_MEMORY, "out of memory"), &err);
         return;
     }
+
     transfer->request.client = &store->client;
     transfer->request.job = job;
     transfer->request.op = job->op;
     transfer->request.key = job->key;
+
     if (job->op != OBJECT_PUT) {
         send_request(store, transfer);
     } else if (store->state == S3_PROBED) {
@@ -236,6 +256,7 @@ static void schedule_renewal(struct s3_store *store, int status)
 {
     const struct sti_host *host = store->calls.host;
     int64_t left_ms = status == STI_OK ? store->provider.fetch.expires_ms - sti_now_ms(host) : 0;
+
     store->fetched_us = sti_now_us(host);
     store->backoff_ms =
         left_ms > 0 ? 0 : MIN(2 * store->backoff_ms + RENEWAL_MS_MIN, BACKOFF_MS_MAX);
@@ -246,19 +267,23 @@ static void schedule_renewal(struct s3_store *store, int status)
 static void on_fetch_step(struct s3_store *store, int status, struct sti_err *err)
 {
     struct s3_provider *provider = &store->provider;
+
     if (status != STI_OK) {
         (void)sti_err_wrap(err, STI_E_UNAVAILABLE, "no credentials from %s", provider->name);
     } else if (!provider->fetch.is_complete) {
         return;
     }
+
     take_credentials(store, status, &provider->fetch.credentials, err);
     schedule_renewal(store, status);
     s3_provider_end(provider, store->multi);
+
     LIST_FOR_EACH_SAFE (transfer, &store->delayed, struct transfer, node) {
         if (transfer->generation != store->generation) {
             send_request(store, transfer);
             continue;
         }
+
         if (status != STI_OK) { /* otherwise the server's refusal stands */
             transfer->request.err = *err;
         }
@@ -276,6 +301,7 @@ static int fetch_wait_ms(const struct s3_store *store)
     if (store->fetched_us == 0) {
         return is_needed ? 0 : IDLE_MS;
     }
+
     int64_t pause_ms = is_needed ? RENEWAL_MS_MIN : MAX(store->renewal_ms, RENEWAL_MS_MIN);
     int64_t passed_ms = (int64_t)(sti_now_us(store->calls.host) - store->fetched_us) / 1000;
     return (int)MAX(pause_ms - passed_ms, 0);
@@ -291,6 +317,7 @@ static bool take_jobs(struct s3_store *store)
         struct object_job *job = object_calls_take(&store->calls);
         bool is_stopping = store->calls.stopping;
         pthread_mutex_unlock(&store->calls.mu);
+
         if (job == NULL) {
             return !is_stopping;
         }
@@ -303,6 +330,7 @@ static void drop_transfers(struct s3_store *store, bool all)
 {
     struct list *lists[] = {&store->waiting, &store->hashing, &store->delayed, &store->running};
     struct sti_err err;
+
     for (size_t i = 0; i < sizeof lists / sizeof *lists; i++) {
         LIST_FOR_EACH_SAFE (transfer, lists[i], struct transfer, node) {
             const struct object_job *job = transfer->request.job;
@@ -319,15 +347,18 @@ static void run_transfers(struct s3_store *store)
     struct s3_provider *provider = &store->provider;
     struct sti_err err;
     int count;
+
     if (fetch_wait_ms(store) == 0) {
         on_fetch_step(store, s3_provider_begin(provider, store->multi, &err), &err);
     }
+
     (void)curl_multi_perform(store->multi, &count);
     for (const CURLMsg *msg; (msg = curl_multi_info_read(store->multi, &count)) != NULL;) {
         char *own = NULL;
         if (msg->msg != CURLMSG_DONE) {
             continue;
         }
+
         if (msg->easy_handle == provider->fetch.curl) {
             on_fetch_step(store, s3_provider_next(provider, store->multi, msg->data.result, &err),
                           &err);
@@ -341,19 +372,24 @@ static void run_transfers(struct s3_store *store)
 void *s3_store_main(void *arg)
 {
     struct s3_store *store = arg;
+
     (void)pthread_setname_np(pthread_self(), "objects-s3");
     while (take_jobs(store)) {
         store->has_finished = false;
         drop_transfers(store, false);
+
         if (!list_is_empty(&store->hashing)) {
             hash_step(store, LIST_OBJECT(list_first(&store->hashing), struct transfer, node));
         }
+
         run_transfers(store);
+
         /* A finished job makes room for a queued one. libcurl shortens the wait for its timers. */
         if (!store->has_finished && list_is_empty(&store->hashing)) {
             (void)curl_multi_poll(store->multi, NULL, 0, fetch_wait_ms(store), NULL);
         }
     }
+
     drop_transfers(store, true);
     s3_provider_end(&store->provider, store->multi);
     return NULL;

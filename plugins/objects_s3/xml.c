@@ -46,6 +46,7 @@ static void on_start(void *arg, const char *name, const char **attributes)
 {
     struct parser *parser = arg;
     (void)attributes;
+
     parser->text_len = 0;
     if (++parser->depth > DEPTH_MAX) {
         fail(parser, "it is nested too deeply");
@@ -66,10 +67,12 @@ static void on_text(void *arg, const char *text, int len)
 static void on_end(void *arg, const char *name)
 {
     struct parser *parser = arg;
+
     parser->text[parser->text_len] = '\0';
     if (parser->flaw == NULL) {
         parser->on_element(parser, name);
     }
+
     parser->text_len = 0;
     parser->depth--;
 }
@@ -81,14 +84,17 @@ static const char *parse(struct parser *parser, const void *body, size_t len)
     if (parser->expat == NULL) {
         return "out of memory";
     }
+
     XML_SetUserData(parser->expat, parser);
     XML_SetStartDoctypeDeclHandler(parser->expat, on_doctype);
     XML_SetElementHandler(parser->expat, on_start, on_end);
     XML_SetCharacterDataHandler(parser->expat, on_text);
+
     if (XML_Parse(parser->expat, body, (int)len, XML_TRUE) != XML_STATUS_OK &&
         parser->flaw == NULL) {
         parser->flaw = XML_ErrorString(XML_GetErrorCode(parser->expat));
     }
+
     XML_ParserFree(parser->expat);
     return parser->flaw;
 }
@@ -106,6 +112,7 @@ static void on_error_element(struct parser *parser, const char *name)
     if (parser->depth != 2) {
         return;
     }
+
     if (strcmp(name, "Code") == 0) {
         (void)escape_text(error->code, sizeof error->code, parser->text, parser->text_len);
     } else if (strcmp(name, "Message") == 0) {
@@ -177,6 +184,7 @@ static void on_page_element(struct parser *parser, const char *name)
 {
     struct page_parser *page = (struct page_parser *)parser;
     size_t len = parser->text_len;
+
     if (parser->depth == 3 && strcmp(name, "Key") == 0) {
         memcpy(page->key, parser->text, len + 1); /* a truncated key is too long to be valid */
         page->has_key = true;
@@ -205,12 +213,14 @@ const char *s3_xml_page(const void *body, size_t len,
         .visit = visit,
         .arg = arg,
         .token = token};
+
     token[0] = '\0';
     const char *flaw = parse(&page.parser, body, len);
     if (flaw != NULL || page.is_last) {
         token[0] = '\0';
         return flaw;
     }
+
     if (!page.has_more) {
         return "it does not say whether it is complete";
     }

@@ -69,6 +69,7 @@ static void open_link(struct peerconn_link *base)
                                      (uint32_t)node->conf->peer.connect_timeout_ms,
                                  .urgent = base->urgent,
                                  .user = link};
+
     pthread_mutex_lock(&base->mu); /* orders the dial against close_link */
     int rc = h2_call_dial(node->h2, &dial, &link->call, &err);
     if (rc == STI_OK) {
@@ -78,6 +79,7 @@ static void open_link(struct peerconn_link *base)
         }
     }
     pthread_mutex_unlock(&base->mu);
+
     if (rc != STI_OK) {
         peerconn_link_closed(base, &err);
     }
@@ -102,6 +104,7 @@ static bool send_message(struct link *link)
     struct peerconn_message *message = link->queue, *next;
     uint64_t len = 0;
     size_t count = 0;
+
     for (; message != NULL && count + message->slice_count <= SLICES_MAX &&
            (count == 0 || len + message->len <= GRPCPEER_GATHERED_BYTES);
          message = message->next) {
@@ -109,21 +112,26 @@ static bool send_message(struct link *link)
         count += message->slice_count;
         len += message->len;
     }
+
     if (count == 0) {
         return false;
     }
+
     if (h2_call_send(link->call, slices, count) != STI_OK) {
         abort_call(link->call, H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
         return false;
     }
+
     for (; link->queue != message; link->queue = next) {
         next = link->queue->next;
         link->queue->slice_count = 0; /* h2_call_send has taken the references */
         peerconn_message_free(link->queue);
     }
+
     if (message == NULL) {
         link->queue_end = &link->queue;
     }
+
     link->sending_bytes += len;
     return true;
 }
@@ -131,6 +139,7 @@ static bool send_message(struct link *link)
 static void flush(struct peerconn_link *base)
 {
     struct link *link = link_of(base);
+
     pthread_mutex_lock(&base->mu);
     if (link->sending_bytes == 0 && !link->ended) {
         (void)send_message(link);
@@ -141,8 +150,10 @@ static void flush(struct peerconn_link *base)
 static void close_link(struct peerconn_link *base)
 {
     struct link *link = link_of(base);
+
     pthread_mutex_lock(&base->mu);
     link->ended = true;
+
     if (link->call != NULL) {
         abort_call(link->call, H2_GRPC_CANCELLED, "it was closed");
     }
@@ -154,13 +165,16 @@ static void finish(struct peerconn_link *base)
     static const struct h2_status status = {.code = H2_GRPC_UNAVAILABLE,
                                             .message = "the node is stopping"};
     struct link *link = link_of(base);
+
     if (!base->incoming) {
         close_link(base);
         return;
     }
+
     pthread_mutex_lock(&base->mu);
     while (!link->ended && send_message(link)) {
     }
+
     link->ended = true;
     (void)h2_call_finish(link->call, NULL, 0, &status);
     pthread_mutex_unlock(&base->mu);
@@ -179,6 +193,7 @@ static void free_link(struct peerconn_link *base)
         link->queue = message->next;
         peerconn_message_free(message);
     }
+
     if (link->call != NULL) {
         h2_call_unref(link->call);
     }
@@ -211,18 +226,22 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
         abort_call(call, H2_GRPC_UNIMPLEMENTED, "this port is for the nodes of the cluster only");
         return;
     }
+
     struct link *link = link_new(ctx, NULL, call);
     if (link == NULL) {
         abort_call(call, H2_GRPC_RESOURCE_EXHAUSTED, "out of memory");
         return;
     }
+
     (void)snprintf(link->base.from, sizeof link->base.from, "%s", request->peer);
     h2_call_ref(call);
+
     if (!peerconn_link_accept(&link->base)) {
         abort_call(call, H2_GRPC_RESOURCE_EXHAUSTED, "the node accepts no connections now");
         peerconn_link_unref(&link->base);
         return;
     }
+
     h2_call_set_user(call, link);
     h2_call_set_message_max(call, GREETING_MAX);
     h2_call_read(call);
@@ -231,17 +250,21 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
 static void on_received(struct h2_call *call, struct sti_slice *message)
 {
     struct link *link = h2_call_user(call);
+
     if (message == NULL) { /* the other side has ended its half of the stream */
         abort_call(call, H2_GRPC_CANCELLED, "the other side closed it");
         return;
     }
+
     link->base.certified_id = h2_call_node(call);
     bool ok = peerconn_link_received(&link->base, message, 1);
     sti_slice_release(message);
+
     if (!ok) {
         abort_call(call, H2_GRPC_INTERNAL, "a message could not be read");
         return;
     }
+
     if (link->base.handshake_done) {
         h2_call_set_message_max(call, link->node->h2_conf.message_bytes_max);
     }
@@ -261,10 +284,12 @@ static void on_arriving(struct h2_call *call)
 static void on_sent(struct h2_call *call)
 {
     struct link *link = h2_call_user(call);
+
     pthread_mutex_lock(&link->base.mu);
     uint64_t len = link->sending_bytes;
     link->sending_bytes = 0;
     pthread_mutex_unlock(&link->base.mu);
+
     flush(&link->base);
     peerconn_link_sent(&link->base, len);
 }
@@ -273,6 +298,7 @@ static void on_closed(struct h2_call *call, const struct h2_status *status)
 {
     struct link *link = h2_call_user(call);
     struct sti_err err;
+
     if (link != NULL) { /* NULL: on_begin has refused the call */
         (void)sti_err_set(&err, status->refused ? STI_E_NOT_FOUND : STI_E_CONNECTION_LOST, "%.200s",
                           status->message[0] == '\0' ? "the other side closed it"

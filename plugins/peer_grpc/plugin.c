@@ -43,6 +43,7 @@ static void conf_fill(struct h2_conf *out, const struct sti_host *host,
                       const struct grpcpeer_conf *conf)
 {
     uint64_t message = (uint64_t)conf->peer.message_bytes_max;
+
     *out = (struct h2_conf){
         .net.thread_name = "peer",
         .net.loops = cores_poller_threads(conf->poller_threads) + 1,
@@ -63,17 +64,21 @@ static void conf_fill(struct h2_conf *out, const struct sti_host *host,
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     struct grpcpeer_node *node = calloc(1, sizeof *node);
+
     *self = NULL;
     if (node == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
     }
+
     node->conf = conf;
     conf_fill(&node->h2_conf, host, conf);
+
     int rc = tls_new(host, &node->conf->tls, TLS_PORT_PEER, &node->h2_conf.net.tls, err);
     if (rc != STI_OK) {
         free(node);
         return rc;
     }
+
     peerconn_init(&node->core, host, &node->conf->peer, &grpcpeer_ops, node);
     node->core.threads = cores_poller_threads(node->conf->poller_threads);
     node->core.authenticated = tls_required(node->h2_conf.net.tls);
@@ -88,6 +93,7 @@ static int start(void *self, struct sti_err *err)
     const struct sti_host *host = node->core.host;
     char advertised_host[256], advertised[320], address[320];
     int port = (int)conf->port;
+
     int rc = h2_new(host, &node->h2_conf, &grpcpeer_events, node, &node->h2, err);
     if (rc == STI_OK) {
         rc = h2_listen(node->h2, conf->host, &port, err);
@@ -95,6 +101,7 @@ static int start(void *self, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
+
     (void)address_advertised_host(advertised_host, sizeof advertised_host, conf->advertised_host,
                                   conf->host);
     address_format(advertised, sizeof advertised, advertised_host,

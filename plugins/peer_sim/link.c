@@ -30,6 +30,7 @@ static bool copy_message(const struct peerconn_message *message, struct sti_slic
     if (message_copy == NULL) {
         return false;
     }
+
     sti_shared_init(&message_copy->shared, copy_destroy);
     struct cursor bytes = cursor_of_slices(message->slices, message->slice_count);
     (void)cursor_copy(&bytes, message_copy->bytes, message->len);
@@ -65,12 +66,14 @@ static uint64_t next_due_us(const struct simpeer_link *link)
     if (link->broken != NULL) {
         return 0;
     }
+
     uint64_t due_us = link->break_us == 0 ? UINT64_MAX : link->break_us;
     const struct simpeer_event *first = link->events;
     if (first != NULL && !(first->kind == SIMPEER_MESSAGE && link->paused) &&
         !simpeer_is_cut(net_of(link), link->to, link->node->address)) {
         due_us = MIN(due_us, first->due_us);
     }
+
     return due_us;
 }
 
@@ -81,11 +84,13 @@ void simpeer_link_arm(struct simpeer_link *link)
     if (link->delivering || due_us == UINT64_MAX || (link->armed && link->timer.due_us <= due_us)) {
         return;
     }
+
     if (!link->armed) {
         peerconn_link_ref(&link->base);
     } else if (!host->timer_cancel(host->ctx, &link->timer)) {
         return; /* it is firing, and will arm itself again */
     }
+
     link->armed = true;
     uint64_t now_us = now_of(link);
     host->timer_arm(host->ctx, &link->timer, MAX(due_us, now_us));
@@ -104,6 +109,7 @@ bool simpeer_link_check_cut(struct simpeer_link *link)
 {
     STI_ASSERT_LOCKED(&net_of(link)->mu);
     const struct simpeer_network *net = net_of(link);
+
     bool cut = simpeer_is_cut(net, link->to, link->node->address) ||
                simpeer_is_cut(net, link->node->address, link->to);
     if (!cut) {
@@ -111,6 +117,7 @@ bool simpeer_link_check_cut(struct simpeer_link *link)
     } else if (link->break_us == 0) {
         link->break_us = now_of(link) + (net->cuts_refuse ? 0 : net->weather.detect_us);
     }
+
     simpeer_link_arm(link);
     return cut;
 }
@@ -133,9 +140,11 @@ static bool post(struct simpeer_link *link, struct simpeer_event *event)
     if (other == NULL || other->ended || other->broken != NULL) {
         return false;
     }
+
     uint64_t rate = net_of(link)->bytes_per_second;
     uint64_t start_us = now_of(link) + simpeer_delay_us(net_of(link));
     start_us = MAX(start_us, other->last_due_us);
+
     uint64_t end_us = start_us + (rate == 0 ? 0 : event->frame_len * 1000000u / rate);
     for (uint64_t at_us = start_us + PART_US; at_us < end_us; at_us += PART_US) {
         struct simpeer_event *part = calloc(1, sizeof *part);
@@ -144,6 +153,7 @@ static bool post(struct simpeer_link *link, struct simpeer_event *event)
             enqueue(other, part, at_us);
         }
     }
+
     enqueue(other, event, end_us);
     simpeer_link_arm(other);
     return true;
@@ -159,6 +169,7 @@ void simpeer_link_hang_up(struct simpeer_link *link, const char *reason)
         }
         return;
     }
+
     *event = (struct simpeer_event){.kind = SIMPEER_CLOSE, .reason = reason};
     if (!post(link, event)) {
         free(event);
@@ -190,6 +201,7 @@ static void end_link(struct simpeer_link *link, const char *reason)
 {
     struct simpeer_network *net = net_of(link);
     struct sti_err err;
+
     pthread_mutex_lock(&net->mu);
     simpeer_link_hang_up(link, "the other side closed it"); /* a cut may delay this event */
     struct simpeer_event *dropped = link->events;
@@ -200,10 +212,12 @@ static void end_link(struct simpeer_link *link, const char *reason)
     link->other = NULL;
     link->ended = true;
     pthread_mutex_unlock(&net->mu);
+
     simpeer_events_free(dropped);
     if (other != NULL) {
         peerconn_link_unref(&other->base);
     }
+
     if (taken) {
         (void)sti_err_set(&err, link->refused ? STI_E_NOT_FOUND : STI_E_CONNECTION_LOST, "%s",
                           reason);
@@ -219,8 +233,10 @@ static void deliver_message(struct simpeer_link *link, struct simpeer_event *eve
     struct sti_slice pieces[PIECES_MAX];
     uint32_t count = 0;
     uint64_t pos = 0;
+
     pthread_mutex_lock(&net->mu);
     link->paused = true; /* set first, so that a concurrent resume is not lost */
+
     uint32_t wanted = 1 + simpeer_random(net) % PIECES_MAX;
     for (; count < wanted && pos < event->message.len; count++) {
         uint64_t left = event->message.len - pos;
@@ -231,15 +247,19 @@ static void deliver_message(struct simpeer_link *link, struct simpeer_event *eve
         pos += len;
     }
     pthread_mutex_unlock(&net->mu);
+
     if (event->sender != NULL) {
         peerconn_link_sent(&event->sender->base, event->frame_len);
     }
+
     bool ok = peerconn_link_received(&link->base, pieces, count);
     bool can_read = peerconn_link_can_read(&link->base);
+
     pthread_mutex_lock(&net->mu);
     if (can_read) {
         link->paused = false;
     }
+
     if (!ok) {
         simpeer_link_hang_up(link, "the other side could not read a message");
         break_link(link, "a message could not be read");
@@ -250,6 +270,7 @@ static void deliver_message(struct simpeer_link *link, struct simpeer_event *eve
 static void deliver(struct simpeer_link *link, struct simpeer_event *event)
 {
     struct simpeer_network *net = net_of(link);
+
     if (event->kind == SIMPEER_MESSAGE) {
         deliver_message(link, event);
     } else if (event->kind == SIMPEER_PART) {
@@ -266,6 +287,7 @@ static void deliver(struct simpeer_link *link, struct simpeer_event *event)
         pthread_mutex_unlock(&net->mu);
         end_link(link, "");
     }
+
     event_free(event);
 }
 
@@ -276,24 +298,29 @@ static bool take_due(struct simpeer_link *link, struct simpeer_event **event, co
 {
     struct simpeer_network *net = net_of(link);
     uint64_t now_us = now_of(link);
+
     *event = NULL;
     *broken = NULL;
+
     if (next_due_us(link) > now_us) {
         return false;
     }
     if (link->broken == NULL && link->break_us != 0 && link->break_us <= now_us) {
         link->broken = "the connection lets nothing pass any more";
     }
+
     *broken = link->broken;
     if (link->broken != NULL) {
         simpeer_trace_event(net, now_us, link->to, link->node->address, SIMPEER_CLOSE, 0);
         return true;
     }
+
     *event = link->taken = link->events;
     link->events = link->events->next;
     if (link->events == NULL) {
         link->events_end = &link->events;
     }
+
     simpeer_trace_event(net, now_us, link->to, link->node->address, (*event)->kind,
                         (*event)->message.len);
     return true;
@@ -305,19 +332,24 @@ static void on_timer(struct sti_task *task)
     struct simpeer_network *net = net_of(link);
     struct simpeer_event *event;
     const char *broken;
+
     pthread_mutex_lock(&net->mu);
     link->armed = false;
     link->delivering = true;
+
     while (take_due(link, &event, &broken)) {
         pthread_mutex_unlock(&net->mu);
+
         if (event != NULL) {
             deliver(link, event);
         } else {
             end_link(link, broken);
         }
+
         pthread_mutex_lock(&net->mu);
         link->taken = NULL;
     }
+
     link->delivering = false;
     simpeer_link_arm(link);
     pthread_mutex_unlock(&net->mu);
@@ -334,6 +366,7 @@ static struct simpeer_link *link_new(struct simpeer_node *node, const char *to)
     if (link == NULL) {
         return NULL;
     }
+
     link->node = node;
     link->timer.task.run = on_timer;
     link->events_end = &link->events;
@@ -346,12 +379,15 @@ static struct simpeer_link *link_new(struct simpeer_node *node, const char *to)
 static struct peerconn_link *new_link(void *engine, const char *address)
 {
     struct simpeer_node *node = engine;
+
     pthread_mutex_lock(&node->network->mu);
     struct simpeer_link *link = link_new(node, address);
     pthread_mutex_unlock(&node->network->mu);
+
     if (link == NULL) {
         return NULL;
     }
+
     peerconn_link_init(&link->base, &node->core, false);
     return &link->base;
 }
@@ -361,11 +397,13 @@ static const char *connect_to(struct simpeer_link *link, struct simpeer_node *ta
 {
     STI_ASSERT_LOCKED(&net_of(link)->mu);
     struct simpeer_event *event = calloc(1, sizeof *event);
+
     struct simpeer_link *other = event == NULL ? NULL : link_new(target, link->node->address);
     if (other == NULL) {
         free(event);
         return "out of memory";
     }
+
     peerconn_link_init(&other->base, &target->core, true);
     peerconn_link_ref(&other->base);
     peerconn_link_ref(&link->base);
@@ -382,17 +420,21 @@ static void open_link(struct peerconn_link *base)
 {
     struct simpeer_link *link = link_of(base);
     struct simpeer_network *net = net_of(link);
+
     pthread_mutex_lock(&net->mu);
     if (link->broken != NULL) { /* it was closed first, so nothing would release the other end */
         pthread_mutex_unlock(&net->mu);
         return;
     }
+
     struct simpeer_node *target = net->nodes;
     while (target != NULL && strcmp(target->address, link->to) != 0) {
         target = target->next;
     }
+
     bool cut = simpeer_link_check_cut(link);
     link->refused = cut ? net->cuts_refuse : target == NULL;
+
     const char *reason = link->refused    ? "connection refused"
                          : target == NULL ? NULL
                                           : connect_to(link, target);
@@ -408,11 +450,14 @@ static void queue(struct peerconn_link *base, struct peerconn_message *message)
     struct simpeer_link *link = link_of(base);
     struct simpeer_network *net = net_of(link);
     struct simpeer_event *event = calloc(1, sizeof *event);
+
     pthread_mutex_lock(&net->mu);
     bool lost = simpeer_random(net) % 1000000u < net->weather.lost_per_million;
+
     if (event == NULL || !copy_message(message, &event->message)) {
         lost = true;
     }
+
     if (lost) {
         net->trace.broken++;
         break_link(link, "a message was lost");
@@ -423,6 +468,7 @@ static void queue(struct peerconn_link *base, struct peerconn_message *message)
         event->kind = SIMPEER_MESSAGE;
         event->frame_len = message->len;
         event->sender = link;
+
         if (post(link, event)) {
             peerconn_link_ref(base); /* for event->sender */
             event = NULL;
@@ -432,6 +478,7 @@ static void queue(struct peerconn_link *base, struct peerconn_message *message)
         }
     }
     pthread_mutex_unlock(&net->mu);
+
     if (event != NULL) {
         sti_slice_release(&event->message);
         free(event);
@@ -456,13 +503,16 @@ static unsigned take_references(const struct simpeer_link *link)
         if (other->other != link) {
             continue;
         }
+
         other->other = NULL;
         count++;
+
         for (struct simpeer_event *event = other->events; event != NULL; event = event->next) {
             count += event->sender == link ? 1 : 0;
             event->sender = NULL;
         }
     }
+
     return count;
 }
 
@@ -471,13 +521,16 @@ static void close_link(struct peerconn_link *base)
 {
     struct simpeer_link *link = link_of(base);
     struct simpeer_network *net = net_of(link);
+
     pthread_mutex_lock(&net->mu);
     if (link->broken == NULL && !link->ended) {
         simpeer_link_hang_up(link, "the other side closed it");
         break_link(link, "it was closed");
     }
+
     unsigned references = link->ended ? take_references(link) : 0;
     pthread_mutex_unlock(&net->mu);
+
     for (; references > 0; references--) {
         peerconn_link_unref(base);
     }
@@ -496,6 +549,7 @@ static void free_link(struct peerconn_link *base)
 {
     struct simpeer_link *link = link_of(base);
     struct simpeer_network *net = net_of(link);
+
     pthread_mutex_lock(&net->mu);
     list_remove(&link->in_network);
     link->node->live--;

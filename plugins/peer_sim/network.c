@@ -18,6 +18,7 @@ struct simpeer_network *simpeer_network_join(const struct simpeer_conf *conf, st
     while (net != NULL && strcmp(net->name, conf->network) != 0) {
         net = net->next;
     }
+
     if (net == NULL) {
         net = calloc(1, sizeof *net);
         if (net == NULL) {
@@ -25,6 +26,7 @@ struct simpeer_network *simpeer_network_join(const struct simpeer_conf *conf, st
             (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory for network %s", conf->network);
             return NULL;
         }
+
         (void)snprintf(net->name, sizeof net->name, "%s", conf->network);
         pthread_mutex_init(&net->mu, NULL);
         pthread_cond_init(&net->changed, NULL);
@@ -41,6 +43,7 @@ struct simpeer_network *simpeer_network_join(const struct simpeer_conf *conf, st
         net->next = registry;
         registry = net;
     }
+
     net->users++;
     pthread_mutex_unlock(&registry_mu);
     return net;
@@ -54,6 +57,7 @@ void simpeer_network_leave(struct simpeer_network *net)
         while (*at != net) {
             at = &(*at)->next;
         }
+
         *at = net->next;
         pthread_cond_destroy(&net->changed);
         pthread_mutex_destroy(&net->mu);
@@ -65,8 +69,10 @@ void simpeer_network_leave(struct simpeer_network *net)
 uint32_t simpeer_random(struct simpeer_network *net)
 {
     STI_ASSERT_LOCKED(&net->mu);
+
     /* splitmix64 */
     uint64_t z = (net->random += UINT64_C(0x9e3779b97f4a7c15));
+
     z = (z ^ (z >> 30)) * UINT64_C(0xbf58476d1ce4e5b9);
     z = (z ^ (z >> 27)) * UINT64_C(0x94d049bb133111eb);
     return (uint32_t)((z ^ (z >> 31)) >> 32);
@@ -82,6 +88,7 @@ uint64_t simpeer_delay_us(struct simpeer_network *net)
 bool simpeer_is_cut(const struct simpeer_network *net, const char *from, const char *to)
 {
     STI_ASSERT_LOCKED(&net->mu);
+
     for (unsigned i = 0; i < net->cut_count; i++) {
         if (strcmp(net->cuts[i].from, from) == 0 && strcmp(net->cuts[i].to, to) == 0) {
             return true;
@@ -95,6 +102,7 @@ void simpeer_trace_event(struct simpeer_network *net, uint64_t now_us, const cha
 {
     STI_ASSERT_LOCKED(&net->mu);
     const uint64_t numbers[] = {htole64(now_us), htole64((uint64_t)kind), htole64(len)};
+
     net->trace.hash = hash64_bytes(net->trace.hash, numbers, sizeof numbers);
     net->trace.hash = hash64_bytes(net->trace.hash, from, strlen(from) + 1);
     net->trace.hash = hash64_bytes(net->trace.hash, to, strlen(to) + 1);
@@ -129,6 +137,7 @@ static int cut_one(struct simpeer_network *net, const char *from, const char *to
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "network %s has %d cuts already",
                            net->name, SIMPEER_CUTS_MAX);
     }
+
     struct simpeer_cut *cut = &net->cuts[net->cut_count++];
     (void)snprintf(cut->from, sizeof cut->from, "%s", from);
     (void)snprintf(cut->to, sizeof cut->to, "%s", to);
@@ -152,6 +161,7 @@ void simpeer_node_unlist(struct simpeer_node *node)
     while (node->listening && *at != node) {
         at = &(*at)->next;
     }
+
     if (node->listening) {
         *at = node->next;
         node->listening = false;
@@ -168,11 +178,13 @@ static void check_cuts(struct simpeer_network *net)
 int simpeer_cut(void *self, const char *from, const char *to, bool both_ways, struct sti_err *err)
 {
     struct simpeer_network *net = ((struct simpeer_node *)self)->network;
+
     pthread_mutex_lock(&net->mu);
     int rc = cut_one(net, from, to, err);
     if (rc == STI_OK && both_ways) {
         rc = cut_one(net, to, from, err);
     }
+
     check_cuts(net);
     pthread_mutex_unlock(&net->mu);
     return rc;
@@ -181,6 +193,7 @@ int simpeer_cut(void *self, const char *from, const char *to, bool both_ways, st
 void simpeer_heal(void *self, const char *from, const char *to, bool both_ways)
 {
     struct simpeer_network *net = ((struct simpeer_node *)self)->network;
+
     pthread_mutex_lock(&net->mu);
     if (from == NULL || to == NULL) {
         net->cut_count = 0;
@@ -190,6 +203,7 @@ void simpeer_heal(void *self, const char *from, const char *to, bool both_ways)
             heal_one(net, to, from);
         }
     }
+
     check_cuts(net);
     pthread_mutex_unlock(&net->mu);
 }
@@ -201,6 +215,7 @@ static struct simpeer_link *detach_dead_link(struct simpeer_link *link,
                                              struct simpeer_event ***freed)
 {
     struct simpeer_link *other = link->other;
+
     simpeer_link_hang_up(link, "the process ended");
     for (struct simpeer_event *event = other == NULL ? NULL : other->events; event != NULL;
          event = event->next) {
@@ -208,9 +223,11 @@ static struct simpeer_link *detach_dead_link(struct simpeer_link *link,
             event->sender = NULL; /* the dead sender must not be called */
         }
     }
+
     if (other != NULL) {
         other->other = NULL;
     }
+
     if (link->taken != NULL) { /* the delivering thread has died too */
         link->taken->next = link->events;
         if (link->events == NULL) {
@@ -218,10 +235,12 @@ static struct simpeer_link *detach_dead_link(struct simpeer_link *link,
         }
         link->events = link->taken;
     }
+
     **freed = link->events;
     if (link->events != NULL) {
         *freed = link->events_end;
     }
+
     link->events = NULL;
     link->other = NULL;
     link->ended = true;
@@ -235,8 +254,10 @@ void simpeer_die(void *self)
     struct simpeer_event *events = NULL, **events_end = &events;
     struct simpeer_link *others[SIMPEER_LINKS_MAX];
     size_t count = 0;
+
     pthread_mutex_lock(&net->mu);
     simpeer_node_unlist(node);
+
     LIST_FOR_EACH (link, &net->links, struct simpeer_link, in_network) {
         if (link->node == node && !link->ended && count < SIMPEER_LINKS_MAX) {
             others[count] = detach_dead_link(link, &events_end);
@@ -244,6 +265,7 @@ void simpeer_die(void *self)
         }
     }
     pthread_mutex_unlock(&net->mu);
+
     simpeer_events_free(events);
     while (count > 0) {
         peerconn_link_unref(&others[--count]->base);

@@ -37,15 +37,18 @@ static const struct sti_option *const options[] = {
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     const struct simpeer_conf *settings = conf;
+
     *self = NULL;
     if (settings->delay_min_us > settings->delay_max_us) {
         return sti_err_set(err, STI_E_CONFIG, "delay_min_us, %lld, is more than delay_max_us, %lld",
                            (long long)settings->delay_min_us, (long long)settings->delay_max_us);
     }
+
     struct simpeer_node *node = calloc(1, sizeof *node);
     if (node == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a simulated node");
     }
+
     node->conf = conf;
     peerconn_init(&node->core, host, &settings->peer, &simpeer_ops, node);
     node->core.threads = (uint32_t)settings->threads;
@@ -68,10 +71,12 @@ static int start(void *self, struct sti_err *err)
 {
     struct simpeer_node *node = self;
     int rc = STI_OK;
+
     node->network = simpeer_network_join(node->conf, err);
     if (node->network == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     pthread_mutex_lock(&node->network->mu);
     if (node->conf->address != NULL && node->conf->address[0] != '\0') {
         (void)snprintf(node->address, sizeof node->address, "%s", node->conf->address);
@@ -85,17 +90,20 @@ static int start(void *self, struct sti_err *err)
             (void)snprintf(node->address, sizeof node->address, "sim-%u", ++number);
         } while (is_taken(node->network, node->address));
     }
+
     if (rc == STI_OK) {
         node->listening = true;
         node->next = node->network->nodes;
         node->network->nodes = node;
     }
     pthread_mutex_unlock(&node->network->mu);
+
     if (rc != STI_OK) {
         simpeer_network_leave(node->network);
         node->network = NULL;
         return rc;
     }
+
     peerconn_start(&node->core, node->address);
     return STI_OK;
 }
@@ -105,13 +113,16 @@ static bool links_ended(struct simpeer_node *node, uint32_t deadline_ms)
 {
     struct timespec until;
     int rc = 0;
+
     (void)clock_gettime(CLOCK_MONOTONIC, &until);
     until.tv_sec += deadline_ms / 1000u + 1;
+
     pthread_mutex_lock(&node->network->mu);
     while (node->live > 0 && rc == 0) {
         rc = pthread_cond_clockwait(&node->network->changed, &node->network->mu, CLOCK_MONOTONIC,
                                     &until);
     }
+
     bool ended = node->live == 0;
     pthread_mutex_unlock(&node->network->mu);
     return ended;
@@ -121,9 +132,11 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct simpeer_node *node = self;
     struct simpeer_network *net = node->network;
+
     pthread_mutex_lock(&net->mu);
     simpeer_node_unlist(node);
     pthread_mutex_unlock(&net->mu);
+
     simpeer_links_refuse(node);
     int rc = peerconn_stop(&node->core, deadline_ms, err);
     if (rc != STI_OK) {
@@ -133,12 +146,14 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
         return sti_err_set(err, STI_E_TIMED_OUT, "simulated connections did not end within %u ms",
                            deadline_ms);
     }
+
     return STI_OK;
 }
 
 static void destroy(void *self)
 {
     struct simpeer_node *node = self;
+
     peerconn_fini(&node->core);
     if (node->network != NULL) { /* a stopped instance can still cut and heal its network */
         simpeer_network_leave(node->network);

@@ -16,6 +16,7 @@ enum {
 static bool has_fetched_recently(const struct isr_replica *r)
 {
     struct isr_responder *responder = r->responder;
+
     pthread_mutex_lock(&responder->mu);
     bool recent = r->session == atomic_load(&responder->session) &&
                   sti_now_us(r->part->isr->host) < responder->deadline_us + REDIRECT_GRACE_US;
@@ -26,6 +27,7 @@ static bool has_fetched_recently(const struct isr_replica *r)
 bool isr_can_redirect(struct sti_replication_partition *opaque, int32_t node, int64_t offset)
 {
     struct isr_partition *part = (struct isr_partition *)(void *)opaque;
+
     pthread_mutex_lock(&part->mu);
     const struct isr_replica *r = part->leads ? isr_replica_of(part, node) : NULL;
     bool can = r != NULL && r->can_serve && r->matched && !r->lost && r->log_start <= offset &&
@@ -38,6 +40,7 @@ uint64_t isr_serve_until(struct sti_replication_partition *opaque, uint32_t gene
 {
     struct isr_partition *part = (struct isr_partition *)(void *)opaque;
     uint64_t until_us = 0;
+
     pthread_mutex_lock(&part->mu);
     if (part->fetcher != NULL && part->matched && generation == part->generation &&
         !atomic_load(&part->isr->stopping)) {

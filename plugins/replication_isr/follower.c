@@ -130,10 +130,12 @@ static void retry_arm(struct isr_fetcher *fetcher)
     if (fetcher->retry_armed || atomic_load(&fetcher->node->isr->stopping)) {
         return;
     }
+
     uint64_t now_us = sti_now_us(fetcher->node->isr->host);
     if (now_us > fetcher->retried_us + RETRY_RESET_US) {
         fetcher->retry_us = RETRY_MIN_US;
     }
+
     fetcher->retry_armed = true;
     fetcher->retried_us = now_us + fetcher->retry_us;
     fetcher->retry_us = MIN(fetcher->retry_us * 2, RETRY_MAX_US);
@@ -148,6 +150,7 @@ static void queue_position(struct isr_partition *part, bool later)
     if (fetcher == NULL) {
         return;
     }
+
     pthread_mutex_lock(&fetcher->mu);
     if (!later) {
         isr_move_to(&fetcher->changed, &part->link);
@@ -179,11 +182,14 @@ static void set_stopped(struct isr_partition *part, bool stopped)
 {
     STI_ASSERT_LOCKED(&part->mu);
     struct isr *isr = part->isr;
+
     if (part->stopped == stopped) {
         return;
     }
+
     part->stopped = stopped;
     sti_metric_add(isr->metrics.stopped, stopped ? 1u : (uint64_t)-1);
+
     if (stopped) {
         (void)atomic_fetch_add(&isr->stopped, 1);
         isr->host->health(isr->host->ctx, "replicas_stopped", STI_HEALTH_DEGRADED,
@@ -204,33 +210,41 @@ static void pieces_drop(struct isr_partition *part)
 void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool newer)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     if (part->fetcher != NULL) {
         pthread_mutex_lock(&part->fetcher->mu);
         list_remove(&part->link);
         list_remove(&part->member);
         pthread_mutex_unlock(&part->fetcher->mu);
     }
+
     if (newer || fetcher == NULL) {
         set_stopped(part, false);
     }
+
     pieces_drop(part);
     part->fetcher = fetcher;
     part->matched = false;
     part->validate = true;
     part->requested = false;
+
     if (fetcher == NULL) {
         return;
     }
+
     pthread_mutex_lock(&fetcher->mu);
     isr_move_to(&fetcher->members, &part->member);
     isr_move_to(&fetcher->changed, &part->link);
+
     if (newer) {
         fetcher->retry_us = RETRY_MIN_US; /* the leader may not have its new role yet */
     }
+
     bool connect = !fetcher->needed;
     fetcher->needed = true;
     schedule_send(fetcher);
     pthread_mutex_unlock(&fetcher->mu);
+
     if (connect) {
         isr_connect(fetcher->node->isr);
     }
@@ -243,8 +257,11 @@ void isr_revalidate(struct isr_partition *part)
     if (fetcher == NULL) {
         return;
     }
+
     part->validate = true;
+
     pthread_mutex_lock(&fetcher->mu);
+
     /* A validation discards the records that are in transit, so wait for them. */
     if (fetcher->streaming && fetcher->records.in_flight && !list_is_linked(&part->link)) {
         isr_move_to(&fetcher->after_fetch, &part->link);
@@ -261,8 +278,10 @@ void isr_revalidate(struct isr_partition *part)
 static void session_begin(struct isr_fetcher *fetcher)
 {
     STI_ASSERT_LOCKED(&fetcher->mu);
+
     fetcher->session++;
     fetcher->ready = true;
+
     LIST_FOR_EACH (part, &fetcher->members, struct isr_partition, member) {
         isr_move_to(&fetcher->changed, &part->link);
     }
@@ -272,9 +291,11 @@ void isr_fetcher_on_state(void *ctx, struct sti_peer_connection *connection,
                           const struct sti_peer_event *event)
 {
     struct isr_fetcher *fetcher = ctx;
+
     pthread_mutex_lock(&fetcher->mu);
     fetcher->connected = event->state == STI_PEER_UP && !fetcher->closing;
     fetcher->ready = false;
+
     if (fetcher->connected) {
         fetcher->connection = connection; /* `dial` may not have returned yet */
         atomic_store(&fetcher->version, ISR_WIRE_STARTS);
@@ -288,6 +309,7 @@ void isr_fetcher_on_state(void *ctx, struct sti_peer_connection *connection,
 static void session_lost(struct isr_fetcher *fetcher, uint64_t session, int status)
 {
     STI_ASSERT_LOCKED(&fetcher->mu);
+
     if (session == fetcher->session) {
         fetcher->ready = false;
         fetcher->timed_out = status == STI_E_TIMED_OUT;
@@ -298,9 +320,11 @@ static void session_lost(struct isr_fetcher *fetcher, uint64_t session, int stat
 static void retry_run(struct sti_task *task)
 {
     struct isr_fetcher *fetcher = STI_CONTAINER_OF(task, struct isr_fetcher, retry_timer.task);
+
     pthread_mutex_lock(&fetcher->mu);
     fetcher->retry_armed = false;
     list_move_all(&fetcher->changed, &fetcher->retry);
+
     if (fetcher->connected && fetcher->timed_out && !fetcher->sending) {
         /* Reconnect: after a network cut, the old connection may stay silent for minutes. */
         fetcher->sending = true;
@@ -313,6 +337,7 @@ static void retry_run(struct sti_task *task)
         session_begin(fetcher);
     }
     pthread_mutex_unlock(&fetcher->mu);
+
     isr_fetcher_send(fetcher);
     isr_task_ended(fetcher->node->isr);
 }
@@ -410,17 +435,21 @@ static bool position_fill(struct isr_partition *part, const struct isr_fetcher *
     if (part->fetcher != fetcher || part->busy || part->stopped) {
         return false;
     }
+
     bool validate = part->validate || part->session != session;
     bool requests = validate || !part->requested;
     if (requests && ++part->request_id == 0) {
         part->request_id = 1;
     }
+
     part->validate = false;
     part->requested = true;
     part->session = session;
+
     if (part->consumers_until_us != 0 && sti_now_us(part->isr->host) >= part->consumers_until_us) {
         part->consumers_until_us = 0;
     }
+
     uint32_t flags = ISR_CAN_SERVE | (validate ? ISR_VALIDATE : 0) |
                      (part->consumers_until_us != 0 ? ISR_HAS_CONSUMERS : 0);
     *out = (struct isr_position){.partition = part->index,
@@ -450,9 +479,11 @@ static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
             (void)atomic_fetch_add(&part->refs, 1);
         }
         pthread_mutex_unlock(&fetcher->mu);
+
         if (part == NULL) {
             break;
         }
+
         pthread_mutex_lock(&part->mu);
         if (position_fill(part, fetcher, call->session, &call->positions[call->head.count])) {
             call->log_starts[call->head.count++] = part->log_start;
@@ -497,6 +528,7 @@ static bool is_throttled(struct isr_fetcher *fetcher)
     if (fetcher->due_us == 0 || sti_now_us(isr->host) >= fetcher->due_us) {
         return false;
     }
+
     if (!fetcher->throttle_armed) {
         fetcher->throttle_armed = true;
         isr_arm(isr, &fetcher->throttle_timer, fetcher->due_us);
@@ -509,6 +541,7 @@ uint64_t isr_fetcher_throttle(struct isr_fetcher *fetcher, uint64_t bytes)
     STI_ASSERT_LOCKED(&fetcher->mu);
     const struct isr *isr = fetcher->node->isr;
     int64_t throttle = atomic_load(&isr->throttle);
+
     uint64_t rate = (uint64_t)(throttle > 0 ? throttle : isr->conf->catch_up_bytes_per_s);
     if (rate > 0 && channel_of(fetcher) == ISR_CATCH_UP) {
         uint64_t now_us = sti_now_us(fetcher->node->isr->host);
@@ -554,19 +587,23 @@ static struct isr_call *call_next(struct isr_fetcher *fetcher)
 void isr_fetcher_send(struct isr_fetcher *fetcher)
 {
     struct isr_call *call;
+
     pthread_mutex_lock(&fetcher->mu);
     while (!fetcher->sending && (call = call_next(fetcher)) != NULL) {
         bool is_fetch = call == &fetcher->records;
         fetcher->sending = true;
         call->in_flight = true;
         call->session = fetcher->session;
+
         if (is_fetch && channel_of(fetcher) != ISR_CATCH_UP) {
             fetcher->fetch_us = sti_now_us(fetcher->node->isr->host);
             heartbeat_arm(fetcher, fetcher->fetch_us);
         }
         pthread_mutex_unlock(&fetcher->mu);
+
         call_fill(fetcher, call);
         bool sent = (is_fetch || call->head.count > 0) && call_send(fetcher, call, is_fetch);
+
         pthread_mutex_lock(&fetcher->mu);
         if (!sent) {
             call->in_flight = false;
@@ -576,8 +613,10 @@ void isr_fetcher_send(struct isr_fetcher *fetcher)
         }
         fetcher->sending = false;
     }
+
     bool connect = fetcher->closing && !fetcher->sending;
     pthread_mutex_unlock(&fetcher->mu);
+
     if (connect) {
         isr_connect(fetcher->node->isr);
     }
@@ -586,9 +625,11 @@ void isr_fetcher_send(struct isr_fetcher *fetcher)
 static void send_run(struct sti_task *task)
 {
     struct isr_fetcher *fetcher = STI_CONTAINER_OF(task, struct isr_fetcher, send_task);
+
     pthread_mutex_lock(&fetcher->mu);
     fetcher->send_posted = false;
     pthread_mutex_unlock(&fetcher->mu);
+
     isr_fetcher_send(fetcher);
     isr_task_ended(fetcher->node->isr);
 }
@@ -612,23 +653,30 @@ static void job_end(struct isr_job *job, bool failed)
 {
     struct isr_partition *part = job->part;
     struct isr_fetcher *fetcher = job->fetcher;
+
     pthread_mutex_lock(&part->mu);
     STI_ASSERT(part->busy); /* only one job at a time changes a log */
     part->busy = false;
     part->validate = part->validate || failed;
+
     if (!part->stopped) {
         queue_position(part, failed);
     }
+
     struct isr_fetcher *next = part->fetcher;
     pthread_mutex_unlock(&part->mu);
+
     (void)atomic_fetch_sub(&fetcher->backlog, job->row.bytes);
     isr_fetcher_send(fetcher);
+
     if (next != NULL && next != fetcher) { /* the leader or the channel has changed */
         isr_fetcher_send(next);
     }
+
     for (uint32_t i = 0; i < job->slice_count; i++) {
         sti_slice_release(&job->slices[i]);
     }
+
     free(job->joined);
     free(job);
     isr_unref(part);
@@ -665,11 +713,13 @@ static void append_done(struct sti_replica_append *op, int status, const struct 
 {
     struct isr_job *job = op->user;
     struct isr_partition *part = job->part;
+
     if (!is_transient(status)) {
         log_failure(job, "replica_append_failed",
                     "records from the leader could not be appended; the node tries again", status,
                     err);
     }
+
     pthread_mutex_lock(&part->mu);
     if (status == STI_OK && job->generation == part->generation) {
         part->written_end = op->end_offset;
@@ -677,6 +727,7 @@ static void append_done(struct sti_replica_append *op, int status, const struct 
         choose_channel(part, job);
     }
     pthread_mutex_unlock(&part->mu);
+
     /* A follower with a full disk gets space only by adopting the leader's log start. */
     if (status == STI_OK || status == STI_E_DISK_FULL) {
         report_leader_offsets(part, job->generation, &job->row);
@@ -684,6 +735,7 @@ static void append_done(struct sti_replica_append *op, int status, const struct 
     if (status == STI_OK) {
         sti_metric_add(part->isr->metrics.fetched_bytes, job->row.bytes);
     }
+
     job_end(job, status != STI_OK);
 }
 
@@ -691,11 +743,13 @@ static void truncate_done(struct sti_replica_truncate *op, int status, const str
 {
     struct isr_job *job = op->user;
     struct isr_partition *part = job->part;
+
     if (status == STI_E_DATA_LOSS) {
         log_failure(job, "replica_stopped",
                     "the leader lacks acknowledged records that this replica has: the replica "
                     "keeps its log and stops following until the next election",
                     status, err);
+
         pthread_mutex_lock(&part->mu);
         if (part->generation == job->generation) {
             set_stopped(part, true);
@@ -706,6 +760,7 @@ static void truncate_done(struct sti_replica_truncate *op, int status, const str
                     "records that the leader lacks could not be removed; the node tries again",
                     status, err);
     }
+
     job_end(job, status != STI_OK);
 }
 
@@ -756,6 +811,7 @@ static bool piece_add(struct isr_partition *part, const struct isr_fetch_result 
     if (result->piece_position == 0) {
         pieces_drop(part);
     }
+
     bool continues = result->request_id != 0 &&
                      result->piece_position == (int64_t)part->pieces.len &&
                      part->pieces.len + result->bytes <= result->batch_bytes;
@@ -778,6 +834,7 @@ static enum action row_action(struct isr_partition *part, const struct isr_fetch
     if (result->request_id != 0) {
         part->requested = false;
     }
+
     if (result->status == STI_E_MESSAGE_TOO_LARGE && result->bytes > 0 &&
         piece_add(part, result, *records)) {
         part->matched = true;
@@ -788,18 +845,22 @@ static enum action row_action(struct isr_partition *part, const struct isr_fetch
         part->busy = true;
         return ROW_CHANGE_LOG;
     }
+
     if (result->request_id != 0) {
         pieces_drop(part);
     }
+
     part->matched = result->status == STI_OK && result->diverging_offset < 0;
     if (result->status != STI_OK) {
         part->validate = true;
         queue_position(part, true);
         return ROW_REFUSED;
     }
+
     if (part->busy) {
         return ROW_OFFSETS; /* a row without a request id must not end the running job */
     }
+
     part->busy = result->bytes > 0 || result->diverging_offset >= 0;
     return part->busy ? ROW_CHANGE_LOG : ROW_OFFSETS;
 }
@@ -814,10 +875,12 @@ static void process_row(struct isr_fetcher *fetcher, uint64_t session,
     struct isr_job *job = NULL;
     uint8_t *joined = NULL;
     uint32_t generation = 0;
+
     if (part != NULL) {
         pthread_mutex_lock(&part->mu);
         action = row_action(part, fetcher, session, result, records);
         generation = part->generation;
+
         if (action == ROW_CHANGE_LOG) {
             job = malloc(sizeof *job + slices * sizeof(struct sti_slice));
             if (job == NULL) { /* retry later, as after a refusal */
@@ -831,6 +894,7 @@ static void process_row(struct isr_fetcher *fetcher, uint64_t session,
         }
         pthread_mutex_unlock(&part->mu);
     }
+
     if (job == NULL) {
         (void)cursor_copy(records, NULL, result->bytes);
         if (action == ROW_OFFSETS ||
@@ -842,10 +906,12 @@ static void process_row(struct isr_fetcher *fetcher, uint64_t session,
         }
         return;
     }
+
     job->fetcher = fetcher;
     job->part = part;
     job->generation = generation;
     job->row = *result;
+
     job->joined = joined;
     if (joined != NULL) {
         (void)cursor_copy(records, NULL, result->bytes);
@@ -856,6 +922,7 @@ static void process_row(struct isr_fetcher *fetcher, uint64_t session,
         job->slice_count =
             (uint32_t)cursor_get_slices(records, result->bytes, true, job->slices, slices);
     }
+
     job_begin(job);
 }
 
@@ -866,14 +933,17 @@ static bool process_response(struct isr_fetcher *fetcher, uint64_t session,
     struct cursor rows = cursor_of_slices(call->response, call->response_count);
     struct isr_head head;
     struct isr_fetch_result result;
+
     if (!cursor_copy(&rows, &head, sizeof head) || head.version != ISR_WIRE_VERSION ||
         head.count > ISR_PARTITIONS_MAX) {
         return false;
     }
+
     struct cursor records = rows;
     if (!cursor_copy(&records, NULL, head.count * sizeof result)) {
         return false;
     }
+
     for (uint32_t i = 0; i < head.count; i++) {
         (void)cursor_copy(&rows, &result, sizeof result);
         if (result.bytes > records.left) {
@@ -881,6 +951,7 @@ static bool process_response(struct isr_fetcher *fetcher, uint64_t session,
         }
         process_row(fetcher, session, &result, &records);
     }
+
     return true;
 }
 
@@ -889,14 +960,17 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
     struct isr_call *call = (struct isr_call *)(void *)op;
     struct isr_fetcher *fetcher = call->fetcher;
     (void)err;
+
     pthread_mutex_lock(&fetcher->mu);
     STI_ASSERT(call->in_flight);
     fetcher->processing = fetcher->processing || call == &fetcher->records;
     pthread_mutex_unlock(&fetcher->mu);
+
     if (status == STI_OK && call == &fetcher->records) {
         atomic_store_explicit(&fetcher->heard_us, sti_now_us(fetcher->node->isr->host),
                               memory_order_relaxed);
     }
+
     bool ok = status == STI_OK && process_response(fetcher, call->session, op);
 
     bool lacks_channel = status == STI_E_INVALID_ARGUMENT && channel_of(fetcher) > ISR_CATCH_UP;
@@ -909,10 +983,12 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
     fetcher->processing = fetcher->processing && call != &fetcher->records;
     uint64_t bytes = sti_slices_len(op->response, op->response_count);
     (void)isr_fetcher_throttle(fetcher, bytes);
+
     if (call == &fetcher->records) {
         fetcher->streaming = bytes >= STREAMING_BYTES;
         list_move_all(&fetcher->changed, &fetcher->after_fetch);
     }
+
     if (status == STI_E_INVALID_ARGUMENT && !lacks_channel &&
         call->head.version > ISR_WIRE_VERSION) {
         atomic_store(&fetcher->version, (uint16_t)(call->head.version - 1));
@@ -928,9 +1004,11 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
 static void throttle_run(struct sti_task *task)
 {
     struct isr_fetcher *fetcher = STI_CONTAINER_OF(task, struct isr_fetcher, throttle_timer.task);
+
     pthread_mutex_lock(&fetcher->mu);
     fetcher->throttle_armed = false;
     pthread_mutex_unlock(&fetcher->mu);
+
     isr_fetcher_send(fetcher);
     isr_task_ended(fetcher->node->isr);
 }

@@ -45,8 +45,10 @@ static bool position_counts(const struct isr_replica *r)
 static void count_copies(const struct isr_partition *part, struct isr_deferred *deferred)
 {
     int64_t high = part->high_watermark;
+
     deferred->replicas = part->written_end >= high ? 1 : 0;
     deferred->synced = part->synced_end >= high ? 1 : 0;
+
     for (const struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         if (r->is_replica && position_counts(r)) {
             deferred->replicas += r->written_end >= high ? 1 : 0;
@@ -66,18 +68,22 @@ static void advance_high_watermark(struct isr_partition *part, struct isr_deferr
         if (counts && !known) {
             return;
         }
+
         if (counts || (r->almost_in_sync && known)) {
             int64_t end = end_of(part, r->written_end, r->synced_end);
             low = MIN(low, end);
         }
         members += r->in_isr ? 1 : 0;
     }
+
     int64_t min = part->min_insync;
+
     /* The first watermark of a leader epoch ignores a pending smaller ISR: all members have the
      * records below it, and consumers may have read them already. */
     bool enough = part->isr_count >= min &&
                   (part->next_count == 0 || part->next_count >= min || !part->watermark_reported);
     bool moves = enough && low > part->high_watermark;
+
     /* With too few members, it is unknown which records the previous leader has acknowledged.
      * Report no watermark that could lie below them. */
     bool unclear = !moves && low > part->high_watermark;
@@ -87,11 +93,13 @@ static void advance_high_watermark(struct isr_partition *part, struct isr_deferr
     if (moves) {
         part->high_watermark = low;
     }
+
     part->watermark_reported = true;
     deferred->watermark = true;
     deferred->generation = part->generation;
     deferred->offset = part->high_watermark;
     count_copies(part, deferred);
+
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         if (position_counts(r)) {
             isr_queue_update(r, r->has_consumers ? ISR_RECORDS : ISR_WATERMARK, deferred);
@@ -124,11 +132,13 @@ int64_t isr_lead_confirm_start(struct isr_partition *part)
         }
         members += r->in_isr ? 1 : 0;
     }
+
     /* Below min.insync.replicas, replicas outside the ISR may be eligible. */
     bool all_known = members == part->isr_count && (int64_t)members >= part->min_insync;
     if (!all_known) {
         return -1;
     }
+
     part->confirmed_start = MAX(part->confirmed_start, start);
     return start;
 }
@@ -198,6 +208,7 @@ static uint64_t incarnation_of(const struct isr_replica *r)
     if (!position_counts(r)) {
         return 0;
     }
+
     pthread_mutex_lock(&responder->mu);
     uint64_t incarnation = position_counts(r) ? responder->incarnation : 0;
     pthread_mutex_unlock(&responder->mu);
@@ -230,11 +241,13 @@ static void propose_isr(struct isr_partition *part, struct isr_deferred *deferre
 {
     STI_ASSERT(part->next_count > 0 && part->change == NULL);
     uint32_t count = part->next_count, lost_max = part->isr_count;
+
     struct isr_change *change =
         calloc(1, sizeof *change + count * sizeof(uint64_t) + (count + lost_max) * sizeof(int32_t));
     if (change == NULL) {
         return;
     }
+
     int32_t *nodes = (int32_t *)(void *)(change->incarnations + count), *lost = nodes + count;
     const struct sti_node *self = part->isr->host->node;
     uint32_t n = 1;
@@ -247,6 +260,7 @@ static void propose_isr(struct isr_partition *part, struct isr_deferred *deferre
                                          .done = change_done,
                                          .incarnations = change->incarnations,
                                          .lost = lost};
+
     for (const struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         if (r->in_next) {
             nodes[n] = r->node->id;
@@ -255,6 +269,7 @@ static void propose_isr(struct isr_partition *part, struct isr_deferred *deferre
             lost[change->op.lost_count++] = r->node->id;
         }
     }
+
     STI_ASSERT(n == count && change->op.lost_count <= lost_max);
     change->grows = count > part->isr_count;
     change->part = part;
@@ -268,9 +283,11 @@ static void maybe_change_isr(struct isr_partition *part, struct isr_deferred *de
     STI_ASSERT_LOCKED(&part->mu);
     uint32_t count = 1;
     bool differs = false;
+
     if (part->next_count > 0 || part->refused) {
         return;
     }
+
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         r->next_incarnation = r->in_isr ? atomic_load(&r->node->incarnation) : incarnation_of(r);
         r->leave_reason = reason_to_leave(r);
@@ -279,6 +296,7 @@ static void maybe_change_isr(struct isr_partition *part, struct isr_deferred *de
         differs = differs || r->in_next != r->in_isr;
         count += r->in_next ? 1 : 0;
     }
+
     if (differs) {
         part->next_count = count;
         propose_isr(part, deferred);
@@ -296,12 +314,14 @@ static bool update_lag(const struct isr_partition *part, struct isr_replica *r)
         r->lag_target = -1;
         r->ticks = r->stalled_ticks = 0;
     }
+
     if (r->lag_target < 0 && end < own) {
         r->lag_target = own;
     }
     if (end >= own) {
         r->served_us = 0;
     }
+
     return r->is_replica && (r->lag_target >= 0 || !r->in_isr);
 }
 
@@ -312,9 +332,12 @@ static void schedule_lag_check(struct isr_partition *part)
     if (part->watched || atomic_load(&part->closed) || atomic_load(&isr->stopping)) {
         return;
     }
+
     part->watched = true;
+
     pthread_mutex_lock(&isr->mu);
     isr_move_to(&isr->watched, &part->watch);
+
     if (!isr->tick_armed) {
         isr->tick_armed = true;
         isr_arm(isr, &isr->tick, sti_now_us(isr->host) + isr_tick_us(isr));
@@ -330,8 +353,10 @@ static void reevaluate(struct isr_partition *part, struct isr_deferred *deferred
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         needs_check = update_lag(part, r) || needs_check;
     }
+
     advance_high_watermark(part, deferred);
     maybe_change_isr(part, deferred);
+
     if (needs_check || part->next_count > 0) {
         schedule_lag_check(part);
     }
@@ -345,6 +370,7 @@ static void change_done(struct sti_isr_change *op, int status, const struct sti_
     bool refused = status == STI_E_INVALID_ARGUMENT || status == STI_E_PRECONDITION ||
                    status == STI_E_NOT_LEADER || status == STI_E_UNKNOWN_TOPIC;
     (void)err;
+
     pthread_mutex_lock(&part->mu);
     if (part->change == change) { /* otherwise a newer role has replaced the change */
         part->change = NULL;
@@ -356,9 +382,11 @@ static void change_done(struct sti_isr_change *op, int status, const struct sti_
         schedule_lag_check(part);
     }
     pthread_mutex_unlock(&part->mu);
+
     if (status == STI_OK) {
         sti_metric_add(change->grows ? part->isr->metrics.expands : part->isr->metrics.shrinks, 1);
     }
+
     isr_run_deferred(part, &deferred);
     free(change);
     isr_unref(part);
@@ -371,21 +399,26 @@ void isr_run_deferred(struct isr_partition *part, struct isr_deferred *deferred)
         deferred->responder = responder->deferred_next;
         isr_responder_flush(responder);
     }
+
     if (deferred->fetcher != NULL) {
         isr_fetcher_send(deferred->fetcher);
     }
+
     if (deferred->watermark && isr_ops_begin(part)) {
         part->ops->set_high_watermark(part->ctx, deferred->generation, deferred->offset,
                                       deferred->replicas, deferred->synced);
         isr_ops_end(part);
     }
+
     if (deferred->change != NULL) {
         struct sti_isr_change *op = &deferred->change->op;
         int rc = STI_E_UNAVAILABLE;
+
         if (isr_ops_begin(part)) {
             rc = part->ops->change_isr(part->ctx, op);
             isr_ops_end(part);
         }
+
         if (rc != STI_OK) {
             change_done(op, rc, NULL);
         }
@@ -401,8 +434,10 @@ static uint64_t check_lag(struct isr_partition *part, bool late)
 {
     struct isr_deferred deferred = {.change = NULL};
     int64_t lag = 0;
+
     pthread_mutex_lock(&part->mu);
     part->watched = false;
+
     if (part->leads && !atomic_load(&part->closed)) {
         for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
             bool lags = !late && r->lag_target >= 0;
@@ -417,6 +452,7 @@ static uint64_t check_lag(struct isr_partition *part, bool late)
             int64_t records = r->is_replica ? part->written_end - r->written_end : 0;
             lag = MAX(lag, records);
         }
+
         part->refused = false;
         if (part->next_count > 0 && part->change == NULL) {
             propose_isr(part, &deferred);
@@ -424,6 +460,7 @@ static uint64_t check_lag(struct isr_partition *part, bool late)
         reevaluate(part, &deferred);
     }
     pthread_mutex_unlock(&part->mu);
+
     isr_run_deferred(part, &deferred);
     return (uint64_t)lag;
 }
@@ -451,9 +488,11 @@ void isr_tick(struct sti_task *task)
             LIST_OBJECT(list_pop_front(&todo), struct isr_partition, watch);
         (void)atomic_fetch_add(&part->refs, 1);
         pthread_mutex_unlock(&isr->mu);
+
         uint64_t records = check_lag(part, late);
         lag = MAX(lag, records);
         isr_unref(part);
+
         pthread_mutex_lock(&isr->mu);
     }
     pthread_mutex_unlock(&isr->mu);
@@ -495,6 +534,7 @@ static void replica_add(struct isr_partition *part, int32_t id)
                 STI_F_INT("node", id));
         return;
     }
+
     r->part = part;
     r->node = node;
     r->responder = &node->responder[ISR_LIVE];
@@ -536,6 +576,7 @@ static void update_replicas(struct isr_partition *part, const struct sti_replica
             replica_add(part, id);
         }
     }
+
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         bool is_replica = isr_contains(role->replicas, role->replica_count, r->node->id);
         bool in_isr = isr_contains(role->isr, role->isr_count, r->node->id);
@@ -557,6 +598,7 @@ static void update_replicas(struct isr_partition *part, const struct sti_replica
             reset_replica(r);
         }
     }
+
     part->isr_count = role->isr_count;
     part->next_count = 0;
     part->change = NULL;
@@ -576,10 +618,13 @@ void isr_lead(struct isr_partition *part, const struct sti_replication_role *rol
     STI_ASSERT_LOCKED(&part->mu);
     bool start_moved = role->log_start > part->log_start;
     bool changed = newer || role->partition_epoch != part->partition_epoch;
+
     part->log_start = role->log_start;
+
     /* The start goes back when the broker finds older records in the object store. */
     part->confirmed_start = MIN(part->confirmed_start, part->log_start);
     part->partition_epoch = role->partition_epoch;
+
     if (newer) {
         for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
             reset_replica(r);
@@ -589,25 +634,30 @@ void isr_lead(struct isr_partition *part, const struct sti_replication_role *rol
         part->confirmed_start = part->log_start; /* an earlier leader may have confirmed it */
         part->watermark_reported = part->refused = false;
     }
+
     if (changed) {
         update_replicas(part, role, newer);
         count_under_replicated(part, role->isr_count < role->replica_count);
     }
+
     /* Send a new log start at once, because a deletion of records waits for the followers. */
     for (struct isr_replica *r = part->replicas; r != NULL && start_moved; r = r->next) {
         if (position_counts(r)) {
             isr_queue_update(r, ISR_RECORDS, deferred);
         }
     }
+
     reevaluate(part, deferred);
 }
 
 void isr_lead_end(struct isr_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         reset_replica(r);
     }
+
     part->next_count = 0;
     part->change = NULL;
     count_under_replicated(part, false);
@@ -625,6 +675,7 @@ void isr_lead_progress(struct isr_partition *part, struct isr_deferred *deferred
         }
         needs_check = update_lag(part, r) || needs_check;
     }
+
     advance_high_watermark(part, deferred);
     if (needs_check) {
         schedule_lag_check(part);
@@ -666,6 +717,7 @@ static bool is_overtaken(const struct isr_replica *r, const struct isr_responder
 static void note_consumers(struct isr_replica *r, uint32_t flags, struct isr_deferred *deferred)
 {
     bool had_consumers = r->has_consumers;
+
     r->can_serve = (flags & ISR_CAN_SERVE) != 0;
     r->has_consumers = (flags & ISR_HAS_CONSUMERS) != 0;
     if (r->has_consumers && !had_consumers && r->matched) {
@@ -680,6 +732,7 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
     STI_ASSERT_LOCKED(&part->mu);
     struct isr_replica *r = isr_replica_of(part, responder->node->id);
     bool validate = (position->flags & ISR_VALIDATE) != 0;
+
     if (atomic_load(&part->closed) || !part->leads) {
         return STI_E_NOT_LEADER;
     }
@@ -692,6 +745,7 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
         (!validate && (r->responder != responder || r->session != session))) {
         return STI_E_PRECONDITION;
     }
+
     if (validate) {
         isr_cancel_update(r);
         r->responder = responder;
@@ -701,21 +755,26 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
         r->reported_epoch = position->partition_epoch;
         r->written_end = r->synced_end = r->log_start = 0;
     }
+
     if (validate || position->written_end > r->written_end) {
         r->piece_position = 0;
     }
+
     r->written_end = MAX(r->written_end, position->written_end);
     r->synced_end = MAX(r->synced_end, position->synced_end);
+
     if (log_start > r->log_start) {
         r->log_start = log_start;
         r->start_ticks = 0;
     }
+
     note_consumers(r, position->flags, deferred);
     if (position->request_id != 0) {
         r->request_id = position->request_id;
         r->wants_records = true;
         r->last_epoch = position->last_epoch;
     }
+
     if (validate) {
         /* A replica that has just caught up must not wait until it is behind again. On the other
          * channel, validations must not starve the reads. */
@@ -723,11 +782,13 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
         reevaluate(part, deferred); /* the replica lags until it is validated */
         return STI_OK;
     }
+
     if (r->wants_records && r->written_end < part->written_end) {
         isr_queue_update(r, ISR_RECORDS, deferred);
     }
     if (r->matched) {
         on_position_changed(r, deferred);
     }
+
     return STI_OK;
 }

@@ -98,6 +98,7 @@ void isr_cancel_update(struct isr_replica *r)
 {
     STI_ASSERT_LOCKED(&r->part->mu);
     struct isr_responder *responder = r->responder;
+
     pthread_mutex_lock(&responder->mu);
     list_remove(&r->link);
     r->urgent = false;
@@ -108,6 +109,7 @@ void isr_cancel_update(struct isr_replica *r)
 static void schedule_response(struct isr_responder *responder)
 {
     STI_ASSERT_LOCKED(&responder->mu);
+
     if (responder->waiting != NULL && !responder->responding && !responder->posted &&
         !list_is_empty(&responder->updates)) {
         responder->posted = true;
@@ -198,6 +200,7 @@ static struct isr_fetch_result *row_add(struct isr_response *resp, const struct 
     STI_ASSERT_LOCKED(&part->mu);
     STI_ASSERT(resp->head.count < ISR_PARTITIONS_MAX);
     struct isr_fetch_result *result = &resp->rows[resp->head.count++];
+
     row_init(result, part->topic_id, part->index, part->leader_epoch, request_id, status);
     result->high_watermark = part->high_watermark;
     result->log_start = part->log_start;
@@ -241,9 +244,11 @@ static void read_init(struct isr_response *resp, const struct isr_replica *r)
     STI_ASSERT_LOCKED(&r->part->mu);
     uint64_t left = resp->fetch_bytes - resp->bytes;
     uint64_t limit = resp->partition_bytes;
+
     if (r->validate && isr_is_live(resp->responder) && r->written_end < r->part->high_watermark) {
         limit = 1; /* one batch, because the follower is about to move to the catch-up channel */
     }
+
     resp->request_id = r->request_id;
     resp->records = (struct sti_storage_read){
         .struct_size = sizeof resp->records,
@@ -258,6 +263,7 @@ static void read_init(struct isr_response *resp, const struct isr_replica *r)
                                            .done = read_done,
                                            .user = resp,
                                            .read = &resp->records};
+
     if (!is_takeover(r)) {
         resp->read.flags = STI_REPLICA_MAY_WAIT;
     }
@@ -273,12 +279,14 @@ static bool response_next_read(struct isr_response *resp)
         if (r == NULL) {
             return false;
         }
+
         struct isr_partition *part = r->part;
         pthread_mutex_lock(&part->mu);
         bool current =
             part->leads && r->responder == resp->responder && r->session == resp->session;
         bool wants =
             current && r->wants_records && (r->validate || r->written_end < part->written_end);
+
         bool full = wants && is_full(resp);
         if (full) {
             isr_queue_update(r, ISR_FIRST, NULL);
@@ -289,14 +297,17 @@ static bool response_next_read(struct isr_response *resp)
             (void)row_add(resp, part, 0, STI_OK);
         }
         pthread_mutex_unlock(&part->mu);
+
         if (wants && !full) {
             return true;
         }
+
         isr_unref(part);
         if (full) {
             return false;
         }
     }
+
     return false;
 }
 
@@ -309,6 +320,7 @@ static void read_narrow(struct sti_storage_read *read, uint64_t position, uint64
         uint64_t skipped = MIN(position, slice.len), taken = MIN(len, slice.len - skipped);
         position -= skipped;
         len -= taken;
+
         if (taken > 0) {
             slice.data += skipped;
             slice.file_pos += skipped;
@@ -318,6 +330,7 @@ static void read_narrow(struct sti_storage_read *read, uint64_t position, uint64
             sti_slice_release(&slice);
         }
     }
+
     read->slice_count = kept;
 }
 
@@ -329,6 +342,7 @@ static uint64_t piece_fill(struct isr_response *resp, struct isr_replica *r,
     uint64_t batch_bytes = resp->records.bytes;
     uint64_t position = r->piece_position < batch_bytes ? r->piece_position : 0;
     uint64_t len = MIN(batch_bytes - position, resp->bytes_max);
+
     read_narrow(&resp->records, position, len);
     r->piece_position = position + len;
     result->status = STI_E_MESSAGE_TOO_LARGE;
@@ -345,13 +359,16 @@ static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
     const struct sti_storage_read *read = &resp->records;
     bool diverges = resp->status == STI_OK && resp->read.diverging_offset >= 0;
     uint64_t bytes = resp->status == STI_OK && !diverges ? read->bytes : 0;
+
     if (resp->bytes > 0 && resp->bytes + bytes > resp->bytes_max) {
         return false;
     }
+
     bool completes = resp->status != STI_OK || diverges || bytes > 0;
     if (resp->status == STI_OK && !diverges && r->validate) {
         isr_lead_matched(r, deferred);
     }
+
     r->wants_records = !completes;
     if (completes && r->served_us == 0) {
         r->served_us = resp->begun_us;
@@ -359,17 +376,20 @@ static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
 
     struct isr_fetch_result *result =
         row_add(resp, r->part, completes ? resp->request_id : 0, resp->status);
+
     if (diverges) {
         result->diverging_offset = resp->read.diverging_offset;
         result->diverging_epoch = resp->read.diverging_epoch;
     } else if (bytes > resp->bytes_max) { /* a read exceeds its limit only for a single batch */
         bytes = piece_fill(resp, r, result);
     }
+
     result->log_start = MAX(result->log_start, resp->read.log_start);
     result->bytes = (uint32_t)bytes;
     if (bytes > 0) {
         resp->slice_count += read->slice_count;
     }
+
     resp->bytes += bytes;
     return true;
 }
@@ -382,6 +402,7 @@ static bool response_on_read(struct isr_response *resp)
     struct isr_deferred deferred = {.change = NULL};
     uint32_t slice_count = resp->slice_count;
     bool fits = true;
+
     pthread_mutex_lock(&part->mu);
     if (part->leads && part->leader_epoch == resp->read.leader_epoch &&
         r->responder == resp->responder && r->session == resp->session &&
@@ -392,12 +413,14 @@ static bool response_on_read(struct isr_response *resp)
         }
     }
     pthread_mutex_unlock(&part->mu);
+
     isr_run_deferred(part, &deferred);
     if (resp->slice_count == slice_count) { /* the response does not use the records */
         for (uint32_t i = 0; i < resp->records.slice_count; i++) {
             sti_slice_release(&resp->records.slices[i]);
         }
     }
+
     isr_unref(part);
     return fits;
 }
@@ -434,6 +457,7 @@ static void response_put_back(struct isr_response *resp)
 {
     struct isr_replica *r = resp->replica;
     struct isr_partition *part = r->part;
+
     pthread_mutex_lock(&part->mu);
     if (r->responder == resp->responder && r->wants_records) {
         isr_queue_update(r, ISR_FIRST, NULL);
@@ -446,9 +470,12 @@ static void response_put_back(struct isr_response *resp)
 static void response_offload(struct isr_response *resp)
 {
     struct isr_responder *responder = resp->responder;
+
     response_put_back(resp);
+
     pthread_mutex_lock(&responder->mu);
     responder->offloaded = true;
+
     if (!responder->posted) {
         responder->posted = true;
         isr_post(responder->node->isr, &responder->task);
@@ -462,6 +489,7 @@ static void response_continue(struct isr_response *resp)
         struct isr_partition *part = resp->replica->part;
         int rc = STI_E_UNAVAILABLE;
         int called = READ_CALLED;
+
         atomic_store(&resp->handoff, READ_CALLED);
         if (resp->is_inline && resp->head.count >= INLINE_ROWS_MAX) {
             rc = STI_E_WOULD_BLOCK;
@@ -469,19 +497,23 @@ static void response_continue(struct isr_response *resp)
             rc = part->ops->read(part->ctx, &resp->read);
             isr_ops_end(part);
         }
+
         if (rc == STI_E_WOULD_BLOCK && resp->is_inline) {
             response_offload(resp);
             return;
         }
+
         if (rc != STI_OK) {
             resp->status = rc;
         } else if (atomic_compare_exchange_strong(&resp->handoff, &called, READ_PENDING)) {
             return; /* read_done continues */
         }
+
         if (!response_on_read(resp)) {
             break;
         }
     }
+
     response_send(resp);
 }
 
@@ -507,6 +539,7 @@ static void response_begin(struct isr_responder *responder, bool due, bool is_in
         (void)atomic_fetch_add(&responder->node->isr->tasks, 1);
     }
     pthread_mutex_unlock(&responder->mu);
+
     if (begins) {
         response_continue(resp);
     }
@@ -515,10 +548,12 @@ static void response_begin(struct isr_responder *responder, bool due, bool is_in
 static void responder_run(struct sti_task *task)
 {
     struct isr_responder *responder = STI_CONTAINER_OF(task, struct isr_responder, task);
+
     pthread_mutex_lock(&responder->mu);
     bool offloaded = responder->offloaded;
     responder->posted = responder->offloaded = false;
     pthread_mutex_unlock(&responder->mu);
+
     if (offloaded) {
         responder->response->is_inline = false;
         response_continue(responder->response);
@@ -533,10 +568,12 @@ void isr_responder_flush(struct isr_responder *responder)
     pthread_mutex_lock(&responder->mu);
     bool offloaded = responder->offloaded; /* an offloaded response has not posted its task */
     responder->posted = offloaded;
+
     if (offloaded) {
         isr_post(responder->node->isr, &responder->task);
     }
     pthread_mutex_unlock(&responder->mu);
+
     if (!offloaded) {
         response_begin(responder, false, true);
     }
@@ -546,6 +583,7 @@ static void timer_run(struct sti_task *task)
 {
     struct isr_responder *responder = STI_CONTAINER_OF(task, struct isr_responder, timer.task);
     struct isr *isr = responder->node->isr;
+
     pthread_mutex_lock(&responder->mu);
     bool due = responder->waiting != NULL && responder->deadline_us <= sti_now_us(isr->host);
     responder->armed = responder->waiting != NULL && !due;
@@ -553,6 +591,7 @@ static void timer_run(struct sti_task *task)
         isr_arm(isr, &responder->timer, responder->deadline_us);
     }
     pthread_mutex_unlock(&responder->mu);
+
     if (due) {
         response_begin(responder, true, false);
     }
@@ -625,12 +664,15 @@ static int process_position(struct isr_responder *responder, uint64_t session,
     struct isr_partition *part =
         isr_find(responder->node->isr, position->topic_id, position->partition);
     struct isr_deferred deferred = {.change = NULL};
+
     if (part == NULL) {
         return STI_E_NOT_LEADER;
     }
+
     pthread_mutex_lock(&part->mu);
     int rc = isr_lead_position(part, responder, session, position, log_start, &deferred);
     pthread_mutex_unlock(&part->mu);
+
     isr_run_deferred(part, &deferred);
     isr_unref(part);
     return rc;
@@ -642,8 +684,10 @@ static void fetch_delay(struct isr_responder *responder, uint64_t session,
 {
     struct isr *isr = responder->node->isr;
     bool updates = false;
+
     atomic_store(&responder->node->response_bytes_max,
                  isr_records_max(incoming->response_bytes_max));
+
     pthread_mutex_lock(&responder->mu);
     bool current = session == atomic_load(&responder->session) && responder->waiting == NULL &&
                    !atomic_load(&isr->stopping);
@@ -652,14 +696,17 @@ static void fetch_delay(struct isr_responder *responder, uint64_t session,
         measure_link(responder, now_us);
         responder->waiting = incoming;
         responder->deadline_us = now_us + (uint64_t)isr->conf->fetch_wait_ms * 1000u;
+
         if (!responder->armed) {
             responder->armed = true;
             isr_arm(isr, &responder->timer, responder->deadline_us);
         }
+
         updates =
             !list_is_empty(&responder->updates) && !responder->posted && !responder->responding;
     }
     pthread_mutex_unlock(&responder->mu);
+
     if (!current) {
         refuse(isr, incoming, STI_E_CANCELLED);
     } else if (updates) {
@@ -727,21 +774,25 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
     struct isr_position position;
     struct isr_head head;
     uint64_t session = 0;
+
     if (strcmp(incoming->method, ISR_RANGE) == 0) {
         isr_range_handle(isr, incoming);
         return;
     }
+
     int rc = node == NULL ? STI_E_NO_MEMORY : STI_OK;
     struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count), starts;
     bool parsed = request_parse(&cursor, &head, &starts);
     if (!parsed || (node != NULL && head.channel >= node->channel_count)) {
         rc = STI_E_INVALID_ARGUMENT;
     }
+
     if (rc != STI_OK || (rc = session_find(responder = &node->responder[head.channel], &head,
                                            &session, &left)) != STI_OK) {
         refuse(isr, incoming, rc);
         return;
     }
+
     if (left != NULL) {
         refuse(isr, left, STI_E_CANCELLED);
     }
@@ -760,21 +811,26 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
                     (struct isr_head){.version = ISR_WIRE_VERSION, .session = head.session};
             }
         }
+
         if (status != STI_OK && refused != NULL) {
             row_init(&refused->rows[refused->head.count++], position.topic_id, position.partition,
                      position.leader_epoch, position.request_id, status);
         }
     }
+
     if (rc == STI_OK && refused == NULL && strcmp(incoming->method, ISR_FETCH) == 0) {
         fetch_delay(responder, session, incoming);
         return;
     }
+
     struct isr_head none = {.version = ISR_WIRE_VERSION, .session = head.session};
     struct sti_slice response = sti_slice_borrow(&none, sizeof none);
+
     if (refused != NULL) {
         response = sti_slice_borrow(refused, sizeof *refused + refused->head.count *
                                                                    sizeof(struct isr_fetch_result));
     }
+
     isr->peer->respond(incoming, rc, NULL, &response, rc == STI_OK ? 1 : 0);
     free(refused);
 }
@@ -787,6 +843,7 @@ bool isr_responder_init(struct isr_responder *responder, struct isr_node *node)
     if (responder->response == NULL) {
         return false;
     }
+
     responder->response->responder = responder;
     responder->node = node;
     atomic_init(&responder->progress_us, UINT64_MAX);
@@ -807,13 +864,16 @@ void isr_responder_fini(struct isr_responder *responder)
 void isr_responder_stop(struct isr_responder *responder)
 {
     struct isr *isr = responder->node->isr;
+
     pthread_mutex_lock(&responder->mu);
     struct sti_peer_incoming *waiting = responder->waiting;
     responder->waiting = NULL;
+
     if (responder->armed) {
         responder->armed = !isr_cancel(isr, &responder->timer);
     }
     pthread_mutex_unlock(&responder->mu);
+
     if (waiting != NULL) {
         refuse(isr, waiting, STI_E_UNAVAILABLE);
     }

@@ -123,13 +123,17 @@ struct isr_node *isr_node(struct isr *isr, int32_t id)
     while (node != NULL && node->id != id) {
         node = node->next;
     }
+
     if (node != NULL) {
         return node;
     }
+
     struct isr_node *created = node_new(isr, id);
+
     pthread_mutex_lock(&isr->mu);
     for (node = atomic_load(&isr->nodes); node != NULL && node->id != id; node = node->next) {
     }
+
     if (node == NULL && created != NULL) {
         created->next = atomic_load(&isr->nodes);
         atomic_store(&isr->nodes, created);
@@ -137,6 +141,7 @@ struct isr_node *isr_node(struct isr *isr, int32_t id)
         created = NULL;
     }
     pthread_mutex_unlock(&isr->mu);
+
     node_free(created);
     return node;
 }
@@ -168,13 +173,16 @@ void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint
         atomic_store(&node->incarnation, row == NULL ? 0 : row->incarnation);
         atomic_store(&node->up, row != NULL && row->up);
         size_channels(node);
+
         if (row == NULL) {
             atomic_store(&node->response_bytes_max, isr->response_bytes_max);
         }
+
         pthread_mutex_lock(&isr->mu);
         char *old = node->address;
         node->address = row != NULL && address == NULL ? old : address; /* no memory: keep */
         pthread_mutex_unlock(&isr->mu);
+
         if (old != node->address) {
             free(old);
         }
@@ -204,16 +212,19 @@ static bool hang_up(struct isr_fetcher *fetcher)
     fetcher->closing = true;
     fetcher->connected = fetcher->ready = false;
     pthread_mutex_unlock(&fetcher->mu);
+
     if (used) {
         return false;
     }
     if (connection != NULL) {
         fetcher->node->isr->peer->hang_up(connection);
     }
+
     pthread_mutex_lock(&fetcher->mu);
     fetcher->connection = NULL;
     fetcher->closing = false;
     pthread_mutex_unlock(&fetcher->mu);
+
     free(fetcher->dialed);
     fetcher->dialed = NULL;
     return true;
@@ -229,12 +240,14 @@ static void dial(struct isr_fetcher *fetcher, char *address)
                                        .address = address,
                                        .state = isr_fetcher_on_state,
                                        .ctx = fetcher};
+
     if (isr->peer->dial(isr->peer_self, &args, &connection, &err) != STI_OK) {
         sti_log(isr->host, STI_LOG_ERROR, "leader_not_dialed", err.msg,
                 STI_F_INT("node", fetcher->node->id), STI_F_STR("address", address));
         free(address);
         return;
     }
+
     pthread_mutex_lock(&fetcher->mu);
     fetcher->connection = connection;
     pthread_mutex_unlock(&fetcher->mu);
@@ -244,17 +257,21 @@ static void dial(struct isr_fetcher *fetcher, char *address)
 static void connect_one(struct isr_fetcher *fetcher)
 {
     struct isr *isr = fetcher->node->isr;
+
     pthread_mutex_lock(&fetcher->mu);
     bool needed = fetcher->needed && !atomic_load(&isr->stopping);
     pthread_mutex_unlock(&fetcher->mu);
+
     pthread_mutex_lock(&isr->mu);
     const char *current = fetcher->node->address;
     char *address = needed && current != NULL ? strdup(current) : NULL;
     pthread_mutex_unlock(&isr->mu);
+
     bool same = fetcher->dialed != NULL && address != NULL && strcmp(fetcher->dialed, address) == 0;
     if (fetcher->dialed != NULL && !same && !hang_up(fetcher)) {
         same = true; /* dial after the old connection is closed */
     }
+
     if (address != NULL && !same) {
         dial(fetcher, address);
     } else {
@@ -272,12 +289,14 @@ static void connect_run(struct sti_task *task)
                 connect_one(&node->fetcher[i]);
             }
         }
+
         pthread_mutex_lock(&isr->mu);
         again = isr->connect_again;
         isr->connecting = again;
         isr->connect_again = false;
         pthread_mutex_unlock(&isr->mu);
     }
+
     isr_task_ended(isr);
 }
 
@@ -285,6 +304,7 @@ void isr_connect(struct isr *isr)
 {
     pthread_mutex_lock(&isr->mu);
     isr->connect_again = isr->connecting;
+
     if (!isr->connecting) {
         isr->connecting = true;
         isr->connect.run = connect_run;

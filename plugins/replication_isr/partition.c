@@ -74,12 +74,14 @@ void isr_unref(struct isr_partition *part)
     if (atomic_fetch_sub(&part->refs, 1) > 1) {
         return;
     }
+
     STI_ASSERT(part->fetcher == NULL && !list_is_linked(&part->watch));
     while (part->replicas != NULL) {
         struct isr_replica *next = part->replicas->next;
         free(part->replicas);
         part->replicas = next;
     }
+
     pthread_mutex_destroy(&part->mu);
     free(part->pieces.data);
     free(part);
@@ -93,6 +95,7 @@ bool isr_ops_begin(struct isr_partition *part)
     if (!atomic_load(&part->closed)) {
         return true;
     }
+
     isr_ops_end(part);
     return false;
 }
@@ -101,6 +104,7 @@ void isr_ops_end(struct isr_partition *part)
 {
     STI_ASSERT(atomic_load(&part->calls) > 0);
     struct isr *isr = part->isr;
+
     if (atomic_fetch_sub(&part->calls, 1) == 1 && atomic_load(&part->closed)) {
         pthread_mutex_lock(&isr->mu);
         pthread_cond_broadcast(&isr->changed);
@@ -115,6 +119,7 @@ int isr_open(void *self, const struct sti_replication_open *args,
 {
     size_t topic_len = strlen(args->topic) + 1;
     struct isr_partition *part = calloc(1, sizeof *part + topic_len);
+
     *out = NULL;
     if (part != NULL) {
         part->isr = self;
@@ -128,6 +133,7 @@ int isr_open(void *self, const struct sti_replication_open *args,
         atomic_init(&part->refs, 1);
         pthread_mutex_init(&part->mu, NULL);
     }
+
     if (part == NULL || !table_add(part)) {
         if (part != NULL) {
             isr_unref(part);
@@ -135,6 +141,7 @@ int isr_open(void *self, const struct sti_replication_open *args,
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open partition %s-%d", args->topic,
                            args->partition);
     }
+
     *out = (struct sti_replication_partition *)(void *)part;
     isr_role(*out, args->role);
     return STI_OK;
@@ -161,6 +168,7 @@ static void update_ends(struct isr_partition *part, const struct sti_replication
     bool early = role->generation == part->early_generation;
     int64_t written = same ? part->written_end : early ? part->early_written : 0;
     int64_t synced = same ? part->synced_end : early ? part->early_synced : 0;
+
     part->synced_end = MAX(synced, role->synced_end);
     if (leads) {
         part->written_end = MAX(written, role->written_end);
@@ -179,18 +187,22 @@ void isr_role(struct sti_replication_partition *opaque, const struct sti_replica
     bool follows = !leads && role->leader >= 0 &&
                    isr_contains(role->replicas, role->replica_count, role->node);
     struct isr_node *leader = follows ? isr_node(part->isr, role->leader) : NULL;
+
     pthread_mutex_lock(&part->mu);
     bool newer = role->leader_epoch != part->leader_epoch;
     bool moved = role->generation != part->generation ||
                  leader != (part->fetcher == NULL ? NULL : part->fetcher->node);
     update_ends(part, role, leads);
+
     if (part->leads && !leads) {
         isr_lead_end(part);
     }
+
     part->leads = leads;
     part->durable = role->durable_ends;
     part->min_insync = role->min_insync;
     part->leader_epoch = role->leader_epoch;
+
     if (leads) {
         isr_follow(part, NULL, newer);
         isr_lead(part, role, newer, &deferred);
@@ -200,8 +212,10 @@ void isr_role(struct sti_replication_partition *opaque, const struct sti_replica
         bool out = role->partition_epoch != part->partition_epoch &&
                    !isr_contains(role->isr, role->isr_count, role->node);
         bool start_moved = role->log_start != part->log_start;
+
         part->partition_epoch = role->partition_epoch;
         part->log_start = role->log_start;
+
         if (moved) {
             isr_follow(part, isr_live_channel(part, leader, newer), newer);
         } else if (out) {
@@ -219,6 +233,7 @@ void isr_progress(struct sti_replication_partition *opaque, uint32_t generation,
 {
     struct isr_partition *part = partition_of(opaque);
     struct isr_deferred deferred = {.change = NULL};
+
     pthread_mutex_lock(&part->mu);
     if (generation != part->generation) {
         if ((int32_t)(generation - part->generation) > 0) {

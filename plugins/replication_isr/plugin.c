@@ -84,6 +84,7 @@ static void metrics_init(struct isr *isr)
     static const char changes[] = "streamit_replication_isr_changes_total";
     static const char changes_help[] =
         "Changes of in-sync replicas that this node proposed as leader.";
+
     isr->metrics = (struct isr_metrics){
         .fetched_bytes =
             metric(host, STI_METRIC_COUNTER, "streamit_replication_fetched_bytes_total", NULL,
@@ -106,18 +107,22 @@ static void metrics_init(struct isr *isr)
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     struct isr *isr = calloc(1, sizeof *isr);
+
     *self = isr;
     if (isr == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for replication");
     }
+
     isr->host = host;
     isr->conf = conf;
     isr->tick.task.run = isr_tick;
     pthread_mutex_init(&isr->mu, NULL);
     pthread_cond_init(&isr->changed, NULL);
+
     for (int i = 0; i < ISR_SHARDS; i++) {
         pthread_mutex_init(&isr->shards[i].mu, NULL);
     }
+
     metrics_init(isr);
     return STI_OK;
 }
@@ -131,12 +136,15 @@ static int start(void *self, struct sti_err *err)
                                              .name = ISR_SERVICE,
                                              .handle = isr_handle_request,
                                              .ctx = isr};
+
     int rc = isr->host->bind(isr->host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &peer, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     isr->peer = sti_peer_of(&peer);
     isr->peer_self = peer.self;
+
     rc = isr->peer->info(peer.self, &info, err);
     if (rc != STI_OK) {
         return rc;
@@ -147,6 +155,7 @@ static int start(void *self, struct sti_err *err)
                            "least %d",
                            (unsigned long long)info.message_bytes_max, MESSAGE_BYTES_MIN);
     }
+
     isr->response_bytes_max = isr_records_max(info.message_bytes_max);
     isr->peer_threads = info.threads;
     return isr->peer->serve(peer.self, &service, err);
@@ -158,9 +167,11 @@ static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct isr *isr = self;
     (void)deadline_ms;
     (void)err;
+
     if (atomic_exchange(&isr->stopping, true)) {
         return STI_OK;
     }
+
     (void)isr->peer->withdraw(isr->peer_self, ISR_SERVICE, NULL);
     for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
         for (uint32_t i = 0; i < node->channel_count; i++) {
@@ -168,11 +179,13 @@ static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
             isr_fetcher_stop(&node->fetcher[i]);
         }
     }
+
     pthread_mutex_lock(&isr->mu);
     if (isr->tick_armed) {
         isr->tick_armed = !isr_cancel(isr, &isr->tick);
     }
     pthread_mutex_unlock(&isr->mu);
+
     isr_connect(isr);
     return STI_OK;
 }
@@ -197,17 +210,20 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     const struct timespec due = {.tv_sec = (time_t)(due_us / 1000000u),
                                  .tv_nsec = (long)(due_us % 1000000u) * 1000};
     int late = 0;
+
     (void)drain(self, deadline_ms, err);
     while (late == 0 && (atomic_load(&isr->tasks) > 0 || is_connected(isr))) {
         if (atomic_load(&isr->tasks) == 0) {
             isr_connect(isr);
         }
+
         pthread_mutex_lock(&isr->mu);
         while (late == 0 && atomic_load(&isr->tasks) > 0) {
             late = pthread_cond_clockwait(&isr->changed, &isr->mu, CLOCK_MONOTONIC, &due);
         }
         pthread_mutex_unlock(&isr->mu);
     }
+
     return late == 0 ? STI_OK
                      : sti_err_set(err, STI_E_TIMED_OUT,
                                    "replication: tasks did not end within %u ms", deadline_ms);
@@ -216,9 +232,11 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 static void destroy(void *self)
 {
     struct isr *isr = self;
+
     isr_nodes_free(isr);
     pthread_cond_destroy(&isr->changed);
     pthread_mutex_destroy(&isr->mu);
+
     for (int i = 0; i < ISR_SHARDS; i++) {
         pthread_mutex_destroy(&isr->shards[i].mu);
         hash_table_fini(&isr->shards[i].table);

@@ -31,10 +31,12 @@ static void complete_run(struct sti_task *task)
     struct range_call *call = STI_CONTAINER_OF(task, struct range_call, timer.task);
     struct sti_replica_part *op = call->op;
     uint32_t count = op->slice_count;
+
     op->done(op, call->status, NULL);
     for (uint32_t i = 0; i < count; i++) {
         sti_slice_release(&call->slices[i]);
     }
+
     struct isr *isr = call->fetcher->node->isr;
     free(call->slices);
     free(call);
@@ -46,12 +48,15 @@ static int parse_response(struct range_call *call)
 {
     struct sti_replica_part *op = call->op;
     struct isr_range_response head;
+
     struct cursor cursor = cursor_of_slices(call->call.response, call->call.response_count);
     if (!cursor_copy(&cursor, &head, sizeof head)) {
         return STI_E_UNSUPPORTED;
     }
+
     op->log_start = head.log_start;
     op->digest = head.digest;
+
     uint32_t pieces = (uint32_t)cursor_count_slices(&cursor, cursor.left);
     if (pieces > 0) {
         call->slices = malloc(pieces * sizeof(*call->slices));
@@ -60,6 +65,7 @@ static int parse_response(struct range_call *call)
         }
         (void)cursor_get_slices(&cursor, cursor.left, true, call->slices, pieces);
     }
+
     op->slices = call->slices;
     op->slice_count = pieces;
     return head.status;
@@ -71,12 +77,15 @@ static void call_done(struct sti_peer_call *peer_call, int status, const struct 
     struct isr_fetcher *fetcher = call->fetcher;
     struct isr *isr = fetcher->node->isr;
     (void)err;
+
     call->op->slice_count = 0;
     call->status = status == STI_OK ? parse_response(call) : status;
+
     pthread_mutex_lock(&fetcher->mu);
     uint64_t due_us = isr_fetcher_throttle(
         fetcher, sti_slices_len(peer_call->response, peer_call->response_count));
     pthread_mutex_unlock(&fetcher->mu);
+
     uint64_t latest_us = sti_now_us(isr->host) + PAUSE_MAX_US;
     call->timer.task.run = complete_run;
     isr_arm(isr, &call->timer, MIN(due_us, latest_us));
@@ -91,6 +100,7 @@ static bool connection_acquire(struct isr_fetcher *fetcher)
     fetcher->needed = true;
     fetcher->range_calls += connected ? 1u : 0u;
     pthread_mutex_unlock(&fetcher->mu);
+
     if (connect) {
         isr_connect(fetcher->node->isr);
     }
@@ -103,6 +113,7 @@ static void connection_release(struct isr_fetcher *fetcher)
     STI_ASSERT(fetcher->range_calls > 0);
     bool closes = --fetcher->range_calls == 0 && fetcher->closing;
     pthread_mutex_unlock(&fetcher->mu);
+
     if (closes) {
         isr_connect(fetcher->node->isr);
     }
@@ -114,10 +125,12 @@ int isr_fetch_range(struct sti_replication_partition *opaque, int32_t leader, in
     const struct isr_partition *part = (struct isr_partition *)(void *)opaque;
     struct isr *isr = part->isr;
     struct isr_node *node = isr_node(isr, leader);
+
     struct range_call *call = node == NULL ? NULL : calloc(1, sizeof *call);
     if (call == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     struct isr_fetcher *fetcher = call->fetcher = &node->fetcher[ISR_CATCH_UP];
     uint64_t bytes_max = MIN(op->max_bytes, isr->response_bytes_max);
     call->op = op;
@@ -129,6 +142,7 @@ int isr_fetch_range(struct sti_replication_partition *opaque, int32_t leader, in
                                                .version = ISR_WIRE_VERSION,
                                                .flags = (uint16_t)op->flags};
     memcpy(call->request.topic_id, part->topic_id, sizeof call->request.topic_id);
+
     const struct sti_slice request = sti_slice_borrow(&call->request, sizeof call->request);
     call->call = (struct sti_peer_call){.struct_size = sizeof call->call,
                                         .timeout_ms = (uint32_t)isr->conf->replica_lag_max_ms,
@@ -137,11 +151,13 @@ int isr_fetch_range(struct sti_replication_partition *opaque, int32_t leader, in
                                         .request = &request,
                                         .request_count = 1,
                                         .done = call_done};
+
     int rc = STI_E_UNAVAILABLE;
     if (connection_acquire(fetcher)) {
         rc = isr->peer->call(fetcher->connection, &call->call, NULL);
         connection_release(fetcher);
     }
+
     if (rc != STI_OK) {
         free(call);
         return rc == STI_E_NO_MEMORY ? rc : STI_E_UNAVAILABLE;
@@ -167,17 +183,21 @@ static void response_send(struct range_response *response, int status)
 {
     struct isr *isr = response->isr;
     uint32_t count = response->records.slice_count;
+
     uint64_t bytes = sti_slices_len(response->slices + 1, count);
     if (status == STI_OK && bytes > isr->response_bytes_max) {
         status = STI_E_MESSAGE_TOO_LARGE;
     }
+
     response->head.status = status;
     response->slices[0] = sti_slice_borrow(&response->head, sizeof response->head);
     isr->peer->respond(response->incoming, STI_OK, NULL, response->slices,
                        1 + (status == STI_OK ? count : 0));
+
     for (uint32_t i = 1; i <= count; i++) {
         sti_slice_release(&response->slices[i]);
     }
+
     sti_metric_add(isr->metrics.served_bytes, status == STI_OK ? bytes : 0);
     isr_unref(response->part);
     free(response);
@@ -188,7 +208,9 @@ static void read_done(struct sti_replica_read *op, int status, const struct sti_
 {
     struct range_response *response = op->user;
     (void)err;
+
     response->head.log_start = op->log_start;
+
     /* Serve only committed records. A new leader's high watermark may still be too low. */
     bool safe = response->request.end_offset <= op->high_watermark;
     response_send(response, status == STI_OK && !safe ? STI_E_OFFSET_OUT_OF_RANGE : status);
@@ -201,6 +223,7 @@ static void respond_run(struct sti_task *task)
     struct isr_partition *part = response->part;
     bool digest = (request->flags & STI_PART_DIGEST) != 0;
     int rc = STI_E_UNAVAILABLE;
+
     (void)atomic_fetch_add(&part->refs, 1); /* `read` may complete and free the response */
     if (isr_ops_begin(part)) {
         if (digest) {
@@ -229,6 +252,7 @@ static void respond_run(struct sti_task *task)
         }
         isr_ops_end(part);
     }
+
     if (digest || rc != STI_OK) {
         response_send(response, rc);
     }
@@ -239,6 +263,7 @@ void isr_range_handle(struct isr *isr, struct sti_peer_incoming *incoming)
 {
     struct range_response *response = calloc(1, sizeof *response);
     int rc = response == NULL ? STI_E_NO_MEMORY : STI_OK;
+
     struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count);
     if (rc == STI_OK &&
         (!cursor_copy(&cursor, &response->request, sizeof response->request) || cursor.left != 0 ||
@@ -246,15 +271,18 @@ void isr_range_handle(struct isr *isr, struct sti_peer_incoming *incoming)
          response->request.end_offset <= response->request.offset)) {
         rc = STI_E_INVALID_ARGUMENT;
     }
+
     if (rc == STI_OK) {
         response->part = isr_find(isr, response->request.topic_id, response->request.partition);
         rc = response->part == NULL ? STI_E_NOT_LEADER : STI_OK;
     }
+
     if (rc != STI_OK) {
         free(response);
         isr->peer->respond(incoming, rc, NULL, NULL, 0);
         return;
     }
+
     response->isr = isr;
     response->incoming = incoming;
     response->task.run = respond_run;

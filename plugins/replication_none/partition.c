@@ -19,11 +19,13 @@ int noreplication_partition_open(const struct sti_replication_open *args,
                            "partition %s-%d has %u replicas; replication_none keeps 1", args->topic,
                            args->partition, args->role->replica_count);
     }
+
     struct sti_replication_partition *p = calloc(1, sizeof *p);
     if (p == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open partition %s-%d", args->topic,
                            args->partition);
     }
+
     p->ops = args->ops;
     p->ctx = args->ctx;
     *part = p;

@@ -13,6 +13,7 @@ static void chunk_free(struct sti_task *task)
 {
     struct memlog_chunk *chunk = STI_CONTAINER_OF(task, struct memlog_chunk, task);
     struct memlog_store *store = chunk->store;
+
     (void)munmap(chunk->data, chunk->capacity);
     (void)atomic_fetch_sub(&store->bytes, (int64_t)chunk->capacity);
     sti_metric_sub(store->bytes_metric, chunk->capacity);
@@ -40,6 +41,7 @@ struct memlog_chunk *memlog_chunk_new(struct memlog_store *store, int64_t base_o
     *over_bound =
         atomic_fetch_add(&store->bytes, (int64_t)capacity) + capacity > store->conf->bytes_max;
     struct memlog_chunk *chunk = *over_bound ? NULL : calloc(1, sizeof *chunk);
+
     uint8_t *data = chunk == NULL ? MAP_FAILED
                                   : mmap(NULL, capacity, PROT_READ | PROT_WRITE,
                                          MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
@@ -48,6 +50,7 @@ struct memlog_chunk *memlog_chunk_new(struct memlog_store *store, int64_t base_o
         free(chunk);
         return NULL;
     }
+
     sti_shared_init(&chunk->shared, chunk_on_last_unref);
     chunk->task.run = chunk_free;
     chunk->capacity = capacity;

@@ -40,6 +40,7 @@ static int check_op(const struct sti_storage_partition *part, const struct sti_s
         }
         next = batch->last_offset + 1;
     }
+
     return STI_OK;
 }
 
@@ -55,6 +56,7 @@ static void copy_batch(uint8_t *out, const struct sti_append_batch *batch)
 {
     memcpy(out, batch->head, STI_BATCH_PATCH_LEN);
     out += STI_BATCH_PATCH_LEN;
+
     for (uint32_t i = 0; i < batch->slice_count; i++) {
         if (batch->slices[i].len > 0) {
             memcpy(out, batch->slices[i].data, (size_t)batch->slices[i].len);
@@ -86,6 +88,7 @@ static int add_chunk(struct sti_storage_partition *part, struct fill *fill, uint
         if (over) {
             sti_metric_add(part->store->refused_metric, 1);
         }
+
         return over
                    ? sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                                  "%s-%" PRId32 ": bytes_max = %" PRId64 " of storage %s is reached",
@@ -94,6 +97,7 @@ static int add_chunk(struct sti_storage_partition *part, struct fill *fill, uint
                    : sti_err_set(err, STI_E_NO_MEMORY, "%s-%" PRId32 ": out of memory", part->topic,
                                  part->partition);
     }
+
     fill->chunks[fill->count] = chunk;
     fill->first[fill->count++] = batch;
     return STI_OK;
@@ -104,10 +108,12 @@ static int fill_chunks(struct sti_storage_partition *part, const struct sti_stor
                        struct fill *fill, struct sti_err *err)
 {
     struct memlog_chunk *chunk = active_of(part);
+
     fill->chunks[0] = chunk;
     fill->first[0] = 0;
     fill->count = 1;
     bool full = is_expired(part, chunk);
+
     uint64_t used = chunk->size;
     for (uint32_t i = 0; i < op->batch_count; i++) {
         const struct sti_append_batch *batch = op->batches[i];
@@ -122,9 +128,11 @@ static int fill_chunks(struct sti_storage_partition *part, const struct sti_stor
             used = 0;
             full = false;
         }
+
         copy_batch(chunk->data + used, batch);
         used += batch->len;
     }
+
     return STI_OK;
 }
 
@@ -147,23 +155,29 @@ static void publish(struct sti_storage_partition *part, const struct sti_storage
 {
     STI_ASSERT_LOCKED(&part->mu);
     int64_t now_ms = sti_now_ms(part->store->host);
+
     for (uint32_t c = 0; c < fill->count; c++) {
         struct memlog_chunk *chunk = fill->chunks[c];
         uint32_t end = c + 1 < fill->count ? fill->first[c + 1] : op->batch_count;
+
         if (c > 0 && active_of(part)->size == 0 && part->chunk_count > 0) {
             /* The active chunk was empty and too small: the new one takes its place. */
             memlog_chunk_unref(active_of(part));
             part->chunk_count--;
         }
+
         if (c > 0) {
             part->chunks[part->chunk_count++] = chunk;
         }
+
         for (uint32_t i = fill->first[c]; i < end; i++) {
             const struct sti_append_batch *batch = op->batches[i];
             chunk->last_ms = now_ms;
+
             if (chunk->size == 0) {
                 chunk->first_ms = now_ms;
             }
+
             chunk->batches[chunk->batch_count++] =
                 (struct memlog_batch){.base_offset = batch->base_offset,
                                       .last_offset = batch->last_offset,
@@ -188,12 +202,14 @@ static int append_batches(struct sti_storage_partition *part, struct sti_storage
     if (rc != STI_OK || op->batch_count == 0) {
         return rc;
     }
+
     struct fill fill = {.chunks = calloc(op->batch_count + 1, sizeof(*fill.chunks)),
                         .first = calloc(op->batch_count + 1, sizeof *fill.first)};
     bool memory = fill.chunks != NULL && fill.first != NULL;
     if (memory) {
         rc = fill_chunks(part, op, &fill, err);
     }
+
     if (memory && rc == STI_OK) {
         pthread_mutex_lock(&part->mu);
         memory = reserve(part, op, &fill);
@@ -202,13 +218,16 @@ static int append_batches(struct sti_storage_partition *part, struct sti_storage
         }
         pthread_mutex_unlock(&part->mu);
     }
+
     if (!memory) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "%s-%" PRId32 ": out of memory", part->topic,
                          part->partition);
     }
+
     for (uint32_t c = 1; rc != STI_OK && c < fill.count; c++) {
         memlog_chunk_unref(fill.chunks[c]);
     }
+
     free(fill.chunks);
     free(fill.first);
     return rc;
@@ -218,6 +237,7 @@ int memlog_append(struct sti_storage_partition *part, struct sti_storage_append 
 {
     struct sti_err err = {0};
     int rc = append_batches(part, op, &err);
+
     op->written_end = part->written_end;
     op->bytes_needed = 0;
     op->done(op, rc, rc == STI_OK ? NULL : &err);
@@ -236,6 +256,7 @@ static bool read_chunk(struct sti_storage_partition *part, struct sti_storage_re
     struct memlog_chunk *chunk = part->chunks[memlog_find(part, *offset)];
     uint32_t from = memlog_chunk_find(chunk, *offset), to = from;
     uint64_t len = 0;
+
     while (to < chunk->batch_count && chunk->batches[to].base_offset < end) {
         uint64_t more = chunk->batches[to].len;
         bool first = op->slice_count == 0 && to == from;
@@ -245,9 +266,11 @@ static bool read_chunk(struct sti_storage_partition *part, struct sti_storage_re
         len += more;
         to++;
     }
+
     if (to == from) {
         return false;
     }
+
     op->slices[op->slice_count++] =
         sti_shared_slice(&chunk->shared, chunk->data + chunk->batches[from].pos, (size_t)len);
     op->bytes += len;
@@ -261,18 +284,22 @@ static int read_slices(struct sti_storage_partition *part, struct sti_storage_re
 {
     int rc = STI_OK;
     int64_t offset = op->offset;
+
     op->slice_count = 0;
     op->bytes = 0;
     op->next_offset = offset;
     op->last_epoch = -1;
+
     pthread_mutex_lock(&part->mu);
     int64_t end = MIN(op->end_offset, part->written_end);
+
     if (offset < part->log_start || offset > part->written_end) {
         rc = sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
                          "%s-%" PRId32 ": offset %" PRId64 " is outside the log, %" PRId64
                          "..%" PRId64,
                          part->topic, part->partition, offset, part->log_start, part->written_end);
     }
+
     while (rc == STI_OK && offset < end && op->slice_count < op->slice_max &&
            (op->bytes < op->max_bytes || op->slice_count == 0)) {
         if (!read_chunk(part, op, end, &offset)) {
@@ -302,12 +329,14 @@ int memlog_offset_for_time(struct sti_storage_partition *part, int64_t timestamp
                            int64_t *offset, int64_t *found_ms, struct sti_err *err)
 {
     *offset = *found_ms = -1;
+
     pthread_mutex_lock(&part->mu);
     for (uint32_t c = 0; c < part->chunk_count && *offset < 0; c++) {
         const struct memlog_chunk *chunk = part->chunks[c];
         if (chunk->max_timestamp < timestamp_ms) {
             continue;
         }
+
         for (uint32_t i = 0; i < chunk->batch_count && *offset < 0; i++) {
             const struct memlog_batch *batch = &chunk->batches[i];
             if (batch->max_timestamp >= timestamp_ms && batch->last_offset >= part->log_start) {
@@ -317,6 +346,7 @@ int memlog_offset_for_time(struct sti_storage_partition *part, int64_t timestamp
         }
     }
     pthread_mutex_unlock(&part->mu);
+
     return *offset >= 0 ? STI_OK
                         : sti_err_set(err, STI_E_NOT_FOUND,
                                       "%s-%" PRId32 ": all batches are older than %" PRId64,
@@ -342,6 +372,7 @@ int memlog_roll(struct sti_storage_partition *part, struct sti_err *err)
 {
     int rc = STI_OK;
     bool over = false;
+
     pthread_mutex_lock(&part->mu);
     if (is_expired(part, active_of(part))) {
         struct memlog_chunk *fresh =
@@ -363,6 +394,7 @@ int memlog_roll(struct sti_storage_partition *part, struct sti_err *err)
 int memlog_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err)
 {
     int rc = STI_OK;
+
     pthread_mutex_lock(&part->mu);
     if (new_start > part->written_end) {
         rc = sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
@@ -371,14 +403,17 @@ int memlog_trim(struct sti_storage_partition *part, int64_t new_start, struct st
     } else if (new_start >= part->log_start) { /* a truncation can leave a chunk below the start */
         uint32_t gone = 0;
         part->log_start = new_start;
+
         while (gone + 1 < part->chunk_count && part->chunks[gone + 1]->base_offset <= new_start) {
             part->bytes -= part->chunks[gone]->size;
             memlog_chunk_unref(part->chunks[gone++]);
         }
+
         memmove(part->chunks, part->chunks + gone,
                 (part->chunk_count - gone) * sizeof(*part->chunks));
         part->chunk_count -= gone;
         bool over;
+
         struct memlog_chunk *fresh =
             new_start == part->written_end && active_of(part)->size > 0
                 ? memlog_chunk_new(part->store, new_start, CHUNK_MIN, &over)
@@ -402,23 +437,27 @@ static struct memlog_chunk *copy_prefix(struct sti_storage_partition *part,
     uint32_t len = batch_count == 0
                        ? 0
                        : from->batches[batch_count - 1].pos + from->batches[batch_count - 1].len;
+
     struct memlog_chunk *chunk =
         memlog_chunk_new(part->store, from->base_offset, len < CHUNK_MIN ? CHUNK_MIN : len, over);
     if (chunk != NULL && !memlog_chunk_grow(chunk, batch_count)) {
         memlog_chunk_unref(chunk);
         chunk = NULL;
     }
+
     if (chunk != NULL && batch_count > 0) {
         memcpy(chunk->data, from->data, len);
         memcpy(chunk->batches, from->batches, batch_count * sizeof *chunk->batches);
         chunk->first_ms = from->first_ms;
         chunk->last_ms = from->last_ms;
         chunk->size = len;
+
         chunk->batch_count = batch_count;
         for (uint32_t i = 0; i < batch_count; i++) {
             chunk->max_timestamp = MAX(chunk->max_timestamp, chunk->batches[i].max_timestamp);
         }
     }
+
     return chunk;
 }
 
@@ -427,9 +466,11 @@ int memlog_truncate(struct sti_storage_partition *part, int64_t offset, struct s
     if (offset >= part->written_end) {
         return STI_OK;
     }
+
     uint32_t first = memlog_find(part, offset);
     struct memlog_chunk *chunk = part->chunks[first];
     uint32_t batch = memlog_chunk_find(chunk, offset);
+
     if (offset < chunk->base_offset) {
         return sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
                            "%s-%" PRId32 ": truncate to %" PRId64 ": the log starts later",
@@ -440,6 +481,7 @@ int memlog_truncate(struct sti_storage_partition *part, int64_t offset, struct s
                            "%s-%" PRId32 ": truncate to %" PRId64 ": not the start of a batch",
                            part->topic, part->partition, offset);
     }
+
     bool over;
     struct memlog_chunk *fresh = copy_prefix(part, chunk, batch, &over);
     if (fresh == NULL) {
@@ -447,16 +489,19 @@ int memlog_truncate(struct sti_storage_partition *part, int64_t offset, struct s
                            "%s-%" PRId32 ": truncate: %s", part->topic, part->partition,
                            over ? "bytes_max is reached" : "out of memory");
     }
+
     pthread_mutex_lock(&part->mu);
     for (uint32_t i = first; i < part->chunk_count; i++) {
         part->bytes -= part->chunks[i]->size;
         memlog_chunk_unref(part->chunks[i]);
     }
+
     part->chunks[first] = fresh;
     part->chunk_count = first + 1;
     part->bytes += fresh->size;
     part->written_end = offset;
     part->log_start = MIN(part->log_start, offset);
+
     part->last_epoch = -1;
     for (uint32_t i = first + 1; i > 0 && part->last_epoch < 0; i--) {
         const struct memlog_chunk *last = part->chunks[i - 1];
@@ -484,10 +529,12 @@ int memlog_reset(struct sti_storage_partition *part, int64_t offset, struct sti_
                            : over     ? "bytes_max is reached"
                                       : "out of memory");
     }
+
     pthread_mutex_lock(&part->mu);
     for (uint32_t i = 0; i < part->chunk_count; i++) {
         memlog_chunk_unref(part->chunks[i]);
     }
+
     part->chunks[0] = fresh;
     part->chunk_count = 1;
     part->bytes = 0;
@@ -502,11 +549,13 @@ int memlog_replace(struct sti_storage_partition *part, struct sti_storage_partit
 {
     int64_t from = staged->log_start, to = staged->written_end;
     int rc = STI_OK;
+
     pthread_mutex_lock(&part->mu);
     uint32_t first = memlog_find(part, from), end = first, count = staged->chunk_count;
     while (end < part->chunk_count && part->chunks[end]->base_offset < to) {
         end++;
     }
+
     if (part->chunks[first]->base_offset != from || end == first || end == part->chunk_count ||
         part->chunks[end]->base_offset != to) {
         rc = sti_err_set(err, STI_E_PRECONDITION,
@@ -521,6 +570,7 @@ int memlog_replace(struct sti_storage_partition *part, struct sti_storage_partit
             part->bytes -= part->chunks[i]->size;
             memlog_chunk_unref(part->chunks[i]);
         }
+
         memmove(part->chunks + first + count, part->chunks + end,
                 (part->chunk_count - end) * sizeof(*part->chunks));
         memcpy(part->chunks + first, staged->chunks, count * sizeof(*part->chunks));
@@ -529,6 +579,7 @@ int memlog_replace(struct sti_storage_partition *part, struct sti_storage_partit
         staged->chunk_count = 0; /* `part` owns the chunks now */
     }
     pthread_mutex_unlock(&part->mu);
+
     (void)memlog_close(staged, NULL);
     return rc;
 }

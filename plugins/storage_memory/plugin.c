@@ -14,11 +14,13 @@ static const struct sti_option *const options[] = {
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     struct memlog_store *store = calloc(1, sizeof *store);
+
     *self = NULL;
     if (store == NULL || (store->work = sti_work_new()) == NULL) {
         free(store);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
+
     store->host = host;
     store->conf = conf;
     pthread_mutex_init(&store->mu, NULL);
@@ -31,6 +33,7 @@ static int start(void *self, struct sti_err *err)
     struct memlog_store *store = self;
     char labels[128];
     (void)err;
+
     (void)snprintf(labels, sizeof labels, "storage=\"%.64s\"", store->host->instance);
     store->bytes_metric = store->host->metric(
         store->host->ctx, STI_METRIC_GAUGE, "streamit_storage_memory_bytes", labels,

@@ -22,21 +22,25 @@ static bool name_ok(const char *name)
                                         STI_FILE_DAMAGE, SEGLOG_FILE_SYNC_FAILED};
     static const char *const suffixes[] = {".log",  ".index", ".timeindex",
                                            ".swap", ".tmp",   SEGLOG_START_SUFFIX};
+
     size_t len = strlen(name);
     if (len < 1 || len > BLOB_NAME_MAX || name[0] == '.' ||
         strspn(name, "abcdefghijklmnopqrstuvwxyz0123456789.-") != len) {
         return false;
     }
+
     for (size_t i = 0; i < sizeof taken / sizeof *taken; i++) {
         if (strcmp(name, taken[i]) == 0) {
             return false;
         }
     }
+
     for (size_t i = 0; i < sizeof suffixes / sizeof *suffixes; i++) {
         if (ends_with(name, suffixes[i])) {
             return false;
         }
     }
+
     return true;
 }
 
@@ -47,11 +51,13 @@ int seglog_blob_put(struct sti_storage_partition *part, const char *name, const 
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: \"%.64s\" is not a valid blob name",
                            part->name, name);
     }
+
     pthread_mutex_lock(&part->side_mu);
     int dir_fd = seglog_part_dir(part);
     int rc = dir_fd < 0 ? errno : sti_file_replace(dir_fd, name, data, len, true);
     seglog_fd_close(dir_fd);
     pthread_mutex_unlock(&part->side_mu);
+
     return rc == 0 ? STI_OK
                    : sti_err_set(err, sti_errno_status(rc), "%s: write blob %s: %s", part->name,
                                  name, strerror(rc));
@@ -61,12 +67,15 @@ int seglog_blob_get(struct sti_storage_partition *part, const char *name, void *
                     struct sti_err *err)
 {
     char *text = NULL;
+
     *data = NULL;
     *len = 0;
+
     if (!name_ok(name)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: \"%.64s\" is not a valid blob name",
                            part->name, name);
     }
+
     int dir_fd = seglog_part_dir(part);
     int rc = dir_fd < 0 ? errno : sti_file_read(dir_fd, name, BLOB_BYTES_MAX, &text, len);
     seglog_fd_close(dir_fd);

@@ -44,10 +44,12 @@ int seglog_meta_read(int dir_fd, uint8_t topic_id[16])
 {
     char *text;
     size_t len;
+
     int rc = sti_file_read(dir_fd, STI_FILE_META, STI_SMALL_FILE_MAX, &text, &len);
     if (rc != 0) {
         return rc == EFBIG ? EPROTO : rc;
     }
+
     int parsed = sti_meta_parse(text, len, topic_id, NULL, NULL);
     free(text);
     return parsed == STI_OK ? 0 : parsed == STI_E_UNSUPPORTED ? EPROTONOSUPPORT : EPROTO;
@@ -59,6 +61,7 @@ static struct sti_log_segment describe(const struct sti_storage_partition *part,
     STI_ASSERT_LOCKED(&part->mu);
     const struct seglog_segment *seg = part->segs[i];
     bool active = i + 1 == part->seg_count;
+
     return (struct sti_log_segment){.base_offset = seg->base_offset,
                                     .end_offset = seglog_segment_end(part, i),
                                     .max_timestamp =
@@ -104,15 +107,20 @@ int seglog_checkpoint_write(struct sti_storage_partition *part, int64_t synced_e
                             bool durable)
 {
     struct sti_recovery_point point = {.clean = clean, .has_log = true};
+
     memcpy(point.boot_id, part->store->boot_id, sizeof point.boot_id);
     memcpy(point.topic_id, part->topic_id, sizeof point.topic_id);
     point.partition = part->partition;
+
     pthread_mutex_lock(&part->mu);
     uint32_t capacity = part->seg_count;
     pthread_mutex_unlock(&part->mu);
+
     struct sti_log_segment *rows = calloc(capacity + 1u, sizeof *rows);
+
     pthread_mutex_lock(&part->mu);
     uint32_t closed = part->seg_count == 0 ? 0 : part->seg_count - 1;
+
     /* A segment that was added meanwhile is left to a later checkpoint. */
     for (uint32_t i = 0; rows != NULL && i < part->seg_count && i < capacity; i++) {
         struct sti_log_segment row = describe(part, i);
@@ -120,15 +128,18 @@ int seglog_checkpoint_write(struct sti_storage_partition *part, int64_t synced_e
             rows[point.segment_count++] = row;
         }
     }
+
     point.recovery_point = synced_end;
     point.log_start = part->log_start;
     pthread_mutex_unlock(&part->mu);
+
     size_t size = STI_RECOVERY_HEAD_MAX + point.segment_count * (size_t)STI_RECOVERY_SEGMENT_MAX;
     char *text = rows == NULL ? NULL : malloc(size);
     int len = text == NULL ? -1 : sti_recovery_point_format(text, size, &point, rows);
     int rc = len < 0 ? ENOMEM : checkpoint_store(part, text, (size_t)len, clean, durable);
     free(text);
     free(rows);
+
     if (rc == 0) {
         part->recovery_point = synced_end;
         part->boot_recorded = true;
@@ -141,11 +152,14 @@ void seglog_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
 {
     char *text;
     size_t len, at;
+
     *point = (struct sti_recovery_point){.boot_id = ""};
     *segments = NULL;
+
     if (sti_file_read(dir_fd, STI_FILE_RECOVERY, STI_RECOVERY_FILE_MAX, &text, &len) != 0) {
         return;
     }
+
     if (sti_recovery_point_parse(text, len, point, &at, NULL, NULL) == STI_OK) {
         *segments = calloc(point->segment_count + 1u, sizeof **segments);
         uint32_t count = 0;
@@ -154,6 +168,7 @@ void seglog_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
         }
         point->segment_count = count; /* 0 without memory: recovery scans everything */
     }
+
     free(text);
 }
 
@@ -168,9 +183,11 @@ bool seglog_offset_read(int dir_fd, const char *name, int64_t *offset)
 {
     char *text;
     size_t len;
+
     if (sti_file_read(dir_fd, name, STI_SMALL_FILE_MAX, &text, &len) != 0) {
         return false;
     }
+
     bool ok = sti_offset_parse(text, len, offset, NULL, NULL) == STI_OK;
     free(text);
     return ok;

@@ -34,11 +34,13 @@ static bool add_range(struct sti_storage_partition *part, const struct seglog_co
         }
         at += d->from_offset <= range->from_offset ? 1 : 0;
     }
+
     struct seglog_corruption *grown =
         realloc(part->corruption, (part->corruption_count + 1) * sizeof(*part->corruption));
     if (grown == NULL) {
         return false;
     }
+
     memmove(grown + at + 1, grown + at, (part->corruption_count - at) * sizeof *grown);
     grown[at] = *range;
     part->corruption = grown;
@@ -56,6 +58,7 @@ void seglog_corruption_drop(struct sti_storage_partition *part, int64_t from, in
             part->corruption[kept++] = part->corruption[i];
         }
     }
+
     part->corruption_count = kept;
     if (kept == 0) {
         free(part->corruption);
@@ -83,6 +86,7 @@ bool seglog_corruption_skip(struct sti_storage_partition *part, int64_t base_off
     if (!part->corrupt) {
         return false;
     }
+
     pthread_mutex_lock(&part->mu);
     for (uint32_t i = 0; i < part->corruption_count; i++) {
         const struct seglog_corruption *d = &part->corruption[i];
@@ -103,6 +107,7 @@ void seglog_corruption_save(struct sti_storage_partition *part)
     char *text = malloc(STI_DAMAGE_FILE_MAX);
     size_t len = 0;
     int rc = text == NULL ? ENOMEM : 0;
+
     pthread_mutex_lock(&part->side_mu);
     pthread_mutex_lock(&part->mu);
     uint32_t count = MIN(part->corruption_count, STI_DAMAGE_RANGES_MAX);
@@ -120,6 +125,7 @@ void seglog_corruption_save(struct sti_storage_partition *part)
         (void)sti_damage_put(text, STI_DAMAGE_FILE_MAX, &len, NULL);
     }
     pthread_mutex_unlock(&part->mu);
+
     int dir_fd = rc == 0 ? seglog_part_dir(part) : -1;
     if (rc == 0 && dir_fd < 0) {
         rc = errno;
@@ -128,8 +134,10 @@ void seglog_corruption_save(struct sti_storage_partition *part)
     } else if (rc == 0 && unlinkat(dir_fd, STI_FILE_DAMAGE, 0) != 0 && errno != ENOENT) {
         rc = errno;
     }
+
     seglog_fd_close(dir_fd);
     pthread_mutex_unlock(&part->side_mu);
+
     free(text);
     if (rc != 0) {
         sti_log(part->store->host, STI_LOG_WARN, "damage_not_noted",
@@ -164,11 +172,13 @@ static bool is_repaired(struct sti_storage_partition *part, const struct seglog_
     uint8_t *buf = malloc(CHECK_BUF);
     uint64_t pos = range->from_pos;
     int64_t next = range->from_offset;
+
     if (buf == NULL ||
         seglog_file_acquire(part, seg->base_offset, seg->serial, &file, NULL) != STI_OK) {
         free(buf);
         return false;
     }
+
     sti_log_walk_init(&walk, seglog_fd_read, &file->log_fd, buf, CHECK_BUF, seg->size);
     bool same = range->crc != 0 && fingerprint(range, file->log_fd, buf) == range->crc;
     while (!same && pos < range->to_pos &&
@@ -176,6 +186,7 @@ static bool is_repaired(struct sti_storage_partition *part, const struct seglog_
            seglog_follows(&next, header.base_offset, sti_batch_last_offset(&header))) {
         pos += header.total_len;
     }
+
     seglog_file_unref(file);
     free(buf);
     return pos == range->to_pos && next == range->to_offset;
@@ -194,6 +205,7 @@ static bool restore_range(struct sti_storage_partition *part, struct seglog_corr
     if (range.from_pos == range.to_pos && seg->base_offset == range.from_offset && seg->size > 0) {
         return false; /* a missing file has been restored */
     }
+
     if (seg->base_offset != range.base_offset) { /* the whole file is missing */
         range.base_offset = seg->base_offset;
         range.from_pos = range.to_pos = seg->size;
@@ -203,9 +215,11 @@ static bool restore_range(struct sti_storage_partition *part, struct seglog_corr
     } else if (is_repaired(part, seg, &range)) {
         return false;
     }
+
     pthread_mutex_lock(&part->mu);
     bool added = add_range(part, &range);
     pthread_mutex_unlock(&part->mu);
+
     if (added) {
         seglog_corruption_log(part, &range);
     }
@@ -217,12 +231,15 @@ void seglog_corruption_load(struct sti_storage_partition *part, int dir_fd)
     char *text;
     size_t len;
     bool stale = false;
+
     if (sti_file_read(dir_fd, STI_FILE_DAMAGE, STI_DAMAGE_FILE_MAX, &text, &len) != 0) {
         return;
     }
+
     struct sti_damage_range line;
     size_t at = 0;
     int rc;
+
     while ((rc = sti_damage_next(text, len, &at, &line, NULL)) == STI_OK) {
         struct seglog_corruption range = {.base_offset = line.base_offset,
                                           .from_offset = line.from_offset,
@@ -232,6 +249,7 @@ void seglog_corruption_load(struct sti_storage_partition *part, int dir_fd)
                                           .crc = line.crc};
         stale = !restore_range(part, range) || stale;
     }
+
     free(text);
     if (rc != STI_E_END || stale) {
         seglog_corruption_save(part);
@@ -244,6 +262,7 @@ void seglog_corruption_text(const struct sti_storage_partition *part,
                             const struct seglog_corruption *range, struct sti_err *err)
 {
     int64_t last = range->to_offset - 1;
+
     if (range->from_pos < range->to_pos) {
         (void)sti_err_set(err, STI_E_DATA_LOSS,
                           "%.120s: offsets %" PRId64 " to %" PRId64 " are corrupted: %020" PRId64
@@ -282,19 +301,24 @@ bool seglog_corruption_found(struct sti_storage_partition *part, uint64_t serial
     struct sti_err err;
     struct seglog_corruption stored = *range;
     uint8_t *buf = malloc(CHECK_BUF);
+
     stored.crc = buf == NULL || fd < 0 ? 0 : fingerprint(range, fd, buf);
     free(buf);
+
     pthread_mutex_lock(&part->mu);
     uint32_t i = seglog_segment_find(part, range->base_offset);
     bool added = part->segs[i]->serial == serial && !part->poisoned &&
                  range->to_offset > part->log_start && add_range(part, &stored);
     pthread_mutex_unlock(&part->mu);
+
     if (!added) {
         return false; /* known already, deleted meanwhile, or poisoned */
     }
+
     seglog_corruption_save(part);
     seglog_corruption_log(part, range);
     seglog_corruption_text(part, range, &err);
+
     if (part->events != NULL && STI_HAS(part->events, damaged)) {
         part->events->damaged(part->events_ctx, &err);
     }

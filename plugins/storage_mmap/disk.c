@@ -21,6 +21,7 @@ int seglog_disk_check_present(const struct seglog_store *store, struct sti_err *
     if (!store->missing) {
         return STI_OK;
     }
+
     return sti_err_set(
         err, STI_E_IO,
         "%.40s has started without %.100s: mount or repair its disk, and restart the node",

@@ -16,10 +16,12 @@ void seglog_epochs_read(int dir_fd, struct seglog_epochs *out)
     char *text;
     size_t len, at = 0;
     uint32_t capacity = 0;
+
     *out = (struct seglog_epochs){0};
     if (sti_file_read(dir_fd, STI_FILE_EPOCHS, EPOCHS_FILE_MAX, &text, &len) != 0) {
         return;
     }
+
     int rc;
     while ((rc = sti_epochs_next(text, len, &at, &entry, NULL)) == STI_OK) {
         const struct sti_epoch_entry *last = out->count > 0 ? &out->entries[out->count - 1] : NULL;
@@ -28,6 +30,7 @@ void seglog_epochs_read(int dir_fd, struct seglog_epochs *out)
             rc = STI_E_DATA_LOSS;
             break;
         }
+
         if (out->count == capacity) {
             capacity = capacity == 0 ? 4 : capacity * 2;
             grown = realloc(out->entries, capacity * sizeof *grown);
@@ -38,6 +41,7 @@ void seglog_epochs_read(int dir_fd, struct seglog_epochs *out)
         }
         out->entries[out->count++] = entry;
     }
+
     free(text);
     if (rc != STI_E_END) {
         seglog_epochs_free(out);

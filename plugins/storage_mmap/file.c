@@ -54,6 +54,7 @@ int seglog_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_
     if (fault != 0) {
         return fault;
     }
+
     while (*got < len) {
         struct iovec iov = {.iov_base = (char *)buf + *got, .iov_len = len - *got};
         ssize_t n = nowait ? preadv2(fd, &iov, 1, (off_t)(pos + *got), RWF_NOWAIT)
@@ -64,12 +65,15 @@ int seglog_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_
             }
             return errno == EOPNOTSUPP ? EAGAIN : errno;
         }
+
         if (n == 0) {
             break;
         }
+
         *got += (size_t)n;
         copied_bytes += (uint64_t)n;
     }
+
     return 0;
 }
 
@@ -84,12 +88,14 @@ static void file_close(struct sti_task *task)
 {
     struct seglog_file *file = STI_CONTAINER_OF(task, struct seglog_file, task);
     struct seglog_store *store = file->store;
+
     uint8_t *map = atomic_load(&file->map);
     if (map != NULL) {
         (void)munmap(map, file->map_len);
         atomic_fetch_sub(&store->map_count, 1);
         sti_metric_sub(store->metrics.maps, 1);
     }
+
     (void)close(file->log_fd);
     seglog_fd_close(file->index_fd);
     sti_metric_sub(store->metrics.open_files, 1);
@@ -158,6 +164,7 @@ static bool lock_log(int fd, short type)
 {
     struct flock lock = {.l_type = type, .l_whence = SEEK_SET};
     int rc;
+
     do {
         rc = fcntl(fd, type == F_RDLCK ? F_OFD_SETLKW : F_OFD_SETLK, &lock);
     } while (rc != 0 && errno == EINTR);
@@ -180,6 +187,7 @@ struct seglog_file *seglog_file_new(struct sti_storage_partition *part, int log_
     if (file == NULL) {
         return NULL;
     }
+
     sti_shared_init(&file->shared, file_on_last_unref);
     file->task.run = file_close;
     atomic_init(&file->map, NULL);
@@ -215,6 +223,7 @@ static struct seglog_file *lru_prev(const struct seglog_store *store, const stru
 static void lru_remove(struct seglog_file *file)
 {
     STI_ASSERT_LOCKED(&file->store->files_mu);
+
     if (file->part != NULL) {
         list_remove(&file->node);
         file->part = NULL;
@@ -265,16 +274,19 @@ static bool evict_one(struct seglog_file *file, struct list *evicted)
     struct sti_storage_partition *part = file->part;
     bool writer = pthread_mutex_trylock(&part->write_mu) == 0;
     struct seglog_file *gone = NULL;
+
     pthread_mutex_lock(&part->mu);
     struct seglog_segment *seg = file->seg;
     if (seg != NULL && !seg->pinned) {
         gone = seglog_file_detach(seg);
     }
     pthread_mutex_unlock(&part->mu);
+
     if (gone != NULL) {
         lru_remove(gone);
         list_push_front(evicted, &gone->node);
     }
+
     if (writer && gone != NULL && atomic_load(&part->opened) &&
         (seg->reserved_end > seg->write_size || seg == seglog_segment_active(part))) {
         gone->unreserve_seg = seg; /* write_mu keeps both alive */
@@ -282,6 +294,7 @@ static bool evict_one(struct seglog_file *file, struct list *evicted)
     } else if (writer) {
         pthread_mutex_unlock(&part->write_mu);
     }
+
     return gone != NULL;
 }
 
@@ -328,9 +341,11 @@ static struct seglog_file *pick_victim(struct seglog_store *store, const struct 
                        *file = LIST_OBJECT(list_last(&store->files), struct seglog_file, node);
     uint64_t victim_us = 0;
     unsigned lowest_cost = 0;
+
     for (unsigned scanned = 0; file != NULL && scanned < VICTIM_SCAN_MAX; scanned++) {
         struct seglog_file *before = lru_prev(store, &file->node);
         uint64_t used_us = atomic_load_explicit(&file->used_us, memory_order_relaxed);
+
         unsigned cost = victim_cost(file);
         if (file != keep && (victim == NULL || cost < lowest_cost ||
                              (cost == lowest_cost && used_us < victim_us))) {
@@ -338,11 +353,13 @@ static struct seglog_file *pick_victim(struct seglog_store *store, const struct 
             victim_us = used_us;
             lowest_cost = cost;
         }
+
         if (used_us > file->queued_us) {
             lru_touch(store, file);
         }
         file = before;
     }
+
     return victim;
 }
 
@@ -355,12 +372,14 @@ static bool has_excess(const struct seglog_store *store)
     const struct descriptors *all = &store->descriptors;
     int64_t own = store->file_count, most = descriptors_segments_max(all);
     int64_t used = all->segments != NULL ? gauge_value(all->segments) : own;
+
     if (own > store->conf->max_open_files) {
         return true;
     }
     if (own <= FILES_MIN || used <= most) {
         return false;
     }
+
     int64_t instances =
         STI_HAS(host, provider_count) ? host->provider_count(host->ctx, STI_STORAGE_ID) : 1;
     return instances <= 1 || own * instances > most ||
@@ -372,12 +391,15 @@ static bool has_excess(const struct seglog_store *store)
 static void report_crowded(struct seglog_store *store, const struct seglog_file *victim)
 {
     char limit[128], detail[256];
+
     pthread_mutex_lock(&victim->part->mu);
     bool active = victim->part->opened && victim->seg == seglog_segment_active(victim->part);
     pthread_mutex_unlock(&victim->part->mu);
+
     if (!active) {
         return;
     }
+
     if (store->crowded_us == 0) {
         if (store->file_count > store->conf->max_open_files) {
             (void)snprintf(limit, sizeof limit, "plugins.%.64s.max_open_files",
@@ -386,11 +408,13 @@ static void report_crowded(struct seglog_store *store, const struct seglog_file 
             (void)snprintf(limit, sizeof limit, "the limit of %lld open files of the process",
                            (long long)store->descriptors.limit);
         }
+
         (void)snprintf(detail, sizeof detail,
                        "the files of active partitions are being closed, because %s is too low",
                        limit);
         store->host->health(store->host->ctx, "open_segments", STI_HEALTH_ADVICE, detail);
     }
+
     store->crowded_us = sti_now_us(store->host) + 1;
 }
 
@@ -403,6 +427,7 @@ static unsigned evict_excess(struct seglog_store *store, const struct seglog_fil
     STI_ASSERT_LOCKED(&store->files_mu);
     unsigned count = 0;
     struct seglog_file *victim;
+
     while (count < SWEEP_MAX && has_excess(store) && (victim = pick_victim(store, keep)) != NULL) {
         report_crowded(store, victim);
         if (!evict_one(victim, evicted)) {
@@ -421,6 +446,7 @@ void seglog_file_charge(struct seglog_store *store, int change)
     struct list evicted = {0};
     (void)evict_excess(store, NULL, &evicted);
     pthread_mutex_unlock(&store->files_mu);
+
     sti_metric_add(store->metrics.open_files, (uint64_t)(int64_t)change);
     release_evicted(&evicted);
 }
@@ -433,6 +459,7 @@ static unsigned sweep_some(struct seglog_store *store, uint64_t now, uint64_t id
 {
     STI_ASSERT_LOCKED(&store->files_mu);
     unsigned count = 0;
+
     struct seglog_file *file = LIST_OBJECT(list_last(&store->files), struct seglog_file, node),
                        *before;
     for (; file != NULL && count < SWEEP_MAX; file = before) {
@@ -443,12 +470,14 @@ static unsigned sweep_some(struct seglog_store *store, uint64_t now, uint64_t id
             }
             continue;
         }
+
         if (atomic_load(&file->dirty)) {
             seglog_flush_request(file->part, INT64_MAX);
         } else if (evict_one(file, evicted)) {
             count++;
         }
     }
+
     return count;
 }
 
@@ -465,16 +494,19 @@ static void sweep_run(struct seglog_job *job)
     uint64_t idle_us = (uint64_t)store->conf->idle_close_ms * 1000u;
     uint64_t now = sti_now_us(store->host);
     struct list evicted = {0};
+
     pthread_mutex_lock(&store->files_mu);
     unsigned count = evict_excess(store, NULL, &evicted);
     if (count == 0 && now >= store->idle_check_us) {
         count = sweep_some(store, now, idle_us, &evicted);
         store->idle_check_us = count == SWEEP_MAX ? now : now + idle_us / 2;
     }
+
     if (store->crowded_us != 0 && (now > store->crowded_us + idle_us || store->file_count == 0)) {
         store->crowded_us = 0;
         store->host->health(store->host->ctx, "open_segments", STI_HEALTH_OK, "");
     }
+
     if (store->stopping || store->file_count == 0) {
         store->sweep = NULL;
         free(job);
@@ -493,12 +525,14 @@ static void sweep_schedule(struct seglog_store *store)
     if (store->stopping) {
         return;
     }
+
     if (store->sweep == NULL) {
         store->sweep = seglog_job_new(store, NULL, sweep_run);
         store->idle_check_us = now + (uint64_t)store->conf->idle_close_ms * 1000u;
     } else if (sweep_due_us(store, now) >= store->sweep_us || !seglog_job_cancel(store->sweep)) {
         return;
     }
+
     if (store->sweep != NULL) {
         store->sweep_us = sweep_due_us(store, now);
         seglog_job_arm(store->sweep, store->sweep_us);
@@ -513,6 +547,7 @@ static struct seglog_segment *segment_of(struct sti_storage_partition *part, int
     STI_ASSERT_LOCKED(&part->mu);
     uint32_t i = seglog_segment_find(part, base_offset);
     struct seglog_segment *seg = i < part->seg_count ? part->segs[i] : NULL;
+
     return seg != NULL && seg->base_offset == base_offset &&
                    (serial == 0 || seg->serial == serial) && seg->exists
                ? seg
@@ -528,32 +563,39 @@ static struct seglog_file *attach(struct sti_storage_partition *part, struct seg
                                   int64_t base_offset, uint64_t serial, struct seglog_file *file)
 {
     struct seglog_store *store = part->store;
+
     pthread_mutex_lock(&store->files_mu);
     pthread_mutex_lock(&part->mu);
     if (seg == NULL) {
         seg = segment_of(part, base_offset, serial);
     }
+
     struct seglog_file *now = seg == NULL         ? NULL
                               : seg->file != NULL ? seglog_file_ref(seg->file)
                                                   : seglog_file_ref(file);
+
     bool attached = seg != NULL && now == file;
     if (attached) {
         seg->file = seglog_file_ref(file);
         file->seg = seg;
     }
     pthread_mutex_unlock(&part->mu);
+
     if (!attached) {
         pthread_mutex_unlock(&store->files_mu);
         return now;
     }
+
     file->part = part;
     lru_touch(store, file);
     store->file_count++;
     sti_metric_add(store->descriptors.segments, 1);
     sweep_schedule(store);
+
     struct list evicted = {0};
     (void)evict_excess(store, file, &evicted);
     pthread_mutex_unlock(&store->files_mu);
+
     release_evicted(&evicted);
     return now;
 }
@@ -579,9 +621,11 @@ int seglog_file_index(struct sti_storage_partition *part, int64_t base_offset, u
 {
     struct seglog_store *store = part->store;
     struct list evicted = {0};
+
     if (file->index_fd >= 0 || !owns_names(part, base_offset, serial)) {
         return file->index_fd;
     }
+
     int fd = seglog_part_file(part, base_offset, ".index", O_RDONLY);
     if (fd < 0 && errno == ENOENT) {
         pthread_mutex_lock(&part->side_mu); /* excludes a deletion, which would leave an orphan */
@@ -590,6 +634,7 @@ int seglog_file_index(struct sti_storage_partition *part, int64_t base_offset, u
         }
         pthread_mutex_unlock(&part->side_mu);
     }
+
     pthread_mutex_lock(&store->files_mu);
     if (fd >= 0 && file->index_fd < 0) {
         file->index_fd = fd;
@@ -598,6 +643,7 @@ int seglog_file_index(struct sti_storage_partition *part, int64_t base_offset, u
         (void)evict_excess(store, file, &evicted);
     }
     pthread_mutex_unlock(&store->files_mu);
+
     seglog_fd_close(fd);
     release_evicted(&evicted);
     return file->index_fd;
@@ -610,10 +656,12 @@ static int open_log(const struct sti_storage_partition *part, int64_t base_offse
     if (rc != 0) {
         return rc;
     }
+
     *fd = seglog_part_file(part, base_offset, ".log", O_RDWR);
     if (*fd < 0 && (errno == EROFS || errno == EACCES)) {
         *fd = seglog_part_file(part, base_offset, ".log", O_RDONLY);
     }
+
     rc = *fd < 0 ? errno : 0;
     STI_CRASH_POINT("file.open.after_log");
     return rc;
@@ -623,13 +671,16 @@ int seglog_file_acquire(struct sti_storage_partition *part, int64_t base_offset,
                         struct seglog_file **out, struct sti_err *err)
 {
     STI_ASSERT(!mutex_is_held(&part->side_mu) && !mutex_is_held(&part->store->files_mu));
+
     *out = NULL;
+
     pthread_mutex_lock(&part->mu);
     struct seglog_segment *seg = segment_of(part, base_offset, serial);
     if (seg == NULL) {
         pthread_mutex_unlock(&part->mu);
         return sti_err_set(err, STI_E_NOT_FOUND, "%s: the segment was retired", part->name);
     }
+
     if (seg->file != NULL) {
         *out = seglog_file_ref(seg->file);
         pthread_mutex_unlock(&part->mu);
@@ -637,10 +688,12 @@ int seglog_file_acquire(struct sti_storage_partition *part, int64_t base_offset,
                               memory_order_relaxed);
         return STI_OK;
     }
+
     serial = seg->serial;
     uint32_t size_max = seg->size_max;
     bool dirty = seg->synced_size < seg->size;
     pthread_mutex_unlock(&part->mu);
+
     int log_fd = -1;
     int rc = open_log(part, base_offset, &log_fd);
     struct seglog_file *file = rc == 0 ? seglog_file_new(part, log_fd, size_max) : NULL;
@@ -648,6 +701,7 @@ int seglog_file_acquire(struct sti_storage_partition *part, int64_t base_offset,
         (void)close(log_fd);
         rc = ENOMEM;
     }
+
     if (rc == 0) {
         atomic_store(&file->dirty, dirty);
         file->cold_appends = COLD_APPENDS;
@@ -657,12 +711,14 @@ int seglog_file_acquire(struct sti_storage_partition *part, int64_t base_offset,
         pthread_mutex_lock(&part->mu);
         bool gone = segment_of(part, base_offset, serial) == NULL;
         pthread_mutex_unlock(&part->mu);
+
         if (!gone) {
             return sti_err_set(err, rc == ENOENT ? STI_E_DATA_LOSS : sti_errno_status(rc),
                                "%s: open segment %020lld: %s", part->name, (long long)base_offset,
                                strerror(rc));
         }
     }
+
     return *out != NULL
                ? STI_OK
                : sti_err_set(err, STI_E_NOT_FOUND, "%s: the segment was retired", part->name);
@@ -674,19 +730,23 @@ int seglog_file_acquire(struct sti_storage_partition *part, int64_t base_offset,
 static bool is_resident(const uint8_t *from, size_t len, size_t page)
 {
     unsigned char vec[RESIDENT_PAGES];
+
     while (len > 0) {
         size_t part_len = MIN(len, RESIDENT_PAGES * page);
         if (mincore((void *)(uintptr_t)from, part_len, vec) != 0) {
             return false;
         }
+
         for (size_t i = 0; i < (part_len + page - 1) / page; i++) {
             if ((vec[i] & 1u) == 0) {
                 return false;
             }
         }
+
         from += part_len;
         len -= part_len;
     }
+
     return true;
 }
 
@@ -703,20 +763,24 @@ static int file_map(struct seglog_file *file, uint8_t **out)
     if (*out != NULL) {
         return 0;
     }
+
     int rc = STI_FAULT("file.mmap");
     if (rc != 0) {
         return rc;
     }
+
     uint8_t *map = mmap(NULL, file->map_len, PROT_READ, MAP_SHARED, file->log_fd, 0);
     if (map == MAP_FAILED) {
         return errno;
     }
+
     uint8_t *expected = NULL;
     if (!atomic_compare_exchange_strong(&file->map, &expected, map)) {
         (void)munmap(map, file->map_len);
         *out = expected;
         return 0;
     }
+
     atomic_fetch_add(&store->map_count, 1);
     sti_metric_add(store->metrics.maps, 1);
     *out = map;
@@ -731,20 +795,24 @@ int seglog_file_memory(struct seglog_file *file, uint64_t pos, uint64_t len, boo
     if (rc != 0) {
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "map a segment: %s", strerror(rc));
     }
+
     size_t page = (size_t)sysconf(_SC_PAGESIZE);
     uint64_t from = pos - pos % page;
     size_t span = (size_t)(pos + len - from);
     if (nowait && !is_resident(map + from, span, page)) {
         return STI_E_WOULD_BLOCK;
     }
+
     rc = STI_FAULT("file.populate");
     while (rc == 0 && madvise(map + from, span, MADV_POPULATE_READ) != 0) {
         rc = errno == EINTR || errno == EAGAIN ? 0 : errno;
     }
+
     if (rc != 0) {
         return sti_err_set(err, rc == ENOMEM ? STI_E_NO_MEMORY : STI_E_IO,
                            "read a segment at %llu: %s", (unsigned long long)pos, strerror(rc));
     }
+
     *out = map + pos;
     return STI_OK;
 }
@@ -775,6 +843,7 @@ int seglog_file_copy(struct seglog_file *file, uint64_t pos, uint64_t len, bool 
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a copy of %llu bytes",
                            (unsigned long long)len);
     }
+
     int rc = seglog_pread(file->log_fd, copy->data, (size_t)len, pos, nowait, &got);
     if (rc != 0 || got != len) {
         free(copy);
@@ -783,6 +852,7 @@ int seglog_file_copy(struct seglog_file *file, uint64_t pos, uint64_t len, bool 
                    : sti_err_set(err, STI_E_IO, "only %zu of %llu bytes of a segment could be read",
                                  got, (unsigned long long)len);
     }
+
     sti_shared_init(&copy->shared, copy_free);
     copy->file = keep ? seglog_file_lend(file) : NULL;
     *out = (struct sti_slice){.data = copy->data,
@@ -799,6 +869,7 @@ bool seglog_slice_copy(const uint8_t *data, size_t len, struct sti_slice *out)
     if (copy == NULL) {
         return false;
     }
+
     sti_shared_init(&copy->shared, copy_free);
     copy->file = NULL;
     memcpy(copy->data, data, len);

@@ -68,10 +68,12 @@ static void leave_background(struct sti_storage_partition *part)
 {
     struct seglog_job *old = part->sync_job;
     int expected = SEGLOG_JOB_POSTED;
+
     if (old == NULL || sync_queue(part) != &part->store->awaited ||
         atomic_load(&old->state) != SEGLOG_JOB_POSTED || old->queue != &part->store->fair_queue) {
         return;
     }
+
     struct seglog_job *job = seglog_job_new(part->store, part, seglog_flush_run);
     if (job != NULL &&
         atomic_compare_exchange_strong(&old->state, &expected, SEGLOG_JOB_ABANDONED)) {
@@ -107,8 +109,10 @@ static void request_locked(struct sti_storage_partition *part, int64_t until)
 {
     STI_ASSERT_LOCKED(&part->mu);
     STI_ASSERT(part->synced_end <= part->written_end);
+
     part->sync_target = MAX(part->sync_target, MIN(until, part->written_end));
     leave_background(part);
+
     if (is_sync_due(part) && !part->sync_paused && part->sync_job != NULL &&
         atomic_load(&part->sync_job->state) == SEGLOG_JOB_IDLE && !post_to_journal(part)) {
         seglog_job_post(part->sync_job, sync_queue(part));
@@ -144,12 +148,14 @@ bool seglog_flush_appended(struct sti_storage_partition *part, bool claim)
     if (part->settings.flush_policy == STI_FLUSH_COMMIT) {
         leave_background(part);
     }
+
     if (part->settings.flush_policy == STI_FLUSH_COMMIT && claim && !part->sync_paused &&
         part->waiters == NULL && atomic_load(&part->sync_job->state) == SEGLOG_JOB_IDLE) {
         part->sync_target = part->written_end;
         atomic_store(&part->sync_job->state, SEGLOG_JOB_RUNNING);
         return true;
     }
+
     if (part->settings.flush_policy == STI_FLUSH_COMMIT || exceeds_unsynced_limit(part)) {
         request_locked(part, part->written_end);
     } else if (part->settings.flush_policy == STI_FLUSH_INTERVAL && !part->sync_paused &&
@@ -157,6 +163,7 @@ bool seglog_flush_appended(struct sti_storage_partition *part, bool claim)
         seglog_job_arm(part->tick_job, sti_now_us(part->store->host) +
                                            (uint64_t)part->settings.flush_interval_ms * 1000u);
     }
+
     return false;
 }
 
@@ -183,11 +190,14 @@ void seglog_flush_opened(struct sti_storage_partition *part)
 void seglog_flush_tick(struct seglog_job *job)
 {
     struct sti_storage_partition *part = job->part;
+
     pthread_mutex_lock(&part->mu);
     atomic_store(&job->state, SEGLOG_JOB_IDLE);
+
     if (!part->poisoned) {
         request_locked(part, part->written_end);
     }
+
     pthread_cond_broadcast(&part->changed);
     pthread_mutex_unlock(&part->mu);
 }
@@ -202,6 +212,7 @@ static bool behind_range(const struct sti_storage_partition *part, uint32_t *fro
 {
     STI_ASSERT_LOCKED(&part->mu);
     const struct seglog_segment *seg = seglog_segment_active(part);
+
     *from = MAX(seg->synced_size, seg->behind_size);
     *to = seg->size - seg->size % BEHIND_BYTES;
     return *from < *to && part->settings.flush_policy != STI_FLUSH_COMMIT &&
@@ -215,6 +226,7 @@ void seglog_flush_write_behind(struct sti_storage_partition *part, uint64_t len)
         atomic_load(&part->sync_job->state) != SEGLOG_JOB_IDLE) {
         return;
     }
+
     uint64_t now_us = sti_now_us(part->store->host);
     if (now_us >= atomic_load(&part->store->behind_us)) {
         atomic_store(&part->store->behind_us, now_us + BEHIND_US);
@@ -228,6 +240,7 @@ static void write_behind(struct sti_storage_partition *part)
 {
     struct seglog_file *file = NULL;
     uint32_t from, to;
+
     pthread_mutex_lock(&part->mu);
     struct seglog_segment *seg = seglog_segment_active(part);
     int64_t base_offset = seg->base_offset;
@@ -235,11 +248,14 @@ static void write_behind(struct sti_storage_partition *part)
     bool due = behind_range(part, &from, &to);
     seg->behind_size = due ? to : seg->behind_size;
     pthread_mutex_unlock(&part->mu);
+
     if (!due || seglog_file_acquire(part, base_offset, serial, &file, NULL) != STI_OK) {
         return;
     }
+
     int rc = sync_file_range(file->log_fd, from, to - from, SYNC_FILE_RANGE_WRITE) == 0 ? 0 : errno;
     seglog_file_unref(file);
+
     if (rc == EIO || rc == ENOSPC || rc == EDQUOT || rc == EUCLEAN) {
         struct sti_err err;
         (void)sti_err_set(&err, STI_E_IO, "%s: write-back of segment %020lld failed: %s",
@@ -267,19 +283,23 @@ static bool next_target(const struct sti_storage_partition *part, int64_t until,
 {
     STI_ASSERT_LOCKED(&part->mu);
     uint32_t i = seglog_segment_find(part, part->synced_end);
+
     /* The previous segment may have been truncated at the synced end and then closed. Without a
      * sync, a power failure could restore its old tail in place of all later data. */
     if (i > 0 && part->segs[i - 1]->cut != 0) {
         i--;
     }
+
     while (i < part->seg_count && part->segs[i]->synced_size >= part->segs[i]->size &&
            part->segs[i]->cut == 0) {
         i++;
     }
+
     if (i == part->seg_count || (part->segs[i]->base_offset >= until && part->segs[i]->cut == 0)) {
         out->end_offset = i == part->seg_count ? part->written_end : part->segs[i]->base_offset;
         return false;
     }
+
     const struct seglog_segment *seg = part->segs[i];
     *out = (struct target){.base_offset = seg->base_offset,
                            .end_offset = MIN(seglog_segment_end(part, i), part->written_end),
@@ -296,6 +316,7 @@ static int sync_fd(struct sti_storage_partition *part, int fd)
     if (rc == 0 && fdatasync(fd) != 0) {
         rc = errno;
     }
+
     STI_CRASH_POINT("flush.after_sync");
     sti_histogram_record(part->store->metrics.sync_us, sti_now_us(part->store->host) - begin);
     sti_metric_add(rc == 0 ? part->store->metrics.syncs : part->store->metrics.sync_errors, 1);
@@ -316,23 +337,29 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
     if (target->closed && STI_FAULT("flush.give_back") == 0) {
         (void)seglog_segment_shrink(file->log_fd, target->size);
     }
+
     atomic_store(&file->dirty, false); /* a concurrent append sets it again */
+
     pthread_mutex_lock(&part->mu);
     uint64_t cut = part->segs[seglog_segment_find(part, target->base_offset)]->cut;
     bool commits = part->settings.flush_policy == STI_FLUSH_COMMIT; /* writers wait for the sync */
     bool drops = target->closed && atomic_load(&part->no_readers) && !commits;
     pthread_mutex_unlock(&part->mu);
+
     seglog_journal_count_sync(part->store->journal, commits ? 1 : 0);
     rc = sync_fd(part, file->log_fd);
     seglog_journal_count_sync(part->store->journal, commits ? -1 : 0);
+
     if (rc == 0 && drops) {
         (void)posix_fadvise(file->log_fd, 0, 0, POSIX_FADV_DONTNEED);
     }
+
     seglog_file_unref(file);
     if (rc != 0) {
         return sti_err_set(err, STI_E_IO, "%s: sync of segment %020lld failed: %s", part->name,
                            (long long)target->base_offset, strerror(rc));
     }
+
     pthread_mutex_lock(&part->mu);
     struct seglog_segment *seg = part->segs[seglog_segment_find(part, target->base_offset)];
     if (seg->serial == target->serial) {
@@ -342,6 +369,7 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
         }
     }
     pthread_mutex_unlock(&part->mu);
+
     seglog_journal_unpin(part, target->base_offset);
     return STI_OK;
 }
@@ -362,6 +390,7 @@ static int sync_folder(struct sti_storage_partition *part, struct sti_err *err)
     bool dirty = part->dir_dirty;
     part->dir_dirty = false;
     pthread_mutex_unlock(&part->mu);
+
     int rc = dirty ? STI_FAULT("flush.before_dir_sync") : 0;
     if (dirty && rc == 0) {
         rc = seglog_part_dir_sync(part);
@@ -369,6 +398,7 @@ static int sync_folder(struct sti_storage_partition *part, struct sti_err *err)
     if (rc == 0) {
         return STI_OK;
     }
+
     if (rc == EMFILE || rc == ENFILE) { /* the open failed, not the sync */
         pthread_mutex_lock(&part->mu);
         part->dir_dirty = true;
@@ -376,6 +406,7 @@ static int sync_folder(struct sti_storage_partition *part, struct sti_err *err)
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "%s: open the folder: %s", part->name,
                            strerror(rc));
     }
+
     return sti_err_set(err, STI_E_IO, "%s: sync of the folder failed: %s", part->name,
                        strerror(rc));
 }
@@ -385,6 +416,7 @@ int seglog_flush_now(struct sti_storage_partition *part, int64_t until, struct s
     struct target target;
     int rc = STI_OK;
     bool more;
+
     do {
         pthread_mutex_lock(&part->mu);
         more = next_target(part, until, &target);
@@ -394,12 +426,14 @@ int seglog_flush_now(struct sti_storage_partition *part, int64_t until, struct s
         }
         /* The segment after a closed one may have been truncated at `until`. */
     } while (more && rc == STI_OK && (target.end_offset < until || target.closed));
+
     if (rc == STI_OK) {
         rc = sync_folder(part, err);
     }
     if (rc == STI_OK && STI_FAULT("flush.before_publish") != 0) {
         rc = sti_err_set(err, STI_E_IO, "%s: fault", part->name);
     }
+
     pthread_mutex_lock(&part->mu);
     if (rc == STI_OK && !part->poisoned && target.end_offset > part->synced_end) {
         part->synced_end = target.end_offset;
@@ -415,14 +449,17 @@ static void advance_recovery_point(struct sti_storage_partition *part)
     int64_t point = part->segs[seglog_segment_find(part, part->synced_end)]->base_offset;
     bool due = point > part->recovery_point && !part->corrupt && !part->poisoned;
     pthread_mutex_unlock(&part->mu);
+
     if (due) {
         pthread_mutex_lock(&part->side_mu);
         int rc = STI_FAULT("flush.before_recovery_point");
         if (rc == 0) {
             rc = seglog_checkpoint_write(part, point, false, true);
         }
+
         STI_CRASH_POINT("flush.after_recovery_point");
         pthread_mutex_unlock(&part->side_mu);
+
         if (rc != 0) {
             sti_log(
                 part->store->host, STI_LOG_WARN, "recovery_point_not_written",
@@ -463,10 +500,12 @@ static int sync_in_steps(struct sti_storage_partition *part, int64_t until, stru
         pthread_mutex_lock(&part->mu);
         int64_t before = part->synced_end, step = part->poisoned ? until : step_end(part, until);
         pthread_mutex_unlock(&part->mu);
+
         int rc = seglog_flush_now(part, step, err);
         pthread_mutex_lock(&part->mu);
         int64_t end = part->synced_end;
         pthread_mutex_unlock(&part->mu);
+
         if (rc == STI_OK && end > before) {
             notify_synced(part, end);
         }
@@ -503,6 +542,7 @@ int seglog_flush_group(struct sti_storage_partition *part, const struct sti_stor
                        uint64_t more, struct sti_err *err)
 {
     uint64_t unsynced = 0, group_max = (uint64_t)part->store->conf->flush_group_bytes_max;
+
     pthread_mutex_lock(&part->mu);
     bool applies = part->settings.flush_policy == STI_FLUSH_COMMIT && !part->poisoned;
     for (uint32_t i = seglog_segment_find(part, part->synced_end); applies && i < part->seg_count;
@@ -511,16 +551,20 @@ int seglog_flush_group(struct sti_storage_partition *part, const struct sti_stor
         /* The name of a segment after the synced end may not be durable yet. */
         unsynced += seg->size - (seg->base_offset > part->synced_end ? 0 : seg->synced_size);
     }
+
     bool cut = seglog_flush_needed_after_cut(part, op) && !part->poisoned;
     pthread_mutex_unlock(&part->mu);
+
     if (!cut && (!applies || unsynced == 0 || unsynced + more <= group_max)) {
         return STI_OK;
     }
+
     seglog_flush_pause(part);
     int rc = sync_in_steps(part, INT64_MAX, err);
     if (rc != STI_OK && rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
         return sti_err_wrap(err, STI_E_IO, "before an append");
     }
+
     seglog_flush_resume(part);
     return rc;
 }
@@ -531,10 +575,12 @@ int seglog_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
     if (waiter == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     pthread_mutex_lock(&part->mu);
     bool poisoned = part->poisoned;
     bool synced = part->synced_end >= part->written_end && seglog_segment_active(part)->cut == 0;
     int64_t end = part->synced_end;
+
     if (!poisoned && !synced) {
         waiter->op = op;
         waiter->until = part->written_end;
@@ -543,12 +589,14 @@ int seglog_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
         request_locked(part, part->written_end);
     }
     pthread_mutex_unlock(&part->mu);
+
     if (poisoned || synced) {
         free(waiter);
     }
     if (poisoned) {
         return STI_E_POISONED;
     }
+
     if (synced) {
         op->synced_end = end;
         op->done(op, STI_OK, NULL);
@@ -565,6 +613,7 @@ static void schedule_retry(struct sti_storage_partition *part, struct seglog_wai
 {
     sti_log(part->store->host, STI_LOG_WARN, "sync_put_off", err->msg,
             STI_F_STR("partition", part->name));
+
     pthread_mutex_lock(&part->mu);
     while (waiters != NULL) {
         struct seglog_waiter *next = waiters->next;
@@ -572,6 +621,7 @@ static void schedule_retry(struct sti_storage_partition *part, struct seglog_wai
         part->waiters = waiters;
         waiters = next;
     }
+
     if (!part->sync_paused && atomic_load(&part->tick_job->state) == SEGLOG_JOB_IDLE) {
         seglog_job_arm(part->tick_job, sti_now_us(part->store->host) + RETRY_US);
     }
@@ -585,21 +635,26 @@ static int run_round(struct sti_storage_partition *part, int64_t until,
                      struct seglog_waiter *waiters)
 {
     struct sti_err err = {0};
+
     pthread_mutex_lock(&part->mu);
     bool poisoned = part->poisoned;
     pthread_mutex_unlock(&part->mu);
+
     int rc = poisoned ? sti_err_set(&err, STI_E_POISONED, "%s: poisoned", part->name)
                       : sync_in_steps(part, until, &err);
     if (rc == STI_E_RESOURCE_EXHAUSTED || rc == STI_E_NO_MEMORY) {
         schedule_retry(part, waiters, &err);
         return STI_E_RESOURCE_EXHAUSTED;
     }
+
     if (rc != STI_OK && !poisoned) {
         seglog_poison(part, &err);
     }
+
     pthread_mutex_lock(&part->mu);
     int64_t end = part->synced_end;
     pthread_mutex_unlock(&part->mu);
+
     seglog_flush_complete(waiters, rc, end, &err);
     return rc;
 }
@@ -611,29 +666,35 @@ static void run_rounds(struct sti_storage_partition *part, int rounds_max)
     STI_ASSERT(part->sync_job->state == SEGLOG_JOB_RUNNING);
     struct seglog_job *job = part->sync_job;
     int rc = STI_OK;
+
     pthread_mutex_lock(&part->mu);
     for (int round = 0;; round++) {
         if (part->sync_paused || !is_sync_due(part) || rc == STI_E_RESOURCE_EXHAUSTED) {
             atomic_store(&job->state, SEGLOG_JOB_IDLE);
             break;
         }
+
         if (post_to_journal(part)) {
             break;
         }
+
         if (round == rounds_max) {
             seglog_job_post(job, sync_queue(part));
             break;
         }
+
         int64_t until = part->sync_target;
         struct seglog_waiter *waiters = part->waiters;
         part->waiters = NULL;
         pthread_mutex_unlock(&part->mu);
+
         rc = run_round(part, until, waiters);
         pthread_mutex_lock(&part->mu);
         if (rc != STI_OK && rc != STI_E_RESOURCE_EXHAUSTED) {
             part->sync_target = part->synced_end;
         }
     }
+
     pthread_cond_broadcast(&part->changed);
     pthread_mutex_unlock(&part->mu);
 }
@@ -654,12 +715,14 @@ bool seglog_flush_may_journal(const struct sti_storage_partition *part, struct s
     STI_ASSERT_LOCKED(&part->mu);
     const struct seglog_member *member = part->member;
     struct target target;
+
     if (member == NULL || member->refused || part->sync_paused || part->poisoned ||
         part->dir_dirty || part->waiters != NULL ||
         !seglog_journal_is_wanted(part->store->journal) ||
         !next_target(part, part->sync_target, &target) || target.closed) {
         return false;
     }
+
     const struct seglog_segment *seg = seglog_segment_active(part);
     STI_ASSERT(seg->base_offset == member->base_offset && seg->size >= member->size);
     out->end_offset = target.end_offset;
@@ -680,6 +743,7 @@ void seglog_flush_journaled(struct sti_storage_partition *part,
         part->member->refused = true;
     }
     pthread_mutex_unlock(&part->mu);
+
     if (moves) {
         notify_synced(part, synced->end_offset);
     }
@@ -690,6 +754,7 @@ void seglog_flush_pause(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     part->sync_paused = true;
+
     while (atomic_load(&part->sync_job->state) == SEGLOG_JOB_RUNNING) {
         pthread_cond_wait(&part->changed, &part->mu);
     }
@@ -702,6 +767,7 @@ void seglog_flush_resume(struct sti_storage_partition *part)
     part->sync_paused = false;
     part->sync_target = MIN(part->sync_target, part->written_end);
     request_locked(part, part->sync_target);
+
     if (part->synced_end < part->written_end) {
         (void)seglog_flush_appended(part, false);
     }
@@ -713,12 +779,14 @@ void seglog_flush_resume(struct sti_storage_partition *part)
 static void abandon_job(struct sti_storage_partition *part, struct seglog_job **job)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     for (;;) {
         int expected = SEGLOG_JOB_POSTED;
         if (atomic_load(&(*job)->state) == SEGLOG_JOB_IDLE) {
             free(*job);
             break;
         }
+
         if (atomic_compare_exchange_strong(&(*job)->state, &expected, SEGLOG_JOB_ABANDONED)) {
             break; /* the job frees itself */
         }
@@ -734,13 +802,16 @@ struct seglog_waiter *seglog_flush_detach(struct sti_storage_partition *part)
     (void)seglog_job_cancel(part->tick_job);
     abandon_job(part, &part->tick_job);
     abandon_job(part, &part->sync_job);
+
     if (part->spare.job != NULL) {
         (void)seglog_job_cancel(part->spare.job);
         abandon_job(part, &part->spare.job);
     }
+
     if (part->verify_job != NULL) {
         abandon_job(part, &part->verify_job);
     }
+
     struct seglog_waiter *waiters = part->waiters;
     part->waiters = NULL;
     pthread_mutex_unlock(&part->mu);

@@ -56,12 +56,14 @@ static bool has_partitions(int dir_fd, bool foreign)
     DIR *dir = seglog_dir_list(dir_fd, ".");
     bool found = dir == NULL;
     const struct dirent *entry;
+
     while (!found && (entry = readdir(dir)) != NULL) {
         const char *dash = strrchr(entry->d_name, '-');
         found = dash != NULL && dash[1] != '\0' && dash[1 + strspn(dash + 1, "0123456789")] == '\0';
         (void)snprintf(meta, sizeof meta, "%s/" STI_FILE_META, entry->d_name);
         found = found && !(foreign && faccessat(dir_fd, meta, F_OK, 0) == 0);
     }
+
     if (dir != NULL) {
         (void)closedir(dir);
     }
@@ -76,6 +78,7 @@ static bool is_nested(const char *path, const char *data_dir)
     if (realpath(path, at) == NULL) {
         return false;
     }
+
     bool has_data = realpath(data_dir, data) != NULL, nested = false;
     for (char *slash; !nested && (slash = strrchr(at, '/')) != NULL;) {
         nested = has_data && strcmp(at, data) == 0;
@@ -113,6 +116,7 @@ static int compare(const struct folders *f, const char *link, const char *id, st
                          "remove %.90s/" LINK_FILE,
                          f->path, f->instance, f->home);
     }
+
     if (f->path == NULL) {
         return STI_OK;
     }
@@ -128,12 +132,14 @@ static int compare(const struct folders *f, const char *link, const char *id, st
                            "folder, or remove its file " ID_FILE " to take them over",
                            f->path);
     }
+
     if (link == NULL && has_partitions(f->fd, true)) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%.100s has other files with a name like TOPIC-NUMBER, which the node "
                            "could delete: choose an empty folder",
                            f->path);
     }
+
     return STI_OK;
 }
 
@@ -233,14 +239,17 @@ static int folders_link(struct seglog_store *store, const struct folders *f, str
 {
     char text[TEXT_MAX];
     uint64_t id[2];
+
     store->host->random(store->host->ctx, id, sizeof id);
     int len =
         snprintf(text, sizeof text, "%016" PRIx64 "%016" PRIx64 " %s\n", id[0], id[1], f->path);
+
     int parent = openat(f->fd, "..", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (parent >= 0) { /* the operator may have created the folder a moment ago */
         (void)fsync(parent);
         (void)close(parent);
     }
+
     int rc = seglog_store_sync_name(store);
     if (rc == 0) {
         rc = sti_file_replace(f->fd, ID_FILE, text, (size_t)len, true);
@@ -248,6 +257,7 @@ static int folders_link(struct seglog_store *store, const struct folders *f, str
     if (rc == 0) {
         rc = sti_file_replace(f->home_fd, LINK_FILE, text, (size_t)len, true);
     }
+
     return rc == 0 ? STI_OK
                    : sti_err_set(err, sti_errno_status(rc), "%s cannot take the folder %.120s: %s",
                                  f->instance, f->path, strerror(rc));
@@ -264,6 +274,7 @@ static int check_writable(const struct seglog_store *store, const struct folders
         !(errno == EROFS || (errno == EACCES && is_owner))) {
         return STI_OK;
     }
+
     return sti_err_set(err, STI_E_CONFIG, "plugins.%s.folder: cannot write to %.120s: %s",
                        f->instance, f->path, strerror(errno));
 }
@@ -280,9 +291,11 @@ static int claim(struct seglog_store *store, const struct folders *f, struct sti
 {
     char *path = store->claimed = realpath(f->path, NULL);
     int rc = STI_OK;
+
     if (path == NULL) {
         return STI_OK; /* the start reports why it cannot be opened */
     }
+
     pthread_mutex_lock(&claims_mu);
     for (struct list_node *at = list_first(&claims); at != NULL; at = list_next(&claims, at)) {
         const struct seglog_store *other = LIST_OBJECT(at, struct seglog_store, claim);
@@ -294,6 +307,7 @@ static int claim(struct seglog_store *store, const struct folders *f, struct sti
                              f->instance, f->path, other->host->instance);
         }
     }
+
     if (rc == STI_OK) {
         list_push_back(&claims, &store->claim);
     }

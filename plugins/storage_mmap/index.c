@@ -106,6 +106,7 @@ void seglog_index_add(struct seglog_index *index, int64_t interval, int64_t base
         index->max_timestamp = max_timestamp;
         index->max_timestamp_offset = last_offset;
     }
+
     if (index->since > (uint64_t)interval) {
         uint8_t *out =
             next_slot(&index->entries, &index->pending, &index->capacity, SEGLOG_INDEX_ENTRY);
@@ -115,6 +116,7 @@ void seglog_index_add(struct seglog_index *index, int64_t interval, int64_t base
         }
         add_time_entry(index, base_offset);
     }
+
     index->since += len;
 }
 
@@ -128,6 +130,7 @@ static int write_all(int fd, const uint8_t *data, size_t len, uint64_t pos)
         if (n <= 0) {
             return n == 0 ? EIO : errno;
         }
+
         data += n;
         len -= (size_t)n;
         pos += (uint64_t)n;
@@ -148,10 +151,13 @@ static int flush_index(struct sti_storage_partition *part, struct seglog_index *
                                 (uint64_t)index->flushed * SEGLOG_INDEX_ENTRY);
         seglog_fd_close(fd);
     }
+
     uint32_t flushed = rc == 0 ? index->pending : 0;
     int time_rc = STI_FAULT("index.flush.between");
+
     /* Lookups rely on a time index without gaps, so the file is emptied after a lost entry. */
     uint32_t time_flushed = index->time_lost ? 0 : index->time_flushed;
+
     if (time_rc == 0 && (index->time_pending > 0 || index->time_lost)) {
         int fd = seglog_part_file(part, base_offset, ".timeindex",
                                   O_WRONLY | O_CREAT | (index->time_lost ? O_TRUNC : 0));
@@ -161,7 +167,9 @@ static int flush_index(struct sti_storage_partition *part, struct seglog_index *
                                   (uint64_t)time_flushed * SEGLOG_TIME_ENTRY);
         seglog_fd_close(fd);
     }
+
     STI_CRASH_POINT("index.flush.after");
+
     pthread_mutex_lock(&part->mu);
     index->flushed += flushed;
     index->time_flushed = time_rc == 0 ? time_flushed + index->time_pending : 0;
@@ -175,14 +183,17 @@ static int flush_index(struct sti_storage_partition *part, struct seglog_index *
 void seglog_index_flush(struct sti_storage_partition *part, int64_t base_offset, bool closing)
 {
     STI_ASSERT(!part->opened || mutex_is_held(&part->write_mu));
+
     if (closing) {
         pthread_mutex_lock(&part->mu);
         add_time_entry(&part->index, base_offset);
         pthread_mutex_unlock(&part->mu);
     }
+
     if (part->index.pending == 0 && part->index.time_pending == 0 && !part->index.time_lost) {
         return;
     }
+
     int rc = flush_index(part, &part->index, base_offset);
     if (rc != 0) {
         sti_log(part->store->host, STI_LOG_WARN, "index_not_written",
@@ -197,7 +208,9 @@ void seglog_index_shrink(struct sti_storage_partition *part)
     if (index->capacity <= PENDING_IDLE_MAX) {
         return;
     }
+
     seglog_index_flush(part, seglog_segment_active(part)->base_offset, false);
+
     pthread_mutex_lock(&part->mu);
     free(index->entries);
     free(index->time_entries);
@@ -212,6 +225,7 @@ int seglog_index_restart(struct sti_storage_partition *part, int64_t base_offset
     char name[SEGLOG_NAME_LEN];
     int rc = 0;
     int dir_fd = seglog_part_dir(part);
+
     for (int i = 0; i < 2 && rc == 0; i++) {
         sti_log_name(name, base_offset, i == 0 ? ".index" : ".timeindex");
         int fd = dir_fd < 0 ? -1
@@ -219,6 +233,7 @@ int seglog_index_restart(struct sti_storage_partition *part, int64_t base_offset
                                      O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0640);
         rc = fd < 0 ? errno : close(fd) == 0 ? STI_FAULT("index.restart.between") : errno;
     }
+
     seglog_fd_close(dir_fd);
     return rc == 0
                ? STI_OK
@@ -233,9 +248,11 @@ bool seglog_index_resume(struct sti_storage_partition *part, const struct seglog
     struct stat st;
     size_t got;
     bool ok = false;
+
     seglog_index_init(&part->index);
     int fd = seglog_part_file(part, seg->base_offset, ".index", O_RDONLY);
     int time_fd = seglog_part_file(part, seg->base_offset, ".timeindex", O_RDONLY);
+
     if (fd >= 0 && fstat(fd, &st) == 0 && st.st_size % SEGLOG_INDEX_ENTRY == 0) {
         uint64_t len = (uint64_t)st.st_size;
         part->index.flushed = (uint32_t)(len / SEGLOG_INDEX_ENTRY);
@@ -244,6 +261,7 @@ bool seglog_index_resume(struct sti_storage_partition *part, const struct seglog
                           got == SEGLOG_INDEX_ENTRY && sti_index_entry_get(last).pos < seg->size);
         part->index.since = seg->size - (len == 0 || !ok ? 0 : sti_index_entry_get(last).pos);
     }
+
     ok = ok && time_fd >= 0 && fstat(time_fd, &st) == 0 && st.st_size % SEGLOG_TIME_ENTRY == 0;
     if (ok && st.st_size > 0) {
         ok = seglog_pread(time_fd, last, SEGLOG_TIME_ENTRY,
@@ -255,6 +273,7 @@ bool seglog_index_resume(struct sti_storage_partition *part, const struct seglog
     } else {
         ok = ok && max_timestamp < 0;
     }
+
     seglog_fd_close(fd);
     seglog_fd_close(time_fd);
     return ok;
@@ -275,34 +294,41 @@ int seglog_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool n
     uint8_t window[PROBE_ENTRIES * SEGLOG_INDEX_ENTRY];
     uint32_t low = 0, high = count; /* keys before low are <= key; from high on, > key */
     uint64_t guess = count / 2;
+
     *rel_offset = *pos = 0;
     for (unsigned probes = 1; low < high; probes++) {
         uint32_t len = MIN(high - low, (uint32_t)PROBE_ENTRIES), i = 0;
         uint32_t from = guess > low + len / 2 ? (uint32_t)(guess - len / 2) : low;
         from = MIN(from, high - len);
         size_t got;
+
         int rc = seglog_pread(fd, window, len * SEGLOG_INDEX_ENTRY,
                               (uint64_t)from * SEGLOG_INDEX_ENTRY, nowait, &got);
         if (rc != 0 || got != len * SEGLOG_INDEX_ENTRY) {
             return rc == EAGAIN ? STI_E_WOULD_BLOCK : STI_E_IO;
         }
+
         while (i < len && key_of(window + i * SEGLOG_INDEX_ENTRY, by_pos) <= key) {
             i++;
         }
+
         if (i > 0) {
             struct sti_index_entry at = sti_index_entry_get(window + (i - 1) * SEGLOG_INDEX_ENTRY);
             *rel_offset = at.rel_offset;
             *pos = at.pos;
             low = from + i;
         }
+
         if (i < len) {
             high = from + i;
         }
+
         guess = probes > PROBES_INTERPOLATED /* interpolation failed: bisect */
                     ? low + (uint64_t)(high - low) / 2
                     : (uint64_t)key * (from + 1u) / (key_of(window, by_pos) + UINT64_C(1));
         guess = MIN(guess, high);
     }
+
     return low > 0 ? STI_OK : STI_E_NOT_FOUND;
 }
 
@@ -336,21 +362,25 @@ static bool index_is_complete(struct seglog_file *file, uint64_t len, uint32_t s
     size_t got = sizeof last;
     struct seglog_walk walk;
     struct sti_batch_header header;
+
     if (len % SEGLOG_INDEX_ENTRY != 0 ||
         (len > 0 &&
          seglog_pread(file->index_fd, last, sizeof last, len - sizeof last, false, &got)) ||
         got != sizeof last || sti_index_entry_get(last).pos >= size) {
         return false;
     }
+
     uint64_t pos = sti_index_entry_get(last).pos;
     uint64_t far = pos + MAX(SHORT_FACTOR * (uint64_t)interval, len > 0 ? TAIL_BYTES : 0u);
     seglog_walk_init(&walk, file->log_fd, size, false);
+
     while (pos < far && pos < size) {
         if (seglog_walk_header(&walk, pos, &header, NULL) != STI_OK) {
             return true; /* the log is corrupted: a rebuild would not help */
         }
         pos += header.total_len;
     }
+
     return pos >= size;
 }
 
@@ -360,6 +390,7 @@ void seglog_index_fill(struct sti_storage_partition *part, struct seglog_index *
     struct seglog_walk walk;
     struct sti_batch_header header;
     int64_t next = base_offset;
+
     seglog_walk_init(&walk, fd, size, false);
     for (uint64_t pos = 0;
          seglog_walk_header(&walk, pos, &header, NULL) == STI_OK &&
@@ -382,6 +413,7 @@ static int rebuild(struct sti_storage_partition *part, int64_t base_offset,
     STI_ASSERT_LOCKED(&part->side_mu);
     struct seglog_index index;
     int rc = seglog_index_restart(part, base_offset, err);
+
     seglog_index_init(&index);
     if (rc == STI_OK) {
         seglog_index_fill(part, &index, base_offset, file->log_fd, size);
@@ -393,6 +425,7 @@ static int rebuild(struct sti_storage_partition *part, int64_t base_offset,
                 "rebuilt the index of a segment from its log", STI_F_STR("partition", part->name),
                 STI_F_INT("base_offset", base_offset));
     }
+
     *count = index.flushed;
     seglog_index_fini(&index);
     return rc;
@@ -404,24 +437,29 @@ int seglog_index_check(struct sti_storage_partition *part, int64_t base_offset, 
 {
     struct stat st;
     int rc = STI_OK;
+
     *count = 0;
     if (seglog_file_index(part, base_offset, serial, file) < 0) {
         return STI_OK;
     }
+
     pthread_mutex_lock(&part->side_mu);
     pthread_mutex_lock(&part->mu);
     bool gone = part->segs[seglog_segment_find(part, base_offset)]->serial != serial;
     pthread_mutex_unlock(&part->mu);
+
     if (gone) { /* new index files would be orphans */
         pthread_mutex_unlock(&part->side_mu);
         return STI_OK;
     }
+
     if (!rebuild_it && fstat(file->index_fd, &st) == 0 &&
         index_is_complete(file, (uint64_t)st.st_size, size, part->settings.index_interval_bytes)) {
         *count = (uint32_t)((uint64_t)st.st_size / SEGLOG_INDEX_ENTRY);
     } else {
         rc = rebuild(part, base_offset, file, size, count, err);
     }
+
     pthread_mutex_lock(&part->mu);
     uint32_t i = seglog_segment_find(part, base_offset);
     if (part->segs[i]->serial == serial && part->segs[i] != seglog_segment_active(part)) {
@@ -443,6 +481,7 @@ static void time_find_pending(const struct seglog_index *index, int64_t base_off
         struct sti_time_entry at = sti_time_entry_get(index->time_entries + i * SEGLOG_TIME_ENTRY);
         *(at.timestamp < timestamp ? &out->older : &out->reached) = at;
     }
+
     if (out->reached.timestamp < 0 && index->max_timestamp >= timestamp) {
         out->reached = (struct sti_time_entry){
             .timestamp = index->max_timestamp,
@@ -455,7 +494,9 @@ void seglog_time_find(struct sti_storage_partition *part, int64_t base_offset, u
 {
     struct stat st;
     struct sti_time_entry older = {.timestamp = -1}, reached = older;
+
     *out = (struct seglog_time_range){.older = older, .reached = reached};
+
     pthread_mutex_lock(&part->mu); /* pending entries first: they may move to the file */
     bool active = seglog_segment_active(part)->serial == serial;
     bool lost = active && part->index.time_lost;
@@ -463,12 +504,14 @@ void seglog_time_find(struct sti_storage_partition *part, int64_t base_offset, u
         time_find_pending(&part->index, base_offset, timestamp, out);
     }
     pthread_mutex_unlock(&part->mu);
+
     int fd = lost ? -1 : seglog_part_file(part, base_offset, ".timeindex", O_RDONLY);
     bool ok = fd >= 0 && fstat(fd, &st) == 0;
     uint32_t low = 0, high = ok ? (uint32_t)((uint64_t)st.st_size / SEGLOG_TIME_ENTRY) : 0;
     while (low < high) {
         uint8_t entry[SEGLOG_TIME_ENTRY];
         size_t got;
+
         uint32_t mid = low + (high - low) / 2;
         if (seglog_pread(fd, entry, sizeof entry, (uint64_t)mid * SEGLOG_TIME_ENTRY, false, &got) !=
                 0 ||
@@ -477,6 +520,7 @@ void seglog_time_find(struct sti_storage_partition *part, int64_t base_offset, u
             older = reached = out->older;
             break;
         }
+
         struct sti_time_entry at = sti_time_entry_get(entry);
         if (at.timestamp < timestamp) {
             older = at;
@@ -486,6 +530,7 @@ void seglog_time_find(struct sti_storage_partition *part, int64_t base_offset, u
             high = mid;
         }
     }
+
     seglog_fd_close(fd);
     if (reached.timestamp >= 0) {
         *out = (struct seglog_time_range){.older = older, .reached = reached};

@@ -72,8 +72,10 @@ static void wake_and_unlock(struct seglog_journal *journal)
     const struct sti_host *host = journal->store->host;
     bool post = !journal->posted &&
                 (!list_is_empty(&journal->jobs) || journal->expired || may_delete(journal));
+
     journal->posted = journal->posted || post;
     pthread_mutex_unlock(&journal->mu);
+
     if (post) {
         sti_work_begin(journal->store->work);
         host->post(host->ctx, &journal->task);
@@ -84,8 +86,10 @@ void seglog_journal_post(struct seglog_job *job)
 {
     STI_ASSERT(job->state == SEGLOG_JOB_IDLE || job->state == SEGLOG_JOB_RUNNING);
     struct seglog_journal *journal = job->store->journal;
+
     atomic_store(&job->state, SEGLOG_JOB_POSTED);
     job->queue = NULL;
+
     pthread_mutex_lock(&journal->mu);
     list_push_back(&journal->jobs, &job->fair_task.node);
     wake_and_unlock(journal);
@@ -110,22 +114,28 @@ void seglog_journal_join(struct sti_storage_partition *part)
                  seglog_journal_is_wanted(part->store->journal) && STI_FAULT("journal.join") == 0;
     struct seglog_member *member = joins ? seglog_member_new(part->name) : NULL;
     char marker[SEGLOG_NAME_LEN];
+
     if (member == NULL) {
         return;
     }
+
     host->random(host->ctx, &member->token, sizeof member->token);
     member->token &= INT64_MAX;
     member->base_offset = seglog_segment_active(part)->base_offset;
     sti_log_name(marker, member->token, SEGLOG_JOURNAL_SUFFIX);
+
     int dir_fd = seglog_part_dir(part);
     int fd =
         dir_fd < 0 ? -1 : openat(dir_fd, marker, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0640);
     seglog_fd_close(dir_fd);
+
     if (fd < 0) {
         free(member);
         return;
     }
+
     (void)close(fd);
+
     pthread_mutex_lock(&part->mu);
     part->member = member;
     part->dir_dirty = true; /* so the next sync is its own, and makes the marker durable */
@@ -158,6 +168,7 @@ static int unmark_durably(const struct sti_storage_partition *part)
     if (dir_fd < 0) {
         return errno;
     }
+
     bool done = unmark(part) == 0 && STI_FAULT("journal.leave") == 0 && fsync(dir_fd) == 0;
     (void)close(dir_fd);
     return done ? 0 : EIO;
@@ -169,6 +180,7 @@ int seglog_journal_leave(struct sti_storage_partition *part, struct sti_err *err
     if (part->member == NULL) {
         return STI_OK;
     }
+
     int rc = part->member->pin == NULL || part->poisoned ? STI_OK : seglog_flush_active(part, err);
     if (rc == STI_OK) {
         int saved = part->poisoned ? EIO : unmark_durably(part);
@@ -178,6 +190,7 @@ int seglog_journal_leave(struct sti_storage_partition *part, struct sti_err *err
         }
         rc = sti_err_set(err, sti_errno_status(saved), "%s: %s", part->name, strerror(saved));
     }
+
     if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
         rc = sti_err_wrap(err, STI_E_IO, "leave the journal");
         seglog_poison(part, err);
@@ -191,16 +204,20 @@ static bool pin(struct seglog_journal *journal, struct sti_storage_partition *pa
     if (part->member->pin != NULL) {
         return true;
     }
+
     pthread_mutex_lock(&journal->mu);
     bool full = journal->pins >= PINS_MAX;
     pthread_mutex_unlock(&journal->mu);
+
     void *map = full ? MAP_FAILED : mmap(NULL, 1, PROT_NONE, MAP_PRIVATE, fd, 0);
     if (map == MAP_FAILED) {
         return false;
     }
+
     pthread_mutex_lock(&part->mu);
     part->member->pin = map;
     pthread_mutex_unlock(&part->mu);
+
     pthread_mutex_lock(&journal->mu);
     journal->pins++;
     pthread_mutex_unlock(&journal->mu);
@@ -211,9 +228,11 @@ static bool pin(struct seglog_journal *journal, struct sti_storage_partition *pa
 static void release_pin(struct seglog_journal *journal, void *map, struct seglog_member *unreplayed)
 {
     (void)munmap(map, 1);
+
     pthread_mutex_lock(&journal->mu);
     STI_ASSERT(journal->pins > 0);
     journal->pins--;
+
     if (unreplayed != NULL) {
         unreplayed->pin = NULL;
         list_push_back(&journal->unreplayed, &unreplayed->node);
@@ -224,8 +243,10 @@ static void release_pin(struct seglog_journal *journal, void *map, struct seglog
 void seglog_journal_unpin(struct sti_storage_partition *part, int64_t base_offset)
 {
     void *map = NULL;
+
     pthread_mutex_lock(&part->mu);
     struct seglog_member *member = part->member;
+
     /* After a failed sync, a later one proves nothing. */
     if (member != NULL && member->base_offset == base_offset && !part->poisoned) {
         STI_ASSERT(seglog_segment_active(part)->synced_size >= member->size);
@@ -234,6 +255,7 @@ void seglog_journal_unpin(struct sti_storage_partition *part, int64_t base_offse
         member->refused = false;
     }
     pthread_mutex_unlock(&part->mu);
+
     if (map != NULL) {
         release_pin(part->store->journal, map, NULL);
     }
@@ -259,6 +281,7 @@ void seglog_journal_forget(struct seglog_journal *journal, const char *name)
             free(member);
         }
     }
+
     /* An instance whose last partition was removed must be empty. */
     journal->expired = journal->expired || (journal->size > 0 && journal->pins == 0);
     wake_and_unlock(journal);
@@ -270,6 +293,7 @@ void seglog_journal_forget(struct seglog_journal *journal, const char *name)
 static uint32_t seal(const struct seglog_journal *journal, uint8_t *data, uint32_t len)
 {
     uint32_t aligned = roundup(len, (uint32_t)SEGLOG_FRAME_ALIGN);
+
     store_be32(data + 4, len);
     store_be64(data + 8, journal->id);
     store_be32(data, sti_crc32c(0, data + 4, len - 4));
@@ -299,10 +323,12 @@ static int create_file(struct seglog_journal *journal)
     const struct seglog_store *store = journal->store;
     const struct sti_host *host = store->host;
     uint8_t first[SEGLOG_FRAME_ALIGN];
+
     host->random(host->ctx, &journal->id, sizeof journal->id);
     memcpy(first + SEGLOG_FRAME_HEAD, SEGLOG_JOURNAL_MAGIC, sizeof SEGLOG_JOURNAL_MAGIC);
     (void)seal(journal, first, SEGLOG_FRAME_HEAD + sizeof SEGLOG_JOURNAL_MAGIC);
     journal->frame = malloc(sizeof *journal->frame);
+
     int rc = journal->frame == NULL
                  ? ENOMEM
                  : sti_file_replace(store->dir_fd, SEGLOG_JOURNAL_FILE, first, sizeof first, true);
@@ -312,6 +338,7 @@ static int create_file(struct seglog_journal *journal)
     if (rc == 0) {
         rc = seglog_journal_set_in_use(store, true);
     }
+
     if (rc != 0) {
         if (seglog_journal_set_in_use(store, false) == 0) {
             (void)unlinkat(store->dir_fd, SEGLOG_JOURNAL_FILE, 0);
@@ -319,7 +346,9 @@ static int create_file(struct seglog_journal *journal)
         close_file(journal);
         return rc;
     }
+
     journal->size = journal->padded_end = sizeof first;
+
     pthread_mutex_lock(&journal->mu);
     if (!journal->armed && !journal->stopping) {
         journal->armed = true;
@@ -352,6 +381,7 @@ static void delete_file(struct seglog_journal *journal)
          unlinkat(journal->store->dir_fd, SEGLOG_JOURNAL_FILE, 0) != 0)) {
         rc = errno;
     }
+
     close_file(journal);
     if (rc == 0) {
         journal->size = 0;
@@ -369,6 +399,7 @@ static void drain(struct seglog_journal *journal)
     if (journal->size == 0 || atomic_exchange(&journal->draining, true)) {
         return;
     }
+
     for (uint32_t i = 0; i < SEGLOG_BUCKETS; i++) {
         pthread_mutex_lock(&store->table_mu);
         for (struct sti_storage_partition *part = store->table[i]; part != NULL;
@@ -387,6 +418,7 @@ static void drain(struct seglog_journal *journal)
 static bool are_batches(const uint8_t *data, size_t len)
 {
     struct sti_batch_header header;
+
     while (len > 0 && sti_batch_header_decode(data, len, &header, NULL) == STI_OK &&
            header.total_len <= len &&
            sti_crc32c(0, data + SEGLOG_CRC_FROM, header.total_len - SEGLOG_CRC_FROM) ==
@@ -407,17 +439,21 @@ static bool add_entry(struct seglog_journal *journal, struct sti_storage_partiti
     size_t name_len = strlen(part->name), got;
     uint8_t *entry = frame->data + frame->len, *bytes = entry + SEGLOG_ENTRY_HEAD + name_len;
     STI_ASSERT(frame->len + ENTRY_MAX <= FRAME_BYTES);
+
     pthread_mutex_lock(&part->mu);
     bool ok = seglog_flush_may_journal(part, &range);
     bool cached = ok && seglog_tail_copy(seglog_segment_active(part)->file, bytes, range.len);
     pthread_mutex_unlock(&part->mu);
+
     if (!ok || seglog_file_acquire(part, part->member->base_offset, 0, &file, NULL) != STI_OK) {
         return false;
     }
+
     ok = cached || (seglog_pread(file->log_fd, bytes, range.len, range.pos, false, &got) == 0 &&
                     got == range.len && are_batches(bytes, got));
     ok = ok && pin(journal, part, file->log_fd);
     seglog_file_unref(file);
+
     if (ok) {
         store_be64(entry, (uint64_t)part->member->token);
         store_be64(entry + 8, (uint64_t)part->member->base_offset);
@@ -429,6 +465,7 @@ static bool add_entry(struct seglog_journal *journal, struct sti_storage_partiti
         frame->parts[frame->count] = part;
         frame->ranges[frame->count++] = range;
     }
+
     return ok;
 }
 
@@ -438,10 +475,12 @@ static int write_frame(struct seglog_journal *journal)
     const struct seglog_store *store = journal->store;
     uint8_t *data = journal->frame->data;
     uint64_t end = journal->size + seal(journal, data, journal->frame->len);
+
     int rc = STI_FAULT("journal.write");
     if (rc == 0) {
         rc = seglog_pwrite(journal->fd, data, end - journal->size, journal->size);
     }
+
     if (end > journal->padded_end) { /* a small journal gets little padding */
         memset(data, 0, PAD_WRITE);
         journal->padded_end = end;
@@ -451,15 +490,19 @@ static int write_frame(struct seglog_journal *journal)
             journal->padded_end += len;
         }
     }
+
     if (rc != 0) {
         return rc;
     }
+
     uint64_t begin_us = sti_now_us(store->host);
     if ((rc = STI_FAULT("journal.sync")) == 0 && fdatasync(journal->fd) != 0) {
         rc = errno;
     }
+
     sti_histogram_record(store->metrics.sync_us, sti_now_us(store->host) - begin_us);
     sti_metric_add(rc == 0 ? store->metrics.journal_syncs : store->metrics.sync_errors, 1);
+
     if (rc == 0) {
         journal->size = end;
     }
@@ -475,6 +518,7 @@ static struct sti_storage_partition *next_job(struct seglog_journal *journal)
         struct seglog_job *job =
             LIST_OBJECT(list_pop_front(&journal->jobs), struct seglog_job, fair_task.node);
         pthread_mutex_unlock(&journal->mu);
+
         if (job == NULL) {
             return NULL;
         }
@@ -491,15 +535,18 @@ static void run_frame(struct seglog_journal *journal)
     struct sti_storage_partition *part;
     int rc = journal->size == 0 && seglog_journal_is_wanted(journal) ? create_file(journal) : 0;
     struct seglog_frame *frame = journal->frame;
+
     if (rc != 0) {
         note_failure(journal, rc);
     }
+
     if (frame == NULL) {
         while ((part = next_job(journal)) != NULL) {
             seglog_flush_journaled(part, NULL);
         }
         return;
     }
+
     frame->len = SEGLOG_FRAME_HEAD;
     frame->count = 0;
     while (frame->count < FRAME_JOBS && frame->len + ENTRY_MAX <= FRAME_BYTES &&
@@ -508,13 +555,16 @@ static void run_frame(struct seglog_journal *journal)
             seglog_flush_journaled(part, NULL);
         }
     }
+
     if (frame->count > 0 && (rc = write_frame(journal)) != 0) {
         note_failure(journal, rc);
     }
+
     note_syncs(journal, frame->count);
     for (uint32_t i = 0; i < frame->count; i++) {
         seglog_flush_journaled(frame->parts[i], rc == 0 ? &frame->ranges[i] : NULL);
     }
+
     if (rc != 0 || journal->size >= (uint64_t)journal->store->conf->journal_bytes_max) {
         drain(journal);
     }
@@ -524,11 +574,13 @@ static void run_task(struct sti_task *task)
 {
     struct seglog_journal *journal = STI_CONTAINER_OF(task, struct seglog_journal, task);
     struct sti_work *work = journal->store->work;
+
     pthread_mutex_lock(&journal->mu);
     bool has_jobs = !list_is_empty(&journal->jobs), deletes = may_delete(journal);
     bool drains = journal->expired || journal->stopping;
     journal->expired = false;
     pthread_mutex_unlock(&journal->mu);
+
     if (deletes) {
         delete_file(journal);
     }
@@ -538,6 +590,7 @@ static void run_task(struct sti_task *task)
     if (drains) {
         drain(journal);
     }
+
     pthread_mutex_lock(&journal->mu);
     journal->posted = false;
     wake_and_unlock(journal);
@@ -547,6 +600,7 @@ static void run_task(struct sti_task *task)
 static void on_timer(struct sti_task *task)
 {
     struct seglog_journal *journal = STI_CONTAINER_OF(task, struct seglog_journal, timer.task);
+
     pthread_mutex_lock(&journal->mu);
     journal->armed = false;
     journal->expired = true;
@@ -562,16 +616,19 @@ int seglog_journal_start(struct seglog_store *store, struct sti_err *err)
     if (journal == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", store->host->instance);
     }
+
     journal->store = store;
     journal->fd = -1;
     journal->task.run = run_task;
     journal->timer.task.run = on_timer;
     pthread_mutex_init(&journal->mu, NULL);
     pthread_mutex_init(&journal->replay_mu, NULL);
+
     int rc = seglog_replay_all(journal, err);
     if (rc == STI_OK && journal->size == 0) {
         rc = seglog_replay_check_missing(store, err);
     }
+
     journal->draining = journal->size > 0;
     if (rc == STI_OK && journal->draining && list_is_empty(&journal->unreplayed)) {
         delete_file(journal);
@@ -582,9 +639,11 @@ int seglog_journal_start(struct seglog_store *store, struct sti_err *err)
 void seglog_journal_stop(struct seglog_journal *journal)
 {
     const struct sti_host *host = journal->store->host;
+
     pthread_mutex_lock(&journal->mu);
     journal->stopping = true;
     journal->expired = journal->posted || journal->size > 0;
+
     if (journal->armed && host->timer_cancel(host->ctx, &journal->timer)) {
         sti_work_end(journal->store->work);
     }

@@ -56,6 +56,7 @@ static size_t frame_len(const struct replay *r, size_t pos)
     if (pos + SEGLOG_FRAME_HEAD > r->len) {
         return 0;
     }
+
     const uint8_t *frame = r->data + pos;
     size_t len = load_be32(frame + 4);
     bool valid = len > SEGLOG_FRAME_HEAD && len <= r->len - pos &&
@@ -80,6 +81,7 @@ static bool add_entries(struct replay *r, size_t pos, size_t end)
         }
         r->entries[r->count++] = entry;
     }
+
     return pos == end;
 }
 
@@ -102,6 +104,7 @@ static int parse(struct replay *r)
     } else {
         r->valid_len = SEGLOG_FRAME_ALIGN;
     }
+
     for (size_t pos = SEGLOG_FRAME_ALIGN, next; pos < r->len; pos = next) {
         len = frame_len(r, pos);
         next = pos + roundup(MAX(len, 1), (size_t)SEGLOG_FRAME_ALIGN);
@@ -111,6 +114,7 @@ static int parse(struct replay *r)
             r->corrupted = true;
         }
     }
+
     qsort(r->entries, r->count, sizeof(*r->entries), by_token);
     return 0;
 }
@@ -132,12 +136,14 @@ static void read_blocks(struct replay *r, int fd, size_t len)
 static int replay_init(struct replay *r, const struct seglog_store *store, uint64_t most)
 {
     struct stat st = {0};
+
     *r = (struct replay){0};
     int fd = openat(store->dir_fd, SEGLOG_JOURNAL_FILE, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     int rc = fd < 0 || fstat(fd, &st) != 0 ? errno : 0;
     if (rc == 0) {
         size_t len = MIN((uint64_t)st.st_size, most);
         r->data = malloc(len + 1);
+
         r->entries = malloc((len / STI_BATCH_HEADER_LEN + 1) * sizeof(*r->entries));
         if (r->data == NULL || r->entries == NULL) {
             rc = ENOMEM;
@@ -145,6 +151,7 @@ static int replay_init(struct replay *r, const struct seglog_store *store, uint6
             read_blocks(r, fd, len);
         }
     }
+
     seglog_fd_close(fd);
     return rc == 0 ? parse(r) : rc;
 }
@@ -162,8 +169,10 @@ static size_t member_end(const struct replay *r, size_t first, char name[NAME_MA
 {
     const uint8_t *entry = r->entries[first];
     size_t end = first + 1;
+
     memcpy(name, entry + SEGLOG_ENTRY_HEAD, entry[24]);
     name[entry[24]] = '\0';
+
     while (end < r->count && memcmp(r->entries[end], entry, 8) == 0) {
         end++;
     }
@@ -176,6 +185,7 @@ static int replay_member(const struct seglog_store *store, const char *name,
                          const uint8_t *const *entries, size_t count)
 {
     char marker[SEGLOG_NAME_LEN], log[SEGLOG_NAME_LEN];
+
     sti_log_name(marker, (int64_t)load_be64(entries[0]), SEGLOG_JOURNAL_SUFFIX);
     sti_log_name(log, (int64_t)load_be64(entries[0] + 8), ".log");
     int dir_fd = openat(store->dir_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
@@ -184,17 +194,21 @@ static int replay_member(const struct seglog_store *store, const char *name,
                  : openat(dir_fd, log, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
     int rc = fd < 0 && errno != ENOENT ? errno : 0;
     seglog_fd_close(dir_fd);
+
     if (fd < 0) {
         return rc;
     }
+
     for (size_t i = 0; rc == 0 && i < count && (rc = STI_FAULT("journal.replay")) == 0; i++) {
         const uint8_t *entry = entries[i];
         rc = seglog_pwrite(fd, entry + SEGLOG_ENTRY_HEAD + entry[24], load_be32(entry + 20),
                            load_be32(entry + 16));
     }
+
     if (rc == 0 && fdatasync(fd) != 0) {
         rc = errno;
     }
+
     (void)close(fd);
     if (rc != 0) { /* the error may concern other bytes, and is reported only once */
         seglog_mark_sync_failed(store, name);
@@ -207,6 +221,7 @@ int seglog_replay_all(struct seglog_journal *journal, struct sti_err *err)
     const struct seglog_store *store = journal->store;
     char name[NAME_MAX + 1];
     struct replay r;
+
     int rc = replay_init(&r, store, UINT64_C(2) * SEGLOG_JOURNAL_BYTES_MAX);
     for (size_t i = 0, end; rc == 0 && i < r.count; i = end) {
         end = member_end(&r, i, name);
@@ -219,8 +234,10 @@ int seglog_replay_all(struct seglog_journal *journal, struct sti_err *err)
             }
         }
     }
+
     replay_fini(&r);
     journal->size = r.valid_len;
+
     if (r.corrupted || r.bad_blocks > 0) {
         return sti_err_set(
             err, r.bad_blocks > 0 ? STI_E_IO : STI_E_DATA_LOSS,
@@ -229,17 +246,20 @@ int seglog_replay_all(struct seglog_journal *journal, struct sti_err *err)
             store->host->instance, r.bad_blocks > 0 ? "cannot be read after" : "is corrupted at",
             r.valid_len);
     }
+
     if (rc != 0 && rc != ENOENT) {
         bool newer = rc == EPROTONOSUPPORT;
         return sti_err_set(err, newer ? STI_E_UNSUPPORTED : sti_errno_status(rc),
                            "%s: read the file " SEGLOG_JOURNAL_FILE ": %s", store->host->instance,
                            newer ? "written by a newer version" : strerror(rc));
     }
+
     if (r.count > 0) {
         sti_log(store->host, STI_LOG_INFO, "journal_replayed",
                 "copied the records of the shared journal to their segments",
                 STI_F_UINT("bytes", r.valid_len));
     }
+
     return STI_OK;
 }
 
@@ -248,31 +268,39 @@ int seglog_replay_partition(struct seglog_journal *journal, const char *name, st
     char found[NAME_MAX + 1];
     struct replay r;
     bool needed = false;
+
     pthread_mutex_lock(&journal->mu);
     LIST_FOR_EACH (member, &journal->unreplayed, struct seglog_member, node) {
         needed = needed || strcmp(member->name, name) == 0;
     }
     pthread_mutex_unlock(&journal->mu);
+
     if (!needed) {
         return STI_OK;
     }
+
     uint64_t size = journal->size; /* the task may be writing after it */
+
     pthread_mutex_lock(&journal->replay_mu);
     int rc = replay_init(&r, journal->store, size);
     bool corrupted = rc == 0 && r.valid_len < size;
+
     for (size_t i = 0, end; rc == 0 && i < r.count; i = end) {
         end = member_end(&r, i, found);
         if (strcmp(found, name) == 0) {
             rc = replay_member(journal->store, name, r.entries + i, end - i);
         }
     }
+
     replay_fini(&r);
     pthread_mutex_unlock(&journal->replay_mu);
+
     if (rc != 0 || corrupted) {
         return sti_err_set(err, corrupted ? STI_E_IO : sti_errno_status(rc),
                            "%s: replay the file " SEGLOG_JOURNAL_FILE ": %s", name,
                            corrupted ? "it is corrupted or cannot be read" : strerror(rc));
     }
+
     seglog_journal_forget(journal, name);
     return STI_OK;
 }

@@ -51,17 +51,20 @@ static int write_all(int fd, struct iovec *iov, int count, uint64_t *pos)
             }
             return rc;
         }
+
         *pos += (uint64_t)n;
         while (count > 0 && (size_t)n >= iov->iov_len) {
             n -= (ssize_t)iov->iov_len;
             iov++;
             count--;
         }
+
         if (n > 0 && count > 0) {
             iov->iov_base = (char *)iov->iov_base + n;
             iov->iov_len -= (size_t)n;
         }
     }
+
     return 0;
 }
 
@@ -77,6 +80,7 @@ static int write_batches(int fd, struct sti_append_batch *const *batches, uint32
             const struct sti_slice *slice = j == 0 ? NULL : &batch->slices[j - 1];
             iov[used].iov_base = slice == NULL ? batch->head : (uint8_t *)(uintptr_t)slice->data;
             iov[used].iov_len = slice == NULL ? STI_BATCH_PATCH_LEN : (size_t)slice->len;
+
             used += iov[used].iov_len > 0 ? 1 : 0;
             if (used == IOV_COUNT) {
                 rc = write_all(fd, iov, used, &pos);
@@ -84,6 +88,7 @@ static int write_batches(int fd, struct sti_append_batch *const *batches, uint32
             }
         }
     }
+
     if (rc == 0 && used > 0) {
         rc = write_all(fd, iov, used, &pos);
     }
@@ -99,9 +104,11 @@ static int finish_active(struct sti_storage_partition *part, struct sti_err *err
 {
     struct seglog_segment *seg = seglog_segment_active(part);
     struct sti_err failure = {0};
+
     if (!seg->padded && part->member == NULL) {
         return STI_OK;
     }
+
     seglog_flush_pause(part);
     int rc = seglog_journal_leave(part, &failure);
     if (rc == STI_OK && seg->padded) {
@@ -110,6 +117,7 @@ static int finish_active(struct sti_storage_partition *part, struct sti_err *err
     if (rc == STI_E_IO) {
         seglog_poison(part, &failure);
     }
+
     seglog_flush_resume(part);
     return rc == STI_OK ? STI_OK : sti_err_set(err, rc, "%s", failure.msg);
 }
@@ -133,26 +141,31 @@ static int make_segment(struct sti_storage_partition *part, int64_t base_offset,
                         struct seglog_segment **out, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
+
     *out = NULL;
     int rc = finish_active(part, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     widen_staged(part);
     struct seglog_segment *seg = seglog_segment_new(part, base_offset);
     if (seg == NULL) {
         sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
         return STI_E_NO_MEMORY;
     }
+
     seg->pinned = true;
     if (first_len > seg->size_max) {
         seg->size_max = (uint32_t)first_len;
     }
+
     rc = seglog_segment_create(part, seg, err);
     if (rc != STI_OK) {
         free(seg);
         return rc;
     }
+
     *out = seg;
     return STI_OK;
 }
@@ -165,9 +178,11 @@ static bool discard_segment(struct sti_storage_partition *part, struct seglog_se
     seglog_file_drop(part, seg);
     bool ok = !unlink_it || (STI_FAULT("segment.append.undo_segment") == 0 &&
                              seglog_segment_unlink(part, seg->base_offset) == 0);
+
     pthread_mutex_lock(&part->mu);
     part->dir_dirty = part->dir_dirty || unlink_it; /* the deletion must become durable too */
     pthread_mutex_unlock(&part->mu);
+
     free(seg);
     return ok;
 }
@@ -181,16 +196,21 @@ static void activate_segment(struct sti_storage_partition *part, struct seglog_s
     STI_ASSERT_LOCKED(&part->write_mu);
     struct seglog_segment *old = seglog_segment_active(part);
     struct seglog_file *file = NULL;
+
     STI_CRASH_POINT("roll.before_enter");
+
     pthread_mutex_lock(&part->mu);
     bool synced = old->synced_size == old->size;
     pthread_mutex_unlock(&part->mu);
+
     if (old->exists && synced &&
         seglog_file_acquire(part, old->base_offset, old->serial, &file, NULL) == STI_OK) {
         seglog_segment_unreserve(old, file->log_fd);
     }
+
     seglog_index_flush(part, old->base_offset, true);
     seglog_file_unref(file);
+
     pthread_mutex_lock(&part->mu);
     old->index_count = part->index.flushed;
     old->max_timestamp = part->index.max_timestamp;
@@ -200,6 +220,7 @@ static void activate_segment(struct sti_storage_partition *part, struct seglog_s
     seglog_segment_append(part, seg);
     seg->pinned = false;
     pthread_mutex_unlock(&part->mu);
+
     part->first_ms = 0;
     STI_CRASH_POINT("roll.after_enter");
     sti_metric_add(part->store->metrics.rolls, 1);
@@ -209,10 +230,12 @@ int seglog_roll(struct sti_storage_partition *part, int64_t base_offset, struct 
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     struct seglog_segment *seg;
+
     int rc = seglog_segments_grow(part, 1, err);
     if (rc == STI_OK) {
         rc = make_segment(part, base_offset, 0, &seg, err);
     }
+
     if (rc == STI_OK) {
         /* A trim may delete the old segment before its truncation is synced. The new segment
          * inherits `cut`, so that the next sync still makes its name durable. Only that name keeps
@@ -222,6 +245,7 @@ int seglog_roll(struct sti_storage_partition *part, int64_t base_offset, struct 
         pthread_mutex_unlock(&part->mu);
         activate_segment(part, seg);
     }
+
     return rc;
 }
 
@@ -233,14 +257,17 @@ static bool is_due_to_roll(struct sti_storage_partition *part, const struct segl
     if (part->settings.segment_ms <= 0 || seg->write_size == 0) {
         return false;
     }
+
     int64_t now = sti_now_ms(part->store->host);
     if (part->first_ms < 0) {
         struct seglog_file *file;
         struct seglog_walk walk;
         struct sti_batch_header header;
+
         if (seglog_file_acquire(part, seg->base_offset, seg->serial, &file, NULL) != STI_OK) {
             return false;
         }
+
         seglog_walk_init(&walk, file->log_fd, seg->size, false);
         part->first_ms = seglog_walk_header(&walk, 0, &header, NULL) == STI_OK &&
                                  header.max_timestamp > 0 && header.max_timestamp < now
@@ -248,6 +275,7 @@ static bool is_due_to_roll(struct sti_storage_partition *part, const struct segl
                              : now;
         seglog_file_unref(file);
     }
+
     return now - part->first_ms >= part->settings.segment_ms;
 }
 
@@ -265,6 +293,7 @@ static void record_boot(struct sti_storage_partition *part)
 int seglog_roll_expired(struct sti_storage_partition *part, struct sti_err *err)
 {
     int rc = STI_OK;
+
     pthread_mutex_lock(&part->write_mu);
     if (!part->poisoned && !part->corrupt && is_due_to_roll(part, seglog_segment_active(part))) {
         record_boot(part);
@@ -320,6 +349,7 @@ static int sync_group(struct sti_storage_partition *part, const struct run *run,
     if (fault != 0 || fdatasync(run->file->log_fd) != 0 || (dir_fd >= 0 && fsync(dir_fd) != 0)) {
         return EIO;
     }
+
     seglog_flush_resume(part);
     return 0;
 }
@@ -331,6 +361,7 @@ static int sync_before_roll(struct sti_storage_partition *part, const struct run
 {
     int dir_fd = seglog_part_dir(part);
     int rc = dir_fd < 0 ? errno : sync_group(part, run, dir_fd);
+
     seglog_fd_close(dir_fd);
     return rc == 0 ? STI_OK
                    : sti_err_set(err, sti_errno_status(rc), "%s: sync between two segments: %s",
@@ -345,22 +376,27 @@ static int write_groups(struct sti_storage_partition *part, const struct sti_sto
     uint64_t pos = run->seg->write_size, group_max = UINT64_MAX;
     uint32_t i = run->first, end = run->first + run->count;
     int rc = 0;
+
     if (part->settings.flush_policy == STI_FLUSH_COMMIT) {
         group_max = (uint64_t)part->store->conf->flush_group_bytes_max;
     }
+
     while (rc == 0 && i < end) {
         uint64_t len = 0;
         uint32_t count = 0;
         while (i + count < end && (count == 0 || len + op->batches[i + count]->len <= group_max)) {
             len += op->batches[i + count++]->len;
         }
+
         rc = write_batches(run->file->log_fd, op->batches + i, count, pos);
         i += count;
         pos += len;
+
         if (rc == 0 && i < end) {
             rc = sync_group(part, run, -1);
         }
     }
+
     return rc;
 }
 
@@ -371,12 +407,14 @@ static int write_run(struct sti_storage_partition *part, const struct sti_storag
     if (run->count == 0) {
         return STI_OK;
     }
+
     if (!seg->exists) {
         int rc = seglog_segment_create(part, seg, err);
         if (rc != STI_OK) {
             return rc;
         }
     }
+
     if (run->fresh) {
         run->file = seglog_file_ref(seg->file); /* pinned */
     } else {
@@ -385,29 +423,35 @@ static int write_run(struct sti_storage_partition *part, const struct sti_storag
             return rc;
         }
     }
+
     atomic_store_explicit(&run->file->dirty, true, memory_order_relaxed);
     int rc = 0;
+
     if (run->file->cold_appends > 0) {
         /* With more busy partitions than open files, the next eviction would free the space again. */
         run->file->cold_appends--;
     } else {
         rc = seglog_segment_reserve(part, seg, run->file->log_fd, run->len);
     }
+
     if (rc == 0) {
         rc = write_groups(part, op, run);
         /* Set it again: a sync that began before the write may have cleared it. */
         atomic_store_explicit(&run->file->dirty, true, memory_order_relaxed);
     }
+
     if (rc != 0) {
         int status = sti_errno_status(rc) == STI_E_DISK_FULL ? STI_E_DISK_FULL : STI_E_IO;
         return sti_err_set(err, status, "%s: write %" PRIu64 " bytes to segment %020" PRId64 ": %s",
                            part->name, run->len, seg->base_offset, strerror(rc));
     }
+
     seg->write_size += (uint32_t)run->len;
     if (part->settings.flush_policy == STI_FLUSH_COMMIT && run->count == op->batch_count &&
         !run->fresh) {
         seglog_segment_pad(part, seg, run->file->log_fd, run->len);
     }
+
     seglog_spare_count(part, run->len);
     return STI_OK;
 }
@@ -426,6 +470,7 @@ static int check_op(const struct sti_storage_partition *part, const struct sti_s
                                "%s: a batch of %" PRIu64 " bytes is larger than a segment",
                                part->name, batch->len);
         }
+
         int64_t end = next;
         bool valid =
             seglog_follows(&next, batch->base_offset, batch->last_offset) &&
@@ -434,6 +479,7 @@ static int check_op(const struct sti_storage_partition *part, const struct sti_s
         for (uint32_t j = 0; valid && j < batch->slice_count; j++) {
             valid = batch->slices[j].data != NULL || batch->slices[j].len == 0;
         }
+
         if (!valid) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "%s: batch %" PRIu32 " at offset %" PRId64
@@ -441,6 +487,7 @@ static int check_op(const struct sti_storage_partition *part, const struct sti_s
                                part->name, i, batch->base_offset, end);
         }
     }
+
     return STI_OK;
 }
 
@@ -454,25 +501,30 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
         widen_empty(part, run->seg, op->batches[0]->len);
         fill_run(part, op, run);
     }
+
     for (;;) {
         int rc = write_run(part, op, run, err);
         uint32_t next = run->first + run->count;
         if (rc != STI_OK || next == op->batch_count) {
             return rc != STI_OK ? rc : seglog_segments_grow(part, fresh, err);
         }
+
         STI_CRASH_POINT("segment.append.between_runs");
         if (part->settings.flush_policy == STI_FLUSH_COMMIT && run->file != NULL &&
             (rc = sync_before_roll(part, run, err)) != STI_OK) {
             return rc;
         }
+
         run = calloc(1, sizeof *run);
         if (run == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
         }
+
         list_push_back(more, &run->node);
         run->first = next;
         run->fresh = true;
         fresh++;
+
         rc = make_segment(part, op->batches[next]->base_offset, op->batches[next]->len, &run->seg,
                           err);
         if (rc != STI_OK) {
@@ -490,6 +542,7 @@ static bool undo_runs(struct sti_storage_partition *part, const struct run *firs
 {
     struct seglog_segment *seg = first->seg;
     bool ok = true;
+
     STI_CRASH_POINT("segment.append.before_undo");
     for (struct list_node *node = list_last(more); node != NULL; node = list_prev(more, node)) {
         struct run *run = STI_CONTAINER_OF(node, struct run, node);
@@ -497,16 +550,19 @@ static bool undo_runs(struct sti_storage_partition *part, const struct run *firs
             ok = discard_segment(part, run->seg, ok) && ok;
         }
     }
+
     if (ok && first->file != NULL) {
         seg->write_size = seg->size;
         ok = STI_FAULT("segment.append.undo_write") == 0 &&
              ftruncate(first->file->log_fd, seg->size) == 0;
         seg->reserved_end = seg->size;
+
         pthread_mutex_lock(&part->mu);
         seg->cut = ++part->serial_next;
         part->cut_epoch = INT32_MAX;
         pthread_mutex_unlock(&part->mu);
     }
+
     return ok;
 }
 
@@ -529,6 +585,7 @@ static void mark_fresh(struct sti_storage_partition *part, struct seglog_segment
 {
     enum { FRESH_US = 100000 };
     STI_ASSERT_LOCKED(&part->mu);
+
     uint64_t now_us = sti_now_us(part->store->host);
     if (now_us >= seg->fresh_until_us) {
         seg->fresh_from = seg->size;
@@ -544,6 +601,7 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
     struct seglog_segment *seg = run->seg;
     uint64_t pos = seg->size;
     uint32_t i = 0;
+
     if (run->fresh) {
         activate_segment(part, seg);
     }
@@ -553,10 +611,12 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
     if (pos == 0) {
         part->first_ms = sti_now_ms(part->store->host);
     }
+
     while (i < run->count) {
         if (seglog_index_full(&part->index)) {
             seglog_index_flush(part, seg->base_offset, false);
         }
+
         pthread_mutex_lock(&part->mu);
         for (; i < run->count && !seglog_index_full(&part->index); i++) {
             const struct sti_append_batch *batch = op->batches[run->first + i];
@@ -564,16 +624,20 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
                              batch->last_offset, (uint32_t)pos, batch->len, batch->max_timestamp);
             pos += batch->len;
         }
+
         if (i == run->count) {
             const struct sti_append_batch *last = op->batches[run->first + i - 1];
             if (seg->size == 0) {
                 seg->first_crc = crc_of(op->batches[run->first]);
             }
+
             seg->last_crc = crc_of(last);
             seg->last_pos = (uint32_t)(pos - last->len);
+
             if (seg->checked_to == seg->size) {
                 seg->checked_to = (uint32_t)pos;
             }
+
             mark_fresh(part, seg);
             seglog_tail_append(seg->file, op->batches + run->first, run->count, run->len);
             seg->size = (uint32_t)pos;
@@ -599,13 +663,16 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
         is_due_to_roll(part, seg) || (uint64_t)seg->write_size + len > UINT32_MAX) {
         return true;
     }
+
     bool space = seg->write_size + len <= seg->reserved_end ||
                  part->store->conf->reserve_bytes_max == 0 ||
                  atomic_load(&part->store->no_fallocate);
+
     const struct sti_append_batch *last = op->batches[op->batch_count - 1];
     if (!space || !fits(part, seg, seg->write_size + len - last->len, last)) {
         return true;
     }
+
     pthread_mutex_lock(&part->mu);
     bool open = seg->file != NULL && !seglog_index_full(&part->index) &&
                 !seglog_flush_needed_after_cut(part, op);
@@ -637,51 +704,63 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
     STI_ASSERT_LOCKED(&part->write_mu);
     struct run first = {0};
     struct list more = {0};
+
     if (part->poisoned || part->corrupt) {
         return sti_err_set(err, STI_E_POISONED, "%s: %s", part->name,
                            part->corrupt ? "the log is corrupted"
                                          : "an earlier write or sync failed");
     }
+
     int rc = check_op(part, op, err);
     if (rc != STI_OK || op->batch_count == 0) {
         return rc;
     }
+
     record_boot(part);
     forget_lost_journal(part);
     atomic_store(&part->no_readers, (op->flags & STI_APPEND_NO_READERS) != 0);
     rc = write_runs(part, op, &first, &more, err);
+
     bool intact = true;
     if (rc == STI_OK) {
         int64_t rolled = -1;
         STI_CRASH_POINT("segment.append.before_publish");
         publish_run(part, op, &first);
+
         LIST_FOR_EACH (run, &more, struct run, node) {
             publish_run(part, op, run);
             rolled = run->seg->base_offset;
         }
+
         STI_CRASH_POINT("segment.append.after_publish");
         if ((op->flags & STI_APPEND_MAY_JOURNAL) != 0 && rolled < 0 &&
             first.len <= SEGLOG_ENTRY_BYTES_MAX) {
             seglog_journal_join(part);
         }
+
         pthread_mutex_lock(&part->mu);
         *claimed = seglog_flush_appended(part, true);
+
         if ((op->flags & STI_APPEND_SYNC_SOON) != 0) {
             seglog_flush_soon(part);
         }
+
         seglog_flush_write_behind(part, first.len);
         pthread_mutex_unlock(&part->mu);
+
         if (rolled >= 0) {
             seglog_flush_request(part, rolled);
         }
     } else {
         intact = undo_runs(part, &first, &more);
     }
+
     seglog_file_unref(first.file);
     LIST_FOR_EACH_SAFE (run, &more, struct run, node) {
         seglog_file_unref(run->file);
         free(run);
     }
+
     return intact
                ? rc
                : sti_err_set(err, STI_E_IO, "%s: a failed append could not be undone", part->name);
@@ -694,8 +773,10 @@ int seglog_append(struct sti_storage_partition *part, struct sti_storage_append 
     for (uint32_t i = 0; i < op->batch_count; i++) {
         len += op->batches[i]->len;
     }
+
     bool claimed = false;
     int rc = STI_OK;
+
     if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
         if (pthread_mutex_trylock(&part->write_mu) != 0) {
             return STI_E_WOULD_BLOCK;
@@ -708,13 +789,17 @@ int seglog_append(struct sti_storage_partition *part, struct sti_storage_append 
         rc = seglog_flush_group(part, op, len, &err);
         pthread_mutex_lock(&part->write_mu);
     }
+
     if (rc == STI_OK) {
         rc = append_locked(part, op, &claimed, &err);
     }
+
     int64_t end = part->written_end;
     pthread_mutex_unlock(&part->write_mu);
+
     op->written_end = end;
     op->bytes_needed = rc == STI_E_DISK_FULL ? len : 0;
+
     if (rc == STI_E_IO) {
         seglog_poison(part, &err);
         seglog_flush_resume(part); /* a failed sync has left the job paused */
@@ -724,6 +809,7 @@ int seglog_append(struct sti_storage_partition *part, struct sti_storage_append 
         sti_metric_add(part->store->metrics.appended_bytes, len);
         sti_metric_add(part->store->metrics.appends, 1);
     }
+
     op->done(op, rc, rc == STI_OK ? NULL : &err);
     if (claimed) { /* a close runs on this strand, so `part` is still valid */
         seglog_flush_claimed(part);

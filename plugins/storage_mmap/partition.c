@@ -25,6 +25,7 @@ int seglog_name_format(char *out, size_t len, const struct sti_partition_id *id,
     for (const char *p = id->topic; ok && *p != '\0'; p++) {
         ok = isalnum((unsigned char)*p) || *p == '.' || *p == '_' || *p == '-';
     }
+
     int n = ok ? snprintf(out, len, "%s-%" PRId32, id->topic, id->partition) : -1;
     return n > 0 && (size_t)n < len && n <= NAME_MAX
                ? STI_OK
@@ -68,12 +69,14 @@ void seglog_poison(struct sti_storage_partition *part, const struct sti_err *err
     bool first = !part->poisoned;
     part->poisoned = true;
     pthread_mutex_unlock(&part->mu);
+
     if (first) {
         seglog_mark_sync_failed(part->store, part->name);
         sti_metric_add(part->store->metrics.poisoned, 1);
         sti_log(part->store->host, STI_LOG_ERROR, "partition_poisoned",
                 "a write or sync failed: no appends until the log was read again",
                 STI_F_STR("partition", part->name), STI_F_STR("error", err->msg));
+
         if (part->events != NULL && part->events->failed != NULL) {
             part->events->failed(part->events_ctx, err);
         }
@@ -97,6 +100,7 @@ static int check_settings(const struct sti_storage_settings *settings, struct st
                            "flush_interval_ms %" PRId64 ": must be positive",
                            settings->flush_interval_ms);
     }
+
     return STI_OK;
 }
 
@@ -118,6 +122,7 @@ int seglog_configure(struct sti_storage_partition *part,
         pthread_mutex_lock(&part->side_mu);
         pthread_mutex_lock(&part->mu);
         apply_settings(part, settings);
+
         if (part->synced_end < part->written_end && !part->poisoned) {
             (void)seglog_flush_appended(part, false); /* apply the new policy to existing data */
         }
@@ -125,6 +130,7 @@ int seglog_configure(struct sti_storage_partition *part,
         pthread_mutex_unlock(&part->side_mu);
         pthread_mutex_unlock(&part->write_mu);
     }
+
     return rc;
 }
 
@@ -133,6 +139,7 @@ int seglog_configure(struct sti_storage_partition *part,
 void seglog_state(struct sti_storage_partition *part, struct sti_storage_state *out)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     pthread_mutex_lock(&part->mu);
     state.last_epoch = part->last_epoch;
     state.log_start = part->log_start;
@@ -146,10 +153,12 @@ void seglog_state(struct sti_storage_partition *part, struct sti_storage_state *
                   (part->journal_lost ? STORAGE_STATE_MAYBE_SHORT : 0u);
     state.recovered_bytes = part->recovered_bytes;
     state.truncated_bytes = part->truncated_bytes;
+
     const struct seglog_segment *active = seglog_segment_active(part);
     bool empty = active->size == 0;
     int64_t base_offset = active->base_offset;
     pthread_mutex_unlock(&part->mu);
+
     if (!empty) {
         state.max_timestamp = seglog_segment_newest(part, base_offset, state.max_timestamp);
     }
@@ -163,6 +172,7 @@ static void part_free(struct sti_storage_partition *part)
     for (uint32_t i = 0; i < part->seg_count; i++) {
         free(part->segs[i]);
     }
+
     free(part->segs);
     free(part->corruption);
     free(part->sync_job);
@@ -182,6 +192,7 @@ static struct sti_storage_partition *part_new(struct seglog_store *store, const 
     if (part == NULL) {
         return NULL;
     }
+
     memcpy(part->name, name, strlen(name) + 1);
     part->store = store;
     part->events = args->events;
@@ -199,11 +210,13 @@ static struct sti_storage_partition *part_new(struct seglog_store *store, const 
     pthread_mutex_init(&part->mu, NULL);
     pthread_cond_init(&part->changed, NULL);
     part->sync_job = seglog_job_new(store, part, seglog_flush_run);
+
     part->tick_job = seglog_job_new(store, part, seglog_flush_tick);
     if (part->sync_job == NULL || part->tick_job == NULL) {
         part_free(part);
         return NULL;
     }
+
     return part;
 }
 
@@ -212,14 +225,17 @@ static int find_log(int dir_fd, bool *found)
 {
     DIR *dir = seglog_dir_list(dir_fd, ".");
     struct dirent *entry;
+
     *found = false;
     if (dir == NULL) {
         return errno;
     }
+
     while (!*found && (entry = readdir(dir)) != NULL) {
         int64_t base_offset;
         *found = sti_log_name_parse(entry->d_name, ".log", &base_offset);
     }
+
     (void)closedir(dir);
     return 0;
 }
@@ -248,23 +264,28 @@ static int make_folder(struct sti_storage_partition *part, bool set_aside, int *
         if (mkdirat(part->store->dir_fd, part->name, 0750) != 0 && errno != EEXIST) {
             return errno;
         }
+
         STI_CRASH_POINT("partition.create.after_mkdir");
         if ((*dir_fd = seglog_part_dir(part)) < 0) {
             rc = errno;
             (void)unlinkat(part->store->dir_fd, part->name, AT_REMOVEDIR); /* only if it is empty */
             return rc;
         }
+
         rc = seglog_part_probe(*dir_fd, topic_id);
         if (rc == ENOENT) {
             return 0;
         }
+
         (void)close(*dir_fd);
         *dir_fd = -1;
         bool is_own = rc == 0 && memcmp(topic_id, part->topic_id, sizeof topic_id) == 0;
+
         if (rc == 0 || rc == EPROTO || rc == EPROTONOSUPPORT) {
             rc = set_aside && !is_own ? seglog_store_set_aside(part->store, part->name) : EEXIST;
         }
     }
+
     return rc;
 }
 
@@ -278,6 +299,7 @@ static int create_folder(struct sti_storage_partition *part, bool set_aside, str
         return sti_err_set(err, STI_E_ALREADY_EXISTS, "%s: the partition exists already",
                            part->name);
     }
+
     /* Record the boot ID at once: without it, recovery cannot detect a reboot. The folder sync for
      * the metadata also makes the checkpoint's name durable. */
     if (rc == 0) {
@@ -290,6 +312,7 @@ static int create_folder(struct sti_storage_partition *part, bool set_aside, str
         fsync(part->store->dir_fd) != 0) {
         rc = errno;
     }
+
     seglog_fd_close(dir_fd);
     return rc == 0
                ? STI_OK
@@ -317,6 +340,7 @@ static int check_folder(struct sti_storage_partition *part, struct sti_err *err)
                            "%s: %s", part->name,
                            errno == ENOENT ? "there is no such partition" : strerror(errno));
     }
+
     int status = STI_OK;
     int rc = seglog_part_probe(dir_fd, topic_id);
     if (rc == EPROTONOSUPPORT) {
@@ -344,6 +368,7 @@ static int check_folder(struct sti_storage_partition *part, struct sti_err *err)
                              "are in a folder %s.*.aside, stop the node and swap the two folders",
                              part->name, part->name);
     }
+
     (void)close(dir_fd);
     return status;
 }
@@ -357,11 +382,13 @@ static int open_named(struct seglog_store *store, const char *name,
     if (part == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", name);
     }
+
     int rc = seglog_store_register(store, part, err);
     if (rc != STI_OK) {
         part_free(part);
         return rc;
     }
+
     rc = seglog_replay_partition(store->journal, name, err);
     if (rc == STI_OK) {
         rc = (args->flags & STI_STORAGE_CREATE) != 0
@@ -371,6 +398,7 @@ static int open_named(struct seglog_store *store, const char *name,
     if (rc == STI_OK) {
         rc = seglog_recover(part, err);
     }
+
     if (rc != STI_OK && rc != STI_E_DATA_LOSS) {
         for (uint32_t i = 0; i < part->seg_count; i++) {
             seglog_file_drop(part, part->segs[i]);
@@ -379,6 +407,7 @@ static int open_named(struct seglog_store *store, const char *name,
         part_free(part);
         return rc;
     }
+
     seglog_state(part, state);
     atomic_store(&part->opened, true);
     seglog_flush_opened(part);
@@ -391,6 +420,7 @@ int seglog_open(void *self, const struct sti_storage_open *args, struct sti_stor
                 struct sti_storage_state *state, struct sti_err *err)
 {
     char name[300];
+
     *out = NULL;
     int rc = seglog_name_format(name, sizeof name, args->id, err);
     if (rc == STI_OK) {
@@ -408,15 +438,19 @@ int seglog_open_staged(struct sti_storage_partition *part, struct sti_storage_pa
     char name[96];
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_partition_id id = {.struct_size = sizeof id, .partition = part->partition};
+
     memcpy(id.topic_id, part->topic_id, sizeof id.topic_id);
+
     pthread_mutex_lock(&part->mu);
     struct sti_storage_settings settings = part->settings;
     pthread_mutex_unlock(&part->mu);
+
     settings.flush_policy = STI_FLUSH_ONROLL;
     settings.segment_ms = 0; /* a slow rewrite must not produce small segments */
     const struct sti_storage_open args = {
         .struct_size = sizeof args, .flags = STI_STORAGE_CREATE, .id = &id, .settings = &settings};
     seglog_store_deleted_name(part->store, id.topic_id, id.partition, name);
+
     int rc = open_named(part->store, name, &args, out, &state, err);
     if (rc == STI_OK) {
         (*out)->staged = true;
@@ -431,6 +465,7 @@ static int write_clean_state(struct sti_storage_partition *part, struct sti_err 
 {
     struct seglog_segment *seg = seglog_segment_active(part);
     struct seglog_file *file = NULL;
+
     STI_CRASH_POINT("partition.close.before_sync");
     int rc = seglog_flush_now(part, INT64_MAX, err);
     if (rc == STI_OK && seg->padded) {
@@ -439,20 +474,24 @@ static int write_clean_state(struct sti_storage_partition *part, struct sti_err 
     if (rc != STI_OK) {
         return rc;
     }
+
     bool pending = part->index.pending > 0 || part->index.time_pending > 0 ||
                    part->index.time_lost || part->index.max_timestamp > part->index.last_time;
     if (seg->exists && pending) {
         seglog_index_flush(part, seg->base_offset, true);
     }
+
     if (seg->exists && seg->reserved_end > seg->write_size &&
         seglog_file_acquire(part, seg->base_offset, seg->serial, &file, NULL) == STI_OK) {
         seglog_segment_unreserve(seg, file->log_fd);
         seglog_file_unref(file);
     }
+
     int saved = STI_FAULT("partition.close.before_mark");
     if (saved == 0) {
         saved = seglog_checkpoint_write(part, part->written_end, true, true);
     }
+
     STI_CRASH_POINT("partition.close.after_mark");
     if (saved != 0) {
         sti_log(part->store->host, STI_LOG_WARN, "clean_mark_not_written",
@@ -460,6 +499,7 @@ static int write_clean_state(struct sti_storage_partition *part, struct sti_err 
                 "recovery point",
                 STI_F_STR("partition", part->name), STI_F_STR("error", strerror(saved)));
     }
+
     return STI_OK;
 }
 
@@ -469,13 +509,16 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
     struct seglog_store *store = part->store;
     int rc = STI_OK;
     struct sti_err failure = {0};
+
     keep = keep && !part->staged;
     seglog_scrub_remove(part);
+
     pthread_mutex_lock(&part->write_mu);
     struct seglog_waiter *waiters = seglog_flush_detach(part);
     seglog_spare_end(part);
     bool untouched = part->written_end == 0 && part->recovered_bytes == 0 &&
                      !seglog_segment_active(part)->exists;
+
     if (!keep) {
         sti_err_set(&failure, STI_E_CANCELLED, "%s: the partition is being deleted", part->name);
     } else if (part->poisoned) {
@@ -487,19 +530,24 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
             seglog_mark_sync_failed(part->store, part->name);
         }
     }
+
     seglog_journal_close(part);
     seglog_flush_complete(waiters, keep ? rc : STI_E_CANCELLED, part->synced_end, &failure);
+
     for (uint32_t i = 0; i < part->seg_count; i++) {
         seglog_file_drop(part, part->segs[i]);
     }
     pthread_mutex_unlock(&part->write_mu);
+
     /* Wait for any thread that is evicting a file of this partition. */
     pthread_mutex_lock(&store->files_mu);
     pthread_mutex_unlock(&store->files_mu);
+
     seglog_store_unregister(store, part);
     if (part->staged) {
         seglog_store_post_removal(store, part->name);
     }
+
     part_free(part);
     if (rc != STI_OK && err != NULL) {
         *err = failure;

@@ -66,6 +66,7 @@ static void make_metrics(struct seglog_store *store)
     const struct sti_host *host = store->host;
     struct seglog_metrics *m = &store->metrics;
     char labels[128];
+
     (void)snprintf(labels, sizeof labels, "storage=\"%.64s\"", host->instance);
     const struct {
         struct sti_metric **out;
@@ -125,6 +126,7 @@ static void make_metrics(struct seglog_store *store)
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         *rows[i].out = host->metric(host->ctx, rows[i].type, rows[i].name, labels, rows[i].help);
     }
+
     m->tail_bytes =
         host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_storage_tail_cache_bytes", NULL,
                      "Memory for the newest batches of partitions, in all storage instances.");
@@ -143,6 +145,7 @@ static uint32_t turns_max(void)
 static void destroy(void *self)
 {
     struct seglog_store *store = self;
+
     seglog_journal_free(store->journal);
     seglog_folder_release(store);
     sti_work_free(store->work);
@@ -157,11 +160,13 @@ static void destroy(void *self)
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     struct seglog_store *store = calloc(1, sizeof *store);
+
     *self = NULL;
     if (store == NULL || (store->work = sti_work_new()) == NULL) {
         free(store);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
+
     store->host = host;
     store->conf = conf;
     store->tail_bytes_max =
@@ -173,11 +178,13 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     fair_queue_init(&store->fair_queue, host, turns_max(), FAIR_SLOTS_MAX);
     fair_queue_init(&store->awaited, host, turns_max() / 2, FAIR_SLOTS_MAX);
     fair_queue_init(&store->reads, host, turns_max(), FAIR_SLOTS_MAX);
+
     int rc = seglog_folder_claim(store, err);
     if (rc != STI_OK) {
         destroy(store);
         return rc;
     }
+
     *self = store;
     return STI_OK;
 }
@@ -185,8 +192,10 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 static int start(void *self, struct sti_err *err)
 {
     struct seglog_store *store = self;
+
     make_metrics(store);
     descriptors_init(&store->descriptors, store->host);
+
     int rc = seglog_store_start(store, err);
     if (rc == STI_OK) {
         store->collector.collect = seglog_collect;

@@ -40,6 +40,7 @@ static int jump(struct sti_storage_partition *part, struct seglog_view *view,
         rc = seglog_view_floor(part, view, (uint32_t)(end_offset - 1 - view->base_offset), false,
                                &rel, &at);
     }
+
     if (rc == STI_OK && at > *pos) {
         bool valid;
         rc = seglog_view_check_entry(walk, view, rel, at, &valid);
@@ -47,6 +48,7 @@ static int jump(struct sti_storage_partition *part, struct seglog_view *view,
             *pos = at;
         }
     }
+
     return rc;
 }
 
@@ -56,10 +58,12 @@ static int extent_end_at_bad(struct sti_storage_partition *part, struct seglog_v
 {
     struct sti_batch_header header;
     struct seglog_bad_batch bad;
+
     int rc = seglog_iter_find_bad(view, s, &bad, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     seglog_verify_schedule(part, view->base_offset, view->serial, bad.pos);
     extent->to = bad.pos;
     extent->next_offset = bad.from;
@@ -110,15 +114,18 @@ static int extent_walk(struct sti_storage_partition *part, struct seglog_view *v
              !(bounds->first_whole && s->pos == extent->from))) {
             break;
         }
+
         seglog_iter_advance(s, &header);
         extent->next_offset = s->expected;
         extent->last_epoch = header.leader_epoch;
     }
+
     extent->to = s->pos;
     if (rc == STI_OK && extent->last_epoch == EPOCH_UNKNOWN &&
         header.leader_epoch == extent->first_epoch) {
         extent->last_epoch = extent->first_epoch; /* epochs never decrease */
     }
+
     return rc == STI_E_END ? STI_OK : rc;
 }
 
@@ -133,6 +140,7 @@ static int view_extent(struct sti_storage_partition *part, struct seglog_view *v
 {
     uint32_t clip;
     struct seglog_iter s;
+
     (void)seglog_view_skip_corruption(part, view, extent->from, &clip);
     uint64_t available = clip - extent->from;
     bool all = available <= max_bytes && end_offset >= view->end_offset && clip == view->size;
@@ -142,6 +150,7 @@ static int view_extent(struct sti_storage_partition *part, struct seglog_view *v
     extent->last_epoch = EPOCH_UNKNOWN;
     seglog_iter_init(&s, view, extent->from, clip);
     s.expected = extent->base_offset;
+
     bool trusted = all && view->fresh;
     int rc = checked && !extent->checked && !trusted ? extent_check(&s, extent) : STI_OK;
     if (rc == STI_OK && all && checked && (extent->checked || trusted)) {
@@ -150,6 +159,7 @@ static int view_extent(struct sti_storage_partition *part, struct seglog_view *v
         extent->last_epoch = view->last_epoch;
         return STI_OK;
     }
+
     if (rc == STI_OK && checked && extent->checked) {
         rc = jump(part, view, &s.walk, limit, end_offset, &s.pos);
         if (s.pos > extent->from) {
@@ -157,6 +167,7 @@ static int view_extent(struct sti_storage_partition *part, struct seglog_view *v
         }
         s.prev = s.pos;
     }
+
     const struct extent_bounds bounds = {.end_offset = end_offset,
                                          .limit = limit,
                                          .first_whole = first_whole,
@@ -173,17 +184,20 @@ static int extent_epoch(struct seglog_view *view, struct extent *extent, struct 
     uint32_t pos = extent->from;
     int64_t next = extent->next_offset;
     int rc = STI_OK;
+
     seglog_walk_init(&walk, view->file->log_fd, extent->to, view->nowait);
     while (pos < extent->to && (rc = seglog_walk_header(&walk, pos, &header, err)) == STI_OK) {
         pos += (uint32_t)header.total_len;
         next = sti_batch_last_offset(&header) + 1;
         extent->last_epoch = header.leader_epoch;
     }
+
     if (rc == STI_E_DATA_LOSS && pos > extent->from) {
         extent->to = pos;
         extent->next_offset = next;
         rc = STI_OK;
     }
+
     return rc;
 }
 
@@ -219,8 +233,10 @@ static int view_slice(struct seglog_view *view, const struct extent *extent, uin
     const uint8_t *data = NULL;
     uint64_t len = extent->to - extent->from;
     int rc = STI_OK;
+
     /* For a small read, a map costs more than a copy. */
     bool small = view->nowait && (flags & STI_READ_MEMORY) != 0 && len <= STI_READ_COPY_MAX;
+
     if (view->copied && view->nowait && len > STI_READ_COPY_MAX) {
         return STI_E_WOULD_BLOCK;
     }
@@ -228,11 +244,13 @@ static int view_slice(struct seglog_view *view, const struct extent *extent, uin
         return seglog_file_copy(view->file, extent->from, len, !view->copied, view->nowait, out,
                                 err);
     }
+
     if ((flags & STI_READ_MEMORY) != 0) {
         rc = seglog_file_memory(view->file, extent->from, len, view->nowait, &data, err);
     } else if (!view->fresh) {
         rc = view_load(view, extent->from, len, err);
     }
+
     if (rc == STI_OK) {
         *out = (struct sti_slice){.data = data,
                                   .len = len,
@@ -240,6 +258,7 @@ static int view_slice(struct seglog_view *view, const struct extent *extent, uin
                                   .file_pos = extent->from,
                                   .fd = view->file->log_fd};
     }
+
     return rc;
 }
 
@@ -253,6 +272,7 @@ static void record_checked(struct sti_storage_partition *part, const struct segl
     if (seg->serial != view->serial || seg->checked_to == UINT32_MAX) {
         return;
     }
+
     if (extent->from < seg->checked_from || extent->from > seg->checked_to) {
         seg->checked_from = extent->from;
         seg->checked_to = extent->to;
@@ -271,6 +291,7 @@ static void save_cursor(struct sti_storage_partition *part, int64_t offset,
             cursor = &part->cursors[i];
         }
     }
+
     if (cursor == NULL) {
         cursor = &part->cursors[part->cursor_next++ % SEGLOG_CURSORS];
     }
@@ -285,6 +306,7 @@ static void record_read(struct sti_storage_partition *part, const struct seglog_
                                        .serial = view->serial,
                                        .pos = extent->to,
                                        .cold = view->cold};
+
     pthread_mutex_lock(&part->mu);
     record_checked(part, view, extent);
     save_cursor(part, offset, next);
@@ -386,6 +408,7 @@ int seglog_read(struct sti_storage_partition *part, struct sti_storage_read *op)
         op->done(op, STI_OK, NULL);
         return STI_OK;
     }
+
     struct sti_err err = {0};
     int64_t offset = op->offset;
     uint64_t copied = seglog_pread_total();
@@ -394,6 +417,7 @@ int seglog_read(struct sti_storage_partition *part, struct sti_storage_read *op)
     op->bytes = 0;
     op->next_offset = offset;
     op->last_epoch = -1;
+
     int rc = seglog_read_bounds(part, offset, &end, &err);
     while (rc == STI_OK && offset < end && op->slice_count < op->slice_max &&
            (op->bytes < op->max_bytes || op->slice_count == 0)) {
@@ -403,13 +427,16 @@ int seglog_read(struct sti_storage_partition *part, struct sti_storage_read *op)
             break;
         }
     }
+
     if (op->slice_count > 0) {
         rc = STI_OK; /* the next read reports the error */
     }
+
     sti_metric_add(part->store->metrics.read_bytes, seglog_pread_total() - copied);
     if (rc == STI_E_WOULD_BLOCK) {
         return rc;
     }
+
     sti_metric_add(part->store->metrics.slice_bytes, op->bytes);
     op->done(op, rc, rc == STI_OK ? NULL : &err);
     return STI_OK;
@@ -427,14 +454,17 @@ static int visit_headers(struct sti_storage_partition *part, struct seglog_view 
     struct sti_batch_header header;
     uint32_t pos;
     int rc = seglog_view_locate(part, view, *next, &pos, &header, err);
+
     seglog_iter_init(&s, view, pos, view->size);
     while (rc == STI_OK && header.base_offset < end_offset) {
         int stop = visit(arg, &header);
         if (stop != 0) {
             return stop;
         }
+
         seglog_iter_advance(&s, &header);
         *next = s.expected;
+
         rc = seglog_iter_next(part, view, &s, *next, &header, err);
         if (rc == STI_OK ? header.base_offset != *next
                          : rc == STI_E_END && *next != view->end_offset) {
@@ -443,6 +473,7 @@ static int visit_headers(struct sti_storage_partition *part, struct seglog_view 
                                          s.pos, err);
         }
     }
+
     if (rc == STI_OK) {
         *next = end_offset;
     }
@@ -460,12 +491,15 @@ static int visit_cached(struct sti_storage_partition *part, int64_t *next, int64
     struct sti_batch_header header;
     uint32_t end_pos;
     int rc = STI_OK;
+
     pthread_mutex_lock(&part->mu);
     bool cached = seglog_tail_read(part, &op, &end_pos);
     pthread_mutex_unlock(&part->mu);
+
     if (!cached) {
         return STI_OK;
     }
+
     for (size_t pos = 0;
          rc == STI_OK && pos < copy.len &&
          sti_batch_header_decode(copy.data + pos, copy.len - pos, &header, NULL) == STI_OK;
@@ -473,6 +507,7 @@ static int visit_cached(struct sti_storage_partition *part, int64_t *next, int64
         *next = sti_batch_last_offset(&header) + 1;
         rc = visit(arg, &header);
     }
+
     sti_slice_release(&copy);
     return rc;
 }
@@ -485,6 +520,7 @@ int seglog_headers(struct sti_storage_partition *part, int64_t offset, int64_t e
     if (rc == STI_OK) {
         rc = visit_cached(part, &offset, end_offset, visit, arg);
     }
+
     while (rc == STI_OK && offset < end_offset) {
         struct seglog_view view;
         rc = seglog_view_open(part, offset, false, &view, err);
@@ -495,5 +531,6 @@ int seglog_headers(struct sti_storage_partition *part, int64_t offset, int64_t e
         }
         seglog_file_unref(view.file);
     }
+
     return rc;
 }

@@ -70,18 +70,22 @@ static int add_segment(struct sti_storage_partition *part, int dir_fd, const cha
         return sti_err_set(err, STI_E_UNSUPPORTED, "%s: %s is larger than a segment can be",
                            part->name, name);
     }
+
     int rc = seglog_segments_grow(part, 1, err);
     struct seglog_segment *seg = rc == STI_OK ? seglog_segment_new(part, base_offset) : NULL;
     if (seg == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
     }
+
     seg->size = seg->write_size = seg->reserved_end = (uint32_t)st.st_size;
     seg->size_max = MAX(seg->size_max, seg->size);
+
     /* The block count reveals space that was still reserved at a crash. */
     uint64_t allocated = (uint64_t)st.st_blocks * 512u;
     if (allocated > (uint64_t)st.st_size + 65536u) {
         seg->reserved_end = (uint32_t)MIN(allocated, SEGLOG_POS_MAX);
     }
+
     seg->exists = true;
     seglog_segment_append(part, seg);
     return STI_OK;
@@ -107,12 +111,15 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
 {
     drop_segments(part, 0);
     *swaps = false;
+
     DIR *dir = seglog_dir_list(dir_fd, ".");
     if (dir == NULL) {
         return sti_err_set(err, sti_errno_status(errno), "%s: %s", part->name, strerror(errno));
     }
+
     int rc = STI_OK;
     struct dirent *entry;
+
     while (rc == STI_OK && (entry = readdir(dir)) != NULL) {
         int64_t base_offset;
         if (sti_log_name_parse(entry->d_name, ".log", &base_offset)) {
@@ -126,14 +133,18 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
             rc = sti_err_set(err, STI_E_IO, "%s: delete %s: %s", part->name, entry->d_name,
                              strerror(errno));
         }
+
         part->journal_lost |= strcmp(entry->d_name, SEGLOG_JOURNAL_LOST) == 0;
         *swaps = *swaps || sti_log_name_parse(entry->d_name, ".log.swap", &base_offset);
+
         if (sti_log_name_parse(entry->d_name, SEGLOG_START_SUFFIX, &base_offset) &&
             base_offset > part->start_marker) {
             part->start_marker = base_offset;
         }
     }
+
     (void)closedir(dir);
+
     /* The journal may have old entries. Their marker must not return after the log has changed. */
     if (rc == STI_OK && part->seg_count > 0 && part->store->journal->size > 0 &&
         fsync(dir_fd) != 0) {
@@ -142,6 +153,7 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
     if (part->seg_count > 1) {
         qsort(part->segs, part->seg_count, sizeof(*part->segs), by_base);
     }
+
     return rc;
 }
 
@@ -149,6 +161,7 @@ static int scan_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got
 {
     struct scan *s = ctx;
     const struct sti_storage_events *events = s->part->events;
+
     int rc = s->direct ? seglog_direct_read(&s->reader, buf, len, pos, got)
                        : seglog_pread(s->fd, buf, len, pos, false, got);
     if (rc == 0 && events != NULL && STI_HAS(events, recovering) &&
@@ -170,6 +183,7 @@ static int record_corruption(struct scan *s, int64_t base_offset, uint64_t from_
     if (damage == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
     }
+
     part->corruption = damage;
     damage[part->corruption_count++] = (struct seglog_corruption){.base_offset = base_offset,
                                                                   .from_offset = s->expected,
@@ -195,11 +209,13 @@ static int cut_tail(struct scan *s, uint32_t i, uint32_t pos, struct sti_err *er
     struct seglog_segment *seg = part->segs[i];
     uint64_t lost = sti_log_walk_padding(&s->walk, pos) - pos;
     int rc = 0;
+
     for (uint32_t k = part->seg_count; k > i + 1 && rc == 0; k--) {
         STI_CRASH_POINT("recover.before_unlink");
         lost += part->segs[k - 1]->size;
         rc = seglog_segment_unlink(part, part->segs[k - 1]->base_offset);
     }
+
     if (rc == 0 && (rc = STI_FAULT("recover.before_cut")) == 0 && pos < seg->size &&
         ftruncate(s->fd, pos) != 0) {
         rc = errno;
@@ -207,16 +223,19 @@ static int cut_tail(struct scan *s, uint32_t i, uint32_t pos, struct sti_err *er
     if (rc != 0) {
         return sti_err_set(err, STI_E_IO, "%s: cut the tail: %s", part->name, strerror(rc));
     }
+
     STI_CRASH_POINT("recover.after_cut");
     bool names = part->seg_count > i + 1, bytes = pos < seg->size;
     drop_segments(part, i + 1);
     seg->size = seg->write_size = seg->reserved_end = pos;
     part->dir_dirty = true;
+
     /* Sync the truncation. Otherwise a power failure could restore old data in place of records
      * that have been acknowledged since. */
     if ((names && fsync(s->dir_fd) != 0) || (bytes && fdatasync(s->fd) != 0)) {
         return sti_err_set(err, STI_E_IO, "%s: cut the tail: %s", part->name, strerror(errno));
     }
+
     if (lost > 0) {
         part->truncated_bytes += lost;
         sti_metric_add(part->store->metrics.truncated_bytes, lost);
@@ -227,6 +246,7 @@ static int cut_tail(struct scan *s, uint32_t i, uint32_t pos, struct sti_err *er
                 STI_F_STR("partition", part->name), STI_F_UINT("bytes", lost),
                 STI_F_INT("end_offset", s->expected));
     }
+
     return STI_OK;
 }
 
@@ -239,12 +259,14 @@ static void accept_batch(struct scan *s, struct seglog_segment *seg, uint64_t po
     if (seglog_index_full(&part->index)) {
         seglog_index_flush(part, seg->base_offset, false);
     }
+
     seglog_index_add(&part->index, part->settings.index_interval_bytes, seg->base_offset,
                      sti_batch_last_offset(header), (uint32_t)pos, header->total_len,
                      header->max_timestamp);
     s->expected = sti_batch_last_offset(header) + 1;
     s->epoch = part->last_epoch = header->leader_epoch;
     seglog_segment_record_batch(seg, (uint32_t)pos, header);
+
     if (part->events != NULL && part->events->recovered != NULL) {
         part->events->recovered(part->events_ctx, header);
     }
@@ -253,6 +275,7 @@ static void accept_batch(struct scan *s, struct seglog_segment *seg, uint64_t po
 static int open_segment(struct scan *s, const struct seglog_segment *seg, struct sti_err *err)
 {
     char name[SEGLOG_NAME_LEN];
+
     if (s->buf == NULL) { /* allocated late: most opens scan nothing */
         s->buf = malloc(SCAN_BUF);
         if (s->buf == NULL) {
@@ -261,15 +284,18 @@ static int open_segment(struct scan *s, const struct seglog_segment *seg, struct
         seglog_epochs_read(s->dir_fd, &s->epochs);
         s->direct = faccessat(s->dir_fd, SEGLOG_FILE_SYNC_FAILED, F_OK, 0) == 0;
     }
+
     sti_log_name(name, seg->base_offset, ".log");
     s->fd = openat(s->dir_fd, name, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
     sti_log_walk_init(&s->walk, scan_read, s, s->buf, s->direct ? SEGLOG_DIRECT_BYTES : SCAN_BUF,
                       seg->size);
+
     if (s->fd >= 0 && s->direct) {
         seglog_direct_begin(&s->reader, s->part, seg->base_offset, s->fd);
     } else if (s->fd >= 0) { /* doubles the read-ahead */
         (void)posix_fadvise(s->fd, 0, 0, POSIX_FADV_SEQUENTIAL);
     }
+
     return s->fd >= 0
                ? STI_OK
                : sti_err_set(err, sti_errno_status(errno), "%s: open segment %020" PRId64 ": %s",
@@ -305,6 +331,7 @@ static int measure_valid_after(struct scan *s, uint32_t i, uint64_t pos, uint64_
         close_segment(s);
         rc = open_segment(s, s->part->segs[k], err);
         uint64_t at = k == i && rc == STI_OK ? unfinished_skip(&s->walk, pos, s->expected) : 0;
+
         uint64_t from = k == i ? pos : 0, found;
         while (rc == STI_OK && *reach <= enough) {
             int hit = sti_log_walk_find(&s->walk, at, s->expected, &found, &header, NULL);
@@ -317,6 +344,7 @@ static int measure_valid_after(struct scan *s, uint32_t i, uint64_t pos, uint64_
         }
         before += s->part->segs[k]->size - from;
     }
+
     close_segment(s);
     return rc == STI_OK ? open_segment(s, s->part->segs[i], err) : rc;
 }
@@ -343,12 +371,14 @@ static int find_next_valid(struct scan *s, uint64_t pos, uint64_t *next,
                            struct sti_batch_header *header)
 {
     struct sti_batch_header bad;
+
     if (sti_log_walk_header(&s->walk, pos, &bad, NULL) == STI_OK &&
         sti_log_walk_prove(&s->walk, pos + bad.total_len, header, NULL) == STI_OK &&
         header->base_offset >= s->expected) {
         *next = pos + bad.total_len;
         return STI_OK;
     }
+
     *next = unfinished_skip(&s->walk, pos, s->expected); /* the length may be the corrupted part */
     if (sti_log_walk_prove(&s->walk, *next, header, NULL) == STI_OK &&
         header->base_offset >= s->expected) {
@@ -378,23 +408,28 @@ static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *end
     struct sti_batch_header header;
     uint64_t next, reach = 0;
     bool cut;
+
     *ended = false;
     if (*pos == 0 && is_misplaced_segment(s)) {
         bool last = i + 1 == part->seg_count;
+
         /* The whole segment counts as corrupt, up to the next segment. If it is the last one, its
          * true end is unknown: use the durable end, and cover at least one offset. */
         int64_t least = s->expected + (s->expected < INT64_MAX);
         int64_t to = !last ? part->segs[i + 1]->base_offset : MAX(s->durable_end, least);
         int recorded = record_corruption(s, seg->base_offset, 0, seg->size, to, err);
+
         s->expected = to;
         *pos = seg->size;
         return recorded;
     }
+
     int rc = may_cut(s, i, *pos, &cut, err);
     if (rc == STI_OK && cut) {
         *ended = true;
         return cut_tail(s, i, (uint32_t)*pos, err);
     }
+
     if (rc == STI_OK) {
         rc = find_next_valid(s, *pos, &next, &header);
         if (rc == STI_OK) {
@@ -403,18 +438,22 @@ static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *end
             *pos = next;
             return rc;
         }
+
         rc = rc == STI_E_NOT_FOUND ? measure_valid_after(s, i, seg->size, 0, &reach, err)
                                    : read_error(s, err);
     }
+
     if (rc != STI_OK) {
         return rc;
     }
+
     if (reach > 0) {
         rc = record_corruption(s, seg->base_offset, *pos, seg->size, part->segs[i + 1]->base_offset,
                                err);
         *pos = seg->size;
         return rc;
     }
+
     *ended = true;
     drop_segments(part, i + 1); /* their files stay on disk, unused */
     rc = record_corruption(s, seg->base_offset, *pos, seg->size, s->durable_end, err);
@@ -430,12 +469,14 @@ static bool read_next_header(struct scan *s, uint32_t *i, uint64_t *pos, int64_t
     uint8_t raw[STI_BATCH_HEADER_LEN];
     char name[SEGLOG_NAME_LEN];
     size_t got = 0;
+
     if (*pos >= s->part->segs[*i]->size) {
         *pos = 0;
         if (++*i >= s->part->seg_count) {
             return false;
         }
     }
+
     sti_log_name(name, s->part->segs[*i]->base_offset, ".log");
     int fd = openat(s->dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     bool found = fd >= 0 && seglog_pread(fd, raw, sizeof raw, *pos, false, &got) == 0 &&
@@ -452,21 +493,25 @@ static bool read_next_epoch(struct scan *s, uint32_t i, uint64_t pos,
                             const struct sti_batch_header *header, int32_t *epoch, bool *begins)
 {
     struct sti_batch_header next, after;
+
     *begins = false;
     pos += header->total_len;
     if (!read_next_header(s, &i, &pos, sti_batch_last_offset(header) + 1, &next)) {
         return false;
     }
+
     pos += next.total_len;
     *epoch = next.leader_epoch;
     const struct sti_epoch_entry *recorded = seglog_epochs_at(&s->epochs, next.base_offset);
     *begins = recorded != NULL && recorded->epoch == next.leader_epoch &&
               recorded->start_offset == next.base_offset;
+
     if (*epoch < header->leader_epoch && s->epochs.count == 0 && /* else the file decides */
         read_next_header(s, &i, &pos, sti_batch_last_offset(&next) + 1, &after) &&
         after.leader_epoch >= header->leader_epoch) {
         *epoch = after.leader_epoch;
     }
+
     return true;
 }
 
@@ -483,14 +528,17 @@ static bool epoch_is_plausible(struct scan *s, uint32_t i, uint64_t pos,
     if (!first && epoch < s->epoch) {
         return false;
     }
+
     /* The file may say that a higher epoch begins here. An earlier start in the file is ignored,
      * because the previous batches contradict it. */
     bool too_low = recorded != NULL && epoch < recorded->epoch &&
                    (first || recorded->start_offset == header->base_offset);
+
     bool as_before = !first && !rises;
     if (!too_low && (as_before || (recorded != NULL && epoch == recorded->epoch))) {
         return true;
     }
+
     bool next_begins;
     if (!read_next_epoch(s, i, pos, header, &next, &next_begins)) {
         return !rises ||
@@ -499,6 +547,7 @@ static bool epoch_is_plausible(struct scan *s, uint32_t i, uint64_t pos,
     if (next_begins && recorded != NULL && recorded->epoch != epoch) {
         return false; /* the next batch confirms the file */
     }
+
     return too_low ? next < recorded->epoch : next >= epoch && (epoch >= 0 || next < 0);
 }
 
@@ -508,11 +557,14 @@ static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err 
     struct sti_storage_partition *part = s->part;
     struct seglog_segment *seg = part->segs[i];
     struct sti_batch_header header;
+
     seglog_index_fini(&part->index);
+
     /* On failure, lookups detect the stale entries. */
     (void)seglog_index_restart(part, seg->base_offset, NULL);
     STI_CRASH_POINT("recover.after_index_restart");
     int rc = open_segment(s, seg, err);
+
     uint64_t pos = 0;
     while (rc == STI_OK && pos < seg->size && !*ended) {
         rc = sti_log_walk_prove(&s->walk, pos, &header, NULL);
@@ -529,14 +581,17 @@ static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err 
             rc = handle_bad_batch(s, i, &pos, ended, err);
         }
     }
+
     seg = part->segs[i];
     part->recovered_bytes += seg->size;
     seg->max_timestamp = part->index.max_timestamp;
     seg->last_epoch = part->last_epoch;
+
     if (rc == STI_OK && i + 1 < part->seg_count) {
         seglog_index_flush(part, seg->base_offset, true);
         seg->index_count = part->index.flushed;
     }
+
     close_segment(s);
     return rc;
 }
@@ -549,16 +604,19 @@ static int handle_gap(struct scan *s, uint32_t i, bool *ended, struct sti_err *e
     int64_t next = part->segs[i]->base_offset;
     bool cut = false;
     int rc = STI_OK;
+
     if (i == 0) {
         rc = record_corruption(s, s->expected, 0, 0, next, err);
         s->expected = next;
         return rc;
     }
+
     const struct seglog_segment *before = part->segs[i - 1];
     rc = open_segment(s, before, err);
     if (rc == STI_OK) {
         rc = may_cut(s, i - 1, before->size, &cut, err);
     }
+
     if (rc == STI_OK && cut) {
         *ended = true;
         rc = cut_tail(s, i - 1, before->size, err);
@@ -566,6 +624,7 @@ static int handle_gap(struct scan *s, uint32_t i, bool *ended, struct sti_err *e
         rc = record_corruption(s, before->base_offset, before->size, before->size, next, err);
         s->expected = next;
     }
+
     close_segment(s);
     return rc;
 }
@@ -576,12 +635,14 @@ static const struct sti_log_segment *checkpoint_row(struct scan *s, uint32_t i)
     if (s->point.segment_count == 0) {
         return NULL;
     }
+
     const struct seglog_segment *seg = s->part->segs[i];
     const struct sti_log_segment *row = &s->listed[s->listed_next];
     const struct sti_log_segment *end = s->listed + s->point.segment_count;
     while (row < end && row->base_offset < seg->base_offset) {
         row++;
     }
+
     s->listed_next = (uint32_t)(row - s->listed);
     return row < end && row->base_offset == seg->base_offset && row->size > 0 ? row : NULL;
 }
@@ -593,11 +654,13 @@ static bool trust_checkpoint(struct scan *s, uint32_t i, const struct sti_log_se
     struct sti_storage_partition *part = s->part;
     struct seglog_segment *seg = part->segs[i];
     bool last = i + 1 == part->seg_count;
+
     /* The last segment of a clean checkpoint was active, so it may have grown. */
     bool grows = last || (s->point.clean && row + 1 == s->listed + s->point.segment_count);
     if (seg->size < row->size || (grows && seg->size != row->size) || (last && !s->point.clean)) {
         return false;
     }
+
     seg->size = seg->write_size = seg->synced_size = row->size; /* ignore extra bytes */
     seg->max_timestamp = row->max_timestamp;
     seg->last_epoch = row->last_epoch;
@@ -619,6 +682,7 @@ static int check_origin(struct scan *s, uint32_t i, const struct sti_log_segment
     struct sti_storage_partition *part = s->part;
     struct seglog_segment *seg = part->segs[i];
     struct sti_batch_header header;
+
     *foreign = false;
     int rc = open_segment(s, seg, err);
     if (rc == STI_OK && sti_log_walk_prove(&s->walk, 0, &header, NULL) == STI_OK &&
@@ -626,6 +690,7 @@ static int check_origin(struct scan *s, uint32_t i, const struct sti_log_segment
         *foreign = sti_log_walk_header(&s->walk, row->last_pos, &header, NULL) != STI_OK ||
                    header.crc != row->last_crc;
     }
+
     close_segment(s);
     if (rc == STI_OK && *foreign) {
         rc = record_corruption(s, seg->base_offset, 0, seg->size, row->end_offset, err);
@@ -633,6 +698,7 @@ static int check_origin(struct scan *s, uint32_t i, const struct sti_log_segment
         seg->last_epoch = s->epoch = part->last_epoch = row->last_epoch;
         s->expected = row->end_offset;
     }
+
     return rc;
 }
 
@@ -641,9 +707,11 @@ static int recover_segment(struct scan *s, uint32_t i, bool *ended, struct sti_e
 {
     const struct sti_log_segment *row = checkpoint_row(s, i);
     bool foreign = false;
+
     if (row != NULL && trust_checkpoint(s, i, row)) {
         return STI_OK;
     }
+
     int rc = row == NULL ? STI_OK : check_origin(s, i, row, &foreign, err);
     return rc != STI_OK || foreign ? rc : scan_segment(s, i, ended, err);
 }
@@ -658,6 +726,7 @@ static int check_missing_end(struct scan *s, struct sti_err *err)
         s->expected = s->durable_end;
         return rc;
     }
+
     uint32_t count = s->point.segment_count;
     if (count > 0 && last->base_offset < s->listed[count - 1].end_offset && !s->point.clean &&
         !s->rebooted && s->expected < INT64_MAX) {
@@ -667,6 +736,7 @@ static int check_missing_end(struct scan *s, struct sti_err *err)
         s->expected++;
         return rc;
     }
+
     return STI_OK;
 }
 
@@ -675,6 +745,7 @@ static int scan_all(struct scan *s, struct sti_err *err)
     struct sti_storage_partition *part = s->part;
     bool ended = false;
     int rc = STI_OK;
+
     s->epoch = -1;
     for (uint32_t i = 0; rc == STI_OK && i < part->seg_count && !ended; i++) {
         if (part->segs[i]->base_offset != s->expected) {
@@ -684,6 +755,7 @@ static int scan_all(struct scan *s, struct sti_err *err)
             rc = recover_segment(s, i, &ended, err);
         }
     }
+
     return s->cancelled ? sti_err_set(err, STI_E_CANCELLED, "%s: recovery was given up", part->name)
            : rc == STI_OK ? check_missing_end(s, err)
                           : rc;
@@ -696,11 +768,13 @@ static void index_from_headers(struct scan *s)
 {
     struct sti_storage_partition *part = s->part;
     struct seglog_segment *seg = seglog_segment_active(part);
+
     seglog_index_fini(&part->index);
     if (seglog_index_restart(part, seg->base_offset, NULL) != STI_OK ||
         open_segment(s, seg, NULL) != STI_OK) {
         return;
     }
+
     seglog_index_fill(part, &part->index, seg->base_offset, s->fd, seg->size);
     sti_metric_add(part->store->metrics.index_rebuilds, 1);
     close_segment(s);
@@ -714,6 +788,7 @@ static void drop_trimmed(struct sti_storage_partition *part)
         (void)seglog_segment_unlink(part, part->segs[i]->base_offset); /* the next open retries */
         free(part->segs[i]);
     }
+
     part->seg_count -= gone;
     if (gone > 0) {
         memmove(part->segs, part->segs + gone, part->seg_count * sizeof(*part->segs));
@@ -727,6 +802,7 @@ static void drop_unlisted(struct scan *s)
     if (s->point.segment_count == 0) {
         return;
     }
+
     struct sti_storage_partition *part = s->part;
     const struct sti_log_segment *row = s->listed, *end = s->listed + s->point.segment_count;
     uint32_t kept = 0;
@@ -735,16 +811,19 @@ static void drop_unlisted(struct scan *s)
         while (row < end && row->base_offset < seg->base_offset) {
             row++;
         }
+
         if (row == end || row->base_offset == seg->base_offset ||
             seg->base_offset >= end[-1].end_offset) {
             part->segs[kept++] = seg;
             continue;
         }
+
         sti_log(part->store->host, STI_LOG_WARN, "segment_ignored",
                 "ignored a segment file that is not in the list of segments",
                 STI_F_STR("partition", part->name), STI_F_INT("segment", seg->base_offset));
         free(seg);
     }
+
     part->seg_count = kept;
 }
 
@@ -755,10 +834,12 @@ static int ensure_active_segment(struct scan *s, struct sti_err *err)
     const struct sti_log_segment *row =
         s->point.segment_count == 0 ? NULL : &s->listed[s->point.segment_count - 1];
     bool empty_end = s->point.clean && row != NULL && row->size == 0;
+
     if (part->seg_count > 0 &&
         (!empty_end || seglog_segment_active(part)->base_offset >= row->base_offset)) {
         return STI_OK;
     }
+
     int rc = seglog_segments_grow(part, 1, err);
     struct seglog_segment *seg =
         rc == STI_OK ? seglog_segment_new(part, empty_end ? row->base_offset : part->log_start)
@@ -766,6 +847,7 @@ static int ensure_active_segment(struct scan *s, struct sti_err *err)
     if (seg == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
     }
+
     seglog_segment_append(part, seg);
     return STI_OK;
 }
@@ -774,14 +856,17 @@ static int ensure_active_segment(struct scan *s, struct sti_err *err)
 static int recover_log(struct scan *s, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
+
     if (s->point.has_log) {
         drop_trimmed(part);
         drop_unlisted(s);
     }
+
     int rc = ensure_active_segment(s, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     int64_t oldest = part->segs[0]->base_offset;
     if (!s->start_known) {
         part->log_start = oldest;
@@ -791,11 +876,13 @@ static int recover_log(struct scan *s, struct sti_err *err)
                     STI_F_STR("partition", part->name), STI_F_INT("offset", oldest));
         }
     }
+
     s->expected = MIN(part->log_start, oldest);
     rc = scan_all(s, err);
     sti_metric_add(part->store->metrics.recovered_bytes, part->recovered_bytes);
     part->written_end = s->expected;
     part->synced_end = MIN(MAX(oldest, s->durable_end), part->written_end);
+
     const struct seglog_segment *seg = seglog_segment_active(part);
     if (rc == STI_OK && seg->checked_to == 0) { /* it was not scanned */
         seglog_index_fini(&part->index);
@@ -803,6 +890,7 @@ static int recover_log(struct scan *s, struct sti_err *err)
             index_from_headers(s);
         }
     }
+
     if (rc == STI_OK && part->log_start > part->written_end) {
         /* Store it too, or the next open would hide the records that are appended now. */
         part->log_start = part->written_end;
@@ -811,6 +899,7 @@ static int recover_log(struct scan *s, struct sti_err *err)
                         : sti_err_set(err, sti_errno_status(saved), "%s: start of the log: %s",
                                       part->name, strerror(saved));
     }
+
     return rc;
 }
 
@@ -826,6 +915,7 @@ bool seglog_recover_is_ours(const struct sti_storage_partition *part,
 static int read_checkpoints(struct scan *s, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
+
     seglog_checkpoint_read(s->dir_fd, &s->point, &s->listed);
     if (!seglog_recover_is_ours(part, &s->point)) {
         return sti_err_set(
@@ -834,6 +924,7 @@ static int read_checkpoints(struct scan *s, struct sti_err *err)
                                                                : "another topic's partition",
             s->point.partition);
     }
+
     s->durable_end = s->point.recovery_point;
     const char *boot = part->store->boot_id;
     part->boot_recorded =
@@ -847,6 +938,7 @@ static int read_checkpoints(struct scan *s, struct sti_err *err)
     part->log_start = 0;
     s->start_known =
         seglog_offset_read(s->dir_fd, STI_FILE_LOG_START, &part->log_start) || s->point.has_log;
+
     if (s->point.has_log) { /* preferred, because only the checkpoint has a checksum */
         part->log_start = s->point.log_start;
     }
@@ -860,22 +952,26 @@ int seglog_recover(struct sti_storage_partition *part, struct sti_err *err)
     if (s.dir_fd < 0) {
         return sti_err_set(err, sti_errno_status(errno), "%s: %s", part->name, strerror(errno));
     }
+
     bool swaps = false;
     int rc = read_checkpoints(&s, err);
     if (rc == STI_OK) {
         rc = load_segments(part, s.dir_fd, &swaps, err);
     }
+
     if (rc == STI_OK && swaps) {
         int saved = seglog_swaps_recover(part, s.dir_fd, s.listed, s.point.segment_count);
         rc = saved == 0 ? load_segments(part, s.dir_fd, &swaps, err)
                         : sti_err_set(err, STI_E_IO, "%s: finish a replacement: %s", part->name,
                                       strerror(saved));
     }
+
     STI_CRASH_POINT("recover.after_load");
     if (part->start_marker > part->log_start) { /* left by a trim on a full disk */
         part->log_start = part->start_marker;
         s.start_known = true;
     }
+
     if (rc == STI_OK) {
         rc = recover_log(&s, err);
     }
@@ -883,15 +979,19 @@ int seglog_recover(struct sti_storage_partition *part, struct sti_err *err)
         (void)unlinkat(s.dir_fd, SEGLOG_FILE_SYNC_FAILED,
                        0); /* the log has been checked on the disk */
     }
+
     seglog_epochs_free(&s.epochs);
     free(s.buf);
     free(s.listed);
+
     for (uint32_t i = 0; i < part->seg_count; i++) {
         part->bytes += part->segs[i]->size;
     }
+
     if (rc == STI_OK) {
         part->first_ms = seglog_segment_active(part)->size > 0 ? -1 : 0;
         seglog_corruption_load(part, s.dir_fd);
+
         /* Sync even a corrupt log: with this policy, consumers read only synced data. */
         if (part->settings.flush_policy == STI_FLUSH_COMMIT &&
             part->synced_end < part->written_end) {
@@ -901,8 +1001,10 @@ int seglog_recover(struct sti_storage_partition *part, struct sti_err *err)
             seglog_mark_sync_failed(part->store, part->name);
         }
     }
+
     (void)close(s.dir_fd);
     STI_CRASH_POINT("recover.end");
+
     if (rc == STI_OK && part->corrupt) {
         seglog_corruption_text(part, &part->corruption[0], err);
         rc = STI_E_DATA_LOSS;

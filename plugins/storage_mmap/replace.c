@@ -26,26 +26,32 @@ int seglog_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
                  struct sti_storage_partition **staged, struct sti_err *err)
 {
     *staged = NULL;
+
     pthread_mutex_lock(&part->mu);
     uint32_t i = seglog_segment_find(part, *from), end = i;
     bool found = *from >= part->segs[i]->base_offset && i + 1 < part->seg_count && *to > *from;
+
     while (end + 1 < part->seg_count && part->segs[end]->base_offset < *to) {
         end++;
     }
+
     if (found) {
         *from = part->segs[i]->base_offset;
         *to = part->segs[end]->base_offset;
     }
     pthread_mutex_unlock(&part->mu);
+
     if (!found) {
         return sti_err_set(err, STI_E_NOT_FOUND, "%s: no closed segment holds offset %" PRId64,
                            part->name, *from);
     }
+
     int rc = seglog_open_staged(part, staged, err);
     if (rc == STI_OK && (rc = seglog_reset(*staged, *from, err)) != STI_OK) {
         (void)seglog_close(*staged, NULL);
         *staged = NULL;
     }
+
     return rc;
 }
 
@@ -74,13 +80,16 @@ static void splice_segments(struct sti_storage_partition *part, uint32_t first, 
 {
     STI_ASSERT_LOCKED(&part->mu);
     STI_ASSERT(part->seg_count - gone + count <= part->seg_capacity);
+
     for (uint32_t i = 0; i < gone; i++) {
         part->bytes -= part->segs[first + i]->size;
     }
+
     memmove(part->segs + first + count, part->segs + first + gone,
             (part->seg_count - first - gone) * sizeof(*part->segs));
     memcpy(part->segs + first, segs, count * sizeof(*segs));
     part->seg_count = part->seg_count - gone + count;
+
     for (uint32_t i = 0; i < count; i++) {
         part->bytes += segs[i]->size;
     }
@@ -101,6 +110,7 @@ static int move_in_swap_files(struct sti_storage_partition *part, const struct e
             rc = fd < 0 || close(fd) != 0 ? errno : 0;
         }
     }
+
     for (uint32_t i = 0; rc == 0 && i < x->new_count; i++) {
         struct seglog_segment *seg = x->fresh[i];
         sti_log_name(name, seg->base_offset, ".log");
@@ -109,6 +119,7 @@ static int move_in_swap_files(struct sti_storage_partition *part, const struct e
                      ? -1
                      : openat(x->dir_fd, swap, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
         rc = fd < 0 ? errno : 0;
+
         struct seglog_file *file = rc == 0 ? seglog_file_new(part, fd, seg->size_max) : NULL;
         if (file != NULL) {
             seglog_file_attach(part, seg, file);
@@ -119,12 +130,14 @@ static int move_in_swap_files(struct sti_storage_partition *part, const struct e
         }
         STI_CRASH_POINT("replace.between_moves");
     }
+
     return rc == 0 && fsync(x->dir_fd) != 0 ? errno : rc;
 }
 
 static void remove_swap_files(const struct exchange *x)
 {
     char swap[SEGLOG_NAME_LEN];
+
     for (uint32_t i = 0; i < x->old_count + x->new_count; i++) {
         const struct seglog_segment *seg =
             i < x->old_count ? x->old[i] : x->fresh[i - x->old_count];
@@ -139,10 +152,12 @@ static int commit_swap_file(struct sti_storage_partition *part, int dir_fd, int6
                             bool empty)
 {
     char name[SEGLOG_NAME_LEN], swap[SEGLOG_NAME_LEN];
+
     sti_log_name(swap, base_offset, ".log.swap");
     int rc = seglog_segment_unlink(part, base_offset); /* and its indexes */
     STI_CRASH_POINT("replace.between_settled");
     sti_log_name(name, base_offset, ".log");
+
     if (rc == 0 &&
         (empty ? unlinkat(dir_fd, swap, 0) : renameat(dir_fd, swap, dir_fd, name)) != 0) {
         rc = errno;
@@ -170,6 +185,7 @@ static int commit_swap_files(struct sti_storage_partition *part, const struct ex
             rc = commit_swap_file(part, x->dir_fd, x->old[i]->base_offset, true);
         }
     }
+
     for (uint32_t i = 0; rc == 0 && i < x->new_count; i++) {
         rc = commit_swap_file(part, x->dir_fd, x->fresh[i]->base_offset, false);
         if (rc == 0) {
@@ -186,10 +202,12 @@ static bool matches_checkpoint(int dir_fd, const char *swap, const struct sti_lo
     struct seglog_walk walk;
     struct sti_batch_header first, last;
     struct stat st;
+
     int fd = openat(dir_fd, swap, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0) {
         return false;
     }
+
     seglog_walk_init(&walk, fd, row->size, false);
     bool matches = row->size > 0 && fstat(fd, &st) == 0 && st.st_size == (off_t)row->size &&
                    seglog_walk_header(&walk, 0, &first, NULL) == STI_OK &&
@@ -207,16 +225,20 @@ int seglog_swaps_recover(struct sti_storage_partition *part, int dir_fd,
     int rc = dir == NULL ? errno : 0;
     struct dirent *entry;
     int64_t base;
+
     while (dir != NULL && rc == 0 && (entry = readdir(dir)) != NULL) {
         struct stat st;
         uint32_t i = 0;
+
         if (!sti_log_name_parse(entry->d_name, ".log.swap", &base) ||
             fstatat(dir_fd, entry->d_name, &st, AT_SYMLINK_NOFOLLOW) != 0) {
             continue;
         }
+
         while (i < count && listed[i].end_offset <= base) {
             i++;
         }
+
         /* The swap file of a truncation lies after all listed segments. */
         bool inside = i < count && listed[i].base_offset <= base;
         if (inside && listed[i].base_offset == base
@@ -227,6 +249,7 @@ int seglog_swaps_recover(struct sti_storage_partition *part, int dir_fd,
             (void)unlinkat(dir_fd, entry->d_name, 0);
         }
     }
+
     if (dir != NULL) {
         (void)closedir(dir);
     }
@@ -243,9 +266,11 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
         pthread_mutex_lock(&part->mu);
         splice_segments(part, x->first, x->old_count, x->fresh, x->new_count);
         pthread_mutex_unlock(&part->mu);
+
         pthread_mutex_lock(&part->side_mu);
         rc = seglog_checkpoint_write(part, MAX(part->recovery_point, to), false, true);
         pthread_mutex_unlock(&part->side_mu);
+
         if (rc != 0 && sti_errno_status(rc) != STI_E_IO) { /* the old checkpoint is intact */
             pthread_mutex_lock(&part->mu);
             splice_segments(part, x->first, x->new_count, x->old, x->old_count);
@@ -254,21 +279,25 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
             if (rc == 0) {
                 rc = commit_swap_files(part, x, staged_fd);
             }
+
             if (rc != 0) { /* the next open follows the checkpoint */
                 sti_err_set(err, STI_E_IO, "%s: replace: %s", part->name, strerror(rc));
                 seglog_poison(part, err);
                 return STI_E_IO;
             }
+
             pthread_mutex_lock(&part->mu);
             bool damaged = part->corrupt;
             seglog_corruption_drop(part, from, to);
             pthread_mutex_unlock(&part->mu);
+
             if (damaged) {
                 seglog_corruption_save(part);
             }
             return STI_OK;
         }
     }
+
     remove_swap_files(x);
     return sti_err_set(err, sti_errno_status(rc), "%s: replace: %s", part->name, strerror(rc));
 }
@@ -294,6 +323,7 @@ static bool find_range(const struct sti_storage_partition *part, int64_t from, i
     while (end < part->seg_count && part->segs[end]->base_offset < to) {
         end++;
     }
+
     x->old_count = end - x->first;
     return part->segs[x->first]->base_offset == from && end < part->seg_count &&
            part->segs[end]->base_offset == to;
@@ -304,23 +334,28 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
 {
     struct exchange x = {.new_count = staged->seg_count - 1};
     int64_t from = staged->log_start, to = staged->written_end;
+
     bool whole = x.new_count > 0 && find_range(part, from, to, &x);
     if (part->poisoned || !whole) {
         return sti_err_set(err, whole ? STI_E_IO : STI_E_PRECONDITION,
                            "%s: replace %" PRId64 " to %" PRId64 ": %s", part->name, from, to,
                            whole ? "poisoned" : "not a range of whole closed segments");
     }
+
     int rc = part->synced_end < to ? seglog_flush_now(part, to, err) : STI_OK;
     if (rc == STI_OK) {
         rc = seglog_segments_grow(part, x.new_count + x.old_count, err);
     } else if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
         seglog_poison(part, err); /* otherwise the sync job would retry, and might succeed */
     }
+
     if (rc != STI_OK) {
         return rc;
     }
+
     struct seglog_segment **both = malloc((x.old_count + x.new_count) * sizeof(*both));
     x.dir_fd = seglog_part_dir(part);
+
     int staged_fd = seglog_part_dir(staged);
     if (both == NULL || x.dir_fd < 0 || staged_fd < 0) {
         rc = sti_err_set(err, both == NULL ? STI_E_NO_MEMORY : sti_errno_status(errno),
@@ -330,25 +365,30 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
         x.fresh = both + x.old_count;
         memcpy(x.old, part->segs + x.first, x.old_count * sizeof(*both));
         memcpy(x.fresh, staged->segs, x.new_count * sizeof(*both));
+
         pthread_mutex_lock(&staged->mu);
         staged->segs[0] = staged->segs[x.new_count];
         staged->seg_count = 1;
         pthread_mutex_unlock(&staged->mu);
+
         for (uint32_t i = 0; i < x.new_count; i++) {
             unpin_and_close(staged, x.fresh[i]);
             x.fresh[i]->serial = ++part->serial_next;
             x.fresh[i]->index_count = SEGLOG_INDEX_UNKNOWN;
             x.fresh[i]->pinned = true;
         }
+
         rc = exchange(part, &x, staged_fd, from, to, err);
         for (uint32_t i = 0; i < x.new_count; i++) { /* the next user reopens it by name */
             unpin_and_close(part, x.fresh[i]);
         }
+
         bool done = rc == STI_OK || part->poisoned;
         for (uint32_t i = 0; i < (done ? x.old_count : x.new_count); i++) {
             seglog_segment_retire(part, done ? x.old[i] : x.fresh[i]);
         }
     }
+
     free(both);
     seglog_fd_close(x.dir_fd);
     seglog_fd_close(staged_fd);
@@ -359,8 +399,10 @@ int seglog_replace(struct sti_storage_partition *part, struct sti_storage_partit
                    struct sti_err *err)
 {
     struct sti_err failure = {0};
+
     pthread_mutex_lock(&staged->write_mu);
     seglog_flush_pause(staged);
+
     int rc = staged->poisoned
                  ? sti_err_set(&failure, STI_E_IO,
                                "%s: an earlier write or sync of the staged log failed", part->name)
@@ -368,6 +410,7 @@ int seglog_replace(struct sti_storage_partition *part, struct sti_storage_partit
     if (rc == STI_OK && seglog_segment_active(staged)->size > 0) {
         rc = seglog_roll(staged, staged->written_end, &failure);
     }
+
     if (rc == STI_OK) {
         pthread_mutex_lock(&part->write_mu);
         seglog_flush_pause(part);
@@ -376,6 +419,7 @@ int seglog_replace(struct sti_storage_partition *part, struct sti_storage_partit
         pthread_mutex_unlock(&part->write_mu);
     }
     pthread_mutex_unlock(&staged->write_mu);
+
     (void)seglog_discard(staged, NULL);
     if (rc != STI_OK && err != NULL) {
         *err = failure;

@@ -131,6 +131,7 @@ static int read_keeping_cache(int fd, uint8_t *buf, size_t len, uint64_t pos, si
     size_t span = (size_t)(pos + len - from), pages = (span + page - 1) / page;
     unsigned char present[PAGES_MAX];
     bool known = false;
+
     if (pages <= sizeof present) {
         void *map = mmap(NULL, span, PROT_READ, MAP_SHARED, fd, (off_t)from);
         if (map != MAP_FAILED) {
@@ -138,21 +139,25 @@ static int read_keeping_cache(int fd, uint8_t *buf, size_t len, uint64_t pos, si
             (void)munmap(map, span);
         }
     }
+
     int rc = STI_FAULT("scrub.read");
     if (rc == 0) {
         rc = seglog_pread(fd, buf, len, pos, false, got);
     }
+
     for (size_t i = 0; known && i < pages;) {
         size_t run = i;
         while (run < pages && (present[run] & 1u) == 0) {
             run++;
         }
+
         if (run > i) {
             (void)posix_fadvise(fd, (off_t)(from + i * page), (off_t)((run - i) * page),
                                 POSIX_FADV_DONTNEED);
         }
         i = run > i ? run : i + 1;
     }
+
     return rc;
 }
 
@@ -162,6 +167,7 @@ static void entries_open(struct entries *entries, int dir_fd, int64_t base, cons
                          uint32_t entry_len)
 {
     char name[SEGLOG_NAME_LEN];
+
     sti_log_name(name, base, suffix);
     entries->fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     entries->entry_len = entry_len;
@@ -190,6 +196,7 @@ static void check_entries(struct seglog_scrub *s)
 {
     const struct sti_batch_header *header = &s->header;
     uint32_t rel = (uint32_t)(sti_batch_last_offset(header) - s->base);
+
     const uint8_t *raw = entries_peek(&s->index, &s->index_bad);
     if (raw != NULL) {
         struct sti_index_entry entry = sti_index_entry_get(raw);
@@ -201,9 +208,11 @@ static void check_entries(struct seglog_scrub *s)
             s->index_bad = true;
         }
     }
+
     uint64_t far = (uint64_t)s->entry_pos + HOLE_FACTOR * (uint64_t)s->interval;
     s->index_bad = s->index_bad || (s->batch_before > far && s->pos > far);
     s->batch_before = s->pos;
+
     raw = entries_peek(&s->times, &s->index_bad);
     if (raw != NULL) {
         struct sti_time_entry entry = sti_time_entry_get(raw);
@@ -216,6 +225,7 @@ static void check_entries(struct seglog_scrub *s)
             s->index_bad = true;
         }
     }
+
     s->time_max = MAX(s->time_max, header->max_timestamp);
 }
 
@@ -223,6 +233,7 @@ static void check_entries(struct seglog_scrub *s)
 static bool segment_exists(struct seglog_scrub *s, int64_t *next_base)
 {
     struct sti_storage_partition *part = s->part;
+
     pthread_mutex_lock(&part->mu);
     uint32_t i = seglog_segment_find(part, s->base);
     bool present = part->segs[i]->serial == s->serial && !part->poisoned;
@@ -238,21 +249,26 @@ static void repair_indexes(struct seglog_scrub *s)
     struct seglog_file *file;
     uint32_t count;
     bool missing = s->index.fd < 0 || s->times.fd < 0;
+
     bool left = entries_peek(&s->index, &s->index_bad) != NULL ||
                 entries_peek(&s->times, &s->index_bad) != NULL;
     if (!missing && !left && !s->index_bad && s->time_last == s->time_max) {
         return;
     }
+
     int64_t next_base;
     if (!segment_exists(s, &next_base)) {
         return; /* its indexes were deleted or replaced together with it */
     }
+
     sti_log(part->store->host, STI_LOG_WARN, "index_damaged",
             "rebuilding an index that does not match its log", STI_F_STR("partition", part->name),
             STI_F_INT("segment", s->base));
+
     if (seglog_file_acquire(part, s->base, s->serial, &file, NULL) != STI_OK) {
         return; /* deleted meanwhile, or the next pass retries */
     }
+
     if (seglog_index_check(part, s->base, s->serial, file, s->size, true, &count, NULL) == STI_OK) {
         s->indexes++;
         sti_metric_add(part->store->metrics.scrub_indexes, 1);
@@ -299,6 +315,7 @@ static void report_corruption(struct seglog_scrub *s, uint32_t to_pos, int64_t t
                                       .to_offset = to_offset,
                                       .from_pos = s->pos,
                                       .to_pos = to_pos};
+
     if (range.to_offset > range.from_offset &&
         seglog_corruption_found(s->part, s->serial, s->fd, &range)) {
         s->damaged++;
@@ -316,6 +333,7 @@ static bool report_previous(struct seglog_scrub *s, const struct sti_batch_heade
         s->before.base_offset != s->base) {
         return false;
     }
+
     struct seglog_corruption range = s->before;
     uint32_t pos = s->pos;
     int64_t expected = s->expected;
@@ -335,6 +353,7 @@ static void recheck_batch(struct seglog_scrub *s)
     struct sti_batch_header header;
     int64_t next_base;
     uint64_t found;
+
     uint8_t *buf = malloc(SEGLOG_DIRECT_BYTES);
     if (buf == NULL || !segment_exists(s, &next_base)) {
         free(buf);
@@ -343,9 +362,11 @@ static void recheck_batch(struct seglog_scrub *s)
         s->whole = s->check_indexes = false;
         return;
     }
+
     seglog_direct_begin(&direct, s->part, s->base, s->fd);
     sti_log_walk_init(&walk, seglog_direct_read, &direct, buf, SEGLOG_DIRECT_BYTES, s->limit);
     int64_t next = s->expected;
+
     bool valid = sti_log_walk_prove(&walk, s->pos, &header, NULL) == STI_OK &&
                  seglog_follows(&next, header.base_offset, sti_batch_last_offset(&header));
     if (valid && epoch_fits(s, &header)) {
@@ -363,6 +384,7 @@ static void recheck_batch(struct seglog_scrub *s)
     } else {
         report_corruption(s, s->limit, next_base);
     }
+
     seglog_direct_end(&direct);
     free(buf);
 }
@@ -374,6 +396,7 @@ static void close_segment(struct seglog_scrub *s)
     seglog_fd_close(s->fd);
     seglog_fd_close(s->index.fd);
     seglog_fd_close(s->times.fd);
+
     if (s->fd >= 0) {
         seglog_file_charge(s->store, -1);
     }
@@ -385,6 +408,7 @@ static bool pick_segment(struct seglog_scrub *s)
 {
     struct sti_storage_partition *part = s->part;
     bool found = false;
+
     pthread_mutex_lock(&part->mu);
     uint32_t i = seglog_segment_find(part, s->next_base);
     for (; i < part->seg_count && !found && !part->poisoned; i++) {
@@ -393,6 +417,7 @@ static bool pick_segment(struct seglog_scrub *s)
             seg->pinned) { /* the old file may still have its name */
             continue;
         }
+
         s->base = seg->base_offset;
         s->serial = seg->serial;
         s->size = seg->size;
@@ -416,10 +441,12 @@ static bool open_segment(struct seglog_scrub *s)
     if (!pick_segment(s)) {
         return false;
     }
+
     /* After a replacement, it may begin among the batches that were just read. */
     if (s->base != s->expected) {
         s->epoch = s->before_epoch = -1;
     }
+
     s->next_base = s->base + 1;
     s->pos = s->got = 0;
     s->read_pos = 0;
@@ -429,10 +456,12 @@ static bool open_segment(struct seglog_scrub *s)
     s->index_bad = false;
     s->entry_pos = s->batch_before = 0;
     s->time_last = s->time_max = -1;
+
     int dir_fd = seglog_part_dir(s->part);
     sti_log_name(name, s->base, ".log");
     s->fd = dir_fd < 0 ? -1 : openat(dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     int saved = errno;
+
     if (s->fd >= 0) {
         seglog_file_charge(s->store, 1);
         (void)posix_fadvise(s->fd, 0, 0, POSIX_FADV_RANDOM); /* no read-ahead */
@@ -452,6 +481,7 @@ static bool open_segment(struct seglog_scrub *s)
                 STI_F_STR("partition", s->part->name), STI_F_INT("segment", s->base),
                 STI_F_STR("error", strerror(saved)));
     }
+
     seglog_fd_close(dir_fd);
     return true;
 }
@@ -476,6 +506,7 @@ static void check_ends(struct seglog_scrub *s)
     if (s->pos == 0) {
         s->first_differs = s->header.crc != s->first_crc;
     }
+
     if (s->first_differs && s->pos == s->last_pos && s->header.crc != s->last_crc &&
         seglog_segment_verify(s->part, s->base, s->serial, s->fd, NULL) == STI_E_DATA_LOSS) {
         s->damaged++;
@@ -490,6 +521,7 @@ static void accept_batch(struct seglog_scrub *s)
     if (s->check_indexes) {
         check_entries(s);
     }
+
     s->before = (struct seglog_corruption){.base_offset = s->base,
                                            .from_offset = s->expected,
                                            .to_offset = sti_batch_last_offset(&s->header) + 1,
@@ -519,13 +551,16 @@ static bool feed(struct seglog_scrub *s, const uint8_t *data, size_t len)
             s->crc = sti_crc32c(s->crc, data, take);
             s->got += (uint32_t)take;
         }
+
         data += take;
         len -= take;
         s->read_pos += take;
+
         if (s->got >= sizeof s->head && s->got == s->header.total_len) {
             if (s->crc != s->header.crc) {
                 return false;
             }
+
             accept_batch(s);
             if (seglog_corruption_skip(s->part, s->base, &s->pos, &s->expected)) {
                 resume_at(s, s->pos, s->expected);
@@ -533,6 +568,7 @@ static bool feed(struct seglog_scrub *s, const uint8_t *data, size_t len)
             }
         }
     }
+
     return true;
 }
 
@@ -552,27 +588,33 @@ static size_t read_some(struct seglog_scrub *s)
 {
     size_t got = 0;
     int64_t next_base;
+
     if (s->read_pos == 0 && seglog_corruption_skip(s->part, s->base, &s->pos, &s->expected)) {
         resume_at(s, s->pos, s->expected);
     }
+
     bool present = segment_exists(s, &next_base);
     if (present && s->read_pos >= s->limit && s->got > 0) {
         recheck_batch(s); /* the data ends inside a batch */
         return ALIGN;
     }
+
     if (s->read_pos >= s->limit || !present) {
         end_segment(s, present, next_base);
         return 0;
     }
+
     size_t step = s->read_pos < s->by_page_until ? ALIGN : STEP_BYTES;
     size_t want = (size_t)MIN(step - s->read_pos % step, s->limit - s->read_pos);
     uint64_t from = s->read_pos;
+
     int rc = read_keeping_cache(s->fd, s->buf, want, from, &got);
     if (rc != 0 && want > ALIGN) {
         s->by_page_until = from + want; /* find the unreadable page */
     } else if (rc != 0 || !feed(s, s->buf, got) || (got < want && s->read_pos == from + got)) {
         recheck_batch(s);
     }
+
     s->bytes += got;
     sti_metric_add(s->store->metrics.scrub_bytes, got);
     return got > 0 ? got : SEGMENT_COST;
@@ -584,16 +626,20 @@ void seglog_inspect(struct sti_storage_partition *part, int64_t offset)
     if (s == NULL) {
         return; /* the broker finds the batch again */
     }
+
     s->store = part->store;
     s->part = part;
     s->buf = (uint8_t *)(s + 1);
     s->fd = s->index.fd = s->times.fd = -1;
     s->epoch = s->before_epoch = -1;
+
     pthread_mutex_lock(&part->mu);
     s->next_base = part->segs[seglog_segment_find(part, offset)]->base_offset;
     pthread_mutex_unlock(&part->mu);
+
     (void)open_segment(s);
     s->check_indexes = false; /* the scrub may be rebuilding them */
+
     while (s->fd >= 0) {
         (void)read_some(s);
     }
@@ -674,8 +720,10 @@ static struct sti_storage_partition *next_in_bucket(const struct seglog_scrub *s
 static bool acquire_partition(struct seglog_scrub *s)
 {
     struct seglog_store *store = s->store;
+
     pthread_mutex_lock(&store->table_mu);
     bool fresh = s->part == NULL;
+
     while (s->part == NULL && s->bucket < SEGLOG_BUCKETS) {
         struct sti_storage_partition *part = next_in_bucket(s);
         if (part == NULL) {
@@ -685,9 +733,11 @@ static bool acquire_partition(struct seglog_scrub *s)
             s->part = part;
         }
     }
+
     s->running = s->part != NULL;
     bool found = s->running;
     pthread_mutex_unlock(&store->table_mu);
+
     if (fresh) {
         close_segment(s); /* left over from a closed partition */
         bool resumes = found && strcmp(s->part->name, s->first.name) == 0;
@@ -695,6 +745,7 @@ static bool acquire_partition(struct seglog_scrub *s)
         s->epoch = s->before_epoch = -1;
         s->parts += found ? 1 : 0;
     }
+
     return found;
 }
 
@@ -702,9 +753,11 @@ static void release_partition(struct seglog_scrub *s, bool done)
 {
     pthread_mutex_lock(&s->store->table_mu);
     s->running = false;
+
     if (done) {
         s->part = NULL;
     }
+
     pthread_cond_broadcast(&s->idle);
     pthread_mutex_unlock(&s->store->table_mu);
 }
@@ -816,6 +869,7 @@ static void scrub_run(struct seglog_job *job)
 {
     struct seglog_scrub *s = job->store->scrub;
     uint64_t wait_us = scrub_step(s);
+
     pthread_mutex_lock(&s->store->table_mu);
     if (s->stopping) {
         s->job = NULL;
@@ -834,12 +888,14 @@ int seglog_scrub_start(struct seglog_store *store, struct sti_err *err)
     if (store->conf->scrub_bytes_per_s == 0) {
         return STI_OK;
     }
+
     struct seglog_scrub *s = calloc(1, sizeof *s);
     struct seglog_job *job = s == NULL ? NULL : seglog_job_new(store, NULL, scrub_run);
     if (job == NULL) {
         free(s);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", store->host->instance);
     }
+
     s->store = store;
     s->fd = s->index.fd = s->times.fd = -1;
     pthread_cond_init(&s->idle, NULL);
@@ -855,8 +911,10 @@ void seglog_scrub_drain(struct seglog_store *store)
     if (s == NULL) {
         return;
     }
+
     pthread_mutex_lock(&store->table_mu);
     s->stopping = true;
+
     if (s->job != NULL && seglog_job_cancel(s->job)) {
         free(s->job);
         s->job = NULL;
@@ -899,11 +957,14 @@ void seglog_scrub_add(struct sti_storage_partition *part)
 void seglog_scrub_remove(struct sti_storage_partition *part)
 {
     struct seglog_scrub *s = part->store->scrub;
+
     pthread_mutex_lock(&part->store->table_mu);
     part->scrub_pass = SEGLOG_SCRUB_NEVER;
+
     while (s != NULL && s->part == part && s->running) {
         pthread_cond_wait(&s->idle, &part->store->table_mu);
     }
+
     if (s != NULL && s->part == part) {
         s->part = NULL;
     }

@@ -35,6 +35,7 @@ int seglog_segments_grow(struct sti_storage_partition *part, uint32_t more, stru
 {
     STI_ASSERT(!mutex_is_held(&part->mu));
     int rc = STI_OK;
+
     pthread_mutex_lock(&part->mu);
     if (part->seg_count + more > part->seg_capacity) {
         uint32_t capacity = MAX(part->seg_capacity * 2, part->seg_count + more);
@@ -77,9 +78,11 @@ int64_t seglog_segment_newest(const struct sti_storage_partition *part, int64_t 
 {
     char name[SEGLOG_NAME_LEN], path[300 + SEGLOG_NAME_LEN];
     struct stat st;
+
     if (max_timestamp >= STI_TIMESTAMP_MS_MIN) {
         return max_timestamp;
     }
+
     sti_log_name(name, base_offset, ".log");
     (void)snprintf(path, sizeof path, "%s/%s", part->name, name);
     return fstatat(part->store->dir_fd, path, &st, AT_SYMLINK_NOFOLLOW) != 0
@@ -111,6 +114,7 @@ static int check_first_and_last(const struct seglog_segment *seg, sti_log_read_f
     struct sti_log_walk walk;
     struct sti_batch_header header;
     uint8_t buf[STI_BATCH_HEADER_LEN];
+
     sti_log_walk_init(&walk, read, ctx, buf, sizeof buf, seg->size);
     for (int i = 0; i < 2; i++) {
         int rc = sti_log_walk_header(&walk, pos[i], &header, NULL);
@@ -129,9 +133,11 @@ int seglog_segment_verify(struct sti_storage_partition *part, int64_t base_offse
     struct seglog_segment seg = *part->segs[i];
     int64_t end = seglog_segment_end(part, i);
     pthread_mutex_unlock(&part->mu);
+
     if (seg.serial != serial || seg.size == 0) {
         return STI_OK; /* deleted meanwhile, or empty */
     }
+
     int rc = check_first_and_last(&seg, seglog_fd_read, &fd);
     if (rc == STI_E_DATA_LOSS) { /* confirm it without the page cache */
         struct seglog_direct direct;
@@ -139,6 +145,7 @@ int seglog_segment_verify(struct sti_storage_partition *part, int64_t base_offse
         rc = check_first_and_last(&seg, seglog_direct_read, &direct);
         seglog_direct_end(&direct);
     }
+
     if (rc == STI_E_DATA_LOSS) {
         const struct seglog_corruption range = {.base_offset = base_offset,
                                                 .from_offset = base_offset,
@@ -148,10 +155,12 @@ int seglog_segment_verify(struct sti_storage_partition *part, int64_t base_offse
         seglog_corruption_text(part, &range, err);
         return STI_E_DATA_LOSS;
     }
+
     if (rc != STI_OK) {
         return sti_err_set(err, STI_E_IO, "%s: segment %020" PRId64 ": read error", part->name,
                            base_offset);
     }
+
     pthread_mutex_lock(&part->mu);
     i = seglog_segment_find(part, base_offset);
     part->segs[i]->unverified = part->segs[i]->unverified && part->segs[i]->serial != serial;
@@ -168,11 +177,13 @@ int seglog_segment_create(struct sti_storage_partition *part, struct seglog_segm
     int dir_fd = seglog_part_dir(part);
     int rc = dir_fd < 0 ? errno : STI_FAULT("segment.create");
     uint32_t spare = rc == 0 ? seglog_spare_take(part, dir_fd, seg->base_offset) : 0;
+
     if (rc == 0) {
         sti_log_name(name, seg->base_offset, ".log");
         log_fd = openat(dir_fd, name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640);
         rc = log_fd < 0 ? errno : lseek(log_fd, 0, SEEK_END) != 0 ? EEXIST : 0;
     }
+
     if (rc == 0 && (rc = STI_FAULT("segment.create.after_log")) == 0) {
         int flags = O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW;
         sti_log_name(name, seg->base_offset, ".index");
@@ -182,13 +193,16 @@ int seglog_segment_create(struct sti_storage_partition *part, struct seglog_segm
         time_fd = index_fd < 0 ? -1 : openat(dir_fd, name, flags, 0640);
         rc = time_fd < 0 ? errno : STI_FAULT("segment.create.after_timeindex");
     }
+
     struct seglog_file *file = rc == 0 ? seglog_file_new(part, log_fd, seg->size_max) : NULL;
     if (rc == 0 && file == NULL) {
         rc = ENOMEM;
     }
+
     seglog_fd_close(index_fd);
     seglog_fd_close(time_fd);
     seglog_fd_close(dir_fd);
+
     if (rc != 0) {
         seglog_fd_close(log_fd);
         if (rc != EEXIST && (log_fd >= 0 || spare > 0)) {
@@ -197,11 +211,14 @@ int seglog_segment_create(struct sti_storage_partition *part, struct seglog_segm
         return sti_err_set(err, sti_errno_status(rc), "%s: create segment %020" PRId64 ": %s",
                            part->name, seg->base_offset, strerror(rc));
     }
+
     seg->reserved_end = spare;
+
     pthread_mutex_lock(&part->mu);
     seg->exists = true;
     part->dir_dirty = true;
     pthread_mutex_unlock(&part->mu);
+
     seglog_file_attach(part, seg, file);
     seglog_file_unref(file);
     return STI_OK;
@@ -213,10 +230,12 @@ int seglog_segment_unlink(struct sti_storage_partition *part, int64_t base_offse
     static const char *const suffixes[] = {".timeindex", ".index", ".log"};
     char name[SEGLOG_NAME_LEN];
     int rc = 0;
+
     int dir_fd = seglog_part_dir(part);
     if (dir_fd < 0) {
         return errno;
     }
+
     pthread_mutex_lock(&part->side_mu); /* excludes an index rebuild */
     for (size_t i = 0; i < sizeof suffixes / sizeof *suffixes; i++) {
         sti_log_name(name, base_offset, suffixes[i]);
@@ -224,6 +243,7 @@ int seglog_segment_unlink(struct sti_storage_partition *part, int64_t base_offse
         STI_CRASH_POINT("segment.unlink.between");
     }
     pthread_mutex_unlock(&part->side_mu);
+
     (void)close(dir_fd);
     return rc;
 }
@@ -246,9 +266,11 @@ int seglog_segment_reserve(struct sti_storage_partition *part, struct seglog_seg
     if (seg->reserved_end <= seg->write_size) { /* used up or freed, and the padding with it */
         seg->padded_end = seg->busy_from = seg->write_size;
     }
+
     uint64_t step = MAX(seg->write_size, (uint32_t)RESERVE_MIN);
     step = seglog_space_step(part->store, MAX(MIN(step, (uint64_t)step_max), part->spare.step));
     uint64_t want = MAX(end, MIN(end + step, seg->size_max));
+
     int rc = STI_FAULT("segment.reserve");
     for (int attempt = 0; rc == 0 && attempt < 2; attempt++) {
         if (fallocate(fd, FALLOC_FL_KEEP_SIZE, seg->write_size, (off_t)(want - seg->write_size)) ==
@@ -256,17 +278,21 @@ int seglog_segment_reserve(struct sti_storage_partition *part, struct seglog_seg
             seg->reserved_end = (uint32_t)want;
             return 0;
         }
+
         if (errno == EOPNOTSUPP || errno == ENOSYS) {
             atomic_store(&part->store->no_fallocate, true);
             return 0;
         }
+
         if (errno == EINTR) {
             attempt--;
             continue;
         }
+
         if (attempt == 1 || (errno != ENOSPC && errno != EFBIG)) {
             rc = errno;
         }
+
         if (part->spare.step > 0) { /* the failed call may have taken all free space */
             seglog_spare_drop(part);
             seg->reserved_end =
@@ -274,6 +300,7 @@ int seglog_segment_reserve(struct sti_storage_partition *part, struct seglog_seg
         }
         want = end;
     }
+
     if (rc == ENOSPC || rc == EDQUOT || rc == EFBIG) {
         seglog_segment_unreserve(seg, fd);
     }
@@ -284,16 +311,20 @@ void seglog_segment_pad(struct sti_storage_partition *part, struct seglog_segmen
                         uint64_t len)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
+
     /* Never pad more than was written since the last pause, so that a rare append pays nothing. */
     uint32_t pos = seg->write_size, step = MIN(pos - seg->busy_from, STI_LOG_PADDING_MAX);
+
     uint32_t end = MIN(pos + step, seg->reserved_end);
     if (pos < seg->padded_end || end < pos + PAD_APPENDS_MIN * len) {
         return;
     }
+
     uint8_t padding[PAD_WRITE];
     memset(padding, STI_LOG_PADDING, sizeof padding);
     seg->padded = true;
     seg->padded_end = end;
+
     for (ssize_t n = 1; pos < end && n > 0; pos += (uint32_t)MAX(n, 0)) {
         n = pwrite(fd, padding, MIN(end - pos, PAD_WRITE - pos % PAD_WRITE), pos);
     }
@@ -304,10 +335,12 @@ int seglog_segment_unpad(struct sti_storage_partition *part, struct seglog_segme
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     struct seglog_file *file;
+
     int rc = seglog_file_acquire(part, seg->base_offset, seg->serial, &file, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     if (seglog_segment_shrink(file->log_fd, seg->write_size) && fdatasync(file->log_fd) == 0) {
         seg->reserved_end = seg->write_size;
         seg->padded = false;
@@ -315,6 +348,7 @@ int seglog_segment_unpad(struct sti_storage_partition *part, struct seglog_segme
         rc = sti_err_set(err, STI_E_IO, "%s: remove the padding of segment %020" PRId64 ": %s",
                          part->name, seg->base_offset, strerror(errno));
     }
+
     seglog_file_unref(file);
     return rc;
 }
@@ -325,6 +359,7 @@ bool seglog_segment_shrink(int fd, uint32_t size)
     if (fstat(fd, &st) != 0 || ftruncate(fd, size) != 0) {
         return false;
     }
+
     const struct timespec times[2] = {{.tv_nsec = UTIME_OMIT}, st.st_mtim};
     (void)futimens(fd, times);
     return true;

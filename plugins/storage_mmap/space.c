@@ -40,6 +40,7 @@ void seglog_space_unreserve(struct sti_storage_partition *part)
     if (!seg->exists || seg->reserved_end <= seg->write_size) {
         return;
     }
+
     int fd = seglog_part_file(part, seg->base_offset, ".log", O_RDWR);
     if (fd >= 0) {
         seglog_segment_unreserve(seg, fd);
@@ -54,11 +55,13 @@ static void unreserve_if_idle(struct sti_storage_partition *part, uint64_t now_u
     if (!atomic_load(&part->opened) || pthread_mutex_trylock(&part->write_mu) != 0) {
         return;
     }
+
     pthread_mutex_lock(&part->mu);
     struct seglog_segment *seg = part->seg_count == 0 ? NULL : seglog_segment_active(part);
     bool busy =
         seg != NULL && seg->file != NULL && atomic_load(&seg->file->used_us) + IDLE_US > now_us;
     pthread_mutex_unlock(&part->mu);
+
     if (seg != NULL && !busy) {
         seglog_space_unreserve(part);
         seglog_spare_drop(part);
@@ -75,6 +78,7 @@ static void unreserve_all(struct seglog_store *store)
         !atomic_compare_exchange_strong(&store->unreserved_us, &last, now_us)) {
         return; /* too soon, or another thread is doing it */
     }
+
     for (uint32_t i = 0; i < SEGLOG_BUCKETS; i++) {
         pthread_mutex_lock(&store->table_mu);
         for (struct sti_storage_partition *part = store->table[i]; part != NULL;
@@ -97,22 +101,27 @@ static int read_free_space(struct seglog_store *store, struct sti_storage_space 
         return sti_err_set(err, STI_E_IO, "%s: cannot read its free disk space: %s",
                            store->host->instance, strerror(rc));
     }
+
     out->total_bytes = (uint64_t)st.f_blocks * st.f_frsize;
     out->free_bytes = (uint64_t)st.f_bavail * st.f_frsize;
+
     /* A file system without a limit of inodes reports none at all, or never a free one. */
     if (st.f_favail > 0) {
         atomic_store(&store->counts_inodes, true);
     }
+
     bool few_inodes = atomic_load(&store->counts_inodes) && st.f_favail < st.f_files / SCARCE_SHARE;
     if (few_inodes) {
         double part = (double)st.f_favail / (double)st.f_files;
         out->free_bytes = MIN(out->free_bytes, (uint64_t)(part * (double)out->total_bytes));
     }
+
     if (atomic_exchange(&store->few_inodes, few_inodes) != few_inodes && few_inodes) {
         sti_log(store->host, STI_LOG_WARN, "inodes_low",
                 "the file system has few free inodes: its free space counts as equally low",
                 STI_F_UINT("free_inodes", st.f_favail), STI_F_UINT("inodes", st.f_files));
     }
+
     atomic_store_explicit(&store->free_bytes, out->free_bytes, memory_order_relaxed);
     return STI_OK;
 }

@@ -56,9 +56,11 @@ static bool create_files(const struct sti_storage_partition *part, uint32_t len)
         ok = fd >= 0 && (i > 0 || fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, len) == 0);
         seglog_fd_close(fd);
     }
+
     if (!ok && dir_fd >= 0) {
         seglog_spare_unlink(dir_fd);
     }
+
     seglog_fd_close(dir_fd);
     return ok;
 }
@@ -77,14 +79,17 @@ uint32_t seglog_spare_take(struct sti_storage_partition *part, int dir_fd, int64
     char name[SEGLOG_NAME_LEN];
     uint32_t bytes = atomic_load(&part->spare.bytes);
     size_t renamed = 0;
+
     sti_log_name(name, base_offset, ".log");
     if (bytes == 0 || faccessat(dir_fd, name, F_OK, 0) == 0 || errno != ENOENT) {
         return 0; /* a rename would replace an existing log */
     }
+
     if (!spare_is_empty(dir_fd)) {
         seglog_spare_drop(part);
         return 0;
     }
+
     for (; renamed < FILE_COUNT; renamed++) {
         sti_log_name(name, base_offset, files[renamed].suffix);
         if (renameat(dir_fd, files[renamed].name, dir_fd, name) != 0) {
@@ -92,6 +97,7 @@ uint32_t seglog_spare_take(struct sti_storage_partition *part, int dir_fd, int64
             break;
         }
     }
+
     atomic_store(&part->spare.bytes, 0);
     return renamed > 0 ? bytes : 0;
 }
@@ -112,6 +118,7 @@ void seglog_spare_drop(struct sti_storage_partition *part)
 void seglog_spare_end(struct sti_storage_partition *part)
 {
     seglog_spare_drop(part);
+
     pthread_mutex_lock(&part->mu);
     if (part->spare.step > 0) {
         part->spare.step = 0;
@@ -126,10 +133,12 @@ static void spare_run(struct seglog_job *job)
     struct sti_storage_partition *part = job->part;
     struct seglog_spare *spare = &part->spare;
     uint64_t now_us = sti_now_us(part->store->host);
+
     pthread_mutex_lock(&part->mu);
     bool fast = now_us < spare->until_us;
     uint32_t len = spare->step;
     pthread_mutex_unlock(&part->mu);
+
     if (fast && atomic_load(&spare->bytes) == 0 && create_files(part, len)) {
         atomic_store(&spare->bytes, len);
     } else if (!fast && pthread_mutex_trylock(&part->write_mu) == 0) { /* a close may hold it */
@@ -137,12 +146,14 @@ static void spare_run(struct seglog_job *job)
         seglog_spare_end(part);
         pthread_mutex_unlock(&part->write_mu);
     }
+
     pthread_mutex_lock(&part->mu);
     if (spare->step > 0 && !part->closing) {
         seglog_job_arm(job, MAX(spare->until_us, now_us + RETRY_US));
     } else {
         atomic_store(&job->state, SEGLOG_JOB_IDLE);
     }
+
     pthread_cond_broadcast(&part->changed);
     pthread_mutex_unlock(&part->mu);
 }
@@ -164,10 +175,12 @@ static void mark_fast(struct sti_storage_partition *part, uint32_t step, uint64_
 {
     struct seglog_spare *spare = &part->spare;
     uint64_t idle_us = (uint64_t)part->store->conf->idle_close_ms * 1000u;
+
     pthread_mutex_lock(&part->mu);
     if (spare->job == NULL) {
         spare->job = seglog_job_new(part->store, part, spare_run);
     }
+
     if (spare->job != NULL && (spare->step > 0 || take_place(part->store))) {
         spare->step = step;
         spare->until_us = now_us + MIN((uint64_t)FILL_US, idle_us);
@@ -186,17 +199,21 @@ void seglog_spare_count(struct sti_storage_partition *part, uint64_t len)
     struct seglog_spare *spare = &part->spare;
     uint64_t usual = (uint64_t)store->conf->reserve_bytes_max;
     uint64_t segment = (uint64_t)MIN(part->settings.segment_bytes, (int64_t)SEGLOG_POS_MAX);
+
     if (spare->sample_bytes == 0) {
         spare->sample_us = sti_now_us(store->host);
     }
+
     spare->sample_bytes += len;
     if (spare->sample_bytes < MAX(segment / SAMPLES, usual)) {
         return;
     }
+
     uint64_t now_us = sti_now_us(store->host);
     uint64_t step = MIN(segment, atomic_load(&store->free_bytes) / FREE_SHARE);
     bool fast = now_us - spare->sample_us <= FILL_US * spare->sample_bytes / segment;
     spare->sample_bytes = 0;
+
     if (fast && step > usual && usual > 0 && !part->staged && !atomic_load(&store->no_fallocate)) {
         mark_fast(part, (uint32_t)step, now_us);
     }

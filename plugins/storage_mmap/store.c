@@ -49,6 +49,7 @@ static void job_on_turn(struct sti_task *task)
     struct seglog_store *store = job->store;
     struct fair_queue *queue = job->queue;
     uint64_t owner = job->fair_task.client_key;
+
     job_run(job);
     fair_queue_leave(queue, owner);
     sti_work_end(store->work);
@@ -72,6 +73,7 @@ struct seglog_job *seglog_job_new(struct seglog_store *store, struct sti_storage
 void seglog_job_post(struct seglog_job *job, struct fair_queue *queue)
 {
     STI_ASSERT(job->state == SEGLOG_JOB_IDLE || job->state == SEGLOG_JOB_RUNNING);
+
     sti_work_begin(job->store->work);
     atomic_store(&job->state, SEGLOG_JOB_POSTED);
     job->fair_task.client_key = siphash_slot(0, job->part->topic_id, sizeof job->part->topic_id);
@@ -92,6 +94,7 @@ bool seglog_job_cancel(struct seglog_job *job)
     if (!job->store->host->timer_cancel(job->store->host->ctx, &job->timer)) {
         return false;
     }
+
     atomic_store(&job->state, SEGLOG_JOB_IDLE);
     sti_work_end(job->store->work);
     return true;
@@ -114,6 +117,7 @@ static void remove_folder(struct seglog_store *store, const char *name)
     if (dir == NULL) {
         return;
     }
+
     struct dirent *entry;
     while ((entry = readdir(dir)) != NULL) {
         if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0) {
@@ -121,8 +125,10 @@ static void remove_folder(struct seglog_store *store, const char *name)
             STI_CRASH_POINT("remove.between_unlinks");
         }
     }
+
     (void)closedir(dir);
     STI_CRASH_POINT("remove.before_rmdir");
+
     if (unlinkat(store->dir_fd, name, AT_REMOVEDIR) != 0) {
         sti_log(store->host, STI_LOG_WARN, "removal_unfinished",
                 "a deleted partition's folder could not be removed; the next start tries again",
@@ -134,6 +140,7 @@ static void removal_run(struct sti_task *task)
 {
     struct removal *job = STI_CONTAINER_OF(task, struct removal, turn.task);
     struct seglog_store *store = job->store;
+
     remove_folder(store, job->name);
     free(job);
     fair_queue_leave(&store->fair_queue, REMOVALS_OWNER);
@@ -147,6 +154,7 @@ static bool is_deleted_name(const char *name)
     if (i != 32 || name[i] != '-') {
         return false;
     }
+
     size_t digits = strspn(name + 33, "0123456789");
     const char *rest = name + 33 + digits;
     return digits > 0 && rest[0] == '.' && strspn(rest + 1, "0123456789abcdef") == 16 &&
@@ -160,6 +168,7 @@ static bool is_aside_name(const char *name)
     if (len <= tail || name[len - tail] != '.') {
         return false;
     }
+
     const char *salt = name + len - tail + 1;
     return strspn(salt, "0123456789abcdef") == 16 && strcmp(salt + 16, SEGLOG_ASIDE_SUFFIX) == 0;
 }
@@ -168,11 +177,14 @@ int seglog_store_set_aside(struct seglog_store *store, const char *name)
 {
     char aside[256];
     uint64_t salt;
+
     store->host->random(store->host->ctx, &salt, sizeof salt);
     (void)snprintf(aside, sizeof aside, "%.200s.%016" PRIx64 SEGLOG_ASIDE_SUFFIX, name, salt);
+
     if (renameat(store->dir_fd, name, store->dir_fd, aside) != 0) {
         return errno;
     }
+
     sti_log(
         store->host, STI_LOG_WARN, "partition_set_aside",
         "renamed the folder of a topic that no longer exists, because a new topic needs its name",
@@ -186,6 +198,7 @@ void seglog_store_post_removal(struct seglog_store *store, const char *name)
     if (job == NULL) {
         return; /* the next startup removes the folder */
     }
+
     job->turn = (struct fair_task){.task.run = removal_run, .client_key = REMOVALS_OWNER};
     job->store = store;
     (void)snprintf(job->name, sizeof job->name, "%s", name);
@@ -221,6 +234,7 @@ int seglog_store_register(struct seglog_store *store, struct sti_storage_partiti
         *bucket = part;
     }
     pthread_mutex_unlock(&store->table_mu);
+
     return taken ? sti_err_set(err, STI_E_IN_USE, "%s: the partition is open already", part->name)
                  : STI_OK;
 }
@@ -232,6 +246,7 @@ void seglog_store_unregister(struct seglog_store *store, struct sti_storage_part
     while (*link != part) {
         link = &(*link)->table_next;
     }
+
     *link = part->table_next;
     pthread_mutex_unlock(&store->table_mu);
 }
@@ -243,15 +258,19 @@ static int belongs_to(struct seglog_store *store, const char *name, const uint8_
 {
     uint8_t found[16];
     struct stat st;
+
     if (fstatat(store->dir_fd, name, &st, AT_SYMLINK_NOFOLLOW) != 0) {
         return errno; /* works even if no descriptor is left */
     }
+
     int fd = openat(store->dir_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0) {
         return errno;
     }
+
     int rc = seglog_meta_read(fd, found);
     (void)close(fd);
+
     if (rc == 0) {
         return memcmp(found, topic_id, sizeof found) == 0 ? 0 : ENOENT;
     }
@@ -263,10 +282,12 @@ void seglog_store_deleted_name(struct seglog_store *store, const uint8_t topic_i
 {
     uint64_t salt;
     int n = 0;
+
     store->host->random(store->host->ctx, &salt, sizeof salt);
     for (unsigned i = 0; i < 16; i++) {
         n += snprintf(out + n, 96 - (size_t)n, "%02x", topic_id[i]);
     }
+
     (void)snprintf(out + n, 96 - (size_t)n, "-%" PRId32 ".%016" PRIx64 SEGLOG_DELETED_SUFFIX,
                    partition, salt);
 }
@@ -275,6 +296,7 @@ int seglog_store_remove(void *self, const struct sti_partition_id *id, struct st
 {
     struct seglog_store *store = self;
     char name[300], deleted[96];
+
     int rc = seglog_name_format(name, sizeof name, id, err);
     if (rc == STI_OK) {
         rc = seglog_disk_check_present(store, err);
@@ -282,29 +304,35 @@ int seglog_store_remove(void *self, const struct sti_partition_id *id, struct st
     if (rc != STI_OK) {
         return rc;
     }
+
     seglog_store_deleted_name(store, id->topic_id, id->partition, deleted);
     int saved = 0;
+
     pthread_mutex_lock(&store->table_mu);
     const struct sti_storage_partition *part = find_open(store, name);
     bool open = part != NULL && memcmp(part->topic_id, id->topic_id, sizeof id->topic_id) == 0;
+
     if (part == NULL && (saved = belongs_to(store, name, id->topic_id)) == 0 &&
         (saved = STI_FAULT("remove.before_rename")) == 0 &&
         renameat(store->dir_fd, name, store->dir_fd, deleted) != 0) {
         saved = errno;
     }
     pthread_mutex_unlock(&store->table_mu);
+
     if (part != NULL && !open) {
         return STI_OK; /* another topic has the name now */
     }
     if (open) {
         return sti_err_set(err, STI_E_IN_USE, "%s: the partition is still open", name);
     }
+
     if (saved == ENOENT) {
         if (faccessat(store->dir_fd, name, F_OK, 0) != 0 && errno == ENOENT) {
             seglog_journal_forget(store->journal, name); /* no other topic has the name */
         }
         return STI_OK;
     }
+
     if (saved == 0 && (saved = STI_FAULT("remove.after_rename")) == 0 &&
         fsync(store->dir_fd) != 0) {
         saved = errno;
@@ -312,6 +340,7 @@ int seglog_store_remove(void *self, const struct sti_partition_id *id, struct st
     if (saved != 0) {
         return sti_err_set(err, STI_E_IO, "%s: remove: %s", name, strerror(saved));
     }
+
     seglog_journal_forget(store->journal, name);
     seglog_store_post_removal(store, deleted);
     return STI_OK;
@@ -325,12 +354,14 @@ static bool parse_name(char *name, struct sti_partition_id *id)
         (dash[1] == '0' && dash[2] != '\0')) {
         return false;
     }
+
     int64_t value = 0;
     for (const char *p = dash + 1; *p != '\0'; p++) {
         if (!isdigit((unsigned char)*p) || (value = value * 10 + (*p - '0')) > INT32_MAX) {
             return false;
         }
     }
+
     *dash = '\0';
     id->partition = (int32_t)value;
     id->topic = name;
@@ -358,8 +389,10 @@ int seglog_store_list(void *self, int (*visit)(void *arg, const struct sti_parti
         if (part_fd < 0) {
             continue;
         }
+
         int probed = seglog_part_probe(part_fd, id.topic_id);
         (void)close(part_fd);
+
         if (probed != 0) {
             memset(id.topic_id, 0, sizeof id.topic_id);
         }
@@ -381,6 +414,7 @@ static void finish_removals(struct seglog_store *store)
     if (dir == NULL) {
         return;
     }
+
     struct dirent *entry;
     while ((entry = readdir(dir)) != NULL) {
         if (is_deleted_name(entry->d_name)) {
@@ -392,6 +426,7 @@ static void finish_removals(struct seglog_store *store)
                     STI_F_STR("folder", entry->d_name));
         }
     }
+
     (void)closedir(dir);
 }
 
@@ -408,6 +443,7 @@ int seglog_store_sync_name(struct seglog_store *store)
     if (atomic_load(&store->name_synced)) {
         return 0;
     }
+
     int parent = open(store->host->node->data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     int rc = parent < 0 || fsync(parent) != 0 ? errno : 0;
     seglog_fd_close(parent);

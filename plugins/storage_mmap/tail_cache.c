@@ -57,19 +57,23 @@ void seglog_tail_missed(struct sti_storage_partition *part, uint64_t serial, uin
         used == NULL) {
         return;
     }
+
     struct seglog_tail *tail = &seg->file->tail;
     uint32_t capacity = MIN(MAX(DISTANCES * (seg->size - pos), CAPACITY_MIN), CAPACITY_MAX);
     if (capacity <= tail->capacity) {
         return;
     }
+
     uint32_t more = capacity - tail->capacity;
     sti_metric_add(used, more);
+
     uint8_t *data =
         gauge_value(used) <= part->store->tail_bytes_max ? realloc(tail->data, capacity) : NULL;
     if (data == NULL) {
         sti_metric_sub(used, more);
         return;
     }
+
     tail->data = data;
     tail->capacity = capacity;
 }
@@ -81,10 +85,12 @@ static void make_room(struct seglog_tail *tail, uint32_t len)
     if (tail->len + len <= tail->capacity) {
         return;
     }
+
     while (tail->len - at > kept_max) {
         at += batch_len(tail, at);
         STI_ASSERT(at <= tail->len);
     }
+
     tail->len -= at;
     memmove(tail->data, tail->data + at, tail->len);
 }
@@ -103,16 +109,19 @@ void seglog_tail_append(struct seglog_file *file, struct sti_append_batch *const
     if (file == NULL || file->tail.data == NULL) {
         return;
     }
+
     struct seglog_tail *tail = &file->tail;
     if (tail->unread + len > UNREAD_BYTES_MAX) {
         seglog_tail_free(file);
         return;
     }
+
     tail->unread += (uint32_t)len;
     if (len > tail->capacity) {
         tail->len = 0;
         return;
     }
+
     make_room(tail, (uint32_t)len);
     for (uint32_t i = 0; i < count; i++) {
         put(tail, batches[i]->head, STI_BATCH_PATCH_LEN);
@@ -127,25 +136,30 @@ bool seglog_tail_read(struct sti_storage_partition *part, struct sti_storage_rea
 {
     STI_ASSERT_LOCKED(&part->mu);
     const struct seglog_segment *seg = seglog_segment_active(part);
+
     int64_t end = MIN(op->end_offset, part->written_end);
     if (seg->file == NULL || part->corrupt || op->offset < part->log_start || op->offset >= end ||
         op->offset < offset_at(part, &seg->file->tail, 0)) {
         return false;
     }
+
     struct seglog_tail *tail = &seg->file->tail;
     uint32_t from = 0, to = batch_len(tail, 0);
     while (offset_at(part, tail, to) <= op->offset) {
         from = to;
         to += batch_len(tail, to);
     }
+
     uint32_t last = from;
     while (offset_at(part, tail, to) < end && to + batch_len(tail, to) - from <= op->max_bytes) {
         last = to;
         to += batch_len(tail, to);
     }
+
     if (!seglog_slice_copy(tail->data + from, to - from, &op->slices[0])) {
         return false;
     }
+
     op->slice_count = 1;
     op->bytes = to - from;
     op->next_offset = offset_at(part, tail, to);

@@ -27,23 +27,28 @@ static uint32_t time_start(struct sti_storage_partition *part, struct seglog_vie
     struct sti_batch_header header = {0};
     struct seglog_walk walk;
     uint32_t pos = 0, at = 0;
+
     seglog_time_find(part, view->base_offset, view->serial, timestamp, &range);
     if (!time_entry_is_valid(part, view, &range.older, &pos, &header)) {
         return 0;
     }
+
     if (view->checked_to == UINT32_MAX &&
         time_entry_is_valid(part, view, &range.reached, &at, &header) &&
         header.base_offset > view->base_offset) {
         seglog_walk_init(&walk, view->file->log_fd, view->size, false);
         struct seglog_time_range again;
         int rc = seglog_view_index_start(part, view, &walk, header.base_offset - 1, &at);
+
         /* The lookup may have rebuilt both indexes, with different entries. */
         seglog_time_find(part, view->base_offset, view->serial, timestamp, &again);
+
         if (rc == STI_OK && at > pos && again.older.rel_offset == range.older.rel_offset &&
             again.reached.rel_offset == range.reached.rel_offset) {
             pos = at;
         }
     }
+
     return pos;
 }
 
@@ -53,6 +58,7 @@ static int scan_time(struct sti_storage_partition *part, struct seglog_view *vie
                      struct sti_err *err)
 {
     struct seglog_iter s;
+
     seglog_iter_init(&s, view, time_start(part, view, timestamp), view->size);
     for (;;) {
         int rc = seglog_iter_next(part, view, &s, INT64_MAX, header, err);
@@ -79,6 +85,7 @@ static bool next_segment(struct sti_storage_partition *part, int64_t after, stru
     pthread_mutex_lock(&part->mu);
     uint32_t i = seglog_segment_find(part, after);
     i += part->segs[i]->base_offset <= after ? 1 : 0;
+
     bool found = i < part->seg_count && part->written_end > part->log_start;
     if (found) {
         const struct seglog_segment *seg = part->segs[i];
@@ -96,30 +103,36 @@ int seglog_offset_for_time(struct sti_storage_partition *part, int64_t timestamp
                            int64_t *offset, int64_t *found_ms, struct sti_err *err)
 {
     struct candidate seg;
+
     *offset = *found_ms = -1;
     for (int64_t after = -1; next_segment(part, after, &seg); after = seg.base_offset) {
         if (seg.newest < timestamp_ms) {
             continue;
         }
+
         struct seglog_view view;
         struct sti_batch_header header;
         int64_t at = MAX(seg.base_offset, seg.log_start);
+
         int rc = seglog_view_open(part, at, false, &view, err);
         if (rc == STI_OK && view.size > 0) {
             rc = scan_time(part, &view, timestamp_ms, seg.log_start, &header, err);
         } else if (rc == STI_OK) {
             rc = STI_E_NOT_FOUND;
         }
+
         seglog_file_unref(view.file);
         if (rc == STI_OK) {
             *offset = MAX(header.base_offset, seg.log_start);
             *found_ms = header.max_timestamp;
             return STI_OK;
         }
+
         if (rc != STI_E_NOT_FOUND && rc != STI_E_OFFSET_OUT_OF_RANGE) {
             return rc;
         }
     }
+
     return sti_err_set(err, STI_E_NOT_FOUND, "%s: all batches are older than %" PRId64, part->name,
                        timestamp_ms);
 }

@@ -30,10 +30,12 @@ static uint32_t detach_front(struct sti_storage_partition *part, int64_t new_sta
                              struct seglog_segment ***gone)
 {
     uint32_t count = 0;
+
     pthread_mutex_lock(&part->mu);
     while (count + 1 < part->seg_count && part->segs[count + 1]->base_offset <= new_start) {
         count++;
     }
+
     *gone = count == 0 ? NULL : malloc(count * sizeof(**gone));
     if (*gone == NULL) {
         count = 0;
@@ -53,6 +55,7 @@ static uint32_t detach_front(struct sti_storage_partition *part, int64_t new_sta
 static void start_unmark(struct sti_storage_partition *part, int dir_fd)
 {
     char name[SEGLOG_NAME_LEN];
+
     if (part->start_marker >= 0) {
         sti_log_name(name, part->start_marker, SEGLOG_START_SUFFIX);
         (void)unlinkat(dir_fd, name, 0);
@@ -66,15 +69,18 @@ int seglog_start_write(struct sti_storage_partition *part, int64_t start)
     if (dir_fd < 0) {
         return errno;
     }
+
     pthread_mutex_lock(&part->side_mu);
     int rc = seglog_checkpoint_write(part, part->recovery_point, false, true);
     pthread_mutex_unlock(&part->side_mu);
+
     if (rc == 0) {
         rc = seglog_offset_write(dir_fd, STI_FILE_LOG_START, start);
     }
     if (rc == 0) {
         start_unmark(part, dir_fd);
     }
+
     (void)close(dir_fd);
     return rc;
 }
@@ -85,15 +91,18 @@ int seglog_start_write(struct sti_storage_partition *part, int64_t start)
 static int start_mark(struct sti_storage_partition *part, int64_t start)
 {
     char name[SEGLOG_NAME_LEN];
+
     sti_log_name(name, start, SEGLOG_START_SUFFIX);
     int dir_fd = seglog_part_dir(part);
     int fd = dir_fd < 0 ? -1 : openat(dir_fd, name, O_WRONLY | O_CREAT | O_CLOEXEC, 0640);
     int rc = fd < 0 || fsync(dir_fd) != 0 ? errno : 0;
     seglog_fd_close(fd);
+
     if (rc == 0) {
         start_unmark(part, dir_fd);
         part->start_marker = start;
     }
+
     seglog_fd_close(dir_fd);
     return rc;
 }
@@ -105,6 +114,7 @@ static int move_start(struct sti_storage_partition *part, int64_t new_start, str
     int64_t old_start = part->log_start;
     part->log_start = new_start;
     pthread_mutex_unlock(&part->mu);
+
     int rc = STI_FAULT("trim.before_start");
     if (rc == 0) {
         rc = seglog_start_write(part, new_start);
@@ -112,6 +122,7 @@ static int move_start(struct sti_storage_partition *part, int64_t new_start, str
     if (rc != 0 && sti_errno_status(rc) == STI_E_DISK_FULL) {
         rc = start_mark(part, new_start);
     }
+
     STI_CRASH_POINT("trim.after_start");
     if (rc != 0) { /* the next open would report deleted segments as missing */
         pthread_mutex_lock(&part->mu);
@@ -121,6 +132,7 @@ static int move_start(struct sti_storage_partition *part, int64_t new_start, str
         int status = sti_errno_status(rc) == STI_E_DISK_FULL ? STI_E_DISK_FULL : STI_E_IO;
         return sti_err_set(err, status, "%s: trim: %s", part->name, strerror(rc));
     }
+
     return STI_OK;
 }
 
@@ -132,6 +144,7 @@ static int trim_locked(struct sti_storage_partition *part, int64_t new_start, st
                            "%s: trim to %" PRId64 ": the log ends at %" PRId64, part->name,
                            new_start, part->written_end);
     }
+
     /* Continue even if the start does not move: a crash may have left segments below it. */
     if (new_start > part->log_start) {
         int rc = move_start(part, new_start, err);
@@ -139,10 +152,12 @@ static int trim_locked(struct sti_storage_partition *part, int64_t new_start, st
             return rc;
         }
     }
+
     if (new_start == part->written_end && seglog_segment_active(part)->size > 0 &&
         !part->poisoned && !part->corrupt) {
         (void)seglog_roll(part, part->written_end, NULL);
     }
+
     struct seglog_segment **gone;
     uint32_t count = detach_front(part, part->log_start, &gone);
     for (uint32_t i = 0; i < count; i++) {
@@ -150,6 +165,7 @@ static int trim_locked(struct sti_storage_partition *part, int64_t new_start, st
         STI_CRASH_POINT("trim.between_unlinks");
         seglog_segment_retire(part, gone[i]);
     }
+
     free(gone);
     if (part->start_marker >= 0) { /* the disk may have space now */
         (void)seglog_start_write(part, part->log_start);
@@ -176,6 +192,7 @@ int seglog_closed_segment(struct sti_storage_partition *part, int64_t offset, in
     *bytes = closed ? part->segs[i]->size : 0;
     *max_timestamp = closed ? part->segs[i]->max_timestamp : -1;
     pthread_mutex_unlock(&part->mu);
+
     if (closed) {
         *max_timestamp = seglog_segment_newest(part, base_offset, *max_timestamp);
     }
@@ -192,9 +209,11 @@ static int cut_position(struct sti_storage_partition *part, const struct seglog_
     struct seglog_walk walk;
     struct sti_batch_header header;
     uint32_t rel;
+
     *pos = 0;
     last->total_len = 0;
     seglog_walk_init(&walk, file->log_fd, seg->size, false);
+
     if (offset > seg->base_offset && seg->index_count > 0 &&
         seg->index_count != SEGLOG_INDEX_UNKNOWN &&
         seglog_file_index(part, seg->base_offset, seg->serial, file) >= 0 &&
@@ -205,6 +224,7 @@ static int cut_position(struct sti_storage_partition *part, const struct seglog_
          sti_batch_last_offset(&header) != seg->base_offset + (int64_t)rel)) {
         *pos = 0;
     }
+
     /* The batch at `offset` is not read: it may be the corrupted one that is being removed. */
     for (int64_t next = seg->base_offset; next != offset; next = sti_batch_last_offset(last) + 1) {
         int rc = seglog_walk_header(&walk, *pos, &header, err);
@@ -214,19 +234,23 @@ static int cut_position(struct sti_storage_partition *part, const struct seglog_
         if (rc != STI_OK) {
             return sti_err_wrap(err, STI_E_IO, "%s: truncate to %" PRId64, part->name, offset);
         }
+
         if (sti_batch_last_offset(&header) >= offset) {
             /* Check the CRC, so that corruption is not reported as a wrong argument. */
             rc = sti_log_walk_prove(&walk.log, *pos, &header, err);
             if (rc != STI_OK) {
                 return sti_err_wrap(err, STI_E_IO, "%s: truncate to %" PRId64, part->name, offset);
             }
+
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "%s: truncate to %" PRId64 ": not the start of a batch", part->name,
                                offset);
         }
+
         *last = header;
         *pos += (uint32_t)header.total_len;
     }
+
     return STI_OK;
 }
 
@@ -259,6 +283,7 @@ static int copy_bytes(int from, int to, uint64_t len)
         in += (off_t)got;
         out += (off_t)got;
     }
+
     return 0;
 }
 
@@ -268,8 +293,10 @@ static int copy_bytes(int from, int to, uint64_t len)
 static int make_swap(int dir_fd, int64_t base_offset, int log_fd, uint32_t len, int *fd)
 {
     char name[SEGLOG_NAME_LEN];
+
     sti_log_name(name, base_offset, ".log.swap");
     *fd = openat(dir_fd, name, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0640);
+
     int rc = *fd < 0 ? errno : STI_FAULT("truncate.before_copy");
     if (rc == 0) {
         rc = copy_bytes(log_fd, *fd, len);
@@ -280,6 +307,7 @@ static int make_swap(int dir_fd, int64_t base_offset, int log_fd, uint32_t len, 
     if (rc == 0) {
         rc = STI_FAULT("truncate.after_copy");
     }
+
     if (rc != 0) {
         (void)unlinkat(dir_fd, name, 0);
     }
@@ -297,10 +325,12 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
     STI_ASSERT_LOCKED(&part->mu);
     struct seglog_segment *seg = part->segs[first];
     uint32_t count = part->seg_count - first - 1;
+
     memcpy(gone, part->segs + first + 1, count * sizeof(*gone));
     for (uint32_t i = 0; i < count; i++) {
         part->bytes -= gone[i]->size;
     }
+
     part->bytes -= seg->size - pos;
     part->seg_count = first + 1;
     seg->serial = ++part->serial_next; /* invalidates views of the old size */
@@ -308,13 +338,16 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
     seg->synced_size = MIN(seg->synced_size, pos);
     seg->last_crc = last->crc;
     seg->last_pos = pos - (uint32_t)last->total_len;
+
     if (seg->checked_to != UINT32_MAX) {
         seg->checked_to = MIN(seg->checked_to, pos);
     }
+
     seg->cut = seg->exists ? seg->serial : 0;
     seg->unverified = false;
     seglog_tail_free(seg->file);
     seg->pinned = true;
+
     /* The tail from an earlier, unsynced truncation could also reappear. */
     part->cut_epoch = MAX(part->cut_epoch, part->last_epoch);
     part->written_end = offset;
@@ -342,11 +375,13 @@ static int cut_files(struct sti_storage_partition *part, int dir_fd,
         rc = seglog_segment_unlink(part, gone[i - 1]->base_offset);
         STI_CRASH_POINT("truncate.between_unlinks");
     }
+
     /* Sync the deletions first. Otherwise a power failure could bring the deleted segments back
      * after the shortened one, and leave a gap in the offsets. */
     if (rc == 0 && count > 0 && fsync(dir_fd) != 0) {
         rc = errno;
     }
+
     if (rc == 0 && file != NULL && (rc = STI_FAULT("truncate.before_cut")) == 0) {
         sti_log_name(swap, seg->base_offset, ".log.swap");
         sti_log_name(name, seg->base_offset, ".log");
@@ -354,6 +389,7 @@ static int cut_files(struct sti_storage_partition *part, int dir_fd,
                  ? errno
                  : STI_FAULT("truncate.after_cut");
     }
+
     return rc;
 }
 
@@ -365,20 +401,24 @@ static int finish_cut(struct sti_storage_partition *part, int dir_fd, struct seg
 {
     struct seglog_file *old = NULL;
     int rc = cut_files(part, dir_fd, seg, file, swap_fd >= 0, gone, count);
+
     pthread_mutex_lock(&part->mu);
     if (swap_fd >= 0) { /* the next user opens the new file */
         old = seglog_file_detach(seg);
         seg->serial = ++part->serial_next; /* invalidates opens of the old file */
         part->dir_dirty = true;
     }
+
     seg->pinned = false;
     pthread_mutex_unlock(&part->mu);
+
     seglog_file_release(old);
     if (rc == 0 && file != NULL) {
         (void)seglog_index_restart(part, seg->base_offset, NULL); /* lookups detect stale entries */
         seglog_index_fill(part, &part->index, seg->base_offset,
                           swap_fd >= 0 ? swap_fd : file->log_fd, seg->size);
     }
+
     for (uint32_t i = 0; i < count; i++) {
         seglog_segment_retire(part, gone[i]);
     }
@@ -395,12 +435,14 @@ static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offse
     int swap_fd = -1, dir_fd = gone == NULL ? -1 : seglog_part_dir(part);
     int rc = gone == NULL ? ENOMEM : dir_fd < 0 ? errno : 0;
     uint32_t count = 0;
+
     pthread_mutex_lock(&part->mu);
     bool damaged = part->corrupt, alone = file == NULL || seglog_file_is_unshared(seg, file);
     if (rc == 0 && alone) {
         count = cut_list(part, first, offset, pos, last, gone);
     }
     pthread_mutex_unlock(&part->mu);
+
     if (rc == 0 && !alone) {
         rc = make_swap(dir_fd, seg->base_offset, file->log_fd, pos, &swap_fd);
         if (rc == 0) {
@@ -409,6 +451,7 @@ static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offse
             pthread_mutex_unlock(&part->mu);
         }
     }
+
     if (rc != 0) { /* nothing has changed */
         rc = sti_err_set(err, sti_errno_status(rc), "%s: truncate: %s", part->name, strerror(rc));
     } else if ((rc = finish_cut(part, dir_fd, seg, file, swap_fd, gone, count)) != 0) {
@@ -417,6 +460,7 @@ static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offse
     } else if (damaged) {
         seglog_corruption_save(part);
     }
+
     seglog_fd_close(swap_fd);
     seglog_fd_close(dir_fd);
     free(gone);
@@ -429,12 +473,14 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
     struct seglog_file *file = NULL;
     struct sti_batch_header last = {0};
     uint32_t pos = 0;
+
     if (part->poisoned) {
         return sti_err_set(err, STI_E_IO, "%s: poisoned", part->name);
     }
     if (offset >= part->written_end && !part->corrupt) {
         return STI_OK;
     }
+
     uint32_t first = seglog_segment_find(part, offset);
     struct seglog_segment *seg = part->segs[first];
     if (offset < seg->base_offset) {
@@ -442,6 +488,7 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
                            "%s: truncate to %" PRId64 ": the log starts at %" PRId64, part->name,
                            offset, seg->base_offset);
     }
+
     int rc = STI_OK;
     if (seg->exists) {
         rc = seglog_file_acquire(part, seg->base_offset, seg->serial, &file, err);
@@ -451,24 +498,29 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
                 rc = sti_err_wrap(err, STI_E_IO, "truncate");
             }
         }
+
         if (rc == STI_OK) {
             rc = cut_position(part, seg, file, offset, &pos, &last, err);
         }
     }
+
     /* Update the checkpoint first: recovery reports listed data that is missing as corrupted. */
     if (rc == STI_OK && part->recovery_point > offset) {
         int64_t was = part->recovery_point;
         pthread_mutex_lock(&part->side_mu);
         int saved = seglog_checkpoint_write(part, MIN(was, seg->base_offset), false, true);
         pthread_mutex_unlock(&part->side_mu);
+
         if (saved != 0) {
             rc = sti_err_set(err, sti_errno_status(saved), "%s: truncate: %s", part->name,
                              strerror(saved));
         }
     }
+
     if (rc == STI_OK) {
         rc = cut(part, first, offset, pos, &last, file, err);
     }
+
     seglog_file_unref(file);
     return rc;
 }
@@ -478,14 +530,18 @@ static int run_locked(int (*fn)(struct sti_storage_partition *, int64_t, struct 
                       struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
     struct sti_err failure = {0}; /* seglog_poison needs the message even if `err` is NULL */
+
     pthread_mutex_lock(&part->write_mu);
     seglog_flush_pause(part);
+
     int rc = seglog_journal_leave(part, &failure);
     if (rc == STI_OK) {
         rc = fn(part, offset, &failure);
     }
+
     seglog_flush_resume(part);
     pthread_mutex_unlock(&part->write_mu);
+
     if (rc != STI_OK && err != NULL) {
         *err = failure;
     }
@@ -508,6 +564,7 @@ static uint32_t restart_log(struct sti_storage_partition *part, struct seglog_se
 {
     STI_ASSERT_LOCKED(&part->mu);
     uint32_t count = part->seg_count;
+
     memcpy(gone, part->segs, count * sizeof(*gone));
     part->segs[0] = seg;
     part->seg_count = 1;
@@ -527,10 +584,12 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     int64_t oldest = part->segs[0]->base_offset;
+
     if (part->poisoned || offset < 0) {
         return sti_err_set(err, offset < 0 ? STI_E_INVALID_ARGUMENT : STI_E_IO, "%s: %s",
                            part->name, offset < 0 ? "a log cannot start below 0" : "poisoned");
     }
+
     struct seglog_segment *seg = seglog_segment_new(part, offset);
     struct seglog_segment **gone = calloc(part->seg_count, sizeof(*gone));
     int rc = seg == NULL || gone == NULL ? ENOMEM : 0;
@@ -539,15 +598,18 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
         rc = seglog_checkpoint_write(part, oldest, false, true);
         pthread_mutex_unlock(&part->side_mu);
     }
+
     if (rc != 0) {
         free(seg);
         free(gone);
         return sti_err_set(err, sti_errno_status(rc), "%s: reset: %s", part->name, strerror(rc));
     }
+
     pthread_mutex_lock(&part->mu);
     bool damaged = part->corrupt;
     uint32_t count = restart_log(part, seg, gone);
     pthread_mutex_unlock(&part->mu);
+
     for (uint32_t i = count; i > 0; i--) {
         if (rc == 0) {
             rc = seglog_segment_unlink(part, gone[i - 1]->base_offset);
@@ -555,18 +617,21 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
         STI_CRASH_POINT("reset.between_unlinks");
         seglog_segment_retire(part, gone[i - 1]);
     }
+
     free(gone);
     if (rc == 0 && (rc = STI_FAULT("reset.before_start")) == 0 &&
         (rc = seglog_part_dir_sync(part)) == 0) {
         part->recovery_point = offset;
         rc = seglog_start_write(part, offset);
     }
+
     if (rc != 0) {
         sti_err_set(err, sti_errno_status(rc) == STI_E_DISK_FULL ? STI_E_DISK_FULL : STI_E_IO,
                     "%s: reset: %s", part->name, strerror(rc));
         seglog_poison(part, err);
         return err->code;
     }
+
     if (damaged) {
         seglog_corruption_save(part);
     }

@@ -18,6 +18,7 @@ static void memory_usage(struct sti_storage_partition *part, struct sti_storage_
         sizeof *part + strlen(part->name) + 1 + 2 * sizeof(struct seglog_job) +
         part->seg_capacity * sizeof(*part->segs) + part->seg_count * sizeof(struct seglog_segment) +
         part->index.capacity * SEGLOG_INDEX_ENTRY + part->index.time_capacity * SEGLOG_TIME_ENTRY;
+
     for (uint32_t i = 0; i < part->seg_count; i++) {
         const struct seglog_file *file = part->segs[i]->file;
         if (file != NULL) {
@@ -33,9 +34,11 @@ void seglog_usage(struct sti_storage_partition *part, struct sti_storage_usage *
 {
     struct sti_storage_usage usage = {.struct_size = sizeof usage};
     uint32_t segments;
+
     memory_usage(part, &usage, &segments);
     DIR *dir = seglog_dir_list(part->store->dir_fd, part->name);
     struct dirent *entry;
+
     while (dir != NULL && (entry = readdir(dir)) != NULL) {
         struct stat st;
         if (fstatat(dirfd(dir), entry->d_name, &st, AT_SYMLINK_NOFOLLOW) == 0 &&
@@ -43,6 +46,7 @@ void seglog_usage(struct sti_storage_partition *part, struct sti_storage_usage *
             usage.disk_bytes += (uint64_t)st.st_blocks * 512u;
         }
     }
+
     if (dir != NULL) {
         (void)closedir(dir);
     }
@@ -59,9 +63,11 @@ uint64_t seglog_measure(struct seglog_store *store)
              part = part->table_next) {
             struct sti_storage_usage usage = {.struct_size = sizeof usage};
             uint32_t count = 0;
+
             if (atomic_load(&part->opened)) {
                 memory_usage(part, &usage, &count);
             }
+
             bytes += usage.bytes;
             memory += usage.memory_bytes;
             segments += count;

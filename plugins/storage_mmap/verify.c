@@ -24,11 +24,13 @@ enum { ALIGN = 4096, PAUSE_US = 1000000 };
 int seglog_direct_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
 {
     struct seglog_direct *direct = ctx;
+
     *got = 0;
     if (direct->direct_fd < 0) {
         (void)posix_fadvise(direct->fd, (off_t)pos, (off_t)len, POSIX_FADV_DONTNEED);
         return seglog_pread(direct->fd, buf, len, pos, false, got);
     }
+
     uint64_t from = pos - pos % ALIGN;
     size_t span = ((size_t)(pos + len - from) + ALIGN - 1) / ALIGN * ALIGN, read_len;
     int rc = seglog_pread(direct->direct_fd, direct->aligned, span, from, false, &read_len);
@@ -36,6 +38,7 @@ int seglog_direct_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *g
         *got = MIN(read_len - (size_t)(pos - from), len);
         memcpy(buf, direct->aligned + (pos - from), *got);
     }
+
     return rc;
 }
 
@@ -44,14 +47,17 @@ void seglog_direct_begin(struct seglog_direct *direct, const struct sti_storage_
 {
     char name[SEGLOG_NAME_LEN];
     uint8_t probe[ALIGN] __attribute__((aligned(ALIGN)));
+
     *direct = (struct seglog_direct){.fd = fd, .direct_fd = -1};
     direct->aligned = aligned_alloc(ALIGN, SEGLOG_DIRECT_BYTES + 2 * ALIGN);
+
     int dir_fd = direct->aligned == NULL ? -1 : seglog_part_dir(part);
     if (dir_fd >= 0) {
         sti_log_name(name, base, ".log");
         direct->direct_fd = openat(dir_fd, name, O_RDONLY | O_DIRECT | O_CLOEXEC | O_NOFOLLOW);
         (void)close(dir_fd);
     }
+
     if (direct->direct_fd >= 0 && pread(direct->direct_fd, probe, sizeof probe, 0) < 0 &&
         errno == EINVAL) {
         (void)close(direct->direct_fd); /* direct reads are not supported */
@@ -85,6 +91,7 @@ static bool snapshot_place(struct sti_storage_partition *part, struct place *p)
     STI_ASSERT_LOCKED(&part->mu);
     uint32_t i = seglog_segment_find(part, part->verify_base);
     const struct seglog_segment *seg = part->segs[i];
+
     *p = (struct place){.part = part,
                         .base_offset = part->verify_base,
                         .serial = part->verify_serial,
@@ -101,15 +108,18 @@ static int walk_to_target(struct place *p, int fd)
 {
     struct seglog_walk walk;
     struct sti_batch_header header;
+
     seglog_walk_init(&walk, fd, p->size, false);
     for (;;) {
         if (seglog_corruption_skip(p->part, p->base_offset, &p->pos, &p->expected)) {
             p->prev = p->pos;
             continue;
         }
+
         if (p->pos >= p->size || p->pos >= p->target) {
             return STI_OK;
         }
+
         int rc = seglog_walk_header(&walk, p->pos, &header, NULL);
         if (rc == STI_E_DATA_LOSS ||
             (rc == STI_OK &&
@@ -119,6 +129,7 @@ static int walk_to_target(struct place *p, int fd)
         if (rc != STI_OK) {
             return STI_E_IO;
         }
+
         p->prev = p->pos;
         p->prev_base = header.base_offset;
         p->pos += (uint32_t)header.total_len;
@@ -134,6 +145,7 @@ static bool is_corrupted(struct place *p, struct sti_log_walk *walk,
     struct sti_batch_header header;
     uint64_t found;
     int rc = STI_OK;
+
     if (p->prev < p->pos) {
         rc = sti_log_walk_prove(walk, p->prev, &header, NULL);
         if (rc == STI_E_DATA_LOSS) {
@@ -144,11 +156,13 @@ static bool is_corrupted(struct place *p, struct sti_log_walk *walk,
             return false;
         }
     }
+
     *range = (struct seglog_corruption){.base_offset = p->base_offset,
                                         .from_offset = p->expected,
                                         .to_offset = p->next_base,
                                         .from_pos = p->pos,
                                         .to_pos = p->size};
+
     if (p->pos >= p->size) {
         return p->expected < p->next_base;
     }
@@ -158,11 +172,13 @@ static bool is_corrupted(struct place *p, struct sti_log_walk *walk,
     if (rc != STI_E_DATA_LOSS && (rc != STI_OK || header.base_offset == p->expected)) {
         return false;
     }
+
     rc = sti_log_walk_find(walk, (uint64_t)p->pos + 1, p->expected, &found, &header, NULL);
     if (rc == STI_OK) {
         range->to_pos = (uint32_t)found;
         range->to_offset = header.base_offset;
     }
+
     return (rc == STI_OK || rc == STI_E_NOT_FOUND) && range->to_offset > range->from_offset;
 }
 
@@ -172,12 +188,14 @@ static void verify_place(struct place *p)
     struct seglog_direct direct;
     struct seglog_file *file;
     struct seglog_corruption range;
+
     uint8_t *buf = malloc(SEGLOG_DIRECT_BYTES);
     if (buf == NULL ||
         seglog_file_acquire(p->part, p->base_offset, p->serial, &file, NULL) != STI_OK) {
         free(buf); /* the scrub reports a missing file */
         return;
     }
+
     if (walk_to_target(p, file->log_fd) == STI_OK) {
         seglog_direct_begin(&direct, p->part, p->base_offset, file->log_fd);
         sti_log_walk_init(&walk, seglog_direct_read, &direct, buf, SEGLOG_DIRECT_BYTES, p->size);
@@ -186,6 +204,7 @@ static void verify_place(struct place *p)
         }
         seglog_direct_end(&direct);
     }
+
     seglog_file_unref(file);
     free(buf);
 }
@@ -194,12 +213,15 @@ static void verify_run(struct seglog_job *job)
 {
     struct sti_storage_partition *part = job->part;
     struct place place;
+
     pthread_mutex_lock(&part->mu);
     bool exists = snapshot_place(part, &place);
     pthread_mutex_unlock(&part->mu);
+
     if (exists) {
         verify_place(&place);
     }
+
     pthread_mutex_lock(&part->mu);
     atomic_store(&job->state, SEGLOG_JOB_IDLE);
     pthread_cond_broadcast(&part->changed);
@@ -210,10 +232,12 @@ void seglog_verify_schedule(struct sti_storage_partition *part, int64_t base_off
                             uint64_t serial, uint32_t pos)
 {
     uint64_t now = sti_now_us(part->store->host);
+
     pthread_mutex_lock(&part->mu);
     if (part->verify_job == NULL && !part->closing) {
         part->verify_job = seglog_job_new(part->store, part, verify_run);
     }
+
     if (part->verify_job != NULL && atomic_load(&part->verify_job->state) == SEGLOG_JOB_IDLE &&
         !part->closing && !part->poisoned &&
         (part->verify_us == 0 || now - part->verify_us >= PAUSE_US)) {

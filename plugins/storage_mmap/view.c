@@ -23,6 +23,7 @@ static int check_range(const struct sti_storage_partition *part, int64_t offset,
                        struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     return offset >= part->log_start && offset <= part->written_end
                ? STI_OK
                : sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
@@ -45,12 +46,15 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
                      struct seglog_view *view, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     memset(view, 0, sizeof *view);
     view->nowait = nowait;
+
     int rc = check_range(part, offset, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     for (uint32_t i = 0; i < part->corruption_count; i++) {
         const struct seglog_corruption *d = &part->corruption[i];
         if (offset >= d->from_offset && offset < d->to_offset) {
@@ -58,6 +62,7 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
             return STI_E_DATA_LOSS;
         }
     }
+
     uint32_t i = seglog_segment_find(part, offset);
     const struct seglog_segment *seg = part->segs[i];
     view->active = i + 1 == part->seg_count;
@@ -70,6 +75,7 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
     view->checked_to = seg->checked_to;
     view->unverified = seg->unverified;
     view->index_count = view->active ? part->index.flushed : seg->index_count;
+
     view->end_offset = MIN(seglog_segment_end(part, i), part->written_end);
     for (uint32_t d = 0; d < part->corruption_count; d++) { /* stop before a lost tail */
         const struct seglog_corruption *lost = &part->corruption[d];
@@ -79,9 +85,11 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
             view->end_offset = lost->from_offset;
         }
     }
+
     if (seg->file != NULL) {
         view->file = seglog_file_ref(seg->file);
     }
+
     /* Ignore a cursor at the end of the segment: the next segment may be missing. */
     for (uint32_t c = 0; c < SEGLOG_CURSORS; c++) {
         if (part->cursors[c].serial == seg->serial && part->cursors[c].offset == offset &&
@@ -91,6 +99,7 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
             view->cold = part->cursors[c].cold;
         }
     }
+
     view->fresh = view->cursor_hit && view->cursor_pos >= seg->fresh_from &&
                   sti_now_us(part->store->host) < seg->fresh_until_us;
     return STI_OK;
@@ -104,19 +113,23 @@ int seglog_view_open(struct sti_storage_partition *part, int64_t offset, bool no
         pthread_mutex_lock(&part->mu);
         int rc = take_view(part, offset, nowait, view, err);
         pthread_mutex_unlock(&part->mu);
+
         if (rc != STI_OK) {
             return rc;
         }
+
         if (view->file != NULL && !view->unverified) {
             atomic_store_explicit(&view->file->used_us, sti_now_us(part->store->host),
                                   memory_order_relaxed);
             return STI_OK;
         }
+
         if (nowait) {
             seglog_file_unref(view->file);
             view->file = NULL;
             return STI_E_WOULD_BLOCK;
         }
+
         if (view->file == NULL) {
             rc = seglog_file_acquire(part, view->base_offset, view->serial, &view->file, err);
         }
@@ -124,10 +137,12 @@ int seglog_view_open(struct sti_storage_partition *part, int64_t offset, bool no
             rc = seglog_segment_verify(part, view->base_offset, view->serial, view->file->log_fd,
                                        err);
         }
+
         if (rc != STI_OK) {
             seglog_file_unref(view->file);
             view->file = NULL;
         }
+
         if (rc != STI_E_NOT_FOUND || attempt == RETRIES) {
             return rc == STI_E_NOT_FOUND ? STI_E_OFFSET_OUT_OF_RANGE : rc;
         }
@@ -141,6 +156,7 @@ uint32_t seglog_view_skip_corruption(struct sti_storage_partition *part,
     if (!part->corrupt) {
         return pos;
     }
+
     pthread_mutex_lock(&part->mu);
     for (uint32_t i = 0; i < part->corruption_count; i++) {
         const struct seglog_corruption *d = &part->corruption[i];
@@ -148,6 +164,7 @@ uint32_t seglog_view_skip_corruption(struct sti_storage_partition *part,
             pos = d->to_pos;
         }
     }
+
     for (uint32_t i = 0; i < part->corruption_count; i++) {
         const struct seglog_corruption *d = &part->corruption[i];
         if (d->base_offset == view->base_offset && d->from_pos >= pos && d->from_pos < *clip) {
@@ -168,10 +185,12 @@ int seglog_view_floor(struct sti_storage_partition *part, struct seglog_view *vi
         pthread_mutex_lock(&part->mu);
         bool same = seglog_segment_active(part)->serial == view->serial;
         bool found = same && seglog_index_floor_pending(&part->index, key, by_pos, rel_offset, pos);
+
         if (same) {
             view->index_count = part->index.flushed;
         }
         pthread_mutex_unlock(&part->mu);
+
         if (found) {
             return STI_OK;
         }
@@ -182,22 +201,27 @@ int seglog_view_floor(struct sti_storage_partition *part, struct seglog_view *vi
         (void)seglog_index_check(part, view->base_offset, view->serial, view->file, view->size,
                                  false, &view->index_count, NULL);
     }
+
     if (view->index_count == 0) {
         return STI_OK;
     }
+
     int fd = view->file->index_fd, own_fd = -1;
     if (fd < 0 && view->nowait) {
         return STI_E_WOULD_BLOCK;
     }
+
     if (fd < 0 && view->active && !view->keeps_index) {
         fd = own_fd = seglog_part_file(part, view->base_offset, ".index", O_RDONLY);
     } else if (fd < 0) {
         fd = seglog_file_index(part, view->base_offset, view->serial, view->file);
     }
+
     int rc = fd < 0 ? STI_E_IO
                     : seglog_index_floor(fd, view->index_count, key, by_pos, view->nowait,
                                          rel_offset, pos);
     seglog_fd_close(own_fd);
+
     if (rc == STI_E_IO) {
         *rel_offset = *pos = 0;
     }
@@ -222,6 +246,7 @@ int seglog_view_index_start(struct sti_storage_partition *part, struct seglog_vi
     bool valid = true;
     uint32_t rel;
     uint32_t key = (uint32_t)(offset - view->base_offset);
+
     int rc = seglog_view_floor(part, view, key, false, &rel, pos);
     if (rc == STI_OK && *pos > 0) {
         rc = seglog_view_check_entry(walk, view, rel, *pos, &valid);
@@ -229,12 +254,15 @@ int seglog_view_index_start(struct sti_storage_partition *part, struct seglog_vi
     if (rc != STI_OK || valid) {
         return rc;
     }
+
     *pos = 0;
     if (view->active || view->nowait) {
         return STI_OK;
     }
+
     (void)seglog_index_check(part, view->base_offset, view->serial, view->file, view->size, true,
                              &view->index_count, NULL);
+
     rc = seglog_view_floor(part, view, key, false, &rel, pos);
     if (rc == STI_OK && *pos > 0) {
         rc = seglog_view_check_entry(walk, view, rel, *pos, &valid);
@@ -242,6 +270,7 @@ int seglog_view_index_start(struct sti_storage_partition *part, struct seglog_vi
             *pos = 0;
         }
     }
+
     return rc;
 }
 
@@ -278,14 +307,17 @@ static int find_valid_batch(struct seglog_view *view, int64_t floor, uint32_t *p
     uint8_t *buf = malloc(SEARCH_BUF);
     uint64_t at = *pos, found = 0;
     int rc;
+
     if (buf == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     sti_log_walk_init(&walk, view_pread, view, buf, SEARCH_BUF, view->size);
     do {
         rc = sti_log_walk_find(&walk, at, floor, &found, header, err);
         at = found + 1;
     } while (rc == STI_OK && !next_batch_follows(&walk, view, found, header));
+
     *pos = (uint32_t)found;
     free(buf);
     return rc;
@@ -296,10 +328,12 @@ static int check_crc_at(struct seglog_view *view, uint32_t pos, struct sti_err *
 {
     struct sti_log_walk walk;
     struct sti_batch_header header;
+
     uint8_t *buf = malloc(SEARCH_BUF);
     if (buf == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     sti_log_walk_init(&walk, view_pread, view, buf, SEARCH_BUF, view->size);
     int rc = sti_log_walk_prove(&walk, pos, &header, err);
     free(buf);
@@ -343,6 +377,7 @@ int seglog_iter_skip_bad(struct sti_storage_partition *part, struct seglog_view 
     if (rc == STI_OK && offset < header->base_offset) {
         return seglog_view_data_loss(part, view, bad->from, header->base_offset, bad->pos, err);
     }
+
     if (rc == STI_OK) {
         s->pos = s->prev = pos;
         s->expected = header->base_offset;
@@ -359,15 +394,18 @@ int seglog_iter_next(struct sti_storage_partition *part, struct seglog_view *vie
         s->pos = s->prev = at;
         s->expected = -1;
     }
+
     int rc = seglog_walk_header(&s->walk, s->pos, header, err);
     if (rc != STI_E_DATA_LOSS && (rc != STI_OK || seglog_iter_follows(s, header))) {
         return rc;
     }
+
     struct seglog_bad_batch bad;
     rc = seglog_iter_find_bad(view, s, &bad, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     seglog_verify_schedule(part, view->base_offset, view->serial, bad.pos);
     s->pos = s->prev = bad.pos;
     return seglog_iter_skip_bad(part, view, s, &bad, offset, header, err);
@@ -383,10 +421,12 @@ static int confirm_batch(struct sti_storage_partition *part, struct seglog_view 
     if (header->base_offset == offset || next_batch_follows(&s->walk.log, view, s->pos, header)) {
         return STI_OK;
     }
+
     int rc = check_crc_at(view, s->pos, err);
     if (rc != STI_E_DATA_LOSS) {
         return rc;
     }
+
     seglog_verify_schedule(part, view->base_offset, view->serial, s->pos);
     struct seglog_bad_batch bad = {.pos = s->pos, .from = header->base_offset};
     return seglog_iter_skip_bad(part, view, s, &bad, offset, header, err);
@@ -397,15 +437,18 @@ int seglog_view_locate(struct sti_storage_partition *part, struct seglog_view *v
 {
     struct seglog_iter s;
     uint8_t buf[LOCATE_BUF];
+
     seglog_iter_init(&s, view, 0, view->size);
     *pos = 0;
     int rc = STI_OK;
+
     if (offset > view->base_offset) {
         sti_log_walk_init(&s.walk.log, view_pread, view, buf, sizeof buf, view->size);
         rc = seglog_view_index_start(part, view, &s.walk, offset, pos);
         s.pos = s.prev = *pos;
         s.expected = *pos == 0 ? view->base_offset : -1;
     }
+
     while (rc == STI_OK) {
         rc = seglog_iter_next(part, view, &s, offset, header, err);
         if (rc == STI_OK && sti_batch_last_offset(header) >= offset) {
@@ -416,6 +459,7 @@ int seglog_view_locate(struct sti_storage_partition *part, struct seglog_view *v
         }
         seglog_iter_advance(&s, header);
     }
+
     *pos = s.pos;
     if (rc == STI_E_END || (rc == STI_OK && header->base_offset > offset)) {
         seglog_verify_schedule(part, view->base_offset, view->serial, s.pos);
@@ -423,5 +467,6 @@ int seglog_view_locate(struct sti_storage_partition *part, struct seglog_view *v
             part, view, s.expected >= 0 && s.expected <= offset ? s.expected : offset,
             rc == STI_OK ? header->base_offset : view->end_offset, s.pos, err);
     }
+
     return rc;
 }

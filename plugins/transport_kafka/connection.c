@@ -48,6 +48,7 @@ void kafka_conn_fail(struct kafka_conn *conn, enum kafka_close why, const char *
     if (conn->ending || conn->base.closed) {
         return;
     }
+
     conn->ending = true;
     sti_metric_add(listener->metrics.closed[why], 1);
     sti_log(listener->host, STI_LOG_INFO, "connection_closed",
@@ -74,6 +75,7 @@ static bool has_complete_frame(const struct kafka_conn *conn)
 static bool must_wait(const struct kafka_conn *conn)
 {
     int64_t active_max = conn->listener->conf->requests_per_connection_max;
+
     return conn->holder != NULL || conn->ending || conn->throttled_us != 0 ||
            conn->active >= (conn->session.authenticated ? active_max : 1) ||
            produce_window_is_full(&conn->window, WINDOW_BASE_BYTES) ||
@@ -103,10 +105,12 @@ void kafka_conn_update(struct kafka_conn *conn)
     if (conn->base.closed || conn->reading || !conn->paused) {
         return;
     }
+
     if (must_wait(conn)) {
         pause_reading(conn);
         return;
     }
+
     conn->paused = false;
     conn->resumed_us = net_now_us(&conn->base);
     net_resume_reading(&conn->base);
@@ -137,13 +141,16 @@ static void recheck(struct kafka_conn *conn)
 {
     struct net_conn *base = &conn->base;
     struct sti_err err = {0};
+
     if (net_now_us(base) < conn->checked_us + (base->draining ? REVOKED_US : RECHECK_US)) {
         return;
     }
+
     conn->checked_us = net_now_us(base);
     if (kafka_session_recheck(&conn->session, &err) == STI_OK) {
         return;
     }
+
     kafka_conn_fail(conn, KAFKA_CLOSE_UNAUTHENTICATED, err.msg);
     if (base->draining) {
         net_conn_close(base);
@@ -204,6 +211,7 @@ static struct net_buffer *buffer_new(struct kafka_conn *conn, size_t len, unsign
     if (net_budget_take(&conn->base, account, bytes, ignore) != 0) {
         return net_buffer_new(&conn->base, account, len, 0);
     }
+
     struct net_buffer *buffer = net_buffer_new(&conn->base, account, len, bytes);
     if (buffer == NULL) {
         net_budget_give(&conn->base, account, bytes);
@@ -278,14 +286,17 @@ static void consume(struct kafka_conn *conn, struct input *input, unsigned *fram
             kafka_request_begin(conn, frame);
             continue;
         }
+
         if (input->len == 0) {
             return;
         }
+
         size_t len = MIN(input->len, (frame != NULL ? frame->len : KAFKA_SIZE_BYTES) - conn->have);
         memcpy((frame != NULL ? frame->data : conn->size) + conn->have, input->data, len);
         conn->have += len;
         input->data += len;
         input->len -= len;
+
         if (frame == NULL && conn->have == KAFKA_SIZE_BYTES) {
             frame_begin(conn);
         }
@@ -297,6 +308,7 @@ static void keep_rest(struct kafka_conn *conn, struct input input)
 {
     conn->rest = buffer_new(conn, input.len, ~0u);
     conn->rest_pos = 0;
+
     if (conn->rest == NULL) {
         kafka_conn_fail(conn, KAFKA_CLOSE_FAILED, "out of memory");
     } else {
@@ -308,8 +320,10 @@ static void consume_rest(struct kafka_conn *conn, unsigned *frames_left)
 {
     struct net_buffer *rest = conn->rest;
     struct input input = {rest->data + conn->rest_pos, rest->len - conn->rest_pos};
+
     consume(conn, &input, frames_left);
     conn->rest_pos = rest->len - input.len;
+
     if (input.len == 0) {
         net_buffer_free(rest);
         conn->rest = NULL;
@@ -327,15 +341,18 @@ static int read_once(struct kafka_conn *conn, unsigned *frames_left)
     uint8_t *area = conn->listener->read_areas + (size_t)conn->base.loop_index * KAFKA_READ_BYTES;
     struct iovec iov[2] = {{frame != NULL ? frame->data + conn->have : NULL, missing},
                            {area, reads_ahead ? KAFKA_READ_BYTES : SHORT_READ_BYTES}};
+
     ssize_t got = missing > 0 ? net_read(&conn->base, iov, 2) : net_read(&conn->base, iov + 1, 1);
     if (got <= 0) {
         return (int)got;
     }
+
     size_t direct = MIN((size_t)got, missing);
     struct input input = {area, (size_t)got - direct};
     bool filled = input.len == iov[1].iov_len;
     conn->have += direct;
     consume(conn, &input, frames_left);
+
     if (input.len > 0 && !conn->ending) {
         keep_rest(conn, input);
     }
@@ -355,25 +372,30 @@ static bool on_read(struct net_conn *base)
     unsigned frames_left = FRAMES_PER_TURN;
     bool waited = must_wait(conn);
     int more = has_input(conn) ? 0 : 1;
+
     conn->reading = true;
     if (conn->rest != NULL) {
         consume_rest(conn, &frames_left);
     } else {
         consume(conn, &(struct input){NULL, 0}, &frames_left);
     }
+
     for (int i = 0; i < READS_PER_TURN && more >= 0 && (more > 0 || net_read_pending(base)) &&
                     frames_left > 0 && !must_wait(conn);
          i++) {
         more = read_once(conn, &frames_left);
     }
+
     conn->reading = false;
     if (more < 0) {
         return false;
     }
+
     if (waited || has_input(conn) || net_waiter_is_queued(&conn->waiter)) {
         pause_reading(conn);
         kafka_conn_update(conn); /* resumes at once if only the turn is over */
     }
+
     net_check_at(base, MIN(stall_us(conn), recheck_us(conn)));
     return true;
 }
@@ -393,6 +415,7 @@ static enum net_fill on_fill(struct net_conn *base)
         if (conn->finished || !request->ended) {
             break;
         }
+
         for (; request->out_count > 0; request->out++, request->out_count--) {
             if (!net_out_has_room(base, 0)) {
                 return NET_FILL_MORE;
@@ -401,10 +424,12 @@ static enum net_fill on_fill(struct net_conn *base)
                 return NET_FILL_FAILED;
             }
         }
+
         conn->finished = request->close_reason != NULL;
         list_remove(&request->node);
         net_out_mark(base, &request->mark, on_sent);
     }
+
     return conn->finished || (conn->ending && list_is_empty(&conn->queue)) ? NET_FILL_LAST
                                                                            : NET_FILL_DONE;
 }
@@ -419,9 +444,11 @@ static void find_local_host(struct kafka_conn *conn)
         struct sockaddr_in6 v6;
     } local = {.v6.sin6_family = AF_UNSPEC};
     socklen_t len = sizeof local;
+
     if (getsockname(conn->base.fd, &local.any, &len) != 0) {
         return;
     }
+
     const void *ip = &local.v4.sin_addr;
     int family = local.any.sa_family;
     if (family == AF_INET6 && IN6_IS_ADDR_V4MAPPED(&local.v6.sin6_addr)) {
@@ -430,6 +457,7 @@ static void find_local_host(struct kafka_conn *conn)
     } else if (family == AF_INET6) {
         ip = &local.v6.sin6_addr;
     }
+
     (void)inet_ntop(family, ip, conn->local_host, sizeof conn->local_host);
 }
 
@@ -438,9 +466,11 @@ static bool on_open(struct net_conn *base)
 {
     struct kafka_conn *conn = conn_of(base);
     pthread_mutexattr_t attr;
+
     if (base->refusal != NULL || base->lacks_tls) {
         return false;
     }
+
     conn->listener = base->ctx;
     sti_work_begin(conn->listener->work);
     atomic_init(&conn->users, 1);
@@ -449,6 +479,7 @@ static bool on_open(struct net_conn *base)
     pthread_mutexattr_settype(&attr, PTHREAD_MUTEX_RECURSIVE);
     pthread_mutex_init(&conn->cancel_mu, &attr);
     pthread_mutexattr_destroy(&attr);
+
     if (conn->listener->advertise_local) {
         find_local_host(conn);
     }
@@ -486,18 +517,21 @@ static bool rest_has_produce(const struct kafka_conn *conn)
 {
     const struct net_buffer *rest = conn->rest;
     uint64_t pos = conn->rest_pos;
+
     if (conn->frame != NULL) {
         if (conn->have == 0 && is_produce_at(rest, pos)) { /* the frame waits for memory */
             return true;
         }
         pos += conn->frame->len - conn->have;
     }
+
     for (; rest != NULL && pos + KAFKA_SIZE_BYTES <= rest->len;
          pos += KAFKA_SIZE_BYTES + (uint64_t)load_be32(rest->data + pos)) {
         if (is_produce_at(rest, pos + KAFKA_SIZE_BYTES)) {
             return true;
         }
     }
+
     return false;
 }
 
@@ -507,6 +541,7 @@ static void on_closed(struct net_conn *base)
     if (conn->listener == NULL) {
         return;
     }
+
     net_waiter_cancel(&conn->waiter);
     if ((has_complete_frame(conn) && kafka_frame_overlaps(conn->frame)) || rest_has_produce(conn)) {
         kafka_conn_log_drop(conn, "it had not begun when the connection closed");
@@ -517,6 +552,7 @@ static void on_closed(struct net_conn *base)
     if (conn->rest != NULL) {
         net_buffer_free(conn->rest);
     }
+
     LIST_FOR_EACH_SAFE (request, &conn->queue, struct kafka_request, node) {
         list_remove(&request->node);
         if (request->ended) {
@@ -525,6 +561,7 @@ static void on_closed(struct net_conn *base)
             kafka_request_cancel(request); /* it is freed when its handler ends */
         }
     }
+
     kafka_conn_leave(conn);
 }
 

@@ -11,9 +11,11 @@ struct kafka_api_metrics *kafka_metrics_of(struct kafka_listener *listener,
     const struct sti_host *host = listener->host;
     struct kafka_api_metrics *metrics = &listener->metrics.apis[api->key];
     char labels[LABELS_SIZE];
+
     if (metrics->requests != NULL) {
         return metrics;
     }
+
     (void)snprintf(labels, sizeof labels, "listener=\"%s\",api=\"%s\"", host->instance, api->name);
     metrics->received_bytes =
         host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_kafka_received_bytes_total", labels,
@@ -44,8 +46,10 @@ void kafka_metrics_init(struct kafka_listener *listener)
     const struct sti_host *host = listener->host;
     struct kafka_metrics *metrics = &listener->metrics;
     char labels[LABELS_SIZE];
+
     (void)kafka_metrics_of(listener, &kafka_schema_produce);
     (void)kafka_metrics_of(listener, &kafka_schema_fetch);
+
     for (int i = 0; i < KAFKA_CLOSE_REASONS; i++) {
         (void)snprintf(labels, sizeof labels, "listener=\"%s\",reason=\"%s\"", host->instance,
                        reasons[i]);
@@ -53,6 +57,7 @@ void kafka_metrics_init(struct kafka_listener *listener)
             host->ctx, STI_METRIC_COUNTER, "streamit_kafka_connections_closed_total", labels,
             "Kafka connections that the node closed or refused because of an error or a limit.");
     }
+
     (void)snprintf(labels, sizeof labels, "listener=\"%s\"", host->instance);
     metrics->connections = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_kafka_connections",
                                         labels, "Open Kafka connections when last counted.");
@@ -70,6 +75,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     struct net_stats now, *before = &listener->metrics.reported;
     (void)visitor;
     (void)arg;
+
     net_stats(listener->net, &now);
     sti_metric_set(listener->metrics.connections, now.connections);
     sti_metric_add(closed[KAFKA_CLOSE_STALLED], now.stalled_total - before->stalled_total);
@@ -83,6 +89,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
 void kafka_metrics_publish(struct kafka_listener *listener)
 {
     const struct sti_host *host = listener->host;
+
     listener->published = true;
     listener->metrics.collector.collect = collect;
     host->collector_add(host->ctx, &listener->metrics.collector);
@@ -97,6 +104,7 @@ void kafka_metrics_unpublish(struct kafka_listener *listener)
     if (!listener->published) {
         return;
     }
+
     listener->published = false;
     host->collector_remove(host->ctx, &listener->metrics.collector);
     collect(&listener->metrics.collector, NULL, NULL); /* the metrics outlive the instance */

@@ -12,6 +12,7 @@
 static void destroy(void *self)
 {
     struct kafka_listener *listener = self;
+
     net_free(listener->net);
     tls_free(listener->tls);
     net_memory_fini(&listener->memory);
@@ -35,6 +36,7 @@ static bool is_reachable(const char *host)
 static void fetch_sessions_init(struct kafka_listener *listener)
 {
     const struct sti_host *host = listener->host;
+
     (void)snprintf(listener->fetch_session_option, NET_OPTION_NAME_SIZE,
                    "plugins.%.100s.fetch_session_bytes_max", host->instance);
     struct pool_limits limits = {
@@ -49,6 +51,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
                   struct sti_err *err)
 {
     const struct kafka_conf *conf = options;
+
     *self = NULL;
     if (conf->advertised_host != NULL && !is_reachable(conf->advertised_host)) {
         return sti_err_set(err, STI_E_CONFIG,
@@ -56,10 +59,12 @@ static int create(const struct sti_host *host, const void *options, void **self,
                            "connect to, without a protocol; the port belongs in advertised_port",
                            conf->advertised_host);
     }
+
     struct kafka_listener *listener = calloc(1, sizeof *listener);
     if (listener == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
     }
+
     listener->host = host;
     listener->conf = conf;
     fair_queue_init_cpu(&listener->fair_queue, host);
@@ -69,6 +74,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
     listener->work = sti_work_new();
     listener->loops = cores_poller_threads(conf->poller_threads);
     listener->read_areas = malloc((size_t)listener->loops * KAFKA_READ_BYTES);
+
     int rc = listener->work != NULL && listener->read_areas != NULL
                  ? tls_new(host, &conf->tls, TLS_PORT_KAFKA, &listener->tls, err)
                  : sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
@@ -76,6 +82,7 @@ static int create(const struct sti_host *host, const void *options, void **self,
         destroy(listener);
         return rc;
     }
+
     *self = listener;
     return STI_OK;
 }
@@ -88,6 +95,7 @@ static uint32_t offers(void *self)
 static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
 {
     struct kafka_listener *listener = self;
+
     out->port = atomic_load(&listener->advertised_port);
     bool dialed = out->port != 0 && listener->advertise_local &&
                   listener->broker.vtable->minor >= STI_BROKER_MINOR_DIALED;
@@ -120,6 +128,7 @@ static int listen_for_clients(struct kafka_listener *listener, int *port, struct
         .authenticates = listener->auth,
         .handshake_ms = (uint32_t)conf->stall_timeout_ms,
         .tls = listener->tls};
+
     net_listener_limit(listener->host, conf->connections_max, &net);
     int rc = net_new(listener->host, &net, &kafka_protocol, listener, &listener->net, err);
     return rc == STI_OK ? net_listen(listener->net, conf->host, port, err) : rc;
@@ -132,21 +141,25 @@ static int start(void *self, struct sti_err *err)
     const struct kafka_conf *conf = listener->conf;
     char address[KAFKA_HOST_SIZE + 16];
     int port = (int)conf->port;
+
     host->each(host->ctx, STI_AUTH_ID, on_auth, listener);
     host->random(host->ctx, &listener->connection_base, sizeof listener->connection_base);
     listener->advertise_local =
         !address_advertised_host(listener->advertised_host, sizeof listener->advertised_host,
                                  conf->advertised_host, conf->host);
     kafka_metrics_init(listener);
+
     int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
                         &listener->broker, err);
     if (rc == STI_OK && listener->auth) {
         rc = sti_broker_of(&listener->broker)->offer(listener->broker.self, offers(self), err);
     }
+
     rc = rc == STI_OK ? listen_for_clients(listener, &port, err) : rc;
     if (rc != STI_OK) {
         return rc;
     }
+
     int advertised = conf->advertised_port > 0 ? (int)conf->advertised_port : port;
     atomic_store(&listener->advertised_port, advertised);
     kafka_metrics_publish(listener);

@@ -98,6 +98,7 @@ static void destroy(struct kafka_request *request)
     if (request->orphaned) {
         (void)atomic_fetch_sub(orphans_of(request), 1);
     }
+
     release_frame(request);
     net_arena_fini(&request->arena);
     pool_close(request->arena.account);
@@ -138,6 +139,7 @@ static void discard(struct kafka_request *request)
         request->release(request);
         request->release = NULL;
     }
+
     request->close_reason = closing; /* the reason may be in the arena */
     net_arena_fini(&request->arena);
     net_budget_wake(&request->conn->base);
@@ -148,40 +150,49 @@ static void finish(struct kafka_request *request)
 {
     struct kafka_conn *conn = request->conn;
     uint64_t now_us = sti_now_us(request->listener->host);
+
     request->ended = true;
     unhold(request);
     produce_window_leave(&conn->window, request->frame->len, now_us);
     release_frame(request);
+
     if (request->arena.charged > request->arena.spent + UNUSED_BYTES_MAX) {
         net_arena_rewind(&request->arena, net_arena_mark(&request->arena));
         net_budget_wake(&conn->base);
     }
+
     conn->running--;
     conn->unsent_bytes += request->out_bytes;
     sti_metric_add(metrics_of(request)->sent_bytes, request->out_bytes);
     sti_histogram_record(metrics_of(request)->duration_us, now_us - request->context.received_us);
+
     if (overlaps(request) && (conn->base.closed || conn->ending) &&
         (has_work_left(request) || request->close_reason != NULL)) {
         kafka_conn_log_drop(conn, request->close_reason != NULL ? request->close_reason : closing);
     }
+
     if (conn->base.closed) {
         kafka_request_free(request);
         return;
     }
+
     if (conn->session.authenticated) { /* also right after a login */
         net_conn_set_busy(&conn->base);
     }
+
     if (request->throttle_ms > 0) {
         conn->throttled_us =
             MAX(conn->throttled_us, now_us + (uint64_t)request->throttle_ms * 1000);
         net_check_at(&conn->base, conn->throttled_us);
     }
+
     if (request->close_reason != NULL) {
         kafka_conn_fail(conn, KAFKA_CLOSE_FAILED, request->close_reason);
     }
     if (request->close_reason != NULL && request->out_count == 0) {
         discard(request);
     }
+
     net_schedule_flush(&conn->base);
     kafka_conn_update(conn);
 }
@@ -199,8 +210,10 @@ static void on_posted(struct net_task *task)
 static void post(struct kafka_request *request)
 {
     struct net_conn *base = &request->conn->base;
+
     request->task.run = on_posted;
     net_conn_ref(base);
+
     if (!net_post(base, &request->task)) {
         if (request->orphaned && has_work_left(request)) {
             kafka_conn_log_drop(request->conn, "the node is stopping");
@@ -227,15 +240,18 @@ static bool offload_leave(struct kafka_request *request)
 static void end_step(struct kafka_request *request, void (*step)(struct kafka_request *request))
 {
     struct kafka_conn *conn = request->conn;
+
     request->step = step;
     if (net_on_loop(&conn->base) && request->in_step) {
         request->pending = false;
         request->step_ended = true;
         return;
     }
+
     pthread_mutex_lock(&conn->cancel_mu);
     request->pending = false;
     pthread_mutex_unlock(&conn->cancel_mu);
+
     if (offload_leave(request)) {
         post(request);
     }
@@ -261,10 +277,12 @@ static void on_turn(struct sti_task *task)
 {
     struct kafka_request *request = STI_CONTAINER_OF(task, struct kafka_request, fair_task.task);
     uint64_t began_us = is_timed(request) ? sti_now_us(request->listener->host) : 0;
+
     request->step(request);
     if (began_us != 0) {
         charge_time(request, sti_now_us(request->listener->host) - began_us);
     }
+
     fair_queue_leave(&request->listener->fair_queue, request->fair_task.client_key);
     if (offload_leave(request)) {
         post(request);
@@ -275,6 +293,7 @@ static void on_turn(struct sti_task *task)
 static bool defer(struct kafka_request *request)
 {
     const struct sti_host *host = request->listener->host;
+
     if (request->offloads) {
         request->offloads = false;
         atomic_store(&request->offload_refs, 2);
@@ -283,9 +302,11 @@ static bool defer(struct kafka_request *request)
         fair_queue_enter(&request->listener->fair_queue, &request->fair_task);
         return true;
     }
+
     if (request->delay_ms == 0) {
         return false;
     }
+
     uint64_t due_us = sti_now_us(host) + (uint64_t)request->delay_ms * 1000;
     request->delay_ms = 0;
     request->delayed = true;
@@ -301,6 +322,7 @@ static bool run_step(struct kafka_request *request)
     request->in_step = request->pending = true;
     request->step(request);
     request->in_step = false;
+
     if (!request->step_ended && overlaps(request)) {
         unhold(request);
     }
@@ -320,12 +342,15 @@ static void advance(struct kafka_request *request)
         } else if (!defer(request) && run_step(request)) {
             continue;
         }
+
         if (conn->base.draining) {
             kafka_request_cancel(request);
         }
+
         kafka_conn_update(conn);
         return;
     }
+
     finish(request);
 }
 
@@ -350,6 +375,7 @@ void kafka_request_cancel(struct kafka_request *request)
 {
     struct kafka_conn *conn = request->conn;
     const struct sti_host *host = request->listener->host;
+
     if (conn->base.closed && !overlaps(request)) { /* an append with acks=0 must complete */
         __atomic_store_n(&request->context.cancelled, 1, __ATOMIC_RELAXED);
     }
@@ -357,14 +383,17 @@ void kafka_request_cancel(struct kafka_request *request)
         orphan(request)) {
         return;
     }
+
     if (request->delayed && host->timer_cancel(host->ctx, &request->timer)) {
         request->close_reason = closing;
         request->step = NULL;
         post(request);
         return;
     }
+
     pthread_mutex_lock(&conn->cancel_mu);
     void (*cancel)(struct kafka_request *) = request->pending ? request->cancel : NULL;
+
     if (cancel != NULL) {
         request->cancel = NULL;
         cancel(request);
@@ -450,16 +479,19 @@ static int encode_token(struct kafka_request *request, struct kafka_encoded *out
         request->close_reason = "SASL authentication failed";
         return STI_OK;
     }
+
     size_t len = KAFKA_SIZE_BYTES + (size_t)response->auth_bytes.len;
     uint8_t *frame = net_arena_alloc_raw(&request->arena, len);
     struct sti_slice *slice = kafka_alloc(request, 1, sizeof *slice);
     if (frame == NULL || slice == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     store_be32(frame, response->auth_bytes.len);
     if (response->auth_bytes.len > 0) {
         memcpy(frame + KAFKA_SIZE_BYTES, response->auth_bytes.data, response->auth_bytes.len);
     }
+
     *slice = sti_slice_borrow(frame, len);
     *out = (struct kafka_encoded){.slices = slice, .count = 1, .len = len};
     return STI_OK;
@@ -478,10 +510,12 @@ void kafka_respond(struct kafka_request *request)
 {
     const struct kafka_schema *schema = request->api->schema;
     struct kafka_encoded encoded = {.count = 0};
+
     apply_quota_delay(request);
     if (request->throttle_ms > 0) {
         kafka_set_throttle_time(schema, request->response, (int32_t)request->throttle_ms);
     }
+
     int rc = request->raw ? encode_token(request, &encoded)
                           : kafka_encode_response(schema, request->version, request->correlation_id,
                                                   request->response, &request->arena,
@@ -490,14 +524,17 @@ void kafka_respond(struct kafka_request *request)
         kafka_disconnect(request, encoded.err.msg);
         return;
     }
+
     if (rc == STI_E_RESOURCE_EXHAUSTED) {
         kafka_disconnect(request, too_large);
         return;
     }
+
     if (rc != STI_OK) {
         kafka_disconnect(request, rc == STI_E_NO_MEMORY ? no_memory : "a response is too large");
         return;
     }
+
     request->out = encoded.slices;
     request->out_count = encoded.count;
     request->out_bytes = encoded.len;
@@ -542,16 +579,20 @@ int kafka_node_find(struct kafka_request *request, int32_t node_id, const char *
 {
     char name[KAFKA_HOST_SIZE];
     struct sti_node_info node = {.struct_size = sizeof node};
+
     int rc = kafka_broker(request)->find_node(kafka_broker_self(request), &request->context,
                                               node_id, name, &node);
     if (rc != STI_OK) {
         return rc;
     }
+
     *host = node_id == request->listener->host->node->node_id ? "" : kafka_strdup(request, name);
     *port = node.port;
+
     if (*host == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     kafka_node_address(request, host, port);
     return STI_OK;
 }
@@ -565,6 +606,7 @@ static void wait_for_memory(struct kafka_request *request, const struct sti_err 
 {
     uint64_t now_us = sti_now_us(request->listener->host);
     uint64_t timeout_ms = (uint64_t)request->listener->conf->stall_timeout_ms;
+
     request->starved_us = request->starved_us != 0 ? request->starved_us : now_us;
     uint64_t waited_ms = (now_us - request->starved_us) / 1000;
     if (timeout_ms > 0 && waited_ms >= timeout_ms) {
@@ -584,10 +626,12 @@ bool kafka_reserve(struct kafka_request *request, uint64_t bytes,
                    void (*again)(struct kafka_request *request))
 {
     struct sti_err err;
+
     if (request->arena.spent + bytes > arena_bytes_max(request)) {
         kafka_disconnect(request, too_large);
         return false;
     }
+
     if (net_arena_reserve(&request->arena, bytes, &err) != STI_OK) {
         wait_for_memory(request, &err, again);
         return false;
@@ -611,20 +655,24 @@ static int decode_body(struct kafka_request *request)
     struct sti_slice slice = net_buffer_slice(request->frame);
     struct cursor in = cursor_of_slices(&slice, 1);
     struct kafka_header header;
+
     if (request->raw) {
         struct kafka_sasl_authenticate_request *body =
             KAFKA_NEW(request, kafka_sasl_authenticate_request, 1);
         if (body == NULL) {
             return STI_E_NO_MEMORY;
         }
+
         body->auth_bytes = (struct kafka_bytes){slice.data, (uint32_t)slice.len};
         request->body = body;
         return STI_OK;
     }
+
     (void)kafka_decode_header(&in, &header);
     if (header.version != request->version) {
         return STI_OK; /* see kafka_handle_api_versions */
     }
+
     return kafka_decode_request(request->api->schema, request->version, &in, &request->arena,
                                 request->decode_bytes, &request->body);
 }
@@ -634,10 +682,12 @@ static void decode(struct kafka_request *request)
 {
     struct net_arena_mark mark = net_arena_mark(&request->arena);
     struct sti_err err;
+
     if (net_arena_check(&request->arena, request->decode_bytes, &err) != STI_OK) {
         wait_for_memory(request, &err, decode);
         return;
     }
+
     int rc = decode_body(request);
     if (rc == STI_E_RESOURCE_EXHAUSTED && request->decode_bytes < DECODE_BYTES_MAX &&
         !request->arena.unchecked) {
@@ -673,12 +723,14 @@ static const struct kafka_served *admit(struct kafka_conn *conn, struct net_buff
     struct sti_slice slice = net_buffer_slice(frame);
     struct cursor in = cursor_of_slices(&slice, 1);
     struct sti_err err;
+
     if (conn->session.raw_tokens) {
         *header = (struct kafka_header){.key = kafka_schema_sasl_authenticate.key};
     } else if (!kafka_decode_header(&in, header)) {
         kafka_conn_fail(conn, KAFKA_CLOSE_MALFORMED, "the header of a request is malformed");
         return NULL;
     }
+
     const struct kafka_served *api = kafka_served_find(header->key);
     bool known = api != NULL && header->version >= api->schema->version_min &&
                  header->version <= api->schema->version_max;
@@ -688,17 +740,21 @@ static const struct kafka_served *admit(struct kafka_conn *conn, struct net_buff
         kafka_conn_fail(conn, KAFKA_CLOSE_UNSUPPORTED, err.msg);
         return NULL;
     }
+
     if (!known) {
         header->version = 0;
     }
+
     sti_err_clear(&err);
     conn->checked_us = net_now_us(&conn->base);
+
     /* An idle client renews an expired token only before its next request. It gets one attempt. */
     if (conn->session.token_expires &&
         api->schema == (conn->session.exchanging ? &kafka_schema_sasl_authenticate
                                                  : &kafka_schema_sasl_handshake)) {
         return api;
     }
+
     int rc = (api->flags & KAFKA_API_PUBLIC) != 0
                  ? kafka_session_recheck(&conn->session, &err)
                  : kafka_session_check(&conn->session, api->schema->name, &err);
@@ -706,6 +762,7 @@ static const struct kafka_served *admit(struct kafka_conn *conn, struct net_buff
         kafka_conn_fail(conn, KAFKA_CLOSE_UNAUTHENTICATED, err.msg);
         return NULL;
     }
+
     return api;
 }
 
@@ -714,10 +771,12 @@ static struct kafka_request *request_new(struct kafka_conn *conn, const struct k
 {
     struct kafka_session *session = &conn->session;
     size_t client_id_size = MIN(header->client_id.len, (size_t)CLIENT_ID_MAX) + 1;
+
     struct kafka_request *request = calloc(1, sizeof *request + client_id_size);
     if (request == NULL) {
         return NULL;
     }
+
     char *client_id = (char *)(request + 1);
     net_listener_copy_text(client_id, client_id_size, header->client_id.data,
                            header->client_id.len);
@@ -749,29 +808,35 @@ void kafka_request_begin(struct kafka_conn *conn, struct net_buffer *frame)
 {
     struct kafka_header header;
     const struct kafka_served *api = admit(conn, frame, &header);
+
     struct kafka_request *request = api != NULL ? request_new(conn, &header) : NULL;
     if (request == NULL) {
         kafka_conn_fail(conn, KAFKA_CLOSE_FAILED, no_memory); /* unless it has failed already */
         net_buffer_free(frame);
         return;
     }
+
     request->api = api;
     request->frame = frame;
     request->arena.message_bytes = frame->len;
+
     /* The number of connections bounds this memory, so no login is refused for lack of it. */
     request->arena.unchecked = !conn->session.authenticated;
+
     if (conn->session.authenticated) {
         net_conn_set_busy(&conn->base);
         net_conn_set_requester(&conn->base, &request->context);
         net_conn_set_client(&conn->base,
                             net_client_key(conn->session.principal, conn->base.address_hash));
     }
+
     (void)atomic_fetch_add_explicit(&conn->users, 1, memory_order_relaxed);
     if (overlaps(request)) {
         net_conn_count_request(&conn->base);
     } else if (conn->rest != NULL) { /* it is no retry after the response to an earlier request */
         request->context.received_us = conn->base.read_us;
     }
+
     produce_window_enter(&conn->window, frame->len, request->context.received_us);
     conn->running++;
     conn->active++;
@@ -779,11 +844,13 @@ void kafka_request_begin(struct kafka_conn *conn, struct net_buffer *frame)
     sti_metric_add(conn->listener->metrics.in_flight, 1);
     sti_metric_add(metrics_of(request)->requests, 1);
     sti_metric_add(metrics_of(request)->received_bytes, KAFKA_SIZE_BYTES + frame->len);
+
     if (is_timed(request)) { /* another connection must not evade a long throttle time */
         uint32_t ms = charge_time(request, 0);
         request->delay_ms = ms > OVERDRAFT_MS ? ms - OVERDRAFT_MS : 0;
         request->quota_delay_ms -= request->delay_ms;
     }
+
     advance(request);
 }
 
@@ -796,6 +863,7 @@ const char *kafka_shown(struct kafka_request *request, const char *text)
             step = 1;
             continue;
         }
+
         uint32_t point;
         bool zero = copy[at] == KAFKA_ZERO_FIRST && copy[at + 1] == KAFKA_ZERO_SECOND;
         step = zero ? 2 : utf8_decode(copy + at, len - at, &point);
@@ -804,5 +872,6 @@ const char *kafka_shown(struct kafka_request *request, const char *text)
             step = 1;
         }
     }
+
     return (const char *)copy;
 }

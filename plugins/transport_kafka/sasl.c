@@ -39,37 +39,45 @@ void kafka_handle_sasl_handshake(struct kafka_request *request)
     struct kafka_sasl_handshake_response *response = request->response;
     struct kafka_session *session = request->session;
     uint32_t mechanism = 0, offered = request->listener->oauth ? MECHANISMS : OAUTHBEARER;
+
     if (session->exchanging) {
         response->error_code = KAFKA_ILLEGAL_SASL_STATE;
         kafka_respond_and_close(request, "a second SaslHandshake during a login");
         return;
     }
+
     if (!request->listener->auth) {
         sti_log(request->listener->host, STI_LOG_INFO, "sasl_refused",
                 "a Kafka client tries to log in, but broker.auth is not set; connect without SASL",
                 STI_F_STR("peer", session->credentials.peer));
     }
+
     if (!request->listener->auth || (session->logged_in && !session->token_expires &&
                                      request->listener->conf->reauthentication_ms == 0)) {
         response->error_code = KAFKA_ILLEGAL_SASL_STATE;
         kafka_respond(request);
         return;
     }
+
     response->mechanisms = mechanisms;
     response->mechanisms_count = offered;
+
     while (mechanism < offered && strcmp(mechanisms[mechanism], body->mechanism) != 0) {
         mechanism++;
     }
+
     if (mechanism == offered) {
         response->error_code = KAFKA_UNSUPPORTED_SASL_MECHANISM;
         kafka_respond_and_close(request, "the SASL mechanism is not supported");
         return;
     }
+
     struct sasl *sasl = calloc(1, sizeof *sasl);
     if (sasl == NULL) {
         kafka_disconnect(request, "out of memory");
         return;
     }
+
     sasl->mechanism = mechanism;
     sasl->exchange.struct_size = sizeof sasl->exchange;
     session->sasl = sasl;
@@ -87,6 +95,7 @@ static void fail(struct kafka_request *request, int status, const struct sti_err
         kafka_disconnect(request, reason == NULL ? "out of memory" : reason);
         return;
     }
+
     response->error_code = KAFKA_SASL_AUTHENTICATION_FAILED;
     response->error_message = reason;
     kafka_respond_and_close(request, reason);
@@ -102,14 +111,17 @@ static void checked(struct kafka_request *request)
     int64_t lifetime_ms = request->listener->conf->reauthentication_ms;
     bool complete = sasl->mechanism == PLAIN || sasl->exchange.complete;
     int rc = call->status;
+
     if (rc == STI_OK && complete) {
         rc = kafka_session_login(session, "session", "", call->token.text,
                                  (uint32_t)strlen(call->token.text), &call->err);
     }
+
     if (rc != STI_OK) {
         fail(request, rc, &call->err);
         return;
     }
+
     if (complete) {
         struct net_conn *conn = &request->conn->base;
         net_conn_set_client(conn, net_client_key(session->principal, conn->address_hash));
@@ -119,11 +131,13 @@ static void checked(struct kafka_request *request)
             lifetime_ms == 0 ? 0
                              : sti_now_us(request->listener->host) + (uint64_t)lifetime_ms * 1000;
         session->token_expires = sasl->mechanism == OAUTHBEARER;
+
         int64_t token_ms = (int64_t)call->token.expires_in_ms;
         bool token_ends_first =
             session->token_expires && (lifetime_ms == 0 || token_ms < lifetime_ms);
         response->session_lifetime_ms = token_ends_first ? token_ms : lifetime_ms;
     }
+
     response->auth_bytes = (struct kafka_bytes){sasl->exchange.reply, sasl->exchange.reply_len};
     kafka_respond(request);
     sasl_free(complete ? sasl : NULL);
@@ -148,6 +162,7 @@ static int plain_parse(struct sti_credentials *credentials, struct sti_err *err)
 {
     const char *start = credentials->secret, *end = start + credentials->secret_len;
     const char *user = memchr(start, '\0', credentials->secret_len);
+
     const char *password = user == NULL ? NULL : memchr(user + 1, '\0', (size_t)(end - user - 1));
     if (password == NULL || memchr(password + 1, '\0', (size_t)(end - password - 1)) != NULL) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "the PLAIN message is not valid");
@@ -155,6 +170,7 @@ static int plain_parse(struct sti_credentials *credentials, struct sti_err *err)
     if (start[0] != '\0' && strcmp(start, user + 1) != 0) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "a user cannot act as another user");
     }
+
     credentials->mechanism = "plain";
     credentials->identity = user + 1;
     credentials->secret = password + 1;
@@ -168,9 +184,11 @@ void kafka_handle_sasl_authenticate(struct kafka_request *request)
     struct kafka_sasl_authenticate_response *response = request->response;
     struct sasl *sasl = request->session->sasl;
     struct sti_err err = {0};
+
     if (sasl == NULL) {
         response->error_code = KAFKA_ILLEGAL_SASL_STATE;
         response->error_message = "SaslAuthenticate needs a SaslHandshake before it";
+
         if (request->session->authenticated) {
             kafka_respond(request);
         } else {
@@ -178,6 +196,7 @@ void kafka_handle_sasl_authenticate(struct kafka_request *request)
         }
         return;
     }
+
     sasl->credentials = request->session->credentials;
     sasl->credentials.mechanism = mechanisms[sasl->mechanism];
     sasl->credentials.identity = "";
@@ -189,11 +208,13 @@ void kafka_handle_sasl_authenticate(struct kafka_request *request)
                                     .done = on_login,
                                     .user = request,
                                     .exchange = sasl->mechanism == PLAIN ? NULL : &sasl->exchange};
+
     int rc = sasl->mechanism == PLAIN ? plain_parse(&sasl->credentials, &err) : STI_OK;
     if (rc == STI_OK) {
         request->cancel = on_cancel;
         rc = kafka_broker(request)->login(kafka_broker_self(request), &sasl->call, &err);
     }
+
     if (rc != STI_OK) {
         fail(request, rc, &err);
     }

@@ -18,6 +18,7 @@ static char *login_new(struct sti_credentials *credentials, const char *identity
     if (login == NULL) {
         return NULL;
     }
+
     credentials->identity = memcpy(login, identity, identity_size);
     credentials->secret = secret_len > 0 ? memcpy(login + identity_size, secret, secret_len) : NULL;
     credentials->secret_len = secret_len;
@@ -37,6 +38,7 @@ bool kafka_session_init(struct kafka_session *session, struct kafka_listener *li
 {
     const char *certificate = conn->tls != NULL ? tls_name(conn->tls) : NULL;
     const char *subject = conn->tls != NULL ? tls_subject(conn->tls) : "";
+
     session->listener = listener;
     session->credentials =
         (struct sti_credentials){.struct_size = sizeof session->credentials,
@@ -51,12 +53,14 @@ bool kafka_session_init(struct kafka_session *session, struct kafka_listener *li
                                     (uint32_t)strlen(subject))) == NULL) {
         return false;
     }
+
     /* Without credentials the check waits for a request that needs it. Otherwise each client that
      * is about to use SASL would leave a failure in the audit log. */
     if ((certificate != NULL || !listener->auth) &&
         kafka_session_check(session, "connect", NULL) == STI_OK) {
         return true;
     }
+
     session->account = net_memory_open(&listener->memory, NULL);
     return session->account != NULL;
 }
@@ -72,6 +76,7 @@ void kafka_session_fini(struct kafka_session *session)
     if (session->share != NULL) {
         session->share_free(session->share);
     }
+
     login_free(session->login, session->credentials.secret_len);
     pool_close(session->account);
     pool_close(session->unread);
@@ -90,6 +95,7 @@ static int authenticate(struct kafka_session *session, const struct sti_credenti
 {
     struct kafka_listener *listener = session->listener;
     char principal[sizeof session->principal], owner[CLIENT_NAME_SIZE];
+
     int rc =
         sti_broker_of(&listener->broker)
             ->authenticate(listener->broker.self, credentials, principal, sizeof principal, err);
@@ -99,6 +105,7 @@ static int authenticate(struct kafka_session *session, const struct sti_credenti
     if (!may_change) {
         return other_principal(session, err);
     }
+
     client_name_of(&(struct sti_request){.principal = principal, .peer = credentials->peer}, owner);
     struct pool_account *account = net_memory_open(&listener->memory, owner);
     struct pool_account *unread = account != NULL ? pool_open(&listener->unread.pool, owner) : NULL;
@@ -106,6 +113,7 @@ static int authenticate(struct kafka_session *session, const struct sti_credenti
         pool_close(account);
         return no_memory(err);
     }
+
     pool_close(session->unread);
     session->unread = unread;
     pool_close(session->account);
@@ -125,6 +133,7 @@ int kafka_session_check(struct kafka_session *session, const char *target, struc
         return sti_err_set(err, STI_E_UNAUTHENTICATED,
                            "the client has not logged in again within reauthentication_ms");
     }
+
     credentials.target = target;
     return authenticate(session, &credentials, !session->authenticated, err);
 }
@@ -133,9 +142,11 @@ int kafka_session_recheck(const struct kafka_session *session, struct sti_err *e
 {
     const struct sti_binding *broker = &session->listener->broker;
     char principal[sizeof session->principal];
+
     if (!session->listener->auth || !session->authenticated) {
         return STI_OK;
     }
+
     struct sti_credentials credentials = session->credentials;
     credentials.target = "connection";
     int rc = sti_broker_of(broker)->authenticate(broker->self, &credentials, principal,
@@ -153,13 +164,16 @@ int kafka_session_login(struct kafka_session *session, const char *mechanism, co
     if (login == NULL) {
         return no_memory(err);
     }
+
     credentials.mechanism = mechanism;
     credentials.target = "SaslAuthenticate";
+
     int rc = authenticate(session, &credentials, !session->logged_in, err);
     if (rc != STI_OK) {
         login_free(login, secret_len);
         return rc;
     }
+
     login_free(session->login, session->credentials.secret_len);
     session->login = login;
     session->credentials = credentials;

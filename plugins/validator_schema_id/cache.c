@@ -55,6 +55,7 @@ static struct schema_entry *entry_add(struct schema_cache *cache, const char *su
         free(entry);
         return NULL;
     }
+
     entry->id = id;
     memcpy(entry->subject, subject, size);
     return entry;
@@ -64,6 +65,7 @@ static void lookup_queue(struct schema_cache *cache, struct schema_entry *entry,
                          struct schema_client *client)
 {
     STI_ASSERT(entry->client == NULL && client->lookups < SCHEMA_CLIENT_LOOKUPS_MAX);
+
     lru_of(cache, entry)->count -= list_is_linked(&entry->node);
     list_remove(&entry->node);
     list_push_back(&cache->queue, &entry->node);
@@ -77,11 +79,13 @@ static bool entry_use(struct schema_cache *cache, struct schema_entry *entry, ui
     if (entry->client != NULL) {
         return false;
     }
+
     if (now_us > entry->began_us + (uint64_t)cache->limits.refresh_ms * 1000u &&
         cache->refreshes.lookups < SCHEMA_CLIENT_LOOKUPS_MAX) {
         lookup_queue(cache, entry, &cache->refreshes);
         return true;
     }
+
     list_remove(&entry->node);
     list_push_back(&cache->accepted.entries, &entry->node);
     return false;
@@ -99,6 +103,7 @@ enum schema_result schema_cache_check(struct schema_cache *cache,
 {
     uint64_t hash = siphash_slot(id, subject, strlen(subject));
     enum schema_result result = SCHEMA_WAITS;
+
     pthread_mutex_lock(&cache->mu);
     struct schema_entry *entry = entry_find(cache, subject, id, hash);
     if (entry != NULL && entry->result == SCHEMA_ACCEPTED) {

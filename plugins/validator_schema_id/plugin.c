@@ -48,14 +48,18 @@ static int id_check(struct validator *v, struct sti_validation *batch, struct fi
 {
     char subject[SUBJECT_SIZE];
     bool queued = false;
+
     (void)snprintf(subject, sizeof subject, "%s-%s", batch->topic, field->name);
     enum schema_result result =
         schema_cache_check(&v->cache, batch, subject, id, sti_now_us(v->host), &queued);
+
     if (queued) {
         https_worker_wake(&v->worker);
     }
+
     field->last_id = id;
     field->waits |= result == SCHEMA_WAITS;
+
     switch (result) {
     case SCHEMA_UNKNOWN:
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -89,6 +93,7 @@ static inline int field_check(struct validator *v, struct sti_validation *batch,
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "the %s does not begin with a zero byte and a schema id", field->name);
     }
+
     uint32_t id = load_be32(data + 1);
     return id == field->last_id ? STI_OK : id_check(v, batch, field, id, err);
 }
@@ -98,6 +103,7 @@ static int check(void *self, struct sti_validation *batch, struct sti_err *err)
     struct field key = {.name = "key", .last_id = -1}, value = {.name = "value", .last_id = -1};
     struct schema_rules rules;
     struct sti_record record;
+
     int rc = schema_rules_parse(batch->config, &rules, err) == STI_OK ? STI_OK : STI_E_UNAVAILABLE;
     while (rc == STI_OK && sti_validation_next(batch, &record)) {
         if (rules.key) {
@@ -107,6 +113,7 @@ static int check(void *self, struct sti_validation *batch, struct sti_err *err)
             rc = field_check(self, batch, &value, record.value, record.value_len, err);
         }
     }
+
     if (rc == STI_OK && (key.waits || value.waits)) {
         batch->retry_after_ms = WAIT_MS;
         return sti_err_set(err, STI_E_UNAVAILABLE, "the schema registry has not answered yet");
@@ -127,6 +134,7 @@ static int configure(void *self, const char *config, struct sti_err *err)
 static void report(struct validator *v, struct sti_err *err)
 {
     const struct sti_host *host = v->host;
+
     sti_metric_add(v->requests, 1);
     if (err != NULL) {
         (void)sti_err_wrap(err, err->code, "a request to the schema registry has failed");
@@ -136,6 +144,7 @@ static void report(struct validator *v, struct sti_err *err)
     } else if (v->failing) {
         host->health(host->ctx, "schema_registry", STI_HEALTH_OK, "");
     }
+
     v->failing = err != NULL;
     v->probe_us = sti_now_us(host) + PROBE_MS * UINT64_C(1000);
 }
@@ -180,10 +189,12 @@ static uint32_t work(void *self)
     struct validator *v = self;
     struct schema_entry *entry = schema_lookup_begin(&v->cache);
     uint64_t now = sti_now_us(v->host);
+
     if (entry != NULL) {
         schema_lookup_end(&v->cache, entry, now, lookup(v, entry->id, entry->subject));
         return 0;
     }
+
     if (v->failing &&
         now >= v->probe_us) { /* the health condition must end without a producer too */
         (void)lookup(v, 1, "");
@@ -207,13 +218,16 @@ static int create(const struct sti_host *host, const void *options, void **self,
         return sti_err_set(err, STI_E_CONFIG,
                            "credentials must be USER:PASSWORD, and need a url with https://");
     }
+
     if (conf->ca_file != NULL && access(conf->ca_file, R_OK) != 0) {
         return sti_err_set(err, STI_E_CONFIG, "ca_file: %s: %s", conf->ca_file, strerror(errno));
     }
+
     struct validator *v = *self = calloc(1, sizeof *v);
     if (v == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     v->host = host;
     v->conf = conf;
     schema_cache_init(&v->cache, conf->limits);
@@ -224,6 +238,7 @@ static int start(void *self, struct sti_err *err)
 {
     struct validator *v = self;
     const struct sti_host *host = v->host;
+
     v->requests =
         host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_schema_registry_requests_total", NULL,
                      "Requests to the schema registry");

@@ -16,6 +16,7 @@ int cli_usage(const struct cli *cli, const char *fmt, ...)
 {
     va_list args;
     const char *name = cli->command == NULL ? NULL : cli->command->name;
+
     fprintf(stderr, "streamit%s%s: ", name == NULL ? "" : " ", name == NULL ? "" : name);
     va_start(args, fmt);
     vfprintf(stderr, fmt, args);
@@ -32,6 +33,7 @@ static const char *unit_of(const char *name)
         const char *ending, *unit;
     } units[] = {{"-ms", "ms"}, {"-s", "s"}, {"-bytes", "bytes"}, {"size", "bytes"}};
     size_t len = strlen(name);
+
     for (size_t i = 0; i < sizeof units / sizeof units[0]; i++) {
         size_t ending = strlen(units[i].ending);
         if (len >= ending && strcmp(name + len - ending, units[i].ending) == 0) {
@@ -52,10 +54,12 @@ bool cli_quantity(const struct cli *cli, const char *name, const char *unit, con
 {
     char expected[UNITS_EXPECTED_MAX];
     int64_t value;
+
     if (units_parse(unit, text, &value) && value >= min && value <= max) {
         *out = value;
         return true;
     }
+
     units_expected(unit, min, max, expected);
     (void)cli_usage(cli, "%s%s: expected %s, found \"%s\"", name[0] >= 'a' ? "--" : "", name,
                     expected, text);
@@ -66,17 +70,21 @@ bool cli_start(const struct cli *cli, const char *name, const char *text, struct
 {
     out->offset = 0;
     out->timestamp_ms = -1;
+
     if (strcmp(text, "beginning") == 0 || strcmp(text, "earliest") == 0) {
         out->offset = STI_START_BEGINNING;
         return true;
     }
+
     if (strcmp(text, "end") == 0 || strcmp(text, "latest") == 0) {
         out->offset = STI_START_END;
         return true;
     }
+
     if (text[0] != '-' && units_parse(NULL, text, &out->offset)) {
         return true;
     }
+
     if (!units_time(text, (int64_t)(cli_real_us() / 1000u), &out->timestamp_ms)) {
         (void)cli_usage(cli,
                         "--%s: expected beginning, end, an offset, or a time as " UNITS_TIME_FORMS
@@ -84,12 +92,14 @@ bool cli_start(const struct cli *cli, const char *name, const char *text, struct
                         name, text);
         return false;
     }
+
     if (text[0] == '@' && out->timestamp_ms > 0 && out->timestamp_ms < SECONDS_MAX) {
         fprintf(stderr,
                 "warning: --%s: %s is a time before 1973: UNIX_MS counts milliseconds, not "
                 "seconds\n",
                 name, text);
     }
+
     return true;
 }
 
@@ -103,6 +113,7 @@ int cli_word(const struct cli *cli, const char *name, const char *text, const ch
         size_t len = strlen(list);
         snprintf(list + len, sizeof list - len, "%s%s", i == 0 ? "" : ", ", words[i]);
     }
+
     (void)cli_usage(cli, "--%s: expected one of %s, found \"%s\"", name, list, text);
     return -1;
 }
@@ -134,6 +145,7 @@ bool cli_unescape(const struct cli *cli, const char *name, char *text, size_t *l
             return false;
         }
     }
+
     *out = '\0';
     *len = (size_t)(out - text);
     return true;
@@ -184,6 +196,7 @@ const struct cli_option cli_global_options[] = {
 bool cli_global_option(struct cli *cli, int option, const char *value, int *status)
 {
     int64_t number;
+
     switch (option) {
     case CLI_OPT_SERVER:
         cli->server = value;
@@ -216,6 +229,7 @@ bool cli_global_option(struct cli *cli, int option, const char *value, int *stat
 static const struct option *option_find(const struct option *options, const char *text)
 {
     size_t len = strcspn(text, "=");
+
     for (; strncmp(text, "--", 2) == 0 && options->name != NULL; options++) {
         if (strlen(options->name) == len - 2 && strncmp(options->name, text + 2, len - 2) == 0) {
             return options;
@@ -236,11 +250,13 @@ static const char *kafka_option(const char *name)
                                            {"--to-earliest", "--to beginning"},
                                            {"--to-latest", "--to end"},
                                            {"--to-datetime", "--to TIME"}};
+
     for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
         if (strcmp(names[i][0], name) == 0) {
             return names[i][1];
         }
     }
+
     return NULL;
 }
 
@@ -249,9 +265,11 @@ static int unknown_option(const struct cli *cli, const char *text, const struct 
 {
     char name[64], list[256] = "", meant[64] = "";
     int matches = 0;
+
     snprintf(name, sizeof name, "%.*s", (int)strcspn(text, "="), text);
     struct suggestion near = {.word = name + strspn(name, "-")};
     const char *kafka = kafka_option(name);
+
     for (size_t i = 0; strncmp(name, "--", 2) == 0 && options[i].name != NULL; i++) {
         suggestion_try(&near, options[i].name);
         if (strncmp(options[i].name, name + 2, strlen(name) - 2) == 0) {
@@ -260,6 +278,7 @@ static int unknown_option(const struct cli *cli, const char *text, const struct 
                      options[i].name);
         }
     }
+
     if (matches > 1) {
         return cli_usage(cli, "%s may be %s", name, list);
     }
@@ -267,6 +286,7 @@ static int unknown_option(const struct cli *cli, const char *text, const struct 
         snprintf(meant, sizeof meant, "\nDid you mean %s%s?", kafka != NULL ? "" : "--",
                  kafka != NULL ? kafka : near.nearest);
     }
+
     return cli_usage(cli, "unknown option %s%s", name, meant);
 }
 
@@ -334,12 +354,14 @@ void cli_getopt_table(struct option out[CLI_OPTIONS_MAX], const struct cli_optio
             }
         }
     }
+
     out[count] = (struct option){.name = NULL};
 }
 
 int cli_next_option(struct cli *cli, int argc, char **argv, int *status)
 {
     struct option options[CLI_OPTIONS_MAX];
+
     cli_getopt_table(options, cli->command->options);
     for (;;) {
         *status = -1;

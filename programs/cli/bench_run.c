@@ -94,12 +94,15 @@ static void record_ack(struct producer *p, uint64_t due, uint64_t now, uint32_t 
 {
     struct run *run = p->run;
     uint64_t took = now > due ? now - due : 0;
+
     if (due < run->measure_us) {
         return;
     }
+
     histogram_add(&p->ack_us, took, records);
     p->acked += records;
     p->last_ack_us = now;
+
     if (run->bench->timeline != NULL) {
         struct bench_interval *interval =
             &run->bench->timeline[(due - run->measure_us) / BENCH_INTERVAL_US];
@@ -127,6 +130,7 @@ static void record_acks(struct producer *p, const struct sti_delivery *delivery,
 static void on_delivery(void *arg, const struct sti_delivery *delivery)
 {
     struct producer *p = arg;
+
     if (delivery->status != STI_OK) {
         __atomic_fetch_add(&p->run->bench->errors, delivery->count, __ATOMIC_RELAXED);
         fail(p->run, delivery->status, delivery->err);
@@ -139,6 +143,7 @@ static void on_delivery(void *arg, const struct sti_delivery *delivery)
             show(p->run, delivery->count, delivery->count * (uint64_t)p->run->bench->size);
         }
     }
+
     if (p->run->bench->one_at_a_time) {
         (void)sem_post(&p->answered);
     }
@@ -149,9 +154,11 @@ static uint64_t next_due(struct producer *p)
 {
     struct run *run = p->run;
     uint64_t due;
+
     if (stopping(run) || (p->count >= 0 && p->measured >= (uint64_t)p->count)) {
         return 0;
     }
+
     if (p->rate > 0) {
         due = load_due_us(run->started_us + p->offset_us, p->sent, p->rate);
         if (due < run->stop_us) {
@@ -167,6 +174,7 @@ static uint64_t next_due(struct producer *p)
         }
         due = p->clock_us;
     }
+
     return due < run->stop_us ? due : 0;
 }
 
@@ -183,35 +191,42 @@ static bool send_next(struct producer *p)
 {
     struct bench *bench = p->run->bench;
     struct sti_err err;
+
     uint64_t due = next_due(p);
     if (due == 0) {
         return false;
     }
+
     const uint8_t *value = load_values_next(&p->values);
     if (p->stamped != NULL) {
         memcpy(p->stamped, value, p->values.size);
         memcpy(p->stamped, &due, sizeof due);
         value = p->stamped;
     }
+
     struct sti_producer_record record = {.partition = p->partition,
                                          .value = value,
                                          .value_len = p->values.size,
                                          .timestamp_ms = (int64_t)((due + p->run->real_us) / 1000u),
                                          .opaque = (void *)(uintptr_t)due};
     uint64_t key = 0;
+
     if (bench->keys > 0) {
         key = scatter((uint64_t)p->sent + due) % (uint64_t)bench->keys;
         record.key = &key;
         record.key_len = sizeof key;
     }
+
     int rc = sti_producer_send(p->topic, &record, &err);
     if (rc != STI_OK) {
         __atomic_fetch_add(&bench->errors, 1, __ATOMIC_RELAXED);
         fail(p->run, rc, &err);
         return false;
     }
+
     p->sent++;
     p->measured += due >= p->run->measure_us;
+
     if (bench->one_at_a_time) {
         while (sem_wait(&p->answered) != 0) {
         }
@@ -219,15 +234,18 @@ static bool send_next(struct producer *p)
             record_ack(p, due, cli_now_us(), 1);
         }
     }
+
     return true;
 }
 
 static void *producer_main(void *arg)
 {
     struct producer *p = arg;
+
     load_exact_sleep();
     while (send_next(p)) {
     }
+
     /* The delivery timeout ends this wait. */
     while (sti_producer_flush(p->producer, p->run->bench->cli->timeout_ms, NULL) ==
                STI_E_TIMED_OUT &&
@@ -241,6 +259,7 @@ static int producer_open(struct run *run, int64_t index, struct sti_err *err)
     struct bench *bench = run->bench;
     struct producer *p = &run->producers[index];
     struct sti_producer_config config = bench->producer;
+
     p->run = run;
     p->partition = (int32_t)(index % run->partitions);
     p->values = run->values;
@@ -250,15 +269,18 @@ static int producer_open(struct run *run, int64_t index, struct sti_err *err)
     p->count = bench->count < 0
                    ? -1
                    : bench->count / bench->producers + (index < bench->count % bench->producers);
+
     if (sem_init(&p->answered, 0, 0) != 0) {
         return sti_err_set(err, STI_E_INTERNAL, "no semaphore");
     }
+
     if (bench->kind == BENCH_END_TO_END) {
         p->stamped = malloc(p->values.size);
         if (p->stamped == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a record");
         }
     }
+
     config.on_delivery = on_delivery;
     config.arg = p;
     config.delivery_timeout_ms = bench->cli->timeout_ms;
@@ -273,12 +295,15 @@ static void take(struct consumer *c, const struct sti_records *records)
     struct run *run = c->run;
     bool stamped = run->bench->kind == BENCH_END_TO_END;
     uint64_t now = cli_now_us(), due = run->measure_us, bytes = 0;
+
     for (size_t i = 0; i < records->count; i++) {
         const struct sti_record *record = &records->records[i];
         bytes += (uint64_t)record->key_len + record->value_len;
+
         if (stamped && record->value_len >= BENCH_STAMP_BYTES) {
             memcpy(&due, record->value, sizeof due);
         }
+
         if (due >= run->measure_us) {
             if (stamped) {
                 histogram_record(&c->delivered_us, now > due ? now - due : 0);
@@ -288,6 +313,7 @@ static void take(struct consumer *c, const struct sti_records *records)
             c->last_us = now;
         }
     }
+
     atomic_fetch_add(&run->arrived, records->count);
     show(run, records->count, bytes);
 }
@@ -309,6 +335,7 @@ static void *consumer_main(void *arg)
     struct sti_records records;
     struct sti_err err;
     uint64_t last_us = cli_now_us();
+
     while (!stopping(run) && !all_arrived(run)) {
         int rc = sti_consumer_poll(c->consumer, POLL_MS, &records, &err);
         if (rc == STI_OK) {
@@ -331,6 +358,7 @@ static void *consumer_main(void *arg)
             fail(run, STI_E_TIMED_OUT, &err);
         }
     }
+
     return NULL;
 }
 
@@ -341,10 +369,12 @@ static int consumer_open(struct run *run, int64_t index, struct sti_err *err)
     struct sti_consumer_config config = bench->consumer;
     struct sti_assigned *assigned = calloc((size_t)run->partitions, sizeof *assigned);
     size_t count = 0;
+
     c->run = run;
     if (assigned == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     for (int32_t p = (int32_t)index; p < run->partitions; p += (int32_t)bench->consumers) {
         assigned[count++] = (struct sti_assigned){
             .topic = bench->topic,
@@ -352,6 +382,7 @@ static int consumer_open(struct run *run, int64_t index, struct sti_err *err)
             .offset = bench->kind == BENCH_CONSUME ? STI_START_BEGINNING : STI_START_END,
             .timestamp_ms = -1};
     }
+
     config.timeout_ms = bench->cli->timeout_ms;
     struct sti_client *client = run->clients[(bench->producers + index) % bench->clients];
     int rc = sti_consumer_new(&c->consumer, client, &config, assigned, count, err);
@@ -366,10 +397,12 @@ static int describe_topic(struct run *run, struct sti_err *err)
 {
     struct bench *bench = run->bench;
     struct sti_admin_description *d = NULL;
+
     int rc = sti_admin_describe_topic(run->clients[0], bench->topic, &d, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     run->partitions = (int32_t)d->partition_count;
     for (size_t i = 0; i < d->partition_count; i++) {
         const struct sti_admin_partition *partition = &d->partitions[i];
@@ -377,6 +410,7 @@ static int describe_topic(struct run *run, struct sti_err *err)
                             ? (uint64_t)(partition->high_watermark - partition->log_start)
                             : 0;
     }
+
     sti_admin_description_free(d);
     if (bench->consumers > run->partitions) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -386,6 +420,7 @@ static int describe_topic(struct run *run, struct sti_err *err)
     if (bench->kind == BENCH_CONSUME && run->to_read == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "topic %s is empty", bench->topic);
     }
+
     return STI_OK;
 }
 
@@ -394,12 +429,15 @@ static int open_all(struct run *run, struct sti_err *err)
 {
     struct bench *bench = run->bench;
     int rc = load_values_init(&run->values, (size_t)bench->size, err);
+
     run->clients = calloc((size_t)bench->clients, sizeof *run->clients);
     run->producers = calloc((size_t)bench->producers + 1u, sizeof *run->producers);
+
     run->consumers = calloc((size_t)bench->consumers + 1u, sizeof *run->consumers);
     if (rc != STI_OK || run->clients == NULL || run->producers == NULL || run->consumers == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     run->clients[0] = bench->cli->client;
     for (int64_t i = 1; i < bench->clients; i++) {
         if (cli_client_new(bench->cli, &run->clients[i]) != CLI_OK) {
@@ -407,10 +445,12 @@ static int open_all(struct run *run, struct sti_err *err)
                                (int)bench->clients);
         }
     }
+
     rc = describe_topic(run, err);
     for (int64_t i = 0; rc == STI_OK && i < bench->consumers; i++) {
         rc = consumer_open(run, i, err);
     }
+
     for (int64_t i = 0; rc == STI_OK && i < bench->producers; i++) {
         rc = producer_open(run, i, err);
     }
@@ -425,9 +465,11 @@ static void close_all(struct run *run)
         free(run->producers[i].stamped);
         (void)sem_destroy(&run->producers[i].answered);
     }
+
     for (int64_t i = 0; run->consumers != NULL && i < bench->consumers; i++) {
         sti_consumer_close(run->consumers[i].consumer);
     }
+
     for (int64_t i = 1; run->clients != NULL && i < bench->clients; i++) {
         sti_client_free(run->clients[i]);
     }
@@ -444,20 +486,24 @@ static void run_threads(struct run *run)
         failed = pthread_create(&c->thread, NULL, consumer_main, c);
         c->started = failed == 0;
     }
+
     for (int64_t i = 0; failed == 0 && i < bench->producers; i++) {
         struct producer *p = &run->producers[i];
         failed = pthread_create(&p->thread, NULL, producer_main, p);
         p->started = failed == 0;
     }
+
     if (failed != 0) {
         (void)sti_err_set(&err, STI_E_INTERNAL, "a thread cannot be started: %s", strerror(failed));
         fail(run, STI_E_INTERNAL, &err);
     }
+
     for (int64_t i = 0; i < bench->producers; i++) {
         if (run->producers[i].started) {
             (void)pthread_join(run->producers[i].thread, NULL);
         }
     }
+
     atomic_store(&run->produced, true);
     for (int64_t i = 0; i < bench->consumers; i++) {
         if (run->consumers[i].started) {
@@ -481,12 +527,14 @@ static void collect(struct run *run)
         const struct producer *p = &run->producers[i];
         histogram_merge(&bench->ack_us, &p->ack_us);
         histogram_merge(&bench->late_us, &p->late_us);
+
         if (!consumed) {
             bench->records += p->acked;
             bench->bytes += p->acked * (uint64_t)bench->size;
             last_us = MAX(last_us, p->last_ack_us);
         }
     }
+
     for (int64_t i = 0; i < bench->consumers; i++) {
         const struct consumer *c = &run->consumers[i];
         histogram_merge(&bench->delivered_us, &c->delivered_us);
@@ -494,6 +542,7 @@ static void collect(struct run *run)
         bench->bytes += c->bytes;
         last_us = MAX(last_us, c->last_us);
     }
+
     bench->seconds = last_us > run->measure_us ? (double)(last_us - run->measure_us) / 1e6 : 0;
 }
 
@@ -502,6 +551,7 @@ int bench_run(struct bench *bench)
     struct run run = {.bench = bench, .mu = PTHREAD_MUTEX_INITIALIZER};
     struct rusage before, after;
     struct sti_err err;
+
     int rc = open_all(&run, &err);
     if (rc == STI_OK) {
         bool consumed = bench->consumers > 0;
@@ -513,6 +563,7 @@ int bench_run(struct bench *bench)
         run.stop_us = bench->duration_s < 0
                           ? UINT64_MAX
                           : run.measure_us + (uint64_t)bench->duration_s * 1000000u;
+
         struct cli_progress *progress = cli_progress_start(consumed ? "received" : "acknowledged",
                                                            &run.shown_records, &run.shown_bytes);
         (void)getrusage(RUSAGE_SELF, &before);
@@ -524,10 +575,12 @@ int bench_run(struct bench *bench)
     } else {
         fail(&run, rc, &err);
     }
+
     close_all(&run);
     if (rc == STI_OK) {
         collect(&run);
     }
+
     load_values_fini(&run.values);
     free(run.clients);
     free(run.producers);

@@ -25,6 +25,7 @@ static int print_rows(const struct cli *cli, const char *key, json_t *rows,
     } else {
         cli_print_table(rows, columns);
     }
+
     json_decref(rows);
     return CLI_OK;
 }
@@ -36,10 +37,12 @@ static int run_login(struct cli *cli, int argc, char **argv)
     struct sti_admin_token token;
     struct sti_err err;
     int status;
+
     cli->arguments = argc; /* an unexpected argument may be a password, so do not quote it */
     if (cli_next_option(cli, argc, argv, &status) == -2) {
         return status;
     }
+
     cli->credentials->user = cli_or_env(cli->credentials->user, "STREAMIT_USER");
     if (cli->credentials->user == NULL || optind < argc) {
         return cli_usage(cli, "expected --user NAME or $STREAMIT_USER, and no arguments");
@@ -47,10 +50,12 @@ static int run_login(struct cli *cli, int argc, char **argv)
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     int rc = sti_admin_login(cli->client, &token, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:s,s:s,s:I}", "token", token.token, "principal",
                                  token.principal, "expires_in_ms",
@@ -58,6 +63,7 @@ static int run_login(struct cli *cli, int argc, char **argv)
     } else {
         printf("%s\n", token.token);
     }
+
     explicit_bzero(&token, sizeof token);
     return CLI_OK;
 }
@@ -81,6 +87,7 @@ static int run_user_create(struct cli *cli, int argc, char **argv)
     struct sti_err err;
     bool replace = false;
     int status, option;
+
     cli->arguments = argc; /* a second argument may be a password, so do not quote it */
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0 &&
            option != OPT_NEW_PASSWORD) {
@@ -89,6 +96,7 @@ static int run_user_create(struct cli *cli, int argc, char **argv)
             file = optarg;
         }
     }
+
     if (option == -2) {
         return status;
     }
@@ -101,17 +109,20 @@ static int run_user_create(struct cli *cli, int argc, char **argv)
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     const char *name = argv[optind];
     int rc = cli_secret_read(CLI_NEW_PASSWORD, file, name, &password, &err);
     if (rc == STI_OK) {
         rc = sti_admin_create_user(cli->client, name, password, replace, &err);
         secret_free(password);
     }
+
     if (rc == STI_E_ALREADY_EXISTS) {
         size_t len = strlen(err.msg);
         (void)snprintf(err.msg + len, sizeof err.msg - len,
                        "; use --replace to change its password");
     }
+
     return rc == STI_OK ? print_user(cli, replace ? "set the password of" : "created", name)
                         : cli_error(rc, &err);
 }
@@ -120,6 +131,7 @@ static int run_user_delete(struct cli *cli, int argc, char **argv)
 {
     struct sti_err err;
     int status;
+
     cli->arguments = 1;
     if (!cli_begin(cli, argc, argv, &status)) {
         return status;
@@ -127,6 +139,7 @@ static int run_user_delete(struct cli *cli, int argc, char **argv)
     if (optind == argc) {
         return cli_usage(cli, "the name of the user is missing");
     }
+
     int rc = sti_admin_delete_user(cli->client, argv[optind], &err);
     return rc == STI_OK ? print_user(cli, "deleted", argv[optind]) : cli_error(rc, &err);
 }
@@ -138,18 +151,22 @@ static int run_user_list(struct cli *cli, int argc, char **argv)
     struct sti_admin_access *access;
     struct sti_err err;
     int status;
+
     if (!cli_begin(cli, argc, argv, &status)) {
         return status;
     }
+
     int rc = sti_admin_list_users(cli->client, &access, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     json_t *rows = json_array();
     for (size_t i = 0; i < access->user_count; i++) {
         json_array_append_new(rows, json_pack("{s:s,s:b}", "name", access->users[i].name,
                                               "superuser", access->users[i].superuser));
     }
+
     sti_admin_access_free(access);
     return print_rows(cli, "users", rows, columns);
 }
@@ -217,6 +234,7 @@ static int print_acls(const struct cli *cli, const struct sti_admin_acl *acls, s
                                                 {"NAME", "name", CLI_COLUMN_CUT},
                                                 {NULL, NULL, 0}};
     json_t *rows = json_array();
+
     for (const struct sti_admin_acl *acl = acls; acl < acls + count; acl++) {
         if (principal[0] == '\0' || strcmp(principal, acl->principal) == 0) {
             json_t *row =
@@ -226,6 +244,7 @@ static int print_acls(const struct cli *cli, const struct sti_admin_acl *acls, s
             json_array_append_new(rows, row);
         }
     }
+
     return print_rows(cli, "acls", rows, columns);
 }
 
@@ -271,9 +290,11 @@ static int parse_resource(const struct cli *cli, int resource, const char *name,
             return -1;
         }
     }
+
     if (r->resource_count == RULES_MAX) {
         return too_many(cli);
     }
+
     r->resources[r->resource_count++] =
         (struct sti_admin_acl){.principal = r->principal, .resource = resource, .name = name};
     return -1;
@@ -296,6 +317,7 @@ static int rules_make(const struct cli *cli, struct rules *r)
     for (size_t i = 0; i < r->resource_count; i++) {
         struct sti_admin_acl acl = r->resources[i];
         acl.deny = r->denied != 0;
+
         for (size_t row = 0; row < OPERATION_COUNT; row++) {
             if ((wanted & 1u << row) == 0 || !applies(row, acl.resource, r)) {
                 continue;
@@ -303,15 +325,18 @@ static int rules_make(const struct cli *cli, struct rules *r)
             if (r->count == RULES_MAX) {
                 return too_many(cli);
             }
+
             acl.operation = operations[row].number;
             r->acls[r->count++] = acl;
             used |= 1u << row;
         }
+
         if (acl.operation == 0) {
             return cli_usage(cli, "none of the operations applies to --%s\n" OPERATIONS_TEXT,
                              resource_word(acl.resource));
         }
     }
+
     return used == wanted ? -1
                           : cli_usage(cli, "%s applies to none of the resources\n" OPERATIONS_TEXT,
                                       operation_words[ffs((int)(wanted & ~used)) - 1]);
@@ -333,6 +358,7 @@ static int parse_rules(struct cli *cli, int argc, char **argv, struct rules *r)
                 parse_resource(cli, resource, resource == STI_ADMIN_ACL_CLUSTER ? "" : optarg, r);
         }
     }
+
     if (status >= 0) {
         return status;
     }
@@ -342,6 +368,7 @@ static int parse_rules(struct cli *cli, int argc, char **argv, struct rules *r)
     if ((r->allowed == 0) == (r->denied == 0)) {
         return cli_usage(cli, "expected either --allow or --deny");
     }
+
     return r->resource_count == 0
                ? cli_usage(cli, "--topic, --group, --transactional-id or --cluster is missing")
                : rules_make(cli, r);
@@ -352,6 +379,7 @@ static int run_acl_change(struct cli *cli, int argc, char **argv)
     static struct rules r;
     struct sti_err err;
     bool add = cli->command == &cli_acl_add;
+
     int status = parse_rules(cli, argc, argv, &r);
     if (status >= 0) {
         return status;
@@ -359,6 +387,7 @@ static int run_acl_change(struct cli *cli, int argc, char **argv)
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     int rc = (add ? sti_admin_add_acls : sti_admin_remove_acls)(cli->client, r.acls, r.count, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
@@ -366,6 +395,7 @@ static int run_acl_change(struct cli *cli, int argc, char **argv)
     if (!cli->json) {
         printf("%s %zu rule%s:\n", add ? "added" : "removed", r.count, r.count == 1 ? "" : "s");
     }
+
     return print_acls(cli, r.acls, r.count, "");
 }
 
@@ -375,15 +405,18 @@ static int run_acl_list(struct cli *cli, int argc, char **argv)
     struct sti_admin_access *access;
     struct sti_err err;
     int status = -1;
+
     while (status < 0 && cli_next_option(cli, argc, argv, &status) >= 0) {
         status = parse_principal(cli, optarg, principal);
     }
+
     if (status >= 0) {
         return status;
     }
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     int rc = sti_admin_list_acls(cli->client, &access, &err);
     status = rc == STI_OK ? print_acls(cli, access->acls, access->acl_count, principal)
                           : cli_error(rc, &err);

@@ -53,6 +53,7 @@ static json_t *settings(const struct bench *b)
     json_t *out =
         json_pack("{s:s,s:s,s:I,s:I}", "server", b->cli->server, "topic", b->topic, "clients",
                   (json_int_t)b->clients, "timeout_ms", (json_int_t)b->cli->timeout_ms);
+
     if (b->producers > 0) {
         json_object_update_new(
             out, json_pack("{s:I,s:I,s:I,s:I,s:I,s:b,s:s,s:s,s:I,s:I,s:I}", "producers",
@@ -65,12 +66,14 @@ static json_t *settings(const struct bench *b)
                            (json_int_t)b->producer.batch_bytes, "window_bytes",
                            (json_int_t)b->producer.window_bytes));
     }
+
     if (b->consumers > 0) {
         json_object_update_new(out,
                                json_pack("{s:I,s:I,s:I}", "consumers", (json_int_t)b->consumers,
                                          "fetch_bytes", (json_int_t)b->consumer.fetch_bytes,
                                          "prefetch_bytes", (json_int_t)b->consumer.prefetch_bytes));
     }
+
     return out;
 }
 
@@ -82,6 +85,7 @@ static json_t *report(const struct bench *b)
                   (json_int_t)b->records, "bytes", (json_int_t)b->bytes, "seconds", b->seconds,
                   "records_per_s", (double)b->records * per_s, "mb_per_s",
                   (double)b->bytes * per_s / 1e6, "errors", (json_int_t)b->errors);
+
     if (b->producers > 0) {
         json_object_set_new(out, "latency_ms", latencies(&b->ack_us));
     }
@@ -91,6 +95,7 @@ static json_t *report(const struct bench *b)
     if (b->kind == BENCH_END_TO_END) {
         json_object_set_new(out, "end_to_end_ms", latencies(&b->delivered_us));
     }
+
     json_object_set_new(out, "cpu_s",
                         json_pack("{s:f,s:f}", "user", b->user_s, "system", b->system_s));
     json_object_set_new(out, "settings", settings(b));
@@ -114,6 +119,7 @@ static void print_report(FILE *out, const struct bench *b)
     json_t *under = settings(b);
     const char *key;
     json_t *value;
+
     fprintf(out, "%-12s %llu records, %.1f MB in %.3f s: %.0f records/s, %.1f MB/s, %llu errors\n",
             kind_names[b->kind], (unsigned long long)b->records, (double)b->bytes / 1e6, b->seconds,
             (double)b->records * per_s, (double)b->bytes * per_s / 1e6,
@@ -124,11 +130,13 @@ static void print_report(FILE *out, const struct bench *b)
     fprintf(out, "%-12s %.2f s user, %.2f s system\nsettings    ", "client CPU", b->user_s,
             b->system_s);
     json_object_foreach(under, key, value)
+
     {
         char *text = json_dumps(value, JSON_ENCODE_ANY);
         fprintf(out, " %s=%s", key, json_is_string(value) ? json_string_value(value) : text);
         free(text);
     }
+
     fprintf(out, "\n");
     json_decref(under);
 }
@@ -137,6 +145,7 @@ static void print_text(const struct bench *b)
 {
     char *text = NULL;
     size_t len;
+
     FILE *out = open_memstream(&text, &len);
     if (out != NULL) {
         print_report(out, b);
@@ -177,6 +186,7 @@ static void write_timeline(const struct bench *b, FILE *file)
         time_t seconds = (time_t)(us / 1000000u);
         struct tm tm;
         char text[32];
+
         if (records > 0 && gmtime_r(&seconds, &tm) != NULL &&
             strftime(text, sizeof text, "%Y-%m-%dT%H:%M:%S", &tm) > 0) {
             (void)fprintf(file, "{\"time\":\"%s.%06uZ\",\"records\":%llu,\"max_ms\":%.3f}\n", text,
@@ -311,6 +321,7 @@ static bool take_option(struct bench *b, struct output *outputs, int option, con
             return true;
         }
     }
+
     switch (option) {
     case OPT_NO_IDEMPOTENCE:
         b->producer.idempotence = STI_IDEMPOTENCE_OFF;
@@ -345,6 +356,7 @@ static int check(const struct bench *b, const struct output *outputs)
     if (b->one_at_a_time && (b->rate > 0 || b->kind != BENCH_LATENCY)) {
         return cli_usage(b->cli, "--one-at-a-time goes with latency only, and without --rate");
     }
+
     if (outputs[OUTPUT_TIMELINE].path != NULL && b->duration_s < 0) {
         return cli_usage(b->cli, "--timeline needs --duration-s");
     }
@@ -352,6 +364,7 @@ static int check(const struct bench *b, const struct output *outputs)
         return cli_usage(b->cli, "--size: at least %d bytes, which hold the time it was due",
                          BENCH_STAMP_BYTES);
     }
+
     return CLI_OK;
 }
 
@@ -407,18 +420,22 @@ static int measure(struct bench *b, struct output *outputs)
             return cli_error(STI_E_NO_MEMORY, NULL);
         }
     }
+
     if (cli_connect(b->cli) != CLI_OK || outputs_open(outputs) != CLI_OK) {
         return CLI_FAILED;
     }
+
     int rc = bench_run(b);
     if (rc != STI_OK) {
         (void)cli_error(rc, &b->err);
     }
+
     if (b->started && b->cli->json) {
         cli_print_json(report(b));
     } else if (b->started) {
         print_text(b);
     }
+
     int written = outputs_write(b, outputs);
     return cli_interrupted ? CLI_INTERRUPTED : rc == STI_OK ? written : CLI_FAILED;
 }
@@ -428,10 +445,12 @@ static int run_kind(enum bench_kind kind, struct cli *cli, int argc, char **argv
     struct output outputs[OUTPUTS] = {[OUTPUT_HISTOGRAM] = {.write = write_histograms},
                                       [OUTPUT_TIMELINE] = {.write = write_timeline}};
     int status = CLI_FAILED, option;
+
     struct bench *b = calloc(1, sizeof *b);
     if (b == NULL) {
         return cli_error(STI_E_NO_MEMORY, NULL);
     }
+
     b->cli = cli;
     b->kind = kind;
     b->producers = kind != BENCH_CONSUME;
@@ -441,16 +460,19 @@ static int run_kind(enum bench_kind kind, struct cli *cli, int argc, char **argv
     b->count = b->duration_s = -1;
     sti_producer_config_init(&b->producer);
     sti_consumer_config_init(&b->consumer);
+
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (!applies(kind, option)) {
             status = cli_usage(cli, "--%s does not apply to this command", option_name(option));
             break;
         }
+
         if (!take_option(b, outputs, option, optarg)) {
             status = CLI_USAGE;
             break;
         }
     }
+
     if (option == -1) {
         b->topic = cli->topic;
         status = check(b, outputs);
@@ -458,6 +480,7 @@ static int run_kind(enum bench_kind kind, struct cli *cli, int argc, char **argv
             status = measure(b, outputs);
         }
     }
+
     free(b->timeline);
     free(b);
     return status;

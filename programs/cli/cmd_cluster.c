@@ -49,6 +49,7 @@ const char *cli_impairment_text(const char *name)
         {"disk_hangs", "a write or sync does not return"},
         {"metadata_behind", "it does not apply changes of the metadata"},
         {"followers_lost", "its followers did not reach it, so it gave partitions to them"}};
+
     for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
         if (strcmp(name, texts[i][0]) == 0) {
             return texts[i][1];
@@ -68,12 +69,15 @@ static void cluster_text(const struct sti_admin_cluster *c, const json_t *nodes)
                                                 {"LEADERS", "leaders", 0},
                                                 {"REPLICAS", "replicas", 0},
                                                 {NULL, NULL, 0}};
+
     printf("cluster %s", c->cluster_id);
     if (c->controller >= 0) {
         printf(", controller %d", c->controller);
     }
+
     printf(", feature level %d\n\n", c->feature_level);
     cli_print_table(nodes, columns);
+
     for (size_t i = 0; i < c->node_count; i++) {
         if (c->impairments[i][0] != '\0') {
             char text[200];
@@ -82,9 +86,11 @@ static void cluster_text(const struct sti_admin_cluster *c, const json_t *nodes)
             cli_print_wrapped(text, 2);
         }
     }
+
     printf("\n%d partitions: %d offline, %d under-replicated,\n"
            "%d below min.insync.replicas, %d being moved\n",
            c->partitions, c->offline, c->under_replicated, c->below_min_insync, c->moving);
+
     if (cli_common_level(c) > c->feature_level) {
         printf(
             "\nEvery node supports feature level %d: `streamit cluster finalize-upgrade` enables\n"
@@ -101,6 +107,7 @@ static void cluster_text(const struct sti_admin_cluster *c, const json_t *nodes)
 static void cluster_print(const struct cli *cli, const struct sti_admin_cluster *c)
 {
     json_t *nodes = json_array();
+
     for (size_t i = 0; i < c->node_count; i++) {
         const struct sti_admin_node *n = &c->nodes[i];
         char address[CLI_ADDRESS_SIZE];
@@ -111,6 +118,7 @@ static void cluster_print(const struct cli *cli, const struct sti_admin_cluster 
                              "feature_level", n->feature_level, "voter", (int)n->voter, "leaders",
                              n->leaders, "replicas", n->replicas, "impairment", c->impairments[i]));
     }
+
     if (cli->json) {
         json_t *partitions =
             json_pack("{s:i,s:i,s:i,s:i,s:i}", "total", c->partitions, "offline", c->offline,
@@ -122,6 +130,7 @@ static void cluster_print(const struct cli *cli, const struct sti_admin_cluster 
     } else {
         cluster_text(c, nodes);
     }
+
     json_decref(nodes);
 }
 
@@ -130,13 +139,16 @@ static int run_cluster(struct cli *cli, int argc, char **argv)
     struct sti_admin_cluster *cluster;
     struct sti_err err;
     int status;
+
     if (!cli_begin(cli, argc, argv, &status)) {
         return status;
     }
+
     int rc = sti_admin_describe_cluster(cli->client, &cluster, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     cluster_print(cli, cluster);
     sti_admin_cluster_free(cluster);
     return CLI_OK;
@@ -225,13 +237,16 @@ static int change(struct cli *cli, const struct sti_admin_change *request)
     bool dry_run = (request->flags & STI_ADMIN_DRY_RUN) != 0;
     struct sti_err err;
     int32_t changed;
+
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     int rc = sti_admin_change_cluster(cli->client, request, &changed, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:i,s:b}", "changed", changed, "dry_run", (int)dry_run));
     } else if (request->operation == STI_ADMIN_UNDRAIN) {
@@ -240,11 +255,13 @@ static int change(struct cli *cli, const struct sti_admin_change *request)
         printf("partitions that %s%s: %d\n", dry_run ? "would " : "", what[request->operation],
                changed);
     }
+
     /* After a forced election, the node that answers next may not know the new leaders yet. */
     bool forced = (request->flags & STI_ADMIN_ACCEPT_LOSS) != 0 && changed > 0;
     if (request->operation == STI_ADMIN_ELECT && !forced) {
         warn_offline(cli, request->topic);
     }
+
     return CLI_OK;
 }
 
@@ -255,10 +272,12 @@ static int run_node(struct cli *cli, int argc, char **argv, int operation)
         .struct_size = sizeof request, .operation = operation, .partition = -1};
     int64_t node;
     int status, option;
+
     cli->arguments = 1;
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         request.flags |= STI_ADMIN_DRY_RUN;
     }
+
     if (option == -2) {
         return status;
     }
@@ -268,6 +287,7 @@ static int run_node(struct cli *cli, int argc, char **argv, int operation)
     if (!cli_number(cli, "NODE", argv[optind], 0, INT32_MAX, &node)) {
         return CLI_USAGE;
     }
+
     request.node = (int32_t)node;
     return change(cli, &request);
 }
@@ -292,14 +312,17 @@ static int run_elect(struct cli *cli, int argc, char **argv)
     struct sti_admin_change request = {
         .struct_size = sizeof request, .operation = STI_ADMIN_ELECT, .partition = -1};
     int status, option;
+
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         request.flags |= option == OPT_ALLOW_DATA_LOSS ? STI_ADMIN_ACCEPT_LOSS
                          : option == OPT_DRY_RUN       ? STI_ADMIN_DRY_RUN
                                                        : 0u;
     }
+
     if (option == -2) {
         return status;
     }
+
     request.topic = cli->topic;
     if ((request.flags & STI_ADMIN_ACCEPT_LOSS) != 0 && request.topic == NULL) {
         return cli_usage(cli, "--allow-data-loss needs --topic");
@@ -314,21 +337,25 @@ static int run_finalize(struct cli *cli, int argc, char **argv)
     struct sti_err err;
     int32_t level;
     int status;
+
     if (cli_next_option(cli, argc, argv, &status) == -2) {
         return status;
     }
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     int rc = sti_admin_change_cluster(cli->client, &request, &level, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:i}", "feature_level", level));
     } else {
         printf("the feature level of the cluster is %d\n", level);
     }
+
     return CLI_OK;
 }
 
@@ -351,11 +378,13 @@ static bool parse_replicas(const struct cli *cli, char *text, struct reassign *r
             (void)cli_usage(cli, "--replicas: at most %d nodes", REPLICAS_MAX);
             return false;
         }
+
         if (!cli_number(cli, "replicas", word, 0, INT32_MAX, &node)) {
             return false;
         }
         r->replicas[r->request.replica_count] = (int32_t)node;
     }
+
     r->request.replicas = r->replicas;
     return true;
 }
@@ -363,6 +392,7 @@ static bool parse_replicas(const struct cli *cli, char *text, struct reassign *r
 static bool reassign_option(const struct cli *cli, int option, struct reassign *r)
 {
     int64_t number;
+
     switch (option) {
     case OPT_REPLICAS:
         return parse_replicas(cli, optarg, r);
@@ -398,6 +428,7 @@ static void moves_gather(struct cli *cli, const char *topic, json_t *rows)
     if (sti_admin_describe_topic(cli->client, topic, &d, NULL) != STI_OK) {
         return; /* it was deleted meanwhile */
     }
+
     for (size_t i = 0; i < d->partition_count; i++) {
         const struct sti_admin_partition *p = &d->partitions[i];
         if (p->target_count > 0) {
@@ -409,6 +440,7 @@ static void moves_gather(struct cli *cli, const char *topic, json_t *rows)
                           cli_json_ints(p->isr, p->isr_count), "bytes", (json_int_t)p->bytes));
         }
     }
+
     sti_admin_description_free(d);
 }
 
@@ -420,6 +452,7 @@ static void moves_text(const json_t *rows)
                                                 {"IN-SYNC", "isr", 0},
                                                 {"BYTES", "bytes", 0},
                                                 {NULL, NULL, 0}};
+
     printf("partitions that are being moved: %zu\n", json_array_size(rows));
     if (json_array_size(rows) > 0) {
         putchar('\n');
@@ -432,22 +465,28 @@ static int moves_status(struct cli *cli)
     struct sti_admin_cluster *cluster;
     struct sti_admin_topics *topics = NULL;
     struct sti_err err;
+
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     int rc = sti_admin_describe_cluster(cli->client, &cluster, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     bool moving = cluster->moving > 0;
     sti_admin_cluster_free(cluster);
+
     if (moving && (rc = sti_admin_list_topics(cli->client, &topics, &err)) != STI_OK) {
         return cli_error(rc, &err);
     }
+
     json_t *rows = json_array();
     for (size_t i = 0; topics != NULL && i < topics->count; i++) {
         moves_gather(cli, topics->topics[i].name, rows);
     }
+
     sti_admin_topics_free(topics);
     if (cli->json) {
         cli_print_json(
@@ -455,6 +494,7 @@ static int moves_status(struct cli *cli)
     } else {
         moves_text(rows);
     }
+
     json_decref(rows);
     return CLI_OK;
 }
@@ -466,10 +506,12 @@ static int rate_set(struct cli *cli, int64_t rate)
     const struct sti_admin_setting setting = {.key = "follower.replication.throttled.rate",
                                               .value = text};
     struct sti_err err;
+
     snprintf(text, sizeof text, "%lld", (long long)rate);
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     int rc = sti_admin_alter_topic(cli->client, NULL, 0, &setting, 1, &err);
     return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
 }
@@ -490,14 +532,17 @@ static int run_reassign(struct cli *cli, int argc, char **argv)
 {
     struct reassign r = {.request = {.struct_size = sizeof r.request, .partition = -1}, .rate = -1};
     int status, option;
+
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (!reassign_option(cli, option, &r)) {
             return CLI_USAGE;
         }
     }
+
     if (option == -2) {
         return status;
     }
+
     r.request.topic = cli->topic;
     bool replication = r.request.replication > 0, replicas = r.request.replica_count > 0;
     int actions = replication + replicas + r.balance + r.status + r.cancel;
@@ -508,6 +553,7 @@ static int run_reassign(struct cli *cli, int argc, char **argv)
     if ((replication || replicas) && r.request.topic == NULL) {
         return cli_usage(cli, "--topic is missing");
     }
+
     if (r.request.partition >= 0 && !replicas) {
         return cli_usage(cli, "--partition needs --replicas");
     }
@@ -518,6 +564,7 @@ static int run_reassign(struct cli *cli, int argc, char **argv)
     if (actions == 0) {
         return rate_print(cli, r.rate);
     }
+
     r.request.operation = r.cancel ? STI_ADMIN_CANCEL : STI_ADMIN_MOVE;
     return r.status ? moves_status(cli) : change(cli, &r.request);
 }

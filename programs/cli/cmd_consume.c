@@ -94,11 +94,14 @@ static void output(struct reader *r)
 {
     struct consume *c = r->all;
     size_t pos = 0;
+
     if (r->out.len == 0) {
         return;
     }
+
     pthread_mutex_lock(&c->mu);
     cli_progress_pause(c->below);
+
     while (pos < r->out.len && !c->pipe_closed) {
         ssize_t n = write(STDOUT_FILENO, r->out.data + pos, r->out.len - pos);
         if (n >= 0) {
@@ -110,6 +113,7 @@ static void output(struct reader *r)
             c->status = sti_err_set(&c->err, STI_E_IO, "standard output: %s", strerror(errno));
         }
     }
+
     cli_progress_resume(c->below, r->out.data[r->out.len - 1] == '\n');
     pthread_mutex_unlock(&c->mu);
     r->out.len = 0;
@@ -125,6 +129,7 @@ static size_t take(struct consume *c, size_t count)
             count = (size_t)left;
         }
     }
+
     c->taken += count;
     pthread_mutex_unlock(&c->mu);
     return count;
@@ -134,12 +139,14 @@ static void tally(struct consume *c, const struct sti_records *records, size_t c
 {
     uint64_t now = cli_now_us(), bytes = 0;
     int64_t real_ms = (int64_t)(cli_real_us() / 1000u);
+
     pthread_mutex_lock(&c->mu);
     for (size_t i = 0; i < count; i++) {
         int64_t age = real_ms - records->records[i].timestamp;
         bytes += records->records[i].key_len + (uint64_t)records->records[i].value_len;
         histogram_record(&c->latency_us, age > 0 ? (uint64_t)age * 1000u : 0);
     }
+
     c->records += count;
     c->bytes += bytes;
     c->last_us = now;
@@ -151,6 +158,7 @@ static void check_end(struct reader *r, size_t i)
 {
     const struct sti_assigned *a = &r->assigned[i];
     int64_t next;
+
     if (!r->finished[i] &&
         sti_consumer_position(r->consumer, a->topic, a->partition, &next, NULL) == STI_OK &&
         next != a->offset && next >= r->all->source.ends[a->partition]) {
@@ -192,6 +200,7 @@ static void warn_waiting(struct reader *r, const char *topic, int32_t partition,
     if (r->warned_us != 0 && now - r->warned_us < WARNING_US) {
         return;
     }
+
     r->warned_us = now;
     if (topic != NULL) {
         cli_line(stderr, "warning: %s-%d: still waiting: %s", topic, partition, err->msg);
@@ -219,10 +228,13 @@ static void warn_or_fail(struct reader *r, const char *topic, int32_t partition,
 static void commit(struct reader *r)
 {
     struct sti_err err;
+
     output(r);
+
     pthread_mutex_lock(&r->all->mu);
     bool written = !r->all->pipe_closed;
     pthread_mutex_unlock(&r->all->mu);
+
     int rc = written ? sti_consumer_commit(r->consumer, NULL, 0, &err) : STI_OK;
     if (rc != STI_OK && rc != STI_E_FENCED && rc != STI_E_UNKNOWN_MEMBER &&
         rc != STI_E_UNKNOWN_TOPIC && rc != STI_E_UNKNOWN_PARTITION) {
@@ -235,10 +247,12 @@ static void on_rebalance(void *arg, enum sti_rebalance what, const struct sti_as
                          size_t count)
 {
     struct reader *r = arg;
+
     r->connected = true;
     if (what == STI_REBALANCE_REVOKED) {
         commit(r);
     }
+
     for (size_t i = 0; what == STI_REBALANCE_LOST && i < count; i++) {
         fprintf(stderr, "warning: %s-%d: removed from the group; records may be read twice\n",
                 partitions[i].topic, partitions[i].partition);
@@ -249,6 +263,7 @@ static int subscribe(struct reader *r, struct sti_err *err)
 {
     const struct consume *c = r->all;
     struct sti_subscription subscription;
+
     sti_subscription_init(&subscription);
     subscription.group = c->source.group;
     subscription.topics = &c->source.topic;
@@ -267,11 +282,13 @@ static void group_idle(struct reader *r)
     struct consume *c = r->all;
     struct sti_err err;
     bool caught_up = false;
+
     commit(r);
     if (c->source.until_end &&
         cli_source_caught_up(c->cli, &c->source, &caught_up, &err) != STI_OK) {
         failed(c, err.code, &err);
     }
+
     if (caught_up) {
         pthread_mutex_lock(&c->mu);
         c->caught_up = true;
@@ -285,20 +302,24 @@ static void handle(struct reader *r, const struct sti_records *records)
 {
     struct consume *c = r->all;
     struct sti_err err;
+
     if (records->lost_from >= 0) {
         output(r); /* print the earlier records first */
         cli_warn_lost(records);
     }
+
     size_t count = take(c, cli_source_before_end(&c->source, records));
     for (size_t i = 0; !c->quiet && i < count; i++) {
         cli_format_record(c->format, &r->out, records->topic, records->partition,
                           &records->records[i]);
     }
+
     tally(c, records, count);
     if (c->source.group != NULL && count < records->count &&
         cli_rewind(r->consumer, records, count, &err) != STI_OK) {
         failed(c, err.code, &err);
     }
+
     (void)reached(r, records->partition);
     if (r->out.len >= FLUSH_BYTES) {
         output(r);
@@ -321,6 +342,7 @@ static void assign_added(struct reader *r)
                                      .partition = r->next_partition,
                                      .offset = STI_START_BEGINNING,
                                      .timestamp_ms = -1};
+
         output(r); /* the assignment can wait for a leader */
         int rc = sti_consumer_assign(r->consumer, &added, 1, &err);
         if (rc != STI_OK) {
@@ -336,6 +358,7 @@ static void *reader_main(void *arg)
     struct consume *c = r->all;
     struct sti_records records;
     struct sti_err err;
+
     while (!stopping(c) && (!c->source.until_end || c->source.group != NULL || r->left > 0)) {
         int rc = sti_consumer_poll(r->consumer, 0, &records, &err);
         if (rc == STI_E_WOULD_BLOCK) {
@@ -343,6 +366,7 @@ static void *reader_main(void *arg)
             if (reached(r, -1)) {
                 break;
             }
+
             rc = sti_consumer_poll(r->consumer, POLL_MS, &records, &err);
             if (rc == STI_E_WOULD_BLOCK && !c->quiet && cli_reader_gone()) {
                 break; /* without records, no write would detect the closed pipe */
@@ -351,6 +375,7 @@ static void *reader_main(void *arg)
                 group_idle(r);
             }
         }
+
         if (rc == STI_OK) {
             handle(r, &records);
         } else if (rc == STI_E_THROTTLED && (records.flags & STI_RECORDS_IN_LINE) != 0) {
@@ -359,6 +384,7 @@ static void *reader_main(void *arg)
             output(r);
             warn_or_fail(r, records.topic, records.partition, &err);
         }
+
         if (c->source.group != NULL && cli_now_us() - r->committed_us > COMMIT_US) {
             commit(r);
         }
@@ -366,8 +392,10 @@ static void *reader_main(void *arg)
             assign_added(r);
         }
     }
+
     output(r);
     r->ending = true;
+
     if (c->source.group != NULL) {
         commit(r);
     }
@@ -384,6 +412,7 @@ static int last_offset(struct consume *c, int32_t partition, int64_t *offset, st
     if (rc == STI_OK && !c->source.until_end) {
         rc = cli_list_offset(c->cli, &c->source, partition, STI_START_END, &end, err);
     }
+
     *offset = end - begin > c->last ? end - c->last : begin;
     return rc;
 }
@@ -395,6 +424,7 @@ static int start_offset(struct consume *c, int32_t partition, int64_t *offset, s
     if (c->last >= 0) {
         return last_offset(c, partition, offset, err);
     }
+
     int64_t at = c->from.timestamp_ms >= 0 ? c->from.timestamp_ms : c->from.offset;
     int rc = STI_OK;
     *offset = c->from.offset;
@@ -404,6 +434,7 @@ static int start_offset(struct consume *c, int32_t partition, int64_t *offset, s
     if (rc == STI_OK && *offset < 0) {
         rc = cli_list_offset(c->cli, &c->source, partition, STI_START_END, offset, err);
     }
+
     if (rc == STI_OK && c->source.until_end && *offset > c->source.ends[partition]) {
         int64_t high =
             -1; /* an offset within an open transaction exists, but has nothing to read */
@@ -411,6 +442,7 @@ static int start_offset(struct consume *c, int32_t partition, int64_t *offset, s
                                    err);
         *offset = *offset <= high ? c->source.ends[partition] : *offset;
     }
+
     return rc;
 }
 
@@ -455,6 +487,7 @@ static int reader_open(struct consume *c, struct reader *r, int32_t index, int32
         if (c->partition >= 0 && c->partition != p) {
             continue;
         }
+
         /* An offset past the end is passed on, so that the server reports the error. */
         if (!(c->source.until_end && offset == c->source.ends[p])) {
             r->assigned[r->count++] = (struct sti_assigned){
@@ -487,6 +520,7 @@ static int consume_run(struct consume *c)
 {
     struct sti_err err;
     int32_t started = 0;
+
     cli_set_exit_summary(c->cli, "read");
     int rc = strpbrk(c->source.topic, "*?") != NULL
                  ? STI_OK /* a pattern, which the group resolves */
@@ -498,23 +532,28 @@ static int consume_run(struct consume *c)
     int64_t most = c->source.group != NULL ? c->parallel
                    : c->partition >= 0     ? 1
                                            : c->source.partition_count;
+
     /* After a failed lookup, start no readers but still print the summary. */
     int32_t count = rc != STI_OK ? 0 : (int32_t)(c->parallel < most ? c->parallel : most);
     struct reader *readers = calloc((size_t)count + 1u, sizeof *readers);
     if (readers == NULL) {
         return cli_error(STI_E_NO_MEMORY, NULL);
     }
+
     for (int32_t i = 0; rc == STI_OK && i < count; i++) {
         rc = reader_open(c, &readers[i], i, count, &err);
     }
+
     cli_enable_graceful_stop();
     if (rc == STI_OK) {
         print_hint(c);
     }
+
     c->first_us = cli_now_us();
     struct cli_progress *progress =
         rc == STI_OK ? cli_progress_start("read", &c->records, &c->bytes) : NULL;
     c->below = isatty(STDOUT_FILENO) ? progress : NULL;
+
     for (; rc == STI_OK && started < count; started++) {
         if (readers[started].consumer != NULL &&
             pthread_create(&readers[started].thread, NULL, reader_main, &readers[started]) != 0) {
@@ -525,26 +564,32 @@ static int consume_run(struct consume *c)
             break;
         }
     }
+
     for (int32_t i = 0; i < started; i++) {
         if (readers[i].consumer != NULL) {
             pthread_join(readers[i].thread, NULL);
         }
     }
+
     for (int32_t i = 0; i < count; i++) {
         sti_consumer_close(readers[i].consumer);
         free(readers[i].assigned);
         free(readers[i].finished);
         free(readers[i].out.data);
     }
+
     free(readers);
     cli_progress_stop(progress);
+
     if (rc == STI_OK && c->status != STI_OK) {
         rc = c->status;
         err = c->err;
     }
+
     if (rc != STI_OK) {
         (void)cli_error(rc, &err);
     }
+
     struct cli_summary summary = {
         .verb = "read",
         .records = c->records,
@@ -566,6 +611,7 @@ static bool take_option(struct consume *c, struct texts *texts, int option, cons
 {
     static const char *const isolations[] = {"committed", "uncommitted", NULL};
     int isolation;
+
     switch (option) {
     case OPT_ISOLATION:
         isolation = cli_word(c->cli, "isolation", value, isolations);
@@ -615,6 +661,7 @@ static bool check(const struct consume *c, bool from)
     if (wrong != NULL) {
         (void)cli_usage(c->cli, "%s", wrong);
     }
+
     return wrong == NULL && cli_topic_given(c->cli);
 }
 
@@ -624,14 +671,17 @@ static int run(struct cli *cli, int argc, char **argv)
     struct texts texts = {NULL, NULL};
     bool from = false;
     int status = CLI_FAILED, option;
+
     if (c == NULL) {
         return cli_error(STI_E_NO_MEMORY, NULL);
     }
+
     c->cli = cli;
     c->partition = c->count = c->last = -1;
     c->parallel = 1;
     c->from = (struct sti_assigned){.offset = STI_START_END, .timestamp_ms = -1};
     pthread_mutex_init(&c->mu, NULL);
+
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         from = from || option == OPT_FROM;
         if (!take_option(c, &texts, option, optarg)) {
@@ -640,6 +690,7 @@ static int run(struct cli *cli, int argc, char **argv)
             break;
         }
     }
+
     c->source.topic = cli->topic;
     if (option != -2) {
         status = CLI_USAGE;
@@ -648,12 +699,14 @@ static int run(struct cli *cli, int argc, char **argv)
             c->format =
                 cli_format_parse(cli, texts.format != NULL ? texts.format : usual, texts.delimiter);
         }
+
         if (c->format != NULL) {
             cli->refresh_ms = follows_topic(c) ? REFRESH_MS : 0;
             status = cli_connect(cli) == CLI_OK ? consume_run(c) : CLI_FAILED;
         }
         cli_format_free(c->format);
     }
+
     pthread_mutex_destroy(&c->mu);
     free(c->starts);
     free(c->source.ends);

@@ -81,9 +81,11 @@ static void begin(struct copy *c)
 {
     struct sti_err err;
     int rc;
+
     do {
         rc = sti_producer_begin(c->producer, &err);
     } while (retries(c, rc, &err));
+
     if (rc != STI_OK) {
         fail(c, &err);
     }
@@ -95,6 +97,7 @@ static void recover(struct copy *c, const struct sti_err *cause)
     struct sti_err err;
     uint64_t now = cli_now_us();
     int rc;
+
     c->open.records = c->open.bytes = 0;
     c->failing_us = c->failing_us != 0 ? c->failing_us : now;
     if (cause->code != STI_E_MUST_ABORT ||
@@ -102,14 +105,17 @@ static void recover(struct copy *c, const struct sti_err *cause)
         fail(c, cause); /* closing the producer aborts */
         return;
     }
+
     cli_line(stderr, "warning: a transaction is aborted, and will be repeated: %s", cause->msg);
     do {
         rc = sti_producer_abort(c->producer, c->consumer, &err);
     } while (retries(c, rc, &err));
+
     if (rc != STI_OK) {
         fail(c, &err);
         return;
     }
+
     for (int32_t p = 0; c->source.until_end && p < c->source.partition_count; p++) {
         (void)sti_consumer_resume(c->consumer, c->source.topic, p, NULL); /* see cli_rewind */
     }
@@ -121,22 +127,27 @@ static void commit(struct copy *c)
 {
     struct sti_err err;
     int rc;
+
     do {
         rc = sti_producer_send_offsets(c->producer, c->consumer, NULL, 0, &err);
     } while (retries(c, rc, &err));
+
     if (rc == STI_OK) {
         do {
             rc = sti_producer_commit(c->producer, &err);
         } while (retries(c, rc, &err));
     }
+
     if (rc != STI_OK) {
         recover(c, &err);
         return;
     }
+
     if (c->open.records > 0) {
         c->committed_us = cli_now_us();
         histogram_record(&c->latency_us, c->committed_us - c->open.since_us);
     }
+
     __atomic_fetch_add(&c->records, c->open.records, __ATOMIC_RELAXED);
     __atomic_fetch_add(&c->bytes, c->open.bytes, __ATOMIC_RELAXED);
     c->open.records = c->open.bytes = c->failing_us = 0;
@@ -154,6 +165,7 @@ static void on_rebalance(void *arg, enum sti_rebalance what, const struct sti_as
 {
     struct copy *c = arg;
     (void)partitions;
+
     if (what == STI_REBALANCE_REVOKED && has_copies(c)) {
         commit(c);
     }
@@ -168,6 +180,7 @@ static int send_copy(struct copy *c, int32_t partition, const struct sti_record 
     const uint8_t *pos = record->headers, *value;
     struct sti_record_header header;
     int64_t len;
+
     c->headers.len = 0;
     for (uint32_t i = 0; i < record->header_count; i++) {
         if (sti_record_header_next(&pos, record->headers + record->headers_len, &header.name,
@@ -175,10 +188,12 @@ static int send_copy(struct copy *c, int32_t partition, const struct sti_record 
             return sti_err_set(err, STI_E_DATA_LOSS, "%s-%d: offset %lld has a malformed header",
                                c->source.topic, partition, (long long)record->offset);
         }
+
         header.value = len < 0 ? NULL : value;
         header.value_len = len < 0 ? 0 : (uint32_t)len;
         cli_buffer_add(&c->headers, &header, sizeof header);
     }
+
     const struct sti_producer_record copy = {
         .partition = c->keep_partitions ? partition : STI_PARTITION_ANY,
         .key = record->key,
@@ -188,9 +203,11 @@ static int send_copy(struct copy *c, int32_t partition, const struct sti_record 
         .timestamp_ms = record->timestamp,
         .headers = (const struct sti_record_header *)(const void *)c->headers.data,
         .header_count = record->header_count};
+
     if (c->open.records++ == 0) {
         c->open.since_us = cli_now_us();
     }
+
     c->open.bytes += record->key_len + (uint64_t)record->value_len;
     return sti_producer_send(c->target, &copy, err);
 }
@@ -200,12 +217,15 @@ static void send_copies(struct copy *c, const struct sti_records *records)
     struct sti_err err;
     size_t count = cli_source_before_end(&c->source, records);
     int rc = STI_OK;
+
     if (records->lost_from >= 0) {
         cli_warn_lost(records);
     }
+
     for (size_t i = 0; rc == STI_OK && i < count; i++) {
         rc = send_copy(c, records->partition, &records->records[i], &err);
     }
+
     if (rc == STI_OK && count < records->count) {
         rc = cli_rewind(c->consumer, records, count, &err);
     }
@@ -235,9 +255,11 @@ static void copy_records(struct copy *c)
     while (!ended && !cli_interrupted && c->failure.code == STI_OK) {
         int rc =
             sti_consumer_poll(c->consumer, (uint32_t)MIN(c->interval_ms, POLL_MS), &records, &err);
+
         if (c->failure.code != STI_OK) { /* in on_rebalance */
             break;
         }
+
         if (rc == STI_OK) {
             send_copies(c, &records);
         } else if (rc == STI_E_WOULD_BLOCK) {
@@ -247,10 +269,12 @@ static void copy_records(struct copy *c)
         } else if (!retries(c, rc, &err)) {
             fail(c, &err);
         }
+
         if (has_copies(c) && cli_now_us() - c->open.since_us >= (uint64_t)c->interval_ms * 1000u) {
             commit(c);
         }
     }
+
     if (has_copies(c)) {
         commit(c);
     }
@@ -263,6 +287,7 @@ static int producer_open(struct copy *c, struct sti_err *err)
     c->config.transaction_timeout_ms = TRANSACTION_TIMEOUT_MS;
     c->config.delivery_timeout_ms = c->cli->timeout_ms;
     c->config.window_bytes = WINDOW_BYTES;
+
     int rc = sti_producer_new(&c->producer, c->cli->client, &c->config, err);
     if (rc == STI_OK) {
         rc = sti_producer_topic_open(&c->target, c->producer, c->to_topic, err);
@@ -274,6 +299,7 @@ static int producer_open(struct copy *c, struct sti_err *err)
                            c->source.topic, c->source.partition_count, c->to_topic,
                            sti_producer_topic_partitions(c->target));
     }
+
     return rc == STI_OK ? sti_producer_begin(c->producer, err) : rc;
 }
 
@@ -281,6 +307,7 @@ static int consumer_open(struct copy *c, struct sti_err *err)
 {
     struct sti_consumer_config config;
     struct sti_subscription subscription;
+
     sti_consumer_config_init(&config);
     config.timeout_ms = c->cli->timeout_ms;
     sti_subscription_init(&subscription);
@@ -302,29 +329,36 @@ static int copy_run(struct copy *c)
     struct sti_err err;
     char id[256];
     uint64_t random = cli_real_us();
+
     (void)!getentropy(&random, sizeof random);
+
     /* Copies of one group must have different ids, or they would fence each other. */
     snprintf(id, sizeof id, "copy-%.200s-%016llx", c->source.group, (unsigned long long)random);
     c->config.transactional_id = c->id != NULL ? c->id : id;
     cli_set_exit_summary(c->cli, "copied");
+
     if (cli_source_look_up(c->cli, &c->source, -1, &err) != STI_OK ||
         producer_open(c, &err) != STI_OK || consumer_open(c, &err) != STI_OK) {
         fail(c, &err);
     }
+
     cli_enable_graceful_stop();
     c->started_us = c->committed_us = cli_now_us();
     struct cli_progress *progress = cli_progress_start("copied", &c->records, &c->bytes);
     copy_records(c);
     sti_producer_close(c->producer, MIN(c->cli->timeout_ms, TRANSACTION_TIMEOUT_MS));
     sti_consumer_close(c->consumer);
+
     bool failed = c->failure.code != STI_OK;
     if (!failed) {
         cli_await_markers(c->cli, c->config.transactional_id);
     }
+
     cli_progress_stop(progress);
     if (failed) {
         (void)cli_error(c->failure.code, &c->failure);
     }
+
     struct cli_summary summary = {.verb = "copied",
                                   .records = c->records,
                                   .bytes = c->bytes,
@@ -371,21 +405,25 @@ static bool take_option(struct copy *c, int option, const char *value)
 static int parse(struct copy *c, int argc, char **argv)
 {
     int status, option;
+
     while ((option = cli_next_option(c->cli, argc, argv, &status)) >= 0) {
         if (!take_option(c, option, optarg)) {
             return CLI_USAGE;
         }
     }
+
     if (option == -2) {
         return status;
     }
     if (!cli_topic_given(c->cli)) {
         return CLI_USAGE;
     }
+
     c->source.topic = c->cli->topic;
     if (c->to_topic == NULL || c->source.group == NULL) {
         return cli_usage(c->cli, "%s is missing", c->to_topic == NULL ? "--to-topic" : "--group");
     }
+
     return strcmp(c->to_topic, c->source.topic) == 0
                ? cli_usage(c->cli, "--topic and --to-topic must differ")
                : -1;
@@ -397,14 +435,17 @@ static int run(struct cli *cli, int argc, char **argv)
     if (c == NULL) {
         return cli_error(STI_E_NO_MEMORY, NULL);
     }
+
     c->cli = cli;
     c->from = (struct sti_assigned){.offset = STI_START_BEGINNING, .timestamp_ms = -1};
     c->interval_ms = 100;
     sti_producer_config_init(&c->config);
+
     int status = parse(c, argc, argv);
     if (status < 0) {
         status = cli_connect(cli) == CLI_OK ? copy_run(c) : CLI_FAILED;
     }
+
     free(c->source.ends);
     free(c->headers.data);
     free(c);

@@ -73,17 +73,20 @@ static json_t *add_row(struct doctor *d, size_t row, const char *name, const cha
 {
     const struct advice *a = &advice[row];
     char shown[1024];
+
     (void)escape_text(shown, sizeof shown, what, strlen(what));
     json_t *finding =
         json_pack("{s:s,s:s,s:s,s:s,s:s}", "severity", a->problem ? "problem" : "warning", "name",
                   name, "what", shown, "why", a->why, "remedy", a->remedy);
     *(a->problem ? &d->problems : &d->warnings) += 1;
+
     if (d->node >= 0) {
         json_object_set_new(finding, "node", json_integer(d->node));
     }
     if (d->found[row] == NULL) {
         d->found[row] = json_array();
     }
+
     json_array_append_new(d->found[row], finding);
     return finding;
 }
@@ -93,6 +96,7 @@ static json_t *add(struct doctor *d, const char *name, const char *fmt, ...)
 {
     char what[512];
     va_list args;
+
     va_start(args, fmt);
     (void)vsnprintf(what, sizeof what, fmt, args);
     va_end(args);
@@ -140,11 +144,13 @@ static double median_clock(const struct clock *clocks, size_t count)
     for (size_t i = 0; values != NULL && i < count; i++) {
         values[i] = clocks[i].ahead_ms;
     }
+
     if (values != NULL && count > 1) {
         count += count % 2 == 0;
         qsort(values, count, sizeof *values, by_value);
         most = values[count / 2];
     }
+
     free(values);
     return most;
 }
@@ -152,11 +158,13 @@ static double median_clock(const struct clock *clocks, size_t count)
 static void check_clocks(struct doctor *d, const struct clock *clocks, size_t count)
 {
     double most = median_clock(clocks, count);
+
     for (size_t i = 0; i < count; i++) {
         double ahead = clocks[i].ahead_ms - most, within = clocks[i].within_ms;
         json_array_append_new(d->clocks, json_pack("{s:i,s:f,s:f}", "node", clocks[i].node,
                                                    "ahead_ms", ahead, "uncertainty_ms", within));
         d->clocks_ms = MAX(d->clocks_ms, fabs(ahead) + within);
+
         if (fabs(ahead) - within > CLOCK_MS) {
             d->node = clocks[i].node;
             (void)add(d, "clock", "the clock is %.1f s %s %s", fabs(ahead) / 1e3,
@@ -164,6 +172,7 @@ static void check_clocks(struct doctor *d, const struct clock *clocks, size_t co
                       count == 1 ? "the clock of this machine" : "the clocks of most machines");
         }
     }
+
     d->node = -1;
 }
 
@@ -194,6 +203,7 @@ static void check_impairment(struct doctor *d, const char *name)
     if (row == advice_count) {
         return;
     }
+
     const json_t *last = json_array_get(d->found[row], json_array_size(d->found[row]) - 1);
     if (last == NULL || json_integer_value(json_object_get(last, "node")) != d->node) {
         (void)add_row(d, row, name, cli_impairment_text(name));
@@ -213,12 +223,14 @@ static void check_kafka(struct doctor *d, json_t *rows)
     const json_t *row, *other;
     size_t i, k;
     bool works = false, name_works = false;
+
     json_array_foreach(rows, i, row)
     {
         if (text_of(row, "error") == NULL) {
             works = true;
             name_works = name_works || json_is_true(json_object_get(row, "named"));
         }
+
         json_array_foreach(d->kafka, k, other)
         {
             if (strcmp(text_of(row, "address"), text_of(other, "address")) == 0) {
@@ -228,6 +240,7 @@ static void check_kafka(struct doctor *d, json_t *rows)
             }
         }
     }
+
     for (i = 0; !name_works && (row = json_array_get(rows, i)) != NULL; i++) {
         bool certain = json_object_get(row, "certain") != NULL;
         if (certain || !works) {
@@ -236,6 +249,7 @@ static void check_kafka(struct doctor *d, json_t *rows)
                       text_of(row, "listener"), text_of(row, "address"), text_of(row, "error"));
         }
     }
+
     json_array_extend(d->kafka, rows);
     json_decref(rows);
 }
@@ -248,34 +262,41 @@ static bool query_node(struct doctor *d, const struct sti_admin_node *node, stru
     struct sti_admin_cluster *response = NULL;
     struct sti_err err;
     int rc = STI_OK;
+
     cli_node_address(node, address);
     cli.server = address;
     cli.timeout_ms = MIN(cli.timeout_ms, NODE_WAIT_MS);
+
     if (cli_client_new(&cli, &cli.client) != CLI_OK) {
         return false;
     }
+
     *out = (struct clock){.node = node->node_id, .within_ms = HUGE_VAL};
     for (int i = 0; rc == STI_OK && i < CLOCK_CALLS; i++) {
         sti_admin_cluster_free(response);
         uint64_t real = cli_real_us(), since = cli_now_us();
         rc = sti_admin_describe_cluster(cli.client, &response, &err);
+
         double half_ms = (double)(cli_now_us() - since) / 2e3;
         if (rc == STI_OK && half_ms < out->within_ms) {
             out->within_ms = half_ms;
             out->ahead_ms = (double)(response->time_us - (int64_t)real) / 1e3 - half_ms;
         }
     }
+
     if (rc != STI_OK) {
         (void)add(d, "node_unreachable", "%s does not answer: %s", address, err.msg);
     } else if (response->time_us != 0 && response->node_id != node->node_id) {
         (void)add(d, "wrong_address", "its address %s leads to node %d", address,
                   response->node_id);
     }
+
     bool valid = rc == STI_OK && response->time_us != 0 && response->node_id == node->node_id;
     if (valid) {
         add_conditions(d, response);
         check_kafka(d, cli_probe_kafka(cli.client, node));
     }
+
     sti_admin_cluster_free(response);
     sti_client_free(cli.client);
     return valid;
@@ -289,9 +310,11 @@ static void check_fenced(struct doctor *d, const struct sti_admin_node *node)
     struct sti_admin_cluster *response = NULL;
     struct sti_err err = {0};
     int rc = STI_OK;
+
     cli_node_address(node, address);
     cli.server = address;
     cli.timeout_ms = MIN(cli.timeout_ms, FENCED_WAIT_MS);
+
     if (node->port > 0 && cli_client_new(&cli, &cli.client) == CLI_OK) {
         rc = sti_admin_describe_cluster(cli.client, &response, &err);
         if (rc == STI_OK && response->node_id == node->node_id) {
@@ -300,6 +323,7 @@ static void check_fenced(struct doctor *d, const struct sti_admin_node *node)
         sti_admin_cluster_free(response);
         sti_client_free(cli.client);
     }
+
     (void)add(d, "node_down", "the node is fenced: %s",
               rc == STI_OK ? "it does not answer the controller" : err.msg);
 }
@@ -314,6 +338,7 @@ static void check_nodes(struct doctor *d, const struct sti_admin_cluster *c)
         if (strcmp(node->state, "draining") == 0) {
             (void)add(d, "node_drained", "the node is drained");
         }
+
         if (strcmp(node->state, "fenced") == 0) {
             check_fenced(d, node);
         } else if (node->port > 0) {
@@ -321,9 +346,11 @@ static void check_nodes(struct doctor *d, const struct sti_admin_cluster *c)
         }
         check_impairment(d, c->impairments[i]);
     }
+
     d->node = -1;
     d->nodes = c->node_count;
     check_clocks(d, clocks, count);
+
     free(clocks);
 }
 
@@ -396,6 +423,7 @@ static void check_partitions(struct doctor *d, const struct sti_admin_cluster *c
         (void)add(d, "below_min_insync", "%d %s too few replicas in sync", c->below_min_insync,
                   partitions_have(c->below_min_insync));
     }
+
     if (c->under_replicated > 0) {
         (void)add(d, "under_replicated", "%d %s replicas that are not in sync", c->under_replicated,
                   partitions_have(c->under_replicated));
@@ -443,12 +471,14 @@ static void check_topic(struct losses *losses, const struct sti_admin_descriptio
     const struct cli_offline offline = cli_count_offline(c, t);
     bool alone = c->node_count == 1;
     bool in_memory = setting_is(t, "storage", "storage_memory"); /* it has no flush.policy=commit */
+
     /* The node chooses the settings of its internal topics, and reports their storage itself. */
     bool internal = sti_topic_is_internal(t->name);
     bool no_effect = false;
     for (size_t i = 0; i < t->config_count; i++) {
         no_effect = no_effect || cli_no_effect(&t->config[i]) != NULL;
     }
+
     char all[16];
     snprintf(all, sizeof all, "%d", t->replication);
     const bool risks[TOPIC_RISKS] = {
@@ -463,6 +493,7 @@ static void check_topic(struct losses *losses, const struct sti_admin_descriptio
         alone && !internal && !in_memory && !setting_is(t, "flush.policy", "commit"),
         in_memory && !internal,
         no_effect && !internal};
+
     for (size_t i = 0; i < TOPIC_RISKS; i++) {
         if (risks[i]) {
             json_array_append_new(lists[i], json_string(t->name));
@@ -493,10 +524,12 @@ static void add_topics(struct doctor *d, const char *name, const char *what, jso
         len += (size_t)snprintf(names + len, sizeof names - len, "%s%.80s", shown > 0 ? ", " : "",
                                 json_string_value(json_array_get(topics, shown)));
     }
+
     char more[40] = "";
     if (shown < count) {
         snprintf(more, sizeof more, " and %zu more", count - shown);
     }
+
     json_t *finding = add(d, name, "topic%s %s%s: %s", count == 1 ? "" : "s", names, more, what);
     json_object_set(finding, "topics", topics);
     name_topic(finding, topics);
@@ -547,10 +580,12 @@ static void note_oldest(struct doctor *d, const struct sti_admin_transactions *a
         old += t->age_ms >= OLD_TRANSACTION_MS;
         oldest = oldest == NULL || t->age_ms > oldest->age_ms ? t : oldest;
     }
+
     if (oldest != NULL) {
         d->oldest = json_pack("{s:o,s:s,s:f}", "id", cli_json_name(oldest->id), "state",
                               oldest->state, "age_s", (double)oldest->age_ms / 1000);
     }
+
     if (old > 0) {
         (void)add(
             d, "old_transaction",
@@ -565,6 +600,7 @@ static void check_group(struct doctor *d, const struct sti_admin_group_descripti
 {
     json_t *causes = cli_lag_causes(group, open), *cause;
     size_t i;
+
     json_array_foreach(causes, i, cause)
     {
         size_t row = row_of(text_of(cause, "cause"));
@@ -581,13 +617,16 @@ static void check_queue(struct doctor *d, const struct sti_admin_group_descripti
 {
     const struct sti_admin_queue *queue = sti_admin_group_queue(group);
     long long dead = 0;
+
     if (queue == NULL ||
         !config_is(queue->config, queue->config_count, "errors.deadletterqueue.topic.name", "")) {
         return;
     }
+
     for (size_t i = 0; i < group->offset_count; i++) {
         dead += queue->partitions[i].dead;
     }
+
     if (dead > 0) {
         json_t *finding =
             add(d, "records_dropped",
@@ -608,6 +647,7 @@ static void check_queue_retention(struct doctor *d, struct sti_client *client,
         if (p->committed < 0 || p->committed + p->lag >= p->end) {
             continue;
         }
+
         if (topic == NULL || strcmp(topic->name, p->topic) != 0) {
             sti_admin_description_free(topic);
             if (sti_admin_describe_topic(client, p->topic, &topic, &(struct sti_err){0}) !=
@@ -615,6 +655,7 @@ static void check_queue_retention(struct doctor *d, struct sti_client *client,
                 return;
             }
         }
+
         long long start = (size_t)p->partition < topic->partition_count
                               ? topic->partitions[p->partition].log_start
                               : -1;
@@ -627,6 +668,7 @@ static void check_queue_retention(struct doctor *d, struct sti_client *client,
             break;
         }
     }
+
     sti_admin_description_free(topic);
 }
 
@@ -685,16 +727,19 @@ static void check_coordinators(struct doctor *d)
     struct cli cli = *d->cli;
     struct sti_admin_transactions *all;
     struct sti_err err;
+
     cli.timeout_ms = MIN(cli.timeout_ms, NODE_WAIT_MS); /* a coordinator may be offline */
     if (cli_client_new(&cli, &cli.client) != CLI_OK) {
         return;
     }
+
     int rc = sti_admin_list_transactions(cli.client, NULL, 0, false, &all, &err);
     if (rc == STI_OK) {
         note_oldest(d, all);
     } else if (rc != STI_E_UNSUPPORTED) {
         cli_line(stderr, "warning: transactions are not checked: %s", err.msg);
     }
+
     check_groups(d, cli.client, all);
     sti_admin_transactions_free(all);
     sti_client_free(cli.client);
@@ -757,13 +802,16 @@ static void check_other_folders(struct doctor *d, const char *data_dir)
 {
     char path[PATH_MAX + 16], dir[PATH_MAX];
     glob_t links = {.gl_pathc = 0};
+
     (void)snprintf(path, sizeof path, "%s/*/" PLUGIN_MARKER_LINK, data_dir);
     (void)glob(path, 0, NULL, &links);
+
     for (size_t i = 0; i < links.gl_pathc; i++) {
         struct system_limits machine;
         if (!plugin_marker_link(AT_FDCWD, links.gl_pathv[i], dir)) {
             continue;
         }
+
         (void)snprintf(path, sizeof path, "%s/" PLUGIN_MARKER_ID, dir);
         if (access(path, F_OK) != 0 && errno == ENOENT) {
             (void)add(d, "storage_folder", "%s is missing or empty", dir);
@@ -774,6 +822,7 @@ static void check_other_folders(struct doctor *d, const char *data_dir)
             check_free_space(d, dir, &machine);
         }
     }
+
     globfree(&links);
 }
 
@@ -783,20 +832,25 @@ static int check_machine(struct doctor *d, const char *config)
     struct system_limits machine;
     struct sti_err err;
     char *dir;
+
     int rc = kernel_node_folder(config, &dir, &d->node, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     check_other_folders(d, dir);
     while (access(dir, F_OK) != 0 && errno == ENOENT && strrchr(dir, '/') > dir) {
         *strrchr(dir, '/') = '\0'; /* the node will create the folder: check its parent */
     }
+
     if (access(dir, R_OK | W_OK | X_OK) != 0) {
         (void)add(d, "data_folder", "%s: %s", dir, strerror(errno));
     }
+
     system_limits_measure(dir, &machine);
     system_limits_check(&machine, on_condition, d);
     check_free_space(d, dir, &machine);
+
     free(dir);
     return CLI_OK;
 }
@@ -808,12 +862,14 @@ static void print_findings(const json_t *findings, const struct advice *a)
     const json_t *f;
     size_t i;
     json_array_foreach(findings, i, f)
+
     {
         char text[600], node[32] = "";
         if (json_object_get(f, "node") != NULL) {
             snprintf(node, sizeof node,
                      "node %lld: ", (long long)json_integer_value(json_object_get(f, "node")));
         }
+
         snprintf(text, sizeof text, "%-*s%s%s", INDENT,
                  i > 0        ? ""
                  : a->problem ? "problem"
@@ -821,6 +877,7 @@ static void print_findings(const json_t *findings, const struct advice *a)
                  node, json_string_value(json_object_get(f, "what")));
         cli_print_wrapped(text, INDENT);
     }
+
     const char *remedy = json_string_value(json_object_get(json_array_get(findings, 0), "remedy"));
     char text[1024];
     snprintf(text, sizeof text, "%*s%s\n%*sFix: %s\n\n", INDENT, "", a->why, INDENT, "",
@@ -832,6 +889,7 @@ static void print_kafka(const json_t *rows)
 {
     const json_t *row;
     size_t i;
+
     json_array_foreach(rows, i, row)
     {
         cli_line(stdout, "node %lld: %s advertises %s%s",
@@ -844,6 +902,7 @@ static void print_kafka(const json_t *rows)
 static void print_all(const struct doctor *d)
 {
     json_t *all = json_array();
+
     for (size_t i = 0; i < advice_count; i++) {
         if (d->found[i] != NULL && !d->cli->json) {
             print_findings(d->found[i], &advice[i]);
@@ -851,6 +910,7 @@ static void print_all(const struct doctor *d)
             json_array_extend(all, d->found[i]);
         }
     }
+
     if (d->cli->json) {
         cli_print_json(json_pack(
             "{s:I,s:I,s:O,s:O,s:O,s:O,s:O?,s:O?}", "problems", (json_int_t)d->problems, "warnings",
@@ -866,12 +926,14 @@ static void print_all(const struct doctor *d)
                      json_string_value(json_object_get(d->oldest, "id")),
                      json_real_value(json_object_get(d->oldest, "age_s")));
         }
+
         if (json_array_size(d->clocks) > 0) {
             printf("checked: nodes %zu, topics %zu; clocks differ by at most %.1f ms\n", d->nodes,
                    d->topics, d->clocks_ms);
         }
         printf("problems: %zu, warnings: %zu\n", d->problems, d->warnings);
     }
+
     json_decref(all);
 }
 
@@ -880,24 +942,30 @@ static int run_doctor(struct cli *cli, int argc, char **argv)
     struct doctor d = {.cli = cli, .node = -1};
     const char *config = NULL;
     int status, option;
+
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         config = optarg;
     }
+
     if (option == -2) {
         return status;
     }
+
     d.clocks = json_array();
     d.holders = json_array();
     d.missing = json_array();
     d.kafka = json_array();
+
     status = config != NULL ? check_machine(&d, config) : check_cluster(&d);
     if (status == CLI_OK) {
         print_all(&d);
         status = d.problems > 0 ? CLI_FAILED : CLI_OK;
     }
+
     for (size_t i = 0; i < advice_count; i++) {
         json_decref(d.found[i]);
     }
+
     json_decref(d.clocks);
     json_decref(d.holders);
     json_decref(d.missing);

@@ -46,6 +46,7 @@ static int list_add(struct listing *list, const char *name)
         list->names = grown;
         list->capacity = capacity;
     }
+
     list->names[list->count] = strdup(name);
     return list->names[list->count] == NULL ? ENOMEM : (list->count++, 0);
 }
@@ -56,21 +57,25 @@ static int list_folder(int dir_fd, struct listing *list)
     int fd = openat(dir_fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     int rc = dir == NULL ? errno : 0;
+
     *list = (struct listing){0};
     if (dir == NULL && fd >= 0) {
         (void)close(fd);
     }
+
     for (struct dirent *entry; dir != NULL && rc == 0 && (entry = readdir(dir)) != NULL;) {
         if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0) {
             rc = list_add(list, entry->d_name);
         }
     }
+
     if (dir != NULL) {
         (void)closedir(dir);
     }
     if (list->count > 1) {
         qsort(list->names, list->count, sizeof *list->names, by_name);
     }
+
     return rc;
 }
 
@@ -90,12 +95,14 @@ bool dump_has_later_log(int dir_fd, int64_t base_offset)
     struct listing list;
     bool found = false;
     int64_t base;
+
     if (list_folder(dir_fd, &list) == 0) {
         for (size_t i = list.count; i > 0 && !found; i--) {
             found = dump_file_kind(dir_fd, list.names[i - 1], &base) == STI_LOG_FILE_LOG &&
                     base > base_offset;
         }
     }
+
     list_free(&list);
     return found;
 }
@@ -103,6 +110,7 @@ bool dump_has_later_log(int dir_fd, int64_t base_offset)
 static bool is_partition(int dir_fd, const struct listing *list)
 {
     int64_t base;
+
     for (size_t i = 0; i < list->count; i++) {
         int kind = dump_file_kind(dir_fd, list->names[i], &base);
         if (kind == STI_LOG_FILE_LOG || kind == STI_LOG_FILE_META ||
@@ -127,12 +135,14 @@ static void dump_entry(struct dump *dump, int dir_fd, const char *path, const ch
 {
     struct dump_file file;
     struct stat st;
+
     if (fstatat(dir_fd, name, &st, AT_SYMLINK_NOFOLLOW) != 0) {
         return; /* it was removed meanwhile */
     }
     if (S_ISREG(st.st_mode) && dump_command_file(dump, dir_fd, path, name)) {
         return;
     }
+
     dump_file_begin(dump, &file, path, name, NULL, -1);
     if (S_ISDIR(st.st_mode) && depth < DEPTH_MAX && !dump_ends_with(name, ".deleted")) {
         int fd = openat(dir_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
@@ -143,6 +153,7 @@ static void dump_entry(struct dump *dump, int dir_fd, const char *path, const ch
         }
         return;
     }
+
     const char *kind = S_ISDIR(st.st_mode) && dump_ends_with(name, ".deleted")
                            ? "a deleted partition, removed at the next start"
                        : strcmp(name, "lock") == 0     ? "the lock of the data folder"
@@ -156,6 +167,7 @@ static void dump_folder(struct dump *dump, int dir_fd, const char *path, int dep
 {
     struct listing list;
     struct dump_file file;
+
     int rc = list_folder(dir_fd, &list);
     if (rc != 0) {
         dump_file_begin(dump, &file, path, "", NULL, -1);
@@ -167,6 +179,7 @@ static void dump_folder(struct dump *dump, int dir_fd, const char *path, int dep
             dump_entry(dump, dir_fd, path, list.names[i], depth);
         }
     }
+
     list_free(&list);
     (void)close(dir_fd);
 }
@@ -178,11 +191,13 @@ static int dump_one_file(struct dump *dump, const char *path)
     struct sti_err err;
     char *dir_copy = strdup(path), *name_copy = strdup(path);
     int status = CLI_OK;
+
     if (dir_copy == NULL || name_copy == NULL) {
         free(dir_copy);
         free(name_copy);
         return cli_error(STI_E_NO_MEMORY, NULL);
     }
+
     const char *dir = dirname(dir_copy), *name = basename(name_copy);
     const char *shown = strchr(path, '/') == NULL ? "" : dir; /* as the user wrote it */
     int dir_fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
@@ -196,9 +211,11 @@ static int dump_one_file(struct dump *dump, const char *path)
                     path);
         status = cli_error(err.code, &err);
     }
+
     if (dir_fd >= 0) {
         (void)close(dir_fd);
     }
+
     free(dir_copy);
     free(name_copy);
     return status;
@@ -208,20 +225,24 @@ static int dump_path(struct dump *dump, const char *path)
 {
     struct sti_err err;
     struct stat st;
+
     if (stat(path, &st) != 0) {
         int code = errno == ENOENT ? STI_E_NOT_FOUND : STI_E_IO;
         sti_err_set(&err, code, "%.180s: %s", path, strerror(errno));
         return cli_error(code, &err);
     }
+
     if (S_ISREG(st.st_mode)) {
         return dump_one_file(dump, path);
     }
+
     int fd = S_ISDIR(st.st_mode) ? open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC) : -1;
     if (fd < 0) {
         sti_err_set(&err, STI_E_IO, "%.180s: %s", path,
                     S_ISDIR(st.st_mode) ? strerror(errno) : "neither a file nor a folder");
         return cli_error(STI_E_IO, &err);
     }
+
     dump_folder(dump, fd, path, 0);
     return CLI_OK;
 }
@@ -230,24 +251,28 @@ static int run(struct cli *cli, int argc, char **argv)
 {
     struct dump dump = {.cli = cli};
     int status, option;
+
     cli->arguments = INT_MAX;
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         dump.verify = dump.verify || option == OPT_VERIFY;
         dump.records = dump.records || option == OPT_RECORDS;
         dump.quiet = dump.quiet || option == OPT_QUIET;
     }
+
     if (option == -2) {
         return status;
     }
     if (optind == argc) {
         return cli_usage(cli, "expected a file or a folder");
     }
+
     status = CLI_OK;
     for (int i = optind; i < argc && !cli_interrupted && ferror(stdout) == 0; i++) {
         if (dump_path(&dump, argv[i]) != CLI_OK) {
             status = CLI_FAILED;
         }
     }
+
     int verdict = dump_end(&dump);
     return verdict != CLI_OK ? verdict : status;
 }

@@ -20,13 +20,16 @@ static int run_list(struct cli *cli, int argc, char **argv)
     struct sti_admin_groups *groups;
     struct sti_err err;
     int status;
+
     if (!cli_begin(cli, argc, argv, &status)) {
         return status;
     }
+
     int rc = sti_admin_list_groups(cli->client, &groups, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     json_t *rows = json_array();
     for (size_t i = 0; i < groups->count; i++) {
         const struct sti_admin_group *g = &groups->groups[i];
@@ -34,11 +37,13 @@ static int run_list(struct cli *cli, int argc, char **argv)
         json_array_append_new(rows, json_pack("{s:s,s:s,s:i,s:s*}", "group", g->name, "state",
                                               g->state, "members", g->members, "type", type));
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:O}", "groups", rows));
     } else {
         cli_print_table(rows, columns);
     }
+
     json_decref(rows);
     sti_admin_groups_free(groups);
     return CLI_OK;
@@ -53,8 +58,10 @@ static int parse_name(struct cli *cli, int argc, char **argv, const char **name,
                       struct cli_settings *settings)
 {
     int status, option;
+
     *name = NULL;
     cli->arguments = 1;
+
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (option == OPT_GROUP) {
             *name = optarg;
@@ -68,6 +75,7 @@ static int parse_name(struct cli *cli, int argc, char **argv, const char **name,
             return cli_usage(cli, "unknown option --topic");
         }
     }
+
     if (option == -2) {
         return status;
     }
@@ -77,6 +85,7 @@ static int parse_name(struct cli *cli, int argc, char **argv, const char **name,
     if (*name == NULL) {
         return cli_usage(cli, "the name of the group is missing");
     }
+
     return cli_connect(cli) == CLI_OK ? -1 : CLI_FAILED;
 }
 
@@ -95,6 +104,7 @@ static json_t *seconds(int64_t ms)
 static json_t *reads_of(const struct sti_admin_group_description *g, const char *member)
 {
     json_t *rows = json_array();
+
     for (size_t i = 0; i < g->offset_count; i++) {
         if (strcmp(g->offsets[i].member_id, member) == 0) {
             json_array_append_new(rows, json_pack("{s:s,s:i}", "topic", g->offsets[i].topic,
@@ -112,12 +122,14 @@ static void queue_text(const struct sti_admin_group_description *g,
     for (size_t i = 0; i < g->offset_count; i++) {
         waiting += queue->partitions[i].dead_waiting;
     }
+
     putchar('\n');
     if (queue->config_count > 0) {
         cli_print_settings(queue->config, queue->config_count);
     } else {
         puts("the settings are not shown: you need describe_configs on the group");
     }
+
     if (waiting > 0) {
         printf("\n%lld dead letter%s not written yet; if that lasts, `streamit doctor` says why\n",
                waiting, waiting == 1 ? " is" : "s are");
@@ -149,6 +161,7 @@ static void describe_text(const struct sti_admin_group_description *g, const jso
                                                   {"UNFINISHED", "unfinished", 0},
                                                   {"DEAD", "dead", 0},
                                                   {NULL, NULL, 0}};
+
     const struct sti_admin_queue *queue = sti_admin_group_queue(g);
     if (queue != NULL && queue->settings_only) {
         cli_line(stdout, "queue group %s has only settings; its first worker creates it", g->name);
@@ -156,17 +169,21 @@ static void describe_text(const struct sti_admin_group_description *g, const jso
         cli_line(stdout, "%sgroup %s, %s, %zu member%s", queue == NULL ? "" : "queue ", g->name,
                  g->state, g->member_count, g->member_count == 1 ? "" : "s");
     }
+
     if (g->member_count > 0) {
         putchar('\n');
         cli_print_table(members, of_members);
     }
+
     if (g->offset_count > 0) {
         putchar('\n');
         cli_print_table(partitions, queue == NULL ? of_partitions : of_queues);
     }
+
     if (queue != NULL) {
         queue_text(g, queue);
     }
+
     const char *gap = "\n";
     for (size_t i = 0; i < g->offset_count; i++) {
         const struct sti_admin_group_offset *p = &g->offsets[i];
@@ -186,12 +203,14 @@ static json_t *causes_of(const struct cli *cli, const struct sti_admin_group_des
     struct sti_admin_transactions *open = NULL;
     struct cli impatient = *cli;
     impatient.timeout_ms = MIN(cli->timeout_ms, NAMES_WAIT_MS);
+
     if (sti_admin_group_lag_causes(g)->wait_count > 0 &&
         cli_client_new(&impatient, &impatient.client) == CLI_OK) {
         (void)sti_admin_list_transactions(impatient.client, NULL, 0, false, &open,
                                           &(struct sti_err){0});
         sti_client_free(impatient.client);
     }
+
     json_t *causes = cli_lag_causes(g, open);
     sti_admin_transactions_free(open);
     return causes;
@@ -201,6 +220,7 @@ static void describe_print(const struct cli *cli, const struct sti_admin_group_d
 {
     json_t *members = json_array(), *partitions = json_array(), *causes = causes_of(cli, g);
     const struct sti_admin_queue *queue = sti_admin_group_queue(g);
+
     for (size_t i = 0; i < g->member_count; i++) {
         const struct sti_admin_member *m = &g->members[i];
         json_array_append_new(members,
@@ -208,6 +228,7 @@ static void describe_print(const struct cli *cli, const struct sti_admin_group_d
                                         m->instance_id, "client_id", m->client_id, "host", m->host,
                                         "partitions", reads_of(g, m->id)));
     }
+
     for (size_t i = 0; i < g->offset_count; i++) {
         const struct sti_admin_group_offset *p = &g->offsets[i];
         const char *error = p->read_status == STI_OK ? NULL : sti_status_name(p->read_status);
@@ -218,6 +239,7 @@ static void describe_print(const struct cli *cli, const struct sti_admin_group_d
                       known(p->lag), "lag_s", seconds(p->lag_ms), "member",
                       p->member_id[0] == '\0' ? json_null() : json_string(p->member_id), "error",
                       error));
+
         if (queue != NULL) {
             const struct sti_admin_queue_partition *q = &queue->partitions[i];
             json_object_update_new(json_array_get(partitions, i),
@@ -226,6 +248,7 @@ static void describe_print(const struct cli *cli, const struct sti_admin_group_d
                                              known(q->dead_waiting)));
         }
     }
+
     if (cli->json) {
         json_t *config = queue == NULL || queue->config_count == 0
                              ? NULL
@@ -242,6 +265,7 @@ static void describe_print(const struct cli *cli, const struct sti_admin_group_d
                      json_string_value(json_object_get(json_array_get(causes, i), "what")));
         }
     }
+
     json_decref(causes);
     json_decref(members);
     json_decref(partitions);
@@ -252,14 +276,17 @@ static int run_describe(struct cli *cli, int argc, char **argv)
     struct sti_admin_group_description *group;
     struct sti_err err;
     const char *name;
+
     int status = parse_name(cli, argc, argv, &name, NULL, NULL);
     if (status >= 0) {
         return status;
     }
+
     int rc = sti_admin_describe_group(cli->client, name, &group, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     describe_print(cli, group);
     sti_admin_group_description_free(group);
     return CLI_OK;
@@ -277,6 +304,7 @@ static void warn_of_dead_letter_topic(struct sti_client *client,
         STI_E_UNKNOWN_TOPIC) {
         cli_line(stderr, "warning: topic %s does not exist; create it for the dead letters", name);
     }
+
     sti_admin_description_free(topic);
     for (size_t i = 0; group != NULL && i < group->offset_count; i++) {
         if (strcmp(group->offsets[i].topic, name) == 0) {
@@ -297,15 +325,18 @@ static void warn_of_settings(const struct cli *cli, const char *name,
     struct sti_admin_group_description *group = NULL;
     struct cli impatient = *cli;
     impatient.timeout_ms = MIN(cli->timeout_ms, LOOKUP_WAIT_MS);
+
     if (cli_client_new(&impatient, &impatient.client) != CLI_OK) {
         return;
     }
+
     (void)sti_admin_describe_group(impatient.client, name, &group, &(struct sti_err){0});
     for (const struct sti_admin_setting *row = settings->rows;
          row < settings->rows + settings->count; row++) {
         if (row->value == NULL) {
             continue;
         }
+
         if (group != NULL && sti_admin_group_queue(group) == NULL) {
             cli_line(stderr, "warning: %s is a consumer group, so %s has no effect", name,
                      row->key);
@@ -319,6 +350,7 @@ static void warn_of_settings(const struct cli *cli, const char *name,
                      name);
         }
     }
+
     sti_admin_group_description_free(group);
     sti_client_free(impatient.client);
 }
@@ -328,6 +360,7 @@ static int run_alter(struct cli *cli, int argc, char **argv)
     struct cli_settings settings = {.count = 0};
     struct sti_err err;
     const char *name;
+
     int status = parse_name(cli, argc, argv, &name, NULL, &settings);
     if (status >= 0) {
         return status;
@@ -335,15 +368,18 @@ static int run_alter(struct cli *cli, int argc, char **argv)
     if (settings.count == 0) {
         return cli_usage(cli, "nothing to alter: give --config");
     }
+
     int rc = sti_admin_alter_group(cli->client, name, settings.rows, settings.count, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:o}", "name", cli_json_name(name)));
     } else {
         cli_line(stdout, "altered group %s", name);
     }
+
     warn_of_settings(cli, name, &settings);
     return CLI_OK;
 }
@@ -354,6 +390,7 @@ static void reset_print(const struct cli *cli, const struct sti_admin_group_desc
                         const char *name, bool dry_run)
 {
     json_t *rows = json_array();
+
     for (size_t i = 0; i < g->offset_count; i++) {
         const struct sti_admin_group_offset *p = &g->offsets[i];
         json_array_append_new(rows, json_pack("{s:s,s:i,s:I}", "topic", p->topic, "partition",
@@ -363,6 +400,7 @@ static void reset_print(const struct cli *cli, const struct sti_admin_group_desc
                      dry_run ? "would continue at" : "continues at", (long long)p->committed);
         }
     }
+
     if (cli->json) {
         cli_print_json(
             json_pack("{s:s,s:b,s:O}", "group", name, "dry_run", (int)dry_run, "partitions", rows));
@@ -376,10 +414,12 @@ static int reset(const struct cli *cli, const char *group, const struct sti_assi
                  bool dry_run, struct sti_admin_group_description **after, struct sti_err *err)
 {
     int known = sti_admin_describe_group(cli->client, group, after, err);
+
     sti_admin_group_description_free(*after);
     if (known != STI_OK && known != STI_E_NOT_FOUND && known != STI_E_PERMISSION_DENIED) {
         return known;
     }
+
     int rc = sti_admin_reset_offsets(cli->client, group, to, dry_run, after, err);
     if (rc == STI_OK && known == STI_E_NOT_FOUND) {
         fprintf(stderr, "warning: group %s did not exist; %s\n", group,
@@ -397,18 +437,22 @@ static int run_reset(struct cli *cli, int argc, char **argv)
     int64_t partition = -1;
     bool dry_run = false, given = false;
     int status, option;
+
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (option == OPT_GROUP) {
             group = optarg;
         }
+
         given = given || option == OPT_TO;
         dry_run = dry_run || option == OPT_DRY_RUN;
+
         if ((option == OPT_TO && !cli_start(cli, "to", optarg, &to)) ||
             (option == OPT_PARTITION &&
              !cli_number(cli, "partition", optarg, 0, INT32_MAX, &partition))) {
             return CLI_USAGE;
         }
     }
+
     if (option == -2) {
         return status;
     }
@@ -418,15 +462,19 @@ static int run_reset(struct cli *cli, int argc, char **argv)
     if (!cli_topic_given(cli)) {
         return CLI_USAGE;
     }
+
     to.topic = cli->topic;
     to.partition = (int32_t)partition;
+
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     int rc = reset(cli, group, &to, dry_run, &after, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     reset_print(cli, after, group, dry_run);
     sti_admin_group_description_free(after);
     return CLI_OK;
@@ -438,15 +486,18 @@ static int run_delete(struct cli *cli, int argc, char **argv)
 {
     struct sti_err err;
     const char *name, *topic = NULL;
+
     int status = parse_name(cli, argc, argv, &name, &topic, NULL);
     if (status >= 0) {
         return status;
     }
+
     int rc = topic == NULL ? sti_admin_delete_group(cli->client, name, &err)
                            : sti_admin_delete_offsets(cli->client, name, topic, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:s,s:s*}", "name", name, "topic", topic));
     } else if (topic != NULL) {
@@ -454,6 +505,7 @@ static int run_delete(struct cli *cli, int argc, char **argv)
     } else {
         printf("deleted group %s\n", name);
     }
+
     return CLI_OK;
 }
 

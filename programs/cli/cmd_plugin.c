@@ -31,12 +31,14 @@ static int copy(const char *from, const char *to, const struct word *words, stru
     size_t size = 0;
     FILE *in = fopen(from, "re"), *out = in == NULL ? NULL : fopen(to, "wxe");
     const char *failed = in == NULL ? from : out == NULL ? to : NULL;
+
     while (failed == NULL && getline(&line, &size, in) > 0) {
         for (const char *at = line; *at != '\0';) {
             const struct word *word = words;
             while (word->from != NULL && strncmp(at, word->from, strlen(word->from)) != 0) {
                 word++;
             }
+
             if (word->from != NULL) {
                 fputs(word->to, out);
                 at += strlen(word->from);
@@ -45,18 +47,22 @@ static int copy(const char *from, const char *to, const struct word *words, stru
             }
         }
     }
+
     if (failed == NULL && ferror(in)) {
         failed = from;
     }
+
     int rc =
         failed == NULL ? STI_OK : sti_err_set(err, STI_E_IO, "%s: %s", failed, strerror(errno));
     free(line);
+
     if (in != NULL) {
         (void)fclose(in);
     }
     if (out != NULL && fclose(out) != 0 && rc == STI_OK) {
         rc = sti_err_set(err, STI_E_IO, "%s: %s", to, strerror(errno));
     }
+
     return rc;
 }
 
@@ -69,6 +75,7 @@ static int find_prefix(char prefix[PATH_MAX], struct sti_err *err)
         return sti_err_set(err, STI_E_IO, "cannot find the program's own folder: %s",
                            strerror(errno));
     }
+
     prefix[len] = '\0';
     for (char *slash; up < 2 && (slash = strrchr(prefix, '/')) != NULL; up++) {
         *slash = '\0';
@@ -80,18 +87,22 @@ static int make_plugin(const char *interface, const char *name, bool cpp, struct
 {
     char prefix[PATH_MAX], folder[PATH_MAX], lib[PATH_MAX + 64], source[80];
     char from[PATH_MAX + 256], to[2 * sizeof source], conform[PATH_MAX + 128] = "";
+
     int rc = find_prefix(prefix, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     (void)snprintf(from, sizeof from, "%s/" STREAMIT_TEMPLATES, prefix);
     if (access(from, R_OK) != 0) {
         return sti_err_set(err, STI_E_NOT_FOUND,
                            "%.160s: %s: install the SDK (make install, or libstreamit-dev)", from,
                            strerror(errno));
     }
+
     (void)snprintf(lib, sizeof lib, "%s/" STREAMIT_LIBDIR, prefix);
     (void)snprintf(from, sizeof from, "%s/streamit/%s.so", lib, name);
+
     if (strcmp(name, "broker") == 0 || strcmp(name, "node") == 0 || access(from, F_OK) == 0) {
         return sti_err_set(err, STI_E_ALREADY_EXISTS,
                            "%s is the name of a part of StreamIt: choose another one", name);
@@ -104,6 +115,7 @@ static int make_plugin(const char *interface, const char *name, bool cpp, struct
     if (realpath(name, folder) == NULL) {
         return sti_err_set(err, STI_E_IO, "%s: %s", name, strerror(errno));
     }
+
     (void)snprintf(source, sizeof source, "%s%s", name, cpp ? ".cc" : ".c");
     if (strcmp(interface, "peer") == 0) { /* the template wraps another peer plugin */
         (void)snprintf(conform, sizeof conform,
@@ -113,6 +125,7 @@ static int make_plugin(const char *interface, const char *name, bool cpp, struct
     } else if (strcmp(interface, "transport") == 0) {
         (void)snprintf(conform, sizeof conform, " --set port=0 --request produce.request");
     }
+
     /* A validator whose source was replaced must also build without Jansson. */
     const char *libs = strcmp(interface, "validator") == 0
                            ? " $(shell pkg-config --silence-errors --libs jansson)"
@@ -130,6 +143,7 @@ static int make_plugin(const char *interface, const char *name, bool cpp, struct
         {"test", ".sh", "test.sh"},
         {"about", ".md", "README.md"},
         {"transport", ".request", "produce.request"}}; /* the last is only for a transport */
+
     size_t count = sizeof files / sizeof *files - (strcmp(interface, "transport") == 0 ? 0 : 1);
     for (size_t i = 0; i < count && rc == STI_OK; i++) {
         (void)snprintf(from, sizeof from, "%s/" STREAMIT_TEMPLATES "/%s%s", prefix, files[i].stem,
@@ -137,6 +151,7 @@ static int make_plugin(const char *interface, const char *name, bool cpp, struct
         (void)snprintf(to, sizeof to, "%s/%s", name, files[i].to);
         rc = copy(from, to, words, err);
     }
+
     return rc;
 }
 
@@ -161,10 +176,12 @@ static int run_new(struct cli *cli, int argc, char **argv)
         } else {
             language = cli_word(cli, "language", optarg, languages);
         }
+
         if (language < 0 || (option == INTERFACE && interface < 0)) {
             return CLI_USAGE;
         }
     }
+
     if (option == -2) {
         return status;
     }
@@ -178,17 +195,20 @@ static int run_new(struct cli *cli, int argc, char **argv)
             "with a letter, found \"%s\"",
             name);
     }
+
     struct sti_err err = {0};
     int rc = make_plugin(interfaces[interface], name, language == 1, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:s, s:s}", "folder", name, "interface", interfaces[interface]));
     } else {
         printf("Created the folder %s with a %s plugin that works. Next:\n  cd %s\n  make test\n",
                name, interfaces[interface], name);
     }
+
     return CLI_OK;
 }
 
@@ -216,6 +236,7 @@ static int run_check(struct cli *cli, int argc, char **argv)
     struct sti_err err;
     char *text = NULL;
     int status;
+
     cli->arguments = 1;
     if (cli_next_option(cli, argc, argv, &status) == -2) {
         return status;
@@ -223,11 +244,13 @@ static int run_check(struct cli *cli, int argc, char **argv)
     if (optind == argc) {
         return cli_usage(cli, "expected a plugin file");
     }
+
     sti_err_clear(&err);
     int rc = kernel_plugin_check(argv[optind], cli->json, &text, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     cli_print_wrapped(text, LABEL_COLUMNS);
     free(text);
     return CLI_OK;

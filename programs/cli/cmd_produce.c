@@ -92,6 +92,7 @@ static uint64_t opaque_age_us(uint64_t opaque, uint64_t now_us)
 static void failed(struct produce *p, int status, const struct sti_err *err, uint64_t count)
 {
     int none = STI_OK;
+
     p->failed += count;
     if (atomic_compare_exchange_strong(&p->failing, &none, status)) {
         p->err = *err;
@@ -103,10 +104,12 @@ static void on_delivery(void *arg, const struct sti_delivery *delivery)
 {
     struct produce *p = arg;
     uint64_t now = cli_now_us();
+
     if (delivery->status != STI_OK) {
         failed(p, delivery->status, delivery->err, delivery->count);
         return;
     }
+
     if (delivery->lost_end >= 0) {
         fprintf(
             stderr,
@@ -115,12 +118,14 @@ static void on_delivery(void *arg, const struct sti_delivery *delivery)
             isatty(STDERR_FILENO) ? "\r\033[K" : "", delivery->topic, delivery->partition,
             (long long)delivery->lost_end, (long long)delivery->base_offset);
     }
+
     uint64_t bytes = 0;
     for (uint32_t i = 0; i < delivery->count; i++) {
         uint64_t opaque = (uint64_t)(uintptr_t)delivery->opaques[i];
         bytes += opaque & SIZE_MASK;
         histogram_record(&p->latency_us, opaque_age_us(opaque, now));
     }
+
     p->last_ack_us = now;
     __atomic_fetch_add(&p->acked_bytes, bytes, __ATOMIC_RELAXED);
     __atomic_fetch_add(&p->acked, delivery->count, __ATOMIC_RELAXED);
@@ -132,6 +137,7 @@ static void on_numbered_delivery(void *arg, const struct sti_delivery *delivery)
     struct numbered *record = delivery->opaques[0];
     struct sti_delivery plain = *delivery;
     STI_ASSERT(delivery->count == 1);
+
     if (delivery->refused_record == 0) {
         char reason[sizeof delivery->err->msg];
         (void)escape_text(reason, sizeof reason, delivery->err->msg, strlen(delivery->err->msg));
@@ -143,6 +149,7 @@ static void on_numbered_delivery(void *arg, const struct sti_delivery *delivery)
         plain.opaques = &record->opaque;
         on_delivery(p, &plain);
     }
+
     free(record);
 }
 
@@ -153,8 +160,10 @@ static int send_numbered(const struct produce *p, struct sti_producer_record rec
     if (numbered == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     *numbered = (struct numbered){record.opaque, p->sent + 1};
     record.opaque = numbered;
+
     int rc = sti_producer_send(p->handle, &record, err);
     if (rc != STI_OK) {
         free(numbered);
@@ -166,10 +175,12 @@ static int send_numbered(const struct produce *p, struct sti_producer_record rec
 static int send_one(struct produce *p, struct sti_producer_record *record, uint64_t due_us)
 {
     struct sti_err err;
+
     record->opaque = opaque_of(due_us, record->key_len + record->value_len);
     if (p->first_due_us == 0) {
         p->first_due_us = due_us;
     }
+
     int rc = p->skip_refused ? send_numbered(p, *record, &err)
                              : sti_producer_send(p->handle, record, &err);
     if (rc == STI_OK) {
@@ -195,11 +206,13 @@ static bool await_due(const struct produce *p, uint64_t started_us, uint64_t *du
         *due_us = cli_now_us();
         return true;
     }
+
     *due_us = load_due_us(started_us, p->sent, (double)p->rate);
     if (p->duration_s >= 0 && *due_us >= started_us + (uint64_t)p->duration_s * 1000000u) {
         load_wait(started_us + (uint64_t)p->duration_s * 1000000u);
         return false;
     }
+
     load_wait(*due_us);
     return !cli_interrupted;
 }
@@ -209,11 +222,13 @@ static void produce_generated(struct produce *p)
 {
     struct load_values values;
     struct sti_err err;
+
     int rc = load_values_init(&values, (size_t)p->size, &err);
     if (rc != STI_OK) {
         failed(p, rc, &err, 1);
         return;
     }
+
     uint64_t started = cli_now_us(), due_us; /* the time to make the values is no latency */
     while (should_send(p, started) && await_due(p, started, &due_us)) {
         struct sti_producer_record record = {.partition = (int32_t)p->partition,
@@ -226,6 +241,7 @@ static void produce_generated(struct produce *p)
             break;
         }
     }
+
     load_values_fini(&values);
 }
 
@@ -244,10 +260,12 @@ static void produce_input(struct produce *p)
     struct sti_err err;
     struct sti_producer_record record;
     uint64_t started = cli_now_us(), due_us;
+
     /* The size of a compressed batch is checked when the batch is finished. */
     uint64_t record_max = p->config.codec == STI_CODEC_NONE
                               ? sti_producer_topic_message_bytes_max(p->handle)
                               : STI_BATCH_INFLATED_MAX;
+
     int rc = input_open(&input, &p->input, (size_t)record_max, &err);
     while (rc == STI_OK && should_send(p, started)) {
         rc = input_next(&input, &record, &err);
@@ -255,12 +273,14 @@ static void produce_input(struct produce *p)
             rc = STI_OK;
             continue; /* check the stop conditions, then wait again */
         }
+
         if (rc != STI_OK || !await_due(p, started, &due_us)) {
             break;
         }
         if (p->partition >= 0) {
             record.partition = (int32_t)p->partition;
         }
+
         rc = partition_check(p, record.partition, &err);
         if (rc != STI_OK) {
             (void)lines_wrap_error(&input.lines, rc, &err);
@@ -268,11 +288,13 @@ static void produce_input(struct produce *p)
             break;
         }
     }
+
     if (rc == STI_E_MESSAGE_TOO_LARGE && p->config.codec == STI_CODEC_NONE) {
         size_t len = strlen(err.msg);
         (void)snprintf(err.msg + len, sizeof err.msg - len,
                        ": compress it (--compression), or raise max.message.bytes of the topic");
     }
+
     if (rc != STI_OK && rc != STI_E_END && !cli_interrupted) {
         failed(p, rc, &err, 1);
     }
@@ -287,8 +309,10 @@ static int producer_open(struct produce *p, struct sti_err *err)
     } else if (p->config.transactional_id == NULL) {
         p->config.flags = STI_PRODUCER_STOP_AT_FAILURE; /* store only a prefix of the input */
     }
+
     p->config.on_delivery = p->skip_refused ? on_numbered_delivery : on_delivery;
     p->config.arg = p;
+
     int rc = sti_producer_new(&p->producer, p->cli->client, &p->config, err);
     if (rc == STI_OK) {
         rc = sti_producer_topic_open(&p->handle, p->producer, p->topic, err);
@@ -296,6 +320,7 @@ static int producer_open(struct produce *p, struct sti_err *err)
     if (rc == STI_OK) {
         rc = partition_check(p, p->partition, err);
     }
+
     return rc == STI_OK && p->config.transactional_id != NULL ? sti_producer_begin(p->producer, err)
                                                               : rc;
 }
@@ -305,18 +330,22 @@ static bool end_transaction(struct produce *p)
 {
     const char *id = p->config.transactional_id;
     struct sti_err err;
+
     while (p->status == STI_OK && !cli_interrupted &&
            sti_producer_flush(p->producer, FLUSH_MS, NULL) == STI_E_TIMED_OUT) {
         /* check the stop conditions, then wait again */
     }
+
     bool commits = p->status == STI_OK && !cli_interrupted;
     if (commits && sti_producer_commit(p->producer, &err) == STI_OK) {
         cli_await_markers(p->cli, id);
         return true;
     }
+
     if (!commits) {
         sti_err_set(&err, STI_E_CANCELLED, "interrupted; the transaction is aborted");
     }
+
     failed(p, err.code, &err, commits ? 1 : 0);
     if (commits && (sti_transaction_remedy(&err) == STI_REMEDY_RETRY ||
                     (err.traits & STI_TRAIT_INDEFINITE) != 0)) {
@@ -326,6 +355,7 @@ static bool end_transaction(struct produce *p)
     } else if (sti_producer_abort(p->producer, NULL, NULL) == STI_OK) {
         cli_await_markers(p->cli, id);
     }
+
     return false;
 }
 
@@ -334,39 +364,47 @@ static int produce_run(struct produce *p)
     struct cli *cli = p->cli;
     struct sti_err err;
     bool committed = false;
+
     cli_set_exit_summary(cli, "sent");
     int rc = producer_open(p, &err);
     cli_enable_graceful_stop();
+
     if (rc == STI_OK) {
         /* Show no progress line while a person types, because it would overwrite the input. */
         bool typed = p->size < 0 && strcmp(p->input.path, "-") == 0 && isatty(STDIN_FILENO) != 0;
         if (typed && isatty(STDERR_FILENO)) {
             fputs("Type records, one per line. Ctrl-D ends.\n", stderr);
         }
+
         struct cli_progress *progress =
             typed ? NULL : cli_progress_start("acknowledged", &p->acked, &p->acked_bytes);
+
         if (p->size >= 0) {
             produce_generated(p);
         } else {
             produce_input(p);
         }
+
         if (p->config.transactional_id != NULL) {
             committed = end_transaction(p);
         } else {
             /* The delivery timeout ends this wait, and reports the reason for each record. */
             (void)sti_producer_flush(p->producer, UINT32_MAX, NULL);
         }
+
         sti_producer_close(p->producer, 0);
         cli_progress_stop(progress);
     } else {
         sti_producer_close(p->producer, 0);
         failed(p, rc, &err, 1);
     }
+
     rc = p->status;
     if (p->config.transactional_id != NULL && !committed) {
         p->failed += p->acked;
         p->acked = p->acked_bytes = 0;
     }
+
     struct cli_summary summary = {.verb = "sent",
                                   .records = p->acked,
                                   .bytes = p->acked_bytes,
@@ -375,9 +413,11 @@ static int produce_run(struct produce *p)
                                                  ? (double)(p->last_ack_us - p->first_due_us) / 1e6
                                                  : 0,
                                   .latency_us = &p->latency_us};
+
     if (rc != STI_OK) {
         (void)cli_error(rc, &p->err);
     }
+
     cli_print_summary(cli, &summary);
     return cli_interrupted && !committed ? CLI_INTERRUPTED : rc == STI_OK ? CLI_OK : CLI_FAILED;
 }
@@ -391,11 +431,13 @@ static bool take_header(struct produce *p, const char *text)
         (void)cli_usage(p->cli, "--header: expected NAME=VALUE, found \"%s\"", text);
         return false;
     }
+
     struct sti_record_header *grown =
         realloc(in->headers, (in->header_count + 1) * sizeof *in->headers);
     if (grown == NULL) {
         exit(cli_error(STI_E_NO_MEMORY, NULL));
     }
+
     in->headers = grown;
     in->headers[in->header_count++] =
         (struct sti_record_header){.name = text,
@@ -411,6 +453,7 @@ static bool take_input_option(struct produce *p, int option, char *value)
     static const char *const forms[] = {"lines", "json", NULL};
     struct input_options *in = &p->input;
     int form;
+
     switch (option) {
     case OPT_FILE:
         in->path = value;
@@ -497,6 +540,7 @@ static bool take_option(struct produce *p, int option, char *value)
         ok = take_input_option(p, option, value);
         break;
     }
+
     return ok;
 }
 
@@ -513,6 +557,7 @@ static const char *conflict_of(const struct produce *p)
         return "--format json cannot be used with --whole-file, --key-separator or --null-value: "
                "each line has its key and value";
     }
+
     if (in->keep_partitions && (!json || p->partition >= 0)) {
         return "--keep-partitions needs --format json, and no --partition";
     }
@@ -526,6 +571,7 @@ static const char *conflict_of(const struct produce *p)
         return "--transactional-id needs --acks quorum, and cannot be used with --no-idempotence "
                "or --skip-refused";
     }
+
     return NULL;
 }
 
@@ -533,12 +579,15 @@ static int run(struct cli *cli, int argc, char **argv)
 {
     struct produce *p = calloc(1, sizeof *p);
     int status = CLI_FAILED, option;
+
     if (p == NULL) {
         return cli_error(STI_E_NO_MEMORY, NULL);
     }
+
     p->cli = cli;
     p->partition = p->size = p->count = p->duration_s = -1;
     sti_producer_config_init(&p->config);
+
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (!take_option(p, option, optarg)) {
             status = CLI_USAGE;
@@ -546,8 +595,10 @@ static int run(struct cli *cli, int argc, char **argv)
             break;
         }
     }
+
     const char *conflict = conflict_of(p);
     p->topic = cli->topic;
+
     if (option != -2 && !cli_topic_given(cli)) {
         status = CLI_USAGE;
     } else if (option != -2 && conflict != NULL) {
@@ -561,6 +612,7 @@ static int run(struct cli *cli, int argc, char **argv)
         }
         status = cli_connect(cli) == CLI_OK ? produce_run(p) : CLI_FAILED;
     }
+
     free(p->input.headers);
     free(p);
     return status;

@@ -40,13 +40,16 @@ static int run_list(struct cli *cli, int argc, char **argv)
     struct sti_admin_access *access;
     struct sti_err err;
     int status;
+
     if (!cli_begin(cli, argc, argv, &status)) {
         return status;
     }
+
     int rc = sti_admin_list_quotas(cli->client, &access, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     json_t *rows = json_array();
     for (size_t i = 0; i < access->quota_count; i++) {
         const struct sti_admin_quota *quota = &access->quotas[i];
@@ -59,12 +62,14 @@ static int run_list(struct cli *cli, int argc, char **argv)
             }
         }
     }
+
     sti_admin_access_free(access);
     if (cli->json) {
         cli_print_json(json_pack("{s:O}", "quotas", rows));
     } else {
         cli_print_table(rows, columns);
     }
+
     json_decref(rows);
     return CLI_OK;
 }
@@ -77,16 +82,20 @@ static int parse_rate(const struct cli *cli, char *text, double rates[STI_ADMIN_
     while (k < STI_ADMIN_RATE_COUNT && strcmp(key, keys[k]) != 0) {
         k++;
     }
+
     if (k == STI_ADMIN_RATE_COUNT) {
         return cli_usage(cli, "expected " KEYS_TEXT ", found \"%s\"", key);
     }
+
     if (cli->command == &cli_quota_remove) {
         rates[k] = STI_ADMIN_RATE_REMOVE;
         return text == NULL ? -1 : cli_usage(cli, "expected %s without a value", key);
     }
+
     if (text == NULL) {
         return cli_usage(cli, "expected %s=VALUE", key);
     }
+
     bool of_bytes = k <= STI_ADMIN_CONSUMER_BYTE_RATE;
     if (of_bytes) {
         int64_t bytes;
@@ -96,6 +105,7 @@ static int parse_rate(const struct cli *cli, char *text, double rates[STI_ADMIN_
         double value = strtod(text, &end);
         rates[k] = *end == '\0' && isfinite(value) ? value : 0;
     }
+
     return rates[k] > 0 ? -1
                         : cli_usage(cli, "%s: expected a positive number such as %s, found \"%s\"",
                                     key, of_bytes ? "500k or 10M" : "0.5 or 20", text);
@@ -107,6 +117,7 @@ static int run_change(struct cli *cli, int argc, char **argv)
     struct sti_admin_quota quota = {.name = name};
     struct sti_err err;
     int status = -1, option, names = 0;
+
     cli->arguments = STI_ADMIN_RATE_COUNT;
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         quota.of_client_id = option == OPT_CLIENT_ID;
@@ -115,9 +126,11 @@ static int run_change(struct cli *cli, int argc, char **argv)
         (void)snprintf(name, sizeof name, "%s%s", complete ? "" : "User:", optarg);
         names++;
     }
+
     for (int i = optind; status < 0 && i < argc; i++) {
         status = parse_rate(cli, argv[i], quota.rates);
     }
+
     if (status >= 0) {
         return status;
     }
@@ -127,16 +140,20 @@ static int run_change(struct cli *cli, int argc, char **argv)
     if (optind == argc && cli->command == &cli_quota_set) {
         return cli_usage(cli, "expected KEY=VALUE, with the key " KEYS_TEXT);
     }
+
     for (size_t k = 0; optind == argc && k < STI_ADMIN_RATE_COUNT; k++) {
         quota.rates[k] = STI_ADMIN_RATE_REMOVE;
     }
+
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     int rc = sti_admin_alter_quota(cli->client, &quota, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     if (cli->json) {
         cli_print_json(
             json_pack("{s:s,s:o}", "type", type_of(&quota), "name", cli_json_name(name)));
@@ -146,6 +163,7 @@ static int run_change(struct cli *cli, int argc, char **argv)
                                                 : "%s %s has no such stored quota now",
                  type_of(&quota), name);
     }
+
     return CLI_OK;
 }
 

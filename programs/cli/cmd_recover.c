@@ -58,6 +58,7 @@ static int parse(struct cli *cli, int argc, char **argv, struct args *args)
         }
         args->from_standalone = args->from_standalone || option == OPT_FROM_STANDALONE;
     }
+
     if (option == -2) {
         return status < 0 ? CLI_USAGE : status;
     }
@@ -75,6 +76,7 @@ static int become_owner(const char *path)
     if (geteuid() != 0 || st.st_uid == 0) {
         return CLI_OK;
     }
+
     bool done = setgroups(0, NULL) == 0 && setgid(st.st_gid) == 0 && setuid(st.st_uid) == 0;
     return done ? CLI_OK : failed(path, "becoming its owner");
 }
@@ -84,31 +86,38 @@ static int folder_open(struct folder *f, const char *config)
     struct sti_err err;
     char instance[PATH_MAX + 32], *data_dir;
     int32_t node_id;
+
     int rc = kernel_node_folder(config, &data_dir, &node_id, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     bool there = realpath(data_dir, f->path) != NULL;
     int status = there ? CLI_OK : failed(data_dir, "opening it");
     free(data_dir);
+
     if (status == CLI_OK) {
         status = become_owner(f->path);
     }
     if (status != CLI_OK) {
         return status;
     }
+
     rc = datadir_identity_open(f->path, node_id, true, &f->identity, &err);
     if (rc == STI_OK && f->identity.created != 0) {
         datadir_identity_close(&f->identity);
         rc = sti_err_set(&err, STI_E_NOT_FOUND, "%.150s is no data folder of a node", f->path);
     }
+
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     (void)snprintf(instance, sizeof instance, "%s/" RAFT_INSTANCE, f->path);
     if (mkdir(instance, 0750) != 0 && errno != EEXIST) {
         return failed(instance, "making it");
     }
+
     f->dir_fd = open(instance, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     return f->dir_fd >= 0 ? CLI_OK : failed(instance, "opening it");
 }
@@ -138,6 +147,7 @@ static int logs_of(const struct folder *f, bool remove)
             }
         }
     }
+
     if (dir == NULL || closedir(dir) != 0) {
         return -1;
     }
@@ -152,6 +162,7 @@ static int write_recover(const struct folder *f, char id[DATADIR_CLUSTER_ID_LEN 
     unsigned char bytes[DATADIR_CLUSTER_ID_LEN / 2];
     int fd = openat(f->dir_fd, "recover", O_RDONLY | O_CLOEXEC);
     ssize_t got = fd < 0 ? 0 : read(fd, id, DATADIR_CLUSTER_ID_LEN);
+
     if (fd >= 0) {
         (void)close(fd);
     }
@@ -161,9 +172,11 @@ static int write_recover(const struct folder *f, char id[DATADIR_CLUSTER_ID_LEN 
     if (getrandom(bytes, sizeof bytes, 0) != (ssize_t)sizeof bytes) {
         return failed(f->path, "no random bytes");
     }
+
     for (size_t i = 0; i < sizeof bytes; i++) {
         (void)snprintf(id + 2 * i, 3, "%02x", bytes[i]);
     }
+
     char line[DATADIR_CLUSTER_ID_LEN + 2];
     (void)snprintf(line, sizeof line, "%s\n", id);
     errno = sti_file_replace(f->dir_fd, "recover", line, DATADIR_CLUSTER_ID_LEN + 1, true);
@@ -176,14 +189,17 @@ static int query_cluster_id(struct cli *cli, const char *server,
 {
     struct sti_admin_cluster *cluster;
     struct sti_err err;
+
     cli->server = server;
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     int rc = sti_admin_describe_cluster(cli->client, &cluster, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     (void)snprintf(id, DATADIR_CLUSTER_ID_LEN + 1, "%s", cluster->cluster_id);
     sti_admin_cluster_free(cluster);
     return CLI_OK;
@@ -193,31 +209,37 @@ static int recover(struct cli *cli, struct folder *f, const struct args *args)
 {
     char id[DATADIR_CLUSTER_ID_LEN + 1] = "";
     struct sti_err err;
+
     if (args->join == NULL && logs_of(f, false) <= 0) {
         return cli_error(sti_err_set(&err, STI_E_NOT_FOUND,
                                      "%.150s/" RAFT_INSTANCE " holds no metadata of a cluster",
                                      f->path),
                          &err);
     }
+
     int status = args->join == NULL ? write_recover(f, id) : query_cluster_id(cli, args->join, id);
     if (status != CLI_OK) {
         return status;
     }
+
     if (args->join != NULL) {
         (void)unlinkat(f->dir_fd, "recover", 0);
         if (logs_of(f, true) < 0 || fsync(f->dir_fd) != 0) {
             return failed(f->path, "removing the old cluster's metadata");
         }
     }
+
     int rc = datadir_identity_replace(&f->identity, id, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:s,s:i}", "cluster_id", id, "node_id", f->identity.node_id));
     } else {
         printf("node %d now belongs to cluster %s. Start it.\n", (int)f->identity.node_id, id);
     }
+
     return CLI_OK;
 }
 
@@ -225,6 +247,7 @@ static int run_recover(struct cli *cli, int argc, char **argv)
 {
     struct args args = {0};
     struct folder f = {0};
+
     int status = parse(cli, argc, argv, &args);
     if (status >= 0) {
         return status;
@@ -232,11 +255,13 @@ static int run_recover(struct cli *cli, int argc, char **argv)
     if (args.from_standalone) {
         return cli_usage(cli, "--from-standalone belongs to `cluster init`");
     }
+
     status = folder_open(&f, args.config);
     if (status == CLI_OK) {
         status = recover(cli, &f, &args);
         folder_close(&f);
     }
+
     return status;
 }
 
@@ -253,10 +278,12 @@ static int init(struct cli *cli, const struct folder *f)
     if (renameat(f->identity.dir_fd, LOCAL_INSTANCE, f->dir_fd, "standalone") != 0) {
         return failed(f->path, "moving the folder " LOCAL_INSTANCE);
     }
+
     (void)unlinkat(f->dir_fd, "standalone/" PLUGIN_MARKER_FILE, 0);
     if (fsync(f->dir_fd) != 0 || fsync(f->identity.dir_fd) != 0) {
         return failed(f->path, "syncing it");
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:s,s:i}", "cluster_id", f->identity.cluster_id, "node_id",
                                  f->identity.node_id));
@@ -266,6 +293,7 @@ static int init(struct cli *cli, const struct folder *f)
                "metadata_local by metadata_raft and replication_none by replication_isr.\n",
                (int)f->identity.node_id, f->identity.cluster_id);
     }
+
     return CLI_OK;
 }
 
@@ -273,18 +301,22 @@ static int run_init(struct cli *cli, int argc, char **argv)
 {
     struct args args = {0};
     struct folder f = {0};
+
     int status = parse(cli, argc, argv, &args);
     if (status >= 0) {
         return status;
     }
+
     if (!args.from_standalone || args.join != NULL) {
         return cli_usage(cli, "expected --from-standalone; new nodes form a cluster by themselves");
     }
+
     status = folder_open(&f, args.config);
     if (status == CLI_OK) {
         status = init(cli, &f);
         folder_close(&f);
     }
+
     return status;
 }
 

@@ -21,18 +21,21 @@ static size_t print_changes(const struct cli *cli, const struct sti_admin_plugin
                                                 {NULL, NULL, 0}};
     json_t *rows = json_array();
     size_t waiting = 0;
+
     for (size_t i = 0; i < plugins->count; i++) {
         const struct sti_admin_instance *row = plugins->instances[i];
         json_array_append_new(rows, json_pack("{s:s,s:s,s:s}", "instance", row->name, "action",
                                               row->action, "reason", row->reason));
         waiting += needs_restart(row);
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:i,s:b,s:O}", "node", plugins->node_id, "applied", !dry_run,
                                  "changes", rows));
     } else {
         cli_print_table(rows, columns);
     }
+
     json_decref(rows);
     return waiting;
 }
@@ -43,19 +46,23 @@ static int run_reload(struct cli *cli, int argc, char **argv)
     struct sti_err err;
     bool dry_run = false;
     int status, option;
+
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         dry_run = true;
     }
+
     if (option == -2) {
         return status;
     }
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     int rc = sti_admin_reload(cli->client, dry_run, &plugins, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     if (print_changes(cli, plugins, dry_run) > 0) {
         rc = sti_err_set(&err, STI_E_PRECONDITION,
                          "node %d needs a restart for the changes marked \"restart\"; %s",
@@ -65,6 +72,7 @@ static int run_reload(struct cli *cli, int argc, char **argv)
         fprintf(stderr, dry_run ? "dry run: node %d is unchanged\n" : "reloaded node %d\n",
                 plugins->node_id);
     }
+
     sti_admin_plugins_free(plugins);
     return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
 }
@@ -78,16 +86,19 @@ static int run_list(struct cli *cli, int argc, char **argv)
     struct sti_admin_plugins *plugins;
     struct sti_err err;
     int status;
+
     if (cli_next_option(cli, argc, argv, &status) == -2) {
         return status;
     }
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     int rc = sti_admin_list_plugins(cli->client, &plugins, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     json_t *rows = json_array();
     for (size_t i = 0; i < plugins->count; i++) {
         const struct sti_admin_instance *row = plugins->instances[i];
@@ -97,11 +108,13 @@ static int run_list(struct cli *cli, int argc, char **argv)
                                         row->version, "generation", (json_int_t)row->generation,
                                         "restart", needs_restart(row) ? row->reason : NULL));
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:i,s:O}", "node", plugins->node_id, "plugins", rows));
     } else {
         cli_print_table(rows, columns);
     }
+
     json_decref(rows);
     sti_admin_plugins_free(plugins);
     return CLI_OK;

@@ -29,6 +29,7 @@ static bool parse_id(const struct cli *cli, const char *text, uint8_t id[16])
 {
     const char *at = text;
     size_t count = 0;
+
     memset(id, 0, 16);
     for (; *at == '-' || (count < 32 && isxdigit((unsigned char)*at)); at++) {
         if (*at != '-') {
@@ -37,11 +38,13 @@ static bool parse_id(const struct cli *cli, const char *text, uint8_t id[16])
             count++;
         }
     }
+
     if (count != 32 || *at != '\0') {
         (void)cli_usage(cli, "--id: expected an ID from `streamit list-remote`, found \"%s\"",
                         text);
         return false;
     }
+
     return true;
 }
 
@@ -70,18 +73,21 @@ static bool take_option(struct cli *cli, struct remote_args *args, int option)
 static int parse(struct cli *cli, int argc, char **argv, struct remote_args *args)
 {
     int status, option;
+
     *args = (struct remote_args){.partition = -1};
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (!take_option(cli, args, option)) {
             return CLI_USAGE;
         }
     }
+
     if (option == -2) {
         return status;
     }
     if (cli->command != &cli_list_remote && !cli_topic_given(cli)) {
         return CLI_USAGE;
     }
+
     args->timeout_ms = cli->timeout_given ? cli->timeout_ms : 0;
     return cli_connect(cli) == CLI_OK ? -1 : CLI_FAILED;
 }
@@ -94,6 +100,7 @@ static bool upload_goes_on(const struct cli *cli, const int64_t *ends, int32_t c
 {
     int32_t p = 0;
     int64_t end;
+
     while (p < count - 1 && ends[p] >= 0) {
         p++;
     }
@@ -103,6 +110,7 @@ static bool upload_goes_on(const struct cli *cli, const int64_t *ends, int32_t c
 static void print_uploaded(const struct cli *cli, const int64_t *ends, int32_t count)
 {
     json_t *rows = json_array();
+
     for (int32_t p = 0; p < count; p++) {
         if (ends[p] >= 0 && cli->json) {
             json_array_append_new(
@@ -111,6 +119,7 @@ static void print_uploaded(const struct cli *cli, const int64_t *ends, int32_t c
             printf("%s-%d is uploaded up to offset %lld\n", cli->topic, p, (long long)ends[p]);
         }
     }
+
     if (json_array_size(rows) > 0) {
         cli_print_json(json_pack("{s:s,s:O}", "topic", cli->topic, "partitions", rows));
     }
@@ -122,26 +131,33 @@ static int run_upload(struct cli *cli, int argc, char **argv)
     struct sti_admin_description *topic;
     struct remote_args args;
     struct sti_err err;
+
     int status = parse(cli, argc, argv, &args);
     if (status >= 0) {
         return status;
     }
+
     int rc = sti_admin_describe_topic(cli->client, cli->topic, &topic, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     int32_t count = (int32_t)topic->partition_count;
     sti_admin_description_free(topic);
+
     int64_t *ends = calloc((size_t)count + 1, sizeof *ends);
     if (ends == NULL) {
         return cli_error(STI_E_NO_MEMORY, NULL);
     }
+
     for (int32_t p = 0; p < count; p++) {
         ends[p] = -1;
     }
+
     do {
         rc = sti_admin_upload_records(cli->client, cli->topic, ends, count, &err);
     } while (rc == STI_E_TIMED_OUT && args.timeout_ms == 0 && upload_goes_on(cli, ends, count));
+
     print_uploaded(cli, ends, count); /* also the results before a failure */
     free(ends);
     return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
@@ -154,10 +170,12 @@ static json_t *topic_json(const struct sti_admin_remote_topic *t)
     char id[37], when[32] = "";
     time_t seconds = (time_t)(t->uploaded_ms / 1000);
     struct tm tm;
+
     cli_uuid(t->id, id);
     if (gmtime_r(&seconds, &tm) != NULL) {
         (void)strftime(when, sizeof when, "%Y-%m-%dT%H:%M:%SZ", &tm);
     }
+
     return json_pack("{s:o,s:s,s:i,s:I,s:s,s:I,s:s}", "name", cli_json_name(t->name), "id", id,
                      "partitions", t->partition_count, "bytes", (json_int_t)t->bytes, "last_upload",
                      when, "last_upload_ms", (json_int_t)t->uploaded_ms, "state", t->state);
@@ -175,24 +193,29 @@ static int run_list(struct cli *cli, int argc, char **argv)
     struct sti_admin_remote *remote;
     struct remote_args args;
     struct sti_err err;
+
     int status = parse(cli, argc, argv, &args);
     if (status >= 0) {
         return status;
     }
+
     int rc = sti_admin_list_remote(cli->client, cli->topic, args.timeout_ms, &remote, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     json_t *rows = json_array();
     for (size_t i = 0; i < remote->topic_count; i++) {
         json_array_append_new(rows, topic_json(&remote->topics[i]));
     }
+
     sti_admin_remote_free(remote);
     if (cli->json) {
         cli_print_json(json_pack("{s:O}", "topics", rows));
     } else {
         cli_print_table(rows, columns);
     }
+
     json_decref(rows);
     return CLI_OK;
 }
@@ -211,6 +234,7 @@ static void print_partitions(const struct cli *cli, const struct sti_admin_remot
                                                 {"STATUS", "status", 0},
                                                 {NULL, NULL, 0}};
     json_t *rows = json_array();
+
     for (size_t i = 0; i < remote->partition_count; i++) {
         const struct sti_admin_remote_partition *p = &remote->partitions[i];
         json_array_append_new(rows, json_pack("{s:i,s:I,s:I,s:I,s:I,s:s,s:s*}", "partition",
@@ -220,6 +244,7 @@ static void print_partitions(const struct cli *cli, const struct sti_admin_remot
                                               "status", sti_status_name(p->status), "message",
                                               p->status_message));
     }
+
     if (cli->json) {
         json_object_set_new(result, "partitions", rows);
         cli_print_json(result);
@@ -235,6 +260,7 @@ static void print_partitions(const struct cli *cli, const struct sti_admin_remot
 static bool print_corruption(const struct sti_admin_remote *remote, const char *level)
 {
     bool damaged = false;
+
     fflush(stdout);
     for (size_t i = 0; i < remote->partition_count; i++) {
         const struct sti_admin_remote_partition *p = &remote->partitions[i];
@@ -251,15 +277,18 @@ static int run_verify(struct cli *cli, int argc, char **argv)
     struct sti_admin_remote *remote;
     struct remote_args args;
     struct sti_err err;
+
     int status = parse(cli, argc, argv, &args);
     if (status >= 0) {
         return status;
     }
+
     int rc = sti_admin_verify_remote(cli->client, cli->topic, (int32_t)args.partition, args.records,
                                      args.timeout_ms, &remote, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     print_partitions(cli, remote, json_pack("{s:s}", "topic", cli->topic));
     status = print_corruption(remote, "error") ? CLI_FAILED : CLI_OK;
     sti_admin_remote_free(remote);
@@ -271,6 +300,7 @@ static int run_verify(struct cli *cli, int argc, char **argv)
 static json_t *settings_json(const struct sti_admin_remote_topic *log)
 {
     json_t *settings = json_object();
+
     for (uint32_t i = 0; i < log->setting_count; i++) {
         const char *text = log->settings[i], *equals = strchr(text, '=');
         if (equals != NULL) {
@@ -298,27 +328,33 @@ static void print_restored(const struct cli *cli, const struct sti_admin_restore
         "streamit alter-topic --name=%s --config retention.ms=%s --config retention.bytes=%s", name,
         old_value(settings, "retention.ms"), old_value(settings, "retention.bytes"));
     char id[37], log_id[37];
+
     cli_uuid(remote->topic_id, id);
     cli_uuid(log->id, log_id);
+
     if (!cli->json) {
         cli_line(stdout, "%s topic %s from the remote log %s, id %s",
                  dry_run ? "would restore" : "restored", name, log->name, log_id);
         putchar('\n');
     }
+
     print_partitions(cli, remote,
                      json_pack("{s:s,s:s?,s:b,s:o,s:o,s:O}", "name", name, "topic_id",
                                dry_run ? NULL : id, "dry_run", dry_run, "source", topic_json(log),
                                "old_settings", settings, "retention_command", command));
+
     if (!cli->json) {
         printf("\nSettings of the old topic:%s\n", log->setting_count == 0 ? " none" : "");
         for (uint32_t i = 0; i < log->setting_count; i++) {
             cli_line(stdout, "  %s", log->settings[i]);
         }
+
         printf("\nRetention %s switched off, so that it deletes no restored records.\n"
                "This command brings the old retention back, and deletes what is beyond it:\n",
                dry_run ? "would be" : "is");
         cli_line(stdout, "  %s", json_string_value(command));
     }
+
     json_decref(command);
 }
 
@@ -327,6 +363,7 @@ static int run_restore(struct cli *cli, int argc, char **argv)
     struct sti_admin_remote *remote;
     struct remote_args args;
     struct sti_err err;
+
     int status = parse(cli, argc, argv, &args);
     if (status >= 0) {
         return status;
@@ -334,8 +371,10 @@ static int run_restore(struct cli *cli, int argc, char **argv)
     if (args.restore.new_name != NULL && args.restore.new_name[0] == '\0') {
         return cli_usage(cli, "--as: the name is empty");
     }
+
     args.restore.name = cli->topic;
     args.restore.replication = (int32_t)args.replication;
+
     int rc = sti_admin_restore_topic(cli->client, &args.restore, args.timeout_ms, &remote, &err);
     if (rc != STI_OK) {
         status = cli_error(rc, &err);
@@ -346,6 +385,7 @@ static int run_restore(struct cli *cli, int argc, char **argv)
         }
         return status;
     }
+
     print_restored(cli, &args.restore, remote);
     bool dry_run = (args.restore.flags & STI_RESTORE_DRY_RUN) != 0;
     bool damaged = print_corruption(remote, dry_run ? "error" : "warning");

@@ -55,16 +55,20 @@ static bool take_option(struct cli *cli, struct topic_args *args, int option, bo
 static int parse(struct cli *cli, int argc, char **argv, struct topic_args *args, bool alter)
 {
     int status, option;
+
     memset(args, 0, sizeof *args);
     args->partition = -1;
+
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         if (!take_option(cli, args, option, alter)) {
             return CLI_USAGE;
         }
     }
+
     if (option == -2) {
         return status;
     }
+
     args->name = cli->topic;
     if (!args->defaults && !cli_topic_given(cli)) {
         return CLI_USAGE;
@@ -73,6 +77,7 @@ static int parse(struct cli *cli, int argc, char **argv, struct topic_args *args
         return cli_usage(cli, "--defaults is for settings of all topics: leave out %s",
                          args->name != NULL ? "the topic" : "--partitions");
     }
+
     return cli_connect(cli) == CLI_OK ? -1 : CLI_FAILED;
 }
 
@@ -82,10 +87,12 @@ static int run_create(struct cli *cli, int argc, char **argv)
     struct sti_admin_created created;
     struct sti_err err;
     char id[37];
+
     int status = parse(cli, argc, argv, &args, false);
     if (status >= 0) {
         return status;
     }
+
     memset(&created, 0, sizeof created);
     int rc = sti_admin_create_topic(cli->client, args.name, (int32_t)args.partitions,
                                     (int32_t)args.replication, args.settings.rows,
@@ -93,6 +100,7 @@ static int run_create(struct cli *cli, int argc, char **argv)
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     cli_uuid(created.topic_id, id);
     if (cli->json) {
         cli_print_json(json_pack("{s:s,s:s,s:i,s:i}", "name", args.name, "topic_id", id,
@@ -102,6 +110,7 @@ static int run_create(struct cli *cli, int argc, char **argv)
         printf("created topic %s with %d partition%s, replication %d\n", args.name,
                created.partitions, created.partitions == 1 ? "" : "s", created.replication);
     }
+
     return CLI_OK;
 }
 
@@ -109,6 +118,7 @@ static int run_alter(struct cli *cli, int argc, char **argv)
 {
     struct topic_args args;
     struct sti_err err;
+
     int status = parse(cli, argc, argv, &args, true);
     if (status >= 0) {
         return status;
@@ -116,11 +126,13 @@ static int run_alter(struct cli *cli, int argc, char **argv)
     if (args.partitions == 0 && args.settings.count == 0) {
         return cli_usage(cli, "nothing to alter: give --partitions or --config");
     }
+
     int rc = sti_admin_alter_topic_with(cli->client, args.name, (int32_t)args.partitions,
                                         args.settings.rows, args.settings.count, args.flags, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:s}", "name", args.defaults ? "" : args.name));
     } else if (args.defaults) {
@@ -128,6 +140,7 @@ static int run_alter(struct cli *cli, int argc, char **argv)
     } else {
         printf("altered topic %s\n", args.name);
     }
+
     return CLI_OK;
 }
 
@@ -135,19 +148,23 @@ static int run_delete(struct cli *cli, int argc, char **argv)
 {
     struct topic_args args;
     struct sti_err err;
+
     int status = parse(cli, argc, argv, &args, false);
     if (status >= 0) {
         return status;
     }
+
     int rc = sti_admin_delete_topic(cli->client, args.name, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:s}", "name", args.name));
     } else {
         printf("deleted topic %s\n", args.name);
     }
+
     return CLI_OK;
 }
 
@@ -163,13 +180,16 @@ static int run_list(struct cli *cli, int argc, char **argv)
     struct sti_admin_topics *topics = NULL;
     struct sti_err err;
     int status;
+
     if (!cli_begin(cli, argc, argv, &status)) {
         return status;
     }
+
     int rc = sti_admin_list_topics(cli->client, &topics, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     json_t *rows = json_array();
     for (size_t i = 0; i < topics->count; i++) {
         const struct sti_admin_topic *t = &topics->topics[i];
@@ -179,12 +199,14 @@ static int run_list(struct cli *cli, int argc, char **argv)
                                               "partitions", t->partitions, "replication",
                                               t->replication));
     }
+
     sti_admin_topics_free(topics);
     if (cli->json) {
         cli_print_json(json_pack("{s:O}", "topics", rows));
     } else {
         cli_print_table(rows, columns);
     }
+
     json_decref(rows);
     return CLI_OK;
 }
@@ -201,6 +223,7 @@ static json_t *partition_json(const struct sti_admin_partition *p,
         (json_int_t)p->bytes, "local_start", (json_int_t)tiers->local_start, "remote_end",
         (json_int_t)tiers->remote_end, "remote_bytes", (json_int_t)tiers->remote_bytes, "status",
         sti_status_name(p->status));
+
     if (p->status_message != NULL) {
         json_object_set_new(row, "message", json_string(p->status_message));
     }
@@ -211,6 +234,7 @@ static json_t *partition_json(const struct sti_admin_partition *p,
 static json_t *storage_json(const struct sti_admin_description *d, size_t index)
 {
     json_t *rows = json_array();
+
     for (uint32_t i = 0; i < d->partitions[index].replica_count; i++) {
         int32_t node = d->partitions[index].replicas[i];
         struct sti_admin_replica replica = sti_admin_partition_replica(d, index, node);
@@ -232,9 +256,11 @@ static void print_moves(const struct sti_admin_description *d)
                                                 {NULL, NULL, 0}};
     const char *wanted = NULL;
     json_t *rows = json_array();
+
     for (size_t i = 0; i < d->config_count; i++) {
         wanted = strcmp(d->config[i].key, "storage") == 0 ? d->config[i].value : wanted;
     }
+
     for (size_t i = 0; wanted != NULL && i < d->partition_count; i++) {
         const struct sti_admin_partition *p = &d->partitions[i];
         for (uint32_t k = 0; k < p->replica_count; k++) {
@@ -247,6 +273,7 @@ static void print_moves(const struct sti_admin_description *d)
             }
         }
     }
+
     if (json_array_size(rows) > 0) {
         cli_print_table(rows, columns);
         putchar('\n');
@@ -273,14 +300,17 @@ static void print_partitions(const struct sti_admin_description *d, const char *
                                               {"REMOTE-END", "remote_end", 0},
                                               {"REMOTE-BYTES", "remote_bytes", 0},
                                               {NULL, NULL, 0}};
+
     printf("topic %s, replication %d\nid %s\n\n", d->name, d->replication, id);
     cli_print_table(rows, columns);
+
     for (size_t i = 0; i < d->partition_count; i++) {
         if (d->partitions[i].status_message != NULL) {
             cli_line(stdout, "partition %d: %s", d->partitions[i].partition,
                      d->partitions[i].status_message);
         }
     }
+
     putchar('\n');
     if (sti_admin_partition_tiers(d, 0)->remote_end >= 0) {
         cli_print_table(rows, tiers);
@@ -292,12 +322,14 @@ static void print_description(const struct cli *cli, const struct sti_admin_desc
 {
     json_t *partitions = json_array(), *config = cli_settings_json(d->config, d->config_count);
     char id[37];
+
     cli_uuid(d->topic_id, id);
     for (size_t i = 0; i < d->partition_count; i++) {
         json_t *row = partition_json(&d->partitions[i], sti_admin_partition_tiers(d, i));
         json_object_set_new(row, "replica_storage", storage_json(d, i));
         json_array_append_new(partitions, row);
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:s,s:s,s:i,s:O,s:O}", "name", d->name, "topic_id", id,
                                  "replication", d->replication, "partitions", partitions, "config",
@@ -309,6 +341,7 @@ static void print_description(const struct cli *cli, const struct sti_admin_desc
         }
         cli_print_settings(d->config, d->config_count);
     }
+
     json_decref(partitions);
     json_decref(config);
 }
@@ -318,14 +351,17 @@ static int run_describe(struct cli *cli, int argc, char **argv)
     struct topic_args args;
     struct sti_admin_description *d = NULL;
     struct sti_err err;
+
     int status = parse(cli, argc, argv, &args, false);
     if (status >= 0) {
         return status;
     }
+
     int rc = sti_admin_describe_topic(cli->client, args.name, &d, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     sti_admin_ask_replicas(cli->client, d);
     print_description(cli, d);
     sti_admin_description_free(d);
@@ -337,6 +373,7 @@ static int run_find_leader(struct cli *cli, int argc, char **argv)
     struct sti_admin_leader leader;
     struct topic_args args;
     struct sti_err err;
+
     int status = parse(cli, argc, argv, &args, false);
     if (status >= 0) {
         return status;
@@ -344,12 +381,14 @@ static int run_find_leader(struct cli *cli, int argc, char **argv)
     if (args.partition < 0) {
         return cli_usage(cli, "--partition is missing");
     }
+
     const char *topic = args.name;
     int32_t partition = (int32_t)args.partition;
     int rc = sti_admin_find_leader(cli->client, topic, partition, &leader, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     if (cli->json) {
         cli_print_json(json_pack("{s:s,s:i,s:i,s:s,s:i,s:i}", "topic", topic, "partition",
                                  partition, "leader", leader.node_id, "host", leader.host, "port",
@@ -358,6 +397,7 @@ static int run_find_leader(struct cli *cli, int argc, char **argv)
         cli_line(stdout, "%s-%d is led by node %d at %s:%d (leader epoch %d)", topic, partition,
                  leader.node_id, leader.host, leader.port, leader.leader_epoch);
     }
+
     return CLI_OK;
 }
 
@@ -372,6 +412,7 @@ static int delete_records(struct cli *cli, struct topic_args *args, int32_t firs
     for (int32_t p = first; rc == STI_OK && p < end; p++) {
         int64_t start;
         args->before.partition = p;
+
         rc = sti_admin_delete_records(cli->client, &args->before, &start, &err);
         if (rc == STI_OK) {
             json_array_append_new(
@@ -381,9 +422,11 @@ static int delete_records(struct cli *cli, struct topic_args *args, int32_t firs
             printf("%s-%d begins at offset %lld\n", args->name, p, (long long)start);
         }
     }
+
     if (cli->json && json_array_size(rows) > 0) {
         cli_print_json(json_pack("{s:s,s:O}", "topic", args->name, "partitions", rows));
     }
+
     json_decref(rows);
     return rc == STI_OK ? CLI_OK : cli_error(rc, &err);
 }
@@ -410,6 +453,7 @@ static int run_delete_records(struct cli *cli, int argc, char **argv)
     struct sti_admin_description *d;
     struct topic_args args;
     struct sti_err err;
+
     int status = parse(cli, argc, argv, &args, false);
     if (status >= 0) {
         return status;
@@ -417,22 +461,27 @@ static int run_delete_records(struct cli *cli, int argc, char **argv)
     if (!args.before_given) {
         return cli_usage(cli, "--before is missing");
     }
+
     args.before.topic = args.name;
     if (args.partition >= 0) {
         return delete_records(cli, &args, (int32_t)args.partition, (int32_t)args.partition + 1);
     }
+
     int rc = sti_admin_describe_topic(cli->client, args.name, &d, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     int32_t count = (int32_t)d->partition_count;
     sti_admin_description_free(d);
+
     rc = check_deletion(cli, &args.before, count, &err);
     if (rc != STI_OK) {
         int failed = cli_error(rc, &err);
         fprintf(stderr, "Nothing was deleted. --partition selects a single partition.\n");
         return failed;
     }
+
     return delete_records(cli, &args, 0, count);
 }
 

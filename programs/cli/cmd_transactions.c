@@ -38,6 +38,7 @@ static struct leaders leaders_open(const struct cli *cli, bool wanted)
 {
     struct leaders leaders = {.known = json_object()};
     struct cli impatient = *cli;
+
     impatient.timeout_ms = MIN(cli->timeout_ms, LEADER_WAIT_MS);
     if (wanted) {
         (void)cli_client_new(&impatient, &leaders.client);
@@ -57,6 +58,7 @@ static json_t *ask_leader(struct leaders *leaders, const struct sti_admin_transa
     struct sti_admin_producers *all;
     struct sti_err err;
     json_t *offsets = json_object();
+
     if (sti_admin_describe_producers(leaders->client, p->topic, p->partition, &all, &err) !=
         STI_OK) {
         if ((err.traits & STI_TRAIT_RETRIABLE) != 0) { /* do not wait again for each partition */
@@ -66,6 +68,7 @@ static json_t *ask_leader(struct leaders *leaders, const struct sti_admin_transa
         }
         return offsets;
     }
+
     for (size_t i = 0; i < all->count; i++) {
         char key[24];
         snprintf(key, sizeof key, "%lld", (long long)all->producers[i].producer_id);
@@ -73,6 +76,7 @@ static json_t *ask_leader(struct leaders *leaders, const struct sti_admin_transa
             json_object_set_new(offsets, key, json_integer(all->producers[i].first_offset));
         }
     }
+
     sti_admin_producers_free(all);
     return offsets;
 }
@@ -81,18 +85,22 @@ static json_t *transaction_json(const struct sti_admin_transaction *t, struct le
 {
     json_t *partitions = json_array();
     char producer[24], key[300];
+
     snprintf(producer, sizeof producer, "%lld", (long long)t->producer_id);
     for (size_t i = 0; i < t->partition_count; i++) {
         const struct sti_admin_transaction_partition *p = &t->partitions[i];
         snprintf(key, sizeof key, "%s %d", p->topic, p->partition);
+
         if (leaders->client != NULL && json_object_get(leaders->known, key) == NULL) {
             json_object_set_new(leaders->known, key, ask_leader(leaders, p));
         }
+
         json_array_append_new(
             partitions, json_pack("{s:s,s:i,s:O?}", "topic", p->topic, "partition", p->partition,
                                   "first_offset",
                                   json_object_get(json_object_get(leaders->known, key), producer)));
     }
+
     return json_pack("{s:o,s:s,s:I,s:i,s:o,s:f,s:o}", "id", cli_json_name(t->id), "state", t->state,
                      "producer_id", (json_int_t)t->producer_id, "epoch", t->epoch, "age_s",
                      t->age_ms < 0 ? json_null() : json_real((double)t->age_ms / 1000), "timeout_s",
@@ -114,6 +122,7 @@ static json_t *rows_of(const struct cli *cli, struct sti_admin_transactions *fou
 {
     struct leaders leaders = leaders_open(cli, with_offsets);
     json_t *rows = json_array();
+
     for (size_t i = 0; i < found->count; i++) {
         json_t *row = transaction_json(&found->transactions[i], &leaders);
         if (!cli->json) {
@@ -122,6 +131,7 @@ static json_t *rows_of(const struct cli *cli, struct sti_admin_transactions *fou
         }
         json_array_append_new(rows, row);
     }
+
     leaders_close(&leaders);
     sti_admin_transactions_free(found);
     return rows;
@@ -136,6 +146,7 @@ static int run_list(struct cli *cli, int argc, char **argv)
     int64_t older_ms = 0;
     bool all = false;
     int status, option;
+
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         all = all || option == OPT_ALL;
         if (option == OPT_OLDER_THAN &&
@@ -143,23 +154,27 @@ static int run_list(struct cli *cli, int argc, char **argv)
             return CLI_USAGE;
         }
     }
+
     if (option == -2) {
         return status;
     }
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     int rc =
         sti_admin_list_transactions(cli->client, cli->topic, (uint64_t)older_ms, all, &found, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     json_t *rows = rows_of(cli, found, cli->json);
     if (cli->json) {
         cli_print_json(json_pack("{s:O}", "transactions", rows));
     } else {
         cli_print_table(rows, columns);
     }
+
     json_decref(rows);
     return CLI_OK;
 }
@@ -171,12 +186,15 @@ static int run_list(struct cli *cli, int argc, char **argv)
 static int parse_id(struct cli *cli, int argc, char **argv, const char **id)
 {
     int status, option;
+
     *id = NULL;
     cli->arguments = 1;
+
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         *id = optarg;
         cli->arguments = 0;
     }
+
     if (option == -2) {
         return status;
     }
@@ -186,6 +204,7 @@ static int parse_id(struct cli *cli, int argc, char **argv, const char **id)
     if (*id == NULL) {
         return cli_usage(cli, "--id is missing");
     }
+
     return cli_connect(cli) == CLI_OK ? -1 : CLI_FAILED;
 }
 
@@ -198,25 +217,31 @@ static int run_describe(struct cli *cli, int argc, char **argv)
     struct sti_admin_transactions *found;
     struct sti_err err;
     const char *id;
+
     int status = parse_id(cli, argc, argv, &id);
     if (status >= 0) {
         return status;
     }
+
     int rc = sti_admin_describe_transaction(cli->client, id, &found, &err);
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     json_t *rows = rows_of(cli, found, true);
     const json_t *partitions = json_object_get(json_array_get(rows, 0), "partitions");
+
     if (cli->json) {
         cli_print_json(json_incref(json_array_get(rows, 0)));
     } else {
         cli_print_table(rows, columns);
     }
+
     if (!cli->json && json_array_size(partitions) > 0) {
         putchar('\n');
         cli_print_table(partitions, of_partitions);
     }
+
     json_decref(rows);
     return CLI_OK;
 }
@@ -225,10 +250,12 @@ static int run_abort(struct cli *cli, int argc, char **argv)
 {
     struct sti_err err;
     const char *id;
+
     int status = parse_id(cli, argc, argv, &id);
     if (status >= 0) {
         return status;
     }
+
     int rc = sti_admin_abort_transaction(cli->client, id, &err);
     if (rc == STI_E_NO_TRANSACTION) {
         sti_err_set(&err, rc, "transactional id %s has no open transaction", id);
@@ -236,12 +263,14 @@ static int run_abort(struct cli *cli, int argc, char **argv)
     if (rc != STI_OK) {
         return cli_error(rc, &err);
     }
+
     cli_await_markers(cli, id);
     if (cli->json) {
         cli_print_json(json_pack("{s:o}", "id", cli_json_name(id)));
     } else {
         cli_line(stdout, "aborted the transaction of %s", id);
     }
+
     return CLI_OK;
 }
 

@@ -59,14 +59,17 @@ static int sample_topic(struct watch *w, const char *name, struct sample *sample
         }
         return STI_OK;
     }
+
     if (rc != STI_OK) {
         return rc;
     }
+
     struct row *row = &sample->rows[sample->count++];
     memset(row, 0, sizeof *row);
     snprintf(row->name, sizeof row->name, "%s", d->name);
     memcpy(row->topic_id, d->topic_id, sizeof row->topic_id);
     row->partitions = (uint32_t)d->partition_count;
+
     for (size_t i = 0; i < d->partition_count; i++) {
         const struct sti_admin_partition *p = &d->partitions[i];
         row->offline += p->status != STI_OK;
@@ -76,6 +79,7 @@ static int sample_topic(struct watch *w, const char *name, struct sample *sample
             row->records += (uint64_t)(p->high_watermark - p->log_start);
         }
     }
+
     sti_admin_description_free(d);
     return STI_OK;
 }
@@ -85,25 +89,30 @@ static int sample_take(struct watch *w, struct sample *sample, struct sti_err *e
     struct sti_admin_topics *topics = NULL;
     size_t count = w->topic_count;
     int rc = STI_OK;
+
     memset(sample, 0, sizeof *sample);
     if (count == 0) {
         rc = sti_admin_list_topics(w->cli->client, &topics, err);
         count = rc == STI_OK ? topics->count : 0;
     }
+
     sample->rows = calloc(count + 1, sizeof *sample->rows);
     if (rc == STI_OK && sample->rows == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory for %zu topics", count);
     }
+
     sample->at_us = cli_now_us();
     for (size_t i = 0; rc == STI_OK && sample->rows != NULL && i < count; i++) {
         rc = sample_topic(w, topics == NULL ? w->topics[i] : topics->topics[i].name, sample, err);
     }
+
     if (topics != NULL) {
         sti_admin_topics_free(topics);
     }
     if (rc != STI_OK) {
         sample_free(sample);
     }
+
     return rc;
 }
 
@@ -118,6 +127,7 @@ static void sample_rates(struct sample *now, struct sample *before)
 {
     qsort(before->rows, before->count, sizeof *before->rows, by_id);
     double seconds = (double)(now->at_us - before->at_us) / 1e6;
+
     for (size_t i = 0; i < now->count; i++) {
         struct row *row = &now->rows[i];
         const struct row *was =
@@ -141,9 +151,11 @@ static int busiest_first(const void *left, const void *right)
 static struct row sample_total(const struct sample *sample)
 {
     struct row total;
+
     memset(&total, 0, sizeof total);
     snprintf(total.name, sizeof total.name, "%zu topic%s", sample->count,
              sample->count == 1 ? "" : "s");
+
     for (size_t i = 0; i < sample->count; i++) {
         const struct row *row = &sample->rows[i];
         total.partitions += row->partitions;
@@ -153,6 +165,7 @@ static struct row sample_total(const struct sample *sample)
         total.records_per_s += row->records_per_s;
         total.bytes_per_s += row->bytes_per_s;
     }
+
     return total;
 }
 
@@ -168,6 +181,7 @@ static json_t *row_json(const struct row *row)
 static json_t *rows_json(const struct sample *sample, size_t most)
 {
     json_t *rows = json_array();
+
     for (size_t i = 0; i < sample->count && i < most; i++) {
         json_t *row = row_json(&sample->rows[i]);
         json_object_set_new(row, "name", json_string(sample->rows[i].name));
@@ -202,13 +216,17 @@ static void print_table(const struct watch *w, const struct sample *sample)
                                                 {NULL, NULL, 0}};
     struct row total = sample_total(sample);
     json_t *rows = rows_json(sample, rows_max(w)), *last = row_json(&total);
+
     json_object_set_new(last, "name", json_string(total.name));
     json_array_append_new(rows, last);
+
     if (w->screen) {
         fputs("\033[H\033[J", stdout); /* to the upper left corner, and clear what is below */
     }
+
     cli_print_table(rows, columns);
     json_decref(rows);
+
     if (!w->screen) {
         putchar('\n');
     }
@@ -222,9 +240,11 @@ static int sample_and_print(struct watch *w, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
+
     if (w->last.at_us != 0) {
         sample_rates(&now, &w->last);
         qsort(now.rows, now.count, sizeof *now.rows, busiest_first);
+
         if (w->cli->json) {
             struct row total = sample_total(&now);
             cli_print_json(json_pack("{s:I,s:o,s:o}", "time_ms",
@@ -235,6 +255,7 @@ static int sample_and_print(struct watch *w, struct sti_err *err)
         }
         fflush(stdout);
     }
+
     sample_free(&w->last);
     w->last = now;
     return STI_OK;
@@ -247,6 +268,7 @@ static int watch_loop(struct watch *w)
     if (rc != STI_OK) { /* a failure at the start suggests a wrong address or name */
         return cli_error(rc, &err);
     }
+
     for (int64_t i = 0; w->count == 0 || i < w->count; i++) {
         (void)poll(NULL, 0, (int)w->interval_ms);
         rc = sample_and_print(w, &err);
@@ -257,6 +279,7 @@ static int watch_loop(struct watch *w)
             return CLI_OK; /* main reports the error */
         }
     }
+
     return rc == STI_OK ? CLI_OK : CLI_FAILED;
 }
 
@@ -264,6 +287,7 @@ static int run_watch(struct cli *cli, int argc, char **argv)
 {
     struct watch w = {.cli = cli, .interval_ms = 1000};
     int status, option;
+
     cli->arguments = TOPICS_NAMED_MAX / 2;
     while ((option = cli_next_option(cli, argc, argv, &status)) >= 0) {
         bool ok = true;
@@ -276,19 +300,24 @@ static int run_watch(struct cli *cli, int argc, char **argv)
         } else {
             w.topics[w.topic_count++] = optarg;
         }
+
         if (!ok) {
             return CLI_USAGE;
         }
     }
+
     if (option == -2) {
         return status;
     }
+
     for (; optind < argc; optind++) {
         w.topics[w.topic_count++] = argv[optind];
     }
+
     if (cli_connect(cli) != CLI_OK) {
         return CLI_FAILED;
     }
+
     w.screen = !cli->json && isatty(STDOUT_FILENO);
     status = watch_loop(&w);
     sample_free(&w.last);

@@ -85,6 +85,7 @@ int cli_source_look_up(const struct cli *cli, struct cli_source *source, int64_t
 size_t cli_source_before_end(const struct cli_source *source, const struct sti_records *records)
 {
     size_t count = records->count;
+
     if (source->until_end) {
         int64_t end =
             records->partition < source->partition_count ? source->ends[records->partition] : 0;
@@ -100,20 +101,24 @@ int cli_source_caught_up(const struct cli *cli, const struct cli_source *source,
 {
     struct sti_admin_group_description *group;
     int32_t left = 0;
+
     *caught_up = false;
     int rc = sti_admin_describe_group(cli->client, source->group, &group, err);
     if (rc != STI_OK) {
         return rc == STI_E_NOT_FOUND ? STI_OK : rc; /* NOT_FOUND: no member has joined yet */
     }
+
     for (int32_t p = 0; p < source->partition_count; p++) {
         left += source->ends[p] > 0;
     }
+
     for (size_t i = 0; i < group->offset_count; i++) {
         const struct sti_admin_group_offset *row = &group->offsets[i];
         left -= strcmp(row->topic, source->topic) == 0 &&
                 row->partition < source->partition_count && source->ends[row->partition] > 0 &&
                 row->committed >= source->ends[row->partition];
     }
+
     /* The offsets of a queue group are not this consumer's. Its join will be refused. */
     *caught_up = left == 0 && sti_admin_group_queue(group) == NULL;
     sti_admin_group_description_free(group);
@@ -135,6 +140,7 @@ int cli_rewind(struct sti_consumer *consumer, const struct sti_records *records,
 void cli_warn_lost(const struct sti_records *records)
 {
     bool skipped = (records->flags & STI_RECORDS_SKIPPED) != 0;
+
     fprintf(stderr, "%swarning: %s-%d: %s %lld to %lld%s\n",
             isatty(STDERR_FILENO) ? "\r\033[K" : "", records->topic, records->partition,
             skipped ? "the group has not read records" : "the server has lost records",

@@ -47,19 +47,23 @@ static char *prompt(const char *question, const char *user)
 {
     struct sigaction leave = {.sa_handler = prompt_interrupted}, on_int, on_term;
     char line[4096]; /* the longest line of a terminal */
+
     if (!isatty(STDERR_FILENO) || tcgetattr(STDIN_FILENO, &terminal) != 0) {
         return NULL;
     }
+
     struct termios quiet = terminal;
     quiet.c_lflag = (quiet.c_lflag & ~(tcflag_t)ECHO) | ECHONL | ICANON;
     sigaction(SIGINT, &leave, &on_int);
     sigaction(SIGTERM, &leave, &on_term);
     (void)tcsetattr(STDIN_FILENO, TCSANOW, &quiet);
     fprintf(stderr, "%s for %s: ", question, user);
+
     ssize_t len = read(STDIN_FILENO, line, sizeof line);
     (void)tcsetattr(STDIN_FILENO, TCSANOW, &terminal);
     sigaction(SIGINT, &on_int, NULL);
     sigaction(SIGTERM, &on_term, NULL);
+
     char *response = len > 1 && line[len - 1] == '\n' ? strndup(line, (size_t)len - 1) : NULL;
     explicit_bzero(line, sizeof line);
     return response;
@@ -71,9 +75,11 @@ static int secret_from_file(const char *source, const char *file, char **out, st
 {
     int fd = strcmp(file, "-") == 0 ? dup(STDIN_FILENO) : open(file, O_RDONLY | O_CLOEXEC);
     const char *why = fd < 0 ? strerror(errno) : secret_read(fd, out);
+
     if (fd >= 0) {
         (void)close(fd);
     }
+
     return why == NULL ? STI_OK
                        : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                      "cannot read the file named by %s: %s", source, why);
@@ -83,6 +89,7 @@ int cli_secret_read(enum cli_secret kind, const char *file, const char *user, ch
                     struct sti_err *err)
 {
     const char *value = cli_or_env(NULL, secrets[kind].variable);
+
     *out = NULL;
     bool from_env = file == NULL;
     file = cli_or_env(file, secrets[kind].file_variable);
@@ -95,6 +102,7 @@ int cli_secret_read(enum cli_secret kind, const char *file, const char *user, ch
         return secret_from_file(from_env ? secrets[kind].file_variable : secrets[kind].option, file,
                                 out, err);
     }
+
     char *secret = value != NULL
                        ? strdup(value)
                        : prompt(kind == CLI_NEW_PASSWORD ? "New password" : "Password", user);
@@ -102,6 +110,7 @@ int cli_secret_read(enum cli_secret kind, const char *file, const char *user, ch
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the %s is missing: use %s or $%s",
                            secrets[kind].what, secrets[kind].option, secrets[kind].variable);
     }
+
     if (value == NULL && kind == CLI_NEW_PASSWORD) {
         char *again = prompt("Repeat the new password", user);
         bool same = again != NULL && strcmp(again, secret) == 0;
@@ -111,6 +120,7 @@ int cli_secret_read(enum cli_secret kind, const char *file, const char *user, ch
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the two passwords differ");
         }
     }
+
     *out = secret;
     return STI_OK;
 }
@@ -128,6 +138,7 @@ static int flag_from_env(const char *variable, uint32_t flag, uint32_t *flags, s
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "$%s: expected 1, true, 0 or false",
                            variable);
     }
+
     *flags |= flag;
     return STI_OK;
 }
@@ -180,19 +191,23 @@ static int identity_apply(struct cli_credentials *given, struct sti_client_confi
         given->password_file == NULL) {
         return STI_OK;
     }
+
     bool token = given->user == NULL &&
                  (cli_or_env(given->token_file, secrets[CLI_TOKEN].file_variable) != NULL ||
                   cli_or_env(NULL, secrets[CLI_TOKEN].variable) != NULL);
     int rc = STI_OK;
+
     config->user = token ? NULL : cli_or_env(given->user, "STREAMIT_USER");
     if (config->user == NULL && given->password_file != NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "--password-file needs --user NAME");
     }
+
     if (given->secret == NULL && token) {
         rc = cli_secret_read(CLI_TOKEN, given->token_file, "", &given->secret, err);
     } else if (given->secret == NULL && config->user != NULL) {
         rc = cli_secret_read(CLI_PASSWORD, given->password_file, config->user, &given->secret, err);
     }
+
     *(token ? &config->token : &config->password) = given->secret;
     return rc;
 }
@@ -201,10 +216,12 @@ int cli_credentials_apply(const struct cli *cli, struct sti_client_config *confi
                           struct sti_err *err)
 {
     const struct cli_credentials *given = cli->credentials;
+
     config->flags = given->flags;
     config->tls_ca = cli_or_env(given->ca, "STREAMIT_TLS_CA");
     config->tls_certificate = cli_or_env(given->certificate, "STREAMIT_TLS_CERTIFICATE");
     config->tls_key = cli_or_env(given->key, "STREAMIT_TLS_KEY");
+
     int rc = flag_from_env("STREAMIT_TLS", STI_CLIENT_TLS, &config->flags, err);
     if (rc == STI_OK) {
         rc = flag_from_env("STREAMIT_ALLOW_PLAINTEXT", STI_CLIENT_ALLOW_PLAINTEXT, &config->flags,

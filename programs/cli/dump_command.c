@@ -24,8 +24,10 @@ static int open_file(struct dump *dump, struct dump_file *file, int dir_fd, cons
     struct stat st = {0};
     int fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
     int error = fd < 0 ? errno : fstat(fd, &st) != 0 ? errno : !S_ISREG(st.st_mode) ? EINVAL : 0;
+
     *size = error == 0 ? (uint64_t)st.st_size : 0;
     dump_file_begin(dump, file, dir, name, kind, (int64_t)*size);
+
     if (error != 0) {
         dump_failure(dump, file, error);
         if (fd >= 0) {
@@ -50,11 +52,13 @@ static int frame_at(struct dump *dump, const struct dump_file *file, int fd, uin
         if (state != STI_FRAME_SOUND) {
             return state;
         }
+
         error = dump_read(&fd, buf, frame->len, pos, &got);
         if (error == 0) {
             return sti_command_frame_judge(buf, got, frame);
         }
     }
+
     dump_failure(dump, file, error);
     return -1;
 }
@@ -64,6 +68,7 @@ static bool valid_frame_follows(struct dump *dump, const struct dump_file *file,
                                 uint64_t pos, uint64_t size, uint64_t after, uint8_t *buf)
 {
     struct sti_command_frame frame;
+
     for (pos += STI_COMMAND_SECTOR; pos < size && !cli_interrupted; pos += STI_COMMAND_SECTOR) {
         if (frame_at(dump, file, fd, pos, buf, &frame) == STI_FRAME_SOUND && frame.first > after) {
             return true;
@@ -80,12 +85,14 @@ static bool print_frame(const struct dump *dump, const struct dump_file *file, u
     size_t at = 0, len;
     uint32_t taken;
     int rc;
+
     if (!dump->quiet) {
         dump_line(dump, file, "frame",
                   json_pack("{s:I,s:I,s:I,s:I,s:b}", "position", (json_int_t)pos, "length",
                             (json_int_t)frame->len, "first_index", (json_int_t)frame->first,
                             "commands", (json_int_t)frame->count, "crc_ok", 1));
     }
+
     while ((rc = sti_command_next(buf, frame, &taken, &at, &command, &len)) == STI_OK) {
         if (dump->records && !dump->quiet) {
             char *encoded = cli_base64(command, len);
@@ -95,6 +102,7 @@ static bool print_frame(const struct dump *dump, const struct dump_file *file, u
             free(encoded);
         }
     }
+
     return rc == STI_E_END;
 }
 
@@ -118,9 +126,11 @@ static void walk_frames(struct dump *dump, struct dump_file *file, int fd, uint6
         } else if (state == STI_FRAME_TAIL) {
             dump_warning(dump, file, pos, "an unfinished frame: the next start cuts it off");
         }
+
         if (state != STI_FRAME_SOUND || file->corrupt) {
             return;
         }
+
         index += frame.count;
         pos += (frame.len + STI_COMMAND_SECTOR - 1) / STI_COMMAND_SECTOR * STI_COMMAND_SECTOR;
     }
@@ -135,12 +145,14 @@ static void command_log(struct dump *dump, int dir_fd, const char *dir, const ch
     size_t got = 0, pos = 0;
     int fd = open_file(dump, &file, dir_fd, dir, name, "metadata log", &size);
     uint8_t *buf = fd < 0 ? NULL : malloc(STI_COMMAND_FRAME_LEN_MAX);
+
     int error = fd < 0        ? 0
                 : buf == NULL ? ENOMEM
                               : dump_read(&fd, buf, STI_COMMAND_SECTOR, 0, &got);
     if (error != 0) {
         dump_failure(dump, &file, error);
     }
+
     if (fd >= 0 && error == 0) {
         int rc = sti_command_log_header_get(buf, got, &base, &pos, &err);
         if (rc == STI_E_UNSUPPORTED) {
@@ -154,6 +166,7 @@ static void command_log(struct dump *dump, int dir_fd, const char *dir, const ch
             walk_frames(dump, &file, fd, base, size, buf);
         }
     }
+
     free(buf);
     if (fd >= 0) {
         (void)close(fd);
@@ -167,6 +180,7 @@ static void command_log(struct dump *dump, int dir_fd, const char *dir, const ch
 static int crc_of(int fd, uint64_t pos, uint64_t len, uint32_t *crc)
 {
     uint8_t piece[PIECE];
+
     *crc = 0;
     while (len > 0 && !cli_interrupted) {
         size_t got, want = len < PIECE ? (size_t)len : PIECE;
@@ -174,6 +188,7 @@ static int crc_of(int fd, uint64_t pos, uint64_t len, uint32_t *crc)
         if (error != 0 || got < want) {
             return error != 0 ? error : EPROTO;
         }
+
         *crc = sti_crc32c(*crc, piece, got);
         pos += got;
         len -= got;
@@ -191,16 +206,19 @@ static void snapshot(struct dump *dump, int dir_fd, const char *dir, const char 
     uint64_t size;
     uint32_t crc = 0;
     size_t got = 0, pos = 0;
+
     int fd = open_file(dump, &file, dir_fd, dir, name, "metadata snapshot", &size);
     if (fd < 0) {
         return;
     }
+
     int error = dump_read(&fd, bytes, sizeof bytes, 0, &got);
     int rc = sti_command_snapshot_get(bytes, got, &head, &pos, &err);
     bool whole = rc == STI_OK && head.payload_len == size - STI_COMMAND_SNAPSHOT_HEAD_LEN;
     if (error == 0 && whole) {
         error = crc_of(fd, STI_COMMAND_SNAPSHOT_HEAD_LEN, head.payload_len, &crc);
     }
+
     if (error != 0) {
         dump_failure(dump, &file, error == EPROTO ? ENOENT : error);
     } else if (rc == STI_E_UNSUPPORTED) {
@@ -220,6 +238,7 @@ static void snapshot(struct dump *dump, int dir_fd, const char *dir, const char 
                   json_pack("{s:I,s:I,s:b}", "index", (json_int_t)head.index, "payload_length",
                             (json_int_t)head.payload_len, "crc_ok", 1));
     }
+
     (void)close(fd);
 }
 
@@ -232,13 +251,16 @@ static void checksummed_text(struct dump *dump, int dir_fd, const char *dir, con
     char *text, *end = NULL;
     size_t len;
     int rc = dump_read_small(dir_fd, name, TEXT_MAX, &text, &len);
+
     dump_file_begin(dump, &file, dir, name, "text", (int64_t)len);
     if (rc != 0) {
         dump_failure(dump, &file, rc);
         return;
     }
+
     char *sum = strstr(text, key);
     unsigned long stored = sum == NULL ? 0 : strtoul(sum + sizeof key - 1, &end, 16);
+
     if (sum == NULL || end != sum + sizeof key - 1 + 8 || *end != '\n' || end + 1 != text + len) {
         dump_corruption(dump, &file, sum == NULL ? len : (uint64_t)(sum - text),
                         "there is no checksum at its end");
@@ -258,6 +280,7 @@ static void checksummed_text(struct dump *dump, int dir_fd, const char *dir, con
         }
         dump_line(dump, &file, "text", members);
     }
+
     free(text);
 }
 

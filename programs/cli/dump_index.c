@@ -26,6 +26,7 @@ static int load(struct dump_cursor *cursor)
     if (!cursor->more) {
         return 0;
     }
+
     if (cursor->at < cursor->buf_pos || cursor->at + len > cursor->buf_pos + cursor->buf_len) {
         int rc =
             dump_read(&cursor->fd, cursor->buf, sizeof cursor->buf, cursor->at, &cursor->buf_len);
@@ -35,12 +36,14 @@ static int load(struct dump_cursor *cursor)
             return rc;
         }
     }
+
     const uint8_t *bytes = cursor->buf + (cursor->at - cursor->buf_pos);
     if (cursor->by_time) {
         cursor->time = sti_time_entry_get(bytes);
     } else {
         cursor->index = sti_index_entry_get(bytes);
     }
+
     return 0;
 }
 
@@ -48,6 +51,7 @@ static void cursor_open(struct dump_cursor *cursor, const struct dump_partition 
                         const char *name, int64_t base_offset, bool by_time)
 {
     struct stat st;
+
     cursor->by_time = by_time;
     cursor->base_offset = base_offset;
     cursor->max_timestamp = -1;
@@ -55,6 +59,7 @@ static void cursor_open(struct dump_cursor *cursor, const struct dump_partition 
     cursor->fd = openat(part->dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
     cursor->error = cursor->fd < 0 ? errno : 0;
     cursor->time_before.timestamp = -1;
+
     cursor->present = cursor->fd >= 0 && fstat(cursor->fd, &st) == 0 && S_ISREG(st.st_mode);
     if (cursor->present) {
         cursor->size = (uint64_t)st.st_size;
@@ -77,6 +82,7 @@ static void next(struct dump *dump, struct dump_cursor *cursor)
     cursor->index_before = cursor->index;
     cursor->time_before = cursor->time;
     cursor->at += entry_len(cursor);
+
     int rc = load(cursor);
     if (rc != 0) {
         dump_failure(dump, &cursor->file, rc);
@@ -146,6 +152,7 @@ void dump_cursor_batch(struct dump *dump, struct dump_cursor *cursor, uint64_t p
         }
         next(dump, cursor);
     }
+
     if (header->max_timestamp > cursor->max_timestamp) {
         cursor->max_timestamp = header->max_timestamp;
     }
@@ -182,6 +189,7 @@ void dump_cursor_end(struct dump *dump, struct dump_cursor *cursor, bool lenient
                      "its last entry does not tell the newest timestamp of the segment, %" PRId64,
                      cursor->max_timestamp);
     }
+
     if (cursor->fd >= 0) {
         (void)close(cursor->fd);
         cursor->fd = -1;
@@ -196,6 +204,7 @@ static void print_entry(const struct dump *dump, const struct dump_cursor *curso
                                    "relative_offset", relative)
                        : json_pack("{s:I,s:I}", "relative_offset", relative, "position",
                                    (json_int_t)cursor->index.pos);
+
     if (cursor->base_offset >= 0) {
         json_object_set_new(line, "offset", json_integer(cursor->base_offset + relative));
     }
@@ -206,13 +215,16 @@ void dump_index(struct dump *dump, const struct dump_partition *part, const char
                 int64_t base_offset, bool by_time)
 {
     struct dump_cursor cursor = {.fd = -1};
+
     cursor_open(&cursor, part, name, base_offset, by_time);
     dump_file_begin(dump, &cursor.file, part->dir, name, by_time ? "time index" : "offset index",
                     (int64_t)cursor.size);
+
     if (cursor.fd < 0) {
         dump_failure(dump, &cursor.file, cursor.error);
         return;
     }
+
     while (cursor.more && !dump->quiet && !cli_interrupted) {
         print_entry(dump, &cursor);
         cursor.at += entry_len(&cursor);
@@ -221,5 +233,6 @@ void dump_index(struct dump *dump, const struct dump_partition *part, const char
             dump_failure(dump, &cursor.file, rc);
         }
     }
+
     (void)close(cursor.fd);
 }

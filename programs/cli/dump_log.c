@@ -40,6 +40,7 @@ struct pass {
 static json_t *batch_members(uint64_t pos, const struct sti_batch_header *h, bool valid)
 {
     const char *codec = sti_codec_name((int)(h->attributes & STI_BATCH_CODEC_MASK));
+
     return json_pack(
         "{s:I,s:I,s:I,s:I,s:i,s:s,s:I,s:i,s:i,s:i,s:I,s:I,s:s,s:i,s:b}", "base_offset",
         (json_int_t)h->base_offset, "last_offset", (json_int_t)sti_batch_last_offset(h), "position",
@@ -60,20 +61,24 @@ static void print_batch(const struct pass *p, uint64_t pos, const struct sti_bat
     if (p->dump->quiet) {
         return;
     }
+
     if (p->dump->cli->json) {
         dump_line(p->dump, &p->file, "batch", batch_members(pos, h, valid));
         return;
     }
+
     printf("  batch  base_offset: %" PRId64 "  last_offset: %" PRId64 "  position: %" PRIu64
            "  length: %" PRIu64 "  epoch: %" PRId32 "  codec: %s",
            h->base_offset, sti_batch_last_offset(h), pos, h->total_len, h->leader_epoch,
            codec == NULL ? "unknown" : codec);
+
     if (h->producer_id >= 0) {
         printf("  producer: %" PRId64 "/%" PRId32 "/%" PRId32, h->producer_id, h->producer_epoch,
                h->base_sequence);
     } else {
         fputs("  producer: -", stdout);
     }
+
     printf("  count: %" PRId32 "  timestamps: %" PRId64 "..%" PRId64 "%s%s%s%s  crc: %s\n",
            h->record_count, h->base_timestamp, h->max_timestamp,
            (h->attributes & STI_BATCH_LOG_APPEND_TIME) != 0 ? " append" : "",
@@ -111,17 +116,20 @@ static void follow_transaction(struct pass *p, const struct sti_batch_header *h)
     while (at < part->open_count && part->open[at].producer_id != h->producer_id) {
         at++;
     }
+
     if ((h->attributes & STI_BATCH_CONTROL) == 0) {
         if (at == part->open_count && at < DUMP_OPEN_MAX) {
             part->open[part->open_count++] = span;
         }
         return;
     }
+
     span = (struct sti_aborted){h->producer_id, -1, h->base_offset};
     if (at < part->open_count) {
         span.first_offset = part->open[at].first_offset;
         part->open[at] = part->open[--part->open_count];
     }
+
     print_transaction(p->dump, &p->file, &span,
                       h->base_sequence == 0   ? "aborted"
                       : h->base_sequence == 1 ? "committed"
@@ -155,11 +163,13 @@ static void dump_records(struct pass *p, uint64_t pos, const struct sti_batch_he
     struct sti_record record;
     struct sti_err err;
     size_t got;
+
     if (header->total_len > STI_BATCH_INFLATED_MAX) {
         dump_warning(p->dump, &p->file, pos, "a batch of %" PRIu64 " bytes: records are not shown",
                      header->total_len);
         return;
     }
+
     if (header->total_len > p->batch_capacity) {
         uint8_t *grown = realloc(p->batch, (size_t)header->total_len);
         if (grown == NULL) {
@@ -169,11 +179,13 @@ static void dump_records(struct pass *p, uint64_t pos, const struct sti_batch_he
         p->batch = grown;
         p->batch_capacity = (size_t)header->total_len;
     }
+
     int rc = dump_read(&p->fd, p->batch, (size_t)header->total_len, pos, &got);
     if (rc != 0 || got < header->total_len) {
         dump_failure(p->dump, &p->file, rc != 0 ? rc : ENOENT);
         return;
     }
+
     sti_err_clear(&err);
     rc = sti_batch_iter_init(p->iter, p->batch, got, STI_BATCH_INFLATED_MAX, &err);
     while (rc == STI_OK && !cli_interrupted) {
@@ -182,6 +194,7 @@ static void dump_records(struct pass *p, uint64_t pos, const struct sti_batch_he
             print_record(p, &record);
         }
     }
+
     if (rc != STI_OK && rc != STI_E_END) {
         dump_corruption(p->dump, &p->file, pos, "the records of the batch cannot be read: %s: %s",
                         sti_status_name(rc), err.msg);
@@ -200,6 +213,7 @@ static void check_epoch(struct pass *p, uint64_t pos, const struct sti_batch_hea
                         "the batch has epoch %" PRId32 ", one before it had %" PRId32,
                         header->leader_epoch, p->seg->epoch);
     }
+
     p->seg->epoch = header->leader_epoch;
     if (!dump_epoch_matches(p->part, header->base_offset, header->leader_epoch, &expected)) {
         dump_corruption(p->dump, &p->file, pos,
@@ -239,12 +253,15 @@ static void check_listed(struct pass *p, uint64_t pos, const struct sti_batch_he
 static void valid_batch(struct pass *p, uint64_t pos, const struct sti_batch_header *header)
 {
     struct dump_segment *seg = p->seg;
+
     p->dump->batches++;
     p->dump->record_count += (uint64_t)header->record_count;
     print_batch(p, pos, header, true);
+
     if ((header->attributes & STI_BATCH_TRANSACTIONAL) != 0) {
         follow_transaction(p, header);
     }
+
     check_listed(p, pos, header);
     if (seg->expected >= 0 && header->base_offset != seg->expected) {
         dump_corruption(p->dump, &p->file, pos,
@@ -261,6 +278,7 @@ static void valid_batch(struct pass *p, uint64_t pos, const struct sti_batch_hea
         p->resync = false;
         seg->expected = sti_batch_last_offset(header) + 1;
     }
+
     if (p->dump->records) {
         dump_records(p, pos, header);
     }
@@ -280,19 +298,23 @@ static bool unfinished(struct pass *p, uint64_t pos)
         header.total_len > left) {
         return true;
     }
+
     while (left > 0) {
         size_t len = left < WINDOW ? (size_t)left : WINDOW;
         if (sti_log_walk_bytes(&p->walk, pos, len, &data, NULL) != STI_OK) {
             return false;
         }
+
         for (size_t i = 0; i < len; i++) {
             if (data[i] != 0) {
                 return false;
             }
         }
+
         pos += len;
         left -= len;
     }
+
     return true;
 }
 
@@ -302,9 +324,11 @@ static void check_rest(struct pass *p, uint64_t pos, const struct sti_err *why)
     struct dump_segment *seg = p->seg;
     uint64_t left = p->walk.limit - pos;
     bool tail = seg->last && unfinished(p, pos);
+
     if (cli_interrupted) {
         return; /* the rest was not read completely */
     }
+
     if (seg->expected >= 0 && seg->expected < p->part->synced_end) {
         dump_corruption(p->dump, &p->file, pos,
                         "%s; everything below offset %" PRId64
@@ -323,6 +347,7 @@ static void check_rest(struct pass *p, uint64_t pos, const struct sti_err *why)
                         "%s; nothing sound follows: recovery cuts %" PRIu64 " bytes off here",
                         why->msg, left);
     }
+
     if (p->file.corrupt) { /* do not also report a gap before the next segment */
         seg->expected = -1;
     }
@@ -334,33 +359,41 @@ static bool bad_batch(struct pass *p, uint64_t *pos, const struct sti_err *why)
 {
     struct sti_batch_header header;
     uint64_t found = 0;
+
     if (sti_log_walk_header(&p->walk, *pos, &header, NULL) == STI_OK) {
         print_batch(p, *pos, &header, false);
     }
+
     int64_t floor = p->seg->expected < 0 ? 0 : p->seg->expected;
     bool may_be_tail = p->seg->last && floor >= p->part->synced_end;
     uint64_t from = may_be_tail ? unfinished_skip(&p->walk, *pos, p->seg->expected) : *pos + 1;
     int rc = sti_log_walk_find(&p->walk, from, floor, &found, &header, NULL);
+
     if (cli_interrupted) {
         return false;
     }
+
     if (rc == STI_E_IO) {
         dump_failure(p->dump, &p->file, EIO);
         return false;
     }
+
     if (rc != STI_OK) {
         check_rest(p, *pos, why);
         return false;
     }
+
     dump_corruption(p->dump, &p->file, *pos,
                     "%s; the next sound batch begins at position %" PRIu64 " with offset %" PRId64,
                     why->msg, found, header.base_offset);
+
     if (p->index != NULL) {
         dump_cursor_skip(p->dump, p->index, found, header.base_offset);
     }
     if (p->time != NULL) {
         dump_cursor_skip(p->dump, p->time, found, header.base_offset);
     }
+
     p->seg->expected = header.base_offset;
     *pos = found;
     return true;
@@ -373,6 +406,7 @@ static bool shrunk(struct pass *p)
     if (fstat(p->fd, &st) != 0 || (uint64_t)st.st_size >= p->walk.limit) {
         return false;
     }
+
     sti_log_walk_init(&p->walk, dump_read, &p->fd, p->window, WINDOW, (uint64_t)st.st_size);
     return true;
 }
@@ -384,6 +418,7 @@ static bool skip_padding(struct pass *p, uint64_t pos)
     if (!p->seg->last || p->unpadded) {
         return false;
     }
+
     p->unpadded = true;
     uint64_t end = sti_log_walk_padding(&p->walk, pos);
     sti_log_walk_init(&p->walk, dump_read, &p->fd, p->window, WINDOW, end);
@@ -398,6 +433,7 @@ static uint64_t walk_log(struct pass *p)
         struct sti_batch_header header;
         struct sti_err why;
         sti_err_clear(&why);
+
         int rc = sti_log_walk_prove(&p->walk, pos, &header, &why);
         if (rc == STI_OK) {
             valid_batch(p, pos, &header);
@@ -413,6 +449,7 @@ static uint64_t walk_log(struct pass *p)
             break;
         }
     }
+
     return pos;
 }
 
@@ -421,17 +458,22 @@ static uint64_t walk_log(struct pass *p)
 static int open_log(struct pass *p, const char *name, uint64_t *size)
 {
     struct stat st = {0};
+
     p->fd = openat(p->part->dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
     *size = 0;
+
     if (p->fd < 0) {
         return errno;
     }
+
     int rc = fstat(p->fd, &st) != 0 ? errno : !S_ISREG(st.st_mode) ? EINVAL : 0;
     *size = rc == 0 ? (uint64_t)st.st_size : 0;
+
     p->window = rc == 0 ? malloc(WINDOW) : NULL;
     if (rc == 0 && p->window == NULL) {
         rc = ENOMEM;
     }
+
     if (rc == 0) {
         (void)posix_fadvise(p->fd, 0, 0, POSIX_FADV_SEQUENTIAL);
         sti_log_walk_init(&p->walk, dump_read, &p->fd, p->window, WINDOW, *size);
@@ -460,13 +502,16 @@ void dump_log(struct dump *dump, struct dump_partition *part, const char *name,
                      .fd = -1,
                      .iter = &iter};
     uint64_t size;
+
     memset(&iter, 0, sizeof iter);
     if (dump->verify && seg->base_offset >= 0) { /* before the log, which may be growing */
         dump_cursor_open(p.index = &index, part, seg->base_offset, false);
         dump_cursor_open(p.time = &time, part, seg->base_offset, true);
     }
+
     int rc = open_log(&p, name, &size);
     dump_file_begin(dump, &p.file, part->dir, name, "log", (int64_t)size);
+
     if (rc != 0) {
         dump_failure(dump, &p.file, rc);
     } else {
@@ -479,19 +524,23 @@ void dump_log(struct dump *dump, struct dump_partition *part, const char *name,
                             seg->expected - 1, part->synced_end);
         }
     }
+
     /* Index entries past the end are expected if the log is corrupt, unclean or only partly read.
      */
     bool lenient = p.file.corrupt || (seg->last && !part->clean) || rc != 0 || cli_interrupted;
+
     if (p.index != NULL && size + index.size + time.size > 0) {
         dump_cursor_end(dump, &index, lenient, false);
         dump_cursor_end(dump, &time, lenient, !seg->last && !p.file.corrupt);
     }
+
     for (int i = 0; i < 2; i++) {
         struct dump_cursor *cursor = i == 0 ? &index : &time;
         if (cursor->fd >= 0) {
             (void)close(cursor->fd);
         }
     }
+
     sti_batch_iter_fini(&iter);
     close_log(&p);
 }
@@ -505,13 +554,16 @@ void dump_verify_index(struct dump *dump, const struct dump_partition *part, int
     char name[STI_LOG_NAME_LEN];
     uint64_t size, pos = 0;
     int64_t floor = base_offset;
+
     dump_cursor_open(&cursor, part, base_offset, by_time);
     sti_log_name(name, base_offset, ".log");
+
     int rc = open_log(&p, name, &size);
     if (rc != 0) {
         dump_warning(dump, &cursor.file, 0, "%s: %s: the entries are not compared", name,
                      strerror(rc));
     }
+
     while (rc == 0 && !cli_interrupted) {
         struct sti_batch_header header;
         int found = sti_log_walk_header(&p.walk, pos, &header, NULL);
@@ -522,17 +574,21 @@ void dump_verify_index(struct dump *dump, const struct dump_partition *part, int
                 dump_cursor_skip(dump, &cursor, pos, header.base_offset);
             }
         }
+
         if (found != STI_OK) {
             break;
         }
+
         dump_cursor_batch(dump, &cursor, pos, &header);
         pos += header.total_len;
         floor = sti_batch_last_offset(&header) + 1;
     }
+
     if (rc == 0) {
         dump_cursor_end(dump, &cursor, false, false);
     } else if (cursor.fd >= 0) {
         (void)close(cursor.fd);
     }
+
     close_log(&p);
 }

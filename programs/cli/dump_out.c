@@ -17,11 +17,13 @@ static void print_members(json_t *members)
     const char *key;
     json_t *value;
     const char *between = "";
+
     json_object_foreach(members, key, value)
     {
         fputs(between, stdout);
         escape_print(stdout, key);
         fputs(": ", stdout);
+
         if (json_is_string(value) && strpbrk(json_string_value(value), " \"\n\t") == NULL) {
             escape_print(stdout, json_string_value(value));
         } else {
@@ -31,6 +33,7 @@ static void print_members(json_t *members)
         }
         between = "  ";
     }
+
     fputc('\n', stdout);
 }
 
@@ -40,6 +43,7 @@ void dump_line(const struct dump *dump, const struct dump_file *file, const char
     if (members == NULL) {
         exit(cli_error(STI_E_NO_MEMORY, NULL));
     }
+
     if (dump->cli->json) {
         json_t *line = json_pack("{s:s,s:s}", "type", type, "file", file->path);
         if (line == NULL) { /* the path is not UTF-8 */
@@ -51,6 +55,7 @@ void dump_line(const struct dump *dump, const struct dump_file *file, const char
         printf("  %s  ", type);
         print_members(members);
     }
+
     json_decref(members);
 }
 
@@ -63,14 +68,17 @@ void dump_file_begin(struct dump *dump, struct dump_file *file, const char *dir,
         sizeof file->path) {
         file->path[sizeof file->path - 1] = '\0';
     }
+
     file->corrupt = false;
     if (kind == NULL) {
         return;
     }
+
     dump->files++;
     if (dump->quiet) {
         return;
     }
+
     if (dump->cli->json) {
         dump_line(dump, file, "file",
                   size < 0 ? json_pack("{s:s}", "kind", kind)
@@ -86,20 +94,24 @@ void dump_corruption(struct dump *dump, struct dump_file *file, uint64_t pos, co
 {
     char text[512];
     va_list args;
+
     if (file->corrupt) {
         return;
     }
+
     file->corrupt = true;
     dump->corrupt++;
     va_start(args, fmt);
     (void)vsnprintf(text, sizeof text, fmt, args);
     va_end(args);
+
     if (dump->cli->json) {
         dump_line(dump, file, "damage",
                   json_pack("{s:I,s:s}", "position", (json_int_t)pos, "reason", text));
     } else if (!dump->verify) {
         cli_line(stdout, "  damage  position: %" PRIu64 "  %s", pos, text);
     }
+
     if (dump->verify) {
         fflush(stdout);
         cli_line(stderr, "error: %s: %s: position %" PRIu64 ": %s",
@@ -112,14 +124,17 @@ void dump_warning(struct dump *dump, const struct dump_file *file, uint64_t pos,
 {
     char text[512];
     va_list args;
+
     dump->warnings++;
     va_start(args, fmt);
     (void)vsnprintf(text, sizeof text, fmt, args);
     va_end(args);
+
     if (dump->cli->json) {
         dump_line(dump, file, "warning",
                   json_pack("{s:I,s:s}", "position", (json_int_t)pos, "reason", text));
     }
+
     fflush(stdout);
     cli_line(stderr, "warning: %s: position %" PRIu64 ": %s", file->path, pos, text);
 }
@@ -127,10 +142,12 @@ void dump_warning(struct dump *dump, const struct dump_file *file, uint64_t pos,
 void dump_failure(struct dump *dump, const struct dump_file *file, int error)
 {
     struct sti_err err;
+
     if (error == ENOENT) {
         dump_warning(dump, file, 0, "it was removed meanwhile");
         return;
     }
+
     dump->failures++;
     sti_err_set(&err, STI_E_IO, "%.180s: %s", file->path, strerror(error));
     (void)cli_error(err.code, &err);
@@ -139,6 +156,7 @@ void dump_failure(struct dump *dump, const struct dump_file *file, int error)
 int dump_end(struct dump *dump)
 {
     static const char keys[] = "{s:s,s:I,s:I,s:I,s:I,s:I,s:I}";
+
     if (dump->cli->json) {
         cli_print_json(
             json_pack(keys, "type", "summary", "partitions", (json_int_t)dump->partitions, "files",
@@ -153,6 +171,7 @@ int dump_end(struct dump *dump)
                 dump->partitions, dump->files, dump->batches, dump->record_count, dump->corrupt,
                 dump->warnings);
     }
+
     if (cli_interrupted) {
         return CLI_INTERRUPTED;
     }
@@ -167,6 +186,7 @@ int dump_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
         if (cli_interrupted) {
             return EINTR; /* this ends a long search through a large file */
         }
+
         ssize_t n = pread(*fd, (char *)buf + *got, len - *got, (off_t)(pos + *got));
         if (n < 0 && errno == EINTR) {
             continue;
@@ -179,18 +199,22 @@ int dump_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
         }
         *got += (size_t)n;
     }
+
     return 0;
 }
 
 int dump_read_small(int dir_fd, const char *name, size_t max, char **data, size_t *len)
 {
     struct stat st;
+
     *data = NULL;
     *len = 0;
+
     int fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
     if (fd < 0) {
         return errno;
     }
+
     int rc = fstat(fd, &st) != 0 ? errno : !S_ISREG(st.st_mode) ? EINVAL : 0;
     if (rc == 0 && (uint64_t)st.st_size > max) {
         rc = EFBIG;
@@ -201,12 +225,14 @@ int dump_read_small(int dir_fd, const char *name, size_t max, char **data, size_
     if (rc == 0) {
         rc = dump_read(&fd, *data, (size_t)st.st_size, 0, len);
     }
+
     if (rc == 0) {
         (*data)[*len] = '\0';
     } else {
         free(*data);
         *data = NULL;
     }
+
     (void)close(fd);
     return rc;
 }

@@ -23,15 +23,18 @@ static int load_epochs(struct dump_partition *part, size_t *pos, struct sti_err 
     size_t len, at = 0, capacity = 0;
     struct sti_epoch_entry entry;
     int rc = dump_read_small(part->dir_fd, STI_FILE_EPOCHS, EPOCHS_BYTES_MAX, &text, &len);
+
     free(part->epochs);
     part->epochs = NULL;
     part->epoch_count = 0;
     part->epochs_known = false;
     *pos = 0;
+
     if (rc != 0) {
         return rc == ENOENT ? STI_E_NOT_FOUND
                             : sti_err_set(err, STI_E_IO, STI_FILE_EPOCHS ": %s", strerror(rc));
     }
+
     while ((rc = sti_epochs_next(text, len, &at, &entry, err)) == STI_OK) {
         size_t line = at;
         if (part->epoch_count > 0 && entry.epoch <= part->epochs[part->epoch_count - 1].epoch) {
@@ -40,6 +43,7 @@ static int load_epochs(struct dump_partition *part, size_t *pos, struct sti_err 
             at = line;
             break;
         }
+
         if (part->epoch_count == capacity) {
             capacity = capacity == 0 ? 16 : capacity * 2;
             struct sti_epoch_entry *grown = realloc(part->epochs, capacity * sizeof entry);
@@ -51,6 +55,7 @@ static int load_epochs(struct dump_partition *part, size_t *pos, struct sti_err 
         }
         part->epochs[part->epoch_count++] = entry;
     }
+
     free(text);
     *pos = at;
     part->epochs_known = rc == STI_E_END;
@@ -72,18 +77,21 @@ bool dump_epoch_matches(struct dump_partition *part, int64_t base_offset, int32_
     size_t pos;
     const struct sti_epoch_entry *last =
         part->epoch_count > 0 ? &part->epochs[part->epoch_count - 1] : NULL;
+
     if (!part->epochs_known || (*expected = epoch_at(part, base_offset)) == epoch) {
         return true;
     }
     if (last != NULL && epoch > last->epoch && base_offset > last->start_offset) {
         return true; /* an epoch is recorded some time after it starts */
     }
+
     if (!part->epochs_reloaded) { /* a running node may have changed the checkpoint */
         part->epochs_reloaded = true;
         if (load_epochs(part, &pos, NULL) != STI_OK) {
             return true;
         }
     }
+
     return (*expected = epoch_at(part, base_offset)) == epoch;
 }
 
@@ -99,6 +107,7 @@ static bool small_text(struct dump *dump, const struct dump_partition *part, con
     if (rc == ENOENT) {
         return false;
     }
+
     dump_file_begin(dump, file, part->dir, name, show ? "text" : NULL, (int64_t)*len);
     if (rc == EFBIG && show) {
         dump_corruption(dump, file, max, "it is larger than such a file can be");
@@ -117,6 +126,7 @@ static bool report_parse_result(struct dump *dump, struct dump_file *file, bool 
     } else {
         json_decref(members);
     }
+
     if (rc == STI_E_UNSUPPORTED && show) {
         dump_warning(dump, file, pos, "%s", err->msg);
     } else if (rc != STI_OK && show) {
@@ -132,16 +142,19 @@ static void load_meta(struct dump *dump, const struct dump_partition *part, bool
     char *text, id_text[37] = "";
     uint8_t id[16];
     size_t len, pos = 0;
+
     if (!show) {
         return;
     }
     if (!small_text(dump, part, STI_FILE_META, show, &file, &text, &len)) {
         return;
     }
+
     int rc = sti_meta_parse(text, len, id, &pos, &err);
     if (rc == STI_OK) {
         cli_uuid(id, id_text);
     }
+
     (void)report_parse_result(dump, &file, show, rc, pos, &err,
                               json_pack("{s:s}", "topic_id", id_text));
     free(text);
@@ -163,15 +176,18 @@ static void load_recovery(struct dump *dump, struct dump_partition *part, bool s
     struct sti_err err;
     char *text;
     size_t len, pos = 0, at = 0;
+
     if (!small_text(dump, part, STI_FILE_RECOVERY, show, &file, &text, &len)) {
         return;
     }
+
     int rc = sti_recovery_point_parse(text, len, &point, &at, &pos, &err);
     json_t *members = json_pack("{s:I,s:s,s:b}", "recovery_point", (json_int_t)point.recovery_point,
                                 "boot_id", point.boot_id, "clean", (int)point.clean);
     json_t *rows = json_array();
     free(part->listed); /* a file that is dumped on its own is loaded twice */
     part->listed_count = 0;
+
     part->listed = rc == STI_OK ? calloc(point.segment_count + 1u, sizeof *part->listed) : NULL;
     while (part->listed != NULL &&
            sti_recovery_segment_next(text, &at, &part->listed[part->listed_count])) {
@@ -182,11 +198,13 @@ static void load_recovery(struct dump *dump, struct dump_partition *part, bool s
                                         (json_int_t)seg->end_offset, "bytes", (json_int_t)seg->size,
                                         "max_timestamp", (json_int_t)seg->max_timestamp));
     }
+
     json_object_set_new(members, "segments", rows);
     if (report_parse_result(dump, &file, show, rc, pos, &err, members)) {
         part->clean = point.clean;
         part->synced_end = point.recovery_point;
     }
+
     free(text);
 }
 
@@ -198,14 +216,17 @@ static void load_offset(struct dump *dump, const struct dump_partition *part, co
     char *text;
     size_t len, pos = 0;
     int64_t offset = -1;
+
     if (!small_text(dump, part, name, show, &file, &text, &len)) {
         return;
     }
+
     int rc = sti_offset_parse(text, len, &offset, &pos, &err);
     if (report_parse_result(dump, &file, show, rc, pos, &err,
                             json_pack("{s:I}", "offset", (json_int_t)offset))) {
         *out = offset;
     }
+
     free(text);
 }
 
@@ -218,15 +239,18 @@ static void show_corruption(struct dump *dump, const struct dump_partition *part
     struct sti_err err;
     char *text;
     size_t len, at = 0;
+
     int rc = dump_read_small(part->dir_fd, STI_FILE_DAMAGE, STI_DAMAGE_FILE_MAX, &text, &len);
     if (rc == ENOENT) {
         return;
     }
+
     dump_file_begin(dump, &file, part->dir, STI_FILE_DAMAGE, "text", (int64_t)len);
     if (rc != 0 && rc != EFBIG) {
         dump_failure(dump, &file, rc);
         return;
     }
+
     int found = rc == EFBIG ? sti_err_set(&err, STI_E_DATA_LOSS, "it is larger than it can be") : 0;
     while (found == STI_OK && (found = sti_damage_next(text, len, &at, &range, &err)) == STI_OK) {
         if (!dump->quiet) {
@@ -238,6 +262,7 @@ static void show_corruption(struct dump *dump, const struct dump_partition *part
                                 (json_int_t)range.to_offset, "crc", (json_int_t)range.crc));
         }
     }
+
     if (found == STI_E_UNSUPPORTED) {
         dump_warning(dump, &file, at, "%s", err.msg);
     } else if (found != STI_E_END) {
@@ -245,6 +270,7 @@ static void show_corruption(struct dump *dump, const struct dump_partition *part
     } else {
         dump_warning(dump, &file, 0, "the node has found damage before, and has written it down");
     }
+
     free(text);
 }
 
@@ -253,17 +279,20 @@ static void show_epochs(struct dump *dump, struct dump_partition *part, bool sho
     struct dump_file file;
     struct sti_err err;
     size_t pos;
+
     sti_err_clear(&err);
     int rc = load_epochs(part, &pos, &err);
     if (!show || rc == STI_E_NOT_FOUND) {
         return;
     }
+
     dump_file_begin(dump, &file, part->dir, STI_FILE_EPOCHS, "text", -1);
     for (size_t i = 0; i < part->epoch_count && !dump->quiet; i++) {
         dump_line(dump, &file, "epoch",
                   json_pack("{s:I,s:I}", "epoch", (json_int_t)part->epochs[i].epoch, "start_offset",
                             (json_int_t)part->epochs[i].start_offset));
     }
+
     if (rc == STI_E_IO || rc == STI_E_NO_MEMORY) {
         dump_failure(dump, &file, rc == STI_E_IO ? EIO : ENOMEM);
     } else if (rc == STI_E_UNSUPPORTED) {
@@ -280,6 +309,7 @@ void dump_partition_load(struct dump *dump, struct dump_partition *part, int dir
     load_meta(dump, part, show);
     load_recovery(dump, part, show);
     load_offset(dump, part, STI_FILE_LOG_START, show, &part->log_start);
+
     if (show) {
         show_corruption(dump, part);
     }
@@ -301,6 +331,7 @@ void dump_partition_free(struct dump_partition *part)
 static int64_t next_log(int dir_fd, char *const *names, size_t count, size_t i)
 {
     int64_t base;
+
     while (++i < count) {
         if (dump_file_kind(dir_fd, names[i], &base) == STI_LOG_FILE_LOG) {
             return base;
@@ -314,6 +345,7 @@ static void check_gap(struct dump *dump, const struct dump_partition *part, cons
                       const struct dump_segment *seg, int64_t end_before)
 {
     struct dump_file file;
+
     dump_file_begin(dump, &file, part->dir, name, NULL, -1);
     if (end_before >= 0 && end_before != seg->base_offset) {
         dump_corruption(dump, &file, 0,
@@ -334,11 +366,13 @@ static void check_missing(struct dump *dump, struct dump_partition *part)
         struct dump_file file;
         char name[STI_LOG_NAME_LEN];
         int64_t base = part->listed[i].base_offset;
+
         sti_log_name(name, base, ".log");
         if (part->listed[i].size == 0 || part->listed[i].end_offset <= part->log_start ||
             faccessat(part->dir_fd, name, F_OK, 0) == 0) {
             continue;
         }
+
         load_recovery(dump, &now, false);
         if (dump_listed(&now, base) != NULL) {
             dump_file_begin(dump, &file, part->dir, name, NULL, -1);
@@ -361,9 +395,11 @@ static void segments(struct dump *dump, struct dump_partition *part, char *const
                                        .last = next_log(part->dir_fd, names, count, i) < 0,
                                        .expected = base,
                                        .epoch = epoch};
+
             if (first < 0) {
                 first = base;
             }
+
             check_gap(dump, part, names[i], &seg, end);
             dump_log(dump, part, names[i], &seg);
             end = seg.expected;
@@ -372,15 +408,18 @@ static void segments(struct dump *dump, struct dump_partition *part, char *const
             dump_index(dump, part, names[i], base, kind == STI_LOG_FILE_TIME_INDEX);
         }
     }
+
     struct dump_file file;
     dump_open_transactions(dump, part);
     check_missing(dump, part);
+
     dump_file_begin(dump, &file, part->dir, STI_FILE_LOG_START, NULL, -1);
     if (end >= 0 && part->log_start > end) {
         dump_corruption(dump, &file, 2,
                         "the log starts at offset %" PRId64 ", behind its end at %" PRId64,
                         part->log_start, end);
     }
+
     if (first < 0 && part->synced_end > 0 && part->log_start < part->synced_end && !part->clean) {
         dump_file_begin(dump, &file, part->dir, STI_FILE_RECOVERY, NULL, -1);
         dump_corruption(dump, &file, 0,
@@ -396,13 +435,16 @@ void dump_partition_folder(struct dump *dump, int dir_fd, const char *dir, char 
     struct dump_file file;
     bool has_log = false, has_meta = false;
     int64_t base;
+
     dump->partitions++;
     dump_partition_load(dump, &part, dir_fd, dir, true);
     segments(dump, &part, names, count);
+
     for (size_t i = 0; i < count; i++) {
         int kind = dump_file_kind(dir_fd, names[i], &base);
         has_log = has_log || kind == STI_LOG_FILE_LOG;
         has_meta = has_meta || kind == STI_LOG_FILE_META;
+
         if (kind == STI_LOG_FILE_SWAP || kind == STI_LOG_FILE_TEMPORARY) {
             dump_file_begin(dump, &file, dir, names[i], "unfinished, replaced or removed later",
                             -1);
@@ -422,6 +464,7 @@ void dump_partition_folder(struct dump *dump, int dir_fd, const char *dir, char 
                             -1);
         }
     }
+
     if (has_log && !has_meta) {
         dump_file_begin(dump, &file, dir, STI_FILE_META, NULL, -1);
         dump_warning(dump, &file, 0, "it is missing; the next start writes it again");
@@ -443,6 +486,7 @@ bool dump_partition_file(struct dump *dump, int dir_fd, const char *dir, const c
     int64_t base;
     int kind = sti_log_file_kind(name, &base);
     bool named = kind != STI_LOG_FILE_OTHER;
+
     if (!named) { /* a copy under another name */
         kind = dump_ends_with(name, ".log") || dump_ends_with(name, ".log.swap") ? STI_LOG_FILE_LOG
                : dump_ends_with(name, ".timeindex") ? STI_LOG_FILE_TIME_INDEX
@@ -450,14 +494,17 @@ bool dump_partition_file(struct dump *dump, int dir_fd, const char *dir, const c
                                                     : STI_LOG_FILE_OTHER;
         base = -1;
     }
+
     if (kind == STI_LOG_FILE_OTHER || kind == STI_LOG_FILE_TEMPORARY) {
         return false;
     }
+
     dump_partition_load(dump, &part, dir_fd, dir, false);
     if (kind == STI_LOG_FILE_LOG || kind == STI_LOG_FILE_SWAP) {
         struct dump_segment seg = {
             .base_offset = kind == STI_LOG_FILE_LOG ? base : -1, .expected = base, .epoch = -1};
         seg.last = is_last(dir_fd, &seg);
+
         if (seg.base_offset < 0) { /* the folder's other files do not describe this one */
             part.synced_end = 0;
             part.epochs_known = false;
@@ -480,6 +527,7 @@ bool dump_partition_file(struct dump *dump, int dir_fd, const char *dir, const c
     } else {
         load_offset(dump, &part, name, true, &base);
     }
+
     dump_partition_free(&part);
     return true;
 }

@@ -31,6 +31,7 @@ static char *unescaped(const struct cli *cli, const char *name, const char *text
     if (copy == NULL) {
         exit(cli_error(STI_E_NO_MEMORY, NULL));
     }
+
     if (!cli_unescape(cli, name, copy, len)) {
         free(copy);
         copy = NULL;
@@ -47,6 +48,7 @@ static bool pattern_check(const struct cli *cli, const char *pattern, size_t len
                         pattern);
         return false;
     }
+
     for (; p != NULL; p = memchr(p + 2, '%', (size_t)(end - p) - 2)) {
         if (p + 1 == end || p[1] == '\0' || strchr("tpokvT%", p[1]) == NULL) {
             (void)cli_usage(
@@ -55,6 +57,7 @@ static bool pattern_check(const struct cli *cli, const char *pattern, size_t len
             return false;
         }
     }
+
     return true;
 }
 
@@ -64,11 +67,13 @@ struct cli_format *cli_format_parse(const struct cli *cli, const char *text, con
     if (format == NULL) {
         exit(cli_error(STI_E_NO_MEMORY, NULL));
     }
+
     format->kind = strcmp(text, "value") == 0  ? FORMAT_VALUE
                    : strcmp(text, "json") == 0 ? FORMAT_JSON
                                                : FORMAT_PATTERN;
     format->terminal = isatty(STDOUT_FILENO) != 0;
     format->pattern = unescaped(cli, "format", text, &format->pattern_len);
+
     format->delimiter = format->pattern == NULL
                             ? NULL
                             : unescaped(cli, "delimiter", delimiter == NULL ? "\n" : delimiter,
@@ -78,6 +83,7 @@ struct cli_format *cli_format_parse(const struct cli *cli, const char *text, con
         cli_format_free(format);
         return NULL;
     }
+
     return format;
 }
 
@@ -112,6 +118,7 @@ static json_t *json_headers(const struct sti_record *record)
     const char *name;
     uint32_t name_len;
     int64_t value_len;
+
     while (record->header_count > 0 && pos < end &&
            sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len) == STI_OK) {
         json_t *header = json_object();
@@ -134,14 +141,17 @@ static void data_add(const struct cli_format *format, struct buffer *out, const 
                      size_t len)
 {
     char piece[512];
+
     if (!format->terminal) {
         cli_buffer_add(out, data, len);
         return;
     }
+
     for (size_t at = 0, end = 0; at < len; at = ++end) {
         while (end < len && data[end] != '\n' && data[end] != '\t') {
             end++;
         }
+
         while (at < end) {
             at += escape_text(piece, sizeof piece, data + at, end - at);
             cli_buffer_add(out, piece, strlen(piece));
@@ -156,11 +166,13 @@ static void record_json(const struct cli_format *format, struct buffer *out, con
     json_t *object =
         json_pack("{s:s,s:i,s:I,s:I}", "topic", topic, "partition", partition, "offset",
                   (json_int_t)record->offset, "timestamp", (json_int_t)record->timestamp);
+
     cli_json_record(object, record);
     char *text = json_dumps(object, JSON_COMPACT | JSON_PRESERVE_ORDER);
     if (text == NULL) {
         exit(cli_error(STI_E_NO_MEMORY, NULL));
     }
+
     data_add(format, out, (const uint8_t *)text, strlen(text));
     free(text);
     json_decref(object);
@@ -171,16 +183,19 @@ static void record_pattern(const struct cli_format *format, struct buffer *out, 
 {
     const char *p = format->pattern, *end = p + format->pattern_len;
     char number[32];
+
     while (p < end) {
         const char *next = memchr(p, '%', (size_t)(end - p));
         if (next == NULL) {
             next = end;
         }
+
         cli_buffer_add(out, p, (size_t)(next - p));
         p = next;
         if (p == end) {
             return;
         }
+
         number[0] = '\0';
         switch (p[1]) {
         case 't':
@@ -205,6 +220,7 @@ static void record_pattern(const struct cli_format *format, struct buffer *out, 
             cli_buffer_add(out, "%", 1);
             break;
         }
+
         cli_buffer_add(out, number, strlen(number));
         p += 2;
     }

@@ -21,11 +21,13 @@ static int put_words(const char *text, const char *end, int column, int indent)
             putchar(' ');
             column++;
         }
+
         printf("%.*s", (int)len, text);
         column += (int)len;
         text += len;
         text += strspn(text, " ");
     }
+
     return column;
 }
 
@@ -37,11 +39,13 @@ static void print_filled(const char *text)
         size_t blanks = strspn(text, " "), len = (size_t)(end - text);
         bool option = blanks == 2 && len > INDENT && text[INDENT - 1] == ' ' &&
                       text[INDENT - 2] == ' ' && text[INDENT] != ' ';
+
         bool continues = column > 0 && len > 0 && blanks == (size_t)indent;
         if (column > 0 && !continues) {
             putchar('\n');
             column = 0;
         }
+
         if (option) {
             printf("%.*s", INDENT, text);
             column = indent = INDENT;
@@ -54,16 +58,19 @@ static void print_filled(const char *text)
         } else {
             printf("%.*s\n", (int)len, text);
         }
+
         if (*end == '\0') {
             break;
         }
     }
+
     printf("%s%s", column > 0 ? "\n" : "", text);
 }
 
 void cli_print_wrapped(const char *text, int indent)
 {
     bool wrap = cli_terminal_width() > 0;
+
     for (const char *end; *text != '\0'; text = *end == '\0' ? end : end + 1) {
         end = strchrnul(text, '\n');
         if (wrap && end - text > COLUMNS) {
@@ -82,14 +89,17 @@ static void print_options(const struct cli_option *option)
         if (option->help == NULL) {
             continue;
         }
+
         int column = printf("  %s%s", option->code == CLI_ARGUMENT ? "" : "--", option->name);
         if (option->value != NULL) {
             column += printf(" %s", option->value);
         }
+
         if (column + 2 > INDENT) {
             putchar('\n');
             column = 0;
         }
+
         printf("%*s", INDENT - column, "");
         (void)put_words(option->help, strchrnul(option->help, '\n'), INDENT, INDENT);
         putchar('\n');
@@ -103,6 +113,7 @@ void cli_print_help(const struct cli_command *command)
         print_options(command->options);
         putchar('\n');
     }
+
     print_filled(command->help);
     printf("\nOptions of every command:\n");
     print_options(cli_global_options);

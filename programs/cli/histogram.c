@@ -8,6 +8,7 @@ void histogram_merge(struct histogram *to, const struct histogram *from)
     for (unsigned i = 0; i < HISTOGRAM_BUCKETS; i++) {
         to->buckets[i] += from->buckets[i];
     }
+
     to->count += from->count;
     if (from->max > to->max) {
         to->max = from->max;
@@ -40,6 +41,7 @@ uint64_t histogram_quantile(const struct histogram *histogram, double q)
     if (histogram->count == 0) {
         return 0;
     }
+
     double wanted = q * (double)histogram->count;
     uint64_t seen = 0;
     for (unsigned i = 0; i < HISTOGRAM_BUCKETS; i++) {
@@ -55,8 +57,10 @@ uint64_t histogram_quantile(const struct histogram *histogram, double q)
 void histogram_write_json(const struct histogram *histogram, FILE *out)
 {
     const char *separator = "";
+
     (void)fprintf(out, "{\"unit\":\"us\",\"count\":%" PRIu64 ",\"max\":%" PRIu64 ",\"buckets\":[",
                   histogram->count, histogram->max);
+
     for (unsigned i = 0; i < HISTOGRAM_BUCKETS; i++) {
         if (histogram->buckets[i] != 0) {
             (void)fprintf(out, "%s[%" PRIu64 ",%" PRIu64 ",%" PRIu64 "]", separator, bucket_low(i),

@@ -15,10 +15,12 @@ int input_open(struct input *in, const struct input_options *options, size_t rec
                struct sti_err *err)
 {
     size_t line_max = record_max;
+
     if (options->form == INPUT_JSON) {
         line_max = record_max * JSON_GROWTH + JSON_REST;
         line_max = MIN(line_max, 2 * STI_BATCH_INFLATED_MAX);
     }
+
     *in = (struct input){.options = options, .record_max = record_max};
     int rc = lines_open(&in->lines, options->path, line_max, err);
     in->lines.whole = options->form == INPUT_WHOLE;
@@ -49,24 +51,29 @@ static int text_record(const struct input *in, const uint8_t *line, size_t len,
                        struct sti_producer_record *record, struct sti_err *err)
 {
     const struct input_options *o = in->options;
+
     record->value = line;
     record->value_len = len;
+
     if (o->separator_len > 0) {
         const uint8_t *at = memmem(line, len, o->separator, o->separator_len);
         if (at == NULL) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "the line does not contain the --key-separator");
         }
+
         record->key = line;
         record->key_len = (size_t)(at - line);
         record->value = at + o->separator_len;
         record->value_len = len - record->key_len - o->separator_len;
     }
+
     if (o->null_value != NULL && record->value_len == strlen(o->null_value) &&
         memcmp(record->value, o->null_value, record->value_len) == 0) {
         record->value = NULL;
         record->value_len = 0;
     }
+
     return STI_OK;
 }
 
@@ -82,12 +89,14 @@ static int members_check(json_t *object, const char *const *known, struct sti_er
 {
     const char *name;
     json_t *value;
+
     json_object_foreach(object, name, value)
     {
         const char *const *at = known;
         while (*at != NULL && strcmp(*at, name) != 0) {
             at++;
         }
+
         if (*at == NULL) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "unknown member \"%.40s\": expected an object as `consume --format "
@@ -95,6 +104,7 @@ static int members_check(json_t *object, const char *const *known, struct sti_er
                                name);
         }
     }
+
     return STI_OK;
 }
 
@@ -103,11 +113,13 @@ static int json_bytes(struct input *in, const json_t *object, const char *name, 
                       size_t *len, struct sti_err *err)
 {
     char other[32];
+
     (void)snprintf(other, sizeof other, "%s_base64", name);
     const json_t *text = json_object_get(object, name), *encoded = json_object_get(object, other);
     const json_t *given = text != NULL ? text : encoded;
     *data = NULL;
     *len = 0;
+
     if ((text == NULL) == (encoded == NULL)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "expected either \"%s\" or \"%s\"", name,
                            other);
@@ -119,6 +131,7 @@ static int json_bytes(struct input *in, const json_t *object, const char *name, 
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "\"%s\" must be a string or null",
                            text != NULL ? name : other);
     }
+
     *data = json_string_value(given);
     *len = json_string_length(given);
     if (encoded != NULL) { /* in->bytes is as long as the line, so it fits */
@@ -129,6 +142,7 @@ static int json_bytes(struct input *in, const json_t *object, const char *name, 
         *data = to;
         in->bytes_len += *len;
     }
+
     return STI_OK;
 }
 
@@ -142,14 +156,17 @@ static int json_headers(struct input *in, const json_t *array, struct sti_produc
             err, STI_E_INVALID_ARGUMENT,
             "\"headers\" must be an array such as [{\"name\":\"h\",\"value\":\"v\"}]");
     }
+
     in->headers = calloc(own + more + 1, sizeof *in->headers);
     if (in->headers == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %zu headers", own);
     }
+
     for (size_t i = 0; i < own; i++) {
         json_t *object = json_array_get(array, i);
         const void *name, *value;
         size_t name_len, value_len;
+
         int rc = json_is_object(object)
                      ? members_check(object, header_members, err)
                      : sti_err_set(err, STI_E_INVALID_ARGUMENT, "a header must be an object");
@@ -162,17 +179,21 @@ static int json_headers(struct input *in, const json_t *array, struct sti_produc
         if (rc == STI_OK && name == NULL) {
             rc = sti_err_set(err, STI_E_INVALID_ARGUMENT, "the name of a header is null");
         }
+
         if (rc != STI_OK) {
             return rc;
         }
+
         in->headers[i] = (struct sti_record_header){.name = name,
                                                     .value = value,
                                                     .name_len = (uint32_t)name_len,
                                                     .value_len = (uint32_t)value_len};
     }
+
     if (more > 0) {
         memcpy(in->headers + own, in->options->headers, more * sizeof *in->headers);
     }
+
     record->headers = in->headers;
     record->header_count = own + more;
     return STI_OK;
@@ -186,6 +207,7 @@ static int json_number(const json_t *object, const char *name, int64_t min, int6
     if (number == NULL) {
         return STI_OK;
     }
+
     *out = json_integer_value(number);
     return json_is_integer(number) && *out >= min && *out <= max
                ? STI_OK
@@ -206,6 +228,7 @@ static int json_record(struct input *in, const uint8_t *line, size_t len,
     json_error_t why;
     int64_t partition = STI_PARTITION_ANY;
     json_t *o = json_loadb((const char *)line, len, JSON_REJECT_DUPLICATES | JSON_ALLOW_NUL, &why);
+
     in->document = o;
     in->bytes = malloc(len + 1);
     if (in->bytes == NULL) {
@@ -216,6 +239,7 @@ static int json_record(struct input *in, const uint8_t *line, size_t len,
                            "expected a JSON object in one line: %.120s",
                            o == NULL ? why.text : "found an array");
     }
+
     int rc = is_summary(o) ? STI_E_WOULD_BLOCK : members_check(o, record_members, err);
     if (rc == STI_OK && (json_object_get(o, "key") != NULL ||
                          json_object_get(o, "key_base64") != NULL)) { /* a missing key is null */
@@ -227,18 +251,21 @@ static int json_record(struct input *in, const uint8_t *line, size_t len,
     if (rc == STI_OK) {
         rc = json_headers(in, json_object_get(o, "headers"), record, err);
     }
+
     if (rc == STI_OK) {
         rc = json_number(o, "timestamp", INT64_MIN, INT64_MAX, &record->timestamp_ms, err);
     }
     if (rc == STI_OK) {
         rc = json_number(o, "partition", 0, INT32_MAX, &partition, err);
     }
+
     if (rc == STI_OK && in->options->keep_partitions) {
         record->partition = (int32_t)partition;
         rc = partition >= 0 ? STI_OK
                             : sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                           "there is no \"partition\" that could be kept");
     }
+
     return rc;
 }
 
@@ -258,11 +285,13 @@ int input_next(struct input *in, struct sti_producer_record *record, struct sti_
     const uint8_t *line;
     size_t len;
     int rc;
+
     record_free(in);
     *record = (struct sti_producer_record){.partition = STI_PARTITION_ANY,
                                            .timestamp_ms = STI_TIMESTAMP_NOW,
                                            .headers = in->options->headers,
                                            .header_count = in->options->header_count};
+
     rc = lines_next(&in->lines, &line, &len, err);
     if (rc != STI_OK) {
         return rc;
@@ -270,11 +299,13 @@ int input_next(struct input *in, struct sti_producer_record *record, struct sti_
     if (json && is_blank(line, len)) {
         return STI_E_WOULD_BLOCK;
     }
+
     rc = json ? json_record(in, line, len, record, err) : text_record(in, line, len, record, err);
     if (rc == STI_OK && record->key_len + record->value_len > in->record_max) {
         rc = sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
                          "%zu bytes, longer than the largest message, %zu bytes",
                          record->key_len + record->value_len, in->record_max);
     }
+
     return rc == STI_OK || rc == STI_E_WOULD_BLOCK ? rc : lines_wrap_error(&in->lines, rc, err);
 }

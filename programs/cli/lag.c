@@ -33,9 +33,11 @@ static json_t *wait_json(const struct sti_admin_group_description *group,
     for (size_t i = 0; open != NULL && i < open->count; i++) {
         t = open->transactions[i].producer_id == wait->producer_id ? &open->transactions[i] : t;
     }
+
     bool ahead = strcmp(wait->kind, "ahead") == 0;
     double age_s = (double)MAX(wait->age_ms, t == NULL ? 0 : t->age_ms) / 1000;
     char where[400] = "has uncommitted offsets of the group", more[48] = "", what[1200];
+
     if (wait->partition_count > 1) {
         snprintf(more, sizeof more, ", and %u more partition%s", wait->partition_count - 1,
                  wait->partition_count == 2 ? "" : "s");
@@ -44,6 +46,7 @@ static json_t *wait_json(const struct sti_admin_group_description *group,
         snprintf(where, sizeof where, "blocks %s-%d from offset %lld%s", wait->topic,
                  wait->partition, (long long)wait->offset, more);
     }
+
     snprintf(what, sizeof what, "group %s %s %s%s, which began %.0f s ago and %s%s%s", group->name,
              ahead ? "has not committed up to" : "waits for",
              t == NULL ? "an open transaction" : "the open transaction ", t == NULL ? "" : t->id,
@@ -54,16 +57,19 @@ static json_t *wait_json(const struct sti_admin_group_description *group,
              t != NULL      ? ""
              : open == NULL ? "; its id could not be looked up"
                             : "; its id is not among those that you may describe");
+
     json_t *out =
         json_pack("{s:s,s:o,s:o?,s:f}", "cause", ahead ? "transaction_ahead" : "open_transaction",
                   "what", cli_json_name(what), "transaction",
                   t == NULL ? NULL : cli_json_name(t->id), "age_s", age_s);
+
     if (wait->partition_count > 0) {
         json_object_update_new(out,
                                json_pack("{s:s,s:i,s:I,s:I}", "topic", wait->topic, "partition",
                                          wait->partition, "offset", (json_int_t)wait->offset,
                                          "partitions", (json_int_t)wait->partition_count));
     }
+
     return out;
 }
 
@@ -72,9 +78,11 @@ json_t *cli_lag_causes(const struct sti_admin_group_description *group,
 {
     const struct sti_admin_lag_causes *causes = sti_admin_group_lag_causes(group);
     json_t *rows = json_array();
+
     for (size_t i = 0; i < causes->wait_count; i++) {
         json_array_append_new(rows, wait_json(group, &causes->waits[i], open));
     }
+
     char what[600];
     if (causes->member_waits) {
         snprintf(what, sizeof what,
@@ -84,6 +92,7 @@ json_t *cli_lag_causes(const struct sti_admin_group_description *group,
         json_array_append_new(
             rows, json_pack("{s:s,s:o}", "cause", "member_waits", "what", cli_json_name(what)));
     }
+
     if (causes->rebalances > 0) {
         double first_s = (double)causes->first_ms / 1000, last_s = (double)causes->last_ms / 1000;
         snprintf(what, sizeof what,
@@ -95,5 +104,6 @@ json_t *cli_lag_causes(const struct sti_admin_group_description *group,
                                               "count", (json_int_t)causes->rebalances, "first_s",
                                               first_s, "last_s", last_s));
     }
+
     return rows;
 }

@@ -17,6 +17,7 @@ int load_values_init(struct load_values *values, size_t size, struct sti_err *er
     if (values->pool == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for records of %zu bytes", size);
     }
+
     for (size_t filled = 0; filled < len;) {
         ssize_t n = getrandom(values->pool + filled, len - filled, 0);
         filled += n > 0 ? (size_t)n : 0;

@@ -115,6 +115,7 @@ void cli_set_exit_summary(const struct cli *cli, const char *verb)
 static void signals_init(void)
 {
     struct sigaction action;
+
     memset(&action, 0, sizeof action);
     action.sa_handler = on_signal; /* no SA_RESTART, so that a blocked read returns */
     sigemptyset(&action.sa_mask);
@@ -130,15 +131,18 @@ static void print_help(const struct cli_command *command)
         cli_print_help(command);
         return;
     }
+
     printf("streamit: work with a StreamIt node or cluster\n\n"
            "  streamit [--server HOST:PORT[,...]] [--json] [--timeout-ms N] [--trace-id ID]\n"
            "           [--client-id ID] [--tls-ca F] [--user NAME] COMMAND [OPTIONS]\n");
+
     for (int i = 0; i < COMMAND_COUNT; i++) {
         if (commands[i].heading != NULL) {
             printf("\n%s\n", commands[i].heading);
         }
         printf("  %-25s %s\n", commands[i].command->name, commands[i].command->summary);
     }
+
     printf("\n`streamit help COMMAND` explains the options of a command, with an example.\n"
            "Exit status: 0 done; 1 failed, after `error: CODE: sentence`; 2 wrong usage;\n"
            "130 interrupted.\n");
@@ -155,12 +159,14 @@ static const struct cli_command *command_find(int argc, char **argv, int *words)
             *words = 1;
             return commands[i].command;
         }
+
         if (space != NULL && argc > 1 && strncmp(argv[0], name, (size_t)(space - name)) == 0 &&
             argv[0][space - name] == '\0' && strcmp(argv[1], space + 1) == 0) {
             *words = 2;
             return commands[i].command;
         }
     }
+
     return NULL;
 }
 
@@ -171,6 +177,7 @@ static int missing_subcommand(const struct cli *cli, const char *word, bool help
 {
     char list[256] = "";
     size_t len = strlen(word);
+
     for (int i = 0; i < COMMAND_COUNT; i++) {
         const char *name = commands[i].command->name;
         if (strncmp(name, word, len) == 0 && name[len] == ' ') {
@@ -182,9 +189,11 @@ static int missing_subcommand(const struct cli *cli, const char *word, bool help
             }
         }
     }
+
     if (list[0] == '\0') {
         return -1;
     }
+
     if (help) {
         printf("\n`streamit help %s SUBCOMMAND` explains the options.\n", word);
         return CLI_OK;
@@ -200,10 +209,12 @@ static int unknown_command(const struct cli *cli, const char *word)
     for (int i = 0; i < COMMAND_COUNT; i++) {
         suggestion_try(&near, commands[i].command->name);
     }
+
     for (int i = 0; i < COMMAND_COUNT && near.nearest == NULL; i++) {
         near.nearest =
             strstr(commands[i].command->name, word) != NULL ? commands[i].command->name : NULL;
     }
+
     return cli_usage(cli, "unknown command \"%s\"%s%s%s", word,
                      near.nearest == NULL ? "" : "\nDid you mean `streamit ",
                      near.nearest == NULL ? "" : near.nearest, near.nearest == NULL ? "" : "`?");
@@ -214,6 +225,7 @@ static int run(struct cli *cli, int argc, char **argv)
     static const struct cli_option own[] = {{"version", NULL, CLI_OPT_OWN, NULL}, {0}};
     struct option options[CLI_OPTIONS_MAX];
     int status, words = 0;
+
     cli_getopt_table(options, own);
     for (;;) {
         status = -1;
@@ -221,40 +233,50 @@ static int run(struct cli *cli, int argc, char **argv)
         if (option == -1) {
             break;
         }
+
         if (option == CLI_OPT_HELP || option == 'h') {
             print_help(NULL);
             return CLI_OK;
         }
+
         if (option == CLI_OPT_OWN) {
             printf("streamit %s\n", STREAMIT_VERSION);
             return CLI_OK;
         }
+
         if (option == '?' || option == ':') {
             return cli_wrong_option(cli, argv, options, option);
         }
+
         (void)cli_global_option(cli, option, optarg, &status);
         if (status >= 0) {
             return status;
         }
     }
+
     argc -= optind;
     argv += optind;
+
     if (argc == 0) {
         return cli_usage(cli, "no command given");
     }
+
     bool help = strcmp(argv[0], "help") == 0;
     argc -= help ? 1 : 0;
     argv += help ? 1 : 0;
+
     cli->command = argc == 0 ? NULL : command_find(argc, argv, &words);
     if (help && (argc == 0 || cli->command != NULL)) {
         print_help(cli->command);
         return CLI_OK;
     }
+
     if (cli->command == NULL) {
         help = help || (argc > 1 && (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0));
         status = missing_subcommand(cli, argv[0], help);
         return status >= 0 ? status : unknown_command(cli, argv[0]);
     }
+
     stops_gracefully = cli->command == &cli_dump || cli->command == &cli_bench_produce ||
                        cli->command == &cli_bench_consume || cli->command == &cli_bench_latency ||
                        cli->command == &cli_bench_end_to_end;
@@ -281,17 +303,21 @@ int main(int argc, char **argv)
     if (cli.server == NULL) {
         cli.server = cli_default_server;
     }
+
     stdfds_init();
     tune_malloc();
     signals_init();
     optind = 0;
+
     int status = run(&cli, argc, argv);
     sti_client_free(cli.client);
     secret_free(credentials.secret);
+
     /* ferror also detects the failure of an earlier flush. */
     if ((fflush(stdout) != 0 || ferror(stdout) != 0) && status == CLI_OK && !cli_reader_gone()) {
         fprintf(stderr, "error: IO: standard output: cannot be written\n");
         status = CLI_FAILED;
     }
+
     return status;
 }

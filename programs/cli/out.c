@@ -18,6 +18,7 @@ void cli_line(FILE *out, const char *fmt, ...)
 {
     char text[2048];
     va_list args;
+
     va_start(args, fmt);
     (void)vsnprintf(text, sizeof text, fmt, args);
     va_end(args);
@@ -32,9 +33,11 @@ static bool server_is_default; /* neither --server nor STREAMIT_SERVER has named
 int cli_error(int code, const struct sti_err *err)
 {
     bool worded = err != NULL && err->msg[0] != '\0';
+
     fflush(stdout);
     cli_line(stderr, "error: %s: %s", sti_status_name(code),
              worded ? err->msg : sti_status_text(code));
+
     if (server_is_default && code == STI_E_UNAVAILABLE && worded &&
         strstr(err->msg, cli_default_server) != NULL) {
         cli_line(stderr,
@@ -65,6 +68,7 @@ static void on_throttled(void *arg, const char *why, uint32_t wait_ms)
     static _Atomic uint64_t total_ms;
     const uint64_t noticed_ms = 1000;
     (void)arg;
+
     atomic_store(&cli_throttled_until_us, cli_now_us() + wait_ms * UINT64_C(1000));
     uint64_t before_ms = atomic_fetch_add(&total_ms, wait_ms);
     if (before_ms < noticed_ms && before_ms + wait_ms >= noticed_ms) {
@@ -76,18 +80,22 @@ int cli_client_new(const struct cli *cli, struct sti_client **out)
 {
     struct sti_client_config config;
     struct sti_err err;
+
     sti_client_config_init(&config);
     config.servers = cli->server;
     config.client_id = cli->client_id;
     config.trace_id = cli->trace_id;
     config.timeout_ms = cli->timeout_ms;
+
     if (cli->refresh_ms > 0) {
         config.metadata_refresh_ms = cli->refresh_ms;
     }
+
     config.on_waiting = on_waiting;
     config.on_forwarding = on_forwarding;
     config.on_throttled = on_throttled;
     config.arg = (void *)(uintptr_t)cli;
+
     int rc = cli_credentials_apply(cli, &config, &err);
     if (rc == STI_OK) {
         rc = sti_client_new(out, &config, &err);
@@ -121,6 +129,7 @@ void cli_print_json(json_t *document)
         sti_err_set(&err, STI_E_INTERNAL, "the result cannot be written as JSON");
         (void)cli_error(err.code, &err);
     }
+
     escape_print(stdout, text);
     fputc('\n', stdout);
     free(text);
@@ -153,6 +162,7 @@ json_t *cli_json_name(const char *name)
     if (escaped != NULL) {
         text = json_string(escaped);
     }
+
     free(escaped);
     return text;
 }
@@ -204,6 +214,7 @@ static void size_text(uint64_t bytes, char out[24])
 static void sentence(const struct cli_summary *s, char out[CLI_SUMMARY_MAX])
 {
     char size[24], failed[40] = "", rates[80] = "";
+
     size_text(s->bytes, size);
     if (s->errors > 0) {
         snprintf(failed, sizeof failed, ", %llu failed", (unsigned long long)s->errors);
@@ -212,6 +223,7 @@ static void sentence(const struct cli_summary *s, char out[CLI_SUMMARY_MAX])
         snprintf(rates, sizeof rates, " in %.1f s: %.0f records/s, %.1f MB/s", s->seconds,
                  (double)s->records / s->seconds, (double)s->bytes / s->seconds / 1e6);
     }
+
     /* After an interrupt, start a new line after the terminal's ^C. */
     snprintf(out, CLI_SUMMARY_MAX, "%s%llu record%s %s%s (%s%s)\n",
              cli_interrupted || s->interrupted ? "\n" : "", (unsigned long long)s->records,
@@ -223,10 +235,12 @@ void cli_summary_text(const struct cli *cli, const struct cli_summary *s, char o
     const struct histogram *h = s->latency_us;
     double seconds = s->seconds > 0 ? s->seconds : 0;
     double per_s = seconds > 0 ? 1.0 / seconds : 0;
+
     if (!cli->json && isatty(STDERR_FILENO)) {
         sentence(s, out);
         return;
     }
+
     /* Printed by hand: the order and the digits of the fields are part of the interface. */
     snprintf(out, CLI_SUMMARY_MAX,
              "{\"records\":%llu,\"bytes\":%llu,\"seconds\":%.6f,\"records_per_s\":%.0f,"
@@ -244,6 +258,7 @@ int cli_terminal_width(void)
     if (!isatty(STDOUT_FILENO)) {
         return 0;
     }
+
     return ioctl(STDOUT_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_col > 0 ? size.ws_col
                                                                            : COLUMNS_DEFAULT;
 }

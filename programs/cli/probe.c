@@ -28,6 +28,7 @@ static int try_connect(const struct addrinfo *to)
         connect(fd, to->ai_addr, to->ai_addrlen) != 0) {
         error = errno == EINPROGRESS ? ETIMEDOUT : errno;
     }
+
     close(fd);
     return error;
 }
@@ -38,17 +39,21 @@ static const char *probe(const char *host, int32_t port, bool *timed_out)
     const struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV};
     struct addrinfo *all;
     char name[256], service[16];
+
     host += host[0] == '[';
     snprintf(name, sizeof name, "%.*s", (int)strcspn(host, "]"), host);
     snprintf(service, sizeof service, "%d", port);
     *timed_out = false;
+
     if (getaddrinfo(localhost_resolve(name), service, &hints, &all) != 0) {
         return "the name cannot be resolved";
     }
+
     int error = EHOSTUNREACH;
     for (const struct addrinfo *to = all; to != NULL && error != 0; to = to->ai_next) {
         error = try_connect(to);
     }
+
     freeaddrinfo(all);
     *timed_out = error == ETIMEDOUT;
     return error == 0 ? NULL : strerror(error);
@@ -71,6 +76,7 @@ json_t *cli_probe_kafka(struct sti_client *client, const struct sti_admin_node *
     struct sti_admin_plugins *plugins;
     struct sti_err err;
     json_t *rows = json_array();
+
     if (sti_admin_list_plugins(client, &plugins, &err) != STI_OK) {
         if (err.code != STI_E_UNSUPPORTED) {
             cli_line(stderr, "warning: the Kafka addresses of node %d are not checked: %s",
@@ -78,11 +84,13 @@ json_t *cli_probe_kafka(struct sti_client *client, const struct sti_admin_node *
         }
         return rows;
     }
+
     for (size_t i = 0; i < plugins->count; i++) {
         const struct sti_admin_instance *listener = plugins->instances[i];
         if (listener->port == 0 || strcmp(listener->plugin, "transport_kafka") != 0) {
             continue;
         }
+
         bool named = listener->host[0] != '\0', timed_out;
         const char *host = named ? listener->host : node->host;
         const char *error = probe(host, listener->port, &timed_out);
@@ -90,6 +98,7 @@ json_t *cli_probe_kafka(struct sti_client *client, const struct sti_admin_node *
             is_foreign_port(plugins, listener->port)) {
             error = "that port does not speak Kafka's protocol";
         }
+
         char address[CLI_ADDRESS_SIZE];
         address_format(address, sizeof address, host, listener->port);
         json_array_append_new(
@@ -97,6 +106,7 @@ json_t *cli_probe_kafka(struct sti_client *client, const struct sti_admin_node *
                             listener->name, "address", address, "named", named, "error", error,
                             "certain", error != NULL && named && !timed_out ? json_true() : NULL));
     }
+
     sti_admin_plugins_free(plugins);
     return rows;
 }

@@ -40,6 +40,7 @@ static void *progress_main(void *arg)
 {
     struct cli_progress *p = arg;
     uint64_t last_records = 0, last_bytes = 0, last_us = cli_now_us();
+
     pthread_mutex_lock(&p->mu);
     while (!p->stopping) {
         struct timespec until;
@@ -48,6 +49,7 @@ static void *progress_main(void *arg)
         until.tv_sec += until.tv_nsec / 1000000000;
         until.tv_nsec %= 1000000000;
         pthread_cond_timedwait(&p->wake, &p->mu, &until);
+
         uint64_t records = __atomic_load_n(p->records, __ATOMIC_RELAXED);
         uint64_t bytes = __atomic_load_n(p->bytes, __ATOMIC_RELAXED);
         uint64_t now = cli_now_us();
@@ -62,6 +64,7 @@ static void *progress_main(void *arg)
         last_bytes = bytes;
         last_us = now;
     }
+
     draw(p, "");
     pthread_mutex_unlock(&p->mu);
     return NULL;
@@ -73,15 +76,18 @@ struct cli_progress *cli_progress_start(const char *verb, const uint64_t *record
     if (!isatty(STDERR_FILENO)) {
         return NULL;
     }
+
     struct cli_progress *p = calloc(1, sizeof *p);
     if (p == NULL) {
         return NULL;
     }
+
     p->verb = verb;
     p->records = records;
     p->bytes = bytes;
     pthread_mutex_init(&p->mu, NULL);
     pthread_cond_init(&p->wake, NULL);
+
     if (pthread_create(&p->thread, NULL, progress_main, p) != 0) {
         free(p);
         return NULL;
@@ -113,6 +119,7 @@ void cli_progress_stop(struct cli_progress *p)
         p->stopping = true;
         pthread_cond_signal(&p->wake);
         pthread_mutex_unlock(&p->mu);
+
         pthread_join(p->thread, NULL);
         pthread_mutex_destroy(&p->mu);
         pthread_cond_destroy(&p->wake);

@@ -11,10 +11,12 @@ bool cli_setting_parse(struct cli *cli, struct cli_settings *settings, char *tex
         (void)cli_usage(cli, "--config: expected KEY=VALUE, found \"%s\"", text);
         return false;
     }
+
     if (settings->count == CLI_SETTINGS_MAX) {
         (void)cli_usage(cli, "--config: more than %d settings", CLI_SETTINGS_MAX);
         return false;
     }
+
     *equals = '\0';
     settings->rows[settings->count++] = (struct sti_admin_setting){
         .key = text, .value = alter && equals[1] == '\0' ? NULL : equals + 1};
@@ -37,6 +39,7 @@ void cli_print_settings(const struct sti_admin_config *config, size_t count)
                                                 {"FROM", "source", 0},
                                                 {NULL, NULL, 0}};
     json_t *rows = json_array();
+
     for (size_t i = 0; i < count; i++) {
         const struct sti_admin_config *c = &config[i];
         size_t len = strlen(c->key);
@@ -45,6 +48,7 @@ void cli_print_settings(const struct sti_admin_config *config, size_t count)
                                                                                 : NULL;
         char text[UNITS_TEXT_MAX];
         int64_t number;
+
         bool explain = unit != NULL && units_parse(NULL, c->value, &number);
         if (explain && (number == -1 || number == INT64_MAX)) {
             snprintf(text, sizeof text, "unlimited");
@@ -52,13 +56,16 @@ void cli_print_settings(const struct sti_admin_config *config, size_t count)
             units_text(unit, number, text);
             explain = strlen(text) < strlen(c->value);
         }
+
         json_array_append_new(rows, json_pack("{s:s,s:o,s:s}", "key", c->key, "value",
                                               explain ? json_sprintf("%s (%s)", c->value, text)
                                                       : json_string(c->value),
                                               "source", c->source));
     }
+
     cli_print_table(rows, columns);
     json_decref(rows);
+
     const char *gap = "\n";
     for (size_t i = 0; i < count; i++) {
         const char *reason = cli_no_effect(&config[i]);
@@ -73,6 +80,7 @@ void cli_print_settings(const struct sti_admin_config *config, size_t count)
 json_t *cli_settings_json(const struct sti_admin_config *config, size_t count)
 {
     json_t *out = json_object();
+
     for (size_t i = 0; i < count; i++) {
         const struct sti_admin_config *c = &config[i];
         json_object_set_new(out, c->key,

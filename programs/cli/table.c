@@ -45,21 +45,26 @@ static char *cell_text(const json_t *value, unsigned flags)
     const char *part = number;
     size_t i;
     json_t *item;
+
     json_t *mb = (flags & CLI_COLUMN_MB) != 0 ? json_real(json_number_value(value) / 1e6) : NULL;
     if (mb != NULL) {
         value = mb;
     }
+
     switch (value == NULL ? JSON_NULL : json_typeof(value)) {
     case JSON_STRING:
         part = json_string_value(value);
         break;
+
     case JSON_INTEGER: /* a negative offset or node id means unknown */
         snprintf(number, sizeof number, json_integer_value(value) < 0 ? "-" : "%lld",
                  (long long)json_integer_value(value));
         break;
+
     case JSON_REAL:
         snprintf(number, sizeof number, "%.1f", json_real_value(value));
         break;
+
     case JSON_ARRAY:
         json_array_foreach(value, i, item)
         {
@@ -69,18 +74,23 @@ static char *cell_text(const json_t *value, unsigned flags)
         }
         part = "";
         break;
+
     default:
         part = json_is_true(value) ? "yes" : json_is_false(value) ? "no" : "-";
         break;
     }
+
     cli_buffer_add(&text, part, strlen(part));
     json_decref(mb);
+
     if (text.len == 0) {
         cli_buffer_add(&text, "-", 1);
     }
+
     cli_buffer_add(&text, "", 1);
     char *shown = escape_copy((const char *)text.data);
     free(text.data);
+
     if (shown == NULL) {
         exit(cli_error(STI_E_NO_MEMORY, NULL));
     }
@@ -120,11 +130,13 @@ static void plain(char *text)
 static size_t pieces(const char *text, const size_t *marks, int count, size_t piece_len, char *out)
 {
     size_t len = strlen(text), from = 0, to = piece_len, used = 0;
+
     for (int i = 0; i < count; i++) {
         size_t start = marks[i] > piece_len / 2 ? marks[i] - piece_len / 2 : 0;
         if (start + piece_len > len) {
             start = len - piece_len;
         }
+
         if (start > to + 1) { /* the mark takes the place of one byte */
             memcpy(out + used, text + from, to - from);
             used += to - from;
@@ -133,8 +145,10 @@ static size_t pieces(const char *text, const size_t *marks, int count, size_t pi
         }
         to = MAX(to, start + piece_len);
     }
+
     memcpy(out + used, text + from, to - from);
     used += to - from;
+
     if (to < len) {
         out[used++] = GAP_MARK;
     }
@@ -150,6 +164,7 @@ static void mark(size_t *marks, int *count, size_t at)
     for (int k = 0; k < *count; k++) {
         known = known || marks[k] == at;
     }
+
     if (!known) {
         for (; i > 0 && marks[i - 1] > at; i--) {
             marks[i] = marks[i - 1];
@@ -169,6 +184,7 @@ static int marks_find(const size_t *same, size_t rows, size_t i, size_t marks[MA
         least = MIN(least, same[k]);
         mark(marks, &count, least);
     }
+
     least = SIZE_MAX;
     for (size_t k = i + 1; k < rows; k++) {
         least = MIN(least, same[k]);
@@ -185,6 +201,7 @@ static void cut(char *text, const size_t *marks, int count, size_t width)
     for (; out != NULL && used > width && piece_len > 0; piece_len--) {
         used = pieces(text, marks, count, piece_len, out);
     }
+
     if (out != NULL) {
         memcpy(text, out, width);
         text[used < width ? used : width] = '\0';
@@ -195,20 +212,24 @@ static void cut(char *text, const size_t *marks, int count, size_t width)
 static void cut_column(struct column *column, size_t rows, int width)
 {
     char **sorted = calloc(rows + 1, sizeof *sorted);
+
     /* Common prefix with the previous text; SIZE_MAX: equal. */
     size_t *same = calloc(rows + 1, sizeof *same);
+
     for (size_t i = 0; sorted != NULL && i < rows; i++) {
         sorted[i] = column->cells[i];
         if (text_width(sorted[i]) > width) {
             plain(sorted[i]);
         }
     }
+
     if (sorted != NULL && same != NULL) {
         qsort(sorted, rows, sizeof *sorted, by_text);
         for (size_t i = 1; i < rows; i++) {
             same[i] =
                 strcmp(sorted[i - 1], sorted[i]) == 0 ? SIZE_MAX : common(sorted[i - 1], sorted[i]);
         }
+
         for (size_t i = 0; i < rows; i++) {
             size_t marks[MARKS_MAX];
             if (text_width(sorted[i]) > width) {
@@ -216,6 +237,7 @@ static void cut_column(struct column *column, size_t rows, int width)
             }
         }
     }
+
     free(sorted);
     free(same);
     column->width = width;
@@ -229,12 +251,14 @@ static void fit(struct column *columns, const struct cli_column *specs, size_t c
     for (size_t i = 0; i < count; i++) {
         total += columns[i].width + GAP;
     }
+
     for (size_t i = count; i-- > 0 && total > width_max;) {
         if ((specs[i].flags & CLI_COLUMN_OPTIONAL) != 0) {
             total -= columns[i].width + GAP;
             columns[i].width = 0;
         }
     }
+
     while (total > width_max) { /* narrow the widest column by one */
         size_t widest = count;
         for (size_t i = 0; i < count; i++) {
@@ -243,12 +267,15 @@ static void fit(struct column *columns, const struct cli_column *specs, size_t c
                 widest = i;
             }
         }
+
         if (widest == count) {
             break;
         }
+
         columns[widest].width--;
         total--;
     }
+
     for (size_t i = 0; i < count; i++) {
         if ((specs[i].flags & CLI_COLUMN_CUT) != 0) {
             cut_column(&columns[i], rows, columns[i].width);
@@ -266,6 +293,7 @@ static void print_text(const char *text, int columns)
         if (columns < 0) {
             return;
         }
+
         if (*text == GAP_MARK) {
             fputs("\xe2\x80\xa6", stdout); /* an ellipsis, in UTF-8 */
         } else {
@@ -287,6 +315,7 @@ static void print_cells(const struct column *columns, const struct cli_column *s
         if (columns[i].width == 0) {
             continue;
         }
+
         int before = pending + (columns[i].right ? blanks : 0);
         before = MIN(before, left);
         printf("%*s", before, "");
@@ -294,6 +323,7 @@ static void print_cells(const struct column *columns, const struct cli_column *s
         left -= before + width;
         pending = GAP + (columns[i].right ? 0 : blanks);
     }
+
     putchar('\n');
 }
 
@@ -302,9 +332,11 @@ void cli_print_table(const json_t *rows, const struct cli_column *specs)
     struct column columns[COLUMNS_MAX] = {{.width = 0}};
     size_t count = 0, row_count = json_array_size(rows);
     int width_max = cli_terminal_width();
+
     for (; specs[count].heading != NULL; count++) {
         struct column *column = &columns[count];
         column->width = text_width(specs[count].heading);
+
         column->cells = calloc(row_count + 1, sizeof *column->cells);
         for (size_t i = 0; i < row_count && column->cells != NULL; i++) {
             const json_t *value = json_object_get(json_array_get(rows, i), specs[count].key);
@@ -313,17 +345,21 @@ void cli_print_table(const json_t *rows, const struct cli_column *specs)
             int width = text_width(column->cells[i]);
             column->width = MAX(column->width, width);
         }
+
         if (column->cells == NULL) {
             exit(cli_error(STI_E_NO_MEMORY, NULL));
         }
     }
+
     if (width_max > 0) {
         fit(columns, specs, count, row_count, width_max);
     }
+
     print_cells(columns, specs, count, SIZE_MAX, width_max);
     for (size_t i = 0; i < row_count; i++) {
         print_cells(columns, specs, count, i, width_max);
     }
+
     for (size_t i = 0; i < count; i++) {
         for (size_t r = 0; r < row_count; r++) {
             free(columns[i].cells[r]);

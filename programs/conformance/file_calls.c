@@ -55,10 +55,12 @@ EXPORT long syscall(long number, ...)
 {
     long arg[6];
     va_list args;
+
     va_start(args, number);
     for (int i = 0; i < 6; i++) {
         arg[i] = va_arg(args, long);
     }
+
     va_end(args);
     switch (number) {
     case SYS_fsync:
@@ -80,14 +82,17 @@ static int open_any(int dir_fd, const char *path, int flags, mode_t mode)
     if (fd >= 0) {
         return fd;
     }
+
     bool reads = (flags & (O_ACCMODE | O_CREAT | O_TRUNC)) == O_RDONLY;
     struct power_object *folder = reads ? NULL : power_enter_folder(dir_fd, path);
     if (folder == NULL) {
         return (int)kernel()(SYS_openat, dir_fd, path, flags, mode);
     }
+
     bool nameless = (flags & O_TMPFILE) == O_TMPFILE;
     bool is_new = nameless || fstatat(dir_fd, path, &st, 0) != 0;
     power_tick(false);
+
     fd = (int)kernel()(SYS_openat, dir_fd, path, flags, mode);
     if (fd >= 0) {
         struct power_object *file = power_opened(folder, fd, is_new);
@@ -95,6 +100,7 @@ static int open_any(int dir_fd, const char *path, int flags, mode_t mode)
             power_resized(file, 0);
         }
     }
+
     power_leave();
     return fd;
 }
@@ -161,6 +167,7 @@ EXPORT FILE *fopen(const char *path, const char *mode)
     if (fd >= 0) {
         return fdopen(fd, mode);
     }
+
     FILE *file = NEXT(fopen)(path, mode);
     if (file != NULL && (mode[0] != 'r' || strchr(mode, '+') != NULL)) {
         note_opened(path, fileno(file));
@@ -217,6 +224,7 @@ static ssize_t write_any(int fd, const struct iovec *iov, int count, off_t pos, 
     if (file != NULL) {
         power_tick(false);
     }
+
     ssize_t n = pos < 0 && flags == 0
                     ? kernel()(SYS_writev, fd, iov, count)
                     : kernel()(SYS_pwritev2, fd, iov, count, (unsigned long)pos, 0UL, flags);
@@ -226,6 +234,7 @@ static ssize_t write_any(int fd, const struct iovec *iov, int count, off_t pos, 
     if (file != NULL) {
         power_leave();
     }
+
     return n;
 }
 
@@ -267,11 +276,13 @@ EXPORT int ftruncate(int fd, off_t size)
     if (file == NULL) {
         return (int)kernel()(SYS_ftruncate, fd, size);
     }
+
     power_tick(false);
     long rc = kernel()(SYS_ftruncate, fd, size);
     if (rc == 0) {
         power_resized(file, size);
     }
+
     power_leave();
     return (int)rc;
 }
@@ -281,6 +292,7 @@ EXPORT int truncate(const char *path, off_t size)
 {
     int fd = open(path, O_WRONLY | O_CLOEXEC);
     int rc = fd < 0 ? -1 : ftruncate(fd, size);
+
     if (fd >= 0) {
         (void)kernel()(SYS_close, fd);
     }
@@ -389,6 +401,7 @@ EXPORT int fsync(int fd)
     if (object == NULL) {
         return power_is_simulated() ? 0 : (int)kernel()(SYS_fsync, fd);
     }
+
     power_tick(true);
     power_synced(object, fd);
     power_leave();

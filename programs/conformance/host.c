@@ -58,6 +58,7 @@ static int own_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     (void)self;
     (void)deadline_ms;
     (void)err;
+
     if (broker != NULL) {
         broker->drained();
     }
@@ -69,6 +70,7 @@ static int own_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     (void)self;
     (void)deadline_ms;
     (void)err;
+
     if (broker != NULL) {
         broker->stopped();
     }
@@ -120,6 +122,7 @@ static int write_config(const char *path, const char *data_dir, int32_t node_id,
     if (out == NULL) {
         return sti_err_set(err, STI_E_IO, "%s: %s", path, strerror(errno));
     }
+
     fputs("node: { data_dir = ", out);
     print_quoted(out, data_dir);
     fprintf(out,
@@ -128,11 +131,13 @@ static int write_config(const char *path, const char *data_dir, int32_t node_id,
             (int)node_id, CONFORM_THREADS, stop_ms);
     print_quoted(out, running->file);
     fputs("; };", out);
+
     for (size_t i = 0; running->extras != NULL && running->extras[i] != NULL; i++) {
         fprintf(out, " with%zu: { file = ", i + 1);
         print_quoted(out, running->extras[i]);
         fputs("; };", out);
     }
+
     fputs(" };\n", out);
     return fclose(out) == 0 ? STI_OK : sti_err_set(err, STI_E_IO, "%s: %s", path, strerror(errno));
 }
@@ -155,11 +160,13 @@ static const char **make_sets(const char *dir, const char *const *more, size_t *
     while (more != NULL && more[more_count] != NULL) {
         more_count++;
     }
+
     *count = running->set_count + more_count;
     const char **sets = calloc(*count + 1, sizeof *sets);
     for (size_t i = 0; sets != NULL && i < *count; i++) {
         char *text;
         const char *set = i < running->set_count ? running->sets[i] : more[i - running->set_count];
+
         int key_len = (int)strcspn(set, "=");
         if ((names_dir(set)
                  ? asprintf(&text, "plugins." CONFORM_SUBJECT ".%.*s=%s/data/" CONFORM_SUBJECT,
@@ -169,6 +176,7 @@ static const char **make_sets(const char *dir, const char *const *more, size_t *
         }
         sets[i] = text;
     }
+
     return sets;
 }
 
@@ -186,15 +194,19 @@ static int node_open(struct conform_host *host, const char *dir, const char *dat
     static const struct sti_plugin *const builtins[] = {&own_plugin, NULL};
     static const struct sti_plugin *const none[] = {NULL};
     size_t set_count;
+
     if (asprintf(&host->config, "%s/node-%d.cfg", dir, (int)node_id) < 0) {
         abort();
     }
+
     host->stop_ms = host->stop_ms == 0 ? DRAIN_MS : host->stop_ms;
     host->log = kernel_log_new(log_fd, KERNEL_LOG_TEXT, STI_LOG_DEBUG);
+
     host->sets = make_sets(dir, more, &set_count);
     if (host->log == NULL || host->sets == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     struct kernel_node_args node_args = {.config_path = host->config,
                                          .sets = host->sets,
                                          .set_count = set_count,
@@ -202,6 +214,7 @@ static int node_open(struct conform_host *host, const char *dir, const char *dat
                                          .log = host->log,
                                          .missed = on_missed,
                                          .missed_arg = host};
+
     int rc = write_config(host->config, data_dir, node_id, host->stop_ms, err);
     if (rc == STI_OK) {
         rc = kernel_node_open(&node_args, &host->node, err);
@@ -239,6 +252,7 @@ static int node_start(struct conform_host *host, const char *dir, const char *da
     if (rc == STI_E_CONFIG && more != NULL) {
         conform_skip("the case needs an option of the plugin: %s", err->msg);
     }
+
     if (rc == STI_OK) {
         int bound = own_host->bind(own_host->ctx, need.iface, CONFORM_SUBJECT, need.major,
                                    need.minor, subject, err);
@@ -265,6 +279,7 @@ static void node_stop(struct conform_host *host)
 static int start(struct conform *conform, struct sti_err *err)
 {
     static struct conform_host host;
+
     host.stop_ms = conform->stop_ms;
     int rc = node_start(&host, conform->dir, conform->data_dir, 1, conform->sets, &conform->subject,
                         err);
@@ -272,11 +287,13 @@ static int start(struct conform *conform, struct sti_err *err)
         node_free(&host);
         return rc;
     }
+
     for (size_t i = 0; i < running->set_count; i++) {
         if (names_dir(running->sets[i])) {
             (void)mkdir(conform->instance_dir, 0750);
         }
     }
+
     conform->node = &host;
     conform->host = own_host;
     return STI_OK;
@@ -313,6 +330,7 @@ void conform_replace(struct conform *conform)
 {
     struct sti_err err = {0};
     int rc = kernel_node_replace(conform->node->node, CONFORM_SUBJECT, &err);
+
     CONFORM_EXPECT(rc == STI_OK, "the instance does not start beside its predecessor: %s", err.msg);
     CONFORM_EQ(own_host->bind(own_host->ctx, need.iface, CONFORM_SUBJECT, need.major, need.minor,
                               &conform->subject, &err),
@@ -341,10 +359,12 @@ static void make_identity(const char *data_dir, unsigned cluster, int32_t node_i
     if (asprintf(&path, "%s/identity", data_dir) < 0) {
         abort();
     }
+
     int len = snprintf(text, sizeof text, "format_version=%d\ncluster_id=%032x\nnode_id=%d\n",
                        DATADIR_IDENTITY_FORMAT, cluster, (int)node_id);
     FILE *out = mkdir(data_dir, 0700) == 0 || errno == EEXIST ? fopen(path, "we") : NULL;
     CONFORM_EXPECT(out != NULL, "%s: %s", path, strerror(errno));
+
     fprintf(out, "%scrc32=%08x\n", text, datadir_identity_sum(text, (size_t)len));
     CONFORM_EXPECT(fclose(out) == 0, "%s: %s", path, strerror(errno));
     free(path);
@@ -358,6 +378,7 @@ void conform_node_start(struct conform *conform, unsigned cluster, int32_t node_
     if (host == NULL || asprintf(&data_dir, "%s/node-%d", conform->dir, (int)node_id) < 0) {
         abort();
     }
+
     make_identity(data_dir, cluster, node_id);
     struct sti_err err = {0};
     struct sti_binding subject = {0};
@@ -380,9 +401,11 @@ static void describe(void *arg, const char *file, const struct sti_plugin *desc)
 {
     struct conform_subject *out = arg;
     (void)file;
+
     (void)snprintf(out->name, sizeof out->name, "%s", desc->name);
     (void)snprintf(out->version, sizeof out->version, "%s", desc->version);
     (void)snprintf(out->summary, sizeof out->summary, "%s", desc->summary);
+
     for (size_t i = 0; desc->provides != NULL && desc->provides[i] != NULL &&
                        i < sizeof out->ifaces / sizeof out->ifaces[0];
          i++) {
@@ -400,10 +423,12 @@ void conform_host_probe(const struct conform_args *args, const char *dir,
 {
     struct conform_host host = {0};
     struct sti_err err = {0};
+
     running = args;
     need.iface = NULL;
     log_fd = args->log ? STDERR_FILENO : open("/dev/null", O_WRONLY | O_CLOEXEC);
     int rc = kernel_plugin_visit(args->file, describe, out, &err);
+
     for (const struct conform_suite *const *suite = conform_suites; *suite != NULL; suite++) {
         for (uint32_t i = 0; i < out->iface_count && (*suite)->broker != NULL; i++) {
             if (strcmp(out->ifaces[i].id, (*suite)->iface) == 0) {
@@ -411,12 +436,14 @@ void conform_host_probe(const struct conform_args *args, const char *dir,
             }
         }
     }
+
     if (rc == STI_OK) {
         rc = node_open(&host, dir, dir, 1, NULL, &err);
     }
     if (rc == STI_OK) {
         rc = kernel_node_check(host.node, &err);
     }
+
     out->status = rc;
     (void)snprintf(out->msg, sizeof out->msg, "%s", err.msg);
 }

@@ -99,6 +99,7 @@ static bool is_case(const char *name)
         const struct conform_suite *suite = conform_suites[i];
         size_t len = strlen(suite->name);
         bool prefixed = strncmp(name, suite->name, len) == 0 && name[len] == '.';
+
         for (size_t j = 0; j < suite->case_count; j++) {
             if (strcmp(suite->cases[j].name, prefixed ? name + len + 1 : name) == 0) {
                 return true;
@@ -152,9 +153,11 @@ static int take_outage(struct conform_args *args)
 {
     static const char *outages[OUTAGES_MAX + 1];
     static size_t count;
+
     if (strchr(optarg, '=') == NULL || optarg[0] == '=' || count == OUTAGES_MAX) {
         return usage("--outage: expected KEY=VALUE, at most 8 times, found ", optarg);
     }
+
     outages[count++] = optarg;
     args->outages = outages;
     return -1;
@@ -165,11 +168,14 @@ static int take_request(struct conform_args *args)
 {
     static uint8_t bytes[REQUEST_MAX + 1];
     FILE *file = fopen(optarg, "re");
+
     args->request = bytes;
     args->request_len = file == NULL ? 0 : fread(bytes, 1, sizeof bytes, file);
+
     if (file != NULL) {
         (void)fclose(file);
     }
+
     return args->request_len > 0 && args->request_len <= REQUEST_MAX
                ? -1
                : usage("--request: expected a readable file of 1 to 16384 bytes, found ", optarg);
@@ -179,6 +185,7 @@ static int take_request(struct conform_args *args)
 static int take_value(struct conform_args *args, int opt, const char **sets, const char **cases)
 {
     static const char *extras[WITHS_MAX + 1];
+
     switch (opt) {
     case SET:
         if (strchr(optarg, '=') == NULL || optarg[0] == '=') {
@@ -186,6 +193,7 @@ static int take_value(struct conform_args *args, int opt, const char **sets, con
         }
         sets[args->set_count++] = optarg;
         return -1;
+
     case WITH: {
         size_t count = 0;
         while (extras[count] != NULL) {
@@ -195,27 +203,35 @@ static int take_value(struct conform_args *args, int opt, const char **sets, con
         args->extras = extras;
         return extras[count] != NULL ? -1 : usage("--with: cannot be loaded: ", optarg);
     }
+
     case VALIDATOR_CONFIG:
         args->validator_config = optarg;
         return -1;
+
     case OUTAGE:
         return take_outage(args);
+
     case REQUEST:
         return take_request(args);
+
     case SEED:
         return parse_number(optarg, &args->seed)
                    ? -1
                    : usage("--seed: expected a number, found ", optarg);
+
     case REPEAT:
         return parse_number(optarg, &args->repeat) && args->repeat > 0
                    ? -1
                    : usage("--repeat: expected a number above 0, found ", optarg);
+
     case SUITE:
         args->suite = optarg;
         return is_suite(optarg) ? -1 : usage("--suite: there is no suite ", optarg);
+
     case CASE:
         cases[args->case_count++] = optarg;
         return is_case(optarg) ? -1 : usage("--case: there is no case ", optarg);
+
     case TIMEOUT: {
         uint64_t seconds;
         if (!parse_number(optarg, &seconds) || seconds == 0 || seconds > 3600) {
@@ -224,9 +240,11 @@ static int take_value(struct conform_args *args, int opt, const char **sets, con
         args->timeout_s = (uint32_t)seconds;
         return -1;
     }
+
     case DIR_:
         args->dir = optarg;
         return -1;
+
     default:
         return usage("unknown or incomplete option", "");
     }
@@ -261,9 +279,11 @@ static int parse_args(int argc, char **argv, struct conform_args *args, const ch
             status = take_value(args, opt, sets, cases);
         }
     }
+
     if (status < 0 && optind != argc - 1) {
         return usage("expected one plugin file", "");
     }
+
     *file = status < 0 ? argv[optind] : NULL;
     return status;
 }
@@ -277,22 +297,27 @@ static int run(int argc, char **argv, const char **sets, const char **cases)
                                 .dir = tmp == NULL ? "/tmp" : tmp,
                                 .repeat = 1,
                                 .timeout_s = 30};
+
     if (getrandom(&args.seed, sizeof args.seed, 0) != (ssize_t)sizeof args.seed) {
         args.seed = 1;
     }
+
     args.seed %= 1000000000u; /* keep the seed short enough to type */
     int status = parse_args(argc, argv, &args, sets, cases, &file);
     if (status >= 0) {
         return status;
     }
+
     if (realpath(file, path) == NULL) {
         fprintf(stderr, "streamit-conform: %s: %s\n", file, strerror(errno));
         return EXIT_USAGE;
     }
+
     if (realpath(args.dir, dir) == NULL) {
         fprintf(stderr, "streamit-conform: %s: %s\n", args.dir, strerror(errno));
         return EXIT_USAGE;
     }
+
     args.file = path;
     args.dir = dir;
     return conform_run(&args);
@@ -303,6 +328,7 @@ int main(int argc, char **argv)
     const char **sets = calloc((size_t)argc + 1, sizeof *sets);
     const char **cases = calloc((size_t)argc + 1, sizeof *cases);
     int status = sets == NULL || cases == NULL ? 1 : run(argc, argv, sets, cases);
+
     free(sets);
     free(cases);
     return status;

@@ -120,6 +120,7 @@ static struct power_object *find(const struct stat *st)
 static struct power_object *add(const struct stat *st, int dir_fd, const char *name)
 {
     struct power_object *o = need(calloc(1, sizeof *o)), **bucket = &objects[st->st_ino % BUCKETS];
+
     *o = (struct power_object){
         .next = *bucket, .inode = st->st_ino, .is_folder = S_ISDIR(st->st_mode), .cut = NO_CUT};
     o->synced = o->newest = need(calloc(1, sizeof(struct listing)));
@@ -141,13 +142,16 @@ static void read_range(int fd, uint8_t *out, off_t pos, off_t end)
     while (pos < end) {
         off_t data = lseek(fd, pos, SEEK_DATA);
         off_t hole = data < 0 ? end : lseek(fd, data, SEEK_HOLE);
+
         if (data < 0 && errno == ENXIO) {
             return; /* the rest of the file is a hole */
         }
+
         pos = data < 0 ? pos : data;
         if (hole < 0 || hole > end) {
             hole = end;
         }
+
         while (pos < hole) {
             ssize_t n = pread(fd, out + pos, (size_t)(hole - pos), pos);
             if (n <= 0) {
@@ -162,6 +166,7 @@ static void read_range(int fd, uint8_t *out, off_t pos, off_t end)
 static uint8_t *read_all(int fd, size_t *size)
 {
     struct stat st = {0};
+
     (void)fstat(fd, &st);
     *size = (size_t)st.st_size;
     uint8_t *data = need(calloc(1, *size + 1));
@@ -177,18 +182,21 @@ static struct power_object *entry_object(const struct power_object *folder,
 {
     struct stat st;
     struct power_object *object = NULL;
+
     if (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0) {
         return NULL;
     }
     if (entry->d_type == DT_REG || entry->d_type == DT_DIR) {
         object = find_inode(entry->d_ino, entry->d_type == DT_DIR);
     }
+
     if (object == NULL && fstatat(folder->fd, entry->d_name, &st, AT_SYMLINK_NOFOLLOW) == 0 &&
         (S_ISREG(st.st_mode) || S_ISDIR(st.st_mode))) {
         object = find(&st);
         object = object == NULL ? add(&st, folder->fd, S_ISDIR(st.st_mode) ? entry->d_name : NULL)
                                 : object;
     }
+
     return object;
 }
 
@@ -200,19 +208,23 @@ static void list(struct power_object *folder)
     int fd = openat(folder->fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     const struct dirent *entry;
+
     *l = (struct listing){.number = ++listings};
     while (dir != NULL && (entry = readdir(dir)) != NULL) {
         struct power_object *object = entry_object(folder, entry);
         if (object == NULL) {
             continue;
         }
+
         if (l->count == capacity) {
             capacity *= 2;
             l = need(realloc(l, sizeof *l + capacity * sizeof l->names[0]));
         }
+
         outcome->has_files = outcome->has_files || (folder != root && !object->is_folder);
         l->names[l->count++] = (struct name){.text = need(strdup(entry->d_name)), .object = object};
     }
+
     if (dir != NULL) {
         (void)closedir(dir);
     }
@@ -248,6 +260,7 @@ static bool enter(void)
     if (!watching || inside) {
         return false;
     }
+
     (void)pthread_mutex_lock(&mu);
     inside = true;
     return true;
@@ -263,10 +276,12 @@ struct power_object *power_enter_fd(int fd)
 {
     struct stat st;
     struct power_object *object = NULL;
+
     if (!watching || inside || fstat(fd, &st) != 0 ||
         (!S_ISREG(st.st_mode) && !S_ISDIR(st.st_mode)) || !enter()) {
         return NULL;
     }
+
     object = find(&st);
     if (object == NULL) {
         power_leave();
@@ -281,6 +296,7 @@ static struct power_object *folder_of(int dir_fd, const char *path)
     const char *slash = strrchr(path, '/');
     char *parent = need(slash == NULL ? strdup(".") : strndup(path, (size_t)(slash - path) + 1));
     struct power_object *folder = fstatat(dir_fd, parent, &st, 0) == 0 ? find(&st) : NULL;
+
     free(parent);
     return folder;
 }
@@ -290,6 +306,7 @@ struct power_object *power_enter_folder(int dir_fd, const char *path)
     if (!enter()) {
         return NULL;
     }
+
     struct power_object *folder = folder_of(dir_fd, path);
     if (folder == NULL) {
         power_leave();
@@ -302,8 +319,10 @@ void power_tick(bool is_sync)
     if (--calls_left > 0) {
         return;
     }
+
     calls_left = UINT32_MAX;
     power_leave();
+
     if (is_sync) {
         /* Delay the sync, so that an engine that reports it too early is caught. */
         (void)usleep(30000);
@@ -314,11 +333,13 @@ void power_tick(bool is_sync)
 struct power_object *power_opened(struct power_object *folder, int fd, bool is_new)
 {
     struct stat st = {0};
+
     (void)fstat(fd, &st);
     struct power_object *file = find(&st);
     if (file != NULL && is_new) {
         file->inode = 0; /* a deleted file had the same inode number */
     }
+
     if (file == NULL || is_new) {
         file = add(&st, -1, NULL);
         list(folder);
@@ -355,20 +376,25 @@ static void sync_range(struct power_object *file, int fd, off_t pos, off_t end, 
 {
     struct stat st = {0};
     int again = open_again(fd);
+
     (void)fstat(again, &st);
     end = MIN(end, st.st_size);
+
     size_t kept = file->size;
     if (file->cut != NO_CUT && (size_t)file->cut < kept) {
         kept = (size_t)file->cut;
     }
+
     size_t size = whole || (size_t)end > kept ? (size_t)(whole ? st.st_size : end) : kept;
     kept = MIN(kept, size);
     file->data = need(realloc(file->data, size + 1));
     memset(file->data + kept, 0, size - kept);
+
     if (pos < end) {
         memset(file->data + pos, 0, (size_t)(end - pos));
         read_range(again, file->data, pos, end);
     }
+
     file->size = size;
     file->cut = NO_CUT;
     (void)close(again);
@@ -383,6 +409,7 @@ void power_written(struct power_object *file, int fd, off_t pos, ssize_t len, bo
     } else if (pos < 0) {
         pos = lseek(fd, 0, SEEK_CUR) - len;
     }
+
     changed(file, pos, pos + len);
     if (is_synced || (flags & O_DSYNC) != 0) {
         sync_range(file, fd, pos, pos + len, false);
@@ -396,6 +423,7 @@ void power_synced(struct power_object *object, int fd)
         names_synced(object);
         return;
     }
+
     if (object->opaque) {
         /* The whole file must be read, so a long file counts as more calls. */
         uint32_t cost = (uint32_t)(object->size >> 18);
@@ -403,6 +431,7 @@ void power_synced(struct power_object *object, int fd)
         object->from = 0;
         object->to = INT64_MAX;
     }
+
     sync_range(object, fd, object->from, object->to, true);
     object->from = object->to = 0;
 }
@@ -413,21 +442,25 @@ struct power_names power_names_begin(int from_fd, const char *from, int to_fd, c
 {
     struct power_names names = {0};
     struct stat st;
+
     if (!enter()) {
         return names;
     }
+
     names.from = folder_of(from_fd, from);
     names.to = to == NULL ? names.from : folder_of(to_fd, to);
     if (names.from == NULL && names.to == NULL) {
         power_leave();
         return names;
     }
+
     power_tick(false);
     if (fstatat(to == NULL ? from_fd : to_fd, to == NULL ? from : to, &st, AT_SYMLINK_NOFOLLOW) ==
             0 &&
         (S_ISDIR(st.st_mode) || st.st_nlink == 1)) {
         names.victim = find(&st);
     }
+
     return names;
 }
 
@@ -443,6 +476,7 @@ int power_names_end(struct power_names *names, long result)
     if (result == 0 && to != NULL && to != from) {
         list(to);
     }
+
     if (result == 0 && from != NULL && to != NULL && to != from) {
         struct move *move = need(malloc(sizeof *move));
         *move = (struct move){.next = moves,
@@ -452,10 +486,12 @@ int power_names_end(struct power_names *names, long result)
                               .there = to->newest->number};
         moves = move;
     }
+
     if (result == 0 && victim != NULL && (from == NULL || !has(from->newest, victim)) &&
         (to == NULL || !has(to->newest, victim))) {
         victim->inode = 0;
     }
+
     power_leave();
     return (int)result;
 }
@@ -472,10 +508,12 @@ static void sync_map(const char *line, uintptr_t from, uintptr_t to)
     uintptr_t end = strtoul(at + 1, &at, 16);
     bool shared = strlen(at) > 5 && at[4] == 's';
     uintptr_t pos = shared ? strtoul(at + 5, &at, 16) : 0;
+
     const char *path = strchr(at, '/');
     if (!shared || path == NULL || end <= from || start >= to) {
         return;
     }
+
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     struct power_object *file = fd >= 0 && fstat(fd, &st) == 0 ? find(&st) : NULL;
     if (file != NULL) {
@@ -483,6 +521,7 @@ static void sync_map(const char *line, uintptr_t from, uintptr_t to)
         uintptr_t last = MIN(end, to);
         sync_range(file, fd, (off_t)(pos + (first - start)), (off_t)(pos + (last - start)), false);
     }
+
     if (fd >= 0) {
         (void)close(fd);
     }
@@ -494,15 +533,18 @@ bool power_map_synced(const void *at, size_t len)
     if (!enter()) {
         return false;
     }
+
     power_tick(true);
     FILE *maps = fopen("/proc/self/maps", "re");
     while (maps != NULL && fgets(line, sizeof line, maps) != NULL) {
         line[strcspn(line, "\n")] = '\0';
         sync_map(line, (uintptr_t)at, (uintptr_t)at + len);
     }
+
     if (maps != NULL) {
         (void)fclose(maps);
     }
+
     power_leave();
     return true;
 }
@@ -518,6 +560,7 @@ static void survey(struct power_object *folder, const char *path,
         if (asprintf(&below, "%s/%s", path, l->names[i].text) < 0) {
             abort();
         }
+
         if (l->names[i].object->is_folder) {
             survey(l->names[i].object, below, visit);
         } else {
@@ -525,6 +568,7 @@ static void survey(struct power_object *folder, const char *path,
         }
         free(below);
     }
+
     visit(folder, path);
 }
 
@@ -544,6 +588,7 @@ bool power_all_synced(void)
     if (!enter()) {
         return false;
     }
+
     power_tick(true);
     survey(root, root_path, sync_one);
     power_leave();
@@ -581,6 +626,7 @@ static uint8_t *mix(const struct power_object *file, const uint8_t *now, size_t 
     if (file->cut != NO_CUT) {
         cut = (size_t)file->cut;
     }
+
     size_t old_size = MIN(file->size, cut);
     old_size = MIN(old_size, now_size);
     if (old_size < file->size && below(2) == 0) {
@@ -594,12 +640,14 @@ static uint8_t *mix(const struct power_object *file, const uint8_t *now, size_t 
         size_t sizes[] = {old_size, now_size, part < old_size ? old_size : part};
         *size = sizes[below(3)];
     }
+
     uint8_t *out = need(calloc(1, *size + 1));
     for (size_t pos = 0; pos < *size; pos += sector) {
         size_t len = *size - pos < sector ? *size - pos : sector;
         bool is_new = pos < now_size && below(2) == 0;
         copy_sector(out, is_new ? now : file->data, pos, len, is_new ? now_size : old_size);
     }
+
     return out;
 }
 
@@ -611,6 +659,7 @@ static void write_file(const struct power_object *file, const char *path, enum m
     size_t size = file->size, now_size = 0;
     uint8_t *now = from < 0 ? NULL : read_all(from, &now_size), *mixed = NULL;
     const uint8_t *data = file->data;
+
     mood = from < 0 ? NOTHING : mood_of(mood);
     if (mood == EVERYTHING) {
         data = now;
@@ -618,12 +667,14 @@ static void write_file(const struct power_object *file, const char *path, enum m
     } else if (mood == MIXED) {
         data = mixed = mix(file, now, now_size, &size);
     }
+
     bool ok = to >= 0 && ftruncate(to, (off_t)size) == 0;
     for (size_t pos = 0; ok && pos < size; pos += BLOCK) {
         size_t len = size - pos < BLOCK ? size - pos : BLOCK;
         ok = memcmp(data + pos, zeros, len) == 0 ||
              pwrite(to, data + pos, len, (off_t)pos) == (ssize_t)len;
     }
+
     CONFORM_EXPECT(ok, "%s: %s", path, strerror(errno));
     free(now);
     free(mixed);
@@ -634,12 +685,14 @@ static void write_file(const struct power_object *file, const char *path, enum m
 static void write_folder(const struct power_object *folder, const char *path, enum mood mood)
 {
     const struct listing *l = folder->chosen;
+
     CONFORM_EXPECT(mkdir(path, 0750) == 0, "%s: %s", path, strerror(errno));
     for (size_t i = 0; i < l->count; i++) {
         char *name;
         if (asprintf(&name, "%s/%s", path, l->names[i].text) < 0) {
             abort();
         }
+
         if (l->names[i].object->is_folder) {
             write_folder(l->names[i].object, name, mood);
         } else {
@@ -654,12 +707,15 @@ static void choose(struct power_object *folder, uint64_t least, enum mood mood)
 {
     struct listing *l = folder->synced;
     uint32_t count = 0;
+
     while (l->number < least) {
         l = l->next;
     }
+
     for (const struct listing *i = l; i != folder->newest; i = i->next) {
         count++;
     }
+
     mood = mood_of(mood);
     for (uint32_t skip = mood == NOTHING      ? 0
                          : mood == EVERYTHING ? count
@@ -667,6 +723,7 @@ static void choose(struct power_object *folder, uint64_t least, enum mood mood)
          skip > 0; skip--) {
         l = l->next;
     }
+
     folder->chosen = l;
 }
 
@@ -689,9 +746,11 @@ static bool changed_unseen(const struct power_object *file, const char *path)
 {
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     size_t size, from = (size_t)file->from, to = (size_t)file->to;
+
     if (fd < 0 || file->opaque) {
         return false;
     }
+
     uint8_t *now = read_all(fd, &size);
     size_t both = size < file->size ? size : file->size, most = size + file->size - both;
     bool differs = (both > 0 && memcmp(now, file->data, from < both ? from : both) != 0) ||
@@ -718,6 +777,7 @@ static void detect_io_uring(void)
 {
     DIR *dir = opendir("/proc/self/fd");
     const struct dirent *entry;
+
     while (dir != NULL && (entry = readdir(dir)) != NULL) {
         char target[64] = "";
         if (readlinkat(dirfd(dir), entry->d_name, target, sizeof target - 1) > 0 &&
@@ -726,6 +786,7 @@ static void detect_io_uring(void)
                            "the plugin uses io_uring, whose syncs cannot be observed");
         }
     }
+
     if (dir != NULL) {
         (void)closedir(dir);
     }
@@ -736,10 +797,12 @@ void conform_power_cut(void)
     (void)enter(); /* never unlocked: this stops all other threads */
     detect_io_uring();
     survey(root, root_path, note_path);
+
     enum mood mood = (enum mood)below(6);
     if (mood > MIXED) {
         mood = MIXED;
     }
+
     for (size_t i = 0; i < BUCKETS; i++) {
         for (struct power_object *o = objects[i]; o != NULL; o = o->next) {
             if (o->is_folder) {
@@ -747,10 +810,12 @@ void conform_power_cut(void)
             }
         }
     }
+
     settle_moves();
     write_folder(root, after, mood);
     outcome->over = true;
     (void)kill(getpid(), SIGKILL);
+
     for (;;) {
         (void)pause();
     }
@@ -775,6 +840,7 @@ int power_boot_id(const char *path)
     if (!power_is_simulated() || strcmp(path, "/proc/sys/kernel/random/boot_id") != 0) {
         return -1;
     }
+
     int fd = memfd_create("boot_id", MFD_CLOEXEC);
     if (fd >= 0 && pwrite(fd, boot_id, strlen(boot_id), 0) < 0) {
         (void)close(fd);
@@ -788,6 +854,7 @@ void conform_power_begin(struct conform *conform)
     outcome =
         mmap(NULL, sizeof *outcome, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     CONFORM_CHECK(outcome != MAP_FAILED);
+
     if (asprintf(&after, "%s/after", conform->dir) < 0) {
         abort();
     }
@@ -804,10 +871,12 @@ static void sync_first(struct power_object *object, const char *path)
 void conform_power_watch(struct conform *conform, uint32_t calls)
 {
     struct stat st;
+
     CONFORM_EXPECT(dlsym(RTLD_DEFAULT, "fsync") == (void *)(uintptr_t)fsync,
                    "the calls of plugins do not reach this program");
     (void)mkdir(conform->data_dir, 0750);
     CONFORM_EXPECT(stat(conform->data_dir, &st) == 0, "%s: %s", conform->data_dir, strerror(errno));
+
     dice.random =
         ((uint64_t)conform_below(conform, UINT32_MAX) << 32) + conform_below(conform, UINT32_MAX);
     calls_left = calls;
@@ -823,9 +892,11 @@ void conform_power_back(struct conform *conform)
 {
     CONFORM_EXPECT(outcome->over, "the process died before the power went");
     outcome->over = false;
+
     if (outcome->doubt[0] != '\0') {
         conform_skip("durability cannot be proved: %s", outcome->doubt);
     }
+
     conform_remove_dir(conform->data_dir);
     CONFORM_EXPECT(rename(after, conform->data_dir) == 0, "%s: %s", after, strerror(errno));
     boot(conform);

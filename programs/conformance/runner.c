@@ -70,10 +70,12 @@ _Noreturn void conform_fail(const char *file, int line, const char *fmt, ...)
     const char *slash = strrchr(file, '/');
     char text[600];
     va_list args;
+
     va_start(args, fmt);
     (void)vsnprintf(text, sizeof text, fmt, args);
     va_end(args);
     claim_outcome();
+
     pthread_mutex_lock(&step_mu);
     (void)snprintf(page->reason, sizeof page->reason, "%s%s%s%s at %s:%d", text,
                    page->step[0] == '\0' ? "" : " (", page->step, page->step[0] == '\0' ? "" : ")",
@@ -85,6 +87,7 @@ _Noreturn void conform_fail(const char *file, int line, const char *fmt, ...)
 _Noreturn void conform_skip(const char *fmt, ...)
 {
     va_list args;
+
     claim_outcome();
     va_start(args, fmt);
     (void)vsnprintf(page->reason, sizeof page->reason, fmt, args);
@@ -95,7 +98,9 @@ _Noreturn void conform_skip(const char *fmt, ...)
 void conform_step(const char *fmt, ...)
 {
     va_list args;
+
     va_start(args, fmt);
+
     pthread_mutex_lock(&step_mu);
     (void)vsnprintf(page->step, sizeof page->step, fmt, args);
     pthread_mutex_unlock(&step_mu);
@@ -149,13 +154,16 @@ pid_t conform_fork(void (*run)(void *arg, int fd), void *arg, int *out)
 {
     int ends[2];
     pid_t parent = getpid();
+
     if (pipe2(ends, O_CLOEXEC) != 0) {
         CONFORM_FAIL("pipe: %s", strerror(errno));
     }
+
     pid_t pid = fork();
     if (pid < 0) {
         CONFORM_FAIL("fork: %s", strerror(errno));
     }
+
     if (pid == 0) {
         (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
         if (getppid() != parent) {
@@ -165,6 +173,7 @@ pid_t conform_fork(void (*run)(void *arg, int fd), void *arg, int *out)
         run(arg, ends[1]);
         _exit(EXIT_PASSED);
     }
+
     (void)close(ends[1]);
     *out = ends[0];
     return pid;
@@ -173,17 +182,20 @@ pid_t conform_fork(void (*run)(void *arg, int fd), void *arg, int *out)
 static int reap(pid_t pid)
 {
     int status;
+
     while (waitpid(pid, &status, 0) < 0) {
         if (errno != EINTR) {
             CONFORM_FAIL("waitpid: %s", strerror(errno));
         }
     }
+
     if (WIFEXITED(status) && WEXITSTATUS(status) != EXIT_PASSED) {
         if (atomic_load(&page->outcome) != RUNNING) {
             _exit(EXIT_FAILED); /* the child has reported the reason */
         }
         CONFORM_FAIL("the process to be killed exited with status %d", WEXITSTATUS(status));
     }
+
     if (WIFSIGNALED(status) && WTERMSIG(status) != SIGKILL) {
         CONFORM_FAIL("the process to be killed ended by %s by itself (%s)",
                      strsignal(WTERMSIG(status)), page->step);
@@ -222,9 +234,11 @@ static char *text_of(const char *fmt, ...)
 {
     char *text;
     va_list args;
+
     va_start(args, fmt);
     int n = vasprintf(&text, fmt, args);
     va_end(args);
+
     if (n < 0) {
         abort();
     }
@@ -238,13 +252,16 @@ static void run_case(const struct conform_args *args, const struct conform_suite
     static char *data_dir, *instance_dir;
     static struct conform conform;
     int log_fd = STDERR_FILENO;
+
     data_dir = text_of("%s/data", dir);
     instance_dir = text_of("%s/" CONFORM_SUBJECT, data_dir);
+
     if (!args->log) {
         char *log = text_of("%s/log", dir);
         log_fd = open(log, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
         free(log);
     }
+
     (void)signal(SIGPIPE, SIG_IGN);
     conform = (struct conform){.dir = dir,
                                .data_dir = data_dir,
@@ -270,19 +287,23 @@ static int wait_child(pid_t pid, time_t timeout_s)
     sigset_t set;
     struct timespec now, poll = {.tv_nsec = POLL_MS * 1000000L};
     int status, verdict = 0;
+
     sigemptyset(&set);
     sigaddset(&set, SIGCHLD);
     sigaddset(&set, SIGINT);
     sigaddset(&set, SIGTERM);
     (void)clock_gettime(CLOCK_MONOTONIC, &now);
+
     time_t due = now.tv_sec + timeout_s;
     for (;;) {
         pid_t got = waitpid(pid, &status, verdict == 0 ? WNOHANG : 0);
         if (got == pid) {
             return verdict == 0 ? status : verdict;
         }
+
         int signal = sigtimedwait(&set, NULL, &poll);
         (void)clock_gettime(CLOCK_MONOTONIC, &now);
+
         if (signal == SIGINT || signal == SIGTERM || now.tv_sec >= due) {
             verdict = now.tv_sec >= due ? -1 : -2;
             (void)kill(pid, SIGKILL);
@@ -293,11 +314,13 @@ static int wait_child(pid_t pid, time_t timeout_s)
 static pid_t fork_child(void)
 {
     pid_t parent = getpid();
+
     (void)fflush(NULL);
     memset(page->reason, 0, sizeof page->reason);
     memset(page->step, 0, sizeof page->step);
     memset(page->error, 0, sizeof page->error);
     atomic_store(&page->outcome, RUNNING);
+
     pid_t pid = fork();
     if (pid == 0) {
         sigset_t none;
@@ -308,6 +331,7 @@ static pid_t fork_child(void)
             _exit(EXIT_FAILED);
         }
     }
+
     return pid;
 }
 
@@ -318,6 +342,7 @@ static bool judge(int status, time_t timeout_s)
     if (status == -2) {
         return false;
     }
+
     int outcome = atomic_load(&page->outcome);
     if (status == -1) {
         outcome = FAILED;
@@ -333,6 +358,7 @@ static bool judge(int status, time_t timeout_s)
                        page->step);
         outcome = FAILED;
     }
+
     atomic_store(&page->outcome, outcome);
     return true;
 }
@@ -380,6 +406,7 @@ static void read_log(struct remains *r)
 {
     char *path = text_of("%s/log", r->dir), *line = NULL, level[8], component[16];
     size_t capacity = 0;
+
     FILE *log = fopen(path, "re");
     while (log != NULL && getline(&line, &capacity, log) > 0) {
         if (sscanf(line, "%*s %7s %15s", level, component) == 2 &&
@@ -391,9 +418,11 @@ static void read_log(struct remains *r)
             r->log[LOG_LINES - 1] = text_of("%s", line);
         }
     }
+
     if (log != NULL) {
         (void)fclose(log);
     }
+
     free(line);
     free(path);
 }
@@ -403,18 +432,22 @@ static void report_json(const struct conform_suite *suite, const struct conform_
 {
     static const char *const words[] = {
         [FAILED] = "failed", [PASSED] = "passed", [SKIPPED] = "skipped"};
+
     printf("%s\n  {\"name\":\"%s.%s\",\"status\":\"%s\",\"ms\":%" PRIu64 ",\"promise\":",
            first ? "" : ",", suite->name, c->name, words[atomic_load(&page->outcome)], ms);
     print_json_text(c->promise);
+
     if (page->reason[0] != '\0') {
         printf(",\"reason\":");
         print_json_text(page->reason);
     }
+
     if (remains->dir != NULL) {
         const char *comma = "";
         printf(",\"error\":");
         print_json_text(page->error);
         printf(",\"log\":[");
+
         for (int i = 0; i < LOG_LINES; i++) {
             if (remains->log[i] != NULL) {
                 printf("%s", comma);
@@ -422,9 +455,11 @@ static void report_json(const struct conform_suite *suite, const struct conform_
                 comma = ",";
             }
         }
+
         printf("],\"folder\":");
         print_json_text(remains->dir);
     }
+
     putchar('}');
 }
 
@@ -433,14 +468,17 @@ static void report_text(const struct conform_suite *suite, const struct conform_
 {
     printf("%s %s.%s%s%s\n", word_of(atomic_load(&page->outcome)), suite->name, c->name,
            page->reason[0] == '\0' ? "" : ": ", page->reason);
+
     if (remains->dir != NULL && page->error[0] != '\0') {
         printf("     error: %s\n", page->error);
     }
+
     for (int i = 0; i < LOG_LINES; i++) {
         if (remains->log[i] != NULL) {
             printf("     log: %s\n", remains->log[i]);
         }
     }
+
     if (remains->dir != NULL) {
         printf("     folder: %s\n", remains->dir);
     }
@@ -470,6 +508,7 @@ static bool skip_by_caps(const struct conform_suite *suite, const struct conform
     if (missing == 0) {
         return false;
     }
+
     int n = 0;
     for (unsigned bit = 0; suite->cap_names[bit] != NULL; bit++) {
         if ((missing & (UINT64_C(1) << bit)) != 0) {
@@ -477,6 +516,7 @@ static bool skip_by_caps(const struct conform_suite *suite, const struct conform
                           n == 0 ? "needs" : " and", suite->cap_names[bit]);
         }
     }
+
     atomic_store(&page->outcome, SKIPPED);
     return true;
 }
@@ -486,11 +526,14 @@ static bool one_case(const struct conform_args *args, const struct conform_suite
                      struct remains *remains)
 {
     time_t timeout_s = c->timeout_s == 0 ? TIMEOUT_S : c->timeout_s;
+
     timeout_s = timeout_s * args->timeout_s / RESPONSE_S * (args->full ? TIMEOUT_FULL : 1);
     page->reason[0] = '\0';
+
     if (skip_by_caps(suite, c, caps)) {
         return true;
     }
+
     char *dir = text_of("%s/%s", base, c->name);
     if (mkdir(dir, 0700) != 0) {
         (void)snprintf(page->reason, sizeof page->reason, "%s: %s", dir, strerror(errno));
@@ -498,17 +541,20 @@ static bool one_case(const struct conform_args *args, const struct conform_suite
         free(dir);
         return true;
     }
+
     pid_t pid = fork_child();
     if (pid == 0) {
         run_case(args, suite, c, dir, caps);
         exit(EXIT_PASSED); /* sanitizers report at exit */
     }
+
     bool keep_running = judge(pid < 0 ? -1 : wait_child(pid, timeout_s), timeout_s);
     if (keep_running && atomic_load(&page->outcome) == FAILED) {
         remains->dir = dir;
         read_log(remains);
         return true;
     }
+
     conform_remove_dir(dir);
     free(dir);
     return keep_running;
@@ -535,20 +581,24 @@ static void run_suite(const struct conform_args *args, const struct conform_suit
         if (!is_wanted(args, suite, c)) {
             continue;
         }
+
         uint64_t since = (uint64_t)timespec_now_ms(CLOCK_MONOTONIC);
         struct remains remains = {0};
         if (!one_case(args, suite, c, base, caps, &remains)) {
             tally->interrupted = true;
             break;
         }
+
         if (args->json) {
             report_json(suite, c, tally->passed + tally->failed + tally->skipped == 0,
                         (uint64_t)timespec_now_ms(CLOCK_MONOTONIC) - since, &remains);
         } else {
             report_text(suite, c, &remains);
         }
+
         remains_free(&remains);
         count(tally);
+
         if (args->fail_fast && tally->failed > 0) {
             break;
         }
@@ -582,15 +632,18 @@ static int probe(const struct conform_args *args, const char *base)
         conform_host_probe(args, dir, &page->subject);
         _exit(EXIT_PASSED);
     }
+
     int status = pid < 0 ? -1 : wait_child(pid, TIMEOUT_S);
     char *dir = text_of("%s/probe", base);
     conform_remove_dir(dir);
     free(dir);
+
     if (status < 0 || !WIFEXITED(status) || WEXITSTATUS(status) != EXIT_PASSED) {
         fprintf(stderr, "streamit-conform: %s: %s while it was loaded\n", args->file,
                 status >= 0 && WIFSIGNALED(status) ? strsignal(WTERMSIG(status)) : "it failed");
         return EXIT_REFUSED;
     }
+
     if (page->subject.status != STI_OK && (is_testable() || page->subject.iface_count == 0)) {
         fprintf(stderr, "streamit-conform: %s\n", page->subject.msg);
         return EXIT_REFUSED;
@@ -612,11 +665,13 @@ static bool caps_of(const struct conform_suite *suite, uint64_t *caps)
 static void print_head(const struct conform_args *args)
 {
     const struct conform_subject *subject = &page->subject;
+
     if (!args->json) {
         printf("%s %s: seed %" PRIu64 "%s\n", subject->name, subject->version, args->seed,
                args->full ? ", long runs" : "");
         return;
     }
+
     printf("{\"file\":");
     print_json_text(args->file);
     printf(",\"plugin\":");
@@ -631,6 +686,7 @@ static void print_head(const struct conform_args *args)
 static int report_untested(const struct conform_args *args)
 {
     const struct conform_subject *subject = &page->subject;
+
     print_head(args);
     for (uint32_t i = 0; i < subject->iface_count; i++) {
         printf(args->json ? "%s\n  {\"name\":\"%s\",\"status\":\"skipped\",\"reason\":\"%s\"}"
@@ -638,6 +694,7 @@ static int report_untested(const struct conform_args *args)
                args->json && i > 0 ? "," : "", subject->ifaces[i].id,
                "there is no suite for this interface yet");
     }
+
     printf(args->json ? "\n],\"passed\":0,\"failed\":0,\"skipped\":%u}\n"
                       : "0 passed, 0 failed, %u skipped\n",
            subject->iface_count);
@@ -648,6 +705,7 @@ static int run_all(const struct conform_args *args, const char *base)
 {
     struct tally tally = {0};
     unsigned suites = 0;
+
     int status = probe(args, base);
     if (status != EXIT_PASSED) {
         return status;
@@ -655,6 +713,7 @@ static int run_all(const struct conform_args *args, const char *base)
     if (!is_testable() && page->subject.iface_count > 0 && args->suite == NULL) {
         return report_untested(args);
     }
+
     for (size_t i = 0; conform_suites[i] != NULL; i++) {
         uint64_t caps;
         if ((args->suite == NULL || strcmp(args->suite, conform_suites[i]->name) == 0) &&
@@ -665,17 +724,20 @@ static int run_all(const struct conform_args *args, const char *base)
             run_suite(args, conform_suites[i], base, caps, &tally);
         }
     }
+
     if (suites == 0) {
         fprintf(stderr, "streamit-conform: %s (%s): it provides no interface that %s tests\n",
                 page->subject.name, args->file, args->suite == NULL ? "a suite" : args->suite);
         return EXIT_REFUSED;
     }
+
     if (args->json) {
         printf("\n],\"passed\":%u,\"failed\":%u,\"skipped\":%u}\n", tally.passed, tally.failed,
                tally.skipped);
     } else {
         printf("%u passed, %u failed, %u skipped\n", tally.passed, tally.failed, tally.skipped);
     }
+
     if (tally.failed > 0) {
         fprintf(stderr, "streamit-conform: replay with --seed %" PRIu64 "\n", args->seed);
     }
@@ -685,12 +747,14 @@ static int run_all(const struct conform_args *args, const char *base)
 int conform_run(const struct conform_args *args)
 {
     sigset_t set;
+
     sigemptyset(&set);
     sigaddset(&set, SIGCHLD);
     sigaddset(&set, SIGINT);
     sigaddset(&set, SIGTERM);
     (void)sigprocmask(SIG_BLOCK, &set, NULL);
     page = mmap(NULL, sizeof *page, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+
     struct conform_args run = *args;
     int status = EXIT_PASSED;
     for (uint64_t i = 0; i < args->repeat && status == EXIT_PASSED; i++) {
@@ -702,9 +766,11 @@ int conform_run(const struct conform_args *args)
             status = run_all(&run, base);
             (void)rmdir(base); /* fails if the folder of a failed case is left */
         }
+
         free(base);
         run.seed++;
     }
+
     (void)munmap(page, sizeof *page);
     return status;
 }

@@ -44,6 +44,7 @@ size_t heap_resident_bytes(void)
     if (fd < 0) {
         return 0;
     }
+
     ssize_t len = read(fd, text, sizeof text - 1);
     (void)close(fd);
     (void)strtoul(at, &at, 10);
@@ -54,6 +55,7 @@ size_t heap_resident_bytes(void)
 static void trim_idle(struct heap *heap)
 {
     size_t free_bytes = mallinfo2().fordblks;
+
     /* Memory that the last trim could not return stays free, so wait until there is more. */
     if (free_bytes > IDLE_FREE_BYTES && free_bytes > heap->free_bytes + IDLE_FREE_BYTES / 2) {
         (void)malloc_trim(MALLOC_TOP_PAD_BYTES);
@@ -77,6 +79,7 @@ static bool trim_excess(struct heap *heap, size_t resident)
     if (resident <= MAX(kept_bytes(heap), heap->used_bytes + heap->used_bytes / 8)) {
         return false;
     }
+
     (void)malloc_trim(MALLOC_TOP_PAD_BYTES);
     size_t used = heap_resident_bytes();
     heap->used_bytes = MAX(heap->used_bytes, used);
@@ -91,15 +94,18 @@ uint32_t heap_trim(struct heap *heap, uint64_t tasks)
         heap->tasks = tasks;
         heap->age_ms = 0;
     }
+
     heap->wait_ms = PERIOD_MS;
     if (heap->idle) {
         trim_idle(heap);
         return heap->wait_ms;
     }
+
     heap->free_bytes = 0;
     size_t resident = heap_resident_bytes();
     if (resident > kept_bytes(heap) / 2) {
         heap->wait_ms = trim_excess(heap, resident) ? TRIMMED_WAIT_MS : BUSY_WAIT_MS;
     }
+
     return heap->wait_ms;
 }

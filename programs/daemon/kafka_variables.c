@@ -103,13 +103,16 @@ static bool matches(const char *text, const char *pattern)
 static struct variable *variables_read(apr_pool_t *pool)
 {
     apr_array_header_t *all = apr_array_make(pool, 16, sizeof(struct variable));
+
     for (char **at = environ; *at != NULL; at++) {
         if (!matches(*at, "KAFKA_*=*")) {
             continue;
         }
+
         char *name = apr_pstrdup(pool, *at), *value = name + strcspn(name, "=");
         *value++ = '\0';
         (void)apr_collapse_spaces(value, value);
+
         bool is_service = matches(name, "*_@(SERVICE_HOST|SERVICE_PORT*|PORT_*_TCP*)") ||
                           matches(*at, "*_PORT=tcp://*");
         if (*value != '\0' && !is_service) {
@@ -118,6 +121,7 @@ static struct variable *variables_read(apr_pool_t *pool)
                 (struct variable){.name = name, .value = value, .key = name + strlen(prefix)};
         }
     }
+
     APR_ARRAY_PUSH(all, struct variable) = (struct variable){0};
     return (struct variable *)(void *)all->elts;
 }
@@ -148,12 +152,14 @@ static bool listener_parse(char *text, struct listener *out)
     if (len == 0 || len > LISTENER_NAME_MAX || !matches(text + len, "://*:?*")) {
         return false;
     }
+
     char *host = text + len + strlen("://"), *colon = strrchr(host, ':');
     text[len] = *colon = '\0';
     if (host[0] == '[' && colon[-1] == ']') {
         host++;
         colon[-1] = '\0';
     }
+
     *out = (struct listener){.name = text, .host = host, .port = colon + 1};
     return true;
 }
@@ -183,6 +189,7 @@ static int protocol_check(const struct environment *env, const struct variable *
 {
     static const char key[] = "LISTENER_SECURITY_PROTOCOL_MAP", plain[] = "PLAINTEXT,";
     const char *entry = apr_pstrcat(env->pool, ",", name, ":", NULL);
+
     const char *at = strcasestr(list_of(env, key, ""), entry);
     if (at == NULL && strcasecmp(name, "PLAINTEXT") != 0) {
         return strcasestr(name, "SSL") != NULL || strcasestr(name, "SASL") != NULL
@@ -191,11 +198,13 @@ static int protocol_check(const struct environment *env, const struct variable *
                                  "%s: the listener %s has no protocol: add it to KAFKA_%s",
                                  from->name, name, key);
     }
+
     for (; at != NULL; at = strcasestr(at + 1, entry)) {
         if (strncasecmp(at + strlen(entry), plain, strlen(plain)) != 0) {
             return refuse_security(find(env, key), err);
         }
     }
+
     return STI_OK;
 }
 
@@ -207,6 +216,7 @@ static int listeners_read(const struct environment *env, const char *key, struct
     if (out->from == NULL) {
         return STI_OK;
     }
+
     char *rest, *text = apr_strtok(apr_pstrdup(env->pool, out->from->value), ",", &rest);
     for (; text != NULL; text = apr_strtok(NULL, ",", &rest)) {
         struct listener one;
@@ -222,12 +232,14 @@ static int listeners_read(const struct environment *env, const char *key, struct
                                "%s: %s: expected at most %d listeners, with different names",
                                out->from->name, one.name, LISTENERS_MAX);
         }
+
         int status = protocol_check(env, out->from, one.name, err);
         if (status != STI_OK) {
             return status;
         }
         out->items[out->count++] = one;
     }
+
     return out->count > 0 ? STI_OK
                           : sti_err_set(err, STI_E_CONFIG, "%s: expected a listener for clients",
                                         out->from->name);
@@ -241,6 +253,7 @@ static int security_check(const struct environment *env, struct sti_err *err)
 {
     bool listed = env->bound.count + env->advertised.count > 0;
     bool open = strcasecmp(list_of(env, "ALLOW_EVERYONE_IF_NO_ACL_FOUND", ""), ",true,") == 0;
+
     for (const struct variable *var = env->variables; var->name != NULL; var++) {
         bool protects = matches(var->name, "*_@(SSL_*|TLS_*|SASL_*|CLIENT_USERS)") ||
                         strstr(var->value, "java.security.auth.login.config") != NULL ||
@@ -268,6 +281,7 @@ static int single_node_check(const struct environment *env, struct sti_err *err)
                                var->name);
         }
     }
+
     return STI_OK;
 }
 
@@ -280,6 +294,7 @@ static void settings_apply(const struct environment *env, struct kernel_config *
         if (var == NULL) {
             continue;
         }
+
         const char *value = var->value;
         if (strcasecmp(value, "true") == 0 || strcasecmp(value, "false") == 0) {
             value = strcasecmp(value, "true") == 0 ? "true" : "false";
@@ -289,6 +304,7 @@ static void settings_apply(const struct environment *env, struct kernel_config *
         } else if (isdigit((unsigned char)value[0])) {
             value = apr_pstrcat(env->pool, value, row->unit, NULL);
         }
+
         kernel_config_override(config, row->option, value, var->name);
         var->option = row->option;
     }
@@ -300,6 +316,7 @@ static void address_apply(struct kernel_config *config, const char *instance, co
 {
     apr_pool_t *pool = kernel_config_pool(config);
     const char *path = apr_pstrcat(pool, "plugins.", instance, ".", prefix, NULL);
+
     kernel_config_override(config, apr_pstrcat(pool, path, "host", NULL), address->host,
                            from->name);
     kernel_config_override(config, apr_pstrcat(pool, path, "port", NULL), address->port,
@@ -312,15 +329,19 @@ static void listener_apply(const struct environment *env, struct kernel_config *
 {
     struct listener bound = list->items[index];
     const struct listener *advertised = listener_find(&env->advertised, bound.name);
+
     char *instance = apr_pstrcat(env->pool, INSTANCE, is_main ? NULL : "_", bound.name, NULL);
     for (char *c = instance; *c != '\0'; c++) {
         *c = (char)tolower((unsigned char)*c);
     }
+
     if (list == &env->advertised || bound.host[0] == '\0') {
         bound.host = "0.0.0.0";
     }
+
     kernel_config_instance_add(config, instance, INSTANCE ".so");
     address_apply(config, instance, "", &bound, list->from);
+
     if (advertised != NULL) {
         address_apply(config, instance, "advertised_", advertised, env->advertised.from);
     } else if (!is_main || find(env, "ADVERTISED_HOST_NAME") == NULL) {
@@ -409,6 +430,7 @@ static const char *instead_of(const char *key)
             return row->option;
         }
     }
+
     const struct hint *hint = hints;
     while (!matches(key, hint->pattern)) {
         hint++;
@@ -419,6 +441,7 @@ static const char *instead_of(const char *key)
 static void report(const struct variable *var, struct kernel_log *log)
 {
     const char *instead = instead_of(var->key);
+
     if (var->option != NULL) {
         kernel_log_event(log, STI_LOG_INFO, "variable_applied",
                          "a variable of Kafka sets an option", STI_F_STR("variable", var->name),
@@ -436,6 +459,7 @@ int kafka_variables(struct kernel_config *config, bool apply, struct kernel_log 
                     struct sti_err *err)
 {
     struct environment env = {.pool = kernel_config_pool(config)};
+
     env.variables = variables_read(env.pool);
     int status = apply ? single_node_check(&env, err) : STI_OK;
     if (status == STI_OK) {
@@ -447,10 +471,12 @@ int kafka_variables(struct kernel_config *config, bool apply, struct kernel_log 
     if (status == STI_OK) {
         status = security_check(&env, err);
     }
+
     if (status == STI_OK && apply) {
         settings_apply(&env, config);
         status = listeners_apply(&env, config, err);
     }
+
     for (size_t i = 0; status == STI_OK && log != NULL && env.variables[i].name != NULL; i++) {
         report(&env.variables[i], log);
     }

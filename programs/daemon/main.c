@@ -87,6 +87,7 @@ static int parse_args(int argc, char **argv, struct args *args)
                                             {"help", no_argument, NULL, 'h'},
                                             {NULL, 0, NULL, 0}};
     int opt;
+
     while ((opt = getopt_long(argc, argv, "h", options, NULL)) != -1) {
         switch (opt) {
         case CONFIG:
@@ -123,12 +124,14 @@ static int parse_args(int argc, char **argv, struct args *args)
             return usage("unknown or incomplete option");
         }
     }
+
     if (args->help || args->version) {
         return -1;
     }
     if (optind < argc) {
         return usage("unexpected argument");
     }
+
     return args->config_path == NULL ? usage("--config FILE is missing") : -1;
 }
 
@@ -161,6 +164,7 @@ static void allow_termination(void)
 static void tune_process(void)
 {
     struct rlimit files;
+
     heap_limit_arenas(cores_available(), cgroup_memory_limit());
     if (getrlimit(RLIMIT_NOFILE, &files) == 0 && files.rlim_cur < files.rlim_max) {
         files.rlim_cur = files.rlim_max;
@@ -174,9 +178,11 @@ static void *second_signal(void *arg)
     int sig;
     sigset_t set;
     (void)arg;
+
     sigemptyset(&set);
     sigaddset(&set, SIGTERM);
     sigaddset(&set, SIGINT);
+
     if (sigwait(&set, &sig) == 0) {
         _exit(EXIT_OTHER);
     }
@@ -218,12 +224,14 @@ static void serve(struct kernel_node *node, const sigset_t *waited)
     enum { WATCHDOG_MS = 2000 };
     struct heap heap = {.memory_bytes = kernel_node_memory_bytes(node)};
     long wait_ms = heap_trim(&heap, kernel_node_activity(node)), unfed_ms = 0;
+
     for (;;) {
         const struct timespec wait = {wait_ms / 1000, wait_ms % 1000 * 1000000};
         int sig = sigtimedwait(waited, NULL, &wait);
         if (sig == SIGTERM || sig == SIGINT) {
             return;
         }
+
         if (sig == SIGHUP) {
             struct sti_err err = {0};
             (void)kernel_node_reload(node, &err);
@@ -233,6 +241,7 @@ static void serve(struct kernel_node *node, const sigset_t *waited)
             unfed_ms += wait_ms;
             wait_ms = heap_trim(&heap, kernel_node_activity(node));
         }
+
         if (sig > 0 || unfed_ms >= WATCHDOG_MS) { /* a signal restarts the wait */
             unfed_ms = 0;
             if (notify_wanted() && kernel_node_responds(node)) {
@@ -247,23 +256,28 @@ static void print_first_steps(struct kernel_node *node, const char *program)
 {
     const char *port = strrchr(kernel_node_address(node, "transport_grpc"), ':');
     int len = (int)strlen(program) - 1; /* without the "d" of streamitd */
+
     printf("\nThe node is ready. Try it from another terminal, in the same folder:\n\n");
     if (port != NULL && strcmp(port, ":8080") != 0) {
         printf("  export STREAMIT_SERVER=localhost%s\n", port);
     }
+
     printf("  %.*s create-topic --name greetings\n"
            "  echo hello | %.*s produce --topic greetings\n"
            "  %.*s consume --topic greetings --from beginning --until-end\n\n"
            "README.md has more. Ctrl-C stops the node.\n",
            len, program, len, program, len, program);
+
     port = strrchr(kernel_node_address(node, "transport_kafka"), ':');
     if (port != NULL) {
         printf("Kafka clients: bootstrap.servers=localhost%s\n", port);
     }
+
     port = strrchr(kernel_node_address(node, "metrics_prom"), ':');
     if (port != NULL) {
         printf("Web console: http://localhost%s/\n", port);
     }
+
     (void)putchar('\n');
     (void)fflush(stdout);
 }
@@ -276,21 +290,27 @@ static int run(struct kernel_node *node, const struct args *args, struct kernel_
     if (status != STI_OK) {
         return status;
     }
+
     heap_keep_free_memory();
     notify_healthy("READY=1");
+
     if (args->first_steps) {
         print_first_steps(node, args->program);
     }
+
     serve(node, waited);
     notify("STOPPING=1");
+
     if (pthread_create(&thread, NULL, second_signal, NULL) == 0) {
         (void)pthread_detach(thread);
     }
+
     status = kernel_node_stop(node, err);
     if (status != STI_OK) {
         kernel_log_event(log, STI_LOG_ERROR, "stop_incomplete", err->msg);
         _exit(EXIT_OTHER); /* a plugin may still be running, so free nothing */
     }
+
     return STI_OK;
 }
 
@@ -310,6 +330,7 @@ static int run_mode(const struct args *args, struct kernel_log *log, const sigse
     struct kernel_node *node;
     struct sti_err err = {0};
     bool serves = !args->check && !args->list;
+
     int status = kernel_node_open(&node_args, &node, &err);
     if (status == STI_OK && args->check) {
         status = kernel_node_check(node, &err);
@@ -322,6 +343,7 @@ static int run_mode(const struct args *args, struct kernel_log *log, const sigse
     } else if (status == STI_OK) {
         status = run(node, args, log, waited, &err);
     }
+
     kernel_node_free(node);
     if (status != STI_OK && serves) {
         kernel_log_event(log, STI_LOG_ERROR,
@@ -332,6 +354,7 @@ static int run_mode(const struct args *args, struct kernel_log *log, const sigse
         secret_mask(err.msg, masked, sizeof masked);
         fprintf(stderr, "streamitd: %s\n", masked);
     }
+
     return exit_status(status);
 }
 
@@ -339,11 +362,13 @@ int main(int argc, char **argv)
 {
     struct args args = {.program = argv[0], .log_format = -1};
     sigset_t waited;
+
     stdfds_init();
     args.sets = calloc((size_t)argc, sizeof *args.sets);
     if (args.sets == NULL) {
         return EXIT_OTHER;
     }
+
     int status = parse_args(argc, argv, &args);
     if (status < 0 && args.help) {
         print_help(stdout);
@@ -356,15 +381,18 @@ int main(int argc, char **argv)
         int format = args.log_format >= 0         ? args.log_format
                      : isatty(STDERR_FILENO) != 0 ? KERNEL_LOG_TEXT
                                                   : KERNEL_LOG_JSON;
+
         block_signals(&waited);
         if (args.check || args.list) {
             allow_termination();
         }
+
         tune_process();
         struct kernel_log *log = kernel_log_new(STDERR_FILENO, format, STI_LOG_INFO);
         status = log == NULL ? EXIT_OTHER : run_mode(&args, log, &waited);
         kernel_log_free(log);
     }
+
     free(args.sets);
     return status;
 }

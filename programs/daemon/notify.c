@@ -25,6 +25,7 @@ void notify_healthy(const char *state)
 {
     const char *path = getenv("STREAMIT_HEALTH_FILE");
     int flags = O_WRONLY | O_CREAT | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC;
+
     int fd = path == NULL ? -1 : open(path, flags, 0644);
     if (fd >= 0) {
         (void)futimens(fd, NULL);
@@ -37,18 +38,22 @@ void notify(const char *state)
 {
     struct sockaddr_un address = {.sun_family = AF_UNIX};
     const char *path = getenv("NOTIFY_SOCKET");
+
     size_t len = path == NULL ? 0 : strlen(path);
     if (len == 0 || len >= sizeof address.sun_path) {
         return;
     }
+
     int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
     if (fd < 0) {
         return;
     }
+
     memcpy(address.sun_path, path, len);
     if (path[0] == '@') { /* the abstract namespace */
         address.sun_path[0] = '\0';
     }
+
     (void)sendto(fd, state, strlen(state), MSG_NOSIGNAL, (const struct sockaddr *)&address,
                  (socklen_t)(offsetof(struct sockaddr_un, sun_path) + len));
     (void)close(fd);

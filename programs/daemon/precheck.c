@@ -27,6 +27,7 @@ static void program_path(char path[PATH_MAX])
 {
     static const char deleted[] = " (deleted)";
     ssize_t len = readlink("/proc/self/exe", path, PATH_MAX - 1);
+
     path[len < 0 ? 0 : len] = '\0';
     char *mark = strstr(path, deleted);
     if (mark != NULL && mark[sizeof deleted - 1] == '\0') {
@@ -39,27 +40,33 @@ static int check_start(const struct kernel_node_args *args, int fd, pid_t *pid)
 {
     char program[PATH_MAX];
     posix_spawn_file_actions_t files;
+
     const char **argv = (const char **)calloc(2 * args->set_count + 5, sizeof *argv), **at = argv;
     if (argv == NULL || posix_spawn_file_actions_init(&files) != 0) {
         free((void *)argv);
         return ENOMEM;
     }
+
     program_path(program);
     *at++ = program;
     *at++ = "--check";
     *at++ = "--config";
     *at++ = args->config_path;
+
     for (size_t i = 0; i < args->set_count; i++) {
         *at++ = "--set";
         *at++ = args->sets[i];
     }
+
     int cause = posix_spawn_file_actions_adddup2(&files, fd, STDOUT_FILENO);
     cause = cause != 0 ? cause : posix_spawn_file_actions_adddup2(&files, fd, STDERR_FILENO);
+
     cause =
         cause != 0 ? cause : posix_spawn_file_actions_addclosefrom_np(&files, STDERR_FILENO + 1);
     if (cause == 0) {
         cause = posix_spawn(pid, program, &files, NULL, (char *const *)(uintptr_t)argv, environ);
     }
+
     (void)posix_spawn_file_actions_destroy(&files);
     free((void *)argv);
     return cause;
@@ -71,11 +78,13 @@ static bool output_read(int fd, char text[OUTPUT_BYTES])
     uint64_t due_us = kernel_clock_us(STI_CLOCK_MONOTONIC) + TIMEOUT_US, now_us;
     struct pollfd wanted = {.fd = fd, .events = POLLIN};
     size_t len = strlen(text);
+
     while ((now_us = kernel_clock_us(STI_CLOCK_MONOTONIC)) < due_us) {
         if (len == OUTPUT_BYTES - 1) {
             len -= OUTPUT_BYTES / 2;
             memmove(text, text + OUTPUT_BYTES / 2, len + 1);
         }
+
         if (poll(&wanted, 1, (int)((due_us - now_us) / 1000 + 1)) > 0) {
             ssize_t got = read(fd, text + len, OUTPUT_BYTES - 1 - len);
             if (got <= 0) {
@@ -85,6 +94,7 @@ static bool output_read(int fd, char text[OUTPUT_BYTES])
             text[len] = '\0';
         }
     }
+
     return false;
 }
 
@@ -106,9 +116,11 @@ int precheck(const struct kernel_node_args *args, struct sti_err *err)
     int fds[2] = {-1, -1}, status = 0;
     pid_t pid = 0;
     int cause = pipe2(fds, O_CLOEXEC) == 0 ? check_start(args, fds[1], &pid) : errno;
+
     if (fds[1] >= 0) {
         (void)close(fds[1]);
     }
+
     bool ended = cause == 0 && output_read(fds[0], text);
     if (fds[0] >= 0) {
         (void)close(fds[0]);
@@ -120,15 +132,19 @@ int precheck(const struct kernel_node_args *args, struct sti_err *err)
     if (!ended) {
         (void)kill(pid, SIGKILL);
     }
+
     ended = reap(pid, &status) && ended;
     const char *message = strstr(text, ERROR_PREFIX);
+
     if (ended && status == 0) {
         return STI_OK;
     }
+
     if (message != NULL) {
         message += strlen(ERROR_PREFIX);
         return sti_err_set(err, STI_E_CONFIG, "%.*s", (int)strcspn(message, "\n"), message);
     }
+
     return sti_err_set(err, STI_E_CONFIG, "streamitd --check %s: run it to find the cause",
                        ended ? "has crashed" : "did not end within 10 s");
 }

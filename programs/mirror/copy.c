@@ -71,9 +71,11 @@ static int deleted_records_skip(struct mirror *m, struct partition *part, struct
         "%.80s-%d: the source has deleted the offsets %lld to %lld before they were copied%s",
         part->topic->name, part->index, (long long)part->end, (long long)part->source_start - 1,
         is_allowed ? "" : ": use --allow-gaps to continue without them");
+
     if (!is_allowed) {
         return rc;
     }
+
     report_line("warning: %s", err->msg);
     return target_skip(m, part, part->source_start, err);
 }
@@ -161,6 +163,7 @@ static void connections_check(struct mirror *m)
     if (!m->source.has_failed) {
         return;
     }
+
     m->source.has_failed = false;
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
@@ -191,6 +194,7 @@ int sample_compare(const struct partition *part, struct sample *sample,
                    ? STI_OK
                    : difference_error(part, "the records differ", offset, err);
     }
+
     return part->topic->compacts
                ? STI_OK
                : difference_error(part, "only the target has a record", offset, err);
@@ -204,16 +208,19 @@ static int compare(struct mirror *m, struct partition *part, int64_t offset,
     if (record == NULL && offset < part->end) { /* an open transaction hides the rest */
         return STI_OK;
     }
+
     if (part->first.offset >= 0) {
         int rc = sample_compare(part, &part->first, record, err);
         part->first_matches = rc == STI_OK;
         copy_stop(part);
         return rc == STI_OK ? fetch_start(m, part, part->last.offset, err) : rc;
     }
+
     part->comparing = offset < part->end;
     if (part->last.offset >= 0) {
         return sample_compare(part, &part->last, record, err);
     }
+
     return part->comparing && !part->topic->compacts
                ? difference_error(part, "only the source has a record", offset, err)
                : STI_OK;
@@ -283,10 +290,12 @@ static bool on_record(struct mirror *m, struct partition *part, rd_kafka_message
     struct run *run = &m->run;
     struct sti_record record;
     struct sti_err err;
+
     int rc = source_record(m, message, &record, &err);
     if (rc == STI_OK && part->comparing) {
         rc = compare(m, part, record.offset, &record, &err);
     }
+
     bool continues = run->count > 0 && run->part == part;
     if (rc == STI_OK && !part->comparing &&
         (continues ? record.offset <= run->messages[run->count - 1]->offset
@@ -295,10 +304,12 @@ static bool on_record(struct mirror *m, struct partition *part, rd_kafka_message
                          "%.80s-%d: the source has gone back to offset %lld", part->topic->name,
                          part->index, (long long)record.offset);
     }
+
     stop_on_error(m, part, rc, &err);
     if (rc != STI_OK || part->comparing) {
         return false;
     }
+
     size_t bytes = (size_t)record.key_len + record.value_len + record.headers_len;
     if (!continues || run->count == BATCH_RECORDS_MAX || run->bytes + bytes > BATCH_BYTES ||
         record.offset - run->messages[0]->offset >= INT32_MAX) {
@@ -319,6 +330,7 @@ static void on_event(struct mirror *m, struct partition *part, const rd_kafka_me
 {
     struct sti_err err;
     int rc = STI_OK;
+
     if (message->err == RD_KAFKA_RESP_ERR__PARTITION_EOF) {
         part->eof = message->offset;
         rc = part->comparing ? compare(m, part, message->offset, NULL, &err) : STI_OK;
@@ -354,6 +366,7 @@ static void on_message(struct mirror *m, rd_kafka_message_t *message)
 static void end_gaps_fill(struct mirror *m)
 {
     struct sti_err err;
+
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             struct partition *part = topic->partitions[i];

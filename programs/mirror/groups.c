@@ -353,6 +353,7 @@ static void batch_copy(struct mirror *m, struct group *const *groups, size_t cou
     for (size_t i = 0; i < count; i++) {
         struct group *group = groups[i];
         struct sti_err err;
+
         int rc = group_copy(m, group, queues[i], is_last, &err);
         if (rc == STI_OK) {
             group->left_out = false;

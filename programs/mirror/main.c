@@ -32,10 +32,12 @@ static void on_signal(int number)
 static int target_open(struct mirror *m, struct sti_err *err)
 {
     struct sti_client_config config;
+
     sti_client_config_init(&config);
     config.servers = m->options.server != NULL ? m->options.server : config.servers;
     config.client_id = "streamit-mirror";
     config.timeout_ms = (uint32_t)m->options.timeout_ms;
+
     int rc =
         cli_credentials_apply(&(struct cli){.credentials = &m->options.credentials}, &config, err);
     if (rc == STI_OK) {
@@ -49,6 +51,7 @@ static int first_contact(struct mirror *m, struct sti_err *err)
 {
     struct sti_admin_topics *topics = NULL;
     int rc = sti_admin_list_topics(m->target, &topics, err);
+
     sti_admin_topics_free(topics);
     if (rc != STI_OK) {
         return sti_err_wrap(err, rc, "target");
@@ -56,11 +59,14 @@ static int first_contact(struct mirror *m, struct sti_err *err)
     if (m->topics.count > 0) {
         return STI_OK;
     }
+
     rc = sti_err_set(err, STI_E_NOT_FOUND, "no topic of the source matches \"%.100s\"",
                      m->options.topics);
+
     if (m->options.until_end || m->options.finish) {
         return rc;
     }
+
     report_line("warning: %s yet", err->msg);
     return STI_OK;
 }
@@ -115,6 +121,7 @@ static bool is_copied(const struct mirror *m, struct rounds *rounds, int64_t ask
             if (explains && waiting < REASONS_MAX) {
                 report_line("waiting for %s-%d: %s", topic->name, i, reason);
             }
+
             waiting++;
             break;
         }
@@ -237,6 +244,7 @@ int main(int argc, char **argv)
     static struct mirror mirror = {.groups_mu = PTHREAD_MUTEX_INITIALIZER};
     struct mirror *m = &mirror;
     struct sti_err err;
+
     options_parse(&m->options, argc, argv);
     (void)signal(SIGINT, on_signal);
     (void)signal(SIGTERM, on_signal);
@@ -249,12 +257,14 @@ int main(int argc, char **argv)
     if (rc == STI_OK) {
         rc = metrics_open(m, &err);
     }
+
     if (rc == STI_OK) {
         m->started_ms = now_ms();
         mirror_run(m);
     } else {
         m->failure = err;
     }
+
     metrics_close(m);
 
     if (m->failure.code == STI_OK) {
@@ -262,6 +272,7 @@ int main(int argc, char **argv)
     } else {
         report_line("error: %s: %s", sti_status_name(m->failure.code), m->failure.msg);
     }
+
     groups_free(m);
     topics_free(m);
     source_close(&m->source);

@@ -79,6 +79,7 @@ int cli_usage(const struct cli *cli, const char *fmt, ...)
     char text[256];
     va_list args;
     (void)cli;
+
     va_start(args, fmt);
     (void)vsnprintf(text, sizeof text, fmt, args);
     va_end(args);
@@ -89,6 +90,7 @@ int cli_usage(const struct cli *cli, const char *fmt, ...)
 static int64_t number_of(const char *option, const char *unit, const char *text)
 {
     int64_t value;
+
     if (!units_parse(unit, text, &value) || value < 1 || value > INT32_MAX) {
         char expected[UNITS_EXPECTED_MAX];
         units_expected(unit, 1, INT32_MAX, expected);
@@ -189,6 +191,7 @@ static bool option_set(struct options *options, int option, const char *value)
         return cli_credentials_option(&(struct cli){.credentials = &options->credentials}, option,
                                       value, &status);
     }
+
     return true;
 }
 
@@ -201,6 +204,7 @@ void options_parse(struct options *options, int argc, char **argv)
             exit(CLI_USAGE);
         }
     }
+
     if (optind < argc) {
         (void)cli_usage(NULL, "unexpected argument \"%s\"", argv[optind]);
     } else if (options->from == NULL || options->topics == NULL) {
@@ -208,6 +212,7 @@ void options_parse(struct options *options, int argc, char **argv)
     } else if (options->codec < 0) {
         (void)cli_usage(NULL, "--compression: expected none, gzip, snappy, lz4 or zstd");
     }
+
     options->server = cli_or_env(options->server, "STREAMIT_SERVER");
     regex_compile("--topics", options->topics, &options->topics_regex);
     regex_compile("--exclude-topics", options->exclude_topics, &options->exclude_topics_regex);

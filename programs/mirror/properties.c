@@ -20,10 +20,12 @@ bool properties_split(char *line, char **key, char **value)
     if (line[0] == '\0' || line[0] == '#') {
         return true;
     }
+
     char *equals = strchr(line, '=');
     if (equals == NULL || equals == line) {
         return false;
     }
+
     *equals = '\0';
     *key = trim(line);
     *value = trim(equals + 1);

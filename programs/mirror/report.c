@@ -24,6 +24,7 @@ void report_line(const char *format, ...)
 {
     char text[1024], safe[sizeof text];
     va_list args;
+
     va_start(args, format);
     (void)vsnprintf(text, sizeof text, format, args);
     va_end(args);
@@ -35,14 +36,17 @@ static void warning_print(struct mirror *m, const struct sti_err *err)
 {
     static int64_t period_ms;
     static unsigned printed;
+
     if (now_ms() - period_ms >= WARNING_MS) {
         period_ms = now_ms();
         printed = 0;
     }
+
     if (printed == 0 || (printed < WARNINGS_MAX && strcmp(err->msg, m->warning.msg) != 0)) {
         report_line("warning: %s; retrying", err->msg);
         printed++;
     }
+
     m->warning = *err;
     m->warnings++;
 }

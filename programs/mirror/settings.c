@@ -63,17 +63,22 @@ static int entries_read(struct mirror *m, const struct topic *topic, rd_kafka_ev
     rd_kafka_ConfigResource_t *resource =
         rd_kafka_ConfigResource_new(RD_KAFKA_RESOURCE_TOPIC, topic->name);
     size_t count = 0;
+
     rd_kafka_DescribeConfigs(m->source.admin, &resource, 1, NULL, queue);
     rd_kafka_ConfigResource_destroy(resource);
+
     int rc = source_await(m, queue, topic->name, event, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     const rd_kafka_ConfigResource_t **results = rd_kafka_DescribeConfigs_result_resources(
         rd_kafka_event_DescribeConfigs_result(*event), &count);
+
     if (count != 1) {
         return source_error(RD_KAFKA_RESP_ERR__PARTIAL, topic->name, err);
     }
+
     out->rows = rd_kafka_ConfigResource_configs(results[0], &out->count);
     return source_error(rd_kafka_ConfigResource_error(results[0]), topic->name, err);
 }
@@ -87,6 +92,7 @@ static int topic_create(struct mirror *m, const struct topic *topic, const struc
         settings[count] = setting_of(entries->rows[i]);
         count += is_essential(settings[count].key);
     }
+
     int32_t replication =
         m->options.replication > 0 ? (int32_t)m->options.replication : topic->replication;
     int rc = sti_admin_create_topic(m->target, topic->name, topic->partition_count, replication,
@@ -95,6 +101,7 @@ static int topic_create(struct mirror *m, const struct topic *topic, const struc
         return sti_err_wrap(err, rc, "create %.60s with --replication %d", topic->name,
                             replication);
     }
+
     return STI_OK;
 }
 
@@ -218,12 +225,15 @@ static int topic_update(struct mirror *m, struct topic *topic, const struct entr
                            "delete it in the target to copy it again",
                            topic->name, target->partition_count, topic->partition_count);
     }
+
     if (target->partition_count < (size_t)topic->partition_count) {
         rc = sti_admin_alter_topic(m->target, topic->name, topic->partition_count, NULL, 0, err);
     }
+
     for (size_t i = 0; rc == STI_OK && i < entries->count; i++) {
         rc = setting_copy(m, topic, entries->rows[i], target, err);
     }
+
     topic->reported = topic->reported || rc == STI_OK;
     return rc;
 }
@@ -245,6 +255,7 @@ static void state_update(struct topic *topic, const struct entries *entries,
         if (strcmp(setting.key, "cleanup.policy") == 0) {
             topic->compacts = strstr(setting.value, "compact") != NULL;
         }
+
         bool is_retention =
             strcmp(setting.key, "retention.ms") == 0 || strcmp(setting.key, "retention.bytes") == 0;
         if (is_retention && strcmp(setting.value, "-1") != 0) {
@@ -261,6 +272,7 @@ static void state_update(struct topic *topic, const struct entries *entries,
     if (is_new_copy) {
         memcpy(topic->target_id, target->topic_id, sizeof topic->target_id);
         topic->diverged = false;
+
         for (int32_t i = 0; i < topic->partition_count; i++) {
             struct partition *part = topic->partitions[i];
             copy_stop(part);

@@ -62,6 +62,7 @@ int source_error(rd_kafka_resp_err_t code, const char *what, struct sti_err *err
     default:
         break;
     }
+
     return sti_err_set(err, rc, "source: %.160s: %s", what, rd_kafka_err2str(code));
 }
 
@@ -132,10 +133,12 @@ static int conf_read(rd_kafka_conf_t *conf, const char *path, struct sti_err *er
 {
     char line[1 << 16], *key, *value;
     int rc = STI_OK, number = 0;
+
     FILE *file = fopen(path, "re");
     if (file == NULL) {
         return sti_err_set(err, STI_E_CONFIG, "cannot open %s: %s", path, strerror(errno));
     }
+
     while (rc == STI_OK && fgets(line, sizeof line, file) != NULL) {
         number++;
         if ((strchr(line, '\n') == NULL && !feof(file)) || !properties_split(line, &key, &value)) {
@@ -144,9 +147,11 @@ static int conf_read(rd_kafka_conf_t *conf, const char *path, struct sti_err *er
             rc = conf_set(conf, key, value, err);
         }
     }
+
     if (ferror(file)) {
         rc = sti_err_set(err, STI_E_CONFIG, "%s", strerror(errno));
     }
+
     explicit_bzero(line, sizeof line);
     (void)fclose(file);
     return rc == STI_OK ? rc : sti_err_wrap(err, rc, "%.100s:%d", path, number);
@@ -226,10 +231,12 @@ void source_close(struct source *source)
     if (source->consumer != NULL) {
         rd_kafka_destroy(source->consumer);
     }
+
     if (source->verifier != NULL) {
         rd_kafka_queue_destroy(source->samples);
         rd_kafka_destroy(source->verifier);
     }
+
     if (source->admin != NULL) {
         rd_kafka_destroy(source->admin);
     }
@@ -249,6 +256,7 @@ int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err 
     struct source *source = &m->source;
     const rd_kafka_metadata_t *brokers = NULL;
     char reason[200];
+
     int rc = source->lister != NULL ? STI_OK : client_new(source->conf, &source->lister, err);
     if (rc == STI_OK) {
         (void)rd_kafka_poll(source->lister, 0);
@@ -256,15 +264,19 @@ int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err 
             source_error(rd_kafka_metadata(source->lister, 0, NULL, &brokers, source_timeout_ms(m)),
                          "list brokers", err);
     }
+
     if (rc != STI_OK) {
         return rc;
     }
+
     rd_kafka_metadata_destroy(brokers);
+
     /* The request ends before source_await gives up, and has the groups of the brokers that answer. */
     rd_kafka_AdminOptions_t *options =
         rd_kafka_AdminOptions_new(source->lister, RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPS);
     (void)rd_kafka_AdminOptions_set_request_timeout(options, source_timeout_ms(m) / 2, reason,
                                                     sizeof reason);
+
     rd_kafka_queue_t *queue = rd_kafka_queue_new(source->lister);
     rd_kafka_ListConsumerGroups(source->lister, options, queue);
     rd_kafka_AdminOptions_destroy(options);
@@ -307,6 +319,7 @@ static int offsets_update(struct mirror *m, int64_t which, struct sti_err *err)
         const rd_kafka_topic_partition_t *row = &list->elems[i];
         struct partition *part = partition_find(m, row->topic, row->partition);
         STI_ASSERT(part != NULL);
+
         if (row->err != RD_KAFKA_RESP_ERR_NO_ERROR || row->offset < 0) {
             part->leader = -1;
         } else if (which == RD_KAFKA_OFFSET_BEGINNING) {
@@ -343,14 +356,18 @@ static bool has_leader(const rd_kafka_topic_partition_list_t *list, int32_t lead
 void source_consumed(struct mirror *m, const rd_kafka_message_t *message)
 {
     struct source *source = &m->source;
+
     source->consumed_bytes += message->len;
     source->consumed_records++;
+
     if (!source->needs_wake || (source->consumed_bytes < QUEUE_BYTES / 2 &&
                                 source->consumed_records < QUEUE_RECORDS / 2)) {
         return;
     }
+
     source->consumed_bytes = source->consumed_records = 0;
     rd_kafka_topic_partition_list_t *list = rd_kafka_topic_partition_list_new(0);
+
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         for (int32_t i = 0; i < topic->partition_count; i++) {
             struct partition *part = topic->partitions[i];
@@ -363,6 +380,7 @@ void source_consumed(struct mirror *m, const rd_kafka_message_t *message)
             }
         }
     }
+
     (void)rd_kafka_offsets_for_times(source->consumer, list, WAKE_MS);
     rd_kafka_topic_partition_list_destroy(list);
 }
@@ -392,6 +410,7 @@ int source_record(struct mirror *m, const rd_kafka_message_t *message, struct st
         bytes_put(&m->headers, value, len);
         count++;
     }
+
     *out = (struct sti_record){.offset = message->offset,
                                .timestamp = rd_kafka_message_timestamp(message, NULL),
                                .key = message->key,

@@ -44,7 +44,9 @@ static int sample_read(struct mirror *m, struct partition *part, int64_t from, i
             *sample = (struct sample){got.records[i].offset, record_digest(&got.records[i])};
             end = first ? sample->offset : end;
         }
+
         due_ms = rc == STI_OK ? now_ms() + m->options.timeout_ms : due_ms;
+
         /* Retention may have moved the log start meanwhile. */
         if (rc == STI_E_OFFSET_OUT_OF_RANGE || (rc == STI_E_WOULD_BLOCK && now_ms() > due_ms)) {
             rc = sti_err_set(err, STI_E_UNAVAILABLE,

@@ -65,6 +65,7 @@ static struct topic *topic_add(struct mirror *m, const char *name)
 {
     size_t size = strlen(name) + 1;
     struct topic *topic = must(calloc(1, sizeof *topic + size));
+
     memcpy(topic->name, name, size);
     topic->handle = must(rd_kafka_topic_new(m->source.consumer, name, NULL));
     return must(hash_table_add(&m->topics, &topic->node, hash64_text(HASH64_INIT, name)) ? topic
@@ -139,25 +140,30 @@ int topics_discover(struct mirror *m, struct sti_err *err)
 {
     const rd_kafka_metadata_t *metadata = NULL;
     state_unlock();
+
     rd_kafka_resp_err_t code =
         rd_kafka_metadata(m->source.admin, 1, NULL, &metadata, source_timeout_ms(m));
     (void)rd_kafka_poll(m->source.admin, 0);
+
     state_lock();
     if (code != RD_KAFKA_RESP_ERR_NO_ERROR) {
         return source_error(code, m->options.from, err);
     }
+
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         topic->present = false;
         for (int32_t i = 0; i < topic->partition_count; i++) {
             topic->partitions[i]->leader = -1;
         }
     }
+
     for (int i = 0; i < metadata->topic_cnt; i++) {
         const rd_kafka_metadata_topic_t *found = &metadata->topics[i];
         if (is_selected(&m->options, found->topic)) {
             topic_note(m, found);
         }
     }
+
     rd_kafka_metadata_destroy(metadata);
     return source_offsets_update(m, err);
 }
@@ -171,6 +177,7 @@ static int topic_sync(struct mirror *m, struct topic *topic, struct sti_err *err
     if (rc == STI_OK) {
         rc = settings_sync(m, topic, err);
     }
+
     topic->synced_ms = rc == STI_OK ? now_ms() : 0;
     return rc;
 }
@@ -320,9 +327,11 @@ void topics_start(struct mirror *m, bool sync_all)
 void topics_finish(struct mirror *m)
 {
     struct sti_err err;
+
     HASH_FOR_EACH (topic, &m->topics, struct topic, node) {
         const struct sti_admin_setting mode = {"append.mode",
                                                topic->conditional ? "conditional" : "any"};
+
         if (topic_is_active(topic) && !m->ending) {
             int rc = sti_admin_alter_topic(m->target, topic->name, 0, &mode, 1, &err);
             report_error(m, rc, &err);

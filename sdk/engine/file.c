@@ -38,6 +38,7 @@ static int write_all(int fd, const char *data, size_t len)
         if (n <= 0) {
             return n == 0 ? EIO : errno;
         }
+
         data += n;
         len -= (size_t)n;
     }
@@ -51,10 +52,12 @@ int sti_file_replace(int dir_fd, const char *name, const void *data, size_t len,
     if (n < 0 || (size_t)n >= sizeof tmp) {
         return ENAMETOOLONG;
     }
+
     int fd = openat(dir_fd, tmp, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0640);
     if (fd < 0) {
         return errno;
     }
+
     int rc = STI_FAULT("small.write");
     if (rc == 0) {
         rc = write_all(fd, data, len);
@@ -65,14 +68,17 @@ int sti_file_replace(int dir_fd, const char *name, const void *data, size_t len,
     if (close(fd) != 0 && rc == 0) {
         rc = errno;
     }
+
     if (rc == 0 && (rc = STI_FAULT("small.before_rename")) == 0 &&
         renameat(dir_fd, tmp, dir_fd, name) != 0) {
         rc = errno;
     }
+
     if (rc != 0) {
         (void)unlinkat(dir_fd, tmp, 0);
         return rc;
     }
+
     rc = STI_FAULT("small.after_rename");
     return rc == 0 && durable && fsync(dir_fd) != 0 ? errno : rc;
 }
@@ -94,32 +100,39 @@ static int read_all(int fd, char *data, size_t len, size_t *got)
         }
         *got += (size_t)n;
     }
+
     return 0;
 }
 
 int sti_file_read(int dir_fd, const char *name, size_t max, char **data, size_t *len)
 {
     struct stat st;
+
     *data = NULL;
     *len = 0;
+
     int fd = openat(dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NONBLOCK);
     if (fd < 0) {
         return errno;
     }
+
     int rc = fstat(fd, &st) != 0 ? errno : STI_FAULT("file.read");
     if (rc == 0 && (!S_ISREG(st.st_mode) || (uint64_t)st.st_size > max)) {
         rc = EFBIG;
     }
+
     char *text = rc == 0 ? malloc((size_t)st.st_size + 1) : NULL;
     if (rc == 0) {
         rc = text == NULL ? ENOMEM : read_all(fd, text, (size_t)st.st_size, len);
     }
+
     (void)close(fd);
     if (rc != 0) {
         free(text);
         *len = 0;
         return rc;
     }
+
     text[*len] = '\0';
     *data = text;
     return 0;

@@ -16,6 +16,7 @@ struct sti_work *sti_work_new(void)
 {
     struct sti_work *work = calloc(1, sizeof *work);
     pthread_condattr_t attr;
+
     if (work != NULL) {
         (void)pthread_condattr_init(&attr);
         (void)pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
@@ -54,17 +55,21 @@ int sti_work_wait(struct sti_work *work, uint32_t deadline_ms, struct sti_err *e
 {
     struct timespec until;
     int rc = 0;
+
     (void)clock_gettime(CLOCK_MONOTONIC, &until);
     until.tv_sec += (time_t)(deadline_ms / 1000u);
     until.tv_nsec += (long)(deadline_ms % 1000u) * 1000000;
     until.tv_sec += until.tv_nsec / 1000000000;
     until.tv_nsec %= 1000000000;
+
     pthread_mutex_lock(&work->mu);
     while (work->count > 0 && rc == 0) {
         rc = pthread_cond_timedwait(&work->ended, &work->mu, &until);
     }
+
     uint64_t count = work->count;
     pthread_mutex_unlock(&work->mu);
+
     return count == 0 ? STI_OK
                       : sti_err_set(err, STI_E_TIMED_OUT,
                                     "%" PRIu64 " tasks, files or buffers are still in use", count);

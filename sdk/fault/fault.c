@@ -66,6 +66,7 @@ static bool take_number(const char *text, uint64_t *out, const char **end)
     if (*text < '0' || *text > '9') {
         return false;
     }
+
     errno = 0;
     *out = strtoull(text, &after, 10);
     *end = after;
@@ -76,16 +77,19 @@ static bool parse_action(struct rule *rule, const char *text)
 {
     uint64_t ms;
     const char *end;
+
     if (strcmp(text, "kill") == 0) {
         rule->action = ACT_KILL;
         return true;
     }
+
     if (strncmp(text, "sleep=", 6) == 0) {
         rule->action = ACT_SLEEP;
         bool ok = take_number(text + 6, &ms, &end) && *end == '\0' && ms <= 600000;
         rule->value = ok ? (int)ms : 0;
         return ok;
     }
+
     rule->action = ACT_ERRNO;
     for (size_t i = 0; i < sizeof errnos / sizeof *errnos; i++) {
         if (strcmp(text, errnos[i].name) == 0) {
@@ -93,12 +97,14 @@ static bool parse_action(struct rule *rule, const char *text)
             return true;
         }
     }
+
     return false;
 }
 
 static bool parse_when(struct rule *rule, const char *text)
 {
     const char *end;
+
     if (*text == 'p') {
         char *after;
         rule->nth = 0;
@@ -106,9 +112,11 @@ static bool parse_when(struct rule *rule, const char *text)
         return after != text + 1 && *after == '\0' && rule->probability >= 0 &&
                rule->probability <= 1;
     }
+
     if (!take_number(text, &rule->nth, &end) || rule->nth == 0) {
         return false;
     }
+
     rule->ever_after = *end == '+';
     return end[rule->ever_after ? 1 : 0] == '\0';
 }
@@ -117,26 +125,33 @@ static void parse_rule(const char *text)
 {
     char copy[LINE_MAX_LEN];
     struct rule *rule = &faults.rules[faults.count];
+
     if (faults.count == RULES_MAX || strlen(text) >= sizeof copy) {
         refuse(text, "too many rules, or one too long");
     }
+
     memcpy(copy, text, strlen(text) + 1);
     char *colon = strchr(copy, ':');
     char *at = colon == NULL ? NULL : strchr(colon, '@');
+
     size_t len = colon == NULL ? 0 : (size_t)(colon - copy);
     if (len == 0 || len >= sizeof rule->point) {
         refuse(text, "not point:action[@when]");
         return; /* not reached; for static analyzers */
     }
+
     *colon = '\0';
     if (at != NULL) {
         *at = '\0';
     }
+
     rule->prefix = copy[len - 1] == '*';
     memcpy(rule->point, copy, len + 1);
+
     if (rule->prefix) {
         rule->point[len - 1] = '\0';
     }
+
     rule->nth = 1;
     if (!parse_action(rule, colon + 1)) {
         refuse(text, "no such action: kill, sleep=<ms>, or the name of an errno");
@@ -144,6 +159,7 @@ static void parse_rule(const char *text)
     if (at != NULL && !parse_when(rule, at + 1)) {
         refuse(text, "when: N, N+ or pP");
     }
+
     faults.count++;
 }
 
@@ -152,14 +168,17 @@ static void read_environment(void)
     char rules[4096];
     const char *text = getenv("STREAMIT_FAULT");
     const char *seed = getenv("STREAMIT_FAULT_SEED");
+
     faults.log = getenv("STREAMIT_FAULT_LOG");
     atomic_init(&faults.random, (seed == NULL ? 1 : strtoull(seed, NULL, 10)) * 2 + 1);
+
     if (text == NULL) {
         return;
     }
     if (strlen(text) >= sizeof rules) {
         refuse("...", "longer than 4095 characters");
     }
+
     memcpy(rules, text, strlen(text) + 1);
     for (char *rule = rules, *next; rule != NULL; rule = next) {
         next = strchr(rule, ';');
@@ -200,6 +219,7 @@ static void log_hit(const char *point, const struct rule *rule, uint64_t hits)
 {
     static const char *const names[] = {"kill", "sleep", "errno"};
     char line[LINE_MAX_LEN];
+
     int fd =
         faults.log == NULL ? -1 : open(faults.log, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0640);
     if (fd >= 0) {
@@ -239,8 +259,10 @@ int sti_fault_hit(const char *point)
     if (hook != NULL) {
         return hook(point);
     }
+
     int rc = 0;
     (void)pthread_once(&faults.once, read_environment);
+
     for (size_t i = 0; i < faults.count && rc == 0; i++) {
         struct rule *rule = &faults.rules[i];
         uint64_t hits;
@@ -249,6 +271,7 @@ int sti_fault_hit(const char *point)
             rc = act(rule);
         }
     }
+
     return rc;
 }
 

@@ -46,18 +46,23 @@ static int assign(void *self, const struct sti_assignment_input *input, uint32_t
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to assign %u partitions",
                            input->partition_count);
     }
+
     for (uint32_t p = 0; p < input->partition_count; p++) {
         owners[p] = STI_ASSIGNMENT_NOBODY;
     }
+
     for (uint32_t m = 0; m < input->member_count; m++) {
         const struct sti_assignment_member *member = input->members[m];
         uint64_t id = hash_member(member);
+
         for (uint32_t i = 0; i < member->topic_count; i++) {
             const struct sti_assignment_topic *topic = input->topics[member->topics[i]];
             uint64_t seed = mix(id ^ mix(hash_text(3, topic->name)));
+
             for (uint32_t p = 0; p < topic->partition_count; p++) {
                 uint32_t at = topic->first + p;
                 uint64_t hash = mix(seed + p);
+
                 bool better = owners[at] == STI_ASSIGNMENT_NOBODY || hash > best[at] ||
                               (hash == best[at] &&
                                sti_assignment_compare(member, input->members[owners[at]]) < 0);
@@ -68,6 +73,7 @@ static int assign(void *self, const struct sti_assignment_input *input, uint32_t
             }
         }
     }
+
     free(best);
     return STI_OK;
 }

@@ -36,6 +36,7 @@ static int authenticate(void *self, const struct sti_credentials *from, char *pr
 {
     const struct conf *conf = (const struct conf *)self;
     const char *who = STI_PRINCIPAL_ANONYMOUS;
+
     if (strcmp(from->mechanism, "bearer") == 0) {
         if (!is_token(conf, from)) {
             return sti_err_set(err, STI_E_UNAUTHENTICATED, "unknown token");
@@ -44,6 +45,7 @@ static int authenticate(void *self, const struct sti_credentials *from, char *pr
     } else if (strcmp(from->mechanism, "none") != 0) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "only bearer tokens are supported");
     }
+
     (void)snprintf(principal, principal_max, "%s", who);
     return STI_OK;
 }
@@ -55,6 +57,7 @@ static int authorize(void *self, const struct sti_request *request, int operatio
     (void)name;
     bool harmless = operation != STI_OP_DELETE &&
                     (resource != STI_RESOURCE_CLUSTER || operation == STI_OP_DESCRIBE);
+
     return harmless || strcmp(request->principal, ADMIN) == 0
                ? STI_OK
                : sti_err_set(err, STI_E_PERMISSION_DENIED, "this needs the token");

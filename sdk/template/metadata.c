@@ -54,10 +54,12 @@ static int write_items(struct engine *engine, const struct item *items)
     for (const struct item *i = items; i != NULL; i = i->next) {
         len += sizeof(struct head) + (size_t)i->proposal->len;
     }
+
     uint8_t *bytes = (uint8_t *)malloc(len), *at = bytes;
     if (bytes == NULL) {
         return ENOMEM;
     }
+
     for (const struct item *i = items; i != NULL; i = i->next) {
         size_t command_len = (size_t)i->proposal->len;
         struct head head = {(uint32_t)command_len,
@@ -66,9 +68,11 @@ static int write_items(struct engine *engine, const struct item *items)
         memcpy(at + sizeof head, i->proposal->command, command_len);
         at += sizeof head + command_len;
     }
+
     ssize_t n = pwrite(engine->fd, bytes, len, engine->end);
     int rc = n < 0 ? errno : (size_t)n < len ? ENOSPC : 0;
     free(bytes);
+
     if (rc != 0) {
         /* Remove a partial write, so that the next start does not apply it. */
         if (ftruncate(engine->fd, engine->end) != 0) {
@@ -76,9 +80,11 @@ static int write_items(struct engine *engine, const struct item *items)
         }
         return rc;
     }
+
     if (fdatasync(engine->fd) != 0) {
         return engine->failed = errno; /* the contents on disk are now unknown */
     }
+
     engine->end += (off_t)len;
     return 0;
 }
@@ -87,6 +93,7 @@ static void answer(struct engine *engine, struct sti_proposal *proposal, int err
 {
     struct sti_err err;
     int verdict = STI_OK;
+
     sti_err_clear(&err);
     if (error != 0) {
         verdict =
@@ -105,6 +112,7 @@ static void answer(struct engine *engine, struct sti_proposal *proposal, int err
 static void run(struct sti_task *task)
 {
     struct engine *engine = STI_CONTAINER_OF(task, struct engine, task);
+
     for (;;) {
         pthread_mutex_lock(&engine->mu);
         struct item *items = engine->queue;
@@ -112,9 +120,11 @@ static void run(struct sti_task *task)
         engine->queue_end = &engine->queue;
         engine->busy = items != NULL;
         pthread_mutex_unlock(&engine->mu);
+
         if (items == NULL) {
             break;
         }
+
         int error = engine->failed != 0 ? engine->failed : write_items(engine, items);
         while (items != NULL) {
             struct item *item = items;
@@ -123,6 +133,7 @@ static void run(struct sti_task *task)
             free(item);
         }
     }
+
     sti_work_end(engine->work);
 }
 
@@ -133,11 +144,14 @@ static int propose(void *self, struct sti_proposal *proposal, struct sti_err *er
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE, "a command of %" PRIu64 " bytes",
                            proposal->len);
     }
+
     struct item *item = (struct item *)calloc(1, sizeof(struct item));
     if (item == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a command");
     }
+
     item->proposal = proposal;
+
     pthread_mutex_lock(&engine->mu);
     bool open = engine->opened && !engine->closed, idle = !engine->busy;
     if (open) {
@@ -149,10 +163,12 @@ static int propose(void *self, struct sti_proposal *proposal, struct sti_err *er
         }
     }
     pthread_mutex_unlock(&engine->mu);
+
     if (!open) {
         free(item);
         return sti_err_set(err, STI_E_UNAVAILABLE, "the metadata is not open");
     }
+
     if (idle) {
         engine->host->post(engine->host->ctx, &engine->task);
     }
@@ -169,27 +185,33 @@ static int replay(struct engine *engine, struct sti_err *err)
 {
     char *bytes;
     size_t len, pos = 0;
+
     int rc = sti_file_read(engine->dir_fd, "commands", SIZE_MAX / 2, &bytes, &len);
     if (rc != 0) {
         return sti_err_set(err, sti_errno_status(rc), "commands: %s", strerror(rc));
     }
+
     while (rc == STI_OK && len - pos >= sizeof(struct head)) {
         struct head head;
         int verdict;
         const char *command = bytes + pos + sizeof head;
+
         memcpy(&head, bytes + pos, sizeof head);
         if (head.len == 0 || head.len > len - pos - sizeof head ||
             sti_crc32c(0, command, head.len) != head.crc) {
             break;
         }
+
         rc = engine->fsm->apply(engine->fsm_ctx, ++engine->index, command, head.len, &verdict, err);
         pos += sizeof head + head.len;
     }
+
     free(bytes);
     if (rc == STI_OK && pos < len) {
         sti_log(engine->host, STI_LOG_WARN, "commands_cut", "the last commands were unfinished",
                 STI_F_UINT("bytes", len - pos));
     }
+
     engine->end = (off_t)pos;
     if (rc == STI_OK && (ftruncate(engine->fd, engine->end) != 0 || fdatasync(engine->fd) != 0)) {
         rc = sti_err_set(err, sti_errno_status(errno), "commands: %s", strerror(errno));
@@ -204,8 +226,10 @@ static int open_log(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ct
     if (engine->opened) {
         return sti_err_set(err, STI_E_PRECONDITION, "the metadata was opened before");
     }
+
     engine->fsm = fsm;
     engine->fsm_ctx = fsm_ctx;
+
     int rc = replay(engine, err);
     if (rc == STI_OK) {
         fsm->leadership(fsm_ctx, true, 1); /* the only node is always the leader */
@@ -213,15 +237,18 @@ static int open_log(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ct
         engine->opened = true;
         pthread_mutex_unlock(&engine->mu);
     }
+
     return rc;
 }
 
 static void close_log(void *self)
 {
     struct engine *engine = (struct engine *)self;
+
     pthread_mutex_lock(&engine->mu);
     engine->closed = true;
     pthread_mutex_unlock(&engine->mu);
+
     while (sti_work_wait(engine->work, 1000, NULL) != STI_OK) {
     }
 }
@@ -229,9 +256,11 @@ static void close_log(void *self)
 static bool is_leader(void *self, uint64_t *term, int32_t *leader_id)
 {
     struct engine *engine = (struct engine *)self;
+
     pthread_mutex_lock(&engine->mu);
     bool opened = engine->opened;
     pthread_mutex_unlock(&engine->mu);
+
     if (term != NULL) {
         *term = 1;
     }
@@ -254,6 +283,7 @@ static int note_put(void *self, const char *name, const void *data, size_t len, 
 static int note_get(void *self, const char *name, void **data, size_t *len, struct sti_err *err)
 {
     char file[STI_METADATA_NOTE_MAX + 8], *text;
+
     (void)snprintf(file, sizeof file, "note-%s", name);
     int rc = sti_file_read(((struct engine *)self)->dir_fd, file, SIZE_MAX / 2, &text, len);
     *data = text;
@@ -268,11 +298,13 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 {
     struct engine *engine = (struct engine *)calloc(1, sizeof(struct engine));
     (void)conf;
+
     *self = engine;
     if (engine == NULL || (engine->work = sti_work_new()) == NULL) {
         free(engine);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
+
     engine->host = host;
     engine->task.run = run;
     engine->queue_end = &engine->queue;
@@ -287,17 +319,20 @@ static int start(void *self, struct sti_err *err)
     struct engine *engine = (struct engine *)self;
     const struct sti_host *host = engine->host;
     int parent = open(host->node->data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+
     (void)mkdirat(parent, host->instance, 0750);
     engine->dir_fd = openat(parent, host->instance, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     engine->fd = openat(engine->dir_fd, "commands", O_RDWR | O_CREAT | O_CLOEXEC, 0640);
     int rc = engine->fd < 0 || fsync(engine->dir_fd) != 0 || fsync(parent) != 0 ? errno : 0;
     (void)close(parent);
+
     if (rc != 0) {
         (void)close(engine->fd);
         (void)close(engine->dir_fd);
         return sti_err_set(err, sti_errno_status(rc), "%s/%s: %s", host->node->data_dir,
                            host->instance, strerror(rc));
     }
+
     return STI_OK;
 }
 
@@ -306,6 +341,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct engine *engine = (struct engine *)self;
     (void)deadline_ms;
     (void)err;
+
     (void)close(engine->fd);
     (void)close(engine->dir_fd);
     return STI_OK;

@@ -48,8 +48,10 @@ static void put_line(const struct out *out, const char *name, const char *suffix
 {
     char number[64];
     int len = snprintf(number, sizeof number, " %.17g\n", value);
+
     out->write(out->arg, name, strlen(name));
     out->write(out->arg, suffix, strlen(suffix));
+
     if (labels != NULL && labels[0] != '\0') {
         out->write(out->arg, "{", 1);
         out->write(out->arg, labels, strlen(labels));
@@ -73,6 +75,7 @@ static void on_histogram(void *arg, const char *name, const char *labels, const 
     size_t len = strlen(name);
     bool is_time = len > 8 && strcmp(name + len - 8, "_seconds") == 0;
     (void)help;
+
     put_line((const struct out *)arg, name, "_count", labels, (double)totals->count);
     put_line((const struct out *)arg, name, "_sum", labels,
              (double)totals->sum / (is_time ? 1e6 : 1));
@@ -107,12 +110,14 @@ static void write_file(struct exporter *exporter)
     size_t len = 0;
     FILE *stream = open_memstream(&text, &len);
     int rc = ENOMEM;
+
     if (stream != NULL) {
         (void)export_now(exporter, add_text, stream, NULL);
         rc = fclose(stream) != 0
                  ? errno
                  : sti_file_replace(exporter->dir_fd, "metrics.txt", text, len, false);
     }
+
     if (rc != 0) {
         sti_log(exporter->host, STI_LOG_WARN, "metrics_not_written",
                 "the metrics could not be written to their file", STI_F_STR("error", strerror(rc)));
@@ -124,6 +129,7 @@ static void write_file(struct exporter *exporter)
 static void arm(struct exporter *exporter)
 {
     const struct sti_host *host = exporter->host;
+
     pthread_mutex_lock(&exporter->mu);
     if (!exporter->stopping) {
         sti_work_begin(exporter->work);
@@ -148,11 +154,13 @@ static void tick(struct sti_task *task)
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     struct exporter *exporter = (struct exporter *)calloc(1, sizeof(struct exporter));
+
     *self = exporter;
     if (exporter == NULL || (exporter->work = sti_work_new()) == NULL) {
         free(exporter);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
+
     exporter->host = host;
     exporter->conf = (const struct conf *)conf;
     exporter->timer.task.run = tick;
@@ -165,12 +173,15 @@ static int start(void *self, struct sti_err *err)
     struct exporter *exporter = (struct exporter *)self;
     const struct sti_host *host = exporter->host;
     char path[4400];
+
     (void)snprintf(path, sizeof path, "%s/%s", host->node->data_dir, host->instance);
     (void)mkdir(path, 0750);
+
     exporter->dir_fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (exporter->dir_fd < 0) {
         return sti_err_set(err, sti_errno_status(errno), "%.150s: %s", path, strerror(errno));
     }
+
     arm(exporter);
     return STI_OK;
 }
@@ -179,12 +190,15 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct exporter *exporter = (struct exporter *)self;
     const struct sti_host *host = exporter->host;
+
     pthread_mutex_lock(&exporter->mu);
     exporter->stopping = true;
     pthread_mutex_unlock(&exporter->mu);
+
     if (host->timer_cancel(host->ctx, &exporter->timer)) {
         sti_work_end(exporter->work); /* the canceled tick will not run */
     }
+
     int rc = sti_work_wait(exporter->work, deadline_ms, err);
     if (rc == STI_OK) {
         (void)close(exporter->dir_fd);

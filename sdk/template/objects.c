@@ -61,10 +61,12 @@ static int sync_folders(int root, const char *key)
     for (const char *end = key; end != NULL && error == 0; end = strchr(end + 1, '/')) {
         (void)snprintf(path, sizeof path, "./%.*s", (int)(end - key), key);
         (void)mkdirat(root, path, 0750);
+
         int fd = openat(root, path, O_RDONLY | O_CLOEXEC);
         if (fd < 0) {
             return errno;
         }
+
         error = fsync(fd) == 0 ? 0 : errno;
         (void)close(fd);
     }
@@ -75,21 +77,26 @@ static int store_put(const struct sti_host *host, int root, struct sti_objects_c
 {
     char temp[32]; /* "~" is not allowed in a key, so no list shows this file */
     unsigned long long id;
+
     host->random(host->ctx, &id, sizeof id);
     (void)snprintf(temp, sizeof temp, "~%llx", id);
+
     int fd = openat(root, temp, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0640);
     if (fd < 0) {
         return errno;
     }
+
     int error = 0;
     for (uint32_t i = 0; i < call->slice_count && error == 0; i++) {
         ssize_t written = write(fd, call->slices[i].data, call->slices[i].len);
         error = written < 0 ? errno : (uint64_t)written < call->slices[i].len ? ENOSPC : 0;
     }
+
     error = error != 0 ? error : sync_folders(root, call->key);
     if (error == 0 && (fdatasync(fd) != 0 || renameat(root, temp, root, call->key) != 0)) {
         error = errno;
     }
+
     (void)close(fd);
     (void)unlinkat(root, temp, 0);
     return error != 0 ? error : sync_folders(root, call->key);
@@ -100,16 +107,19 @@ static int store_get(const struct sti_host *host, int root, struct sti_objects_c
 {
     struct stat st;
     (void)host;
+
     int fd = openat(root, call->key, O_RDONLY | O_CLOEXEC);
     if (fd < 0) {
         return errno;
     }
+
     int error = fstat(fd, &st) != 0 ? errno : call->pos >= (uint64_t)st.st_size ? ERANGE : 0;
     if (error == 0) {
         call->object_len = (uint64_t)st.st_size;
         uint64_t left = call->object_len - call->pos, len = left < call->len ? left : call->len;
         error = pread(fd, call->buffer, len, (off_t)call->pos) == (ssize_t)len ? 0 : EIO;
     }
+
     (void)close(fd);
     return error;
 }
@@ -121,14 +131,17 @@ static int list_folder(int root, const char *folder, struct sti_objects_call *ca
     if (count < 0) {
         return errno == ENOENT ? 0 : errno;
     }
+
     for (int i = 0; i < count; i++) {
         char key[2 * STI_OBJECTS_KEY_MAX];
         struct stat st;
         int len = snprintf(key, sizeof key, "%s%s", folder, entries[i]->d_name);
+
         free(entries[i]);
         if (error != 0 || !sti_objects_key_ok(key, false)) {
             continue;
         }
+
         if (fstatat(root, key, &st, 0) != 0) {
             error = errno == ENOENT ? 0 : errno;
         } else if (S_ISDIR(st.st_mode)) {
@@ -138,6 +151,7 @@ static int list_folder(int root, const char *folder, struct sti_objects_call *ca
             call->visit(call, key, (uint64_t)st.st_size);
         }
     }
+
     free(entries);
     return error;
 }
@@ -161,11 +175,14 @@ static int run_job(const struct store *store, const struct job *job, struct sti_
     if (root < 0) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "%s: %s", store->path, strerror(errno));
     }
+
     int error = job->run(store->host, root, job->call), status = STI_E_UNAVAILABLE;
     (void)close(root);
+
     if (job->run == store_get && (error == ENOENT || error == ERANGE)) {
         status = error == ENOENT ? STI_E_NOT_FOUND : STI_E_OFFSET_OUT_OF_RANGE;
     }
+
     return error == 0 ? STI_OK
                       : sti_err_set(err, status, "%s: %s: %s", store->path, job->call->key,
                                     strerror(error));
@@ -177,24 +194,29 @@ static void *work(void *arg)
 {
     struct lane *lane = (struct lane *)arg;
     struct store *store = lane->store;
+
     pthread_mutex_lock(&store->mu);
     while (lane->first != NULL || !store->stopping) {
         struct job *job = lane->first;
         struct sti_err err;
+
         if (job == NULL) {
             pthread_cond_wait(&store->changed, &store->mu);
             continue;
         }
+
         lane->first = job->next;
         lane->end = lane->first == NULL ? &lane->first : lane->end;
         bool cancelled = job->cancelled || store->stopping;
         pthread_mutex_unlock(&store->mu);
+
         int rc = cancelled ? sti_err_set(&err, STI_E_CANCELLED, "the call was cancelled")
                  : sti_now_us(store->host) >= job->due_us
                      ? sti_err_set(&err, STI_E_TIMED_OUT, "%s: timed out", store->path)
                      : run_job(store, job, &err);
         job->call->done(job->call, rc, rc == STI_OK ? NULL : &err); /* without the lock */
         free(job);
+
         pthread_mutex_lock(&store->mu);
     }
     pthread_mutex_unlock(&store->mu);
@@ -205,17 +227,21 @@ static int submit(void *self, operation *run, struct sti_objects_call *call, str
 {
     struct store *store = (struct store *)self;
     struct lane *lane = &store->lanes[run == store_put ? 1 : 0];
+
     if (!sti_objects_key_ok(call->key, run == store_list) || (run == store_get && call->len == 0) ||
         (run == store_put && sti_slices_len(call->slices, call->slice_count) == 0)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: a bad key, or no bytes", call->key);
     }
+
     struct job *job = (struct job *)calloc(1, sizeof(struct job));
     if (job == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     job->call = call;
     job->run = run;
     job->due_us = sti_now_us(store->host) + (uint64_t)call->timeout_ms * 1000u;
+
     pthread_mutex_lock(&store->mu);
     bool stopping = store->stopping;
     if (stopping) {
@@ -253,6 +279,7 @@ static int start_remove(void *self, struct sti_objects_call *call, struct sti_er
 static void cancel(void *self, const struct sti_objects_call *call)
 {
     struct store *store = (struct store *)self;
+
     pthread_mutex_lock(&store->mu);
     for (int i = 0; i < 2; i++) {
         for (struct job *job = store->lanes[i].first; job != NULL; job = job->next) {
@@ -272,10 +299,12 @@ static const char *location(void *self)
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     struct store *store = (struct store *)calloc(1, sizeof(struct store));
+
     *self = store;
     if (store == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
+
     store->host = host;
     store->path = ((const struct conf *)conf)->path;
     pthread_mutex_init(&store->mu, NULL);
@@ -288,10 +317,12 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct store *store = (struct store *)self;
     (void)deadline_ms;
     (void)err;
+
     pthread_mutex_lock(&store->mu);
     store->stopping = true;
     pthread_cond_broadcast(&store->changed);
     pthread_mutex_unlock(&store->mu);
+
     for (int i = 0; i < store->thread_count; i++) {
         (void)pthread_join(store->lanes[i].thread, NULL);
     }

@@ -87,10 +87,12 @@ static int info(void *self, struct sti_peer_info *out, struct sti_err *err)
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     struct peer *peer = (struct peer *)calloc(1, sizeof(struct peer));
+
     *self = peer;
     if (peer == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
+
     peer->host = host;
     peer->conf = (const struct conf *)conf;
     return STI_OK;

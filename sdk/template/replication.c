@@ -37,17 +37,20 @@ static int open_partition(void *self, const struct sti_replication_open *args,
                           struct sti_replication_partition **out, struct sti_err *err)
 {
     (void)self;
+
     *out = NULL;
     if (args->role->replica_count > 1) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "%s-%d: myplugin keeps one replica", args->topic,
                            args->partition);
     }
+
     struct sti_replication_partition *part =
         (struct sti_replication_partition *)calloc(1, sizeof(struct sti_replication_partition));
     if (part == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", args->topic,
                            args->partition);
     }
+
     part->ops = args->ops;
     part->ctx = args->ctx;
     *out = part;

@@ -73,6 +73,7 @@ static struct segment *segment_new(struct engine *engine, int64_t base_offset, u
         free(data);
         return NULL;
     }
+
     sti_shared_init(&seg->shared, segment_last);
     seg->engine = engine;
     seg->base_offset = base_offset;
@@ -130,6 +131,7 @@ static void drop_segments(struct sti_storage_partition *part, uint32_t first, ui
         part->bytes -= part->segments[i]->size;
         sti_shared_unref(&part->segments[i]->shared);
     }
+
     memmove(part->segments + first, part->segments + first + count,
             (part->count - first - count) * sizeof(struct segment *));
     part->count -= count;
@@ -155,6 +157,7 @@ static int check_append(const struct sti_storage_partition *part,
         }
         next = batch->last_offset + 1;
     }
+
     return STI_OK;
 }
 
@@ -173,12 +176,14 @@ static void copy_batch(struct segment *seg, uint64_t at, const struct sti_append
 {
     memcpy(seg->data + at, batch->head, STI_BATCH_PATCH_LEN);
     at += STI_BATCH_PATCH_LEN;
+
     for (uint32_t i = 0; i < batch->slice_count; i++) {
         if (batch->slices[i].len > 0) {
             memcpy(seg->data + at, batch->slices[i].data, (size_t)batch->slices[i].len);
             at += batch->slices[i].len;
         }
     }
+
     seg->last_ms = now_ms;
     if (batch->max_timestamp > seg->max_timestamp) {
         seg->max_timestamp = batch->max_timestamp;
@@ -194,6 +199,7 @@ static int append_batches(struct sti_storage_partition *part, const struct sti_s
     uint32_t last = part->count;
     uint64_t total = 0, used = last == 0 ? 0 : part->segments[last - 1]->size, used_before = used;
     struct segment *seg = last == 0 || part->closed ? NULL : part->segments[last - 1];
+
     if (last + op->batch_count > part->capacity) {
         uint32_t capacity = 2 * (last + op->batch_count);
         pthread_mutex_lock(&part->mu);
@@ -203,16 +209,19 @@ static int append_batches(struct sti_storage_partition *part, const struct sti_s
             part->capacity = capacity;
         }
         pthread_mutex_unlock(&part->mu);
+
         if (segments == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->topic);
         }
     }
+
     for (uint32_t i = 0; i < op->batch_count; i++) {
         const struct sti_append_batch *batch = op->batches[i];
         if (seg == NULL || must_roll(part, seg, used, batch, now_ms)) {
             uint64_t capacity = (uint64_t)part->settings.segment_bytes;
             capacity = capacity < SEGMENT_BYTES_MAX ? capacity : SEGMENT_BYTES_MAX;
             capacity = capacity > batch->len ? capacity : batch->len;
+
             seg = segment_new(part->engine, batch->base_offset, capacity);
             if (seg == NULL) {
                 while (last > part->count) {
@@ -220,23 +229,28 @@ static int append_batches(struct sti_storage_partition *part, const struct sti_s
                 }
                 return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->topic);
             }
+
             part->segments[last++] = seg;
             seg->first_ms = now_ms;
             used = 0;
         }
+
         copy_batch(seg, used, batch, now_ms);
         used += batch->len;
         total += batch->len;
+
         if (last > part->count) {
             seg->size = used; /* a new segment is not visible yet */
         } else {
             used_before = used;
         }
     }
+
     pthread_mutex_lock(&part->mu);
     if (part->count > 0) {
         part->segments[part->count - 1]->size = used_before;
     }
+
     part->closed = part->closed && last == part->count;
     part->count = last;
     part->bytes += total;
@@ -253,6 +267,7 @@ static int engine_append(struct sti_storage_partition *part, struct sti_storage_
     if (rc == STI_OK && op->batch_count > 0) {
         rc = append_batches(part, op, &err);
     }
+
     op->written_end = part->written_end;
     op->bytes_needed = 0;
     op->done(op, rc, rc == STI_OK ? NULL : &err);
@@ -276,14 +291,17 @@ static int read_slices(struct sti_storage_partition *part, struct sti_storage_re
     struct sti_batch_header header;
     bool full = false;
     int rc = STI_OK;
+
     op->slice_count = 0;
     op->bytes = 0;
     op->next_offset = op->offset;
     op->last_epoch = -1;
+
     pthread_mutex_lock(&part->mu);
     if (op->offset < part->log_start || op->offset > part->written_end) {
         rc = out_of_range(part, op->offset, err);
     }
+
     for (uint32_t i = find_segment(part, op->offset);
          rc == STI_OK && i < part->count && op->slice_count < op->slice_max && !full; i++) {
         struct segment *seg = part->segments[i];
@@ -298,6 +316,7 @@ static int read_slices(struct sti_storage_partition *part, struct sti_storage_re
                 op->last_epoch = header.leader_epoch;
             }
         }
+
         if (to > from) {
             op->slices[op->slice_count++] =
                 sti_shared_slice(&seg->shared, seg->data + from, (size_t)(to - from));
@@ -326,7 +345,9 @@ static int engine_offset_for_time(struct sti_storage_partition *part, int64_t ti
                                   int64_t *offset, int64_t *found_ms, struct sti_err *err)
 {
     struct sti_batch_header header;
+
     *offset = *found_ms = -1;
+
     pthread_mutex_lock(&part->mu);
     for (uint32_t i = 0; i < part->count && *offset < 0; i++) {
         const struct segment *seg = part->segments[i];
@@ -343,6 +364,7 @@ static int engine_offset_for_time(struct sti_storage_partition *part, int64_t ti
         }
     }
     pthread_mutex_unlock(&part->mu);
+
     return *offset >= 0 ? STI_OK
                         : sti_err_set(err, STI_E_NOT_FOUND, "%s-%" PRId32 ": all records are older",
                                       part->topic, part->id.partition);
@@ -353,6 +375,7 @@ static int engine_offset_for_time(struct sti_storage_partition *part, int64_t ti
 static int engine_trim(struct sti_storage_partition *part, int64_t new_start, struct sti_err *err)
 {
     int rc = STI_OK;
+
     pthread_mutex_lock(&part->mu);
     if (new_start > part->written_end) {
         rc = out_of_range(part, new_start, err);
@@ -374,6 +397,7 @@ static int32_t look_again(struct segment *seg)
 {
     struct sti_batch_header header;
     int32_t epoch = -1;
+
     seg->max_timestamp = -1;
     for (uint64_t pos = 0; batch_at(seg, pos, &header); pos += header.total_len) {
         if (header.max_timestamp > seg->max_timestamp) {
@@ -390,9 +414,11 @@ static int engine_truncate(struct sti_storage_partition *part, int64_t offset, s
 {
     struct sti_batch_header header;
     int rc = STI_OK;
+
     pthread_mutex_lock(&part->mu);
     uint32_t i = find_segment(part, offset);
     uint64_t size = part->count == 0 ? 0 : find_batch(part->segments[i], offset, &header);
+
     if (offset >= part->written_end) {
         /* nothing to do */
     } else if (header.base_offset != offset) {
@@ -418,6 +444,7 @@ static int engine_reset(struct sti_storage_partition *part, int64_t offset, stru
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s-%" PRId32 ": no log begins below 0",
                            part->topic, part->id.partition);
     }
+
     pthread_mutex_lock(&part->mu);
     drop_segments(part, 0, part->count);
     part->log_start = part->written_end = offset;
@@ -444,6 +471,7 @@ static int engine_segment(struct sti_storage_partition *part, int64_t offset, in
 static void engine_state(struct sti_storage_partition *part, struct sti_storage_state *out)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     pthread_mutex_lock(&part->mu);
     state.last_epoch = part->last_epoch;
     state.log_start = part->log_start;
@@ -458,9 +486,11 @@ static void engine_state(struct sti_storage_partition *part, struct sti_storage_
 static void engine_usage(struct sti_storage_partition *part, struct sti_storage_usage *out)
 {
     struct sti_storage_usage usage = {.struct_size = sizeof usage};
+
     pthread_mutex_lock(&part->mu);
     usage.bytes = part->bytes;
     usage.memory_bytes = sizeof *part;
+
     for (uint32_t i = 0; i < part->count; i++) {
         usage.memory_bytes += sizeof(struct segment) + part->segments[i]->capacity;
     }
@@ -482,6 +512,7 @@ static int engine_configure(struct sti_storage_partition *part,
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "myplugin keeps records in memory: flush.policy must be onroll");
     }
+
     pthread_mutex_lock(&part->mu);
     part->settings = *settings;
     pthread_mutex_unlock(&part->mu);
@@ -548,10 +579,12 @@ static int engine_open(void *self, const struct sti_storage_open *args,
     struct engine *engine = (struct engine *)self;
     bool create = (args->flags & STI_STORAGE_CREATE) != 0;
     int rc = STI_OK;
+
     *out = NULL;
     if (!is_valid(args->id)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "not the name of a partition");
     }
+
     pthread_mutex_lock(&engine->mu);
     struct sti_storage_partition **link = find_partition(engine, args->id), *part = *link;
     if (part != NULL && part->open) {
@@ -571,15 +604,18 @@ static int engine_open(void *self, const struct sti_storage_open *args,
     } else {
         rc = engine_configure(part, args->settings, err);
     }
+
     if (rc == STI_OK) {
         part->open = true;
     }
     pthread_mutex_unlock(&engine->mu);
+
     if (rc == STI_OK) {
         engine_state(part, state);
         *out = part;
         return STI_OK;
     }
+
     return rc == STI_E_UNSUPPORTED ? rc
                                    : sti_err_set(err, rc, "%s-%" PRId32 ": %s", args->id->topic,
                                                  args->id->partition, sti_status_text(rc));
@@ -589,6 +625,7 @@ static int engine_close(struct sti_storage_partition *part, struct sti_err *err)
 {
     struct engine *engine = part->engine;
     (void)err;
+
     pthread_mutex_lock(&engine->mu);
     part->open = false;
     pthread_mutex_unlock(&engine->mu);
@@ -598,15 +635,18 @@ static int engine_close(struct sti_storage_partition *part, struct sti_err *err)
 static int engine_remove(void *self, const struct sti_partition_id *id, struct sti_err *err)
 {
     struct engine *engine = (struct engine *)self;
+
     pthread_mutex_lock(&engine->mu);
     struct sti_storage_partition **link = find_partition(engine, id), *part = *link;
     part = part != NULL && is_same_topic(part, id) ? part : NULL;
+
     bool open = part != NULL && part->open;
     if (part != NULL && !open) {
         *link = part->next;
         partition_free(part);
     }
     pthread_mutex_unlock(&engine->mu);
+
     return !open
                ? STI_OK
                : sti_err_set(err, STI_E_IN_USE, "%s-%" PRId32 " is open", id->topic, id->partition);
@@ -618,6 +658,7 @@ static int engine_list(void *self, int (*visit)(void *arg, const struct sti_part
     struct engine *engine = (struct engine *)self;
     int rc = STI_OK;
     (void)err;
+
     pthread_mutex_lock(&engine->mu);
     for (struct sti_storage_partition *p = engine->partitions; p != NULL && rc == STI_OK;
          p = p->next) {
@@ -634,11 +675,13 @@ static int engine_create(const struct sti_host *host, const void *conf, void **s
 {
     struct engine *engine = (struct engine *)calloc(1, sizeof(struct engine));
     (void)conf;
+
     *self = engine;
     if (engine == NULL || (engine->work = sti_work_new()) == NULL) {
         free(engine);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
+
     engine->host = host;
     pthread_mutex_init(&engine->mu, NULL);
     return STI_OK;

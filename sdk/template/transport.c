@@ -69,6 +69,7 @@ static void reply(const struct listener *listener, const struct sockaddr_in *to,
     int len = status == STI_OK ? snprintf(text, sizeof text, "offset %" PRId64 "\n", offset)
                                : snprintf(text, sizeof text, "error %s: %s\n",
                                           sti_status_name(status), err->msg);
+
     (void)sendto(listener->fd, text, (size_t)len, MSG_DONTWAIT, (const struct sockaddr *)to,
                  sizeof *to);
 }
@@ -96,13 +97,16 @@ static int build(struct call *call, const char *value, size_t len, struct sti_er
     struct sti_batch_builder *builder = call->listener->builder;
     const uint8_t *data;
     size_t size;
+
     sti_batch_builder_reset(builder);
     int rc = sti_batch_builder_append(builder, sti_now_ms(call->listener->host), NULL, 0, value,
                                       len, NULL, 0, err);
+
     rc = rc == STI_OK ? sti_batch_builder_finish(builder, &data, &size, err) : rc;
     if (rc == STI_OK && (call->batch = (uint8_t *)malloc(size)) == NULL) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     if (rc == STI_OK) {
         memcpy(call->batch, data, size); /* the builder is reused before the call ends */
         call->slice = sti_slice_borrow(call->batch, size);
@@ -116,6 +120,7 @@ static int fill_request(struct call *call, struct sti_err *err)
     const struct listener *listener = call->listener;
     struct sti_request *request = &call->request;
     struct sti_credentials from;
+
     (void)snprintf(call->peer, sizeof call->peer, "%s:%u", inet_ntoa(call->from.sin_addr),
                    ntohs(call->from.sin_port));
     request->struct_size = sizeof *request;
@@ -144,12 +149,14 @@ static int send_record(struct call *call, const char *text, size_t len, struct s
     if (topic_len == 0 || topic_len > STI_TOPIC_NAME_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "expected: TOPIC VALUE");
     }
+
     memcpy(call->topic, text, topic_len);
     int rc = fill_request(call, err);
     rc = rc == STI_OK ? build(call, blank + 1, len - topic_len - 1, err) : rc;
     if (rc != STI_OK) {
         return rc;
     }
+
     call->row.struct_size = sizeof call->row;
     call->row.topic = call->topic;
     call->row.slices = &call->slice;
@@ -175,19 +182,23 @@ static void *serve(void *arg)
         struct sti_err err;
         ssize_t len = recvfrom(listener->fd, text, DATAGRAM_MAX, 0, (struct sockaddr *)&from,
                                &from_len); /* waits at most 100 ms */
+
         struct call *call = len < 0 ? NULL : (struct call *)calloc(1, sizeof(struct call));
         if (call == NULL) {
             continue;
         }
+
         sti_work_begin(listener->work);
         call->listener = listener;
         call->from = from;
+
         int rc = send_record(call, text, (size_t)len, &err);
         if (rc != STI_OK) { /* after an error, `on_done` is not called */
             reply(listener, &from, rc, &err, -1);
             call_free(call);
         }
     }
+
     return NULL;
 }
 
@@ -196,11 +207,13 @@ static void *serve(void *arg)
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     struct listener *listener = (struct listener *)calloc(1, sizeof(struct listener));
+
     *self = listener;
     if (listener == NULL || (listener->work = sti_work_new()) == NULL) {
         free(listener);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
+
     listener->host = host;
     listener->conf = (const struct conf *)conf;
     return STI_OK;
@@ -212,16 +225,19 @@ static int open_socket(struct listener *listener)
     struct timeval wait = {.tv_sec = 0, .tv_usec = 100000};
     struct sockaddr_in at;
     socklen_t len = sizeof at;
+
     memset(&at, 0, sizeof at);
     at.sin_family = AF_INET;
     at.sin_addr.s_addr = htonl(INADDR_LOOPBACK); /* accept only clients on this machine */
     at.sin_port = htons((uint16_t)listener->conf->port);
+
     listener->fd = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0);
     if (listener->fd < 0 || bind(listener->fd, (const struct sockaddr *)&at, len) != 0 ||
         getsockname(listener->fd, (struct sockaddr *)&at, &len) != 0 ||
         setsockopt(listener->fd, SOL_SOCKET, SO_RCVTIMEO, &wait, sizeof wait) != 0) {
         return errno;
     }
+
     listener->port = ntohs(at.sin_port);
     return 0;
 }
@@ -241,11 +257,13 @@ static int start(void *self, struct sti_err *err)
     int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
                         &listener->broker, err);
     const struct sti_broker *broker = sti_broker_of(&listener->broker);
+
     rc = rc == STI_OK ? broker->offer(listener->broker.self, offers(self), err) : rc;
     rc = rc == STI_OK ? sti_batch_builder_new(&listener->builder, STI_CODEC_NONE, 0, err) : rc;
     if (rc != STI_OK) {
         return rc;
     }
+
     int error = open_socket(listener);
     if (error == 0) { /* other nodes of a cluster send clients to this address */
         rc = broker->listener(listener->broker.self, host->instance, "127.0.0.1", listener->port,
@@ -259,11 +277,13 @@ static int start(void *self, struct sti_err *err)
                          "%s: port %" PRId64 ": %s", host->instance, listener->conf->port,
                          strerror(error));
     }
+
     if (rc != STI_OK) {
         (void)close(listener->fd);
         sti_batch_builder_free(listener->builder);
         return rc;
     }
+
     (void)snprintf(address, sizeof address, "127.0.0.1:%" PRId32, listener->port);
     host->announce(host->ctx, address);
     return STI_OK;
@@ -275,6 +295,7 @@ static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct listener *listener = (struct listener *)self;
     (void)deadline_ms;
     (void)err;
+
     if (!__atomic_exchange_n(&listener->stopping, true, __ATOMIC_ACQ_REL)) {
         (void)pthread_join(listener->thread, NULL);
     }
@@ -284,6 +305,7 @@ static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct listener *listener = (struct listener *)self;
+
     (void)drain(self, deadline_ms, err);
     int rc = sti_work_wait(listener->work, deadline_ms, err);
     if (rc == STI_OK) {
@@ -306,6 +328,7 @@ static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
     if (listener->port == 0) {
         return sti_err_set(err, STI_E_PRECONDITION, "%s has not started", listener->host->instance);
     }
+
     out->port = listener->port;
     out->host = "127.0.0.1";
     return STI_OK;

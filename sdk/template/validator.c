@@ -28,6 +28,7 @@ static bool name_next(const char **list, char name[NAME_MAX_LEN + 1])
     if (len == 0 || len > NAME_MAX_LEN) {
         return false;
     }
+
     memcpy(name, *list, len);
     name[len] = '\0';
     *list += (*list)[len] == ',' ? len + 1 : len;
@@ -38,6 +39,7 @@ static bool name_next(const char **list, char name[NAME_MAX_LEN + 1])
 static int names_parse(const char **at, json_t **names, struct sti_err *err)
 {
     char name[NAME_MAX_LEN + 1];
+
     *names = json_object();
     do {
         if (!name_next(at, name)) {
@@ -74,6 +76,7 @@ static int rules_parse(const char *config, struct rules *rules, struct sti_err *
             return rc;
         }
     }
+
     return STI_OK;
 }
 
@@ -122,6 +125,7 @@ static bool is_too_large(const uint8_t *value, uint32_t len)
     if (len <= ELEMENTS_MAX || len > VALUE_BYTES_MAX) {
         return len > VALUE_BYTES_MAX;
     }
+
     for (uint32_t i = 0; i < len; i++) {
         elements += value[i] == ',' || value[i] == '[' || value[i] == '{';
     }
@@ -151,11 +155,13 @@ static int value_check(const struct rules *rules, const uint8_t *value, uint32_t
             "the value has more than %d bytes, or more than %d commas and opening brackets",
             VALUE_BYTES_MAX, ELEMENTS_MAX);
     }
+
     /* Jansson overlooks a zero byte that follows a number or a word. */
     if (memchr(value, 0, len) != NULL) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "the value is not JSON: it has a zero byte");
     }
+
     /* All numbers become reals, because JSON allows integers of more than 64 bits. */
     json_t *document =
         json_loadb((const char *)value, len,
@@ -169,6 +175,7 @@ static int value_check(const struct rules *rules, const uint8_t *value, uint32_t
             json_error_code(&error) == json_error_stack_overflow ? "nested too deeply" : "not JSON",
             error.position);
     }
+
     int rc = document_check(rules, document, err);
     json_decref(document);
     return rc;

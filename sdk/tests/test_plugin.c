@@ -16,6 +16,7 @@ static uint64_t metric_sum(const struct sti_metric *metric)
 {
     uint64_t sum = 0;
     size_t i;
+
     for (i = 0; i < STI_METRIC_SHARDS; i++) {
         sum += metric->cells[i].value;
     }
@@ -26,6 +27,7 @@ static void a_counter_grows(void **state)
 {
     struct sti_metric metric;
     (void)state;
+
     memset(&metric, 0, sizeof metric);
     sti_metric_add(&metric, 5);
     sti_metric_add(&metric, 0);
@@ -38,11 +40,13 @@ static void a_gauge_moves(void **state)
 {
     struct sti_metric metric;
     (void)state;
+
     memset(&metric, 0, sizeof metric);
     metric.cells[(sti_metric_shard() + 1) % STI_METRIC_SHARDS].value = 10;
     sti_metric_sub(&metric, 4);
     assert_true(metric.cells[sti_metric_shard()].value == UINT64_MAX - 3);
     assert_int_equal(metric_sum(&metric), 6);
+
     sti_metric_add(&metric, 1);
     assert_int_equal(metric_sum(&metric), 7);
 }
@@ -51,9 +55,11 @@ static void a_gauge_is_set(void **state)
 {
     struct sti_metric metric;
     (void)state;
+
     memset(&metric, 0, sizeof metric);
     sti_metric_set(&metric, 12);
     assert_int_equal(metric_sum(&metric), 12);
+
     sti_metric_set(&metric, 3);
     assert_int_equal(metric_sum(&metric), 3);
 }
@@ -79,9 +85,11 @@ static void *count(void *arg)
 {
     struct shared *shared = arg;
     uint64_t i;
+
     if (sti_metric_shard() >= STI_METRIC_SHARDS) {
         return arg;
     }
+
     for (i = 0; i < ROUNDS; i++) {
         sti_metric_add(&shared->counter, 3);
         sti_histogram_record(&shared->histogram, i % 100);
@@ -108,14 +116,17 @@ static void no_count_is_lost_between_threads(void **state)
     pthread_t threads[THREADS];
     size_t i;
     (void)state;
+
     for (i = 0; i < THREADS; i++) {
         assert_int_equal(pthread_create(&threads[i], NULL, count, &shared), 0);
     }
+
     for (i = 0; i < THREADS; i++) {
         void *failed;
         assert_int_equal(pthread_join(threads[i], &failed), 0);
         assert_null(failed);
     }
+
     struct sti_histogram_totals totals = totals_of(&shared.histogram);
     assert_int_equal(metric_sum(&shared.counter), 3 * THREADS * ROUNDS);
     assert_int_equal(totals.count, THREADS * ROUNDS);
@@ -128,11 +139,13 @@ static void histogram_buckets(void **state)
 {
     unsigned i;
     (void)state;
+
     for (i = 0; i < 64; i++) {
         uint64_t low = i == 0 ? 0 : UINT64_C(1) << (i - 1);
         uint64_t high = (UINT64_C(1) << i) - 1;
         unsigned bucket = i < STI_HISTOGRAM_BUCKETS ? i : STI_HISTOGRAM_BUCKETS - 1;
         struct sti_histogram h;
+
         memset(&h, 0, sizeof h);
         sti_histogram_record(&h, low);
         sti_histogram_record(&h, high);
@@ -147,6 +160,7 @@ static void the_largest_value(void **state)
 {
     struct sti_histogram h;
     (void)state;
+
     memset(&h, 0, sizeof h);
     sti_histogram_record(&h, UINT64_MAX);
     struct sti_histogram_totals totals = totals_of(&h);
@@ -169,15 +183,18 @@ static void presence_of_a_slot(void **state)
     struct sti_host host;
     const struct sti_host *table = &host;
     (void)state;
+
     memset(&host, 0, sizeof host);
     host.random = no_random;
     host.struct_size = sizeof host;
     assert_true(STI_HAS(table, random));
     assert_false(STI_HAS(table, post));
+
     host.struct_size = (uint32_t)(offsetof(struct sti_host, random) + sizeof host.random);
     assert_true(STI_HAS(table, random));
     host.struct_size--;
     assert_false(STI_HAS(table, random));
+
     host.struct_size = 0;
     assert_false(STI_HAS(table, random));
 }
@@ -192,6 +209,7 @@ static void clocks(void **state)
 {
     struct sti_host host;
     (void)state;
+
     memset(&host, 0, sizeof host);
     host.ctx = (void *)(uintptr_t)&no_random;
     host.clock_us = some_clock;
@@ -210,9 +228,11 @@ static void keep_line(void *ctx, int level, const char *event, const char *msg,
                       const struct sti_field *const *fields)
 {
     (void)ctx;
+
     logged.level = level;
     logged.event = event;
     logged.msg = msg;
+
     for (logged.fields = 0; fields != NULL && fields[logged.fields] != NULL; logged.fields++) {
         assert_true(logged.fields < 5);
         logged.field[logged.fields] = *fields[logged.fields];
@@ -223,6 +243,7 @@ static void log_fields(void **state)
 {
     struct sti_host host;
     (void)state;
+
     memset(&host, 0, sizeof host);
     host.log = keep_line;
     sti_log(&host, STI_LOG_WARN, "disk_slow", "the disk is slow");
@@ -230,6 +251,7 @@ static void log_fields(void **state)
     assert_string_equal(logged.event, "disk_slow");
     assert_string_equal(logged.msg, "the disk is slow");
     assert_int_equal(logged.fields, 0);
+
     sti_log(&host, STI_LOG_INFO, "e", "m", STI_F_STR("s", "text"), STI_F_INT("i", -3),
             STI_F_UINT("u", UINT64_MAX), STI_F_DOUBLE("d", 0.5), STI_F_BOOL("b", 12));
     assert_int_equal(logged.fields, 5);

@@ -31,6 +31,7 @@ static void numbers_are_dense(void **state)
 {
     int i, j;
     (void)state;
+
     assert_true(ROWS >= 44);
     for (i = 0; i < ROWS; i++) {
         assert_int_equal(rows[i].number, i + 1);
@@ -61,6 +62,7 @@ static void codes_stay(void **state)
     };
     size_t i;
     (void)state;
+
     for (i = 0; i < sizeof kept / sizeof kept[0]; i++) {
         assert_int_equal(kept[i].code, -kept[i].number);
         assert_string_equal(sti_status_name(kept[i].code), kept[i].name);
@@ -72,6 +74,7 @@ static void lookups_take_both_signs(void **state)
 {
     int i;
     (void)state;
+
     for (i = 0; i < ROWS; i++) {
         const struct row *row = &rows[i];
         int sign;
@@ -81,6 +84,7 @@ static void lookups_take_both_signs(void **state)
             assert_int_equal(sti_status_traits(sign * row->number), row->traits);
         }
     }
+
     assert_string_equal(sti_status_name(STI_OK), "OK");
     assert_string_equal(sti_status_text(STI_OK), "success");
     assert_int_equal(sti_status_traits(STI_OK), 0);
@@ -92,6 +96,7 @@ static void unknown_codes(void **state)
     const int codes[] = {ROWS + 1, -ROWS - 1, 1000000, INT_MAX, -INT_MAX, INT_MIN};
     size_t i;
     (void)state;
+
     for (i = 0; i < sizeof codes / sizeof codes[0]; i++) {
         assert_string_equal(sti_status_name(codes[i]), "INTERNAL");
         assert_non_null(strstr(sti_status_text(codes[i]), "unknown"));
@@ -105,6 +110,7 @@ static void traits_make_sense(void **state)
         STI_TRAIT_RETRIABLE | STI_TRAIT_REFRESH | STI_TRAIT_FATAL | STI_TRAIT_INDEFINITE;
     int i;
     (void)state;
+
     for (i = 0; i < ROWS; i++) {
         assert_int_equal(rows[i].traits & ~all, 0);
         if ((rows[i].traits & STI_TRAIT_FATAL) != 0) {
@@ -117,6 +123,7 @@ static void names_and_texts_have_a_form(void **state)
 {
     int i;
     (void)state;
+
     for (i = 0; i < ROWS; i++) {
         const char *text = rows[i].text;
         assert_int_equal(strspn(rows[i].name, "ABCDEFGHIJKLMNOPQRSTUVWXYZ_"), strlen(rows[i].name));
@@ -134,6 +141,7 @@ static void the_public_api_has_the_same_codes(void **state)
     char line[512];
     int next = 0, inside = 0;
     (void)state;
+
     assert_non_null(proto);
     while (fgets(line, sizeof line, proto) != NULL) {
         if (strncmp(line, "enum ErrorCode {", 16) == 0) {
@@ -150,6 +158,7 @@ static void the_public_api_has_the_same_codes(void **state)
             next++;
         }
     }
+
     (void)fclose(proto);
     assert_int_equal(next, ROWS + 1);
 }
@@ -160,12 +169,14 @@ static void set_fills_all(void **state)
 {
     struct sti_err err;
     (void)state;
+
     assert_int_equal(sizeof err, 256);
     memset(&err, 0xee, sizeof err);
     assert_int_equal(sti_err_set(&err, STI_E_THROTTLED, "%s-%d", "t", 3), STI_E_THROTTLED);
     assert_int_equal(err.code, STI_E_THROTTLED);
     assert_int_equal(err.traits, STI_TRAIT_RETRIABLE);
     assert_string_equal(err.msg, "t-3");
+
     sti_err_clear(&err);
     assert_int_equal(err.code, STI_OK);
     assert_int_equal(err.traits, 0);
@@ -185,10 +196,12 @@ static void a_long_sentence_is_cut(void **state)
     struct sti_err err;
     char text[400];
     (void)state;
+
     memset(text, 'a', sizeof text);
     text[sizeof text - 1] = '\0';
     (void)sti_err_set(&err, STI_E_IO, "%s", text);
     assert_int_equal(strlen(err.msg), sizeof err.msg - 1);
+
     /* A message that fits exactly is not truncated. */
     text[sizeof err.msg - 1] = '\0';
     text[sizeof err.msg - 2] = 'z';
@@ -200,12 +213,14 @@ static void wrap_puts_the_place_in_front(void **state)
 {
     struct sti_err err;
     (void)state;
+
     (void)sti_err_set(&err, STI_E_DISK_FULL, "no space for %d bytes", 7);
     err.traits = STI_TRAIT_FATAL; /* a trait of this specific error is preserved */
     assert_int_equal(sti_err_wrap(&err, err.code, "open %s", "t-3"), STI_E_DISK_FULL);
     assert_string_equal(err.msg, "open t-3: no space for 7 bytes");
     assert_int_equal(err.code, STI_E_DISK_FULL);
     assert_int_equal(err.traits, STI_TRAIT_FATAL);
+
     /* An empty error object gets the caller's code. */
     sti_err_clear(&err);
     assert_int_equal(sti_err_wrap(&err, STI_E_IO, "read"), STI_E_IO);
@@ -221,6 +236,7 @@ static void wrap_is_cut_at_every_length(void **state)
     char place[400], cause[400];
     size_t n, m;
     (void)state;
+
     for (n = 0; n < 300; n += 1 + n / 9) {
         for (m = 0; m < 300; m += 1 + m / 9) {
             memset(place, 'p', sizeof place);
@@ -231,6 +247,7 @@ static void wrap_is_cut_at_every_length(void **state)
             (void)sti_err_wrap(&err, STI_E_IO, "%s", place);
             assert_non_null(memchr(err.msg, '\0', sizeof err.msg));
             assert_int_equal(strspn(err.msg, "p"), n < sizeof err.msg ? n : sizeof err.msg - 1);
+
             if (n + 2 + m < sizeof err.msg && n + 3 < sizeof err.msg) {
                 assert_int_equal(strlen(err.msg), n + 2 + m);
                 assert_string_equal(err.msg + n + 2, cause);

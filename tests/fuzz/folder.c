@@ -15,23 +15,27 @@ size_t fuzz_files(const uint8_t **data, size_t *len, const char *const *names,
     while (names[known] != NULL) {
         known++;
     }
+
     FUZZ_EXPECT(known > 0);
     while (*len >= 3 && count < FUZZ_FILES_MAX) {
         size_t which = fuzz_byte(data, len);
         size_t want = (size_t)fuzz_byte(data, len) << 8;
         want |= fuzz_byte(data, len);
         want = want < *len ? want : *len;
+
         struct fuzz_file *file = &files[count];
         file->name = names[which % known];
         file->len = want;
         file->bytes = malloc(want + 1);
         FUZZ_EXPECT(file->bytes != NULL);
+
         memcpy(file->bytes, *data, want);
         file->bytes[want] = '\0';
         *data += want;
         *len -= want;
         count++;
     }
+
     return count;
 }
 
@@ -59,6 +63,7 @@ void fuzz_folder(const char *path, const struct fuzz_file *files, size_t count)
 {
     fuzz_folder_remove(path);
     FUZZ_EXPECT(mkdir(path, 0750) == 0);
+
     for (size_t i = 0; i < count; i++) {
         char name[512];
         FUZZ_EXPECT((size_t)snprintf(name, sizeof name, "%s/%s", path, files[i].name) <
@@ -85,6 +90,7 @@ const char *fuzz_root(void)
         if (place == NULL) {
             place = access("/dev/shm", W_OK) == 0 ? "/dev/shm" : "/tmp";
         }
+
         (void)snprintf(root, sizeof root, "%s/streamit-fuzz-XXXXXX", place);
         FUZZ_EXPECT(mkdtemp(root) != NULL);
         FUZZ_EXPECT(atexit(remove_root) == 0);

@@ -53,11 +53,13 @@ static void listed(struct sti_client *client)
 {
     struct sti_admin_topics *topics;
     struct sti_err err;
+
     sti_err_clear(&err);
     if (sti_admin_list_topics(client, &topics, &err) != STI_OK) {
         FUZZ_EXPECT(err.msg[0] != '\0');
         return;
     }
+
     for (size_t i = 0; i < topics->count; i++) {
         read_text(topics->topics[i].name);
     }
@@ -69,30 +71,36 @@ static void described(struct sti_client *client)
     struct sti_admin_description *d;
     struct sti_err err;
     int64_t sum = 0;
+
     sti_err_clear(&err);
     if (sti_admin_describe_topic(client, "t", &d, &err) != STI_OK) {
         FUZZ_EXPECT(err.msg[0] != '\0');
         return;
     }
+
     read_text(d->name);
     for (size_t i = 0; i < d->partition_count; i++) {
         const struct sti_admin_partition *p = &d->partitions[i];
         for (uint32_t k = 0; k < p->replica_count; k++) {
             sum += p->replicas[k];
         }
+
         for (uint32_t k = 0; k < p->isr_count; k++) {
             sum += p->isr[k];
         }
+
         if (p->status_message != NULL) {
             read_text(p->status_message);
         }
     }
+
     for (size_t i = 0; i < d->config_count; i++) {
         read_text(d->config[i].key);
         read_text(d->config[i].value);
         read_text(d->config[i].source);
         read_text(d->config[i].help);
     }
+
     FUZZ_EXPECT(sum != INT64_MIN);
     sti_admin_description_free(d);
 }
@@ -102,6 +110,7 @@ static void found(struct sti_client *client, bool leader)
     struct sti_admin_leader out;
     struct sti_err err;
     int64_t offset;
+
     sti_err_clear(&err);
     int rc = leader ? sti_admin_find_leader(client, "t", 0, &out, &err)
                     : sti_admin_list_offset(client, "t", 0, 0, &offset, &err);
@@ -113,9 +122,11 @@ static void fetched_row(void *arg, struct client_fetch_partition *row)
     uint8_t byte;
     size_t left = row->batches.left;
     (void)arg;
+
     read_text(row->topic);
     FUZZ_EXPECT(!row->has_error || memchr(row->failure.err.msg, 0, sizeof row->failure.err.msg));
     FUZZ_EXPECT(left <= response_len);
+
     for (; left > 0; left--) {
         FUZZ_EXPECT(client_cursor_copy(&row->batches, &byte, 1));
     }
@@ -150,8 +161,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
     struct sti_client client = {.config = {.timeout_ms = 1000}};
     uint8_t which = fuzz_byte(&data, &len) % 7;
+
     response = data;
     response_len = len;
+
     switch (which) {
     case 0:
         fetched();
@@ -173,5 +186,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         failed();
         break;
     }
+
     return 0;
 }

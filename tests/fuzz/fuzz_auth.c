@@ -58,11 +58,13 @@ static void manage(int what, const struct sti_acl *rule, const struct sti_verifi
     struct catalog_image *next;
     size_t len;
     int verdict;
+
     if (acl_manage(acl, &command, &change, NULL) == STI_OK && added.count + removed.count > 0) {
         uint8_t *bytes = catalog_encode_access(change.version, &removed, &added, &len);
         FUZZ_EXPECT(catalog_apply(catalog.image, catalog.image->index + 1, bytes, len, &next,
                                   &verdict, NULL) == STI_OK &&
                     verdict == STI_OK);
+
         catalog_publish(&catalog, next);
         FUZZ_EXPECT(acl_load(acl, next->access->version, next->access->entries, next->access->count,
                              NULL) == STI_OK);
@@ -72,8 +74,10 @@ static void manage(int what, const struct sti_acl *rule, const struct sti_verifi
                                (what == STI_ACCESS_DELETE_USER)
                          : (acl_rule_find(acl->shards[0].state, rule) != NULL) ==
                                (what == STI_ACCESS_ADD_ACLS)));
+
         free(bytes);
     }
+
     for (size_t i = 0; i < 4; i++) {
         free(texts[i]);
         texts[i] = NULL;
@@ -102,6 +106,7 @@ static bool grants(const struct sti_acl *rule, int operation)
     if (cluster && operation == STI_OP_CREATE) {
         return rule->operation == operation;
     }
+
     return names(rule, operation) ||
            (operation == STI_OP_DESCRIBE_CONFIGS && rule->operation == STI_OP_ALTER_CONFIGS) ||
            ((operation == STI_OP_DESCRIBE || operation == STI_OP_DESCRIBE_CONFIGS) &&
@@ -115,6 +120,7 @@ static bool grants_in_kafka(const struct sti_acl *rule, int operation)
         rule->operation <= STI_OP_ALTER) {
         return true;
     }
+
     return rule->operation == STI_OP_ALL ||
            (operation == STI_OP_DESCRIBE_CONFIGS && rule->operation == STI_OP_ALTER_CONFIGS) ||
            (rule->operation == operation &&
@@ -129,6 +135,7 @@ static bool is_about(const struct acl_rule *rule, const char *principal)
     if (acl_is_subject(named)) {
         return subject != NULL && strcmp(named + ACL_KIND_LEN, subject) == 0;
     }
+
     return matches(named, principal_without_subject(principal, buffer)) ||
            (rule->kafka && rule->acl.deny && strcmp(named, "User:*") == 0);
 }
@@ -141,6 +148,7 @@ static void authorize(const struct sti_acl *ask)
     bool allowed = false, denied = false, creates_all = false, creates_none = false;
     bool got =
         acl_authorize(acl, &request, ask->operation, ask->resource, ask->name, NULL) == STI_OK;
+
     for (uint32_t i = 0; i < state->rule_count; i++) {
         const struct sti_acl *rule = &state->rules[i].acl;
         if (rule->resource == ask->resource && is_about(&state->rules[i], ask->principal) &&
@@ -151,11 +159,13 @@ static void authorize(const struct sti_acl *ask)
             allowed |= !rule->deny && !hidden && grants(rule, ask->operation) &&
                        (state->rules[i].own || grants_in_kafka(rule, ask->operation));
         }
+
         if (rule->resource == STI_RESOURCE_CLUSTER && is_about(&state->rules[i], ask->principal)) {
             creates_all |= !rule->deny && grants(rule, STI_OP_CREATE);
             creates_none |= rule->deny && names(rule, STI_OP_CREATE);
         }
     }
+
     allowed |= creates_all && !creates_none && ask->operation == STI_OP_CREATE &&
                ask->resource == STI_RESOURCE_TOPIC && !sti_topic_is_internal(ask->name);
     denied |= ask->operation < STI_OP_READ || ask->operation > STI_OP_ALTER_CONFIGS ||
@@ -176,6 +186,7 @@ static bool accepts(const char *mechanism, const char *text, size_t len)
                                          .encrypted = true};
     bool ok = acl_authenticate(acl, &from, principal, sizeof principal, NULL) == STI_OK;
     char buffer[STI_PRINCIPAL_MAX + 1];
+
     FUZZ_EXPECT(!ok ||
                 acl_principal_check(principal_without_subject(principal, buffer), NULL) == STI_OK);
     free(exact);
@@ -190,6 +201,7 @@ static void token(const char *user, const char *password, uint8_t at, uint8_t bi
                                          .secret_len = (uint32_t)strlen(password),
                                          .encrypted = true};
     struct sti_token out;
+
     FUZZ_EXPECT(!accepts("bearer", password, strlen(password)));
     if (acl_login(acl, &from, &out, NULL) == STI_OK) {
         size_t len = strlen(out.text);
@@ -206,6 +218,7 @@ static int scram_step(struct sti_exchange *exchange, const char *mechanism, cons
         .mechanism = mechanism, .secret = exact, .secret_len = (uint32_t)len, .encrypted = true};
     struct sti_token out;
     int rc = acl_exchange(acl, &from, exchange, &out, NULL);
+
     FUZZ_EXPECT(!exchange->complete && out.text[0] == '\0' &&
                 exchange->reply_len < sizeof exchange->reply);
     free(exact);
@@ -217,12 +230,14 @@ static void scram(const char *mechanism, const char *first, const char *final)
 {
     struct sti_exchange exchange = {.struct_size = sizeof exchange};
     char message[4096];
+
     (void)scram_step(&exchange, mechanism, first);
     const char *nonce = (const char *)exchange.reply + 2, *mark = strchr(final, '$');
     if (mark != NULL) {
         (void)snprintf(message, sizeof message, "%.*s%.*s%s", (int)(mark - final), final,
                        (int)strcspn(nonce, ","), nonce, mark + 1);
     }
+
     FUZZ_EXPECT(scram_step(&exchange, mechanism, mark == NULL ? final : message) ==
                 STI_E_UNAUTHENTICATED);
 }
@@ -238,6 +253,7 @@ static void change_verifier(const char *mechanism, const struct sti_acl *rule)
                                           .salted_password = salted,
                                           .salted_password_len =
                                               (uint32_t)acl_mechanism(mechanism)->len};
+
     manage(rule->deny ? STI_ACCESS_DELETE_VERIFIER : STI_ACCESS_SET_VERIFIER, rule, &verifier,
            STI_ACCESS_NEW_ENTRIES);
 }
@@ -247,6 +263,7 @@ static char *text_take(const uint8_t **data, size_t *len)
     const uint8_t *end = memchr(*data, '|', *len);
     size_t n = end == NULL ? *len : (size_t)(end - *data);
     char *text = strndup((const char *)*data, n);
+
     *data += n;
     *len -= n;
     (void)fuzz_byte(data, len);
@@ -260,9 +277,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
                                          .token_lifetime_ms = 3600000,
                                          .password_iterations = 1,
                                          .entries_max = 30};
+
     FUZZ_EXPECT(sti_plugin.life->create(fuzz_world("auth_acl", 0), &conf, (void **)&acl, NULL) ==
                 STI_OK);
     catalog.image = catalog_image_copy(NULL, 0);
+
     for (int step = 0; step < STEPS_MAX && len > 0; step++) {
         int what = fuzz_byte(&data, &len) % KINDS;
         uint8_t operation = fuzz_byte(&data, &len), resource = fuzz_byte(&data, &len);
@@ -273,6 +292,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
                                      .resource = resource % 8,
                                      .deny = resource >= 128};
         const char *mechanism = operation % 2 == 0 ? STI_SCRAM_SHA_256 : STI_SCRAM_SHA_512;
+
         if (what == TOKEN) {
             token(first, second, operation, resource);
         } else if (what == AUTHORIZE) {
@@ -291,9 +311,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
             manage(what, &rule, NULL,
                    flags | ((flags & STI_ACCESS_NEW_ENTRIES) != 0 ? STI_ACCESS_KAFKA_RULES : 0));
         }
+
         free(first);
         free(second);
     }
+
     catalog_unref(catalog.image);
     sti_plugin.life->destroy(acl);
     return 0;

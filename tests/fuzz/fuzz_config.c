@@ -64,6 +64,7 @@ static void read_config(apr_pool_t *pool, const char *path, const char *const *s
     struct kernel_config *config;
     struct sti_err err;
     void *conf = NULL;
+
     sti_err_clear(&err);
     int rc = kernel_config_read(pool, path, sets, count, builtins, roots, &config, &err);
     if (rc == STI_OK) {
@@ -71,6 +72,7 @@ static void read_config(apr_pool_t *pool, const char *path, const char *const *s
             const char *file, *where, *name = kernel_config_instance(config, i);
             (void)kernel_config_instance_file(config, pool, name, &file, &where, &err);
         }
+
         rc = kernel_config_section(config, pool, "plugins.x", "metrics_prom", options,
                                    sizeof(struct conf), &conf, &err);
         if (rc == STI_OK) {
@@ -79,6 +81,7 @@ static void read_config(apr_pool_t *pool, const char *path, const char *const *s
             rc = kernel_config_finish(config, &err);
         }
     }
+
     FUZZ_EXPECT(rc == STI_OK || rc == STI_E_CONFIG);
     FUZZ_EXPECT(rc == STI_OK || err.msg[0] != '\0');
 }
@@ -91,14 +94,17 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     char path[256];
     apr_pool_t *pool;
     size_t set_count = 0;
+
     if (root == NULL) {
         FUZZ_EXPECT(apr_initialize() == APR_SUCCESS);
         FUZZ_EXPECT(apr_pool_create(&root, NULL) == APR_SUCCESS);
     }
+
     FUZZ_EXPECT(apr_pool_create(&pool, root) == APR_SUCCESS);
     size_t count = fuzz_files(&data, &len, names, files);
     (void)snprintf(path, sizeof path, "%s/config", fuzz_root());
     fuzz_folder(path, files, count);
+
     for (size_t i = 0; i < count; i++) {
         char *save = NULL, *text = (char *)files[i].bytes;
         if (strcmp(files[i].name, "sets") == 0) {
@@ -108,6 +114,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
             }
         }
     }
+
     (void)snprintf(path, sizeof path, "%s/config/main.cfg", fuzz_root());
     read_config(pool, path, sets, set_count);
     fuzz_files_free(files, count);

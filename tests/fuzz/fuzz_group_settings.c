@@ -19,6 +19,7 @@ static int apply(uint8_t *command, size_t len)
     int verdict;
     int rc =
         catalog_apply(catalog.image, catalog.image->index + 1, command, len, &next, &verdict, NULL);
+
     free(command);
     if (rc == STI_OK) {
         catalog_publish(&catalog, next);
@@ -36,6 +37,7 @@ static void apply_line(const char *line)
     size_t len;
     int verdict = catalog_check_group(catalog.image, &change, NULL);
     uint8_t *command = catalog_encode_group(&change, &len);
+
     FUZZ_EXPECT(apply(command, len) == verdict);
     const struct catalog_group *group = catalog_group_find(catalog.image, name);
     const char *stored = group == NULL ? NULL : group->values[index];
@@ -63,24 +65,29 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     char *text = strndup(len > 0 ? (const char *)data : "", len), *rest = text, *line;
     struct buffer command = {0};
     struct catalog_image *restored;
+
     catalog.image = catalog_image_copy(NULL, 0);
     catalog.image->level = CATALOG_LEVEL_QUEUES;
+
     for (int step = 0; step < STEPS_MAX && (line = strsep(&rest, "\n")) != NULL; step++) {
         if (strlen(line) >= 2) {
             apply_line(line);
         }
     }
+
     buffer_put_uvarint(&command, VERSION_TAG);
     buffer_put_uvarint(&command, CATALOG_LEVEL_QUEUES);
     buffer_put_uvarint(&command, ALTER_GROUP_TAG);
     buffer_put_uvarint(&command, len);
     buffer_put(&command, data, len);
     FUZZ_EXPECT(apply(command.data, command.len) != STI_E_UNSUPPORTED);
+
     struct buffer first = snapshot_of(catalog.image);
     FUZZ_EXPECT(catalog_restore(1, first.data, first.len, &restored, NULL) == STI_OK);
     struct buffer second = snapshot_of(restored);
     FUZZ_EXPECT(restored->group_count == catalog.image->group_count && first.len == second.len &&
                 memcmp(first.data, second.data, first.len) == 0);
+
     catalog_unref(restored);
     catalog_unref(catalog.image);
     free(first.data);

@@ -19,6 +19,7 @@ static uint8_t *take(const uint8_t **data, size_t *left, uint32_t *len)
     *len = *len < *left ? *len : (uint32_t)*left;
     uint8_t *copy = malloc(*len + 1u);
     FUZZ_EXPECT(copy != NULL);
+
     memcpy(copy, *data, *len);
     *data += *len;
     *left -= *len;
@@ -38,10 +39,12 @@ static void check_queue_state(uint8_t *data, uint32_t len)
             last = ranges[i].last;
             unfinished += last - ranges[i].first + 1;
         }
+
         FUZZ_EXPECT(last < record.state.end && group_queue_count(&p, 0).unfinished == unfinished);
         group_queue_encode(&again, &record);
         FUZZ_EXPECT(again.len <= len && group_queue_is_valid(again.data, again.len, record.offset));
     }
+
     free(again.data);
     free(ranges);
 }
@@ -52,6 +55,7 @@ static void read_input(struct group_table *table, const uint8_t *data, size_t le
         struct sti_err err;
         bool gone = fuzz_byte(&data, &len) == 1;
         uint32_t key_len = (uint32_t)fuzz_byte(&data, &len) << 8;
+
         key_len += fuzz_byte(&data, &len);
         uint32_t value_len = (uint32_t)fuzz_byte(&data, &len) << 8;
         value_len += fuzz_byte(&data, &len);
@@ -63,9 +67,11 @@ static void read_input(struct group_table *table, const uint8_t *data, size_t le
         int rc = group_read_record(table, &record, &err);
         FUZZ_EXPECT(rc == STI_OK || rc == STI_E_UNSUPPORTED || rc == STI_E_CORRUPT_BATCH);
         check_queue_state(value, value_len);
+
         free(key);
         free(value);
     }
+
     GROUP_FOR_EACH (group, table) {
         /* Two members with one instance id would get the same key. No coordinator admits them. */
         for (uint32_t i = group->member_count; group->classic == NULL && i > 0; i--) {
@@ -77,6 +83,7 @@ static void read_input(struct group_table *table, const uint8_t *data, size_t le
         }
         group_set_stored(group, INT32_MAX);
     }
+
     FUZZ_EXPECT(group_read_end(table, NULL) == STI_OK);
 }
 
@@ -94,6 +101,7 @@ static void write_table(const struct group_table *table, struct sti_batch_builde
                                             .last_epoch = p->last_epoch,
                                             .metadata = p->metadata,
                                             .metadata_len = p->metadata_len};
+
                 memcpy(row.topic_id, topic->id, sizeof row.topic_id);
                 if (p->offset >= 0) {
                     FUZZ_EXPECT(group_write_offset(builder, group->name, group, &row, NULL, 0,
@@ -101,6 +109,7 @@ static void write_table(const struct group_table *table, struct sti_batch_builde
                 }
             }
         }
+
         group->split = false; /* all parts are written */
         group->stored_epoch = -1;
         FUZZ_EXPECT(group_write_group(builder, group, 1, NULL) == STI_OK);
@@ -112,10 +121,12 @@ static void read_batch(struct group_table *table, const uint8_t *data, size_t le
     struct sti_batch_iter iter = {.pos = NULL};
     struct sti_record record;
     struct sti_err err;
+
     FUZZ_EXPECT(sti_batch_iter_init(&iter, data, len, STI_BATCH_INFLATED_MAX, NULL) == STI_OK);
     while (sti_batch_iter_next(&iter, &record, NULL) == STI_OK) {
         FUZZ_EXPECT(group_read_record(table, &record, &err) == STI_OK);
     }
+
     sti_batch_iter_fini(&iter);
     FUZZ_EXPECT(group_read_end(table, NULL) == STI_OK);
 }
@@ -144,26 +155,32 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     struct sti_batch_builder *builder[2];
     const uint8_t *written[2];
     size_t lens[2];
+
     read_input(&first, data, len);
     for (int i = 0; i < 2; i++) {
         FUZZ_EXPECT(sti_batch_builder_new(&builder[i], STI_CODEC_NONE, 0, NULL) == STI_OK);
         write_table(i == 0 ? &first : &second, builder[i]);
+
         if (sti_batch_builder_count(builder[i]) == 0) {
             FUZZ_EXPECT(i == 0);
             sti_batch_builder_free(builder[0]);
             group_clear(&first);
             return 0;
         }
+
         FUZZ_EXPECT(sti_batch_builder_finish(builder[i], &written[i], &lens[i], NULL) == STI_OK);
         if (i == 0) {
             read_batch(&second, written[0], lens[0]);
         }
     }
+
     /* Groups in the same hash slot may change their order, but the lengths must still be equal. */
     FUZZ_EXPECT(lens[0] == lens[1]);
+
     if (first.by_name.count == 1) {
         FUZZ_EXPECT(memcmp(written[0], written[1], lens[0]) == 0);
     }
+
     sti_batch_builder_free(builder[0]);
     sti_batch_builder_free(builder[1]);
     rebalance_all(&first);

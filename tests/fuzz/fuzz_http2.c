@@ -89,21 +89,26 @@ static int file(void)
 static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *request)
 {
     struct user *user = calloc(1, sizeof *user);
+
     FUZZ_EXPECT(user != NULL && ctx == &now_us && request->path != NULL &&
                 request->authority != NULL && request->peer != NULL);
+
     for (size_t i = 0; i < request->header_count; i++) {
         const struct h2_header *header = &request->headers[i];
         FUZZ_EXPECT(((const char *)header->value)[header->value_len] == '\0');
     }
+
     user->path = request->path[0] == '/' ? request->path[1] : '\0';
     h2_call_set_user(call, user);
     begun++;
+
     if (user->path == 'o') {
         h2_call_open(call);
     }
     if (user->path == 'f') {
         FUZZ_EXPECT(h2_call_finish(call, NULL, 0, &failed) == STI_OK);
     }
+
     h2_call_read(call);
 }
 
@@ -132,16 +137,19 @@ static void respond(struct h2_call *call, const struct user *user, struct sti_sl
         sti_slice_release(message);
         break;
     }
+
     FUZZ_EXPECT(rc == STI_OK);
 }
 
 static void on_received(struct h2_call *call, struct sti_slice *message)
 {
     struct user *user = h2_call_user(call);
+
     if (message == NULL) {
         FUZZ_EXPECT(h2_call_finish(call, NULL, 0, &ok) == STI_OK);
         return;
     }
+
     respond(call, user, message);
     if (user->path != 'h') {
         h2_call_read(call);
@@ -193,6 +201,7 @@ static void put_headers(bool dialed, uint8_t how, uint8_t flags, uint32_t stream
                      "\0\14grpc-timeout\4900m";
     static const char response[] = "\0\7:status\003200\0\14content-type\20application/grpc";
     static const char status[] = "\0\13grpc-status\0015\0\14grpc-message\4%41b\0\5x-bin\4AAEC";
+
     if (!dialed) {
         *strchr(request + 15, '?') = paths[how % (sizeof paths - 1)];
         size_t len = how >= 128 ? sizeof request - 1 : sizeof request - 1 - 19;
@@ -216,12 +225,15 @@ static void run(struct h2 *h2, bool reads)
         at = n > 0 ? at + (size_t)n : n < 0 && errno != EAGAIN ? pending_len : at;
         atomic_store(&h2->net->loops[0].signals, SIGNAL_BUDGET); /* keep the loop from sleeping */
         net_loop_pass(&h2->net->loops[0]);
+
         while (reads && recv(theirs, rest, sizeof rest, 0) > 0) {
         }
+
         if (at == pending_len && i > 2) {
             break;
         }
     }
+
     pending_len = 0;
 }
 
@@ -231,6 +243,7 @@ static void put_message(struct h2 *h2, bool reads, uint8_t flags, uint32_t strea
     static const uint8_t bytes[1 << 16];
     size_t len = size < 240 ? size : (size - 239) * 160000u;
     const uint8_t prefix[5] = {0, 0, (uint8_t)(len >> 16), (uint8_t)(len >> 8), (uint8_t)len};
+
     put_frame(NGHTTP2_DATA, len == 0 ? flags : 0, stream, prefix, sizeof prefix);
     while (len > 0) {
         size_t n = len < sizeof bytes ? len : sizeof bytes;
@@ -250,6 +263,7 @@ static void steps(struct h2 *h2, bool dialed, const uint8_t *data, size_t len)
         uint8_t stream_byte = fuzz_byte(&data, &len), size = fuzz_byte(&data, &len);
         uint32_t stream = stream_byte == 0 ? 0 : stream_byte * 2u - 1;
         size_t n = size < len ? size : len;
+
         switch (step % 16) {
         case 10:
             put_headers(dialed, size, flags & NGHTTP2_FLAG_END_STREAM, stream);
@@ -278,10 +292,12 @@ static void steps(struct h2 *h2, bool dialed, const uint8_t *data, size_t len)
             len -= n;
             break;
         }
+
         if (step >= 128) {
             run(h2, reads);
         }
     }
+
     run(h2, reads);
 }
 
@@ -290,6 +306,7 @@ static void steps(struct h2 *h2, bool dialed, const uint8_t *data, size_t len)
 static struct h2_call *connect_to(struct h2 *h2, bool dialed)
 {
     struct h2_call *call = NULL;
+
     if (dialed) {
         struct sti_slice slices[2] = {sti_slice_borrow("hello", 5), {.owner = &owner, .len = 1000}};
         struct user *user = calloc(1, sizeof *user);
@@ -299,6 +316,7 @@ static struct h2_call *connect_to(struct h2 *h2, bool dialed)
                                     .headers = &trailer,
                                     .header_count = 1,
                                     .user = user};
+
         FUZZ_EXPECT(user != NULL);
         user->path = 'o';
         slices[1].data = pending;
@@ -307,6 +325,7 @@ static struct h2_call *connect_to(struct h2 *h2, bool dialed)
         owners++;
         FUZZ_EXPECT(h2_call_dial(h2, &how, &call, NULL) == STI_OK);
         FUZZ_EXPECT(h2_call_send(call, slices, 2) == STI_OK);
+
         h2_call_read(call);
     } else {
         struct net_conn *conn = net_conn_new(h2->net, dup(ours));
@@ -314,6 +333,7 @@ static struct h2_call *connect_to(struct h2 *h2, bool dialed)
         conn->task.run = net_accept_admit;
         FUZZ_EXPECT(net_post(conn, &conn->task));
     }
+
     return call;
 }
 
@@ -335,17 +355,21 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     uint8_t how = fuzz_byte(&data, &len);
     int pair[2];
     struct h2 *h2;
+
     now_us = 1000000;
     begun = closed = owners = 0;
     FUZZ_EXPECT(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, pair) == 0);
+
     ours = pair[0];
     theirs = pair[1];
     FUZZ_EXPECT(h2_new(&host, &conf, &events, &now_us, &h2, NULL) == STI_OK);
+
     h2->net->started = true; /* but no threads are started */
     net_current_loop = &h2->net->loops[0];
     struct h2_call *call = connect_to(h2, how % 2 != 0);
     run(h2, true);
     (void)close(ours);
+
     if (how % 4 == 0) {
         put("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 24);
     }
@@ -353,13 +377,16 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         put_frame(NGHTTP2_SETTINGS, 0, 0,
                   (const uint8_t[]){0, 4, 0, how, 0, 0, 0, 5, 0, 1 + how / 16, 0, 0}, 12);
     }
+
     steps(h2, how % 2 != 0, data, len);
     LIST_FOR_EACH_SAFE (conn, &h2->net->loops[0].conns, struct net_conn, loop_node) {
         net_conn_close_now(conn, NULL);
     }
+
     if (call != NULL) {
         h2_call_unref(call);
     }
+
     (void)close(theirs);
     theirs = -1;
     run(h2, false);
@@ -369,6 +396,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
                 atomic_load(&h2->calls) == 0 && atomic_load(&h2->net->connections) == 0 &&
                 atomic_load(&h2->net->refs) == 1);
     FUZZ_EXPECT(h2_stop(h2, 0, NULL) == STI_OK);
+
     h2_free(h2);
     net_current_loop = NULL;
     return 0;

@@ -37,10 +37,12 @@ static void check_round_trip(const struct kafka_schema *schema, const struct kaf
     uint8_t *first = encode(schema, type, version, message, arena, &first_len);
     struct cursor in = cursor_of_bytes(first, first_len);
     void *copy;
+
     FUZZ_EXPECT(kafka_decode(schema, type, version, &in, arena, UINT64_MAX, &copy) == STI_OK);
     FUZZ_EXPECT(in.left == 0);
     uint8_t *second = encode(schema, type, version, copy, arena, &second_len);
     FUZZ_EXPECT(first_len == second_len && memcmp(first, second, first_len) == 0);
+
     free(second);
     free(first);
 }
@@ -51,11 +53,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     uint64_t bytes_max = limit == 0 ? UINT32_MAX : limit * 16;
     struct cursor body = cursor_of_bytes(data, len);
     struct kafka_header header;
+
     if (!kafka_decode_header(&body, &header)) {
         return 0;
     }
+
     const struct kafka_schema *schema = choose_schema(header.key);
     int16_t version = (int16_t)((uint16_t)header.version % (schema->version_max + 1));
+
     for (int side = 0; side < 2; side++) {
         const struct kafka_type *type = side == 0 ? schema->request : schema->response;
         struct cursor in = body;
@@ -63,8 +68,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         void *message;
         int rc = side == 0 ? kafka_decode_request(schema, version, &in, &arena, bytes_max, &message)
                            : kafka_decode(schema, type, version, &in, &arena, bytes_max, &message);
+
         /* The arena's blocks add some bytes to both bounds. */
         FUZZ_EXPECT(arena.spent <= 8192 + 2 * bytes_max && arena.spent <= 8192 + 100 * len);
+
         if (rc == STI_OK) {
             check_round_trip(schema, type, version, message, &arena);
         } else {
@@ -74,5 +81,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         }
         net_arena_fini(&arena);
     }
+
     return 0;
 }

@@ -39,10 +39,12 @@ static int fsm_apply(void *ctx, uint64_t index, const void *command, size_t len,
     uint8_t sum = 0;
     (void)ctx;
     (void)err;
+
     FUZZ_EXPECT(index == last + 1);
     for (size_t i = 0; i < len; i++) {
         sum = (uint8_t)(sum + ((const uint8_t *)command)[i]);
     }
+
     last = index;
     *verdict = sum == 1 ? STI_E_ALREADY_EXISTS : STI_OK;
     return STI_OK;
@@ -60,6 +62,7 @@ static int fsm_restore(void *ctx, uint64_t index, const void *data, size_t len, 
     if (len > 0 && ((const uint8_t *)data)[len - 1] == 0x55) {
         return sti_err_set(err, STI_E_DATA_LOSS, "a snapshot that this state machine refuses");
     }
+
     last = index;
     return STI_OK;
 }
@@ -88,6 +91,7 @@ static void proposed(struct sti_proposal *proposal, int status, const struct sti
 {
     (void)proposal;
     (void)err;
+
     pthread_mutex_lock(&mu);
     done = true;
     proposal_status = status;
@@ -99,8 +103,10 @@ static void propose(const struct sti_metadata *api, void *self)
 {
     struct sti_proposal proposal = {
         .struct_size = sizeof proposal, .command = "command", .len = 7, .done = proposed};
+
     done = false;
     FUZZ_EXPECT(api->propose(self, &proposal, NULL) == STI_OK);
+
     pthread_mutex_lock(&mu);
     while (!done) {
         pthread_cond_wait(&changed, &mu);
@@ -117,17 +123,21 @@ static int life(bool write)
         (const struct sti_metadata *)(const void *)sti_plugin.provides[0];
     struct sti_err err;
     void *self;
+
     last = 0;
     sti_err_clear(&err);
     FUZZ_EXPECT(sti_plugin.life->create(fuzz_world(sti_plugin.name, 0), conf, &self, &err) ==
                 STI_OK);
     FUZZ_EXPECT(sti_plugin.life->start(self, &err) == STI_OK);
+
     int rc = api->open(self, &fsm, NULL, &err);
     FUZZ_EXPECT(rc == STI_OK || rc == STI_E_DATA_LOSS || rc == STI_E_UNSUPPORTED);
     FUZZ_EXPECT(rc == STI_OK || err.msg[0] != '\0');
+
     if (rc == STI_OK && write) {
         propose(api, self);
     }
+
     FUZZ_EXPECT(sti_plugin.life->stop(self, 5000, &err) == STI_OK);
     fuzz_settle();
     sti_plugin.life->destroy(self);
@@ -146,6 +156,7 @@ static void seal_log(struct fuzz_file *file, uint64_t base)
     if (file->len >= STI_COMMAND_LOG_HEADER_LEN) {
         sti_command_log_header_put(file->bytes, base);
     }
+
     for (size_t pos = STI_COMMAND_LOG_HEADER_LEN;
          pos < file->len && file->len - pos > STI_COMMAND_FRAME_OVERHEAD;) {
         uint8_t *frame = file->bytes + pos;
@@ -153,6 +164,7 @@ static void seal_log(struct fuzz_file *file, uint64_t base)
         if (len <= STI_COMMAND_FRAME_OVERHEAD || len > file->len - pos) {
             return;
         }
+
         sti_command_frame_seal(frame, len, load32(frame + 4),
                                (uint64_t)load32(frame + 8) << 32 | load32(frame + 12));
         pos += (len + STI_COMMAND_SECTOR - 1) / STI_COMMAND_SECTOR * STI_COMMAND_SECTOR;
@@ -174,10 +186,12 @@ static void seal_snapshot(struct fuzz_file *file, uint64_t index)
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
     struct fuzz_file files[FUZZ_FILES_MAX];
+
     if (folder[0] == '\0') {
         fuzz_defaults(&sti_plugin, conf, sizeof conf / sizeof *conf);
         (void)snprintf(folder, sizeof folder, "%s/%s", fuzz_root(), sti_plugin.name);
     }
+
     uint8_t how = fuzz_byte(&data, &len);
     size_t count = fuzz_files(&data, &len, names, files);
     for (size_t i = 0; i < count && (how & 1) != 0; i++) {
@@ -189,12 +203,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
             seal_snapshot(&files[i], index);
         }
     }
+
     fuzz_folder(folder, files, count);
     fuzz_files_free(files, count);
+
     if (life(true) == STI_OK) {
         uint64_t before = last;
         FUZZ_EXPECT(life(false) == STI_OK && last == before);
     }
+
     fuzz_folder_remove(folder);
     return 0;
 }

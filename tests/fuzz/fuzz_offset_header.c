@@ -29,6 +29,7 @@ static int64_t expected_result(const uint8_t *value, size_t len)
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
     uint8_t header[2 * VALUE_MAX];
+
     FUZZ_EXPECT(parse(data, len) >= -1);
     len = len < VALUE_MAX ? len : VALUE_MAX;
     size_t pos = sti_varint_put(header, NAME_LEN);

@@ -14,6 +14,7 @@ static struct oidc_text line_take(const uint8_t **data, size_t *len)
 {
     const uint8_t *end = *len == 0 ? NULL : memchr(*data, '\n', *len);
     const struct oidc_text line = {(const char *)*data, end == NULL ? *len : (size_t)(end - *data)};
+
     *data += line.len;
     *len -= line.len;
     (void)fuzz_byte(data, len);
@@ -24,6 +25,7 @@ static void part_put(struct buffer *token, struct oidc_text json)
 {
     char *digits;
     size_t len;
+
     FUZZ_EXPECT(cjose_base64url_encode((const uint8_t *)json.data, json.len, &digits, &len, NULL));
     buffer_put(token, digits, len);
     buffer_put8(token, '.');
@@ -36,8 +38,10 @@ static void token_check(struct oidc_text text, const struct oidc_keys *keys)
     if (oidc_token_parse(&conf, text, 0, &token, NULL) != STI_OK) {
         return;
     }
+
     FUZZ_EXPECT(oidc_is_jwt(text) && token.grant.expires_ms >= 0);
     FUZZ_EXPECT(token.grant.name[0] != '\0' && strpbrk(token.grant.name, "*\t\n") == NULL);
+
     /* The fuzzer cannot sign, so only the claims of the seeds can pass. */
     FUZZ_EXPECT(oidc_token_verify(&token, keys, NULL) != STI_OK ||
                 strcmp(token.grant.name, "app") == 0);
@@ -47,21 +51,25 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
     const struct oidc_text first = line_take(&data, &len), second = line_take(&data, &len);
     struct oidc_sasl message;
+
     if (oidc_sasl_parse(first, &message)) {
         FUZZ_EXPECT(message.token.data > first.data &&
                     message.token.data[message.token.len] == '\1');
         FUZZ_EXPECT(message.authorization_id[OIDC_NAME_MAX] == '\0');
         token_check(message.token, NULL);
     }
+
     struct oidc_keys *keys;
     json_t *set = json_loadb(first.data, first.len, 0, NULL);
     (void)oidc_keys_parse(set, &keys, NULL);
     json_decref(set);
+
     for (size_t i = 0; keys != NULL && i < keys->count; i++) {
         FUZZ_EXPECT(
             cjose_jwk_get_kty(keys->keys[i].jwk, NULL) ==
             (keys->keys[i].algorithms == OIDC_ES256 ? CJOSE_JWK_KTY_EC : CJOSE_JWK_KTY_RSA));
     }
+
     if (len == 0) {
         token_check(second, keys);
     } else {
@@ -72,6 +80,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         token_check((struct oidc_text){(const char *)token.data, token.len}, keys);
         free(token.data);
     }
+
     oidc_keys_unref(keys);
     return 0;
 }

@@ -72,6 +72,7 @@ static struct sti_replication_partition *lead(struct isr *isr)
     const struct sti_replication_open args = {
         .struct_size = sizeof args, .topic = "t", .owner = 1, .role = &role, .ops = &ops};
     struct sti_replication_partition *part;
+
     isr->peer = &peer;
     log_end = 0;
     FUZZ_EXPECT(isr_open(isr, &args, &part, NULL) == STI_OK);
@@ -84,9 +85,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     struct sti_slice requests[REQUESTS_MAX];
     int64_t conf[sizeof(struct isr_conf) / sizeof(int64_t)];
     void *isr;
+
     fuzz_defaults(&sti_plugin, conf, sizeof conf / sizeof *conf);
     const struct sti_host *host = fuzz_world("replication", fuzz_byte(&data, &len));
     FUZZ_EXPECT(sti_plugin.life->create(host, conf, &isr, NULL) == STI_OK);
+
     struct sti_replication_partition *part = lead(isr);
     for (int i = 0; i < REQUESTS_MAX && len > 0; i++) {
         size_t how = fuzz_byte(&data, &len), wanted = fuzz_byte(&data, &len);
@@ -106,10 +109,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         fuzz_turn();
         FUZZ_EXPECT(!isr_can_redirect(part, FOLLOWER, -1) && isr_serve_until(part, 0) == 0);
     }
+
     isr_close(part);
     FUZZ_EXPECT(sti_plugin.life->drain(isr, 0, NULL) == STI_OK);
     fuzz_settle();
     FUZZ_EXPECT(unanswered == 0 && sti_plugin.life->stop(isr, 0, NULL) == STI_OK);
+
     sti_plugin.life->destroy(isr);
     return 0;
 }

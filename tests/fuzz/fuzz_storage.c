@@ -66,6 +66,7 @@ static int await(int rc)
     while (rc == STI_OK && !response.done) {
         pthread_cond_wait(&response.changed, &response.mu);
     }
+
     response.done = false;
     int status = rc == STI_OK ? response.status : rc;
     pthread_mutex_unlock(&response.mu);
@@ -147,6 +148,7 @@ static int open_part(uint8_t how, struct sti_storage_partition **part,
     const struct sti_storage_open args = {
         .struct_size = sizeof args, .id = &id, .settings = &settings, .events = &events};
     struct sti_err err;
+
     sti_err_clear(&err);
     *state = (struct sti_storage_state){.struct_size = sizeof *state};
     int rc = api->open(self, &args, part, state, &err);
@@ -162,6 +164,7 @@ static int open_part(uint8_t how, struct sti_storage_partition **part,
 static bool slice_batches(const struct sti_slice *slice, int64_t *next)
 {
     struct sti_batch_header header;
+
     for (uint64_t pos = 0; pos < slice->len; pos += header.total_len) {
         if (sti_batch_header_decode(slice->data + pos, (size_t)(slice->len - pos), &header, NULL) !=
                 STI_OK ||
@@ -177,6 +180,7 @@ static bool slice_batches(const struct sti_slice *slice, int64_t *next)
 static void read_all(struct sti_storage_partition *part, const struct sti_storage_state *state)
 {
     bool damaged = (state->flags & STI_STORAGE_STATE_DAMAGED) != 0;
+
     for (int64_t offset = state->log_start; offset < state->written_end;) {
         struct sti_slice slices[8];
         struct sti_storage_read op = {.struct_size = sizeof op,
@@ -187,6 +191,7 @@ static void read_all(struct sti_storage_partition *part, const struct sti_storag
                                       .slices = slices,
                                       .slice_max = 8,
                                       .done = read_done};
+
         int rc = await(api->read(part, &op));
         if (rc != STI_OK) {
             /* Data below the recovery point is not verified until it is read, so a read may find
@@ -194,6 +199,7 @@ static void read_all(struct sti_storage_partition *part, const struct sti_storag
             FUZZ_EXPECT(rc == STI_E_DATA_LOSS || (damaged && rc == STI_E_OFFSET_OUT_OF_RANGE));
             return;
         }
+
         FUZZ_EXPECT(op.slice_count > 0 && op.bytes >= STI_BATCH_HEADER_LEN);
         int64_t next = offset;
         bool whole = true;
@@ -201,9 +207,11 @@ static void read_all(struct sti_storage_partition *part, const struct sti_storag
             whole = whole && slice_batches(&slices[i], &next);
             sti_slice_release(&slices[i]);
         }
+
         if (!whole) {
             return;
         }
+
         FUZZ_EXPECT(next > offset);
         offset = next;
     }
@@ -214,17 +222,20 @@ static int append_one(struct sti_storage_partition *part, int64_t offset)
 {
     static uint8_t *bytes;
     static size_t len;
+
     if (bytes == NULL) {
         struct sti_batch_builder *builder;
         const uint8_t *built;
         FUZZ_EXPECT(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL) == STI_OK);
         FUZZ_EXPECT(sti_batch_builder_append(builder, 7, NULL, 0, "v", 1, NULL, 0, NULL) == STI_OK);
         FUZZ_EXPECT(sti_batch_builder_finish(builder, &built, &len, NULL) == STI_OK);
+
         bytes = malloc(len);
         FUZZ_EXPECT(bytes != NULL);
         memcpy(bytes, built, len);
         sti_batch_builder_free(builder);
     }
+
     struct sti_slice slice =
         sti_slice_borrow(bytes + STI_BATCH_PATCH_LEN, len - STI_BATCH_PATCH_LEN);
     struct sti_append_batch batch = {.struct_size = sizeof batch,
@@ -250,6 +261,7 @@ static void take_back(struct sti_storage_partition *part, int64_t offset, bool s
     struct sti_storage_state before = {.struct_size = sizeof before};
     struct sti_storage_state after = {.struct_size = sizeof after};
     struct sti_err err;
+
     api->state(part, &before);
     int rc = api->truncate(part, offset, &err);
     api->state(part, &after);
@@ -262,15 +274,18 @@ static void use(struct sti_storage_partition *part, struct sti_storage_state *st
 {
     struct sti_err err;
     int64_t offset, found;
+
     FUZZ_EXPECT(state->log_start >= 0 && state->log_start <= state->written_end);
     FUZZ_EXPECT(state->synced_end <= state->written_end);
     read_all(part, state);
     fuzz_turn();
+
     static const int64_t times[] = {INT64_MIN, 0, 1000, 1700000000000, INT64_MAX};
     for (size_t i = 0; i < sizeof times / sizeof *times; i++) {
         int rc = api->offset_for_time(part, times[i], &offset, &found, &err);
         FUZZ_EXPECT(rc == STI_OK || rc == STI_E_NOT_FOUND || rc == STI_E_DATA_LOSS);
     }
+
     if ((state->flags & STI_STORAGE_STATE_DAMAGED) == 0 && state->written_end < INT64_MAX - 1) {
         int rc = append_one(part, state->written_end);
         if (rc != STI_OK) { /* the engine has by now examined the corruption that the reads found */
@@ -279,14 +294,17 @@ static void use(struct sti_storage_partition *part, struct sti_storage_state *st
             FUZZ_EXPECT((state->flags & STI_STORAGE_STATE_DAMAGED) != 0);
             return;
         }
+
         fuzz_turn();
         struct sti_storage_sync sync = {.struct_size = sizeof sync, .done = sync_done};
         FUZZ_EXPECT(await(api->sync(part, &sync)) == STI_OK);
+
         fuzz_turn();
         if ((how & 8) != 0) {
             take_back(part, state->written_end, (how & 2) != 0);
         }
     }
+
     fuzz_turn();
     api->state(part, state);
 }
@@ -298,9 +316,11 @@ static void start(uint8_t turns)
     static int64_t conf[64];
     struct sti_err err;
     const struct sti_host *host = fuzz_world(sti_plugin.name, turns);
+
     fuzz_defaults(&sti_plugin, conf, sizeof conf / sizeof *conf);
     FUZZ_EXPECT(sti_plugin.life->create(host, conf, &self, &err) == STI_OK);
     FUZZ_EXPECT(sti_plugin.life->start(self, &err) == STI_OK);
+
     api = (const struct sti_storage *)(const void *)sti_plugin.provides[0];
     (void)snprintf(folder, sizeof folder, "%s/%s/f-0", fuzz_root(), sti_plugin.name);
 }
@@ -322,6 +342,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
                              again = {.struct_size = sizeof again};
     struct sti_err err;
     uint8_t how = fuzz_byte(&data, &len);
+
     start(how >> 4);
     size_t count = fuzz_files(&data, &len, names, files);
     for (size_t i = 0; i < count; i++) {
@@ -334,22 +355,27 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
             seal_text(&files[i]);
         }
     }
+
     fuzz_folder(folder, files, count);
     fuzz_files_free(files, count);
+
     int rc = open_part(how, &part, &state);
     if (rc == STI_OK || rc == STI_E_DATA_LOSS) {
         use(part, &state, how);
         bool sound = (state.flags & STI_STORAGE_STATE_DAMAGED) == 0;
         FUZZ_EXPECT(api->close(part, &err) == STI_OK);
+
         fuzz_turn();
         rc = open_part(how, &part, &again);
         FUZZ_EXPECT(rc == STI_OK || rc == STI_E_DATA_LOSS);
+
         /* The engine may confirm the corruption that a read found as late as during the close. */
         sound = sound && (again.flags & STI_STORAGE_STATE_DAMAGED) == 0;
         FUZZ_EXPECT(!sound || again.written_end == state.written_end);
         FUZZ_EXPECT(!sound || again.log_start == state.log_start);
         FUZZ_EXPECT(api->close(part, &err) == STI_OK);
     }
+
     stop();
     fuzz_folder_remove(folder);
     return 0;

@@ -19,8 +19,10 @@ enum { SEALS = 8, FRAME_CRC_POS = 2, FRAME_HEAD = 6 };
 static uint8_t *frame_of(const uint8_t *data, size_t len, bool seals)
 {
     uint8_t *copy = malloc(len + (len == 0));
+
     FUZZ_EXPECT(copy != NULL);
     memcpy(copy, data, len);
+
     if (seals && len >= FRAME_HEAD) {
         store_be16(copy, 1);
         store_be32(copy + FRAME_CRC_POS, sti_crc32c(0, copy + FRAME_HEAD, len - FRAME_HEAD));
@@ -34,6 +36,7 @@ static void key_check(const uint8_t *data, size_t len)
     struct tier_object name;
     enum tier_kind kind;
     int32_t partition;
+
     memcpy(key, data, MIN(len, sizeof key - 1));
     if (tier_key_parse(key, &kind, folder, &partition, &name)) {
         FUZZ_EXPECT(partition >= 0 && name.start >= 0 && name.epoch >= 0);
@@ -48,16 +51,19 @@ static struct tier_object name_of(enum tier_kind kind, const uint8_t *data, size
     Streamit__Internal__Manifest *m =
         broker_frame_unpack(&streamit__internal__manifest__descriptor, data, len);
     struct tier_object name = {.start = 0};
+
     if (m != NULL && m->row != NULL) {
         name = (struct tier_object){
             .version = m->row->version, .epoch = m->row->epoch, .nonce = m->row->nonce};
     }
+
     for (size_t i = 0; m != NULL && kind == TIER_PAGE && i < m->n_objects; i++) {
         name.start = m->objects[0]->start;
         name.end = m->objects[i]->end;
         name.bytes += m->objects[i]->bytes;
         name.page_objects++;
     }
+
     streamit__internal__manifest__free_unpacked(m, NULL);
     return name;
 }
@@ -67,6 +73,7 @@ static void objects_check(const struct tier_manifest *manifest)
     uint64_t bytes = 0;
     uint32_t count = 0;
     int64_t age_ms;
+
     for (uint32_t i = 0; i < manifest->count; i++) {
         const struct tier_object *object = &manifest->objects[i];
         FUZZ_EXPECT(0 <= object->start && object->start < object->end);
@@ -83,12 +90,14 @@ static void head_check(const struct tier_manifest *manifest)
     const Streamit__Internal__Manifest *m = manifest->message;
     const struct catalog_remote *row = &manifest->remote;
     int64_t age_ms;
+
     FUZZ_EXPECT(0 <= row->start && row->start <= row->end && row->end < INT64_MAX - INT32_MAX);
     FUZZ_EXPECT(row->version < INT64_MAX && row->epoch < INT32_MAX - 2 * CATALOG_RECOVERED_EPOCHS);
     FUZZ_EXPECT(row->first_bytes <= row->bytes && row->bytes < INT64_MAX);
     FUZZ_EXPECT(!__builtin_sub_overflow(NOW_MS, row->time_ms, &age_ms));
     FUZZ_EXPECT(!__builtin_sub_overflow(NOW_MS, row->first_timestamp, &age_ms));
     FUZZ_EXPECT(0 <= m->partition && m->partition < m->partition_count);
+
     for (size_t i = 0; i < m->n_folders; i++) {
         char key[TIER_KEY_SIZE];
         tier_key(key, TIER_BLOCKS, m->folders[i], m->partition, NULL);
@@ -100,18 +109,22 @@ static void manifest_check(enum tier_kind kind, const uint8_t *data, size_t len)
 {
     const struct tier_object name = name_of(kind, data, len);
     struct tier_manifest manifest, again;
+
     if (!tier_manifest_decode(kind, &name, data, len, &manifest)) {
         FUZZ_EXPECT(manifest.message == NULL && manifest.objects == NULL);
         return;
     }
+
     objects_check(&manifest);
     if (kind == TIER_MANIFEST) {
         head_check(&manifest);
         tier_manifest_drop_producers(&manifest);
     }
+
     uint8_t *encoded = tier_manifest_encode(manifest.message, &manifest.remote, manifest.objects,
                                             manifest.count, &len);
     FUZZ_EXPECT(encoded != NULL);
+
     /* An input with padding may get more memory for its decoding than its shortest form. */
     void *fits = broker_frame_unpack(&streamit__internal__manifest__descriptor, encoded, len);
     if (fits != NULL) {
@@ -120,6 +133,7 @@ static void manifest_check(enum tier_kind kind, const uint8_t *data, size_t len)
         FUZZ_EXPECT(again.count == 0 || tier_manifest_expand(&manifest, 0, &again));
         tier_manifest_clear(&again);
     }
+
     streamit__internal__manifest__free_unpacked(fits, NULL);
     tier_manifest_clear(&manifest);
     free(encoded);
@@ -131,17 +145,20 @@ static tier_index *index_of(const uint8_t *data, size_t len)
 {
     tier_index *raw = broker_frame_unpack(&streamit__internal__remote_index__descriptor, data, len);
     struct tier_object object = {.end = 1, .bytes = 1};
+
     if (raw != NULL && raw->n_ends > 0 && raw->n_positions > 0) {
         object = (struct tier_object){.end = raw->ends[raw->n_ends - 1],
                                       .bytes = raw->positions[raw->n_positions - 1],
                                       .nonce = raw->nonce};
     }
+
     streamit__internal__remote_index__free_unpacked(raw, NULL);
     tier_index *index = tier_index_decode(&object, data, len);
     for (size_t i = 0; index != NULL && i < index->n_ends; i++) {
         FUZZ_EXPECT(tier_block_pos(index, i) < tier_block_pos(index, i + 1));
         FUZZ_EXPECT(index->ends[i] > (i == 0 ? 0 : index->ends[i - 1]));
     }
+
     for (size_t i = 0; index != NULL && i < index->n_aborted; i += 3) {
         FUZZ_EXPECT(index->aborted[i + 1] < INT64_MAX && index->aborted[i + 2] < INT64_MAX);
     }
@@ -158,12 +175,14 @@ static uint32_t block_walk(const tier_index *index, size_t block, const uint8_t 
     int64_t next = block == 0 ? 0 : index->ends[block - 1];
     struct sti_batch_header header;
     uint32_t crc = 0;
+
     while (pos < end && sti_batch_header_decode(data + pos, end - pos, &header, NULL) == STI_OK) {
         FUZZ_EXPECT(!intact || header.base_offset >= next);
         next = sti_batch_last_offset(&header) + 1;
         crc = sti_crc32c(crc, data + pos, STI_BATCH_HEADER_LEN);
         pos += header.total_len;
     }
+
     FUZZ_EXPECT(!intact || (pos == index->positions[block] && next == index->ends[block]));
     return crc;
 }
@@ -173,11 +192,14 @@ static void blocks_check(tier_index *index, const uint8_t *data, size_t len, boo
     for (size_t i = 0; seals && i < index->n_ends; i++) {
         index->crcs[i] = block_walk(index, i, data, len, false);
     }
+
     size_t intact = tier_blocks_check(index, 0, data, len);
     FUZZ_EXPECT(intact <= index->n_ends && tier_block_pos(index, intact) <= len);
+
     for (size_t i = 0; i < intact; i++) {
         (void)block_walk(index, i, data, len, true);
     }
+
     size_t count = tier_blocks_within(index, 0, len);
     FUZZ_EXPECT(count >= MAX(intact, 1) && count <= index->n_ends);
 }
@@ -190,9 +212,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         key_check(data, len);
         return 0;
     }
+
     size_t frame_len = kind == TIER_BLOCKS ? fuzz_byte(&data, &len) : len;
     frame_len = MIN(frame_len, len);
     uint8_t *frame = frame_of(data, frame_len, (how & SEALS) != 0);
+
     if (kind <= TIER_PAGE) {
         manifest_check((enum tier_kind)kind, frame, frame_len);
     } else {
@@ -202,6 +226,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
         }
         streamit__internal__remote_index__free_unpacked(index, NULL);
     }
+
     free(frame);
     return 0;
 }

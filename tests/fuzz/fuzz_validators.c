@@ -16,6 +16,7 @@ static int check(const struct sti_plugin *plugin, void *self, const char *config
         .topic = "t", .config = config, .client = "c", .records = &records, .record = -1};
     struct sti_err err = {0};
     int rc = validator->check(self, &batch, &err);
+
     FUZZ_EXPECT(rc == STI_OK || err.msg[0] != '\0');
     FUZZ_EXPECT(validator->configure(self, config, &err) == STI_OK ? batch.record == 0
                                                                    : rc == STI_E_UNAVAILABLE);
@@ -35,6 +36,7 @@ static void schema_check(const char *config, struct sti_batch_iter records)
     static const struct schema_conf conf = {.url = "http://registry", .limits = {1, 1, 1, 1}};
     const struct sti_plugin *plugin = &sti_plugin_validator_schema_id;
     void *self = NULL;
+
     FUZZ_EXPECT(plugin->life->create(&host, &conf, &self, NULL) == STI_OK);
     FUZZ_EXPECT(check(plugin, self, config, records) != STI_OK ||
                 strstr(config, "value=none") != NULL);
@@ -47,6 +49,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
     if (newline == NULL) {
         return 0;
     }
+
     const struct sti_record_header header = {.name = "h", .name_len = 1};
     const uint8_t *value = newline + 1;
     size_t value_len = len - (size_t)(value - data), batch_len = 0;
@@ -59,10 +62,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
                                          NULL) == STI_OK);
     FUZZ_EXPECT(sti_batch_builder_finish(builder, &batch, &batch_len, NULL) == STI_OK);
     FUZZ_EXPECT(sti_batch_iter_init(&records, batch, batch_len, batch_len, NULL) == STI_OK);
+
     (void)check(&sti_plugin_validator_json, NULL, config, records);
     schema_check(config, records);
     FUZZ_EXPECT(schema_response_parse(value, value_len, "t-value") != SCHEMA_ACCEPTED ||
                 memchr(value, '[', value_len) != NULL);
+
     sti_batch_iter_fini(&records);
     sti_batch_builder_free(builder);
     free(config);

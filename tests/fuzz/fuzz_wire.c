@@ -49,9 +49,11 @@ static ProtobufCMessage *unpack(struct net_arena *arena, const ProtobufCMessageD
                                 const uint8_t *data, size_t len)
 {
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = rpc_wire_check(type, data, len, FIELDS_MAX, &err);
     FUZZ_EXPECT(rc == STI_OK || (rc == STI_E_INVALID_ARGUMENT && err.msg[0] != '\0'));
+
     ProtobufCAllocator allocator = rpc_arena_allocator(arena);
     return rc == STI_OK ? protobuf_c_message_unpack(type, &allocator, len, data) : NULL;
 }
@@ -64,9 +66,11 @@ static void message(const ProtobufCMessageDescriptor *type, const uint8_t *data,
         size_t once_len, twice_len;
         uint8_t *once = pack(first, &once_len);
         ProtobufCMessage *second = unpack(&arena, type, once, once_len);
+
         FUZZ_EXPECT(second != NULL);
         uint8_t *twice = pack(second, &twice_len);
         FUZZ_EXPECT(twice_len == once_len && memcmp(twice, once, once_len) == 0);
+
         free(once);
         free(twice);
     }
@@ -97,6 +101,7 @@ static void same_rows(const struct rpc_produce *a, const struct rpc_produce *b)
     FUZZ_EXPECT(a->call.row_count == b->call.row_count && a->call.acks == b->call.acks &&
                 a->call.timeout_ms == b->call.timeout_ms && a->id == b->id &&
                 a->answered == b->answered && a->record_bytes == b->record_bytes);
+
     for (uint32_t i = 0; i < a->call.row_count; i++) {
         const struct rpc_produce_partition *x = &a->partitions[i], *y = &b->partitions[i];
         FUZZ_EXPECT(strcmp(x->topic, y->topic) == 0 && x->data.partition == y->data.partition &&
@@ -123,8 +128,10 @@ static void as_protobuf(enum rpc_produce_kind kind, const struct rpc_produce *pr
         size_t rows = kind == RPC_PRODUCE_UNARY ? unary->n_partitions : streamed->n_partitions;
         Streamit__V1__ProducePartition **partitions =
             kind == RPC_PRODUCE_UNARY ? unary->partitions : streamed->partitions;
+
         FUZZ_EXPECT(rows == produce->call.row_count);
         FUZZ_EXPECT(kind == RPC_PRODUCE_UNARY || streamed->id == produce->id);
+
         for (size_t i = 0; i < rows; i++) {
             const struct rpc_produce_partition *partition = &produce->partitions[i];
             FUZZ_EXPECT(strcmp(partitions[i]->topic, partition->topic) == 0);
@@ -134,6 +141,7 @@ static void as_protobuf(enum rpc_produce_kind kind, const struct rpc_produce *pr
             FUZZ_EXPECT(partitions[i]->n_records == partition->record_count);
         }
     }
+
     net_arena_fini(&arena);
 }
 
@@ -142,14 +150,17 @@ static void records(struct net_arena *arena, struct rpc_produce *produce)
     struct rpc_batches batches;
     struct sti_err err;
     uint64_t copied;
+
     sti_err_clear(&err);
     int rc =
         rpc_records_encode(arena, produce, BATCH_BYTES_MAX, 1700000000000, &batches, &copied, &err);
     FUZZ_EXPECT(rc == STI_OK || rc == STI_E_INVALID_ARGUMENT || rc == STI_E_MESSAGE_TOO_LARGE);
     FUZZ_EXPECT(rc == STI_OK || err.msg[0] != '\0');
+
     for (uint32_t i = 0; rc == STI_OK && i < produce->call.row_count; i++) {
         const struct rpc_produce_partition *partition = &produce->partitions[i];
         struct sti_batch_header header;
+
         if (partition->record_count > 0) {
             FUZZ_EXPECT(partition->data.slice_count == 1);
             FUZZ_EXPECT(sti_batch_header_decode(partition->data.slices[0].data,
@@ -158,6 +169,7 @@ static void records(struct net_arena *arena, struct rpc_produce *produce)
             FUZZ_EXPECT((uint32_t)header.record_count == partition->record_count);
         }
     }
+
     rpc_batches_free(&batches);
 }
 
@@ -167,18 +179,21 @@ static void produce(enum rpc_produce_kind kind, const uint8_t *data, size_t len,
     struct sti_slice whole = sti_slice_borrow(data, len), spans[SPANS_MAX];
     struct rpc_produce *a = NULL, *b = NULL;
     struct sti_err err;
+
     sti_err_clear(&err);
     size_t count = scatter(data, len, pieces, spans);
     int rc = rpc_produce_decode(&arena, kind, &whole, 1, ROWS_MAX, &a, &err);
     FUZZ_EXPECT(rc == STI_OK || rc == STI_E_INVALID_ARGUMENT || rc == STI_E_RESOURCE_EXHAUSTED);
     FUZZ_EXPECT(rc == STI_OK || err.msg[0] != '\0');
     FUZZ_EXPECT(rpc_produce_decode(&arena, kind, spans, count, ROWS_MAX, &b, &err) == rc);
+
     if (rc == STI_OK) {
         same_rows(a, b);
         as_protobuf(kind, a, data, len);
         records(&arena, a);
         records(&arena, b);
     }
+
     for (size_t i = 0; i < count; i++) {
         free((void *)(uintptr_t)spans[i].data);
     }
@@ -189,6 +204,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t len)
 {
     size_t which = fuzz_byte(&data, &len) % (TYPES + 2);
     size_t pieces = 1 + fuzz_byte(&data, &len) % (SPANS_MAX - 2);
+
     if (which < TYPES) {
         message(types[which], data, len);
         message(access_types[pieces % 4], data, len);

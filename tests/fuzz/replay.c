@@ -7,14 +7,17 @@
 static unsigned replay_file(const char *path)
 {
     FILE *file = fopen(path, "rb");
+
     FUZZ_EXPECT(file != NULL);
     enum { INPUT_MAX = 1 << 20 };
     uint8_t *data = malloc(INPUT_MAX);
     FUZZ_EXPECT(data != NULL);
+
     size_t len = fread(data, 1, INPUT_MAX, file);
     (void)fclose(file);
     uint8_t *exact = malloc(len + (len == 0)); /* exact size, to detect a read past the end */
     FUZZ_EXPECT(exact != NULL);
+
     memcpy(exact, data, len);
     free(data);
     fprintf(stderr, "%s\n", path); /* after a crash, the last line names the input */
@@ -32,6 +35,7 @@ int main(int argc, char **argv)
             count += replay_file(argv[i]);
             continue;
         }
+
         for (struct dirent *entry; (entry = readdir(dir)) != NULL;) {
             char path[1024];
             if (entry->d_name[0] != '.') {
@@ -42,6 +46,7 @@ int main(int argc, char **argv)
         }
         (void)closedir(dir);
     }
+
     fprintf(stderr, "%u inputs\n", count);
     return count > 0 ? 0 : 1;
 }

@@ -34,6 +34,7 @@ static struct {
 static void world_post(void *ctx, struct sti_task *task)
 {
     (void)ctx;
+
     task->next = NULL;
     if (world.tail != NULL) {
         world.tail->next = task;
@@ -50,6 +51,7 @@ static bool run_one(void)
     if (task == NULL) {
         return false;
     }
+
     world.head = task->next;
     world.tail = world.head == NULL ? NULL : world.tail;
     task->run(task);
@@ -68,6 +70,7 @@ static bool fire_one(void)
     if (timer == NULL) {
         return false;
     }
+
     world.timers = *timer_link(timer);
     world.now_us = timer->due_us > world.now_us ? timer->due_us : world.now_us;
     timer->words[1] = 0;
@@ -79,10 +82,12 @@ static void world_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
 {
     struct sti_timer **at = &world.timers;
     (void)ctx;
+
     FUZZ_EXPECT(timer->words[1] == 0);
     while (*at != NULL && (*at)->due_us <= due_us) {
         at = timer_link(*at);
     }
+
     timer->due_us = due_us;
     timer->words[1] = 1;
     *timer_link(timer) = *at;
@@ -95,10 +100,12 @@ static bool world_timer_cancel(void *ctx, struct sti_timer *timer)
     if (timer->words[1] == 0) {
         return false;
     }
+
     struct sti_timer **at = &world.timers;
     while (*at != timer) {
         at = timer_link(*at);
     }
+
     *at = *timer_link(timer);
     timer->words[1] = 0;
     return true;
@@ -129,6 +136,7 @@ static void world_log(void *ctx, int level, const char *event, const char *msg,
                       const struct sti_field *const *fields)
 {
     (void)ctx;
+
     FUZZ_EXPECT(level >= STI_LOG_DEBUG && strlen(event) > 0 && strlen(msg) > 0);
     for (; fields != NULL && *fields != NULL; fields++) {
         FUZZ_EXPECT(strlen((*fields)->key) > 0);
@@ -225,6 +233,7 @@ const struct sti_host *fuzz_world(const char *instance, uint8_t turns)
                                    .collector_remove = idle_collector,
                                    .health = world_health,
                                    .node_state = world_node_state};
+
     FUZZ_EXPECT(world.head == NULL && world.timers == NULL);
     world.now_us = START_US;
     world.random = 1;
@@ -240,11 +249,13 @@ void fuzz_turn(void)
         fuzz_settle();
         return;
     }
+
     world.turns = world.turns * 1103515245u + 12345u;
     uint32_t drawn = world.turns >> 16;
     if (drawn % 8 == 0) {
         (void)fire_one();
     }
+
     for (uint32_t left = drawn / 8 % 4; left > 0 && run_one(); left--) {
     }
 }
@@ -281,8 +292,10 @@ int __wrap_pthread_cond_wait(pthread_cond_t *cond, pthread_mutex_t *mutex)
 {
     (void)cond;
     pthread_mutex_unlock(mutex);
+
     bool anything_left = run_one() || fire_one();
     FUZZ_EXPECT(anything_left);
+
     pthread_mutex_lock(mutex);
     return 0;
 }
@@ -319,6 +332,7 @@ int __wrap_openat64(int dir_fd, const char *path, int flags, mode_t mode)
 int __wrap_fstatvfs64(int fd, struct statvfs *out)
 {
     (void)fd;
+
     *out = (struct statvfs){.f_bsize = 4096,
                             .f_frsize = 4096,
                             .f_blocks = 1 << 22,
@@ -364,6 +378,7 @@ ssize_t __wrap_copy_file_range(int in, off_t *in_pos, int out, off_t *out_pos, s
     (void)out_pos;
     (void)len;
     (void)flags;
+
     errno = ENOSYS;
     return -1;
 }
@@ -396,14 +411,17 @@ struct dirent *__wrap_readdir64(DIR *dir)
         const struct dirent *entry;
         list = listing_of(NULL);
         FUZZ_EXPECT(list != NULL);
+
         *list = (struct listing){.dir = dir, .entries = calloc(ENTRIES_MAX, sizeof *list->entries)};
         FUZZ_EXPECT(list->entries != NULL);
+
         while ((entry = __real_readdir64(dir)) != NULL) {
             FUZZ_EXPECT(list->count < ENTRIES_MAX);
             memcpy(&list->entries[list->count++], entry, entry->d_reclen);
         }
         qsort(list->entries, list->count, sizeof *list->entries, by_name);
     }
+
     return list->at < list->count ? &list->entries[list->at++] : NULL;
 }
 

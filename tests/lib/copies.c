@@ -16,9 +16,11 @@ __attribute__((visibility("default"))) void *memcpy(void *restrict dest, const v
 {
     volatile uint8_t *out = dest;
     const uint8_t *in = src;
+
     if (n >= COPIES_LARGE) {
         (void)atomic_fetch_add_explicit(&copied, n, memory_order_relaxed);
     }
+
     for (size_t i = 0; i < n; i++) {
         out[i] = in[i];
     }
@@ -29,9 +31,11 @@ __attribute__((visibility("default"))) void *memmove(void *dest, const void *src
 {
     volatile uint8_t *out = dest;
     const uint8_t *in = src;
+
     if (n >= COPIES_LARGE) {
         (void)atomic_fetch_add_explicit(&copied, n, memory_order_relaxed);
     }
+
     if (out <= in) {
         for (size_t i = 0; i < n; i++) {
             out[i] = in[i];
@@ -41,6 +45,7 @@ __attribute__((visibility("default"))) void *memmove(void *dest, const void *src
             out[i - 1] = in[i - 1];
         }
     }
+
     return dest;
 }
 

@@ -21,14 +21,17 @@ static gpr_timespec in_ms(int ms)
 static uint8_t *buffer_join(grpc_byte_buffer *buffer, size_t *len)
 {
     grpc_byte_buffer_reader reader;
+
     grpc_byte_buffer_reader_init(&reader, buffer);
     grpc_slice all = grpc_byte_buffer_reader_readall(&reader);
     grpc_byte_buffer_reader_destroy(&reader);
     *len = GRPC_SLICE_LENGTH(all);
+
     uint8_t *data = malloc(*len + 1);
     if (data == NULL) {
         abort();
     }
+
     memcpy(data, GRPC_SLICE_START_PTR(all), *len);
     grpc_slice_unref(all);
     return data;
@@ -49,10 +52,12 @@ grpc_channel *test_channel_new(int port)
     grpc_arg args[2] = {
         {.type = GRPC_ARG_INTEGER, .key = (char *)"grpc.use_local_subchannel_pool"},
         {.type = GRPC_ARG_INTEGER, .key = (char *)GRPC_ARG_MAX_RECEIVE_MESSAGE_LENGTH}};
+
     args[0].value.integer = 1;
     args[1].value.integer = -1;
     grpc_channel_args channel_args = {2, args};
     snprintf(address, sizeof address, "127.0.0.1:%d", port);
+
     grpc_channel_credentials *credentials = grpc_insecure_credentials_create();
     grpc_channel *channel = grpc_channel_create(address, credentials, &channel_args);
     grpc_channel_credentials_release(credentials);
@@ -63,13 +68,16 @@ static grpc_byte_buffer *buffer_of(const uint8_t *data, size_t len, size_t slice
 {
     grpc_slice slices[SLICES_MAX];
     size_t count = 0;
+
     if (slice_len == 0 || len / slice_len >= SLICES_MAX) {
         slice_len = len;
     }
+
     for (size_t pos = 0; pos < len; pos += slice_len) {
         size_t n = len - pos < slice_len ? len - pos : slice_len;
         slices[count++] = grpc_slice_from_copied_buffer((const char *)data + pos, n);
     }
+
     grpc_byte_buffer *buffer = grpc_raw_byte_buffer_create(slices, count);
     for (size_t i = 0; i < count; i++) {
         grpc_slice_unref(slices[i]);
@@ -84,13 +92,16 @@ void test_call_start(struct test_call *call, grpc_channel *channel, const char *
     grpc_op ops[6];
     grpc_metadata metadata[HEADERS_MAX];
     size_t header_count = 0;
+
     memset(call, 0, sizeof *call);
     memset(ops, 0, sizeof ops);
     memset(metadata, 0, sizeof metadata);
+
     for (; headers != NULL && *headers != NULL; headers += 2) {
         metadata[header_count].key = grpc_slice_from_static_string(headers[0]);
         metadata[header_count++].value = grpc_slice_from_static_string(headers[1]);
     }
+
     call->status = GRPC_STATUS_UNKNOWN;
     call->cq = grpc_completion_queue_create_for_pluck(NULL);
     grpc_metadata_array_init(&call->initial);
@@ -115,6 +126,7 @@ void test_call_start(struct test_call *call, grpc_channel *channel, const char *
     ops[5].data.recv_status_on_client.trailing_metadata = &call->trailing;
     ops[5].data.recv_status_on_client.status = &call->status;
     ops[5].data.recv_status_on_client.status_details = &call->details;
+
     if (grpc_call_start_batch(call->call, ops, 6, call, NULL) != GRPC_CALL_OK) {
         abort();
     }
@@ -129,6 +141,7 @@ const uint8_t *test_call_trailer(const struct test_call *call, const char *key, 
             return GRPC_SLICE_START_PTR(md->value);
         }
     }
+
     *len = 0;
     return NULL;
 }
@@ -143,9 +156,11 @@ void test_call_wait(struct test_call *call)
     if (call->response != NULL) {
         call->data = buffer_join(call->response, &call->len);
     }
+
     snprintf(call->text, sizeof call->text, "%.*s", (int)GRPC_SLICE_LENGTH(call->details),
              (const char *)GRPC_SLICE_START_PTR(call->details));
     size_t len;
+
     const uint8_t *error = test_call_trailer(call, "streamit-error-bin", &len);
     if (error != NULL) {
         call->error = streamit__v1__error__unpack(NULL, len, error);
@@ -158,11 +173,13 @@ void test_call_free(struct test_call *call)
     if (call->response != NULL) {
         grpc_byte_buffer_destroy(call->response);
     }
+
     grpc_metadata_array_destroy(&call->initial);
     grpc_metadata_array_destroy(&call->trailing);
     grpc_slice_unref(call->details);
     grpc_call_unref(call->call);
     queue_destroy(call->cq);
+
     if (call->error != NULL) {
         streamit__v1__error__free_unpacked(call->error, NULL);
     }
@@ -184,6 +201,7 @@ void test_call_message(struct test_call *call, grpc_channel *channel, const char
     if (bytes == NULL) {
         abort();
     }
+
     (void)protobuf_c_message_pack(message, bytes);
     test_call_run(call, channel, path, bytes, len);
     free(bytes);
@@ -215,6 +233,7 @@ void test_stream_open(struct test_stream *s, grpc_channel *channel, const char *
                       int deadline_ms)
 {
     grpc_op ops[2];
+
     memset(s, 0, sizeof *s);
     memset(ops, 0, sizeof ops);
     s->cq = grpc_completion_queue_create_for_pluck(NULL);
@@ -267,6 +286,7 @@ bool test_stream_produce(struct test_stream *s, uint64_t id, uint64_t answered, 
     Streamit__V1__ProducePartition part = STREAMIT__V1__PRODUCE_PARTITION__INIT;
     Streamit__V1__ProducePartition *parts[] = {&part};
     Streamit__V1__ProduceStreamRequest request = STREAMIT__V1__PRODUCE_STREAM_REQUEST__INIT;
+
     part.topic = (char *)(uintptr_t)topic;
     part.partition = partition;
     part.batch = (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)batch};
@@ -275,6 +295,7 @@ bool test_stream_produce(struct test_stream *s, uint64_t id, uint64_t answered, 
     request.acks = STREAMIT__V1__ACKS__ACKS_LEADER;
     request.n_partitions = 1;
     request.partitions = parts;
+
     grpc_slice slice =
         grpc_slice_malloc(streamit__v1__produce_stream_request__get_packed_size(&request));
     (void)streamit__v1__produce_stream_request__pack(&request, GRPC_SLICE_START_PTR(slice));
@@ -296,6 +317,7 @@ static void read_start(struct test_stream *s)
     if (s->reading) {
         return;
     }
+
     memset(&op, 0, sizeof op);
     op.op = GRPC_OP_RECV_MESSAGE;
     op.data.recv_message.recv_message = &s->received;
@@ -308,10 +330,12 @@ bool test_stream_poll(struct test_stream *s, int wait_ms)
     if (s->received != NULL && !s->reading) {
         return true;
     }
+
     read_start(s);
     if (!wait_tag(s, TAG_READ, in_ms(wait_ms))) {
         return false;
     }
+
     s->reading = false;
     return s->received != NULL;
 }
@@ -323,6 +347,7 @@ grpc_byte_buffer *test_stream_receive_buffer(struct test_stream *s)
         (void)wait_tag(s, TAG_READ, gpr_inf_future(GPR_CLOCK_MONOTONIC));
         s->reading = false;
     }
+
     grpc_byte_buffer *buffer = s->received;
     s->received = NULL;
     return buffer;
@@ -331,10 +356,12 @@ grpc_byte_buffer *test_stream_receive_buffer(struct test_stream *s)
 uint8_t *test_stream_receive(struct test_stream *s, size_t *len)
 {
     grpc_byte_buffer *buffer = test_stream_receive_buffer(s);
+
     *len = 0;
     if (buffer == NULL) {
         return NULL;
     }
+
     uint8_t *data = buffer_join(buffer, len);
     grpc_byte_buffer_destroy(buffer);
     return data;
@@ -347,6 +374,7 @@ Streamit__V1__ProduceStreamResponse *test_stream_answers(struct test_stream *s)
     if (data == NULL) {
         return NULL;
     }
+
     Streamit__V1__ProduceStreamResponse *response =
         streamit__v1__produce_stream_response__unpack(NULL, len, data);
     free(data);
@@ -356,9 +384,11 @@ Streamit__V1__ProduceStreamResponse *test_stream_answers(struct test_stream *s)
 grpc_status_code test_stream_end(struct test_stream *s, char *text, size_t text_max)
 {
     grpc_byte_buffer *buffer;
+
     while ((buffer = test_stream_receive_buffer(s)) != NULL) { /* the status follows them */
         grpc_byte_buffer_destroy(buffer);
     }
+
     (void)wait_tag(s, TAG_STATUS, gpr_inf_future(GPR_CLOCK_MONOTONIC));
     (void)wait_tag(s, TAG_OPEN, gpr_inf_future(GPR_CLOCK_MONOTONIC));
     snprintf(text, text_max, "%.*s", (int)GRPC_SLICE_LENGTH(s->details),

@@ -55,22 +55,27 @@ static void host_log(void *ctx, int level, const char *event, const char *msg,
                      const struct sti_field *const *fields)
 {
     struct test_host *th = host_of(ctx);
+
     pthread_mutex_lock(&th->mu);
     size_t i = 0;
     while (i < th->event_count && strcmp(th->events[i], event) != 0) {
         i++;
     }
+
     if (i == th->event_count && i < ENTRIES_MAX) {
         snprintf(th->events[i], sizeof th->events[i], "%s", event);
         th->event_count++;
     }
+
     if (i < ENTRIES_MAX) {
         th->event_counts[i]++;
     }
     pthread_mutex_unlock(&th->mu);
+
     if (getenv("STREAMIT_TEST_LOG") == NULL) {
         return;
     }
+
     fprintf(stderr, "%d %s: %s", level, event, msg);
     for (; fields != NULL && *fields != NULL; fields++) {
         if ((*fields)->type == STI_FIELD_STR) {
@@ -79,6 +84,7 @@ static void host_log(void *ctx, int level, const char *event, const char *msg,
             fprintf(stderr, " %s=%lld", (*fields)->key, (long long)(*fields)->value.i);
         }
     }
+
     fputc('\n', stderr);
 }
 
@@ -155,6 +161,7 @@ static struct metric_entry *metric_find(struct test_host *th, const char *name, 
 static struct metric_entry *metric_get(void *ctx, const char *name, const char *labels)
 {
     struct test_host *th = host_of(ctx);
+
     pthread_mutex_lock(&th->mu);
     struct metric_entry *entry = metric_find(th, name, labels);
     if (entry == NULL && th->metric_count < ENTRIES_MAX) {
@@ -202,6 +209,7 @@ static int host_bind(void *ctx, const char *iface, const char *instance, uint16_
             return STI_OK;
         }
     }
+
     return sti_err_set(err, STI_E_NOT_FOUND, "no instance \"%s\" provides %s",
                        instance == NULL ? "" : instance, iface);
 }
@@ -264,6 +272,7 @@ static void host_collector_add(void *ctx, struct sti_collector *collector)
 static void host_collector_remove(void *ctx, struct sti_collector *collector)
 {
     struct test_host *th = host_of(ctx);
+
     pthread_mutex_lock(&th->mu);
     for (struct sti_collector **at = &th->collectors; *at != NULL; at = &(*at)->next) {
         if (*at == collector) {
@@ -279,6 +288,7 @@ void test_host_collect(struct test_host *th, const struct sti_metrics_visitor *v
     pthread_mutex_lock(&th->mu);
     struct sti_collector *collector = th->collectors;
     pthread_mutex_unlock(&th->mu);
+
     for (; collector != NULL; collector = collector->next) {
         collector->collect(collector, visitor, arg);
     }
@@ -298,10 +308,12 @@ struct test_host *test_host_new(const char *data_dir, uint32_t threads_max)
 {
     struct test_host *th = calloc(1, sizeof *th);
     struct sti_err err;
+
     if (th == NULL || kernel_executor_new(&th->executor, threads_max, &err) != STI_OK ||
         kernel_executor_new(&th->urgent_executor, 1, &err) != STI_OK) {
         abort();
     }
+
     kernel_strand_init(th->urgent_executor, &th->urgent);
     pthread_mutex_init(&th->mu, NULL);
     th->node = (struct sti_node){.struct_size = sizeof(struct sti_node),
@@ -319,12 +331,15 @@ void test_host_free(struct test_host *th)
 {
     kernel_executor_free(th->executor);
     kernel_executor_free(th->urgent_executor);
+
     for (size_t i = 0; i < th->metric_count; i++) {
         free(th->metrics[i]);
     }
+
     for (size_t i = 0; i < th->instance_count; i++) {
         free(th->instances[i]);
     }
+
     pthread_mutex_destroy(&th->mu);
     free(th);
 }
@@ -336,10 +351,12 @@ const struct sti_host *test_host_for(struct test_host *th, const char *instance)
             return &th->instances[i]->host;
         }
     }
+
     struct instance *in = calloc(1, sizeof *in);
     if (in == NULL || th->instance_count == INSTANCES_MAX) {
         abort();
     }
+
     th->instances[th->instance_count++] = in;
     in->th = th;
     snprintf(in->name, sizeof in->name, "%s", instance);
@@ -387,6 +404,7 @@ void test_host_provide(struct test_host *th, const char *instance, const struct 
     if (th->binding_count == INSTANCES_MAX) {
         abort();
     }
+
     const struct sti_host *host = test_host_for(th, instance);
     th->bindings[th->binding_count++] = (struct sti_binding){
         .vtable = vtable, .self = self, .name = host->instance, .generation = 1};
@@ -395,6 +413,7 @@ void test_host_provide(struct test_host *th, const char *instance, const struct 
 uint64_t test_host_histogram(struct test_host *th, const char *name, const char *labels)
 {
     uint64_t count = 0;
+
     pthread_mutex_lock(&th->mu);
     struct metric_entry *entry = metric_find(th, name, labels);
     for (unsigned i = 0; entry != NULL && i < STI_METRIC_SHARDS; i++) {
@@ -409,9 +428,11 @@ uint64_t test_host_histogram(struct test_host *th, const char *name, const char 
 uint64_t test_host_metric(struct test_host *th, const char *name, const char *labels)
 {
     uint64_t sum = 0;
+
     pthread_mutex_lock(&th->mu);
     struct metric_entry *entry = metric_find(th, name, labels);
     pthread_mutex_unlock(&th->mu);
+
     for (unsigned i = 0; entry != NULL && i < STI_METRIC_SHARDS; i++) {
         sum += __atomic_load_n(&entry->metric.cells[i].value, __ATOMIC_RELAXED);
     }
@@ -421,6 +442,7 @@ uint64_t test_host_metric(struct test_host *th, const char *name, const char *la
 unsigned test_host_logged(struct test_host *th, const char *event)
 {
     unsigned count = 0;
+
     pthread_mutex_lock(&th->mu);
     for (size_t i = 0; i < th->event_count; i++) {
         if (strcmp(th->events[i], event) == 0) {
@@ -459,18 +481,22 @@ static void settle_run(struct sti_task *task)
 void test_host_settle(struct test_host *th, struct sti_strand *strand)
 {
     struct settle s = {.task = {.run = settle_run}};
+
     pthread_mutex_init(&s.mu, NULL);
     pthread_cond_init(&s.done_cond, NULL);
+
     if (strand != NULL) {
         kernel_strand_post(strand, &s.task);
     } else {
         kernel_executor_post(th->executor, &s.task);
     }
+
     pthread_mutex_lock(&s.mu);
     while (!s.done) {
         pthread_cond_wait(&s.done_cond, &s.mu);
     }
     pthread_mutex_unlock(&s.mu);
+
     pthread_mutex_destroy(&s.mu);
     pthread_cond_destroy(&s.done_cond);
 }
@@ -505,8 +531,10 @@ static void copy_file(int from_dir, int to_dir, const char *name)
     int from = openat(from_dir, name, O_RDONLY),
         to = openat(to_dir, name, O_WRONLY | O_CREAT, 0600);
     ssize_t sent;
+
     while ((sent = sendfile(to, from, NULL, 1 << 20)) > 0) {
     }
+
     if (sent < 0 || close(from) != 0 || close(to) != 0) {
         abort();
     }
@@ -515,18 +543,22 @@ static void copy_file(int from_dir, int to_dir, const char *name)
 void test_dir_copy(const char *from, const char *name, const char *to)
 {
     char source[512], target[512];
+
     (void)snprintf(source, sizeof source, "%s/%s", from, name);
     (void)snprintf(target, sizeof target, "%s/%s", to, name);
     DIR *dir = opendir(source);
+
     int to_dir = mkdir(target, 0700) == 0 ? open(target, O_RDONLY) : -1;
     if (dir == NULL || to_dir < 0) {
         abort();
     }
+
     for (const struct dirent *entry; (entry = readdir(dir)) != NULL;) {
         if (entry->d_name[0] != '.') {
             copy_file(dirfd(dir), to_dir, entry->d_name);
         }
     }
+
     (void)close(to_dir);
     (void)closedir(dir);
 }

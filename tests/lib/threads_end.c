@@ -16,10 +16,12 @@ static int threads(void)
     if (tasks == NULL) {
         return 1;
     }
+
     int count = -2; /* "." and ".." */
     while (readdir(tasks) != NULL) {
         count++;
     }
+
     (void)closedir(tasks);
     return count;
 }

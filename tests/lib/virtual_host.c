@@ -62,6 +62,7 @@ static void heap_put(struct virtual_host *vh, struct event *event)
             abort();
         }
     }
+
     size_t i = vh->event_count++;
     for (; i > 0 && is_before(event, vh->heap[(i - 1) / 2]); i = (i - 1) / 2) {
         vh->heap[i] = vh->heap[(i - 1) / 2];
@@ -80,9 +81,11 @@ static struct event *heap_take(struct virtual_host *vh)
         if (!is_before(vh->heap[child], last)) {
             break;
         }
+
         vh->heap[i] = vh->heap[child];
         i = child;
     }
+
     vh->heap[i] = last;
     return first;
 }
@@ -96,6 +99,7 @@ struct event *virtual_event_new(struct virtual_node *node, uint64_t due_us)
     } else {
         event = allocate(sizeof *event);
     }
+
     *event = (struct event){.due_us = due_us > vh->now_us ? due_us : vh->now_us,
                             .number = vh->event_number++,
                             .node = node};
@@ -122,10 +126,12 @@ static void strand_run(struct virtual_node *node, struct sti_strand *given, stru
 {
     struct virtual_host *vh = node->vh;
     struct frame frame = {.outer = vh->fiber->frame, .strand = (struct strand *)(void *)given};
+
     frame.strand->busy = true;
     vh->fiber->frame = &frame;
     strand_set_current(given, true);
     task->run(task);
+
     vh->fiber->frame = frame.outer;
     if (frame.strand != NULL) {
         strand_set_current(given, false);
@@ -165,9 +171,11 @@ static void on_strand_post(void *ctx, struct sti_strand *given, struct sti_task 
 {
     struct virtual_node *node = node_of(ctx);
     struct strand *strand = (struct strand *)(void *)given;
+
     if (node->dead) {
         return;
     }
+
     strand_put(strand, task);
     if (!strand->busy) {
         strand->busy = true;
@@ -190,6 +198,7 @@ static void on_strand_fini(void *ctx, struct sti_strand *given)
     while (frame != NULL && frame->strand != (struct strand *)(void *)given) {
         frame = frame->outer;
     }
+
     if (frame == NULL) {
         abort(); /* the caller is not a task of the strand */
     }
@@ -209,6 +218,7 @@ static void on_post(void *ctx, struct sti_task *task)
 static void on_timer_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
 {
     struct virtual_node *node = node_of(ctx);
+
     timer->due_us = due_us;
     if (!node->dead) {
         struct event *event = virtual_event_new(node, due_us);
@@ -223,6 +233,7 @@ static bool on_timer_cancel(void *ctx, struct sti_timer *timer)
     if (event == NULL || node_of(ctx)->dead) { /* the event of a killed node may have been reused */
         return false;
     }
+
     event->timer = NULL;
     timer->words[0] = 0;
     return true;
@@ -249,10 +260,12 @@ static void hash_number(struct virtual_host *vh, uint64_t number)
 static void event_run(struct virtual_host *vh, struct event *event)
 {
     struct event copy = *event;
+
     event_free(vh, event);
     hash_number(vh, vh->now_us);
     hash_number(vh, (uint64_t)copy.node->facts.node_id);
     vh->fiber->node = copy.node;
+
     if (copy.fiber != NULL) {
         virtual_fiber_continue(vh, copy.fiber);
     } else if (copy.task != NULL) {
@@ -275,9 +288,11 @@ bool virtual_step(struct virtual_host *vh)
     if (vh->event_count == 0 || vh->heap[0]->due_us > vh->until_us) {
         return false;
     }
+
     struct event *event = heap_take(vh);
     struct virtual_node *node = event->node;
     vh->now_us = event->due_us;
+
     if (node->dead || is_cancelled(event)) {
         event_free(vh, event);
     } else if (node->paused) {
@@ -287,6 +302,7 @@ bool virtual_step(struct virtual_host *vh)
     } else {
         event_run(vh, event);
     }
+
     return true;
 }
 
@@ -311,9 +327,11 @@ static void on_log(void *ctx, int level, const char *event, const char *msg,
     if (!node->vh->verbose) {
         return;
     }
+
     fprintf(stderr, "%11.6f node %d %s %s %s: %s", (double)node->vh->now_us / 1e6,
             (int)node->facts.node_id, ((struct instance *)ctx)->name, levels[level & 3], event,
             msg);
+
     for (; fields != NULL && *fields != NULL; fields++) {
         if ((*fields)->type == STI_FIELD_STR) {
             fprintf(stderr, " %s=%s", (*fields)->key, (*fields)->value.str);
@@ -323,6 +341,7 @@ static void on_log(void *ctx, int level, const char *event, const char *msg,
             fprintf(stderr, " %s=%lld", (*fields)->key, (long long)(*fields)->value.i);
         }
     }
+
     fputc('\n', stderr);
 }
 
@@ -380,9 +399,11 @@ static int on_bind(void *ctx, const char *iface, const char *instance, uint16_t 
         if (vtable->major != major || vtable->minor < minor_min) {
             return sti_err_set(err, STI_E_ABI_MISMATCH, "%s: version", iface);
         }
+
         *out = p->binding;
         return STI_OK;
     }
+
     return sti_err_set(err, STI_E_NOT_FOUND, "no instance \"%s\" provides %s",
                        instance == NULL ? "" : instance, iface);
 }
@@ -445,6 +466,7 @@ static int on_cluster_join(void *ctx, const char *id, struct sti_err *err)
         return sti_err_set(err, STI_E_PRECONDITION, "the node belongs to cluster %s, not to %s",
                            node->cluster_id, id);
     }
+
     (void)snprintf(node->cluster_id, sizeof node->cluster_id, "%s", id);
     return STI_OK;
 }
@@ -455,6 +477,7 @@ struct virtual_node *virtual_node_new(struct virtual_host *vh, const struct sti_
                                       const char *cluster_id)
 {
     struct virtual_node *node = allocate(sizeof *node);
+
     node->next = vh->nodes;
     vh->nodes = node;
     node->vh = vh;
@@ -464,11 +487,13 @@ struct virtual_node *virtual_node_new(struct virtual_host *vh, const struct sti_
     node->facts = *facts;
     node->facts.struct_size = sizeof node->facts;
     node->facts.started_us = vh->now_us;
+
     const char **strings[] = {&node->facts.version, &node->facts.data_dir, &node->facts.disk_id,
                               &node->facts.commit};
     for (size_t i = 0; i < sizeof strings / sizeof strings[0]; i++) {
         *strings[i] = *strings[i] == NULL ? "" : *strings[i];
     }
+
     if (node->facts.incarnation == 0) {
         node->facts.incarnation = virtual_host_random(vh);
     }
@@ -482,6 +507,7 @@ const struct sti_host *virtual_node_host(struct virtual_node *node, const char *
             return &in->host;
         }
     }
+
     struct instance *in = allocate(sizeof *in);
     in->next = node->instances;
     node->instances = in;
@@ -533,9 +559,11 @@ void virtual_node_provide(struct virtual_node *node, const char *instance,
     while (*at != NULL && ((*at)->binding.name != name || (*at)->binding.vtable != vtable)) {
         at = &(*at)->next;
     }
+
     if (*at == NULL) {
         *at = allocate(sizeof **at);
     }
+
     (*at)->binding =
         (struct sti_binding){.vtable = vtable, .self = self, .name = name, .generation = 1};
 }
@@ -554,6 +582,7 @@ void virtual_node_pause(struct virtual_node *node, bool paused)
         event->due_us = node->vh->now_us;
         heap_put(node->vh, event);
     }
+
     if (!paused) {
         node->held_end = &node->held;
     }
@@ -581,6 +610,7 @@ const char *virtual_node_cluster_id(const struct virtual_node *node)
 struct virtual_host *virtual_host_new(uint64_t seed)
 {
     struct virtual_host *vh = allocate(sizeof *vh);
+
     vh->now_us = BEGIN_US;
     vh->random = seed;
     vh->hash = UINT64_C(14695981039346656037);
@@ -597,6 +627,7 @@ static void node_free(struct virtual_node *node)
         free(node->instances);
         node->instances = next;
     }
+
     while (node->provided != NULL) {
         struct provided *next = node->provided->next;
         free(node->provided);
@@ -610,19 +641,23 @@ void virtual_host_free(struct virtual_host *vh)
     for (struct virtual_node *node = vh->nodes; node != NULL; node = node->next) {
         virtual_node_pause(node, false);
     }
+
     while (vh->event_count > 0) {
         event_free(vh, vh->heap[--vh->event_count]);
     }
+
     while (vh->free_events != NULL) {
         struct event *next = vh->free_events->next;
         free(vh->free_events);
         vh->free_events = next;
     }
+
     while (vh->nodes != NULL) {
         struct virtual_node *next = vh->nodes->next;
         node_free(vh->nodes);
         vh->nodes = next;
     }
+
     virtual_threads_end(vh);
     free(vh->heap);
     free(vh);

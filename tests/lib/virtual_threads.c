@@ -80,13 +80,16 @@ static void go_to(struct virtual_host *vh, struct fiber *to)
 {
     struct fiber *from = vh->fiber;
     const struct held own = held;
+
     held_flip();
     held.count = 0;
     vh->fiber = to;
     before_switch(from, to);
+
     if (swapcontext(&from->context, &to->context) != 0) {
         abort();
     }
+
     after_switch(from);
     held = own;
     held_flip();
@@ -107,11 +110,13 @@ void virtual_fiber_continue(struct virtual_host *vh, struct fiber *fiber)
 static void fiber_main(void)
 {
     struct virtual_host *vh = current;
+
     after_switch(vh->fiber);
     for (;;) {
         if (virtual_step(vh)) {
             continue;
         }
+
         if (!vh->running) {
             fprintf(stderr, "virtual host: the test waits for something that never happens\n");
             abort();
@@ -127,6 +132,7 @@ static struct fiber *fiber_new(struct virtual_host *vh)
         getcontext(&fiber->context) != 0) {
         abort();
     }
+
     fiber->stack_len = STACK_LEN;
     fiber->context.uc_stack.ss_sp = fiber->stack;
     fiber->context.uc_stack.ss_size = STACK_LEN;
@@ -146,6 +152,7 @@ static struct fiber *fiber_idle(struct virtual_host *vh)
     if (fiber == NULL) {
         return fiber_new(vh);
     }
+
     vh->idle = fiber->next;
     return fiber;
 }
@@ -155,6 +162,7 @@ void virtual_threads_begin(struct virtual_host *vh)
     if (current != NULL) {
         abort(); /* only one virtual host may exist */
     }
+
     current = vh;
     vh->fiber = &vh->main;
     vh->main.node = &vh->nobody;
@@ -202,18 +210,22 @@ static bool wait_for(const void *what, uint64_t until_us)
 {
     struct virtual_host *vh = current;
     struct fiber *fiber = vh->fiber;
+
     fiber->waits_for = what;
     fiber->timed_out = false;
     fiber->next = NULL;
     *vh->waiting_end = fiber;
     vh->waiting_end = &fiber->next;
+
     if (until_us != UINT64_MAX) {
         fiber->timeout = virtual_event_new(fiber->node, until_us);
         fiber->timeout->fiber = fiber;
     }
+
     if (fiber == &vh->main) {
         vh->until_us = UINT64_MAX;
     }
+
     go_to(vh, fiber_idle(vh));
     if (fiber->timeout != NULL) { /* the fiber was not woken */
         struct fiber **at = &vh->waiting;
@@ -224,6 +236,7 @@ static bool wait_for(const void *what, uint64_t until_us)
         fiber->timeout = NULL;
         return false;
     }
+
     return true;
 }
 
@@ -236,11 +249,13 @@ static void wake(const void *what, bool all)
             at = &fiber->next;
             continue;
         }
+
         unlink_waiting(vh, at);
         if (fiber->timeout != NULL) {
             fiber->timeout->fiber = NULL;
             fiber->timeout = NULL;
         }
+
         virtual_event_new(fiber->node, virtual_soon_us(vh))->fiber = fiber;
         if (!all) {
             return;
@@ -368,6 +383,7 @@ static uint64_t until_us_of(const struct timespec *until)
     if (us < VIRTUAL_REAL_US / 2) {
         return us;
     }
+
     int64_t off_us = current->fiber->node->real_us;
     return (uint64_t)((int64_t)(us - VIRTUAL_REAL_US) - off_us);
 }

@@ -66,6 +66,7 @@ int guard_connect(int fd, const struct sockaddr_in *to, socklen_t len)
     if (to->sin_family == AF_INET && to->sin_addr.s_addr == htonl(INADDR_LOOPBACK)) {
         return (int)syscall(SYS_connect, fd, to, len);
     }
+
     fputs("the driver refuses a connection to another address than 127.0.0.1\n", stderr);
     errno = ECONNREFUSED;
     return -1;
@@ -95,10 +96,12 @@ static void on_visit(struct sti_objects_call *call, const char *key, uint64_t le
 static void on_done(struct sti_objects_call *given, int status, const struct sti_err *err)
 {
     struct call *call = (struct call *)given;
+
     if (status == STI_OK && given->buffer != NULL) {
         uint64_t left = given->object_len - given->pos;
         (void)fwrite(given->buffer, 1, left < given->len ? left : given->len, call->out);
     }
+
     (void)fclose(call->out);
     free(call->bytes);
     respond(call, status, err);
@@ -111,17 +114,20 @@ static void begin(const struct sti_binding *store, struct call *call, const char
     struct sti_objects_call *own = &call->call;
     struct sti_err err;
     int rc;
+
     own->struct_size = sizeof *own;
     own->key = strcmp(call->key, "-") == 0 ? "" : call->key;
     own->done = on_done;
     own->visit = on_visit;
     call->out = fopen(file, "ae");
     STI_ASSERT(call->out != NULL);
+
     if (strcmp(verb, "put") == 0) {
         size_t len;
         if (sti_file_read(AT_FDCWD, file, SIZE_MAX, &call->bytes, &len) != 0) {
             abort();
         }
+
         call->slice = sti_slice_borrow(call->bytes, len);
         own->slices = &call->slice;
         own->slice_count = 1;
@@ -132,6 +138,7 @@ static void begin(const struct sti_binding *store, struct call *call, const char
     } else {
         rc = (strcmp(verb, "list") == 0 ? api->list : api->remove)(store->self, own, &err);
     }
+
     if (rc != STI_OK) {
         on_done(own, rc, &err);
     }
@@ -140,16 +147,20 @@ static void begin(const struct sti_binding *store, struct call *call, const char
 static void serve(struct kernel_node *node, const struct sti_binding *store)
 {
     char line[5000];
+
     while (fgets(line, sizeof line, stdin) != NULL) {
         char *rest = line, *words[7];
         struct sti_err err = {0};
+
         for (int i = 0; i < 7; i++) {
             words[i] = strsep(&rest, i < 6 ? " " : "\n");
             STI_ASSERT(words[i] != NULL);
         }
+
         unsigned long id = strtoul(words[0], NULL, 10);
         STI_ASSERT(id < CALLS_MAX);
         struct call *call = &calls[id];
+
         if (strcmp(words[1], "cancel") == 0) {
             sti_objects_of(store)->cancel(store->self, &call->call);
         } else if (strcmp(words[1], "reload") == 0) {
@@ -224,6 +235,7 @@ int main(int argc, char **argv)
     struct kernel_node *node = NULL;
     struct sti_binding store;
     struct sti_err err = {0};
+
     (void)signal(SIGPIPE, SIG_IGN);
     (void)setvbuf(stdout, NULL, _IOLBF, 0);
     int rc = kernel_node_open(&args, &node, &err);
@@ -232,12 +244,14 @@ int main(int argc, char **argv)
              ? rc
              : host->bind(host->ctx, STI_OBJECTS_ID, NULL, STI_OBJECTS_MAJOR, 0, &store, &err);
     respond(&calls[0], rc, &err); /* the start is call 0 */
+
     if (rc == STI_OK) {
         serve(node, &store);
         rc = kernel_node_stop(node, &err);
     } else {
         rc = STI_OK;
     }
+
     kernel_node_free(node);
     kernel_log_free(args.log);
     return rc == STI_OK ? 0 : 1;

@@ -78,18 +78,22 @@ static void call_run(struct sti_task *task)
 static void call_until_ok(struct call *call, struct sim_node *nodes, int32_t count)
 {
     struct sim *sim = call->backups->sim;
+
     call->task.run = call_run;
     for (int attempt = 0; attempt < ATTEMPTS_MAX; attempt++) {
         call->node = &nodes[attempt % count];
         call->done = call->node->broker == NULL;
         call->status = STI_E_UNAVAILABLE;
+
         if (!call->done) {
             const struct sti_host *host = virtual_node_host(call->node->process, "clients");
             host->post(host->ctx, &call->task);
         }
+
         do {
             virtual_host_run(sim->vh, STEP_US);
         } while (!call->done);
+
         if (call->status == STI_OK || call->status == STI_E_ALREADY_EXISTS) {
             return;
         }
@@ -98,6 +102,7 @@ static void call_until_ok(struct call *call, struct sim_node *nodes, int32_t cou
         }
         virtual_host_run(sim->vh, (uint64_t)attempt * 1000u);
     }
+
     sim_fail(sim, "%s fails: %s %s", call->what, sti_status_name(call->status), call->err.msg);
 }
 
@@ -118,6 +123,7 @@ static void topic_create(struct backups *backups)
         {.key = "flush.policy", .value = "commit"}};
     const struct sti_config_entry *config[] = {&entries[0], &entries[1]};
     struct call call = {.backups = backups, .what = "create-topic", .start = create_start};
+
     call.args = &(struct sti_topic_change){.struct_size = sizeof(struct sti_topic_change),
                                            .partitions = 1,
                                            .replication = backups->sim->replication,
@@ -148,9 +154,11 @@ static void produce(struct backups *backups)
     struct sti_batch_builder *builder;
     const uint8_t *data;
     size_t len;
+
     if (sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL) != STI_OK) {
         abort();
     }
+
     for (uint64_t count = 1 + sim_random(sim, 3); count > 0; count--, backups->written++) {
         if (backups->written == RECORDS_MAX ||
             sti_batch_builder_append(builder, sti_now_ms(sim->host), NULL, 0, &backups->written,
@@ -158,9 +166,11 @@ static void produce(struct backups *backups)
             abort();
         }
     }
+
     if (sti_batch_builder_finish(builder, &data, &len, NULL) != STI_OK) {
         abort();
     }
+
     struct sti_slice slice = sti_slice_borrow(data, len);
     struct sti_produce_row row = {
         .struct_size = sizeof row, .topic = topic, .slices = &slice, .slice_count = 1};
@@ -192,6 +202,7 @@ static void upload_done(struct sti_list_offsets *args)
 static int upload_start(struct call *call, void *broker)
 {
     struct upload *upload = STI_CONTAINER_OF(call, struct upload, call);
+
     upload->row = (struct sti_list_offsets_row){.struct_size = sizeof upload->row,
                                                 .topic = topic,
                                                 .known_epoch = -1,
@@ -228,6 +239,7 @@ static bool has_manifest_since(const struct sim *sim, uint64_t since_us)
     for (size_t i = 0; all[i] != NULL; i++) {
         has = has || all[i]->put_us >= since_us;
     }
+
     free((void *)all);
     return has;
 }
@@ -236,8 +248,10 @@ static bool has_manifest_since(const struct sim *sim, uint64_t since_us)
 static void upload_until_manifest(struct backups *backups)
 {
     struct sim *sim = backups->sim;
+
     produce(backups);
     uint64_t since_us = virtual_host_now_us(sim->vh);
+
     for (int32_t i = 0; i < sim->node_count; i++) {
         const struct sti_host *host = virtual_node_host(sim->nodes[i].process, "clients");
         struct upload *upload = sim_alloc(sizeof *upload); /* its process is killed */
@@ -245,6 +259,7 @@ static void upload_until_manifest(struct backups *backups)
             (struct call){.task.run = call_run, .start = upload_start, .node = &sim->nodes[i]};
         host->post(host->ctx, &upload->call.task);
     }
+
     for (uint64_t us = 0; us < SWEPT_US; us += 1000) {
         virtual_host_run(sim->vh, 1000);
         if (has_manifest_since(sim, since_us)) {
@@ -259,6 +274,7 @@ static void upload_until_manifest(struct backups *backups)
 static void log_visited(struct sti_remote_call *args, const struct sti_remote_topic *log)
 {
     struct backups *backups = ((struct call *)args->user)->backups;
+
     if (args->operation == STI_REMOTE_LIST) {
         if (backups->log_count == LOGS_MAX) {
             sim_fail(backups->sim, "the store has more logs than the cluster had histories");
@@ -288,6 +304,7 @@ static int remote_start(struct call *call, void *broker)
 static void standby_call(struct backups *backups, const char *what, struct sti_remote_call *args)
 {
     struct call call = {.backups = backups, .what = what, .start = remote_start, .args = args};
+
     args->struct_size = sizeof *args;
     args->request = &request;
     args->partition = args->replication = -1;
@@ -304,12 +321,14 @@ static void fetch_done(struct sti_fetch *args)
     struct sti_fetch_row *row = args->rows[0];
     struct sti_batch_iter iter = {0};
     struct sti_record record;
+
     for (uint32_t i = 0; i < row->slice_count; i++) {
         const struct sti_slice *slice = &row->slices[i];
         for (size_t at = 0; at < slice->len; at += (size_t)iter.header.total_len) {
             if (sti_batch_iter_init(&iter, slice->data + at, slice->len - at, 0, NULL) != STI_OK) {
                 abort();
             }
+
             while (sti_batch_iter_next(&iter, &record, NULL) == STI_OK) {
                 uint32_t number;
                 memcpy(&number, record.value, sizeof number);
@@ -318,6 +337,7 @@ static void fetch_done(struct sti_fetch *args)
             }
         }
     }
+
     sti_batch_iter_fini(&iter);
     sti_fetch_release(args);
     call_end(call, row->status, &row->err);
@@ -339,6 +359,7 @@ static void standby_read(struct backups *backups, const char *name)
                                 .last_epoch = -1};
     struct sti_fetch_row *rows[] = {&row};
     struct call call = {.backups = backups, .what = "a read of a copy", .start = fetch_start};
+
     call.args = &(struct sti_fetch){.struct_size = sizeof(struct sti_fetch),
                                     .flags = STI_FETCH_MEMORY,
                                     .request = &request,
@@ -349,6 +370,7 @@ static void standby_read(struct backups *backups, const char *name)
                                     .max_wait_ms = TIMEOUT_MS,
                                     .done = fetch_done,
                                     .user = &call};
+
     for (int reads = 0;
          reads < RECORDS_MAX && (row.offset == 0 || row.offset != row.high_watermark); reads++) {
         call_until_ok(&call, backups->standby, 1);
@@ -359,15 +381,18 @@ static void standby_read(struct backups *backups, const char *name)
 static void standby_check(struct backups *backups)
 {
     char name[16];
+
     for (uint32_t i = 0; i < backups->restored_count; i++) {
         (void)snprintf(name, sizeof name, "copy%u", i);
         standby_call(backups, "verify-remote",
                      &(struct sti_remote_call){.operation = STI_REMOTE_VERIFY, .topic = name});
     }
+
     backups->log_count = 0;
     memset(backups->found, 0, sizeof backups->found);
     standby_call(backups, "list-remote",
                  &(struct sti_remote_call){.operation = STI_REMOTE_LIST, .topic = topic});
+
     for (uint32_t i = 0; i < backups->log_count; i++) {
         struct sti_remote_call args = {
             .operation = STI_REMOTE_RESTORE, .topic = topic, .new_name = name};
@@ -376,6 +401,7 @@ static void standby_check(struct backups *backups)
         standby_call(backups, "restore-topic", &args);
         standby_read(backups, name);
     }
+
     for (uint32_t i = 0; i < backups->written; i++) {
         if (backups->uploaded[i] && !backups->found[i]) {
             sim_fail(backups->sim, "record %u was uploaded, but no restore finds it", i);
@@ -388,6 +414,7 @@ static struct sim_node *standby_boot(struct sim *sim)
 {
     int32_t count = sim->node_count;
     struct sim_node *node = &sim->nodes[count];
+
     sim->node_count = 1;
     sim_node_init(sim, node, count + 1);
     sim_node_boot(node);
@@ -403,12 +430,15 @@ static void disaster(struct backups *backups, int round)
     struct sim *sim = backups->sim;
     bool interrupts = sim_chance(sim, 2), goes_back = !interrupts || sim_chance(sim, 2);
     const struct sim_node *copies = backups->copies[sim_random(sim, (uint64_t)round + 1)];
+
     if (interrupts) {
         upload_until_manifest(backups);
     }
+
     for (int32_t i = 0; i < sim->node_count; i++) {
         sim_node_kill(&sim->nodes[i], false);
     }
+
     standby_check(backups);
     for (int32_t i = 0; i < sim->node_count; i++) {
         if (goes_back) { /* a backup can be used again */
@@ -418,26 +448,32 @@ static void disaster(struct backups *backups, int round)
         }
         sim_node_boot(&sim->nodes[i]);
     }
+
     backups->first_waiting = backups->written;
 }
 
 int64_t sim_backups_run(struct sim *sim)
 {
     struct backups *backups = sim_alloc(sizeof *backups);
+
     backups->sim = sim;
     backups->standby = standby_boot(sim);
     topic_create(backups);
+
     for (int round = 0; round < ROUNDS; round++) {
         if (sim_chance(sim, 2)) {
             produce(backups);
         }
+
         for (int32_t i = 0; i < sim->node_count; i++) {
             backups->copies[round][i] = sim_node_copy(&sim->nodes[i]);
             backups->copies[round][i].process = NULL;
         }
+
         for (uint64_t age = sim_random(sim, AGE_MAX + 1); age > 0; age--) {
             produce_and_upload(backups);
         }
+
         virtual_host_run(sim->vh, sim_chance(sim, 2) ? SWEPT_US : 0);
         disaster(backups, round);
         sim_store_disturb(sim, sim_chance(sim, 3));
@@ -445,6 +481,7 @@ int64_t sim_backups_run(struct sim *sim)
         sim_store_disturb(sim, false);
         virtual_host_run(sim->vh, SWEPT_US);
     }
+
     standby_check(backups);
     return backups->written;
 }

@@ -24,6 +24,7 @@ static int start(void *self, struct sti_err *err)
 {
     pthread_t thread;
     uint64_t before_us = sti_now_us(self);
+
     (void)nanosleep(&(struct timespec){.tv_sec = 1}, NULL);
     if (sti_now_us(self) < before_us + 1000000) {
         return sti_err_set(err, STI_E_INTERNAL, "the sleep was not simulated");

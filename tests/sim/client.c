@@ -154,12 +154,14 @@ static void on_back(struct sti_task *task)
 {
     struct call *call = (struct call *)(void *)((char *)task - offsetof(struct call, back.task));
     struct client *client = call->owner;
+
     sim_space_count(call->sim, call->status);
     if (client != NULL) {
         client->call = NULL;
         (void)client->sim->host->timer_cancel(client->sim->host->ctx, &client->timer);
         client->responded(client, call);
     }
+
     free(call->records);
     free(call);
 }
@@ -167,6 +169,7 @@ static void on_back(struct sti_task *task)
 static struct call *call_new(struct client *client, void (*send)(struct call *call), size_t bytes)
 {
     struct call *call = sim_alloc(sizeof *call + bytes);
+
     call->sim = client->sim;
     call->node = &client->sim->nodes[client->target];
     call->send = send;
@@ -188,10 +191,12 @@ static void client_send(struct client *client, struct call *call)
     client->call = call;
     call->owner = client;
     arm(client->sim->host, &client->timer, PATIENCE_US);
+
     if (call->node->process == NULL) {
         send_back(call, STI_E_UNAVAILABLE); /* connection refused */
         return;
     }
+
     arm(virtual_node_host(call->node->process, "clients"), &call->go,
         sim_random(client->sim, WAY_US_MAX));
 }
@@ -219,6 +224,7 @@ static void client_timer(struct sti_task *task)
 static void client_again(struct client *client, const struct call *call)
 {
     const struct sim *sim = client->sim;
+
     sim_note(sim, "client %u: node %d: %s %s", client->number, (int)call->node->id,
              sti_status_name(call->status), call->err.msg);
     client->target = call->leader_hint >= 1 && call->leader_hint <= sim->node_count
@@ -272,6 +278,7 @@ static uint32_t topic_settings(const struct sim *sim, const struct sti_config_en
         {.key = "remote.log.delete.on.disable", .value = "true"}};
     enum topic_operation operation = sim->clients->operation;
     uint32_t count = 0;
+
     if (operation == CREATE) {
         config[count++] = &policies[sim->flush_policy];
     }
@@ -284,11 +291,13 @@ static uint32_t topic_settings(const struct sim *sim, const struct sti_config_en
     if (operation == CREATE && sim->tiered) {
         config[count++] = &small;
     }
+
     for (int i = 0;
          sim->tiered && operation == (sim->tiered_later ? TIER : CREATE) && i < SIM_TIER_SETTINGS;
          i++) {
         config[count++] = &sim->tier_settings[i];
     }
+
     if (operation == UNTIER) {
         config[count++] = &off[0];
         config[count++] = &off[1];
@@ -302,6 +311,7 @@ static void topic_step(struct client *client)
     struct call *call = call_new(client, topic_send, 0);
     bool creates = (call->of.topic.operation = sim->clients->operation) == CREATE;
     uint32_t count = topic_settings(sim, call->of.topic.config);
+
     call->of.topic.args =
         (struct sti_topic_change){.struct_size = sizeof call->of.topic.args,
                                   .partitions = creates ? sim->partition_count : -1,
@@ -336,10 +346,12 @@ static void topic_start(struct sim *sim, enum topic_operation operation, uint64_
 static void topic_change(struct sim *sim, enum topic_operation operation)
 {
     const struct client *admin = &sim->clients->admin;
+
     topic_start(sim, operation, 0);
     for (int i = 0; i < CREATE_S * 100 && !admin->done; i++) {
         virtual_host_run(sim->vh, 10000);
     }
+
     if (!admin->done) {
         sim_fail(sim, "the topic could not be created or changed within %d s", CREATE_S);
     }
@@ -350,6 +362,7 @@ void sim_create_topic(struct sim *sim)
     sim->clients = sim_alloc(sizeof *sim->clients);
     client_init(sim, &sim->clients->admin, topic_step, topic_answered);
     topic_change(sim, CREATE);
+
     if (sim->tiered_later) {
         topic_start(sim, TIER, sim_random(sim, TIER_US_MAX));
     }
@@ -388,8 +401,10 @@ static void produce_done(struct sti_produce *args)
 static void produce_send(struct call *call)
 {
     int32_t partition = call->of.produce.row.partition;
+
     call->deposed =
         sim_node_leader_epoch(call->node, partition) < call->sim->clients->newest[partition].epoch;
+
     int rc = sim_broker->produce(call->node->broker, &call->of.produce.args, &call->err);
     if (rc != STI_OK) {
         send_back(call, rc);
@@ -406,16 +421,19 @@ static void batch_make(struct client *client)
     static const uint8_t padding[300];
     struct sti_batch_builder *builder;
     const uint8_t *data;
+
     client->count = 1 + (uint32_t)sim_random(client->sim, BATCH_RECORDS_MAX);
     if (sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL) != STI_OK) {
         abort();
     }
+
     for (uint32_t i = 0; i < client->count; i++) {
         uint8_t value[sizeof(uint64_t) + sizeof padding] = {0};
         uint64_t number = sim_value(client->number, client->first + i);
         memcpy(value, &number, sizeof number);
         size_t len = sizeof number + sim_random(client->sim, sizeof padding);
         char text[24];
+
         const struct sti_record_header header = {
             .name = STI_EXPECTED_OFFSET_HEADER,
             .name_len = strlen(STI_EXPECTED_OFFSET_HEADER),
@@ -427,10 +445,12 @@ static void batch_make(struct client *client)
             abort();
         }
     }
+
     sti_batch_builder_producer(builder, client->producer_id, 0, client->sequence);
     if (sti_batch_builder_finish(builder, &data, &client->batch_len, NULL) != STI_OK) {
         abort();
     }
+
     free(client->batch);
     client->batch = sim_alloc(client->batch_len);
     memcpy(client->batch, data, client->batch_len);
@@ -448,6 +468,7 @@ static void producer_step(struct client *client)
         client_send(client, call);
         return;
     }
+
     if (client->count == 0) {
         if (client->sim->clients->finish) {
             client->done = true;
@@ -455,6 +476,7 @@ static void producer_step(struct client *client)
         }
         batch_make(client);
     }
+
     struct call *call = call_new(client, produce_send, client->batch_len);
     memcpy(call->bytes, client->batch, client->batch_len);
     call->of.produce.slice = sti_slice_borrow(call->bytes, client->batch_len);
@@ -466,10 +488,12 @@ static void producer_step(struct client *client)
                                                     .slice_count = 1,
                                                     .expected_offset = client->expected,
                                                     .log_end = -1};
+
     if (client->sim->conditional) {
         call->of.produce.row.flags =
             STI_PRODUCE_GAPS | (uses_headers(client) ? 0 : STI_PRODUCE_CONDITIONAL);
     }
+
     call->of.produce.args = (struct sti_produce){.struct_size = sizeof call->of.produce.args,
                                                  .acks = STI_ACKS_QUORUM,
                                                  .timeout_ms = ACK_TIMEOUT_MS,
@@ -490,6 +514,7 @@ static bool conflict_handle(struct client *client, const struct call *call)
         sim_fail(client->sim, "a batch that expects offset %lld of partition %d is stored at %lld",
                  (long long)client->expected, (int)client->partition, (long long)row->base_offset);
     }
+
     if (row->log_end > client->expected) {
         client->expected = row->log_end;
         client->sequence += (int32_t)client->count;
@@ -498,6 +523,7 @@ static bool conflict_handle(struct client *client, const struct call *call)
     } else if (row->log_end >= 0) { /* only a deposed leader has so short a log */
         client_again(client, call);
     }
+
     return row->log_end >= 0;
 }
 
@@ -505,59 +531,72 @@ static void producer_answered(struct client *client, struct call *call)
 {
     const struct sti_produce_row *row = &call->of.produce.row;
     struct sim *sim = client->sim;
+
     if (client->producer_id < 0 && call->status == STI_OK) {
         client->producer_id = call->of.init.producer_id;
         client_later(client, 1);
         return;
     }
+
     if (client->producer_id >= 0 && sim->conditional && conflict_handle(client, call)) {
         return;
     }
+
     if (client->producer_id >= 0 &&
         (call->status == STI_OK || call->status == STI_E_IDEMPOTENT_REPLAY)) {
         for (uint32_t i = 0; i < client->count; i++) {
             sim_history_record(sim, client->partition, row->base_offset + i,
                                sim_value(client->number, client->first + i), "an acknowledgement");
         }
+
         sim_note(sim, "client %u: node %d has %d-%lld+%u, sequence %d, epoch %d, %d replicas",
                  client->number, (int)call->node->id, (int)client->partition,
                  (long long)row->base_offset, client->count, (int)client->sequence,
                  (int)row->leader_epoch, (int)row->replicas);
+
         if (call->status == STI_OK) { /* a duplicate reports the epoch of the original append */
             sim_history_leader(sim, client->partition, row->leader_epoch, call->node->id);
         }
+
         if (row->leader_epoch > sim->clients->newest[client->partition].epoch) {
             sim->clients->newest[client->partition].epoch = row->leader_epoch;
             sim->clients->newest[client->partition].start = row->base_offset;
         }
+
         if (sim->tiered && client->number == 0 && !sim->clients->finish && sim_chance(sim, 4)) {
             client_later(client, sim_random(sim, REPEAT_US_MAX));
             return;
         }
+
         client->offset = row->base_offset;
         client->expected = row->base_offset + client->count;
         client->first += client->count;
         client->sequence += (int32_t)client->count;
         client->count = 0;
+
         /* A tiered run has fewer outages, and must not take longer. */
         client_later(client, 1 + sim_random(sim, (sim->tiered ? 3 : 1) * THINK_US_MAX));
         return;
     }
+
     if (sim->validated && call->status == STI_E_INVALID_ARGUMENT) {
         client_later(client, 1); /* validator.c has registered the schema */
         return;
     }
+
     /* A leader that does not know yet that it was replaced lacks the newer batches. */
     if (call->deposed && call->status == STI_E_OUT_OF_ORDER_SEQUENCE) {
         client_again(client, call);
         return;
     }
+
     if ((sti_status_traits(call->status) & STI_TRAIT_FATAL) != 0 ||
         call->status == STI_E_CORRUPT_BATCH || call->status == STI_E_INVALID_ARGUMENT) {
         sim_fail(sim, "node %d refuses batch %u of producer %u in partition %d: %s %s",
                  (int)call->node->id, client->first, client->number, (int)client->partition,
                  sti_status_name(call->status), call->err.msg);
     }
+
     client_again(client, call);
 }
 
@@ -567,12 +606,14 @@ static void take_records(struct call *call, const struct sti_slice *slice)
 {
     struct sti_batch_iter iter = {0};
     struct sti_record record;
+
     for (size_t at = 0; at < slice->len; at += (size_t)iter.header.total_len) {
         if (sti_batch_iter_init(&iter, slice->data + at, slice->len - at, STI_BATCH_INFLATED_MAX,
                                 &call->err) != STI_OK) {
             sim_fail(call->sim, "node %d sends a broken batch: %s", (int)call->node->id,
                      call->err.msg);
         }
+
         while (sti_batch_iter_next(&iter, &record, &call->err) == STI_OK) {
             if (record.offset < call->of.fetch.row.offset) {
                 continue;
@@ -580,11 +621,13 @@ static void take_records(struct call *call, const struct sti_slice *slice)
             if (call->record_count == FETCH_RECORDS_MAX) {
                 abort();
             }
+
             struct record *taken = &call->records[call->record_count++];
             taken->offset = record.offset;
             memcpy(&taken->value, record.value, sizeof taken->value);
         }
     }
+
     sti_batch_iter_fini(&iter);
 }
 
@@ -600,13 +643,16 @@ static void fetch_done(struct sti_fetch *args)
 {
     struct call *call = args->user;
     const struct sti_fetch_row *row = &call->of.fetch.row;
+
     call->records = malloc(FETCH_RECORDS_MAX * sizeof *call->records); /* too large to clear */
     if (call->records == NULL) {
         abort();
     }
+
     for (uint32_t i = 0; i < row->slice_count; i++) {
         take_records(call, &row->slices[i]);
     }
+
     call->by_follower = sim_racks_check(call->node, row);
     sti_fetch_release(args);
     look_at_isr(call);
@@ -629,6 +675,7 @@ static void consumer_step(struct client *client)
     struct call *call = call_new(client, fetch_send, 0);
     uint32_t bytes =
         client->last_pass ? REREAD_BYTES : 500 + (uint32_t)sim_random(client->sim, 20000);
+
     call->of.fetch.rows[0] = &call->of.fetch.row;
     call->deleted_end = client->sim->clients->deleters[client->partition].offset;
     call->deleted_epoch = client->sim->clients->deleters[client->partition].leader_epoch;
@@ -659,6 +706,7 @@ static void consumer_read(struct client *client, const struct call *call)
     const struct sti_fetch_row *row = &call->of.fetch.row;
     struct sim *sim = client->sim;
     int node_id = (int)call->node->id, partition = (int)client->partition;
+
     if (!call->by_follower) {
         sim_history_leader(sim, client->partition, row->current_leader_epoch, call->node->id);
     }
@@ -671,11 +719,13 @@ static void consumer_read(struct client *client, const struct call *call)
                  "%lld on",
                  node_id, partition, (long long)client->offset, (long long)row->diverging_offset);
     }
+
     if (!call->by_follower && row->log_start >= 0 && row->log_start < call->deleted_end &&
         row->current_leader_epoch >= call->deleted_epoch) {
         sim_fail(sim, "node %d serves partition %d from %lld, but records below %lld were deleted",
                  node_id, partition, (long long)row->log_start, (long long)call->deleted_end);
     }
+
     bool knows = row->high_watermark >= 0 && !call->in_doubt && !call->by_follower;
     if (knows && row->high_watermark < client->watermark) {
         sim_fail(sim, "the high watermark of partition %d goes back from %lld to %lld at node %d",
@@ -686,6 +736,7 @@ static void consumer_read(struct client *client, const struct call *call)
         sim_fail(sim, "node %d shows partition %d up to %lld, beyond the high watermark %lld",
                  node_id, partition, (long long)row->next_offset, (long long)row->high_watermark);
     }
+
     for (uint32_t i = 0; i < call->record_count; i++) {
         if (call->records[i].offset != client->offset + i) {
             sim_fail(sim, "node %d skips offset %lld of partition %d", node_id,
@@ -694,8 +745,10 @@ static void consumer_read(struct client *client, const struct call *call)
         sim_history_record(sim, client->partition, call->records[i].offset, call->records[i].value,
                            "a read");
     }
+
     client->leader_epoch = row->current_leader_epoch;
     client->watermark = knows ? row->high_watermark : client->watermark;
+
     if (call->record_count > 0) {
         client->offset = row->next_offset;
         client->last_epoch = row->next_last_epoch;
@@ -731,6 +784,7 @@ static void rereader_step(struct client *client)
         client->offset = finish ? 0 : (int64_t)sim_random(sim, (uint64_t)end + 1);
         client->last_epoch = -1;
     }
+
     client->done = client->last_pass && client->offset >= end;
     if (!client->done) {
         consumer_step(client);
@@ -740,6 +794,7 @@ static void rereader_step(struct client *client)
 static void rereader_answered(struct client *client, struct call *call)
 {
     const struct sti_fetch_row *row = &call->of.fetch.row;
+
     if (call->status == STI_OK) {
         consumer_read(client, call);
     } else if (call->status == STI_E_OFFSET_OUT_OF_RANGE && client->offset < row->log_start &&
@@ -754,6 +809,7 @@ static void rereader_answered(struct client *client, struct call *call)
         consumer_answered(client, call);
         return;
     }
+
     client_later(client, client->last_pass ? 1 : sim_random(client->sim, REREAD_US_MAX));
 }
 
@@ -769,6 +825,7 @@ static void deletion_done(struct sti_list_offsets *args)
 static void deletion_send(struct call *call)
 {
     const struct sti_host *host = virtual_node_host(call->node->process, "clients");
+
     call->request.deadline_us = sti_now_us(host) + ACK_TIMEOUT_MS * UINT64_C(1000);
     int rc = sim_broker->delete_records(call->node->broker, &call->of.deletion.args, &call->err);
     if (rc != STI_OK) {
@@ -780,6 +837,7 @@ static void deletion_send(struct call *call)
 static int64_t first_needed(const struct sim *sim, int32_t partition)
 {
     int64_t offset = sim_group_committed(sim, partition);
+
     for (uint32_t i = 0; i < PRODUCERS + CONSUMERS; i++) {
         const struct client *other =
             i < PRODUCERS ? &sim->clients->producers[i] : &sim->clients->consumers[i - PRODUCERS];
@@ -796,15 +854,18 @@ static void deleter_step(struct client *client)
     if (sim->clients->finish) {
         return;
     }
+
     /* Half of the way, so that there is something left to delete during an outage. */
     int64_t needed = first_needed(sim, client->partition), before = (client->offset + needed) / 2;
     if (sim->seed % 2 == 0) { /* stop where the log of an old leader may diverge */
         int64_t stop = sim->clients->newest[client->partition].start + 1;
         before = stop < needed ? stop : needed;
     }
+
     if (before > sim->deleted_ends[client->partition]) {
         sim->deleted_ends[client->partition] = before;
     }
+
     struct call *call = call_new(client, deletion_send, 0);
     call->of.deletion.rows[0] = &call->of.deletion.row;
     call->of.deletion.row =
@@ -824,12 +885,15 @@ static void deleter_step(struct client *client)
 static void deleter_answered(struct client *client, struct call *call)
 {
     const struct sti_list_offsets_row *row = &call->of.deletion.row;
+
     if (call->status != STI_OK) {
         client_again(client, call);
         return;
     }
+
     sim_note(client->sim, "node %d has deleted partition %d up to %lld", (int)call->node->id,
              (int)client->partition, (long long)row->offset);
+
     if (row->offset > client->offset) {
         client->offset = row->offset;
         client->leader_epoch = row->leader_epoch;
@@ -849,6 +913,7 @@ void sim_clients_start(struct sim *sim)
         client->partition = (int32_t)i % sim->partition_count;
         client_later(client, sim_random(sim, THINK_US_MAX));
     }
+
     for (uint32_t i = 0; i < CONSUMERS; i++) {
         struct client *client = &clients->consumers[i];
         client_init(sim, client, consumer_step, consumer_answered);
@@ -856,6 +921,7 @@ void sim_clients_start(struct sim *sim)
         client->partition = (int32_t)i % sim->partition_count;
         client_later(client, sim_random(sim, THINK_US_MAX));
     }
+
     for (int32_t p = 0; sim->deletions && p < sim->partition_count; p++) {
         struct client *client = &clients->deleters[p];
         client_init(sim, client, deleter_step, deleter_answered);
@@ -863,6 +929,7 @@ void sim_clients_start(struct sim *sim)
         client->partition = p;
         client_later(client, sim_random(sim, DELETE_US_MAX));
     }
+
     for (int32_t p = 0; sim->tiered && p < sim->partition_count; p++) {
         struct client *client = &clients->rereaders[p];
         client_init(sim, client, rereader_step, rereader_answered);
@@ -890,9 +957,11 @@ bool sim_clients_done(const struct sim *sim)
     for (int32_t p = 0; sim->tiered && p < sim->partition_count; p++) {
         done = done && clients->rereaders[p].done;
     }
+
     for (uint32_t i = 0; i < PRODUCERS; i++) {
         done = done && clients->producers[i].done;
     }
+
     for (uint32_t i = 0; i < CONSUMERS; i++) {
         const struct client *client = &clients->consumers[i];
         done = done && client->offset >= sim_history_end(sim, client->partition);

@@ -71,6 +71,7 @@ static void staged_forget(const struct sti_storage_partition *part)
     if (staged == NULL) {
         sim_fail(current, "a staged log is closed twice");
     }
+
     *at = staged->next;
     free(staged);
 }
@@ -82,6 +83,7 @@ static const struct sim_disk *disk_of(const struct sti_storage_partition *part)
     if (log != NULL) {
         return log->opened != NULL ? log->disk : NULL;
     }
+
     const struct staged *staged = *staged_find(part);
     return staged != NULL ? staged->disk : NULL;
 }
@@ -110,6 +112,7 @@ static struct log *log_in_use(const struct sim_disk *disk, const char *topic, in
 {
     struct log *first = disk_log(disk, topic, partition);
     struct log *second = disk_log(disk->other, topic, partition);
+
     return first == NULL ||
                    (second != NULL && second->opened != NULL && second->role == LOG_CURRENT)
                ? second
@@ -161,6 +164,7 @@ static void sync_log(struct log *log)
 {
     unsigned cuts = log->cuts;
     int64_t end = written_end(log);
+
     take_time(log->disk, SYNC_US_MAX);
     if (cuts == log->cuts && end > log->synced_end) {
         log->synced_end = end;
@@ -180,10 +184,12 @@ static void on_timer(struct sti_task *task)
 {
     struct opened *o =
         (struct opened *)(void *)((char *)task - offsetof(struct opened, timer.task));
+
     sync_log(o->log);
     if (!o->closed && o->events->synced != NULL) {
         o->events->synced(o->events_ctx, o->log->synced_end);
     }
+
     o->syncing = false;
     want_sync(o);
 }
@@ -194,10 +200,12 @@ static int on_sync(struct sti_storage_partition *part, struct sti_storage_sync *
     if (log == NULL) {
         return MEMORY->sync(part, op);
     }
+
     int rc = moves_on_write(log, true);
     if (rc == STI_OK) {
         sync_log(log);
     }
+
     op->synced_end = log->synced_end;
     op->done(op, rc, NULL);
     return STI_OK;
@@ -209,14 +217,17 @@ static struct log *log_new(struct sim_disk *disk, const struct sti_partition_id 
                            struct sti_storage_partition *part)
 {
     struct log *log = sim_alloc(sizeof *log);
+
     log->disk = disk;
     log->part = part;
     log->partition = id->partition;
     memcpy(log->topic_id, id->topic_id, sizeof log->topic_id);
     (void)snprintf(log->topic, sizeof log->topic, "%s", id->topic);
+
     if (log_count == sizeof all_logs / sizeof all_logs[0]) {
         abort();
     }
+
     all_logs[log_count++] = log;
     log->next = disk->logs;
     disk->logs = log;
@@ -237,26 +248,32 @@ static int on_open(void *self, const struct sti_storage_open *args,
     struct sim_disk *disk = self;
     struct sti_storage_settings settings = in_memory(args->settings);
     struct sti_storage_open plain = *args;
+
     plain.settings = &settings;
     take_time(disk, SYNC_US_MAX);
+
     if ((args->flags & STI_STORAGE_CREATE) != 0 &&
         disk_log(disk, args->id->topic, args->id->partition) == NULL &&
         space_check(disk, SPACE_BLOCK_BYTES, err) != STI_OK) {
         *part = NULL;
         return STI_E_DISK_FULL;
     }
+
     int rc = MEMORY->open(disk->store, &plain, part, state, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     struct log *log = disk->logs;
     while (log != NULL && log->part != *part) {
         log = log->next;
     }
+
     if (log == NULL) {
         log = log_new(disk, args->id, *part);
         moves_on_create(log);
     }
+
     struct opened *o = sim_alloc(sizeof *o);
     *o = (struct opened){.timer.task.run = on_timer,
                          .log = log,
@@ -296,12 +313,14 @@ static int append_if_space(const struct sim_disk *disk, struct sti_storage_parti
     for (uint32_t i = 0; i < op->batch_count; i++) {
         bytes += op->batches[i]->len;
     }
+
     if (space_check(disk, bytes, &err) == STI_OK) {
         return MEMORY->append(part, op);
     }
     if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
         return STI_E_WOULD_BLOCK;
     }
+
     op->bytes_needed = bytes;
     op->done(op, err.code, &err);
     return STI_OK;
@@ -319,16 +338,19 @@ static int on_append(struct sti_storage_partition *part, struct sti_storage_appe
     if (log->bad > log->bad_from) {
         return STI_E_POISONED;
     }
+
     if (sim_chance(log->disk->sim, 8) || hang_us(log->disk) > 0) {
         if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
             return STI_E_WOULD_BLOCK;
         }
         take_time(log->disk, APPEND_US_MAX);
     }
+
     for (uint32_t i = 0; log->disk->sim->queues != NULL && i < op->batch_count; i++) {
         sim_queues_epoch_seen(log->disk->sim, log->topic, log->partition,
                               op->batches[i]->leader_epoch, op->batches[i]->base_offset);
     }
+
     int rc = append_if_space(log->disk, part, op);
     if (log->opened != NULL) { /* it may be closed once `done` has run */
         want_sync(log->opened);
@@ -347,6 +369,7 @@ static void cut_at(struct log *log, int64_t end)
 static int on_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
     struct log *log = log_of(part);
+
     take_time(log->disk, APPEND_US_MAX);
     int rc = space_check(log->disk, SPACE_BLOCK_BYTES, err);
     rc = rc == STI_OK ? MEMORY->truncate(part, offset, err) : rc;
@@ -380,11 +403,13 @@ static bool frees_segment(struct sti_storage_partition *part, int64_t start)
 static int on_trim(struct sti_storage_partition *part, int64_t start, struct sti_err *err)
 {
     struct log *log = log_of(part);
+
     take_time(log->disk, SYNC_US_MAX);
     if (log->disk->limited && !frees_segment(part, start) &&
         space_check(log->disk, SPACE_BLOCK_BYTES, err) != STI_OK) {
         return STI_E_DISK_FULL;
     }
+
     sim_tiers_trim(log->disk->sim, log->topic, log->partition, MEMORY, part, start);
     int rc = MEMORY->trim(part, start, err);
     if (rc == STI_OK && start > log->synced_end) {
@@ -393,6 +418,7 @@ static int on_trim(struct sti_storage_partition *part, int64_t start, struct sti
     if (rc == STI_OK && log->bad <= start) {
         log->bad_from = log->bad;
     }
+
     return rc;
 }
 
@@ -432,8 +458,10 @@ static int on_headers(struct sti_storage_partition *part, int64_t offset, int64_
     if (log->disk->sim->transactions && end_offset - offset > LONG_SCAN) {
         take_time(log->disk, SCAN_US_MAX); /* calls arrive while the state of producers is loaded */
     }
+
     bool bad = log->bad > log->bad_from && offset < log->bad && end_offset > log->bad_from;
     int rc = STI_OK;
+
     if (!bad || offset < log->bad_from) {
         rc = MEMORY->headers(part, offset, bad ? log->bad_from : end_offset, visit, arg, err);
     }
@@ -465,10 +493,12 @@ static int on_replace(struct sti_storage_partition *part, struct sti_storage_par
 {
     struct log *log = log_of(part);
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     disk_check_handle(staged, log->disk->instance, "replace");
     staged_forget(staged);
     MEMORY->state(staged, &state);
     take_time(log->disk, SYNC_US_MAX);
+
     int rc = MEMORY->replace(part, staged, err);
     if (rc == STI_OK && state.log_start <= log->bad_from && state.written_end >= log->bad) {
         log->bad_from = log->bad;
@@ -488,6 +518,7 @@ static void tell_corruption(struct sti_task *task)
     struct scrub *scrub = (struct scrub *)(void *)task;
     const struct opened *o = scrub->log->opened;
     struct sti_err err;
+
     if (o == scrub->opened && !o->closed && o->events->damaged != NULL) {
         sti_err_set(&err, STI_E_DATA_LOSS, "damaged");
         o->events->damaged(o->events_ctx, &err);
@@ -507,17 +538,21 @@ void sim_disk_corrupt(struct sim_disk *disk, int32_t partition)
 {
     struct sti_err err;
     const char *topic = disk->sim->transactions && partition == 0 ? SIM_LATEST : SIM_TOPIC;
+
     struct log *log = log_in_use(disk, topic, partition);
     if (disk->sim->files || log == NULL || log->opened == NULL || log->synced_end == 0 ||
         log->bad > log->bad_from) {
         return;
     }
+
     struct sti_storage_state state = {.struct_size = sizeof state};
     MEMORY->state(log->part, &state);
+
     int64_t first = sim_is_tiered(disk->sim, topic) ? state.log_start : 0;
     if (first >= log->synced_end) {
         return;
     }
+
     int64_t offset = first + (int64_t)sim_random(disk->sim, (uint64_t)(log->synced_end - first));
     int rc = MEMORY->headers(log->part, offset, offset + 1, note_batch, log, &err);
     if (rc == STI_E_OFFSET_OUT_OF_RANGE) {
@@ -526,6 +561,7 @@ void sim_disk_corrupt(struct sim_disk *disk, int32_t partition)
     if (rc != 1) {
         abort();
     }
+
     sim_note(disk->sim, "%s-%d is corrupt from offset %lld to %lld of %lld", log->topic,
              (int)partition, (long long)log->bad_from, (long long)log->bad,
              (long long)written_end(log));
@@ -554,21 +590,26 @@ static int close_log(struct sti_storage_partition *part, bool sync, struct sti_e
         staged_forget(part);
         return MEMORY->close(part, err);
     }
+
     struct opened *o = log->opened;
     if (o->closed || o->reads > 0) {
         sim_fail(current, "%s-%d is closed %s", log->topic, (int)log->partition,
                  o->closed ? "twice" : "during a read");
     }
+
     o->closed = true;
     if (o->host->timer_cancel(o->host->ctx, &o->timer)) {
         o->syncing = false;
     }
+
     while (o->syncing) {
         take_time(log->disk, 100);
     }
+
     if (sync) {
         sync_log(log);
     }
+
     log->opened = NULL;
     free(o);
     return MEMORY->close(part, err);
@@ -590,11 +631,13 @@ static int on_remove(void *self, const struct sti_partition_id *id, struct sti_e
     if (moves_on_remove(disk, id, err) != STI_OK) {
         return STI_E_IO;
     }
+
     struct log **at = &disk->logs;
     while (*at != NULL &&
            ((*at)->partition != id->partition || strcmp((*at)->topic, id->topic) != 0)) {
         at = &(*at)->next;
     }
+
     struct log *log = *at;
     int rc = MEMORY->remove(disk->store, id, err);
     if (rc == STI_OK && log != NULL) {
@@ -605,6 +648,7 @@ static int on_remove(void *self, const struct sti_partition_id *id, struct sti_e
         }
         all_logs[i] = all_logs[--log_count]; /* it is not freed: a scrub may still refer to it */
     }
+
     return rc;
 }
 
@@ -620,6 +664,7 @@ static int on_space(void *self, struct sti_storage_space *out, struct sti_err *e
     if (!disk->limited) {
         return MEMORY->space(disk->store, out, err);
     }
+
     *out = space_measure(disk);
     return STI_OK;
 }
@@ -665,6 +710,7 @@ static int files_open(void *self, const struct sti_storage_open *args,
     for (int32_t i = 0; i < current->node_count; i++) {
         disk = current->nodes[i].disk->store == self ? current->nodes[i].disk : disk;
     }
+
     if (*part != NULL) {
         struct log *log = disk_log(disk, args->id->topic, args->id->partition);
         log = log != NULL ? log : log_new(disk, args->id, *part);
@@ -695,6 +741,7 @@ static int files_trim(struct sti_storage_partition *part, int64_t start, struct 
 void sim_disk_files(struct sim_disk *disk, struct virtual_node *process, void *store)
 {
     static struct sti_storage files;
+
     files = *FILES;
     files.open = files_open;
     files.close = files_close;
@@ -711,26 +758,31 @@ static struct sim_disk *disk_new(struct sim *sim, enum disk_instance instance)
 {
     struct sim_disk *disk = sim_alloc(sizeof *disk);
     struct sti_err err;
+
     disk->sim = current = sim;
     disk->instance = instance;
     disk->conf.bytes_max = INT64_C(1) << 32;
+
     if (vtable.open == NULL) {
         vtable_init();
     }
     if (sim->files) {
         return disk;
     }
+
     const struct sti_lifecycle *life = sti_plugin_storage_memory.life;
     if (life->create(sim->host, &disk->conf, &disk->store, &err) != STI_OK ||
         life->start(disk->store, &err) != STI_OK) {
         abort();
     }
+
     return disk;
 }
 
 struct sim_disk *sim_disk_new(struct sim *sim)
 {
     struct sim_disk *disk = disk_new(sim, DISK_FIRST);
+
     if (sim->moves) {
         disk->other = disk_new(sim, DISK_SECOND);
         disk->other->other = disk;
@@ -741,6 +793,7 @@ struct sim_disk *sim_disk_new(struct sim *sim)
 void sim_disk_attach(struct sim_disk *disk, struct virtual_node *process)
 {
     struct sti_storage for_broker = vtable;
+
     for_broker.read = on_broker_read;
     for (; disk != NULL; disk = disk_next(disk)) {
         const char *name = disk_names[disk->instance];
@@ -764,6 +817,7 @@ static void lose_tail(struct log *log)
     if (log->synced_end >= end) {
         return;
     }
+
     int64_t keep = log->synced_end +
                    (int64_t)sim_random(log->disk->sim, (uint64_t)(end - log->synced_end) + 1);
     if (keep < end &&
@@ -773,6 +827,7 @@ static void lose_tail(struct log *log)
     if (MEMORY->truncate(log->part, keep, &err) != STI_OK) {
         abort();
     }
+
     sim_note(log->disk->sim, "%s-%d loses offsets %lld to %lld", log->topic, (int)log->partition,
              (long long)keep, (long long)end);
 }
@@ -780,16 +835,19 @@ static void lose_tail(struct log *log)
 static void crash(struct sim_disk *disk, bool power)
 {
     struct sti_err err;
+
     for (struct log *log = disk->logs; log != NULL; log = log->next) {
         if (disk->sim->files) {
             log->part = NULL;
             continue;
         }
+
         moves_on_crash(log);
         if (log->opened != NULL) {
             (void)MEMORY->close(log->part, &err);
             log->opened = NULL;
         }
+
         if (power) {
             lose_tail(log);
             log->synced_end = written_end(log);
@@ -817,10 +875,12 @@ static int64_t copy_batch(const struct log *from, const struct log *to, int64_t 
                                     .max_bytes = 1,
                                     .slices = &slice,
                                     .slice_max = 1};
+
     if (sti_storage_read_wait(MEMORY->read, from->part, &read, &err) != STI_OK ||
         sti_batch_header_decode(slice.data, slice.len, &header, &err) != STI_OK) {
         abort();
     }
+
     struct sti_slice rest =
         sti_slice_borrow(slice.data + STI_BATCH_PATCH_LEN, header.total_len - STI_BATCH_PATCH_LEN);
     struct sti_append_batch batch = {.struct_size = sizeof batch,
@@ -835,9 +895,11 @@ static int64_t copy_batch(const struct log *from, const struct log *to, int64_t 
     struct sti_storage_append append = {
         .struct_size = sizeof append, .batch_count = 1, .batches = &batches};
     memcpy(batch.head, slice.data, sizeof batch.head);
+
     if (sti_storage_append_wait(MEMORY->append, to->part, &append, &err) != STI_OK) {
         abort();
     }
+
     sti_slice_release(&slice);
     return batch.last_offset + 1;
 }
@@ -847,6 +909,7 @@ static void copy_records(const struct log *from, struct log *to)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_err err;
+
     MEMORY->state(from->part, &state);
     int64_t start = state.log_start;
     to->synced_end = start;
@@ -857,9 +920,11 @@ static void copy_records(const struct log *from, struct log *to)
     if (start > 0 && MEMORY->reset(to->part, to->synced_end, &err) != STI_OK) {
         abort();
     }
+
     while (to->synced_end < state.written_end) {
         to->synced_end = copy_batch(from, to, to->synced_end > start ? to->synced_end : start);
     }
+
     if (start > 0 && MEMORY->trim(to->part, start, &err) != STI_OK) {
         abort();
     }
@@ -872,6 +937,7 @@ static void copy_base(const struct log *from, const struct log *to)
     struct sti_err err;
     void *data = NULL;
     size_t len;
+
     if (MEMORY->blob_get(from->part, name, &data, &len, &err) == STI_OK &&
         !sim_chance(from->disk->sim, 3) &&
         MEMORY->blob_put(to->part, name, data, len, &err) != STI_OK) {
@@ -884,6 +950,7 @@ struct sim_disk *sim_disk_copy(const struct sim_disk *disk)
 {
     static const struct sti_storage_events events = {.struct_size = sizeof events};
     struct sim_disk *copy = sim_disk_new(disk->sim);
+
     for (const struct log *log = disk->logs; log != NULL && !disk->sim->files; log = log->next) {
         struct sti_partition_id id = {
             .struct_size = sizeof id, .partition = log->partition, .topic = log->topic};
@@ -895,16 +962,19 @@ struct sim_disk *sim_disk_copy(const struct sim_disk *disk)
         struct sti_storage_state state = {.struct_size = sizeof state};
         struct sti_storage_partition *part;
         struct sti_err err;
+
         memcpy(id.topic_id, log->topic_id, sizeof id.topic_id);
         if (MEMORY->open(copy->store, &args, &part, &state, &err) != STI_OK) {
             abort();
         }
+
         struct log *to = log_new(copy, &id, part);
         to->settings = log->settings;
         copy_records(log, to);
         copy_base(log, to);
         (void)MEMORY->close(part, &err);
     }
+
     return copy;
 }
 

@@ -51,8 +51,10 @@ static void arm(const struct sim *sim, struct sti_timer *timer, uint64_t us)
 static void lasting_end(struct lasting *fault)
 {
     struct sim *sim = fault->sim;
+
     fault->active = false;
     fault->end(fault);
+
     /* Often inject the next fault while the cluster is still recovering. */
     if (!sim->faults->over && sim_chance(sim, 2) &&
         sim->host->timer_cancel(sim->host->ctx, &sim->faults->timer)) {
@@ -117,6 +119,7 @@ static void strike_hang(struct sim *sim, struct lasting *fault)
 static void on_stopped(struct sim_node *node)
 {
     struct lasting *fault = &node->sim->faults->machines[node->id - 1];
+
     if (node->sim->faults->over) {
         sim_node_boot(node);
     } else {
@@ -148,11 +151,13 @@ static bool may_lose(struct sim *sim, const struct sim_node *node)
         may = may && !faults->cuts[i].active && !other->paused;
         running |= other->broker != NULL && other != node ? 1u << other->id : 0;
     }
+
     for (int32_t i = 0; i < sim->node_count; i++) {
         const struct sim_node *other = &sim->nodes[i];
         all = all && sim_node_all_in_sync(other) && !sim_disk_is_corrupt(other->disk);
         may = may && sim_node_covered(other, running);
     }
+
     faults->lost = faults->lost && !all;
     may = may && running != 0 && !faults->lost && !faults->lossless && !sim->loses &&
           sim->replication > 2;
@@ -184,9 +189,11 @@ static void strike_machine(struct sim *sim, struct lasting *fault)
         bool safe = may_lose(sim, node) && (kind != 7 || may_replace(sim));
         bool commit = sim->flush_policy == STI_FLUSH_COMMIT;
         sim_node_kill(node, !sim->files && kind < 6 && (safe || commit || any_power(sim)));
+
         if (kind == 7 && safe) {
             sim_node_replace_disk(node);
         }
+
         sim->faults->lost = sim->faults->lost || (safe && kind != 6 && (kind == 7 || !commit));
         lasting_begin(sim, fault, end_down, down_us_max(sim));
     }
@@ -228,11 +235,13 @@ static void end_cut(struct lasting *fault)
 static void strike_network(struct sim *sim, struct lasting *fault)
 {
     uint64_t kind = sim_random(sim, 4);
+
     for (int32_t i = 0; i < sim->node_count; i++) {
         bool hit = &sim->nodes[i] != fault->node && (kind == 0 || sim_chance(sim, 2));
         fault->out[i] = hit && kind != 1;
         fault->in[i] = hit && kind != 2;
     }
+
     lasting_begin(sim, fault, end_cut, CUT_US_MAX);
     set_cuts(fault, true);
 }
@@ -253,11 +262,14 @@ static void on_next(struct sti_task *task)
     struct sim_faults *faults =
         (struct sim_faults *)(void *)((char *)task - offsetof(struct sim_faults, timer.task));
     struct sim *sim = faults->sim;
+
     if (faults->over) {
         return;
     }
+
     uint64_t i = sim_random(sim, (uint64_t)sim->node_count);
     struct lasting *fault = &faults->machines[i];
+
     if (faults->blackout) {
         faults->blackout = false;
         strike_all(sim);
@@ -276,6 +288,7 @@ static void on_next(struct sti_task *task)
     } else if (!fault->active) {
         strike_machine(sim, fault);
     }
+
     faults->aimed = NULL;
     uint64_t quiet_us = (sim->transactions ? (sim->node_count > 1 ? 3u : 1u)
                          : sim->tiered || sim->moves || sim->heartbeats || sim->full_disks ? 2u
@@ -292,8 +305,10 @@ static void on_logged(void *arg, int32_t node_id, const char *event)
     bool delicate = strcmp(event, "node_registered") == 0 || strcmp(event, "node_fenced") == 0 ||
                     strcmp(event, "metadata_leader") == 0 ||
                     (sim->tiered && strcmp(event, "log_renewed") == 0);
+
     sim_moves_logged(sim, node_id, event);
     sim_queues_logged(sim, event);
+
     if (strcmp(event, "replica_differs") == 0) {
         sim_fail(sim, "node %d has a replica that differs from its leader", (int)node_id);
     }
@@ -309,12 +324,15 @@ static void on_logged(void *arg, int32_t node_id, const char *event)
 void sim_faults_start(struct sim *sim)
 {
     struct sim_faults *faults = sim_alloc(sizeof *faults);
+
     faults->lost = sim->faults != NULL; /* an earlier fault may not be repaired yet */
     sim->faults = faults;
+
     faults->sim = sim;
     for (int32_t i = 0; i < sim->node_count; i++) {
         faults->machines[i].node = faults->cuts[i].node = &sim->nodes[i];
     }
+
     faults->timer.task.run = on_next;
     sim_store_disturb(sim, true);
     sim_moves_disturb(sim, true);
@@ -338,11 +356,13 @@ void sim_faults_during_repair(struct sim *sim)
     if (sim->seed % 2 == 1) {
         return;
     }
+
     for (int32_t i = 0; i < sim->node_count; i++) {
         if (sim->nodes[i].process == NULL) {
             sim_node_boot(&sim->nodes[i]);
         }
     }
+
     virtual_host_run(sim->vh, sim_random(sim, AT_ONCE_US_MAX));
     sim_faults_start(sim);
     sim->faults->lossless = true;
@@ -355,16 +375,19 @@ void sim_faults_during_repair(struct sim *sim)
 void sim_faults_controllers(struct sim *sim)
 {
     int64_t ends[SIM_PARTITIONS_MAX];
+
     virtual_host_run(sim->vh, 2000000 + sim_random(sim, QUIET_US_MAX));
     int32_t first = (int32_t)sim_random(sim, 2); /* one of three may survive, without a quorum */
     for (int32_t i = first; i < sim->controllers; i++) {
         sim_node_kill(&sim->nodes[i], sim_chance(sim, 2));
     }
+
     /* The first round may end before the session expires. */
     for (int round = 0; round < 3; round++) {
         for (int32_t p = 0; p < sim->partition_count; p++) {
             ends[p] = sim_history_end(sim, p);
         }
+
         virtual_host_run(sim->vh, 3000000);
         for (int32_t p = 0; p < sim->partition_count; p++) {
             if (sim_history_end(sim, p) == ends[p]) {
@@ -372,6 +395,7 @@ void sim_faults_controllers(struct sim *sim)
             }
         }
     }
+
     for (int32_t i = first; i < sim->controllers; i++) {
         sim_node_boot(&sim->nodes[i]);
     }
@@ -380,11 +404,13 @@ void sim_faults_controllers(struct sim *sim)
 void sim_faults_heal(struct sim *sim)
 {
     struct sim_faults *faults = sim->faults;
+
     sim_note(sim, "no more faults");
     faults->over = true;
     sim_store_disturb(sim, false);
     sim_moves_disturb(sim, false);
     sim_space_disturb(sim, false);
+
     for (int32_t i = 0; i < sim->node_count; i++) {
         struct lasting *of_node[] = {&faults->machines[i], &faults->cuts[i]};
         for (int k = 0; k < 2; k++) {

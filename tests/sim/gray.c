@@ -24,9 +24,11 @@ void sim_gray_hang(struct sim_node *node, uint64_t us)
     struct sim *sim = node->sim;
     uint64_t until_us = virtual_host_now_us(sim->vh) + us;
     bool metadata = sim_chance(sim, 2);
+
     sim_note(sim, "the disk of node %d hangs%s", (int)node->id,
              metadata ? ", with its metadata" : "");
     sim_disk_hang(node->disk, until_us);
+
     if (metadata) {
         virtual_node_hang_syncs(node->process, until_us);
     }
@@ -48,14 +50,17 @@ static void cut_brokers(struct sim *sim, const struct sim_node *node, bool cut, 
 static void expect_takeover(struct sim *sim, const struct sim_node *node)
 {
     int64_t ends[SIM_PARTITIONS_MAX] = {0};
+
     virtual_host_run(sim->vh, IN_FLIGHT_US);
     for (int32_t p = 0; p < sim->partition_count; p++) {
         ends[p] = sim_history_end(sim, p);
     }
+
     virtual_host_run(sim->vh, TAKEOVER_US - IN_FLIGHT_US);
     for (int32_t p = 0; p < sim->partition_count; p++) {
         struct sti_node_info leader = {.struct_size = sizeof leader};
         struct sti_err err;
+
         if (sim_history_end(sim, p) == ends[p]) {
             sim_fail(sim, "partition %d waits for node %d", (int)p, (int)node->id);
         }
@@ -88,6 +93,7 @@ static void expect_named(struct sim *sim, const struct sim_node *node, const cha
     const struct sim_node *other = node == last ? last - 1 : last;
     struct verdict verdict = {.node_id = node->id, .impairment = "none"};
     struct sti_err err;
+
     (void)sim_broker->describe_cluster(other->broker, NULL, on_described, &verdict, &err);
     if (strcmp(verdict.impairment, name) != 0) {
         sim_fail(sim, "the impairment of node %d is %s, not %s", (int)node->id, verdict.impairment,
@@ -118,6 +124,7 @@ static void hang_shared_disk(struct sim *sim, const struct sim_node *healthy)
             sim_disk_hang(sim->nodes[i].disk, virtual_host_now_us(sim->vh) + SHARED_US);
         }
     }
+
     virtual_host_run(sim->vh, SHARED_US);
     if (events.fenced > 1 || events.handovers > 0 || events.controllers > RESIGNS_MAX) {
         sim_fail(sim, "a shared disk has caused %d fencings, %d handovers and %d new controllers",
@@ -129,31 +136,38 @@ void sim_gray_run(struct sim *sim, enum sim_gray kind)
 {
     int32_t index = sim->controllers + (int32_t)sim_random(sim, (uint64_t)sim->replication);
     struct sim_node *node = &sim->nodes[index];
+
     virtual_host_run(sim->vh, START_US + sim_random(sim, IN_FLIGHT_US));
     if (kind == SIM_GRAY_SHARED_DISK || kind == SIM_GRAY_FOLLOWERS) {
         virtual_host_watch(sim->vh, on_logged, NULL);
     }
+
     if (kind == SIM_GRAY_SHARED_DISK) {
         hang_shared_disk(sim, sim_chance(sim, 2) ? node : NULL);
         return;
     }
+
     if (kind == SIM_GRAY_DISK) {
         sim_gray_hang(node, TAKEOVER_US + IN_FLIGHT_US);
         expect_takeover(sim, node);
         return;
     }
+
     /* A follower that is cut off earlier lacks acknowledged records, and must not take over. */
     cut_brokers(sim, node, true, kind == SIM_GRAY_FOLLOWERS && sim_chance(sim, 2) ? LAG_US : 0);
     expect_takeover(sim, node);
+
     if (kind == SIM_GRAY_FIREWALL) {
         expect_named(sim, node, "unreachable");
     }
+
     bool handed_over = kind == SIM_GRAY_FOLLOWERS && events.handovers > 0;
     if (handed_over) {           /* the node counts as impaired for as long as the link is cut */
         sim_clients_finish(sim); /* saves time */
         virtual_host_run(sim->vh, WAITING_US);
         expect_named(sim, node, "followers_lost");
     }
+
     cut_brokers(sim, node, false, 0);
     if (handed_over) {
         virtual_host_run(sim->vh, NOTICED_US);

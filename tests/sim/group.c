@@ -156,6 +156,7 @@ static void on_go(struct sti_task *task)
 {
     struct errand *e = (struct errand *)(void *)((char *)task - offsetof(struct errand, go.task));
     int rc = STI_E_UNAVAILABLE;
+
     if (e->node->broker != NULL) {
         rc = e->commits        ? sim_broker->group_call(e->node->broker, &e->of.commit, &e->err)
              : e->sim->classic ? sim_broker->group_classic(e->node->broker, &e->of.classic, &e->err)
@@ -182,6 +183,7 @@ static struct errand *errand_new(struct lane *lane)
 {
     const struct member *member = lane->member;
     struct errand *e = sim_alloc(sizeof *e);
+
     e->sim = member->sim;
     e->node = &member->sim->nodes[lane->target];
     e->go.task.run = on_go;
@@ -205,6 +207,7 @@ static void lane_send(struct lane *lane, struct errand *e, uint64_t patience_us)
     lane->errand = e;
     e->lane = lane;
     arm(e->sim->host, &lane->timer, patience_us);
+
     if (e->node->process == NULL) {
         send_back(e, STI_E_UNAVAILABLE); /* connection refused */
     } else {
@@ -251,19 +254,23 @@ static void forget(struct member *member)
 static void poll_done(struct sti_group_poll *call)
 {
     struct errand *e = call->user;
+
     e->err = call->err;
     e->leader_hint = call->leader_hint;
+
     if (call->status == STI_OK) {
         (void)snprintf(e->id, sizeof e->id, "%s", call->member);
         e->epoch = call->epoch;
         e->unchanged = call->unchanged;
     }
+
     for (uint32_t i = 0; i < call->assigned_count; i++) {
         const struct sti_group_row *row = call->assigned[i];
         memcpy(e->sim->group->topic_id, row->topic_id, sizeof row->topic_id);
         e->reads[row->partition] = true;
         e->offsets[row->partition] = row->offset;
     }
+
     send_back(e, call->status);
 }
 
@@ -272,6 +279,7 @@ static void poll_step(struct lane *lane)
     struct member *member = lane->member;
     struct errand *e = errand_new(lane);
     uint32_t owned = 0;
+
     memcpy(e->committed, member->sim->group->committed, sizeof e->committed);
     for (int32_t p = 0; p < member->sim->partition_count; p++) {
         member->late[p] = member->late[p] && member->commits.errand != NULL;
@@ -282,6 +290,7 @@ static void poll_step(struct lane *lane)
             owned++;
         }
     }
+
     e->topics[0] = SIM_TOPIC;
     e->of.poll =
         (struct sti_group_poll){.struct_size = sizeof e->of.poll,
@@ -306,8 +315,10 @@ static void begin(struct member *member, const struct errand *e, int32_t p)
 {
     struct sim *sim = member->sim;
     struct sim_group *group = sim->group;
+
     sim_note(sim, "member %u has partition %d from offset %lld on, in epoch %d", member->number,
              (int)p, (long long)e->offsets[p], (int)e->epoch);
+
     if (e->offsets[p] < e->committed[p] && e->doubts == group->doubts) {
         sim_fail(sim, "member %u begins partition %d at %lld, but %lld was committed",
                  member->number, (int)p, (long long)e->offsets[p], (long long)e->committed[p]);
@@ -316,6 +327,7 @@ static void begin(struct member *member, const struct errand *e, int32_t p)
         sim_fail(sim, "member %u begins partition %d at %lld, and records from %lld on are missed",
                  member->number, (int)p, (long long)e->offsets[p], (long long)group->processed[p]);
     }
+
     if (e->epoch > group->given[p] && e->doubts == group->doubts) {
         group->given[p] = e->epoch;
         memcpy(group->given_to[p], e->id, sizeof group->given_to[p]);
@@ -326,21 +338,26 @@ static void begin(struct member *member, const struct errand *e, int32_t p)
 static void poll_answered(struct lane *lane, struct errand *e)
 {
     struct member *member = lane->member;
+
     /* The call is from the member's previous process. */
     if (strcmp(e->member_id, member->id) != 0) {
         lane_again(lane, -1);
         return;
     }
+
     if (e->status == STI_E_UNKNOWN_MEMBER) {
         sim_note(member->sim, "member %u was removed: %s", member->number, e->err.msg);
         forget(member);
     }
+
     if (e->status != STI_OK) {
         lane_again(lane, e->leader_hint);
         return;
     }
+
     memcpy(member->id, e->id, sizeof member->id);
     member->epoch = e->epoch;
+
     for (int32_t p = 0; p < member->sim->partition_count && !e->unchanged; p++) {
         if (e->reads[p] && !member->reads[p]) {
             begin(member, e, p);
@@ -348,6 +365,7 @@ static void poll_answered(struct lane *lane, struct errand *e)
         member->late[p] = !e->reads[p] && (member->reads[p] || member->late[p]);
         member->reads[p] = e->reads[p];
     }
+
     arm(member->sim->host, &lane->timer, 1);
 }
 
@@ -368,8 +386,10 @@ static void commit_step(struct lane *lane)
     struct sim *sim = member->sim;
     struct errand *e = errand_new(lane);
     uint32_t count = 0;
+
     for (int32_t p = 0; p < sim->partition_count; p++) {
         int64_t left = sim_history_end(sim, p) - member->at[p];
+
         /* A commit without a member ID would set the offsets of an empty group, as an admin tool
          * does. A member of Kafka's protocols may commit any partition. */
         bool late = !member->reads[p] && member->at[p] > 0 && sim_chance(sim, LATE_ODDS) &&
@@ -377,13 +397,16 @@ static void commit_step(struct lane *lane)
         if (!member->reads[p] && !late) {
             continue;
         }
+
         if (left > 0 && !late) {
             int64_t most = 1 + (int64_t)sim_random(sim, RECORDS_MAX);
             member->at[p] += left < most || sim->group->finish ? left : most;
         }
+
         if (member->at[p] > sim->group->processed[p]) {
             sim->group->processed[p] = member->at[p];
         }
+
         e->rows[count] = (struct sti_group_row){.struct_size = sizeof e->rows[count],
                                                 .topic = SIM_TOPIC,
                                                 .partition = p,
@@ -393,11 +416,13 @@ static void commit_step(struct lane *lane)
         e->committed[p] = sim->group->given[p]; /* the epoch before the commit is sent */
         count++;
     }
+
     if (count == 0) {
         free(e);
         arm(sim->host, &lane->timer, 1 + sim_random(sim, THINK_US_MAX));
         return;
     }
+
     e->commits = true;
     e->of.commit =
         (struct sti_group_call){.struct_size = sizeof e->of.commit,
@@ -422,6 +447,7 @@ static void commit_answered(struct lane *lane, struct errand *e)
     for (uint32_t i = 0; e->status == STI_OK && i < e->of.commit.row_count; i++) {
         const struct sti_group_row *row = &e->rows[i];
         int32_t p = row->partition;
+
         if (row->status != STI_OK) {
             continue;
         }
@@ -434,15 +460,18 @@ static void commit_answered(struct lane *lane, struct errand *e)
             group->committed[p] = row->offset;
         }
     }
+
     if (e->status != STI_OK) {
         lane_again(lane, e->leader_hint);
         return;
     }
+
     /* A rebalance by heartbeats takes longer, and most of them should complete. */
     if (!group->finish && sim_chance(sim, sim->heartbeats ? 5 * CRASH_ODDS : CRASH_ODDS)) {
         sim_note(sim, "member %u ends, and another one begins", member->number);
         forget(member);
     }
+
     arm(sim->host, &lane->timer, 1 + sim_random(sim, THINK_US_MAX));
 }
 
@@ -452,23 +481,28 @@ static void classic_done(struct sti_group_classic *call)
 {
     struct errand *e = call->user;
     const struct sti_classic_result *result = &call->result;
+
     e->err = call->err;
     e->leader_hint = call->leader_hint;
     e->epoch = result->generation;
     (void)snprintf(e->id, sizeof e->id, "%s", result->member == NULL ? "" : result->member);
+
     e->plan = (struct plan){.count = result->skip_assignment ? 0 : result->member_count};
     if (e->plan.count > PLAN_MAX) {
         sim_fail(e->sim, "the group has %u members", e->plan.count);
     }
+
     for (uint32_t i = 0; i < e->plan.count; i++) {
         (void)snprintf(e->plan.ids[i], sizeof e->plan.ids[i], "%s", result->members[i]->name);
     }
+
     for (uint32_t p = 0; p < (uint32_t)e->sim->partition_count; p++) {
         if (e->plan.count > 0) { /* each generation moves the partitions */
             e->plan.reads[(p + (uint32_t)e->epoch) % e->plan.count][p] = 1;
         }
         e->reads[p] = p < result->assignment_len && result->assignment[p] != 0;
     }
+
     send_back(e, call->status);
 }
 
@@ -481,6 +515,7 @@ static void offsets_ask(const struct member *member, struct errand *e)
             .struct_size = sizeof e->rows[p], .topic = SIM_TOPIC, .partition = p};
         e->row_ptrs[p] = &e->rows[p];
     }
+
     e->commits = true;
     e->of.commit = (struct sti_group_call){.struct_size = sizeof e->of.commit,
                                            .operation = STI_GROUP_OFFSETS,
@@ -499,6 +534,7 @@ static void classic_step(struct lane *lane)
     struct errand *e = errand_new(lane);
     bool joins = member->next == STI_CLASSIC_JOIN, syncs = member->next == STI_CLASSIC_SYNC;
     uint32_t count = joins ? 1 : syncs ? member->plan.count : 0;
+
     e->plan = member->plan;
     for (uint32_t i = 0; i < count; i++) {
         e->entry_rows[i] = (struct sti_classic_entry){.struct_size = sizeof e->entry_rows[i],
@@ -507,6 +543,7 @@ static void classic_step(struct lane *lane)
                                                       .name = joins ? "turns" : e->plan.ids[i]};
         e->entries[i] = &e->entry_rows[i];
     }
+
     e->of.classic = (struct sti_group_classic){.struct_size = sizeof e->of.classic,
                                                .operation = member->next,
                                                .request = &e->request,
@@ -521,6 +558,7 @@ static void classic_step(struct lane *lane)
                                                .session_timeout_ms = SESSION_MS,
                                                .done = classic_done,
                                                .user = e};
+
     if (member->next == 0) {
         offsets_ask(member, e);
     }
@@ -532,6 +570,7 @@ static void classic_begin(struct member *member, struct errand *e)
 {
     e->epoch = member->epoch;
     memcpy(e->id, member->id, sizeof e->id);
+
     for (int32_t p = 0; p < member->sim->partition_count; p++) {
         member->reads[p] = member->assigned[p];
         e->offsets[p] = e->rows[p].offset < 0 ? 0 : e->rows[p].offset;
@@ -554,6 +593,7 @@ static void classic_synced(struct member *member, const struct errand *e)
             sim_fail(member->sim, "members %u and %u have partition %d in generation %d",
                      member->number, group->synced_by[p], (int)p, (int)member->epoch);
         }
+
         group->synced[p] = member->epoch;
         group->synced_by[p] = member->number;
     }
@@ -563,10 +603,12 @@ static void classic_answered(struct lane *lane, struct errand *e)
 {
     struct member *member = lane->member;
     uint64_t pause_us = 1;
+
     if (e->life != member->life) { /* the call is from the member's previous process */
         lane_again(lane, -1);
         return;
     }
+
     if (e->status == STI_E_UNKNOWN_MEMBER || e->status == STI_E_FENCED) {
         sim_note(member->sim, "member %u needs an id: %s", member->number, e->err.msg);
         forget(member);
@@ -591,6 +633,7 @@ static void classic_answered(struct lane *lane, struct errand *e)
     } else {
         pause_us = HEARTBEAT_US;
     }
+
     arm(member->sim->host, &lane->timer, pause_us);
 }
 
@@ -608,6 +651,7 @@ static void heartbeat_own(struct member *member, struct errand *e, bool all_fiel
             member->late[p] = true;
             sim->reached[SIM_REVOCATIONS]++;
         }
+
         member->late[p] = member->late[p] && member->commits.errand != NULL;
         if (member->assigned[p] || member->reads[p] || member->late[p]) {
             revoking = revoking || !member->assigned[p];
@@ -618,6 +662,7 @@ static void heartbeat_own(struct member *member, struct errand *e, bool all_fiel
             count++;
         }
     }
+
     if (all_fields || (member->must_acknowledge && (!revoking || sim_chance(sim, 2)))) {
         e->of.poll.owned = (const struct sti_group_row *const *)(void *)e->row_ptrs;
         e->of.poll.owned_count = count;
@@ -631,10 +676,12 @@ static void heartbeat_fill(struct member *member, struct errand *e)
     bool is_static = member->number == 0;
     bool all_fields =
         member->epoch == 0 || !member->responded || member->connected != e->node->process;
+
     member->connected = e->node->process;
     member->responded = false;
     e->topics[0] = SIM_TOPIC;
     e->heartbeat.struct_size = sizeof e->heartbeat;
+
     e->of.poll = (struct sti_group_poll){.struct_size = sizeof e->of.poll,
                                          .member_epoch = member->epoch,
                                          .request = &e->request,
@@ -663,6 +710,7 @@ static void heartbeat_step(struct lane *lane)
 {
     struct member *member = lane->member;
     struct errand *e = errand_new(lane);
+
     if (member->next == 0) {
         offsets_ask(member, e);
         e->of.commit.flags = STI_GROUP_KAFKA;
@@ -680,6 +728,7 @@ static void heartbeat_step(struct lane *lane)
         }
         heartbeat_fill(member, e);
     }
+
     member->next = STI_CLASSIC_HEARTBEAT;
     lane_send(lane, e, POLL_PATIENCE_US);
 }
@@ -690,6 +739,7 @@ static void heartbeat_assign(struct member *member, const struct errand *e, int3
 {
     struct sim_group *group = member->sim->group;
     int32_t epoch = member->assigned_epochs[p] = e->doubts == group->doubts ? e->epoch : 0;
+
     member->sim->reached[SIM_ASSIGNMENTS]++;
     for (struct member *other = group->members; other < group->members + MEMBERS; other++) {
         if (other != member && other->reads[p] && other->assigned_epochs[p] > 0 &&
@@ -708,10 +758,12 @@ static void heartbeat_accept(struct member *member, const struct errand *e)
                  "in epoch %d",
                  member->number, (int)member->replaced_epoch);
     }
+
     sim->reached[SIM_JOINS] += member->epoch == 0;
     member->epoch = e->epoch;
     member->responded = true;
     member->must_acknowledge = member->must_acknowledge || !e->unchanged;
+
     for (int32_t p = 0; p < sim->partition_count; p++) {
         if (e->reads[p] && !member->assigned[p]) {
             heartbeat_assign(member, e, p);
@@ -743,15 +795,18 @@ static void heartbeat_answered(struct lane *lane, struct errand *e)
     struct member *member = lane->member;
     struct sim *sim = member->sim;
     uint64_t pause_us = 1;
+
     if (e->life != member->life) { /* the call is from the member's previous process */
         lane_again(lane, -1);
         return;
     }
+
     if (!e->commits && (e->status == STI_E_UNKNOWN_MEMBER || e->status == STI_E_UNKNOWN_EPOCH ||
                         e->status == STI_E_FENCED || e->status == STI_E_PRECONDITION)) {
         sim->reached[SIM_EVICTIONS]++;
         forget(member);
     }
+
     memcpy(member->id, e->member_id, sizeof member->id);
     if (e->status != STI_OK) {
         sim_note(sim, "member %u: node %d: %s %s", member->number, (int)e->node->id,
@@ -759,6 +814,7 @@ static void heartbeat_answered(struct lane *lane, struct errand *e)
         lane_again(lane, e->leader_hint);
         return;
     }
+
     if (e->commits) {
         heartbeat_begin(member, e);
     } else {
@@ -769,6 +825,7 @@ static void heartbeat_answered(struct lane *lane, struct errand *e)
                                               : e->heartbeat.interval_ms;
         pause_us += sim_random(sim, max_ms * 1000 + 1);
     }
+
     arm(sim->host, &lane->timer, pause_us);
 }
 
@@ -782,13 +839,16 @@ void sim_group_start(struct sim *sim)
         member->sim = sim;
         member->number = i;
         member->polls = (struct lane){.step = poll_step, .responded = poll_answered};
+
         if (sim->classic) {
             member->polls = (struct lane){.step = classic_step, .responded = classic_answered};
         } else if (sim->heartbeats) {
             member->polls = (struct lane){.step = heartbeat_step, .responded = heartbeat_answered};
         }
+
         member->next = STI_CLASSIC_JOIN;
         member->commits = (struct lane){.step = commit_step, .responded = commit_answered};
+
         struct lane *const lanes[] = {&member->polls, &member->commits};
         for (int k = 0; k < 2; k++) {
             lanes[k]->member = member;
@@ -805,6 +865,7 @@ void sim_group_doubt(struct sim *sim)
         memset(sim->group->committed, 0, sizeof sim->group->committed);
         memset(sim->group->given, 0, sizeof sim->group->given);
         memset(sim->group->synced, 0, sizeof sim->group->synced);
+
         for (unsigned i = 0; i < MEMBERS; i++) {
             struct member *member = &sim->group->members[i];
             memset(member->assigned_epochs, 0, sizeof member->assigned_epochs);
@@ -835,13 +896,16 @@ static bool all_read(const struct sim *sim, bool tell)
             count += member->reads[p];
             readers[p] += member->reads[p];
         }
+
         all = all && member->id[0] != '\0' && count >= sim->partition_count / MEMBERS;
         all = all && (!sim->heartbeats || (member->epoch > 0 && !member->must_acknowledge &&
                                            member->replaced_epoch == 0));
+
         if (tell) {
             sim_note(sim, "member %u has the id '%s' and %d partitions", i, member->id, (int)count);
         }
     }
+
     for (int32_t p = 0; p < sim->partition_count; p++) {
         all = all && readers[p] == 1;
     }
@@ -851,6 +915,7 @@ static bool all_read(const struct sim *sim, bool tell)
 bool sim_group_done(const struct sim *sim, bool tell)
 {
     bool done = all_read(sim, tell);
+
     for (int32_t p = 0; p < sim->partition_count; p++) {
         int64_t end = sim_history_end(sim, p);
         if (sim->group->committed[p] < end) {

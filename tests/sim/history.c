@@ -38,21 +38,25 @@ void sim_history_record(struct sim *sim, int32_t partition, int64_t offset, uint
     if (offset < 0) {
         sim_fail(sim, "partition %d: a record has no offset by %s", (int)partition, source);
     }
+
     while (offset >= known->room) {
         int64_t room = known->room == 0 ? 1024 : 2 * known->room;
         known->values = realloc(known->values, (size_t)room * sizeof *known->values);
         if (known->values == NULL) {
             abort();
         }
+
         memset(known->values + known->room, 0,
                (size_t)(room - known->room) * sizeof *known->values);
         known->room = room;
     }
+
     if (known->values[offset] != 0 && known->values[offset] != value) {
         sim_fail(sim, "offset %lld of partition %d was %llx, and is %llx by %s", (long long)offset,
                  (int)partition, (unsigned long long)known->values[offset],
                  (unsigned long long)value, source);
     }
+
     known->values[offset] = value;
     known->end = offset >= known->end ? offset + 1 : known->end;
 }
@@ -64,6 +68,7 @@ void sim_history_leader(struct sim *sim, int32_t partition, int32_t epoch, int32
     while (i < known->leader_count && known->leaders[i].epoch != epoch) {
         i++;
     }
+
     if (i < known->leader_count) {
         if (known->leaders[i].node_id != node_id) {
             sim_fail(sim, "nodes %d and %d both lead partition %d in epoch %d",
@@ -116,6 +121,7 @@ static void copy_log(struct sim *sim, const struct sim_node *node, int32_t parti
     struct sti_storage_partition *part = sim_disk_find(node->disk, partition);
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_slice slice = {0};
+
     sim_disk_storage->state(part, &state);
     struct sti_storage_read op = {.struct_size = sizeof op,
                                   .flags = STI_READ_MEMORY,
@@ -131,10 +137,12 @@ static void copy_log(struct sim *sim, const struct sim_node *node, int32_t parti
             sim_fail(sim, "node %d: partition %d cannot be read at %lld", (int)node->id,
                      (int)partition, (long long)op.offset);
         }
+
         out->bytes = realloc(out->bytes, out->len + (size_t)slice.len);
         if (out->bytes == NULL) {
             abort();
         }
+
         memcpy(out->bytes + out->len, slice.data, (size_t)slice.len);
         out->len += (size_t)slice.len;
         op.offset = op.next_offset;
@@ -164,20 +172,24 @@ static void check_log(struct sim *sim, int32_t partition, const struct copy *log
     struct sti_err err;
     struct sti_batch_header first = {.base_offset = 0};
     int64_t end = 0;
+
     if (sim->deletions || sim->tiered) { /* the history has the deleted and the remote records */
         first.base_offset = common_start(sim, partition);
         (void)sti_batch_header_decode(log->bytes, log->len, &first, &err);
     }
+
     for (; end < first.base_offset; end++) {
         check_record(sim, partition, end, sim->history->partitions[partition].values[end], next,
                      producers);
     }
+
     for (size_t at = 0; at < log->len; at += (size_t)iter.header.total_len) {
         if (sti_batch_iter_init(&iter, log->bytes + at, log->len - at, STI_BATCH_INFLATED_MAX,
                                 &err) != STI_OK ||
             iter.header.base_offset != end) {
             sim_fail(sim, "partition %d is broken at %lld", (int)partition, (long long)end);
         }
+
         while (sti_batch_iter_next(&iter, &record, &err) == STI_OK) {
             uint64_t value;
             memcpy(&value, record.value, sizeof value);
@@ -185,6 +197,7 @@ static void check_log(struct sim *sim, int32_t partition, const struct copy *log
         }
         end = sti_batch_last_offset(&iter.header) + 1;
     }
+
     sti_batch_iter_fini(&iter);
     if (end < sim_history_end(sim, partition)) {
         sim_fail(sim, "partition %d ends at %lld, and clients were told of records up to %lld",
@@ -200,6 +213,7 @@ static void compare(struct sim *sim, int32_t partition, const struct sim_node *a
     while (at < of_a->len && at < of_b->len) {
         struct sti_batch_header ha = {0}, hb = {0};
         struct sti_err err;
+
         if (sti_batch_header_decode(of_a->bytes + at, of_a->len - at, &ha, &err) != STI_OK ||
             sti_batch_header_decode(of_b->bytes + at, of_b->len - at, &hb, &err) != STI_OK ||
             ha.total_len != hb.total_len ||
@@ -214,6 +228,7 @@ static void compare(struct sim *sim, int32_t partition, const struct sim_node *a
         }
         at += (size_t)ha.total_len;
     }
+
     if (of_a->len != of_b->len) {
         sim_fail(sim, "nodes %d and %d have %zu and %zu bytes of partition %d", (int)a->id,
                  (int)b->id, of_a->len, of_b->len, (int)partition);
@@ -223,6 +238,7 @@ static void compare(struct sim *sim, int32_t partition, const struct sim_node *a
 void sim_history_check(struct sim *sim, const uint32_t *counts, uint32_t producers)
 {
     uint32_t *next = sim_alloc(producers * sizeof *next);
+
     for (int32_t p = 0; p < sim->partition_count; p++) {
         struct copy first = {0};
         const struct sim_node *holder = NULL;
@@ -231,24 +247,29 @@ void sim_history_check(struct sim *sim, const uint32_t *counts, uint32_t produce
             if (sim_disk_find(sim->nodes[i].disk, p) == NULL) {
                 continue;
             }
+
             copy_log(sim, &sim->nodes[i], p, &copy);
             if (holder == NULL) {
                 holder = &sim->nodes[i];
                 first = copy;
                 continue;
             }
+
             compare(sim, p, holder, &first, &sim->nodes[i], &copy);
             free(copy.bytes);
         }
+
         check_log(sim, p, &first, next, producers);
         free(first.bytes);
     }
+
     for (uint32_t i = 0; i < producers; i++) {
         if (next[i] != counts[i]) {
             sim_fail(sim, "producer %u has sent %u records, and %u are there", i, counts[i],
                      next[i]);
         }
     }
+
     free(next);
 }
 
@@ -262,14 +283,17 @@ bool sim_history_settled(const struct sim *sim, bool tell)
         for (int32_t i = 0; i < sim->node_count; i++) {
             struct sti_storage_partition *part = sim_disk_find(sim->nodes[i].disk, p);
             struct sti_storage_state state = {.struct_size = sizeof state};
+
             if (part == NULL) {
                 continue;
             }
+
             sim_disk_storage->state(part, &state);
             settled = settled && (end < 0 || state.written_end == end) &&
                       sim_node_isr(&sim->nodes[i], p) == (uint32_t)sim->replication;
             end = state.written_end;
             replicas++;
+
             if (tell) {
                 sim_note(sim, "node %d has partition %d up to %lld, epoch %d, and knows %u in sync",
                          (int)sim->nodes[i].id, (int)p, (long long)end, (int)state.last_epoch,
@@ -278,5 +302,6 @@ bool sim_history_settled(const struct sim *sim, bool tell)
         }
         settled = settled && replicas == sim->replication;
     }
+
     return settled;
 }

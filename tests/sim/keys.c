@@ -42,18 +42,22 @@ static void call_until_ok(struct sim *sim, struct call *call)
         call->node = &sim->nodes[attempt % sim->node_count];
         call->done = call->node->broker == NULL;
         call->status = STI_E_UNAVAILABLE;
+
         if (!call->done) {
             const struct sti_host *host = virtual_node_host(call->node->process, "clients");
             host->post(host->ctx, &call->task);
         }
+
         do {
             virtual_host_run(sim->vh, STEP_US);
         } while (!call->done);
+
         if (call->status == STI_OK || call->status == STI_E_ALREADY_EXISTS) {
             return;
         }
         virtual_host_run(sim->vh, (uint64_t)attempt * 1000u);
     }
+
     sim_fail(sim, "all nodes refuse a call: %s", sti_status_name(call->status));
 }
 
@@ -75,6 +79,7 @@ void sim_topic_create(struct sim *sim, const char *name,
                       const struct sti_config_entry *const *config, uint32_t count)
 {
     struct call call = {.task.run = create_run};
+
     call.create = (struct sti_topic_change){.struct_size = sizeof call.create,
                                             .partitions = 1,
                                             .replication = sim->replication,
@@ -119,9 +124,11 @@ void sim_keys_write(struct sim *sim, uint32_t keys, bool tombstones)
     struct sti_batch_builder *builder;
     const uint8_t *data;
     size_t len;
+
     if (sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL) != STI_OK) {
         abort();
     }
+
     for (; keys != 0; keys &= keys - 1) {
         uint8_t key = (uint8_t)__builtin_ctz(keys);
         if (sti_batch_builder_append(builder, sti_now_ms(sim->host), &key, 1,
@@ -130,9 +137,11 @@ void sim_keys_write(struct sim *sim, uint32_t keys, bool tombstones)
             abort();
         }
     }
+
     if (sti_batch_builder_finish(builder, &data, &len, NULL) != STI_OK) {
         abort();
     }
+
     struct sti_slice slice = sti_slice_borrow(data, len);
     struct sti_produce_row row = {
         .struct_size = sizeof row, .topic = topic, .slices = &slice, .slice_count = 1};
@@ -155,10 +164,12 @@ struct sim_keys sim_keys_stored(const struct sim_node *node)
     struct sim_keys stored = {0};
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_batch_iter iter = {0};
+
     struct sti_storage_partition *part = sim_disk_find_topic(node->disk, topic, 0);
     if (part != NULL) {
         sim_disk_storage->state(part, &state);
     }
+
     for (stored.end = state.log_start; stored.end < state.written_end;) {
         struct sti_slice slice;
         struct sti_record record;
@@ -170,18 +181,22 @@ struct sim_keys sim_keys_stored(const struct sim_node *node)
                                         .max_bytes = 1,
                                         .slices = &slice,
                                         .slice_max = 1};
+
         if (sti_storage_read_wait(sim_disk_storage->read, part, &read, &err) != STI_OK ||
             sti_batch_iter_init(&iter, slice.data, slice.len, 0, &err) != STI_OK) {
             abort();
         }
+
         while (sti_batch_iter_next(&iter, &record, &err) == STI_OK) {
             uint32_t key = 1u << record.key[0];
             stored.mentioned |= key;
             stored.live = record.value != NULL ? stored.live | key : stored.live & ~key;
         }
+
         stored.end = read.next_offset;
         sti_slice_release(&slice);
     }
+
     sti_batch_iter_fini(&iter);
     return stored;
 }

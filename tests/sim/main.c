@@ -94,6 +94,7 @@ void sim_note(const struct sim *sim, const char *format, ...)
 void sim_fail(const struct sim *sim, const char *format, ...)
 {
     va_list args;
+
     va_start(args, format);
     printf("seed %" PRIu64 " FAILED at %.6f s: ", sim->seed,
            (double)virtual_host_now_us(sim->vh) / 1e6);
@@ -125,6 +126,7 @@ static void choose_transactions(struct sim *sim)
 static void sim_init(struct sim *sim, uint64_t seed)
 {
     static const char *addresses[SIM_NODES_MAX];
+
     sim->seed = seed;
     sim->files = files;
     sim->conditional = conditional;
@@ -144,27 +146,33 @@ static void sim_init(struct sim *sim, uint64_t seed)
     sim->dir = test_dir_new("sim");
     sim->controllers = controllers ? SIM_CONTROLLERS : 0;
     sim->node_count = controllers ? SIM_CONTROLLERS + 2 : SIM_CLUSTER ? 3 : 1;
+
     if (gray && seed % SIM_GRAY_KINDS == SIM_GRAY_FOLLOWERS) {
         sim->controllers = 1;
         sim->node_count++;
     }
+
     sim->cuts_refuse =
         gray ? seed % SIM_GRAY_KINDS == SIM_GRAY_FIREWALL || seed / SIM_GRAY_KINDS % 2 == 0
              : seed % 4 == 0;
     sim->replication = sim->node_count - sim->controllers;
+
     if (scenario == sim_faults_zones) {
         sim->zones = true;
         sim->node_count = SIM_NODES_MAX;
     }
+
     sim->partition_count =
         heartbeats ? SIM_PARTITIONS_MAX : 1 + (int32_t)sim_random(sim, SIM_PARTITIONS_MAX);
     sim->flush_policy = (int32_t)sim_random(sim, 3);
+
     if (backups && seed % 2 == 0) {
         sim->node_count = sim->replication = 1;
     }
     if (transactions) {
         choose_transactions(sim);
     }
+
     virtual_host_jitter(sim->vh, (uint32_t)sim_random(sim, 300));
     virtual_host_sync_time(sim->vh, 1 + (uint32_t)sim_random(sim, 5000));
     (void)snprintf(sim->weather[0], sizeof sim->weather[0], "seed=%u", (unsigned)seed);
@@ -177,6 +185,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
                    200 + (unsigned)sim_random(sim, 3000));
     sim->bandwidth = bandwidth ? (uint64_t)BANDWIDTH_MIN << sim_random(sim, 4) : 0;
     sim_history_init(sim);
+
     /* Other choices go by the lowest bits of the seed. */
     sim->tiered =
         tiered || (!gray && scenario != sim_faults_tombstones && !__builtin_parityll(seed));
@@ -186,6 +195,7 @@ static void sim_init(struct sim *sim, uint64_t seed)
         sim->tiered_later = !transactions && scenario != sim_faults_recover &&
                             scenario != sim_faults_mixed && sim_chance(sim, 4);
     }
+
     for (int32_t i = 0; i < sim->node_count; i++) {
         sim_node_init(sim, &sim->nodes[i], i + 1);
         addresses[i] = sim->nodes[i].address;
@@ -201,6 +211,7 @@ static const char *sim_problem(const struct sim *sim, bool tell)
                           : !sim_group_done(sim, tell) ? "the consumer group is not done"
                                                        : NULL;
     bool equal = sim_history_settled(sim, tell);
+
     problem = problem != NULL ? problem : sim_nodes_problem(sim);
     problem = problem != NULL || !sim->moves ? problem : sim_moves_problem(sim, tell);
     problem = problem != NULL || equal ? problem : "the replicas still differ";
@@ -217,10 +228,12 @@ static void sim_settle(struct sim *sim)
         i += virtual_host_now_us(sim->vh) < sim->slow_until_us ? 0 : 1;
         virtual_host_run(sim->vh, 100000);
     }
+
     const char *problem = sim_problem(sim, true);
     if (getenv("STREAMIT_TEST_LOG") != NULL) {
         virtual_host_tell_waits(sim->vh);
     }
+
     sim_fail(sim, "%d s after the last fault %s", SETTLE_S,
              problem != NULL ? problem : "the cluster has only just recovered");
 }
@@ -230,6 +243,7 @@ static void run_random_faults(struct sim *sim)
     if (sim_has_slow_move(sim)) {
         sim_moves_run_slow(sim);
     }
+
     sim_faults_start(sim);
     virtual_host_run(sim->vh, (uint64_t)FAULTS_S * 1000000u);
     sim_faults_heal(sim);
@@ -260,8 +274,10 @@ static int64_t run_records(struct sim *sim)
     if (deletions && sim_chance(sim, 3)) {
         sim_network_limit(sim, SLOW_LINK_MIN + sim_random(sim, 2 * SLOW_LINK_MIN));
     }
+
     sim_clients_start(sim);
     sim_group_start(sim);
+
     if (controllers) {
         sim_faults_controllers(sim);
     } else if (members) {
@@ -273,14 +289,17 @@ static int64_t run_records(struct sim *sim)
     } else {
         run_random_faults(sim);
     }
+
     virtual_host_run(sim->vh, 1000000);
     sim_clients_finish(sim);
     sim_group_finish(sim);
     sim_settle(sim);
     sim_clients_check(sim);
+
     if (conditional) {
         sim_mirrors_check(sim);
     }
+
     int64_t records = 0;
     for (int32_t p = 0; p < sim->partition_count; p++) {
         records += sim_history_end(sim, p);
@@ -353,6 +372,7 @@ static void reached_print(const struct sim *sim)
                  {"validator", SIM_VALIDATOR_WAITS, SIM_FILLS, sim->validated},
                  {"disks", SIM_FILLS, SIM_DELIVERIES, sim->full_disks},
                  {"queue", SIM_DELIVERIES, SIM_REACHED, sim->queues != NULL}};
+
     for (size_t k = 0; k < sizeof parts / sizeof *parts; k++) {
         if (!parts[k].shown) {
             continue;
@@ -362,6 +382,7 @@ static void reached_print(const struct sim *sim)
             printf("%c %u %s", i == parts[k].first ? ':' : ',', sim->reached[i], reached_names[i]);
         }
     }
+
     putchar('\n');
 }
 
@@ -394,9 +415,11 @@ static uint64_t sim_run(uint64_t seed)
 static void scatter_heap(void)
 {
     static void *volatile blocks[512];
+
     for (size_t i = 0; i < sizeof blocks / sizeof *blocks; i++) {
         blocks[i] = sim_alloc(24 + i * 7);
     }
+
     for (size_t i = 0; i < sizeof blocks / sizeof *blocks; i += 3) {
         free(blocks[i]);
     }
@@ -408,6 +431,7 @@ static void scatter_heap(void)
 static bool run_apart(uint64_t seed, bool scattered, uint64_t *hash)
 {
     int status;
+
     fflush(stdout);
     pid_t child = fork();
     if (child == 0) {
@@ -419,16 +443,19 @@ static bool run_apart(uint64_t seed, bool scattered, uint64_t *hash)
         fflush(stdout);
         _exit(0);
     }
+
     if (child < 0 || waitpid(child, &status, 0) != child) {
         perror("sim_cluster");
         return false;
     }
+
     if (WIFSIGNALED(status)) {
         printf("seed %" PRIu64 " FAILED: %s\n", seed,
                WTERMSIG(status) == SIGALRM ? "it hangs" : strsignal(WTERMSIG(status)));
     } else if (WEXITSTATUS(status) != 0 && WEXITSTATUS(status) != EXIT_REPORTED) {
         printf("seed %" PRIu64 " FAILED: a node has ended the process\n", seed);
     }
+
     return WIFEXITED(status) && WEXITSTATUS(status) == 0;
 }
 
@@ -494,6 +521,7 @@ static bool set_mode(const char *option)
     } else {
         return false;
     }
+
     return true;
 }
 
@@ -512,6 +540,7 @@ static const char *modes_conflict(void)
         (transactions || backups || controllers || members || gray || scenario != NULL)) {
         return "--conditional needs the plain clients and the random faults";
     }
+
     if (queues && (validated || backups || controllers || members || gray || scenario != NULL)) {
         return "--queues needs the random faults, and excludes --validator";
     }
@@ -521,6 +550,7 @@ static const char *modes_conflict(void)
     if (heartbeats && (classic || transactions || backups)) {
         return "--consumer-protocol excludes --classic, --transactions and --backups";
     }
+
     return NULL;
 }
 
@@ -531,21 +561,26 @@ int main(int argc, char **argv)
     for (int i = 1; i < argc; i++) {
         const char *value = i + 1 < argc ? argv[i + 1] : "";
         char *end = NULL;
+
         if (strcmp(argv[i], "-v") == 0) {
             verbose = true;
             continue;
         }
+
         if (set_mode(argv[i])) {
             continue;
         }
+
         if (strcmp(argv[i], "--replay") == 0) {
             replay = true;
             continue;
         }
+
         if (strcmp(argv[i], "--replication") == 0 && i + 1 < argc) {
             sim_replication_load(argv[++i]);
             continue;
         }
+
         if (strcmp(argv[i], "--mutant") == 0) {
             sim_mutant = (int)strtol(value, &end, 10);
         } else if (strcmp(argv[i], "--seed") == 0) {
@@ -554,31 +589,37 @@ int main(int argc, char **argv)
             first = strtoull(value, &end, 10);
             last = *end == '-' ? strtoull(end + 1, &end, 10) : first;
         }
+
         if (end == NULL || end == value || *end != '\0') {
             return usage();
         }
         i++;
     }
+
     if (modes_conflict() != NULL) {
         fprintf(stderr, "sim_cluster: %s\n", modes_conflict());
         return usage();
     }
+
     (void)setvbuf(stdout, NULL, _IOLBF, 0);
     if (verbose) {
         (void)setenv("STREAMIT_TEST_LOG", "1", 1);
     }
+
     uint64_t *hashes =
         mmap(NULL, 2 * sizeof *hashes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (hashes == MAP_FAILED) {
         perror("sim_cluster");
         return 2;
     }
+
     for (uint64_t seed = first; seed <= last && (sim_mutant == 0 || failed == 0); seed++) {
         bool ok = run_apart(seed, false, &hashes[0]);
         if (ok && replay) {
             ok = run_apart(seed, true, &hashes[1]) && hashes[0] == hashes[1];
             printf("seed %" PRIu64 "%s\n", seed, ok ? " does the same again" : " FAILED to replay");
         }
+
         if (!ok && sim_mutant != 0) {
             int mutant = sim_mutant;
             sim_mutant = 0;
@@ -587,6 +628,7 @@ int main(int argc, char **argv)
         }
         failed += ok ? 0 : 1;
     }
+
     printf("%" PRIu64 " of %" PRIu64 " seeds failed\n", failed, last - first + 1);
     return (failed == 0) == (sim_mutant == 0) ? 0 : 1;
 }

@@ -20,6 +20,7 @@ static void wait_healthy(struct sim *sim, const char *after)
         if (step == STEPS_MAX) {
             sim_fail(sim, "the cluster does not recover after %s", after);
         }
+
         virtual_host_run(sim->vh, STEP_US);
         for (int32_t i = 0; i < sim->node_count; i++) {
             in_sync = in_sync && sim_node_all_in_sync(&sim->nodes[i]);
@@ -38,15 +39,18 @@ static void replace_repeatedly(struct sim *sim, struct sim_node *node)
         sim_node_kill(node, false);
         sim_node_replace_disk(node);
         sim_node_boot(node);
+
         for (uint64_t pauses = 1 + sim_random(sim, PAUSES_MAX); pauses > 0; pauses--) {
             virtual_host_run(sim->vh, sim_random(sim, RUN_US_MAX));
             virtual_node_pause(slow->process, true);
             virtual_host_run(sim->vh, STEP_US);
             virtual_node_pause(slow->process, false);
         }
+
         virtual_node_pause(node->process, true);
         virtual_host_run(sim->vh, STEP_US);
     }
+
     virtual_node_pause(node->process, false);
     sim_faults_during_repair(sim);
     wait_healthy(sim, "a node was replaced repeatedly");
@@ -59,6 +63,7 @@ static char *copy_metadata(const struct sim_node *node, const char *name)
     if (asprintf(&copy, "%s/%s", node->sim->dir, name) < 0 || mkdir(copy, 0700) != 0) {
         abort();
     }
+
     test_dir_copy(node->data_dir, "metadata", copy);
     return copy;
 }
@@ -80,11 +85,13 @@ static void forget_commands(struct sim *sim, struct sim_node *node, struct sim_n
 {
     bool noticed = sim_chance(sim, 2);
     char *copy = copy_metadata(node, "forgetful");
+
     if (!noticed) {
         sim_node_kill(node, false);
         sim_node_boot(node);
         wait_healthy(sim, "a restart");
     }
+
     sim_node_kill(behind, false);
     virtual_host_run(sim->vh, 3000000);
     virtual_node_pause(complete->process, true);
@@ -99,6 +106,7 @@ static void forget_commands(struct sim *sim, struct sim_node *node, struct sim_n
 static void forget_acknowledgements(struct sim *sim, struct sim_node *node)
 {
     char *copy = copy_metadata(node, "alone");
+
     sim_node_kill(node, false);
     sim_node_boot(node);
     wait_healthy(sim, "a restart");
@@ -111,6 +119,7 @@ void sim_faults_members(struct sim *sim)
 {
     uint64_t first = sim_random(sim, 3);
     struct sim_node *node = &sim->nodes[first];
+
     wait_healthy(sim, "its start");
     if (sim->seed % 3 == 0) {
         replace_repeatedly(sim, node);

@@ -65,6 +65,7 @@ static void call_done(struct sti_produce *args)
         sim_fail(mirror->sim, "the copy of offset %lld has got offset %lld %s",
                  (long long)row->expected_offset, (long long)row->base_offset, row->err.msg);
     }
+
     int64_t end = row->status == STI_OK ? call->end : row->log_end;
     mirror->end = MAX(mirror->end, end);
     mirror->target = end >= 0 ? call->node->id - 1 : -1;
@@ -84,15 +85,18 @@ static void batch_make(struct call *call, int64_t from)
 {
     const uint8_t *data;
     size_t len;
+
     if (sti_batch_builder_new(&call->builder, STI_CODEC_NONE, 0, NULL) != STI_OK) {
         abort();
     }
+
     sti_batch_builder_rewrite(
         call->builder,
         &(struct sti_batch_header){.last_offset_delta = (int32_t)(call->end - 1 - from),
                                    .max_timestamp = -1,
                                    .producer_id = -1,
                                    .total_len = STI_BATCH_HEADER_LEN});
+
     for (int64_t at = source_next(from); at < call->end; at = source_next(at + 1)) {
         const struct sti_record record = {.offset = at - from,
                                           .timestamp = sti_now_ms(call->mirror->sim->host),
@@ -102,6 +106,7 @@ static void batch_make(struct call *call, int64_t from)
             abort();
         }
     }
+
     if (sti_batch_builder_finish(call->builder, &data, &len, NULL) != STI_OK) {
         abort();
     }
@@ -117,17 +122,21 @@ static void mirror_step(struct sti_task *task)
 {
     struct mirror *mirror = STI_CONTAINER_OF(task, struct mirror, timer.task);
     struct sim *sim = mirror->sim;
+
     if (mirror->end >= source_end) {
         return;
     }
+
     arm(sim->host, &mirror->timer, 1 + sim_random(sim, PAUSE_US_MAX));
     struct sim_node *node =
         &sim->nodes[mirror->target >= 0 ? (uint64_t)mirror->target
                                         : sim_random(sim, (uint64_t)sim->node_count)];
     mirror->target = -1;
+
     if (node->process == NULL) {
         return;
     }
+
     int64_t end = MAX(mirror->end, SOURCE_START) + 1 + (int64_t)sim_random(sim, OFFSETS_MAX);
     struct call *call = sim_alloc(sizeof *call);
     *call = (struct call){.go.task.run = call_run,
@@ -159,6 +168,7 @@ void sim_mirrors_start(struct sim *sim)
     const struct sti_config_entry mode = {.key = "append.mode", .value = "mirror"};
     const struct sti_config_entry flush = {.key = "flush.policy",
                                            .value = policies[sim->flush_policy]};
+
     sim_topic_create(sim, SIM_COPIES, (const struct sti_config_entry *[]){&mode, &flush}, 2);
     for (int i = 0; i < MIRRORS; i++) {
         mirrors[i] = (struct mirror){.timer.task.run = mirror_step, .sim = sim};
@@ -171,6 +181,7 @@ static void replica_check(const struct sim *sim, const struct sim_node *node)
     struct sti_storage_partition *part = sim_disk_find_topic(node->disk, SIM_COPIES, 0);
     struct sti_batch_iter iter = {0};
     int64_t next = source_next(0);
+
     for (int64_t offset = 0; offset < source_end;) {
         struct sti_slice slice;
         struct sti_record record;
@@ -182,20 +193,24 @@ static void replica_check(const struct sim *sim, const struct sim_node *node)
                                         .max_bytes = 1,
                                         .slices = &slice,
                                         .slice_max = 1};
+
         if (sti_storage_read_wait(sim_disk_storage->read, part, &read, &err) != STI_OK ||
             read.slice_count == 0 ||
             sti_batch_iter_init(&iter, slice.data, slice.len, 0, &err) != STI_OK) {
             sim_fail(sim, "node %d cannot read the copy at %lld", (int)node->id, (long long)offset);
         }
+
         for (; sti_batch_iter_next(&iter, &record, &err) == STI_OK; next = source_next(next + 1)) {
             if (record.offset != next || memcmp(record.value, &next, sizeof next) != 0) {
                 sim_fail(sim, "the copy on node %d differs at %lld", (int)node->id,
                          (long long)next);
             }
         }
+
         offset = read.next_offset;
         sti_slice_release(&slice);
     }
+
     sti_batch_iter_fini(&iter);
     if (next < source_end) {
         sim_fail(sim, "the copy on node %d lacks offset %lld", (int)node->id, (long long)next);
@@ -226,6 +241,7 @@ void sim_mirrors_check(struct sim *sim)
         }
         virtual_host_run(sim->vh, 100000);
     }
+
     for (int32_t i = 0; i < sim->node_count; i++) {
         replica_check(sim, &sim->nodes[i]);
     }

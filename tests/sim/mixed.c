@@ -25,6 +25,7 @@ static void random_faults(struct sim *sim)
         sim->slow_until_us = virtual_host_now_us(sim->vh) + FAULTS_US +
                              RESPONSE_BYTES_MAX * UINT64_C(1000000) / rate;
     }
+
     sim_faults_start(sim);
     virtual_host_run(sim->vh, FAULTS_US);
     sim_faults_heal(sim);
@@ -39,6 +40,7 @@ static void wait_healthy(struct sim *sim)
             (void)sim_history_settled(sim, true);
             sim_fail(sim, "between two scenarios %s", problem);
         }
+
         healthy_steps = problem == NULL ? healthy_steps + 1 : 0;
         step += virtual_host_now_us(sim->vh) < sim->slow_until_us ? 0 : 1;
         virtual_host_run(sim->vh, STEP_US);

@@ -61,6 +61,7 @@ static void alter_run(struct sti_task *task)
 {
     struct alteration *a = STI_CONTAINER_OF(task, struct alteration, task);
     struct sti_err err = {.code = STI_OK};
+
     int rc = sim_broker->alter_topic(a->node->broker, &a->args, &err);
     if (rc != STI_OK) {
         a->args.status = rc;
@@ -75,6 +76,7 @@ static void alter(const struct sim_node *node, const char *topic, enum disk_inst
     if (node->broker == NULL) {
         return;
     }
+
     const struct sti_host *host = virtual_node_host(node->process, "clients");
     struct alteration *a = sim_alloc(sizeof *a);
     *a = (struct alteration){.task.run = alter_run,
@@ -105,9 +107,11 @@ static void alter_next(struct sti_task *task)
 {
     const struct sim *sim = moves.sim;
     (void)task;
+
     if (!moves.disturbed) {
         return;
     }
+
     const struct sim_node *node = &sim->nodes[sim_random(sim, (uint64_t)sim->node_count)];
     const char *topic = SIM_TOPIC;
     uint64_t seen = 1;
@@ -116,6 +120,7 @@ static void alter_next(struct sti_task *task)
             topic = sim_chance(sim, ++seen) ? log->topic : topic;
         }
     }
+
     alter(node, topic,
           sim_node_wants_storage(node, topic, disk_names[DISK_FIRST]) ? DISK_SECOND : DISK_FIRST);
     sim->host->timer_arm(sim->host->ctx, &moves.timer,
@@ -185,6 +190,7 @@ int moves_on_write(struct log *log, bool is_sync)
 {
     struct sim *sim = log->disk->sim;
     uint64_t delay_us = 0;
+
     if (log->role == LOG_RETIRED && !is_sync) {
         sim_fail(sim, "node %d appends to the old copy of %s-%d", (int)node_id_of(log->disk),
                  log->topic, (int)log->partition);
@@ -192,8 +198,10 @@ int moves_on_write(struct log *log, bool is_sync)
     if (log->role != LOG_TARGET) {
         return STI_OK;
     }
+
     /* If records are deleted faster than the target syncs, the copy begins again each time. */
     bool recovered = (sim->deletions || sim->tiered) && log->target_syncs >= SLOW_SYNCS_MAX;
+
     /* A move syncs once before it holds the appends, and once while it does. */
     if (moves.slow_node == node_id_of(log->disk) && !recovered && is_sync &&
         ++log->target_syncs % 2 == 0) {
@@ -201,11 +209,13 @@ int moves_on_write(struct log *log, bool is_sync)
     } else if (moves.disturbed && sim_chance(sim, DELAY_ODDS)) {
         delay_us = sim_random(sim, sim_chance(sim, STALL_ODDS) ? STALL_US : DELAY_US_MAX);
     }
+
     if (delay_us > 0) {
         sim->reached[SIM_TARGET_DELAYS]++;
         disk_sleep(delay_us);
         disk_check_handle(log->part, log->disk->instance, is_sync ? "sync" : "append");
     }
+
     log->target_failed = log->target_failed || fails_by_chance(sim);
     return log->target_failed ? STI_E_IO : STI_OK;
 }
@@ -219,6 +229,7 @@ int moves_on_read(struct log *log, uint32_t flags)
     if ((flags & STI_READ_NO_WAIT) != 0) {
         return STI_E_WOULD_BLOCK;
     }
+
     log->opened->reads++;
     disk_sleep(sim_random(sim, READ_US_MAX));
     log->opened->reads--;
@@ -233,6 +244,7 @@ int moves_on_remove(const struct sim_disk *disk, const struct sti_partition_id *
     if (log == NULL || other_copy(log) == NULL) {
         return STI_OK;
     }
+
     aim_by_chance(disk);
     disk_sleep(sim_random(disk->sim, SWITCH_US_MAX));
     return fails_by_chance(disk->sim) ? sti_err_set(err, STI_E_IO, "the simulated disk fails")
@@ -245,10 +257,12 @@ int moves_on_remove(const struct sim_disk *disk, const struct sti_partition_id *
 static void check_switch(struct log *log)
 {
     struct log *old = other_copy(log);
+
     log->role = LOG_CURRENT;
     if (old == NULL) {
         return;
     }
+
     old->role = LOG_RETIRED;
     struct sti_storage_state from = disk_log_state(old), to = disk_log_state(log);
     if (log->target_failed || to.log_start != from.log_start || to.written_end < from.written_end ||
@@ -268,8 +282,10 @@ void sim_moves_logged(struct sim *sim, int32_t node_id, const char *event)
     if (strcmp(event, "replica_moved") != 0) {
         return;
     }
+
     sim->reached[SIM_MOVES_FINISHED]++;
     moves.slow_node = moves.slow_node == node_id ? 0 : moves.slow_node;
+
     for (struct sim_disk *disk = sim->nodes[node_id - 1].disk; disk != NULL;
          disk = disk_next(disk)) {
         for (struct log *log = disk->logs; log != NULL; log = log->next) {
@@ -279,6 +295,7 @@ void sim_moves_logged(struct sim *sim, int32_t node_id, const char *event)
             }
         }
     }
+
     sim_fail(sim, "node %d switches to a copy that lacks the settings of its topic", (int)node_id);
 }
 
@@ -294,9 +311,11 @@ static void on_logged_while_slow(void *arg, int32_t node_id, const char *event)
 void sim_moves_run_slow(struct sim *sim)
 {
     const struct sim_node *node = &sim->nodes[sim_random(sim, (uint64_t)sim->node_count)];
+
     virtual_host_run(sim->vh, WARM_UP_US);
     virtual_host_watch(sim->vh, on_logged_while_slow, sim);
     sim_note(sim, "the second disk of node %d is slow", (int)node->id);
+
     moves.slow_node = node->id;
     for (int step = 0; moves.slow_node != 0; step++) {
         if (step == SLOW_STEPS_MAX) {
@@ -326,5 +345,6 @@ const char *sim_moves_problem(const struct sim *sim, bool tell)
             }
         }
     }
+
     return settled ? NULL : "a replica has a copy in the wrong storage";
 }

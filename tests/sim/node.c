@@ -62,6 +62,7 @@ static const void *conf_of(const struct sim *sim, const struct part *part)
         (apr_initialize() != APR_SUCCESS || apr_pool_create(&pool, NULL) != APR_SUCCESS)) {
         abort();
     }
+
     void *conf = sim_alloc(plugin->conf_size);
     int rc = kernel_option_defaults(pool, plugin->options, part->instance, conf, &err);
     for (const char *const *set = part->sets; rc == STI_OK && *set != NULL; set++) {
@@ -71,25 +72,30 @@ static const void *conf_of(const struct sim *sim, const struct part *part)
                                 strncmp((*opt)->key, *set, strlen((*opt)->key)) != 0)) {
             opt++;
         }
+
         rc = *opt == NULL ? sti_err_set(&err, STI_E_CONFIG, "no option %s", *set)
                           : kernel_option_store_text(pool, *opt, part->instance, value, conf, &err);
     }
+
     if (rc != STI_OK) {
         sim_fail(sim, "options of %s: %s", part->instance, err.msg);
     }
     if (plugin == &sti_broker_plugin && sim->tight) {
         ((struct broker_conf *)conf)->transactions.first_epoch = LATE_EPOCH;
     }
+
     return conf;
 }
 
 static void provide(struct boot *boot, int i)
 {
     const struct sti_iface *const *iface = boot->parts[i].plugin->provides;
+
     if (i == 0) {
         sim_disk_files(boot->node->disk, boot->process, boot->selves[0]);
         return;
     }
+
     for (; iface != NULL && *iface != NULL; iface++) {
         virtual_node_provide(boot->process, boot->parts[i].instance, *iface, boot->selves[i]);
     }
@@ -146,25 +152,30 @@ static void set_for_scenario(struct sim_node *node, struct part *broker)
     static const char *const policies[] = {"flush_policy=onroll", "flush_policy=interval",
                                            "flush_policy=commit"};
     const char **set = broker->sets;
+
     while (*set != NULL) {
         set++;
     }
+
     if (sim->racks) {
         *set++ = sim_rack_option(node);
     } else if (sim->zones) {
         *set++ = sim_zone_option(node);
     }
+
     if (sim->tiered) {
         *set++ = sim->delete_delay;
         *set++ = "remote_cache_bytes=1m";
         *set++ = sim->seed % 3 == 0 ? "remote_uploads_max=1" : "remote_uploads_max=4";
     }
+
     if (sim->tiered || sim->transactions) {
         *set++ = "retention_clock_settle_ms=1000";
     }
     if (!sim->transactions) {
         return;
     }
+
     bool keeps_offsets = sim->queues != NULL && sim->loses && !sim->loses_offsets;
     *set++ = policies[keeps_offsets ? STI_FLUSH_COMMIT : sim->flush_policy];
     *set++ = "compaction_memory_bytes=64k";
@@ -177,6 +188,7 @@ void sim_node_boot(struct sim_node *node)
 {
     struct sim *sim = node->sim;
     int32_t voters = sim->controllers > 0 ? sim->controllers : sim->node_count;
+
     if (sim->zones && sim->seed % 2 == 1) {
         voters = sim->replication; /* node.cluster has no node of the last rack */
     }
@@ -194,9 +206,11 @@ void sim_node_boot(struct sim_node *node)
     node->process = boot->process = virtual_node_new(sim->vh, &facts, node->cluster_id);
     virtual_node_state(node->process, STI_NODE_STARTING);
     boot->first = sim->files ? 0 : 1;
+
     if (!sim->files) {
         sim_disk_attach(node->disk, node->process);
     }
+
     boot->task.run = boot_run;
     boot->node = node;
     (void)snprintf(boot->address, sizeof boot->address, "address=%s", node->address);
@@ -206,9 +220,11 @@ void sim_node_boot(struct sim_node *node)
 
     /* With a third of the seeds, replication has several live channels, and node 3 refuses some. */
     const char *threads = "threads=1";
+
     if (sim->seed % 3 == 1) {
         threads = node->id == 3 ? "threads=2" : "threads=4";
     }
+
     boot->parts[1] =
         (struct part){&sti_plugin_peer_sim,
                       "peer",
@@ -232,13 +248,16 @@ void sim_node_boot(struct sim_node *node)
          "opening_parallel=3", /* the default depends on the number of cores */
          node->id <= sim->controllers ? "controller_only=true" : NULL, NULL}};
     set_for_scenario(node, &boot->parts[5]);
+
     if (sim->tiered) {
         sim_store_attach(sim, node->process);
     }
+
     sim_broker = (const struct sti_broker *)(const void *)sti_broker_plugin.provides[0];
     if (sim->validated) {
         sim_validator_attach(node);
     }
+
     sim_note(sim, "node %d starts", (int)node->id);
     const struct sti_host *host = virtual_node_host(node->process, "main");
     host->post(host->ctx, &boot->task);
@@ -251,6 +270,7 @@ static void close_files(const struct sim_node *node)
     if (dir == NULL) {
         abort();
     }
+
     for (const struct dirent *entry; (entry = readdir(dir)) != NULL;) {
         char path[512];
         ssize_t len = readlinkat(dirfd(dir), entry->d_name, path, sizeof path - 1);
@@ -260,6 +280,7 @@ static void close_files(const struct sim_node *node)
             (void)close((int)strtol(entry->d_name, NULL, 10));
         }
     }
+
     (void)closedir(dir);
 }
 
@@ -272,8 +293,10 @@ void sim_network_cut(struct sim *sim, const struct sim_node *from, const struct 
                      bool cut)
 {
     struct sti_err err;
+
     sim_note(sim, "the way from node %d to node %d is %s", (int)from->id, (int)to->id,
              cut ? "cut" : "open again");
+
     if (!cut) {
         network_of()->heal(sim->network, from->address, to->address, false);
     } else if (network_of()->cut(sim->network, from->address, to->address, false, &err) != STI_OK) {
@@ -319,14 +342,17 @@ static struct replicas replicas_of(const struct sim_node *node, const char *name
     for (int32_t i = 0; found.exists && i < topic->partition_count; i++) {
         const struct catalog_partition *p = &topic->partitions[i];
         uint32_t isr_count = (uint32_t)__builtin_popcount(p->isr);
+
         if (i < SIM_PARTITIONS_MAX) {
             found.isr_counts[i] = isr_count;
             found.leader_epochs[i] = p->leader_epoch;
             found.loss_epochs[i] = p->loss_epoch;
         }
+
         found.covered = found.covered && (nodes_of(p, p->isr | p->eligible) & nodes) != 0;
         found.all_in_sync = found.all_in_sync && isr_count == p->replica_count;
     }
+
     if (image != NULL) {
         catalog_unref(image);
     }
@@ -339,6 +365,7 @@ static struct replicas replicas_of_all(const struct sim_node *node, uint32_t nod
     static const char *const others[] = {BROKER_OFFSETS_TOPIC, CATALOG_TRANSACTIONS_TOPIC,
                                          SIM_COPIES, SIM_LATEST, SIM_RECENT};
     struct replicas all = replicas_of(node, SIM_TOPIC, nodes);
+
     for (size_t i = 0; i < sizeof others / sizeof *others; i++) {
         struct replicas other = replicas_of(node, others[i], nodes);
         all.covered = all.covered && other.covered;
@@ -381,6 +408,7 @@ bool sim_node_wants_storage(const struct sim_node *node, const char *topic, cons
     if (broker == NULL) {
         return false;
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic *found = catalog_find(image, topic);
     const char *wanted = found == NULL ? NULL : catalog_setting(found, "storage", NULL);
@@ -423,6 +451,7 @@ uint32_t sim_node_voters(const struct sim_node *node)
 {
     const struct broker *broker = node->broker;
     uint32_t count = 0;
+
     if (broker != NULL) {
         (void)sti_metadata_of(&broker->metadata)
             ->members(broker->metadata.self, count_voter, &count);
@@ -446,9 +475,11 @@ const char *sim_nodes_problem(const struct sim *sim)
         if (sim_disk_is_corrupt(node->disk)) {
             return "a log is not repaired";
         }
+
         /* Only the leader's count is current. */
         all_vote = all_vote || sim_node_voters(node) >= voters;
     }
+
     return all_vote ? NULL : "a voter is missing";
 }
 
@@ -458,15 +489,18 @@ static void process_ended(struct sim_node *node, int32_t last_end)
     if (node->peer != NULL) {
         network_of()->die(node->peer);
     }
+
     virtual_node_kill(node->process);
     (void)snprintf(node->cluster_id, sizeof node->cluster_id, "%s",
                    virtual_node_cluster_id(node->process));
     close_files(node);
     sim_disk_crash(node->disk, last_end == STI_END_POWER_LOST);
+
     /* Otherwise keep the value, which a failed start has not changed. */
     if (last_end != STI_END_UNCLEAN) {
         node->last_end = last_end;
     }
+
     node->process = NULL;
     node->broker = node->peer = NULL;
     node->paused = node->stopping = false;
@@ -490,6 +524,7 @@ static void on_stopped(struct sti_task *task)
     struct boot *boot =
         (struct boot *)(void *)((char *)task - offsetof(struct boot, stopped_timer.task));
     struct sim_node *node = boot->node;
+
     /* Otherwise the process was killed just before. */
     if (node->boot == boot && node->process != NULL) {
         sim_note(node->sim, "node %d has stopped", (int)node->id);
@@ -505,6 +540,7 @@ static void stop_run(struct sti_task *task)
     const struct sim_node *node = boot->node;
     const struct sti_host *outside = node->sim->host;
     struct sti_err err;
+
     virtual_node_state(boot->process, STI_NODE_DRAINING);
     for (int i = PART_COUNT; i-- > boot->first;) {
         const struct sti_lifecycle *life = boot->parts[i].plugin->life;
@@ -512,15 +548,18 @@ static void stop_run(struct sti_task *task)
             sim_note(node->sim, "drain %s: %s", boot->parts[i].instance, err.msg);
         }
     }
+
     if (node->sim->queues != NULL) {
         sim_queues_disconnect(node);
     }
+
     for (int i = PART_COUNT; i-- > boot->first;) {
         if (boot->parts[i].plugin->life->stop(boot->selves[i], DRAIN_MS, &err) != STI_OK) {
             sim_fail(node->sim, "node %d: stop %s: %s", (int)node->id, boot->parts[i].instance,
                      err.msg);
         }
     }
+
     outside->timer_arm(outside->ctx, &boot->stopped_timer, sti_now_us(outside));
 }
 
@@ -528,6 +567,7 @@ void sim_node_stop(struct sim_node *node, void (*stopped)(struct sim_node *node)
 {
     struct boot *boot = node->boot;
     const struct sti_host *host = virtual_node_host(node->process, "main");
+
     sim_note(node->sim, "node %d stops", (int)node->id);
     node->stopping = true;
     boot->stopped = stopped;
@@ -541,12 +581,15 @@ void sim_node_stop(struct sim_node *node, void (*stopped)(struct sim_node *node)
 static void new_disk(struct sim_node *node)
 {
     struct sim *sim = node->sim;
+
     node->disk = sim_disk_new(sim);
     node->cluster_id[0] = '\0';
     node->last_end = STI_END_UNCLEAN;
+
     for (int i = 0; i < 32; i++) {
         node->disk_id[i] = "0123456789abcdef"[sim_random(sim, 16)];
     }
+
     if (asprintf(&node->data_dir, "%s/node%d-%.8s", sim->dir, (int)node->id, node->disk_id) < 0 ||
         mkdir(node->data_dir, 0700) != 0) {
         abort();
@@ -565,6 +608,7 @@ void sim_node_init(struct sim *sim, struct sim_node *node, int32_t id)
     node->id = id;
     (void)snprintf(node->address, sizeof node->address, "node%d:8081", (int)id);
     new_disk(node);
+
     if (sim->node_count == 1) {
         (void)snprintf(node->cluster_id, sizeof node->cluster_id, "%032d", 1);
     }

@@ -76,6 +76,7 @@ static bool leads(const struct sim_node *node, const struct sti_fetch_row *row,
                                               row->partition, &part, NULL) != STI_OK) {
         return false;
     }
+
     *out = broker_partition_snapshot(part);
     broker_partition_unref(part);
     return out->leads && out->leader_epoch == row->current_leader_epoch &&
@@ -109,19 +110,23 @@ bool sim_racks_check(const struct sim_node *node, const struct sti_fetch_row *ro
 {
     struct sim *sim = node->sim;
     struct broker_partition_snapshot own;
+
     if (!sim->racks || row->status != STI_OK) {
         return false;
     }
+
     sim->reached[SIM_REDIRECTS] += row->preferred_replica >= 0;
     if (leads(node, row, &own)) {
         return false;
     }
+
     int64_t watermark = led_of(row->topic, row->partition)->watermark;
     if (row->slice_count > 0 && row->next_offset > watermark) {
         sim_fail(sim, "follower %d shows %s-%d up to %lld, but the leader's high watermark is %lld",
                  (int)node->id, row->topic, (int)row->partition, (long long)row->next_offset,
                  (long long)watermark);
     }
+
     sim->reached[SIM_FOLLOWER_READS] += row->slice_count > 0;
     return true;
 }

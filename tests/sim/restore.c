@@ -35,6 +35,7 @@ static void wait_whole(struct sim *sim)
             (void)sim_history_settled(sim, true);
             sim_fail(sim, "the cluster does not recover");
         }
+
         virtual_host_run(sim->vh, STEP_US);
         for (int32_t i = 0; i < sim->node_count; i++) {
             const struct sim_node *node = &sim->nodes[i];
@@ -56,6 +57,7 @@ static void random_faults(struct sim *sim)
 static void boot_all(struct sim *sim)
 {
     int32_t first = any_node(sim)->id, step = sim_chance(sim, 2) ? 1 : sim->node_count - 1;
+
     for (int32_t i = 0; i < sim->node_count; i++) {
         struct sim_node *node = &sim->nodes[(first + i * step) % sim->node_count];
         if (node->process == NULL) {
@@ -77,9 +79,11 @@ static void copy_folder(int from_parent, const char *from, int to_parent, const 
     if (dir == NULL || to_fd < 0) {
         abort();
     }
+
     for (const struct dirent *entry; (entry = readdir(dir)) != NULL;) {
         char *data = NULL;
         size_t len;
+
         if (entry->d_type == DT_DIR && entry->d_name[0] != '.') {
             copy_folder(dirfd(dir), entry->d_name, to_fd, entry->d_name);
         } else if (entry->d_type == DT_REG) {
@@ -91,6 +95,7 @@ static void copy_folder(int from_parent, const char *from, int to_parent, const 
         }
         free(data);
     }
+
     (void)close(to_fd);
     (void)closedir(dir);
 }
@@ -99,6 +104,7 @@ struct sim_node sim_node_copy(const struct sim_node *node)
 {
     static int count;
     struct sim_node copy = *node;
+
     sim_note(node->sim, "the disk of node %d is copied", (int)node->id);
     if (node->process != NULL) {
         (void)snprintf(copy.cluster_id, sizeof copy.cluster_id, "%s",
@@ -107,6 +113,7 @@ struct sim_node sim_node_copy(const struct sim_node *node)
     if (asprintf(&copy.data_dir, "%s/copy%d", node->sim->dir, count++) < 0) {
         abort();
     }
+
     copy_folder(AT_FDCWD, node->data_dir, AT_FDCWD, copy.data_dir);
     copy.disk = sim_disk_copy(node->disk);
     return copy;
@@ -117,6 +124,7 @@ static void restore(struct sim_node *node, const struct sim_node *copy)
     sim_note(node->sim, "node %d is restored from the copy", (int)node->id);
     node->data_dir = copy->data_dir;
     node->disk = copy->disk;
+
     node->last_end = sim_chance(node->sim, 3) ? STI_END_COPIED : copy->last_end;
     if (node->last_end != STI_END_COPIED) {
         sim_tiers_restore(node);
@@ -142,23 +150,29 @@ void sim_faults_restore(struct sim *sim)
                 virtual_host_run(sim->vh, STEP_US);
             }
         }
+
         const struct sim_node copy = sim_node_copy(node);
         boot_all(sim);
+
         if (sim_chance(sim, 2)) {
             random_faults(sim);
         }
+
         pass_time(sim);
         wait_whole(sim);
         bool all = sim_chance(sim, 2);
+
         for (int32_t i = 0; i < sim->node_count; i++) {
             if (all || &sim->nodes[i] == node || sim_chance(sim, 3)) {
                 sim_node_kill(&sim->nodes[i], false);
             }
         }
+
         /* The cluster refuses a copy of a disk that has been replaced since. */
         if (strcmp(node->disk_id, copy.disk_id) == 0) {
             restore(node, &copy);
         }
+
         sim_faults_during_repair(sim);
         boot_all(sim);
         wait_whole(sim);
@@ -174,12 +188,14 @@ static void expect_keys(struct sim *sim, uint32_t live)
         if (step == STEPS_MAX) {
             sim_fail(sim, "the replicas of the compacted topic do not catch up");
         }
+
         virtual_host_run(sim->vh, STEP_US);
         int64_t end = sim_keys_stored(&sim->nodes[0]).end;
         for (same = 1; same < sim->node_count && sim_keys_stored(&sim->nodes[same]).end == end;) {
             same++;
         }
     }
+
     for (int32_t i = 0; i < sim->node_count; i++) {
         uint32_t stored = sim_keys_stored(&sim->nodes[i]).live;
         if (stored != live) {
@@ -193,30 +209,37 @@ void sim_faults_tombstones(struct sim *sim)
 {
     uint32_t deleted = (uint32_t)sim_random(sim, UINT16_MAX) + 1, mentioned = deleted;
     struct sim_node *node = any_node(sim);
+
     wait_whole(sim);
     sim_keys_create(sim);
     sim_keys_write(sim, UINT32_MAX, false);
     expect_keys(sim, UINT32_MAX);
+
     const struct sim_node copy = sim_node_copy(node);
     sim_keys_write(sim, deleted, true);
+
     /* Other records close the segments, until compaction has removed the tombstones. */
     for (int step = 0; (mentioned & deleted) != 0; step++) {
         if (step == STEPS_MAX) {
             sim_fail(sim, "compaction does not remove the tombstones");
         }
+
         sim_keys_write(sim, ~deleted, false);
         virtual_host_run(sim->vh, STEP_US);
         mentioned = 0;
+
         for (int32_t i = 0; i < sim->node_count; i++) {
             mentioned |= sim_keys_stored(&sim->nodes[i]).mentioned;
         }
     }
+
     wait_whole(sim);
     for (int32_t i = 0; i < sim->node_count; i++) {
         if (&sim->nodes[i] == node || sim_chance(sim, 2)) {
             sim_node_kill(&sim->nodes[i], false);
         }
     }
+
     restore(node, &copy);
     boot_all(sim);
     wait_whole(sim);
@@ -229,19 +252,23 @@ void sim_faults_tombstones(struct sim *sim)
 static void recover(struct sim_node *node, bool join)
 {
     char path[512];
+
     sim_note(node->sim, "node %d %s a recovered cluster", (int)node->id, join ? "joins" : "begins");
     (void)snprintf(node->cluster_id, sizeof node->cluster_id, "%032d", 2);
     (void)snprintf(path, sizeof path, "%s/metadata", node->data_dir);
+
     DIR *dir = opendir(path);
     if (dir == NULL || (!join && sti_file_replace(dirfd(dir), "recover", node->cluster_id,
                                                   STI_CLUSTER_ID_LEN, false) != 0)) {
         abort();
     }
+
     for (const struct dirent *entry; join && (entry = readdir(dir)) != NULL;) {
         if (strncmp(entry->d_name, "log-", 4) == 0 || strncmp(entry->d_name, "snapshot-", 9) == 0) {
             (void)unlinkat(dirfd(dir), entry->d_name, 0);
         }
     }
+
     (void)closedir(dir);
 }
 
@@ -250,6 +277,7 @@ static struct sti_storage_state stored_state(const struct sim_node *node, int32_
 {
     struct sti_storage_partition *part = sim_disk_find(node->disk, partition);
     struct sti_storage_state state = {.struct_size = sizeof state, .last_epoch = -1};
+
     if (part != NULL) {
         sim_disk_storage->state(part, &state);
     }
@@ -268,6 +296,7 @@ static void allow_missed_deletions(struct sim *sim, const struct sim_node *survi
             longest = &sim->nodes[i] == survivor ||
                       (other.written_end < own.written_end && other.last_epoch <= own.last_epoch);
         }
+
         if (sim->tiered) { /* the log start is in the cluster state, which goes back */
             sim_clients_undo_deletion(sim, p, 0);
         } else if (longest) {
@@ -284,15 +313,18 @@ void sim_faults_recover(struct sim *sim)
     struct sim_node *survivor = any_node(sim), *lost = any_node(sim);
     sim_node_kill(survivor, false);
     pass_time(sim);
+
     for (int32_t i = 0; i < sim->node_count; i++) {
         if (&sim->nodes[i] != survivor) {
             sim_node_kill(&sim->nodes[i], false);
         }
         recover(&sim->nodes[i], &sim->nodes[i] != survivor);
     }
+
     if (lost != survivor) {
         sim_node_replace_disk(lost);
     }
+
     allow_missed_deletions(sim, survivor);
     sim_tiers_recover(sim);
     sim_node_boot(survivor);

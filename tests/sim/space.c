@@ -51,6 +51,7 @@ static void set_limited(const struct sim_node *node, struct sim_disk *disk, bool
 {
     struct sim *sim = node->sim;
     const char *name = disk_names[disk->instance];
+
     if (limited && !disk->limited) {
         uint64_t room = sim_random(sim, sim_chance(sim, 2) ? SPACE_BLOCK_BYTES : ROOM_BYTES_MAX);
         sim_note(sim, "disk `%s` of node %d has %u bytes left", name, (int)node->id,
@@ -75,12 +76,14 @@ static void change(struct sti_task *task)
     struct sim *sim = space.sim;
     bool all = sim_chance(sim, 2 * FILL_ODDS);
     (void)task;
+
     for (int32_t i = 0; i < sim->node_count; i++) {
         for (struct sim_disk *disk = sim->nodes[i].disk; disk != NULL; disk = disk_next(disk)) {
             set_limited(&sim->nodes[i], disk,
                         space.disturbed && (all || sim_chance(sim, disk->limited ? 2 : FILL_ODDS)));
         }
     }
+
     if (space.disturbed) {
         change_later(sim);
     }
@@ -91,9 +94,11 @@ void sim_space_disturb(struct sim *sim, bool disturbed)
     if (!sim->full_disks) {
         return;
     }
+
     space.sim = sim;
     space.disturbed = disturbed;
     space.timer.task.run = change;
+
     if (disturbed) {
         change_later(sim);
     } else {

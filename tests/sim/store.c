@@ -71,6 +71,7 @@ struct sim_object **sim_store_list(const struct sim *sim, const char *folder)
 {
     const struct sim_store *store = sim->store;
     struct sim_object **all = sim_alloc((store->count + 1) * sizeof(void *));
+
     size_t count = 0, len = strlen(folder);
     for (size_t i = 0; i < store->count; i++) {
         if (store->objects[i]->exists && strncmp(store->objects[i]->key, folder, len) == 0) {
@@ -123,6 +124,7 @@ static void on_arrival(struct sti_task *task)
     const struct sim_store *store = request->instance->store;
     struct sim_object *object = request->object = sim_store_find(store->sim, request->key);
     bool exists = object != NULL && object->exists;
+
     if (request->operation == LIST) {
         request->listed = sim_store_list(store->sim, request->key);
     } else if (request->operation == PUT && object != NULL) {
@@ -133,6 +135,7 @@ static void on_arrival(struct sti_task *task)
         sim_tiers_removed(store->sim, object);
         object->exists = false;
     }
+
     request->arrived = true;
     response_send(request, request->operation == GET && !exists ? STI_E_NOT_FOUND : STI_OK,
                   way_us(store));
@@ -145,10 +148,12 @@ static int bytes_get(const struct sim_store *store, struct sim_object *object,
     if (call->pos >= object->len) {
         return STI_E_OFFSET_OUT_OF_RANGE;
     }
+
     size_t len = object->len - call->pos < call->len ? object->len - call->pos : call->len;
     memcpy(call->buffer, object->data + call->pos, len);
     call->object_len = object->len;
     store->sim->reached[SIM_REMOTE_READS] += strstr(object->key, ".log") != NULL;
+
     if (store->disturbed && !object->flipped && sim_chance(store->sim, FLIP_ODDS)) {
         object->flipped = true;
         ((uint8_t *)call->buffer)[sim_random(store->sim, len)] ^= 1;
@@ -162,13 +167,16 @@ static void on_response(struct sti_task *task)
     struct sti_objects_call *call = request->call;
     int status = request->status;
     struct sti_err err;
+
     if (status == STI_OK && request->operation == GET) {
         status = bytes_get(request->instance->store, request->object, call);
     }
+
     for (size_t i = 0; status == STI_OK && request->listed != NULL && request->listed[i] != NULL;
          i++) {
         call->visit(call, request->listed[i]->key, request->listed[i]->len);
     }
+
     sti_err_set(&err, status, "the simulated store: %s", sti_status_text(status));
     request->call = NULL;
     request_free_if_done(request);
@@ -181,9 +189,11 @@ static int request_start(const struct instance *instance, enum operation operati
     struct sim_store *store = instance->store;
     const struct sim *sim = store->sim;
     uint64_t now_us = virtual_host_now_us(sim->vh);
+
     if (!sti_objects_key_ok(call->key, operation == LIST) || call->timeout_ms == 0) {
         sim_fail(sim, "the store gets an invalid call for \"%s\"", call->key);
     }
+
     struct request *request = sim_alloc(sizeof *request);
     *request = (struct request){.arrival.task.run = on_arrival,
                                 .response.task.run = on_response,
@@ -192,21 +202,25 @@ static int request_start(const struct instance *instance, enum operation operati
                                 .operation = operation};
     memcpy(request->key, call->key, strlen(call->key));
     list_push_back(&store->requests, &request->node);
+
     bool fails = has_fault(store);
     if (fails && now_us >= store->outage_until_us && sim_chance(sim, OUTAGE_ODDS)) {
         store->outage_until_us = now_us + sim_random(sim, OUTAGE_US_MAX);
         sim_note(sim, "the store is down until %.6f", (double)store->outage_until_us / 1e6);
     }
+
     if (!fails && now_us >= store->outage_until_us) {
         arm(sim->host, &request->arrival, way_us(store));
         return STI_OK;
     }
+
     response_send(request, sim_chance(sim, 2) ? STI_E_UNAVAILABLE : STI_E_TIMED_OUT, way_us(store));
     request->arrived = operation == GET || operation == LIST || sim_chance(sim, 3);
     if (!request->arrived) {
         arm(sim->host, &request->arrival,
             sim_random(sim, sim_chance(sim, 2) ? LATE_US_MAX : store->way_us));
     }
+
     return STI_OK;
 }
 
@@ -216,13 +230,16 @@ static int on_put(void *self, struct sti_objects_call *call, struct sti_err *err
 {
     struct sim_store *store = ((struct instance *)self)->store;
     (void)err;
+
     if (sim_store_find(store->sim, call->key) != NULL || store->count == OBJECTS_MAX) {
         sim_fail(store->sim, "%s is written twice, or the store is full", call->key);
     }
+
     struct sim_object *object = store->objects[store->count++] = sim_alloc(sizeof *object);
     object->key = strdup(call->key);
     object->put_us = virtual_host_now_us(store->sim->vh);
     object->data = sim_alloc((size_t)sti_slices_len(call->slices, call->slice_count));
+
     for (uint32_t i = 0; i < call->slice_count; i++) {
         memcpy(object->data + object->len, call->slices[i].data, (size_t)call->slices[i].len);
         object->len += (size_t)call->slices[i].len;
@@ -302,8 +319,10 @@ void sim_store_disturb(struct sim *sim, bool disturbed)
     if (store == NULL) {
         return;
     }
+
     store->disturbed = disturbed;
     store->outage_until_us = 0;
+
     LIST_FOR_EACH (request, &store->requests, struct request, node) {
         if (!disturbed && sim->host->timer_cancel(sim->host->ctx, &request->arrival)) {
             arm(sim->host, &request->arrival, way_us(store));

@@ -48,6 +48,7 @@ static struct remote *remote_of(const struct sim *sim, const char *topic, int32_
            (remote->partition != partition || strcmp(remote->topic, topic) != 0)) {
         remote++;
     }
+
     if (remote == tiers->remotes + tiers->count) {
         if (tiers->count++ == REMOTES_MAX) {
             abort();
@@ -55,6 +56,7 @@ static struct remote *remote_of(const struct sim *sim, const char *topic, int32_
         (void)snprintf(remote->topic, sizeof remote->topic, "%s", topic);
         remote->partition = partition;
     }
+
     return remote;
 }
 
@@ -75,6 +77,7 @@ static int batch_compare(void *arg, const struct sti_batch_header *header)
     const struct comparison *comparison = arg;
     const struct remote *remote = comparison->remote;
     const uint64_t *batches = (const void *)remote->batches.data;
+
     size_t at = (size_t)header->base_offset;
     if (at < remote->batches.len / sizeof *batches && batches[at] != 0 &&
         batches[at] != identity_of(header)) {
@@ -92,6 +95,7 @@ static void log_compare(const struct remote *remote, struct sti_storage_partitio
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct comparison comparison = {remote, source};
     struct sti_err err;
+
     vt->state(part, &state);
     if (state.log_start < MIN(end, state.written_end)) {
         (void)vt->headers(part, state.log_start, MIN(end, state.written_end), batch_compare,
@@ -106,24 +110,29 @@ static void batches_record(struct sim *sim, struct remote *remote, const struct 
     struct sti_batch_iter iter = {0};
     struct sti_record record;
     struct sti_err err;
+
     for (size_t at = 0; at < object->len; at += (size_t)iter.header.total_len) {
         if (sti_batch_iter_init(&iter, object->data + at, object->len - at, 0, &err) != STI_OK) {
             sim_fail(sim, "%s is broken: %s", object->key, err.msg);
         }
+
         (void)batch_compare(&comparison, &iter.header);
         size_t end = (size_t)sti_batch_last_offset(&iter.header) + 1;
         while (remote->batches.len < end * sizeof(uint64_t)) {
             buffer_put64(&remote->batches, 0);
         }
+
         for (size_t i = (size_t)iter.header.base_offset; i < end; i++) {
             ((uint64_t *)(void *)remote->batches.data)[i] = identity_of(&iter.header);
         }
+
         while (!sim->transactions && sti_batch_iter_next(&iter, &record, &err) == STI_OK) {
             uint64_t value;
             memcpy(&value, record.value, sizeof value);
             sim_history_record(sim, remote->partition, record.offset, value, "the store");
         }
     }
+
     sti_batch_iter_fini(&iter);
 }
 
@@ -135,6 +144,7 @@ static void object_name(struct sim *sim, struct remote *remote, const char *fold
                         struct tier_manifest *content)
 {
     char key[TIER_KEY_SIZE];
+
     tier_key(key, kind, folder, remote->partition, entry);
     struct sim_object *object = sim_store_find(sim, key);
     if (object == NULL || !object->exists ||
@@ -145,6 +155,7 @@ static void object_name(struct sim *sim, struct remote *remote, const char *fold
     if (object->named_by == NULL && kind == TIER_BLOCKS) {
         batches_record(sim, remote, object);
     }
+
     sim->reached[SIM_PAGES] += object->named_by == NULL && kind == TIER_PAGE;
     object->named_by = &remote->row;
     object->named_nonce = remote->row.nonce;
@@ -161,13 +172,16 @@ static void manifest_check(struct sim *sim, struct remote *remote, const char *f
     const struct tier_object own = tier_name_of(&remote->row);
     struct tier_manifest manifest, page;
     int64_t end = remote->row.start;
+
     object_name(sim, remote, folder, TIER_MANIFEST, &own, &manifest);
     (void)snprintf(remote->folder, sizeof remote->folder, "%s", folder);
     remote->kept.len = 0;
+
     for (size_t i = 0; i < manifest.message->n_kept; i++) {
         buffer_put(&remote->kept, &manifest.message->kept[i]->after, sizeof(uint64_t));
         buffer_put(&remote->kept, &manifest.message->kept[i]->last, sizeof(uint64_t));
     }
+
     for (uint32_t i = 0; i < manifest.count; i++) {
         const struct tier_object entry = manifest.objects[i];
         if (entry.page_objects > 0) {
@@ -182,11 +196,13 @@ static void manifest_check(struct sim *sim, struct remote *remote, const char *f
             end = entry.end;
         }
     }
+
     if (end != remote->row.end || manifest.remote.start != remote->row.start) {
         sim_fail(sim, "the manifest of %s-%d has the offsets %lld to %lld, which is not its row",
                  remote->topic, (int)remote->partition, (long long)manifest.remote.start,
                  (long long)end);
     }
+
     tier_manifest_clear(&manifest);
 }
 
@@ -197,11 +213,13 @@ static void row_committed(struct sim *sim, struct remote *remote, const struct c
     const struct catalog_remote *row = &topic->remotes[remote->partition], *old = &remote->row;
     const struct tier_object own = tier_name_of(row);
     char folder[CATALOG_FOLDER_SIZE], key[TIER_KEY_SIZE];
+
     catalog_remote_folder(topic, folder);
     tier_key(key, TIER_MANIFEST, folder, remote->partition, &own);
     sim_note(sim, "%s-%d has version %llu of epoch %d in the store: %lld to %lld", remote->topic,
              (int)remote->partition, (unsigned long long)row->version, (int)row->epoch,
              (long long)row->start, (long long)row->end);
+
     const struct sim_object *manifest = sim_store_find(sim, key);
     if (manifest != NULL && manifest->put_us < sim->tiers->recovered_us &&
         row->version <= old->version) {
@@ -214,6 +232,7 @@ static void row_committed(struct sim *sim, struct remote *remote, const struct c
                  remote->topic, (int)remote->partition, (long long)old->start, (long long)old->end,
                  (long long)row->start, (long long)row->end);
     }
+
     sim->reached[SIM_COMMITS]++;
     sim->reached[SIM_ADOPTIONS] +=
         remote->may_go_back && row->version > old->version && replaced != old->nonce;
@@ -229,6 +248,7 @@ static void commit_check(const struct broker_partition *part, const struct catal
 {
     const struct catalog_remote *row = &topic->remotes[part->index];
     struct sim *sim = current;
+
     /* A node that starts may have applied more commands since. */
     if (sim->tiers->recovered_us != 0 || part->remote == NULL) {
         return;
@@ -237,6 +257,7 @@ static void commit_check(const struct broker_partition *part, const struct catal
         sim_fail(sim, "%s-%d: the old leader of epoch %d commits", topic->name, (int)part->index,
                  (int)row->epoch);
     }
+
     bool adopts = row->version > part->remote->committed.version + 1;
     if (!adopts && part->role->leader_epoch == row->epoch && part->leads &&
         atomic_load(&part->offsets.high_known) &&
@@ -295,12 +316,14 @@ void sim_tiers_trim(struct sim *sim, const char *topic, int32_t partition,
     if (!sim_is_tiered(sim, topic) || sim->tiers->dropped) {
         return;
     }
+
     const struct remote *remote = remote_of(sim, topic, partition);
     bool was_deleted = sim->tiered_later && start <= sim->deleted_ends[partition];
     if (start > remote->end_max && !was_deleted) {
         sim_fail(sim, "%s-%d is trimmed to %lld, above the remote end %lld", topic, (int)partition,
                  (long long)start, (long long)remote->end_max);
     }
+
     sim->reached[SIM_TRIMS]++;
     if (vt != NULL) {
         log_compare(remote, part, vt, start, "a log that is trimmed");
@@ -338,18 +361,22 @@ static bool may_stay(const struct sim *sim, const struct sim_object *object)
     struct tier_object entry;
     enum tier_kind kind;
     int32_t partition;
+
     if (is_named(object) || !tier_key_parse(object->key, &kind, folder, &partition, &entry)) {
         return true; /* or a marker */
     }
+
     char topic[16];
     (void)snprintf(topic, sizeof topic, "%.*s", (int)strcspn(folder, "."), folder);
     const struct remote *remote = remote_of(sim, topic, partition);
+
     const uint64_t *kept = (const void *)remote->kept.data;
     for (size_t i = 0; i < remote->kept.len / sizeof *kept; i += 2) {
         if (entry.version > kept[i] && entry.version <= kept[i + 1]) {
             return true;
         }
     }
+
     return entry.version > remote->row.version ||
            (kind == TIER_MANIFEST && strcmp(folder, remote->folder) != 0);
 }
@@ -357,15 +384,18 @@ static bool may_stay(const struct sim *sim, const struct sim_object *object)
 const char *sim_tiers_problem(const struct sim *sim, bool tell)
 {
     const char *problem = NULL;
+
     for (int32_t p = 0; p < sim->partition_count; p++) {
         (void)remote_of(sim, SIM_TOPIC, p);
     }
+
     for (uint32_t i = 0; i < sim->tiers->count; i++) {
         const struct remote *remote = &sim->tiers->remotes[i];
         struct sti_storage_partition *part =
             sim_disk_find_topic(sim_last_replica(sim, remote->topic, remote->partition)->disk,
                                 remote->topic, remote->partition);
         struct sti_storage_state state = {.struct_size = sizeof state};
+
         if (part != NULL) {
             sim_disk_storage->state(part, &state);
         }
@@ -378,6 +408,7 @@ const char *sim_tiers_problem(const struct sim *sim, bool tell)
                      (long long)state.written_end);
         }
     }
+
     struct sim_object **all = sim_store_list(sim, "");
     for (size_t i = 0; problem == NULL && all[i] != NULL; i++) {
         if (!may_stay(sim, all[i])) {
@@ -385,6 +416,7 @@ const char *sim_tiers_problem(const struct sim *sim, bool tell)
             problem = "the store has objects that no manifest names";
         }
     }
+
     free((void *)all);
     return problem;
 }
@@ -397,6 +429,7 @@ static bool is_dropped(const struct sim *sim)
     for (size_t i = 0; all[i] != NULL; i++) {
         dropped = dropped && strstr(all[i]->key, "/" SIM_TOPIC ".") == NULL;
     }
+
     free((void *)all);
     for (int32_t i = 0; i < sim->node_count; i++) {
         const struct catalog_image *image =
@@ -420,11 +453,14 @@ void sim_tiers_check(struct sim *sim)
                         sim_disk_storage, INT64_MAX, "a replica");
         }
     }
+
     if (sim->transactions || !sim_chance(sim, 3)) {
         return;
     }
+
     sim->tiers->dropped = true;
     sim_drop_remote_log(sim);
+
     for (int step = 0; !is_dropped(sim); step++) {
         if (step == DROP_STEPS_MAX) {
             sim_fail(sim, "the objects of a deleted remote log stay in the store");
@@ -439,6 +475,7 @@ void sim_tiers_init(struct sim *sim)
 {
     static const char *const local_bytes[] = {"-1", "0", "40k"};
     struct sim_tiers *tiers = sim->tiers = sim_alloc(sizeof *tiers);
+
     current = sim;
     sim_store_init(sim);
     (void)snprintf(tiers->upload_ms, sizeof tiers->upload_ms, "%u",

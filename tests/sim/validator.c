@@ -90,17 +90,20 @@ static int check(void *self, struct sti_validation *batch, struct sti_err *err)
     struct sti_record record;
     enum schema_result result = strcmp(batch->client, TWIN) == 0 ? SCHEMA_UNKNOWN : SCHEMA_ACCEPTED;
     bool queued = false;
+
     while (result == SCHEMA_ACCEPTED && sti_validation_next(batch, &record)) {
         if (id_of(&record) != 0) {
             result = schema_cache_check(&v->cache, batch, batch->topic, id_of(&record),
                                         sti_now_us(v->host), &queued);
         }
     }
+
     lookup_next(v);
     if (result == SCHEMA_WAITS || result == SCHEMA_LIMITED) {
         batch->retry_after_ms = 5;
         sim->reached[SIM_VALIDATOR_WAITS]++;
     }
+
     return result == SCHEMA_ACCEPTED
                ? STI_OK
                : sti_err_set(err,
@@ -126,11 +129,13 @@ static uint32_t register_record(const struct watched *w, int32_t index)
     struct sti_batch_iter iter = {0};
     struct sti_record record;
     uint32_t unregistered = 0;
+
     (void)sti_batch_iter_init(&iter, w->bytes, w->slice.len, w->slice.len, NULL);
     while (sti_batch_iter_next(&iter, &record, NULL) == STI_OK) {
         registered_later[id_of(&record)] |= record.offset == index;
         unregistered |= is_registered(id_of(&record)) ? 0 : 1u << record.offset;
     }
+
     sti_batch_iter_fini(&iter);
     return unregistered;
 }
@@ -143,6 +148,7 @@ static void watched_end(struct watched *w)
     if (w->status == STI_OK && w->row.status == STI_E_INVALID_ARGUMENT) {
         sim_fail(sim, "a batch is stored, but its retry on the same connection is refused");
     }
+
     sim->reached[SIM_VALIDATOR_RETRIES] += w->row.status == STI_E_IDEMPOTENT_REPLAY;
     free(w);
 }
@@ -164,6 +170,7 @@ static void first_done(struct sti_produce *first)
         register_record(w, -1) != 0) {
         sim_fail(sim, "a record is stored whose schema is not registered");
     }
+
     if (row->status == STI_E_INVALID_ARGUMENT) {
         if (row->refused_record < 0 || (w->unregistered >> row->refused_record & 1) == 0) {
             sim_fail(sim, "a record is refused whose schema was registered before: %s",
@@ -172,6 +179,7 @@ static void first_done(struct sti_produce *first)
         (void)register_record(w, row->refused_record);
         sim->reached[SIM_VALIDATOR_REFUSALS]++;
     }
+
     w->call->done(w->call);
     watched_end(w);
 }
@@ -180,6 +188,7 @@ static struct watched *watched_new(struct sti_produce *call)
 {
     const struct sti_slice *slice = call->rows[0]->slices;
     struct watched *w = sim_alloc(sizeof *w + slice->len);
+
     *w = (struct watched){.call = call,
                           .first = *call,
                           .twin = *call,
@@ -195,6 +204,7 @@ static struct watched *watched_new(struct sti_produce *call)
     w->twin.request = &w->request;
     w->twin.rows = w->rows;
     w->twin.done = twin_done;
+
     if (call->transaction != NULL) {
         w->transaction = *call->transaction;
         w->twin.transaction = &w->transaction;
@@ -207,17 +217,20 @@ static int produce(void *self, struct sti_produce *call, struct sti_err *err)
     if (strcmp(call->rows[0]->topic, SIM_TOPIC) != 0) {
         return broker->produce(self, call, err);
     }
+
     struct watched *w = watched_new(call);
     int rc = broker->produce(self, &w->first, err);
     if (rc != STI_OK) {
         free(w);
         return rc;
     }
+
     /* With tight limits, the partition may forget the producer between the two. */
     if (sim->tight || !sim_chance(sim, TWIN_ODDS) ||
         broker->produce(self, &w->twin, NULL) != STI_OK) {
         watched_end(w);
     }
+
     return STI_OK;
 }
 
@@ -227,6 +240,7 @@ void sim_validator_attach(struct sim_node *node)
 {
     static struct sti_broker watching;
     struct validator *v = sim_alloc(sizeof *v);
+
     sim = node->sim;
     broker = sim_broker;
     watching = *broker;

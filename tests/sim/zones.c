@@ -98,6 +98,7 @@ static bool has_votes(struct sim *sim, int zone, int count)
             return false;
         }
     }
+
     return true;
 }
 

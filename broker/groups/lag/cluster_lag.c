@@ -42,9 +42,11 @@ static void respond_run(struct sti_task *task)
     struct response *response = STI_CONTAINER_OF(task, struct response, task);
     struct broker *broker = response->broker;
     struct buffer rows = {0};
+
     pthread_mutex_lock(&broker->groups->lags_mu);
     group_lags_visit(broker->groups, row_put, &rows);
     pthread_mutex_unlock(&broker->groups->lags_mu);
+
     const struct sti_slice slice = sti_slice_borrow(rows.data, rows.len); /* copied by respond */
     sti_peer_of(&broker->cluster->peer)
         ->respond(response->incoming, rows.failed ? STI_E_NO_MEMORY : STI_OK, NULL, &slice,
@@ -61,6 +63,7 @@ void broker_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *i
         sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_NO_MEMORY, NULL, NULL, 0);
         return;
     }
+
     /* The peer's thread must not wait for lags_mu while the metrics are read. */
     *response = (struct response){.task.run = respond_run, .broker = broker, .incoming = incoming};
     sti_work_begin(broker->groups->coordinator.pending);
@@ -92,6 +95,7 @@ static void report_free(struct report *report)
 static void reports_drop(struct broker_groups *groups, int32_t coordinator, uint64_t before_us)
 {
     STI_ASSERT_LOCKED(&groups->lags_mu);
+
     LIST_FOR_EACH_SAFE (report, &groups->reports, struct report, node) {
         if (report->coordinator == coordinator || report->received_us < before_us) {
             list_remove(&report->node);
@@ -104,6 +108,7 @@ static void report_keep(struct sti_task *task)
 {
     struct report *report = STI_CONTAINER_OF(task, struct report, task);
     struct broker_groups *groups = report->broker->groups;
+
     if (report->rows == NULL) {
         report_free(report);
     } else {
@@ -121,6 +126,7 @@ static void report_received(struct sti_peer_call *call, int status, const struct
     struct report *report = STI_CONTAINER_OF(call, struct report, call);
     const struct sti_host *host = report->broker->host;
     (void)err;
+
     if (status == STI_OK) {
         report->rows = slices_join(call->response, call->response_count, &report->len);
     }
@@ -133,6 +139,7 @@ static void report_request(struct broker *broker, int32_t coordinator)
     if (report == NULL) {
         return;
     }
+
     *report = (struct report){.call = {.struct_size = sizeof report->call,
                                        .timeout_ms = TIMEOUT_MS,
                                        .service = BROKER_CLUSTER_SERVICE,
@@ -142,6 +149,7 @@ static void report_request(struct broker *broker, int32_t coordinator)
                               .broker = broker,
                               .coordinator = coordinator};
     sti_work_begin(broker->groups->coordinator.pending);
+
     if (broker_query_call(broker, coordinator, &report->call) != STI_OK) {
         free(report);
         sti_work_end(broker->groups->coordinator.pending);
@@ -153,9 +161,11 @@ uint64_t group_reports_poll(void *ctx)
     struct broker_groups *groups = ctx;
     struct broker *broker = groups->broker;
     uint64_t now_us = sti_now_us(broker->host);
+
     pthread_mutex_lock(&groups->lags_mu);
     reports_drop(groups, -1, now_us > KEEP_US ? now_us - KEEP_US : 0);
     pthread_mutex_unlock(&groups->lags_mu);
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     bool has_groups = image->nodes != NULL && catalog_find(image, BROKER_OFFSETS_TOPIC) != NULL;
     for (uint32_t i = 0; has_groups && i < image->nodes->count; i++) {
@@ -164,6 +174,7 @@ uint64_t group_reports_poll(void *ctx)
             report_request(broker, node->id);
         }
     }
+
     catalog_unref(image);
     return now_us + POLL_US;
 }
@@ -182,14 +193,17 @@ static void report_export(const struct report *report, bool seconds,
     struct cursor in = cursor_of_bytes(report->rows, report->len);
     char group[GROUP_NAME_MAX + 1], topic[GROUP_NAME_MAX + 1], labels[GROUP_LABELS_MAX];
     int at = snprintf(labels, sizeof labels, "coordinator=\"%d\",", report->coordinator);
+
     while (in.left > 0) {
         get_name(&in, group);
         get_name(&in, topic);
         double records = (double)cursor_get64(&in);
         double ms = (double)cursor_get64(&in);
+
         if (in.failed) {
             return;
         }
+
         group_lag_labels(labels + at, group, topic);
         if (seconds) {
             visitor->value(arg, STI_METRIC_GAUGE, "streamit_cluster_group_lag_seconds", labels,
@@ -207,6 +221,7 @@ void group_reports_export(const struct broker_groups *groups,
                           const struct sti_metrics_visitor *visitor, void *arg)
 {
     STI_ASSERT_LOCKED(&groups->lags_mu);
+
     for (int seconds = 0; seconds <= 1; seconds++) {
         LIST_FOR_EACH (report, &groups->reports, struct report, node) {
             report_export(report, seconds, visitor, arg);

@@ -91,21 +91,26 @@ static void lag_add(struct group_lag *to, const struct group_lag *from)
 static struct lag_owner *owner_get(struct group_shard *shard, struct pool_account *account)
 {
     struct broker_groups *groups = shard->broker->groups;
+
     LIST_FOR_EACH (owner, &shard->lag.owners, struct lag_owner, in_shard) {
         if (owner->account == account) {
             return owner;
         }
     }
+
     struct lag_owner *owner = calloc(1, sizeof *owner), *sibling = NULL;
     if (owner == NULL) {
         return NULL;
     }
+
     owner->account = account == NULL ? NULL : pool_ref(account);
     list_push_back(&shard->lag.owners, &owner->in_shard);
+
     pthread_mutex_lock(&groups->lags_mu);
     LIST_FOR_EACH (other, &groups->lags, struct lag_owner, in_node) {
         sibling = other->account == account ? other : sibling;
     }
+
     if (sibling != NULL) {
         list_insert_after(&sibling->in_node, &owner->in_node);
     } else {
@@ -123,9 +128,11 @@ static bool has_groups(const struct lag_owner *owner)
 static void owner_free(struct broker_groups *groups, struct lag_owner *owner)
 {
     STI_ASSERT(!has_groups(owner));
+
     pthread_mutex_lock(&groups->lags_mu);
     list_remove(&owner->in_node);
     pthread_mutex_unlock(&groups->lags_mu);
+
     list_remove(&owner->in_shard);
     list_remove(&owner->turn);
     pool_close(owner->account);
@@ -256,6 +263,7 @@ static void report_skipped(struct group_shard *shard, struct group_topic *topic,
     if (row->status != STI_OK || skipped <= 0 || p->skipped_to == row->start) {
         return;
     }
+
     skipped -= p->skipped_to > row->from.offset ? p->skipped_to - row->from.offset : 0;
     p->skipped_to = row->start;
     sti_metric_add(shard->broker->groups->skipped, (uint64_t)skipped);
@@ -275,6 +283,7 @@ static void lag_resolved(struct group_offset_query *query)
     int64_t now_ms = sti_now_ms(shard->broker->host);
     struct group_topic *topic = NULL;
     const struct group_kind *kind = NULL;
+
     for (uint32_t i = 0; query->generation == shard->base.generation && i < query->count; i++) {
         const struct group_log_offset *row = &query->offsets[i];
         if (i == 0 || row->topic != query->offsets[i - 1].topic) {
@@ -285,6 +294,7 @@ static void lag_resolved(struct group_offset_query *query)
                 kind = shard->kinds[group->kind];
             }
         }
+
         if (topic != NULL && row->partition < topic->count) {
             int64_t records = group_lag_records(row), ms = group_lag_ms(row, now_ms);
             if (kind->lag_records == NULL) {
@@ -294,17 +304,21 @@ static void lag_resolved(struct group_offset_query *query)
                     kind->lag_records(&topic->partitions[row->partition], row->offset, row->end);
                 ms = records == 0 ? 0 : ms;
             }
+
             lag_add(&topic->lag, &(struct group_lag){records, records, ms, true});
             topic->lag.known = topic->lag.known && records >= 0 && ms >= 0;
         }
     }
+
     free(query);
     shard->lag.querying = false;
+
     LIST_FOR_EACH (owner, &shard->lag.owners, struct lag_owner, in_shard) {
         if (owner->in_round && !list_is_linked(&owner->turn)) {
             round_end(shard, owner);
         }
     }
+
     query_next(shard);
 }
 
@@ -347,6 +361,7 @@ static void query_add(struct group_offset_query *query, const struct pair *pair)
     uint32_t before = query->count;
     const char *group = group_query_text(query, pair->group->name);
     const char *name = group_query_text(query, topic->name);
+
     for (int32_t i = 0; i < topic->count; i++) {
         const struct sti_group_start from = {.offset = topic->partitions[i].offset};
         if (from.offset >= 0) {
@@ -389,6 +404,7 @@ static void query_next(struct group_shard *shard)
 void group_lag_refresh(struct group_shard *shard, uint64_t now_us)
 {
     STI_ASSERT_ON_STRAND(&shard->base.strand);
+
     GROUP_FOR_EACH (group, &shard->groups) {
         struct lag_owner *owner =
             list_is_linked(&group->lag_node) ? NULL : owner_get(shard, group->charge.account);
@@ -396,9 +412,11 @@ void group_lag_refresh(struct group_shard *shard, uint64_t now_us)
             list_push_back(&owner->unvisited, &group->lag_node);
         }
     }
+
     LIST_FOR_EACH_SAFE (owner, &shard->lag.owners, struct lag_owner, in_shard) {
         /* Without a query, an owner is also in a round if memory has run out. */
         bool is_idle = !owner->in_round || !shard->lag.querying;
+
         if (!has_groups(owner)) {
             owner_free(shard->broker->groups, owner);
         } else if (is_idle && now_us >= owner->due_us && !list_is_linked(&owner->turn)) {
@@ -408,6 +426,7 @@ void group_lag_refresh(struct group_shard *shard, uint64_t now_us)
             list_push_back(&shard->lag.turns, &owner->turn);
         }
     }
+
     query_next(shard);
 }
 
@@ -415,12 +434,14 @@ void group_track_rebalance(struct group_shard *shard, struct consumer_group *gro
 {
     struct broker_groups *groups = shard->broker->groups;
     bool starts = group->moving > 0 && group->rebalance_start_us == 0;
+
     /* Rebalances can overlap, or take no time, so their starts alone do not count them. */
     if (group->classic != NULL ? group->classic->generation != group->churn.generation
                                : starts || group->member_count != group->churn.members) {
         group->churn.generation = group->classic != NULL ? group->classic->generation : 0;
         group_churn_note(&group->churn, group->member_count, now_us);
     }
+
     if (starts) {
         group->rebalance_start_us = now_us;
         sti_metric_add(groups->rebalances, 1);
@@ -446,6 +467,7 @@ char *group_label(char *at, const char *name, const char *value)
         }
         *at++ = *value;
     }
+
     *at++ = '"';
     *at = '\0';
     return at;
@@ -465,6 +487,7 @@ static uint64_t series_count(const struct broker_groups *groups, uint32_t each)
     const struct pool_account *account = NULL;
     uint64_t count = 0;
     uint32_t left = each;
+
     LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
         left = owner->account == account ? left : each;
         account = owner->account;
@@ -550,6 +573,7 @@ void group_lags_visit(const struct broker_groups *groups, group_lag_fn *visit, v
         if (previous == NULL || previous->account != owner->account) {
             visit_client(&walk, &groups->lags, owner);
         }
+
         if (owner->result != NULL && owner->result->rest.known) {
             lag_add(&walk.rest, &owner->result->rest);
             walk.rest.known = true;
@@ -576,6 +600,7 @@ static void gauge_row(void *arg, const char *group, const char *topic, const str
     const struct gauge *gauge = arg;
     char labels[GROUP_LABELS_MAX];
     int64_t value;
+
     memcpy(&value, (const char *)lag + gauge->field, sizeof value);
     group_lag_labels(labels, group, topic);
     gauge->visitor->value(gauge->arg, STI_METRIC_GAUGE, gauge->name, labels, gauge->help,
@@ -596,14 +621,17 @@ void group_lags_export(const struct broker_groups *groups,
          "committed yet",
          visitor, arg}};
     uint64_t count = 0, members = 0;
+
     LIST_FOR_EACH (owner, &groups->lags, struct lag_owner, in_node) {
         count += owner->result == NULL ? 0 : owner->result->groups;
         members += owner->result == NULL ? 0 : owner->result->members;
     }
+
     visitor->value(arg, STI_METRIC_GAUGE, "streamit_groups", NULL,
                    "Consumer groups owned by this node", (double)count);
     visitor->value(arg, STI_METRIC_GAUGE, "streamit_group_members", NULL,
                    "Members of the consumer groups owned by this node", (double)members);
+
     for (size_t i = 0; i < sizeof gauges / sizeof gauges[0]; i++) {
         group_lags_visit(groups, gauge_row, &gauges[i]);
     }

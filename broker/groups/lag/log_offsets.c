@@ -48,6 +48,7 @@ static bool header_at(struct broker_partition *part, int64_t offset,
     if (log == NULL) {
         return false;
     }
+
     header->total_len = 0;
     int rc = broker_read_header(log, offset, header, NULL);
     broker_log_put(log);
@@ -72,6 +73,7 @@ static int on_leading(void *arg, const struct sti_batch_header *header)
 static bool is_hidden(struct broker_partition *part, const struct sti_batch_header *header)
 {
     enum sti_outcome outcome;
+
     return (header->attributes & STI_BATCH_CONTROL) != 0 || header->record_count == 0 ||
            ((header->attributes & STI_BATCH_TRANSACTIONAL) != 0 &&
             broker_transaction_outcome(part, NULL, header->producer_id, header->base_offset, NULL,
@@ -86,11 +88,13 @@ static void find_unread(struct broker_partition *part, struct group_log_offset *
     struct broker_log *log = broker_log_get(part);
     struct leading leading;
     struct sti_err err;
+
     leading.count = 0;
     if (log != NULL) { /* after an error, the time is not known */
         (void)log->vt->headers(log->store, row->offset, row->end, on_leading, &leading, &err);
         broker_log_put(log);
     }
+
     for (uint32_t i = 0; i < leading.count; i++) {
         const struct sti_batch_header *header = &leading.headers[i];
         if (i == HIDDEN_MAX || !is_hidden(part, header)) {
@@ -112,26 +116,31 @@ static void resolve_row(const struct lookup *lookup, struct group_log_offset *ro
     struct broker_partition *part;
     struct sti_err err;
     struct sti_batch_header header;
+
     row->status =
         found == NULL ? broker_request_check_alive(broker, lookup->list.request) : found->status;
     row->time_ms = -1;
     row->last_epoch = -1;
+
     if (row->status == STI_OK) {
         row->status = broker_lookup(broker, row->topic, row->topic_id, row->partition, &part, &err);
     }
     if (row->status != STI_OK) {
         return;
     }
+
     struct broker_partition_snapshot snapshot;
     row->status = broker_partition_check_serving(part, -1, &snapshot, &err);
     if (row->status == STI_OK && (!snapshot.readable || !snapshot.high_known)) {
         row->status = STI_E_UNAVAILABLE;
     }
+
     row->start = snapshot.log_start;
     row->end = snapshot.high_watermark;
     row->open = broker_oldest_transaction(part);
     int32_t end_epoch = row->end == snapshot.written_end ? snapshot.last_epoch : -1;
     bool to_end = found != NULL ? found->offset < 0 : row->from.timestamp_ms == STI_OFFSET_LATEST;
+
     /* A group that starts at the end gets the transactions that are open now. */
     row->offset = row->from.offset >= 0 ? row->from.offset
                   : to_end              ? broker_stable_offset_load(part)
@@ -140,17 +149,20 @@ static void resolve_row(const struct lookup *lookup, struct group_log_offset *ro
     if (row->status == STI_OK && row->offset < 0) {
         row->status = STI_E_UNAVAILABLE;
     }
+
     row->offset = MAX(row->offset, row->start);
     row->offset = MIN(row->offset, row->end);
     if (row->status == STI_OK && row->with_time && row->offset < row->end) {
         find_unread(part, row);
     }
+
     if (row->offset == row->end && end_epoch >= 0) {
         row->last_epoch = end_epoch;
     } else if (row->status == STI_OK && !row->with_time && row->offset > row->start &&
                header_at(part, row->offset - 1, &header)) {
         row->last_epoch = header.leader_epoch;
     }
+
     broker_partition_unref(part);
 }
 
@@ -171,14 +183,17 @@ static void lookup_run(struct sti_task *task)
     const struct sti_host *host = lookup->broker->host;
     uint64_t began_us = sti_now_us(host), now = began_us;
     struct quota_timer timer;
+
     quota_timer_start(&timer, &lookup->broker->limits->quota, lookup->list.request);
     while (now < began_us + FAIR_SLICE_US && lookup->resolved < lookup->count) {
         struct group_log_offset *row = lookup->rows[lookup->resolved++];
         resolve_row(lookup, row, needs_search(row) ? &lookup->searches[lookup->found++] : NULL);
         now = sti_now_us(host);
     }
+
     quota_timer_stop(&timer);
     fair_queue_leave(&lookup->broker->fair_queues.cpu, lookup->turn.client_key);
+
     if (lookup->resolved < lookup->count) {
         lookup_searched(&lookup->list);
     } else {
@@ -224,6 +239,7 @@ static void lookup_start(struct lookup *lookup, const struct sti_request *reques
             lookup->search_rows[searches++] = search;
         }
     }
+
     lookup->turn.client_key = client_key_of(request);
     lookup->list = (struct sti_list_offsets){.struct_size = sizeof lookup->list,
                                              .row_count = searches,
@@ -251,6 +267,7 @@ static void peer_query_done(struct lookup *lookup)
     struct peer_query *peer_query = lookup->user;
     struct broker *broker = lookup->broker;
     Streamit__Internal__PositionsResponse m = STREAMIT__INTERNAL__POSITIONS_RESPONSE__INIT;
+
     m.rows = catalog_alloc_repeated(lookup->count, sizeof **m.rows);
     m.n_rows = m.rows == NULL ? 0 : lookup->count; /* the sender ignores a response without rows */
     for (uint32_t i = 0; i < m.n_rows; i++) {
@@ -266,6 +283,7 @@ static void peer_query_done(struct lookup *lookup)
         m.rows[i]->open_producer_id = row->open.producer_id;
         m.rows[i]->open_offset = row->open.offset;
     }
+
     broker_peer_respond(broker, peer_query->incoming, &m.base);
     free(m.rows);
     catalog_unref(peer_query->image);
@@ -282,6 +300,7 @@ void broker_groups_serve_log_offsets(struct broker *broker, struct sti_peer_inco
     size_t count = request == NULL ? 0 : request->n_rows;
     struct peer_query *peer_query =
         calloc(1, sizeof *peer_query + count * sizeof *peer_query->rows);
+
     struct lookup *lookup = lookup_new(broker, (uint32_t)count, peer_query_done);
     if (request == NULL || peer_query == NULL || lookup == NULL) {
         free(peer_query);
@@ -290,14 +309,17 @@ void broker_groups_serve_log_offsets(struct broker *broker, struct sti_peer_inco
         sti_peer_of(&broker->cluster->peer)->respond(incoming, STI_E_UNAVAILABLE, NULL, NULL, 0);
         return;
     }
+
     peer_query->incoming = incoming;
     peer_query->image = catalog_get(broker->catalog);
+
     for (size_t i = 0; i < count; i++) {
         const Streamit__Internal__PositionOf *from = request->rows[i];
         struct group_log_offset *row = &peer_query->rows[i];
         const struct catalog_topic *topic =
             from->topic_id.len == 16 ? catalog_find_id(peer_query->image, from->topic_id.data)
                                      : NULL;
+
         *row = (struct group_log_offset){
             .topic = topic == NULL ? "" : topic->name,
             .partition = from->partition,
@@ -308,6 +330,7 @@ void broker_groups_serve_log_offsets(struct broker *broker, struct sti_peer_inco
         }
         lookup->rows[i] = row;
     }
+
     uint64_t timeout_ms = request->timeout_ms != 0 ? request->timeout_ms : TIMEOUT_MS;
     (void)snprintf(peer_query->owner, sizeof peer_query->owner, "%s", request->owner);
     streamit__internal__positions_request__free_unpacked(request, NULL);
@@ -357,6 +380,7 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
     struct peer_request *req = STI_CONTAINER_OF(call, struct peer_request, call);
     struct group_offset_query *query = req->query;
     (void)err;
+
     Streamit__Internal__PositionsResponse *response =
         status != STI_OK ? NULL
                          : broker_peer_unpack(&streamit__internal__positions_response__descriptor,
@@ -374,6 +398,7 @@ static void peer_request_done(struct sti_peer_call *call, int status, const stru
                                                               .offset = from->open_offset,
                                                               .age_ms = from->open_ms};
     }
+
     streamit__internal__positions_response__free_unpacked(response, NULL);
     free(req);
     query_part_done(query);
@@ -391,10 +416,12 @@ static uint32_t remaining_ms(const struct group_offset_query *query)
 static bool peer_request_send(struct peer_request *req, int32_t node)
 {
     Streamit__Internal__PositionsRequest m = STREAMIT__INTERNAL__POSITIONS_REQUEST__INIT;
+
     m.rows = catalog_alloc_repeated(req->count, sizeof **m.rows);
     m.n_rows = req->count;
     m.owner = (char *)(uintptr_t)group_charged_client(&req->query->place);
     m.timeout_ms = remaining_ms(req->query);
+
     for (uint32_t i = 0; m.rows != NULL && i < req->count; i++) {
         streamit__internal__position_of__init(m.rows[i]);
         m.rows[i]->topic_id = (ProtobufCBinaryData){.len = sizeof req->rows[i]->topic_id,
@@ -404,6 +431,7 @@ static bool peer_request_send(struct peer_request *req, int32_t node)
         m.rows[i]->offset = req->rows[i]->from.offset;
         m.rows[i]->with_time = req->rows[i]->with_time;
     }
+
     req->call = (struct sti_peer_call){
         .timeout_ms = TIMEOUT_MS, .method = "positions", .done = peer_request_done};
     bool sent = m.rows != NULL &&
@@ -433,11 +461,13 @@ static int place_take(struct group_offset_query *query, const struct sti_request
                       uint32_t *retry_after_ms, struct sti_err *err)
 {
     char owner[CLIENT_NAME_SIZE];
+
     client_name_of(request, owner);
     struct pool_account *account = pool_open(&query->shard->broker->groups->lookups, owner);
     if (account == NULL) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
+
     enum pool_verdict verdict = pool_take(account, 1);
     if (verdict != POOL_OK) {
         int rc = pool_refusal(account, verdict, STI_E_THROTTLED, err);
@@ -445,6 +475,7 @@ static int place_take(struct group_offset_query *query, const struct sti_request
         pool_close(account);
         return rc;
     }
+
     query->place = (struct group_charge){.account = account, .bytes = 1};
     return STI_OK;
 }
@@ -457,17 +488,20 @@ int group_query_open(struct group_shard *shard, const struct sti_request *reques
     struct group_charge charge;
     int rc = group_admit_query(shard->broker, request, (rows + 1) * ROW_BYTES + text_len, &charge,
                                retry_after_ms, err);
+
     *query = rc == STI_OK ? group_query_new(shard, rows, text_len, done) : NULL;
     if (*query == NULL) {
         group_charge_end(&charge);
         return rc != STI_OK ? rc : sti_err_set(err, STI_E_UNAVAILABLE, "out of memory");
     }
+
     (*query)->charge = charge;
     rc = place_take(*query, request, retry_after_ms, err);
     if (rc != STI_OK) {
         group_query_free(*query);
         *query = NULL;
     }
+
     return rc;
 }
 
@@ -477,6 +511,7 @@ int group_query_for(struct group_shard *shard, struct sti_group_call *call, size
 {
     int rc = group_query_open(shard, call->request, rows, text_len, done, query,
                               &call->retry_after_ms, err);
+
     if (*query != NULL) {
         (*query)->user = call;
         (*query)->request = call->request;
@@ -516,9 +551,11 @@ static void query_node(struct group_offset_query *query, int32_t *leaders, int32
     for (uint32_t i = 0; i < query->count; i++) {
         count += leaders[i] == node;
     }
+
     bool self = node == broker->host->node->node_id;
     struct lookup *lookup = self ? lookup_new(broker, count, local_lookup_done) : NULL;
     struct peer_request *req = self ? NULL : calloc(1, sizeof *req + count * sizeof req->rows[0]);
+
     struct group_log_offset **rows = lookup != NULL ? lookup->rows : req != NULL ? req->rows : NULL;
     for (uint32_t i = 0, at = 0; i < query->count; i++) {
         if (leaders[i] == node) {
@@ -528,6 +565,7 @@ static void query_node(struct group_offset_query *query, int32_t *leaders, int32
             }
         }
     }
+
     if (lookup != NULL) {
         lookup->user = query;
         lookup->request.principal = group_charged_client(&query->place);
@@ -548,23 +586,29 @@ void group_query_send(struct group_offset_query *query)
 {
     int32_t *leaders = calloc(query->count + 1u, sizeof *leaders);
     const struct catalog_image *image = catalog_get(query->shard->broker->catalog);
+
     for (uint32_t i = 0; i < query->count; i++) {
         struct group_log_offset *row = &query->offsets[i];
         const struct catalog_topic *topic = catalog_find_id(image, row->topic_id);
         bool exists = topic != NULL && row->partition < topic->partition_count;
+
         row->status = exists ? STI_E_UNAVAILABLE : STI_E_UNKNOWN_TOPIC;
         row->start = row->end = row->offset = row->time_ms = row->last_epoch = -1;
+
         if (leaders != NULL) {
             leaders[i] = exists ? topic->partitions[row->partition].leader : -1;
         }
     }
+
     catalog_unref(image);
     coordinator_operation_begin(&query->shard->base, &query->operation, query_done);
+
     for (uint32_t i = 0; leaders != NULL && i < query->count; i++) {
         if (leaders[i] >= 0) {
             query_node(query, leaders, leaders[i]);
         }
     }
+
     free(leaders);
     query_part_done(query);
 }

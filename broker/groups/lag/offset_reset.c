@@ -40,6 +40,7 @@ static struct sti_group_call *commit_of(struct group_offset_query *query, const 
         row->status = query->offsets[i].status;
         memcpy(row->topic_id, query->offsets[i].topic_id, sizeof row->topic_id);
     }
+
     if (call != NULL) {
         call->user = query;
     }
@@ -69,6 +70,7 @@ static void init_stored(struct sti_group_call *call)
     struct consumer_group *group;
     struct group_topic *topic = topic_of(query, &group);
     bool stored = call->status == STI_OK;
+
     free(call);
     if (stored) { /* also if the topic is gone */
         const struct sti_request payer = group_cause_request(query->user);
@@ -76,20 +78,24 @@ static void init_stored(struct sti_group_call *call)
             query->shard->broker, &payer,
             query->count * group_offset_len(query->offsets[0].group, query->offsets[0].topic));
     }
+
     if (topic != NULL && !stored) { /* retry with the same offsets: the log end may have moved */
         init_resolved(query);
         return;
     }
+
     if (topic != NULL) {
         topic->start_query = NULL;
         topic->ready = true;
         topic->start_us = 0;
         topic->joined_ms = 0;
         group_mark_dirty(query->shard, group);
+
         if (group->refresh == GROUP_REFRESH_LOOKUPS) { /* other clients can delay the next round */
             group_refresh_later(query->shard, group, "");
         }
     }
+
     group_query_free(query);
 }
 
@@ -101,12 +107,14 @@ static bool is_answered(const struct group_offset_query *query, const struct gro
     const struct catalog_image *image = catalog_get(broker->catalog);
     const struct catalog_topic *catalog = catalog_find_id(image, topic->id);
     bool any = false, waits = false;
+
     for (uint32_t i = 0; catalog != NULL && i < query->count; i++) {
         const struct group_log_offset *row = &query->offsets[i];
         any = any || row->status == STI_OK;
         waits = waits || (row->status != STI_OK && row->partition < catalog->partition_count &&
                           catalog->partitions[row->partition].leader >= 0);
     }
+
     catalog_unref(image);
     return any &&
            (!waits || topic->ready || sti_now_us(broker->host) > topic->start_us + PATIENCE_US);
@@ -120,6 +128,7 @@ static void init_resolved(struct group_offset_query *query)
     struct group_topic *topic = topic_of(query, &group);
     bool known = topic != NULL && !group->deleting && is_answered(query, topic);
     struct sti_group_call *call = known ? commit_of(query, group->name, init_stored) : NULL;
+
     /* skip partitions with a newer commit */
     for (uint32_t i = 0; call != NULL && i < query->count; i++) {
         const struct group_partition *p = &topic->partitions[query->offsets[i].partition];
@@ -127,10 +136,12 @@ static void init_resolved(struct group_offset_query *query)
             call->rows[i]->status = STI_E_NOT_FOUND;
         }
     }
+
     if (call != NULL) {
         group_commit(shard, call);
         return;
     }
+
     if (topic != NULL) {
         topic->start_query = NULL;
         coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GROUP_RETRY_US);
@@ -151,14 +162,17 @@ static struct group_offset_query *start_query_open(struct group_shard *shard,
     struct group_offset_query *query = NULL;
     struct sti_err err;
     uint32_t wait_ms = 0;
+
     if (broker_overdraft_check(shard->broker, &request, &wait_ms, &err) == STI_OK) {
         (void)group_query_open(shard, &request, (size_t)topic->count, text_len, init_resolved,
                                &query, &wait_ms, &err);
     }
+
     if (query == NULL) {
         coordinator_schedule(&shard->base, sti_now_us(shard->broker->host) + GROUP_RETRY_US);
         return NULL;
     }
+
     query->user = query->text;
     (void)group_query_text(query, request.principal);
     (void)group_query_text(query, request.client_id);
@@ -178,29 +192,35 @@ static bool start_topic(struct group_shard *shard, struct consumer_group *group,
     if (query == NULL) {
         return false;
     }
+
     const char *group_name = group_query_text(query, group->name);
     const char *topic_name = group_query_text(query, topic->name);
     static const struct sti_group_start beginning = {.timestamp_ms = STI_OFFSET_EARLIEST,
                                                      .offset = -1};
+
     if (!topic->ready) {
         bool latest = from->offset < 0 && from->timestamp_ms == STI_OFFSET_LATEST;
         bool earliest = from->offset < 0 && from->timestamp_ms == STI_OFFSET_EARLIEST;
         uint64_t steps = 0;
+
         /* A topic that is newer than the subscription had no records at that time. */
         bool is_newer = latest && group_subscribed_before(group, topic, created_index, &steps);
         group_spend(shard, &member->charge, steps);
         topic->start_count = earliest || is_newer ? 0 : topic->count;
         topic->start = *from;
+
         if (latest && topic->joined_ms != 0) {
             topic->start.timestamp_ms = topic->joined_ms;
             from = &topic->start;
         } else if (latest) {
             topic->start.timestamp_ms = sti_now_ms(shard->broker->host);
         }
+
         if (topic->start_us == 0) {
             topic->start_us = sti_now_us(shard->broker->host);
         }
     }
+
     for (int32_t i = 0; i < topic->count; i++) {
         const struct sti_group_start *start = i >= topic->start_count ? &beginning
                                               : topic->ready          ? &topic->start
@@ -209,6 +229,7 @@ static bool start_topic(struct group_shard *shard, struct consumer_group *group,
             group_query_add(query, topic_name, topic->id, i, *start)->group = group_name;
         }
     }
+
     topic->start_query = query;
     group_query_send(query);
     return true;
@@ -219,6 +240,7 @@ static bool start_topic(struct group_shard *shard, struct consumer_group *group,
 static bool is_started(const struct group_topic *topic, bool *all)
 {
     bool any = false;
+
     *all = true;
     for (int32_t i = 0; i < topic->count; i++) {
         any = any || topic->partitions[i].offset >= 0 || topic->partitions[i].assignee != NULL;
@@ -279,10 +301,12 @@ enum group_refresh group_init_offsets(struct group_shard *shard, struct consumer
                              catalog_created_index(catalog_find(image, topic->name)))) {
                 return GROUP_REFRESH_LOOKUPS;
             }
+
             topic->matched = false;
             left--;
         }
     }
+
     return GROUP_REFRESH_DONE;
 }
 
@@ -299,10 +323,12 @@ static void reset_end(struct group_offset_query *query, const struct sti_group_c
         .rows = stored == NULL ? NULL
                                : (const struct sti_group_row *const *)(const void *)stored->rows};
     const struct sti_group_info *const infos[] = {&info};
+
     if (status == STI_OK) {
         call->groups = infos;
         call->group_count = 1;
     }
+
     group_call_end(call, status, leader, err);
     group_query_free(query);
 }
@@ -321,6 +347,7 @@ static int reset_check(const struct group_shard *shard, const char *name,
     if (*group != NULL && (*group)->deleting) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being deleted; try again");
     }
+
     if (*group != NULL && (*group)->member_count > 0) {
         return sti_err_set(err, STI_E_PRECONDITION, "group %.80s has %u members: stop them first",
                            name, (*group)->member_count);
@@ -336,6 +363,7 @@ static int reset_admit(const struct group_offset_query *query, struct sti_group_
     struct pool_account *payer = NULL;
     struct consumer_group *group = NULL;
     size_t len = 0;
+
     int rc = group_quota_check(shard, call->request, &call->retry_after_ms, err);
     if (rc == STI_OK) {
         rc = group_payer_open(shard->broker, call->request, &payer, err);
@@ -343,6 +371,7 @@ static int reset_admit(const struct group_offset_query *query, struct sti_group_
     if (rc == STI_OK) {
         rc = group_admit_group(shard, call->group, payer, &group, err);
     }
+
     if (rc == STI_OK && group != NULL) {
         /* Keep the group from expiring before the offsets are stored. */
         group->active_ms = broker_clock_stamp(shard->broker);
@@ -352,6 +381,7 @@ static int reset_admit(const struct group_offset_query *query, struct sti_group_
         }
         group_mark_dirty(shard, group);
     }
+
     for (uint32_t i = query->count; rc == STI_OK && i > 0; i--) { /* the highest partition first */
         const struct group_log_offset *row = &query->offsets[i - 1];
         rc = group_topic_check(group, row->topic, row->partition + 1, payer, err);
@@ -361,12 +391,14 @@ static int reset_admit(const struct group_offset_query *query, struct sti_group_
         }
         len += group_offset_len(call->group, row->topic);
     }
+
     if (rc == STI_OK) {
         broker_write_quota_charge(shard->broker, call->request, len);
     }
     if (rc == STI_OK && group != NULL && group_creates_queue(shard, group, call)) {
         group_make_queue(shard, group);
     }
+
     pool_close(payer);
     return rc;
 }
@@ -386,6 +418,7 @@ static int results_check(const struct group_offset_query *query, struct sti_err 
                              row->topic, row->partition, sti_status_text(row->status));
         }
     }
+
     catalog_unref(image);
     return rc;
 }
@@ -397,6 +430,7 @@ static void reset_resolved(struct group_offset_query *query)
     struct consumer_group *group = NULL;
     struct sti_err err;
     int32_t leader;
+
     int rc = coordinator_check_serving(&shard->base, &leader, &err);
     if (rc == STI_OK) {
         rc = reset_check(shard, call->group, &group, &err);
@@ -407,20 +441,24 @@ static void reset_resolved(struct group_offset_query *query)
     if (rc == STI_OK) {
         rc = results_check(query, &err);
     }
+
     struct sti_group_call *stored =
         rc == STI_OK ? commit_of(query, call->group, reset_stored) : NULL;
     if (rc == STI_OK && stored == NULL) {
         rc = sti_err_set(&err, STI_E_UNAVAILABLE, "out of memory");
     }
+
     bool writes = (call->flags & STI_GROUP_VALIDATE_ONLY) == 0;
     if (rc == STI_OK && writes) {
         rc = reset_admit(query, call, &err);
     }
+
     if (rc != STI_OK || stored == NULL || !writes) {
         reset_end(query, stored, rc, leader, &err);
         free(stored);
         return;
     }
+
     group_call_state(stored)->shard = &shard->base; /* a client waits for this commit */
     group_commit(shard, stored);
 }
@@ -432,6 +470,7 @@ void group_reset(struct group_shard *shard, struct sti_group_call *call)
     struct group_offset_query *query = NULL;
     struct sti_err err;
     size_t rows = 0, text = 0, len = 0;
+
     int rc = reset_check(shard, call->group, &group, &err);
     for (uint32_t i = 0; rc == STI_OK && i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
@@ -448,6 +487,7 @@ void group_reset(struct group_shard *shard, struct sti_group_call *call)
         }
         text += strlen(row->topic) + 1;
     }
+
     if (rc == STI_OK && rows > MAX(image->partition_count, (uint32_t)RESET_ROWS_MIN)) {
         rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT, "the request names partitions repeatedly");
     }
@@ -458,6 +498,7 @@ void group_reset(struct group_shard *shard, struct sti_group_call *call)
     if (rc == STI_OK) {
         rc = group_query_for(shard, call, rows, text, reset_resolved, &query, &err);
     }
+
     for (uint32_t i = 0; query != NULL && i < call->row_count; i++) {
         const struct sti_group_row *row = call->rows[i];
         const struct catalog_topic *topic = catalog_find(image, row->topic);
@@ -467,6 +508,7 @@ void group_reset(struct group_shard *shard, struct sti_group_call *call)
             (void)group_query_add(query, name, topic->id, p, call->start);
         }
     }
+
     catalog_unref(image);
     if (query == NULL) {
         group_call_end(call, rc, -1, &err);

@@ -12,6 +12,7 @@ enum group_assignor group_assignor_of(const struct consumer_group *group)
     for (uint32_t i = 0; i < group->member_count; i++) {
         votes[group->members[i]->assignor]++;
     }
+
     return votes[GROUP_ASSIGNOR_RANGE] > votes[GROUP_ASSIGNOR_UNIFORM] ? GROUP_ASSIGNOR_RANGE
            : votes[GROUP_ASSIGNOR_UNIFORM] > 0                         ? GROUP_ASSIGNOR_UNIFORM
                                                                        : GROUP_ASSIGNOR_DEFAULT;
@@ -45,12 +46,14 @@ static void input_add_topic(struct assignor_input *in, uint32_t t)
 {
     const struct group_topic *topic = in->from[t];
     uint32_t first = in->input.partition_count;
+
     in->from[t]->index = t;
     in->topics[t] = (struct sti_assignment_topic){.struct_size = sizeof in->topics[t],
                                                   .first = first,
                                                   .partition_count = (uint32_t)topic->count,
                                                   .name = topic->name};
     in->topic_rows[t] = &in->topics[t];
+
     for (int32_t i = 0; i < topic->count; i++) {
         const struct group_partition *p = &topic->partitions[i];
         const struct group_member *current = p->target != NULL      ? p->target
@@ -58,6 +61,7 @@ static void input_add_topic(struct assignor_input *in, uint32_t t)
                                                                     : NULL;
         in->current[first + (uint32_t)i] = current == NULL ? STI_ASSIGNMENT_NOBODY : current->index;
     }
+
     in->input.partition_count += (uint32_t)topic->count;
 }
 
@@ -70,6 +74,7 @@ static void input_add_members(struct assignor_input *in, const struct consumer_g
             *at++ = s->matches[i]->index;
         }
     }
+
     for (uint32_t i = 0; i < group->member_count; i++) {
         const struct group_member *member = group->members[i];
         in->members[i] =
@@ -89,9 +94,11 @@ static bool input_init(struct assignor_input *in, const struct consumer_group *g
     for (const struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
         match_count += s->match_count;
     }
+
     for (uint32_t t = 0; t < group->topic_count; t++) {
         partitions += (size_t)group->topics[t]->count;
     }
+
     *in = (struct assignor_input){.topics = calloc(topics, sizeof *in->topics),
                                   .members = calloc(members, sizeof *in->members),
                                   .topic_rows = calloc(topics, sizeof(*in->topic_rows)),
@@ -100,6 +107,7 @@ static bool input_init(struct assignor_input *in, const struct consumer_group *g
                                   .topic_indexes = calloc(match_count, sizeof *in->topic_indexes),
                                   .current = calloc(partitions, sizeof *in->current),
                                   .assignees = calloc(partitions, sizeof *in->assignees)};
+
     in->input = (struct sti_assignment_input){.struct_size = sizeof in->input,
                                               .member_count = group->member_count,
                                               .members = in->member_rows,
@@ -110,14 +118,17 @@ static bool input_init(struct assignor_input *in, const struct consumer_group *g
         in->current == NULL || in->assignees == NULL) {
         return false;
     }
+
     for (uint32_t t = 0; t < group->topic_count; t++) {
         if (group->topics[t]->subscribed) {
             in->from[in->input.topic_count++] = group->topics[t];
         }
     }
+
     for (uint32_t t = 0; t < in->input.topic_count; t++) {
         input_add_topic(in, t);
     }
+
     input_add_members(in, group);
     return true;
 }
@@ -127,17 +138,20 @@ int group_assign(struct consumer_group *group, const struct sti_binding *assignm
 {
     struct assignor_input in;
     int rc = STI_OK;
+
     if (!input_init(&in, group)) {
         rc = sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
     } else if (group->member_count > 0) {
         const struct sti_assignment *vt = (const void *)assignment->vtable;
         rc = vt->assign(assignment->self, &in.input, in.assignees, err);
     }
+
     for (uint32_t t = 0; rc == STI_OK && t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             group->topics[t]->partitions[i].target = NULL;
         }
     }
+
     for (uint32_t t = 0; rc == STI_OK && group->member_count > 0 && t < in.input.topic_count; t++) {
         for (int32_t i = 0; i < in.from[t]->count; i++) {
             uint32_t assignee = in.assignees[in.topics[t].first + (uint32_t)i];
@@ -145,6 +159,7 @@ int group_assign(struct consumer_group *group, const struct sti_binding *assignm
                 assignee < group->member_count ? group->members[assignee] : NULL;
         }
     }
+
     group->stale = group->stale && rc != STI_OK;
     input_free(&in);
     return rc;
@@ -162,6 +177,7 @@ static bool reconcile_assignee(const struct consumer_group *group, struct group_
     if (stays == (p->revoke_epoch == 0) || (stays && p->revoke_epoch <= assignee->notified_epoch)) {
         return false; /* no change, or the revocation was sent and must complete first */
     }
+
     assignee->epoch = epoch;
     if (stays) { /* the revocation was not sent yet */
         p->revoke_epoch = 0;
@@ -175,6 +191,7 @@ static bool reconcile_assignee(const struct consumer_group *group, struct group_
             assignee->revoke_due_us = now_us + assignee->rebalance_ms * UINT64_C(1000);
         }
     }
+
     return true;
 }
 

@@ -14,6 +14,7 @@ enum {
 static bool has_ended(const struct group_churn *churn, uint64_t now_us)
 {
     uint64_t calm_us = SERIES_GAP_US;
+
     if (churn->repeats >= REPEATS_MIN) {
         uint64_t gap_us = (churn->last_us - churn->first_us) / churn->count;
         calm_us = MIN(calm_us, MAX(CALM_GAPS * gap_us, CALM_MIN_US));
@@ -28,7 +29,9 @@ void group_churn_note(struct group_churn *churn, uint32_t members, uint64_t now_
         churn->count = churn->repeats = 0;
         churn->members_max = churn->members;
     }
+
     bool resized = members != churn->members;
+
     /* A cooperative assignor needs a second rebalance after each change of the members. */
     bool follows = churn->resized && churn->departure_us <= churn->last_us;
     bool comes_back = members > churn->members && members <= churn->members_max;

@@ -25,6 +25,7 @@ bool group_classic_begin(struct consumer_group *group)
         if (group->classic == NULL) {
             return false;
         }
+
         group_charge_set(&group->charge, group->charge.account,
                          group->charge.bytes + GROUP_CLASSIC_BYTES);
         group->kind = GROUP_CLASSIC;
@@ -44,6 +45,7 @@ struct group_member *group_classic_add(struct consumer_group *group, const char 
         free(classic);
         return NULL;
     }
+
     member->classic = classic;
     return member;
 }
@@ -75,6 +77,7 @@ bool group_classic_set_protocols(struct group_member *member,
     if (copies == NULL) {
         return false;
     }
+
     uint8_t *at = (uint8_t *)(copies + count);
     for (uint32_t i = 0; i < count; i++) {
         size_t name_len = strlen(protocols[i]->name) + 1;
@@ -85,6 +88,7 @@ bool group_classic_set_protocols(struct group_member *member,
         }
         at += name_len + protocols[i]->len;
     }
+
     free(member->classic->protocols);
     member->classic->protocols = copies;
     member->classic->protocol_count = count;
@@ -104,6 +108,7 @@ bool group_classic_set_assignment(struct group_member *member, const uint8_t *da
     if (len > 0 && copy == NULL) {
         return false;
     }
+
     free(member->classic->assignment);
     member->classic->assignment = len == 0 ? NULL : memcpy(copy, data, len);
     member->classic->assignment_len = len;
@@ -127,6 +132,7 @@ bool group_pending_add(struct consumer_group *group, const char *id, uint64_t du
     if (pending == NULL) {
         return false;
     }
+
     memcpy(pending->id, id, len);
     pending->due_us = due_us;
     group_charge_set(&pending->charge, payer, GROUP_MEMBER_BYTES);
@@ -141,6 +147,7 @@ struct group_pending **group_pending_find(const struct consumer_group *group, co
     if (group == NULL || group->classic == NULL) {
         return NULL;
     }
+
     struct group_pending **at = &group->classic->pending;
     while (*at != NULL && strcmp((*at)->id, id) != 0) {
         at = &(*at)->next;
@@ -166,6 +173,7 @@ void group_classic_set_phase(struct consumer_group *group, enum group_phase phas
     for (uint32_t i = 0; i < group->member_count; i++) {
         longest_ms = MAX(longest_ms, group->members[i]->rebalance_ms);
     }
+
     classic->phase = phase;
     classic->phase_due_us =
         phase == GROUP_EMPTY ? GROUP_NEVER : now_us + longest_ms * UINT64_C(1000);
@@ -192,6 +200,7 @@ void group_classic_rebalance(struct consumer_group *group, uint64_t now_us)
     if (group->classic->phase == GROUP_JOINING) {
         return;
     }
+
     for (uint32_t i = 0; i < group->member_count; i++) {
         struct group_classic_member *member = group->members[i]->classic;
         member->joined = member->call != NULL && member->call->operation == STI_CLASSIC_JOIN;
@@ -210,14 +219,17 @@ void group_classic_remove(struct consumer_group *group, struct group_member *mem
 {
     struct group_classic *classic = group->classic;
     STI_ASSERT(member->classic->call == NULL);
+
     if (classic->leader == member) {
         classic->leader = NULL;
     }
+
     group_remove_member(group, member);
     if (group->member_count > 0) {
         group_classic_rebalance(group, now_us);
         return;
     }
+
     count_generation(classic);
     classic->protocol[0] = '\0';
     group_charge_end(&classic->charge);
@@ -237,12 +249,14 @@ int group_find_named(const struct consumer_group *group, const char *member_id,
         sti_err_set(err, STI_E_UNKNOWN_MEMBER, "the group has no member %.80s", member_id);
         return STI_E_UNKNOWN_MEMBER;
     }
+
     if (strcmp((*out)->id, member_id) != 0) {
         *out = NULL;
         sti_err_set(err, STI_E_FENCED, "another member has taken over the instance id %.80s",
                     instance_id);
         return STI_E_FENCED;
     }
+
     return STI_OK;
 }
 
@@ -265,6 +279,7 @@ int group_classic_touch(const struct consumer_group *group, const char *member_i
         return sti_err_set(err, STI_E_STALE_EPOCH, "group %.80s is in generation %d, not %d",
                            group->name, group->classic->generation, generation);
     }
+
     (*out)->session_due_us = now_us + (*out)->session_ms * UINT64_C(1000);
     return STI_OK;
 }
@@ -275,6 +290,7 @@ int group_classic_check_commit(const struct consumer_group *group, const char *m
 {
     struct group_member *member;
     int rc = group_classic_touch(group, member_id, instance_id, generation, now_us, &member, err);
+
     /* While the group is JOINING, members commit what they have read before they join again. */
     if (rc == STI_OK && group->classic->phase != GROUP_JOINING && !group_classic_is_stable(group)) {
         rc = sti_err_set(err, STI_E_REBALANCE_IN_PROGRESS,
@@ -329,10 +345,12 @@ int group_classic_check_protocols(const struct consumer_group *group,
                            "the protocol type \"%.80s\" does not fit group %.80s",
                            call->protocol_type, call->group);
     }
+
     const struct group_member *self = empty ? NULL
                                       : call->instance_id[0] != '\0'
                                           ? group_find_instance(group, call->instance_id)
                                           : group_find_member(group, call->member_id);
+
     for (uint32_t i = 0; i < call->entry_count; i++) {
         enum support support = empty ? COMMON : support_of(group, self, call->entries[i]->name);
         if (support == COMMON) {
@@ -340,6 +358,7 @@ int group_classic_check_protocols(const struct consumer_group *group,
         }
         maybe = maybe || support == MAYBE_COMMON;
     }
+
     return maybe
                ? sti_err_set(err, STI_E_UNAVAILABLE,
                              "the members of group %.80s must join again first; try again",
@@ -359,6 +378,7 @@ static const char *elect_protocol(const struct consumer_group *group,
     for (uint32_t k = 0; k < first->classic->protocol_count; k++) {
         common[k] = support_of(group, NULL, candidates[k].name) == COMMON;
     }
+
     for (uint32_t i = 0; i < group->member_count; i++) {
         const struct group_classic_member *member = group->members[i]->classic;
         for (uint32_t k = 0; k < member->protocol_count; k++) {
@@ -370,6 +390,7 @@ static const char *elect_protocol(const struct consumer_group *group,
             }
         }
     }
+
     for (uint32_t k = 1; k < first->classic->protocol_count; k++) {
         best = votes[k] > votes[best] ? k : best;
     }
@@ -398,6 +419,7 @@ static bool member_update(struct consumer_group *group, struct group_member *mem
         !group_classic_set_protocols(member, call->entries, call->entry_count, joiner->payer)) {
         return false;
     }
+
     member->session_ms = (uint32_t)call->session_timeout_ms;
     member->rebalance_ms =
         call->rebalance_timeout_ms > 0 ? (uint32_t)call->rebalance_timeout_ms : member->session_ms;
@@ -411,14 +433,17 @@ static struct group_member *join_new(struct consumer_group *group,
 {
     struct group_classic *classic = group->classic;
     const char *id = call->member_id[0] == '\0' ? joiner->new_id : call->member_id;
+
     struct group_member *member = group_classic_add(group, id, call->instance_id, "", "");
     if (member == NULL) {
         return NULL;
     }
+
     if (!member_update(group, member, id, call, joiner)) {
         group_remove_released(group, member);
         return NULL;
     }
+
     struct group_pending **pending = group_pending_find(group, id);
     if (pending != NULL) {
         group_pending_remove(group, pending);
@@ -430,6 +455,7 @@ static struct group_member *join_new(struct consumer_group *group,
     if (classic->phase == GROUP_EMPTY || classic->delay_due_us != 0) {
         classic->delay_due_us = joiner->now_us + joiner->delay_us;
     }
+
     group_classic_rebalance(group, joiner->now_us);
     return member;
 }
@@ -444,9 +470,11 @@ static uint64_t subscription_hash(const struct group_classic *classic,
     if (metadata == NULL || strcmp(classic->protocol_type, GROUP_CONSUMER_TYPE) != 0) {
         return 0;
     }
+
     struct cursor in = cursor_of_bytes(metadata->data, metadata->len);
     uint64_t hash = 0;
     (void)cursor_get16(&in); /* all versions begin alike */
+
     uint32_t count = cursor_get32(&in);
     for (uint32_t i = 0; i < count && i <= GROUP_NAMES_MAX; i++) {
         size_t len = i < GROUP_NAMES_MAX ? cursor_get16(&in) : in.left;
@@ -456,6 +484,7 @@ static uint64_t subscription_hash(const struct group_classic *classic,
         }
         hash += siphash_slot(0, name, len);
     }
+
     return hash;
 }
 
@@ -467,6 +496,7 @@ static bool join_replacing(struct consumer_group *group, struct group_member *me
 {
     struct group_classic *classic = group->classic;
     uint64_t subscribed = subscription_hash(classic, member);
+
     if (classic->leader == member && member->classic->former_id == NULL &&
         (member->classic->former_id = strdup(member->id)) == NULL) {
         return false;
@@ -474,9 +504,11 @@ static bool join_replacing(struct consumer_group *group, struct group_member *me
     if (!member_update(group, member, joiner->new_id, call, joiner)) {
         return false;
     }
+
     member->join_epoch = store(group, joiner->now_us);
     classic->parsed_index = 0;
     group->stale = true;
+
     if (classic->phase != GROUP_STABLE || subscription_hash(classic, member) != subscribed ||
         strcmp(elect_protocol(group, member), classic->protocol) != 0) {
         group_classic_rebalance(group, joiner->now_us);
@@ -491,6 +523,7 @@ static bool join_again(struct consumer_group *group, struct group_member *member
 {
     const struct group_classic *classic = group->classic;
     bool same = has_protocols(member->classic, call);
+
     if (!member_update(group, member, call->member_id, call, joiner)) {
         return false;
     }
@@ -540,11 +573,13 @@ static struct group_member *elect_leader(const struct consumer_group *group)
                    : member->classic->call == NULL    ? 1
                    : member != group->classic->leader ? 2
                                                       : 3;
+
         if (rank > best_rank) {
             best = member;
             best_rank = rank;
         }
     }
+
     return best;
 }
 
@@ -556,10 +591,12 @@ void group_classic_next_generation(struct consumer_group *group, uint64_t now_us
         group_classic_set_phase(group, GROUP_JOINING, now_us + ABSENT_WAIT_US);
         return;
     }
+
     count_generation(classic);
     classic->leader = leader;
     (void)snprintf(classic->protocol, sizeof classic->protocol, "%s",
                    elect_protocol(group, leader));
+
     for (uint32_t i = 0; i < group->member_count; i++) {
         struct group_classic_member *member = group->members[i]->classic;
         member->synced = false;
@@ -567,6 +604,7 @@ void group_classic_next_generation(struct consumer_group *group, uint64_t now_us
         member->former_id = NULL;
         (void)group_classic_set_assignment(group->members[i], NULL, 0);
     }
+
     group_classic_set_phase(group, GROUP_SYNCING, now_us);
 }
 
@@ -589,15 +627,18 @@ bool group_classic_assign(struct consumer_group *group, const struct sti_group_c
     size_t count = group->member_count, len = 0;
     struct group_member **sorted = malloc(count * sizeof(*sorted));
     bool ok = sorted != NULL;
+
     if (ok) {
         qsort(memcpy(sorted, group->members, count * sizeof(*sorted)), count, sizeof(*sorted),
               by_id);
     }
+
     for (uint32_t i = 0; ok && i < call->entry_count; i++) {
         const struct sti_classic_entry *entry = call->entries[i];
         struct group_member **found = bsearch(entry->name, sorted, count, sizeof(*sorted), has_id);
         ok = found == NULL || group_classic_set_assignment(*found, entry->data, entry->len);
     }
+
     free(sorted);
     for (uint32_t i = 0; i < group->member_count; i++) {
         if (!ok) {
@@ -605,10 +646,12 @@ bool group_classic_assign(struct consumer_group *group, const struct sti_group_c
         }
         len += group->members[i]->classic->assignment_len;
     }
+
     if (ok) {
         group_charge_set(&classic->charge, payer, len);
         group_classic_set_phase(group, GROUP_STABLE, now_us);
         classic->assigned_epoch = store(group, now_us);
     }
+
     return ok;
 }

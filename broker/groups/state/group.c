@@ -34,16 +34,19 @@ struct consumer_group *group_get(struct group_table *table, const char *name,
     if (group != NULL) {
         return group;
     }
+
     group = calloc(1, sizeof *group);
     if (group == NULL || (group->name = strdup(name)) == NULL) {
         free(group);
         return NULL;
     }
+
     if (!hash_table_add(&table->by_name, &group->by_name, hash_of(name))) {
         free(group->name);
         free(group);
         return NULL;
     }
+
     group_charge_retained(&group->charge, payer, GROUP_BYTES + strlen(name));
     list_push_back(&table->all, &group->node);
     group->serial = ++table->serial;
@@ -72,6 +75,7 @@ static void member_free(struct group_member *member)
         group_names_free(&member->classic->missing);
         free(member->classic);
     }
+
     group_free_loaded(member);
     group_charge_end(&member->charge);
     free(member->id);
@@ -96,6 +100,7 @@ void group_set_offset(struct group_partition *partition, const struct sti_group_
 {
     size_t len = group_metadata_len(row);
     char *copy = len == 0 ? NULL : calloc(1, len + 1);
+
     free(partition->metadata);
     partition->metadata = copy == NULL ? NULL : memcpy(copy, row->metadata, len);
     partition->metadata_len = copy == NULL ? 0 : (uint32_t)len;
@@ -120,10 +125,12 @@ void group_charge_metadata(struct group_partition *partition, struct pool_accoun
 void group_set_stored(struct consumer_group *group, int32_t epoch)
 {
     struct group_member **at = &group->removed;
+
     group->stored_epoch = epoch;
     while (*at != NULL && (*at)->epoch > epoch) {
         at = &(*at)->next_removed;
     }
+
     while (*at != NULL) {
         struct group_member *member = *at;
         *at = member->next_removed;
@@ -134,11 +141,14 @@ void group_set_stored(struct consumer_group *group, int32_t epoch)
 void group_restart_epochs(struct consumer_group *group)
 {
     STI_ASSERT(group->member_count == 0);
+
     group->stored_epoch = group->sent_epoch = 0;
     group->epoch = group->past_epoch = 1;
+
     for (struct group_member *m = group->removed; m != NULL; m = m->next_removed) {
         m->epoch = 1;
     }
+
     if (group->classic != NULL) {
         group->classic->assigned_epoch = 0;
     }
@@ -150,12 +160,14 @@ void group_classic_end(struct consumer_group *group)
     if (classic == NULL) {
         return;
     }
+
     while (classic->pending != NULL) {
         struct group_pending *pending = classic->pending;
         classic->pending = pending->next;
         group_charge_end(&pending->charge);
         free(pending);
     }
+
     group_charge_end(&classic->charge);
     group_charge_set(&group->charge, group->charge.account,
                      group->charge.bytes - GROUP_CLASSIC_BYTES);
@@ -178,23 +190,29 @@ void group_drop(struct group_table *table, struct consumer_group *group)
     list_remove(&group->node);
     list_remove(&group->turn);
     list_remove(&group->lag_node);
+
     for (uint32_t i = 0; i < group->member_count; i++) {
         member_free(group->members[i]);
     }
+
     for (uint32_t i = 0; i < group->topic_count; i++) {
         group_topic_free(group->topics[i]);
     }
+
     while (group->subscriptions != NULL) {
         struct group_subscription *subscription = group->subscriptions;
         group->subscriptions = subscription->next;
         subscription_free(subscription);
     }
+
     group_classic_end(group);
     group_set_stored(group, INT32_MAX);
     group_forget_callers(group);
+
     while (list_pop_front(&group->txn_commits) != NULL || list_pop_front(&group->waiters) != NULL) {
         /* the shard frees them */
     }
+
     group_charge_end(&group->charge);
     free(group->cause);
     free(group->slots);
@@ -245,12 +263,15 @@ static void subscription_place(struct consumer_group *group, struct group_subscr
     if (s->link != NULL) {
         subscription_unlink(s);
     }
+
     s->link = &group->subscriptions;
     while (group_is_past(*s->link)) {
         s->link = &(*s->link)->next;
     }
+
     s->next = *s->link;
     *s->link = s;
+
     if (s->next != NULL) {
         s->next->link = &s->next;
     }
@@ -264,20 +285,24 @@ static struct group_subscription *subscription_get(struct consumer_group *group,
     if (made != NULL) {
         return made;
     }
+
     size_t bytes = group_topics_len(topics, count);
     made = calloc(1, sizeof *made);
+
     char **copy = malloc(count * sizeof(*copy) + bytes + 1);
     if (made == NULL || copy == NULL) {
         free(made);
         free(copy);
         return NULL;
     }
+
     char *text = (char *)(copy + count);
     for (uint32_t i = 0; i < count; i++) {
         size_t len = strlen(topics[i]) + 1;
         copy[i] = memcpy(text, topics[i], len);
         text += len;
     }
+
     made->topics = copy;
     made->topic_count = count;
     made->len = bytes;
@@ -299,6 +324,7 @@ uint32_t group_past_count(const struct consumer_group *group)
 void group_subscriptions_trim(struct consumer_group *group)
 {
     uint32_t past = group_past_count(group);
+
     for (struct group_subscription *s = group->subscriptions, *next; group_is_past(s); s = next) {
         next = s->next;
         if (past > GROUP_PAST_MAX || s->len > GROUP_PAST_LEN_MAX || s->since_index == 0) {
@@ -340,6 +366,7 @@ static void subscription_set(struct consumer_group *group, struct group_member *
         group_index_add_subscription(group, subscription);
         group_charge_end(&subscription->charge);
     }
+
     if (old != NULL && --old->members == 0) {
         group_index_remove_subscription(group, old);
         subscription_place(group, old);
@@ -381,20 +408,24 @@ struct group_member *group_add_member(struct consumer_group *group, const char *
     if (members == NULL) {
         return NULL;
     }
+
     group->members = members;
     struct group_member *member = group_index_fit(group) ? calloc(1, sizeof *member) : NULL;
     if (member == NULL) {
         return NULL;
     }
+
     member->id = text_copy(id);
     member->instance_id = text_copy(instance_id);
     member->client_id = text_copy(client_id);
+
     member->host = text_copy(host);
     if (member->id == NULL || member->instance_id == NULL || member->client_id == NULL ||
         member->host == NULL) {
         member_free(member);
         return NULL;
     }
+
     member->session_due_us = member->revoke_due_us = GROUP_NEVER;
     member->index = group->member_count++;
     members[member->index] = member;
@@ -409,6 +440,7 @@ bool group_rename_member(struct consumer_group *group, struct group_member *memb
     char *copies[] = {text_copy(id), text_copy(client_id), text_copy(host)};
     char **fields[] = {&member->id, &member->client_id, &member->host};
     bool ok = copies[0] != NULL && copies[1] != NULL && copies[2] != NULL;
+
     group_index_remove(group, member);
     for (int i = 0; i < 3; i++) {
         free(ok ? *fields[i] : copies[i]);
@@ -416,6 +448,7 @@ bool group_rename_member(struct consumer_group *group, struct group_member *memb
             *fields[i] = copies[i];
         }
     }
+
     group_index_add(group, member);
     return ok;
 }
@@ -461,6 +494,7 @@ static void read_statuses_update(struct consumer_group *group, const struct grou
             }
         }
     }
+
     for (uint32_t i = 0; i < call->owned_count; i++) {
         const struct sti_group_row *row = call->owned[i];
         const struct group_topic *topic =
@@ -484,12 +518,15 @@ bool group_is_stalled(const struct consumer_group *group)
 void group_release(const struct consumer_group *group, struct group_partition *p)
 {
     struct group_member *member = p->assignee;
+
     member->release_epoch = group_next_epoch(group);
     read_status_set(p, STI_OK);
     STI_ASSERT(p->revoke_epoch == 0 || member->revoking > 0);
+
     if (p->revoke_epoch != 0 && --member->revoking == 0) {
         member->revoke_due_us = GROUP_NEVER;
     }
+
     p->assignee = NULL;
     p->revoke_epoch = 0;
 }
@@ -512,6 +549,7 @@ static bool reports_assignment(struct consumer_group *group, const struct group_
                                const struct sti_group_poll *call)
 {
     bool same = true;
+
     mark_reported(group, call, true);
     for (uint32_t t = 0; same && t < group->topic_count; t++) {
         for (int32_t i = 0; same && i < group->topics[t]->count; i++) {
@@ -519,6 +557,7 @@ static bool reports_assignment(struct consumer_group *group, const struct group_
             same = p->assignee == member ? p->reported || p->revoke_epoch != 0 : !p->reported;
         }
     }
+
     mark_reported(group, call, false);
     return same;
 }
@@ -576,6 +615,7 @@ static int replace_static_member(struct consumer_group *group, struct group_memb
     if (rc != STI_OK) {
         return rc;
     }
+
     member->epoch = member->join_epoch = group_raise_epoch(group);
     member->paused = false;
     release_revoked(group, member, INT32_MAX, !group_is_heartbeat(call));
@@ -590,12 +630,14 @@ static int join(struct consumer_group *group, const struct sti_group_poll *call,
     if (*out != NULL) {
         return replace_static_member(group, *out, call, new_id, err);
     }
+
     *out = group_add_member(group, new_id, call->instance_id,
                             call->request == NULL ? "" : call->request->client_id,
                             call->request == NULL ? "" : call->request->peer);
     if (*out == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
     }
+
     group_classic_end(group);
     (*out)->epoch = (*out)->join_epoch = group_raise_epoch(group);
     return STI_OK;
@@ -618,6 +660,7 @@ static int check_caller(const struct consumer_group *group, const struct sti_gro
                            "polled for its session timeout",
                            group->name, call->member_id);
     }
+
     return STI_OK;
 }
 
@@ -635,12 +678,15 @@ int group_member_poll(struct consumer_group *group, const struct sti_group_poll 
             member->join_epoch = group_raise_epoch(group);
         }
     }
+
     *out = rc == STI_OK ? member : NULL;
     if (rc != STI_OK) {
         return rc;
     }
+
     member->kafka = group_is_heartbeat(call);
     member->dropped = member->kafka ? member->dropped : 0;
+
     if (member->subscription == NULL ||
         !group_has_topics(member->subscription, call->topics, call->topic_count)) {
         if (group_subscribe(group, member, call->topics, call->topic_count, payer) == NULL) {
@@ -650,16 +696,19 @@ int group_member_poll(struct consumer_group *group, const struct sti_group_poll 
             *out = NULL;
             return sti_err_set(err, STI_E_NO_MEMORY, "group %s: out of memory", group->name);
         }
+
         group->stale = true;
         member->join_epoch = group_raise_epoch(group);
         member->restored = false;
     }
+
     /* After a loss of the group's newest records, one epoch can stand for two assignments. A new
      * epoch sends the stored one. A Kafka member asks for it by itself after each error. */
     if (!member->polled && !member->kafka && call->member_epoch == member->epoch &&
         !reports_assignment(group, member, call)) {
         member->epoch = group_raise_epoch(group);
     }
+
     if (member->revoking > 0) {
         mark_reported(group, call, true);
         if (!member->over_quota || !keeps_revoked(group, member, call->member_epoch)) {
@@ -667,10 +716,12 @@ int group_member_poll(struct consumer_group *group, const struct sti_group_poll 
         }
         mark_reported(group, call, false);
     }
+
     read_statuses_update(group, member, call);
     if (member->session_ms != times->session_ms || member->rebalance_ms != times->rebalance_ms) {
         member->release_epoch = group_next_epoch(group);
     }
+
     member->session_ms = times->session_ms;
     member->rebalance_ms = times->rebalance_ms;
     member->session_due_us = times->now_us + times->session_ms * UINT64_C(1000);
@@ -700,15 +751,19 @@ void group_remove_released(struct consumer_group *group, struct group_member *me
     STI_ASSERT(member->poll == NULL && group->members[member->index] == member);
     STI_ASSERT(member->revoking == 0);
     struct group_member *last = group->members[--group->member_count];
+
     group->members[member->index] = last;
     last->index = member->index;
+
     if (group->member_count == 0) {
         group->waiter_logged_us = 0;
     }
+
     group_index_remove(group, member);
     (void)group_index_fit(group);
     group->stale = true;
     subscription_set(group, member, NULL);
+
     if (group->kind != GROUP_SERVER_DRIVEN) { /* it has no records of its own */
         member_free(member);
     } else {
@@ -717,12 +772,14 @@ void group_remove_released(struct consumer_group *group, struct group_member *me
         group->removed = member;
         member->epoch = group_raise_epoch(group);
     }
+
     group->members = group_pointers_fit(group->members, group->member_count);
 }
 
 void group_topic_unmatch(struct consumer_group *group, const struct group_topic *topic)
 {
     bool found;
+
     for (struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
         uint32_t k = group_topic_index(s->matches, s->match_count, topic->name, &found);
         if (found) {
@@ -740,8 +797,10 @@ void group_topic_drop(struct consumer_group *group, struct group_topic *topic)
     bool found;
     uint32_t at = group_topic_index(group->topics, group->topic_count, topic->name, &found);
     uint64_t bit = group_name_bit(topic->name);
+
     (void)group_raise_epoch(group);
     group->stale = true;
+
     for (int32_t i = 0; i < topic->count; i++) {
         struct group_partition *p = &topic->partitions[i];
         if (p->assignee != NULL) {
@@ -750,6 +809,7 @@ void group_topic_drop(struct consumer_group *group, struct group_topic *topic)
             group_release(group, p);
         }
     }
+
     group->topic_count--;
     memmove(&group->topics[at], &group->topics[at + 1],
             (group->topic_count - at) * sizeof(*group->topics));

@@ -104,11 +104,13 @@ struct group_subscription *group_find_subscription(const struct consumer_group *
 {
     uint64_t hash = group_topics_hash(topics, count);
     struct group_subscription *s;
+
     for (s = group->subscriptions; group_is_past(s); s = s->next) {
         if (s->hash == hash && group_has_topics(s, topics, count)) {
             return s;
         }
     }
+
     s = group->slot_count == 0 ? NULL : *chain_of(group, hash);
     while (s != NULL && (s->hash != hash || !group_has_topics(s, topics, count))) {
         s = s->next_in_slot;
@@ -140,22 +142,27 @@ bool group_index_fit(struct consumer_group *group)
     if (group->member_count < count && group->member_count >= count / 8) {
         return true;
     }
+
     count = group->member_count < count ? count / 2 : count == 0 ? 2 : count * 2;
     struct group_slot *slots = calloc(count, sizeof *slots);
     if (slots == NULL) {
         return group->slot_count > 0; /* a full table still works, with longer chains */
     }
+
     free(group->slots);
     group->slots = slots;
     group->slot_count = count;
+
     for (uint32_t i = 0; i < group->member_count; i++) {
         group_index_add(group, group->members[i]);
     }
+
     for (struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
         if (!group_is_past(s)) {
             group_index_add_subscription(group, s);
         }
     }
+
     return true;
 }
 
@@ -174,6 +181,7 @@ void group_names_add(struct group_names *names, const char *name)
         hashes = realloc(hashes, (names->count * 2 + 1) * sizeof *hashes);
         names->any = hashes == NULL;
     }
+
     if (!names->any) {
         names->hashes = hashes;
         hashes[names->count++] = (uint32_t)siphash_slot(0, name, strlen(name));

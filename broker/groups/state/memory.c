@@ -48,6 +48,7 @@ void group_charge_set(struct group_charge *charge, struct pool_account *account,
         group_charge_end(charge);
         charge->account = account == NULL ? NULL : pool_ref(account);
     }
+
     if (account != NULL && bytes > charge->bytes) {
         pool_force(account, bytes - charge->bytes);
     } else if (account != NULL && bytes < charge->bytes) {

@@ -29,12 +29,14 @@ static uint64_t bit_of(uint32_t state)
 static uint32_t pattern_add(struct group_patterns *patterns, const char *text, uint32_t state)
 {
     struct group_pattern_word *word = word_of(patterns, state);
+
     word->start |= bit_of(state);
     for (; *text != '\0'; text++) {
         if (*text == '*') {
             word->star |= bit_of(state);
             continue;
         }
+
         word = word_of(patterns, ++state);
         if (*text == '?') {
             word->any |= bit_of(state);
@@ -42,6 +44,7 @@ static uint32_t pattern_add(struct group_patterns *patterns, const char *text, u
             word->after[(uint8_t)*text] |= bit_of(state);
         }
     }
+
     word->end |= bit_of(state);
     return state + 1;
 }
@@ -50,8 +53,10 @@ void group_patterns_init(struct group_patterns *patterns, const char *const *nam
 {
     uint32_t state = 0;
     size_t len = 0;
+
     patterns->word_count = 0;
     patterns->steps = 0;
+
     for (uint32_t i = 0; i < count; i++) {
         if (group_is_pattern(names[i]) && (len += strlen(names[i])) <= GROUP_PATTERNS_LEN_MAX) {
             state = pattern_add(patterns, names[i], state);
@@ -66,9 +71,11 @@ bool group_patterns_match(struct group_patterns *patterns, const char *topic)
     for (uint32_t i = 0; i < count; i++) {
         states[i] = patterns->words[i].start;
     }
+
     for (; alive != 0 && *topic != '\0'; topic++) {
         uint64_t carry = 0;
         alive = ended = 0;
+
         for (uint32_t i = 0; i < count; i++) {
             const struct group_pattern_word *word = &patterns->words[i];
             uint64_t moved = states[i] << 1 | carry;
@@ -80,17 +87,20 @@ bool group_patterns_match(struct group_patterns *patterns, const char *topic)
         }
         patterns->steps += count;
     }
+
     return ended != 0;
 }
 
 bool group_matches(const char *const *names, uint32_t count, const char *topic)
 {
     struct group_patterns patterns;
+
     for (uint32_t i = 0; i < count; i++) {
         if (strcmp(names[i], topic) == 0) {
             return true;
         }
     }
+
     group_patterns_init(&patterns, names, count);
     return group_patterns_match(&patterns, topic);
 }
@@ -108,6 +118,7 @@ static size_t literal_len(const char *text, bool is_regex)
 bool group_common_prefix(const char *const *names, uint32_t count, char prefix[GROUP_PREFIX_SIZE])
 {
     bool found = false;
+
     memset(prefix, 0, GROUP_PREFIX_SIZE);
     for (uint32_t i = 0; i < count; i++) {
         const char *mark =
@@ -115,13 +126,16 @@ bool group_common_prefix(const char *const *names, uint32_t count, char prefix[G
         if (mark == NULL && !group_is_pattern(names[i])) {
             continue;
         }
+
         const char *text = mark == NULL ? names[i] : mark + 1 + (mark[1] == '^');
         size_t len = MIN(literal_len(text, mark != NULL), (size_t)GROUP_PREFIX_SIZE - 1), k = 0;
         for (; k < len && (!found || prefix[k] == text[k]); k++) {
             prefix[k] = text[k];
         }
+
         prefix[k] = '\0';
         found = true;
     }
+
     return found;
 }

@@ -12,6 +12,7 @@ void group_queue_encode(struct buffer *out, const struct group_queue_record *rec
 {
     const struct group_queue_state *state = &record->state;
     uint64_t next = 0;
+
     buffer_put64(out, record->version);
     buffer_put_uvarint(out, (uint32_t)record->leader_epoch);
     buffer_put_uvarint(out, record->sequence);
@@ -19,6 +20,7 @@ void group_queue_encode(struct buffer *out, const struct group_queue_record *rec
     buffer_put_uvarint(out, (uint32_t)state->last_epoch + 1u);
     buffer_put_uvarint(out, (uint64_t)state->dead);
     buffer_put_uvarint(out, state->range_count);
+
     for (uint32_t i = 0; i < state->range_count; i++) {
         const struct group_queue_range *range = &state->ranges[i];
         buffer_put_uvarint(out, (uint64_t)range->first - next);
@@ -53,6 +55,7 @@ static void get_header(struct cursor *in, struct group_queue_record *out)
 static void get_range(struct cursor *in, int64_t end, struct group_queue_range *range)
 {
     int64_t next = range->last + 1;
+
     range->first = next + get_number(in, end - 1 - next);
     range->last = range->first + get_number(in, end - 1 - range->first);
     int64_t packed = get_number(in, (UINT16_MAX + INT64_C(1)) * FATES - 1);
@@ -66,6 +69,7 @@ int group_queue_decode(const void *data, size_t len, struct group_queue_record *
 {
     struct cursor in = cursor_of_bytes(data, len);
     struct group_queue_range range = {.last = -1};
+
     get_header(&in, out);
     if (ranges != NULL) {
         out->state.ranges = *ranges = calloc(out->state.range_count + 1u, sizeof **ranges);
@@ -73,6 +77,7 @@ int group_queue_decode(const void *data, size_t len, struct group_queue_record *
             return STI_E_NO_MEMORY;
         }
     }
+
     for (uint32_t i = 0; i < out->state.range_count && !in.failed; i++) {
         get_range(&in, out->state.end, &range);
         out->offset = MIN(out->offset, range.first);
@@ -80,6 +85,7 @@ int group_queue_decode(const void *data, size_t len, struct group_queue_record *
             (*ranges)[i] = range;
         }
     }
+
     return in.failed || in.left > 0 ? STI_E_CORRUPT_BATCH : STI_OK;
 }
 
@@ -112,6 +118,7 @@ struct group_queue_counts group_queue_count(const struct group_partition *p, int
     struct cursor in = cursor_of_bytes(p->metadata, p->metadata_len);
     struct group_queue_range range = {.last = -1};
     struct group_queue_record record;
+
     get_header(&in, &record);
     struct group_queue_counts counts = {.end = record.state.end, .dead = record.state.dead};
     for (uint32_t i = 0; i < record.state.range_count && !in.failed; i++) {

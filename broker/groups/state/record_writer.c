@@ -28,6 +28,7 @@ static int append_record(struct sti_batch_builder *builder, struct buffer *key,
                  ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
                  : sti_batch_builder_append(builder, now_ms, key->data, key->len, value->data,
                                             value->len, NULL, 0, err);
+
     free(key->data);
     free(value->data);
     return rc;
@@ -51,16 +52,19 @@ static void put_offset_tags(struct buffer *out, const struct consumer_group *gro
 {
     const struct group_topic *topic = group == NULL ? NULL : group_find_topic(group, row->topic);
     const char *owner = topic == NULL ? "" : group_charged_client(&topic->charge), *other = owner;
+
     if (txn != NULL) {
         other = group_charged_client(txn);
     } else if (topic != NULL && row->partition < topic->count && group_metadata_len(row) > 0) {
         other = group_charged_client(&topic->partitions[row->partition].charge);
     }
+
     bool differs = strcmp(owner, other) != 0;
     size_t state_len = queue_state_len(group, row);
     buffer_put_uvarint(out, 2u + differs + (state_len > 0));
     put_tag(out, TAG_TOPIC_ID, row->topic_id, sizeof row->topic_id);
     put_tag(out, TAG_TOPIC_OWNER, owner, strlen(owner));
+
     if (differs) {
         put_tag(out, TAG_METADATA_OWNER, other, strlen(other));
     }
@@ -74,10 +78,12 @@ int group_write_offset(struct sti_batch_builder *builder, const char *name,
                        const struct group_charge *txn, int64_t now_ms, struct sti_err *err)
 {
     struct buffer key = {.len = 0}, value = {.len = 0};
+
     buffer_put16(&key, KEY_OFFSET);
     put_text(&key, name);
     put_text(&key, row->topic);
     buffer_put32(&key, (uint32_t)row->partition);
+
     if (row->offset >= 0) {
         size_t metadata_len = group_metadata_len(row) - queue_state_len(group, row);
         buffer_put16(&value, OFFSET_VERSION);
@@ -88,6 +94,7 @@ int group_write_offset(struct sti_batch_builder *builder, const char *name,
         buffer_put64(&value, (uint64_t)now_ms);
         put_offset_tags(&value, group, row, txn);
     }
+
     return append_record(builder, &key, &value, now_ms, err);
 }
 
@@ -95,11 +102,14 @@ static void put_subscription(struct buffer *out, const struct group_subscription
                              const struct group_charge *charge)
 {
     size_t from = block_begin(out);
+
     buffer_put16(out, 0);
     buffer_put32(out, subscription->topic_count);
+
     for (uint32_t i = 0; i < subscription->topic_count; i++) {
         put_text(out, subscription->topics[i]);
     }
+
     size_t data = block_begin(out);
     buffer_put64(out, subscription->since_index);
     put_text(out, group_charged_client(charge));
@@ -125,6 +135,7 @@ static bool holdings_init(struct holdings *h, const struct consumer_group *group
     if (h->first == NULL) {
         return false;
     }
+
     for (uint32_t t = 0; t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
             const struct group_member *member = group->topics[t]->partitions[i].assignee;
@@ -133,9 +144,11 @@ static bool holdings_init(struct holdings *h, const struct consumer_group *group
             }
         }
     }
+
     for (uint32_t m = 0; m < group->member_count; m++) {
         h->first[m + 2] += h->first[m + 1];
     }
+
     h->rows = calloc(h->first[group->member_count + 1] + 1u, sizeof *h->rows);
     for (uint32_t t = 0; h->rows != NULL && t < group->topic_count; t++) {
         for (int32_t i = 0; i < group->topics[t]->count; i++) {
@@ -145,6 +158,7 @@ static bool holdings_init(struct holdings *h, const struct consumer_group *group
             }
         }
     }
+
     return h->rows != NULL;
 }
 
@@ -154,11 +168,14 @@ static void put_assignment(struct buffer *out, const struct holdings *h,
     const struct holding *rows = h->rows + h->first[member->index];
     uint32_t count = h->first[member->index + 1] - h->first[member->index], topics = 0;
     size_t from = block_begin(out);
+
     for (uint32_t i = 0; i < count; i++) {
         topics += i == 0 || rows[i].topic != rows[i - 1].topic;
     }
+
     buffer_put16(out, 0);
     buffer_put32(out, topics);
+
     for (uint32_t i = 0, end = 0; i < count; i++) {
         if (i == end) {
             while (end < count && rows[end].topic == rows[i].topic) {
@@ -169,9 +186,11 @@ static void put_assignment(struct buffer *out, const struct holdings *h,
         }
         buffer_put32(out, (uint32_t)rows[i].partition);
     }
+
     size_t data = block_begin(out);
     buffer_put16(out, DATA_VERSION);
     buffer_put32(out, (uint32_t)member->epoch);
+
     for (uint32_t i = 0; i < count; i++) {
         const struct group_partition *p = &rows[i].topic->partitions[rows[i].partition];
         if (i == 0 || rows[i].topic != rows[i - 1].topic) {
@@ -180,6 +199,7 @@ static void put_assignment(struct buffer *out, const struct holdings *h,
         buffer_put32(out, (uint32_t)p->assign_epoch);
         buffer_put32(out, (uint32_t)p->revoke_epoch);
     }
+
     block_end(out, data);
     block_end(out, from);
 }
@@ -196,10 +216,12 @@ static void put_past(struct buffer *out, const struct consumer_group *group)
             current[count++] = s;
         }
     }
+
     buffer_put32(out, group_past_count(group) + count);
     for (s = group->subscriptions; group_is_past(s); s = s->next) {
         put_subscription(out, s, &s->charge);
     }
+
     while (count > 0) {
         put_subscription(out, current[--count], &group->charge);
     }
@@ -219,6 +241,7 @@ struct writing {
 static void write_part(struct writing *w, uint16_t kind, const struct group_member *member)
 {
     struct buffer key = {.len = 0};
+
     if (w->rc == STI_OK) {
         buffer_put16(&key, kind);
         put_text(&key, w->group->name);
@@ -249,6 +272,7 @@ int group_write_tombstone(struct sti_batch_builder *builder, const struct consum
         write_removed(&w);
         write_part(&w, KEY_PAST, NULL);
     }
+
     write_part(&w, KEY_GROUP, NULL);
     return w.rc;
 }
@@ -257,12 +281,14 @@ static void write_header(struct writing *w)
 {
     const struct consumer_group *group = w->group;
     struct buffer *value = &w->value;
+
     buffer_put16(value, GROUP_VERSION);
     if (group->classic != NULL) {
         group_classic_encode(value, group);
         write_part(w, KEY_GROUP, NULL);
         return;
     }
+
     put_text(value, GROUP_SERVER_TYPE);
     buffer_put32(value, (uint32_t)group->epoch);
     put_text(value, NULL);
@@ -272,6 +298,7 @@ static void write_header(struct writing *w)
     buffer_put32(value, 0);
     put_text(value, group_charged_client(&group->charge));
     buffer_put8(value, 1); /* split */
+
     if (group->kind == GROUP_QUEUE) {
         buffer_put8(value, group->has_workers ? QUEUE_HAS_WORKERS : QUEUE_EMPTY);
     }
@@ -289,6 +316,7 @@ static void write_member(struct writing *w, const struct holdings *h,
         put_text(&w->value, member->client_id);
         put_text(&w->value, member->host);
         put_subscription(&w->value, member->subscription, &member->charge);
+
         if (member->kafka) {
             buffer_put8(&w->value, member->paused);
             buffer_put8(&w->value, (uint8_t)member->assignor);
@@ -296,11 +324,13 @@ static void write_member(struct writing *w, const struct holdings *h,
         }
         write_part(w, KEY_MEMBER, member);
     }
+
     if (member->join_epoch > stored || member->epoch > stored || member->release_epoch > stored) {
         buffer_put16(&w->value, PART_VERSION);
         buffer_put32(&w->value, member->rebalance_ms);
         buffer_put32(&w->value, member->session_ms);
         put_assignment(&w->value, h, member);
+
         if (member->dropped != 0) {
             buffer_put64(&w->value, member->dropped);
             buffer_put32(&w->value, (uint32_t)member->dropped_epoch);
@@ -324,24 +354,30 @@ int group_write_group(struct sti_batch_builder *builder, struct consumer_group *
 {
     struct writing w = {.builder = builder, .group = group, .now_ms = now_ms, .err = err};
     struct holdings h;
+
     if (!holdings_init(&h, group)) {
         free(h.first);
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     if (!group->split) {
         STI_ASSERT(group->epoch > group->stored_epoch);
         split(group);
     }
+
     write_header(&w);
     write_removed(&w); /* first, because a static member may be back under the same key */
+
     for (uint32_t i = 0; group->kind == GROUP_SERVER_DRIVEN && i < group->member_count; i++) {
         write_member(&w, &h, group->members[i]);
     }
+
     if (group->past_epoch > group->stored_epoch) {
         buffer_put16(&w.value, PART_VERSION);
         put_past(&w.value, group);
         write_part(&w, KEY_PAST, NULL);
     }
+
     free(h.first);
     free(h.rows);
     return w.rc;

@@ -54,9 +54,11 @@ static void trim(struct group_table *table)
     LIST_FOR_EACH_SAFE (group, &table->all, struct consumer_group, node) {
         group_topics_trim(group);
         table->kept += TOPIC_PARTITIONS;
+
         for (uint32_t t = 0; t < group->topic_count; t++) {
             table->kept += TOPIC_PARTITIONS + size_of(group->topics[t]);
         }
+
         if (is_left_over(group)) {
             group_drop(table, group);
         }
@@ -79,6 +81,7 @@ static struct group_topic *topic_of(struct group_table *table, struct consumer_g
             topic = NULL;
         }
     }
+
     table->added +=
         (size_t)(topic == NULL ? TOPIC_PARTITIONS + count : MAX(count - topic->count, 0));
     return group_topic_put(group, name, id, count, payer);
@@ -101,6 +104,7 @@ static void get_offset_tags(struct cursor *in, int64_t offset, struct offset_tag
                      sizeof tags->topic_owner);
             continue;
         }
+
         const uint8_t *at = cursor_get_bytes(in, size);
         if (at != NULL && tag == TAG_TOPIC_ID && size == sizeof tags->id) {
             memcpy(tags->id, at, sizeof tags->id);
@@ -120,11 +124,13 @@ static struct group_topic *offset_topic(struct group_table *table, const char *n
 {
     struct pool_account *payer = account_of(table, tags->topic_owner);
     struct consumer_group *group = group_get(table, name, payer);
+
     struct group_topic *topic =
         group == NULL ? NULL : topic_of(table, group, topic_name, tags->id, 0, payer);
     if (topic != NULL) {
         group_charge_retained(&topic->charge, payer, topic->charge.bytes);
     }
+
     pool_close(payer);
     if (topic != NULL && group_partition_of(topic, index) == NULL) {
         size_t before = size_of(topic);
@@ -133,6 +139,7 @@ static struct group_topic *offset_topic(struct group_table *table, const char *n
         }
         table->added += size_of(topic) - before;
     }
+
     return topic;
 }
 
@@ -144,13 +151,16 @@ static int read_offset(struct group_table *table, const char *name, struct curso
 {
     char topic_name[GROUP_NAME_MAX + 1];
     struct offset_tags tags = {.id = {0}};
+
     get_name(key, topic_name);
     int32_t i = (int32_t)cursor_get32(key);
     bool gone = value->at == NULL;
+
     int64_t version = gone ? 0 : (int16_t)cursor_get16(value);
     if (version > OFFSET_VERSION) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "an offset of version %lld", (long long)version);
     }
+
     int64_t offset = gone ? -1 : (int64_t)cursor_get64(value);
     int32_t last_epoch = version >= 3 ? (int32_t)cursor_get32(value) : -1;
     int64_t len = gone           ? 0
@@ -158,6 +168,7 @@ static int read_offset(struct group_table *table, const char *name, struct curso
                                  : (int16_t)cursor_get16(value);
     const uint8_t *metadata = len <= 0 ? NULL : cursor_get_bytes(value, (size_t)len);
     int64_t commit_ms = gone ? 0 : (int64_t)cursor_get64(value);
+
     if (version >= 4) {
         get_offset_tags(value, offset, &tags);
     }
@@ -165,19 +176,23 @@ static int read_offset(struct group_table *table, const char *name, struct curso
         len > INT16_MAX) {
         return malformed(err, "an offset");
     }
+
     if (tags.queue_state != NULL) {
         metadata = tags.queue_state;
         len = tags.queue_state_len;
     }
+
     struct group_topic *topic = gone ? NULL : offset_topic(table, name, topic_name, i, &tags);
     struct consumer_group *group = group_find(table, name);
     if (gone && group != NULL) {
         topic = group_find_topic(group, topic_name);
     }
+
     struct group_partition *p = topic == NULL ? NULL : group_partition_of(topic, i);
     if (group == NULL || p == NULL) {
         return gone ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     struct pool_account *other =
         tags.metadata_owner[0] == '\0' ? NULL : account_of(table, tags.metadata_owner);
     struct pool_account *payer = other == NULL ? topic->charge.account : other;
@@ -187,6 +202,7 @@ static int read_offset(struct group_table *table, const char *name, struct curso
                                 .last_epoch = last_epoch,
                                 .metadata = (const char *)metadata,
                                 .metadata_len = metadata == NULL ? 0 : (uint32_t)len};
+
     if (txn == NULL) {
         group_set_offset(p, &row, at);
         group_charge_metadata(p, payer);
@@ -195,11 +211,13 @@ static int read_offset(struct group_table *table, const char *name, struct curso
             size_t cost = group_metadata_cost(row.metadata_len);
             group_charge_retained(&p->charge, payer, MAX(cost, p->charge.bytes));
         }
+
         memcpy(row.topic_id, topic->id, sizeof row.topic_id);
         *txn = (struct group_txn_offset){.group = group, .row = row};
         (void)snprintf(txn->owner, sizeof txn->owner, "%s",
                        other == NULL ? tags.topic_owner : tags.metadata_owner);
     }
+
     pool_close(other);
     topic->used_ms = MAX(topic->used_ms, commit_ms);
     group->active_ms = MAX(group->active_ms, commit_ms);
@@ -215,6 +233,7 @@ static void release_loaded(struct consumer_group *group, struct group_member *me
     for (int64_t t = (int32_t)cursor_get32(&in); t > 0 && !in.failed; t--) {
         get_name(&in, name);
         const struct group_topic *topic = group_find_topic(group, name);
+
         for (int64_t left = (int32_t)cursor_get32(&in); left > 0 && !in.failed; left--) {
             uint32_t i = cursor_get32(&in);
             if (topic != NULL && i < (uint32_t)topic->count &&
@@ -224,6 +243,7 @@ static void release_loaded(struct consumer_group *group, struct group_member *me
             }
         }
     }
+
     group_free_loaded(member);
 }
 
@@ -238,6 +258,7 @@ static int read_assignment(struct group_table *table, struct consumer_group *gro
                            struct group_member *member, struct cursor in, struct sti_err *err)
 {
     char name[GROUP_NAME_MAX + 1];
+
     (void)cursor_get16(&in);
     struct cursor topics = in;
     int64_t count = (int32_t)cursor_get32(&in);
@@ -246,18 +267,22 @@ static int read_assignment(struct group_table *table, struct consumer_group *gro
         int64_t partitions = (int32_t)cursor_get32(&in);
         (void)cursor_get_bytes(&in, partitions < 0 ? SIZE_MAX : (size_t)partitions * 4);
     }
+
     size_t len = topics.left - in.left;
     struct cursor data = get_block(&in);
     if ((int16_t)cursor_get16(&data) != DATA_VERSION) {
         return malformed(err, "an assignment");
     }
+
     member->loaded = malloc(len);
     if (member->loaded == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     memcpy(member->loaded, topics.at, len);
     member->loaded_len = len;
     member->epoch = member->notified_epoch = (int32_t)cursor_get32(&data);
+
     count = (int32_t)cursor_get32(&topics);
     for (int64_t t = 0; t < count && !data.failed; t++) {
         get_name(&topics, name);
@@ -267,6 +292,7 @@ static int read_assignment(struct group_table *table, struct consumer_group *gro
              left > 0 && !topics.failed && id != NULL; left--) {
             int32_t i = (int32_t)cursor_get32(&topics);
             int32_t since = (int32_t)cursor_get32(&data), taken = (int32_t)cursor_get32(&data);
+
             if (!is_partition(table, i) || data.failed) {
                 return malformed(err, "an assignment");
             }
@@ -276,6 +302,7 @@ static int read_assignment(struct group_table *table, struct consumer_group *gro
             if (topic == NULL) {
                 return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
             }
+
             struct group_partition *p = &topic->partitions[i];
             if (p->assignee != NULL && member->embedded) {
                 return malformed(err, "two members read the same partition");
@@ -283,6 +310,7 @@ static int read_assignment(struct group_table *table, struct consumer_group *gro
             if (p->assignee != NULL) {
                 group_release(group, p);
             }
+
             p->assignee = member;
             p->target = taken == 0 ? member : NULL;
             p->assign_epoch = since;
@@ -290,6 +318,7 @@ static int read_assignment(struct group_table *table, struct consumer_group *gro
             member->revoking += taken != 0;
         }
     }
+
     return topics.failed || data.failed ? malformed(err, "an assignment") : STI_OK;
 }
 
@@ -298,17 +327,20 @@ static int read_subscription(const struct group_table *table, struct consumer_gr
                              struct group_member *member, struct cursor in, struct sti_err *err)
 {
     char name[GROUP_ENTRY_SIZE];
+
     (void)cursor_get16(&in);
     int64_t count = (int32_t)cursor_get32(&in);
     if (in.failed || count < 0 || (uint64_t)count > in.left) {
         return malformed(err, "a subscription");
     }
+
     char **topics = calloc((size_t)count + 1, sizeof(*topics));
     bool ok = topics != NULL;
     for (int64_t i = 0; ok && i < count; i++) {
         get_text(&in, (int16_t)cursor_get16(&in), name, sizeof name);
         ok = (topics[i] = strdup(name)) != NULL;
     }
+
     struct cursor data = get_block(&in);
     uint64_t since_index = cursor_get64(&data);
     struct pool_account *payer = get_owner(table, &data);
@@ -317,12 +349,15 @@ static int read_subscription(const struct group_table *table, struct consumer_gr
             ? group_subscribe(group, member, (const char *const *)topics, (uint32_t)count, payer)
             : NULL;
     pool_close(payer);
+
     if (subscription != NULL && subscription->since_index == 0) {
         subscription->since_index = since_index;
     }
+
     for (int64_t i = 0; topics != NULL && i < count; i++) {
         free(topics[i]);
     }
+
     free(topics);
     return in.failed              ? malformed(err, "a subscription")
            : subscription == NULL ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory")
@@ -334,20 +369,25 @@ static int read_member(struct group_table *table, struct consumer_group *group, 
 {
     char id[GROUP_NAME_MAX + 1], instance_id[GROUP_NAME_MAX + 1], client_id[GROUP_NAME_MAX + 1],
         host[GROUP_NAME_MAX + 1];
+
     get_name(in, id);
     get_name(in, instance_id);
     get_name(in, client_id);
     get_name(in, host);
+
     int64_t rebalance_ms = (int32_t)cursor_get32(in), session_ms = (int32_t)cursor_get32(in);
     struct cursor subscription = get_block(in), assignment = get_block(in);
+
     if (in->failed || id[0] == '\0' || rebalance_ms < 0 || session_ms < 0 ||
         group_find_member(group, id) != NULL) {
         return malformed(err, "a member");
     }
+
     struct group_member *member = group_add_member(group, id, instance_id, client_id, host);
     if (member == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     member->rebalance_ms = (uint32_t)rebalance_ms;
     member->session_ms = (uint32_t)session_ms;
     member->embedded = true;
@@ -371,6 +411,7 @@ static int read_past(const struct group_table *table, struct consumer_group *gro
     for (int64_t left = (int32_t)cursor_get32(in); rc == STI_OK && left > 0; left--) {
         rc = read_subscription(table, group, NULL, get_block(in), err);
     }
+
     group_subscriptions_trim(group);
     return rc;
 }
@@ -399,6 +440,7 @@ static void group_reset(struct consumer_group *group)
     while (group->member_count > 0) {
         remove_member(group, group->members[group->member_count - 1]);
     }
+
     group_classic_end(group);
     group->kind = GROUP_SERVER_DRIVEN;
     group->moving = 0;
@@ -408,12 +450,15 @@ static int read_classic(const struct group_table *table, struct consumer_group *
                         const char *protocol_type, struct cursor *value, struct sti_err *err)
 {
     int32_t epoch = group->epoch;
+
     group_reset(group);
     group->split = true; /* past subscriptions keep their own record */
+
     int rc = group_classic_decode(table, group, protocol_type, value, &epoch, err);
     if (rc != STI_OK) {
         group_reset(group);
     }
+
     set_loaded(group, epoch);
     return rc;
 }
@@ -425,10 +470,12 @@ static int read_queue_mark(struct consumer_group *group, struct cursor *value, s
     if (value->left == 0) {
         return STI_OK;
     }
+
     uint8_t mark = cursor_get8(value);
     if (mark != QUEUE_EMPTY && mark != QUEUE_HAS_WORKERS) {
         return malformed(err, "the kind of a group");
     }
+
     group_reset(group);
     group->kind = GROUP_QUEUE;
     group->has_workers = mark == QUEUE_HAS_WORKERS;
@@ -443,36 +490,44 @@ static int read_server_driven(struct group_table *table, struct consumer_group *
     if (group->kind != GROUP_SERVER_DRIVEN) {
         group_reset(group);
     }
+
     int32_t epoch = (int32_t)cursor_get32(value);
     get_name(value, ignored);
     get_name(value, ignored);
     int64_t active_ms = (int64_t)cursor_get64(value), count = (int32_t)cursor_get32(value);
     bool was_split = group->split;
+
     group->split = count == 0 && is_split(*value);
     for (uint32_t i = group->member_count; i > 0 && !(was_split && group->split); i--) {
         if (!group->split || group->members[i - 1]->embedded) {
             remove_member(group, group->members[i - 1]);
         }
     }
+
     if (!group->split) {
         past_clear(group); /* the record lists all subscriptions to keep */
     }
+
     int rc = value->failed || epoch < 0 || count < 0 ? malformed(err, "a group") : STI_OK;
     for (int64_t i = 0; rc == STI_OK && i < count; i++) {
         rc = read_member(table, group, value, err);
     }
+
     if (rc == STI_OK) {
         rc = read_past(table, group, value, err);
     }
+
     if (rc == STI_OK) {
         struct pool_account *payer = get_owner(table, value);
         group_charge_retained(&group->charge, payer, group->charge.bytes);
         pool_close(payer);
         rc = group->split ? read_queue_mark(group, value, err) : STI_OK;
     }
+
     while (rc != STI_OK && group->member_count > 0) { /* the members must join again */
         remove_member(group, group->members[0]);
     }
+
     set_loaded(group, rc == STI_OK || epoch > group->epoch ? epoch : group->epoch);
     group->active_ms = MAX(group->active_ms, active_ms);
     return rc;
@@ -482,6 +537,7 @@ static int read_server_driven(struct group_table *table, struct consumer_group *
 static void read_kafka_member(struct group_member *member, struct cursor *value)
 {
     char rack[GROUP_NAME_MAX + 1];
+
     member->kafka = value->left > 0;
     const uint8_t *flags = cursor_get_bytes(value, 2);
     member->paused = flags != NULL && flags[0] != 0;
@@ -496,26 +552,32 @@ static int read_group(struct group_table *table, const char *name, struct cursor
 {
     char protocol[GROUP_NAME_MAX + 1];
     struct consumer_group *group = group_find(table, name);
+
     if (value->at == NULL) {
         if (group != NULL) {
             group_drop(table, group);
         }
         return STI_OK;
     }
+
     int64_t version = (int16_t)cursor_get16(value);
     get_name(value, protocol);
+
     if (version != GROUP_VERSION) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "a group of version %lld", (long long)version);
     }
     if (value->failed) {
         return malformed(err, "a group");
     }
+
     struct pool_account *nobody = account_of(table, "");
     group = group_get(table, name, nobody);
     pool_close(nobody);
+
     if (group == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     return strcmp(protocol, GROUP_SERVER_TYPE) == 0
                ? read_server_driven(table, group, value, err)
                : read_classic(table, group, protocol, value, err);
@@ -527,24 +589,30 @@ static int read_split_member(const struct group_table *table, struct consumer_gr
                              struct cursor *value, struct sti_err *err)
 {
     char id[GROUP_NAME_MAX + 1], client_id[GROUP_NAME_MAX + 1], host[GROUP_NAME_MAX + 1];
+
     get_name(value, id);
     get_name(value, client_id);
     get_name(value, host);
     struct cursor subscription = get_block(value);
+
     const struct group_member *same = group_find_member(group, id);
     if (value->failed || id[0] == '\0' || (same != NULL && same != member)) {
         return malformed(err, "a member");
     }
+
     if (member == NULL) {
         member = group_add_member(group, id, instance_id, client_id, host);
     } else if (!group_rename_member(group, member, id, client_id, host)) {
         member = NULL;
     }
+
     if (member == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     member->embedded = false;
     read_kafka_member(member, value);
+
     int rc = read_subscription(table, group, member, subscription, err);
     if (rc != STI_OK) {
         remove_member(group, member);
@@ -558,15 +626,18 @@ static int read_assigned(struct group_table *table, struct consumer_group *group
     int64_t rebalance_ms = (int32_t)cursor_get32(value), session_ms = (int32_t)cursor_get32(value);
     struct cursor assignment = get_block(value);
     bool has_dropped = value->left > 0;
+
     release_loaded(group, member);
     member->dropped = has_dropped ? cursor_get64(value) : 0;
     member->dropped_epoch = has_dropped ? (int32_t)cursor_get32(value) : 0;
     member->rebalance_ms = (uint32_t)rebalance_ms;
     member->session_ms = (uint32_t)session_ms;
+
     int rc = value->failed || rebalance_ms < 0 || session_ms < 0
                  ? malformed(err, "an assignment")
                  : read_assignment(table, group, member, assignment, err);
     member->release_epoch = 0;
+
     if (rc != STI_OK) {
         remove_member(group, member);
     }
@@ -579,32 +650,38 @@ static int read_part(struct group_table *table, const char *name, int64_t kind, 
 {
     char instance_id[GROUP_NAME_MAX + 1] = "", id[GROUP_NAME_MAX + 1] = "";
     bool gone = value->at == NULL;
+
     if (kind != KEY_PAST) {
         get_name(key, instance_id);
         get_name(key, id);
     }
+
     if (key->failed) {
         return malformed(err, "its key");
     }
     if (!gone && cursor_get16(value) != PART_VERSION) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "a part of a group in a newer version");
     }
+
     /* After a compaction, the record of the group and its owner may come later. */
     bool creates = !gone && kind != KEY_ASSIGNED;
     struct consumer_group *group = creates ? group_get(table, name, NULL) : group_find(table, name);
     if (group == NULL) {
         return creates ? sti_err_set(err, STI_E_NO_MEMORY, "out of memory") : STI_OK;
     }
+
     if (group->kind != GROUP_SERVER_DRIVEN && kind != KEY_PAST) {
         if (!creates) {
             return STI_OK; /* it is about a member from the time before the group got its kind */
         }
         group_reset(group);
     }
+
     struct group_member *member =
         id[0] == '\0' ? group_find_instance(group, instance_id) : group_find_member(group, id);
     int32_t epoch = group->epoch;
     int rc = STI_OK;
+
     if (kind == KEY_PAST) {
         past_clear(group);
         rc = gone ? STI_OK : read_past(table, group, value, err);
@@ -615,6 +692,7 @@ static int read_part(struct group_table *table, const char *name, int64_t kind, 
     } else if (member != NULL) {
         rc = read_assigned(table, group, member, value, err);
     }
+
     set_loaded(group, epoch);
     return rc;
 }
@@ -626,11 +704,14 @@ static int read_any(struct group_table *table, const struct sti_record *record,
     char name[GROUP_NAME_MAX + 1];
     struct cursor key = cursor_of_bytes(record->key, record->key_len);
     struct cursor value = cursor_of_bytes(record->value, record->value_len);
+
     if (record->key == NULL) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "a record without a key");
     }
+
     int64_t version = (int16_t)cursor_get16(&key);
     get_name(&key, name);
+
     bool is_part = version >= KEY_MEMBER && version <= KEY_PAST;
     if ((!is_part && (version < 0 || version > KEY_GROUP)) ||
         (txn != NULL && version > KEY_OFFSET)) {
@@ -643,9 +724,11 @@ static int read_any(struct group_table *table, const struct sti_record *record,
     if (table->added >= MAX(table->kept / 8, (size_t)TRIM_PARTITIONS)) {
         trim(table);
     }
+
     if (is_part) {
         return read_part(table, name, version, &key, &value, err);
     }
+
     return version == KEY_GROUP ? read_group(table, name, &value, err)
                                 : read_offset(table, name, &key, &value, record->offset, txn, err);
 }

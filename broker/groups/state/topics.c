@@ -21,6 +21,7 @@ void *group_pointers_fit(void *array, uint32_t count)
         free(array);
         return NULL;
     }
+
     void *smaller = realloc(array, count * sizeof(void *));
     return smaller == NULL ? array : smaller;
 }
@@ -31,10 +32,12 @@ void group_topic_free(struct group_topic *topic)
         free(topic->partitions[i].metadata);
         group_charge_end(&topic->partitions[i].charge);
     }
+
     for (uint32_t i = 0; i < topic->sparse_count; i++) {
         free(topic->sparse[i].partition.metadata);
         group_charge_end(&topic->sparse[i].partition.charge);
     }
+
     group_charge_end(&topic->charge);
     free(topic->sparse);
     free(topic->partitions);
@@ -53,12 +56,14 @@ uint32_t group_topic_index(struct group_topic *const *topics, uint32_t count, co
             *found = true;
             return middle;
         }
+
         if (order > 0) {
             low = middle + 1;
         } else {
             high = middle;
         }
     }
+
     *found = false;
     return low;
 }
@@ -75,6 +80,7 @@ struct group_partition *group_partition_of(const struct group_topic *topic, int3
     if (index < topic->count) {
         return &topic->partitions[index];
     }
+
     for (uint32_t i = 0; i < topic->sparse_count; i++) {
         if (topic->sparse[i].index == index) {
             return &topic->sparse[i].partition;
@@ -103,6 +109,7 @@ static void sparse_move(struct group_topic *topic)
             topic->sparse[kept++] = *sparse;
         }
     }
+
     topic->sparse_count = kept;
     if (kept == 0) {
         free(topic->sparse);
@@ -128,12 +135,15 @@ static bool topic_grow(struct group_topic *topic, int32_t count, struct pool_acc
     if (count <= topic->count) {
         return true;
     }
+
     payer =
         topic->sparse_count > 0 ? topic->charge.account : payer; /* as stored with its offsets */
     topic->partitions = partitions;
+
     for (; topic->count < count; topic->count++) {
         partitions[topic->count] = empty_partition;
     }
+
     sparse_move(topic);
     topic_charge(topic, payer);
     return true;
@@ -154,11 +164,13 @@ struct group_partition *group_partition_add(struct group_topic *topic, int32_t i
         return topic_grow(topic, index + 1, topic->charge.account) ? &topic->partitions[index]
                                                                    : NULL;
     }
+
     struct group_sparse *sparse =
         realloc(topic->sparse, (topic->sparse_count + 1u) * sizeof *sparse);
     if (sparse == NULL) {
         return NULL;
     }
+
     topic->sparse = sparse;
     sparse[topic->sparse_count++] =
         (struct group_sparse){.index = index, .partition = empty_partition};
@@ -190,11 +202,13 @@ struct group_topic *group_topic_put(struct consumer_group *group, const char *na
         group->stale = group->stale || (topic->subscribed && topic->count < count);
         return topic_grow(topic, count, payer) ? topic : NULL;
     }
+
     struct group_topic **topics =
         realloc(group->topics, (group->topic_count + 1u) * sizeof(*topics));
     if (topics == NULL) {
         return NULL;
     }
+
     group->topics = topics;
     topic = calloc(1, sizeof *topic);
     if (topic == NULL || (topic->name = strdup(name)) == NULL || !topic_grow(topic, count, payer)) {
@@ -202,6 +216,7 @@ struct group_topic *group_topic_put(struct consumer_group *group, const char *na
         free(topic);
         return NULL;
     }
+
     memcpy(topic->id, id, sizeof topic->id);
     memmove(&topics[at + 1], &topics[at], (group->topic_count - at) * sizeof(*topics));
     topics[at] = topic;
@@ -223,15 +238,18 @@ void group_topics_trim(struct consumer_group *group)
         for (uint32_t i = 0; !used && i < topic->sparse_count; i++) {
             used = is_used(&topic->sparse[i].partition);
         }
+
         for (int32_t i = 0; !used && i < topic->count; i++) {
             used = is_used(&topic->partitions[i]);
         }
+
         if (used) {
             group->topics[kept++] = topic;
         } else {
             group_topic_free(topic);
         }
     }
+
     if (kept < group->topic_count) {
         group->topics = group_pointers_fit(group->topics, kept);
         group->topic_count = kept;
@@ -251,9 +269,11 @@ bool group_match_add(struct group_subscription *subscription, struct group_topic
     bool found;
     uint32_t count = subscription->match_count;
     uint32_t at = group_topic_index(subscription->matches, count, topic->name, &found);
+
     if (found) {
         return true;
     }
+
     if (count == subscription->match_capacity) {
         uint32_t capacity = count * 2 + 1;
         struct group_topic **matches = realloc(subscription->matches, capacity * sizeof(*matches));
@@ -263,6 +283,7 @@ bool group_match_add(struct group_subscription *subscription, struct group_topic
         subscription->matches = matches;
         subscription->match_capacity = capacity;
     }
+
     memmove(&subscription->matches[at + 1], &subscription->matches[at],
             (count - at) * sizeof(*subscription->matches));
     subscription->matches[at] = topic;
@@ -279,6 +300,7 @@ bool group_subscribed_before(const struct consumer_group *group, const struct gr
          s = s->next) {
         bool older = s->since_index != 0 && s->since_index < added;
         *steps += SUBSCRIPTION_STEPS;
+
         if (older && group_is_past(s)) {
             *steps += (uint64_t)s->topic_count * NAME_STEPS + s->len +
                       MIN(s->len, (size_t)GROUP_PATTERNS_LEN_MAX) * PATTERN_STEPS;
@@ -287,6 +309,7 @@ bool group_subscribed_before(const struct consumer_group *group, const struct gr
             found = older && group_is_matched(s, topic);
         }
     }
+
     return found;
 }
 
@@ -345,6 +368,7 @@ void group_mark_subscribed(struct consumer_group *group)
     for (uint32_t t = 0; t < group->topic_count; t++) {
         group->topics[t]->subscribed = false;
     }
+
     for (const struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
         for (uint32_t i = 0; i < s->match_count; i++) {
             s->matches[i]->subscribed = true;

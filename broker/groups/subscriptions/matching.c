@@ -13,6 +13,7 @@ uint64_t group_rules_version(struct broker *broker)
     if (broker_managed_auth(broker) != NULL) {
         return atomic_load(&broker->users->loaded);
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     uint64_t index = image->index;
     catalog_unref(image);
@@ -27,6 +28,7 @@ static int add_match(struct consumer_group *group, const struct group_member *me
     if (rc != STI_OK) {
         return rc;
     }
+
     struct group_topic *topic =
         group_topic_put(group, catalog->name, catalog->id, catalog->partition_count, payer);
     group->stale =
@@ -47,16 +49,19 @@ static int match_regex(struct broker *broker, const struct consumer_group *group
                               catalog->name)) {
         return STI_OK;
     }
+
     int rc = *regex != NULL ? STI_OK
                             : broker_regex_new(group_regex_of(member->subscription), regex, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     rc = broker_regex_match(*regex, catalog->name, matches, err);
     if (rc == STI_OK || catalog->owner[0] == '\0' ||
         strcmp(catalog->owner, group_charged_client(&member->charge)) == 0) {
         return rc;
     }
+
     sti_log(broker->host, STI_LOG_WARN, "group_topic_not_matched",
             "a regular expression takes too long for the name of another client's topic, so the "
             "group does not read that topic: simplify the expression, or subscribe by name",
@@ -78,22 +83,27 @@ static int search_slice(struct group_shard *shard, struct consumer_group *group,
     struct broker_regex *regex = NULL;
     uint64_t steps = CATALOG_PAGES;
     int rc = STI_OK;
+
     *work = steps;
     while (rc == STI_OK && (catalog = catalog_next_since(image, s->checked_index, &at)) != NULL) {
         bool is_new = catalog_created_index(catalog) > s->checked_index;
         bool matches = is_new && group_patterns_match(patterns, catalog->name);
         steps += VISIT_STEPS;
+
         if (is_new && has_regex && !matches) {
             steps += GROUP_FIND_STEPS;
             rc = match_regex(shard->broker, group, member, catalog, &regex, &matches, err);
         }
+
         if (matches) {
             steps += GROUP_FIND_STEPS;
             rc = add_match(group, member, catalog, err);
         }
+
         *work = steps + patterns->steps + broker_regex_steps(regex);
         rc = rc == STI_OK && shard->steps + *work >= GROUP_SLICE_STEPS ? STI_E_THROTTLED : rc;
     }
+
     s->search.page = at.page;
     s->search.slot = at.slot;
     broker_regex_free(regex);
@@ -107,6 +117,7 @@ static int match_names(struct group_shard *shard, struct consumer_group *group,
 {
     struct group_subscription *s = member->subscription;
     int rc = STI_OK;
+
     group_names_free(&s->missing);
     for (uint32_t i = 0; rc == STI_OK && i < s->topic_count; i++) {
         const struct catalog_topic *catalog = catalog_find(image, s->topics[i]);
@@ -116,6 +127,7 @@ static int match_names(struct group_shard *shard, struct consumer_group *group,
             group_names_add(&s->missing, s->topics[i]);
         }
     }
+
     group_names_seal(&s->missing, member->charge.account);
     s->named_index = rc == STI_OK ? image->index : 0;
     group_spend(shard, &member->charge, (uint64_t)s->topic_count * GROUP_FIND_STEPS + s->len);
@@ -127,16 +139,19 @@ static void search_begin(struct group_shard *shard, struct consumer_group *group
 {
     struct group_subscription *s = member->subscription;
     const struct sti_request request = group_member_request(member);
+
     /* A client can notice a refresh, so the name of a hidden topic must not decide about it. */
     if (s->prefix[0] != '\0' && !broker_is_authorized(shard->broker, &request, STI_OP_DESCRIBE,
                                                       STI_RESOURCE_TOPIC_PREFIX, s->prefix)) {
         s->prefix[0] = '\0';
     }
+
     s->search = (struct group_search){.began_index = image->index, .since_index = s->checked_index};
     if (s->checked_index == 0) {
         s->named_index = 0;
         group->stale = true;
     }
+
     /* Permissions may have been withdrawn. */
     if (group_regex_of(s) != NULL && s->checked_index == 0) {
         s->match_count = 0;
@@ -155,16 +170,20 @@ static int find_matches(struct group_shard *shard, struct consumer_group *group,
     uint64_t work = 0;
     bool has_regex = group_regex_of(s) != NULL;
     struct group_patterns patterns;
+
     if (group_slice_is_over(shard)) {
         return STI_E_THROTTLED;
     }
+
     if (has_regex && !shard->on_executor) {
         group_refresh_later(shard, group, group_charged_client(&member->charge));
         return STI_E_THROTTLED;
     }
+
     if (s->search.began_index == 0 || s->search.since_index != s->checked_index) {
         search_begin(shard, group, member, image);
     }
+
     bool has_names = s->named_index != 0 && s->named_index >= group->created_index;
     int rc = has_names ? STI_OK : match_names(shard, group, member, image, err);
     if (rc == STI_OK && s->searches) {
@@ -172,12 +191,14 @@ static int find_matches(struct group_shard *shard, struct consumer_group *group,
         rc = search_slice(shard, group, member, &patterns, image, &work, err);
         group_spend(shard, &member->charge, work + s->len);
     }
+
     if (rc == STI_OK) {
         s->checked_index = s->search.began_index;
     }
     if (rc != STI_E_THROTTLED) {
         s->search.began_index = 0;
     }
+
     return rc;
 }
 
@@ -200,16 +221,19 @@ static int authorize_again(struct group_shard *shard, struct group_member *membe
                                         .operation = member->kafka ? STI_OP_DESCRIBE : STI_OP_READ};
     bool is_known = s->allowed.rules == now.rules && s->allowed.client_key == now.client_key &&
                     s->allowed.operation == now.operation;
+
     if (!is_known && group_slice_is_over(shard)) {
         return STI_E_THROTTLED;
     }
     if (!is_known) {
         group_spend(shard, &member->charge, (uint64_t)s->topic_count * GROUP_FIND_STEPS + s->len);
     }
+
     for (uint32_t i = 0; !is_known && i < s->topic_count; i++) {
         char name[STI_TOPIC_NAME_MAX + 1];
         int len = (int)strcspn(s->topics[i], "*?");
         int resource = s->topics[i][len] == '\0' ? STI_RESOURCE_TOPIC : STI_RESOURCE_TOPIC_PREFIX;
+
         (void)snprintf(name, sizeof name, "%.*s", len, s->topics[i]);
         if (name[0] != GROUP_REGEX_MARK &&
             !broker_is_authorized(shard->broker, &request, now.operation, resource, name)) {
@@ -218,6 +242,7 @@ static int authorize_again(struct group_shard *shard, struct group_member *membe
                                s->topics[i]);
         }
     }
+
     s->allowed = now;
     member->allowed_rules = now.rules;
     return STI_OK;
@@ -232,6 +257,7 @@ static bool may_exceed_limit(const struct group_member *member, const struct cat
     if (!member->restored || account == NULL || account->pool->limits.per_client == 0) {
         return member->restored;
     }
+
     uint64_t nodes = (image->nodes == NULL ? 1 : MAX(image->nodes->count, 1u)) + 1;
     return pool_held(account) / nodes <= account->pool->limits.per_client;
 }
@@ -242,6 +268,7 @@ int group_match_topics(struct group_shard *shard, struct consumer_group *group,
 {
     struct group_subscription *s = member->subscription;
     uint64_t index = MIN(s->named_index, s->checked_index);
+
     int rc =
         group_has_old_rules(shard->broker, member) ? authorize_again(shard, member, err) : STI_OK;
     if (rc == STI_OK && (index == 0 || index < group->created_index)) {
@@ -253,12 +280,14 @@ int group_match_topics(struct group_shard *shard, struct consumer_group *group,
     if (rc != STI_OK && rc != STI_E_THROTTLED) {
         return rc;
     }
+
     /* The matches of an unfinished search count too. */
     if (!may_exceed_limit(member, image) &&
         group_check_room(&member->charge, member->charge.account, group_member_cost(s), err) !=
             STI_OK) {
         return STI_E_RESOURCE_EXHAUSTED;
     }
+
     group_charge_set(&member->charge, member->charge.account, group_member_cost(s));
     member->restored = member->restored && rc != STI_OK;
     return rc;

@@ -23,6 +23,7 @@ uint64_t group_last_created(struct group_shard *shard, const struct catalog_imag
          (catalog = catalog_next_since(image, shard->topics_index, &at)) != NULL;) {
         shard->topics_added = MAX(shard->topics_added, catalog_created_index(catalog));
     }
+
     shard->topics_index = image->index;
     return shard->topics_added;
 }
@@ -40,10 +41,12 @@ static bool list_changes(struct group_changes *c)
     uint32_t left = deleted == NULL ? 0 : deleted->count, expected = c->topic_count;
     size_t max = (size_t)c->image->topic_count + left + 1;
     struct catalog_cursor at = {0};
+
     c->changed = c->since_index == 0 ? NULL : malloc(2 * max * sizeof *c->changed);
     if (c->changed == NULL) {
         return false;
     }
+
     c->created = c->changed + max;
     for (const struct catalog_topic *catalog;
          (catalog = catalog_next_since(c->image, c->since_index, &at)) != NULL;) {
@@ -55,11 +58,13 @@ static bool list_changes(struct group_changes *c)
             group_names_add(&c->hashes, catalog->name);
         }
     }
+
     for (; left > 0 && deleted->slots[left - 1].topic->deleted > c->since_index; left--) {
         const struct catalog_topic *catalog = deleted->slots[left - 1].topic;
         c->changed[c->changed_count++] = catalog->name;
         expected -= catalog_created_index(catalog) <= c->since_index;
     }
+
     qsort(c->changed, c->changed_count, sizeof *c->changed, compare_names);
     qsort(c->created, c->created_count, sizeof *c->created, compare_names);
     group_names_seal(&c->hashes, NULL);
@@ -83,6 +88,7 @@ static const struct group_changes *changes_of(struct group_shard *shard,
 void group_changes_reset(struct group_shard *shard, const struct catalog_image *round)
 {
     struct group_changes *c = &shard->changes;
+
     catalog_unref(c->image);
     free((void *)c->changed);
     group_names_free(&c->hashes);
@@ -138,6 +144,7 @@ static bool skip(struct group_shard *shard, const struct catalog_image *image, u
             return false;
         }
     }
+
     *index = image->index;
     return true;
 }
@@ -152,6 +159,7 @@ static bool skip_classic(struct group_shard *shard, struct consumer_group *group
         uint64_t index = classic->parsed_index - 1;
         all = skip(shard, image, &index, &group->members[i]->classic->missing, NULL);
     }
+
     classic->parsed_index = all ? image->index + 1 : classic->parsed_index;
     return all;
 }
@@ -160,6 +168,7 @@ bool group_skip_new_topics(struct group_shard *shard, struct consumer_group *gro
                            const struct catalog_image *image)
 {
     bool all = group->classic == NULL || skip_classic(shard, group, image);
+
     for (struct group_subscription *s = group->subscriptions; s != NULL; s = s->next) {
         if (!group_is_past(s)) {
             bool named = skip(shard, image, &s->named_index, &s->missing, NULL);
@@ -184,12 +193,14 @@ bool group_plan_refresh(struct group_shard *shard, struct consumer_group *group,
                         const struct catalog_image *image, bool is_round)
 {
     bool waits = group_is_unfinished(group) || group->moving > 0;
+
     if (image->index != shard->changes.since_index &&
         (!is_round || is_concerned(shard, group, image))) {
         bool was_idle = !waits && !group->stale && shard->changes.since_index != 0;
         group->refresh = is_round && was_idle ? GROUP_REFRESH_NEW_TOPICS : group->refresh;
         waits = true;
     }
+
     if ((waits && is_round) || (group->stale && !group_is_unfinished(group))) {
         group_refresh_later(shard, group, "");
         return false;

@@ -35,6 +35,7 @@ static bool is_volatile(struct broker *broker, const struct catalog_topic *topic
 {
     struct topic_config values;
     struct broker_location location;
+
     topic_config_of(broker->defaults, topic, &values);
     bool found = instance_is_volatile(broker, values.storage);
     for (int32_t i = 0; !found && i < topic->partition_count; i++) {
@@ -50,6 +51,7 @@ const uint8_t **broker_volatile_topics(struct broker *broker, const struct catal
     const uint8_t **ids = calloc(image->topic_count + 1u, sizeof *ids);
     struct catalog_cursor at = {0};
     const struct catalog_topic *topic;
+
     *count = 0;
     while (ids != NULL && (topic = catalog_next(image, &at)) != NULL) {
         if (is_volatile(broker, topic)) {
@@ -63,6 +65,7 @@ static void start_done(struct broker_proposal *proposal, int status, const struc
 {
     struct broker *broker = proposal->broker;
     struct broker_epoch_bump *bump = &broker->partitions->epoch_bump;
+
     pthread_mutex_lock(&bump->mu);
     bool first = !bump->tried;
     uint32_t topics = bump->topics;
@@ -71,6 +74,7 @@ static void start_done(struct broker_proposal *proposal, int status, const struc
     bump->running = false;
     bump->err = *err;
     pthread_mutex_unlock(&bump->mu);
+
     if (status == STI_OK) {
         sti_log(
             broker->host, STI_LOG_INFO, "epochs_raised",
@@ -84,6 +88,7 @@ static void start_done(struct broker_proposal *proposal, int status, const struc
         sti_log(broker->host, STI_LOG_ERROR, "epochs_not_raised", err->msg,
                 STI_F_UINT("topics", topics), STI_F_STR("code", sti_status_name(status)));
     }
+
     if (first) {
         broker_open_queue_resume(broker);
     }
@@ -101,12 +106,14 @@ static uint8_t *start_command(struct broker *broker, uint32_t *topics, size_t *l
     const struct catalog_image *image = catalog_get(broker->catalog);
     const uint8_t **ids =
         broker->partitions->epoch_bump.all ? NULL : broker_volatile_topics(broker, image, &count);
+
     /* Raise all epochs if the list could not be allocated, or is too long for a command. */
     bool all = ids == NULL || count > IDS_MAX;
     *topics = all ? image->topic_count : count;
     if (*topics > 0) {
         command = catalog_encode_epoch_bump(ids, all ? 0 : count, broker->host->node->node_id, len);
     }
+
     catalog_unref(image);
     free(ids);
     return command;
@@ -119,13 +126,16 @@ static bool start_propose(struct broker *broker)
     size_t len = 0;
     uint8_t *command = start_command(broker, &topics, &len);
     struct broker_epoch_bump *bump = &broker->partitions->epoch_bump;
+
     pthread_mutex_lock(&bump->mu);
     bump->topics = topics;
     bump->running = topics > 0;
+
     if (topics == 0) {
         sti_err_clear(&bump->err);
     }
     pthread_mutex_unlock(&bump->mu);
+
     if (topics > 0) {
         bump->proposal.done = start_done;
         broker_propose(broker, &bump->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
@@ -145,9 +155,11 @@ void broker_epoch_bump_start(struct broker *broker)
 bool broker_epoch_bump_retry(struct broker *broker)
 {
     struct broker_epoch_bump *bump = &broker->partitions->epoch_bump;
+
     pthread_mutex_lock(&bump->mu);
     bool failed = bump->err.code != STI_OK, running = bump->running;
     pthread_mutex_unlock(&bump->mu);
+
     if (failed && !running) {
         (void)start_propose(broker);
     }
@@ -157,6 +169,7 @@ bool broker_epoch_bump_retry(struct broker *broker)
 int broker_epoch_bump_check(struct broker *broker, bool durable, struct sti_err *err)
 {
     struct broker_epoch_bump *bump = &broker->partitions->epoch_bump;
+
     pthread_mutex_lock(&bump->mu);
     int rc = bump->all || !durable ? bump->err.code : STI_OK;
     if (rc != STI_OK) {

@@ -8,6 +8,7 @@ enum { RETRIES_MAX = 20 }; /* the retry delay doubles at most this often */
 int broker_partition_closed_error(const struct broker_partition *part, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     return part->close.moved
                ? sti_err_set(err, part->leads ? STI_E_NOT_LEADER : STI_E_UNAVAILABLE,
                              "%s-%d was moved to other nodes", part->topic, part->index)
@@ -21,6 +22,7 @@ void broker_partition_set_offline_reason(struct broker_partition *part,
                                          const struct sti_err *reason)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     part->offline_code = reason->code;
     if (part->health.offline_reason == NULL && reason->code != STI_OK) {
         /* If this allocation fails, only the code is kept. */
@@ -34,6 +36,7 @@ void broker_partition_set_offline_reason(struct broker_partition *part,
 void broker_partition_offline_reason(const struct broker_partition *part, struct sti_err *out)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     sti_err_clear(out);
     if (part->health.offline_reason != NULL) {
         *out = *part->health.offline_reason;
@@ -50,6 +53,7 @@ void broker_retry_backoff(struct broker_partition *part, bool failed)
     uint32_t retries = MIN(part->health.retries + 1u, RETRIES_MAX);
     uint64_t delay_ms = (uint64_t)conf->reopen_min_ms << retries;
     uint64_t max_ms = (uint64_t)conf->reopen_max_ms;
+
     part->health.retries = failed ? (uint8_t)retries : 0;
     part->health.retry_us = sti_now_us(part->broker->host) + MIN(delay_ms, max_ms) * 1000u;
 }
@@ -58,6 +62,7 @@ void broker_corruption_ended(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     struct sti_err reason;
+
     sti_err_set(&reason, STI_E_UNAVAILABLE, "%s-%d was repaired, and is opened again", part->topic,
                 part->index);
     part->corrupt = false;
@@ -82,6 +87,7 @@ void broker_repair_end(struct broker_partition *part, bool repaired)
     pthread_mutex_lock(&part->mu);
     part->health.repairing = false;
     broker_retry_backoff(part, !repaired);
+
     if (repaired) {
         broker_corruption_ended(part);
     }
@@ -93,6 +99,7 @@ int broker_partition_not_open_error(struct broker_partition *part, struct sti_er
     pthread_mutex_lock(&part->mu);
     broker_partition_offline_reason(part, err);
     pthread_mutex_unlock(&part->mu);
+
     return err->code != STI_OK
                ? err->code
                : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open", part->topic, part->index);

@@ -10,11 +10,13 @@
 void broker_partition_drain(struct broker_partition *part)
 {
     struct broker_batch *batches = NULL;
+
     pthread_mutex_lock(&part->mu);
     if (part->state == BROKER_PART_OPENING) {
         batches = broker_batches_take(&part->append.queue);
     }
     pthread_mutex_unlock(&part->mu);
+
     broker_batches_fail(part, batches, STI_E_UNAVAILABLE,
                         "was not opened yet: this node is stopping");
     broker_wake_fetches(part, BROKER_WAKE_ALL);
@@ -23,6 +25,7 @@ void broker_partition_drain(struct broker_partition *part)
 void broker_partition_abandon_acks(struct broker_partition *part)
 {
     struct sti_err err;
+
     if (broker_partition_check_serving(part, -1, NULL, &err) == STI_E_UNAVAILABLE) {
         broker_partition_fail_acks(part, STI_E_TIMED_OUT,
                                    "has no contact to its replicas, and this node is stopping; the "
@@ -63,6 +66,7 @@ struct broker_partition *broker_partition_new(struct broker_topic *parent, int32
         free(part);
         return NULL;
     }
+
     atomic_init(&part->refs, 1);
     part->broker = broker;
     part->parent = parent;
@@ -109,10 +113,12 @@ void broker_partition_close(struct broker_partition *part, bool remove)
     part->close.remove = remove;
     broker_partition_set_state(part, BROKER_PART_CLOSED, NULL);
     broker_open_queue_post_now(part);
+
     if (!part->close.moved) {
         /* Fail waiting requests on the strand, because the caller holds admin_mu. */
         broker_strand_post(part, &part->close.fail_task);
     }
+
     broker_log_pause_appends(part, &part->close.task, BROKER_PAUSE_TASK); /* never released */
     pthread_mutex_unlock(&part->mu);
 }
@@ -121,6 +127,7 @@ void broker_partition_leave(struct broker_partition *part, struct broker_role *r
 {
     /* The role change runs first, and fails waiting requests. */
     broker_partition_update_role(part, role);
+
     pthread_mutex_lock(&part->mu);
     part->close.moved = true;
     pthread_mutex_unlock(&part->mu);
@@ -149,13 +156,17 @@ void broker_partition_update_config(struct broker_partition *part,
             broker_fatal(part->broker, "out of memory while applying committed settings");
         }
     }
+
     *part->config.next = *values;
+
     /* The broker's own checks use the new values at once; storage gets them on the strand. */
     publish_config(part, values);
+
     if (values->flush_policy == STI_FLUSH_COMMIT) {
         /* This also covers batches that are appended before the strand applies the change. */
         atomic_store(&part->live.acks_need_sync, true);
     }
+
     if (!part->config.posted && !broker_is_closing(part)) {
         part->config.posted = true;
         broker_strand_post(part, &part->config.task);

@@ -35,12 +35,15 @@ static void offline_add(struct broker_partition *part)
     struct broker_partitions *parts = part->broker->partitions;
     struct broker_offline *entry = part->health.listed = calloc(1, sizeof *entry);
     struct sti_err reason;
+
     atomic_fetch_add(&parts->offline, 1);
     if (entry == NULL) {
         return; /* the partition is counted, but its reason is not shown */
     }
+
     broker_partition_offline_reason(part, &reason);
     snprintf(entry->text, sizeof entry->text, "%.143s", reason.msg);
+
     pthread_mutex_lock(&parts->offline_mu);
     struct list_node *first = list_first(&parts->offline_list); /* stays first */
     list_insert_after(first != NULL ? first : list_sentinel(&parts->offline_list), &entry->node);
@@ -50,6 +53,7 @@ static void offline_add(struct broker_partition *part)
 static void offline_remove(struct broker_partition *part)
 {
     struct broker_partitions *parts = part->broker->partitions;
+
     if (part->health.listed != NULL) {
         pthread_mutex_lock(&parts->offline_mu);
         list_remove(&part->health.listed->node);
@@ -65,6 +69,7 @@ void broker_offline_report(struct broker *broker)
     struct broker_partitions *parts = broker->partitions;
     char detail[320];
     uint32_t offline;
+
     /* Another thread may report at the same time. Repeat until the reported count is current. */
     do {
         offline = atomic_load(&parts->offline);
@@ -74,6 +79,7 @@ void broker_offline_report(struct broker *broker)
         snprintf(detail, sizeof detail, "%u partitions are offline and take no appends: %s",
                  offline, first == NULL ? "see the log" : first->text);
         pthread_mutex_unlock(&parts->offline_mu);
+
         broker->host->health(broker->host->ctx, "offline_partitions",
                              offline == 0 ? STI_HEALTH_OK : STI_HEALTH_DEGRADED, detail);
         sti_metric_set(broker->metrics.partitions_offline, offline);
@@ -86,10 +92,12 @@ void broker_partition_set_state(struct broker_partition *part, int state,
     STI_ASSERT_LOCKED(&part->mu);
     bool was_offline = part->state == BROKER_PART_OFFLINE,
          is_offline = state == BROKER_PART_OFFLINE;
+
     part->state = state;
     if (reason != NULL) {
         broker_partition_set_offline_reason(part, reason);
     }
+
     if (is_offline && !was_offline) {
         offline_add(part);
         broker_failure_report(part);
@@ -114,12 +122,15 @@ static void on_synced(void *ctx, int64_t synced_end)
     struct broker_partition *part = partition_of(ctx);
     const struct broker_log *log = ctx;
     bool moved = false;
+
     if (part == NULL) {
         return;
     }
+
     pthread_mutex_lock(&part->mu);
     broker_activity_synced(part);
     uint32_t generation;
+
     do {
         bool is_open = log->store != NULL; /* not yet during storage's `open` */
         generation = part->offsets.generation;
@@ -127,12 +138,15 @@ static void on_synced(void *ctx, int64_t synced_end)
         synced_end = is_open ? broker_log_state(log).synced_end : synced_end;
         pthread_mutex_lock(&part->mu);
     } while (generation != part->offsets.generation);
+
     if (!atomic_load(&log->is_copy) && synced_end > atomic_load(&part->offsets.synced_end)) {
         atomic_store(&part->offsets.synced_end, synced_end);
         moved = part->repl != NULL;
     }
+
     int64_t written = broker_log_end(part);
     pthread_mutex_unlock(&part->mu);
+
     if (moved) {
         broker_partition_progress(part, generation, written, synced_end);
     }
@@ -142,19 +156,24 @@ static void on_failed(void *ctx, const struct sti_err *err)
 {
     struct broker_partition *part = partition_of(ctx);
     struct sti_err reason;
+
     if (part == NULL) {
         return;
     }
+
     sti_err_set(&reason, STI_E_POISONED, "%s-%d takes no appends until it is reopened: %.150s",
                 part->topic, part->index, err->msg);
+
     pthread_mutex_lock(&part->mu);
     part->poisoned = part->health.unsaved = true;
+
     if (part->state == BROKER_PART_ONLINE) {
         broker_partition_set_state(part, BROKER_PART_OFFLINE, &reason);
     } else if (part->state == BROKER_PART_OPENING && !part->corrupt) {
         broker_partition_set_offline_reason(part, &reason); /* open_finish reads it */
     }
     pthread_mutex_unlock(&part->mu);
+
     sti_log(part->broker->host, STI_LOG_ERROR, "partition_poisoned", reason.msg,
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     broker_offline_report(part->broker);
@@ -168,26 +187,33 @@ static void on_corruption(void *ctx, const struct sti_err *err)
 {
     struct broker_partition *part = partition_of(ctx);
     struct sti_err reason;
+
     if (part == NULL) {
         return;
     }
+
     sti_err_set(&reason, STI_E_DATA_LOSS, "%s-%d takes no appends: %.180s", part->topic,
                 part->index, err->msg);
+
     pthread_mutex_lock(&part->mu);
     bool first = !part->corrupt;
     part->corrupt = true;
+
     if (first && part->state == BROKER_PART_ONLINE) {
         broker_partition_set_state(part, BROKER_PART_OFFLINE, &reason);
     } else if (first && part->state == BROKER_PART_OPENING) {
         broker_partition_set_offline_reason(part, &reason); /* open_finish reads it */
     }
     pthread_mutex_unlock(&part->mu);
+
     sti_log(part->broker->host, STI_LOG_ERROR, "partition_offline", reason.msg,
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
             STI_F_STR("code", sti_status_name(STI_E_DATA_LOSS)));
     broker_offline_report(part->broker);
+
     /* In a cluster this starts a repair. */
     part->broker->partitions->callbacks->schedule_recovery(part->broker);
+
     if (broker_has_remote(part)) {
         broker_retention_post(part); /* the object store may have the range */
     }
@@ -238,10 +264,12 @@ static int log_open(struct broker_log *log, struct sti_storage_open *args, bool 
                     struct sti_storage_state *state, struct sti_err *err)
 {
     struct sti_storage_partition *store = NULL;
+
     args->flags = create ? STI_STORAGE_CREATE | STI_STORAGE_SET_ASIDE : 0;
     log->vt = sti_storage_of(&log->storage);
     sti_err_clear(err);
     int rc = log->vt->open(log->storage.self, args, &store, state, err);
+
     pthread_mutex_lock(&log->part->mu);
     log->store = store;
     pthread_mutex_unlock(&log->part->mu);
@@ -256,10 +284,12 @@ static int take_disk_space(const struct broker_partition *part, struct sti_err *
     if (sti_topic_is_internal(part->topic)) {
         return STI_OK;
     }
+
     int rc = broker_disk_check_append(part->disk, BROKER_PARTITION_BYTES, err);
     if (rc != STI_OK) {
         return sti_err_wrap(err, rc, "create %.80s-%d", part->topic, part->index);
     }
+
     (void)broker_disk_append_done(part->disk, BROKER_PARTITION_BYTES, STI_OK, NULL);
     return STI_OK;
 }
@@ -270,10 +300,12 @@ int broker_log_create_copy(struct broker_partition *part, const struct sti_bindi
 {
     struct sti_partition_id id = broker_partition_id(part);
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     struct broker_log *log = *out = log_new(part, true);
     if (log == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     struct sti_storage_open args = {.struct_size = sizeof args,
                                     .id = &id,
                                     .settings = settings,
@@ -281,11 +313,13 @@ int broker_log_create_copy(struct broker_partition *part, const struct sti_bindi
                                     .events_ctx = log};
     log->storage = *storage;
     log->disk = broker_disk_find(part->broker, storage->name);
+
     int rc = log_open(log, &args, true, &state, err);
     if (log->store == NULL) {
         free(log);
         *out = NULL;
     }
+
     return rc;
 }
 
@@ -295,6 +329,7 @@ void broker_log_switch(struct broker_log *log)
     struct broker_log *old = part->log;
     struct sti_storage_settings settings;
     struct sti_err err;
+
     pthread_mutex_lock(&part->mu);
     STI_ASSERT(broker_appends_are_paused(&part->append_pauses) && !part->append.active);
     part->log = broker_log_ref(log);
@@ -302,16 +337,20 @@ void broker_log_switch(struct broker_log *log)
     broker_partition_set_disk(part, log->disk);
     atomic_store(&old->is_copy, true);
     atomic_store(&log->is_copy, false);
+
     if (broker_is_corrupt(part)) { /* found during the last step, and only in the old copy */
         broker_corruption_ended(part);
     }
     pthread_mutex_unlock(&part->mu);
+
     broker_log_put(old);
     (void)broker_storage_settings(part, &settings); /* some depend on the disk */
     (void)log->vt->configure(log->store, &settings, NULL);
+
     /* Send the events that were ignored while the log was a copy. */
     struct sti_storage_state state = broker_log_state(log);
     sti_err_set(&err, STI_E_IO, "storage %s failed at the end of a move", log->storage.name);
+
     if ((state.flags & STI_STORAGE_STATE_DAMAGED) != 0) {
         on_corruption(log, &err);
     } else if ((state.flags & STI_STORAGE_STATE_POISONED) != 0) {
@@ -319,6 +358,7 @@ void broker_log_switch(struct broker_log *log)
     } else {
         on_synced(log, state.synced_end);
     }
+
     broker_replication_notify(part);
 }
 
@@ -328,10 +368,12 @@ static int bind_storage(struct broker_partition *part, const struct sti_storage_
 {
     struct sti_binding storage;
     int rc = broker_location_find(part, args, &storage, err);
+
     struct broker_disk *disk = rc == STI_OK ? broker_disk_find(part->broker, storage.name) : NULL;
     if (rc == STI_OK && disk == NULL) {
         rc = sti_err_set(err, STI_E_NOT_FOUND, "a reload is adding storage %s", storage.name);
     }
+
     if (rc == STI_OK) {
         broker_partition_set_disk(part, disk);
         pthread_mutex_lock(&part->mu);
@@ -352,6 +394,7 @@ static int open_storage(struct broker_partition *part, struct broker_log *log,
                                     .events = &events,
                                     .events_ctx = log,
                                     .epoch_end = epoch_limit(part)};
+
     int rc = bind_storage(part, &args, err);
     if (rc == STI_OK) {
         rc = broker_disk_check_usable(part->disk, err);
@@ -359,26 +402,32 @@ static int open_storage(struct broker_partition *part, struct broker_log *log,
     if (rc != STI_OK) {
         return rc;
     }
+
     (void)broker_storage_settings(part, &settings);
     log->storage = part->storage;
     log->disk = part->disk;
+
     if (part->open.create && (rc = take_disk_space(part, err)) == STI_OK &&
         (rc = log_open(log, &args, true, state, err)) != STI_E_ALREADY_EXISTS) {
         return rc;
     }
+
     int refusal = rc;
     struct sti_err reason = *err;
     rc = log_open(log, &args, false, state, err);
     if (rc != STI_E_NOT_FOUND) {
         return rc;
     }
+
     if (part->open.create) { /* the disk is full, or the existing log belongs to another topic */
         *err = reason;
         return refusal;
     }
+
     if (!broker_is_durable(&log->storage)) {
         return log_open(log, &args, true, state, err);
     }
+
     reason = *err;
     return sti_err_set(err, STI_E_DATA_LOSS, "%s-%d: its data is missing on storage %s%s%.100s; %s",
                        part->topic, part->index, part->storage.name,
@@ -408,6 +457,7 @@ static void check_log_end(struct broker_partition *part, int rc, struct broker_l
 {
     bool damaged = rc == STI_E_DATA_LOSS && part->role->replica_count > 1;
     int64_t unreadable = damaged && log != NULL ? count_unreadable(log, state) : 0;
+
     pthread_mutex_lock(&part->mu);
     part->health.unreadable = unreadable;
     if (damaged && (log == NULL || unreadable > 0)) {
@@ -426,26 +476,32 @@ static void load_offsets(struct broker_partition *part, struct broker_log *log,
     if (compacted) {
         broker_compacted_load(log); /* followers ask for it */
     }
+
     pthread_mutex_lock(&part->mu);
     broker_compacted_on_open(part, state, compacted);
     int32_t loss = part->role->loss_epoch;
+
     /* The old watermark is invalid if the log has passed an accepted data loss since then. */
     bool loss_applied = state->last_epoch >= loss && part->offsets.last_epoch < loss;
     int64_t high = loss_applied ? 0 : broker_high_watermark(part);
     bool shorter = state->written_end < high || state->written_end < broker_log_end(part);
     shorter |= (state->flags & STORAGE_STATE_MAYBE_SHORT) != 0 && part->role->replica_count > 1;
     part->records_lost = part->records_lost || (shorter && part->broker->clustered);
+
     if (high > state->written_end) {
         part->health.lost_epoch = part->role->leader_epoch;
         high = state->written_end;
     }
+
     part->log = log;
     broker_activity_progress(part); /* appends may wait behind many opens */
     atomic_store(&part->offsets.local_start, state->log_start);
     atomic_store(&part->offsets.written_end, state->written_end);
+
     if (state->synced_end > atomic_load(&part->offsets.synced_end)) {
         atomic_store(&part->offsets.synced_end, state->synced_end);
     }
+
     atomic_store(&part->offsets.high_watermark, MAX(high, state->log_start));
     atomic_store(&part->offsets.high_known, part->role->replica_count == 1);
     broker_readers_rewind(&part->readers);
@@ -453,6 +509,7 @@ static void load_offsets(struct broker_partition *part, struct broker_log *log,
     part->offsets.last_epoch = -1;
     broker_epochs_changed(part, state->last_epoch);
     pthread_mutex_unlock(&part->mu);
+
     broker_watermarks_schedule(part->broker);
     broker_producers_opened(part, state);
 }
@@ -490,6 +547,7 @@ static void log_open_result(struct broker_partition *part, int rc,
                             const struct sti_storage_state *state, const struct sti_err *err)
 {
     const struct sti_host *host = part->broker->host;
+
     if (rc != STI_OK && rc != STI_E_CANCELLED) {
         sti_log(host, STI_LOG_ERROR, "partition_offline", err->msg, STI_F_STR("topic", part->topic),
                 STI_F_INT("partition", part->index), STI_F_STR("code", sti_status_name(rc)));
@@ -513,11 +571,13 @@ static int open_all(struct broker_partition *part, struct sti_storage_state *sta
     if (log == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic, part->index);
     }
+
     int rc = open_storage(part, log, state, err);
     if (log->store == NULL) {
         free(log);
         log = NULL;
     }
+
     check_log_end(part, rc, log, state);
     if (log != NULL) {
         struct sti_err later; /* only the first error is reported */
@@ -528,6 +588,7 @@ static int open_all(struct broker_partition *part, struct sti_storage_state *sta
         rc = rc == STI_OK ? later_rc : rc;
         part->open.create = false; /* from now on a missing log means data loss */
     }
+
     if (rc == STI_OK) {
         bool durable = broker_is_durable(&part->storage);
         rc = broker_epoch_bump_check(part->broker, durable, err);
@@ -535,6 +596,7 @@ static int open_all(struct broker_partition *part, struct sti_storage_state *sta
             (void)sti_err_wrap(err, rc, "%s-%d takes no appends", part->topic, part->index);
         }
     }
+
     return rc;
 }
 
@@ -545,11 +607,13 @@ static void open_finish(struct broker_partition *part, int state, const struct s
     struct broker_batch *failed = NULL;
     struct sti_err lost;
     bool poisoned = false;
+
     pthread_mutex_lock(&part->mu);
     if (part->state == BROKER_PART_OPENING) {
         struct sti_err found;
         broker_partition_offline_reason(part, &found);
         broker_partition_set_state(part, state, reason);
+
         if (state != BROKER_PART_ONLINE) {
             failed = broker_batches_take(&part->append.queue);
         } else if (part->records_lost && part->leads && part->role->replica_count > 1) {
@@ -558,6 +622,7 @@ static void open_finish(struct broker_partition *part, int state, const struct s
             (void)broker_records_lost_error(part, &lost);
             reason = &lost;
         }
+
         broker_append_post(part);
         poisoned = part->poisoned;
         if (state == BROKER_PART_ONLINE && (part->corrupt || poisoned)) {
@@ -571,9 +636,11 @@ static void open_finish(struct broker_partition *part, int state, const struct s
             broker_verification_post(part);
         }
     }
+
     bool needs_snapshot = broker_awaits_remote_end(part) || broker_remote_snapshot_is_missing(part);
     bool moves = broker_must_move(part);
     pthread_mutex_unlock(&part->mu);
+
     struct broker_location location;
     if (moves || (broker_location_get(part->broker, part->topic_id, part->index, &location) &&
                   location.other[0] != '\0')) {
@@ -585,6 +652,7 @@ static void open_finish(struct broker_partition *part, int state, const struct s
     if (needs_snapshot) {
         part->broker->partitions->callbacks->remote_changed(part, false);
     }
+
     broker_batches_complete(failed, reason->code, reason);
     broker_wake_fetches(part, BROKER_WAKE_ALL);
     part->broker->partitions->callbacks->role_changed(part);
@@ -594,7 +662,9 @@ static void open_finish(struct broker_partition *part, int state, const struct s
 void broker_reopen_free(struct broker_reopen *attempt)
 {
     struct broker_partition *part = attempt->part;
+
     free(attempt);
+
     pthread_mutex_lock(&part->mu);
     part->health.reopen_posted = false;
     pthread_mutex_unlock(&part->mu);
@@ -606,14 +676,18 @@ static void reopen_end(struct broker_reopen *attempt, int rc, const struct sti_e
 {
     struct broker_partition *part = attempt->part;
     struct broker *broker = part->broker;
+
     pthread_mutex_lock(&part->mu);
     if (rc == STI_OK) {
         part->health.unsaved = part->poisoned;
     }
+
     broker_retry_backoff(part, rc != STI_OK);
     pthread_mutex_unlock(&part->mu);
+
     open_finish(part, rc == STI_OK ? BROKER_PART_ONLINE : BROKER_PART_OFFLINE, err);
     broker_offline_report(broker);
+
     if (rc == STI_OK) {
         sti_metric_add(broker->metrics.reopened, 1);
         sti_log(broker->host, STI_LOG_INFO, "partition_reopened", "the partition is online again",
@@ -622,6 +696,7 @@ static void reopen_end(struct broker_reopen *attempt, int rc, const struct sti_e
     } else if (rc == STI_E_DATA_LOSS && broker->clustered) {
         broker->partitions->callbacks->unusable(broker); /* the log may be missing */
     }
+
     broker_reopen_free(attempt);
 }
 
@@ -630,6 +705,7 @@ static void bump_done(struct broker_proposal *proposal, int status, const struct
 {
     struct broker_reopen *attempt = STI_CONTAINER_OF(proposal, struct broker_reopen, proposal);
     struct sti_err reason = *err;
+
     if (status == STI_OK) {
         pthread_mutex_lock(&attempt->part->mu);
         attempt->part->records_lost = false; /* the loss is reported */
@@ -652,6 +728,7 @@ static void bump_begin(struct broker_reopen *attempt)
                            ? broker_failure_encode(part, part->role->partition_epoch,
                                                    CATALOG_MAY_LACK_RECORDS, &len)
                            : catalog_encode_recovery_bump(part->topic_id, by, &len);
+
     attempt->proposal.done = bump_done;
     broker_propose(part->broker, &attempt->proposal, STI_PROPOSAL_FREES_SPACE, command, len);
 }
@@ -664,11 +741,14 @@ static int open_bump_epoch(struct broker_partition *part, struct sti_err *err)
     if (attempt == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", part->topic, part->index);
     }
+
     attempt->part = part;
     broker_partition_ref(part);
+
     pthread_mutex_lock(&part->mu);
     part->health.reopen_posted = true;
     pthread_mutex_unlock(&part->mu);
+
     /* The periodic task retries if the command fails. */
     part->broker->partitions->callbacks->schedule_recovery(part->broker);
     bump_begin(attempt);
@@ -680,11 +760,13 @@ void broker_open_again(struct broker_reopen *attempt)
     struct broker_partition *part = attempt->part;
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = open_all(part, &state, &err);
     if (rc == STI_OK) {
         (void)metadata_is_outdated(part, false);
     }
+
     log_open_result(part, rc, &state, &err);
     bool lost = part->broker->clustered ? part->records_lost && part->leads
                                         : part->health.lost_epoch >= part->role->leader_epoch;
@@ -702,6 +784,7 @@ void broker_open_run(struct sti_task *task)
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_err err;
     int rc;
+
     sti_err_clear(&err);
     if (open_is_cancelled(part)) {
         rc = sti_err_set(&err, STI_E_CANCELLED, "%s-%d was closed before it was opened",
@@ -709,18 +792,22 @@ void broker_open_run(struct sti_task *task)
     } else {
         rc = open_all(part, &state, &err);
     }
+
     bool bumping = rc == STI_OK && metadata_is_outdated(part, broker->partitions->epoch_bump.all);
     if (bumping) {
         rc = open_bump_epoch(part, &err);
     }
+
     log_open_result(part, rc, &state, &err);
     if (!bumping || rc != STI_OK) {
         open_finish(part, rc == STI_OK ? BROKER_PART_ONLINE : BROKER_PART_OFFLINE, &err);
     }
+
     if (rc != STI_OK && rc != STI_E_CANCELLED) {
         broker->partitions->callbacks->schedule_recovery(broker);
         broker_offline_report(broker); /* first, so that /ready always lists the partition */
     }
+
     broker_open_queue_finish(part, rc != STI_OK && rc != STI_E_CANCELLED, state.truncated_bytes);
     broker->partitions->callbacks->settled(part->parent, part, false, rc, &err);
 }
@@ -735,6 +822,7 @@ static bool retire_log(struct broker_partition *part)
     struct broker_log *log = part->log;
     part->log = NULL;
     pthread_mutex_unlock(&part->mu);
+
     if (log != NULL) {
         part->close.log = log;
     }
@@ -744,11 +832,13 @@ static bool retire_log(struct broker_partition *part)
 void broker_partition_fail_all(struct broker_partition *part, bool closed)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
+
     pthread_mutex_lock(&part->mu);
     broker_verification_resume(part);
     struct broker_batch *queued = broker_batches_take(&part->append.queue);
     bool moved = part->close.moved, remove = part->close.remove && !moved;
     pthread_mutex_unlock(&part->mu);
+
     if (closed || remove) { /* after a reassignment, the role change has failed them */
         broker_partition_fail_acks(part, remove ? STI_E_UNKNOWN_TOPIC : STI_E_TIMED_OUT,
                                    remove
@@ -756,6 +846,7 @@ void broker_partition_fail_all(struct broker_partition *part, bool closed)
                                        : "was closed before the acknowledgement, since this node "
                                          "is stopping; the records may be stored");
     }
+
     broker_batches_fail(part, queued, remove ? STI_E_UNKNOWN_TOPIC : STI_E_UNAVAILABLE,
                         remove  ? "is being deleted"
                         : moved ? "was moved to other nodes"
@@ -779,12 +870,15 @@ void broker_close_run(struct sti_task *task)
     const struct sti_host *host = part->broker->host;
     struct sti_err err;
     int rc = STI_OK;
+
     sti_err_clear(&err);
     if (!retire_log(part)) {
         return; /* the last broker_log_put posts this task again */
     }
+
     broker_verification_clear(part);
     broker_producers_close(part, part->close.remove ? NULL : part->close.log);
+
     if (part->close.log != NULL) {
         if (!part->close.remove) {
             broker_epochs_save(part, part->close.log);
@@ -793,6 +887,7 @@ void broker_close_run(struct sti_task *task)
         part->close.log = NULL;
         log_close_result(part, rc, &err);
     }
+
     part->close.done = true;
 
     /* Close replication after storage, because storage events call into replication. */
@@ -801,13 +896,16 @@ void broker_close_run(struct sti_task *task)
     part->repl = NULL;
     part->broker->partitions->callbacks->forget_move(part);
     broker_activity_progress(part);
+
     if (!part->close.remove && (rc != STI_OK || part->health.unsaved)) {
         atomic_store(&part->broker->partitions->unsaved, true);
     }
     pthread_mutex_unlock(&part->mu);
+
     if (repl != NULL) {
         broker_replication(part->broker)->close(repl);
     }
+
     broker_partition_fail_all(part, true); /* fail the batches that still wait for acks */
     if (part->close.remove) {
         /* An error of the close does not matter, because the log is deleted. */
@@ -815,6 +913,7 @@ void broker_close_run(struct sti_task *task)
         rc = broker_location_remove_all(part, &err);
         log_close_result(part, rc, &err);
     }
+
     /* The broker may be freed after this call. */
     part->broker->partitions->callbacks->settled(part->parent, part, true, rc, &err);
     part->parent = NULL;
@@ -831,8 +930,10 @@ void broker_settings_run(struct sti_task *task)
     struct broker *broker = part->broker;
     struct sti_storage_settings settings;
     struct sti_err err;
+
     pthread_mutex_lock(&part->mu);
     part->config.posted = false;
+
     if (part->config.next != NULL) {
         if (strcmp(part->config.values.storage, part->config.next->storage) != 0) {
             broker->partitions->callbacks->forget_move(part);
@@ -840,14 +941,17 @@ void broker_settings_run(struct sti_task *task)
         }
         part->config.values = *part->config.next;
     }
+
     struct broker_log *log = part->log;
     pthread_mutex_unlock(&part->mu);
+
     bool durable = part->config.values.flush_policy == STI_FLUSH_COMMIT;
     if (log == NULL) {
         /* Nothing can be written, so nothing waits for a sync. */
         atomic_store(&part->live.acks_need_sync, durable);
         return;
     }
+
     (void)broker_storage_settings(part, &settings);
     int rc = log->vt->configure(log->store, &settings, &err);
     if (rc != STI_OK) {
@@ -855,9 +959,12 @@ void broker_settings_run(struct sti_task *task)
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
         return;
     }
+
     broker_activity_task_ended(part);
     broker_retention_post(part);
+
     pthread_mutex_lock(&part->mu);
+
     /* Keep `durable` set if a newer change has requested it in the meantime. */
     durable = durable ||
               (part->config.next != NULL && part->config.next->flush_policy == STI_FLUSH_COMMIT);

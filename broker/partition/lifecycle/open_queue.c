@@ -37,6 +37,7 @@ void broker_open_queue_init(struct broker *broker)
         parallel = MIN(MAX(cores, PARALLEL_MIN), PARALLEL_MAX) + 1; /* one more for urgent ones */
         queue->creation_slots = (uint32_t)MAX(CREATIONS_MAX - parallel, 0);
     }
+
     pthread_mutex_init(&queue->mu, NULL);
     queue->parallel = (uint32_t)parallel;
 }
@@ -56,8 +57,10 @@ static bool has_creation_slot(const struct broker_open_queue *queue,
 static void start_open(struct broker_open_queue *queue, struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&queue->mu);
+
     list_remove(&part->open.node);
     part->open.queue_state = BROKER_OPEN_POSTED;
+
     part->open.in_creation_slot = has_creation_slot(queue, part);
     if (part->open.in_creation_slot) {
         queue->creation_slots--;
@@ -86,6 +89,7 @@ static void push_urgent(struct broker_open_queue *queue, struct broker_partition
            STI_CONTAINER_OF(after, struct broker_partition, open.node)->open.promoted) {
         after = list_prev(subqueue, after);
     }
+
     part->open.promoted = promoted;
     part->open.queue_state = BROKER_OPEN_URGENT;
     list_insert_after(after != NULL ? after : list_sentinel(subqueue), &part->open.node);
@@ -97,8 +101,10 @@ static bool has_slot(struct broker_open_queue *queue, const struct broker_partit
     if (queue->running != queue->parallel) {
         return queue->running < queue->parallel;
     }
+
     uint64_t owner = strand_client_key(
         &STI_CONTAINER_OF(list_first(&queue->posted), struct broker_partition, open.node)->strand);
+
     LIST_FOR_EACH (other, &queue->posted, struct broker_partition, open.node) {
         if (strand_client_key(&other->strand) != owner) {
             return false;
@@ -112,6 +118,7 @@ static bool has_slot(struct broker_open_queue *queue, const struct broker_partit
 static struct broker_partition *next_urgent(struct broker_open_queue *queue)
 {
     STI_ASSERT_LOCKED(&queue->mu);
+
     for (int i = 0; i < BROKER_OPEN_SUBQUEUES; i++) {
         queue->subqueue = (queue->subqueue + 1) % BROKER_OPEN_SUBQUEUES;
         struct broker_partition *part = LIST_OBJECT(list_first(&queue->urgent[queue->subqueue]),
@@ -129,10 +136,12 @@ static void start_next(struct broker_open_queue *queue)
     STI_ASSERT_LOCKED(&queue->mu);
     uint32_t background = queue->parallel > 1 ? queue->parallel - 1 : 1;
     struct broker_partition *part;
+
     while (queue->pauses == 0 && (queue->running <= queue->parallel || queue->creation_slots > 0) &&
            (part = next_urgent(queue)) != NULL) {
         start_open(queue, part);
     }
+
     while (queue->pauses == 0 && queue->running < background &&
            !list_is_empty(&queue->background)) {
         start_open(queue,
@@ -168,6 +177,7 @@ static void health_report(struct broker *broker)
     const struct sti_host *host = broker->host;
     char detail[128];
     uint32_t pending;
+
     /* Another thread may report at the same time. Repeat until the reported count is current. */
     do {
         pending = atomic_load(&queue->pending);
@@ -193,6 +203,7 @@ static void progress_report(struct broker *broker)
 static void done_report(struct broker *broker)
 {
     struct broker_open_queue *queue = &broker->partitions->open_queue;
+
     sti_log(broker->host, STI_LOG_INFO, "recovery_done", "every partition is open or offline",
             STI_F_UINT("partitions", atomic_load(&queue->total)),
             STI_F_UINT("offline", atomic_load(&queue->failed)),
@@ -204,9 +215,11 @@ static void done_report(struct broker *broker)
 void broker_open_queue_pause(struct broker *broker)
 {
     struct broker_open_queue *queue = &broker->partitions->open_queue;
+
     pthread_mutex_lock(&queue->mu);
     queue->pauses++;
     pthread_mutex_unlock(&queue->mu);
+
     queue->started_us = sti_now_us(broker->host);
     atomic_store(&queue->progress_us, queue->started_us);
 }
@@ -217,6 +230,7 @@ void broker_open_queue_resume(struct broker *broker)
     if (atomic_load(&queue->pending) > 0) {
         health_report(broker);
     }
+
     pthread_mutex_lock(&queue->mu);
     STI_ASSERT(queue->pauses > 0);
     queue->pauses--;
@@ -227,18 +241,22 @@ void broker_open_queue_resume(struct broker *broker)
 void broker_open_queue_add(struct broker_partition *part, bool urgent)
 {
     struct broker_open_queue *queue = &part->broker->partitions->open_queue;
+
     pthread_mutex_lock(&queue->mu);
     part->open.queue_state = urgent ? BROKER_OPEN_URGENT : BROKER_OPEN_BACKGROUND;
     part->open.at_startup = !urgent;
+
     if (!urgent) {
         atomic_fetch_add(&queue->total, 1);
         atomic_fetch_add(&queue->pending, 1);
     }
+
     if (urgent) {
         push_urgent(queue, part, false);
     } else {
         list_push_back(&queue->background, &part->open.node);
     }
+
     start_next(queue);
     pthread_mutex_unlock(&queue->mu);
 }
@@ -246,6 +264,7 @@ void broker_open_queue_add(struct broker_partition *part, bool urgent)
 static void make_urgent(struct broker_partition *part, bool requested)
 {
     struct broker_open_queue *queue = &part->broker->partitions->open_queue;
+
     pthread_mutex_lock(&queue->mu);
     if (part->open.queue_state == BROKER_OPEN_BACKGROUND ||
         (part->open.queue_state == BROKER_OPEN_URGENT && part->open.promoted && requested)) {
@@ -290,6 +309,7 @@ void broker_open_queue_add_bytes(struct broker_partition *part, uint64_t bytes)
 {
     struct broker *broker = part->broker;
     struct broker_open_queue *queue = &broker->partitions->open_queue;
+
     atomic_fetch_add(&queue->bytes, bytes);
     if (part->open.at_startup &&
         is_due(&queue->progress_us, sti_now_us(broker->host), PROGRESS_US)) {
@@ -302,26 +322,32 @@ void broker_open_queue_finish(struct broker_partition *part, bool failed, uint64
     struct broker *broker = part->broker;
     struct broker_open_queue *queue = &broker->partitions->open_queue;
     bool at_startup = part->open.at_startup, last = false;
+
     pthread_mutex_lock(&queue->mu);
     STI_ASSERT(part->open.queue_state == BROKER_OPEN_POSTED);
     part->open.queue_state = BROKER_OPEN_NONE;
     release_slot(queue, part);
     pthread_mutex_unlock(&queue->mu);
+
     if (!at_startup) {
         return;
     }
+
     atomic_fetch_add(&queue->failed, failed ? 1 : 0);
     atomic_fetch_add(&queue->cut_bytes, cut_bytes);
     last = atomic_fetch_sub(&queue->pending, 1) == 1;
+
     uint64_t now = sti_now_us(broker->host);
     if (last || is_due(&queue->health_us, now, HEALTH_US)) {
         health_report(broker);
     }
+
     if (last && atomic_load(&broker->state) != BROKER_STOPPED) {
         done_report(broker);
     } else if (!last && is_due(&queue->progress_us, now, PROGRESS_US)) {
         progress_report(broker);
     }
+
     /* Yield the CPU, so that requests are served between two background opens. */
     (void)sched_yield();
 }

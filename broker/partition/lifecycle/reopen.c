@@ -17,6 +17,7 @@ static bool can_reopen(const struct broker_partition *part)
         (part->corrupt && !part->poisoned)) {
         return false;
     }
+
     switch (part->offline_code) {
     case STI_E_DATA_LOSS:
         return part->poisoned;
@@ -59,17 +60,20 @@ static void close_handles(struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_err err;
+
     if (part->close.log != NULL) {
         /* Storage may still send events during the close. An error is expected, and ignored. */
         (void)broker_log_close(part->close.log, false, &err);
         part->close.log = NULL;
     }
+
     pthread_mutex_lock(&part->mu);
     struct sti_replication_partition *repl = part->repl;
     part->repl = NULL;
     part->poisoned = part->corrupt = false;
     atomic_store(&part->offsets.synced_end, 0);
     pthread_mutex_unlock(&part->mu);
+
     if (repl != NULL) {
         broker_replication(part->broker)->close(repl);
     }
@@ -90,12 +94,15 @@ bool broker_reopen_if_due(struct broker_partition *part, bool epochs_bumped)
 {
     pthread_mutex_lock(&part->mu);
     bool reopen = can_reopen(part);
+
     /* While the startup epoch bump still fails, reopening a readable log does not help. */
     bool useful = epochs_bumped || part->log == NULL;
+
     /* Keep a log readable while its open would be refused. */
     useful = useful && broker_disk_check_usable(part->disk, NULL) == STI_OK;
     bool due = reopen && useful && !part->health.reopen_posted &&
                sti_now_us(part->broker->host) >= part->health.retry_us;
+
     struct broker_reopen *attempt = due ? calloc(1, sizeof *attempt) : NULL;
     if (attempt != NULL) {
         attempt->task.run = reopen_run;
@@ -105,10 +112,12 @@ bool broker_reopen_if_due(struct broker_partition *part, bool epochs_bumped)
         /* Post under the lock, so that a later close runs after this task. */
         broker_strand_post(part, &attempt->task);
     }
+
     bool report = part->broker->clustered && broker_failure_is_unreported(part);
     if (report) {
         broker_failure_report(part);
     }
+
     bool again = reopen || part->health.reopen_posted || report;
     pthread_mutex_unlock(&part->mu);
     return again;

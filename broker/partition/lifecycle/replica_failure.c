@@ -53,6 +53,7 @@ uint8_t *broker_failure_encode(const struct broker_partition *part, int32_t epoc
                                           .node = self,
                                           .incarnation = node == NULL ? 0 : node->incarnation,
                                           .state = (enum catalog_replica_state)state};
+
     catalog_unref(image);
     return catalog_encode_report(&report, len);
 }
@@ -69,12 +70,14 @@ static void report_done(struct broker *broker, struct list *rows, int status,
 {
     struct report *report = STI_CONTAINER_OF(list_pop_front(rows), struct report, node);
     struct broker_partition *part = report->part;
+
     pthread_mutex_lock(&part->mu);
     if (report->of_disk) {
         part->health.disk_report_posted = false;
     } else {
         part->health.report_posted = false;
     }
+
     bool newer = part->next_role != NULL || part->role->partition_epoch != report->epoch;
     if (status == STI_OK) {
         part->health.reported_epoch = report->epoch;
@@ -83,6 +86,7 @@ static void report_done(struct broker *broker, struct list *rows, int status,
         broker_failure_report(part); /* check again with the new role */
     }
     pthread_mutex_unlock(&part->mu);
+
     if (status == STI_OK) {
         sti_log(
             broker->host, STI_LOG_WARN, "replica_reported",
@@ -98,6 +102,7 @@ static void report_done(struct broker *broker, struct list *rows, int status,
         /* The periodic task retries the report. */
         broker->partitions->callbacks->schedule_recovery(broker);
     }
+
     report_free(report);
 }
 
@@ -124,9 +129,11 @@ static void report_run(struct sti_task *task)
 {
     struct report *report = STI_CONTAINER_OF(task, struct report, task);
     struct broker_partition *part = report->part;
+
     pthread_mutex_lock(&part->mu);
     bool unwritable = part->state == BROKER_PART_OFFLINE || (part->health.disk_full && part->leads);
     report->epoch = part->role->partition_epoch;
+
     /* A loss matters only if this replica can be elected. */
     part->records_lost = part->records_lost && part->electable;
     bool only_full = part->state == BROKER_PART_ONLINE && part->role->isr_count > 1;
@@ -134,18 +141,22 @@ static void report_run(struct sti_task *task)
                     : only_full        ? CATALOG_BEHIND
                                        : CATALOG_UNWRITABLE;
     part->health.disk_full = false;
+
     bool send = part->records_lost ||
                 (unwritable && part->health.reported_epoch != report->epoch && part->electable);
     if (unwritable && !send) { /* the failure is already reported, or does not matter */
         part->health.reported_epoch = report->epoch;
     }
+
     part->health.report_posted = send;
     pthread_mutex_unlock(&part->mu);
+
     broker_replication_notify(part);
     if (!send) {
         report_free(report);
         return;
     }
+
     (void)broker_proposals_add(&part->broker->partitions->reports, &report->node,
                                !part->open.create);
 }
@@ -163,11 +174,13 @@ void broker_failure_report(struct broker_partition *part)
     if (part->health.report_posted || broker_is_closing(part) || !part->broker->clustered) {
         return;
     }
+
     struct report *report = calloc(1, sizeof *report);
     if (report == NULL) {
         part->broker->partitions->callbacks->schedule_recovery(part->broker);
         return;
     }
+
     part->health.report_posted = true;
     report->task.run = report_run;
     report->part = part;
@@ -178,6 +191,7 @@ void broker_failure_report(struct broker_partition *part)
 void broker_replica_report_disk_full(struct broker_partition *part)
 {
     uint64_t now_us = sti_now_us(part->broker->host);
+
     pthread_mutex_lock(&part->mu);
     uint64_t since_us = now_us - part->health.full_us;
     bool is_first = part->health.full_us == 0 || since_us > (uint64_t)FULL_PAUSE_US

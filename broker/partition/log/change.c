@@ -44,17 +44,21 @@ static void report_discarded(struct broker_partition *part, int64_t offset)
     struct sti_err err;
     int64_t start = broker_local_start(part);
     int64_t end = broker_log_end(part);
+
     offset = MAX(offset, start);
+
     pthread_mutex_lock(&part->mu);
     bool loss = part->role->loss_epoch > part->offsets.last_epoch;
     bool committed = offset < part->offsets.former_high;
     pthread_mutex_unlock(&part->mu);
+
     if (offset >= end ||
         (!loss && !committed && broker_read_header(part->log, offset, &first, &err) == STI_OK &&
          broker_read_header(part->log, end - 1, &last, &err) == STI_OK &&
          (double)last.max_timestamp - (double)first.max_timestamp <= FAILOVER_MS)) {
         return;
     }
+
     sti_log(part->broker->host, STI_LOG_WARN | STI_LOG_EVERY, "records_discarded",
             "a leader was elected that lacks these records, so this replica deletes them",
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
@@ -70,16 +74,19 @@ static int lower_checkpoints(struct broker_partition *part, const struct broker_
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     struct sti_batch_header header = {.base_offset = *offset};
     int rc = STI_OK;
+
     if (change->kind == BROKER_TRUNCATE && change->reason == BROKER_CHANGE_LEADER &&
         *offset < snapshot.written_end) {
         rc = broker_read_header(part->log, *offset, &header, err);
         *offset = MIN(header.base_offset, *offset);
     }
+
     /* After a restart, the watermark can be below what was compacted. */
     if (when == NEVER ||
         (when == IF_NEEDED && *offset >= MAX(snapshot.high_watermark, snapshot.compacted.end))) {
         return STI_OK;
     }
+
     return rc == STI_OK || rc == STI_E_DATA_LOSS ? broker_committed_change(part, *offset, err) : rc;
 }
 
@@ -88,7 +95,9 @@ static void publish_offsets(struct broker_partition *part)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_storage_state state = broker_log_state(part->log);
+
     broker_remote_snapshot_check(part, part->log, &state);
+
     pthread_mutex_lock(&part->mu);
     STI_ASSERT(broker_appends_are_paused(&part->append_pauses) && !part->append.active);
     part->offsets.generation++;
@@ -98,15 +107,18 @@ static void publish_offsets(struct broker_partition *part)
     part->offsets.former_high = MIN(part->offsets.former_high, state.written_end);
     atomic_store(&part->offsets.written_end, state.written_end);
     atomic_store(&part->offsets.synced_end, state.synced_end);
+
     if (!broker_has_remote(part)) { /* the log may no longer continue a stored remote snapshot */
         atomic_store(&part->offsets.remote_start, -1);
     }
+
     int64_t high = broker_high_watermark(part);
     high = MAX(high, state.log_start);
     atomic_store(&part->offsets.high_watermark, MIN(high, state.written_end));
     atomic_store(&part->offsets.local_start, state.log_start);
     broker_epochs_changed(part, state.last_epoch);
     pthread_mutex_unlock(&part->mu);
+
     broker_producers_invalidate(part);
     broker_replication_notify(part);
 }
@@ -118,9 +130,11 @@ int broker_log_change(struct broker_partition *part, const struct broker_log_cha
     const struct steps *todo = &steps[change->reason];
     struct broker_log *log = part->log;
     int64_t offset = change->offset, end = broker_log_end(part);
+
     if (todo->reports) {
         report_discarded(part, change->valid_end);
     }
+
     int rc = lower_checkpoints(part, change, &offset, err);
     if (rc == STI_OK && change->kind == BROKER_TRUNCATE) {
         rc = log->vt->truncate(log->store, offset, err);
@@ -133,11 +147,13 @@ int broker_log_change(struct broker_partition *part, const struct broker_log_cha
     } else if (change->staged != NULL) {
         (void)log->vt->close(change->staged, NULL);
     }
+
     if (rc == STI_OK && change->kind == BROKER_RESET && todo->reset_message != NULL) {
         sti_log(part->broker->host, STI_LOG_INFO, "log_renewed", todo->reset_message,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("log_end", end), STI_F_INT("log_start", offset));
     }
+
     struct sti_storage_state state = broker_log_state(log);
     if (todo->publishes == ALWAYS ||
         (todo->publishes == IF_NEEDED && (rc == STI_OK || state.written_end != end))) {
@@ -148,6 +164,7 @@ int broker_log_change(struct broker_partition *part, const struct broker_log_cha
         pthread_mutex_unlock(&part->mu);
         broker_producers_opened(part, &state);
     }
+
     return rc;
 }
 
@@ -158,6 +175,7 @@ static int stale_log_reset(struct broker_partition *part, int64_t purged_end, st
 {
     const struct broker_log_change change = {
         .kind = BROKER_RESET, .reason = BROKER_CHANGE_STALE, .offset = 0};
+
     int rc = broker_log_change(part, &change, err);
     if (rc == STI_OK) {
         sti_log(part->broker->host, STI_LOG_WARN, "stale_log_renewed",
@@ -174,10 +192,12 @@ void broker_replica_check_purged(struct broker_partition *part, int64_t purged_e
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct sti_err err;
+
     pthread_mutex_lock(&part->mu);
     bool usable = part->compaction.unchecked && broker_can_append(part);
     bool behind =
         purged_end > MAX(part->compaction.opened_end, part->compaction.progress.purged_end);
+
     bool stale = behind && part->compaction.opened_end > 0;
     if (usable && stale && part->electable) { /* the cluster must first stop relying on this log */
         part->records_lost = true;
@@ -185,9 +205,11 @@ void broker_replica_check_purged(struct broker_partition *part, int64_t purged_e
         usable = false;
     }
     pthread_mutex_unlock(&part->mu);
+
     if (!usable) {
         return;
     }
+
     int rc = stale    ? stale_log_reset(part, purged_end, &err)
              : behind ? broker_compacted_truncate(part, INT64_MAX, &err)
                       : STI_OK;
@@ -196,11 +218,13 @@ void broker_replica_check_purged(struct broker_partition *part, int64_t purged_e
         progress.purged_end = purged_end;
         rc = broker_compacted_save(part, &progress, &err);
     }
+
     if (rc != STI_OK) {
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
         return;
     }
+
     pthread_mutex_lock(&part->mu);
     part->compaction.unchecked = false;
     pthread_mutex_unlock(&part->mu);

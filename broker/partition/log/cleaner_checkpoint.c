@@ -27,6 +27,7 @@ static bool parse(const char *text, struct broker_compacted *out)
         }
         text = end + 1;
     }
+
     *out = (struct broker_compacted){.end = numbers[1],
                                      .changed_end = numbers[2],
                                      .horizon_ms = numbers[3],
@@ -43,14 +44,17 @@ void broker_compacted_load(struct broker_log *log)
     size_t len = 0;
     char text[TEXT_MAX] = "";
     const struct sti_storage *vt = log->vt;
+
     if (broker_partition_snapshot(part).compacted.known ||
         (vt->iface.caps & STI_STORAGE_BLOBS) == 0) {
         return;
     }
+
     int rc = vt->blob_get(log->store, file, &data, &len, NULL);
     if (rc == STI_OK && len < sizeof text) {
         memcpy(text, data, len);
     }
+
     free(data);
     if (rc != STI_OK && rc != STI_E_NOT_FOUND) {
         return; /* the next call tries again */
@@ -58,6 +62,7 @@ void broker_compacted_load(struct broker_log *log)
     if (!parse(text, &found)) {
         found = (struct broker_compacted){.known = true};
     }
+
     pthread_mutex_lock(&part->mu);
     if (!part->compaction.progress.known) {
         found.truncations = part->compaction.progress.truncations;
@@ -84,25 +89,31 @@ int broker_compacted_save(struct broker_partition *part, const struct broker_com
         snprintf(text, sizeof text, "0\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n%" PRId64 "\n",
                  progress->end, progress->changed_end, progress->horizon_ms, progress->purged_end);
     int rc = STI_OK;
+
     if (broker_has_blobs(part)) {
         rc = part->log->vt->blob_put(part->log->store, file, text, (size_t)len, err);
     }
+
     if (rc == STI_OK) {
         pthread_mutex_lock(&part->mu);
         part->compaction.progress = *progress;
         pthread_mutex_unlock(&part->mu);
     }
+
     return rc;
 }
 
 int broker_compacted_truncate(struct broker_partition *part, int64_t offset, struct sti_err *err)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
+
     broker_compacted_load(part->log);
+
     pthread_mutex_lock(&part->mu);
     part->compaction.progress.truncations++; /* this cancels a running compaction */
     struct broker_compacted progress = part->compaction.progress;
     pthread_mutex_unlock(&part->mu);
+
     if (!progress.known && broker_has_blobs(part)) {
         return sti_err_set(err, STI_E_IO, "%.80s-%d: cannot read the checkpoint %s", part->topic,
                            part->index, file);
@@ -110,6 +121,7 @@ int broker_compacted_truncate(struct broker_partition *part, int64_t offset, str
     if (progress.end <= offset) {
         return STI_OK;
     }
+
     progress.end = offset;
     return broker_compacted_save(part, &progress, err);
 }
@@ -120,9 +132,11 @@ void broker_compacted_note_copies(struct broker_partition *part, const struct br
     for (const struct broker_batch *batch = batches; batch != NULL; batch = batch->next) {
         end = batch->header.record_count == 0 ? batch->entry.last_offset + 1 : end;
     }
+
     if (end == 0) {
         return;
     }
+
     broker_compacted_load(part->log);
     struct broker_compacted progress = broker_partition_snapshot(part).compacted;
     if (progress.known && progress.changed_end < end) {

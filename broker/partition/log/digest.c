@@ -12,6 +12,7 @@ static int digest_add(void *arg, const struct sti_batch_header *header)
     if (digest->left == 0 || row.last >= digest->to) {
         return 1;
     }
+
     digest->crc = sti_crc32c(digest->crc, &row, sizeof row);
     digest->end = row.last + 1;
     digest->bytes += header->total_len;
@@ -39,13 +40,16 @@ int broker_replica_digest(void *ctx, int32_t leader_epoch, struct sti_replica_pa
     struct broker_partition *part = ctx;
     struct broker_digest digest = {.left = UINT32_MAX, .to = op->end_offset};
     struct sti_err err;
+
     struct broker_log *log = broker_log_get(part);
     if (log == NULL) {
         return STI_E_UNAVAILABLE;
     }
+
     pthread_mutex_lock(&part->mu);
     int rc = broker_role_check_leader(part, leader_epoch, &err);
     pthread_mutex_unlock(&part->mu);
+
     op->log_start = broker_digest_start(log);
     if (rc == STI_OK &&
         (op->offset < op->log_start || op->end_offset > broker_high_watermark(part))) {
@@ -54,6 +58,7 @@ int broker_replica_digest(void *ctx, int32_t leader_epoch, struct sti_replica_pa
     if (rc == STI_OK) {
         rc = broker_digest_compute(log, op->offset, &digest);
     }
+
     op->digest = digest.crc;
     broker_log_put(log);
     return rc;

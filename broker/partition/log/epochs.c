@@ -52,13 +52,16 @@ int64_t broker_epochs_end(const struct broker_partition *part, int32_t epoch, in
     int64_t log_start = broker_log_start(part);
     const struct broker_epochs *epochs = part->epochs.table;
     uint32_t i = 0;
+
     if (epoch >= part->offsets.last_epoch) {
         *found = part->offsets.last_epoch;
         return broker_log_end(part);
     }
+
     while (epochs->entries[i].epoch <= epoch) { /* the last row is above `epoch` */
         i++;
     }
+
     *found = i == 0 ? -1 : epochs->entries[i - 1].epoch;
     int64_t end = epochs->entries[i].start_offset;
     return i == 0 ? log_start : MAX(end, log_start);
@@ -70,11 +73,13 @@ bool broker_epochs_diverge(const struct broker_partition *part, int64_t offset, 
     if (last_epoch < 0 || offset <= broker_log_start(part)) {
         return false;
     }
+
     /* A remote snapshot that is newer than an old cluster state lacks the epochs of deleted records. */
     const struct broker_epochs *epochs = part->epochs.table;
     if (broker_has_remote(part) && has_table(part) && offset <= epochs->entries[0].start_offset) {
         return false;
     }
+
     *end = broker_epochs_end(part, last_epoch, epoch);
     return *end < offset;
 }
@@ -115,6 +120,7 @@ static int search_add(struct search *s, struct sti_err *err)
         return sti_err_set(err, STI_E_NO_MEMORY, "%s-%d: out of memory", s->part->topic,
                            s->part->index);
     }
+
     grown->entries[count] = (struct sti_epoch_entry){.epoch = s->found.leader_epoch,
                                                      .start_offset = s->found.base_offset};
     grown->count = count + 1;
@@ -128,10 +134,12 @@ static int search_all(struct search *s, const struct sti_storage_state *state, s
     const struct sti_batch_header end = {.base_offset = state->written_end,
                                          .leader_epoch = state->last_epoch};
     int rc = STI_OK;
+
     s->found = end;
     if (state->log_start < state->written_end) {
         rc = search_read(s, state->log_start, err);
     }
+
     while (rc == STI_OK && (rc = search_add(s, err)) == STI_OK &&
            s->found.leader_epoch < state->last_epoch) {
         int32_t epoch = s->found.leader_epoch;
@@ -148,6 +156,7 @@ static int search_all(struct search *s, const struct sti_storage_state *state, s
         }
         s->found = first;
     }
+
     return rc;
 }
 
@@ -161,9 +170,11 @@ static int search_add_remote(struct search *s, struct sti_err *err)
                    ? broker_remote_snapshot_missing_error(s->part, err)
                    : STI_OK;
     }
+
     struct broker_epochs *local = s->epochs;
     int rc = STI_OK;
     s->epochs = NULL;
+
     for (size_t i = 0; rc == STI_OK && i < snapshot->n_epochs &&
                        snapshot->epoch_starts[i] < local->entries[0].start_offset;
          i++) {
@@ -171,6 +182,7 @@ static int search_add_remote(struct search *s, struct sti_err *err)
         s->found.base_offset = snapshot->epoch_starts[i];
         rc = search_add(s, err);
     }
+
     for (uint32_t i = 0; rc == STI_OK && i < local->count; i++) {
         s->found.leader_epoch = local->entries[i].epoch;
         s->found.base_offset = local->entries[i].start_offset;
@@ -179,6 +191,7 @@ static int search_add_remote(struct search *s, struct sti_err *err)
             rc = search_add(s, err);
         }
     }
+
     free(local);
     return rc;
 }
@@ -193,18 +206,22 @@ int broker_epochs_load(struct broker_partition *part, struct broker_log *log, st
         int32_t last_epoch = part->offsets.last_epoch;
         bool known = has_table(part);
         pthread_mutex_unlock(&part->mu);
+
         if (known) {
             return STI_OK;
         }
+
         struct sti_storage_state state = broker_log_state(log);
         if (state.log_start == state.written_end) { /* the epoch may be that of a remote record */
             state.last_epoch = last_epoch;
         }
+
         rc = search_all(&s, &state, err);
         pthread_mutex_lock(&part->mu);
         if (rc == STI_OK && s.epochs != NULL) {
             rc = search_add_remote(&s, err);
         }
+
         if (rc == STI_OK && s.epochs != NULL && !has_table(part)) {
             if (generation == part->offsets.generation &&
                 state.last_epoch == part->offsets.last_epoch) {
@@ -219,6 +236,7 @@ int broker_epochs_load(struct broker_partition *part, struct broker_log *log, st
         pthread_mutex_unlock(&part->mu);
         free(s.epochs);
     }
+
     return rc == STI_E_OFFSET_OUT_OF_RANGE
                ? sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: its log is being changed; try again",
                              part->topic, part->index)
@@ -229,13 +247,16 @@ int broker_epochs_find_end(struct broker_partition *part, struct broker_log *log
                            int64_t *end, int32_t *found, struct sti_err *err)
 {
     int rc = STI_OK;
+
     *end = *found = -1;
+
     pthread_mutex_lock(&part->mu);
     while (rc == STI_OK && epoch >= 0 && !broker_epochs_known(part, epoch)) {
         pthread_mutex_unlock(&part->mu);
         rc = broker_epochs_load(part, log, err);
         pthread_mutex_lock(&part->mu);
     }
+
     if (rc == STI_OK && epoch >= 0 && epoch <= part->role->leader_epoch) {
         *end = broker_epochs_end(part, epoch, found);
         /* A consumer takes -1 for a truncation. The current epoch exists even without records. */
@@ -252,12 +273,15 @@ void broker_epochs_save(struct broker_partition *part, struct broker_log *log)
     struct sti_err err;
     char *text = NULL;
     int len = 0;
+
     pthread_mutex_lock(&part->mu);
     bool unsaved = part->epochs.unsaved;
     pthread_mutex_unlock(&part->mu);
+
     if (!unsaved || !broker_has_blobs(part) || broker_epochs_load(part, log, &err) != STI_OK) {
         return;
     }
+
     pthread_mutex_lock(&part->mu);
     if (part->epochs.table != NULL) { /* NULL if a new epoch has just started */
         size_t size = ((size_t)part->epochs.table->count + 1) * EPOCHS_LINE_MAX;
@@ -268,11 +292,13 @@ void broker_epochs_save(struct broker_partition *part, struct broker_log *log)
         part->epochs.unsaved = false;
     }
     pthread_mutex_unlock(&part->mu);
+
     if (len <= 0 ||
         log->vt->blob_put(log->store, STI_FILE_EPOCHS, text, (size_t)len, &err) != STI_OK) {
         pthread_mutex_lock(&part->mu);
         part->epochs.unsaved = true;
         pthread_mutex_unlock(&part->mu);
     }
+
     free(text);
 }

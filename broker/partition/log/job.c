@@ -22,6 +22,7 @@ void broker_job_finish(struct broker_job *job, void *memory)
 {
     struct broker_partition *part = job->part;
     struct broker_log *log = job->log;
+
     release_slice(job);
     free(memory);
     broker_log_put(log); /* the broker may be freed after this */
@@ -47,6 +48,7 @@ static bool may_continue(struct broker_job *job)
     if (job->status != STI_OK || job->step == NULL) {
         return false;
     }
+
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(job->part);
     sti_err_clear(&job->err);
     int rc = snapshot.closing     ? STI_E_CANCELLED
@@ -62,6 +64,7 @@ static void step_run(struct sti_task *task)
         job->step(job);
         return;
     }
+
     if (job->staged != NULL) {
         (void)job->log->vt->close(job->staged, NULL);
         job->staged = NULL;
@@ -73,8 +76,10 @@ void broker_job_next(struct broker_job *job, broker_job_step *step, uint64_t del
 {
     const struct sti_host *host = job->part->broker->host;
     uint64_t now_us = sti_now_us(host), due_us = MAX(job->due_us, now_us + delay_us);
+
     job->step = step;
     job->timer.task.run = step_run;
+
     if (due_us > now_us) {
         host->timer_arm(host->ctx, &job->timer, due_us);
     } else if (job->timer.strand != NULL) {
@@ -94,6 +99,7 @@ static void exclusive_run(struct sti_task *task)
 {
     struct broker_job *job = STI_CONTAINER_OF(task, struct broker_job, timer.task);
     struct broker_partition *part = job->part; /* the strand keeps it alive if the job ends */
+
     (void)broker_job_ok(job, job->log == part->log ? STI_OK : STI_E_CANCELLED, NULL); /* moved */
     if (may_continue(job)) {
         job->step(job);
@@ -128,8 +134,10 @@ void broker_job_read(struct broker_job *job, int64_t from, int64_t to, uint64_t 
                      broker_job_step *step)
 {
     int rc = STI_OK;
+
     release_slice(job);
     job->step = step;
+
     job->read = (struct sti_storage_read){.struct_size = sizeof job->read,
                                           .flags = STI_READ_MEMORY,
                                           .offset = from,
@@ -157,6 +165,7 @@ void broker_job_append(struct broker_job *job, struct broker_log *log,
     job->append = *op;
     job->append.struct_size = sizeof job->append;
     job->append.done = append_done;
+
     int rc = log != NULL ? log->vt->append(log->store, &job->append)
                          : job->log->vt->append(job->staged, &job->append);
     if (rc != STI_OK) {
@@ -173,6 +182,7 @@ void broker_job_sync(struct broker_job *job, struct broker_log *log, broker_job_
 {
     job->step = step;
     job->sync = (struct sti_storage_sync){.struct_size = sizeof job->sync, .done = sync_done};
+
     int rc = log != NULL ? log->vt->sync(log->store, &job->sync)
                          : job->log->vt->sync(job->staged, &job->sync);
     if (rc != STI_OK) {

@@ -55,6 +55,7 @@ uint64_t broker_log_bytes(struct broker_partition *part)
     if (log == NULL) {
         return 0;
     }
+
     uint64_t bytes = broker_log_state(log).bytes;
     broker_log_put(log);
     return bytes;
@@ -99,8 +100,10 @@ void broker_log_pause_appends(struct broker_partition *part, struct sti_task *ta
 {
     STI_ASSERT_LOCKED(&part->mu);
     struct sti_task **at = &part->append_pauses.waiting;
+
     part->append_pauses.total++;
     part->append_pauses.counts[reason]++;
+
     if (part->append.active) {
         STI_ASSERT(task != NULL);
         while (*at != NULL) {
@@ -143,6 +146,7 @@ void broker_log_resume_appends(struct broker_partition *part, enum broker_pause_
     part->append_pauses.total--;
     part->append_pauses.counts[reason]--;
     broker_activity_progress(part);
+
     if (broker_can_append(part)) {
         broker_append_post(part);
     }

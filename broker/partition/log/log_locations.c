@@ -54,17 +54,20 @@ static struct row *row_find(struct broker_locations *locations, const uint8_t to
 {
     STI_ASSERT_LOCKED(&locations->mu);
     struct key key = {.partition = partition};
+
     memcpy(key.topic_id, topic_id, sizeof key.topic_id);
     struct row **found = (struct row **)tfind(&key, &locations->tree, compare_keys);
     struct row *row = found == NULL && add ? calloc(1, sizeof *row) : NULL;
     if (row == NULL) {
         return found != NULL ? *found : NULL;
     }
+
     row->key = key;
     if (tsearch(row, &locations->tree, compare_keys) == NULL) {
         free(row);
         return NULL;
     }
+
     list_push_back(&locations->entries, &row->node);
     return row;
 }
@@ -110,6 +113,7 @@ bool broker_location_get(struct broker *broker, const uint8_t topic_id[16], int3
                          struct broker_location *out)
 {
     struct broker_locations *locations = locations_of(broker);
+
     pthread_mutex_lock(&locations->mu);
     const struct row *row = row_find(locations, topic_id, partition, false);
     *out = row != NULL ? row->location : (struct broker_location){.storage = ""};
@@ -122,6 +126,7 @@ int broker_location_set(const struct broker_partition *part, const struct sti_bi
 {
     struct broker_locations *locations = locations_of(part->broker);
     bool needed = other[0] != '\0' || !broker_is_durable(storage);
+
     pthread_mutex_lock(&locations->mu);
     struct row *row = row_find(locations, part->topic_id, part->index, needed);
     bool changes =
@@ -133,6 +138,7 @@ int broker_location_set(const struct broker_partition *part, const struct sti_bi
         row->version = ++locations->version;
     }
     pthread_mutex_unlock(&locations->mu);
+
     if (changes) {
         part->broker->partitions->callbacks->schedule_moves(part->broker, SAVE_DELAY_US);
     }
@@ -143,6 +149,7 @@ void broker_locations_prune(struct broker *broker)
 {
     struct broker_locations *locations = locations_of(broker);
     const struct catalog_image *image = catalog_get(broker->catalog);
+
     pthread_mutex_lock(&locations->mu);
     LIST_FOR_EACH (row, &locations->entries, struct row, node) {
         const struct catalog_topic *topic = catalog_find_id(image, row->key.topic_id);
@@ -161,6 +168,7 @@ bool broker_locations_use(struct broker *broker, const char *storage)
 {
     struct broker_locations *locations = locations_of(broker);
     bool found = false;
+
     pthread_mutex_lock(&locations->mu);
     LIST_FOR_EACH (row, &locations->entries, struct row, node) {
         found = found || strcmp(row->location.other, storage) == 0 ||
@@ -176,15 +184,18 @@ int broker_locations_load(struct broker *broker, struct sti_err *err)
 {
     struct broker_locations *locations = locations_of(broker);
     int rc;
+
     Streamit__Internal__Places *note =
         broker_note_load(broker, note_name, &streamit__internal__places__descriptor, &rc, err);
     if (note == NULL) {
         return rc;
     }
+
     pthread_mutex_lock(&locations->mu);
     for (size_t i = 0; rc == STI_OK && i < note->n_rows; i++) {
         const Streamit__Internal__Place *from = note->rows[i];
         struct row *row = NULL;
+
         if (from->topic_id.len != 16 || from->partition < 0 ||
             strcmp(from->storage, from->other) == 0) {
             rc = STI_E_DATA_LOSS;
@@ -198,6 +209,7 @@ int broker_locations_load(struct broker *broker, struct sti_err *err)
         }
     }
     pthread_mutex_unlock(&locations->mu);
+
     streamit__internal__places__free_unpacked(note, NULL);
     return rc == STI_OK ? rc
                         : sti_err_set(err, rc, "the stored metadata \"%s\" cannot be loaded: %s",
@@ -213,6 +225,7 @@ static uint8_t *note_make(struct broker_locations *locations, size_t *len)
     LIST_FOR_EACH (row, &locations->entries, struct row, node) {
         count++;
     }
+
     note.rows = catalog_alloc_repeated(count, sizeof **note.rows);
     LIST_FOR_EACH (row, &locations->entries, struct row, node) {
         if (note.rows != NULL && !row->dropped) {
@@ -224,6 +237,7 @@ static uint8_t *note_make(struct broker_locations *locations, size_t *len)
             to->other = row->location.other;
         }
     }
+
     uint8_t *data = note.rows == NULL ? NULL : catalog_pack(&note.base, len);
     free((void *)note.rows);
     return data;
@@ -233,16 +247,19 @@ int broker_locations_save(struct broker *broker, struct sti_err *err)
 {
     struct broker_locations *locations = locations_of(broker);
     size_t len = 0;
+
     pthread_mutex_lock(&locations->write_mu);
     pthread_mutex_lock(&locations->mu);
     uint64_t version = locations->version;
     bool changed = version != locations->saved;
     uint8_t *data = changed ? note_make(locations, &len) : NULL;
     pthread_mutex_unlock(&locations->mu);
+
     int rc = changed ? broker_note_save(broker, note_name, data, len, err) : STI_OK;
     if (changed && rc == STI_OK) {
         pthread_mutex_lock(&locations->mu);
         locations->saved = version;
+
         LIST_FOR_EACH_SAFE (row, &locations->entries, struct row, node) {
             if (row->dropped && row->version <= version) {
                 row_free(locations, row);
@@ -294,8 +311,10 @@ int broker_location_remove_all(const struct broker_partition *part, struct sti_e
 {
     struct broker_locations *locations = locations_of(part->broker);
     struct search search = {.part = part};
+
     (void)broker_location_get(part->broker, part->topic_id, part->index, &search.location);
     part->broker->host->each(part->broker->host->ctx, STI_STORAGE_ID, remove_from, &search);
+
     pthread_mutex_lock(&locations->mu);
     struct row *row = row_find(locations, part->topic_id, part->index, false);
     bool drops = row != NULL && search.err.code == STI_OK;
@@ -303,9 +322,11 @@ int broker_location_remove_all(const struct broker_partition *part, struct sti_e
         row_drop(locations, row);
     }
     pthread_mutex_unlock(&locations->mu);
+
     if (drops) {
         part->broker->partitions->callbacks->schedule_moves(part->broker, SAVE_DELAY_US);
     }
+
     *err = search.err;
     return err->code;
 }
@@ -324,6 +345,7 @@ static void copy_found(struct search *search, const struct sti_binding *storage,
         search->start = MIN(search->start, start);
         search->end = MAX(search->end, end);
     }
+
     search->before = search->last.name;
     search->last = *storage;
 }
@@ -357,9 +379,11 @@ int broker_location_check_free(struct broker_partition *part, const struct sti_b
     const struct sti_storage_open args = {
         .struct_size = sizeof args, .id = &id, .settings = settings, .events = &events};
     struct search search = {.part = part, .args = &args};
+
     if (broker_is_durable(storage)) {
         look_in(&search, storage);
     }
+
     *err = search.err;
     return search.count == 0 ? err->code
                              : sti_err_set(err, STI_E_PRECONDITION,
@@ -387,11 +411,14 @@ static int search_instances(const struct broker_partition *part,
     struct sti_storage_settings settings;
     struct sti_storage_open quiet = *args;
     struct search search = {.part = part, .args = &quiet};
+
     topic_config_for_storage(&part->config.values, &settings);
     quiet.settings = &settings;
     quiet.events = &events;
     part->broker->host->each(part->broker->host->ctx, STI_STORAGE_ID, look_in_other, &search);
+
     int rc = broker_storage_bind(part->broker, part->config.values.storage, out, err);
+
     /* An instance that has failed may have the log. But a broken disk must not block new logs. */
     if (search.count == 0 && (search.err.code == STI_OK ||
                               (search.err.code == STI_E_IO && broker_partition_is_new(part)))) {
@@ -400,6 +427,7 @@ static int search_instances(const struct broker_partition *part,
     if (rc == STI_OK && broker_is_durable(out)) {
         look_in(&search, out);
     }
+
     /* A plugin that wraps other instances shows their records too, so several may have the log.
      * One must have all records, and that must be the topic's own if it has a copy. */
     const char *own = part->config.values.storage;
@@ -412,10 +440,12 @@ static int search_instances(const struct broker_partition *part,
             "current is missing: stop the node, and remove the one that ends earlier",
             part->topic, part->index, search.before, search.last.name);
     }
+
     if (search.count == 0) {
         *err = search.err;
         return err->code;
     }
+
     sti_err_clear(err);
     *out = search.whole;
     return STI_OK;
@@ -434,9 +464,11 @@ int broker_location_find(const struct broker_partition *part, const struct sti_s
             "%.60s-%d was last in storage %.40s: add that instance again, even if it is empty",
             part->topic, part->index, location.storage);
     }
+
     if (rc != STI_OK) {
         return rc;
     }
+
     /* No append may reach a copy before the row that chooses it is durable. */
     return location.other[0] != '\0' ? broker_locations_save(part->broker, err)
                                      : broker_location_set(part, out, "", err);

@@ -35,12 +35,15 @@ void broker_watermarks_load(struct broker *broker)
 {
     struct broker_watermarks *all = &broker->partitions->checkpoint;
     struct sti_err err;
+
     if (!broker->clustered) {
         return; /* `scheduled` stays true, so no write is ever scheduled */
     }
+
     all->enabled = true;
     atomic_store(&all->scheduled, false);
     int rc;
+
     Streamit__Internal__Marks *marks =
         broker_note_load(broker, note_name, &streamit__internal__marks__descriptor, &rc, &err);
     if (!is_valid(marks)) {
@@ -50,6 +53,7 @@ void broker_watermarks_load(struct broker *broker)
         streamit__internal__marks__free_unpacked(marks, NULL);
         return;
     }
+
     broker_note_sort(marks->rows, marks->n_rows);
     all->loaded = marks;
 }
@@ -84,6 +88,7 @@ static void mark_add(struct broker_partition *part, void *marks)
 {
     struct broker_partition_snapshot snapshot = broker_partition_snapshot(part);
     struct mark mark = {.row = STREAMIT__INTERNAL__MARK__INIT};
+
     memcpy(mark.id, part->topic_id, sizeof mark.id);
     mark.row.partition = part->index;
     mark.row.high_watermark = snapshot.high_watermark;
@@ -97,6 +102,7 @@ static int checkpoint_write(struct broker *broker, struct sti_err *err)
     Streamit__Internal__Marks note = STREAMIT__INTERNAL__MARKS__INIT;
     struct buffer marks = {0};
     size_t len = 0;
+
     broker_table_visit(broker, mark_add, &marks);
     size_t count = marks.len / sizeof(struct mark);
     note.rows = marks.failed ? NULL : calloc(count + 1, sizeof(void *));
@@ -105,6 +111,7 @@ static int checkpoint_write(struct broker *broker, struct sti_err *err)
         mark->row.topic_id = (ProtobufCBinaryData){.len = sizeof mark->id, .data = mark->id};
         note.rows[note.n_rows] = &mark->row;
     }
+
     uint8_t *data = note.rows == NULL ? NULL : catalog_pack(&note.base, &len);
     free(note.rows);
     free(marks.data);
@@ -116,12 +123,14 @@ uint64_t broker_watermarks_run(void *ctx)
     struct broker *broker = ctx;
     struct broker_watermarks *all = &broker->partitions->checkpoint;
     struct sti_err err;
+
     atomic_store(&all->scheduled, false); /* a change from now on schedules another write */
     int rc = checkpoint_write(broker, &err);
     if (rc != STI_OK && !all->failed) { /* log once; the next change retries */
         sti_log(broker->host, STI_LOG_WARN, "watermarks_not_noted", err.msg,
                 STI_F_STR("code", sti_status_name(rc)));
     }
+
     all->failed = rc != STI_OK;
     return BROKER_NEVER;
 }
@@ -129,6 +138,7 @@ uint64_t broker_watermarks_run(void *ctx)
 void broker_watermarks_stop(struct broker *broker)
 {
     struct broker_watermarks *all = &broker->partitions->checkpoint;
+
     broker_periodic_task_stop(&all->periodic_task);
     if (all->enabled && atomic_load(&all->scheduled)) {
         (void)broker_watermarks_run(broker);

@@ -49,6 +49,7 @@ static struct producers_limits limits_of(const struct broker_partition *part)
 static struct txnindex_limits txnindex_limits_of(const struct broker_partition *part)
 {
     struct broker_partitions *parts = part->broker->partitions;
+
     return (struct txnindex_limits){.spans_max = (uint32_t)parts->conf->transactions_aborted_max,
                                     .pool = &parts->producer_bytes,
                                     .shares = &parts->span_bytes,
@@ -71,6 +72,7 @@ static void update_metrics(struct broker_partition *part, uint32_t before)
         sti_metric_add(m->producers, producers->count);
         sti_metric_sub(m->producers, before);
     }
+
     if (producers->evicted != 0) {
         sti_metric_add(m->producers_evicted, producers->evicted);
         producers->evicted = 0;
@@ -89,6 +91,7 @@ void broker_producers_invalidate(struct broker_partition *part)
 void broker_producers_opened(struct broker_partition *part, const struct sti_storage_state *state)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
+
     broker_producers_invalidate(part);
     part->producers.complete =
         state->written_end == state->log_start && !broker_start_is_unknown(part) &&
@@ -96,6 +99,7 @@ void broker_producers_opened(struct broker_partition *part, const struct sti_sto
     if (part->producers.complete) {
         broker_transactions_publish(part, &(struct txnindex){.account = NULL}, false);
     }
+
     part->producers.saved_end = -1;
     part->producers.behind = state->bytes; /* an upper bound, until a snapshot is loaded */
 }
@@ -106,6 +110,7 @@ void broker_producers_compacted(struct broker_partition *part, int64_t end)
     if (part->producers.saved_end < 0 || part->producers.saved_end > end) {
         return;
     }
+
     /* Compaction may have changed the batch that validates the newest snapshot. */
     struct sti_storage_state state = broker_log_state(part->log);
     part->producers.saved_end = -1;
@@ -116,6 +121,7 @@ int broker_committed_change(struct broker_partition *part, int64_t offset, struc
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     int rc = STI_OK;
+
     /* The other replica may have aborted batches that compaction had removed here. A snapshot would
      * still match the log, but not list them. */
     if (broker_has_transactions(part->broker)) {
@@ -124,10 +130,12 @@ int broker_committed_change(struct broker_partition *part, int64_t offset, struc
             return sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d: a snapshot is being written",
                                part->topic, part->index);
         }
+
         for (int i = 0; i < 2 && rc == STI_OK && broker_has_blobs(part); i++) {
             rc = part->log->vt->blob_put(part->log->store, files[i], "", 0, err);
         }
     }
+
     return rc == STI_OK ? broker_compacted_truncate(part, offset, err) : rc;
 }
 
@@ -137,8 +145,10 @@ void broker_producers_expire(struct broker_partition *part)
     uint32_t before = part->producers.known.count;
     const struct producers_limits limits = limits_of(part);
     bool forgot = part->producers.known.forgot != 0;
+
     producers_expire(&part->producers.known, &limits, now_s(part));
     broker_aborted_forget(part, broker_local_start(part));
+
     if (forgot && part->producers.known.forgot == 0) { /* the last snapshot still has the marks */
         part->producers.behind += SAVE_AFTER + (uint64_t)before * PRODUCER_COST;
     }
@@ -162,19 +172,23 @@ static int replay_header(void *arg, const struct sti_batch_header *header)
 {
     struct load *load = arg;
     uint64_t steps = load->cost / PROGRESS_COST;
+
     load->cost += header->total_len + BROKER_BATCH_COST;
+
     /* Without a snapshot, appends wait while the whole log is read. That is no hung disk. */
     if (load->cost / PROGRESS_COST > steps) {
         pthread_mutex_lock(&load->part->mu);
         broker_activity_progress(load->part);
         pthread_mutex_unlock(&load->part->mu);
     }
+
     if ((header->attributes & STI_BATCH_TRANSACTIONAL) != 0) {
         if (!txnindex_reserve(&load->index, &load->index_limits)) {
             return STI_E_NO_MEMORY;
         }
         txnindex_note(&load->index, &load->index_limits, header, header->base_offset);
     }
+
     return header->base_offset < load->producers_end
                ? STI_OK
                : producers_note(load->producers, &load->limits, header, header->base_offset,
@@ -202,6 +216,7 @@ static void load_snapshot(struct load *load, int file, int64_t *end)
     struct txnindex index = {.account = NULL};
     void *data = NULL;
     size_t len = 0, used = 0;
+
     int rc = part->log->vt->blob_get(part->log->store, files[file], &data, &len, NULL);
     if (rc == STI_OK) {
         rc = txnindex_load(&index, &load->index_limits, data, len, &used);
@@ -210,6 +225,7 @@ static void load_snapshot(struct load *load, int file, int64_t *end)
         rc = producers_load(&found, &load->limits, (uint8_t *)data + used, len - used, load->now_s,
                             &to);
     }
+
     free(data);
     if (rc == STI_OK && to.offset > *end && to.offset <= part->append.next_offset &&
         broker_read_header(part->log, to.offset - 1, &last, NULL) == STI_OK &&
@@ -222,6 +238,7 @@ static void load_snapshot(struct load *load, int file, int64_t *end)
         *end = part->producers.saved_end = to.offset;
         part->producers.file = (uint8_t)file;
     }
+
     producers_clear(&found);
     txnindex_clear(&index);
 }
@@ -236,12 +253,15 @@ static int load_state(struct broker_partition *part, struct sti_err *err)
                         .now_s = now_s(part)};
     int64_t end = broker_local_start(part);
     uint32_t before = producers->count;
+
     producers_clear(producers);
     part->producers.saved_end = -1;
+
     if (broker_has_blobs(part)) {
         load_snapshot(&load, 0, &end);
         load_snapshot(&load, 1, &end);
     }
+
     int rc = STI_OK;
     if (part->producers.saved_end < 0 &&
         (broker_has_remote(part) || broker_start_is_unknown(part))) {
@@ -252,23 +272,27 @@ static int load_state(struct broker_partition *part, struct sti_err *err)
         rc = part->log->vt->headers(part->log->store, end, part->append.next_offset, replay_header,
                                     &load, err);
     }
+
     if (rc != STI_OK) {
         producers_clear(producers);
         txnindex_clear(&load.index);
         (void)sti_err_wrap(err, rc, "%.80s-%d: read the state of producers", part->topic,
                            part->index);
     }
+
     producers->evicted = 0; /* these evictions were counted before */
     part->producers.complete = rc == STI_OK;
     part->producers.behind = load.cost;
     update_metrics(part, before);
     broker_transactions_publish(part, rc == STI_OK ? &load.index : NULL, rc == STI_E_DATA_LOSS);
+
     if ((rc == STI_OK || rc == STI_E_DATA_LOSS) && broker_has_transactions(part->broker)) {
         broker_wake_fetches(part, BROKER_WAKE_ALL);
     }
     if (rc == STI_OK && part->leads && broker_has_transactions(part->broker)) {
         part->broker->partitions->callbacks->transaction_ended(part, -1);
     }
+
     return rc;
 }
 
@@ -292,6 +316,7 @@ int broker_producers_pause_appends(struct broker_partition *part, struct sti_tas
         broker_log_pause_appends(part, task, BROKER_PAUSE_DESCRIBE);
     }
     pthread_mutex_unlock(&part->mu);
+
     return rc == STI_OK ? rc
                         : sti_err_set(err, rc, "%.80s-%d %s", part->topic, part->index,
                                       rc == STI_E_THROTTLED
@@ -325,16 +350,19 @@ int broker_producers_describe(struct broker_partition *part, struct sti_transact
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct description to = {.part = part, .call = call};
+
     int rc = part->log != NULL ? broker_producers_load(part, err)
                                : sti_err_set(err, STI_E_UNAVAILABLE, "%s-%d is not open",
                                              part->topic, part->index);
     if (rc != STI_OK) {
         return rc;
     }
+
     producers_visit(&part->producers.known, describe_producer, &to);
     for (uint32_t i = 0; i < broker_transaction_index(&part->transactions)->open.count; i++) {
         const struct txnindex_span *open =
             &broker_transaction_index(&part->transactions)->open.spans[i];
+
         /* The batches of committed offsets have no sequence, so they leave no producer state. */
         if (!producers_has(&part->producers.known, open->producer_id)) {
             describe_producer(&to, &(struct producer_view){.id = open->producer_id,
@@ -342,6 +370,7 @@ int broker_producers_describe(struct broker_partition *part, struct sti_transact
                                                            .last_sequence = -1});
         }
     }
+
     return STI_OK;
 }
 
@@ -363,6 +392,7 @@ static void write_snapshot(const struct snapshot_write *s)
 {
     struct broker_partition *part = s->part;
     struct sti_err err;
+
     int rc = s->log->vt->blob_put(s->log->store, s->file, s->data, s->len, &err);
     if (rc != STI_OK) { /* the next load reads more of the log instead */
         sti_log(part->broker->host, STI_LOG_WARN, "producer_snapshot_failed", err.msg,
@@ -376,6 +406,7 @@ static void snapshot_run(struct sti_task *task)
     struct snapshot_write *s = STI_CONTAINER_OF(task, struct snapshot_write, turn.task);
     struct broker_partition *part = s->part;
     struct broker_log *log = s->log;
+
     write_snapshot(s);
     atomic_fetch_sub(&part->broker->partitions->snapshot_bytes, s->len);
     fair_queue_leave(&part->broker->fair_queues.syncs, s->turn.client_key);
@@ -392,13 +423,16 @@ static bool make_snapshot(struct broker_partition *part, struct broker_log *log,
     struct producers_end end = {.offset = part->append.next_offset};
     struct sti_batch_header last;
     int64_t synced = atomic_load(&part->offsets.synced_end), high = broker_high_watermark(part);
+
     if (broker_read_header(log, end.offset - 1, &last, NULL) != STI_OK) {
         return false;
     }
+
     end.leader_epoch = last.leader_epoch;
     end.crc = last.crc;
     *out = (struct snapshot_write){.part = part, .log = log};
     out->data = producers_save(&part->producers.known, &end, &out->len);
+
     out->data = txnindex_save(broker_transaction_index(&part->transactions), out->data, &out->len);
     if (out->data == NULL) {
         return false;
@@ -407,6 +441,7 @@ static bool make_snapshot(struct broker_partition *part, struct broker_log *log,
         part->producers.saved_end <= high) {
         part->producers.file ^= 1; /* the previous snapshot is synced and committed: keep it */
     }
+
     out->file = files[part->producers.file];
     part->producers.saved_end = end.offset;
     part->producers.behind = 0;
@@ -458,6 +493,7 @@ void broker_producers_close(struct broker_partition *part, struct broker_log *lo
 {
     STI_ASSERT_ON_STRAND(&part->strand);
     struct snapshot_write snapshot;
+
     if (log != NULL && part->producers.complete &&
         (part->producers.known.count > 0 || broker_has_transactions(part->broker)) &&
         part->producers.behind >= SAVE_AT_CLOSE && broker_has_blobs(part) &&
@@ -476,11 +512,14 @@ static int respond_to_duplicate(struct broker_partition *part, struct broker_bat
 {
     struct sti_append_batch *entry = &batch->entry;
     struct sti_batch_header found;
+
     if (first < part->append.next_offset && part->append.is_inline) {
         return STI_E_WOULD_BLOCK;
     }
+
     entry->base_offset = first;
     entry->last_offset = first + batch->header.last_offset_delta;
+
     /* An original in the current append has the same epoch and time as the duplicate. */
     if (first < part->append.next_offset &&
         broker_read_header(part->log, first, &found, NULL) == STI_OK) {
@@ -488,6 +527,7 @@ static int respond_to_duplicate(struct broker_partition *part, struct broker_bat
         entry->max_timestamp = found.max_timestamp;
         batch->header.attributes = found.attributes;
     }
+
     sti_metric_add(part->broker->metrics.producer_replays, 1);
     return STI_E_IDEMPOTENT_REPLAY;
 }
@@ -501,6 +541,7 @@ static int sequence_error(const struct broker_partition *part, const struct brok
                              ? "unknown producer: it was idle for too long, there were too many "
                                "others, or its records were deleted"
                              : "the sequence has a gap, or the batch was appended too long ago";
+
     return sti_err_set(err, rc, "%.80s-%d: producer %lld, epoch %d, sequence %d: %s", part->topic,
                        part->index, (long long)h->producer_id, h->producer_epoch, h->base_sequence,
                        reason);
@@ -515,17 +556,21 @@ static int check_owner(struct broker_partition *part, const struct broker_batch 
     const struct sti_request *request = batch->request;
     const char *principal = request == NULL || request->principal == NULL ? "" : request->principal;
     int64_t id = batch->header.producer_id;
+
     if (!broker->limits->has_auth || producers_is_claimed(&part->producers.known, id, principal)) {
         return STI_OK;
     }
+
     const struct catalog_image *image = catalog_get(broker->catalog);
     bool owns = catalog_has_producer_key(image) &&
                 producer_id_tag_of(image->producer_key, principal) == producer_id_tag(id);
     catalog_unref(image);
+
     if (owns) {
         producers_claim(&part->producers.known, id, principal);
         return STI_OK;
     }
+
     (void)sti_err_set(err, STI_E_UNKNOWN_PRODUCER,
                       "%.80s-%d: producer id %lld was not given to %.60s: get a new id",
                       part->topic, part->index, (long long)id, principal);
@@ -547,11 +592,13 @@ static int reserve_producer(struct broker_partition *part, struct broker_batch *
 {
     const struct producers_limits limits = limits_of(part);
     char owner[CLIENT_NAME_SIZE];
+
     client_name_of(batch->request, owner);
     uint32_t before = part->producers.known.count;
     int rc =
         producers_reserve(&part->producers.known, &limits, batch->header.producer_id, owner, err);
     update_metrics(part, before);
+
     if (rc == STI_E_THROTTLED && batch->data != NULL) {
         batch->data->retry_after_ms = FULL_RETRY_AFTER_MS;
     }
@@ -569,6 +616,7 @@ static bool reuses_sequence(struct broker_partition *part, const struct sti_batc
             txnindex_open(broker_transaction_index(&part->transactions), header->producer_id);
         return open == NULL || first < open->first;
     }
+
     return rc == STI_E_OUT_OF_ORDER_SEQUENCE &&
            !producers_skips(&part->producers.known, header, rc);
 }
@@ -581,10 +629,12 @@ static int check_client(struct broker_partition *part, struct broker_batch *batc
     const struct sti_batch_header *header = &batch->header;
     const struct sti_transaction *transaction = batch->transaction;
     int64_t first = -1;
+
     int rc = producer_id_tag(header->producer_id) != 0 ? check_owner(part, batch, err) : STI_OK;
     if (rc != STI_OK) {
         return rc;
     }
+
     rc = producers_check(producers, header, &first);
     if (transaction != NULL && reuses_sequence(part, header, rc, first)) {
         return sti_err_set(err, STI_E_MUST_ABORT,
@@ -593,6 +643,7 @@ static int check_client(struct broker_partition *part, struct broker_batch *batc
                            part->topic, part->index, (long long)header->producer_id,
                            header->base_sequence);
     }
+
     if (rc != STI_OK && batch->data != NULL && (batch->data->flags & STI_PRODUCE_GAPS) != 0 &&
         producers_skips(producers, header, rc)) {
         rc = STI_OK;
@@ -604,12 +655,14 @@ static int check_client(struct broker_partition *part, struct broker_batch *batc
     } else if (rc == STI_E_UNKNOWN_PRODUCER && broker_may_continue_unknown(part->broker, batch)) {
         rc = STI_OK;
     }
+
     if (rc == STI_E_IDEMPOTENT_REPLAY) {
         return respond_to_duplicate(part, batch, first);
     }
     if (rc != STI_OK) {
         return sequence_error(part, batch, rc, err);
     }
+
     rc = broker_conditions_check(part, batch, err);
     return rc != STI_OK || producers_has(producers, header->producer_id)
                ? rc
@@ -623,6 +676,7 @@ static int note_producer(struct broker_partition *part, const struct broker_batc
     int rc =
         producers_note(&part->producers.known, &limits, &batch->header, batch->entry.base_offset,
                        (uint32_t)(part->append.started_us / US_PER_S));
+
     update_metrics(part, before);
     return rc;
 }
@@ -635,9 +689,11 @@ static int note_transactional(struct broker_partition *part, const struct broker
         !broker_has_transactions(part->broker)) { /* it came before the metadata */
         atomic_store(&part->broker->partitions->has_transactions, true);
     }
+
     pthread_mutex_lock(&part->mu);
     bool room = txnindex_reserve(broker_transaction_index(&part->transactions), &limits);
     pthread_mutex_unlock(&part->mu);
+
     int rc = room ? note_producer(part, batch) : STI_E_NO_MEMORY;
     if (rc == STI_OK) {
         pthread_mutex_lock(&part->mu);
@@ -645,6 +701,7 @@ static int note_transactional(struct broker_partition *part, const struct broker
                       batch->entry.base_offset);
         pthread_mutex_unlock(&part->mu);
     }
+
     return rc;
 }
 
@@ -653,6 +710,7 @@ static int check_producer(struct broker_partition *part, struct broker_batch *ba
 {
     const struct sti_batch_header *header = &batch->header;
     int rc = broker_producers_load(part, err);
+
     /* Markers and the transactional batches of a coordinator have no sequence. */
     if (rc == STI_OK && !batch->replicated && header->base_sequence >= 0 &&
         (header->attributes & STI_BATCH_CONTROL) == 0) {
@@ -660,9 +718,11 @@ static int check_producer(struct broker_partition *part, struct broker_batch *ba
     } else if (rc == STI_OK) {
         rc = broker_conditions_check(part, batch, err);
     }
+
     if (rc != STI_OK) {
         return rc;
     }
+
     rc = (header->attributes & STI_BATCH_TRANSACTIONAL) != 0 ? note_transactional(part, batch)
                                                              : note_producer(part, batch);
     return rc == STI_OK ? rc
@@ -686,6 +746,7 @@ int broker_sequence_check(struct broker_partition *part, struct broker_batch *ba
     bool follows = order == NULL || producers_follows(order->epoch, order->next, row->order_epoch,
                                                       row->order_sequence) == STI_OK;
     int rc = STI_OK;
+
     if (batch->header.producer_id >= 0) { /* the producer's sequence takes precedence */
         rc = check_producer(part, batch, err);
     } else if (!follows) {
@@ -696,6 +757,7 @@ int broker_sequence_check(struct broker_partition *part, struct broker_batch *ba
     } else {
         rc = broker_conditions_check(part, batch, err);
     }
+
     if (order != NULL && follows && (rc == STI_OK || rc == STI_E_IDEMPOTENT_REPLAY)) {
         order->epoch = row->order_epoch;
         order->next = producers_sequence(row->order_sequence, 1);
@@ -720,6 +782,7 @@ void broker_sequence_failed(struct broker_partition *part, const struct broker_b
             order->next = batch->data->order_sequence; /* this makes the later rows fail too */
         }
     }
+
     if (has_producer) {
         broker_producers_invalidate(part);
     }

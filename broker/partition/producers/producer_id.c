@@ -13,10 +13,12 @@ uint32_t producer_id_tag_of(const uint64_t key[2], const char *principal)
     const uint32_t owned = UINT32_C(1) << (PRODUCER_ID_OWNED_BIT - PRODUCER_ID_TAG_SHIFT);
     char buffer[STI_PRINCIPAL_MAX + 1];
     uint64_t hash[2];
+
     if (principal == NULL || principal[0] == '\0' ||
         strcmp(principal, STI_PRINCIPAL_ANONYMOUS) == 0) {
         return 0;
     }
+
     principal = principal_without_subject(principal, buffer);
     siphash128(key, principal, strlen(principal), hash);
     return owned | ((uint32_t)hash[0] & (owned - 1));
@@ -27,12 +29,14 @@ static uint64_t scramble(const uint64_t key[2], uint32_t tag, uint64_t value, un
 {
     const uint32_t mask = (UINT32_C(1) << bits / 2) - 1;
     uint32_t left = (uint32_t)(value >> bits / 2) & mask, right = (uint32_t)value & mask;
+
     for (unsigned round = 0; round < ROUNDS; round++) {
         uint8_t input[10] = {0, (uint8_t)round}; /* no principal begins with a zero byte */
         uint64_t hash[2];
         store_be32(input + 2, tag);
         store_be32(input + 6, right);
         siphash128(key, input, sizeof input, hash);
+
         uint32_t mixed = left ^ ((uint32_t)hash[0] & mask);
         left = right;
         right = mixed;

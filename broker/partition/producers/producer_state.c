@@ -93,6 +93,7 @@ static enum pool_verdict charge(struct producer_table *t, uint64_t more)
     if (t->account == NULL || bytes <= t->charged) {
         return POOL_OK;
     }
+
     enum pool_verdict verdict = pool_take(t->account, bytes - t->charged);
     if (verdict == POOL_OK) {
         t->charged = bytes;
@@ -120,6 +121,7 @@ static int transfer(struct producer_table *t, const char *owner, uint64_t more, 
     if (to == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     uint64_t bytes = table_bytes(t) + more;
     enum pool_verdict verdict = to == t->account ? charge(t, more) : pool_take(to, bytes);
     int rc = verdict == POOL_OK ? STI_OK : pool_refusal(to, verdict, STI_E_THROTTLED, err);
@@ -130,6 +132,7 @@ static int transfer(struct producer_table *t, const char *owner, uint64_t more, 
         t->charged = bytes;
         to = from;
     }
+
     pool_close(to);
     return rc;
 }
@@ -185,10 +188,12 @@ static void table_free(struct producer_table *t)
     LIST_FOR_EACH_SAFE (p, &t->by_age, struct producer, age) {
         free(p);
     }
+
     if (t->account != NULL) {
         pool_give(t->account, t->charged);
         pool_close(t->account);
     }
+
     free((void *)t->buckets);
     free(t->tombstones);
     free(t);
@@ -202,24 +207,29 @@ static struct producer_table *table_get(struct producers *producers, struct reso
     if (t != NULL) {
         return t;
     }
+
     const size_t slot = sizeof(struct producer_table *);
     void *tables = realloc((void *)producers->tables, (producers->table_count + 1u) * slot);
     if (tables == NULL) {
         return NULL;
     }
+
     producers->tables = (struct producer_table **)tables;
     t = calloc(1, sizeof *t);
     if (t == NULL) {
         return NULL;
     }
+
     char name[CLIENT_NAME_SIZE];
     t->tag = producer_id_tag(id);
     (void)snprintf(name, sizeof name, "producer IDs 0x%" PRIx32 "*", t->tag);
+
     if (pool != NULL &&
         (t->account = pool_open(pool, t->tag == 0 ? STI_PRINCIPAL_ANONYMOUS : name)) == NULL) {
         free(t);
         return NULL;
     }
+
     uint32_t at = table_index(producers, t->tag);
     memmove((void *)(producers->tables + at + 1), (void *)(producers->tables + at),
             (producers->table_count++ - at) * slot);
@@ -234,12 +244,15 @@ static void table_put(struct producers *producers, struct producer_table *t)
         settle(t);
         return;
     }
+
     uint32_t at = table_index(producers, t->tag);
     STI_ASSERT(producers->tables != NULL && producers->tables[at] == t);
+
     /* NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): the array contains `t` */
     memmove((void *)(producers->tables + at), (void *)(producers->tables + at + 1),
             (--producers->table_count - at) * sizeof(struct producer_table *));
     table_free(t);
+
     if (producers->table_count == 0) {
         free((void *)producers->tables);
         producers->tables = NULL;
@@ -289,6 +302,7 @@ static void make_newest(struct producer_table *t, struct producer *p)
     if (t->skipped == &p->age) {
         t->skipped = list_prev(&t->by_age, &p->age);
     }
+
     if (&p->age != list_last(&t->by_age)) {
         list_remove(&p->age);
         list_push_back(&t->by_age, &p->age);
@@ -301,9 +315,11 @@ static bool rehash(struct producer_table *t, uint32_t count)
     if (buckets == NULL) {
         return false;
     }
+
     free((void *)t->buckets);
     t->buckets = buckets;
     t->bucket_count = count;
+
     LIST_FOR_EACH (p, &t->by_age, struct producer, age) {
         struct producer **bucket = bucket_of(t, p->id);
         p->next = *bucket;
@@ -317,6 +333,7 @@ static struct producer *add(struct producer_table *t, int64_t id)
     if (t->count >= t->bucket_count && !rehash(t, MAX(BUCKETS_MIN, t->bucket_count * 2))) {
         return NULL;
     }
+
     struct producer *p = calloc(1, sizeof *p);
     if (p != NULL) {
         struct producer **bucket = bucket_of(t, id);
@@ -362,6 +379,7 @@ static void tombstone_remove(struct producer_table *t, struct producer_tombstone
 {
     tombstone->id = REMOVED;
     t->tombstone_count--;
+
     while (t->tombstone_first < t->tombstone_end &&
            t->tombstones[t->tombstone_first].id == REMOVED) {
         t->tombstone_first++;
@@ -385,17 +403,21 @@ static void tombstones_pack(struct producer_table *t, uint32_t capacity)
             t->tombstones[count++] = t->tombstones[i];
         }
     }
+
     struct producer_tombstone *slots = realloc(t->tombstones, tombstone_bytes(capacity));
     if (slots != NULL) {
         t->tombstones = slots;
         t->tombstone_capacity = capacity;
     }
+
     if (t->tombstones == NULL) {
         return;
     }
+
     memset(t->tombstones + slots_for(t->tombstone_capacity), 0,
            t->tombstone_capacity * sizeof(uint16_t));
     t->tombstone_first = t->tombstone_end = 0;
+
     for (uint32_t i = 0; i < count; i++) {
         tombstone_append(t, t->tombstones[i]);
     }
@@ -411,14 +433,17 @@ static void tombstone_add(struct producer_table *t, const struct producer_tombst
         (capacity == 0 || charge(t, tombstone_bytes(capacity)) == POOL_OK)) {
         tombstones_pack(t, MAX(TOMBSTONES_MIN, capacity * 2));
     }
+
     max = MIN(max, t->tombstone_capacity);
     if (max == 0) {
         return;
     }
+
     tombstones_keep(t, max - 1);
     if (t->tombstone_end == slots_for(t->tombstone_capacity)) {
         tombstones_pack(t, t->tombstone_capacity);
     }
+
     tombstone_append(t, *tombstone);
     t->tombstone_count++;
 }
@@ -430,6 +455,7 @@ static void evict_oldest(struct producers *producers, struct producer_table *t, 
     while (*at != p) {
         at = &(*at)->next;
     }
+
     *at = p->next;
     list_remove(&p->age);
     t->count--;
@@ -446,9 +472,11 @@ static void shrink(struct producer_table *t)
     while (buckets > BUCKETS_MIN && buckets / 4 > t->count) {
         buckets /= 2;
     }
+
     while (capacity > TOMBSTONES_MIN && capacity / 4 > t->tombstone_count) {
         capacity /= 2;
     }
+
     if (buckets < t->bucket_count) {
         (void)rehash(t, buckets);
     }
@@ -464,14 +492,17 @@ static void expire_table(struct producers *producers, struct producer_table *t,
     if (t->account != NULL && pool_is_crowded(t->account)) {
         idle_max_s = MIN(idle_max_s, PRODUCERS_CROWDED_IDLE_S);
     }
+
     while (t->tombstone_count > 0 &&
            now_s - t->tombstones[t->tombstone_first].since_s > idle_max_s) {
         tombstone_remove(t, &t->tombstones[t->tombstone_first]);
     }
+
     while (oldest(t) != NULL && now_s - oldest(t)->used_s > idle_max_s) {
         producers->evicted += now_s - oldest(t)->used_s <= limits->idle_max_s;
         evict_oldest(producers, t, limits->max, now_s);
     }
+
     shrink(t);
     table_put(producers, t);
 }
@@ -482,6 +513,7 @@ void producers_expire(struct producers *producers, const struct producers_limits
     if (now_s - producers->forgot_s > MIN(limits->idle_max_s, PRODUCERS_CROWDED_IDLE_S)) {
         producers->forgot = 0;
     }
+
     for (uint32_t i = producers->table_count; i > 0 && producers->tables != NULL; i--) {
         expire_table(producers, producers->tables[i - 1], limits, now_s);
     }
@@ -495,6 +527,7 @@ void producers_forget(struct producers *producers, const struct producers_limits
         while (oldest(t) != NULL && oldest(t)->offsets[oldest(t)->last] < offset) {
             evict_oldest(producers, t, limits->max, 0);
         }
+
         while (t->tombstone_count > 0 && t->count < limits->max) {
             tombstone_remove(t, &t->tombstones[t->tombstone_first]);
         }
@@ -560,6 +593,7 @@ static bool is_too_large_for(const struct producer_table *t, const char *owner)
     if (t->account == NULL || table_bytes(t) <= SMALL_TABLE_BYTES) {
         return false;
     }
+
     struct pool_account *to = pool_open(t->account->pool, owner);
     uint64_t share = t->account->pool->limits.per_client;
     bool large =
@@ -578,10 +612,12 @@ int producers_reserve(struct producers *producers, const struct producers_limits
                            "node.client_share_percent)",
                            owner);
     }
+
     struct producer_table *t = table_get(producers, limits->pool, producer_id);
     if (t == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     bool large = producer_id_is_transactional(producer_id) && is_too_large_for(t, owner);
     if (large && oldest(t) != NULL) { /* replace a producer, so that the table does not grow */
         uint32_t newest_s = LIST_OBJECT(list_last(&t->by_age), struct producer, age)->used_s;
@@ -589,15 +625,18 @@ int producers_reserve(struct producers *producers, const struct producers_limits
         evict_oldest(producers, t, t->tombstone_capacity, newest_s);
         return STI_OK;
     }
+
     if (large) { /* take over only the newest tombstones: their producers may still retry a batch */
         tombstones_keep(t, t->count + TOMBSTONES_MIN);
         shrink(t);
     }
+
     uint64_t more = t->count < limits->max ? PRODUCER_BYTES : 0;
     int rc = t->account == NULL ? STI_OK : transfer(t, owner, more, err);
     if (rc != STI_OK) {
         table_put(producers, t);
     }
+
     return rc;
 }
 
@@ -609,6 +648,7 @@ static uint32_t room_of(struct producer_table *t, const struct producers_limits 
     if (verdict == POOL_OK) {
         return limits->max;
     }
+
     return verdict == POOL_OVER_TOTAL && t->tag != 0
                ? t->count
                : MIN(limits->max, MAX(t->count, PRODUCERS_MIN));
@@ -648,11 +688,13 @@ int producers_check(const struct producers *producers, const struct sti_batch_he
     if (p == NULL) {
         return check_unknown(t, header);
     }
+
     int rc = producers_follows(p->epoch, p->next_sequence, header->producer_epoch,
                                header->base_sequence);
     if (rc != STI_E_OUT_OF_ORDER_SEQUENCE || header->producer_epoch != p->epoch) {
         return rc;
     }
+
     int32_t sequence = p->next_sequence;
     for (uint32_t i = 0; i < p->batches; i++) {
         uint32_t at = (p->last + PRODUCERS_BATCHES - i) % PRODUCERS_BATCHES;
@@ -662,6 +704,7 @@ int producers_check(const struct producers *producers, const struct sti_batch_he
             return STI_E_IDEMPOTENT_REPLAY;
         }
     }
+
     return rc;
 }
 
@@ -671,6 +714,7 @@ bool producers_skips(const struct producers *producers, const struct sti_batch_h
     if (status != STI_E_OUT_OF_ORDER_SEQUENCE) {
         return status == STI_E_UNKNOWN_PRODUCER;
     }
+
     const struct producer *p =
         find(table_find(producers, header->producer_id), header->producer_id);
     return header->producer_epoch > p->epoch ||
@@ -694,14 +738,17 @@ static int note_new(struct producers *producers, const struct producers_limits *
                     uint32_t now_s, struct producer **out)
 {
     struct producer_table *t = table_get(producers, limits->pool, id);
+
     *out = NULL;
     if (t == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     uint32_t room = room_of(t, limits);
     if (room <= t->count && room < limits->max) {
         mark_forgotten(producers, forgot_bits(id), now_s);
     }
+
     *out = room == 0 ? NULL : add(t, id);
     if (*out != NULL) {
         producers->count++;
@@ -709,12 +756,14 @@ static int note_new(struct producers *producers, const struct producers_limits *
         if (tombstone != NULL) {
             tombstone_remove(t, tombstone);
         }
+
         /* More than one producer is evicted if the limit was lowered. */
         while (t->count > room && oldest(t) != *out) {
             producers->evicted += now_s - oldest(t)->used_s <= limits->idle_max_s;
             evict_oldest(producers, t, limits->max, now_s);
         }
     }
+
     table_put(producers, t);
     return *out == NULL && room > 0 ? STI_E_NO_MEMORY : STI_OK;
 }
@@ -725,6 +774,7 @@ int producers_note(struct producers *producers, const struct producers_limits *l
     if (header->producer_id < 0 || header->base_sequence < 0) {
         return STI_OK;
     }
+
     struct producer_table *t = table_find(producers, header->producer_id);
     struct producer *p = find(t, header->producer_id);
     if ((header->attributes & STI_BATCH_CONTROL) != 0) { /* the coordinator fences old epochs */
@@ -734,6 +784,7 @@ int producers_note(struct producers *producers, const struct producers_limits *l
         }
         return STI_OK;
     }
+
     if (p == NULL) {
         int rc = note_new(producers, limits, header->producer_id, now_s, &p);
         if (p == NULL) {
@@ -742,9 +793,11 @@ int producers_note(struct producers *producers, const struct producers_limits *l
     } else {
         make_newest(t, p);
     }
+
     if (p->epoch != header->producer_epoch || p->next_sequence != header->base_sequence) {
         p->batches = 0; /* the epoch is new, or compaction has removed batches in between */
     }
+
     p->used_s = now_s;
     p->epoch = (int16_t)header->producer_epoch;
     p->pinned = (header->attributes & STI_BATCH_TRANSACTIONAL) != 0;
@@ -784,6 +837,7 @@ static void put_batches(struct buffer *buf, const struct producer *p)
         next = producers_sequence(
             next, -(int64_t)p->records[(p->last + PRODUCERS_BATCHES - i) % PRODUCERS_BATCHES]);
     }
+
     for (uint32_t i = p->batches; i-- > 0;) {
         uint32_t from = (p->last + PRODUCERS_BATCHES - i) % PRODUCERS_BATCHES;
         int32_t delta = p->records[from] - 1;
@@ -800,6 +854,7 @@ static void put_table(struct buffer *buf, const struct producer_table *t)
             put_row(buf, t->tombstones[i].id, t->tombstones[i].epoch, -1, -1, 0, false);
         }
     }
+
     LIST_FOR_EACH (p, &t->by_age, struct producer, age) {
         put_batches(buf, p);
     }
@@ -809,22 +864,28 @@ uint8_t *producers_save(const struct producers *producers, const struct producer
                         size_t *len)
 {
     struct buffer buf = {0};
+
     buffer_put16(&buf, SNAP_VERSION);
     buffer_put32(&buf, 0); /* the checksum */
     buffer_put32(&buf, 0); /* the number of rows */
+
     for (uint32_t i = 0; i < producers->table_count; i++) {
         put_table(&buf, producers->tables[i]);
     }
+
     if (producers->forgot != 0) {
         put_row(&buf, (int64_t)producers->forgot, -1, -1, SNAP_FORGOT, 0, false);
     }
+
     buffer_put64(&buf, (uint64_t)end->offset);
     buffer_put32(&buf, (uint32_t)end->leader_epoch);
     buffer_put32(&buf, end->crc);
+
     if (buf.failed) {
         free(buf.data);
         return NULL;
     }
+
     store_be32(buf.data + SNAP_CRC_FROM, (uint32_t)((buf.len - SNAP_HEAD - SNAP_TAIL) / SNAP_ROW));
     store_be32(buf.data + 2, sti_crc32c(0, buf.data + SNAP_CRC_FROM, buf.len - SNAP_CRC_FROM));
     *len = buf.len;
@@ -835,21 +896,25 @@ static int load_row(struct producers *producers, const struct producers_limits *
                     struct cursor cur, uint32_t now_s)
 {
     struct sti_batch_header header = {.producer_id = (int64_t)cursor_get64(&cur)};
+
     header.producer_epoch = (int16_t)cursor_get16(&cur);
     int32_t last_sequence = (int32_t)cursor_get32(&cur);
     int64_t last_offset = (int64_t)cursor_get64(&cur);
     header.last_offset_delta = (int32_t)cursor_get32(&cur);
     (void)cursor_copy(&cur, NULL, 12);
     header.attributes = cursor_get64(&cur) == 0 ? STI_BATCH_TRANSACTIONAL : 0;
+
     if (last_offset == SNAP_FORGOT) {
         mark_forgotten(producers, (uint64_t)header.producer_id, now_s);
         return STI_OK;
     }
+
     if (last_offset < 0 && header.producer_id >= 0) {
         struct producer_table *t = table_get(producers, limits->pool, header.producer_id);
         if (t == NULL) {
             return STI_E_NO_MEMORY;
         }
+
         tombstone_add(t,
                       &(struct producer_tombstone){.id = header.producer_id,
                                                    .since_s = now_s,
@@ -858,10 +923,12 @@ static int load_row(struct producers *producers, const struct producers_limits *
         table_put(producers, t);
         return STI_OK;
     }
+
     if (last_sequence < 0 || header.last_offset_delta < 0 ||
         header.last_offset_delta == INT32_MAX || header.last_offset_delta > last_offset) {
         return STI_E_DATA_LOSS;
     }
+
     header.base_sequence = producers_sequence(last_sequence, -(int64_t)header.last_offset_delta);
     return producers_note(producers, limits, &header, last_offset - header.last_offset_delta,
                           now_s);
@@ -876,14 +943,17 @@ int producers_load(struct producers *producers, const struct producers_limits *l
         (uint64_t)cursor_get32(&cur) * SNAP_ROW != len - SNAP_HEAD - SNAP_TAIL) {
         return STI_E_DATA_LOSS;
     }
+
     int rc = STI_OK;
     while (rc == STI_OK && cur.left > SNAP_TAIL) {
         rc = load_row(producers, limits, cursor_split(&cur, SNAP_ROW), now_s);
     }
+
     if (rc != STI_OK) {
         producers_clear(producers);
         return rc;
     }
+
     end->offset = (int64_t)cursor_get64(&cur);
     end->leader_epoch = (int32_t)cursor_get32(&cur);
     end->crc = cursor_get32(&cur);

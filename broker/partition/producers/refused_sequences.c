@@ -23,6 +23,7 @@ static uint64_t key_of(const struct sti_request *request, const struct sti_produ
     const int64_t numbers[] = {request == NULL ? 0 : (int64_t)request->connection, row->partition,
                                header->producer_id, header->producer_epoch};
     uint64_t key = hash64_bytes(HASH64_INIT, numbers, sizeof numbers);
+
     key = broker_id_is_zero(row->topic_id) ? hash64_text(key, row->topic)
                                            : hash64_bytes(key, row->topic_id, sizeof row->topic_id);
     return client_key_of(request) >> OWNER_SHIFT << OWNER_SHIFT |
@@ -50,12 +51,14 @@ static struct broker_refusal *slot_of(struct broker_refusals *refusals, uint64_t
         if (slot->key == key) {
             return slot;
         }
+
         unsigned count = now_us >= slot->until_us ? SET_SLOTS + 1 : owned_count(set, slot->key);
         if (count > most || (count == most && slot->until_us < victim->until_us)) {
             most = count;
             victim = slot;
         }
     }
+
     return victim;
 }
 
@@ -78,11 +81,14 @@ void broker_refusal_note(struct broker *broker, const struct sti_request *reques
 {
     struct broker_refusals *refusals = &broker->partitions->refusals;
     struct sti_batch_header header;
+
     if ((row->flags & STI_PRODUCE_ANY_SEQUENCE) == 0 || !header_of(row, &header) ||
         header.producer_id < 0) {
         return;
     }
+
     uint64_t key = key_of(request, row, &header), now = sti_now_us(broker->host);
+
     pthread_mutex_lock(&refusals->mu);
     struct broker_refusal *slot = slot_of(refusals, key, now);
     if (!is_lower(slot, key, header.base_sequence, now)) {
@@ -98,8 +104,10 @@ bool broker_may_continue_unknown(struct broker *broker, const struct broker_batc
     if (batch->data == NULL || (batch->data->flags & STI_PRODUCE_ANY_SEQUENCE) == 0) {
         return false;
     }
+
     uint64_t key = key_of(batch->request, batch->data, &batch->header);
     uint64_t now = sti_now_us(broker->host);
+
     pthread_mutex_lock(&refusals->mu);
     bool refused = is_lower(slot_of(refusals, key, now), key, batch->header.base_sequence, now);
     pthread_mutex_unlock(&refusals->mu);

@@ -23,24 +23,29 @@ void broker_remote_update(struct broker_partition *part, const struct catalog_to
     const struct catalog_remote none = {0};
     const struct catalog_remote *row =
         topic->remotes != NULL ? &topic->remotes[part->index] : &none;
+
     pthread_mutex_lock(&part->mu);
     if (part->remote == NULL && topic->remotes != NULL &&
         (part->remote = calloc(1, sizeof *part->remote)) == NULL) {
         broker_fatal(part->broker, "out of memory while applying a committed remote log");
     }
+
     struct broker_remote *remote = part->remote;
     bool changed = remote != NULL && (remote->enabled != (topic->remotes != NULL) ||
                                       remote->generation != topic->remote_generation ||
                                       remote->committed.version != row->version);
+
     if (remote != NULL && topic->remotes != NULL) {
         remote->settings_crc = settings_crc;
         remote->stopped = stopped != NULL && strcmp(stopped, "true") == 0;
     }
+
     bool attach = changed && topic->remotes != NULL && !remote->attached;
     if (changed) {
         if (remote->generation != topic->remote_generation) {
             broker_wait_offsets_clear(remote);
         }
+
         remote->enabled = topic->remotes != NULL;
         remote->attached |= attach;
         remote->unannounced = true;
@@ -50,6 +55,7 @@ void broker_remote_update(struct broker_partition *part, const struct catalog_to
         atomic_store(&part->offsets.remote_start, row->version > 0 ? row->start : -1);
     }
     pthread_mutex_unlock(&part->mu);
+
     if (changed) {
         part->broker->partitions->callbacks->remote_changed(part, attach);
         broker_retention_post(part);
@@ -93,6 +99,7 @@ bool broker_remote_view(struct broker_partition *part, bool detach, struct broke
 {
     pthread_mutex_lock(&part->mu);
     struct broker_remote *remote = part->remote;
+
     /* The strand may not have applied the newest settings yet. */
     const struct topic_config *values =
         part->config.next != NULL ? part->config.next : &part->config.values;
@@ -140,25 +147,30 @@ void broker_remote_set_manifest_missing(struct broker_partition *part, uint64_t 
 bool broker_storage_settings(struct broker_partition *part, struct sti_storage_settings *out)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
+
     topic_config_for_storage(&part->config.values, out);
     if (broker_must_move(part) && !broker_is_durable(&part->storage)) {
         out->flush_policy = STI_FLUSH_ONROLL; /* the policy is for the instance that it moves to */
     }
+
     pthread_mutex_lock(&part->mu);
     struct broker_remote *remote = part->remote;
     bool tiered = remote != NULL && remote->enabled && part->disk != NULL;
     bool short_segments = tiered && broker_disk_is_tight(part->disk);
+
     bool changed = remote != NULL && remote->short_segments != short_segments;
     if (changed) {
         remote->short_segments = short_segments;
     }
     pthread_mutex_unlock(&part->mu);
+
     /* Only closed segments are uploaded soon, and can be deleted. */
     int64_t disk_bytes = tiered ? (int64_t)atomic_load(&part->disk->total_bytes) : 0;
     if (disk_bytes > 0) {
         out->segment_bytes =
             MIN(out->segment_bytes, MAX(disk_bytes / DISK_SEGMENTS, SEGMENT_BYTES_MIN));
     }
+
     out->segment_ms = short_segments ? MIN(out->segment_ms, SHORT_SEGMENT_MS) : out->segment_ms;
     return changed;
 }
@@ -173,12 +185,14 @@ bool broker_storage_settings(struct broker_partition *part, struct sti_storage_s
 static int64_t leader_restart_offset(struct broker_partition *part, struct broker_log *log)
 {
     const struct sti_storage *vt = log->vt;
+
     pthread_mutex_lock(&part->mu);
     struct catalog_remote row =
         broker_has_remote(part) ? part->remote->committed : (struct catalog_remote){0};
     const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(part);
     bool has_snapshot = snapshot != NULL && snapshot->nonce == row.nonce;
     pthread_mutex_unlock(&part->mu);
+
     enum broker_match match =
         row.version == 0 ? BROKER_CONTINUES : broker_log_match(log, row.end, row.last_epoch);
     struct sti_storage_state state = broker_log_state(log);
@@ -189,6 +203,7 @@ static int64_t leader_restart_offset(struct broker_partition *part, struct broke
         }
         return -1;
     }
+
     return match == BROKER_ENDS_EARLIER || match == BROKER_DIFFERS ? row.end : -1;
 }
 
@@ -197,6 +212,7 @@ int broker_remote_open(struct broker_partition *part, struct broker_log *log,
 {
     const struct sti_storage *vt = log->vt;
     int rc = STI_OK;
+
     broker_remote_snapshot_load(part, log);
     bool leads = part->leads && (state->flags & STI_STORAGE_STATE_DAMAGED) == 0;
     int64_t start = leads ? leader_restart_offset(part, log) : -1;
@@ -206,6 +222,7 @@ int broker_remote_open(struct broker_partition *part, struct broker_log *log,
                 STI_F_INT("log_end", state->written_end), STI_F_INT("log_start", start));
         *state = broker_log_state(log);
     }
+
     broker_remote_snapshot_check(part, log, state);
     return rc;
 }
@@ -216,6 +233,7 @@ static bool renew(struct broker_partition *part, int64_t end)
     struct sti_err err;
     const struct broker_log_change change = {
         .kind = BROKER_RESET, .reason = BROKER_CHANGE_REMOTE, .offset = end, .valid_end = end};
+
     int rc = broker_log_change(part, &change, &err);
     if (rc != STI_OK) {
         sti_log(part->broker->host, STI_LOG_ERROR, "log_not_renewed", err.msg,
@@ -228,6 +246,7 @@ void broker_remote_before_leading(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     int32_t self = part->broker->host->node->node_id, checked = part->role->leader_epoch;
+
     /* Another role may arrive while the lock is released. A reopen makes its own check. */
     while (broker_has_remote(part) && part->next_role->leader == self &&
            part->next_role->leader_epoch != checked && part->log != NULL &&
@@ -254,6 +273,7 @@ static bool must_reset(const struct broker_partition *part, enum broker_match ma
         return broker_high_watermark(part) <= end ||
                part->role->loss_epoch > part->offsets.last_epoch;
     }
+
     /* A repair cannot fetch what the leader has deleted. */
     bool is_beyond_repair = match == BROKER_UNREADABLE && broker_is_corrupt(part) &&
                             !part->electable && part->role->leader >= 0 &&
@@ -267,10 +287,12 @@ static bool snapshot_take(struct broker_partition *part,
                           const Streamit__Internal__RemoteState *state)
 {
     enum broker_match match = broker_log_match(part->log, state->end, broker_state_epoch(state));
+
     pthread_mutex_lock(&part->mu);
     bool renews = must_reset(part, match, state->end),
          was_missing = broker_remote_snapshot_is_missing(part);
     pthread_mutex_unlock(&part->mu);
+
     if ((match != BROKER_CONTINUES && !renews) || !broker_remote_snapshot_set(part, state)) {
         return false;
     }
@@ -280,6 +302,7 @@ static bool snapshot_take(struct broker_partition *part,
     if (was_missing) {
         broker_producers_invalidate(part);
     }
+
     pthread_mutex_lock(&part->mu);
     if (renews && broker_is_corrupt(part)) {
         broker_corruption_ended(part);
@@ -296,12 +319,15 @@ static void offer_run(struct sti_task *task)
     struct broker_remote_snapshot_offer *offer =
         STI_CONTAINER_OF(task, struct broker_remote_snapshot_offer, task);
     struct broker_partition *part = offer->part;
+
     pthread_mutex_lock(&part->mu);
     bool usable = broker_can_change(part) && broker_has_remote(part) &&
                   part->remote->generation == offer->state->generation;
     pthread_mutex_unlock(&part->mu);
+
     bool taken = usable && snapshot_take(part, offer->state);
     broker_log_resume_appends(part, BROKER_PAUSE_TASK);
+
     if (taken) {
         broker_retention_post(part);
     }
@@ -337,6 +363,7 @@ void broker_waits_fail(struct broker_partition *part, uint32_t waits, const stru
     for (int i = 0; i < BROKER_WAIT_KINDS; i++) {
         remote->wait_offsets[i] = (waits >> i & 1u) != 0 ? 0 : remote->wait_offsets[i];
     }
+
     remote->failed_waits = waits;
     remote->failure = *reason;
     remote->failure_until_us = until_us;
@@ -347,12 +374,14 @@ int broker_wait_offset_set(struct broker_partition *part, enum broker_wait_kind 
                            int64_t *offset, struct sti_err *err)
 {
     int rc = STI_OK;
+
     pthread_mutex_lock(&part->mu);
     struct broker_remote *remote = part->remote;
     int64_t reached = wait_kind == BROKER_WAIT_UPLOAD && broker_has_remote(part)
                           ? remote->committed.end
                           : broker_log_start(part);
     bool is_new = false;
+
     if (broker_start_is_unknown(part)) {
         rc = broker_start_unknown_error(part, err);
     } else if (reached >= *offset && (wait_kind != BROKER_WAIT_UPLOAD || !is_outdated(part))) {
@@ -376,6 +405,7 @@ int broker_wait_offset_set(struct broker_partition *part, enum broker_wait_kind 
                          (long long)*offset, (long long)reached);
     }
     pthread_mutex_unlock(&part->mu);
+
     if (is_new) {
         part->broker->partitions->callbacks->remote_changed(part, false);
     }

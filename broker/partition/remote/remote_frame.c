@@ -37,6 +37,7 @@ static void *limited_alloc(void *arg, size_t len)
     if (len > *left || *left - len < MALLOC_OVERHEAD) {
         return NULL;
     }
+
     *left -= len + MALLOC_OVERHEAD;
     return malloc(len);
 }
@@ -55,6 +56,7 @@ void *broker_frame_unpack(const ProtobufCMessageDescriptor *type, const uint8_t 
     size_t left = MIN(DECODED_MIN + DECODED_RATIO * len, DECODED_MAX + len);
     ProtobufCAllocator limited = {
         .alloc = limited_alloc, .free = limited_free, .allocator_data = &left};
+
     return intact ? protobuf_c_message_unpack(type, &limited, len - FRAME_HEAD, data + FRAME_HEAD)
                   : NULL;
 }

@@ -70,6 +70,7 @@ static Streamit__Internal__RemoteState *blob_read(struct broker_partition *part,
     bool found = broker_has_blobs(part) &&
                  log->vt->blob_get(log->store, BROKER_BLOB_REMOTE, &data, &len, NULL) == STI_OK;
     Streamit__Internal__RemoteState *state = found ? state_unpack(data, len) : NULL;
+
     free(data);
     return state;
 }
@@ -79,10 +80,12 @@ static void snapshot_replace(struct broker_partition *part, Streamit__Internal__
                              bool saved)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
+
     if (state != NULL && saved) { /* they can be large, and are seldom needed */
         free(state->producers.data);
         state->producers = (ProtobufCBinaryData){.len = 0};
     }
+
     pthread_mutex_lock(&part->mu);
     Streamit__Internal__RemoteState *old = part->remote->snapshot;
     part->remote->snapshot = state;
@@ -96,6 +99,7 @@ bool broker_remote_snapshot_set(struct broker_partition *part,
 {
     size_t len;
     uint8_t *data = broker_frame_pack(&state->base, &len);
+
     Streamit__Internal__RemoteState *copy = data == NULL ? NULL : state_unpack(data, len);
     if (copy != NULL) { /* a full disk must not keep the replica from deleting records */
         bool saved =
@@ -103,6 +107,7 @@ bool broker_remote_snapshot_set(struct broker_partition *part,
                                                               data, len, NULL) == STI_OK;
         snapshot_replace(part, copy, saved);
     }
+
     free(data);
     return copy != NULL;
 }
@@ -112,6 +117,7 @@ static const Streamit__Internal__RemoteState *snapshot_get(struct broker_partiti
                                                            bool *saved)
 {
     STI_ASSERT_ON_STRAND(&part->strand);
+
     pthread_mutex_lock(&part->mu);
     const Streamit__Internal__RemoteState *snapshot = broker_remote_snapshot(part);
     *saved = snapshot != NULL && part->remote->saved;
@@ -134,9 +140,11 @@ void broker_remote_snapshot_load(struct broker_partition *part, struct broker_lo
     if (broker_has_remote(part) && snapshot_get(part, &saved) == NULL) {
         snapshot_replace(part, blob_read(part, log), true);
     }
+
     pthread_mutex_lock(&part->mu);
     bool unused = part->remote != NULL && part->remote->enabled && !broker_has_remote(part);
     pthread_mutex_unlock(&part->mu);
+
     Streamit__Internal__RemoteState *stored = unused ? blob_read(part, log) : NULL;
     if (stored != NULL &&
         broker_log_match(log, stored->end, broker_state_epoch(stored)) == BROKER_CONTINUES) {
@@ -146,6 +154,7 @@ void broker_remote_snapshot_load(struct broker_partition *part, struct broker_lo
         }
         pthread_mutex_unlock(&part->mu);
     }
+
     streamit__internal__remote_state__free_unpacked(stored, NULL);
 }
 
@@ -162,6 +171,7 @@ void broker_remote_snapshot_check(struct broker_partition *part, struct broker_l
             snapshot = NULL;
         }
     }
+
     pthread_mutex_lock(&part->mu);
     if (broker_has_remote(part) && state->log_start == state->written_end) {
         const struct catalog_remote *row = &part->remote->committed;
@@ -178,10 +188,12 @@ int broker_remote_snapshot_producers(struct broker_partition *part, struct produ
 {
     bool saved;
     const Streamit__Internal__RemoteState *snapshot = snapshot_get(part, &saved), *full = snapshot;
+
     saved = saved || broker_start_is_unknown(part); /* then only the blob has the remote snapshot */
     Streamit__Internal__RemoteState *stored = saved ? blob_read(part, part->log) : NULL;
     struct producers_end to;
     int rc = STI_OK;
+
     if (saved) {
         full = stored != NULL && (snapshot == NULL || stored->nonce == snapshot->nonce) ? stored
                                                                                         : NULL;
@@ -193,13 +205,16 @@ int broker_remote_snapshot_producers(struct broker_partition *part, struct produ
     if (full != NULL && rc == STI_OK) {
         *end = MAX(*end, full->end);
     }
+
     streamit__internal__remote_state__free_unpacked(stored, NULL);
     if (snapshot != NULL && full == NULL) { /* broker/tiering fetches it again */
         snapshot_replace(part, NULL, false);
     }
+
     pthread_mutex_lock(&part->mu);
     bool missing = broker_remote_snapshot_is_missing(part);
     pthread_mutex_unlock(&part->mu);
+
     return missing                 ? broker_remote_snapshot_missing_error(part, err)
            : rc == STI_E_NO_MEMORY ? rc
                                    : STI_OK;

@@ -9,12 +9,14 @@ int64_t broker_stable_offset(const struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
     int64_t high = broker_high_watermark(part);
+
     if (!broker_has_transactions(part->broker)) {
         return high;
     }
     if (!part->transactions.known) {
         return -1;
     }
+
     int64_t stable = txnindex_stable(&part->transactions.index, high);
     int64_t start = broker_log_start(part);
     return MAX(stable, MIN(start, high));
@@ -34,6 +36,7 @@ int64_t broker_stable_offset_load(struct broker_partition *part)
 struct broker_open_transaction broker_oldest_transaction(struct broker_partition *part)
 {
     struct broker_open_transaction oldest = {.age_ms = 0};
+
     pthread_mutex_lock(&part->mu);
     const struct txnindex_spans *open = &part->transactions.index.open;
     int64_t stable = broker_stable_offset(part);
@@ -51,6 +54,7 @@ int broker_stable_check(struct broker_partition *part, struct sti_err *err)
     pthread_mutex_lock(&part->mu);
     bool damaged = part->transactions.corrupt;
     pthread_mutex_unlock(&part->mu);
+
     return !damaged
                ? STI_OK
                : sti_err_set(err, STI_E_DATA_LOSS,
@@ -94,6 +98,7 @@ int64_t broker_uploadable_end(struct broker_partition *part)
 int64_t broker_deletable_end(struct broker_partition *part)
 {
     pthread_mutex_lock(&part->mu);
+
     /* No transaction ends in a corrupted log. */
     bool corrupted = part->transactions.corrupt || broker_is_corrupt(part);
     int64_t end = corrupted ? broker_high_watermark(part) : decided_end(part);
@@ -106,6 +111,7 @@ int64_t broker_deletable_end(struct broker_partition *part)
 void broker_verification_post(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     if (broker_has_transactions(part->broker) && !part->transactions.posted &&
         !broker_is_closing(part) && part->state != BROKER_PART_OPENING) {
         part->transactions.posted = true;
@@ -117,6 +123,7 @@ static void on_timeout(struct broker_timeout *timeout)
 {
     struct broker_partition *part =
         STI_CONTAINER_OF(timeout, struct broker_partition, transactions.timeout);
+
     pthread_mutex_lock(&part->mu);
     part->transactions.due_us = 0;
     broker_verification_post(part);
@@ -128,8 +135,10 @@ void broker_verification_schedule(struct broker_partition *part, uint64_t due_us
 {
     struct broker_timeouts *timeouts = &part->broker->timeouts;
     struct broker_timeout *timeout = &part->transactions.timeout;
+
     pthread_mutex_lock(&part->mu);
     bool armed = part->transactions.due_us != 0;
+
     /* If the timeout has just expired, the task runs anyway, and schedules its next run. */
     if (!broker_is_closing(part) && (!armed || (due_us < part->transactions.due_us &&
                                                 broker_timeout_cancel(timeouts, timeout)))) {
@@ -173,6 +182,7 @@ static int64_t collect(const struct txnindex_spans *spans, int64_t from, int64_t
             buffer_put(out, &aborted, sizeof aborted);
         }
     }
+
     return end;
 }
 
@@ -188,15 +198,18 @@ static int scan_header(void *arg, const struct sti_batch_header *header)
                                                   .high_watermark = INT64_MAX};
     struct scan *scan = arg;
     bool inside = header->base_offset < scan->to;
+
     if (!inside && scan->index.open.count == 0) {
         return STI_E_END;
     }
+
     if ((header->attributes & (inside ? STI_BATCH_TRANSACTIONAL : STI_BATCH_CONTROL)) != 0) {
         if (!txnindex_reserve(&scan->index, &limits)) {
             return STI_E_NO_MEMORY;
         }
         txnindex_note(&scan->index, &limits, header, header->base_offset);
     }
+
     return STI_OK;
 }
 
@@ -211,22 +224,27 @@ static int find_since(struct broker_partition *part, struct broker_log *log, int
                       int64_t to, int64_t since, struct buffer *out)
 {
     size_t before = out->len;
+
     pthread_mutex_lock(&part->mu);
     int rc = broker_stable_offset(part) >= 0 ? STI_OK : STI_E_UNAVAILABLE;
     int64_t end = collect(&part->transactions.index.aborted, MAX(from, since), to, out);
     pthread_mutex_unlock(&part->mu);
+
     if (rc == STI_OK && end >= 0) {
         struct scan scan = {.to = to};
         struct sti_err err;
         rc = log == NULL ? STI_E_WOULD_BLOCK
                          : log->vt->headers(log->store, from, end, scan_header, &scan, &err);
+
         rc = rc == STI_E_END ? STI_OK : rc;
         if (rc == STI_OK && atomic_load(&part->transactions.version) % 2 != 0) {
             rc = STI_E_UNAVAILABLE;
         }
+
         (void)collect(&scan.index.aborted, from, to, out);
         txnindex_clear(&scan.index);
     }
+
     if (rc == STI_OK && out->failed) {
         rc = STI_E_NO_MEMORY;
     }
@@ -234,6 +252,7 @@ static int find_since(struct broker_partition *part, struct broker_log *log, int
         qsort(out->data + before, (out->len - before) / sizeof(struct sti_aborted),
               sizeof(struct sti_aborted), by_first_offset);
     }
+
     return rc;
 }
 
@@ -250,7 +269,9 @@ int broker_transaction_outcome(struct broker_partition *part, struct broker_log 
     const struct sti_batch_header header = {
         .base_offset = offset, .attributes = STI_BATCH_TRANSACTIONAL, .producer_id = producer_id};
     struct buffer found = {0};
+
     *outcome = STI_OUTCOME_NONE;
+
     pthread_mutex_lock(&part->mu);
     int64_t high = broker_high_watermark(part);
     bool known = broker_stable_offset(part) >= 0;
@@ -258,6 +279,7 @@ int broker_transaction_outcome(struct broker_partition *part, struct broker_log 
     bool is_open = open != NULL && open->first <= offset;
     bool pending = is_open || offset >= high ||
                    txnindex_is_pending(&part->transactions.index, producer_id, offset, high);
+
     if (is_open && since != NULL) {
         *since = high;
     }
@@ -265,9 +287,11 @@ int broker_transaction_outcome(struct broker_partition *part, struct broker_log 
         broker_verification_post(part);
     }
     pthread_mutex_unlock(&part->mu);
+
     if (!known || pending) {
         return known ? STI_OK : STI_E_UNAVAILABLE;
     }
+
     int rc = find_since(part, log, offset, offset + 1, since == NULL ? offset : *since, &found);
     if (rc == STI_OK) {
         *outcome = sti_batch_is_visible(&header, (const struct sti_aborted *)(void *)found.data,
@@ -275,7 +299,9 @@ int broker_transaction_outcome(struct broker_partition *part, struct broker_log 
                        ? STI_OUTCOME_COMMIT
                        : STI_OUTCOME_ABORT;
     }
+
     free(found.data);
+
     /* The caller may have read the batch before compaction removed it, and its entry in the list. */
     if (*outcome == STI_OUTCOME_COMMIT &&
         offset < broker_partition_snapshot(part).compacted.changed_end) {
@@ -285,6 +311,7 @@ int broker_transaction_outcome(struct broker_partition *part, struct broker_log 
                    : now.record_count > 0 ? STI_OUTCOME_COMMIT
                                           : STI_OUTCOME_ABORT;
     }
+
     return rc;
 }
 
@@ -295,24 +322,29 @@ int64_t broker_log_far_end(struct broker_partition *part, uint64_t bytes_max)
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct broker_log *log = broker_log_get(part);
     int64_t end = 0, start = broker_local_start(part), newest_ms;
+
     if (log == NULL) {
         return 0;
     }
+
     const struct sti_storage *vt = log->vt;
     if (STI_IFACE_HAS(vt, replace)) {
         state = broker_log_state(log);
     }
+
     for (uint64_t left = state.bytes, bytes; left > bytes_max; left -= MIN(bytes, left)) {
         if (vt->segment(log->store, MAX(start, end), &end, &bytes, &newest_ms) != STI_OK) {
             end = INT64_MAX; /* the active segment */
             break;
         }
     }
+
     if (end > 0) { /* a compaction may have replaced segments meanwhile */
         uint64_t before = state.bytes;
         state = broker_log_state(log);
         end = state.bytes < before ? 0 : end;
     }
+
     broker_log_put(log);
     return end;
 }
@@ -328,8 +360,10 @@ void broker_transactions_evict(struct broker_partition *part, int64_t before, ui
     if (!broker_has_transactions(part->broker)) {
         return;
     }
+
     int64_t end = broker_log_far_end(part, bytes_max);
     struct buffer old = {0};
+
     pthread_mutex_lock(&part->mu);
     const struct txnindex_spans *open = &part->transactions.index.open;
     for (uint32_t i = 0; part->transactions.known && i < open->count; i++) {
@@ -337,11 +371,13 @@ void broker_transactions_evict(struct broker_partition *part, int64_t before, ui
             buffer_put(&old, &open->spans[i], sizeof *open->spans);
         }
     }
+
     if (old.len > 0) {
         part->transactions.evicted_end = MIN(before, end);
         broker_verification_post(part);
     }
     pthread_mutex_unlock(&part->mu);
+
     const struct txnindex_span *spans = (const void *)old.data;
     for (size_t i = 0; !old.failed && i < old.len / sizeof *spans; i++) {
         struct broker_verification *verification = malloc(sizeof *verification);
@@ -353,6 +389,7 @@ void broker_transactions_evict(struct broker_partition *part, int64_t before, ui
             part->broker->partitions->callbacks->ask(part->broker, verification);
         }
     }
+
     free(old.data);
 }
 

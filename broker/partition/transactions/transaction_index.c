@@ -26,10 +26,12 @@ static void remove_spans(struct txnindex_spans *spans, uint32_t at, uint32_t cou
 static bool open_accounts(struct txnindex *index, const struct txnindex_limits *limits)
 {
     char owner[CLIENT_NAME_SIZE];
+
     if (index->share == NULL) {
         (void)snprintf(owner, sizeof owner, "%" PRIx64, limits->client_key);
         index->share = pool_open(limits->shares, owner);
     }
+
     if (index->share != NULL && index->account == NULL) {
         index->account = pool_open(limits->pool, "transactions of partitions");
     }
@@ -48,6 +50,7 @@ static bool charge(struct txnindex *index, uint64_t bytes, bool force)
         pool_give(index->share, bytes);
         return false;
     }
+
     index->charged += bytes;
     return true;
 }
@@ -85,17 +88,20 @@ static bool grow(struct txnindex *index, struct txnindex_spans *spans,
     if (limits->pool != NULL && !open_accounts(index, limits)) {
         return false;
     }
+
     uint32_t capacity = MIN(max, MAX(SPANS_MIN, spans->capacity * 2));
     if (index->account != NULL &&
         !charge(index, (capacity - spans->capacity) * sizeof *spans->spans,
                 spans->capacity == 0 || max == UINT32_MAX)) {
         return true;
     }
+
     struct txnindex_span *rows = realloc(spans->spans, capacity * sizeof *rows);
     if (rows != NULL) {
         spans->spans = rows;
         spans->capacity = capacity;
     }
+
     return rows != NULL;
 }
 
@@ -104,6 +110,7 @@ static bool grow(struct txnindex *index, struct txnindex_spans *spans,
 static void push(struct txnindex_spans *spans, struct txnindex_span span)
 {
     struct txnindex_span *rows = spans->spans;
+
     if (spans->count == spans->capacity) {
         uint32_t best = 0;
         int64_t shortest = INT64_MAX;
@@ -112,11 +119,13 @@ static void push(struct txnindex_spans *spans, struct txnindex_span span)
             best = len < shortest ? i : best;
             shortest = MIN(shortest, len);
         }
+
         rows[best].producer_id = TXNINDEX_MERGED;
         rows[best].last = rows[best + 1].last;
         rows[best].first = rows[best].last - shortest;
         remove_spans(spans, best + 1, 1);
     }
+
     rows[spans->count++] = span;
 }
 
@@ -145,8 +154,10 @@ void txnindex_note(struct txnindex *index, const struct txnindex_limits *limits,
                                            .first = open->first,
                                            .last = offset,
                                            .stable = index->open.spans[0].first};
+
         remove_spans(&index->open, (uint32_t)(open - index->open.spans), 1);
         shrink(index, &index->open);
+
         if (offset >= limits->high_watermark) { /* the marker can still be lost */
             push(&index->ended, span);
         }
@@ -228,14 +239,18 @@ uint8_t *txnindex_save(const struct txnindex *index, uint8_t *producers, size_t 
 {
     const struct txnindex_spans *const lists[] = {&index->open, &index->ended, &index->aborted};
     struct buffer buf = {0};
+
     if (producers == NULL || (index->open.count | index->ended.count | index->aborted.count) == 0) {
         return producers;
     }
+
     buffer_put16(&buf, SNAP_VERSION);
     buffer_put32(&buf, 0); /* the checksum */
+
     for (int i = 0; i < 3; i++) {
         buffer_put32(&buf, lists[i]->count);
     }
+
     for (int i = 0; i < 3; i++) {
         for (uint32_t k = 0; k < lists[i]->count; k++) {
             buffer_put64(&buf, (uint64_t)lists[i]->spans[k].producer_id);
@@ -244,12 +259,15 @@ uint8_t *txnindex_save(const struct txnindex *index, uint8_t *producers, size_t 
             buffer_put64(&buf, i == 0 ? 0 : (uint64_t)lists[i]->spans[k].stable);
         }
     }
+
     buffer_put(&buf, producers, *len);
     free(producers);
+
     if (buf.failed) {
         free(buf.data);
         return NULL;
     }
+
     store_be32(buf.data + 2, sti_crc32c(0, buf.data + SNAP_CRC_FROM, buf.len - SNAP_CRC_FROM));
     *len = buf.len;
     return buf.data;
@@ -261,23 +279,28 @@ int txnindex_load(struct txnindex *index, const struct txnindex_limits *limits, 
     struct txnindex_spans *const lists[] = {&index->open, &index->ended, &index->aborted};
     struct cursor cur = cursor_of_bytes(data, len);
     uint64_t counts[3];
+
     *used = 0;
     if (len < SNAP_HEAD || cursor_get16(&cur) != SNAP_VERSION) {
         return STI_OK; /* producers_load checks it */
     }
+
     uint32_t crc = cursor_get32(&cur);
     for (int i = 0; i < 3; i++) {
         counts[i] = cursor_get32(&cur);
     }
+
     if (crc != sti_crc32c(0, data + SNAP_CRC_FROM, len - SNAP_CRC_FROM) ||
         (counts[0] + counts[1] + counts[2]) * SNAP_SPAN > cur.left) {
         return STI_E_DATA_LOSS;
     }
+
     for (int i = 0; i < 3; i++) {
         for (uint64_t k = 0; k < counts[i]; k++) {
             struct txnindex_span span = {.producer_id = (int64_t)cursor_get64(&cur)};
             span.first = (int64_t)cursor_get64(&cur);
             span.last = (int64_t)cursor_get64(&cur);
+
             span.stable = (int64_t)cursor_get64(&cur);
             if (span.first < 0 || span.last < 0 || span.stable < 0) {
                 return STI_E_DATA_LOSS;
@@ -291,6 +314,7 @@ int txnindex_load(struct txnindex *index, const struct txnindex_limits *limits, 
             push(lists[i], span);
         }
     }
+
     *used = len - (size_t)cur.left;
     return STI_OK;
 }

@@ -131,6 +131,7 @@ static void queue_prepend(struct broker_partition *part, struct broker_batch_que
         } else {
             part->append.queue.tail = from->tail;
         }
+
         part->append.queue.head = from->head;
         from->head = from->tail = NULL;
     }
@@ -139,6 +140,7 @@ static void queue_prepend(struct broker_partition *part, struct broker_batch_que
 void broker_verification_resume(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
     for (struct list_node *node; (node = list_last(&part->transactions.delayed)) != NULL;) {
         struct broker_batch_queue *queue =
             &STI_CONTAINER_OF(node, struct broker_unverified, node)->queue;
@@ -161,20 +163,24 @@ static void delayed_release(struct broker_partition *part, struct txn_entry *ent
     uint32_t retried = 0;
     const struct sti_request asker = broker_verification_request(q);
     uint64_t owner = client_key_of(&asker);
+
     pthread_mutex_lock(&part->mu);
     struct broker_batch *batch = entry->delayed.queue.head, *next;
     entry->delayed.queue = again;
     list_remove(&entry->delayed.node);
+
     for (; batch != NULL; batch = next) {
         next = batch->next;
         batch->delayed = NULL;
         bool foreign = q->status == STI_E_UNKNOWN_PRODUCER;
         bool named = (foreign || batch->header.producer_epoch == q->epoch) &&
                      strcmp(batch->transaction->id, q->id) == 0;
+
         bool meant = q->status != STI_OK && (q->kind != BROKER_ASK_ADD || named);
         if (meant && q->status == STI_E_THROTTLED && batch->data != NULL) {
             batch->data->retry_after_ms = RETRY_US / 1000;
         }
+
         if (meant || !broker_can_append(part)) {
             queue_push(&refused, batch);
         } else if (q->status == STI_OK || client_key_of(batch->request) != owner) {
@@ -183,16 +189,19 @@ static void delayed_release(struct broker_partition *part, struct txn_entry *ent
             queue_push(retried++ < RETRIED_MAX ? &last : &excess, batch);
         }
     }
+
     queue_prepend(part, &last);
     queue_prepend(part, &again);
     struct broker_batch *failed = broker_batches_take(&refused);
     struct broker_batch *dropped = broker_batches_take(&excess);
     pthread_mutex_unlock(&part->mu);
+
     if (q->status != STI_OK) {
         broker_batches_complete(failed, q->status, &q->err);
     } else {
         broker_batches_fail(part, failed, STI_E_UNAVAILABLE, "is not online");
     }
+
     broker_batches_fail(part, dropped, STI_E_UNAVAILABLE,
                         "has refused an earlier batch; try again");
 }
@@ -204,9 +213,11 @@ static void marker_done(struct broker_batch *batch, int status, const struct sti
     struct broker_marker *marker = STI_CONTAINER_OF(batch, struct broker_marker, batch);
     struct broker_partition *part = batch->part;
     (void)err;
+
     if (status == STI_OK) {
         part->broker->partitions->callbacks->transaction_ended(part, batch->header.producer_id);
     }
+
     marker->done(marker, status);
     broker_partition_unref(part);
 }
@@ -216,6 +227,7 @@ void broker_marker_init(struct broker_marker *marker, struct broker_partition *p
 {
     const struct sti_host *host = part->broker->host;
     struct sti_slice slice = sti_slice_borrow(marker->bytes, sizeof marker->bytes);
+
     marker->number = decision->number;
     marker->batch = (struct broker_batch){.part = part,
                                           .done = marker_done,
@@ -240,12 +252,15 @@ static void end_locally(struct broker_partition *part, struct txn_entry *entry, 
 {
     struct broker_marker *marker = calloc(1, sizeof *marker);
     struct broker_batch_queue queue = {NULL, NULL};
+
     entry->confirmed = false;
     entry->number = NUMBER_LOCAL;
     entry_schedule(part, entry, RETRY_US);
+
     if (marker == NULL) {
         return;
     }
+
     if (outcome == STI_OUTCOME_NONE) {
         sti_metric_add(part->broker->metrics.transactions_unknown, 1);
         sti_log(part->broker->host, STI_LOG_WARN, "transaction_unknown",
@@ -253,6 +268,7 @@ static void end_locally(struct broker_partition *part, struct txn_entry *entry, 
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
                 STI_F_INT("producer_id", entry->producer_id));
     }
+
     broker_partition_ref(part);
     marker->done = marker_free;
     broker_marker_init(marker, part,
@@ -262,6 +278,7 @@ static void end_locally(struct broker_partition *part, struct txn_entry *entry, 
                                                  .number = NUMBER_LOCAL});
     marker->batch.state = BROKER_BATCH_QUEUED;
     queue_push(&queue, &marker->batch);
+
     pthread_mutex_lock(&part->mu);
     queue_prepend(part, &queue);
     pthread_mutex_unlock(&part->mu);
@@ -277,10 +294,12 @@ static int check_loss(struct broker_partition *part, int64_t producer_id, bool *
     const struct txnindex_span *open = open_of(part, producer_id);
     struct sti_batch_header first = {.leader_epoch = -1};
     struct sti_err err;
+
     *lost = false;
     if (open == NULL || part->role->loss_epoch < 0 || part->role->replica_count == 1) {
         return STI_OK;
     }
+
     /* An earlier leader that had the marker may have deleted the first batches. */
     int64_t offset = MAX(open->first, broker_local_start(part));
     int rc = broker_read_header(part->log, offset, &first, &err);
@@ -293,6 +312,7 @@ static void apply_response(struct broker_partition *part, struct txn_entry *entr
 {
     const struct txnindex_span *open = open_of(part, q->producer_id);
     bool is_open = q->status == STI_OK && q->outcome == STI_OUTCOME_NONE && q->number != 0;
+
     /* A new transaction can follow an open one only after a loss of its marker. */
     bool replaces = is_open && open != NULL &&
                     (open->epoch != q->epoch || (entry->number != 0 && entry->number != q->number));
@@ -303,6 +323,7 @@ static void apply_response(struct broker_partition *part, struct txn_entry *entr
         entry->owner = q->client_key;
         entry->reported = q->participant.is_volatile;
         entry_schedule(part, entry, q->left_ms * UINT64_C(1000) + GRACE_US);
+
         if (q->kind == BROKER_ASK_ADD) {
             entry->confirmed = true;
             entry->epoch = q->epoch;
@@ -328,21 +349,25 @@ static void respond_run(struct sti_task *task)
 {
     struct broker_verification *q = STI_CONTAINER_OF(task, struct broker_verification, task);
     struct broker_partition *part = q->part;
+
     struct txn_entry *entry = entry_find(part, q->producer_id);
     if (entry != NULL && entry->pending == q) {
         bool lost = false;
         entry->pending = NULL;
         entry->urgent_us =
             q->status == STI_OK ? 0 : sti_now_us(part->broker->host) + URGENT_RETRY_US;
+
         if (broker_partition_snapshot(part).state != BROKER_PART_ONLINE ||
             broker_producers_load(part, &q->err) != STI_OK ||
             check_loss(part, q->producer_id, &lost) != STI_OK) {
             q->status = sti_err_set(&q->err, STI_E_UNAVAILABLE, "%s-%d is not online", part->topic,
                                     part->index);
         }
+
         delayed_release(part, entry, q);
         apply_response(part, entry, q, lost);
     }
+
     broker_log_resume_appends(part, BROKER_PAUSE_TASK);
     verification_free(q);
 }
@@ -373,6 +398,7 @@ static void ask(struct broker_partition *part, struct txn_entry *entry, bool urg
         entry_schedule(part, entry, RETRY_US);
         return;
     }
+
     *q = (struct broker_verification){
         .kind = BROKER_ASK_CHECK,
         .producer_id = entry->producer_id,
@@ -383,8 +409,10 @@ static void ask(struct broker_partition *part, struct txn_entry *entry, bool urg
         .part = part,
         .task.run = respond_run};
     memcpy(q->participant.topic_id, part->topic_id, sizeof part->topic_id);
+
     pthread_mutex_lock(&part->mu);
     q->participant.is_volatile = is_volatile(part);
+
     const struct broker_batch *batch =
         open != NULL && entry->number == 0 ? NULL : entry->delayed.queue.head;
     if (batch != NULL) {
@@ -393,12 +421,14 @@ static void ask(struct broker_partition *part, struct txn_entry *entry, bool urg
         q->must_be_added = (batch->transaction->flags & STI_TRANSACTION_EXPLICIT) != 0;
         (void)snprintf(q->id, sizeof q->id, "%s", batch->transaction->id);
     }
+
     if (batch != NULL && batch->request != NULL) {
         (void)snprintf(q->principal, sizeof q->principal, "%s", batch->request->principal);
         (void)snprintf(q->client_id, sizeof q->client_id, "%s", batch->request->client_id);
         (void)snprintf(q->peer, sizeof q->peer, "%s", batch->request->peer);
     }
     pthread_mutex_unlock(&part->mu);
+
     entry->is_check = q->kind == BROKER_ASK_CHECK;
     entry->reported =
         q->participant.is_volatile && (entry->reported || (open == NULL && !entry->confirmed));
@@ -416,6 +446,7 @@ static bool end_if_lost(struct broker_partition *part, struct txn_entry *entry)
     if (check_loss(part, entry->producer_id, &lost) != STI_OK || !lost) {
         return false;
     }
+
     end_locally(part, entry, (int32_t)open_of(part, entry->producer_id)->epoch, STI_OUTCOME_NONE);
     return true;
 }
@@ -446,6 +477,7 @@ static void ask_due(struct broker_partition *part, int64_t evicted_end)
     struct list *entries = &part->transactions.entries, asked = {0};
     uint64_t now = sti_now_us(part->broker->host), due = BROKER_NEVER;
     uint32_t checks = 0;
+
     for (uint32_t i = 0; i < open->count; i++) {
         struct txn_entry *entry = entry_get(part, open->spans[i].producer_id);
         if (entry == NULL) {
@@ -454,9 +486,11 @@ static void ask_due(struct broker_partition *part, int64_t evicted_end)
             entry->due_us = now;
         }
     }
+
     LIST_FOR_EACH (entry, entries, struct txn_entry, node) {
         checks += entry->pending != NULL && entry->is_check;
     }
+
     LIST_FOR_EACH_SAFE (entry, entries, struct txn_entry, node) {
         if (entry->pending == NULL && entry->due_us <= now && !end_if_lost(part, entry) &&
             (checks < CHECKS_MAX || is_urgent(part, entry, now))) {
@@ -464,10 +498,12 @@ static void ask_due(struct broker_partition *part, int64_t evicted_end)
             list_remove(&entry->node);
             list_push_back(&asked, &entry->node);
         }
+
         if (entry->pending == NULL) {
             due = MIN(due, entry->due_us > now ? entry->due_us : now + RETRY_US);
         }
     }
+
     list_move_all(entries, &asked);
     if (due != BROKER_NEVER) {
         broker_verification_schedule(part, due);
@@ -481,25 +517,31 @@ static void verification_run(struct sti_task *task)
         STI_CONTAINER_OF(task, struct broker_partition, transactions.task);
     uint64_t now = sti_now_us(part->broker->host);
     struct sti_err err;
+
     sti_err_clear(&err);
+
     pthread_mutex_lock(&part->mu);
     part->transactions.posted = false;
     int64_t evicted_end = part->transactions.evicted_end;
     part->transactions.evicted_end = 0;
+
     bool readable = broker_can_read(part);
     bool serves = part->leads && broker_can_append(part);
     pthread_mutex_unlock(&part->mu);
+
     if (readable && now >= part->transactions.retry_us &&
         broker_producers_load(part, &err) != STI_OK) {
         part->transactions.retry_us = now + LOAD_RETRY_US;
         sti_log(part->broker->host, STI_LOG_WARN, "last_stable_unknown", err.msg,
                 STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index));
     }
+
     if (serves && part->transactions.known) {
         ask_due(part, evicted_end);
     } else if (serves) {
         broker_verification_schedule(part, part->transactions.retry_us);
     }
+
     broker_log_resume_appends(part, BROKER_PAUSE_TASK);
 }
 
@@ -508,18 +550,21 @@ bool broker_verification_report_volatile(struct broker_partition *part)
     if (part->role->replica_count > 1 || !broker_has_transactions(part->broker)) {
         return true;
     }
+
     const struct txnindex_spans *open = &part->transactions.index.open;
     uint64_t now = sti_now_us(part->broker->host);
     bool all = part->transactions.known;
     for (uint32_t i = 0; i < open->count; i++) {
         all = all && entry_find(part, open->spans[i].producer_id) != NULL;
     }
+
     LIST_FOR_EACH (entry, &part->transactions.entries, struct txn_entry, node) {
         if (!entry->reported) {
             entry->due_us = now;
             all = false;
         }
     }
+
     if (!all) {
         broker_verification_schedule(part, now);
     }
@@ -531,9 +576,11 @@ void broker_verification_clear(struct broker_partition *part)
     pthread_mutex_lock(&part->mu);
     broker_verification_resume(part);
     pthread_mutex_unlock(&part->mu);
+
     LIST_FOR_EACH_SAFE (entry, &part->transactions.entries, struct txn_entry, node) {
         entry_free(part, entry);
     }
+
     if (broker_timeout_cancel(&part->broker->timeouts, &part->transactions.timeout)) {
         pthread_mutex_lock(&part->mu);
         part->transactions.due_us = 0;
@@ -562,6 +609,7 @@ int broker_transaction_check(const struct broker_batch *batch, struct sti_err *e
                 (t->producer_id != h->producer_id || t->epoch != h->producer_epoch)
             ? "the batch has another producer id or epoch than its request"
             : NULL;
+
     return wrong == NULL ? STI_OK
                          : sti_err_set(err, STI_E_INVALID_ARGUMENT, "%.80s-%d: %s",
                                        batch->part->topic, batch->part->index, wrong);
@@ -572,6 +620,7 @@ static int check_marker(struct broker_partition *part, const struct broker_marke
 {
     int64_t producer_id = marker->batch.header.producer_id;
     bool is_open = open_of(part, producer_id) != NULL;
+
     struct txn_entry *entry =
         is_open ? entry_get(part, producer_id) : entry_find(part, producer_id);
     if (is_open && (entry == NULL || entry->number != marker->number)) {
@@ -580,6 +629,7 @@ static int check_marker(struct broker_partition *part, const struct broker_marke
         }
         return sti_err_set(err, STI_E_UNAVAILABLE, "the marker may belong to another transaction");
     }
+
     /* A client can add thousands of empty partitions, and each would get its first files. */
     if (broker_disk_reserve_is_low(part->disk) &&
         part->append.next_offset == broker_local_start(part) && !is_open) {
@@ -589,6 +639,7 @@ static int check_marker(struct broker_partition *part, const struct broker_marke
     if (entry == NULL) {
         return STI_OK;
     }
+
     /* This cancels the verification: its response could open the transaction again. */
     if (has_delayed(part, entry)) {
         ask(part, entry, false); /* with the number still set, this asks for the batch */
@@ -597,6 +648,7 @@ static int check_marker(struct broker_partition *part, const struct broker_marke
     } else {
         entry_free(part, entry);
     }
+
     return STI_OK;
 }
 
@@ -621,6 +673,7 @@ static int check_room(const struct broker_partition *part, const struct sti_requ
     if (!is_nearly_full(part) || (count < max && !has_more(part, owner, max / POOL_SMALL_PART))) {
         return STI_OK;
     }
+
     char name[CLIENT_NAME_SIZE];
     client_name_of(request, name);
     return sti_err_set(err, STI_E_THROTTLED,
@@ -639,6 +692,7 @@ int broker_verification_check(struct broker_partition *part, struct broker_batch
                    ? rc
                    : check_marker(part, STI_CONTAINER_OF(batch, struct broker_marker, batch), err);
     }
+
     struct txn_entry *entry = entry_find(part, header->producer_id);
     if (entry == NULL) {
         if (open_of(part, header->producer_id) == NULL &&
@@ -648,17 +702,20 @@ int broker_verification_check(struct broker_partition *part, struct broker_batch
             }
             return STI_E_THROTTLED;
         }
+
         if ((entry = entry_get(part, header->producer_id)) == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "%.80s-%d: out of memory", part->topic,
                                part->index);
         }
         entry->owner = client_key_of(batch->request);
     }
+
     if (entry->confirmed && strcmp(entry->id, batch->transaction->id) != 0) {
         return sti_err_set(err, STI_E_UNKNOWN_PRODUCER,
                            "producer id %lld does not belong to this transactional id",
                            (long long)header->producer_id);
     }
+
     bool verified = entry->confirmed && entry->epoch == header->producer_epoch;
     return verified && !has_delayed(part, entry) ? STI_OK : BROKER_MUST_DELAY;
 }
@@ -666,9 +723,11 @@ int broker_verification_check(struct broker_partition *part, struct broker_batch
 void broker_verification_delay(struct broker_partition *part, struct broker_batch *batch)
 {
     struct txn_entry *entry = entry_find(part, batch->header.producer_id);
+
     pthread_mutex_lock(&part->mu);
     bool late = batch->timed_out;
     batch->state = late ? BROKER_BATCH_DONE : BROKER_BATCH_QUEUED;
+
     if (!late) {
         if (entry->delayed.queue.head == NULL) {
             list_push_back(&part->transactions.delayed, &entry->delayed.node);
@@ -677,12 +736,14 @@ void broker_verification_delay(struct broker_partition *part, struct broker_batc
         batch->delayed = &entry->delayed;
     }
     pthread_mutex_unlock(&part->mu);
+
     if (late) {
         broker_batches_fail(part, batch, STI_E_TIMED_OUT, "has not joined the transaction in time");
     }
     if (entry->pending != NULL) {
         return;
     }
+
     /* Without a batch, the verification would be charged to nobody. */
     if (late && !entry->confirmed && open_of(part, entry->producer_id) == NULL &&
         !has_delayed(part, entry)) {
@@ -702,6 +763,7 @@ void broker_verification_set_volatile(struct broker_partition *part, bool moves)
 void broker_marker_refused(struct broker_partition *part, int64_t producer_id)
 {
     const struct txnindex_span *open = txnindex_open(&part->transactions.index, producer_id);
+
     /* A smaller ISR that is only proposed may still be refused. */
     if (open != NULL && (int64_t)part->role->isr_count < part->role->min_insync) {
         part->transactions.evicted_end = MAX(part->transactions.evicted_end, open->first + 1);
@@ -726,6 +788,7 @@ bool broker_marker_admit(struct broker_partition *part, uint32_t max)
     if (atomic_load(all) >= max && atomic_load(&part->transactions.markers) > 0) {
         return false;
     }
+
     atomic_fetch_add(all, 1);
     atomic_fetch_add(&part->transactions.markers, 1);
     return true;

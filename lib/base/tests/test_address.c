@@ -12,6 +12,7 @@ static void test_a_wildcard_is_never_advertised(void **state)
     static const char *const wildcards[] = {"", "0.0.0.0", "::", "[::]"};
     char host[256] = "";
     (void)state;
+
     for (size_t i = 0; i < sizeof wildcards / sizeof *wildcards; i++) {
         assert_false(address_advertised_host(host, sizeof host, NULL, wildcards[i]));
         assert_string_not_equal(host, wildcards[i]);

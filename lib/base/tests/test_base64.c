@@ -12,6 +12,7 @@ static void test_known_values(void **state)
     static const char *const rows[][2] = {
         {"", ""}, {"f", "Zg=="}, {"hi", "aGk="}, {"foobar", "Zm9vYmFy"}, {"\xfb\xff", "+/8="}};
     (void)state;
+
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         char text[16] = "";
         size_t len = strlen(rows[i][0]), decoded;
@@ -28,6 +29,7 @@ static void test_malformed_text_gives_its_start(void **state)
 {
     static const char *const rows[] = {"Zg", "Zg=", "Zg=a", "Zg a", "Zg======", "Zg==Zg=="};
     (void)state;
+
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         char out[8];
         size_t len;

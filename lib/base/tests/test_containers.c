@@ -26,6 +26,7 @@ static void assert_letters(const struct list *list, const char *expected)
     LIST_FOR_EACH (letter, list, struct letter, node) {
         forward[count++] = letter->name;
     }
+
     assert_string_equal(forward, expected);
     for (struct list_node *node = list_last(list); node != NULL; node = list_prev(list, node)) {
         assert_int_equal(LIST_OBJECT(node, struct letter, node)->name, expected[--count]);
@@ -38,6 +39,7 @@ static void test_list(void **state)
     (void)state;
     struct letter a = {.name = 'a'}, b = {.name = 'b'}, c = {.name = 'c'}, d = {.name = 'd'};
     struct list list = {0}, other = {0};
+
     assert_true(list_is_empty(&list));
     assert_null(list_pop_front(&list));
     list_move_all(&other, &list);
@@ -48,14 +50,17 @@ static void test_list(void **state)
     list_move_all(&list, &other);
     assert_letters(&list, "abcd");
     assert_letters(&other, "");
+
     list_remove(&b.node);
     list_remove(&b.node);
     assert_false(list_is_linked(&b.node));
     assert_ptr_equal(list_pop_front(&list), &a.node);
+
     LIST_FOR_EACH_SAFE (letter, &list, struct letter, node) {
         list_remove(&letter->node);
         list_push_front(&other, &letter->node);
     }
+
     assert_letters(&list, "");
     assert_letters(&other, "dc");
 }
@@ -73,6 +78,7 @@ static void test_a_message_is_read_across_every_split(void **state)
 {
     (void)state;
     struct buffer buf = {0};
+
     buffer_put8(&buf, 1);
     buffer_put16(&buf, 0x0203);
     buffer_put32(&buf, 0x04050607);
@@ -81,10 +87,12 @@ static void test_a_message_is_read_across_every_split(void **state)
     buffer_put_uvarint(&buf, UINT64_MAX);
     assert_memory_equal(buf.data, "\1\2\3\4\5\6\7\10\11\12\13\14\15\16\17\xac\2", 17);
     assert_int_equal(buf.len, 15 + uvarint_len(300) + uvarint_len(UINT64_MAX));
+
     for (size_t split = 0; split <= buf.len; split++) {
         struct sti_slice slices[] = {sti_slice_borrow(buf.data, split), sti_slice_borrow(NULL, 0),
                                      sti_slice_borrow(buf.data + split, buf.len - split)};
         struct cursor cur = cursor_of_slices(slices, 3);
+
         assert_int_equal(cursor_get8(&cur), 1);
         struct cursor part = cursor_split(&cur, 6);
         assert_int_equal(cursor_get16(&part), 0x0203);
@@ -95,12 +103,15 @@ static void test_a_message_is_read_across_every_split(void **state)
         assert_int_equal(cursor_get_uvarint(&cur), 300);
         assert_int_equal(cursor_get_uvarint(&cur), UINT64_MAX);
         assert_true(!cur.failed && cur.left == 0);
+
         size_t len;
         uint8_t *joined = slices_join(slices, 3, &len);
         assert_int_equal(len, buf.len);
         assert_memory_equal(joined, buf.data, len);
+
         free(joined);
     }
+
     free(buf.data);
 }
 
@@ -115,14 +126,17 @@ static void test_failures_last(void **state)
 {
     (void)state;
     struct buffer buf = {.resize = no_memory}, huge = {0};
+
     buffer_put32(&buf, 1);
     buf.resize = NULL;
     assert_null(buffer_extend(&buf, 1));
     assert_null(buffer_extend(&huge, SIZE_MAX));
+
     struct cursor cur = cursor_of_bytes("\1\2\3", 3);
     assert_int_equal(cursor_get32(&cur), 0);
     assert_int_equal(cursor_get8(&cur), 0);
     assert_null(cursor_get_bytes(&cur, 0));
+
     const char *varints[] = {"\x80", "\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02"};
     for (size_t i = 0; i < 2; i++) {
         cur = cursor_of_bytes(varints[i], strlen(varints[i]));
@@ -144,14 +158,17 @@ static void test_slices_take_references_only_on_success(void **state)
     (void)state;
     struct sti_slice_owner owner = {.ref = count_ref};
     struct sti_slice slices[] = {sti_slice_borrow("abc", 3), sti_slice_borrow("def", 3)}, out[2];
+
     slices[0].owner = slices[1].owner = &owner;
     struct cursor start = cursor_of_slices(slices, 2);
     assert_memory_equal(cursor_get_bytes(&start, 1), "a", 1);
     assert_int_equal(cursor_count_slices(&start, 4), 2);
+
     struct cursor cur = start;
     assert_null(cursor_get_bytes(&cur, 4));
     cur = start;
     assert_int_equal(cursor_get_slices(&cur, 4, true, out, 1), 0);
+
     cur = start;
     assert_int_equal(cursor_get_slices(&cur, 4, false, out, 2), 2);
     assert_int_equal(refs, 0);
@@ -174,11 +191,14 @@ static void test_locks_and_strands_belong_to_one_thread(void **state)
     (void)state;
     pthread_t thread;
     bool other = true;
+
     assert_false(mutex_is_held(&mu) || strand_is_current(&strand));
+
     pthread_mutex_lock(&mu);
     strand_set_current(&strand, true);
     assert_true(mutex_is_held(&mu) && strand_is_current(&strand));
     assert_int_equal(pthread_create(&thread, NULL, owns_either, &other), 0);
+
     pthread_join(thread, NULL);
     assert_false(other);
     strand_set_current(&strand, false);
@@ -189,6 +209,7 @@ static void test_an_assertion_aborts_only_in_checked_builds(void **state)
 {
     (void)state;
     int status;
+
     pid_t child = fork();
     if (child == 0) {
         (void)setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
@@ -196,6 +217,7 @@ static void test_an_assertion_aborts_only_in_checked_builds(void **state)
         STI_ASSERT_LOCKED(&mu);
         _exit(0);
     }
+
     assert_int_equal(waitpid(child, &status, 0), child);
     assert_int_equal(WIFSIGNALED(status) && WTERMSIG(status) == SIGABRT, STI_ASSERTIONS);
 }

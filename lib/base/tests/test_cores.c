@@ -26,17 +26,21 @@ static void the_lowest_quota_on_the_path_counts(void **state)
 {
     char root[] = "/tmp/streamit-cores-XXXXXX";
     (void)state;
+
     assert_non_null(mkdtemp(root));
     assert_true(chdir(root) == 0 && mkdir("pod", 0700) == 0);
     assert_int_equal(cgroup_limit_at(root, "/pod/node", "cpu.max"), UINT64_MAX);
+
     set_limit("cpu.max", "max 100000\n");
     set_limit("pod/cpu.max", "250000 100000\n");
     assert_int_equal(cgroup_limit_at(root, "/", "cpu.max"), UINT64_MAX);
     assert_int_equal(cgroup_limit_at(root, "/pod/node", "cpu.max"), 3);
     assert_int_equal(cgroup_limit_at(root, "/pods", "cpu.max"), UINT64_MAX);
+
     set_limit("cpu.max", "200000 100000\n");
     assert_int_equal(cgroup_limit_at(root, "/", "cpu.max"), 2);
     assert_int_equal(cgroup_limit_at(root, "/pod", "cpu.max"), 2);
+
     set_limit("cpu.max", "5 0\n");
     assert_int_equal(cgroup_limit_at(root, "/pod", "cpu.max"), 3);
     set_limit("pod/memory.max", "8589934592\n");
@@ -46,6 +50,7 @@ static void the_lowest_quota_on_the_path_counts(void **state)
     set_limit("pod/cpu.cfs_period_us", "50000\n");
     set_limit("pod/cpu.cfs_quota_us", "-1\n");
     assert_int_equal(cgroup_limit_at(root, "/pod/node", "cpu.cfs_quota_us"), UINT64_MAX);
+
     set_limit("pod/cpu.cfs_quota_us", "175000\n");
     assert_int_equal(cgroup_limit_at(root, "/pod/node", "cpu.cfs_quota_us"), 4);
     assert_true(unlink("pod/cpu.cfs_period_us") == 0 && unlink("pod/cpu.cfs_quota_us") == 0);

@@ -19,6 +19,7 @@ static void test_what_is_escaped(void **state)
         {"\x9b\xc0\x8a\xed\xa0\x80\xe2\x82", "\\x9b\\xc0\\x8a\\xed\\xa0\\x80\\xe2\\x82"},
         {"", ""}};
     (void)state;
+
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         char *once = escape_copy(rows[i][0]), *twice = escape_copy(once);
         assert_string_equal(once, rows[i][1]);
@@ -32,6 +33,7 @@ static void test_a_cut_splits_no_character(void **state)
 {
     char out[8];
     (void)state;
+
     assert_int_equal(escape_text(out, 3, "a\xc3\xa4", 3), 1);
     assert_string_equal(out, "a");
     assert_int_equal(escape_text(out, 8, "a\0b", 3), 2);

@@ -17,8 +17,10 @@ struct item {
 static void fill(struct hash_table *table)
 {
     static struct item items[ITEMS];
+
     assert_null(hash_table_bucket(table, 1));
     assert_null(hash_table_next(table, NULL));
+
     for (uint32_t i = 0; i < ITEMS; i++) {
         items[i].key = i;
         assert_true(hash_table_add(table, &items[i].node, UINT64_MAX - i % HASHES));
@@ -29,8 +31,10 @@ static void test_growth_keeps_the_order_of_equal_hashes(void **state)
 {
     struct hash_table table = {.count = 0};
     (void)state;
+
     fill(&table);
     assert_int_equal(table.bucket_count, 1024);
+
     for (uint32_t i = 0; i < HASHES; i++) {
         uint32_t expected = i;
         HASH_FOR_BUCKET (item, &table, UINT64_MAX - i, struct item, node) {
@@ -39,6 +43,7 @@ static void test_growth_keeps_the_order_of_equal_hashes(void **state)
         }
         assert_int_equal(expected, ITEMS + i);
     }
+
     hash_table_fini(&table);
     assert_null(hash_table_next(&table, NULL));
 }
@@ -47,6 +52,7 @@ static void test_a_visit_may_remove_its_object(void **state)
 {
     struct hash_table table = {.count = 0};
     (void)state;
+
     fill(&table);
     for (uint32_t round = 0; round < 3; round++) {
         uint32_t left = table.count;
@@ -60,6 +66,7 @@ static void test_a_visit_may_remove_its_object(void **state)
         }
         assert_int_equal(left, 0);
     }
+
     assert_int_equal(table.count, 0);
     hash_table_fini(&table);
 }

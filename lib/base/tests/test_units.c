@@ -38,6 +38,7 @@ static void test_numbers(void **state)
                 {NULL, "9223372036854775807", INT64_MAX},
                 {"segments", "3", 3}};
     (void)state;
+
     for (size_t i = 0; i < sizeof good / sizeof good[0]; i++) {
         int64_t value = -7;
         assert_true(units_parse(good[i].unit, good[i].text, &value));
@@ -74,6 +75,7 @@ static void test_refused_numbers(void **state)
                                          {"bytes", "8388608T"},
                                          {NULL, "9223372036854775808"}};
     (void)state;
+
     for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
         int64_t value;
         assert_false(units_parse(bad[i][0], bad[i][1], &value));
@@ -92,6 +94,7 @@ static void test_text(void **state)
                 {"bytes", 1000, "1000"}, {NULL, 86400000, "86400000"},
                 {"s", 3600, "1h"},       {NULL, INT64_MIN, "-9223372036854775808"}};
     (void)state;
+
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         char text[UNITS_TEXT_MAX];
         int64_t again;
@@ -117,6 +120,7 @@ static void test_expected(void **state)
         {"bytes", -1, INT64_MAX,
          "-1 or a size (such as 64k, 4M, 2G; a plain number counts bytes)"}};
     (void)state;
+
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         char text[UNITS_EXPECTED_MAX];
         units_expected(rows[i].unit, rows[i].min, rows[i].max, text);
@@ -173,10 +177,12 @@ static void test_times(void **state)
                                       "2026-12-18T10:00:00+01:00Z"};
     int64_t value;
     (void)state;
+
     for (size_t i = 0; i < sizeof good / sizeof good[0]; i++) {
         assert_true(units_time(good[i].text, now, &value));
         assert_int_equal(value, good[i].value);
     }
+
     for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
         assert_false(units_time(bad[i], now, &value));
     }

@@ -22,10 +22,12 @@ static char *dir, file[600];
 static void test_it_counts_once(void **state)
 {
     (void)state;
+
     assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN); /* the first start */
     clean_shutdown_stopped(dir);
     assert_int_equal(clean_shutdown_read(dir), STI_END_ORDERLY);
     assert_int_equal(clean_shutdown_read(dir), STI_END_ORDERLY); /* the start has failed */
+
     clean_shutdown_running(dir);
     assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN); /* killed meanwhile */
 }
@@ -34,11 +36,13 @@ static void test_a_failed_start_puts_it_back(void **state)
 {
     (void)state;
     char text[CLEAN_SHUTDOWN_MAX];
+
     clean_shutdown_stopped(dir);
     size_t len = clean_shutdown_keep(dir, text);
     clean_shutdown_running(dir);
     clean_shutdown_restore(dir, text, len);
     assert_int_equal(clean_shutdown_read(dir), STI_END_ORDERLY);
+
     clean_shutdown_restore(dir, text, 0);
     assert_int_equal(clean_shutdown_keep(dir, text), 0);
     assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN);
@@ -48,6 +52,7 @@ static void test_a_failed_start_puts_it_back(void **state)
 static void test_another_boot(void **state)
 {
     (void)state;
+
     for (int running = 0; running < 2; running++) {
         (running ? clean_shutdown_running : clean_shutdown_stopped)(dir);
         int fd = open(file, O_WRONLY);
@@ -57,6 +62,7 @@ static void test_another_boot(void **state)
         assert_int_equal(clean_shutdown_read(dir), end);
         assert_int_equal(clean_shutdown_read(dir), end); /* the start has failed */
     }
+
     clean_shutdown_running(dir);
     assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN);
 }
@@ -67,21 +73,25 @@ static void test_a_copy(void **state)
     char copy[700], text[100];
     struct stat st;
     (void)state;
+
     snprintf(copy, sizeof copy, "%s.copy", file);
     for (int kind = 0; kind < 4; kind++) {
         bool with_times = kind % 2 != 0;
         (kind < 2 ? clean_shutdown_stopped : clean_shutdown_running)(dir);
         int from = open(file, O_RDONLY), to = open(copy, O_WRONLY | O_CREAT | O_EXCL, 0600);
         assert_int_equal(fstat(from, &st), 0);
+
         ssize_t len = read(from, text, sizeof text);
         assert_int_equal(write(to, text, (size_t)len), len);
         const struct timespec times[2] = {st.st_atim, st.st_mtim};
         assert_int_equal(with_times ? futimens(to, times) : 0, 0);
+
         close(from);
         close(to);
         assert_int_equal(rename(copy, file), 0);
         assert_int_equal(clean_shutdown_read(dir), STI_END_COPIED);
         assert_int_equal(clean_shutdown_read(dir), STI_END_COPIED); /* the start has failed */
+
         clean_shutdown_running(dir);
         assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN);
     }
@@ -91,10 +101,12 @@ static void test_a_copy_with_a_longer_inode_number(void **state)
 {
     (void)state;
     FILE *out = fopen(file, "w");
+
     assert_non_null(out);
     fprintf(out, "stopped %036d 18446744073709551610\n", 0);
     fclose(out);
     assert_int_equal(clean_shutdown_read(dir), STI_END_COPIED);
+
     clean_shutdown_stopped(dir);
     assert_int_equal(clean_shutdown_read(dir), STI_END_ORDERLY);
 }
@@ -105,6 +117,7 @@ static void test_a_copy_with_the_same_inode_number(void **state)
     (void)state;
     const struct timespec old[2] = {{.tv_sec = 1000}, {.tv_sec = 1000}};
     struct statx times;
+
     clean_shutdown_stopped(dir);
     assert_int_equal(statx(AT_FDCWD, file, 0, STATX_BTIME, &times), 0);
     assert_int_equal(utimensat(AT_FDCWD, file, old, 0), 0);
@@ -124,11 +137,13 @@ static void test_another_mode_is_no_copy(void **state)
 static void test_it_cannot_be_written(void **state)
 {
     (void)state;
+
     assert_int_equal(unlink(file), 0);
     assert_int_equal(mkdir(file, 0700), 0);
     clean_shutdown_stopped(dir);
     assert_int_equal(clean_shutdown_read(dir), STI_END_UNCLEAN);
     assert_int_equal(rmdir(file), 0);
+
     clean_shutdown_stopped("/nonexistent");
     assert_int_equal(clean_shutdown_read("/nonexistent"), STI_END_UNCLEAN);
 }
@@ -145,6 +160,7 @@ int main(void)
         cmocka_unit_test(test_another_mode_is_no_copy),
         cmocka_unit_test(test_it_cannot_be_written),
     };
+
     dir = test_dir_new("lastend");
     snprintf(file, sizeof file, "%s/last-end", dir);
     int failed = cmocka_run_group_tests(tests, NULL, NULL);

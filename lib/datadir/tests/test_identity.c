@@ -29,16 +29,19 @@ static void test_made_once_and_kept(void **state)
     (void)state;
     struct datadir_identity first, again;
     struct sti_err err = {0};
+
     assert_int_equal(datadir_identity_open(data, 7, false, &first, &err), STI_OK);
     assert_int_equal(first.created, 1);
     assert_int_equal(access(file, F_OK), -1); /* chosen, not written */
     assert_int_equal(datadir_identity_sync(&first, &err), STI_OK);
     assert_int_equal(strspn(first.cluster_id, "0123456789abcdef"), DATADIR_CLUSTER_ID_LEN);
+
     datadir_identity_close(&first);
     assert_int_equal(datadir_identity_open(data, 7, false, &again, &err), STI_OK);
     assert_int_equal(again.created, 0);
     assert_int_equal(datadir_identity_sync(&again, &err), STI_OK); /* nothing to do */
     assert_string_equal(again.cluster_id, first.cluster_id);
+
     datadir_identity_close(&again);
 }
 
@@ -48,6 +51,7 @@ static void test_second_daemon_is_refused(void **state)
     struct datadir_identity first, second;
     struct sti_err err = {0};
     char text[700];
+
     assert_int_equal(datadir_identity_open(data, 7, false, &first, &err), STI_OK);
     assert_int_equal(datadir_identity_open(data, 7, false, &second, &err), STI_E_IN_USE);
     snprintf(text, sizeof text,
@@ -56,6 +60,7 @@ static void test_second_daemon_is_refused(void **state)
              data, (long)getpid());
     assert_string_equal(err.msg, text);
     assert_int_equal(second.lock_fd, -1);
+
     datadir_identity_close(&first);
     assert_int_equal(datadir_identity_open(data, 7, false, &second, &err), STI_OK);
     datadir_identity_close(&second);
@@ -68,6 +73,7 @@ static void test_lock_is_on_the_folder(void **state)
     struct datadir_identity first, second;
     struct sti_err err = {0};
     char lock[600], aside[600], link[600];
+
     snprintf(lock, sizeof lock, "%s/lock", data);
     snprintf(aside, sizeof aside, "%s/lock.old", data);
     snprintf(link, sizeof link, "%s/link", dir);
@@ -80,6 +86,7 @@ static void test_lock_is_on_the_folder(void **state)
     assert_int_equal(symlink(data, link), 0);
     assert_int_equal(datadir_identity_open(link, 7, false, &second, &err), STI_E_IN_USE);
     assert_int_equal(second.dir_fd, -1);
+
     datadir_identity_close(&first);
     assert_int_equal(datadir_identity_open(link, 7, false, &second, &err), STI_OK);
     datadir_identity_close(&second);
@@ -92,6 +99,7 @@ static void test_other_node_is_refused(void **state)
     (void)state;
     struct datadir_identity id;
     struct sti_err err = {0};
+
     assert_int_equal(datadir_identity_open(data, 8, false, &id, &err), STI_E_PRECONDITION);
     assert_non_null(strstr(err.msg, "belongs to node_id 7, but node.node_id is 8"));
     assert_int_equal(id.lock_fd, -1);
@@ -102,12 +110,15 @@ static void test_corruption_and_newer_format(void **state)
     (void)state;
     struct datadir_identity id;
     struct sti_err err = {0};
+
     write_identity("format_version=1\nnode_id=7\n");
     assert_int_equal(datadir_identity_open(data, 7, false, &id, &err), STI_E_DATA_LOSS);
     assert_non_null(strstr(err.msg, "the file identity is corrupt (no checksum)"));
+
     write_identity("format_version=1\nnode_id=7\ncrc32=00000001\n");
     assert_int_equal(datadir_identity_open(data, 7, false, &id, &err), STI_E_DATA_LOSS);
     assert_non_null(strstr(err.msg, "checksum 00000001, its content has "));
+
     write_identity("format_version=9\ncrc32=6eb8b56e\n");
     struct sti_err newer = {0};
     int status = datadir_identity_open(data, 7, false, &id, &newer);
@@ -118,6 +129,7 @@ static void test_corruption_and_newer_format(void **state)
         write_identity(text);
         status = datadir_identity_open(data, 7, false, &id, &newer);
     }
+
     assert_int_equal(status, STI_E_PRECONDITION);
     assert_non_null(strstr(
         newer.msg, "format_version 9, this version of StreamIt supports 1: upgrade StreamIt"));
@@ -129,31 +141,39 @@ static void test_every_byte_counts(void **state)
     (void)state;
     struct datadir_identity id;
     char good[512], bad[512];
+
     assert_int_equal(unlink(file), 0);
     struct sti_err err = {0};
     assert_int_equal(datadir_identity_open(data, 7, false, &id, &err), STI_OK);
     assert_int_equal(datadir_identity_sync(&id, &err), STI_OK);
+
     datadir_identity_close(&id);
     FILE *in = fopen(file, "r");
     assert_non_null(in);
+
     size_t len = fread(good, 1, sizeof good - 1, in);
     fclose(in);
     assert_true(len > 60);
+
     for (size_t i = 0; i < 9 * len; i++) {
         memcpy(bad, good, len);
         bad[len] = '\0';
+
         if (i < 8 * len) {
             bad[i / 8] = (char)(bad[i / 8] ^ 1 << i % 8);
         } else {
             bad[i - 8 * len] = '\0';
         }
+
         write_identity(bad); /* a null byte cuts */
         assert_int_equal(datadir_identity_open(data, 7, false, &id, &err), STI_E_DATA_LOSS);
         assert_int_equal(id.lock_fd, -1);
     }
+
     good[len] = '\0';
     write_identity(good);
     assert_int_equal(datadir_identity_open(data, 7, false, &id, &err), STI_OK);
+
     datadir_identity_close(&id);
 }
 
@@ -189,6 +209,7 @@ static void test_settling(void **state)
     char deep[600], name[700];
     struct datadir_identity id;
     struct sti_err err = {0};
+
     snprintf(deep, sizeof deep, "%s/a//b/c/", dir);
     snprintf(name, sizeof name, "%s/identity.tmp", deep);
     assert_int_equal(datadir_identity_open(deep, 7, false, &id, &err), STI_OK);
@@ -197,9 +218,11 @@ static void test_settling(void **state)
     assert_non_null(strstr(err.msg, "cannot write its file identity: Is a directory"));
     assert_int_equal(rmdir(name), 0);
     assert_int_equal(datadir_identity_sync(&id, &err), STI_OK);
+
     datadir_identity_close(&id);
     assert_int_equal(datadir_identity_open(deep, 7, false, &id, &err), STI_OK);
     assert_int_equal(id.created, 0);
+
     datadir_identity_close(&id);
 }
 

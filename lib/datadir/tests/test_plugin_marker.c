@@ -38,6 +38,7 @@ static void path_of(const char *name, char *out, size_t size)
 static void put(const char *name, const char *text, size_t len)
 {
     char path[512];
+
     path_of(name, path, sizeof path);
     int fd = open(path, O_WRONLY | O_CREAT | O_TRUNC, 0640);
     assert_true(fd >= 0);
@@ -48,9 +49,11 @@ static void put(const char *name, const char *text, size_t len)
 static size_t get(const char *name, char *text, size_t size)
 {
     char path[512];
+
     path_of(name, path, sizeof path);
     int fd = open(path, O_RDONLY);
     assert_true(fd >= 0);
+
     ssize_t len = read(fd, text, size);
     assert_true(len >= 0);
     close(fd);
@@ -77,6 +80,7 @@ static void test_the_same_engine_is_let_in(void **state)
 {
     (void)state;
     struct sti_err err;
+
     written_by_mapped();
     assert_int_equal(check(&mapped, NULL, &err), STI_OK);
     assert_int_equal(check(&mapped, &second, &err), STI_OK);
@@ -89,6 +93,7 @@ static void test_another_engine_is_refused_by_name(void **state)
     (void)state;
     struct sti_err err;
     char text[700];
+
     written_by_mapped();
     assert_int_equal(check(&memory, NULL, &err), STI_E_CONFIG);
     snprintf(text, sizeof text,
@@ -103,6 +108,7 @@ static void test_an_instance_that_is_gone_is_refused_by_name(void **state)
     (void)state;
     struct sti_err err;
     char text[700];
+
     written_by_mapped();
     assert_int_equal(check(&second, NULL, &err), STI_E_CONFIG);
     snprintf(text, sizeof text,
@@ -117,6 +123,7 @@ static void test_a_corrupt_folder_is_no_instance(void **state)
     (void)state;
     struct sti_err err;
     char from[512], to[512];
+
     written_by_mapped();
     path_of("store", from, sizeof from);
     path_of("store.damaged-1798250000000", to, sizeof to);
@@ -129,11 +136,13 @@ static void test_an_empty_folder_binds_nobody(void **state)
     (void)state;
     struct sti_err err = {0};
     char text[64] = "";
+
     folder("store");
     assert_int_equal(plugin_marker_write(dir, &mapped, &err), STI_OK);
     assert_int_equal(check(&memory, NULL, &err), STI_OK);
     assert_int_equal(check(NULL, NULL, &err), STI_OK);
     assert_int_equal(plugin_marker_write(dir, &memory, &err), STI_OK);
+
     size_t len = get("store/engine", text, sizeof text - 1);
     assert_true(len > 0);
     assert_int_equal(strncmp(text, "engine=storage_memory\n", 22), 0);
@@ -144,6 +153,7 @@ static void test_what_keeps_nothing_gets_no_folder(void **state)
     (void)state;
     struct sti_err err = {0};
     char path[512];
+
     assert_int_equal(plugin_marker_write(dir, &second, &err), STI_OK);
     path_of("cache", path, sizeof path);
     assert_int_equal(access(path, F_OK), -1);
@@ -153,6 +163,7 @@ static void test_foreign_folders_and_old_ones_say_nothing(void **state)
 {
     (void)state;
     struct sti_err err;
+
     folder("holiday");
     put("holiday/photo", "x", 1);
     folder("store");
@@ -167,9 +178,11 @@ static void test_corruption_of_the_file_is_named(void **state)
     (void)state;
     struct sti_err err;
     char text[128], bad[128], where[600];
+
     written_by_mapped();
     size_t len = get("store/engine", text, sizeof text);
     assert_true(len > 20);
+
     snprintf(where, sizeof where, "%.100s/store/engine is corrupt: restore it, or remove it", dir);
     for (size_t i = 0; i < len; i++) {
         memcpy(bad, text, len);
@@ -178,14 +191,18 @@ static void test_corruption_of_the_file_is_named(void **state)
         assert_int_equal(check(&mapped, NULL, &err), STI_E_DATA_LOSS);
         assert_non_null(strstr(err.msg, where));
     }
+
     put("store/engine", text, 0); /* a loss of power before it was on disk: it says nothing */
     assert_int_equal(check(&memory, NULL, &err), STI_OK);
+
     for (size_t i = 1; i < len; i++) {
         put("store/engine", text, i);
         assert_int_equal(check(&mapped, NULL, &err), STI_E_DATA_LOSS);
     }
+
     put("store/engine", text, len);
     assert_int_equal(check(&mapped, NULL, &err), STI_OK);
+
     /* The remedy that the sentence names. */
     put("store/engine", "?", 1);
     char path[512];

@@ -52,28 +52,33 @@ static void test_each_limit(void **state)
 {
     (void)state;
     struct system_limits m = good;
+
     m.files_max = 256;
     assert_string_equal(judged(&m), "open_files: the process may open only 256 files\n");
     m = good;
     m.file_bytes_max = GIB / 2;
     assert_string_equal(judged(&m), "file_size: the process may write files of only 512 MB\n");
+
     m = good;
     m.address_bytes_max = 4 * GIB;
     m.maps_max = 1000;
     assert_string_equal(judged(&m),
                         "memory_maps: the process may have only 1000 memory maps\n"
                         "address_space: the address space of the process is limited to 4096 MB\n");
+
     m = good;
     m.memory_bytes = GIB / 4;
     m.swapped_bytes = GIB / 8;
     assert_string_equal(judged(&m),
                         "memory: the node can use only 256 MB of memory\n"
                         "swapped: the system has swapped out 128 MB of the node's memory\n");
+
     m = good;
     m.disk_bytes = GIB;
     m.disk_type = TMPFS_MAGIC;
     assert_string_equal(judged(&m), "disk_small: the disk of the data folder has only 1024 MB\n"
                                     "data_in_memory: the data folder is in memory (tmpfs)\n");
+
     m = good;
     m.disk_type = NFS_SUPER_MAGIC;
     assert_string_equal(judged(&m),
@@ -84,9 +89,11 @@ static void test_this_machine_is_measured(void **state)
 {
     (void)state;
     struct system_limits m;
+
     system_limits_measure("/proc", &m);
     assert_true(m.files_max > 0 && m.memory_bytes > 0 && m.memory_bytes != SYSTEM_LIMITS_UNLIMITED);
     assert_int_equal(m.disk_type, PROC_SUPER_MAGIC);
+
     system_limits_measure("/no/such/folder", &m);
     assert_int_equal(m.disk_type, 0);
     assert_true(m.disk_bytes == SYSTEM_LIMITS_UNLIMITED);

@@ -17,12 +17,14 @@ int raw_connect_from(const char *address, int port)
     struct sockaddr_in at = {.sin_family = AF_INET,
                              .sin_port = htons((uint16_t)port),
                              .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd >= 0 && (bind(fd, (struct sockaddr *)&from, sizeof from) != 0 ||
                     connect(fd, (struct sockaddr *)&at, sizeof at) != 0)) {
         (void)close(fd);
         return -1;
     }
+
     (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
     return fd;
 }
@@ -53,6 +55,7 @@ bool raw_frame(int fd, uint8_t type, uint8_t flags, uint32_t stream, const void 
     if (all == NULL) {
         abort();
     }
+
     const uint8_t header[9] = {(uint8_t)(len >> 16),
                                (uint8_t)(len >> 8),
                                (uint8_t)len,
@@ -63,9 +66,11 @@ bool raw_frame(int fd, uint8_t type, uint8_t flags, uint32_t stream, const void 
                                (uint8_t)(stream >> 8),
                                (uint8_t)stream};
     memcpy(all, header, sizeof header);
+
     if (len > 0) {
         memcpy(all + 9, payload, len);
     }
+
     bool ok = raw_send(fd, all, 9 + len);
     free(all);
     return ok;
@@ -84,6 +89,7 @@ int raw_open(int port)
 static size_t put_text(uint8_t *to, const char *text)
 {
     size_t len = strlen(text), at = 0, left = len;
+
     to[at++] = (uint8_t)(len < 127 ? len : 127);
     if (len >= 127) {
         for (left -= 127; left >= 128; left /= 128) {
@@ -91,6 +97,7 @@ static size_t put_text(uint8_t *to, const char *text)
         }
         to[at++] = (uint8_t)left;
     }
+
     memcpy(to + at, text, len);
     return at + len;
 }
@@ -126,10 +133,12 @@ bool raw_message(int fd, uint32_t stream, const void *data, size_t len, size_t c
     if (all == NULL) {
         abort();
     }
+
     const uint8_t prefix[5] = {0, (uint8_t)(claimed >> 24), (uint8_t)(claimed >> 16),
                                (uint8_t)(claimed >> 8), (uint8_t)claimed};
     memcpy(all, prefix, 5);
     memcpy(all + 5, data, len);
+
     bool ok = raw_frame(fd, RAW_DATA, ended ? RAW_END_STREAM : 0, stream, all, 5 + len);
     free(all);
     return ok;
@@ -155,10 +164,12 @@ bool raw_read(int fd, struct raw_frame *frame, int wait_ms)
     if (!read_all(fd, h, 9, wait_ms)) {
         return false;
     }
+
     frame->len = (uint32_t)h[0] << 16 | (uint32_t)h[1] << 8 | h[2];
     frame->type = h[3];
     frame->flags = h[4];
     frame->stream = (uint32_t)h[5] << 24 | (uint32_t)h[6] << 16 | (uint32_t)h[7] << 8 | h[8];
+
     size_t first = frame->len < sizeof frame->payload ? frame->len : sizeof frame->payload;
     bool ok = read_all(fd, frame->payload, first, wait_ms);
     for (size_t left = frame->len - first; ok && left > 0;) {
@@ -166,6 +177,7 @@ bool raw_read(int fd, struct raw_frame *frame, int wait_ms)
         ok = read_all(fd, rest, n, wait_ms);
         left -= n;
     }
+
     return ok;
 }
 
@@ -182,6 +194,7 @@ bool raw_until(int fd, struct raw_frame *frame, uint8_t type, uint32_t stream, i
 bool raw_closed(int fd, int wait_ms)
 {
     uint8_t rest[4096];
+
     for (;;) {
         struct pollfd at = {.fd = fd, .events = POLLIN};
         if (poll(&at, 1, wait_ms) != 1) {

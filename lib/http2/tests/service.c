@@ -37,6 +37,7 @@ static struct sti_slice_owner *owner_new(struct service *service)
     if (owner == NULL) {
         abort();
     }
+
     *owner = (struct owner){.owner = {.unref = owner_unref}, .service = service};
     (void)atomic_fetch_add(&service->owners, 1);
     return &owner->owner;
@@ -48,6 +49,7 @@ static void send_file(struct rpc *rpc)
 {
     struct service *service = rpc->service;
     char text[32];
+
     (void)snprintf(text, sizeof text, "%.*s", (int)rpc->message.len,
                    (const char *)rpc->message.data);
     struct sti_slice slices[2] = {sti_slice_borrow("file", 4)};
@@ -64,6 +66,7 @@ static void respond_on_thread(struct sti_task *task)
     struct rpc *rpc = (struct rpc *)(void *)((char *)task - offsetof(struct rpc, task));
     struct h2_call *call = rpc->call;
     struct sti_slice message = rpc->message;
+
     rpc->message.owner = NULL;
     (void)h2_call_finish(call, &message, 1, &ok);
     h2_call_unref(call);
@@ -80,6 +83,7 @@ static void flood(struct rpc *rpc)
 static void on_message(struct rpc *rpc)
 {
     const struct sti_host *host = test_host_for(rpc->service->th, "http2");
+
     if (strcmp(rpc->path, "/t/echo") == 0) {
         (void)h2_call_finish(rpc->call, &rpc->message, 1, &ok);
         rpc->message.owner = NULL;
@@ -106,19 +110,23 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
     if (rpc == NULL) {
         abort();
     }
+
     rpc->service = ctx;
     rpc->call = call;
     (void)snprintf(rpc->path, sizeof rpc->path, "%.31s", request->path);
     h2_call_set_user(call, rpc);
+
     struct pool_account *account = atomic_load(&rpc->service->account);
     if (account != NULL) {
         h2_call_set_account(call, account, 0);
     }
+
     unsigned open = atomic_fetch_add(&rpc->service->begun, 1) + 1;
     open -= atomic_load(&rpc->service->closed);
     if (open > atomic_load(&rpc->service->open_most)) {
         atomic_store(&rpc->service->open_most, open);
     }
+
     if (strcmp(request->path, "/t/fail") == 0) {
         const struct h2_header trailer = {"why-bin", "\0\1\377", 3};
         struct h2_status status = {
@@ -126,6 +134,7 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
         (void)h2_call_finish(call, NULL, 0, &status);
         return;
     }
+
     if (strcmp(request->path, "/t/bidi") == 0) {
         h2_call_open(call);
     }
@@ -135,10 +144,12 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
 static void on_received(struct h2_call *call, struct sti_slice *message)
 {
     struct rpc *rpc = h2_call_user(call);
+
     if (message == NULL) {
         (void)h2_call_finish(call, NULL, 0, &ok);
         return;
     }
+
     sti_slice_release(&rpc->message);
     rpc->message = *message;
     on_message(rpc);
@@ -155,6 +166,7 @@ static void on_sent(struct h2_call *call)
 static void on_closed(struct h2_call *call, const struct h2_status *status)
 {
     struct rpc *rpc = h2_call_user(call);
+
     atomic_store(&rpc->service->last_code, status->code);
     (void)atomic_fetch_add(&rpc->service->responded, status->code == H2_GRPC_OK ? 1 : 0);
     (void)atomic_fetch_add(&rpc->service->closed, 1);
@@ -181,8 +193,10 @@ void service_defaults(struct h2_conf *conf)
 void service_start(struct service *service, const struct h2_conf *conf)
 {
     struct sti_err err;
+
     *service = (struct service){.conf = *conf, .file = -1};
     service->th = test_host_new("/tmp", 2);
+
     const struct sti_host *host = test_host_for(service->th, "http2");
     if (h2_new(host, &service->conf, &events, service, &service->h2, &err) != STI_OK ||
         h2_listen(service->h2, "127.0.0.1", &service->port, &err) != STI_OK) {
@@ -194,10 +208,12 @@ void service_start(struct service *service, const struct h2_conf *conf)
 void service_stop(struct service *service)
 {
     struct sti_err err;
+
     if (h2_stop(service->h2, 2000, &err) != STI_OK) {
         (void)fprintf(stderr, "%s\n", err.msg);
         abort();
     }
+
     h2_free(service->h2);
     test_host_free(service->th);
 }

@@ -41,12 +41,15 @@ static void on_received(struct h2_call *call, struct sti_slice *message)
     if (message == NULL) {
         return;
     }
+
     while (client->gate != NULL && !atomic_load(client->gate)) {
         (void)nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
     }
+
     for (uint64_t i = 0; i < message->len; i++) {
         client->wrong |= message->data[i] != (uint8_t)(i * 7 + message->len);
     }
+
     client->bytes += message->len;
     sti_slice_release(message);
     h2_call_read(call);
@@ -61,9 +64,11 @@ static void on_sent(struct h2_call *call)
 static void on_closed(struct h2_call *call, const struct h2_status *status)
 {
     struct client *client = h2_call_user(call);
+
     client->code = status->code;
     client->refused = status->refused;
     (void)snprintf(client->text, sizeof client->text, "%s", status->message);
+
     if (status->trailer_count > 0) {
         client->trailer_len = status->trailers[0].value_len;
         memcpy(client->trailer, status->trailers[0].value, client->trailer_len);
@@ -85,6 +90,7 @@ static int setup(void **state)
 {
     struct fixture *f = calloc(1, sizeof *f);
     struct sti_err err;
+
     assert_non_null(f);
     service_defaults(&f->conf);
     f->conf.net.loops = 2;
@@ -92,6 +98,7 @@ static int setup(void **state)
     assert_int_equal(
         h2_new(test_host_for(f->s.th, "dialer"), &f->conf, &events, NULL, &f->dialer, &err),
         STI_OK);
+
     (void)snprintf(f->address, sizeof f->address, "127.0.0.1:%d", f->s.port);
     *state = f;
     return 0;
@@ -101,10 +108,12 @@ static int teardown(void **state)
 {
     struct fixture *f = *state;
     struct sti_err err;
+
     assert_int_equal(h2_stop(f->dialer, 2000, &err), STI_OK);
     h2_free(f->dialer);
     assert_true(reaches(&f->s.closed, atomic_load(&f->s.begun)));
     assert_true(reaches(&f->s.owners, 0));
+
     service_stop(&f->s);
     free(f);
     return 0;
@@ -115,6 +124,7 @@ static void dial(struct fixture *f, struct client *client, const char *address, 
     struct sti_err err;
     struct h2_dial how = {
         .address = address, .path = path, .connect_timeout_ms = 1000, .user = client};
+
     memset(client, 0, sizeof *client);
     client->code = -1;
     assert_int_equal(h2_call_dial(f->dialer, &how, &client->call, &err), STI_OK);
@@ -123,6 +133,7 @@ static void dial(struct fixture *f, struct client *client, const char *address, 
 static void send_bytes(struct client *client, size_t len)
 {
     uint8_t *data = malloc(len + 1);
+
     assert_non_null(data);
     fill(data, len);
     struct sti_slice slice = sti_slice_borrow(data, len);
@@ -145,8 +156,10 @@ static void test_many_messages(void **state)
     struct fixture *f = *state;
     struct client client;
     size_t bytes = 0;
+
     dial(f, &client, f->address, "/t/bidi");
     h2_call_read(client.call);
+
     for (size_t i = 0; i < 2000; i++) {
         size_t len = i % 100 == 0 ? 3000000 : i * 3;
         bytes += len;
@@ -155,6 +168,7 @@ static void test_many_messages(void **state)
             assert_true(reaches(&client.received, (unsigned)i + 1));
         }
     }
+
     assert_true(reaches(&client.received, 2000));
     assert_true(reaches(&client.sent, 2000));
     assert_int_equal(client.bytes, bytes);
@@ -168,6 +182,7 @@ static void test_status(void **state)
 {
     struct fixture *f = *state;
     struct client client;
+
     dial(f, &client, f->address, "/t/fail");
     check_closed(&client, 5, "not \xc3\xa4t 100%");
     assert_int_equal(client.trailer_len, 3);
@@ -179,6 +194,7 @@ static void test_name(void **state)
     struct fixture *f = *state;
     struct client client;
     char address[64];
+
     (void)snprintf(address, sizeof address, "localhost:%d", f->s.port);
     dial(f, &client, address, "/t/echo");
     send_bytes(&client, 10);
@@ -191,9 +207,11 @@ static void test_refused(void **state)
 {
     struct fixture *f = *state;
     struct client client;
+
     dial(f, &client, "127.0.0.1:1", "/t/echo");
     check_closed(&client, H2_GRPC_UNAVAILABLE, "Connection refused");
     assert_true(client.refused);
+
     dial(f, &client, "no-such-name.invalid:80", "/t/echo");
     assert_true(reaches(&client.closed, 1));
     assert_int_equal(client.code, H2_GRPC_UNAVAILABLE);
@@ -210,17 +228,21 @@ static void test_timeout(void **state)
     socklen_t len = sizeof at;
     char address[64];
     int fds[4], fd = socket(AF_INET, SOCK_STREAM, 0);
+
     assert_int_equal(bind(fd, (struct sockaddr *)&at, len), 0);
     assert_int_equal(listen(fd, 0), 0);
     assert_int_equal(getsockname(fd, (struct sockaddr *)&at, &len), 0);
+
     for (int i = 0; i < 4; i++) {
         fds[i] = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
         (void)connect(fds[i], (struct sockaddr *)&at, len);
     }
+
     (void)snprintf(address, sizeof address, "127.0.0.1:%d", ntohs(at.sin_port));
     dial(f, &client, address, "/t/echo");
     check_closed(&client, H2_GRPC_UNAVAILABLE, "no answer within 1000 ms");
     assert_false(client.refused);
+
     for (int i = 0; i < 4; i++) {
         (void)close(fds[i]);
     }
@@ -240,6 +262,7 @@ static void test_cut(void **state)
         h2_call_abort(client.call, &status);
         h2_call_abort(client.call, &status);
         assert_true(reaches(&client.closed, 1));
+
         send_bytes(&client, 100); /* does nothing */
         h2_call_unref(client.call);
     }
@@ -250,9 +273,11 @@ static void test_cut_unread(void **state)
 {
     struct fixture *f = *state;
     struct client client;
+
     dial(f, &client, f->address, "/t/echo");
     send_bytes(&client, 100);
     assert_true(reaches(&f->s.responded, 1));
+
     (void)nanosleep(&(struct timespec){.tv_nsec = 50000000}, NULL);
     assert_int_equal(atomic_load(&client.closed), 0);
     h2_call_abort(client.call, &(struct h2_status){.code = H2_GRPC_CANCELLED, .message = "enough"});
@@ -267,11 +292,14 @@ static void test_closed_unread(void **state)
     struct client client;
     struct sti_err err;
     atomic_bool gate = false;
+
     dial(f, &client, f->address, "/t/bidi");
     client.gate = &gate;
+
     for (size_t i = 0; i < 5; i++) {
         send_bytes(&client, 100 + i);
     }
+
     assert_int_equal(h2_call_finish(client.call, NULL, 0, NULL), STI_OK);
     assert_true(reaches(&f->s.closed, 1));
     h2_call_read(client.call);
@@ -288,6 +316,7 @@ static void test_dial_after_stop(void **state)
     struct sti_err err;
     struct h2_dial how = {.address = f->address, .path = "/"};
     struct h2_call *late;
+
     assert_int_equal(h2_stop(f->dialer, 200, &err), STI_OK);
     assert_int_equal(h2_call_dial(f->dialer, &how, &late, &err), STI_E_UNAVAILABLE);
     assert_null(late);
@@ -299,15 +328,18 @@ static void test_stop(void **state)
     struct fixture *f = *state;
     struct client client, other;
     struct sti_err err;
+
     dial(f, &client, f->address, "/t/hang");
     dial(f, &other, f->address, "/t/bidi");
     assert_true(reaches(&f->s.begun, 2));
     assert_int_equal(h2_stop(f->dialer, 200, &err), STI_OK);
     assert_int_equal(atomic_load(&client.closed) + atomic_load(&other.closed), 2);
     assert_int_equal(client.code, H2_GRPC_UNAVAILABLE);
+
     struct h2_dial how = {.address = f->address, .path = "/", .user = &client};
     struct h2_call *late;
     assert_int_equal(h2_call_dial(f->dialer, &how, &late, &err), STI_E_UNAVAILABLE);
+
     h2_call_unref(client.call);
     h2_call_unref(other.call);
 }

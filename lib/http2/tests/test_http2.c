@@ -22,6 +22,7 @@ static void check_end(struct service *s)
 static uint8_t *pattern(size_t len)
 {
     uint8_t *data = malloc(len + 1);
+
     assert_non_null(data);
     for (size_t i = 0; i < len; i++) {
         data[i] = (uint8_t)(i * 31 + i / 251);
@@ -36,10 +37,12 @@ static void check_all_sizes(const char *path, uint32_t loops)
     struct service s;
     struct h2_conf conf;
     struct test_call call;
+
     service_defaults(&conf);
     conf.net.loops = loops;
     service_start(&s, &conf);
     grpc_channel *channel = test_channel_new(s.port);
+
     for (size_t i = 0; i < sizeof sizes / sizeof *sizes; i++) {
         uint8_t *data = pattern(sizes[i]);
         test_call_run(&call, channel, path, data, sizes[i]);
@@ -48,9 +51,11 @@ static void check_all_sizes(const char *path, uint32_t loops)
         assert_non_null(call.data);
         assert_int_equal(call.len, sizes[i]);
         assert_memory_equal(call.data, data, call.len);
+
         free(data);
         test_call_free(&call);
     }
+
     grpc_channel_destroy(channel);
     check_end(&s);
 }
@@ -75,10 +80,12 @@ static void test_stream(void **state)
     char text[256];
     size_t len;
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     grpc_channel *channel = test_channel_new(s.port);
     test_stream_open(&stream, channel, "/t/bidi", 100000);
+
     for (size_t i = 0; i < 300; i++) {
         size_t size = i * i * 20; /* up to 1.8 MB */
         uint8_t *data = pattern(size);
@@ -87,12 +94,15 @@ static void test_stream(void **state)
         assert_non_null(response);
         assert_int_equal(len, size);
         assert_memory_equal(response, data, len);
+
         free(response);
         free(data);
     }
+
     test_stream_half_close(&stream);
     assert_null(test_stream_receive(&stream, &len));
     assert_int_equal(test_stream_end(&stream, text, sizeof text), 0);
+
     grpc_channel_destroy(channel);
     check_end(&s);
 }
@@ -104,6 +114,7 @@ static void test_status(void **state)
     struct test_call call;
     size_t len;
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     grpc_channel *channel = test_channel_new(s.port);
@@ -111,9 +122,11 @@ static void test_status(void **state)
     assert_null(call.data);
     assert_int_equal(call.status, 5);
     assert_string_equal(call.text, "not \xc3\xa4t 100%");
+
     const uint8_t *why = test_call_trailer(&call, "why-bin", &len);
     assert_int_equal(len, 3);
     assert_memory_equal(why, "\0\1\377", 3);
+
     test_call_free(&call);
     grpc_channel_destroy(channel);
     check_end(&s);
@@ -128,11 +141,13 @@ static void test_files(void **state)
     char path[] = "/tmp/http2-file-XXXXXX";
     uint8_t *data = pattern(3000000);
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     s.file = mkstemp(path);
     assert_true(s.file >= 0);
     assert_int_equal(write(s.file, data, 3000000), 3000000);
+
     grpc_channel *channel = test_channel_new(s.port);
     for (size_t i = 0; i < 10; i++) {
         size_t size = sizes[i / 2];
@@ -146,6 +161,7 @@ static void test_files(void **state)
         assert_memory_equal(call.data + 4, data, size);
         test_call_free(&call);
     }
+
     grpc_channel_destroy(channel);
     check_end(&s);
     (void)close(s.file);
@@ -161,10 +177,12 @@ static void test_short_file(void **state)
     struct test_call call;
     char path[] = "/tmp/http2-file-XXXXXX";
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     s.file = mkstemp(path);
     assert_true(s.file >= 0 && ftruncate(s.file, 100000) == 0);
+
     grpc_channel *channel = test_channel_new(s.port);
     for (int i = 0; i < 2; i++) {
         const char *want = i == 0 ? "200000" : "100001";
@@ -173,6 +191,7 @@ static void test_short_file(void **state)
         assert_int_not_equal(call.status, 0);
         test_call_free(&call);
     }
+
     grpc_channel_destroy(channel);
     check_end(&s);
     (void)close(s.file);
@@ -217,20 +236,24 @@ static void test_memory_is_waited_for(void **state)
     conf.net.connection_bytes_max = 20 << 20;
     conf.net.stall_ms = 10000;
     service_start(&s, &conf);
+
     grpc_channel *channels[2] = {test_channel_new(s.port), test_channel_new(s.port)};
     for (int i = 0; i < SENDERS; i++) {
         senders[i] = (struct sender){.channel = channels[i % 2], .data = data};
         assert_int_equal(pthread_create(&senders[i].thread, NULL, send_long, &senders[i]), 0);
     }
+
     for (int i = 0; i < SENDERS; i++) {
         assert_int_equal(pthread_join(senders[i].thread, NULL), 0);
         assert_int_equal(senders[i].failed, 0);
     }
+
     h2_stats(s.h2, &stats);
     assert_int_equal(stats.net.stalled_total, 0);
     grpc_channel_destroy(channels[0]);
     grpc_channel_destroy(channels[1]);
     check_end(&s);
+
     free(data);
 }
 
@@ -241,6 +264,7 @@ static void test_cancelled(void **state)
     struct test_stream stream;
     char text[256];
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     grpc_channel *channel = test_channel_new(s.port);
@@ -248,6 +272,7 @@ static void test_cancelled(void **state)
     test_stream_send(&stream, "x", 1);
     assert_int_equal(test_stream_end(&stream, text, sizeof text), H2_GRPC_DEADLINE_EXCEEDED);
     assert_true(reaches(&s.closed, 1));
+
     grpc_channel_destroy(channel);
     check_end(&s);
 }
@@ -261,6 +286,7 @@ static void test_stop_with_calls(void **state)
     char text[256];
     struct sti_err err;
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     grpc_channel *channel = test_channel_new(s.port);
@@ -269,9 +295,11 @@ static void test_stop_with_calls(void **state)
     assert_true(reaches(&s.begun, 1));
     assert_int_equal(h2_stop(s.h2, 400, &err), STI_OK);
     assert_int_equal(atomic_load(&s.closed), 1);
+
     size_t len;
     assert_null(test_stream_receive(&stream, &len));
     assert_int_equal(test_stream_end(&stream, text, sizeof text), H2_GRPC_UNAVAILABLE);
+
     grpc_channel_destroy(channel);
     h2_free(s.h2);
     test_host_free(s.th);
@@ -290,6 +318,7 @@ int main(void)
         cmocka_unit_test(test_memory_is_waited_for),
         cmocka_unit_test(test_stop_with_calls),
     };
+
     grpc_init();
     int failed = cmocka_run_group_tests(tests, NULL, NULL);
     grpc_shutdown();

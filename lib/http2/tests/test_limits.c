@@ -43,6 +43,7 @@ static bool served(int port)
               raw_message(fd, 1, "hello", 5, 5, true) &&
               raw_until(fd, &frame, RAW_DATA, 1, WAIT_MS) && frame.len == 10 &&
               memcmp(frame.payload, "\0\0\0\0\5hello", 10) == 0;
+
     (void)close(fd);
     return ok;
 }
@@ -72,17 +73,21 @@ static void test_resets(void **state)
     struct h2_conf conf;
     unsigned sent = 0;
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
+
     int fd = raw_open(s.port);
     while (sent < 50000 && raw_call(fd, 2 * sent + 1, "/t/hang", false) &&
            raw_frame(fd, RAW_RST, 0, 2 * sent + 1, "\0\0\0\10", 4)) {
         sent++;
     }
+
     assert_true(sent < 50000);
     (void)close(fd);
     assert_int_equal(stats(&s).abuse_total, 1);
     assert_true(served(s.port));
+
     end(&s);
 }
 
@@ -93,12 +98,14 @@ static void test_reset_of_no_call(void **state)
     struct h2_conf conf;
     struct raw_frame frame;
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     int fd = raw_open(s.port);
     assert_true(raw_frame(fd, RAW_RST, 0, 3, "\0\0\0\10", 4));
     assert_true(raw_call(fd, 5, "/t/echo", false) && raw_message(fd, 5, "hello", 5, 5, true));
     assert_true(raw_until(fd, &frame, RAW_DATA, 5, WAIT_MS));
+
     (void)close(fd);
     assert_int_equal(stats(&s).abuse_total, 0);
     end(&s);
@@ -112,17 +119,21 @@ static void test_resets_by_us(void **state)
     struct h2_conf conf;
     unsigned sent = 0;
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
+
     int fd = raw_open(s.port);
     while (sent < 50000 && raw_call(fd, 2 * sent + 1, "/t/hang", true) &&
            raw_message(fd, 2 * sent + 1, "x", 1, 1, false)) {
         sent++;
     }
+
     assert_true(sent < 50000);
     (void)close(fd);
     assert_int_equal(stats(&s).abuse_total, 1);
     assert_true(served(s.port));
+
     end(&s);
 }
 
@@ -141,18 +152,22 @@ static void test_resets_unread(void **state)
     service_defaults(&conf);
     conf.calls_per_connection_max = 1;
     service_start(&s, &conf);
+
     int fd = raw_connect(s.port);
     assert_true(raw_send(fd, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 24));
     assert_true(raw_frame(fd, RAW_SETTINGS, 0, 0, "\0\4\177\377\377\377", 6));
     assert_true(raw_frame(fd, RAW_WINDOW, 0, 0, "\177\376\377\377", 4));
     assert_true(raw_call(fd, 1, "/t/flood", false) && raw_message(fd, 1, "x", 1, 1, false));
     assert_true(raw_until(fd, &frame, RAW_DATA, 1, WAIT_MS));
+
     pause_ms(200);
     assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_SNDBUF, &small, sizeof small), 0);
     assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience), 0);
+
     while (sent < CALLS && raw_call(fd, 2 * sent + 3, "/t/hang", false)) {
         sent++;
     }
+
     assert_true(sent < CALLS);
     assert_true(served(s.port));
     (void)close(fd);
@@ -169,6 +184,7 @@ static void test_refusals_do_not_pile_up(void **state)
     struct raw_frame frame;
     size_t len = 0;
     (void)state;
+
     for (uint32_t stream = 1; stream < 2 * CALLS; stream += 2) {
         uint8_t *header = burst + len;
         header[2] = (uint8_t)raw_request(header + 9, "/t/fail");
@@ -178,13 +194,16 @@ static void test_refusals_do_not_pile_up(void **state)
         header[8] = (uint8_t)stream;
         len += 9u + header[2];
     }
+
     service_defaults(&conf);
     service_start(&s, &conf);
     int fd = raw_open(s.port);
     assert_true(raw_send(fd, burst, len));
+
     for (uint32_t stream = 1; stream < 2 * CALLS; stream += 2) {
         assert_true(raw_until(fd, &frame, RAW_HEADERS, stream, WAIT_MS));
     }
+
     assert_in_range(atomic_load(&s.open_most), 1, 64);
     (void)close(fd);
     end(&s);
@@ -197,12 +216,14 @@ static void test_window_update_of_zero(void **state)
     struct h2_conf conf;
     struct raw_frame frame;
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     int fd = raw_open(s.port);
     assert_true(raw_frame(fd, RAW_WINDOW, 0, 0, "\0\0\0\0", 4));
     assert_true(raw_until(fd, &frame, RAW_GOAWAY, 0, WAIT_MS));
     assert_memory_equal(frame.payload + 4, "\0\0\0\1", 4); /* PROTOCOL_ERROR */
+
     (void)close(fd);
     end(&s);
 }
@@ -213,6 +234,7 @@ static int open_in_header(int port, size_t len)
     static const uint8_t block[1 << 14] = {0, 1, 'a', 0x7f, 0xff, 0xff, 0x02};
     static const uint8_t more[1 << 14];
     int fd = raw_open(port);
+
     assert_true(raw_frame(fd, RAW_HEADERS, 0, 1, block, sizeof block));
     assert_true(raw_frame(fd, RAW_CONTINUATION, 0, 1, more, len - sizeof block));
     return fd;
@@ -223,6 +245,7 @@ static void test_backlogs_have_a_bound(void **state)
     struct service s;
     struct h2_conf conf;
     (void)state;
+
     service_defaults(&conf);
     conf.backlog_bytes_max = 1;
     service_start(&s, &conf);
@@ -230,6 +253,7 @@ static void test_backlogs_have_a_bound(void **state)
     assert_true(raw_closed(large, WAIT_MS));
     assert_true(served(s.port));
     assert_int_equal(stats(&s).net.stalled_total, 1);
+
     (void)close(small);
     (void)close(large);
     end(&s);
@@ -242,19 +266,23 @@ static void test_header_too_long(void **state)
     uint8_t block[16384];
     unsigned sent = 0;
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     int fd = raw_open(s.port);
     memset(block, 'a', sizeof block);
     memcpy(block, "\0\3x-a\177\201\200\200\200\7", 11); /* a value of 2 GB */
     assert_true(raw_frame(fd, RAW_HEADERS, 0, 1, block, sizeof block));
+
     memset(block, 'a', sizeof block);
     while (sent < 1000 && raw_frame(fd, RAW_CONTINUATION, 0, 1, block, sizeof block)) {
         sent++;
     }
+
     assert_true(sent < 1000);
     (void)close(fd);
     assert_true(served(s.port));
+
     end(&s);
 }
 
@@ -267,21 +295,25 @@ static void test_headers_too_large(void **state)
     char value[1001];
     struct raw_frame frame;
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     int fd = raw_open(s.port);
     memset(value, 'v', 1000);
     value[1000] = '\0';
+
     size_t len = raw_request(block, "/t/echo");
     for (int i = 0; i < 20; i++) {
         len += raw_header(block + len, "x-many", value);
     }
+
     assert_true(raw_frame(fd, RAW_HEADERS, 0, 1, block, 10000));
     assert_true(raw_frame(fd, RAW_CONTINUATION, RAW_END_HEADERS, 1, block + 10000, len - 10000));
     assert_true(raw_until(fd, &frame, RAW_HEADERS, 1, WAIT_MS));
     assert_int_equal(frame.flags & RAW_END_STREAM, RAW_END_STREAM);
     assert_true(raw_call(fd, 3, "/t/echo", false) && raw_message(fd, 3, "x", 1, 1, true));
     assert_true(raw_until(fd, &frame, RAW_DATA, 3, WAIT_MS));
+
     (void)close(fd);
     assert_int_equal(atomic_load(&s.begun), 1);
     end(&s);
@@ -292,15 +324,19 @@ static void test_pings(void **state)
     struct service s;
     struct h2_conf conf;
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     int fd = raw_open(s.port);
+
     for (int i = 0; i < 4; i++) {
         (void)raw_frame(fd, RAW_PING, 0, 0, "12345678", 8);
     }
+
     assert_true(raw_closed(fd, WAIT_MS));
     (void)close(fd);
     assert_int_equal(stats(&s).abuse_total, 1);
+
     end(&s);
 }
 
@@ -310,8 +346,10 @@ static void test_settings(void **state)
     struct h2_conf conf;
     unsigned sent = 0;
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
+
     int fd = raw_open(s.port);
     while (sent < 50000 &&
            raw_frame(fd, RAW_SETTINGS, 0, 0, sent % 2 == 0 ? "\0\4\0\0\1\0" : "\0\4\0\0\2\0", 6)) {
@@ -320,9 +358,11 @@ static void test_settings(void **state)
             pause_ms(1); /* its acknowledgements leave */
         }
     }
+
     assert_true(sent < 50000);
     (void)close(fd);
     assert_int_equal(stats(&s).abuse_total, 1);
+
     end(&s);
 }
 
@@ -332,15 +372,18 @@ static void test_not_http2(void **state)
     struct h2_conf conf;
     struct raw_frame frame;
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     int fd = raw_connect(s.port);
     assert_true(raw_send(fd, "GET / HTTP/1.1\r\nHost: localhost\r\n\r\n", 35));
     assert_true(raw_closed(fd, WAIT_MS));
+
     (void)close(fd);
     fd = raw_open(s.port); /* DATA for a call that was never begun */
     assert_true(raw_message(fd, 7, "x", 1, 1, false));
     assert_true(raw_until(fd, &frame, RAW_GOAWAY, 0, WAIT_MS));
+
     (void)close(fd);
     assert_true(served(s.port));
     end(&s);
@@ -354,6 +397,7 @@ static void test_odd_frames(void **state)
     struct raw_frame frame;
     uint8_t padded[100] = {90, 0, 0, 0, 0, 3, 'a'};
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     int fd = raw_open(s.port);
@@ -373,6 +417,7 @@ static void test_odd_frames(void **state)
     assert_true(raw_message(fd, 5, "x", 1, 2, true));
     assert_true(raw_until(fd, &frame, RAW_HEADERS, 5, WAIT_MS));
     assert_int_equal(atomic_load(&s.last_code), H2_GRPC_INTERNAL);
+
     (void)close(fd);
     end(&s);
 }
@@ -386,18 +431,22 @@ static void test_connections_max(void **state)
     struct raw_frame frame;
     int fds[8];
     (void)state;
+
     service_defaults(&conf);
     conf.net.connections_max = 4;
     service_start(&s, &conf);
+
     for (int i = 0; i < 8; i++) { /* idle ones make room */
         fds[i] = raw_open(s.port);
         assert_true(raw_until(fds[i], &frame, RAW_SETTINGS, 0, WAIT_MS));
     }
+
     for (int i = 0; i < 4; i++) {
         assert_true(raw_closed(fds[i], WAIT_MS));
         (void)close(fds[i]);
         assert_true(raw_call(fds[i + 4], 1, "/t/hang", false));
     }
+
     assert_true(reaches(&s.begun, 4));
     assert_int_equal(stats(&s).net.evicted_total, 4);
     int fd = raw_open(s.port); /* all others have calls: it is told so */
@@ -405,8 +454,10 @@ static void test_connections_max(void **state)
     assert_true(raw_until(fd, &frame, RAW_HEADERS, 1, WAIT_MS));
     assert_int_equal(frame.flags & RAW_END_STREAM, RAW_END_STREAM);
     assert_true(raw_closed(fd, WAIT_MS));
+
     (void)close(fd);
     assert_int_equal(stats(&s).net.refused_total, 1);
+
     for (int i = 4; i < 8; i++) {
         (void)close(fds[i]);
     }
@@ -421,14 +472,17 @@ static void test_connections_of_loops(void **state)
     struct h2_conf conf;
     struct raw_frame frame;
     (void)state;
+
     service_defaults(&conf);
     conf.net.connections_max = 2;
     conf.net.loops = 2;
     service_start(&s, &conf);
+
     int busy = raw_open(s.port), idle = raw_open(s.port);
     assert_true(raw_until(idle, &frame, RAW_SETTINGS, 0, WAIT_MS));
     assert_true(raw_call(busy, 1, "/t/hang", false));
     assert_true(reaches(&s.begun, 1));
+
     /* It takes the place of the idle one. An address with all connections would get no room. */
     int next = raw_connect_from("127.0.0.9", s.port);
     assert_true(raw_closed(idle, WAIT_MS));
@@ -438,6 +492,7 @@ static void test_connections_of_loops(void **state)
     assert_false(served(s.port));
     assert_true(raw_closed(next, WAIT_MS));
     assert_true(served_soon(s.port));
+
     (void)close(idle);
     (void)close(busy);
     (void)close(next);
@@ -451,9 +506,11 @@ static void test_crowd_of_one_address(void **state)
     struct h2_conf conf;
     int fds[4];
     (void)state;
+
     service_defaults(&conf);
     conf.net.connections_max = 4;
     service_start(&s, &conf);
+
     for (int i = 0; i < 4; i++) {
         fds[i] = raw_connect_from("127.0.0.9", s.port);
         assert_true(raw_send(fds[i], "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 24));
@@ -461,9 +518,11 @@ static void test_crowd_of_one_address(void **state)
         assert_true(raw_call(fds[i], 1, "/t/hang", false));
         assert_true(reaches(&s.begun, (unsigned)i + 1));
     }
+
     assert_true(served(s.port));
     assert_true(raw_closed(fds[0], WAIT_MS));
     assert_int_equal(stats(&s).net.evicted_total, 1);
+
     for (int i = 0; i < 4; i++) {
         (void)close(fds[i]);
     }
@@ -476,19 +535,24 @@ static void test_connections_of_one_address(void **state)
     struct h2_conf conf;
     int fds[3];
     (void)state;
+
     service_defaults(&conf);
     conf.net.connections_per_address_max = 2;
     service_start(&s, &conf);
+
     for (int i = 0; i < 3; i++) {
         fds[i] = raw_open(s.port);
         struct raw_frame frame;
         assert_true(raw_until(fds[i], &frame, RAW_SETTINGS, 0, WAIT_MS));
     }
+
     assert_int_equal(stats(&s).net.refused_address_total, 1);
     assert_false(served(s.port));
+
     for (int i = 0; i < 3; i++) {
         (void)close(fds[i]);
     }
+
     assert_true(served_soon(s.port));
     end(&s);
 }
@@ -499,15 +563,19 @@ static int crowd(int port)
 {
     enum { CROWD = 300 };
     int fds[CROWD], responded = 0;
+
     for (int i = 0; i < CROWD; i++) {
         fds[i] = raw_open(port);
     }
+
     for (int i = 0; i < 20; i++) {
         responded += served(port);
     }
+
     for (int i = 0; i < CROWD; i++) {
         (void)close(fds[i]);
     }
+
     for (int i = 0; i < 20; i++) {
         responded += served(port);
     }
@@ -522,14 +590,17 @@ static void test_descriptors(void **state)
     struct rlimit before, low;
     int pipe_fds[2], port = 0, status = 0;
     (void)state;
+
     assert_int_equal(pipe(pipe_fds), 0);
     pid_t child = fork();
     if (child == 0) {
         _exit(read(pipe_fds[0], &port, sizeof port) == sizeof port ? crowd(port) : 0);
     }
+
     service_defaults(&conf);
     service_start(&s, &conf);
     assert_int_equal(getrlimit(RLIMIT_NOFILE, &before), 0);
+
     low = before;
     low.rlim_cur = 60;
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &low), 0);
@@ -539,6 +610,7 @@ static void test_descriptors(void **state)
     assert_true(WIFEXITED(status));
     assert_int_equal(WEXITSTATUS(status), 40);
     assert_true(stats(&s).net.evicted_total >= 200);
+
     (void)close(pipe_fds[0]);
     (void)close(pipe_fds[1]);
     end(&s);
@@ -552,6 +624,7 @@ static void test_stalled(void **state)
     struct h2_conf conf;
     struct raw_frame frame;
     (void)state;
+
     service_defaults(&conf);
     conf.net.stall_ms = 1000;
     service_start(&s, &conf);
@@ -564,9 +637,11 @@ static void test_stalled(void **state)
     assert_true(raw_until(fd, &frame, RAW_HEADERS, 1, WAIT_MS));
     assert_int_equal(atomic_load(&s.last_code), H2_GRPC_RESOURCE_EXHAUSTED);
     assert_true(raw_closed(silent, WAIT_MS));
+
     pause_ms(1200); /* longer than a stall may last */
     assert_int_equal(atomic_load(&s.closed), 1);
     assert_int_equal(stats(&s).net.stalled_total, 2);
+
     (void)close(silent);
     (void)close(fd);
     end(&s);
@@ -579,6 +654,7 @@ static void test_unread(void **state)
     struct h2_conf conf;
     struct raw_frame frame;
     (void)state;
+
     service_defaults(&conf);
     conf.net.stall_ms = 1000;
     service_start(&s, &conf);
@@ -587,6 +663,7 @@ static void test_unread(void **state)
     assert_true(raw_message(fd, 1, "x", 1, 1, false));
     assert_true(raw_until(fd, &frame, RAW_RST, 1, WAIT_MS)); /* 64 KiB were sent, and no more */
     assert_true(reaches(&s.owners, 0));
+
     int full = raw_connect(s.port);
     assert_true(raw_send(full, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 24));
     assert_true(raw_frame(full, RAW_SETTINGS, 0, 0, "\0\4\177\377\377\377", 6));
@@ -596,6 +673,7 @@ static void test_unread(void **state)
     assert_true(reaches(&s.closed, 2));
     assert_true(reaches(&s.owners, 0));
     assert_int_equal(stats(&s).net.stalled_total, 2);
+
     (void)close(full);
     (void)close(fd);
     end(&s);
@@ -608,11 +686,13 @@ static void test_unread_later(void **state)
     struct h2_conf conf;
     struct raw_frame frame;
     (void)state;
+
     service_defaults(&conf);
     conf.net.stall_ms = 1000;
     service_start(&s, &conf);
     int fd = raw_open(s.port);
     assert_true(raw_call(fd, 1, "/t/flood", false) && raw_message(fd, 1, "x", 1, 1, false));
+
     for (int i = 0; i < 5000 && raw_read(fd, &frame, WAIT_MS) && frame.type != RAW_RST; i++) {
         const uint8_t more[4] = {0, 0, (uint8_t)(frame.len >> 8), (uint8_t)frame.len};
         if (frame.type == RAW_DATA) {
@@ -620,6 +700,7 @@ static void test_unread_later(void **state)
             assert_true(raw_frame(fd, RAW_WINDOW, 0, 1, more, 4));
         }
     }
+
     assert_true(frame.type == RAW_RST || raw_until(fd, &frame, RAW_RST, 1, WAIT_MS));
     (void)close(fd);
     end(&s);
@@ -631,6 +712,7 @@ static void test_idle(void **state)
     struct h2_conf conf;
     struct raw_frame frame;
     (void)state;
+
     service_defaults(&conf);
     conf.net.idle_ms = 1000;
     service_start(&s, &conf);
@@ -641,6 +723,7 @@ static void test_idle(void **state)
     assert_true(raw_until(fd, &frame, RAW_GOAWAY, 0, WAIT_MS));
     assert_memory_equal(frame.payload, "\0\0\0\1\0\0\0\0", 8);
     assert_true(raw_closed(fd, WAIT_MS));
+
     (void)close(fd);
     end(&s);
 }
@@ -651,15 +734,18 @@ static void test_keepalive(void **state)
     struct h2_conf conf;
     struct raw_frame frame;
     (void)state;
+
     service_defaults(&conf);
     conf.keepalive_ms = 200;
     conf.keepalive_timeout_ms = 1000;
     service_start(&s, &conf);
+
     int fd = raw_open(s.port);
     for (int i = 0; i < 3; i++) {
         assert_true(raw_until(fd, &frame, RAW_PING, 0, WAIT_MS));
         assert_true(raw_frame(fd, RAW_PING, 1, 0, frame.payload, 8));
     }
+
     assert_true(raw_closed(fd, WAIT_MS));
     (void)close(fd);
     end(&s);
@@ -672,6 +758,7 @@ static void test_deadline(void **state)
     struct raw_frame frame;
     uint8_t block[512];
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     int fd = raw_open(s.port);
@@ -680,6 +767,7 @@ static void test_deadline(void **state)
     assert_true(raw_frame(fd, RAW_HEADERS, RAW_END_HEADERS, 1, block, len));
     assert_true(raw_until(fd, &frame, RAW_HEADERS, 1, WAIT_MS));
     assert_int_equal(atomic_load(&s.last_code), H2_GRPC_DEADLINE_EXCEEDED);
+
     (void)close(fd);
     end(&s);
 }
@@ -693,6 +781,7 @@ static void test_beside_bulk(void **state)
     uint64_t before = 0;
     const int small = 1 << 16;
     (void)state;
+
     service_defaults(&conf);
     service_start(&s, &conf);
     int fd = raw_connect(s.port);
@@ -703,9 +792,11 @@ static void test_beside_bulk(void **state)
     assert_true(raw_call(fd, 1, "/t/flood", false) && raw_message(fd, 1, "x", 1, 1, false));
     assert_true(raw_until(fd, &frame, RAW_DATA, 1, WAIT_MS));
     assert_true(raw_call(fd, 3, "/t/echo", false) && raw_message(fd, 3, "x", 1, 1, true));
+
     while (raw_read(fd, &frame, WAIT_MS) && (frame.type != RAW_DATA || frame.stream != 3)) {
         before += frame.len;
     }
+
     assert_int_equal(frame.stream, 3);
     assert_true(before < 16 << 20); /* what the socket's buffers held */
     (void)close(fd);
@@ -723,16 +814,19 @@ static void test_unfinished_messages(void **state)
     struct raw_frame frame;
     uint64_t most = 0;
     (void)state;
+
     assert_non_null(data);
     service_defaults(&conf);
     conf.net.connection_bytes_max = 10 << 20;
     service_start(&s, &conf);
+
     int fd = raw_open(s.port);
     for (uint32_t i = 0; i < 50; i++) {
         assert_true(raw_call(fd, 2 * i + 1, "/t/echo", false));
         assert_true(raw_message(fd, 2 * i + 1, data, 1000000, 20000000, false));
         most = stats(&s).net.held_bytes > most ? stats(&s).net.held_bytes : most;
     }
+
     pause_ms(1100);
     most = stats(&s).net.held_bytes > most ? stats(&s).net.held_bytes : most;
     assert_true(most > 0 && most <= (10 << 20) + 20000000 + 1000);
@@ -740,6 +834,7 @@ static void test_unfinished_messages(void **state)
     assert_true(raw_call(fd, 1001, "/t/echo", false)); /* one that stands still gives way */
     assert_true(raw_message(fd, 1001, data, 100000, 100000, true));
     assert_true(raw_until(fd, &frame, RAW_DATA, 1001, WAIT_MS));
+
     (void)close(fd);
     free(data);
     end(&s);
@@ -754,12 +849,14 @@ static void test_share_of_a_client(void **state)
     struct resource_pool pool;
     int fds[3];
     (void)state;
+
     pool_init(&pool, &(struct pool_limits){
                          .what = "bytes", .per_client_option = "share", .per_client = 2500000});
     struct pool_account *a = pool_open(&pool, "a"), *b = pool_open(&pool, "b");
     service_defaults(&conf);
     service_start(&s, &conf);
     atomic_store(&s.account, a);
+
     for (int i = 0; i < 3; i++) {
         fds[i] = raw_open(s.port);
         assert_true(raw_call(fds[i], 1, "/t/echo", false));
@@ -767,14 +864,18 @@ static void test_share_of_a_client(void **state)
         assert_true(raw_frame(fds[i], RAW_PING, 0, 0, "12345678", 8));
         assert_true(raw_until(fds[i], &frame, RAW_PING, 0, WAIT_MS));
     }
+
     assert_true(reaches(&s.closed, 1)); /* the newest, or one that has stalled meanwhile */
     assert_int_equal(atomic_load(&s.last_code), H2_GRPC_RESOURCE_EXHAUSTED);
     assert_in_range(pool_held(a), 2000000, 2500000);
+
     atomic_store(&s.account, b);
     assert_true(served(s.port));
+
     for (int i = 0; i < 3; i++) {
         (void)close(fds[i]);
     }
+
     end(&s);
     pool_close(a);
     pool_close(b);
@@ -792,18 +893,21 @@ static void test_tight_client_is_slowed_down(void **state)
     uint8_t *data = calloc(1, BYTES);
     (void)state;
     assert_non_null(data);
+
     pool_init(&pool, &(struct pool_limits){.per_client = 10 << 20});
     struct pool_account *account = pool_open(&pool, "a");
     pool_force(account, 6 << 20);
     service_defaults(&conf);
     service_start(&s, &conf);
     atomic_store(&s.account, account);
+
     int fd = raw_open(s.port);
     assert_true(raw_call(fd, 1, "/t/hang", false));
     assert_true(raw_message(fd, 1, data, BYTES - 100000, BYTES, false));
     assert_true(raw_frame(fd, RAW_DATA, 0, 1, data, 100000));
     assert_true(raw_until(fd, &frame, RAW_WINDOW, 1, WAIT_MS));
     assert_memory_equal(frame.payload, "\0\0\x80\0", 4);
+
     (void)close(fd);
     free(data);
     end(&s);
@@ -823,11 +927,14 @@ static void test_empty_messages(void **state)
     (void)state;
     service_defaults(&conf);
     service_start(&s, &conf);
+
     int fd = raw_open(s.port);
     assert_true(raw_call(fd, 1, "/t/hang", false));
+
     for (int i = 0; i < BATCHES; i++) {
         assert_true(raw_frame(fd, RAW_DATA, 0, 1, empty, sizeof empty));
     }
+
     assert_false(raw_until(fd, &frame, RAW_WINDOW, 1, 300));
     assert_true(served(s.port));
     (void)close(fd);
@@ -841,10 +948,12 @@ static void check_full_of(const char *path, bool drips, size_t claimed)
     struct h2_conf conf;
     uint8_t *data = calloc(1, 1000000);
     int fds[4];
+
     assert_non_null(data);
     service_defaults(&conf);
     conf.net.memory_bytes_max = 10 << 20;
     service_start(&s, &conf);
+
     for (uint32_t i = 0; i < 4; i++) {
         fds[i] = raw_open(s.port);
         for (uint32_t stream = 1; stream < 9; stream += 2) {
@@ -853,22 +962,26 @@ static void check_full_of(const char *path, bool drips, size_t claimed)
             assert_true(raw_message(fds[i], stream, data, drips ? 1 : 1000000, claimed, false));
         }
     }
+
     for (int wait = 0; wait < 15; wait++) {
         pause_ms(100);
         for (uint32_t i = 0; drips && i < 32; i++) {
             (void)raw_frame(fds[i / 8], RAW_DATA, 0, i % 8 / 2 * 2 + 1, "x", 1);
         }
     }
+
     int fd = raw_open(s.port);
     struct raw_frame frame;
     assert_true(served(s.port)); /* a small one always */
     assert_true(raw_call(fd, 1, "/t/echo", false) &&
                 raw_message(fd, 1, data, 1000000, 1000000, true));
     assert_true(raw_until(fd, &frame, RAW_DATA, 1, WAIT_MS));
+
     (void)close(fd);
     for (int i = 0; i < 4; i++) {
         (void)close(fds[i]);
     }
+
     free(data);
     end(&s);
 }

@@ -36,6 +36,7 @@ static void on_begin(void *ctx, struct h2_call *call, const struct h2_request *r
 {
     (void)ctx;
     (void)request;
+
     last_call = call;
     begun++;
     now_us += event_us;
@@ -79,6 +80,7 @@ static const struct h2_events events = {.begin = on_begin,
 static void passes(int count)
 {
     uint8_t output[4096];
+
     for (int i = 0; i < count && !conn->closed; i++) {
         net_schedule_flush(conn); /* so that the pass does not wait */
         net_loop_pass(conn->loop);
@@ -93,12 +95,14 @@ static int setup(void **state)
                                  .calls_per_connection_max = 2 * MESSAGES,
                                  .message_bytes_max = 1000};
     (void)state;
+
     now_us = 1000000;
     event_us = begun = received = lingered = released = closed = 0;
     th = test_host_new("/tmp", 1);
     host = *test_host_for(th, "http2");
     host.clock_us = clock_us;
     assert_int_equal(h2_new(&host, &conf, &events, NULL, &h2, NULL), STI_OK);
+
     net_current_loop = h2->net->loops;
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
     conn = net_conn_new(h2->net, pair[0]);
@@ -107,6 +111,7 @@ static int setup(void **state)
     net_accept_admit(&conn->task);
     assert_true(raw_send(pair[1], NGHTTP2_CLIENT_MAGIC, NGHTTP2_CLIENT_MAGIC_LEN) &&
                 raw_frame(pair[1], RAW_SETTINGS, 0, 0, "", 0) && raw_call(pair[1], 1, "/t", false));
+
     passes(2);
     return 0;
 }
@@ -114,10 +119,12 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
+
     atomic_store(&conn->loop->stop_requested, STOP_ABORT);
     do {
         net_loop_pass(conn->loop);
     } while (conn->loop->deferred != NULL || atomic_load(&conn->loop->posted) != NULL);
+
     net_conn_unref(conn);
     net_current_loop = NULL;
     h2_free(h2);
@@ -130,6 +137,7 @@ static void test_messages_of_one_read_take_several_passes_in_order(void **state)
 {
     uint8_t frames[MESSAGES][FRAME_HEADER + PREFIX + 1] = {{0}};
     (void)state;
+
     for (uint8_t i = 0; i < (uint8_t)MESSAGES; i++) {
         assert_true(raw_call(pair[1], 3u + 2u * i, "/t", false));
         passes(1);
@@ -138,10 +146,12 @@ static void test_messages_of_one_read_take_several_passes_in_order(void **state)
         store_be32(frames[i] + FRAME_HEADER + 1, 1);
         frames[i][FRAME_HEADER + PREFIX] = i;
     }
+
     event_us = 1000;
     assert_true(raw_send(pair[1], frames, sizeof frames));
     passes(1);
     assert_in_range(received, 1, MESSAGES - 1);
+
     for (int i = 0; i < MESSAGES; i++) {
         passes(1);
     }
@@ -164,10 +174,12 @@ static void send_calls_at_once(void)
 static void test_calls_of_one_read_take_several_passes(void **state)
 {
     (void)state;
+
     event_us = 1000;
     send_calls_at_once();
     passes(1);
     assert_in_range(begun, 2, MESSAGES - 1);
+
     for (int i = 0; i < MESSAGES; i++) {
         passes(1);
     }
@@ -177,6 +189,7 @@ static void test_calls_of_one_read_take_several_passes(void **state)
 static void test_a_call_without_a_message_lingers(void **state)
 {
     (void)state;
+
     now_us += 1000 * (uint64_t)STALL_MS;
     passes(1);
     now_us += 1000 * (uint64_t)STALL_MS;
@@ -195,13 +208,16 @@ static void expire_last_call(void)
 static void test_short_deadlines_cannot_repeat_a_slow_check(void **state)
 {
     (void)state;
+
     event_us = 1000;
     expire_last_call();
     assert_int_equal(closed, 1);
     assert_true(raw_call(pair[1], 3, "/t", false));
+
     passes(1);
     expire_last_call();
     assert_int_equal(closed, 1);
+
     now_us += 20 * event_us;
     passes(1);
     assert_int_equal(closed, 2);
@@ -211,9 +227,11 @@ static void send_junk(void)
 {
     static const uint8_t frame[FRAME_HEADER] = {[3] = 99}; /* of an unknown type */
     uint8_t frames[1000][FRAME_HEADER];
+
     for (int i = 0; i < 1000; i++) {
         memcpy(frames[i], frame, sizeof frame);
     }
+
     for (int i = 0; i < 10 && !conn->closed; i++) {
         assert_true(raw_send(pair[1], frames, sizeof frames));
         passes(1);
@@ -223,9 +241,11 @@ static void send_junk(void)
 static void test_a_connection_uses_a_share_only_with_calls(void **state)
 {
     (void)state;
+
     send_junk();
     assert_false(conn->draining || conn->closed);
     assert_true(raw_frame(pair[1], RAW_RST, 0, 1, "\0\0\0\10", 4));
+
     send_junk();
     assert_true(conn->draining && conn->closed);
 }
@@ -243,14 +263,17 @@ static void test_a_reset_releases_slices_that_are_not_in_the_output(void **state
     struct sti_slice slices[MESSAGES];
     const int socket_bytes = 1;
     (void)state;
+
     assert_int_equal(setsockopt(pair[0], SOL_SOCKET, SO_SNDBUF, &socket_bytes, sizeof(int)), 0);
     for (int i = 0; i < MESSAGES; i++) {
         slices[i] = sti_slice_borrow(bytes, sizeof bytes);
         slices[i].owner = &owner;
     }
+
     assert_int_equal(h2_call_send(last_call, slices, MESSAGES), STI_OK);
     passes(1);
     assert_true(conn->blocked && raw_frame(pair[1], RAW_RST, 0, 1, "\0\0\0\10", 4));
+
     passes(1);
     assert_int_equal(released, MESSAGES - (INITIAL_WINDOW + 1) / sizeof bytes);
 }
@@ -263,16 +286,19 @@ static uint64_t cancel_response(size_t len, int socket_bytes)
     static uint8_t bytes[1 << 20];
     struct resource_pool pool;
     struct sti_slice slice = sti_slice_borrow(bytes, len);
+
     pool_init(&pool, &(struct pool_limits){
                          .what = "bytes", .per_client_option = "share", .per_client = 500000});
     struct pool_account *account = pool_open(&pool, "a");
     h2_call_set_account(last_call, account, 0);
     assert_int_equal(setsockopt(pair[0], SOL_SOCKET, SO_SNDBUF, &socket_bytes, sizeof(int)), 0);
     assert_int_equal(h2_call_send(last_call, &slice, 1), STI_OK);
+
     passes(2);
     assert_true(raw_frame(pair[1], RAW_RST, 0, 1, "\0\0\0\10", 4));
     passes(2);
     assert_int_equal(closed, 1);
+
     uint64_t held = conn->closed ? UINT64_MAX : pool_held(account);
     net_conn_close(conn);
     passes(1);
@@ -319,22 +345,27 @@ static void test_a_large_client_evicts_no_message_of_another(void **state)
                                            .per_client_option = "share",
                                            .total = TOTAL,
                                            .per_client = TOTAL / 2});
+
     struct pool_account *slow = pool_open(&pool, "slow");
     struct pool_account *large[] = {pool_open(&pool, "a"), pool_open(&pool, "b")};
     start_message(3, slow);
     now_us += 2000000;
+
     for (int i = 0; i < 2; i++) {
         pool_force(large[i], TOTAL * 7 / 16);
     }
+
     start_message(5, large[0]);
     uint64_t kept = pool_held(slow);
     unsigned refused = closed;
     net_conn_close(conn);
     passes(1);
+
     for (int i = 0; i < 2; i++) {
         pool_give(large[i], TOTAL * 7 / 16);
         pool_close(large[i]);
     }
+
     pool_close(slow);
     pool_fini(&pool);
     assert_true(kept > 0);

@@ -28,6 +28,7 @@ static void begin(struct bench *b, uint32_t max, uint32_t per_client_max, const 
 {
     *b = (struct bench){.host = {.ctx = b, .post = post}};
     fair_queue_init(&b->turns, &b->host, max, per_client_max);
+
     for (; *owners != '\0'; owners++) {
         b->all[b->entered].client_key = (uint64_t)*owners;
         fair_queue_enter(&b->turns, &b->all[b->entered++]);
@@ -47,6 +48,7 @@ static void test_owners_alternate(void **state)
 {
     struct bench b;
     (void)state;
+
     begin(&b, 1, 1, "aaaaabbc");
     assert_string_equal(b.started, "a");
     finish(&b);
@@ -70,6 +72,7 @@ static void test_last_place_is_for_a_newcomer(void **state)
 {
     struct bench b;
     (void)state;
+
     begin(&b, 4, 4, "aaaaaabbc");
     assert_string_equal(b.started, "aaab");
     finish(&b);
@@ -89,6 +92,7 @@ static void test_limit_of_a_turn(void **state)
 {
     struct bench b;
     (void)state;
+
     begin(&b, 4, 4, "a");
     b.all[1].client_key = 'a';
     fair_queue_enter_limited(&b.turns, &b.all[b.entered++], 1);
@@ -103,14 +107,17 @@ static void test_owners_in_one_bucket_alternate(void **state)
     static const size_t starting[] = {0, 0, 1, 2, 0, 1, 2, 0, 1};
     struct bench b;
     (void)state;
+
     begin(&b, 1, 1, "");
     for (; b.entered < sizeof entering / sizeof entering[0]; b.entered++) {
         b.all[b.entered].client_key = owners[entering[b.entered]];
         fair_queue_enter(&b.turns, &b.all[b.entered]);
     }
+
     for (size_t i = 0; i < b.entered; i++) {
         fair_queue_leave(&b.turns, owners[starting[i]]); /* asserts that this client is running */
     }
+
     assert_null(b.turns.buckets[1]);
     fair_queue_fini(&b.turns);
 }

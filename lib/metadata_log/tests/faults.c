@@ -41,6 +41,7 @@ void fault_reset(void)
     for (int i = 0; i < FAULT_CALLS; i++) {
         faults.rules[i] = (struct rule){0};
     }
+
     faults.partial = 0;
     faults.changes = 0;
     faults.die_at = 0;
@@ -87,11 +88,13 @@ void fault_on_sync(void (*hook)(void *arg), void *arg)
 static int judge(enum fault_call call, bool *dying)
 {
     int error = 0;
+
     pthread_mutex_lock(&faults.mu);
     struct rule *rule = &faults.rules[call];
     rule->count++;
     faults.changes++;
     *dying = false;
+
     if (faults.die_at > 0 && faults.changes >= faults.die_at) {
         *dying = faults.changes == faults.die_at;
         error = EIO;
@@ -116,6 +119,7 @@ ssize_t __wrap_pwrite64(int fd, const void *data, size_t len, off_t pos)
     if (error == 0) {
         return __real_pwrite64(fd, data, len, pos);
     }
+
     size_t partial = dying ? len / 2 : faults.partial < len ? faults.partial : len;
     if (partial > 0 && __real_pwrite64(fd, data, partial, pos) != (ssize_t)partial) {
         perror("pwrite");
@@ -127,6 +131,7 @@ int __wrap_fdatasync(int fd)
 {
     bool dying;
     int error = judge(FAULT_FDATASYNC, &dying);
+
     if (faults.hook != NULL) {
         faults.hook(faults.hook_arg);
     }

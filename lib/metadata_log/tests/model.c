@@ -16,13 +16,16 @@ static int model_apply(void *ctx, uint64_t index, const void *command, size_t le
                        struct sti_err *err)
 {
     struct model *model = ctx;
+
     *verdict = model->verdict;
     if (index != model->count + 1 || index > MODEL_MAX) {
         model->gap = true;
         return STI_E_INTERNAL;
     }
+
     model->values[index - 1] = len >= 4 ? load_be32(command) : 0;
     model->count = index;
+
     if (model->verdict != STI_OK) {
         (void)sti_err_set(err, model->verdict, "the verdict");
     }
@@ -32,6 +35,7 @@ static int model_apply(void *ctx, uint64_t index, const void *command, size_t le
 static int model_snapshot(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err)
 {
     struct model *model = ctx;
+
     model->snapshots++;
     for (uint64_t i = 0; i < model->count; i++) {
         uint8_t bytes[4];
@@ -51,9 +55,11 @@ static int model_restore(void *ctx, uint64_t index, const void *data, size_t len
     if (len != index * 4 || index > MODEL_MAX) {
         return sti_err_set(err, STI_E_DATA_LOSS, "a snapshot of another length");
     }
+
     for (uint64_t i = 0; i < index; i++) {
         model->values[i] = load_be32((const uint8_t *)data + 4 * i);
     }
+
     model->count = index;
     model->restores++;
     return STI_OK;
@@ -79,6 +85,7 @@ static int open_in(const char *dir, const char *name, int flags)
         perror(name);
         abort();
     }
+
     free(path);
     return fd;
 }
@@ -90,10 +97,12 @@ uint8_t *model_load(const char *dir, const char *name, size_t *len)
     if (fstat(fd, &st) != 0) {
         abort();
     }
+
     uint8_t *data = malloc((size_t)st.st_size + 1);
     if (data == NULL || metalog_read_upto(fd, data, (size_t)st.st_size, 0, len) != 0) {
         abort();
     }
+
     (void)close(fd);
     return data;
 }
@@ -114,6 +123,7 @@ unsigned model_files(const char *dir, const char *prefix)
     for (struct dirent *e = d == NULL ? NULL : readdir(d); e != NULL; e = readdir(d)) {
         count += strncmp(e->d_name, prefix, strlen(prefix)) == 0 ? 1u : 0u;
     }
+
     if (d != NULL) {
         (void)closedir(d);
     }

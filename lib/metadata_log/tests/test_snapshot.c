@@ -31,14 +31,17 @@ static struct fixture {
 static int setup(void **state)
 {
     (void)state;
+
     memset(&fx, 0, sizeof fx);
     fault_reset();
     fx.dir = test_dir_new("mdl-snapshot");
     fx.dir_fd = open(fx.dir, O_RDONLY | O_DIRECTORY);
     fx.model.count = COMMANDS;
+
     for (uint32_t i = 0; i < COMMANDS; i++) {
         fx.model.values[i] = i * 3;
     }
+
     metalog_snapshot_name(fx.name, COMMANDS);
     return fx.dir_fd < 0;
 }
@@ -65,6 +68,7 @@ static int check(struct sti_err *err)
     uint8_t *file;
     uint64_t len;
     int rc = metalog_snapshot_read(fx.dir_fd, fx.dir, COMMANDS, &file, &len, err);
+
     assert_true((rc == STI_OK) == (file != NULL));
     free(file);
     return rc;
@@ -76,6 +80,7 @@ static void test_round_trip(void **state)
     struct sti_err err;
     uint8_t *file;
     uint64_t len, read_len;
+
     assert_int_equal(metalog_snapshot_write(fx.dir_fd, fx.dir, COMMANDS, model_fsm.snapshot,
                                             &fx.model, &len, &err),
                      STI_OK);
@@ -84,6 +89,7 @@ static void test_round_trip(void **state)
                      STI_OK);
     assert_int_equal(read_len, len);
     assert_int_equal(load_be32(file + METALOG_SNAPSHOT_HEADER_LEN + 4), 3);
+
     free(file);
     assert_int_equal(model_files(fx.dir, "snapshot-"), 1);
 }
@@ -113,11 +119,13 @@ static void test_large_and_empty(void **state)
         size_t size = sizes[i];
         uint8_t *file;
         uint64_t len;
+
         assert_int_equal(
             metalog_snapshot_write(fx.dir_fd, fx.dir, 9, large_snapshot, &size, &len, NULL),
             STI_OK);
         assert_int_equal(metalog_snapshot_read(fx.dir_fd, fx.dir, 9, &file, &len, NULL), STI_OK);
         assert_int_equal(len, METALOG_SNAPSHOT_HEADER_LEN + size);
+
         for (size_t at = 0; at < size; at += 777) {
             assert_int_equal(file[METALOG_SNAPSHOT_HEADER_LEN + at], (uint8_t)(at / 1000));
         }
@@ -130,8 +138,10 @@ static void test_flip_of_every_byte(void **state)
     (void)state;
     struct sti_err err;
     size_t len;
+
     assert_int_equal(take(&err), STI_OK);
     uint8_t *bytes = model_load(fx.dir, fx.name, &len);
+
     for (size_t i = 0; i < len; i++) {
         bytes[i] ^= (uint8_t)(1u << (i % 8));
         model_store(fx.dir, fx.name, bytes, len);
@@ -141,6 +151,7 @@ static void test_flip_of_every_byte(void **state)
         assert_non_null(
             strstr(err.msg, i < METALOG_SNAPSHOT_HEADER_LEN ? "position 0:" : "position 64:"));
     }
+
     free(bytes);
 }
 
@@ -149,16 +160,20 @@ static void test_every_cut_and_a_tail(void **state)
     (void)state;
     struct sti_err err;
     size_t len;
+
     assert_int_equal(take(&err), STI_OK);
     uint8_t *bytes = model_load(fx.dir, fx.name, &len);
+
     for (size_t at = 0; at < len; at++) {
         model_store(fx.dir, fx.name, bytes, at);
         assert_int_equal(check(&err), STI_E_DATA_LOSS);
     }
+
     bytes = realloc(bytes, len + 1);
     bytes[len] = 0;
     model_store(fx.dir, fx.name, bytes, len + 1);
     assert_int_equal(check(&err), STI_E_DATA_LOSS);
+
     model_store(fx.dir, fx.name, bytes, len);
     assert_int_equal(check(&err), STI_OK);
     free(bytes);
@@ -169,6 +184,7 @@ static void test_version_from_the_future(void **state)
     (void)state;
     struct sti_err err;
     size_t len;
+
     assert_int_equal(take(&err), STI_OK);
     uint8_t *bytes = model_load(fx.dir, fx.name, &len);
     store_be32(bytes + 8, 7);
@@ -205,6 +221,7 @@ static void test_error_of_the_state_machine(void **state)
     (void)state;
     uint64_t len;
     struct sti_err err;
+
     assert_int_equal(
         metalog_snapshot_write(fx.dir_fd, fx.dir, 3, failing_snapshot, NULL, &len, &err),
         STI_E_INTERNAL);
@@ -217,6 +234,7 @@ static void note_is(const char *name, const char *expected)
     struct sti_err err;
     void *data;
     size_t len;
+
     assert_int_equal(metalog_note_read(fx.dir_fd, fx.dir, name, &data, &len, &err), STI_OK);
     assert_int_equal(len, strlen(expected));
     assert_memory_equal(data, expected, len);
@@ -229,14 +247,17 @@ static void test_notes(void **state)
     struct sti_err err;
     void *data;
     size_t len, read_len;
+
     assert_int_equal(metalog_note_read(fx.dir_fd, fx.dir, "a", &data, &len, &err), STI_E_NOT_FOUND);
     assert_null(data);
     assert_int_equal(metalog_note_write(fx.dir_fd, fx.dir, "a", "first", 5, &err), STI_OK);
     assert_int_equal(metalog_note_write(fx.dir_fd, fx.dir, "b", "", 0, &err), STI_OK);
     assert_int_equal(metalog_note_write(fx.dir_fd, fx.dir, "a", "2nd", 3, &err), STI_OK);
+
     note_is("a", "2nd");
     note_is("b", "");
     uint8_t *file = model_load(fx.dir, "note-a", &len);
+
     for (size_t at = 0; at < len; at++) {
         file[at] ^= 4;
         model_store(fx.dir, "note-a", file, len);
@@ -245,6 +266,7 @@ static void test_notes(void **state)
         assert_non_null(strstr(err.msg, "note-a"));
         file[at] ^= 4;
     }
+
     free(file);
 }
 

@@ -48,6 +48,7 @@ static struct request *request_new(struct conn *conn, size_t count)
     if (request == NULL) {
         abort();
     }
+
     request->conn = conn;
     request->count = count;
     request->ready = true;
@@ -73,6 +74,7 @@ static void respond_from_file(struct conn *conn)
     static const size_t lens[] = {10, 2000, 3000, 100000};
     const struct frames *frames = conn->base.ctx;
     struct request *request = request_new(conn, FILE_SLICES);
+
     for (size_t i = 0, pos = 0; i < FILE_SLICES; pos += lens[i++ % 4]) {
         request->slices[i] =
             i % 4 < 2 ? sti_slice_borrow(frames->pattern + pos, lens[i % 4])
@@ -87,8 +89,10 @@ static void handle(struct conn *conn, struct sti_slice bytes)
         sti_slice_release(&bytes);
         return;
     }
+
     struct request *request = request_new(conn, 1);
     request->slices[0] = bytes;
+
     if (bytes.data[0] == 'h') {
         if (bytes.len == 2) {
             net_conn_set_client(&conn->base, bytes.data[1]);
@@ -106,6 +110,7 @@ static void on_released(struct net_task *task)
         request_free(request);
         return;
     }
+
     request->ready = true;
     net_schedule_flush(&request->conn->base);
 }
@@ -116,6 +121,7 @@ bool frames_release(struct request *request)
     if (net_post(&request->conn->base, &request->task)) {
         return true;
     }
+
     request_free(request);
     return false;
 }
@@ -132,6 +138,7 @@ static struct net_buffer *buffer_new(struct net_conn *base, size_t len)
 {
     const struct frames *frames = base->ctx;
     char owner[CLIENT_NAME_SIZE];
+
     client_name_of(&(struct sti_request){.peer = base->peer}, owner);
     struct pool_account *account = frames->pool != NULL ? pool_open(frames->pool, owner) : NULL;
     struct net_buffer *buffer = net_buffer_new(base, account, len, 0);
@@ -142,34 +149,41 @@ static struct net_buffer *buffer_new(struct net_conn *base, size_t len)
 static bool on_read(struct net_conn *base)
 {
     struct conn *conn = conn_of(base);
+
     for (int i = 0; i < READS_MAX || net_read_pending(base); i++) {
         uint8_t *data = conn->in != NULL ? conn->in->data : conn->header;
         size_t len = conn->in != NULL ? conn->in->len : HEADER;
+
         ssize_t got = net_read(base, &(struct iovec){data + conn->have, len - conn->have}, 1);
         if (got <= 0) {
             return got == 0;
         }
+
         conn->have = (conn->have + (size_t)got) % len;
         if (conn->have > 0) {
             continue;
         }
+
         if (conn->in != NULL) {
             net_conn_count_request(base);
             handle(conn, net_buffer_slice(conn->in));
             conn->in = NULL;
             continue;
         }
+
         len = load_be32(conn->header);
         conn->in = len > 0 && len <= FRAMES_REQUEST_MAX ? buffer_new(base, len) : NULL;
         if (conn->in == NULL) {
             return false;
         }
+
         if (!net_buffer_fund(conn->in, &conn->waiter, on_funded)) {
             net_pause_reading(base, true);
             report(base, FRAMES_WAITING);
             break;
         }
     }
+
     return true;
 }
 
@@ -179,6 +193,7 @@ static void on_sent(struct net_mark *mark, bool sent)
 {
     struct request *request = STI_CONTAINER_OF(mark, struct request, mark);
     struct conn *conn = request->conn;
+
     request_free(request); /* the loop still holds a reference to `conn` */
     if (--conn->active == 0 && sent) {
         net_conn_set_idle(&conn->base);
@@ -193,22 +208,27 @@ static enum net_fill on_fill(struct net_conn *base)
         if (!request->ready) {
             return NET_FILL_DONE;
         }
+
         for (; request->next < request->count; request->next++) {
             const struct sti_slice *slice = &request->slices[request->next];
             if (!net_out_has_room(base, HEADER)) {
                 return NET_FILL_MORE;
             }
+
             if (request->next == 0) {
                 uint64_t len = sti_slices_len(request->slices, request->count);
                 store_be32(net_out_reserve(base, HEADER), (uint32_t)len);
             }
+
             if (!net_out_slice(base, slice, 0, slice->len)) {
                 return NET_FILL_FAILED;
             }
         }
+
         list_remove(&request->node);
         net_out_mark(base, &request->mark, on_sent);
     }
+
     return base->draining ? NET_FILL_LAST : NET_FILL_DONE;
 }
 
@@ -221,6 +241,7 @@ static bool on_open(struct net_conn *base)
         request_new(conn_of(base), 1)->slices[0] = sti_slice_borrow(refusal, strlen(refusal));
         net_conn_close(base);
     }
+
     ((struct frames *)base->ctx)->opened = base;
     report(base, FRAMES_OPENED);
     return true;
@@ -236,10 +257,12 @@ static void on_drain(struct net_conn *base)
 static void on_closed(struct net_conn *base)
 {
     struct conn *conn = conn_of(base);
+
     net_waiter_cancel(&conn->waiter);
     if (conn->in != NULL) {
         net_buffer_free(conn->in);
     }
+
     LIST_FOR_EACH_SAFE (request, &conn->queue, struct request, node) {
         list_remove(&request->node);
         if (request->ready) { /* else frames_release frees it */

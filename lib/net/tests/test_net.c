@@ -48,9 +48,11 @@ static void serve(struct net_conf conf)
     conf.thread_name = "test";
     conf.loops = conf.loops > 0 ? conf.loops : 1;
     port = 0;
+
     for (int i = 0; i < FRAMES_EVENTS; i++) {
         assert_int_equal(sem_init(&frames.events[i], 0, 0), 0);
     }
+
     assert_int_equal(
         net_new(test_host_for(th, "net"), &conf, &frames_protocol, &frames, &net, NULL), STI_OK);
     assert_int_equal(net_listen(net, "127.0.0.1", &port, NULL), STI_OK);
@@ -72,10 +74,12 @@ static struct net_stats stats(void)
 static int stop(void **state)
 {
     (void)state;
+
     for (; client_count > 0; client_count--) {
         gnutls_deinit(clients[client_count - 1].tls);
         (void)close(clients[client_count - 1].fd);
     }
+
     if (net != NULL) {
         assert_int_equal(net_stop(net, FOREVER_MS, NULL), STI_OK);
         assert_int_equal(stats().connections, 0);
@@ -92,10 +96,12 @@ static int stop(void **state)
 static struct client *connect_socket(uint32_t from)
 {
     struct sockaddr_in at = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(127u << 24 | from)};
+
     assert_true(client_count < CLIENTS_MAX);
     struct client *client = &clients[client_count++];
     *client = (struct client){.fd = socket(AF_INET, SOCK_STREAM, 0)};
     assert_int_equal(bind(client->fd, (struct sockaddr *)&at, sizeof at), 0);
+
     at.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
     at.sin_port = htons((uint16_t)port);
     assert_int_equal(connect(client->fd, (struct sockaddr *)&at, sizeof at), 0);
@@ -112,6 +118,7 @@ static struct client *connect_from(uint32_t from)
 static void send_request(const struct client *client, const void *data, size_t len)
 {
     static uint8_t frame[4 + FRAMES_REQUEST_MAX];
+
     store_be32(frame, (uint32_t)len);
     memcpy(frame + 4, data, len);
     assert_int_equal(client->tls != NULL ? gnutls_record_send(client->tls, frame, 4 + len)
@@ -167,6 +174,7 @@ static struct request *hold(const struct client *client, const void *data, size_
 static void test_responses_keep_their_order(void **state)
 {
     (void)state;
+
     serve((struct net_conf){.loops = 2});
     struct client *a = connect_from(1), *b = connect_from(1);
     struct request *held = hold(a, "held", 4);
@@ -190,12 +198,14 @@ static void test_invalid_input_closes_the_connection(void **state)
 static void test_pieces_of_memory_and_files(void **state)
 {
     (void)state;
+
     serve((struct net_conf){0});
     struct client *client = connect_from(1);
     send_request(client, "f", 1);
     send_request(client, "after", 5);
     expect_bytes(client, pattern, FRAMES_FILE_BYTES);
     expect_text(client, "after");
+
     send_request(client, "f", 1); /* the connection closes with this response half sent */
     receive(client, 4);
 }
@@ -205,12 +215,15 @@ static void test_pieces_of_memory_and_files(void **state)
 static void test_idle_connection_is_evicted(void **state)
 {
     (void)state;
+
     serve((struct net_conf){.connections_max = 2});
     struct client *used = connect_from(1);
     expect_echo(used);
+
     await_event(FRAMES_IDLE);
     struct client *unused = connect_from(1), *third = connect_from(1);
     expect_closed(unused);
+
     struct request *held = hold(third, "h", 1);
     (void)connect_from(1);
     expect_closed(used);
@@ -222,15 +235,18 @@ static void test_idle_connection_is_evicted(void **state)
 static void test_busiest_address_is_evicted_first(void **state)
 {
     (void)state;
+
     serve((struct net_conf){.connections_max = 4});
     struct client *user = connect_from(1), *idle = connect_from(2);
     expect_echo(idle);
+
     await_event(FRAMES_IDLE);
     struct request *held[] = {hold(connect_from(2), "h", 1), hold(connect_from(2), "h", 1),
                               hold(connect_from(2), "h", 1)};
     expect_closed(idle);
     expect_text(connect_from(2), "the node takes no more connections");
     expect_echo(user);
+
     for (size_t i = 0; i < 3; i++) {
         assert_true(frames_release(held[i]));
     }
@@ -239,15 +255,19 @@ static void test_busiest_address_is_evicted_first(void **state)
 static void test_greedy_user_is_evicted_before_a_login(void **state)
 {
     (void)state;
+
     serve((struct net_conf){.connections_max = 6, .authenticates = true});
     struct request *held[5];
+
     for (uint32_t i = 0; i < 5; i++) {
         held[i] = hold(connect_from(1 + i), "hu", 2);
     }
+
     struct client *login = connect_from(1), *second = connect_from(1);
     expect_echo(login);
     expect_echo(second);
     assert_int_equal(stats().evicted_total, 1);
+
     for (size_t i = 0; i < 5; i++) {
         assert_true(frames_release(held[i]));
     }
@@ -256,15 +276,18 @@ static void test_greedy_user_is_evicted_before_a_login(void **state)
 static void test_unauthenticated_are_evicted_first_and_known_addresses_last(void **state)
 {
     (void)state;
+
     serve((struct net_conf){.connections_max = 4, .authenticates = true});
     struct client *user = connect_from(1);
     assert_true(frames_release(hold(user, "hu", 2)));
     expect_text(user, "hu");
+
     struct client *login = connect_from(1), *unauthenticated[5];
     for (int i = 0; i < 5; i++) {
         unauthenticated[i] = connect_from((uint32_t)(2 + i));
         expect_echo(unauthenticated[i]);
     }
+
     expect_closed(unauthenticated[2]);
     expect_echo(user);
     expect_echo(login);
@@ -273,15 +296,18 @@ static void test_unauthenticated_are_evicted_first_and_known_addresses_last(void
 static void test_all_connections_are_busy(void **state)
 {
     (void)state;
+
     serve((struct net_conf){.connections_max = 2});
     struct client *first = connect_from(1), *second = connect_from(1);
     struct request *held[2];
     held[0] = hold(first, "h", 1);
     held[1] = hold(second, "h", 1);
+
     struct client *same_address = connect_from(1);
     expect_text(same_address, "the node takes no more connections");
     expect_closed(same_address);
     assert_int_equal(stats().refused_total, 1);
+
     struct client *other_address = connect_from(2);
     expect_closed(first);
     expect_echo(other_address);
@@ -318,8 +344,10 @@ static void authenticate_latest(struct net_task *task)
 static void test_many_unused_connections_are_not_spared(void **state)
 {
     (void)state;
+
     serve((struct net_conf){.connections_max = 4, .authenticates = true});
     struct client *user = connect_idle_user();
+
     for (size_t i = 0; i < 3; i++) {
         (void)connect_from(1);
 
@@ -354,9 +382,11 @@ static void test_the_fullest_loop_evicts(void **state)
 static void test_connections_per_address(void **state)
 {
     (void)state;
+
     serve((struct net_conf){.connections_per_address_max = 1});
     (void)connect_from(1);
     expect_text(connect_from(1), "the node takes no more connections from this address");
+
     struct client *other = connect_from(2);
     expect_echo(other);
     assert_int_equal(stats().refused_address_total, 1);
@@ -367,6 +397,7 @@ static void test_timeouts(void **state)
     serve((struct net_conf){.stall_ms = 1});
     expect_closed(connect_from(1));
     assert_int_equal(stats().stalled_total, 1);
+
     (void)stop(state);
     serve((struct net_conf){.idle_ms = 1});
     struct client *client = connect_from(1);
@@ -381,6 +412,7 @@ static void test_request_waits_for_the_budget(void **state)
 {
     static const uint8_t large[12000] = {'h'};
     (void)state;
+
     serve((struct net_conf){.loops = 2, .memory_bytes_max = 10000});
     struct client *a = connect_from(1), *b = connect_from(1), *c = connect_from(1);
     struct request *held = hold(a, large, sizeof large); /* the first request always fits */
@@ -389,6 +421,7 @@ static void test_request_waits_for_the_budget(void **state)
     send_request(c, pattern, 8000);
     await_event(FRAMES_WAITING);
     assert_int_equal(shutdown(c->fd, SHUT_WR), 0); /* a paused connection notices this */
+
     await_event(FRAMES_CLOSED);
     assert_int_equal(recv(b->fd, response, 1, MSG_DONTWAIT), -1);
     assert_true(frames_release(held));
@@ -400,6 +433,7 @@ static void test_connection_limit_holds_back_only_its_connection(void **state)
 {
     static const uint8_t large[8000] = {'h'};
     (void)state;
+
     serve((struct net_conf){.connection_bytes_max = 10000});
     struct client *a = connect_from(1), *b = connect_from(1);
     struct request *held = hold(a, large, sizeof large);
@@ -416,6 +450,7 @@ static void test_share_holds_back_only_its_client(void **state)
 {
     static const uint8_t large[12000] = {'h'};
     struct resource_pool pool;
+
     pool_init(&pool, &(struct pool_limits){.total = 100000, .per_client = 10000});
     frames.pool = &pool;
     serve((struct net_conf){0});
@@ -423,6 +458,7 @@ static void test_share_holds_back_only_its_client(void **state)
     struct request *held = hold(a, large, sizeof large); /* the first request always fits */
     send_request(also_a, pattern, 8000);
     await_event(FRAMES_WAITING);
+
     struct client *third_a = connect_from(1);
     send_request(third_a, pattern, 7000);
     await_event(FRAMES_WAITING);
@@ -433,6 +469,7 @@ static void test_share_holds_back_only_its_client(void **state)
     expect_bytes(a, large, sizeof large);
     expect_bytes(also_a, pattern, 8000);
     expect_bytes(third_a, pattern, 7000);
+
     (void)stop(state);
     frames.pool = NULL;
     pool_fini(&pool);
@@ -461,6 +498,7 @@ static struct tls *tls_with_certificate(void)
     gnutls_x509_crt_t crt;
     gnutls_datum_t pem[2] = {0};
     struct tls *tls;
+
     assert_int_equal(gnutls_x509_privkey_init(&key), 0);
     assert_int_equal(gnutls_x509_crt_init(&crt), 0);
     assert_true(gnutls_x509_privkey_generate(key, GNUTLS_PK_ECDSA, 256, 0) == 0 &&
@@ -473,6 +511,7 @@ static struct tls *tls_with_certificate(void)
                 gnutls_x509_crt_sign2(crt, crt, key, GNUTLS_DIG_SHA256, 0) == 0 &&
                 gnutls_x509_crt_export2(crt, GNUTLS_X509_FMT_PEM, &pem[0]) == 0 &&
                 gnutls_x509_privkey_export2(key, GNUTLS_X509_FMT_PEM, &pem[1]) == 0);
+
     int fds[2] = {pem_file(pem[0], paths[0]), pem_file(pem[1], paths[1])};
     assert_int_equal(tls_new(test_host_for(th, "net"), &conf, TLS_PORT_GRPC, &tls, NULL), STI_OK);
     (void)close(fds[0]);
@@ -486,13 +525,16 @@ static struct tls *tls_with_certificate(void)
 static struct client *connect_tls(gnutls_certificate_credentials_t *credentials)
 {
     struct client *client = connect_socket(1);
+
     assert_true(gnutls_certificate_allocate_credentials(credentials) == 0 &&
                 gnutls_init(&client->tls, GNUTLS_CLIENT) == 0 &&
                 gnutls_set_default_priority(client->tls) == 0 &&
                 gnutls_credentials_set(client->tls, GNUTLS_CRD_CERTIFICATE, *credentials) == 0);
+
     gnutls_transport_set_int(client->tls, client->fd);
     gnutls_handshake_set_timeout(client->tls, 0);
     assert_int_equal(gnutls_handshake(client->tls), 0);
+
     await_event(FRAMES_OPENED);
     return client;
 }
@@ -564,6 +606,7 @@ ssize_t fake_preadv2(int fd, const struct iovec *iov, int count, off_t pos, int 
         errno = EAGAIN;
         return -1;
     }
+
     disk_read(pos, iov->iov_len);
     return preadv(fd, iov, count, pos);
 }
@@ -585,6 +628,7 @@ static void check_evicted_response(const struct client *client)
     disk.evicts = true;
     send_request(client, "f", 1);
     expect_bytes(client, pattern, FRAMES_FILE_BYTES);
+
     disk.evicts = false;
     assert_int_equal(disk.loop_waits, 0);
 }
@@ -627,13 +671,16 @@ static void test_the_executor_reads_evicted_pages_for_tls(void **state)
 static void test_refused_connections_get_few_bytes_and_little_time(void **state)
 {
     struct tls *tls = tls_with_certificate();
+
     frames.ignores_refusal = true;
     serve((struct net_conf){.tls = tls});
     struct client *slow = connect_socket(1), *flooding = connect_socket(1);
     assert_int_equal(send(slow->fd, "", 1, 0), 1);
+
     send_request(flooding, pattern, 9000);
     expect_closed(flooding); /* the request was not read, or it would be echoed */
     expect_closed(slow);
+
     (void)stop(state);
     frames.ignores_refusal = false;
     tls_free(tls);
@@ -673,10 +720,12 @@ static void forge(unsigned modulus_len, unsigned exponent_len, unsigned names)
     gnutls_pubkey_t key, signer;
     gnutls_x509_crt_t crt, issuer;
     uint8_t list[4 + 3 * 600] = {0x30, 0x82, (uint8_t)(3 * names >> 8), (uint8_t)(3 * names)};
+
     memset(ones, 0xff, sizeof ones);
     for (size_t i = 0; i < names; i++) {
         memcpy(list + 4 + 3 * i, (uint8_t[]){0x82, 1, 'a'}, 3);
     }
+
     assert_int_equal(gnutls_pubkey_init(&key) | gnutls_pubkey_init(&signer), 0);
     assert_int_equal(gnutls_x509_crt_init(&crt) | gnutls_x509_crt_init(&issuer), 0);
     assert_int_equal(exponent_len > 0 ? gnutls_pubkey_import_rsa_raw(key, &modulus, &exponent)
@@ -696,6 +745,7 @@ static void forge(unsigned modulus_len, unsigned exponent_len, unsigned names)
                 gnutls_x509_crt_set_dn(issuer, "CN=forger", NULL) == 0 &&
                 gnutls_x509_crt_privkey_sign(crt, issuer, forger, GNUTLS_DIG_SHA256, 0) == 0 &&
                 gnutls_pcert_import_x509(&forged[forged_count++], crt, 0) == 0);
+
     gnutls_x509_crt_deinit(crt);
     gnutls_x509_crt_deinit(issuer);
     gnutls_pubkey_deinit(key);
@@ -708,16 +758,20 @@ static enum tls_step duel_begin(struct duel *duel, struct tls *tls, const char *
 {
     enum tls_step step = TLS_WANTS_READ;
     unsigned side = dialed ? GNUTLS_SERVER : GNUTLS_CLIENT;
+
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, duel->fds), 0);
     duel->session = tls_session_new(tls, duel->fds[0], "unauthenticated", dialed);
     assert_int_equal(gnutls_certificate_allocate_credentials(&duel->credentials), 0);
+
     gnutls_certificate_set_retrieve_function2(duel->credentials, forged_get);
     assert_true(gnutls_init(&duel->unauthenticated, side | GNUTLS_NONBLOCK) == 0 &&
                 gnutls_priority_set_direct(duel->unauthenticated, priority, NULL) == 0 &&
                 gnutls_credentials_set(duel->unauthenticated, GNUTLS_CRD_CERTIFICATE,
                                        duel->credentials) == 0);
+
     gnutls_transport_set_int(duel->unauthenticated, duel->fds[1]);
     gnutls_handshake_set_timeout(duel->unauthenticated, 0);
+
     for (int i = 0, code = GNUTLS_E_AGAIN; i < 10; i++) {
         code = code == GNUTLS_E_AGAIN ? gnutls_handshake(duel->unauthenticated) : code;
         step = step == TLS_WANTS_READ ? tls_handshake(duel->session) : step;
@@ -730,6 +784,7 @@ static void duel_end(struct duel *duel, const char *error)
     if (strstr(tls_error(duel->session), error) == NULL) {
         fail_msg("expected \"%s\", got \"%s\"", error, tls_error(duel->session));
     }
+
     tls_session_free(duel->session);
     gnutls_deinit(duel->unauthenticated);
     gnutls_certificate_free_credentials(duel->credentials);
@@ -745,6 +800,7 @@ static void expect_refusal(struct tls *tls, const char *error)
         assert_int_equal(duel_begin(&duel, tls, versions[i % 2], i >= 2), TLS_FAILED);
         duel_end(&duel, error != NULL ? error : i % 2 == 0 ? "not signed by a CA" : "TLS failed");
     }
+
     while (forged_count > 0) {
         gnutls_pcert_deinit(&forged[--forged_count]);
     }
@@ -755,26 +811,33 @@ static void test_tls_refuses_expensive_certificates(void **state)
 {
     (void)state;
     struct tls *tls = tls_with_certificate();
+
     assert_int_equal(gnutls_privkey_init(&forger), 0);
     assert_int_equal(gnutls_privkey_generate(forger, GNUTLS_PK_RSA, 1280, 0), 0);
     forge(1024, 8, 600); /* within the limits */
     expect_refusal(tls, NULL);
+
     forge(1025, 3, 0);
     expect_refusal(tls, "over 8192 bits");
     forge(256, 9, 0);
     expect_refusal(tls, "over 64 bits");
+
     forge(256, 3, 0);
     forge(2048, 2048, 0);
     expect_refusal(tls, "over 8192 bits");
+
     forge(256, 3, 0);
     forge(256, 0, 0);
     expect_refusal(tls, "not RSA, ECDSA or EdDSA");
+
     forge(256, 3, 600);
     forge(256, 3, 600);
     expect_refusal(tls, "more than 1024 ASN.1 elements");
+
     while (forged_count < 9) {
         forge(256, 3, 0);
     }
+
     expect_refusal(tls, "chain of more than 8");
     gnutls_privkey_deinit(forger);
     forger = NULL;
@@ -817,10 +880,12 @@ static uint64_t virtual_clock(void *ctx, int clock_id)
 static struct net_loop *loop_begin(struct net_conf conf)
 {
     static struct sti_host host;
+
     host = *test_host_for(th, "net");
     host.clock_us = virtual_clock;
     conf.loops = 1;
     assert_int_equal(net_new(&host, &conf, &frames_protocol, &frames, &net, NULL), STI_OK);
+
     net_current_loop = net->loops;
     return net->loops;
 }
@@ -831,6 +896,7 @@ static void loop_end(void)
     net_loop_pass(net->loops);
     net_current_loop = NULL;
     assert_int_equal(stats().connections, 0);
+
     net_free(net);
     net = NULL;
 }
@@ -849,6 +915,7 @@ static void test_handshakes_take_turns(void **state)
     struct net_conn *conns[FLOOD + 1];
     struct tls *tls = tls_with_certificate();
     struct net_loop *loop = loop_begin((struct net_conf){.tls = tls});
+
     for (size_t i = 0; i <= FLOOD; i++) {
         int pair[2];
         assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
@@ -856,6 +923,7 @@ static void test_handshakes_take_turns(void **state)
         conns[i] = admit(pair[0], i < FLOOD ? 1 : 2);
         assert_int_equal(write(pair[1], "", 1), 1); /* not TLS: one step opens the connection */
     }
+
     net_loop_pass(loop);
     assert_true(conns[0]->open && conns[FLOOD]->open && !conns[1]->open);
     loop_end();
@@ -866,6 +934,7 @@ static void test_handshakes_take_turns(void **state)
 static void test_few_connections_of_an_address_get_a_full_send_queue(void **state)
 {
     (void)state;
+
     (void)loop_begin((struct net_conf){0});
     for (int i = 0; i <= 129; i++) {
         int bytes = -1, fd = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
@@ -896,6 +965,7 @@ static ssize_t exchange(struct net_conn *conn, int requests, uint64_t us)
     for (int i = 0; i < requests; i++) {
         send_request(client, "a", 1);
     }
+
     virtual_us += us;
     net_schedule_flush(conn); /* so that the pass does not wait */
     net_loop_pass(conn->loop);
@@ -910,15 +980,18 @@ static void test_a_stream_of_requests_is_read_at_intervals(void **state)
     assert_int_equal(exchange(stream, 2, GATHER_US + 1), 2); /* a backlog starts no pause */
     assert_int_equal(exchange(stream, 2, 0), 2);
     assert_int_equal(exchange(stream, 1, GATHER_US), 0); /* the first pause is extended */
+
     for (int i = 0; i < 3; i++) {
         assert_int_equal(exchange(other, 1, 0), 1);
     }
+
     assert_int_equal(exchange(stream, 1, GATHER_US / 4), 2);
     assert_int_equal(exchange(stream, 2, GATHER_US - 1), 0);
     assert_int_equal(exchange(stream, 0, 1), 2);
     assert_int_equal(exchange(stream, 0, GATHER_US), 0); /* the stream has ended */
     assert_int_equal(exchange(stream, 1, 0), 1);
     assert_int_equal(exchange(stream, 2, 0), 2); /* it is closed during a pause */
+
     loop_end();
     (void)stop(state);
 }
@@ -926,8 +999,10 @@ static void test_a_stream_of_requests_is_read_at_intervals(void **state)
 static void test_a_client_that_waits_for_responses_is_rarely_paused(void **state)
 {
     int pauses = 0;
+
     (void)loop_begin((struct net_conf){.gather_us = GATHER_US});
     struct net_conn *conn = admit_client(1);
+
     for (int i = 0; i < 100; i++) {
         if (exchange(conn, 2, 100) == 0) {
             assert_int_equal(exchange(conn, 0, GATHER_US), 0);
@@ -935,6 +1010,7 @@ static void test_a_client_that_waits_for_responses_is_rarely_paused(void **state
             pauses++;
         }
     }
+
     assert_int_equal(pauses, 3);
     loop_end();
     (void)stop(state);
@@ -953,10 +1029,12 @@ static void test_stop_lets_requests_finish(void **state)
     pthread_t thread;
     int rc = STI_E_TIMED_OUT;
     (void)state;
+
     serve((struct net_conf){.loops = 2});
     struct client *busy = connect_from(1), *idle = connect_from(1);
     struct request *held = hold(busy, "held", 4);
     assert_int_equal(pthread_create(&thread, NULL, stop_on_thread, &rc), 0);
+
     await_event(FRAMES_DRAINED);
     await_event(FRAMES_DRAINED);
     expect_closed(idle);
@@ -970,6 +1048,7 @@ static void test_stop_lets_requests_finish(void **state)
 static void test_request_outlives_the_loops(void **state)
 {
     (void)state;
+
     serve((struct net_conf){0});
     struct client *client = connect_from(1);
     struct request *held = hold(client, "held", 4);
@@ -977,6 +1056,7 @@ static void test_request_outlives_the_loops(void **state)
     expect_closed(client);
     assert_int_equal(net_stop(net, FOREVER_MS, NULL), STI_OK);
     assert_true(stats().held_bytes > 0);
+
     net_free(net);
     net = NULL;
     assert_false(frames_release(held));
@@ -1013,14 +1093,17 @@ int main(void)
         cmocka_unit_test(test_a_client_that_waits_for_responses_is_rarely_paused),
         cmocka_unit_test_teardown(test_stop_lets_requests_finish, stop),
         cmocka_unit_test_teardown(test_request_outlives_the_loops, stop)};
+
     (void)signal(SIGPIPE, SIG_IGN);
     for (size_t i = 0; i < sizeof pattern; i++) {
         pattern[i] = (uint8_t)(i % 251);
     }
+
     frames.file = memfd_create("pattern", MFD_CLOEXEC);
     if (write(frames.file, pattern, sizeof pattern) != (ssize_t)sizeof pattern) {
         return 1;
     }
+
     th = test_host_new("/tmp", 1);
     int failed = cmocka_run_group_tests(tests, NULL, NULL);
     test_host_free(th);

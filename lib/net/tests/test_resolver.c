@@ -81,6 +81,7 @@ static struct net_conn *dial(uint32_t timeout_ms)
 {
     char address[32];
     struct net_conn *conn;
+
     (void)snprintf(address, sizeof address, "node.test:%d", port);
     assert_int_equal(net_dial_new(net, address, timeout_ms, false, &conn, NULL), STI_OK);
     net_conn_ref(conn);

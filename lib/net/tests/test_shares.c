@@ -24,9 +24,11 @@ static int setup(void **state)
     static const uint64_t limits[NET_CLAIM_KINDS] = {
         [NET_CLAIM_CALLS] = CALLS, [NET_CLAIM_UNREAD] = UNREAD};
     (void)state;
+
     memset(&claims, 0, sizeof claims);
     memset(calls, 0, sizeof calls);
     net_claims_init(&claims);
+
     for (int i = 0; i < NET_CLAIM_KINDS; i++) {
         pool_init(&claims.pools[i].pool, &(struct pool_limits){.what = "",
                                                                .total_option = "",
@@ -34,17 +36,20 @@ static int setup(void **state)
                                                                .total = totals[i],
                                                                .per_client = limits[i]});
     }
+
     return 0;
 }
 
 static int teardown(void **state)
 {
     (void)state;
+
     for (int i = 0; i <= CALLS; i++) {
         if (calls[i].client != NULL) {
             net_claim_leave(&calls[i]);
         }
     }
+
     net_claims_fini(&claims);
     return 0;
 }
@@ -57,6 +62,7 @@ static void ignore(struct net_claim *claim)
 static int enter(int call, int address, bool is_public)
 {
     char peer[32];
+
     (void)snprintf(peer, sizeof peer, "10.0.0.%d:1", address);
     struct sti_request request = {.peer = peer};
     struct net_arrival arrival = {
@@ -84,10 +90,12 @@ static void test_the_oldest_of_equal_addresses_loses_its_call(void **state)
 static void test_a_search_passes_only_some_pinned_calls(void **state)
 {
     (void)state;
+
     for (int i = 0; i <= CALLS; i++) {
         assert_int_equal(enter(i, 1, false), i < CALLS ? STI_OK : STI_E_THROTTLED);
         net_claim_pin(&calls[i], i < CALLS - 1);
     }
+
     assert_int_equal(enter(CALLS, 1, false), STI_OK);
     assert_ptr_equal(displaced, &calls[CALLS - 1]);
     assert_int_equal(claims.pools[NET_CLAIM_CALLS].pool.refusals, 2);
@@ -96,6 +104,7 @@ static void test_a_search_passes_only_some_pinned_calls(void **state)
 static void test_a_full_pool_refuses_all_but_public_calls(void **state)
 {
     (void)state;
+
     claims.pools[NET_CLAIM_CALLS].pool.limits.total = 3;
     for (int i = 0; i < 4; i++) {
         assert_int_equal(enter(i, i % 2, false), i < 3 ? STI_OK : STI_E_THROTTLED);
@@ -108,6 +117,7 @@ static void test_responses_shrink_to_one_batch_before_the_limit(void **state)
     const struct resource_pool *pool = &claims.pools[NET_CLAIM_UNREAD].pool;
     int served = 0;
     (void)state;
+
     for (;; served++) {
         struct net_unread *unread = response(served);
         uint64_t max_bytes = pool_grant(unread->account, WANTED);
@@ -117,6 +127,7 @@ static void test_responses_shrink_to_one_batch_before_the_limit(void **state)
             break;
         }
     }
+
     assert_int_equal(served, 65);
     assert_int_equal(pool->used, UNREAD);
 }
@@ -124,6 +135,7 @@ static void test_responses_shrink_to_one_batch_before_the_limit(void **state)
 static void test_fetches_that_wake_together_leave_room(void **state)
 {
     (void)state;
+
     assert_int_equal(net_unread_charge(response(0), WANTED, WANTED, NULL), STI_OK);
     assert_int_equal(net_unread_charge(response(1), WANTED, WANTED, NULL), STI_E_THROTTLED);
     assert_int_equal(net_unread_charge(response(2), MIB, WANTED, NULL), STI_OK);
@@ -140,9 +152,11 @@ static void test_small_parts_are_copied_if_their_files_do_not_fit(void **state)
     struct sti_fetch call = {.rows = rows, .row_count = ROWS};
     struct net_unread *unread = response(0);
     (void)state;
+
     for (int i = 0; i < ROWS; i++) {
         rows[i] = &row;
     }
+
     assert_int_equal(net_unread_measure(unread->account, &call).file_bytes, ROWS << 16);
     assert_int_equal(net_unread_measure(unread->account, &call).copy_bytes, 0);
     assert_int_equal(net_unread_charge(unread, UNREAD / 2, 0, NULL), STI_OK);

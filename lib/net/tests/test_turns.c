@@ -72,16 +72,20 @@ static int setup(void **state)
 {
     const unsigned *loops = *state;
     const struct net_conf conf = {.loops = loops == NULL ? 1 : *loops};
+
     th = test_host_new("/tmp", 1);
     host = *test_host_for(th, "net");
     host.clock_us = frozen_clock;
     clock_us = NOW_US;
+
     for (int i = 0; i < FRAMES_EVENTS; i++) {
         assert_int_equal(sem_init(&frames.events[i], 0, 0), 0);
     }
+
     frames.file = memfd_create("pattern", MFD_CLOEXEC);
     assert_int_equal(ftruncate(frames.file, sizeof pattern), 0);
     assert_int_equal(net_new(&host, &conf, &frames_protocol, &frames, &net, NULL), STI_OK);
+
     net_current_loop = net->loops;
     conn = admit(pair);
     pass();
@@ -91,6 +95,7 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
+
     atomic_store(&net->loops->stop_requested, STOP_ABORT);
     net_loop_pass(net->loops);
     net_current_loop = NULL;
@@ -105,13 +110,17 @@ static void test_a_full_address_keeps_few_refused_connections(void **state)
 {
     int fds[MANY][2];
     (void)state;
+
     net->conf.connections_per_address_max = 1;
     frames.ignores_refusal = true; /* as if they waited for a TLS handshake */
+
     for (int i = 0; i < MANY; i++) {
         (void)admit(fds[i]);
     }
+
     assert_int_equal(atomic_load(&net->connections), 1 + 64);
     frames.ignores_refusal = false;
+
     for (int i = 0; i < MANY; i++) {
         (void)close(fds[i][1]);
     }
@@ -124,10 +133,12 @@ static void check_admitted(size_t max)
     int fds[2 * PAIRS][2];
     net->conf.connections_per_address_max = 1;
     frames.ignores_refusal = true;
+
     for (size_t i = 0; i < PAIRS; i++) {
         size_t admitted = 0;
         (void)admit(fds[2 * i]);
         (void)admit_from(1000 + i, fds[2 * i + 1]);
+
         LIST_FOR_EACH (open, &net->loops->conns, struct net_conn, loop_node) {
             if (open->refusal == NULL) {
                 net_unauthenticated_leave(open, 0);
@@ -137,6 +148,7 @@ static void check_admitted(size_t max)
         }
         assert_in_range(admitted, 2, max);
     }
+
     frames.ignores_refusal = false;
     for (int i = 0; i < 2 * PAIRS; i++) {
         (void)close(fds[i][1]);
@@ -153,6 +165,7 @@ static void test_a_refused_connection_frees_no_place(void **state)
 static void test_refused_connections_do_not_raise_the_limit_of_all_listeners(void **state)
 {
     (void)state;
+
     net->conf.descriptors.limit = 1600; /* 1,200 for connections, 100 for segments */
     net->conf.descriptors.connections =
         host.metric(host.ctx, STI_METRIC_GAUGE, "streamit_connections", NULL, "All.");
@@ -189,14 +202,17 @@ static void crowd_close(void)
 static void test_slow_searches_evict_several_connections(void **state)
 {
     (void)state;
+
     net->conf.connections_max = 1 + CROWD;
     crowd_add(CROWD + 1, OTHER);
     assert_int_equal(atomic_load(&net->evicted), 1);
+
     atomic_store(&net->searches_paid_us, clock_us + 40000);
     for (int i = 0; i < 2; i++) {
         crowd_add(1, OTHER);
         assert_int_equal(atomic_load(&net->evicted), 3);
     }
+
     assert_false(conn->closed);
     crowd_close();
 }
@@ -204,6 +220,7 @@ static void test_slow_searches_evict_several_connections(void **state)
 static void test_slow_searches_pause_the_listener(void **state)
 {
     (void)state;
+
     net->conf.connections_max = 1 + CROWD;
     crowd_add(CROWD, OTHER);
     clock_step_us = 20000;
@@ -211,16 +228,19 @@ static void test_slow_searches_pause_the_listener(void **state)
     clock_step_us = 0;
     net_accept(net->loops);
     assert_true(net->loops->accept_paused);
+
     clock_us = atomic_load(&net->searches_paid_us);
     pass();
     net_accept(net->loops);
     assert_false(net->loops->accept_paused);
+
     crowd_close();
 }
 
 static void test_a_long_pass_is_no_debt_of_searches(void **state)
 {
     (void)state;
+
     pass();
     clock_us += 100000;
     atomic_store(&net->searches_paid_us, clock_us + 1000);
@@ -245,6 +265,7 @@ static void test_a_small_listener_leaves_evictions_to_the_large_one(void **state
     share_limit(CROWD - OWN);
     crowd_add(OWN - 1 + CROWD / 16, OTHER);
     assert_int_equal(atomic_load(&net->evicted), 0);
+
     crowd_add(1, OTHER); /* the other listener has made no room */
     assert_int_equal(atomic_load(&net->evicted), 1);
     crowd_close();
@@ -260,6 +281,7 @@ static void test_descriptors_that_segments_have_borrowed_count_as_connections(vo
     net->conf.descriptors.segments = &segments;
     crowd_add(OWN - 1 + CROWD / 16, OTHER);
     assert_int_equal(atomic_load(&net->evicted), 0);
+
     crowd_add(1, OTHER);
     assert_int_equal(atomic_load(&net->evicted), 1);
     crowd_close();
@@ -295,6 +317,7 @@ static void test_an_address_with_most_connections_evicts_none_on_other_loops(voi
 {
     int fds[4][2];
     (void)state;
+
     net->conf.connections_max = 4;
     for (int i = 0; i < 4; i++) {
         LIST_FOR_EACH (open, &net->loops->conns, struct net_conn, loop_node) {
@@ -303,8 +326,10 @@ static void test_an_address_with_most_connections_evicts_none_on_other_loops(voi
         }
         (void)admit(fds[i]);
     }
+
     assert_int_equal(atomic_load(&net->refused), 1);
     assert_int_equal(atomic_load(&net->loops[1].signals), 0);
+
     for (int i = 0; i < 4; i++) {
         (void)close(fds[i][1]);
     }
@@ -320,23 +345,29 @@ static void test_waiting_buffers_cost_no_memory_and_little_time(void **state)
     struct resource_pool counted;
     (void)state;
     pool_init(&counted, &(struct pool_limits){.per_client = LEN});
+
     struct pool_account *account = pool_open(&counted, "eve");
     struct net_buffer *used = net_buffer_new(conn, account, LEN, 0);
     memset(used->data, 1, LEN);
     net_buffer_free(used);
+
     for (int i = 0; i < MANY; i++) {
         buffers[i] = net_buffer_new(conn, account, i == 0 ? 1 : LEN, 0);
         assert_int_equal(net_buffer_fund(buffers[i], &waiters[i], NULL), i == 0);
     }
+
     assert_ptr_equal(buffers[1], used);
     assert_int_equal(used->data[page], 0);
     assert_int_equal(used->data[LEN - 1], 0);
+
     pass();
     assert_int_equal(length_of(&net->loops->waiters), 32);
+
     for (int i = 0; i < MANY; i++) {
         net_waiter_cancel(&waiters[i]);
         net_buffer_free(buffers[i]);
     }
+
     pool_close(account);
     pool_fini(&counted);
 }
@@ -346,6 +377,7 @@ static void test_a_reset_closes_a_connection_that_is_no_longer_read(void **state
     int fds[2];
     (void)state;
     struct net_conn *refused = admit(fds);
+
     refused->lacks_tls = true;
     refused->refused_bytes = 8192;
     pass();
@@ -360,6 +392,7 @@ static void test_unused_sizes_cannot_fill_the_pool(void **state)
     (void)state;
     net_buffer_free(net_buffer_new(conn, NULL, POOL_BYTES - LEN, 0));
     assert_int_equal(atomic_load(&net->pool.bytes), POOL_BYTES);
+
     struct net_buffer *buffer = net_buffer_new(conn, NULL, LEN, 0);
     buffer->data[0] = 1;
     net_buffer_free(buffer);
@@ -375,10 +408,12 @@ static void test_a_closed_connection_has_no_event_although_its_socket_has_a_copy
     struct epoll_event event;
     int fds[2];
     (void)state;
+
     net_conn_close(admit(fds));
     int copy = dup(fds[0]);
     pass();
     assert_int_equal(atomic_load(&net->connections), 1);
+
     (void)close(fds[1]);
     assert_int_equal(epoll_wait(net->loops->epoll_fd, &event, 1, 0), 0);
     (void)close(copy);
@@ -399,9 +434,11 @@ static void test_the_sanitizer_sees_into_an_arena(void **state)
     struct net_arena arena = {0};
     uint8_t *at[COUNT];
     (void)state;
+
     for (size_t i = 0; i < COUNT; i++) {
         at[i] = net_arena_alloc_raw(&arena, lens[i]);
     }
+
     for (size_t i = 0; i < COUNT; i++) {
         assert_handed_out(at[i], lens[i]);
     }
@@ -412,6 +449,7 @@ static void test_the_sanitizer_sees_into_the_pool(void **state)
 {
     uint8_t *data = NULL;
     (void)state;
+
     for (size_t len = 100003; len > 100000; len--) {
         struct net_buffer *buffer = net_buffer_new(conn, NULL, len, 0);
         assert_true(data == NULL || data == buffer->data);
@@ -421,6 +459,7 @@ static void test_the_sanitizer_sees_into_the_pool(void **state)
         assert_true(__asan_address_is_poisoned(data));
         assert_true(__asan_address_is_poisoned(&buffer->shared));
     }
+
     net_pool_trim(&net->pool, 0, true);
     assert_false(__asan_address_is_poisoned(data)); /* the next mapping may get this address */
 }
@@ -450,6 +489,7 @@ static void set_quota(uint32_t ms)
     static const struct sti_broker broker = {
         .iface.struct_size = sizeof broker, .limits_time = limits_time, .charge_time = charge_time};
     static const struct sti_binding binding = {.vtable = &broker.iface};
+
     net->conf.broker = &binding;
     has_quota = true;
     charged_us = 0;
@@ -469,6 +509,7 @@ static void test_time_is_measured_only_for_a_quota(void **state)
 {
     struct net_task task = {.run = work};
     (void)state;
+
     set_quota(0);
     for (int i = 0; i < 2; i++, has_quota = false) {
         assert_true(net_post(conn, &task));
@@ -488,10 +529,12 @@ static bool is_answered(void)
 static void test_a_client_far_over_its_time_is_muted_for_a_second(void **state)
 {
     (void)state;
+
     set_quota(1000);
     assert_true(is_answered());
     throttle_ms = 5000;
     assert_true(is_answered());
+
     clock_us += 900000;
     assert_false(is_answered());
     clock_us += 100000;

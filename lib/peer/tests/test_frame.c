@@ -25,6 +25,7 @@ static struct peerconn_frame call_frame(void)
 static struct peerconn_frame hello_frame(int status)
 {
     struct peerconn_frame frame = {.kind = PEERCONN_HELLO, .id = 1 << 20, .status = status};
+
     frame.hello = (struct peerconn_hello){
         .major = 0, .minor = 2, .node_id = 5, .expected_id = -1, .incarnation = UINT64_MAX - 1};
     (void)snprintf(frame.hello.cluster_id, sizeof frame.hello.cluster_id, "%s",
@@ -47,14 +48,17 @@ static size_t flatten(const struct peerconn_frame *frame, const char *payload, u
     struct sti_slice slice = sti_slice_borrow(payload, strlen(payload));
     struct peerconn_message *message = peerconn_message_new(frame, &slice, 1);
     size_t len = 0;
+
     assert_non_null(message);
     for (uint32_t i = 0; i < message->slice_count; i++) {
         memcpy(out + len, message->slices[i].data, (size_t)message->slices[i].len);
         len += (size_t)message->slices[i].len;
     }
+
     assert_int_equal(len, message->len);
     assert_int_equal(message->payload_len, strlen(payload));
     assert_int_equal(message->copied, strlen(payload));
+
     peerconn_message_free(message);
     assert_true(len >= PEERCONN_FIXED_BYTES);
     return len < PEERCONN_FIXED_BYTES ? PEERCONN_FIXED_BYTES : len; /* for the analyser, too */
@@ -65,9 +69,11 @@ static uint32_t cut(const uint8_t *bytes, size_t len, size_t step, struct sti_sl
                     uint8_t **memory)
 {
     uint32_t count = 0;
+
     *memory = malloc(len == 0 ? 1 : len);
     assert_non_null(*memory);
     memcpy(*memory, bytes, len);
+
     for (size_t pos = 0; pos < len; pos += step) {
         slices[count++] = sti_slice_borrow(*memory + pos, len - pos < step ? len - pos : step);
     }
@@ -82,6 +88,7 @@ static int read_one(const uint8_t *bytes, size_t len, size_t step, struct peerco
     uint8_t *memory;
     uint32_t count = cut(bytes, len, step, slices, &memory);
     struct cursor cursor = cursor_of_slices(slices, count);
+
     int rc = peerconn_frame_read(&cursor, PAYLOAD_MAX, out, &err);
     if (rc == STI_OK) {
         static struct sti_slice pieces[BYTES_MAX];
@@ -89,6 +96,7 @@ static int read_one(const uint8_t *bytes, size_t len, size_t step, struct peerco
         uint32_t wanted = (uint32_t)cursor_count_slices(&cursor, out->payload_len);
         (void)cursor_get_slices(&cursor, out->payload_len, true, pieces, wanted);
         assert_int_equal(sti_slices_len(pieces, wanted), out->payload_len);
+
         uint8_t sum = 0; /* every byte is there */
         for (uint32_t i = 0; i < wanted; i++) {
             for (uint64_t j = 0; j < pieces[i].len; j++) {
@@ -100,6 +108,7 @@ static int read_one(const uint8_t *bytes, size_t len, size_t step, struct peerco
         assert_int_equal(rc, STI_E_CORRUPT_BATCH);
         assert_true(err.msg[0] != '\0');
     }
+
     *left = cursor.left;
     free(memory);
     return rc;
@@ -112,6 +121,7 @@ static void frames_are_read_again(void **state)
                                       hello_frame(STI_E_PERMISSION_DENIED), response_frame(0),
                                       response_frame(STI_E_OFFSET_OUT_OF_RANGE)};
     const char *const payloads[] = {"a payload", "", "", "an answer", ""};
+
     for (size_t i = 0; i < sizeof frames / sizeof frames[0]; i++) {
         uint8_t bytes[BYTES_MAX];
         size_t len = flatten(&frames[i], payloads[i], bytes);
@@ -128,6 +138,7 @@ static void frames_are_read_again(void **state)
             assert_string_equal(got.method, frames[i].method);
             assert_string_equal(got.text, frames[i].text);
             assert_int_equal(got.payload_len, strlen(payloads[i]));
+
             if (got.kind == PEERCONN_HELLO) {
                 assert_string_equal(got.hello.cluster_id, frames[i].hello.cluster_id);
                 assert_int_equal(got.hello.node_id, 5);
@@ -147,6 +158,7 @@ static void several_frames_share_a_message(void **state)
     size_t first = flatten(&call, "one", bytes);
     size_t len = first + flatten(&response, "two", bytes + first);
     uint64_t left;
+
     assert_int_equal(read_one(bytes, len, 7, &got, &left), STI_OK);
     assert_int_equal(left, len - first);
 }
@@ -155,6 +167,7 @@ static void what_is_cut_short_is_refused(void **state)
 {
     (void)state;
     struct peerconn_frame frames[] = {call_frame(), hello_frame(0), response_frame(STI_E_IO)};
+
     for (size_t i = 0; i < 3; i++) {
         uint8_t bytes[BYTES_MAX];
         size_t len = flatten(&frames[i], i == 0 ? "payload" : "", bytes);
@@ -173,6 +186,7 @@ static void refused(const struct peerconn_frame *frame, const char *payload, siz
     struct peerconn_frame got;
     uint64_t left;
     size_t len = flatten(frame, payload, bytes);
+
     bytes[at] = value;
     assert_int_equal(read_one(bytes, len, 1000, &got, &left), STI_E_CORRUPT_BATCH);
 }
@@ -181,6 +195,7 @@ static void each_field_is_checked(void **state)
 {
     (void)state;
     struct peerconn_frame call = call_frame(), hello = hello_frame(0), response = response_frame(0);
+
     refused(&call, "x", 0, 23); /* shorter than its fixed part */
     refused(&call, "x", 0, 30); /* ends within a name */
     refused(&call, "x", 3, 1);  /* longer than the message */
@@ -209,10 +224,12 @@ static void a_large_payload_is_refused(void **state)
     uint8_t bytes[BYTES_MAX];
     struct peerconn_frame call = call_frame(), got;
     uint64_t left;
+
     memset(payload, 'p', sizeof payload - 1);
     payload[sizeof payload - 1] = '\0';
     size_t len = flatten(&call, payload, bytes);
     assert_int_equal(read_one(bytes, len, 1000, &got, &left), STI_E_CORRUPT_BATCH);
+
     payload[PAYLOAD_MAX] = '\0';
     len = flatten(&call, payload, bytes);
     assert_int_equal(read_one(bytes, len, 1000, &got, &left), STI_OK);
@@ -226,6 +243,7 @@ static void a_sentence_is_made_text(void **state)
     struct peerconn_frame response = response_frame(STI_E_IO), got;
     uint64_t left;
     size_t len = flatten(&response, "", bytes);
+
     bytes[PEERCONN_FIXED_BYTES] = 0;
     bytes[PEERCONN_FIXED_BYTES + 1] = 0x1b;
     assert_int_equal(read_one(bytes, len, 1000, &got, &left), STI_OK);
@@ -238,20 +256,24 @@ static void random_bytes_are_safe(void **state)
     uint64_t random = 1;
     struct peerconn_frame frames[] = {call_frame(), hello_frame(STI_E_IO), response_frame(0)};
     unsigned taken = 0;
+
     for (unsigned round = 0; round < RANDOM_ROUNDS; round++) {
         uint8_t bytes[BYTES_MAX];
         struct peerconn_frame got;
         uint64_t left;
         size_t len = flatten(&frames[round % 3], round % 3 == 1 ? "" : "payload", bytes);
+
         random = random * UINT64_C(6364136223846793005) + UINT64_C(1442695040888963407);
         unsigned changes = 1 + (unsigned)(random >> 61);
         for (unsigned i = 0; i < changes; i++) {
             random = random * UINT64_C(6364136223846793005) + UINT64_C(1442695040888963407);
             bytes[(random >> 40) % len] = (uint8_t)(random >> 33);
         }
+
         len -= (random >> 50) % 8 == 0 ? (random >> 20) % len : 0;
         taken += read_one(bytes, len, 1 + (random >> 55) % 40, &got, &left) == STI_OK ? 1 : 0;
     }
+
     assert_true(taken > 0 && taken < RANDOM_ROUNDS);
 }
 

@@ -21,6 +21,7 @@ static int setup(void **state)
                                           "rule\tCert:app\ttopic\tab-secret*\twrite\tdeny",
                                           "rule\tCert:app\ttopic\tb-exactly\twrite\tallow"};
     (void)state;
+
     for (size_t i = 0; i < STI_METRIC_SHARDS; i++) {
         pthread_mutex_init(&acl.shards[i].mu, NULL);
     }
@@ -43,6 +44,7 @@ static bool may_write(int resource, const char *name)
 static void test_the_longest_rules_apply(void **state)
 {
     (void)state;
+
     assert_true(may_write(STI_RESOURCE_TOPIC, "ab-secre"));
     assert_false(may_write(STI_RESOURCE_TOPIC, "ab-secret"));
     assert_false(may_write(STI_RESOURCE_TOPIC, "ab-secret-and-more"));
@@ -62,6 +64,7 @@ static void test_the_rest_of_a_long_name_is_not_read(void **state)
     size_t page = (size_t)sysconf(_SC_PAGESIZE);
     char *pages = mmap(NULL, 2 * page, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     (void)state;
+
     assert_ptr_not_equal(pages, MAP_FAILED);
     memset(pages, 'a', page);
     assert_int_equal(mprotect(pages + page, page, PROT_NONE), 0);

@@ -45,6 +45,7 @@ static void publish(int key)
     char *first = cjose_jwk_to_json(keys[key], false, NULL);
     char *second = cjose_jwk_to_json(keys[SYMMETRIC], true, NULL);
     FILE *out = fopen(file, "w");
+
     assert_true(fprintf(out, "{\"keys\":[%s,%s]}", first, second) > 0);
     assert_int_equal(fclose(out), 0);
     free(first);
@@ -59,6 +60,7 @@ static struct jwt sign(int key, const char *claims)
         json_pack("{ss ss}", "alg", key == SYMMETRIC ? "HS256" : "ES256", "kid", kids[key]);
     cjose_jws_t *jws =
         cjose_jws_sign(keys[key], header, (const uint8_t *)claims, strlen(claims), NULL);
+
     assert_true(cjose_jws_export(jws, &text, NULL));
     (void)snprintf(jwt.text, sizeof jwt.text, "%s", text);
     cjose_jws_release(jws);
@@ -70,6 +72,7 @@ static int present(const char *mechanism, const char *text)
 {
     const struct sti_credentials from = {
         .mechanism = mechanism, .secret = text, .secret_len = (uint32_t)strlen(text), .peer = peer};
+
     return oidc_is_session(&from)
                ? oidc_grant_of_session(oidc, &from, &grant, NULL)
                : oidc_grant_of_jwt(oidc, &from, (struct oidc_text){text, strlen(text)}, &grant,
@@ -84,6 +87,7 @@ static int bearer(struct jwt jwt)
 static int set_up(void **state)
 {
     (void)state;
+
     folder = test_dir_new("oidc");
     (void)snprintf(file, sizeof file, "%s/keys", folder);
     test_host = test_host_new(folder, 1);
@@ -102,14 +106,17 @@ static int set_up(void **state)
     oidc = calloc(1, sizeof *oidc);
     oidc->host = &host;
     oidc->conf = &conf;
+
     for (size_t i = 0; i < OIDC_SHARDS; i++) {
         pthread_mutex_init(&oidc->shards[i].mu, NULL);
     }
+
     for (int i = 0; i < KEYS; i++) {
         keys[i] = i == SYMMETRIC ? cjose_jwk_create_oct_random(256, NULL)
                                  : cjose_jwk_create_EC_random(CJOSE_JWK_EC_P_256, NULL);
         assert_true(cjose_jwk_set_kid(keys[i], kids[i], strlen(kids[i]), NULL));
     }
+
     publish(OLD);
     (void)oidc_refresh_run(oidc);
     return 0;
@@ -118,9 +125,11 @@ static int set_up(void **state)
 static int tear_down(void **state)
 {
     (void)state;
+
     for (int i = 0; i < KEYS; i++) {
         (void)cjose_jwk_release(keys[i]);
     }
+
     oidc_keys_install(oidc, NULL);
     free(oidc);
     test_host_free(test_host);
@@ -141,9 +150,11 @@ static void test_claims_are_checked(void **state)
         CLAIMS("\"exp\":2000,\"nbf\":\"1\""),
         "[]"};
     (void)state;
+
     for (size_t i = 0; i < sizeof refused / sizeof *refused; i++) {
         assert_int_equal(bearer(sign(OLD, refused[i])), STI_E_UNAUTHENTICATED);
     }
+
     assert_int_equal(bearer(sign(OLD, CLAIMS("\"exp\":1e300,\"nbf\":1030"))), STI_OK);
     assert_string_equal(grant.name, "app");
     conf.principal_claim = "azp";
@@ -163,14 +174,17 @@ static void test_a_cached_token_and_its_session_end_at_exp(void **state)
     const struct jwt jwt = sign(OLD, VALID);
     char session[STI_TOKEN_MAX + 1];
     (void)state;
+
     now_us = 2000 * SECOND_US - 1;
     assert_int_equal(bearer(jwt), STI_OK);
     oidc_session_write(oidc, &grant, session);
     assert_int_equal(present("session", session), STI_OK);
+
     now_us++;
     assert_int_equal(bearer(jwt), STI_E_UNAUTHENTICATED);
     assert_int_equal(present("session", session), STI_E_UNAVAILABLE);
     assert_int_equal(present(STI_OAUTHBEARER, jwt.text), STI_E_UNAVAILABLE);
+
     now_us += 30 * SECOND_US;
     assert_int_equal(present(STI_OAUTHBEARER, jwt.text), STI_E_UNAUTHENTICATED);
 }
@@ -179,12 +193,14 @@ static void test_a_session_cannot_be_changed(void **state)
 {
     char session[STI_TOKEN_MAX + 1];
     (void)state;
+
     assert_int_equal(bearer(sign(OLD, VALID)), STI_OK);
     memset(grant.name, 'x', OIDC_NAME_MAX);
     oidc_session_write(oidc, &grant, session);
     assert_int_equal(present("session", session), STI_OK);
     assert_int_equal(strlen(grant.name), OIDC_NAME_MAX);
     assert_int_equal(present("bearer", session), STI_E_UNAUTHENTICATED);
+
     for (char *at = session; *at != '\0'; at++) {
         char old = *at;
         *at = old == 'A' ? 'B' : 'A';
@@ -215,12 +231,15 @@ static void test_a_rotation_right_after_a_fetch_refuses_nobody(void **state)
 static void test_a_new_key_with_the_old_id_is_fetched(void **state)
 {
     (void)state;
+
     (void)cjose_jwk_release(keys[OLD]);
     keys[OLD] = cjose_jwk_create_EC_random(CJOSE_JWK_EC_P_256, NULL);
     assert_true(cjose_jwk_set_kid(keys[OLD], kids[OLD], strlen(kids[OLD]), NULL));
+
     publish(OLD);
     const struct jwt jwt = sign(OLD, VALID);
     assert_int_equal(bearer(jwt), STI_E_UNAUTHENTICATED);
+
     (void)oidc_refresh_run(oidc);
     assert_int_equal(bearer(jwt), STI_OK);
 }
@@ -230,8 +249,10 @@ static void test_a_removed_key_ends_its_grants(void **state)
     const struct jwt jwt = sign(OLD, VALID);
     char session[STI_TOKEN_MAX + 1];
     (void)state;
+
     assert_int_equal(bearer(jwt), STI_OK);
     oidc_session_write(oidc, &grant, session);
+
     for (int key = OLD; key <= NEW; key++) {
         publish(key);
         now_us += 100 * SECOND_US;
@@ -245,9 +266,11 @@ static void test_a_failed_fetch_keeps_the_keys_and_refuses_nobody(void **state)
 {
     const struct jwt rotated = sign(NEW, VALID);
     (void)state;
+
     assert_int_equal(remove(file), 0);
     now_us += 50 * SECOND_US;
     assert_int_equal(bearer(rotated), STI_E_UNAVAILABLE);
+
     (void)oidc_refresh_run(oidc);
     assert_int_equal(oidc_refresh_run(oidc), 10000);
     assert_int_equal(bearer(rotated), STI_E_UNAVAILABLE);
@@ -259,14 +282,18 @@ static void test_a_flood_uses_up_the_time_of_its_address_only(void **state)
 {
     const struct jwt cached = sign(OLD, VALID);
     (void)state;
+
     assert_int_equal(bearer(cached), STI_OK);
     tick_us = 100;
+
     for (int count = 0; present("bearer", "e30.e30.") == STI_E_UNAUTHENTICATED; count++) {
         assert_true(count < 10000);
     }
+
     tick_us = 0;
     assert_int_equal(bearer(sign(OLD, VALID)), STI_E_UNAVAILABLE);
     assert_int_equal(bearer(cached), STI_OK);
+
     /* The hash of addresses is random, so one of them may share the slot of the flood. */
     static const char *const others[] = {"10.0.0.2:1", "10.0.0.3:1", "10.0.0.4:1"};
     int served = 0;
@@ -274,6 +301,7 @@ static void test_a_flood_uses_up_the_time_of_its_address_only(void **state)
         peer = others[i];
         served += bearer(sign(OLD, VALID)) == STI_OK;
     }
+
     assert_true(served > 0);
     peer = "10.0.0.1:2";
     now_us += SECOND_US;
@@ -292,13 +320,16 @@ static void test_sasl_messages(void **state)
                                           "n,,\1auth=Bearer t\1auth=Bearer u\1\1"};
     struct oidc_sasl out;
     (void)state;
+
     for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++) {
         assert_false(oidc_sasl_parse((struct oidc_text){invalid[i], strlen(invalid[i])}, &out));
     }
+
     for (size_t len = 0; len <= strlen(valid); len++) {
         assert_int_equal(oidc_sasl_parse((struct oidc_text){valid, len}, &out),
                          len == strlen(valid));
     }
+
     assert_string_equal(out.authorization_id, "x,y=");
     assert_true(out.token.len == 1 && out.token.data[0] == 't');
 }

@@ -42,6 +42,7 @@ static uint32_t assign(struct group *g, uint32_t count)
                                          .current = before.owners};
     struct sti_err err;
     uint32_t spread = 0;
+
     for (uint32_t m = 0; m < MEMBERS; m++) {
         members[m] = (struct sti_assignment_member){.topic_count = m < count ? TOPICS : 0,
                                                     .member_id = names[m],
@@ -49,24 +50,28 @@ static uint32_t assign(struct group *g, uint32_t count)
                                                     .topics = all};
         member_list[m] = &members[m];
     }
+
     for (uint32_t t = 0; t < TOPICS; t++) {
         topics[t] = (struct sti_assignment_topic){
             .first = input.partition_count, .partition_count = g->sizes[t], .name = names[t]};
         topic_list[t] = &topics[t];
         input.partition_count += g->sizes[t];
     }
+
     assert_int_equal(cst_assign(NULL, &input, g->owners, &err), STI_OK);
     for (uint32_t t = 0; t < TOPICS; t++) {
         uint32_t held[MEMBERS] = {0}, least = UINT32_MAX, most = 0;
         for (uint32_t p = 0; p < g->sizes[t]; p++) {
             held[g->owners[topics[t].first + p]]++;
         }
+
         for (uint32_t m = 0; m < count; m++) {
             least = MIN(least, held[m]);
             most = MAX(most, held[m]);
         }
         spread = MAX(spread, most - least);
     }
+
     return spread;
 }
 

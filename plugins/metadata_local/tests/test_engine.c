@@ -44,6 +44,7 @@ static struct fixture {
 static int setup(void **state)
 {
     (void)state;
+
     memset(&fx, 0, sizeof fx);
     fault_reset();
     fx.dir = test_dir_new("mdl-engine");
@@ -77,6 +78,7 @@ static void begin(void)
 {
     struct sti_err err;
     bool fresh = is_fresh();
+
     if (begin_rc(&err) != STI_OK) {
         fail_msg("%s", err.msg);
     }
@@ -107,8 +109,10 @@ static int teardown(void **state)
 static void on_done(struct sti_proposal *proposal, int status, const struct sti_err *err)
 {
     struct call *call = (struct call *)(void *)proposal;
+
     call->status = status;
     call->runs++;
+
     if (err != NULL) {
         call->err = *err;
     }
@@ -172,11 +176,13 @@ static void test_commit_and_restart(void **state)
     (void)state;
     uint64_t term;
     int32_t leader;
+
     begin();
     assert_int_equal(fx.model.leader_calls, 1);
     assert_true(localmeta_engine_is_leader(fx.engine, &term, &leader));
     assert_int_equal(term, 1);
     assert_int_equal(leader, 1);
+
     for (uint32_t i = 1; i <= 30; i++) {
         struct call call;
         assert_int_equal(propose(&call, i), STI_OK);
@@ -184,6 +190,7 @@ static void test_commit_and_restart(void **state)
         assert_int_equal(call.proposal.index, i);
         assert_int_equal(fx.model.count, i);
     }
+
     end();
     begin();
     assert_int_equal(fx.model.count, 30);
@@ -195,12 +202,14 @@ static void test_verdict_is_passed_on(void **state)
 {
     (void)state;
     struct call call;
+
     begin();
     fx.model.verdict = STI_E_ALREADY_EXISTS;
     assert_int_equal(propose(&call, 5), STI_OK);
     assert_int_equal(await(&call), STI_E_ALREADY_EXISTS);
     assert_string_equal(call.err.msg, "the verdict");
     assert_int_equal(call.proposal.index, 1);
+
     end();
     begin();
     assert_int_equal(fx.model.count, 1); /* a verdict is no failure of the log */
@@ -211,18 +220,23 @@ static void test_refused_before_the_log(void **state)
     (void)state;
     struct call call;
     struct sti_err err;
+
     begin();
     assert_int_equal(localmeta_engine_open(fx.engine, &model_fsm, &fx.model, &err),
                      STI_E_PRECONDITION);
+
     call.proposal = (struct sti_proposal){.command = "x", .len = STI_METADATA_COMMAND_MAX + 1};
     assert_int_equal(localmeta_engine_propose(fx.engine, &call.proposal, &err),
                      STI_E_MESSAGE_TOO_LARGE);
+
     call.proposal.len = 0;
     assert_int_equal(localmeta_engine_propose(fx.engine, &call.proposal, &err),
                      STI_E_INVALID_ARGUMENT);
+
     localmeta_engine_close(fx.engine);
     assert_int_equal(propose(&call, 1), STI_E_UNAVAILABLE);
     assert_false(localmeta_engine_is_leader(fx.engine, NULL, NULL));
+
     localmeta_engine_close(fx.engine);
 }
 
@@ -230,6 +244,7 @@ static void test_largest_command(void **state)
 {
     (void)state;
     struct call call;
+
     begin();
     memset(&call, 0, sizeof call);
     sem_init(&call.answered, 0, 0);
@@ -238,6 +253,7 @@ static void test_largest_command(void **state)
         (struct sti_proposal){.command = bytes, .len = STI_METADATA_COMMAND_MAX, .done = on_done};
     assert_int_equal(localmeta_engine_propose(fx.engine, &call.proposal, NULL), STI_OK);
     assert_int_equal(await(&call), STI_OK);
+
     free(bytes);
     end();
     begin();
@@ -278,24 +294,30 @@ static void gate_reached(struct gate *gate)
 static void test_waiting_proposals_share_a_sync(void **state)
 {
     (void)state;
+
     enum { WAITING = 100 };
     static struct call first, waiting[WAITING];
     struct gate gate;
     begin();
     gate_close(&gate);
     assert_int_equal(propose(&first, 1), STI_OK);
+
     gate_reached(&gate);
     unsigned syncs = fault_count(FAULT_FDATASYNC);
+
     for (uint32_t i = 0; i < WAITING; i++) {
         assert_int_equal(propose(&waiting[i], i + 2), STI_OK);
     }
+
     assert_int_equal(fx.model.count, 0); /* nothing is applied before it is durable */
     sem_post(&gate.open);
     assert_int_equal(await(&first), STI_OK);
+
     for (uint32_t i = 0; i < WAITING; i++) {
         assert_int_equal(await(&waiting[i]), STI_OK);
         assert_int_equal(waiting[i].proposal.index, i + 2);
     }
+
     assert_int_equal(fault_count(FAULT_FDATASYNC), syncs + 1);
     for (uint32_t i = 0; i <= WAITING; i++) {
         assert_int_equal(fx.model.values[i], i + 1);
@@ -307,20 +329,25 @@ static void test_too_many_wait(void **state)
     (void)state;
     static struct call calls[6];
     struct gate gate;
+
     fx.conf.proposals_max = 3;
     begin();
     gate_close(&gate);
     assert_int_equal(propose(&calls[0], 1), STI_OK);
+
     gate_reached(&gate);
     for (uint32_t i = 1; i <= 3; i++) {
         assert_int_equal(propose(&calls[i], i + 1), STI_OK);
     }
+
     assert_int_equal(propose(&calls[4], 9), STI_E_THROTTLED);
     assert_non_null(strstr(calls[4].err.msg, "proposals_max = 3"));
     sem_post(&gate.open);
+
     for (uint32_t i = 0; i <= 3; i++) {
         assert_int_equal(await(&calls[i]), STI_OK);
     }
+
     assert_int_equal(commit(5), STI_OK);
     assert_int_equal(fx.model.count, 5);
 }
@@ -329,10 +356,12 @@ static void test_close_finishes_what_waits(void **state)
 {
     (void)state;
     static struct call calls[300];
+
     begin();
     for (uint32_t i = 0; i < 300; i++) {
         assert_int_equal(propose(&calls[i], i + 1), STI_OK);
     }
+
     localmeta_engine_close(fx.engine);
     for (uint32_t i = 0; i < 300; i++) {
         assert_int_equal(calls[i].runs, 1);
@@ -359,20 +388,25 @@ static void test_concurrent_proposals(void **state)
 {
     (void)state;
     struct proposer proposers[4];
+
     fx.conf.snapshot_log_bytes = 20000;
     begin();
+
     for (int i = 0; i < 4; i++) {
         proposers[i].failed = 0;
         assert_int_equal(pthread_create(&proposers[i].thread, NULL, propose_many, &proposers[i]),
                          0);
     }
+
     for (int i = 0; i < 4; i++) {
         pthread_join(proposers[i].thread, NULL);
         assert_int_equal(proposers[i].failed, 0);
     }
+
     static uint32_t values[400];
     assert_int_equal(fx.model.count, 400);
     assert_false(fx.model.gap);
+
     memcpy(values, fx.model.values, sizeof values);
     end();
     begin();
@@ -383,16 +417,20 @@ static void test_concurrent_proposals(void **state)
 static void test_snapshots_come_by_themselves(void **state)
 {
     (void)state;
+
     fx.conf.snapshot_log_commands = 10;
     begin();
+
     for (uint32_t i = 1; i <= 35; i++) {
         assert_int_equal(commit(i), STI_OK);
     }
+
     end();
     assert_int_equal(fx.model.snapshots, 3);
     char *folder = metalog_path_join(fx.dir, "metadata_local");
     assert_int_equal(model_files(folder, "snapshot-"), 2);
     assert_int_equal(model_files(folder, "log-"), 2);
+
     free(folder);
     begin();
     assert_int_equal(fx.model.count, 35);
@@ -402,12 +440,15 @@ static void test_snapshots_come_by_themselves(void **state)
 static void test_failed_snapshot_costs_nothing(void **state)
 {
     (void)state;
+
     fx.conf.snapshot_log_commands = 5;
     begin();
     fault_set(FAULT_RENAMEAT, 1, -1, ENOSPC);
+
     for (uint32_t i = 1; i <= 12; i++) {
         assert_int_equal(commit(i), STI_OK);
     }
+
     end();
     fault_reset();
     begin();
@@ -419,6 +460,7 @@ static void test_failed_sync_breaks(void **state)
 {
     (void)state;
     struct call call;
+
     begin();
     assert_int_equal(commit(1), STI_OK);
     fault_set(FAULT_FDATASYNC, 1, 1, EIO);
@@ -426,10 +468,12 @@ static void test_failed_sync_breaks(void **state)
     assert_int_equal(await(&call), STI_E_IO);
     assert_true((call.err.traits & STI_TRAIT_INDEFINITE) != 0);
     assert_int_equal(fx.model.count, 1); /* not applied */
+
     unsigned syncs = fault_count(FAULT_FDATASYNC);
     assert_int_equal(propose(&call, 3), STI_E_UNAVAILABLE);
     assert_non_null(strstr(call.err.msg, "position 1024: syncing it"));
     assert_int_equal(fault_count(FAULT_FDATASYNC), syncs); /* and never tried again */
+
     end();
     begin();
     assert_true(fx.model.count == 1 || fx.model.count == 2);
@@ -441,19 +485,24 @@ static void test_failed_sync_refuses_those_that_wait(void **state)
     (void)state;
     static struct call calls[4];
     struct gate gate;
+
     begin();
     gate_close(&gate);
     fault_set(FAULT_FDATASYNC, 1, 1, EIO);
     assert_int_equal(propose(&calls[0], 1), STI_OK);
+
     gate_reached(&gate);
     for (uint32_t i = 1; i < 4; i++) {
         assert_int_equal(propose(&calls[i], i + 1), STI_OK);
     }
+
     sem_post(&gate.open);
     assert_int_equal(await(&calls[0]), STI_E_IO);
+
     for (uint32_t i = 1; i < 4; i++) {
         assert_int_equal(await(&calls[i]), STI_E_UNAVAILABLE);
     }
+
     assert_int_equal(fx.model.count, 0);
     assert_int_equal(test_host_logged(fx.th, "metadata_broken"), 1);
 }
@@ -462,6 +511,7 @@ static void test_full_disk_changes_nothing(void **state)
 {
     (void)state;
     struct call call;
+
     begin();
     assert_int_equal(commit(1), STI_OK);
     fault_partial(100);
@@ -470,6 +520,7 @@ static void test_full_disk_changes_nothing(void **state)
     assert_int_equal(await(&call), STI_E_DISK_FULL);
     assert_int_equal(fx.model.count, 1);
     assert_int_equal(commit(3), STI_OK);
+
     end();
     begin();
     assert_int_equal(fx.model.count, 2);
@@ -483,27 +534,34 @@ static void test_reserved_space_is_used_when_full(void **state)
     (void)state;
     struct call call;
     uint32_t committed = 0, all = 64 * 1024 / METALOG_SECTOR;
+
     begin();
     fault_set(FAULT_FALLOCATE, 1, -1, ENOSPC);
+
     while (committed < all && commit(committed + 1) == STI_OK) {
         committed++;
     }
+
     assert_int_equal(committed, all / 2);
     assert_int_equal(propose(&call, 7), STI_OK);
     assert_int_equal(await(&call), STI_E_DISK_FULL);
     assert_string_equal(call.err.msg, "metadata_local: the disk is full; the remaining reserve is "
                                       "kept for commands that free space");
+
     for (; committed < all; committed++) {
         assert_int_equal(commit_freeing(committed + 1), STI_OK);
         assert_int_equal(commit(7), STI_E_DISK_FULL);
     }
+
     assert_int_equal(commit_freeing(7), STI_E_DISK_FULL);
     assert_int_equal(fx.model.count, all);
     fault_reset();
     assert_int_equal(commit(committed + 1), STI_OK);
+
     end();
     begin();
     assert_int_equal(fx.model.count, all + 1);
+
     for (uint32_t i = 0; i <= all; i++) {
         assert_int_equal(fx.model.values[i], i + 1);
     }
@@ -514,19 +572,24 @@ static void test_a_full_disk_parts_a_group(void **state)
 {
     (void)state;
     struct call calls[40];
+
     begin();
     fault_set(FAULT_FALLOCATE, 1, -1, ENOSPC);
+
     for (uint32_t i = 0; i < 64 * 1024 / METALOG_SECTOR / 2; i++) {
         assert_int_equal(commit(1), STI_OK);
     }
+
     size_t before = fx.model.count;
     for (uint32_t i = 0; i < 40; i++) {
         assert_int_equal(propose_with(&calls[i], i, i % 2 == 0 ? STI_PROPOSAL_FREES_SPACE : 0),
                          STI_OK);
     }
+
     for (uint32_t i = 0; i < 40; i++) {
         assert_int_equal(await(&calls[i]), i % 2 == 0 ? STI_OK : STI_E_DISK_FULL);
     }
+
     assert_int_equal(fx.model.count, before + 20);
     for (uint32_t i = 0; i < 20; i++) {
         assert_int_equal(fx.model.values[before + i], 2 * i);
@@ -538,23 +601,29 @@ static void test_a_full_disk_parts_a_group(void **state)
 static void test_the_reserve_outlives_a_stop(void **state)
 {
     (void)state;
+
     fx.conf.snapshot_log_commands = 30;
     begin();
     assert_int_equal(commit(1), STI_OK);
+
     end();
     assert_true(allocated(0) >= 64 * 1024);
     fault_set(FAULT_FALLOCATE, 1, -1, ENOSPC);
     begin();
+
     for (uint32_t i = 2; i <= 25; i++) {
         assert_int_equal(commit_freeing(i), STI_OK);
     }
+
     end();
     assert_true(allocated(0) >= 64 * 1024);
     fault_reset();
     begin();
+
     for (uint32_t i = 26; i <= 31; i++) {
         assert_int_equal(commit(i), STI_OK);
     }
+
     end();
     assert_int_equal(fx.model.count, 31);
     assert_true(allocated(0) < 40 * METALOG_SECTOR);
@@ -567,24 +636,29 @@ static void test_file_size_limit(void **state)
     (void)state;
     struct rlimit old, limit;
     uint32_t committed = 0;
+
     begin();
     assert_int_equal(getrlimit(RLIMIT_FSIZE, &old), 0);
     void (*handler)(int) = signal(SIGXFSZ, SIG_IGN);
     limit = old;
     limit.rlim_cur = 128 * 1024;
     assert_int_equal(setrlimit(RLIMIT_FSIZE, &limit), 0);
+
     while (committed < 1000 && commit(committed + 1) == STI_OK) {
         committed++;
     }
+
     int refused = commit(7);
     assert_int_equal(setrlimit(RLIMIT_FSIZE, &old), 0);
     (void)signal(SIGXFSZ, handler);
     assert_int_equal(refused, STI_E_DISK_FULL);
     assert_int_equal(committed, 128 * 1024 / METALOG_SECTOR - 1); /* all but the header's sector */
     assert_int_equal(commit(committed + 1), STI_OK);
+
     end();
     begin();
     assert_int_equal(fx.model.count, committed + 1);
+
     for (uint32_t i = 0; i <= committed; i++) {
         assert_int_equal(fx.model.values[i], i + 1);
     }
@@ -595,13 +669,16 @@ static void test_group_that_does_not_fit_is_split(void **state)
     (void)state;
     static struct call calls[4];
     struct gate gate;
+
     begin();
     gate_close(&gate);
     assert_int_equal(propose(&calls[0], 1), STI_OK);
+
     gate_reached(&gate);
     for (uint32_t i = 1; i < 4; i++) {
         assert_int_equal(propose(&calls[i], i + 1), STI_OK);
     }
+
     fault_set(FAULT_PWRITE, 1, 2, ENOSPC); /* the group, and the first of them by itself */
     sem_post(&gate.open);
     assert_int_equal(await(&calls[0]), STI_OK);
@@ -617,10 +694,12 @@ static void test_corruption_at_open(void **state)
     (void)state;
     struct sti_err err;
     size_t len;
+
     begin();
     for (uint32_t i = 1; i <= 3; i++) {
         assert_int_equal(commit(i), STI_OK);
     }
+
     end();
     char *folder = metalog_path_join(fx.dir, "metadata_local");
     uint8_t *bytes = model_load(folder, "log-00000000000000000000", &len);
@@ -638,12 +717,14 @@ static void test_first_log_is_tried_again(void **state)
 {
     (void)state;
     struct sti_err err;
+
     fault_set(FAULT_RENAMEAT, 1, -1, ENOSPC);
     assert_int_equal(begin_rc(&err), STI_OK);
     assert_int_equal(commit(1), STI_E_DISK_FULL);
     assert_int_equal(commit(1), STI_E_DISK_FULL);
     assert_true(test_host_logged(fx.th, "metadata_log_not_begun") >= 2);
     assert_int_equal(fx.model.count, 0);
+
     fault_reset();
     assert_int_equal(commit(1), STI_OK);
     end();
@@ -657,10 +738,12 @@ static void test_first_log_in_doubt_breaks(void **state)
 {
     (void)state;
     struct sti_err err;
+
     fault_set(FAULT_FSYNC, 2, 1, EIO); /* the first is the folder above */
     assert_int_equal(begin_rc(&err), STI_OK);
     assert_true(test_host_wait_logged(fx.th, "metadata_broken", 1) >= 1);
     assert_int_equal(commit(1), STI_E_UNAVAILABLE);
+
     end();
     fault_reset();
     assert_int_equal(begin_rc(&err), STI_OK);

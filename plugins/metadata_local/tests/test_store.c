@@ -32,6 +32,7 @@ static struct fixture {
 static int setup(void **state)
 {
     (void)state;
+
     memset(&fx, 0, sizeof fx);
     fault_reset();
     fx.data_dir = test_dir_new("mdl-store");
@@ -53,6 +54,7 @@ static int start(void)
     memset(&fx.model, 0, sizeof fx.model);
     sti_err_clear(&fx.err);
     bool uncertain;
+
     int rc = localmeta_store_open(&fx.store, fx.data_dir, "local", RESERVE, &model_fsm, &fx.model,
                                   &fx.err);
     if (rc == STI_OK && fx.store.needs_log) {
@@ -70,6 +72,7 @@ static int put(bool *uncertain)
 {
     uint8_t bytes[40] = {0};
     struct metalog_command command = {.data = bytes, .len = sizeof bytes};
+
     store_be32(bytes, (uint32_t)fx.store.log.end_index + 1);
     int rc = metalog_log_append(&fx.store.log, &command, 1, uncertain, &fx.err);
     if (rc == STI_OK) {
@@ -118,6 +121,7 @@ static void flip(const char *name, size_t pos)
 {
     size_t len;
     uint8_t *bytes = model_load(fx.dir, name, &len);
+
     assert_true(pos < len);
     bytes[pos] ^= 0x10;
     model_store(fx.dir, name, bytes, len);
@@ -134,6 +138,7 @@ static void drop(const char *name)
 static void test_restart(void **state)
 {
     (void)state;
+
     assert_int_equal(start(), STI_OK);
     restart_and_check(0);
     put_many(5);
@@ -141,6 +146,7 @@ static void test_restart(void **state)
     snapshot();
     restart_and_check(5);
     assert_int_equal(fx.model.restores, 1);
+
     put_many(3);
     restart_and_check(8);
     assert_int_equal(fx.store.recovery.commands, 3);
@@ -150,6 +156,7 @@ static void test_restart(void **state)
 static void test_old_files_go(void **state)
 {
     (void)state;
+
     assert_int_equal(start(), STI_OK);
     for (unsigned i = 0; i < 5; i++) {
         put_many(4);
@@ -157,10 +164,12 @@ static void test_old_files_go(void **state)
         assert_true(model_files(fx.dir, "snapshot-") <= 2);
         assert_true(model_files(fx.dir, "log-") <= 2);
     }
+
     put_many(1);
     restart_and_check(21);
     assert_int_equal(model_files(fx.dir, "snapshot-"), 2);
     assert_int_equal(model_files(fx.dir, "log-"), 2);
+
     snapshot();
     snapshot();
     restart_and_check(21);
@@ -170,6 +179,7 @@ static void test_old_files_go(void **state)
 static void test_foreign_and_unfinished_files(void **state)
 {
     (void)state;
+
     assert_int_equal(start(), STI_OK);
     put_many(2);
     model_store(fx.dir, "notes.txt", (const uint8_t *)"x", 1);
@@ -183,6 +193,7 @@ static void test_foreign_and_unfinished_files(void **state)
     assert_int_equal(model_files(fx.dir, "snapshot-00000000000000000009.bak"), 1);
     assert_int_equal(model_files(fx.dir, "snapshot-00000000000000000009.tmp"), 0);
     assert_int_equal(model_files(fx.dir, "log-00000000000000000009.tmp"), 0);
+
     localmeta_store_close(&fx.store);
 }
 
@@ -190,6 +201,7 @@ static void test_corrupt_snapshot_falls_back(void **state)
 {
     (void)state;
     char newest[32], older[32];
+
     assert_int_equal(start(), STI_OK);
     put_many(4);
     snapshot();
@@ -205,10 +217,12 @@ static void test_corrupt_snapshot_falls_back(void **state)
     assert_int_equal(fx.store.recovery.snapshots_corrupt, 1);
     assert_int_equal(fx.store.recovery.snapshot_index, 4);
     assert_non_null(strstr(fx.store.recovery.corruption.msg, newest));
+
     snapshot();
     assert_int_equal(model_files(fx.dir, newest), 0);
     restart_and_check(10);
     assert_int_equal(fx.store.recovery.snapshots_corrupt, 0);
+
     localmeta_store_close(&fx.store);
 }
 
@@ -216,6 +230,7 @@ static void test_only_snapshot_corrupt_replays_from_the_start(void **state)
 {
     (void)state;
     char newest[32];
+
     assert_int_equal(start(), STI_OK);
     put_many(4);
     snapshot();
@@ -232,6 +247,7 @@ static void test_both_snapshots_corrupt(void **state)
 {
     (void)state;
     char newest[32], older[32];
+
     assert_int_equal(start(), STI_OK);
     put_many(4);
     snapshot();
@@ -251,6 +267,7 @@ static void test_both_snapshots_corrupt(void **state)
 static void test_missing_log(void **state)
 {
     (void)state;
+
     assert_int_equal(start(), STI_OK);
     put_many(4);
     snapshot();
@@ -268,6 +285,7 @@ static void test_closed_log_that_lost_its_end(void **state)
     (void)state;
     char newest[32];
     size_t len;
+
     assert_int_equal(start(), STI_OK);
     put_many(4);
     snapshot();
@@ -275,6 +293,7 @@ static void test_closed_log_that_lost_its_end(void **state)
     localmeta_store_close(&fx.store);
     metalog_snapshot_name(newest, 4);
     flip(newest, 70);
+
     uint8_t *bytes = model_load(fx.dir, "log-00000000000000000000", &len);
     model_store(fx.dir, "log-00000000000000000000", bytes, len - 600);
     free(bytes);
@@ -286,14 +305,17 @@ static void test_no_new_log_for_the_snapshot(void **state)
 {
     (void)state;
     bool uncertain;
+
     assert_int_equal(start(), STI_OK);
     put_many(4);
     fault_set(FAULT_RENAMEAT, 2, 1, ENOSPC); /* the first is the snapshot's */
     assert_int_equal(localmeta_store_snapshot(&fx.store, &uncertain, &fx.err), STI_E_DISK_FULL);
     assert_false(uncertain);
+
     put_many(2);
     restart_and_check(6);
     assert_int_equal(fx.store.recovery.snapshot_index, 4);
+
     snapshot();
     put_many(1);
     restart_and_check(7);
@@ -304,11 +326,13 @@ static void test_log_that_may_not_be_seen(void **state)
 {
     (void)state;
     bool uncertain;
+
     assert_int_equal(start(), STI_OK);
     put_many(4);
     fault_set(FAULT_FSYNC, 2, 1, EIO); /* of the folder, behind the new log's name */
     assert_int_equal(localmeta_store_snapshot(&fx.store, &uncertain, &fx.err), STI_E_IO);
     assert_true(uncertain);
+
     restart_and_check(4);
     localmeta_store_close(&fx.store);
 }
@@ -316,6 +340,7 @@ static void test_log_that_may_not_be_seen(void **state)
 static void test_bad_log_behind_a_sound_snapshot(void **state)
 {
     (void)state;
+
     assert_int_equal(start(), STI_OK);
     put_many(4);
     snapshot();
@@ -324,9 +349,11 @@ static void test_bad_log_behind_a_sound_snapshot(void **state)
     flip("log-00000000000000000004", 512 + 40);
     assert_int_equal(start(), STI_E_DATA_LOSS);
     assert_non_null(strstr(fx.err.msg, "log-00000000000000000004: position 512:"));
+
     flip("log-00000000000000000004", 512 + 40);
     assert_int_equal(start(), STI_OK);
     check_state(7);
+
     localmeta_store_close(&fx.store);
 }
 
@@ -335,22 +362,27 @@ static uint64_t live(unsigned *proposed)
 {
     bool uncertain;
     uint64_t acked = 0;
+
     *proposed = 0;
     if (start() != STI_OK) {
         return 0;
     }
+
     acked = fx.store.log.end_index;
     *proposed = (unsigned)acked;
+
     for (unsigned i = 0; i < 12; i++) {
         (*proposed)++;
         if (put(&uncertain) != STI_OK) {
             break;
         }
+
         acked++;
         if (i % 4 == 3 && localmeta_store_snapshot(&fx.store, &uncertain, &fx.err) != STI_OK) {
             break;
         }
     }
+
     localmeta_store_close(&fx.store);
     return acked;
 }
@@ -359,9 +391,11 @@ static void test_death_at_every_call(void **state)
 {
     (void)state;
     unsigned proposed, total;
+
     assert_int_equal(live(&proposed), 12);
     total = fault_changes();
     assert_true(total > 50);
+
     for (unsigned nth = 1; nth <= total; nth++) {
         test_dir_remove(fx.data_dir);
         free(fx.dir);
@@ -369,12 +403,15 @@ static void test_death_at_every_call(void **state)
         fx.dir = metalog_path_join(fx.data_dir, "local");
         fault_reset();
         fault_die_at(nth);
+
         uint64_t acked = live(&proposed);
         fault_reset();
+
         int rc = start();
         if (rc != STI_OK) {
             fail_msg("died at call %u: %s", nth, fx.err.msg);
         }
+
         assert_true(fx.model.count >= acked && fx.model.count <= proposed);
         check_state(fx.model.count);
         uint64_t count = fx.model.count;
@@ -390,17 +427,22 @@ static void test_error_of_every_call_at_open(void **state)
 {
     (void)state;
     unsigned proposed;
+
     (void)live(&proposed);
     fault_reset();
     assert_int_equal(start(), STI_OK);
+
     unsigned total = fault_changes();
     localmeta_store_close(&fx.store);
+
     for (unsigned nth = 1; nth <= total; nth++) {
         fault_reset();
         fault_die_at(nth);
+
         if (start() == STI_OK) {
             localmeta_store_close(&fx.store);
         }
+
         fault_reset();
         assert_int_equal(start(), STI_OK);
         check_state(12);
@@ -412,9 +454,11 @@ static void test_error_of_every_call_at_open(void **state)
 static void test_commands_that_are_not_applied(void **state)
 {
     (void)state;
+
     assert_int_equal(start(), STI_OK);
     put_many(3);
     localmeta_store_close(&fx.store);
+
     const int verdicts[] = {STI_E_ALREADY_EXISTS, STI_E_UNKNOWN_TOPIC, STI_E_INVALID_ARGUMENT};
     for (size_t i = 0; i < sizeof verdicts / sizeof verdicts[0]; i++) {
         fx.model = (struct model){.verdict = verdicts[i]};
@@ -424,6 +468,7 @@ static void test_commands_that_are_not_applied(void **state)
         assert_int_equal(fx.model.count, 3);
         localmeta_store_close(&fx.store);
     }
+
     const int failures[] = {STI_E_UNSUPPORTED, STI_E_DATA_LOSS, STI_E_NO_MEMORY};
     for (size_t i = 0; i < sizeof failures / sizeof failures[0]; i++) {
         fx.model = (struct model){.fatal = failures[i]};

@@ -27,6 +27,7 @@ static const struct sti_metadata *metadata(void)
 void cluster_fail(struct cluster *cluster, const char *fmt, ...)
 {
     va_list args;
+
     va_start(args, fmt);
     fprintf(stderr, "seed %" PRIu64 ", %.3f s: ", cluster->seed,
             (double)virtual_host_now_us(cluster->vh) / 1e6);
@@ -60,13 +61,16 @@ static int on_apply(void *ctx, uint64_t index, const void *data, size_t len, int
     struct node *node = ctx;
     struct cluster *cluster = node->cluster;
     uint32_t command;
+
     memcpy(&command, data, sizeof command);
     if (index != node->machine.index + 1 || index >= COMMANDS_MAX) {
         cluster_fail(cluster, "node %d applies index %" PRIu64 " after %" PRIu64, (int)node->id,
                      index, node->machine.index);
     }
+
     node->machine.index = index;
     node->machine.history = mix(node->machine.history, mix(index, mix(command, len)));
+
     if (index > cluster->index_max) {
         if (cluster->commands[command].index != 0) {
             cluster_fail(cluster, "command %u is applied twice", command);
@@ -74,15 +78,18 @@ static int on_apply(void *ctx, uint64_t index, const void *data, size_t len, int
         if (cluster->commands[command].outcome == REFUSED) {
             cluster_fail(cluster, "command %u is applied after it was refused", command);
         }
+
         cluster->index_max = index;
         cluster->applied[index].command = command;
         cluster->applied[index].history = node->machine.history;
         cluster->commands[command].index = index;
     }
+
     if (cluster->applied[index].history != node->machine.history) {
         cluster_fail(cluster, "node %d applies command %u at index %" PRIu64 ", others %u",
                      (int)node->id, command, index, cluster->applied[index].command);
     }
+
     *verdict = verdict_of(command) == STI_OK
                    ? STI_OK
                    : sti_err_set(err, verdict_of(command), "verdict of %u", command);
@@ -100,9 +107,11 @@ static int on_restore(void *ctx, uint64_t index, const void *data, size_t len, s
 {
     struct node *node = ctx;
     (void)err;
+
     if (len != 5 + sizeof node->machine || memcmp(data, "state", 5) != 0) {
         cluster_fail(node->cluster, "node %d gets a malformed snapshot", (int)node->id);
     }
+
     memcpy(&node->machine, (const uint8_t *)data + 5, sizeof node->machine);
     if (node->machine.index != index ||
         node->machine.history != node->cluster->applied[index].history) {
@@ -121,6 +130,7 @@ static void on_leadership(void *ctx, bool leader, uint64_t term)
                          term);
         }
     }
+
     if (leader == (node->leads != 0)) {
         cluster_fail(cluster, "node %d is told twice whether it leads", (int)node->id);
     }
@@ -150,14 +160,17 @@ static void *conf_of(const struct sti_plugin *plugin, const char *const *sets)
     if (conf == NULL) {
         abort();
     }
+
     for (const struct sti_option *const *opt = plugin->options; *opt != NULL; opt++) {
         const char *text = (*opt)->def;
         size_t len = strlen((*opt)->key);
+
         for (const char *const *set = sets; set != NULL && *set != NULL; set++) {
             if (strncmp(*set, (*opt)->key, len) == 0 && (*set)[len] == '=') {
                 text = *set + len + 1;
             }
         }
+
         if ((*opt)->type == STI_OPT_INT) {
             char *end;
             int64_t value = strtoll(text, &end, 10) * (*end == 'M' ? 1 << 20 : 1);
@@ -168,6 +181,7 @@ static void *conf_of(const struct sti_plugin *plugin, const char *const *sets)
             memcpy(conf + (*opt)->offset, &text, sizeof text);
         }
     }
+
     return conf;
 }
 
@@ -177,10 +191,12 @@ static void *instance_start(struct node *node, const struct sti_plugin *plugin, 
     const struct sti_host *host = virtual_node_host(node->process, name);
     struct sti_err err;
     void *self;
+
     if (plugin->life->create(host, conf_of(plugin, sets), &self, &err) != STI_OK ||
         plugin->life->start(self, &err) != STI_OK) {
         cluster_fail(node->cluster, "node %d does not start %s: %s", (int)node->id, name, err.msg);
     }
+
     virtual_node_provide(node->process, name, plugin->provides[0], self);
     return self;
 }
@@ -196,6 +212,7 @@ void node_start(struct node *node)
                                    .last_end = node->last_end,
                                    .cluster = cluster->addresses,
                                    .cluster_count = cluster->listed};
+
     node->process = virtual_node_new(cluster->vh, &facts, node->cluster_id);
     node->machine = (struct machine){0};
     node->leads = 0;
@@ -203,6 +220,7 @@ void node_start(struct node *node)
     (void)snprintf(seed, sizeof seed, "seed=%" PRIu64, cluster->seed);
     (void)snprintf(network, sizeof network, "network=%s", strrchr(cluster->dir, '/') + 1);
     (void)snprintf(accept_delay, sizeof accept_delay, "accept_delay_ms=%u", node->accept_delay_ms);
+
     const char *const sets[] = {strdup(address),
                                 strdup(seed),
                                 strdup(network),
@@ -215,6 +233,7 @@ void node_start(struct node *node)
                                 "message_bytes_max=131072", /* the least that replication allows */
                                 NULL};
     node->peer = instance_start(node, &sti_plugin_peer_sim, "peer", sets);
+
     node->metadata = instance_start(node, &sti_plugin_metadata_raft, "metadata", cluster->sets);
     if (metadata()->open(node->metadata, &machine_fsm, node, &err) != STI_OK) {
         cluster_fail(cluster, "node %d does not open: %s", (int)node->id, err.msg);
@@ -228,12 +247,14 @@ static void close_files(const struct node *node)
     DIR *dir = opendir("/proc/self/fd");
     size_t len = strlen(node->dir);
     char path[512];
+
     for (const struct dirent *entry; dir != NULL && (entry = readdir(dir)) != NULL;) {
         ssize_t got = readlinkat(dirfd(dir), entry->d_name, path, sizeof path - 1);
         if (got > (ssize_t)len && memcmp(path, node->dir, len) == 0 && path[len] == '/') {
             (void)close((int)strtol(entry->d_name, NULL, 10));
         }
     }
+
     if (dir != NULL) {
         (void)closedir(dir);
     }
@@ -256,6 +277,7 @@ void node_replace_disk(struct node *node)
     node->disks++;
     (void)snprintf(node->disk_id, sizeof node->disk_id, "%016d%016u", (int)node->id, node->disks);
     free(node->dir);
+
     if (asprintf(&node->dir, "%s/%d-%u", node->cluster->dir, (int)node->id, node->disks) < 0 ||
         mkdir(node->dir, 0700) != 0) {
         abort();
@@ -269,6 +291,7 @@ char *node_back_up(struct node *node)
         mkdir(copy, 0700) != 0) {
         abort();
     }
+
     test_dir_copy(node->dir, "metadata", copy);
     return copy;
 }
@@ -286,12 +309,14 @@ struct cluster *cluster_new(uint64_t seed, unsigned count, unsigned listed, cons
     if (cluster == NULL) {
         abort();
     }
+
     cluster->vh = virtual_host_new(seed);
     cluster->seed = seed;
     cluster->count = count;
     cluster->listed = listed;
     cluster->sets = sets;
     cluster->dir = test_dir_new("raft");
+
     for (unsigned i = 0; i < count; i++) {
         struct node *node = &cluster->nodes[i];
         node->cluster = cluster;
@@ -300,6 +325,7 @@ struct cluster *cluster_new(uint64_t seed, unsigned count, unsigned listed, cons
         cluster->addresses[i] = node->address;
         node_replace_disk(node);
     }
+
     return cluster;
 }
 
@@ -311,6 +337,7 @@ void cluster_free(struct cluster *cluster)
         }
         free(cluster->nodes[i].dir);
     }
+
     virtual_host_free(cluster->vh);
     test_dir_remove(cluster->dir);
     free(cluster);
@@ -361,6 +388,7 @@ void cluster_lose(struct cluster *cluster, uint64_t per_million)
                                                  .delay_min_us = 50,
                                                  .delay_max_us = 1000,
                                                  .detect_us = 300000};
+
     if (network != NULL) {
         NETWORK->weather(network, &weather);
     }
@@ -383,6 +411,7 @@ static void on_done(struct sti_proposal *base, int status, const struct sti_err 
     if (cluster->commands[command].outcome != UNDER_WAY) {
         cluster_fail(cluster, "command %u is answered twice", command);
     }
+
     if (status == verdict_of(command)) {
         if (cluster->commands[command].index != base->index) {
             cluster_fail(cluster, "command %u is acknowledged at index %" PRIu64 ", not %" PRIu64,
@@ -400,6 +429,7 @@ static void on_done(struct sti_proposal *base, int status, const struct sti_err 
         cluster->commands[command].outcome = REFUSED;
         cluster->refused++;
     }
+
     free(proposal);
 }
 
@@ -408,12 +438,15 @@ void node_propose(struct node *node)
     struct cluster *cluster = node->cluster;
     struct proposal *proposal = calloc(1, sizeof *proposal);
     struct sti_err err;
+
     if (proposal == NULL || cluster->proposed + 1 >= COMMANDS_MAX) {
         abort();
     }
+
     proposal->command = ++cluster->proposed;
     proposal->cluster = cluster;
     memcpy(proposal->bytes, &proposal->command, sizeof proposal->command);
+
     proposal->base =
         (struct sti_proposal){.struct_size = sizeof proposal->base,
                               .command = proposal->bytes,
@@ -499,6 +532,7 @@ void cluster_settle(struct cluster *cluster, uint64_t ms)
         }
         cluster_run(cluster, STEP_MS);
     }
+
     for (uint32_t i = 1; i <= cluster->proposed; i++) {
         if (cluster->commands[i].outcome == ACKNOWLEDGED && cluster->commands[i].index == 0) {
             cluster_fail(cluster, "command %u was acknowledged, and is lost", i);

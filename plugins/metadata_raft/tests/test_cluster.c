@@ -32,6 +32,7 @@ static void test_first_start(void **state)
 {
     (void)state;
     struct cluster *cluster = cluster_new(1, 3, 3, NULL);
+
     start_all(cluster);
     cluster_wait_members(cluster, 3, 3, 500);
     cluster_commit(cluster, 100, 5000);
@@ -45,11 +46,14 @@ static void test_commands_in_few_entries_cause_a_snapshot(void **state)
     static const char *const sets[] = {"snapshot_log_entries=1024", NULL};
     (void)state;
     struct cluster *cluster = cluster_new(1, 3, 3, sets);
+
     start_all(cluster);
     cluster_wait_members(cluster, 3, 3, 500);
+
     for (int i = 0; i < 1100; i++) {
         node_propose(&cluster->nodes[0]);
     }
+
     cluster_run(cluster, 2000);
     const struct quorum *quorum = cluster->nodes[0].metadata;
     assert_in_range(quorum->raft.trail.snapshot.index, 1, 100);
@@ -61,6 +65,7 @@ static struct cluster *formed(unsigned count, unsigned listed, unsigned voters)
     static const char *const five[] = {"voters_max=5", NULL};
     struct cluster *cluster =
         cluster_new(count * 10 + listed, count, listed, voters == 5 ? five : NULL);
+
     start_all(cluster);
     cluster_wait_members(cluster, voters, count, 5000);
     cluster_commit(cluster, 20, 5000);
@@ -73,17 +78,21 @@ static void test_members(void **state)
     (void)state;
     struct cluster *cluster = formed(5, 3, 3);
     struct node *leader = cluster_leader(cluster);
+
     assert_int_equal(cluster_remove(cluster, leader->id), STI_E_PRECONDITION);
     assert_int_equal(cluster_remove(cluster, 77), STI_E_NOT_FOUND);
     struct node *removed = &cluster->nodes[leader->id % 3];
     node_kill(removed);
     assert_int_equal(cluster_remove(cluster, removed->id), STI_OK);
+
     cluster_wait_members(cluster, 3, 4, 5000);
     cluster_commit(cluster, 20, 5000);
+
     /* It is not taken back, since its place is another's. */
     node_start(removed);
     cluster_run(cluster, 3000);
     assert_int_equal(cluster_members(cluster, false), 4);
+
     cluster_free(cluster);
 }
 
@@ -92,6 +101,7 @@ static void test_join_with_slow_handshakes(void **state)
 {
     (void)state;
     struct cluster *cluster = cluster_new(1, 4, 3, NULL);
+
     cluster->nodes[3].accept_delay_ms = 400;
     start_all(cluster);
     cluster_wait_members(cluster, 3, 4, 5000);
@@ -115,6 +125,7 @@ static void test_removed_standby_notices(void **state)
     (void)state;
     unsigned removals = 0;
     struct cluster *cluster = formed(4, 3, 3);
+
     virtual_host_watch(cluster->vh, count_removals, &removals);
     assert_int_equal(cluster_remove(cluster, 4), STI_OK);
     cluster_run(cluster, 5000);
@@ -128,6 +139,7 @@ static void test_two_nodes(void **state)
 {
     (void)state;
     struct cluster *cluster = formed(2, 2, 1);
+
     cluster_run(cluster, 3000);
     assert_int_equal(cluster_members(cluster, true), 1);
     cluster_settle(cluster, 1000);
@@ -139,6 +151,7 @@ static void test_new_disks(void **state)
 {
     (void)state;
     struct cluster *cluster = formed(3, 3, 3);
+
     for (unsigned i = 0; i < 3; i++) {
         node_kill(&cluster->nodes[i]);
         node_replace_disk(&cluster->nodes[i]);
@@ -148,6 +161,7 @@ static void test_new_disks(void **state)
         cluster_commit(cluster, 20, 5000);
         cluster_settle(cluster, 2000);
     }
+
     assert_int_equal(cluster->unknown, 0);
     cluster_free(cluster);
 }
@@ -170,6 +184,7 @@ static void test_replaced_twice(void **state)
 {
     (void)state;
     struct cluster *cluster = formed(3, 3, 3);
+
     virtual_host_sync_time(cluster->vh, 4000);
     for (uint64_t ms = 0; ms < 80; ms += 2) {
         struct node *node = follower(cluster, 1);
@@ -181,6 +196,7 @@ static void test_replaced_twice(void **state)
         node_start(node);
         cluster_wait_members(cluster, 3, 3, 20000);
     }
+
     assert_int_equal(cluster->refused, 0);
     cluster_free(cluster);
 }
@@ -191,10 +207,12 @@ static void test_a_dead_duplicate_does_not_remove_the_node(void **state)
     (void)state;
     unsigned removals = 0;
     struct cluster *cluster = cluster_new(1, 4, 3, NULL);
+
     virtual_host_watch(cluster->vh, count_removals, &removals);
     for (unsigned i = 0; i < 3; i++) {
         node_start(&cluster->nodes[i]);
     }
+
     cluster_wait_members(cluster, 3, 3, 5000);
     struct node *node = &cluster->nodes[cluster_leader(cluster)->id % 3];
     struct node *duplicate = &cluster->nodes[3];
@@ -208,6 +226,7 @@ static void test_a_dead_duplicate_does_not_remove_the_node(void **state)
     cluster_run(cluster, 5000);
     assert_int_equal(removals, 0);
     assert_true(cluster_has_members(cluster, 3, 4));
+
     cluster_free(cluster);
 }
 
@@ -215,6 +234,7 @@ static void test_two_of_five_replaced(void **state)
 {
     (void)state;
     struct cluster *cluster = formed(5, 5, 5);
+
     replace(follower(cluster, 1));
     replace(follower(cluster, 2));
     cluster_wait_members(cluster, 5, 5, 5000);
@@ -227,9 +247,11 @@ static void test_removal_outlasts_a_timeout(void **state)
 {
     (void)state;
     struct cluster *cluster = formed(4, 3, 3);
+
     node_kill(&cluster->nodes[3]);
     cluster_cut(cluster_leader(cluster), true);
     assert_int_equal(cluster_remove(cluster, 4), STI_OK);
+
     cluster_run(cluster, 12000);
     cluster_heal(cluster);
     cluster_wait_members(cluster, 3, 3, 5000);
@@ -242,26 +264,33 @@ static void test_unlisted_voters(void **state)
     static const char *const sets[] = {"voters_max=5", NULL};
     (void)state;
     struct cluster *cluster = cluster_new(1, 6, 3, sets);
+
     for (unsigned i = 0; i < 5; i++) {
         node_start(&cluster->nodes[i]);
     }
+
     cluster_wait_members(cluster, 5, 5, 5000);
     cluster_run(cluster, 1000);
+
     for (unsigned i = 0; i < 5; i++) {
         node_kill(&cluster->nodes[i]);
     }
+
     for (unsigned i = 2; i < 5; i++) {
         node_start(&cluster->nodes[i]);
     }
+
     cluster_commit(cluster, 5, 5000);
     while (cluster_leader(cluster)->id < 4) {
         node_resign(cluster_leader(cluster));
         cluster_commit(cluster, 20, 5000);
     }
+
     node_start(&cluster->nodes[5]);
     cluster_wait_members(cluster, 5, 6, 5000);
     cluster_settle(cluster, 5000);
     assert_true(cluster_leader(cluster)->id >= 4);
+
     cluster_free(cluster);
 }
 
@@ -269,11 +298,13 @@ static void test_unlisted_voters(void **state)
 static void test_restored_follower(void **state)
 {
     (void)state;
+
     for (int noticed = 0; noticed < 2; noticed++) {
         struct cluster *cluster = formed(3, 3, 3);
         struct node *leader = cluster_leader(cluster), *node = follower(cluster, 1);
         uint64_t term = leader->leads;
         char *copy = node_back_up(node);
+
         cluster_commit(cluster, 20, 5000);
         node_kill(node);
         cluster_run(cluster, noticed ? 1000 : 0);
@@ -281,6 +312,7 @@ static void test_restored_follower(void **state)
         node_start(node);
         cluster_settle(cluster, 2000);
         assert_int_equal(leader->leads, term);
+
         cluster_run(cluster, 500);
         node_kill(leader); /* the node votes again */
         cluster_commit(cluster, 20, 5000);
@@ -296,13 +328,16 @@ static struct node *forget_commands(struct cluster *cluster, bool noticed, bool 
 {
     struct node *leader = cluster_leader(cluster);
     struct node *node = follower(cluster, 1), *other = follower(cluster, 2);
+
     cluster_run(cluster, 500);
     char *copy = node_back_up(node);
+
     if (restarted) {
         node_kill(node);
         node_start(node);
         cluster_run(cluster, 1000);
     }
+
     node_kill(other);
     cluster_commit(cluster, 20, 5000);
     virtual_node_pause(leader->process, true);
@@ -318,14 +353,17 @@ static struct node *forget_commands(struct cluster *cluster, bool noticed, bool 
 static void test_restored_node_waits(void **state)
 {
     (void)state;
+
     for (int noticed = 0; noticed < 2; noticed++) {
         struct cluster *cluster = formed(3, 3, 3);
         struct node *leader = cluster_leader(cluster);
         struct node *node = forget_commands(cluster, noticed, !noticed);
+
         node_kill(node);
         node_start(node);
         cluster_run(cluster, 3000);
         assert_ptr_equal(cluster_leader(cluster), leader);
+
         virtual_node_pause(leader->process, false);
         cluster_commit(cluster, 20, 10000);
         cluster_settle(cluster, 5000);
@@ -339,6 +377,7 @@ static void test_restored_node_votes_for_the_best_log(void **state)
     (void)state;
     struct cluster *cluster = formed(3, 3, 3);
     struct node *leader = cluster_leader(cluster);
+
     (void)forget_commands(cluster, true, false);
     node_kill(leader);
     node_start(leader);
@@ -346,6 +385,7 @@ static void test_restored_node_votes_for_the_best_log(void **state)
     node_kill(leader);
     cluster_run(cluster, 5000);
     assert_null(cluster_leader(cluster));
+
     node_start(leader);
     cluster_commit(cluster, 20, 10000);
     cluster_settle(cluster, 5000);
@@ -365,6 +405,7 @@ static void test_contradicting_leader_is_refused(void **state)
     unsigned alarms = 0;
     struct cluster *cluster = formed(3, 3, 3);
     struct node *leader = cluster_leader(cluster);
+
     virtual_host_watch(cluster->vh, count_alarms, &alarms);
     (void)forget_commands(cluster, false, false);
     virtual_node_pause(leader->process, false);
@@ -377,6 +418,7 @@ static void test_contradicting_leader_is_refused(void **state)
 static void test_all_folders_are_moved(void **state)
 {
     (void)state;
+
     for (unsigned count = 2; count <= 5; count++) {
         struct cluster *cluster = formed(count, count, count == 2 ? 1 : count == 5 ? 5 : 3);
         for (unsigned i = 0; i < count; i++) {
@@ -384,6 +426,7 @@ static void test_all_folders_are_moved(void **state)
             node_restore(&cluster->nodes[i], node_back_up(&cluster->nodes[i]), true);
             cluster_run(cluster, 300);
         }
+
         start_all(cluster);
         cluster_commit(cluster, 20, 5000);
         cluster_settle(cluster, 5000);
@@ -399,6 +442,7 @@ static void test_restored_after_a_replacement(void **state)
     struct cluster *cluster = formed(3, 3, 3);
     struct node *node = follower(cluster, 1);
     char *copy = node_back_up(node);
+
     replace(follower(cluster, 2));
     cluster_wait_members(cluster, 3, 3, 5000);
     cluster_commit(cluster, 20, 5000);
@@ -407,6 +451,7 @@ static void test_restored_after_a_replacement(void **state)
     node_start(node);
     cluster_settle(cluster, 5000);
     assert_int_equal(node->machine.index, cluster->index_max);
+
     cluster_free(cluster);
 }
 
@@ -415,12 +460,14 @@ static void test_resign(void **state)
 {
     (void)state;
     struct cluster *cluster = formed(3, 3, 3);
+
     for (int i = 0; i < 5; i++) {
         struct node *leader = cluster_leader(cluster);
         node_resign(leader);
         cluster_commit(cluster, 20, 2000);
         assert_ptr_not_equal(cluster_leader(cluster), leader);
     }
+
     assert_int_equal(cluster->refused + cluster->unknown, 0);
     cluster_free(cluster);
 }
@@ -462,6 +509,7 @@ static void test_fast_failover(void **state)
 {
     (void)state;
     struct cluster *cluster = formed(3, 3, 3);
+
     for (int i = 0; i < 5; i++) {
         struct node *leader = cluster_leader(cluster);
         node_kill(leader);
@@ -488,6 +536,7 @@ static void test_the_voters_lead_in_turn(void **state)
         cluster_run(cluster, 200);
         node_start(leader);
     }
+
     assert_int_equal(__builtin_popcount(led), 5);
     cluster_free(cluster);
 }
@@ -498,15 +547,18 @@ static void test_a_long_message_is_split(void **state)
     (void)state;
     struct cluster *cluster = formed(3, 3, 3);
     struct node *leader = cluster_leader(cluster), *other = &cluster->nodes[leader->id % 3];
+
     node_kill(other);
     for (int i = 0; i < 3000; i++) {
         node_propose(leader);
     }
+
     cluster_settle(cluster, 5000);
     cluster_commit(cluster, 1, 5000);
     node_start(other);
     cluster_settle(cluster, 5000);
     assert_int_equal(other->machine.index, cluster->index_max);
+
     cluster_free(cluster);
 }
 
@@ -515,15 +567,18 @@ static void test_proposals_leave_room_on_the_link_to_the_leader(void **state)
     (void)state;
     struct cluster *cluster = formed(3, 3, 3);
     struct node *other = &cluster->nodes[cluster_leader(cluster)->id % 3];
+
     cluster_cut(other, true);
     for (int i = 0; i < 50; i++) {
         node_propose(other);
         cluster_run(cluster, 1);
     }
+
     assert_in_range(((const struct quorum *)other->metadata)->proposals.calls, 1, 16);
     cluster_heal(cluster);
     cluster_run(cluster, 3000);
     assert_int_equal(cluster->acknowledged, cluster->proposed);
+
     cluster_free(cluster);
 }
 
@@ -555,6 +610,7 @@ static char *back_up_or_restore(struct node *node, char *copy)
     if (node->process != NULL) {
         node_kill(node);
     }
+
     node_restore(node, copy, true);
     node_start(node);
     return NULL;
@@ -564,6 +620,7 @@ static char *back_up_or_restore(struct node *node, char *copy)
 static void random_fault(struct cluster *cluster, struct node *restored, char **copy)
 {
     struct node *node = &cluster->nodes[cluster_random(cluster, cluster->count)];
+
     switch (cluster_random(cluster, 7)) {
     case 0:
         if (node->process != NULL) {
@@ -602,12 +659,15 @@ static uint32_t history(uint64_t seed, bool verbose)
                                        NULL};
     unsigned count = seed % 4 == 0 ? 5 : 3;
     struct cluster *cluster = cluster_new(seed, count, count, sets);
+
     virtual_host_jitter(cluster->vh, 200);
     virtual_host_sync_time(cluster->vh, seed % 8 == 3 ? 400000 : 4000); /* a disk may be slow */
     start_all(cluster);
+
     if (seed % 5 != 0) { /* else faults meet a cluster that is being formed */
         cluster_wait_members(cluster, 3, count, 5000);
     }
+
     /* In these histories, one node goes back in time again and again, and no disk is replaced. */
     struct node *restored = seed % 5 == 2 ? &cluster->nodes[seed % count] : NULL;
     char *copy = NULL;
@@ -617,6 +677,7 @@ static uint32_t history(uint64_t seed, bool verbose)
             struct node *moved = &cluster->nodes[cluster_random(cluster, count)];
             moved->description.rack[0] = "abc"[cluster_random(cluster, 3)];
         }
+
         for (uint64_t ms = cluster_random(cluster, 600); ms > 0; ms -= ms < 10 ? ms : 10) {
             struct node *node = &cluster->nodes[cluster_random(cluster, count)];
             if (node->process != NULL) {
@@ -625,26 +686,31 @@ static uint32_t history(uint64_t seed, bool verbose)
             cluster_run(cluster, 10);
         }
     }
+
     free(copy);
     start_all(cluster);
     cluster_heal(cluster);
     cluster_lose(cluster, 0);
     cluster_wait_members(cluster, 3, count, 30000);
+
     if (restored != NULL) { /* it votes only when it has caught up */
         cluster_commit(cluster, 5, 30000);
         cluster_settle(cluster, 30000);
         cluster_run(cluster, 3000);
     }
+
     node_kill(&cluster->nodes[cluster_random(cluster, count)]);
     cluster_commit(cluster, 20, 30000);
     start_all(cluster);
     cluster_settle(cluster, 30000);
+
     if (verbose) {
         printf("seed %" PRIu64 ": %u commands: %u acknowledged, %u refused, %u unknown; hash "
                "%016" PRIx64 "\n",
                seed, cluster->proposed, cluster->acknowledged, cluster->refused, cluster->unknown,
                virtual_host_hash(cluster->vh));
     }
+
     uint32_t acknowledged = cluster->acknowledged;
     cluster_free(cluster);
     return acknowledged;
@@ -821,6 +887,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_histories),
     };
     uint64_t seed = argc > 1 ? strtoull(argv[1], NULL, 10) : 0;
+
     uint64_t count = argc > 2 ? strtoull(argv[2], NULL, 10) : 1;
     for (uint64_t i = 0; argc > 1 && i < count; i++) {
         (void)history(seed + i, true);

@@ -41,6 +41,7 @@ static int fill(void *ctx, const struct sti_metadata_sink *sink, struct sti_err 
 {
     const struct story *s = ctx;
     struct buffer out = QUORUM_BUFFER;
+
     buffer_put64(&out, s->snapshot_term);
     buffer_put64(&out, s->snapshot);
     int rc = sink->write(sink->ctx, out.data, out.len, err);
@@ -62,19 +63,24 @@ static int write_some(struct story *s, unsigned step)
     struct story next = *s;
     bool uncertain;
     uint64_t from = s->last + 1;
+
     if (step % 7 == 0 && s->last > s->snapshot + 2) {
         from = s->last - 1; /* another leader knows better */
         next.term++;
     }
+
     next.vote = step;
     quorum_record_vote(&records, next.term, next.vote);
+
     for (uint64_t i = from; i < from + 4; i++) {
         put_entry(&records, i, next.term);
         next.terms[i] = next.term;
         next.last = i;
     }
+
     int rc = quorum_log_write(&raft_log, &records, &uncertain, NULL);
     quorum_buffer_fini(&records.bytes);
+
     if (rc == STI_OK) {
         *s = next;
     }
@@ -85,15 +91,18 @@ static int take_snapshot(struct story *s, bool installed)
 {
     struct story next = *s;
     bool uncertain;
+
     next.snapshot = installed ? s->last + 10 : s->last - 1;
     next.snapshot_term = installed ? s->term : s->terms[next.snapshot];
     uint64_t keep = installed || next.snapshot < 5 ? 1 : next.snapshot - 4;
     int rc = quorum_log_snapshot(&raft_log, next.snapshot, installed ? 0 : keep, fill, &next,
                                  &uncertain, NULL);
+
     if (installed) {
         next.first = next.snapshot + 1;
         next.last = next.snapshot;
     }
+
     if (rc == STI_OK) {
         *s = next;
     }
@@ -107,22 +116,26 @@ static bool live(struct story *s)
     struct quorum_records records = {.bytes = QUORUM_BUFFER};
     struct quorum_stored stored;
     bool uncertain;
+
     *s = (struct story){.term = 1, .first = 1, .last = 1, .terms = {0, 1}};
     int rc = open_raft_log(&stored, &(struct sti_err){0});
     if (rc != STI_OK) {
         return false;
     }
+
     quorum_record_vote(&records, 1, 0);
     put_entry(&records, 1, 1);
     rc = quorum_log_begin(&raft_log, cluster_id, 77, false, &records, &stored, &uncertain, NULL);
     quorum_buffer_fini(&records.bytes);
     quorum_stored_fini(&stored);
+
     bool begun = rc == STI_OK;
     for (unsigned step = 1; rc == STI_OK && step < STEPS; step++) {
         rc = step % 20 == 0  ? take_snapshot(s, true)
              : step % 9 == 0 ? take_snapshot(s, false)
                              : write_some(s, step);
     }
+
     return begun;
 }
 
@@ -133,11 +146,14 @@ static void check(const struct story *s, const struct quorum_stored *stored)
     assert_string_equal(stored->cluster_id, cluster_id);
     assert_true(stored->term > s->term || (stored->term == s->term && stored->vote >= s->vote));
     assert_true(stored->snapshot_index >= s->snapshot);
+
     uint64_t last = stored->count > 0 ? stored->first + stored->count - 1 : stored->snapshot_index;
     assert_true(stored->count == 0 || stored->first <= stored->snapshot_index + 1);
+
     if (stored->snapshot_index <= s->last) { /* else one from another node was under way */
         assert_true(last >= s->last || stored->term > s->term);
     }
+
     for (uint64_t i = stored->snapshot_index + 1; i <= last && i <= s->last; i++) {
         const struct quorum_stored_entry *kept = &stored->entries[i - stored->first];
         char text[40];
@@ -169,25 +185,32 @@ static void test_every_last_call(void **state)
         struct story s;
         struct quorum_stored stored;
         struct sti_err err;
+
         begin();
         fault_die_at(at <= changes || changes == 0 ? at : UINT32_MAX);
+
         if (changes == 0) {
             fault_reset(); /* the first life has no end, and counts the calls */
         }
+
         bool begun = live(&s);
         if (changes == 0) {
             changes = fault_changes();
             at = 0;
         }
+
         quorum_log_close(&raft_log);
         fault_reset();
         assert_int_equal(open_raft_log(&stored, &err), STI_OK);
+
         if (begun) {
             check(&s, &stored);
         }
+
         quorum_stored_fini(&stored);
         end();
     }
+
     assert_true(changes > 100);
 }
 
@@ -196,13 +219,16 @@ static void flip(const struct story *s, const char *name, size_t stride)
 {
     char path[400];
     size_t len;
+
     (void)snprintf(path, sizeof path, "%s/raft", dir);
     uint8_t *file = model_load(path, name, &len);
+
     for (size_t at = 0; at < len; at += stride) {
         struct quorum_stored stored;
         struct sti_err err;
         file[at] ^= 0x10;
         model_store(path, name, file, len);
+
         int rc = open_raft_log(&stored, &err);
         if (rc == STI_OK) {
             check(s, &stored);
@@ -211,10 +237,12 @@ static void flip(const struct story *s, const char *name, size_t stride)
             assert_true(rc == STI_E_DATA_LOSS || rc == STI_E_UNSUPPORTED);
             assert_non_null(strstr(err.msg, "raft"));
         }
+
         quorum_log_close(&raft_log);
         file[at] ^= 0x10;
         model_store(path, name, file, len);
     }
+
     free(file);
 }
 
@@ -223,6 +251,7 @@ static void test_damage(void **state)
     (void)state;
     struct story s;
     char name[32];
+
     begin();
     assert_true(live(&s));
     uint64_t base = raft_log.log.base;
@@ -243,21 +272,26 @@ static void test_full_disk(void **state)
     struct sti_err err;
     struct quorum_records records = {.bytes = QUORUM_BUFFER};
     bool uncertain;
+
     begin();
     assert_true(live(&s));
+
     for (uint64_t i = 1; i <= 600; i++) { /* more than a frame takes */
         put_entry(&records, s.last + i, s.term);
     }
+
     fault_set(FAULT_FALLOCATE, 1, -1, 28);
     fault_set(FAULT_PWRITE, 2, 1, 28);
     assert_int_equal(quorum_log_write(&raft_log, &records, &uncertain, &err), STI_E_DISK_FULL);
     assert_false(uncertain);
+
     fault_reset();
     assert_int_equal(quorum_log_write(&raft_log, &records, &uncertain, &err), STI_OK);
     quorum_buffer_fini(&records.bytes);
     quorum_log_close(&raft_log);
     assert_int_equal(open_raft_log(&stored, &err), STI_OK);
     assert_int_equal(stored.first + stored.count - 1, s.last + 600);
+
     quorum_stored_fini(&stored);
     end();
 }

@@ -23,6 +23,7 @@ static struct sti_histogram_totals totals;
 static void fake_visit(void *ctx, const struct sti_metrics_visitor *visitor, void *arg)
 {
     (void)ctx;
+
     for (const struct series *s = series; s->name != NULL; s++) {
         if (s->type == STI_METRIC_HISTOGRAM) {
             visitor->histogram(arg, s->name, s->labels, "H.", &totals);
@@ -38,8 +39,10 @@ static const struct sti_host host = {.struct_size = sizeof host, .metrics_visit 
 static const char *told(struct logexport_stats *stats)
 {
     static char out[4096];
+
     out[0] = '\0';
     logexport_stats_visit(stats, &host);
+
     for (size_t i = 0; i < stats->now.count; i++) {
         const struct logexport_stat *entry = &stats->now.rows[i];
         size_t used = strlen(out);
@@ -62,15 +65,18 @@ static void test_what_is_told(void **state)
                            {0, NULL, NULL, 0}};
     struct logexport_stats stats = {.match = all, .match_count = 1, .series_max = 100};
     (void)state;
+
     series = now;
     totals = (struct sti_histogram_totals){.count = 2, .sum = 1500000};
     assert_string_equal(told(&stats),
                         "c_total{t=\"a\"}=5 g=-3 h_seconds_count=2 h_seconds_sum=1.5 ");
+
     now[0].value = 12;
     now[2].value = 0; /* that it fell to 0 is told once */
     totals.count = 3;
     assert_string_equal(told(&stats), "c_total{t=\"a\"}=7 g=0 h_seconds_count=1 ");
     assert_string_equal(told(&stats), "");
+
     now[0].value = 4; /* created again */
     assert_string_equal(told(&stats), "c_total{t=\"a\"}=4 ");
     logexport_stats_fini(&stats);
@@ -84,13 +90,16 @@ static void test_bounds(void **state)
                            {0, NULL, NULL, 0}};
     struct logexport_stats stats = {.match = all, .match_count = 1, .series_max = 2};
     (void)state;
+
     series = now;
     assert_string_equal(told(&stats), "a_total=1 b_total=1 ");
     assert_int_equal(stats.left_out, 1);
+
     /* A series that is gone leaves its place to another one. */
     series = now + 1;
     assert_string_equal(told(&stats), "c_total=1 ");
     assert_int_equal(stats.left_out, 0);
+
     logexport_stats_fini(&stats);
 }
 
@@ -103,6 +112,7 @@ static void test_match(void **state)
                            {0, NULL, NULL, 0}};
     struct logexport_stats stats = {.match = two, .match_count = 2, .series_max = 100};
     (void)state;
+
     series = now;
     assert_string_equal(told(&stats), "streamit_produce_x_total=1 queue_depth=2 ");
     logexport_stats_fini(&stats);

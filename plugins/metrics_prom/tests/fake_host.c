@@ -44,6 +44,7 @@ static int fake_node_state(void *ctx)
 static void fake_metrics_visit(void *ctx, const struct sti_metrics_visitor *visitor, void *arg)
 {
     (void)ctx;
+
     for (const struct fake_metric *m = fake.metrics; m != NULL && m->name != NULL; m++) {
         if (m->type == STI_METRIC_HISTOGRAM) {
             struct sti_histogram_totals totals = {0};

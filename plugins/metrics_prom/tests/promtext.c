@@ -32,6 +32,7 @@ static size_t labels_len(const char *at)
         if (len == 0 || at[i + len] != '=' || at[i + len + 1] != '"') {
             return 0;
         }
+
         i += len + 2;
         while (at[i] != '"') {
             if (at[i] == '\\') {
@@ -40,11 +41,13 @@ static size_t labels_len(const char *at)
                     return 0;
                 }
             }
+
             if (at[i] == '\0') {
                 return 0;
             }
             i++;
         }
+
         i++;
         if (at[i] == '}') {
             return i + 1;
@@ -73,11 +76,13 @@ static bool parse_comment(struct prom_text *text, const char *line)
     if (!help && strncmp(line, "# TYPE ", 7) != 0) {
         return wrong(text, line, "a comment that is neither HELP nor TYPE");
     }
+
     const char *name = line + 7;
     size_t len = name_len(name);
     if (len == 0 || len >= 128 || name[len] != ' ') {
         return wrong(text, line, "no name");
     }
+
     struct prom_family *family = family_find(text, name, len);
     if (family == NULL) {
         if (text->family_count == PROM_FAMILIES_MAX) {
@@ -88,6 +93,7 @@ static bool parse_comment(struct prom_text *text, const char *line)
     } else if (family != &text->families[text->family_count - 1]) {
         return wrong(text, line, "a family comes back");
     }
+
     char *field = help ? family->help : family->type;
     if (field[0] != '\0') {
         return wrong(text, line, "HELP or TYPE twice");
@@ -95,12 +101,14 @@ static bool parse_comment(struct prom_text *text, const char *line)
     if (family->type[0] != '\0') {
         return wrong(text, line, "HELP behind TYPE");
     }
+
     snprintf(field, help ? sizeof family->help : sizeof family->type, "%s", name + len + 1);
     for (const char *at = field; help && *at != '\0'; at++) {
         if (*at == '\\' && *++at != '\\' && *at != 'n') {
             return wrong(text, line, "an escape that is none");
         }
     }
+
     return true;
 }
 
@@ -111,6 +119,7 @@ static bool belongs(const struct prom_family *family, const char *name)
     if (strncmp(name, family->name, len) != 0) {
         return false;
     }
+
     const char *rest = name + len;
     if (strcmp(family->type, "histogram") == 0) {
         return strcmp(rest, "_bucket") == 0 || strcmp(rest, "_sum") == 0 ||
@@ -126,9 +135,11 @@ static bool parse_sample(struct prom_text *text, const char *line)
     if (text->sample_count == PROM_SAMPLES_MAX || len == 0 || len >= sizeof sample->name) {
         return wrong(text, line, "no name, or too many samples");
     }
+
     snprintf(sample->name, sizeof sample->name, "%.*s", (int)len, line);
     const char *at = line + len;
     sample->labels[0] = '\0';
+
     if (*at == '{') {
         size_t labels = labels_len(at);
         if (labels == 0 || labels >= sizeof sample->labels) {
@@ -137,10 +148,12 @@ static bool parse_sample(struct prom_text *text, const char *line)
         snprintf(sample->labels, sizeof sample->labels, "%.*s", (int)labels - 2, at + 1);
         at += labels;
     }
+
     char *end;
     if (*at != ' ' || isspace((unsigned char)at[1]) || at[1] == '\0') {
         return wrong(text, line, "no value");
     }
+
     sample->value = strtod(at + 1, &end);
     if (*end != '\0') {
         return wrong(text, line, "something behind the value");
@@ -149,6 +162,7 @@ static bool parse_sample(struct prom_text *text, const char *line)
         !belongs(&text->families[text->family_count - 1], sample->name)) {
         return wrong(text, line, "a sample outside its family");
     }
+
     const struct prom_family *family = &text->families[text->family_count - 1];
     if (family->type[0] == '\0') {
         return wrong(text, line, "no TYPE before it");
@@ -157,12 +171,14 @@ static bool parse_sample(struct prom_text *text, const char *line)
         (sample->value < 0 || len < 6 || strcmp(sample->name + len - 6, "_total") != 0)) {
         return wrong(text, line, "a counter without _total, or negative");
     }
+
     for (size_t i = 0; i < text->sample_count; i++) {
         if (strcmp(text->samples[i].name, sample->name) == 0 &&
             strcmp(text->samples[i].labels, sample->labels) == 0) {
             return wrong(text, line, "a sample twice");
         }
     }
+
     text->sample_count++;
     return true;
 }
@@ -175,6 +191,7 @@ static double bucket_le(const struct prom_sample *sample, char rest[256])
     if (at == NULL) {
         return (double)NAN;
     }
+
     double le = strtod(at + 4, NULL);
     *(at > rest ? at - 1 : at) = '\0';
     return le;
@@ -183,16 +200,19 @@ static double bucket_le(const struct prom_sample *sample, char rest[256])
 static bool check_buckets(struct prom_text *text)
 {
     char rest[256], next_rest[256], name[128];
+
     for (size_t i = 0; i < text->sample_count; i++) {
         const struct prom_sample *s = &text->samples[i];
         size_t len = strlen(s->name);
         if (len < 7 || strcmp(s->name + len - 7, "_bucket") != 0) {
             continue;
         }
+
         double le = bucket_le(s, rest);
         if (isnan(le)) {
             return wrong(text, s->name, "a bucket without le");
         }
+
         if (!isinf(le)) {
             const struct prom_sample *next = s + 1;
             if (i + 1 == text->sample_count || strcmp(next->name, s->name) != 0 ||
@@ -202,12 +222,14 @@ static bool check_buckets(struct prom_text *text)
             }
             continue;
         }
+
         snprintf(name, sizeof name, "%.*s_count", (int)len - 7, s->name);
         if (!(prom_value(text, name, rest) >= s->value &&
               prom_value(text, name, rest) <= s->value)) {
             return wrong(text, s->name, "+Inf is not the count");
         }
     }
+
     return true;
 }
 
@@ -217,12 +239,14 @@ bool prom_parse(struct prom_text *text, const char *data, size_t len)
     if (len == 0 || data[len - 1] != '\n' || memchr(data, '\0', len) != NULL) {
         return wrong(text, "", "no line feed at the end, or a zero byte");
     }
+
     for (size_t at = 0; at < len;) {
         char line[1024];
         size_t line_len = (size_t)((const char *)memchr(data + at, '\n', len - at) - (data + at));
         if (line_len == 0 || line_len >= sizeof line) {
             return wrong(text, "", "an empty or endless line");
         }
+
         memcpy(line, data + at, line_len);
         line[line_len] = '\0';
         if (line[0] == '#' ? !parse_comment(text, line) : !parse_sample(text, line)) {
@@ -230,6 +254,7 @@ bool prom_parse(struct prom_text *text, const char *data, size_t len)
         }
         at += line_len + 1;
     }
+
     return check_buckets(text);
 }
 

@@ -30,6 +30,7 @@ static int fake_authenticate(void *self, const struct sti_credentials *from, cha
     if (strcmp(from->mechanism, "plain") == 0) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "only bearer tokens are taken");
     }
+
     (void)snprintf(principal, principal_max, "%s",
                    strcmp(from->mechanism, "bearer") == 0 ? "User:alice" : STI_PRINCIPAL_ANONYMOUS);
     return STI_OK;
@@ -43,9 +44,11 @@ static int fake_describe_cluster(void *self, const struct sti_request *request,
         .struct_size = sizeof info, .controller = 1, .cluster_id = "c"};
     (void)self;
     (void)request;
+
     if (denied) {
         return sti_err_set(err, STI_E_PERMISSION_DENIED, "no");
     }
+
     visit(arg, &info);
     return STI_OK;
 }
@@ -56,6 +59,7 @@ static int fake_authorize(void *self, const struct sti_request *request, int ope
     (void)self;
     (void)request;
     (void)name;
+
     return !denied && operation == STI_OP_DESCRIBE && resource == STI_RESOURCE_CLUSTER
                ? STI_OK
                : sti_err_set(err, STI_E_PERMISSION_DENIED, "no");
@@ -100,6 +104,7 @@ static int fake_describe_topic(void *self, const struct sti_request *request, co
     const struct sti_partition_info *partitions[] = {&partition};
     (void)request;
     (void)err;
+
     visit(arg,
           &(struct sti_topic_info){.name = name, .partition_count = 1, .partitions = partitions});
     return STI_OK;
@@ -113,9 +118,11 @@ static int fake_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
 {
     (void)self;
     (void)err;
+
     (void)sem_post(&fetching);
     while (sem_wait(&unblocked) != 0) {
     }
+
     call->done(call);
     return STI_OK;
 }
@@ -154,14 +161,17 @@ static uint64_t fake_clock_us(void *ctx, int clock_id)
 static int setup(void **state)
 {
     struct sti_err err;
+
     held = NULL;
     denied = false;
     login_count = 0;
     host = test_host_new("/nowhere", 2);
     test_host_provide(host, "broker", &broker.iface, &node_id);
+
     if (*state != NULL) {
         test_host_provide(host, "auth", *state, NULL);
     }
+
     table = *test_host_for(host, "metrics_prom");
     table.clock_us = fake_clock_us;
     node_id = table.node->node_id;
@@ -233,6 +243,7 @@ static int wait_for(struct asked *asked)
     while (!__atomic_load_n(&asked->answered, __ATOMIC_ACQUIRE)) {
         test_host_settle(host, NULL);
     }
+
     (void)snprintf(asked->body, sizeof asked->body, "%s",
                    asked->query.body == NULL ? "" : asked->query.body);
     free(asked->query.body);
@@ -265,16 +276,20 @@ static void test_rights(void **state)
 {
     (void)state;
     struct asked asked;
+
     ask(&asked, "node", "none");
     assert_int_equal(wait_for(&asked), STI_OK);
     ask(&asked, "records", "none"); /* not local, not authenticated */
     assert_int_equal(wait_for(&asked), STI_E_PERMISSION_DENIED);
+
     ask(&asked, "records", "plain"); /* a token in place of the password */
     assert_int_equal(wait_for(&asked), STI_E_INVALID_ARGUMENT);
     assert_string_equal(asked.query.principal, "User:alice");
+
     denied = true;
     ask(&asked, "node", "none"); /* events and figures are about everybody */
     assert_int_equal(wait_for(&asked), STI_E_PERMISSION_DENIED);
+
     ask(&asked, "secrets", "none");
     assert_int_equal(wait_for(&asked), STI_E_NOT_FOUND);
 }
@@ -287,6 +302,7 @@ static void test_groups_have_the_lag_that_the_broker_lists(void **state)
     const struct sti_group_info unsafe = {.name = "\xc2\x9b\xe2\x80\x8f", .state = STI_GROUP_EMPTY};
     const struct sti_group_info *groups[] = {&group, &unsafe};
     struct asked asked;
+
     ask(&asked, "groups", "none");
     wait_held();
     held->groups = groups;
@@ -309,17 +325,21 @@ static void test_clients_have_shares_and_take_turns(void **state)
     static struct asked flood[SHARE + 1], other;
     static struct sti_task block = {.run = block_run};
     (void)state;
+
     table.strand_post(table.ctx, &console->strand, &block);
     for (size_t i = 0; i <= SHARE; i++) {
         ask(&flood[i], "node", "none");
     }
+
     ask_from(&other, "node", "10.0.0.2", "none", NULL);
     flood[SHARE - 1].gone = true;
     (void)sem_post(&unblocked);
     assert_int_equal(wait_for(&other), STI_OK);
+
     for (size_t i = 0; i < SHARE - 1; i++) {
         assert_int_equal(wait_for(&flood[i]), STI_OK);
     }
+
     assert_true(other.rank < flood[1].rank);
     assert_int_equal(wait_for(&flood[SHARE - 1]), STI_E_CANCELLED);
     assert_int_equal(wait_for(&flood[SHARE]), STI_E_THROTTLED);
@@ -341,6 +361,7 @@ static void test_records_take_one_thread_and_not_the_strand(void **state)
 {
     struct asked reads[2], other;
     (void)state;
+
     for (size_t i = 0; i < 2; i++) {
         reads[i] = (struct asked){.query = {.what = "records",
                                             .args = json_pack("{s:s}", "topic", "own"),
@@ -348,10 +369,12 @@ static void test_records_take_one_thread_and_not_the_strand(void **state)
                                             .done = on_done}};
         console_query_start(console, &reads[i].query);
     }
+
     assert_int_equal(sem_wait(&fetching), 0);
     ask(&other, "node", "none");
     assert_int_equal(wait_for(&other), STI_OK);
     assert_int_not_equal(sem_trywait(&fetching), 0);
+
     for (size_t i = 0; i < 2; i++) {
         (void)sem_post(&unblocked);
         assert_int_equal(wait_for(&reads[i]), STI_OK);
@@ -372,13 +395,16 @@ static void test_searches_can_be_cancelled(void **state)
 {
     struct asked searches[SHARE];
     (void)state;
+
     for (size_t i = 0; i < SHARE; i++) {
         search_start(&searches[i]);
     }
+
     assert_int_equal(sem_wait(&fetching), 0);
     for (size_t i = 1; i < SHARE; i++) {
         __atomic_store_n(&searches[i].gone, true, __ATOMIC_RELAXED);
     }
+
     (void)sem_post(&unblocked);
     for (size_t i = 0; i < SHARE; i++) {
         assert_int_equal(wait_for(&searches[i]), i == 0 ? STI_OK : STI_E_CANCELLED);
@@ -394,9 +420,11 @@ static void test_the_history_has_15_minutes(void **state)
         table.histogram(table.ctx, "streamit_produce_seconds", NULL, "");
     struct sti_timer *timer = &console->history.timer;
     (void)state;
+
     table.timer_arm = held_timer_arm;
     now_us = 5000000;
     console_history_start(console);
+
     for (uint64_t n = 1; n <= 200; n++) {
         sti_metric_add(in, 5 * n);
         sti_histogram_record(latency, 1000);
@@ -406,16 +434,21 @@ static void test_the_history_has_15_minutes(void **state)
         table.strand_post(table.ctx, &console->strand, &timer->task);
         test_host_settle(host, &console->strand);
     }
+
     json_t *rows = console_history_rows(&console->history, 0);
     assert_int_equal(json_array_size(rows), 180);
     assert_int_equal(json_integer_value(json_array_get(json_array_get(rows, 0), 0)), 21);
+
     json_decref(rows);
     char *text = console_dump(console_history_rows(&console->history, 199));
     assert_string_equal(text, "[[200,1005,200,0,10,1]]");
+
     free(text);
+
     /* The console ends only after a timer that has fired already. */
     assert_true(table.timer_cancel(table.ctx, timer));
     assert_false(console_drain(console, 0));
+
     table.strand_post(table.ctx, &console->strand, &timer->task);
 }
 
@@ -431,6 +464,7 @@ static bool login_waits(struct asked *asked, const char *address, const char *pa
 static void login_end(struct asked *asked, int status)
 {
     struct sti_login *call = logins[--login_count];
+
     assert_ptr_equal(call->user, asked);
     call->status = status;
     call->token = (struct sti_token){3600000, "User:alice", "token"};
@@ -443,14 +477,17 @@ static void test_abandoned_logins_are_cancelled_and_limited(void **state)
 {
     static struct asked guesses[CONSOLE_LOGINS_MAX], user;
     (void)state;
+
     for (size_t i = 0; i < CONSOLE_LOGINS_MAX; i++) {
         assert_true(login_waits(&guesses[i], "10.0.0.1", "wrong"));
         __atomic_store_n(&guesses[i].gone, true, __ATOMIC_RELAXED);
     }
+
     assert_false(login_waits(&user, "10.0.0.1", "right"));
     assert_int_equal(wait_for(&user), STI_E_THROTTLED);
     login_end(&guesses[CONSOLE_LOGINS_MAX - 1], STI_E_CANCELLED);
     assert_true(login_waits(&user, "10.0.0.1", "right"));
+
     login_end(&user, STI_OK);
     while (login_count > 0) {
         assert_int_equal(logins[login_count - 1]->request->cancelled, 1);
@@ -462,13 +499,16 @@ static void test_drain(void **state)
 {
     (void)state;
     struct asked asked, late;
+
     ask(&asked, "groups", "none");
     wait_held();
     assert_false(console_drain(console, 0));
     assert_false(asked.answered);
+
     ask(&late, "node", "none");
     assert_true(late.answered);
     assert_int_equal(late.query.status, STI_E_UNAVAILABLE);
+
     release();
     assert_int_equal(wait_for(&asked), STI_E_UNAVAILABLE);
     assert_string_equal(asked.query.err.msg, "the shard is being loaded");
@@ -480,9 +520,11 @@ static bool is_local(const char *address, const char *name, bool forwarded)
 {
     struct sockaddr_in in = {.sin_family = AF_INET};
     struct sockaddr_in6 in6 = {.sin6_family = AF_INET6};
+
     if (inet_pton(AF_INET, address, &in.sin_addr) == 1) {
         return prom_is_local((struct sockaddr *)&in, name, forwarded);
     }
+
     assert_int_equal(inet_pton(AF_INET6, address, &in6.sin6_addr), 1);
     return prom_is_local((struct sockaddr *)&in6, name, forwarded);
 }
@@ -504,6 +546,7 @@ static void test_local(void **state)
                                       ":localhost",
                                       NULL};
     (void)state;
+
     for (size_t i = 0; i < sizeof good / sizeof good[0]; i++) {
         assert_true(is_local("127.0.0.1", good[i], false));
         assert_true(is_local("::1", good[i], false));
@@ -513,6 +556,7 @@ static void test_local(void **state)
         assert_false(is_local("::ffff:10.0.0.1", good[i], false));
         assert_false(is_local("fe80::1", good[i], false));
     }
+
     for (size_t i = 0; i < sizeof bad / sizeof bad[0]; i++) {
         assert_false(is_local("127.0.0.1", bad[i], false));
     }

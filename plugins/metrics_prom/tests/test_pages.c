@@ -25,9 +25,11 @@ static int setup(void **state)
 static void parse_metrics(void)
 {
     struct prom_page page;
+
     prom_page_make(&page, &fake.host, "GET", "/metrics", 0);
     assert_int_equal(page.status, 200);
     assert_string_equal(page.content_type, "text/plain; version=0.0.4; charset=utf-8");
+
     if (!prom_parse(&parsed, page.body, page.len)) {
         fail_msg("%s", parsed.error);
     }
@@ -50,6 +52,7 @@ static void test_values(void **state)
         {STI_METRIC_GAUGE, "f", "g=\"\xc2\x9b\xe2\x80\x8f\xff\xc3\xa9\"", NULL, 1, NULL},
         {STI_METRIC_GAUGE, "f", "g=\"\\\\u009b\"", NULL, 2, NULL},
         {0, NULL, NULL, NULL, 0, NULL}};
+
     fake.metrics = metrics;
     parse_metrics();
     assert_value("a_total", "acks=\"leader\"", 3);
@@ -72,6 +75,7 @@ static void test_odd_numbers(void **state)
                                            {STI_METRIC_GAUGE, "up", NULL, "h", 0, NULL},
                                            {STI_METRIC_GAUGE, "down", NULL, "h", 0, NULL},
                                            {0, NULL, NULL, NULL, 0, NULL}};
+
     metrics[0].value = (double)NAN;
     metrics[1].value = (double)INFINITY;
     metrics[2].value = (double)-INFINITY;
@@ -86,6 +90,7 @@ static void test_histograms(void **state)
 {
     (void)state;
     static struct sti_histogram bytes, times;
+
     memset(&bytes, 0, sizeof bytes);
     memset(&times, 0, sizeof times);
     static const struct fake_metric metrics[] = {
@@ -93,10 +98,12 @@ static void test_histograms(void **state)
         {STI_METRIC_HISTOGRAM, "wait_seconds", NULL, "Times.", 0, &times},
         {0, NULL, NULL, NULL, 0, NULL}};
     fake.metrics = metrics;
+
     const uint64_t values[] = {0, 1, 2, 3, 4, 1000, UINT64_C(1) << 40};
     for (size_t i = 0; i < sizeof values / sizeof values[0]; i++) {
         sti_histogram_record(&bytes, values[i]);
     }
+
     sti_histogram_record(&times, 1500000);
     parse_metrics();
     assert_value("batch_bytes_bucket", "topic=\"t\",le=\"0\"", 1);
@@ -115,6 +122,7 @@ static void test_histograms(void **state)
 static void test_process(void **state)
 {
     (void)state;
+
     parse_metrics();
     assert_true(prom_value(&parsed, "process_cpu_seconds_total", "") >= 0);
     assert_true(prom_value(&parsed, "process_resident_memory_bytes", "") > 100000);
@@ -139,15 +147,18 @@ static void check_page(const char *method, const char *path, unsigned status, co
 static void test_ready_follows_the_state(void **state)
 {
     (void)state;
+
     check_page("GET", "/ready", 200,
                "{\"status\":\"ready\",\"state\":\"ready\",\"conditions\":[]}\n");
     fake.state = STI_NODE_STARTING;
     check_page("GET", "/ready", 503,
                "{\"status\":\"not_ready\",\"state\":\"starting\",\"conditions\":[]}\n");
     check_page("GET", "/live", 200, "live\n");
+
     fake.state = STI_NODE_DRAINING;
     check_page("GET", "/ready", 503,
                "{\"status\":\"not_ready\",\"state\":\"draining\",\"conditions\":[]}\n");
+
     fake.state = STI_NODE_STOPPED;
     check_page("GET", "/ready", 503,
                "{\"status\":\"not_ready\",\"state\":\"stopped\",\"conditions\":[]}\n");
@@ -161,11 +172,13 @@ static void test_ready_lists_conditions(void **state)
         {"x", "fine", STI_HEALTH_OK, ""},
         {NULL, NULL, 0, NULL},
         {NULL, NULL, 0, NULL}};
+
     fake.conditions = conditions;
     check_page("GET", "/ready", 200,
                "{\"status\":\"degraded\",\"state\":\"ready\",\"conditions\":[{\"instance\":"
                "\"storage_mmap\",\"condition\":\"disk\",\"level\":\"degraded\",\"detail\":"
                "\"full at \\\"/data\\\"\\u000a\"}]}\n");
+
     conditions[2] = (struct fake_condition){"m", "metadata", STI_HEALTH_NOT_READY, NULL};
     check_page("GET", "/ready", 503,
                "{\"status\":\"not_ready\",\"state\":\"ready\",\"conditions\":[{\"instance\":"
@@ -178,6 +191,7 @@ static void test_version(void **state)
 {
     (void)state;
     char expected[256];
+
     snprintf(expected, sizeof expected,
              "{\"name\":\"streamit\",\"version\":\"1.2.3\",\"commit\":\"0123456789ab\",\"abi\":\"%"
              "d.%d\",\"node_id\":7,"
@@ -195,6 +209,7 @@ static void test_unknown_paths_and_methods(void **state)
         check_page("GET", paths[i], 404,
                    "Not found. Pages: /, /metrics, /live, /ready, /in-sync and /version.\n");
     }
+
     check_page("POST", "/metrics", 405, "Only GET and HEAD are supported.\n");
     check_page("get", "/live", 405, "Only GET and HEAD are supported.\n");
     check_page("HEAD", "/live", 200, "live\n");
@@ -204,11 +219,13 @@ static void test_console(void **state)
 {
     (void)state;
     struct prom_page page;
+
     prom_page_make(&page, &fake.host, "GET", "/", PROM_CONSOLE);
     assert_int_equal(page.status, 200);
     assert_string_equal(page.content_type, "text/html; charset=utf-8");
     assert_memory_equal(page.body, "<!doctype html>", 15);
     assert_memory_equal(page.body + page.len - 8, "</html>\n", 8);
+
     free(page.body);
     prom_page_make(&page, &fake.host, "GET", "/console.js", PROM_CONSOLE);
     assert_string_equal(page.content_type, "text/javascript; charset=utf-8");

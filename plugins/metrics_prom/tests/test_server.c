@@ -37,6 +37,7 @@ static int setup(void **state)
 {
     (void)state;
     struct sti_err err;
+
     fake_reset();
     real = test_host_new("/nowhere", 2);
     const struct sti_host *host = test_host_for(real, "metrics_prom");
@@ -44,6 +45,7 @@ static int setup(void **state)
     fake.host.clock_us = host->clock_us;
     fake.host.timer_arm = host->timer_arm;
     fake.host.timer_cancel = host->timer_cancel;
+
     if (prom_server_start(&server, &fake.host, &conf, NULL, NULL, &err) != STI_OK) {
         print_error("%s\n", err.msg);
         return 1;
@@ -68,6 +70,7 @@ static int dial_from(uint8_t from)
                              .sin_port = htons(prom_server_port(server)),
                              .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+
     assert_true(fd >= 0);
     assert_int_equal(setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience), 0);
     struct sockaddr_in own = {.sin_family = AF_INET,
@@ -99,6 +102,7 @@ static char *read_all(int fd)
 {
     size_t capacity = 1 << 20, len = 0;
     char *data = malloc(capacity + 1);
+
     assert_non_null(data);
     for (;;) {
         ssize_t n = recv(fd, data + len, capacity - len, 0);
@@ -107,6 +111,7 @@ static char *read_all(int fd)
         }
         len += (size_t)n;
     }
+
     data[len] = '\0';
     (void)close(fd);
     return data;
@@ -143,19 +148,23 @@ static void test_pages(void **state)
 {
     (void)state;
     char expected[64];
+
     snprintf(expected, sizeof expected, "127.0.0.1:%u", prom_server_port(server));
     assert_string_equal(fake.announced, expected);
     check_alive();
+
     char *response = ask("GET /metrics?x=1" CLOSING);
     assert_non_null(strstr(response, "HTTP/1.1 200 "));
     assert_non_null(strstr(response, "Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"));
     assert_non_null(strstr(response, "process_resident_memory_bytes "));
+
     free(response);
     fake.state = STI_NODE_STARTING;
     response = ask("GET /ready" CLOSING);
     assert_non_null(strstr(response, "HTTP/1.1 503 "));
     assert_non_null(strstr(response, "Content-Type: application/json\r\n"));
     assert_non_null(strstr(response, "\"state\":\"starting\""));
+
     free(response);
 }
 
@@ -163,6 +172,7 @@ static void test_head_has_no_body(void **state)
 {
     (void)state;
     char *response = ask("HEAD /version" CLOSING);
+
     assert_non_null(strstr(response, "HTTP/1.1 200 "));
     assert_non_null(strstr(response, "Content-Length: "));
     assert_string_equal(strstr(response, "\r\n\r\n"), "\r\n\r\n");
@@ -173,15 +183,18 @@ static void test_404_and_405(void **state)
 {
     (void)state;
     char *response = ask("GET /nothing" CLOSING);
+
     assert_non_null(strstr(response, "HTTP/1.1 404 "));
     assert_non_null(strstr(response, "Pages: /, /metrics"));
     free(response);
     response = ask("DELETE /metrics" CLOSING);
     assert_non_null(strstr(response, "HTTP/1.1 405 "));
     assert_non_null(strstr(response, "Allow: GET, HEAD\r\n"));
+
     free(response);
     response = ask("POST /live HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000000\r\n\r\nabc");
     assert_non_null(strstr(response, "HTTP/1.1 405 "));
+
     free(response);
     check_alive();
 }
@@ -192,6 +205,7 @@ static void test_pipelined_requests(void **state)
     char *response =
         ask("GET /live HTTP/1.1\r\nHost: x\r\n\r\nGET /ready HTTP/1.1\r\nHost: x\r\n\r\n"
             "GET /version" CLOSING);
+
     assert_int_equal(count_of(response, "HTTP/1.1 200 "), 3);
     free(response);
 }
@@ -208,6 +222,7 @@ static void test_a_foreign_name_gets_only_the_probes(void **state)
                                            {"http://localhost/metrics", " 404 "},
                                            {"/ready", " 200 "},
                                            {"/live", " 200 "}};
+
     fake.conditions = conditions;
     for (size_t i = 0; i < sizeof hosts / sizeof hosts[0]; i++) {
         for (size_t k = 0; k < sizeof paths / sizeof paths[0]; k++) {
@@ -247,21 +262,25 @@ static void test_host_names(void **state)
     static const char *const option[] = {"ops.example", "*.corp.example"};
     struct prom_names local = {.machine = "alpha", .address = "bound.example", .loopback = true};
     struct prom_names open = {.machine = "alpha", .address = "bound.example"}, listed = open;
+
     listed.more = (struct sti_option_strings){.items = option, .count = 2};
     for (size_t i = 0; i < sizeof own / sizeof own[0]; i++) {
         assert_true(prom_names_accept(&local, own[i], false));
         assert_true(prom_names_accept(&listed, own[i], false));
     }
+
     for (size_t i = 0; i < sizeof services / sizeof services[0]; i++) {
         assert_true(prom_names_accept(&open, services[i], false));
         assert_false(prom_names_accept(&local, services[i], false));
     }
+
     for (size_t i = 0; i < sizeof foreign / sizeof foreign[0]; i++) {
         assert_false(prom_names_accept(&local, foreign[i], true));
         assert_false(prom_names_accept(&listed, foreign[i], true));
         assert_false(prom_names_accept(&open, foreign[i], false));
         assert_true(prom_names_accept(&open, foreign[i], true));
     }
+
     assert_true(prom_names_accept(&listed, "ops.example:9090", false));
     assert_true(prom_names_accept(&listed, "a.corp.example", false));
     assert_false(prom_names_accept(&listed, "acorp.example", false));
@@ -278,6 +297,7 @@ static void test_garbage_costs_the_sender_only(void **state)
         "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
         "GET /live HTTP/1.1\r\nContent-Length: -1\r\n\r\n",
         "GET /live HTTP/1.1\r\nHost: x\r\n\r\n\x01\x02\x03 rubbish \r\n\r\n"};
+
     for (size_t i = 0; i < sizeof nonsense / sizeof nonsense[0]; i++) {
         int fd = dial();
         send_all(fd, nonsense[i], strlen(nonsense[i]));
@@ -292,12 +312,14 @@ static void test_endless_header_is_refused(void **state)
     (void)state;
     size_t len = 256 * 1024;
     char *request = malloc(len);
+
     assert_non_null(request);
     memset(request, 'a', len);
     memcpy(request, "GET /live HTTP/1.1\r\nX: ", 23);
     int fd = dial();
     send_all(fd, request, len);
     (void)shutdown(fd, SHUT_WR);
+
     char *response = read_all(fd);
     assert_null(strstr(response, "HTTP/1.1 200 "));
     free(response);
@@ -316,20 +338,25 @@ static bool is_closed(int fd)
 static void test_slow_clients_make_room(void **state)
 {
     (void)state;
+
     enum { EACH = 8 }; /* connections_per_address_max; two addresses reach connections_max */
     int slow[2 * EACH];
+
     for (int i = 0; i < 2 * EACH; i++) {
         slow[i] = dial_from(i < EACH ? 1 : 2);
         send_all(slow[i], "GET /li", 7);
     }
+
     check_alive(); /* of the same address */
     int other = dial_from(3);
     send_all(other, "GET /live" CLOSING, strlen("GET /live" CLOSING));
     char *response = read_all(other);
     assert_non_null(strstr(response, "HTTP/1.1 200 "));
+
     free(response);
     assert_true(is_closed(slow[0]));
     assert_false(is_closed(slow[2 * EACH - 1]));
+
     for (int i = 0; i < 2 * EACH; i++) {
         (void)close(slow[i]);
     }
@@ -345,11 +372,14 @@ static void held_metrics_visit(void *ctx, const struct sti_metrics_visitor *visi
 {
     static char labels[4096] = "";
     (void)ctx;
+
     (void)sem_post(&page_begun);
     while (sem_wait(&page_may_end) != 0) {
     }
+
     visitor->value(arg, STI_METRIC_GAUGE, "page", NULL, "", ++page_count);
     memset(labels, 'x', sizeof labels - 1);
+
     for (unsigned i = 0; i < page_lines; i++) {
         visitor->value(arg, STI_METRIC_GAUGE, "filler", labels, "", 0);
     }
@@ -359,12 +389,14 @@ static void held_metrics_visit(void *ctx, const struct sti_metrics_visitor *visi
 static int setup_held(void **state)
 {
     static struct prom_conf patient;
+
     patient = conf;
     patient.timeout_ms = 600000;
     page_count = 0;
     page_lines = 0;
     (void)sem_init(&page_begun, 0, 0);
     (void)sem_init(&page_may_end, 0, 0);
+
     int rc = setup(state);
     prom_server_stop(server);
     fake.host.metrics_visit = held_metrics_visit;
@@ -392,6 +424,7 @@ static int scrape_and_queue(uint8_t from)
     static const char both[] = "GET /live HTTP/1.1\r\nHost: x\r\n\r\nGET /metrics" CLOSING;
     char byte;
     int fd = dial_from(from);
+
     send_all(fd, both, sizeof both - 1);
     assert_int_equal(recv(fd, &byte, 1, MSG_PEEK), 1);
     check_alive();
@@ -403,6 +436,7 @@ static void hang_up(int fd)
 {
     struct tcp_info info;
     socklen_t len = sizeof info;
+
     assert_int_equal(shutdown(fd, SHUT_WR), 0);
     while (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &len) == 0 &&
            info.tcpi_state == TCP_FIN_WAIT1) {
@@ -414,13 +448,16 @@ static void test_scrapers_share_a_page_and_probes_do_not_wait(void **state)
 {
     (void)state;
     int first = scrape_from(2), later[6];
+
     assert_int_equal(sem_wait(&page_begun), 0);
     for (size_t i = 0; i < 6; i++) {
         later[i] = scrape_and_queue(3);
     }
+
     (void)sem_post(&page_may_end);
     (void)sem_post(&page_may_end);
     check_response(first, "\npage 1\n");
+
     for (size_t i = 0; i < 6; i++) {
         check_response(later[i], "\npage 2\n"); /* it was begun after the request */
     }
@@ -430,12 +467,14 @@ static void test_no_page_for_a_client_that_has_gone(void **state)
 {
     (void)state;
     int first = scrape_from(2);
+
     assert_int_equal(sem_wait(&page_begun), 0);
     int gone = scrape_and_queue(3);
     hang_up(gone);
     (void)sem_post(&page_may_end);
     (void)sem_post(&page_may_end);
     check_response(first, "\npage 1\n");
+
     free(read_all(gone));
     assert_int_equal(page_count, 1);
 }
@@ -446,6 +485,7 @@ static int unsent_limit_of(int client)
     struct sockaddr_in own = {0}, peer = {0};
     socklen_t len = sizeof own;
     int limit = 0;
+
     assert_int_equal(getsockname(client, (struct sockaddr *)&own, &len), 0);
     for (int fd = 0; fd < 1024; fd++) {
         len = sizeof peer;
@@ -462,10 +502,12 @@ static void test_unread_answers_cost_only_their_client(void **state)
 {
     (void)state;
     char byte;
+
     page_lines = 8192; /* 32 MiB, which do not fit into the buffers of a socket */
     for (int i = 0; i < 3; i++) {
         (void)sem_post(&page_may_end);
     }
+
     int lazy = scrape_from(2);
     assert_int_equal(recv(lazy, &byte, 1, MSG_PEEK), 1);
     page_lines = 0;
@@ -475,6 +517,7 @@ static void test_unread_answers_cost_only_their_client(void **state)
         "127.0.0.2 would exceed its share of bytes of unread HTTP "
         "responses (node.client_share_percent of metrics_prom.response_bytes_max = 1048576)");
     check_response(scrape_from(3), "\npage 3\n");
+
     (void)close(lazy);
 }
 
@@ -482,12 +525,15 @@ static void test_the_address_with_the_most_connections_makes_room(void **state)
 {
     (void)state;
     int oldest = dial_from(2), many[15];
+
     for (int i = 0; i < 15; i++) {
         many[i] = dial_from(i < 8 ? 3 : 4);
     }
+
     check_alive();
     send_all(oldest, "GET /live" CLOSING, strlen("GET /live" CLOSING));
     check_response(oldest, "HTTP/1.1 200 ");
+
     for (int i = 0; i < 15; i++) {
         (void)close(many[i]);
     }
@@ -497,17 +543,21 @@ static void test_many_addresses_do_not_single_out_one_with_two_connections(void 
 {
     (void)state;
     int flood[14], two[2];
+
     for (uint8_t i = 0; i < 14; i++) {
         flood[i] = dial_from(10 + i);
     }
+
     two[0] = dial_from(2);
     two[1] = dial_from(2);
     int last = dial_from(100);
     free(read_all(flood[0]));
+
     for (int i = 0; i < 2; i++) {
         send_all(two[i], "GET /live" CLOSING, strlen("GET /live" CLOSING));
         check_response(two[i], "HTTP/1.1 200 ");
     }
+
     for (int i = 1; i < 14; i++) {
         (void)close(flood[i]);
     }
@@ -518,20 +568,25 @@ static void test_many_addresses_do_not_single_out_one_with_two_connections(void 
 static void test_a_request_takes_no_longer(void **state)
 {
     (void)state;
+
     for (int drips = 0; drips <= 1; drips++) {
         int fd = dial(), rounds = 0;
         send_all(fd, "GET /live HTTP/1.1\r\nX: ", 23);
+
         for (; rounds < 400 && !is_closed(fd); rounds++) {
             if (drips == 1) {
                 send_all(fd, "x", 1);
             }
             (void)usleep(20000);
         }
+
         assert_in_range(rounds, 10, 399);
         (void)close(fd);
     }
+
     /* Each request has that time, however many came before it on the connection. */
     int fd = dial();
+
     for (int i = 0; i < 4; i++) {
         char response[512];
         send_all(fd, "GET /live HTTP/1.1\r\nHost: x\r\n", 29);
@@ -540,6 +595,7 @@ static void test_a_request_takes_no_longer(void **state)
         assert_true(recv(fd, response, sizeof response, 0) > 0);
         assert_memory_equal(response, "HTTP/1.1 200 ", 13);
     }
+
     (void)close(fd);
 }
 
@@ -550,14 +606,17 @@ static void test_port_in_use_names_the_address(void **state)
     struct prom_conf taken = conf;
     struct sti_err err;
     char expected[128];
+
     taken.port = prom_server_port(server);
     assert_int_equal(prom_server_start(&second, &fake.host, &taken, NULL, NULL, &err),
                      STI_E_IN_USE);
     assert_null(second);
+
     snprintf(expected, sizeof expected,
              "cannot listen on 127.0.0.1:%u: another process uses the port, perhaps another node",
              prom_server_port(server));
     assert_string_equal(err.msg, expected);
+
     taken.address = "256.1.1.1.";
     assert_int_equal(prom_server_start(&second, &fake.host, &taken, NULL, NULL, &err),
                      STI_E_INVALID_ARGUMENT);

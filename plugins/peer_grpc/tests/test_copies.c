@@ -79,6 +79,7 @@ static void call(struct sti_peer_connection *connection, struct sti_slice_owner 
 {
     struct sti_slice slice = sti_slice_borrow(request.data, PAYLOAD);
     struct sti_err err;
+
     slice.owner = owner;
     struct sti_peer_call one = {.struct_size = sizeof one,
                                 .service = "test",
@@ -88,6 +89,7 @@ static void call(struct sti_peer_connection *connection, struct sti_slice_owner 
                                 .done = on_done};
     atomic_store(&ended, 0);
     assert_int_equal(PEER->call(connection, &one, &err), STI_OK);
+
     wait_for(&ended);
     assert_int_equal(answered_bytes, PAYLOAD);
     assert_int_equal(requested_bytes, PAYLOAD);
@@ -110,41 +112,51 @@ static void payloads_are_not_copied(void **state)
     void *self;
     struct sti_err err;
     (void)state;
+
     assert_int_equal(sti_plugin.life->create(test_host_for(th, "peer"), &conf, &self, &err),
                      STI_OK);
     assert_int_equal(sti_plugin.life->start(self, &err), STI_OK);
+
     struct sti_peer_service service = {
         .struct_size = sizeof service, .name = "test", .handle = handle};
     struct sti_peer_info info = {.struct_size = sizeof info};
     struct sti_peer_connection *connection;
     assert_int_equal(PEER->serve(self, &service, &err), STI_OK);
     assert_int_equal(PEER->info(self, &info, &err), STI_OK);
+
     struct sti_peer_dial dial = {
         .struct_size = sizeof dial, .node_id = -1, .address = info.address, .state = on_state};
     assert_int_equal(PEER->dial(self, &dial, &connection, &err), STI_OK);
+
     wait_for(&up);
     call(connection, &request.owner);
     size_t before = copies_bytes();
+
     for (unsigned i = 0; i < ROUNDS; i++) {
         call(connection, &request.owner);
     }
+
     size_t copied = copies_bytes() - before;
     if (copied > PAYLOAD / 16) {
         fail_msg("%zu bytes were copied for %d calls of %d both ways", copied, ROUNDS, PAYLOAD);
     }
+
     assert_int_equal(test_host_metric(th, "streamit_peer_copied_bytes_total", "peer=\"peer\""), 0);
     before = copies_bytes();
     call(connection, NULL); /* nobody owns the request */
     assert_true(copies_bytes() - before >= PAYLOAD);
     assert_int_equal(test_host_metric(th, "streamit_peer_copied_bytes_total", "peer=\"peer\""),
                      PAYLOAD);
+
     PEER->hang_up(connection);
     assert_int_equal(PEER->withdraw(self, "test", &err), STI_OK);
     assert_int_equal(sti_plugin.life->drain(self, 5000, &err), STI_OK);
     assert_int_equal(sti_plugin.life->stop(self, 5000, &err), STI_OK);
+
     sti_plugin.life->destroy(self);
     assert_int_equal(atomic_load(&request.refs), 1); /* each reference came back */
     assert_int_equal(atomic_load(&response.refs), 1);
+
     test_host_free(th);
 }
 

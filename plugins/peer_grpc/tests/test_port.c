@@ -48,11 +48,13 @@ static int setup(void **state)
     static struct node node;
     struct sti_err err;
     struct sti_peer_info info = {.struct_size = sizeof info};
+
     node = (struct node){.th = test_host_new("/nonexistent", 2)};
     assert_int_equal(
         sti_plugin.life->create(test_host_for(node.th, "peer"), &conf, &node.self, &err), STI_OK);
     assert_int_equal(sti_plugin.life->start(node.self, &err), STI_OK);
     assert_int_equal(PEER->info(node.self, &info, &err), STI_OK);
+
     node.address = info.address;
     node.port = (int)strtol(strrchr(info.address, ':') + 1, NULL, 10);
     *state = &node;
@@ -63,6 +65,7 @@ static int teardown(void **state)
 {
     struct node *node = *state;
     struct sti_err err;
+
     assert_int_equal(sti_plugin.life->stop(node->self, WAIT_MS, &err), STI_OK);
     sti_plugin.life->destroy(node->self);
     test_host_free(node->th);
@@ -81,6 +84,7 @@ static void on_state(void *ctx, struct sti_peer_connection *connection,
 {
     struct dialed *dialed = ctx;
     (void)connection;
+
     if (atomic_load(&dialed->told) == 0) {
         (void)snprintf(dialed->why, sizeof dialed->why, "%s", event->err->msg);
         atomic_store(&dialed->told, 1 + event->state);
@@ -98,10 +102,12 @@ static int dial(struct node *node, const char *address, char *why, size_t size, 
                                  .ctx = &dialed};
     struct sti_peer_connection *connection;
     struct sti_err err;
+
     assert_int_equal(PEER->dial(node->self, &args, &connection, &err), STI_OK);
     for (unsigned i = 0; atomic_load(&dialed.told) == 0 && i < wait_ms; i++) {
         (void)usleep(1000);
     }
+
     int state = atomic_load(&dialed.told) - 1;
     PEER->hang_up(connection);
     (void)snprintf(why, size, "%s", dialed.why);
@@ -147,6 +153,7 @@ static void test_other_methods(void **state)
     const struct node *node = *state;
     struct raw_frame frame;
     int fd = raw_open(node->port);
+
     assert_true(raw_call(fd, 1, "/streamit.v1.StreamIt/Produce", false));
     assert_true(raw_until(fd, &frame, RAW_HEADERS, 1, WAIT_MS));
     assert_int_equal(frame.flags & RAW_END_STREAM, RAW_END_STREAM);
@@ -158,6 +165,7 @@ static void test_large_greeting(void **state)
 {
     struct raw_frame frame;
     int fd = link_open(*state);
+
     assert_true(raw_message(fd, 1, "x", 1, 1 << 20, false));
     assert_true(raw_until(fd, &frame, RAW_HEADERS, 1, WAIT_MS));
     assert_int_equal(frame.flags & RAW_END_STREAM, RAW_END_STREAM);
@@ -170,9 +178,11 @@ static void test_silent_ones(void **state)
     struct node *node = *state;
     int fds[3 * CONNECTIONS];
     char why[256];
+
     for (int i = 0; i < 3 * CONNECTIONS; i++) {
         fds[i] = link_open(node);
     }
+
     assert_int_equal(dial(node, node->address, why, sizeof why, WAIT_MS), STI_PEER_UP);
     for (int i = 0; i < 3 * CONNECTIONS; i++) {
         (void)close(fds[i]);
@@ -195,11 +205,13 @@ static int64_t send_frame(int fd, const struct peerconn_frame *frame, size_t pay
     struct sti_slice slice = sti_slice_borrow(payload, payload_len);
     struct peerconn_message *message = peerconn_message_new(frame, &slice, 1);
     size_t len = 0;
+
     assert_non_null(message);
     for (uint32_t i = 0; i < message->slice_count; i++) {
         memcpy(out + len, message->slices[i].data, (size_t)message->slices[i].len);
         len += (size_t)message->slices[i].len;
     }
+
     peerconn_message_free(message);
     assert_true(raw_message(fd, 1, out, len, len, false));
     return (int64_t)len + 5;
@@ -219,13 +231,16 @@ static int greet(const struct node *node, int64_t *window)
         .id = 1 << 20,
         .hello = {.major = PEERCONN_MAJOR, .node_id = 7, .expected_id = -1}};
     const struct sti_host *host = test_host_for(node->th, "peer");
+
     host->cluster_id(host->ctx, hello.hello.cluster_id);
     int fd = raw_open(node->port);
     assert_true(fd >= 0 && raw_until(fd, &frame, RAW_SETTINGS, 0, WAIT_MS));
+
     *window = 65535;
     for (const uint8_t *p = frame.payload; p < frame.payload + frame.len; p += 6) {
         *window = p[0] == 0 && p[1] == 4 ? get32(p + 2) : *window;
     }
+
     assert_true(raw_call(fd, 1, PATH, false));
     *window -= send_frame(fd, &hello, 0);
     assert_true(raw_until(fd, &frame, RAW_DATA, 1, WAIT_MS));
@@ -244,20 +259,25 @@ static void test_flow_control(void **state)
     struct peerconn_frame call = {.kind = PEERCONN_CALL, .service = "test", .method = "x"};
     int64_t window;
     int sent = 0;
+
     assert_int_equal(PEER->serve(node->self, &service, &err), STI_OK);
     int fd = greet(node, &window);
+
     for (bool open = true; open && sent < HELD_MAX;) {
         while (open && window < PAYLOAD + PEERCONN_HEAD_MAX) {
             open = raw_until(fd, &frame, RAW_WINDOW, 1, 300);
             window += open ? get32(frame.payload) : 0;
         }
+
         if (open) {
             call.id = (uint64_t)++sent;
             window -= send_frame(fd, &call, PAYLOAD);
         }
     }
+
     assert_true(sent > CALLS && sent < HELD_MAX);
     assert_int_equal(atomic_load(&node->held_count), CALLS);
+
     for (int i = 0; i < sent; i++) {
         for (int ms = 0; ms < WAIT_MS && atomic_load(&node->held_count) <= i; ms++) {
             (void)usleep(1000);
@@ -265,6 +285,7 @@ static void test_flow_control(void **state)
         assert_true(atomic_load(&node->held_count) > i);
         PEER->respond(node->held[i], STI_OK, NULL, NULL, 0);
     }
+
     assert_true(raw_until(fd, &frame, RAW_WINDOW, 1, WAIT_MS));
     (void)close(fd);
     assert_int_equal(PEER->withdraw(node->self, "test", &err), STI_OK);
@@ -278,6 +299,7 @@ static sem_t blocked, released, completed;
 static void block_or_respond(void *ctx, struct sti_peer_incoming *incoming)
 {
     (void)ctx;
+
     if (strcmp(incoming->method, "records") == 0) {
         (void)sem_post(&blocked);
         (void)sem_wait(&released);

@@ -50,6 +50,7 @@ static void on_done(struct sti_peer_call *given, int status, const struct sti_er
 {
     struct call *call = (struct call *)(void *)given;
     (void)err;
+
     assert_true(call->under_way);
     call->under_way = false;
     call->status = status;
@@ -69,8 +70,10 @@ static struct world *world_new(uint64_t seed, int64_t lost_per_million)
 {
     struct world *w = calloc(1, sizeof *w);
     struct sti_err err;
+
     assert_non_null(w);
     w->vh = virtual_host_new(seed);
+
     for (int i = 0; i < NODES; i++) {
         w->conf[i] = (struct simpeer_conf){.network = "test",
                                            .address = addresses[i],
@@ -86,15 +89,18 @@ static struct world *world_new(uint64_t seed, int64_t lost_per_million)
                                                     .connect_timeout_ms = 1000,
                                                     .reconnect_min_ms = 10,
                                                     .reconnect_max_ms = 100}};
+
         struct virtual_node *node =
             virtual_node_new(w->vh, &(struct sti_node){.node_id = i + 1}, "c1");
         const struct sti_host *host = virtual_node_host(node, "peer");
         assert_int_equal(sti_plugin.life->create(host, &w->conf[i], &w->nodes[i], &err), STI_OK);
         assert_int_equal(sti_plugin.life->start(w->nodes[i], &err), STI_OK);
+
         struct sti_peer_service service = {
             .struct_size = sizeof service, .name = "test", .handle = handle, .ctx = w};
         assert_int_equal(PEER->serve(w->nodes[i], &service, &err), STI_OK);
     }
+
     for (int i = 0; i < NODES; i++) {
         for (int j = 0; j < NODES; j++) {
             struct sti_peer_dial dial = {.struct_size = sizeof dial,
@@ -105,6 +111,7 @@ static struct world *world_new(uint64_t seed, int64_t lost_per_million)
             assert_int_equal(PEER->dial(w->nodes[i], &dial, &w->links[i][j], &err), STI_OK);
         }
     }
+
     for (int i = 0; i < CALLS_MAX; i++) {
         w->calls[i].world = w;
     }
@@ -114,19 +121,23 @@ static struct world *world_new(uint64_t seed, int64_t lost_per_million)
 static void world_free(struct world *w)
 {
     struct sti_err err;
+
     for (int i = 0; i < NODES; i++) {
         for (int j = 0; j < NODES; j++) {
             PEER->hang_up(w->links[i][j]);
         }
     }
+
     NETWORK->heal(w->nodes[0], NULL, NULL, true);
     virtual_host_run(w->vh, 60000000);
+
     for (int i = 0; i < NODES; i++) {
         assert_int_equal(PEER->withdraw(w->nodes[i], "test", &err), STI_OK);
         assert_int_equal(sti_plugin.life->drain(w->nodes[i], 1000, &err), STI_OK);
         assert_int_equal(sti_plugin.life->stop(w->nodes[i], 1000, &err), STI_OK);
         sti_plugin.life->destroy(w->nodes[i]);
     }
+
     virtual_host_free(w->vh);
     free(w);
 }
@@ -136,6 +147,7 @@ static int begin(struct world *w, int from, int to, struct call *call, uint32_t 
     uint8_t bytes[300] = {1, 2, 3};
     struct sti_slice slice = sti_slice_borrow(bytes, sizeof bytes);
     struct sti_err err;
+
     call->call = (struct sti_peer_call){.struct_size = sizeof call->call,
                                         .timeout_ms = timeout_ms,
                                         .service = "test",
@@ -144,6 +156,7 @@ static int begin(struct world *w, int from, int to, struct call *call, uint32_t 
                                         .request_count = 1,
                                         .done = on_done};
     call->under_way = true;
+
     int rc = PEER->call(w->links[from][to], &call->call, &err);
     call->under_way = rc == STI_OK;
     return rc;
@@ -160,6 +173,7 @@ static struct sti_peer_sim_trace scenario(uint64_t seed)
         unsigned r = (unsigned)(random >> 40);
         int from = (int)(r % NODES), to = (int)(r / NODES % NODES);
         struct call *call = &w->calls[r / 16 % CALLS_MAX];
+
         if (r % 97 == 0) {
             assert_int_equal(
                 NETWORK->cut(w->nodes[0], addresses[from], addresses[to], r % 2 == 0, NULL),
@@ -171,20 +185,25 @@ static struct sti_peer_sim_trace scenario(uint64_t seed)
         }
         virtual_host_run(w->vh, 500);
     }
+
     NETWORK->heal(w->nodes[0], NULL, NULL, true);
     virtual_host_run(w->vh, 5000000);
+
     for (unsigned i = 0; i < CALLS_MAX; i++) {
         assert_false(w->calls[i].under_way);
     }
+
     assert_true(w->ends[0] > 100);
     assert_true(w->ends[-STI_E_TIMED_OUT] > 0);
     assert_true(w->ends[-STI_E_CONNECTION_LOST] > 0);
     assert_true(w->handled >= w->ends[0]); /* every response was made by a handler */
+
     for (int i = 0; i < NODES; i++) {
         for (int j = 0; j < NODES; j++) {
             assert_int_equal(w->states[i][j], STI_PEER_UP); /* all is well again */
         }
     }
+
     NETWORK->trace(w->nodes[0], &trace);
     world_free(w);
     return trace;
@@ -193,6 +212,7 @@ static struct sti_peer_sim_trace scenario(uint64_t seed)
 static void same_seed_same_trace(void **state)
 {
     (void)state;
+
     for (uint64_t seed = 1; seed <= 3; seed++) {
         struct sti_peer_sim_trace first = scenario(seed), again = scenario(seed);
         struct sti_peer_sim_trace other = scenario(seed + 100);
@@ -208,27 +228,33 @@ static void a_cut_is_noticed_and_heals(void **state)
 {
     (void)state;
     struct world *w = world_new(7, 0);
+
     virtual_host_run(w->vh, 100000);
     assert_int_equal(w->states[0][1], STI_PEER_UP);
     assert_int_equal(NETWORK->cut(w->nodes[0], "a", "b", true, NULL), STI_OK);
+
     uint64_t since_us = virtual_host_now_us(w->vh);
     assert_int_equal(begin(w, 0, 1, &w->calls[0], 0), STI_OK);
     assert_int_equal(begin(w, 0, 2, &w->calls[1], 0), STI_OK); /* beside the cut */
+
     virtual_host_run(w->vh, DETECT_MS * 900);
     assert_true(w->calls[0].under_way);
     assert_int_equal(w->calls[1].status, STI_OK);
+
     virtual_host_run(w->vh, DETECT_MS * 200);
     assert_int_equal(w->calls[0].status, STI_E_CONNECTION_LOST);
     assert_true(w->calls[0].ended_us - since_us >= DETECT_MS * 1000u);
     assert_int_equal(w->states[0][1], STI_PEER_DOWN);
     assert_int_equal(w->states[1][0], STI_PEER_DOWN);
     assert_int_equal(w->states[0][2], STI_PEER_UP);
+
     virtual_host_run(w->vh, 3000000);
     assert_int_equal(w->states[0][1], STI_PEER_DOWN); /* attempts do not pass either */
     NETWORK->heal(w->nodes[0], "a", "b", true);
     virtual_host_run(w->vh, 3000000);
     assert_int_equal(w->states[0][1], STI_PEER_UP);
     assert_int_equal(begin(w, 0, 1, &w->calls[0], 0), STI_OK);
+
     virtual_host_run(w->vh, 10000);
     assert_int_equal(w->calls[0].status, STI_OK);
     world_free(w);
@@ -239,10 +265,12 @@ static void a_short_cut_only_delays(void **state)
 {
     (void)state;
     struct world *w = world_new(8, 0);
+
     virtual_host_run(w->vh, 100000);
     unsigned handled = w->handled;
     assert_int_equal(NETWORK->cut(w->nodes[0], "a", "b", false, NULL), STI_OK);
     assert_int_equal(begin(w, 0, 1, &w->calls[0], 0), STI_OK);
+
     virtual_host_run(w->vh, DETECT_MS * 500);
     assert_int_equal(w->handled, handled);
     NETWORK->heal(w->nodes[0], "a", "b", false);
@@ -250,6 +278,7 @@ static void a_short_cut_only_delays(void **state)
     assert_int_equal(w->calls[0].status, STI_OK);
     assert_int_equal(w->handled, handled + 1);
     assert_int_equal(w->states[0][1], STI_PEER_UP);
+
     world_free(w);
 }
 
@@ -258,10 +287,12 @@ static void a_one_way_cut_loses_the_answer(void **state)
 {
     (void)state;
     struct world *w = world_new(9, 0);
+
     virtual_host_run(w->vh, 100000);
     unsigned handled = w->handled;
     assert_int_equal(NETWORK->cut(w->nodes[0], "b", "a", false, NULL), STI_OK);
     assert_int_equal(begin(w, 0, 1, &w->calls[0], 50), STI_OK);
+
     virtual_host_run(w->vh, 100000);
     assert_int_equal(w->calls[0].status, STI_E_TIMED_OUT);
     assert_int_equal(w->handled, handled + 1);
@@ -278,15 +309,18 @@ static void nobody_behind_a_cut_is_not_gone(void **state)
     int told = -1;
     struct sti_peer_dial dial = {
         .struct_size = sizeof dial, .node_id = 4, .address = "d", .state = on_state, .ctx = &told};
+
     assert_int_equal(NETWORK->cut(w->nodes[0], "a", "d", true, &err), STI_OK);
     assert_int_equal(PEER->dial(w->nodes[0], &dial, &connection, &err), STI_OK);
     virtual_host_run(w->vh, DETECT_MS * 900);
     assert_int_equal(told, -1);
+
     virtual_host_run(w->vh, DETECT_MS * 200);
     assert_int_equal(told, STI_PEER_DOWN);
     NETWORK->heal(w->nodes[0], "a", "d", true);
     virtual_host_run(w->vh, 3000000);
     assert_int_equal(told, STI_PEER_GONE);
+
     PEER->hang_up(connection);
     world_free(w);
 }
@@ -298,22 +332,27 @@ static void a_closed_link_does_not_wait_for_a_slow_message(void **state)
     struct world *w = world_new(7, 0);
     struct simpeer_node *node = w->nodes[0];
     struct peerconn_link *slow = NULL;
+
     virtual_host_run(w->vh, 100000);
     LIST_FOR_EACH (link, &node->core.links, struct peerconn_link, node) {
         slow = !link->incoming && link->node_id == 2 ? link : slow;
     }
+
     assert_non_null(slow);
     NETWORK->limit_rate(node, 100);
     assert_int_equal(begin(w, 0, 1, &w->calls[0], 0), STI_OK);
+
     NETWORK->limit_rate(node, 0);
     peerconn_link_ref(slow);
     node->core.ops->finish(slow);
     virtual_host_run(w->vh, 100000);
+
     unsigned before = node->core.link_count;
     node->core.ops->close(slow);
     peerconn_link_unref(slow);
     assert_int_equal(node->core.link_count, before - 1);
     assert_int_equal(w->handled, 0);
+
     virtual_host_run(w->vh, 10000000);
     assert_int_equal(w->handled, 1);
     world_free(w);
@@ -325,6 +364,7 @@ static void a_link_that_was_closed_does_not_connect(void **state)
     (void)state;
     struct world *w = world_new(7, 0);
     struct simpeer_node *node = w->nodes[0], *target = w->nodes[1];
+
     virtual_host_run(w->vh, 100000);
     unsigned before = target->live;
     struct peerconn_link *link = node->core.ops->new_link(node, addresses[1]);
@@ -334,6 +374,7 @@ static void a_link_that_was_closed_does_not_connect(void **state)
     node->core.ops->open(link);
     peerconn_link_unref(link);
     assert_int_equal(target->live, before);
+
     world_free(w);
 }
 

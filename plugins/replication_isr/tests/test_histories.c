@@ -21,6 +21,7 @@ static void step(struct world *w, bool paused[NODES])
 {
     int node = (int)world_random(w, NODES), partition = (int)world_random(w, PARTITIONS);
     bool lives = w->processes[node] != NULL;
+
     uint32_t what = world_random(w, 100);
     if (what < 60) {
         (void)world_produce(w, node, partition, 1 + (int)world_random(w, 20));
@@ -44,6 +45,7 @@ static void step(struct world *w, bool paused[NODES])
     } else if (lives && w->up[node] && (w->agreed[partition].isr >> node & 1u) != 0) {
         world_elect(w, partition, node);
     }
+
     if (world_random(w, 10) == 0) {
         world_run(w, world_random(w, 3 * SECOND));
     } else {
@@ -61,12 +63,14 @@ static void recover(struct world *w, bool paused[NODES])
             world_pause(w, i, false);
         }
     }
+
     world_heal(w);
     for (int i = 0; i < NODES; i++) {
         if (!w->up[i]) {
             world_unfence(w, i);
         }
     }
+
     world_run(w, 20 * SECOND);
     for (int i = 0; i < PARTITIONS; i++) {
         (void)world_produce(w, w->agreed[i].leader, i, 1);
@@ -88,12 +92,15 @@ static void history(void)
                                                      .durable = seed % 2 == 0,
                                                      .unsteady = seed % 5 != 0,
                                                      .lost_per_million = seed % 4 * 1000});
+
     for (int i = 0; i < STEPS; i++) {
         step(w, paused);
     }
+
     recover(w, paused);
     world_check_equal(w);
     assert_int_equal(w->data_losses, 0);
+
     world_free(w);
 }
 
@@ -118,6 +125,7 @@ static int name_seed(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test_teardown(test_histories, name_seed)};
+
     if (argc > 1) {
         first_seed = strtoul(argv[1], NULL, 10);
         last_seed = argc > 2 ? strtoul(argv[2], NULL, 10) : first_seed;

@@ -19,6 +19,7 @@ static struct world *start_with(struct world_conf conf)
     conf.nodes = 3;
     conf.partitions = conf.partitions == 0 ? 3 : conf.partitions;
     conf.min_insync = conf.min_insync == 0 ? 2 : conf.min_insync;
+
     struct world *w = world_new(&conf);
     world_run(w, 100 * MS);
     return w;
@@ -47,6 +48,7 @@ static void test_records_flow(void **state)
 {
     (void)state;
     struct world *w = start();
+
     for (int round = 1; round <= 20; round++) {
         for (int i = 0; i < 3; i++) {
             assert_int_equal(world_produce(w, i, i, 10), round * 10);
@@ -82,6 +84,7 @@ static void test_durable_ends(void **state)
 {
     (void)state;
     struct world *w = start_with((struct world_conf){.durable = true});
+
     for (int round = 1; round <= 20; round++) {
         assert_int_equal(world_produce(w, 0, 0, 10), round * 10);
         world_run(w, 20 * MS);
@@ -96,9 +99,11 @@ static void test_small_answers(void **state)
     (void)state;
     const char *const options[] = {"fetch_partition_bytes", "4096", "fetch_bytes", "65536", NULL};
     struct world *w = start_with((struct world_conf){.options = options, .partitions = 60});
+
     for (int i = 0; i < 60; i++) {
         assert_int_equal(world_produce(w, i % 3, i, 1000), 1000);
     }
+
     world_run(w, SECOND);
     for (int i = 0; i < 60; i++) {
         assert_int_equal(committed(w, i), 1000);
@@ -115,15 +120,18 @@ static void test_a_slow_disk_limits_fetches(void **state)
     struct world *w = start_with((struct world_conf){.options = options, .partitions = PARTITIONS});
     world_run(w, SECOND);
     w->holds_appends = PARTITIONS;
+
     for (int i = 0; i < PARTITIONS; i += 3) {
         assert_true(world_produce(w, 0, i, RESPONSE / ENTRY) > 0);
     }
+
     world_run(w, SECOND);
     assert_in_range(w->held_bytes, 2 * 8 * RESPONSE, 2 * 9 * RESPONSE + 2 * ENTRY);
     world_release_appends(w);
     world_run(w, 500 * MS);
     assert_int_equal(committed(w, PARTITIONS - 3), RESPONSE / ENTRY);
     assert_int_equal(w->isr_changes, 0);
+
     finish(w);
 }
 
@@ -135,9 +143,11 @@ static void test_one_batch_in_pieces_at_a_time(void **state)
     int most = 0;
     (void)state;
     struct world *w = start_with((struct world_conf){.one_batch = true, .partitions = PARTITIONS});
+
     for (int i = 0; i < PARTITIONS; i += 3) {
         assert_true(world_produce(w, 0, i, RECORDS) > 0);
     }
+
     for (int step = 0; step < 500; step++) {
         int unfinished = 0;
         world_run(w, MS / 5);
@@ -147,6 +157,7 @@ static void test_one_batch_in_pieces_at_a_time(void **state)
         }
         most = MAX(most, unfinished);
     }
+
     assert_int_equal(most, 1);
     finish(w);
 }
@@ -169,6 +180,7 @@ static void test_busy_partitions_rejoin_the_isr(void **state)
         (struct world_conf){.partitions = WIDE + 1, .second_topic = WIDE, .read_us = 500});
     world_run(w, SECOND);
     world_cut(w, 2);
+
     for (int round = 0; round < 500; round++) {
         if (round == 400) {
             assert_int_equal(w->agreed[0].isr, 3);
@@ -177,6 +189,7 @@ static void test_busy_partitions_rejoin_the_isr(void **state)
         produce_wide(w, WIDE + 1);
         world_run(w, 10 * MS);
     }
+
     for (int i = 0; i < WIDE; i += 3) {
         assert_int_equal(w->agreed[i].isr, 7);
     }
@@ -196,9 +209,11 @@ static void test_an_overtaken_position_is_refused(void **state)
                                      .last_epoch = -1,
                                      .request_id = 99,
                                      .flags = ISR_VALIDATE};
+
     pthread_mutex_lock(&part->mu);
     int rc = isr_lead_position(part, channel, atomic_load(&channel->session), &old, 0, &deferred);
     pthread_mutex_unlock(&part->mu);
+
     assert_int_equal(rc, STI_E_PRECONDITION);
     assert_int_equal(world_produce(w, 0, 0, 1), 1);
     finish(w);
@@ -208,11 +223,13 @@ static void test_an_overtaken_position_is_refused(void **state)
 static void test_a_response_is_appended_as_a_whole(void **state)
 {
     (void)state;
+
     enum { WIDE = 3000 };
     struct world *w = start_with((struct world_conf){.partitions = WIDE, .append_us = 100});
     world_run(w, SECOND);
     produce_wide(w, WIDE);
     world_run(w, 20 * MS);
+
     uint64_t before = world_messages(w);
     world_run(w, 50 * MS);
     assert_int_equal(committed(w, 3 * 32), 0);
@@ -225,6 +242,7 @@ static void test_idle_costs_nothing(void **state)
 {
     (void)state;
     uint64_t sent[2];
+
     for (int i = 0; i < 2; i++) {
         struct world *w = start_with((struct world_conf){.partitions = i == 0 ? 3 : 3000});
         (void)world_produce(w, 0, 0, 1);
@@ -234,6 +252,7 @@ static void test_idle_costs_nothing(void **state)
         sent[i] = world_messages(w) - before;
         finish(w);
     }
+
     assert_true(sent[0] > 0 && sent[0] <= 300); /* 6 fetches wait, each for half a second */
     assert_true(sent[1] <= sent[0] + 12);
 }
@@ -243,21 +262,26 @@ static void test_a_follower_lags(void **state)
 {
     (void)state;
     struct world *w = start();
+
     world_pause(w, 2, true);
     (void)world_produce(w, 0, 0, 10);
     world_run(w, LAG_MAX - 100 * MS);
     assert_int_equal(committed(w, 0), 0);
     assert_int_equal(w->agreed[0].isr, ALL);
+
     world_run(w, SECOND / 2);
     assert_int_equal(w->agreed[0].isr, 3);
     assert_int_equal(committed(w, 0), 10);
     assert_int_equal(w->agreed[1].isr, ALL); /* there nothing waits for it */
+
     (void)world_produce(w, 0, 0, 10);
     world_run(w, 100 * MS);
     assert_int_equal(committed(w, 0), 20);
+
     world_pause(w, 2, false);
     world_run(w, SECOND);
     assert_int_equal(w->agreed[0].isr, ALL);
+
     finish(w);
 }
 
@@ -266,16 +290,19 @@ static void test_too_few_replicas(void **state)
 {
     (void)state;
     struct world *w = start();
+
     world_pause(w, 1, true);
     world_pause(w, 2, true);
     (void)world_produce(w, 0, 0, 10);
     world_run(w, LAG_MAX * 2);
     assert_int_equal(w->agreed[0].isr, 1);
     assert_int_equal(committed(w, 0), 0);
+
     world_pause(w, 1, false);
     world_run(w, SECOND);
     assert_int_equal(w->agreed[0].isr, 3);
     assert_int_equal(committed(w, 0), 10);
+
     world_pause(w, 2, false);
     finish(w);
 }
@@ -285,6 +312,7 @@ static void test_a_paused_leader(void **state)
 {
     (void)state;
     struct world *w = start();
+
     for (int i = 0; i < 10; i++) {
         (void)world_produce(w, 0, 0, 10);
         world_run(w, (uint64_t)i % 3 * MS);
@@ -295,6 +323,7 @@ static void test_a_paused_leader(void **state)
         assert_int_equal(w->agreed[0].isr, ALL);
         assert_int_equal(committed(w, 0), 10 * (i + 1));
     }
+
     assert_int_equal(w->isr_changes, 0);
     finish(w);
 }
@@ -304,6 +333,7 @@ static void test_double_failover(void **state)
 {
     (void)state;
     struct world *w = start();
+
     (void)world_produce(w, 0, 0, 10);
     world_run(w, 100 * MS);
     world_cut(w, 0);
@@ -313,10 +343,12 @@ static void test_double_failover(void **state)
     world_run(w, 5 * MS);
     world_cut(w, 1);
     assert_int_equal(world_produce(w, 1, 0, 5), 15);
+
     world_run(w, 10 * MS);
     world_elect(w, 0, 2);
     world_run(w, 5 * MS);
     assert_int_equal(world_produce(w, 2, 0, 3), 13);
+
     world_run(w, 10 * MS);
     assert_int_equal(committed(w, 0), 10);
     world_heal(w);
@@ -324,6 +356,7 @@ static void test_double_failover(void **state)
     assert_int_equal(committed(w, 0), 13);
     assert_true(w->truncations >= 2);
     assert_int_equal(w->data_losses, 0);
+
     finish(w);
 }
 
@@ -333,6 +366,7 @@ static void test_older_positions(void **state)
 {
     (void)state;
     struct world *w = start();
+
     (void)world_produce(w, 0, 0, 10);
     world_run(w, SECOND);
     world_cut(w, 2);
@@ -343,6 +377,7 @@ static void test_older_positions(void **state)
     world_elect(w, 0, 2);
     world_run(w, 100 * MS); /* and has removed it */
     assert_int_equal(w->disks[1][0].written, 10);
+
     world_pause(w, 1, true);
     world_elect(w, 0, 0);
     world_run(w, 10 * MS);
@@ -350,6 +385,7 @@ static void test_older_positions(void **state)
     world_run(w, 500 * MS);
     assert_int_equal(w->disks[2][0].written, 15);
     assert_int_equal(committed(w, 0), 10);
+
     world_pause(w, 1, false);
     finish(w);
 }
@@ -359,20 +395,24 @@ static void test_restart(void **state)
 {
     (void)state;
     struct world *w = start();
+
     (void)world_produce(w, 0, 0, 10);
     world_run(w, 100 * MS);
     (void)world_produce(w, 0, 0, 10);
     world_kill(w, 0, 50 * MS);
     world_run(w, 100 * MS);
+
     int leader = w->agreed[0].leader;
     assert_int_equal(w->agreed[0].isr, 6);
     int64_t end = world_produce(w, leader, 0, 10);
     assert_true(end >= 20);
+
     world_run(w, 100 * MS);
     assert_int_equal(committed(w, 0), end);
     world_start(w, 0);
     world_run(w, SECOND);
     assert_int_equal(w->agreed[0].isr, ALL);
+
     finish(w);
 }
 
@@ -381,6 +421,7 @@ static void test_lost_records(void **state)
 {
     (void)state;
     struct world *w = start();
+
     (void)world_produce(w, 0, 0, 10);
     world_run(w, SECOND);
     world_kill(w, 1, 10 * SECOND); /* it is back before anybody notices */
@@ -399,20 +440,24 @@ static void test_catches_up(void **state)
     const char *const options[] = {"catch_up_bytes_per_s", "240000", /* 10,000 records */
                                    "fetch_partition_bytes", "4096", NULL};
     struct world *w = start_with((struct world_conf){.options = options});
+
     world_kill(w, 2, 10 * MS);
     world_run(w, 100 * MS);
     (void)world_produce(w, 0, 0, 30000);
     world_run(w, 5 * SECOND);
     assert_int_equal(committed(w, 0), 30000);
+
     world_start(w, 2);
     for (int i = 0; i < 20; i++) {
         (void)world_produce(w, 1, 1, 10);
         world_run(w, 100 * MS);
         assert_int_equal(committed(w, 1), 10 * (i + 1));
     }
+
     assert_in_range(w->disks[2][0].written, 15000, 25000);
     assert_int_equal(w->agreed[0].isr, 3);
     assert_int_equal(w->agreed[1].isr, ALL);
+
     world_run(w, 2 * SECOND);
     assert_int_equal(w->agreed[0].isr, ALL);
     finish(w);
@@ -424,6 +469,7 @@ static void test_throttled(void **state)
     (void)state;
     const char *const options[] = {"fetch_partition_bytes", "4096", NULL};
     struct world *w = start_with((struct world_conf){.options = options});
+
     world_kill(w, 2, 10 * MS);
     world_run(w, 100 * MS);
     (void)world_produce(w, 0, 0, 30000);
@@ -433,9 +479,11 @@ static void test_throttled(void **state)
     world_run(w, 10 * SECOND);
     assert_int_equal(w->agreed[0].isr, 3);
     assert_in_range(w->disks[2][0].written, 0, 1000);
+
     world_throttle(w, 2, 0);
     world_run(w, 2 * SECOND);
     assert_int_equal(w->agreed[0].isr, ALL);
+
     finish(w);
 }
 
@@ -554,16 +602,19 @@ static void test_a_replica_joins_during_continuous_deletions(void **state)
 {
     (void)state;
     struct world *w = start();
+
     (void)world_produce(w, 0, 0, 2000);
     world_run(w, 200 * MS);
     world_kill(w, 2, 10 * MS);
     world_run(w, 100 * MS);
     world_start(w, 2);
+
     for (int64_t offset = 1; offset < 2000; offset++) { /* faster than a round trip */
         world_trim(w, 0, 0, offset);
         (void)world_replicated_start(w, 0, 0);
         world_run(w, 100);
     }
+
     assert_int_equal(w->agreed[0].isr, 7);
     finish(w);
 }
@@ -573,12 +624,14 @@ static void test_full_followers_adopt_the_start(void **state)
 {
     (void)state;
     struct world *w = start();
+
     (void)world_produce(w, 0, 0, 100);
     world_run(w, 100 * MS);
     w->disks[1][0].room = w->disks[2][0].room = 100;
     (void)world_produce(w, 0, 0, 10);
     world_run(w, 60 * SECOND);
     assert_int_equal(w->agreed[0].isr, 1);
+
     world_kill(w, 1, 10 * MS); /* so that they miss the leader's announcement */
     world_kill(w, 2, 10 * MS);
     world_run(w, SECOND);
@@ -587,6 +640,7 @@ static void test_full_followers_adopt_the_start(void **state)
     world_start(w, 2);
     world_run(w, 10 * SECOND);
     assert_int_equal(committed(w, 0), 110);
+
     finish(w);
 }
 
@@ -611,29 +665,37 @@ static void test_replicated_start(void **state)
 {
     (void)state;
     struct world *w = start();
+
     (void)world_produce(w, 0, 0, 100);
     world_run(w, 100 * MS);
     world_trim(w, 0, 0, 20);
     assert_int_equal(world_replicated_start(w, 0, 0), 0);
+
     world_run(w, 10 * MS);
     assert_int_equal(world_replicated_start(w, 0, 0), 20);
     assert_int_equal(world_replicated_start(w, 1, 0), -1);
+
     w->disks[2][0].keeps_start = true;
     world_trim(w, 0, 0, 40);
     world_run(w, 100 * MS);
     assert_int_equal(world_replicated_start(w, 0, 0), 20);
+
     world_kill(w, 2, 10 * MS);
     world_run(w, 100 * MS);
     assert_int_equal(world_replicated_start(w, 0, 0), 40);
+
     world_start(w, 2);
     world_run(w, SECOND);
     assert_int_equal(w->agreed[0].isr, 3);
+
     world_trim(w, 0, 0, 45);
     world_run(w, 5 * SECOND);
     assert_int_equal(world_replicated_start(w, 0, 0), 45); /* it is no longer awaited */
+
     world_kill(w, 1, 10 * MS);
     world_run(w, 100 * MS);
     assert_int_equal(world_replicated_start(w, 0, 0), -1); /* too few replicas */
+
     world_start(w, 1);
     w->disks[2][0].keeps_start = false;
     world_trim(w, 0, 0, 50);
@@ -646,6 +708,7 @@ static void test_replaced_while_joining(void **state)
 {
     (void)state;
     struct world *w = start();
+
     world_kill(w, 2, 10 * MS);
     world_run(w, 100 * MS);
     (void)world_produce(w, 0, 0, 10);
@@ -654,6 +717,7 @@ static void test_replaced_while_joining(void **state)
     world_run(w, SECOND);
     assert_int_equal(w->disks[2][0].written, 10);
     assert_int_equal(w->agreed[0].isr, 3);
+
     world_kill(w, 2, 10 * MS);
     world_wipe(w, 2, 0);
     w->agreed[0].excused = 0; /* it is not in sync: nobody relies on it */
@@ -662,6 +726,7 @@ static void test_replaced_while_joining(void **state)
     w->deaf = false;
     world_run(w, SECOND);
     assert_int_equal(w->agreed[0].isr, 3);
+
     finish(w);
 }
 
@@ -671,6 +736,7 @@ static void test_a_position_from_before(void **state)
 {
     (void)state;
     struct world *w = start();
+
     (void)world_produce(w, 0, 0, 10);
     world_run(w, SECOND);
     world_cut(w, 2); /* it states nothing any more */
@@ -686,10 +752,12 @@ static void test_behind_the_start(void **state)
 {
     (void)state;
     struct world *w = start();
+
     world_kill(w, 2, 10 * MS);
     (void)world_produce(w, 0, 0, 100);
     world_run(w, SECOND);
     assert_int_equal(committed(w, 0), 100);
+
     world_trim(w, 0, 0, 60);
     world_start(w, 2);
     world_run(w, SECOND);
@@ -703,20 +771,25 @@ static void test_joins_under_load(void **state)
 {
     (void)state;
     struct world *w = start_with((struct world_conf){.min_insync = 1});
+
     world_pause(w, 1, true);
     world_pause(w, 2, true);
+
     for (int i = 0; i < 3000; i++) {
         (void)world_produce(w, 0, 0, 10);
         world_run(w, MS);
     }
+
     assert_int_equal(w->agreed[0].isr, 1);
     assert_true(committed(w, 0) >= 29000);
     world_pause(w, 1, false);
     world_pause(w, 2, false);
+
     for (int i = 0; i < 5000; i++) {
         (void)world_produce(w, 0, 0, 10);
         world_run(w, MS / 10 + 1);
     }
+
     assert_int_equal(w->agreed[0].isr, ALL);
     finish(w);
 }
@@ -735,8 +808,10 @@ static void part_done(struct sti_replica_part *op, int status, const struct sti_
 {
     struct part *part = op->user;
     (void)err;
+
     part->status = status;
     part->done++;
+
     for (uint32_t i = 0; i < op->slice_count; i++) {
         for (uint64_t at = 0; at < op->slices[i].len; at += ENTRY) {
             int64_t offset = op->offset + part->records++;
@@ -760,12 +835,14 @@ static struct part fetch_part(struct world *w, int node, int64_t offset, int64_t
                                   .max_bytes = 20 * ENTRY,
                                   .done = part_done,
                                   .user = &part};
+
     part.status = vt->fetch_part(opened, role->leader, role->leader_epoch, &op);
     if (part.status == STI_OK) {
         assert_int_equal(part.done, 0); /* not within the call */
         world_run(w, 5 * SECOND);
         assert_int_equal(part.done, 1);
     }
+
     part.log_start = op.log_start;
     part.digest = op.digest;
     return part;
@@ -776,29 +853,36 @@ static void test_parts_of_a_log(void **state)
 {
     (void)state;
     struct world *w = start();
+
     (void)world_produce(w, 0, 0, 100);
     world_run(w, SECOND);
     (void)fetch_part(w, 1, 0, 10, 0); /* connects, if nothing had to catch up */
     world_run(w, SECOND);
+
     struct part part = fetch_part(w, 1, 40, 50, 0);
     assert_int_equal(part.status, STI_OK);
     assert_int_equal(part.records, 10);
     assert_int_equal(fetch_part(w, 1, 40, 100, 0).records, 20); /* max_bytes */
+
     part = fetch_part(w, 1, 10, 100, STI_PART_DIGEST);
     assert_int_equal(part.status, STI_OK);
     assert_int_equal(part.records, 0);
+
     const struct record *log = w->agreed[0].committed;
     assert_int_equal(part.digest, log[10].value + log[99].value); /* as the fake broker makes it */
+
     /* What is not there, or not acknowledged. */
     assert_int_equal(fetch_part(w, 1, 90, 101, 0).status, STI_E_OFFSET_OUT_OF_RANGE);
     world_trim(w, 0, 0, 20);
     part = fetch_part(w, 1, 0, 10, STI_PART_DIGEST);
     assert_int_equal(part.status, STI_E_OFFSET_OUT_OF_RANGE);
     assert_int_equal(part.log_start, 20);
+
     /* The leader does not respond: the call ends, and later ones are refused at once. */
     world_cut(w, 0);
     assert_int_not_equal(fetch_part(w, 1, 40, 50, 0).status, STI_OK);
     assert_int_equal(fetch_part(w, 1, 40, 50, 0).status, STI_E_UNAVAILABLE);
+
     finish(w);
 }
 
@@ -828,11 +912,13 @@ static void test_only_consumers_make_watermarks_urgent(void **state)
 {
     (void)state;
     struct world *w = start();
+
     assert_false(watermark_is_prompt(w));
     assert_true(serves(w, 1));
     world_run(w, 20 * MS);
     assert_int_equal(w->disks[1][0].high_watermark, 1);
     assert_true(watermark_is_prompt(w));
+
     world_run(w, 11 * SECOND);
     assert_false(watermark_is_prompt(w));
     finish(w);
@@ -846,12 +932,15 @@ static void test_redirects_end_before_the_follower_stops(void **state)
         world_run(w, 70 * MS);
         assert_true(redirects(w, 1) && serves(w, 1));
     }
+
     world_cut(w, 1);
     world_run(w, SECOND);
     assert_true(!redirects(w, 1) && serves(w, 1));
+
     world_run(w, SECOND);
     assert_false(serves(w, 1));
     assert_true(redirects(w, 2) && serves(w, 2));
+
     finish(w);
 }
 

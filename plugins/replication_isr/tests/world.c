@@ -33,11 +33,13 @@ void world_after(struct world *w, uint64_t us, struct later what)
 static void *conf_new(const struct sti_plugin *plugin, const char *const *given)
 {
     char *conf = allocate(plugin->conf_size);
+
     for (const struct sti_option *const *o = plugin->options; *o != NULL; o++) {
         const char *value = (*o)->def;
         for (const char *const *at = given; at != NULL && *at != NULL; at += 2) {
             value = strcmp(at[0], (*o)->key) == 0 ? at[1] : value;
         }
+
         if ((*o)->type == STI_OPT_STRING) {
             memcpy(conf + (*o)->offset, &value, sizeof value);
         } else if (value != NULL) {
@@ -47,6 +49,7 @@ static void *conf_new(const struct sti_plugin *plugin, const char *const *given)
             memcpy(conf + (*o)->offset, &number, sizeof number);
         }
     }
+
     return conf;
 }
 
@@ -54,12 +57,14 @@ void world_start(struct world *w, int node)
 {
     struct process *p = allocate(sizeof *p);
     char network[32], seed[32], lost[32];
+
     assert_null(w->processes[node]);
     p->world = w;
     p->node = node;
     (void)snprintf(network, sizeof network, "%u", w->number);
     (void)snprintf(seed, sizeof seed, "%llu", (unsigned long long)w->conf.seed);
     (void)snprintf(lost, sizeof lost, "%u", w->conf.lost_per_million);
+
     const char *threads = w->conf.threads[node];
     const char *const peer_options[] = {"network",
                                         network,
@@ -85,6 +90,7 @@ void world_start(struct world *w, int node)
     const struct sti_node facts = {.node_id = node + 1, .memory_bytes_max = w->conf.memory_bytes};
     p->virtual = virtual_node_new(w->vh, &facts, "c1");
     p->host = virtual_node_host(p->virtual, "broker");
+
     const struct sti_host *peer_host = virtual_node_host(p->virtual, "peer");
     const struct sti_host *isr_host = virtual_node_host(p->virtual, "replication_isr");
     p->peer_conf = conf_new(&sti_plugin_peer_sim, peer_options);
@@ -92,18 +98,22 @@ void world_start(struct world *w, int node)
     assert_int_equal(sti_plugin_peer_sim.life->create(peer_host, p->peer_conf, &p->peer, NULL),
                      STI_OK);
     assert_int_equal(sti_plugin_peer_sim.life->start(p->peer, NULL), STI_OK);
+
     virtual_node_provide(p->virtual, "peer", sti_plugin_peer_sim.provides[0], p->peer);
     assert_int_equal(sti_plugin.life->create(isr_host, p->isr_conf, &p->isr, NULL), STI_OK);
     assert_int_equal(sti_plugin.life->start(p->isr, NULL), STI_OK);
+
     p->replicas = allocate((size_t)w->conf.partitions * sizeof(struct replica));
     for (int i = 0; i < w->conf.partitions; i++) {
         struct replica *r = &p->replicas[i];
         r->process = p;
         r->partition = i;
         r->disk = &w->disks[node][i];
+
         for (int n = 0; n < w->conf.nodes; n++) {
             r->replicas[n] = n + 1;
         }
+
         r->role = (struct sti_replication_role){.struct_size = sizeof r->role,
                                                 .node = node + 1,
                                                 .leader_epoch = -1,
@@ -115,6 +125,7 @@ void world_start(struct world *w, int node)
                                                 .durable_ends = w->conf.durable};
         p->host->strand_init(p->host->ctx, &r->strand);
     }
+
     w->processes[node] = p;
     w->incarnations[node] = p->host->node->incarnation;
     world_unfence(w, node);
@@ -124,31 +135,39 @@ struct world *world_new(const struct world_conf *conf)
 {
     static unsigned worlds;
     struct world *w = allocate(sizeof *w);
+
     w->conf = *conf;
     w->number = ++worlds;
     w->vh = virtual_host_new(conf->seed);
+
     if (conf->unsteady) {
         virtual_host_jitter(w->vh, 200);
     }
+
     struct virtual_node *controller =
         virtual_node_new(w->vh, &(struct sti_node){.node_id = 100}, "c1");
     w->host = virtual_node_host(controller, "controller");
     w->agreed = allocate((size_t)conf->partitions * sizeof(struct agreed));
+
     for (int i = 0; i < conf->partitions; i++) {
         w->agreed[i].leader = -1;
         w->agreed[i].isr = (1u << conf->nodes) - 1u;
     }
+
     for (int i = 0; i < conf->nodes; i++) {
         w->disks[i] = allocate((size_t)conf->partitions * sizeof(struct disk));
     }
+
     for (int i = 0; i < conf->nodes; i++) {
         w->up[i] = true;
         world_start(w, i);
     }
+
     for (int i = 0; i < conf->partitions; i++) {
         w->agreed[i].leader = -1;
         controller_elect(w, i);
     }
+
     controller_publish(w);
     return w;
 }
@@ -166,6 +185,7 @@ void world_free(struct world *w)
             assert_int_equal(sti_plugin.life->drain(w->processes[i]->isr, 1000, NULL), STI_OK);
         }
     }
+
     world_run(w, 10 * SECOND);
     for (int i = 0; i < w->conf.nodes; i++) {
         struct process *p = w->processes[i];
@@ -176,6 +196,7 @@ void world_free(struct world *w)
             }
             free(w->disks[i][n].log);
         }
+
         free(w->disks[i]);
         if (p != NULL) {
             assert_int_equal(sti_plugin.life->stop(p->isr, 1000, NULL), STI_OK);
@@ -183,6 +204,7 @@ void world_free(struct world *w)
             assert_int_equal(sti_plugin_peer_sim.life->drain(p->peer, 1000, NULL), STI_OK);
         }
     }
+
     world_run(w, 10 * SECOND);
     for (int i = 0; i < w->conf.nodes; i++) {
         struct process *p = w->processes[i];
@@ -195,9 +217,11 @@ void world_free(struct world *w)
             free(p);
         }
     }
+
     for (int i = 0; i < w->conf.partitions; i++) {
         free(w->agreed[i].committed);
     }
+
     free(w->agreed);
     virtual_host_free(w->vh);
     free(w);
@@ -245,10 +269,12 @@ static void fence_later(struct world *w, struct later *later)
 void world_kill(struct world *w, int node, uint64_t after_us)
 {
     struct process *p = w->processes[node];
+
     virtual_node_kill(p->virtual);
     NETWORK->die(p->peer);
     p->next = killed;
     killed = p;
+
     for (int i = 0; i < w->conf.partitions; i++) {
         struct disk *disk = &w->disks[node][i];
         if (w->conf.durable) { /* and the power is lost */
@@ -259,6 +285,7 @@ void world_kill(struct world *w, int node, uint64_t after_us)
                 world_random(w, (uint32_t)(disk->high_watermark - disk->start) + 1);
         }
     }
+
     w->processes[node] = NULL;
     world_after(w, after_us, (struct later){.run = fence_later, .node = node});
 }
@@ -316,6 +343,7 @@ void world_check_equal(const struct world *w)
         int64_t end = w->disks[0][i].written;
         assert_int_equal(agreed->isr, (1u << w->conf.nodes) - 1u);
         assert_int_equal(agreed->committed_count, end);
+
         for (int node = 0; node < w->conf.nodes; node++) {
             const struct disk *disk = &w->disks[node][i];
             assert_int_equal(disk->written, end);

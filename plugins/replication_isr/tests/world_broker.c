@@ -29,6 +29,7 @@ static int64_t epoch_end(const struct disk *disk, int32_t epoch, int32_t *found)
     while (end > disk->start && disk->log[end - 1].epoch > epoch) {
         end--;
     }
+
     *found = end > disk->start ? disk->log[end - 1].epoch : -1;
     return end;
 }
@@ -40,12 +41,14 @@ void broker_check_members(const struct world *w, int partition)
     for (int node = 0; node < w->conf.nodes; node++) {
         const struct disk *disk = &w->disks[node][partition];
         int64_t end = w->conf.durable ? disk->synced : disk->written;
+
         bool member = ((agreed->isr & ~agreed->excused) >> node & 1u) != 0;
         if (member && end < agreed->committed_count) {
             fail_msg("seed %llu, partition %d: node %d is in sync, and ends at %lld of %lld",
                      (unsigned long long)w->conf.seed, partition, node, (long long)end,
                      (long long)agreed->committed_count);
         }
+
         int64_t from = agreed->committed_count - 50;
         from = from > disk->start ? from : disk->start;
         for (int64_t i = from; member && i < agreed->committed_count; i++) {
@@ -85,11 +88,14 @@ static void on_high_watermark(void *ctx, uint32_t generation, int64_t offset, in
     struct agreed *agreed = &w->agreed[r->partition];
     struct disk *disk = r->disk;
     bool leads = r->role.leader == r->role.node;
+
     assert_non_null(r->repl);
     offset = offset < disk->written ? offset : disk->written;
+
     if (generation != r->role.generation) {
         return;
     }
+
     for (int64_t i = disk->high_watermark; i < offset; i++) {
         if (i < agreed->committed_count) {
             if (i >= disk->start && !same_record(disk->log[i], agreed->committed[i])) {
@@ -103,6 +109,7 @@ static void on_high_watermark(void *ctx, uint32_t generation, int64_t offset, in
             agreed->committed_count = i + 1;
         }
     }
+
     r->watermark_reported = true;
     if (offset > disk->high_watermark) {
         disk->high_watermark = offset;
@@ -110,6 +117,7 @@ static void on_high_watermark(void *ctx, uint32_t generation, int64_t offset, in
         assert_true(!leads || !w->conf.durable || synced >= w->conf.min_insync);
         broker_check_members(w, r->partition);
     }
+
     if (leads && agreed->leader == r->process->node && agreed->isr != 0) {
         assert_true(disk->high_watermark >= agreed->visible);
         agreed->visible = disk->high_watermark;
@@ -140,18 +148,22 @@ static void read_records(const struct disk *disk, struct sti_storage_read *read)
 {
     int64_t end = read->end_offset > 0 ? read->end_offset : disk->written;
     int64_t count = (int64_t)(read->max_bytes / ENTRY), left = end - read->offset;
+
     count = count < 1 ? 1 : count;
     count = count < left ? count : left;
     read->next_offset = read->offset + count;
     read->last_epoch = -1;
     read->slice_count = 0;
     read->bytes = (uint64_t)count * ENTRY;
+
     if (count == 0) {
         return;
     }
+
     struct buffer *buffer = allocate(sizeof *buffer + read->bytes);
     buffer->owner = (struct sti_slice_owner){.ref = buffer_ref, .unref = buffer_unref};
     buffer->refs = 1;
+
     for (int64_t i = 0; i < count; i++) {
         int64_t offset = read->offset + i;
         memcpy(buffer->bytes + i * ENTRY, &offset, 8);
@@ -159,6 +171,7 @@ static void read_records(const struct disk *disk, struct sti_storage_read *read)
         memcpy(buffer->bytes + i * ENTRY + 16, &magic, 8);
         read->last_epoch = disk->log[offset].epoch;
     }
+
     read->slices[0] = sti_slice_borrow(buffer->bytes, read->bytes);
     read->slices[0].owner = &buffer->owner;
     read->slice_count = 1;
@@ -182,9 +195,11 @@ static void job_post(struct replica *r, void (*run)(struct sti_task *task), stru
     const struct sti_host *host = r->process->host;
     struct world *w = r->process->world;
     struct job *job = allocate(sizeof *job);
+
     *job = what;
     job->task.run = run;
     job->replica = r;
+
     if (what.read != NULL) {
         host->post(host->ctx, &job->task);
     } else if (what.append != NULL && r->partition < w->holds_appends) {
@@ -200,6 +215,7 @@ void world_release_appends(struct world *w)
 {
     w->holds_appends = 0;
     w->held_bytes = 0;
+
     while (w->held != NULL) {
         struct job *job = w->held;
         const struct sti_host *host = job->replica->process->host;
@@ -227,17 +243,20 @@ static int read_now(struct replica *r, struct sti_replica_read *op)
 {
     const struct disk *disk = r->disk;
     int32_t epoch;
+
     if (r->role.leader != r->role.node) {
         return STI_E_NOT_LEADER;
     }
     if (op->leader_epoch != r->role.leader_epoch) {
         return op->leader_epoch < r->role.leader_epoch ? STI_E_STALE_EPOCH : STI_E_UNKNOWN_EPOCH;
     }
+
     op->high_watermark = disk->high_watermark;
     op->log_start = disk->start;
     op->diverging_offset = op->diverging_epoch = -1;
     op->read->slice_count = 0;
     op->read->bytes = 0;
+
     if (op->last_epoch >= 0 && op->read->offset > disk->start) {
         int64_t end = epoch_end(disk, op->last_epoch, &epoch);
         if (end < op->read->offset || epoch != op->last_epoch) {
@@ -246,9 +265,11 @@ static int read_now(struct replica *r, struct sti_replica_read *op)
             return STI_OK;
         }
     }
+
     if (op->read->offset < disk->start || op->read->offset > disk->written) {
         return STI_E_OFFSET_OUT_OF_RANGE;
     }
+
     op->read->max_bytes = r->process->world->conf.one_batch ? UINT32_MAX : op->read->max_bytes;
     read_records(disk, op->read);
     return STI_OK;
@@ -324,10 +345,12 @@ static int append_entry(struct disk *disk, const uint8_t *entry)
     int64_t offset;
     struct record record;
     uint64_t mark;
+
     memcpy(&offset, entry, 8);
     memcpy(&record, entry + 8, 8);
     memcpy(&mark, entry + 16, 8);
     assert_true(mark == magic);
+
     if (offset < disk->written) {
         return offset < disk->start || same_record(disk->log[offset], record) ? STI_OK
                                                                               : STI_E_PRECONDITION;
@@ -335,6 +358,7 @@ static int append_entry(struct disk *disk, const uint8_t *entry)
     if (offset > disk->written || record.epoch < last_epoch(disk)) {
         return STI_E_PRECONDITION;
     }
+
     log_put(&disk->log, &disk->capacity, disk->written++, record);
     return STI_OK;
 }
@@ -347,18 +371,23 @@ static void append_run(struct sti_task *task)
     int rc = check_follows(r, op->leader_epoch);
     uint64_t len = sti_slices_len(op->slices, op->slice_count), at = 0;
     uint8_t *bytes = allocate(len);
+
     assert_true(len % ENTRY == 0);
     free(job);
+
     for (uint32_t i = 0; i < op->slice_count; i++) {
         memcpy(bytes + at, op->slices[i].data, op->slices[i].len);
         at += op->slices[i].len;
     }
+
     if (rc == STI_OK && r->disk->room > 0 && r->disk->written - r->disk->start >= r->disk->room) {
         rc = STI_E_DISK_FULL;
     }
+
     for (at = 0; at < len && rc == STI_OK; at += ENTRY) {
         rc = append_entry(r->disk, bytes + at);
     }
+
     free(bytes);
     progress(r);
     op->end_offset = r->disk->written;
@@ -369,9 +398,11 @@ static void append_run(struct sti_task *task)
 static int on_append(void *ctx, struct sti_replica_append *op)
 {
     struct replica *r = ctx;
+
     block_for(r->process->world->conf.append_us);
     int rc = check_follows(r, op->leader_epoch);
     assert_non_null(r->repl);
+
     if (rc == STI_OK) {
         job_post(r, append_run, (struct job){.append = op});
     }
@@ -387,12 +418,15 @@ static void truncate_run(struct sti_task *task)
     int32_t epoch;
     int rc = check_follows(r, op->leader_epoch);
     int64_t end = epoch_end(disk, op->diverging_epoch, &epoch);
+
     end = end < op->diverging_offset ? end : op->diverging_offset;
     free(job);
+
     if (rc == STI_OK && end < disk->high_watermark) {
         r->process->world->data_losses++;
         rc = STI_E_DATA_LOSS;
     }
+
     if (rc == STI_OK) {
         disk->written = end;
         disk->synced = disk->synced < end ? disk->synced : end;
@@ -400,6 +434,7 @@ static void truncate_run(struct sti_task *task)
         r->process->world->truncations++;
         broker_report_role(r);
     }
+
     op->done(op, rc, NULL);
 }
 
@@ -436,11 +471,13 @@ static void report_run(struct sti_task *task)
 static void on_log_start(void *ctx, uint32_t generation, int64_t offset)
 {
     struct replica *r = ctx;
+
     assert_non_null(r->repl);
     if (generation != r->role.generation || r->role.leader == r->role.node ||
         r->disk->keeps_start) {
         return;
     }
+
     if (offset > r->disk->written) {
         job_post(r, reset_run, (struct job){.start = offset, .generation = generation});
     } else if (offset > r->disk->start) {
@@ -452,6 +489,7 @@ static void on_log_start(void *ctx, uint32_t generation, int64_t offset)
 static int on_digest(void *ctx, int32_t leader_epoch, struct sti_replica_part *op)
 {
     const struct replica *r = ctx;
+
     op->log_start = r->disk->start;
     op->digest = r->disk->log[op->offset].value + r->disk->log[op->end_offset - 1].value;
     return leader_epoch != r->role.leader_epoch ? STI_E_STALE_EPOCH
@@ -476,27 +514,33 @@ static void role_run(struct sti_task *task)
     const struct world *w = r->process->world;
     const struct agreed *agreed = &w->agreed[r->partition];
     struct sti_replication_role *role = &r->role;
+
     free(job);
     if (r->process->isr == NULL || (r->repl != NULL && agreed->epoch <= role->partition_epoch)) {
         return;
     }
+
     bool newer = agreed->leader_epoch != role->leader_epoch;
     role->leader = agreed->leader + (agreed->leader >= 0 ? 1 : 0);
     role->leader_epoch = agreed->leader_epoch;
     role->partition_epoch = agreed->epoch;
     role->isr_count = 0;
+
     for (int i = 0; i < w->conf.nodes; i++) {
         if ((agreed->isr >> i & 1u) != 0) {
             r->isr[role->isr_count++] = i + 1;
         }
     }
+
     if (newer) {
         new_generation(r);
     }
+
     if (r->repl != NULL) {
         broker_report_role(r);
         return;
     }
+
     bool second = w->conf.second_topic > 0 && r->partition >= w->conf.second_topic;
     struct sti_replication_open open = {.struct_size = sizeof open,
                                         .partition = r->partition,
@@ -525,6 +569,7 @@ static void produce_run(struct sti_task *task)
                                 .value = ++r->process->world->produced};
         log_put(&disk->log, &disk->capacity, disk->written++, record);
     }
+
     free(job);
     progress(r);
 }
@@ -536,6 +581,7 @@ int64_t world_produce(struct world *w, int node, int partition, int count)
     if (r == NULL || r->repl == NULL || r->role.leader != r->role.node) {
         return -1;
     }
+
     job_post(r, produce_run, (struct job){.count = count});
     return r->disk->written + count;
 }

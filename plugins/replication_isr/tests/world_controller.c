@@ -8,9 +8,11 @@ static void image(struct world *w, struct later *later)
     struct sti_replication_node rows[WORLD_NODES_MAX];
     const struct sti_replication_node *nodes[WORLD_NODES_MAX];
     uint32_t count = 0;
+
     if (w->processes[p->node] != p) {
         return;
     }
+
     for (int i = 0; i < w->conf.nodes; i++) {
         if (w->processes[i] != NULL) {
             rows[count] = (struct sti_replication_node){.struct_size = sizeof rows[count],
@@ -22,6 +24,7 @@ static void image(struct world *w, struct later *later)
             count++;
         }
     }
+
     REPLICATION->nodes(p->isr, nodes, count);
     for (int i = 0; i < w->conf.partitions; i++) {
         broker_refresh_role(&p->replicas[i]);
@@ -55,6 +58,7 @@ void controller_elect(struct world *w, int partition)
 void world_elect(struct world *w, int partition, int leader)
 {
     struct agreed *agreed = &w->agreed[partition];
+
     assert_true((agreed->isr >> leader & 1u) != 0);
     agreed->leader = leader;
     agreed->leader_epoch++;
@@ -72,12 +76,14 @@ void world_fence(struct world *w, int node)
             agreed->isr = others;
             agreed->epoch++;
         }
+
         if (agreed->leader == node) {
             agreed->leader = -1;
             agreed->epoch++;
             controller_elect(w, i);
         }
     }
+
     controller_publish(w);
 }
 
@@ -108,12 +114,14 @@ static int isr_apply(struct world *w, const struct later *later)
     struct agreed *agreed = &w->agreed[later->partition];
     const struct sti_isr_change *op = later->op;
     uint32_t isr = 0;
+
     if (op->partition_epoch != agreed->epoch) {
         return STI_E_STALE_EPOCH;
     }
     if (agreed->leader != later->process->node) {
         return STI_E_NOT_LEADER;
     }
+
     for (uint32_t i = 0; i < op->isr_count; i++) {
         int node = op->isr[i] - 1;
         bool joins = (agreed->isr >> node & 1u) == 0;
@@ -122,6 +130,7 @@ static int isr_apply(struct world *w, const struct later *later)
         }
         isr |= 1u << node;
     }
+
     assert_true((isr >> agreed->leader & 1u) != 0 && isr != agreed->isr);
     agreed->isr = isr;
     agreed->excused &= isr;
@@ -137,6 +146,7 @@ static void isr_propose(struct world *w, struct later *later)
     uint32_t draw = w->conf.unsteady ? world_random(w, 10) : 9;
     bool lives = w->processes[later->process->node] == later->process;
     int status = draw == 0 || !lives || w->deaf ? STI_E_TIMED_OUT : isr_apply(w, later);
+
     world_after(w, 100 + world_random(w, w->conf.unsteady ? 50 * MS : 1000),
                 (struct later){.run = isr_outcome,
                                .process = later->process,
@@ -148,10 +158,12 @@ int controller_change_isr(void *ctx, struct sti_isr_change *op)
 {
     struct replica *r = ctx;
     struct world *w = r->process->world;
+
     assert_non_null(r->repl);
     if (op->partition_epoch != r->role.partition_epoch) {
         return STI_E_STALE_EPOCH;
     }
+
     world_after(
         w, 100 + world_random(w, w->conf.unsteady ? 50 * MS : 1000),
         (struct later){

@@ -69,6 +69,7 @@ static void test_written_ends(void **state)
     struct sti_replication_partition *part;
     struct sti_replication_role role = role_of(7, 10, 10, false);
     (void)state;
+
     assert_int_equal(open_with(&seen, &role, &part, NULL), STI_OK);
     told(&seen, 7, 10, 1);
     noreplication_partition_progress(part, 7, 15, 10);
@@ -85,6 +86,7 @@ static void test_synced_ends(void **state)
     struct sti_replication_partition *part;
     struct sti_replication_role role = role_of(0, 10, 7, true);
     (void)state;
+
     assert_int_equal(open_with(&seen, &role, &part, NULL), STI_OK);
     told(&seen, 0, 7, 1);
     noreplication_partition_progress(part, 0, 20, 7);
@@ -104,6 +106,7 @@ static void test_more_replicas_are_refused(void **state)
     struct sti_replication_partition *part;
     struct sti_replication_role role = role_of(0, 0, 0, false);
     (void)state;
+
     role.replica_count = 3;
     assert_int_equal(open_with(&seen, &role, &part, &err), STI_E_UNSUPPORTED);
     assert_null(part);

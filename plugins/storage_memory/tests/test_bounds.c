@@ -30,19 +30,23 @@ static void test_bound_is_kept(void **unused)
     struct fixture_read read;
     int64_t next = 0;
     int rc;
+
     assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
     while ((rc = fixture_append(&fx, part, next, 1, 5000, 1, 5)) == STI_OK) {
         next += 5;
         assert_true(next < 1000);
     }
+
     assert_int_equal(rc, STI_E_RESOURCE_EXHAUSTED);
     fx.api->state(part, &state);
     assert_int_equal(state.written_end, next); /* nothing of the refused append is there */
     assert_int_equal(state.flags, 0);
+
     fx.api->usage(part, &usage);
     assert_true(usage.bytes > 500000 && usage.bytes <= 1048576);
     assert_int_equal(fixture_read(&fx, part, 0, next, 1 << 21, 0, &read), STI_OK);
     assert_int_equal(fixture_read_check(&read, 0), next);
+
     fixture_read_release(&read);
     assert_int_equal(fx.api->trim(part, next, NULL), STI_OK);
     test_host_settle(fx.th, NULL);
@@ -59,6 +63,7 @@ static void test_trim_frees_a_segment_below_the_start(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     int64_t end, newest_ms;
     uint64_t bytes;
+
     assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
     assert_int_equal(fixture_append(&fx, part, 0, 1, 100, 1, 2), STI_OK);
     assert_int_equal(fx.api->trim(part, 1, NULL), STI_OK);
@@ -79,21 +84,25 @@ static void test_room(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_storage_space before = {.struct_size = sizeof before},
                              after = {.struct_size = sizeof after};
+
     assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
     assert_int_equal(fx.api->space(fx.self, &before, NULL), STI_OK);
     assert_int_equal(before.total_bytes, 1048576);
     assert_int_equal(fixture_append(&fx, part, 0, 1, 100000, 1, 1), STI_OK);
     assert_int_equal(fx.api->space(fx.self, &after, NULL), STI_OK);
     assert_true(after.free_bytes + 90000 <= before.free_bytes); /* an empty segment may have gone */
+
     int64_t next = 1;
     while (fixture_append(&fx, part, next, 1, 5000, 1, 5) == STI_OK) {
         next += 5;
     }
+
     assert_int_equal(fx.api->space(fx.self, &after, NULL), STI_OK);
     assert_int_equal(after.total_bytes, 1048576);
     assert_true(after.free_bytes < 200000);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(fixture_remove(&fx, "t"), STI_OK);
+
     do { /* the segments go on the executor, and stop waits for the last of them */
         test_host_settle(fx.th, NULL);
         assert_int_equal(fx.api->space(fx.self, &after, NULL), STI_OK);
@@ -111,9 +120,11 @@ static void test_policies_are_refused(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_storage_open args = {
         .struct_size = sizeof args, .flags = STI_STORAGE_CREATE, .id = &id, .settings = &settings};
+
     settings.flush_policy = STI_FLUSH_COMMIT;
     assert_int_equal(fx.api->open(fx.self, &args, &part, &state, &err), STI_E_UNSUPPORTED);
     assert_non_null(strstr(err.msg, "flush.policy=commit"));
+
     settings.flush_policy = STI_FLUSH_ONROLL;
     assert_int_equal(fx.api->open(fx.self, &args, &part, &state, &err), STI_OK);
     settings.flush_policy = STI_FLUSH_INTERVAL;
@@ -127,12 +138,14 @@ static void test_empty_after_a_restart(void **unused)
     (void)unused;
     struct sti_storage_partition *part;
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
     assert_int_equal(fixture_append(&fx, part, 0, 1, 10, 1, 1), STI_OK);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(fixture_open(&fx, "t", 0, &part, &state), STI_OK);
     assert_int_equal(state.written_end, 1);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
+
     fixture_stop(&fx);
     fixture_start(&fx);
     assert_int_equal(fixture_open(&fx, "t", 0, &part, &state), STI_E_NOT_FOUND);

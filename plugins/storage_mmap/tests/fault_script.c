@@ -32,14 +32,17 @@ static void after_failure(struct script *s, int rc)
     if (!s->faults) {
         fail_msg("failed with %s, though nothing was to fail", sti_status_name(rc));
     }
+
     s->failures++;
     bool typed = rc == STI_E_IO || rc == STI_E_DISK_FULL || rc == STI_E_POISONED;
     if (!typed) {
         fail_msg("failed with %s", sti_status_name(rc));
     }
+
     if (s->part != NULL) {
         struct sti_storage_state state = {.struct_size = sizeof state};
         s->fx->api->state(s->part, &state);
+
         bool poisoned = (state.flags & STI_STORAGE_STATE_POISONED) != 0;
         if (poisoned) {
             struct sti_storage_partition *again;
@@ -48,11 +51,14 @@ static void after_failure(struct script *s, int rc)
             assert_int_equal(fixture_sync(s->fx, s->part, NULL), STI_E_POISONED);
             assert_int_equal(fixture_open(s->fx, topic, 0, &again, &state), STI_E_IN_USE);
         }
+
         int closed = s->fx->api->close(s->part, NULL);
         assert_true(closed == STI_OK || closed == STI_E_IO || closed == STI_E_DISK_FULL);
         assert_true(!poisoned || closed != STI_OK);
+
         s->part = NULL;
     }
+
     script_check(s);
     if (s->lasting) {
         sti_fault_set_hook(NULL);
@@ -70,6 +76,7 @@ static void need_open(struct script *s)
         if (create) {
             m->exists = MODEL_CREATING;
         }
+
         int rc = fixture_open(s->fx, topic, create ? STI_STORAGE_CREATE : 0, &s->part, &state);
         if (rc == STI_OK) {
             m->exists = MODEL_THERE;
@@ -101,6 +108,7 @@ void script_configure(struct fixture *fx, int32_t policy)
 {
     fx->settings.flush_policy = policy;
     fx->settings.segment_bytes = 4096;
+
     if (policy == SCRIPT_JOURNAL) {
         fixture_use_journal(fx);
         fixture_option(fx, "journal_bytes_max", 8192);
@@ -110,9 +118,11 @@ void script_configure(struct fixture *fx, int32_t policy)
 static void append(struct script *s, uint32_t count, uint32_t payload, uint32_t batches)
 {
     struct model *m = s->model;
+
     need_open(s);
     int64_t base = model_end(m, m->acked);
     assert_true(m->acked + batches < MODEL_BATCHES);
+
     for (uint32_t i = 0; i < batches; i++) {
         m->batches[m->acked + i] = (struct model_batch){.base_offset = base + (int64_t)(i * count),
                                                         .timestamp = 1000 + base + (int64_t)i,
@@ -120,6 +130,7 @@ static void append(struct script *s, uint32_t count, uint32_t payload, uint32_t 
                                                         .payload = payload,
                                                         .epoch = m->epoch};
     }
+
     m->attempted = m->acked + batches;
     uint64_t needed = 0;
     int rc = fixture_append_epoch(s->fx, s->part, base, count, payload, 1000 + base, batches,
@@ -129,20 +140,24 @@ static void append(struct script *s, uint32_t count, uint32_t payload, uint32_t 
         await_journal(s);
         return;
     }
+
     struct sti_storage_state state = {.struct_size = sizeof state};
     s->fx->api->state(s->part, &state);
+
     if (rc == STI_E_DISK_FULL) {
         assert_true(s->disk_full);
         assert_true(needed > 0);
         assert_int_equal(state.written_end, base);
         m->attempted = m->acked; /* nothing has changed */
     }
+
     after_failure(s, rc);
 }
 
 static void sync_all(struct script *s)
 {
     int64_t synced;
+
     need_open(s);
     int rc = fixture_sync(s->fx, s->part, &synced);
     if (rc == STI_OK) {
@@ -155,13 +170,16 @@ static void sync_all(struct script *s)
 static void trim(struct script *s, int64_t start)
 {
     struct model *m = s->model;
+
     need_open(s);
     if (start <= m->start) {
         return;
     }
+
     m->start_next = start;
     m->start_before = m->start;
     struct sti_err err = {0};
+
     int rc = s->fx->api->trim(s->part, start, &err);
     if (rc == STI_OK) {
         m->start = start;
@@ -175,6 +193,7 @@ static void trim_oldest(struct script *s)
 {
     int64_t end, timestamp;
     uint64_t bytes;
+
     need_open(s);
     if (s->fx->api->segment(s->part, 0, &end, &bytes, &timestamp) == STI_OK) {
         trim(s, end);
@@ -186,18 +205,22 @@ static void truncate_to(struct script *s, uint32_t keep, bool read)
 {
     struct model *m = s->model;
     struct fixture_read held;
+
     need_open(s);
     int64_t offset = keep >= m->acked ? model_end(m, m->acked) : m->batches[keep].base_offset;
     if (keep >= m->acked || offset < m->start) {
         return;
     }
+
     struct sti_err err = {0};
     read = read && fixture_read(s->fx, s->part, offset, offset + 1, 1, 0, &held) == STI_OK;
     m->cut = offset;
     int rc = s->fx->api->truncate(s->part, offset, &err);
+
     if (read) {
         fixture_read_release(&held);
     }
+
     if (rc == STI_OK) {
         m->acked = m->attempted = keep;
         m->cut = -1;
@@ -211,9 +234,11 @@ static void truncate_to(struct script *s, uint32_t keep, bool read)
 static void reset(struct script *s)
 {
     struct model *m = s->model;
+
     need_open(s);
     int64_t end = model_end(m, m->acked);
     m->reset = true;
+
     int rc = s->fx->api->reset(s->part, end, NULL);
     if (rc == STI_OK) {
         m->start = end;
@@ -230,6 +255,7 @@ static void replace(struct script *s)
     const struct sti_storage *api = s->fx->api;
     struct model *m = s->model;
     struct sti_storage_partition *staged;
+
     need_open(s);
     int64_t from = m->start, to = model_end(m, m->acked) - 40;
     int rc = api->stage(s->part, &from, &to, &staged, NULL);
@@ -243,6 +269,7 @@ static void replace(struct script *s)
             }
         }
     }
+
     rc = rc == STI_OK ? api->replace(s->part, staged, NULL) : rc;
     if (rc != STI_OK && rc != STI_E_NOT_FOUND) {
         after_failure(s, rc);
@@ -253,9 +280,11 @@ static void blob(struct script *s, int number)
 {
     char text[600];
     struct model *m = s->model;
+
     need_open(s);
     memset(text, 'a' + number, sizeof text);
     m->blob_next = number;
+
     int rc = s->fx->api->blob_put(s->part, "producers", text, sizeof text, NULL);
     if (rc == STI_OK) {
         m->blob = number;
@@ -269,6 +298,7 @@ static void reopen(struct script *s)
     need_open(s);
     int rc = s->fx->api->close(s->part, NULL);
     s->part = NULL;
+
     if (rc != STI_OK) {
         after_failure(s, rc);
     }
@@ -278,6 +308,7 @@ static void reopen(struct script *s)
 static void remove_it(struct script *s)
 {
     struct model *m = s->model;
+
     if (s->part != NULL) {
         int rc = s->fx->api->close(s->part, NULL);
         s->part = NULL;
@@ -285,9 +316,11 @@ static void remove_it(struct script *s)
             after_failure(s, rc);
         }
     }
+
     for (int attempt = 0; m->exists != MODEL_NONE; attempt++) {
         assert_true(attempt < 4);
         m->exists = MODEL_REMOVING;
+
         int rc = fixture_remove(s->fx, topic);
         if (rc == STI_OK) {
             script_reset(m);
@@ -310,6 +343,7 @@ static void read_all(struct script *s)
             s->failures++;
             return; /* a read that fails costs nothing else */
         }
+
         at = fixture_read_check(&read, at);
         fixture_read_release(&read);
     }
@@ -319,18 +353,21 @@ static void read_all(struct script *s)
 static void lose_index(struct script *s)
 {
     char path[400];
+
     need_open(s);
     fixture_path(s->fx, topic, "", path, sizeof path);
     DIR *dir = opendir(path);
     struct dirent *entry;
     char first[32] = "~";
     assert_non_null(dir);
+
     while ((entry = readdir(dir)) != NULL) {
         const char *suffix = strchr(entry->d_name, '.');
         if (suffix != NULL && strcmp(suffix, ".index") == 0 && strcmp(entry->d_name, first) < 0) {
             (void)snprintf(first, sizeof first, "%.31s", entry->d_name);
         }
     }
+
     (void)unlinkat(dirfd(dir), first, 0);
     closedir(dir);
 }
@@ -340,6 +377,7 @@ static void await_scrub(struct script *s)
 {
     static const char passes[] = "streamit_storage_scrub_passes_total";
     static const char labels[] = "storage=\"storage_mmap\"";
+
     uint64_t before = test_host_metric(s->fx->th, passes, labels);
     for (int i = 0; i < 2000 && test_host_metric(s->fx->th, passes, labels) < before + 2; i++) {
         (void)usleep(500);
@@ -360,16 +398,20 @@ static void ask_space(struct script *s)
 void script_play(struct script *s)
 {
     struct model *m = s->model;
+
     for (uint32_t i = 0; i < 6; i++) {
         append(s, 2, 300, 1);
     }
+
     ask_space(s);
     append(s, 3, 300, 40); /* over three rolls */
     sync_all(s);
     blob(s, 1);
+
     for (uint32_t i = 0; i < 12; i++) {
         append(s, 1, 700, 1);
     }
+
     read_all(s);
     replace(s);
     trim_oldest(s);
@@ -380,9 +422,11 @@ void script_play(struct script *s)
     append(s, 2, 200, 30);
     truncate_to(s, m->acked - 1, false);
     reopen(s);
+
     if (s->scrub) {
         await_scrub(s);
     }
+
     lose_index(s);
     read_all(s);
     truncate_to(s, m->acked - 3, false); /* first of all after a clean end */
@@ -399,8 +443,10 @@ void script_play(struct script *s)
     append(s, 1, 100, 1);
     append(s, 1, 100, 20);
     need_open(s);
+
     int rc = s->fx->api->close(s->part, NULL);
     s->part = NULL;
+
     if (rc != STI_OK) {
         after_failure(s, rc);
     }
@@ -415,34 +461,42 @@ static void check_ends(struct script *s, const struct sti_storage_state *state)
     for (uint32_t i = m->cut >= 0 || m->reset ? 0 : m->acked; i <= m->attempted && !end_ok; i++) {
         end_ok = state->written_end == model_end(m, i) && state->written_end >= m->cut;
     }
+
     if (!end_ok) {
         fail_msg("the log ends at %lld; acknowledged: %lld, under way: %lld, cut: %lld",
                  (long long)state->written_end, (long long)model_end(m, m->acked),
                  (long long)model_end(m, m->attempted), (long long)m->cut);
     }
+
     int64_t least = s->disk_full && m->start_before < m->start ? m->start_before : m->start;
     int64_t most = m->start > m->start_next ? m->start : m->start_next;
+
     if (m->reset && state->log_start == state->written_end) {
         most = state->log_start;
     }
+
     if (state->log_start < least || state->log_start > most) {
         fail_msg("the log starts at %lld; acknowledged: %lld, under way: %lld",
                  (long long)state->log_start, (long long)m->start, (long long)m->start_next);
     }
+
     if (state->flags != 0) {
         fail_msg("state flags %x", state->flags);
     }
     if (state->synced_end > state->written_end) {
         fail_msg("synced end %lld behind the written end", (long long)state->synced_end);
     }
+
     /* From now on what is there is what was acknowledged. */
     uint32_t count = 0;
     while (count < m->attempted && m->batches[count].base_offset < state->written_end) {
         count++;
     }
+
     if (count > 0 && state->written_end > state->log_start) {
         assert_int_equal(state->last_epoch, m->batches[count - 1].epoch);
     }
+
     m->acked = m->attempted = count;
     m->start = m->start_next = m->start_before = state->log_start;
     m->epoch += m->cut >= 0 || m->reset;
@@ -466,26 +520,32 @@ static void check_bytes(struct script *s)
     const struct model *m = s->model;
     int64_t offset = m->start, end = model_end(m, m->acked);
     uint8_t want[2048];
+
     while (offset < end) {
         struct fixture_read read;
         size_t len, pos = 0;
         assert_int_equal(fixture_read(s->fx, s->part, offset, end, 65536, STI_READ_MEMORY, &read),
                          STI_OK);
+
         uint8_t *data = fixture_read_bytes(&read, &len);
         assert_true(len > 0);
+
         while (pos < len) {
             const struct model_batch *b = batch_at(m, offset);
             assert_non_null(b);
             size_t want_len = fixture_batch(NULL, 0, b->count, b->payload, b->epoch, 0);
             assert_true(want_len <= sizeof want && want_len <= len - pos);
+
             (void)fixture_batch(want, b->base_offset, b->count, b->payload, b->epoch, b->timestamp);
             assert_memory_equal(data + pos, want, want_len);
             pos += want_len;
             offset = b->base_offset + b->count;
         }
+
         free(data);
         fixture_read_release(&read);
     }
+
     assert_int_equal(offset, end > m->start ? end : m->start);
 }
 
@@ -496,6 +556,7 @@ static void check_blob(struct script *s)
     size_t len;
     int rc = s->fx->api->blob_get(s->part, "producers", &data, &len, NULL);
     int found = 0;
+
     if (rc == STI_OK) {
         assert_int_equal(len, 600);
         found = ((const char *)data)[0] - 'a';
@@ -503,6 +564,7 @@ static void check_blob(struct script *s)
     } else {
         assert_int_equal(rc, STI_E_NOT_FOUND);
     }
+
     free(data);
     assert_true(found == m->blob || found == m->blob_next);
     m->blob = m->blob_next = found;
@@ -514,29 +576,35 @@ static void check_folder(struct script *s)
     const struct sti_storage *api = s->fx->api;
     int64_t end, timestamp;
     uint64_t bytes;
+
     for (int round = 0;
          api->segment(s->part, 0, &end, &bytes, &timestamp) == STI_OK && end <= s->model->start;
          round++) {
         assert_true(round < 100);
         assert_int_equal(api->trim(s->part, end, NULL), STI_OK);
     }
+
     char path[400], log[500];
     fixture_path(s->fx, topic, "", path, sizeof path);
     DIR *dir = opendir(path);
     struct dirent *entry;
     unsigned logs = 0;
     assert_non_null(dir);
+
     while ((entry = readdir(dir)) != NULL) {
         const char *suffix = strchr(entry->d_name, '.');
         bool index =
             suffix != NULL && (strcmp(suffix, ".index") == 0 || strcmp(suffix, ".timeindex") == 0);
+
         logs += suffix != NULL && strcmp(suffix, ".log") == 0;
         (void)snprintf(log, sizeof log, "%s/%.20s.log", path, entry->d_name);
+
         if ((index && access(log, F_OK) != 0) ||
             (suffix != NULL && strcmp(suffix, ".log.swap") == 0)) {
             fail_msg("%s is left over", entry->d_name);
         }
     }
+
     closedir(dir);
     struct sti_storage_state state = {.struct_size = sizeof state};
     api->state(s->part, &state);
@@ -548,6 +616,7 @@ static void check_service(struct script *s)
 {
     bool faults = s->faults;
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     s->faults = false;
     append(s, 2, 250, 1);
     append(s, 1, 250, 14);
@@ -556,6 +625,7 @@ static void check_service(struct script *s)
     assert_int_equal(state.synced_end, state.written_end);
     check_bytes(s);
     assert_int_equal(s->fx->api->close(s->part, NULL), STI_OK);
+
     s->part = NULL;
     s->faults = faults;
 }
@@ -565,6 +635,7 @@ void script_check(struct script *s)
     struct model *m = s->model;
     struct sti_storage_state state = {.struct_size = sizeof state};
     int (*hook)(const char *point) = sti_fault_set_hook(NULL); /* what has failed is over */
+
     int rc = fixture_open(s->fx, topic, 0, &s->part, &state);
     if (rc == STI_E_NOT_FOUND) {
         assert_int_not_equal(m->exists, MODEL_THERE);
@@ -579,6 +650,7 @@ void script_check(struct script *s)
         check_folder(s);
         check_service(s);
     }
+
     sti_fault_set_hook(hook);
 }
 

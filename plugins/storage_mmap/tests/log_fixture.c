@@ -15,11 +15,13 @@ uint8_t *fixture_slurp(const char *path, size_t *len)
 {
     int fd = open(path, O_RDONLY);
     struct stat st = {0};
+
     assert_true(fd >= 0);
     assert_int_equal(fstat(fd, &st), 0);
     uint8_t *data = malloc((size_t)st.st_size + 1);
     assert_non_null(data);
     assert_int_equal(read(fd, data, (size_t)st.st_size), st.st_size);
+
     close(fd);
     *len = (size_t)st.st_size;
     return data;
@@ -45,9 +47,11 @@ static void empty_folder(const char *path)
 {
     DIR *dir = opendir(path);
     struct dirent *entry;
+
     while (dir != NULL && (entry = readdir(dir)) != NULL) {
         (void)unlinkat(dirfd(dir), entry->d_name, 0);
     }
+
     if (dir != NULL) {
         closedir(dir);
     }
@@ -61,10 +65,12 @@ static void list_adopt(const struct fixture *fx, const char *topic, const char *
     struct sti_log_segment rows[64];
     char path[600], text[8192];
     size_t len, at;
+
     fixture_path(fx, topic, STI_FILE_RECOVERY, path, sizeof path);
     if (access(path, F_OK) != 0) {
         return;
     }
+
     uint8_t *data = fixture_slurp(path, &len);
     data[len] = '\0';
     if (sti_recovery_point_parse((char *)data, len, &point, &at, NULL, NULL) == STI_OK) {
@@ -72,14 +78,17 @@ static void list_adopt(const struct fixture *fx, const char *topic, const char *
         for (uint32_t i = 0; i < point.segment_count; i++) {
             assert_true(sti_recovery_segment_next((char *)data, &at, &rows[i]));
         }
+
         memset(point.topic_id, topic[0], sizeof point.topic_id); /* as fixture_open gives them */
         if (boot_id != NULL) {
             (void)snprintf(point.boot_id, sizeof point.boot_id, "%s", boot_id);
         }
+
         int n = sti_recovery_point_format(text, sizeof text, &point, rows);
         assert_true(n > 0);
         fixture_spill(path, text, (size_t)n);
     }
+
     free(data);
 }
 
@@ -87,15 +96,18 @@ void fixture_copy_folder(const struct fixture *fx, const char *from, const char 
 {
     char path[300], other[600];
     struct dirent *entry;
+
     fixture_path(fx, to, "", path, sizeof path);
     empty_folder(path);
     fixture_path(fx, from, "", path, sizeof path);
     DIR *dir = opendir(path);
     assert_non_null(dir);
+
     while ((entry = readdir(dir)) != NULL) {
         if (entry->d_name[0] == '.' || strcmp(entry->d_name, STI_FILE_META) == 0) {
             continue; /* the topic id is another one's */
         }
+
         size_t len;
         fixture_path(fx, from, entry->d_name, other, sizeof other);
         uint8_t *data = fixture_slurp(other, &len);
@@ -103,6 +115,7 @@ void fixture_copy_folder(const struct fixture *fx, const char *from, const char 
         fixture_spill(other, data, len);
         free(data);
     }
+
     closedir(dir);
     list_adopt(fx, to, NULL);
 }
@@ -118,6 +131,7 @@ void fixture_reboot(const struct fixture *fx, const char *topic, int64_t recover
                                        .boot_id = "00000000-0000-0000-0000-000000000000"};
     char path[300], text[300];
     int len = sti_recovery_point_format(text, sizeof text, &point, NULL);
+
     assert_true(len > 0);
     fixture_path(fx, topic, STI_FILE_RECOVERY, path, sizeof path);
     fixture_spill(path, text, (size_t)len);

@@ -41,6 +41,7 @@ static int64_t default_of(const struct sti_option *option)
 {
     char *end;
     int64_t value = strtoll(option->def, &end, 10);
+
     return *end == 'K'   ? value * 1024
            : *end == 'M' ? value * 1048576
            : *end == 'G' ? value * 1073741824
@@ -87,6 +88,7 @@ void fixture_init_at(struct fixture *fx, char *dir, uint32_t threads)
                                                  .flush_interval_ms = 20,
                                                  .index_interval_bytes = 512};
     assert_true(sti_plugin.conf_size <= sizeof fx->conf);
+
     for (const struct sti_option *const *o = sti_plugin.options; *o != NULL; o++) {
         if ((*o)->def != NULL) {
             fixture_option(fx, (*o)->key, default_of(*o));
@@ -98,8 +100,10 @@ void fixture_start(struct fixture *fx)
 {
     struct sti_err err = {0};
     const struct sti_lifecycle *life = sti_plugin.life;
+
     assert_int_equal(
         life->create(test_host_for(fx->th, sti_plugin.name), fx->conf, &fx->self, &err), STI_OK);
+
     if (life->start(fx->self, &err) != STI_OK) {
         fail_msg("start: %s", err.msg);
     }
@@ -112,6 +116,7 @@ void fixture_stop(struct fixture *fx)
     if (sti_plugin.life->stop(fx->self, 5000, &err) != STI_OK) {
         fail_msg("stop: %s", err.msg);
     }
+
     sti_plugin.life->destroy(fx->self);
     fx->self = NULL;
 }
@@ -155,6 +160,7 @@ int fixture_open(struct fixture *fx, const char *topic, uint32_t flags,
                                     .events = &fx->events,
                                     .events_ctx = fx};
     int rc = fx->api->open(fx->self, &args, part, state, &err);
+
     assert_int_equal(rc, err.code);
     return rc;
 }
@@ -205,6 +211,7 @@ size_t fixture_batch(uint8_t *out, int64_t base_offset, uint32_t count, size_t p
     if (out == NULL) {
         return len;
     }
+
     sti_batch_patch(out, base_offset, len, epoch);
     out[16] = STI_BATCH_MAGIC;
     put(out + 21, 0, 2);
@@ -215,12 +222,15 @@ size_t fixture_batch(uint8_t *out, int64_t base_offset, uint32_t count, size_t p
     put(out + 51, UINT64_MAX, 2);
     put(out + 53, UINT64_MAX, 4);
     put(out + 57, count, 4);
+
     for (size_t i = 0; i < payload; i++) {
         out[STI_BATCH_HEADER_LEN + i] = (uint8_t)((size_t)base_offset * 31 + i * 7);
     }
+
     if (payload >= (size_t)count * RECORD_LEN && payload < 1u << (7 * VARINT_LEN - 1)) {
         put_records(out + STI_BATCH_HEADER_LEN, count, payload);
     }
+
     put(out + 17, sti_crc32c(0, out + 21, len - 21), 4);
     return len;
 }
@@ -254,10 +264,12 @@ int fixture_append_epoch(struct fixture *fx, struct sti_storage_partition *part,
                                       .batches = ptrs,
                                       .done = appended,
                                       .flags = fx->append_flags}};
+
     assert_non_null(bytes);
     assert_non_null(rows);
     assert_non_null(ptrs);
     assert_non_null(slices);
+
     for (uint32_t i = 0; i < batches; i++) {
         uint8_t *data = bytes + i * len;
         int64_t base = base_offset + (int64_t)(i * count);
@@ -276,6 +288,7 @@ int fixture_append_epoch(struct fixture *fx, struct sti_storage_partition *part,
         memcpy(rows[i].head, data, STI_BATCH_PATCH_LEN);
         ptrs[i] = &rows[i];
     }
+
     int rc = fx->api->append(part, &call.op);
     if (rc == STI_OK) {
         assert_true(call.responded); /* both engines answer before they return */
@@ -283,12 +296,14 @@ int fixture_append_epoch(struct fixture *fx, struct sti_storage_partition *part,
     } else {
         assert_false(call.responded);
     }
+
     if (rc == STI_OK) {
         assert_int_equal(call.op.written_end, base_offset + (int64_t)(count * batches));
     }
     if (bytes_needed != NULL) {
         *bytes_needed = call.op.bytes_needed;
     }
+
     free(slices);
     free(ptrs);
     free(rows);
@@ -305,9 +320,11 @@ int fixture_append(struct fixture *fx, struct sti_storage_partition *part, int64
 static void read_done(struct sti_storage_read *op, int status, const struct sti_err *err)
 {
     struct fixture_read *read = (struct fixture_read *)(void *)op;
+
     assert_false(read->responded);
     read->status = status;
     read->responded = true;
+
     if (err != NULL) {
         memcpy(read->msg, err->msg, sizeof read->msg);
     }
@@ -325,17 +342,20 @@ int fixture_read(struct fixture *fx, struct sti_storage_partition *part, int64_t
                                         .slices = out->slices,
                                         .slice_max = 64,
                                         .done = read_done};
+
     int rc = fx->api->read(part, &out->op);
     if (rc != STI_OK) {
         assert_false(out->responded);
         return rc;
     }
+
     assert_true(out->responded);
     if (out->status == STI_OK) {
         assert_int_equal(sti_slices_len(out->slices, out->op.slice_count), out->op.bytes);
     } else {
         assert_int_equal(out->op.slice_count, 0);
     }
+
     return out->status;
 }
 
@@ -350,8 +370,10 @@ void fixture_read_release(struct fixture_read *read)
 uint8_t *fixture_read_bytes(const struct fixture_read *read, size_t *len)
 {
     uint8_t *out = malloc((size_t)read->op.bytes + 1);
+
     *len = 0;
     assert_non_null(out);
+
     for (uint32_t i = 0; i < read->op.slice_count; i++) {
         const struct sti_slice *slice = &read->slices[i];
         if (slice->data != NULL) {
@@ -363,6 +385,7 @@ uint8_t *fixture_read_bytes(const struct fixture_read *read, size_t *len)
         }
         *len += (size_t)slice->len;
     }
+
     return out;
 }
 
@@ -376,14 +399,17 @@ int64_t fixture_read_check(const struct fixture_read *read, int64_t offset)
         assert_int_equal(sti_batch_header_decode(data + pos, len - pos, &header, NULL), STI_OK);
         assert_true(header.total_len <= len - pos);
         assert_int_equal(sti_crc32c(0, data + pos + 21, (size_t)header.total_len - 21), header.crc);
+
         if (next < 0) {
             assert_true(header.base_offset <= offset && sti_batch_last_offset(&header) >= offset);
         } else {
             assert_int_equal(header.base_offset, next);
         }
+
         next = sti_batch_last_offset(&header) + 1;
         pos += (size_t)header.total_len;
     }
+
     free(data);
     return next < 0 ? offset : next;
 }
@@ -400,6 +426,7 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
 {
     struct sync_call *call = (struct sync_call *)(void *)op;
     (void)err;
+
     pthread_mutex_lock(&call->mu);
     call->responded = true;
     call->status = status;
@@ -410,8 +437,10 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
 int fixture_sync(struct fixture *fx, struct sti_storage_partition *part, int64_t *synced_end)
 {
     struct sync_call call = {.op = {.struct_size = sizeof call.op, .done = sync_done}};
+
     pthread_mutex_init(&call.mu, NULL);
     pthread_cond_init(&call.answered_cond, NULL);
+
     int rc = fx->api->sync(part, &call.op);
     if (rc == STI_OK) {
         pthread_mutex_lock(&call.mu);
@@ -421,9 +450,11 @@ int fixture_sync(struct fixture *fx, struct sti_storage_partition *part, int64_t
         pthread_mutex_unlock(&call.mu);
         rc = call.status;
     }
+
     if (synced_end != NULL) {
         *synced_end = call.op.synced_end;
     }
+
     pthread_mutex_destroy(&call.mu);
     pthread_cond_destroy(&call.answered_cond);
     return rc;

@@ -41,6 +41,7 @@ static struct fixture fx;
 static int setup(void **state)
 {
     (void)state;
+
     (void)setenv("TMPDIR", "/dev/shm", 0); /* nothing here is about the disk's speed */
     fixture_init(&fx, 3);
     fixture_option(&fx, "flush_group_bytes_max", GROUP);
@@ -81,11 +82,13 @@ static struct sti_storage_partition *made(const char *topic)
 {
     struct sti_storage_partition *part;
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     assert_int_equal(fixture_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
     for (int i = 0; i < BATCHES; i++) {
         assert_int_equal(fixture_append(&fx, part, i * RECORDS, RECORDS, PAYLOAD, TIME_0 + i, 1),
                          STI_OK);
     }
+
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     fx.api->state(part, &state);
     assert_int_equal(state.segment_count, SEGMENTS);
@@ -121,6 +124,7 @@ static int client_read(struct sti_storage_partition *part, int first, int end, u
     while (first + got < end && !*refused) {
         struct fixture_read read;
         int64_t at = (int64_t)(first + got) * RECORDS;
+
         int rc =
             fixture_read(&fx, part, at, (int64_t)end * RECORDS, max_bytes, STI_READ_MEMORY, &read);
         if (rc != STI_OK) {
@@ -131,9 +135,11 @@ static int client_read(struct sti_storage_partition *part, int first, int end, u
             *refused = true;
             break;
         }
+
         size_t len, pos = 0;
         uint8_t *data = fixture_read_bytes(&read, &len);
         assert_true(len > 0); /* nothing and no error would be waited for for ever */
+
         while (pos < len && !*refused) {
             struct sti_batch_header header;
             bool sound =
@@ -151,9 +157,11 @@ static int client_read(struct sti_storage_partition *part, int first, int end, u
                 *refused = true;
             }
         }
+
         free(data);
         fixture_read_release(&read);
     }
+
     return got;
 }
 
@@ -166,16 +174,19 @@ static void check_around(struct sti_storage_partition *part, int from, int to, i
         int got = client_read(part, 0, end, sizes[i], &refused);
         assert_int_equal(got, from < end ? from : end);
         assert_int_equal(refused, from < end);
+
         for (int n = from; n < to && n < end; n++) {
             got = client_read(part, n, end, sizes[i], &refused);
             assert_int_equal(got, 0);
             assert_true(refused);
         }
+
         if (to < end) {
             got = client_read(part, to, end, sizes[i], &refused);
             assert_int_equal(got, end - to);
             assert_false(refused);
         }
+
         for (int n = to + 1; n < end && i == 0; n += 7) { /* from anywhere behind */
             got = client_read(part, n, n + 1, LEN, &refused);
             assert_int_equal(got, 1);
@@ -220,14 +231,17 @@ static void one_flip(enum ending ending, int segment, enum where where, size_t a
     bool active = segment == SEGMENTS - 1, epoch = at >= 12 && at < 16;
     bool commit = fx.settings.flush_policy == STI_FLUSH_COMMIT;
     bool in_group = !commit || (BATCHES - bad) * LEN <= GROUP; /* may not have been synced */
+
     prepare(ending);
     path_of(segment, ".log", path, sizeof path);
     uint8_t *log = fixture_slurp(path, &len);
     log[(size_t)(bad - segment * PER_SEGMENT) * LEN + at] ^= mask;
     fixture_spill(path, log, len);
     free(log);
+
     int rc = open_k(&part, &state);
     bool scanned = ending != CLEAN && active;
+
     /* An epoch is part of no record, and no reader goes by it; a scan sees that it falls again. */
     if (epoch && (!scanned || where == LAST)) {
         check_around(part, BATCHES, BATCHES, BATCHES);
@@ -254,6 +268,7 @@ static void one_flip(enum ending ending, int segment, enum where where, size_t a
         assert_int_equal(fx.api->truncate(part, (int64_t)bad * RECORDS, NULL), STI_OK);
         assert_int_equal(fixture_append(&fx, part, (int64_t)bad * RECORDS, 1, 10, 1, 1), STI_OK);
     }
+
     close_k(part);
 }
 
@@ -270,8 +285,10 @@ static unsigned flips(enum ending ending, int64_t policy)
     struct sti_storage_partition *dirty;
     bool full = getenv("STREAMIT_TEST_FULL") != NULL;
     unsigned cells = 0;
+
     fx.settings.flush_policy = (int32_t)policy;
     make_both(&dirty);
+
     for (int segment = 0; segment < SEGMENTS; segment += full ? 1 : SEGMENTS - 1) {
         for (enum where where = FIRST; where < WHERES; where++) {
             bool every = full || (where == MIDDLE && (segment == 0) == (ending == CLEAN));
@@ -284,6 +301,7 @@ static unsigned flips(enum ending ending, int64_t policy)
             }
         }
     }
+
     close_k(dirty);
     return cells;
 }
@@ -309,10 +327,12 @@ static void test_flips_after_a_reboot(void **unused)
 static void test_flips_with_the_other_policies(void **unused)
 {
     (void)unused;
+
     assert_true(flips(KILLED, STI_FLUSH_INTERVAL) > 100);
     teardown(NULL);
     setup(NULL);
     assert_true(flips(KILLED, STI_FLUSH_COMMIT) > 100);
+
     teardown(NULL);
     setup(NULL);
     assert_true(flips(REBOOTED, STI_FLUSH_COMMIT) > 100);
@@ -326,6 +346,7 @@ static void test_cuts(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     (void)unused;
+
     make_both(&dirty);
     for (enum ending ending = CLEAN; ending < ENDINGS; ending++) {
         for (size_t i = 0; i < 2 * sizeof keeps / sizeof keeps[0]; i++) {
@@ -334,6 +355,7 @@ static void test_cuts(void **unused)
             prepare(ending);
             path_of(segment, ".log", path, sizeof path);
             assert_int_equal(truncate(path, keeps[i / 2]), 0);
+
             int rc = open_k(&part, &state);
             if (segment == 2 && ending != CLEAN) { /* its tail, of which nobody knows more */
                 assert_int_equal(rc, STI_OK);
@@ -347,6 +369,7 @@ static void test_cuts(void **unused)
             close_k(part);
         }
     }
+
     close_k(dirty);
 }
 
@@ -357,6 +380,7 @@ static void test_bytes_behind(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     (void)unused;
+
     make_both(&dirty);
     for (enum ending ending = CLEAN; ending < ENDINGS; ending++) {
         for (int segment = 0; segment < SEGMENTS; segment++) {
@@ -368,10 +392,12 @@ static void test_bytes_behind(void **unused)
                                    "more than the header of one would be",
                                    86),
                              86);
+
             close(fd);
             int rc = open_k(&part, &state);
             assert_int_equal(rc, STI_OK);
             assert_int_equal(state.written_end, END);
+
             if (segment == SEGMENTS - 1) { /* not what an orderly end has left: read, and cut */
                 assert_int_equal(state.truncated_bytes, 86);
                 check_around(part, BATCHES, BATCHES, BATCHES);
@@ -387,6 +413,7 @@ static void test_bytes_behind(void **unused)
             close_k(part);
         }
     }
+
     close_k(dirty);
 }
 
@@ -397,6 +424,7 @@ static void test_missing_segments(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     (void)unused;
+
     make_both(&dirty);
     for (enum ending ending = CLEAN; ending < ENDINGS; ending++) {
         for (int i = 0; i < 2 * SEGMENTS; i++) {
@@ -405,12 +433,14 @@ static void test_missing_segments(void **unused)
             prepare(ending);
             path_of(segment, ".log", path, sizeof path);
             assert_int_equal(unlink(path), 0);
+
             if (i % 2 == 1) {
                 path_of(segment, ".index", path, sizeof path);
                 assert_int_equal(unlink(path), 0);
                 path_of(segment, ".timeindex", path, sizeof path);
                 assert_int_equal(unlink(path), 0);
             }
+
             int rc = open_k(&part, &state);
             if (cut) { /* a loss of power may take what was not synced */
                 assert_int_equal(rc, STI_OK);
@@ -425,6 +455,7 @@ static void test_missing_segments(void **unused)
                 assert_int_equal(state.written_end, END);
                 check_around(part, first, first + PER_SEGMENT, BATCHES);
             }
+
             struct fixture_read read;
             if (last) { /* reading goes on where the missing segment began, not behind it */
                 assert_int_equal(
@@ -432,6 +463,7 @@ static void test_missing_segments(void **unused)
                 assert_int_equal(read.op.next_offset, base_of(segment));
                 fixture_read_release(&read);
             }
+
             if (!cut && rc != STI_OK) {
                 assert_int_equal(
                     fixture_read(&fx, part, base_of(segment), state.written_end, 1 << 20, 0, &read),
@@ -442,6 +474,7 @@ static void test_missing_segments(void **unused)
             close_k(part);
         }
     }
+
     close_k(dirty);
 }
 
@@ -454,12 +487,15 @@ static void test_foreign_segments(void **unused)
     char path[300], from[300];
     size_t len;
     (void)unused;
+
     make_both(&dirty);
     assert_int_equal(fixture_open(&fx, "other", STI_STORAGE_CREATE, &other, &state), STI_OK);
+
     for (int i = 0; i < BATCHES; i++) { /* the same offsets and sizes, other records */
         assert_int_equal(fixture_append(&fx, other, i * RECORDS, RECORDS, PAYLOAD, 5000 + i, 1),
                          STI_OK);
     }
+
     close_k(other);
     for (enum ending ending = CLEAN; ending < ENDINGS; ending++) {
         for (int segment = 0; segment < SEGMENTS - (ending == CLEAN ? 0 : 1); segment++) {
@@ -467,25 +503,31 @@ static void test_foreign_segments(void **unused)
             prepare(ending);
             path_of(segment, ".log", path, sizeof path);
             fixture_segment_path(&fx, "other", base_of(segment), ".log", from, sizeof from);
+
             uint8_t *data = fixture_slurp(from, &len);
             fixture_spill(path, data, len);
             free(data);
             assert_int_equal(open_k(&part, &state), STI_OK); /* the size is right */
             check_around(part, first, first + batches_of(segment), BATCHES);
+
             fx.api->state(part, &state);
             assert_int_equal(state.flags, STI_STORAGE_STATE_DAMAGED);
             close_k(part);
             assert_int_equal(open_k(&part, &state), STI_E_DATA_LOSS);
+
             close_k(part);
         }
+
         prepare(ending); /* the first two change places */
         path_of(0, ".log", path, sizeof path);
         path_of(1, ".log", from, sizeof from);
         assert_int_equal(renameat2(AT_FDCWD, path, AT_FDCWD, from, RENAME_EXCHANGE), 0);
         assert_int_equal(open_k(&part, &state), STI_OK);
         check_around(part, 0, 2 * PER_SEGMENT, BATCHES);
+
         close_k(part);
     }
+
     close_k(dirty);
 }
 
@@ -497,12 +539,15 @@ static void test_foreign_segments_that_are_shorter(void **unused)
     char path[300], from[300];
     size_t len;
     (void)unused;
+
     make_both(&dirty);
     assert_int_equal(fixture_open(&fx, "other", STI_STORAGE_CREATE, &other, &state), STI_OK);
+
     for (int i = 0; i < BATCHES; i++) {
         assert_int_equal(fixture_append(&fx, other, i * RECORDS, RECORDS, PAYLOAD, 5000 + i, 1),
                          STI_OK);
     }
+
     close_k(other);
     for (enum ending ending = CLEAN; ending < ENDINGS; ending++) {
         for (int segment = 0; segment < SEGMENTS - (ending == CLEAN ? 0 : 1); segment++) {
@@ -510,9 +555,11 @@ static void test_foreign_segments_that_are_shorter(void **unused)
             prepare(ending);
             path_of(segment, ".log", path, sizeof path);
             fixture_segment_path(&fx, "other", base_of(segment), ".log", from, sizeof from);
+
             uint8_t *data = fixture_slurp(from, &len);
             fixture_spill(path, data, len - LEN);
             free(data);
+
             for (int opened = 0; opened < 2; opened++) {
                 assert_int_equal(open_k(&part, &state), STI_E_DATA_LOSS);
                 assert_int_equal(state.written_end, END);
@@ -521,6 +568,7 @@ static void test_foreign_segments_that_are_shorter(void **unused)
             }
         }
     }
+
     close_k(dirty);
 }
 
@@ -534,6 +582,7 @@ static void test_the_newest_segment_is_swapped(void **unused)
     int first = 0, last = (SEGMENTS - 1) * PER_SEGMENT;
     size_t len[2], found;
     (void)unused;
+
     make_both(&dirty);
     for (enum ending ending = KILLED; ending < ENDINGS; ending++) {
         prepare(ending);
@@ -542,6 +591,7 @@ static void test_the_newest_segment_is_swapped(void **unused)
         free(fixture_slurp(path, &len[0]));
         free(fixture_slurp(newest, &len[1]));
         assert_int_equal(renameat2(AT_FDCWD, path, AT_FDCWD, newest, RENAME_EXCHANGE), 0);
+
         for (int opened = 0; opened < 2; opened++) {
             assert_int_equal(open_k(&part, &state), STI_E_DATA_LOSS);
             assert_true(state.written_end > base_of(SEGMENTS - 1));
@@ -550,11 +600,13 @@ static void test_the_newest_segment_is_swapped(void **unused)
                              STI_E_POISONED);
             close_k(part);
         }
+
         free(fixture_slurp(newest, &found));
         assert_int_equal(found, len[0]);
         free(fixture_slurp(path, &found));
         assert_int_equal(found, len[1]);
     }
+
     close_k(dirty);
 }
 
@@ -566,6 +618,7 @@ static void test_copies_under_another_name(void **unused)
     char path[300], from[300], name[SEGLOG_NAME_LEN];
     size_t len;
     (void)unused;
+
     make_both(&dirty);
     for (enum ending ending = CLEAN; ending < ENDINGS; ending++) {
         for (int segment = 0; segment < SEGMENTS - 1; segment++) {
@@ -573,16 +626,19 @@ static void test_copies_under_another_name(void **unused)
             path_of(segment, ".log", from, sizeof from);
             sti_log_name(name, RECORDS, ".log"); /* where the second batch begins */
             fixture_path(&fx, "k", name, path, sizeof path);
+
             uint8_t *data = fixture_slurp(from, &len);
             fixture_spill(path, data, len);
             free(data);
             assert_int_equal(open_k(&part, &state), STI_OK);
             assert_int_equal(state.written_end, END);
             check_around(part, BATCHES, BATCHES, BATCHES);
+
             close_k(part);
             assert_int_equal(access(path, F_OK), 0);
         }
     }
+
     close_k(dirty);
 }
 
@@ -593,17 +649,20 @@ static void test_foreign_folder(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     (void)unused;
+
     make_both(&dirty);
     prepare(CLEAN);
     fixture_path(&fx, "k", STI_FILE_RECOVERY, path, sizeof path);
     size_t len;
     char from[300];
     fixture_path(&fx, "clean", STI_FILE_RECOVERY, from, sizeof from);
+
     uint8_t *data = fixture_slurp(from, &len);
     fixture_spill(path, data, len);
     free(data);
     assert_int_equal(fixture_open(&fx, "k", 0, &part, &state), STI_E_NOT_FOUND);
     assert_null(part);
+
     fixture_path(&fx, "k", STI_FILE_META, path, sizeof path);
     assert_int_not_equal(access(path, F_OK), 0); /* nor does the folder become this topic's */
     close_k(dirty);
@@ -626,8 +685,10 @@ static void check_all(struct sti_storage_partition *part)
 {
     int64_t end, newest;
     uint64_t bytes;
+
     check_around(part, BATCHES, BATCHES, BATCHES);
     check_times(part);
+
     /* What retention goes by. */
     assert_int_equal(fx.api->segment(part, 0, &end, &bytes, &newest), STI_OK);
     assert_int_equal(end, base_of(1));
@@ -641,17 +702,20 @@ static void harm_file(const char *path, enum harm harm, size_t entry, size_t at)
     size_t len;
     uint8_t *data = fixture_slurp(path, &len);
     uint8_t *more = realloc(data, len + 3 * entry);
+
     assert_non_null(more);
     if (harm == GONE) {
         assert_int_equal(unlink(path), 0);
         free(more);
         return;
     }
+
     size_t keep = harm == EMPTY     ? 0
                   : harm == HALVED  ? len / 2 + 1
                   : harm == SHORTER ? len - entry
                   : harm == LONGER  ? len + 2 * entry
                                     : len;
+
     for (size_t i = 0; i < len + 3 * entry; i++) {
         if ((harm == LONGER && i >= len) || harm == NOISE) {
             more[i] = (uint8_t)(i * 151 + 7);
@@ -659,9 +723,11 @@ static void harm_file(const char *path, enum harm harm, size_t entry, size_t at)
             more[i] = 0;
         }
     }
+
     if (harm == FLIPPED) {
         more[at % len] ^= (uint8_t)(1u << (at % 8));
     }
+
     fixture_spill(path, more, keep);
     free(more);
 }
@@ -676,6 +742,7 @@ static void test_indexes(void **unused)
     bool full = getenv("STREAMIT_TEST_FULL") != NULL;
     unsigned cells = 0;
     (void)unused;
+
     make_both(&dirty);
     for (enum ending ending = CLEAN; ending < ENDINGS; ending++) {
         for (int segment = 0; segment < SEGMENTS; segment++) {
@@ -688,9 +755,11 @@ static void test_indexes(void **unused)
                         prepare(ending);
                         path_of(segment, time == 0 ? ".index" : ".timeindex", path, sizeof path);
                         free(fixture_slurp(path, &len));
+
                         if (len < 3 * entry) {
                             continue; /* the active one after a kill: they wait in memory */
                         }
+
                         /* First entry, one in the middle, the last. */
                         last = full             ? i
                                : i / entry == 0 ? i
@@ -700,12 +769,14 @@ static void test_indexes(void **unused)
                         assert_int_equal(open_k(&part, &state), STI_OK);
                         assert_int_equal(state.written_end, END);
                         check_all(part);
+
                         close_k(part);
                     }
                 }
             }
         }
     }
+
     close_k(dirty);
     assert_true(cells > 300);
 }
@@ -720,10 +791,12 @@ static void test_small_files(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     (void)unused;
+
     make_both(&dirty);
     assert_int_equal(fx.api->trim(dirty, base_of(1) + RECORDS, NULL), STI_OK);
     assert_int_equal(fixture_open(&fx, "clean", 0, &part, &state), STI_OK);
     assert_int_equal(fx.api->trim(part, base_of(1) + RECORDS, NULL), STI_OK);
+
     close_k(part);
     for (enum ending ending = CLEAN; ending < ENDINGS; ending++) {
         for (int file = 0; file < 2; file++) {
@@ -732,6 +805,7 @@ static void test_small_files(void **unused)
                 prepare(ending);
                 fixture_path(&fx, "k", names[file], path, sizeof path);
                 uint8_t *text = fixture_slurp(path, &len);
+
                 if (i < len) {
                     text[i] ^= (uint8_t)(1u << (i % 7));
                     fixture_spill(path, text, len);
@@ -745,32 +819,41 @@ static void test_small_files(void **unused)
                     fixture_spill(path, noise, 10000);
                     free(noise);
                 }
+
                 free(text);
                 assert_int_equal(open_k(&part, &state), STI_OK);
                 assert_int_equal(state.written_end, END);
                 assert_int_equal(state.log_start, base_of(1) + RECORDS);
+
                 bool refused;
                 int got = client_read(part, PER_SEGMENT + 1, BATCHES, 1 << 20, &refused);
                 assert_int_equal(got, BATCHES - PER_SEGMENT - 1);
+
                 struct fixture_read read;
                 assert_int_equal(fixture_read(&fx, part, base_of(1), END, LEN, 0, &read),
                                  STI_E_OFFSET_OUT_OF_RANGE);
+
                 close_k(part);
             }
         }
+
         /* Both at once are more than one fault: nothing tells the start, so the segments do. */
         prepare(ending);
+
         for (int file = 0; file < 2; file++) {
             fixture_path(&fx, "k", names[file], path, sizeof path);
             assert_int_equal(unlink(path), 0);
         }
+
         unsigned said = test_host_logged(fx.th, "log_start_unknown");
         assert_int_equal(open_k(&part, &state), STI_OK);
         assert_int_equal(state.log_start, base_of(1));
         assert_int_equal(test_host_logged(fx.th, "log_start_unknown"), said + 1);
         assert_int_equal(state.written_end, END);
+
         close_k(part);
     }
+
     close_k(dirty);
 }
 
@@ -783,6 +866,7 @@ static void old_recovery_point(int64_t recovery_point, const char *end)
     int n = snprintf(text, sizeof text,
                      "1\n%" PRId64 " 00000000-0000-0000-0000-000000000000\n%s\nlog 0 %d\n",
                      recovery_point, end, SEGMENTS);
+
     n += snprintf(text + n, sizeof text - (size_t)n, "%08" PRIx32 "\n",
                   sti_crc32c(0, text, (size_t)n));
     fixture_path(&fx, "k", STI_FILE_RECOVERY, path, sizeof path);
@@ -793,6 +877,7 @@ static void spoil(int segment, int batch)
 {
     char path[300];
     size_t len;
+
     path_of(segment, ".log", path, sizeof path);
     uint8_t *log = fixture_slurp(path, &len);
     log[(size_t)batch * LEN + 70] ^= 1u;
@@ -806,19 +891,24 @@ static void test_an_earlier_build(void **unused)
     struct sti_storage_partition *dirty, *part;
     struct sti_storage_state state = {.struct_size = sizeof state};
     (void)unused;
+
     make_both(&dirty);
+
     /* A loss of power has left a hole behind the recovery point: it is cut there. */
     prepare(REBOOTED);
     old_recovery_point(0, "dirty");
     spoil(1, 1);
     assert_int_equal(open_k(&part, &state), STI_OK);
     assert_int_equal(state.written_end, base_of(1) + RECORDS);
+
     close_k(part);
+
     /* What was synced before an orderly stop and is gone is corruption, and no unfinished tail. */
     prepare(CLEAN);
     old_recovery_point(END, "clean 1 2 3 -1 -1");
     spoil(SEGMENTS - 1, batches_of(SEGMENTS - 1) - 1);
     assert_int_equal(open_k(&part, &state), STI_E_DATA_LOSS);
+
     close_k(part);
     close_k(dirty);
 }
@@ -831,23 +921,29 @@ static void test_metadata(void **unused)
     size_t len;
     unsigned opened = 0, refused = 0;
     (void)unused;
+
     make_both(&dirty);
     prepare(CLEAN);
     assert_int_equal(open_k(&part, &state), STI_OK); /* writes k's own */
+
     close_k(part);
     fixture_path(&fx, "k", STI_FILE_META, path, sizeof path);
     uint8_t *good = fixture_slurp(path, &len);
+
     for (size_t i = 0; i < 2 * len; i++) {
         uint8_t *text = fixture_slurp(path, &len);
         memcpy(text, good, len);
+
         if (i < len) {
             text[i] ^= 1;
         }
+
         fixture_spill(path, text, i < len ? len : i - len);
         free(text);
         part = NULL;
         int rc = fixture_open(&fx, "k", 0, &part, &state);
         assert_true(rc == STI_OK || rc == STI_E_NOT_FOUND || rc == STI_E_UNSUPPORTED);
+
         if (rc == STI_OK) {
             assert_int_equal(state.written_end, END);
             close_k(part);
@@ -856,14 +952,18 @@ static void test_metadata(void **unused)
             assert_null(part);
             refused++;
         }
+
         fixture_spill(path, good, len); /* the remedy */
         assert_int_equal(open_k(&part, &state), STI_OK);
         assert_int_equal(state.written_end, END);
+
         close_k(part);
     }
+
     free(good);
     assert_true(opened > 0 &&
                 refused >= 32); /* a digit of the id: another topic's, or the version */
+
     close_k(dirty);
 }
 
@@ -878,6 +978,7 @@ static void test_leftovers(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     (void)unused;
+
     make_both(&dirty);
     for (enum ending ending = CLEAN; ending < ENDINGS; ending++) {
         for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
@@ -893,6 +994,7 @@ static void test_leftovers(void **unused)
             }
         }
     }
+
     close_k(dirty);
 }
 
@@ -903,18 +1005,22 @@ static void test_folder(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
     (void)unused;
+
     make_both(&dirty);
     assert_int_equal(fixture_open(&fx, "k", 0, &part, &state), STI_E_NOT_FOUND);
     assert_null(part);
+
     fixture_path(&fx, "k", "", path, sizeof path);
     path[strlen(path) - 1] = '\0';
     fixture_spill(path, "a file", 6);
     assert_int_not_equal(fixture_open(&fx, "k", 0, &part, &state), STI_OK);
     assert_null(part);
     assert_int_equal(unlink(path), 0);
+
     prepare(CLEAN); /* brought back */
     assert_int_equal(open_k(&part, &state), STI_OK);
     check_all(part);
+
     close_k(part);
     assert_int_equal(fixture_append(&fx, dirty, END, 1, 10, 1, 1), STI_OK);
     close_k(dirty);
@@ -931,11 +1037,14 @@ static void test_set_aside(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300], pattern[340];
     (void)unused;
+
     make_both(&dirty);
     prepare(CLEAN);
     assert_int_equal(open_k(&part, &state), STI_OK); /* writes k's own mark */
+
     close_k(part);
     assert_int_equal(fixture_open(&fx, "k", both, &part, &state), STI_E_ALREADY_EXISTS);
+
     for (size_t i = 0; i < sizeof marks / sizeof marks[0]; i++) {
         glob_t found;
         size_t len;
@@ -947,6 +1056,7 @@ static void test_set_aside(void **unused)
         assert_int_equal(fixture_open(&fx, "k", both, &part, &state), STI_OK);
         assert_int_equal(state.written_end, 0);
         assert_int_equal(fixture_append(&fx, part, 0, 1, 10, 1, 1), STI_OK);
+
         close_k(part);
         assert_int_equal(test_host_logged(fx.th, "partition_set_aside"), i + 1);
         fixture_path(&fx, "k", "", path, sizeof path);
@@ -954,15 +1064,18 @@ static void test_set_aside(void **unused)
         snprintf(pattern, sizeof pattern, "%s.*.aside/" STI_FILE_META, path);
         assert_int_equal(glob(pattern, 0, NULL, &found), 0);
         assert_int_equal(found.gl_pathc, i + 1);
+
         bool kept = false;
         for (size_t k = 0; k <= i; k++) {
             char *text = (char *)fixture_slurp(found.gl_pathv[k], &len);
             kept = kept || (len == strlen(marks[i]) && memcmp(text, marks[i], len) == 0);
             free(text);
         }
+
         assert_true(kept);
         globfree(&found);
     }
+
     close_k(dirty);
 }
 

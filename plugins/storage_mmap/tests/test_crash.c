@@ -53,6 +53,7 @@ static int teardown(void **state)
     if (in_child) {
         _exit(EXIT_FAILED); /* the rest of the tests is the parent's */
     }
+
     sti_fault_set_hook(NULL);
     if (folder != NULL) { /* say what went wrong where, and leave nothing behind */
         print_message("death %u at %s (%s), seed %llu\n", death.nth,
@@ -92,6 +93,7 @@ static int hook(const char *point)
             (void)pause();
         }
     }
+
     if (death.short_writes && strcmp(point, "segment.append.short") == 0) {
         return EINTR;
     }
@@ -99,6 +101,7 @@ static int hook(const char *point)
         atomic_fetch_add(&death.failing_met, 1) + 1 == death.fails_nth) {
         return ENOSPC;
     }
+
     return 0;
 }
 
@@ -123,12 +126,15 @@ static void note_death(void)
 static bool child_dies(char *dir, int32_t flush_policy, void (*life)(struct script *s))
 {
     int status;
+
     model->died_at[0] = '\0';
     atomic_store(&death.met, 0);
     atomic_store(&death.failing_met, 0);
     (void)fflush(NULL);
+
     pid_t pid = fork();
     assert_true(pid >= 0);
+
     if (pid == 0) {
         in_child = true;
         struct script s = {.fx = &fx,
@@ -142,12 +148,14 @@ static bool child_dies(char *dir, int32_t flush_policy, void (*life)(struct scri
         fixture_stop(&fx);
         _exit(0);
     }
+
     assert_int_equal(waitpid(pid, &status, 0), pid);
     if (WIFSIGNALED(status) && WTERMSIG(status) == SIGKILL) {
         assert_true(model->died_at[0] != '\0');
         note_death();
         return true;
     }
+
     assert_true(WIFEXITED(status));
     assert_int_equal(WEXITSTATUS(status), 0);
     return false;
@@ -175,22 +183,26 @@ static void arm(const char *point, unsigned nth)
 static bool die_at(const char *point, unsigned nth, const char *fails, unsigned fails_nth)
 {
     int32_t flush_policy = (int32_t)random_below(SCRIPT_POLICIES);
+
     if (strcmp(point, "segment.append.sync_group") == 0) {
         flush_policy = STI_FLUSH_COMMIT; /* nobody else comes by there */
     } else if (strncmp(point, "journal.", 8) == 0) {
         flush_policy = SCRIPT_JOURNAL;
     }
+
     char *dir = new_folder();
     script_reset(model);
     arm(point, nth);
     death.short_writes = random_below(2) == 0 || strcmp(point, "segment.append.short") == 0;
     death.fails = fails;
     death.fails_nth = fails_nth;
+
     bool died = child_dies(dir, flush_policy, script_play);
     for (uint32_t more = random_below(4); more > 0; more--) {
         arm(NULL, 1 + random_below(60));
         (void)child_dies(dir, flush_policy, script_reopen);
     }
+
     check(dir, flush_policy, fails != NULL);
     drop_folder();
     return died;
@@ -201,6 +213,7 @@ static void at_every_point(void **state)
     (void)state;
     const char *text = getenv("STREAMIT_TEST_FULL");
     bool full = text != NULL && strcmp(text, "1") == 0;
+
     for (unsigned i = 0; i < points.count; i++) {
         for (unsigned nth = 1; die_at(points.names[i], nth, NULL, 0);
              nth += full ? 1 : 1 + nth / 4) {
@@ -220,6 +233,7 @@ static void while_something_is_taken_back(void **state)
         {"segment.append.undo_segment", "segment.append.after_write", 12},
         {"segment.append.undo_write", "segment.append.after_write", 12},
     };
+
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         for (unsigned fails = 1; fails < cases[i].fails_max; fails++) {
             for (unsigned nth = 1; nth < 5 && die_at(cases[i].point, nth, cases[i].fails, fails);
@@ -253,6 +267,7 @@ static void write_at(const char *dir, const char *file, int flags, off_t pos, co
                      size_t len)
 {
     char path[400];
+
     (void)snprintf(path, sizeof path, "%s/storage_mmap/t-0/%s", dir, file);
     int fd = open(path, O_WRONLY | flags, 0640);
     assert_true(fd >= 0);
@@ -266,6 +281,7 @@ static void make_hole(const char *dir)
     char text[200];
     uint8_t zeros[361] = {0};
     int n = snprintf(text, sizeof text, "1\n0 00000000-0000-0000-0000-000000000000\ndirty\n");
+
     n += snprintf(text + n, sizeof text - (size_t)n, "%08x\n", sti_crc32c(0, text, (size_t)n));
     write_at(dir, "recovery-point", O_TRUNC, 0, text, (size_t)n);
     write_at(dir, "00000000000000000022.log", 0, 361L * 3, zeros, sizeof zeros);
@@ -289,6 +305,7 @@ static void in_recovery_at_every_point(void **state)
         {"truncate.before_cut", 3, false}, /* ... first of all after a clean end */
         {"remove.after_rename", 1, false},
     };
+
     for (size_t i = 0; i < sizeof left / sizeof *left; i++) {
         /* With sanitizers a fork is slow, so each state of the log meets every fourth point. */
         unsigned step = STREAMIT_SANITIZED ? 4 : 1;
@@ -301,6 +318,7 @@ static void in_recovery_at_every_point(void **state)
                 arm(left[i].point, left[i].nth);
                 death.short_writes = left[i].short_writes;
                 assert_true(child_dies(dir, flush_policy, script_play));
+
                 arm(points.names[p], nth);
                 died = child_dies(dir, flush_policy, script_reopen);
                 arm(NULL, 1 + random_below(40));
@@ -317,6 +335,7 @@ static void in_recovery_at_every_point(void **state)
 static void a_cut_after_a_reboot(void **state)
 {
     (void)state;
+
     for (unsigned nth = 1;; nth++) {
         char *dir = new_folder();
         script_reset(model);
@@ -327,6 +346,7 @@ static void a_cut_after_a_reboot(void **state)
         fixture_leave(&fx);
         make_hole(dir);
         arm(NULL, nth);
+
         bool died = child_dies(dir, STI_FLUSH_ONROLL, open_it);
         arm(NULL, 1 + random_below(30));
         (void)child_dies(dir, STI_FLUSH_ONROLL, open_it);
@@ -337,8 +357,10 @@ static void a_cut_after_a_reboot(void **state)
         assert_int_equal(found.written_end, 28);
         assert_int_equal(fixture_append(&fx, s.part, 28, 2, 300, 1, 1), STI_OK);
         assert_int_equal(fx.api->close(s.part, NULL), STI_OK);
+
         fixture_leave(&fx);
         drop_folder();
+
         if (!died) {
             break;
         }
@@ -351,14 +373,17 @@ static void in_the_replay_of_the_journal(void **state)
     (void)state;
     static const uint8_t zeros[361 * 4];
     char *dir = new_folder();
+
     script_reset(model);
     arm("journal.sync", 5);
     assert_true(child_dies(dir, SCRIPT_JOURNAL, script_play));
+
     write_at(dir, "00000000000000000000.log", 0, 361, zeros, sizeof zeros);
     for (unsigned nth = 1; nth <= 4; nth++) {
         arm("journal.replay", nth);
         assert_true(child_dies(dir, SCRIPT_JOURNAL, script_reopen));
     }
+
     check(dir, SCRIPT_JOURNAL, false);
     drop_folder();
 }
@@ -366,6 +391,7 @@ static void in_the_replay_of_the_journal(void **state)
 static void every_point_was_met(void **state)
 {
     (void)state;
+
     for (unsigned i = 0; i < points.count; i++) {
         if (points.deaths[i] == 0) {
             fail_msg("nobody died at %s", points.names[i]);
@@ -386,16 +412,20 @@ int main(void)
         CASE(every_point_was_met),
     };
     const char *given = getenv("STREAMIT_SEED");
+
     seed = given != NULL ? (uint64_t)strtoull(given, NULL, 10) : (uint64_t)getpid();
     first_seed = seed;
+
     for (const char *p = sti_fault_next(NULL); p != NULL && points.count < POINTS_MAX;
          p = sti_fault_next(p)) {
         points.names[points.count++] = p;
     }
+
     model = mmap(NULL, sizeof *model, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (model == MAP_FAILED) {
         return 1;
     }
+
     /* A death of the process needs no disk, and is many times faster without. */
     if (access("/dev/shm", W_OK) == 0) {
         (void)setenv("TMPDIR", "/dev/shm", 0);

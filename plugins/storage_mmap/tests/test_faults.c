@@ -37,6 +37,7 @@ static int hook(const char *point)
 static int teardown(void **state)
 {
     (void)state;
+
     sti_fault_set_hook(NULL);
     if (fx.dir != NULL) {
         print_message("fault %u, %s, error %d%s\n", armed.nth, armed.point, armed.error,
@@ -51,10 +52,12 @@ static unsigned open_fds(void)
 {
     DIR *dir = opendir("/proc/self/fd");
     unsigned count = 0;
+
     assert_non_null(dir);
     while (readdir(dir) != NULL) {
         count++;
     }
+
     closedir(dir);
     return count;
 }
@@ -68,6 +71,7 @@ static bool run(unsigned nth, bool ever_after, int error, int32_t flush_policy)
                        .faults = true,
                        .disk_full = error == ENOSPC,
                        .lasting = ever_after};
+
     fixture_init(&fx, 2);
     script_configure(&fx, flush_policy);
     fixture_start(&fx);
@@ -80,6 +84,7 @@ static bool run(unsigned nth, bool ever_after, int error, int32_t flush_policy)
     sti_fault_set_hook(hook);
     script_play(&s);
     sti_fault_set_hook(NULL);
+
     bool struck = atomic_load(&armed.met) >= nth;
     script_check(&s);
     fixture_fini(&fx);
@@ -90,12 +95,14 @@ static bool run(unsigned nth, bool ever_after, int error, int32_t flush_policy)
 static void every_fault_once(int error, bool ever_after, unsigned step)
 {
     unsigned fds = open_fds(), runs = 0;
+
     for (unsigned nth = 1;; nth += step) {
         runs++;
         if (!run(nth, ever_after, error, (int32_t)(nth % SCRIPT_POLICIES))) {
             break;
         }
     }
+
     assert_true(runs * step > 100);
     assert_int_equal(open_fds(), fds);
 }
@@ -133,6 +140,7 @@ int main(void)
         CASE(no_space_from_then_on),
         CASE(a_disk_that_is_gone),
     };
+
     /* What is checked here needs no disk, and is many times faster without. */
     if (access("/dev/shm", W_OK) == 0) {
         (void)setenv("TMPDIR", "/dev/shm", 0);

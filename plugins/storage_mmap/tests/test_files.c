@@ -22,6 +22,7 @@ static int setup(void **state)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
+
     fixture_init(&fx, THREADS);
     fixture_option(&fx, "max_open_files", OPEN_MAX);
     fixture_option(&fx, "max_maps", 12);
@@ -30,9 +31,11 @@ static int setup(void **state)
     fixture_option(&fx, "scrub_bytes_per_s", 0);
     fixture_start(&fx);
     assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
+
     for (int i = 0; i < SEGMENTS; i++) {
         assert_int_equal(fixture_append(&fx, part, i, 1, PAYLOAD, 1 + i, 1), STI_OK);
     }
+
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(part->seg_count, SEGMENTS);
     return 0;
@@ -81,6 +84,7 @@ static unsigned open_count(void)
 static void test_what_is_used_stays_open(void **state)
 {
     (void)state;
+
     for (int round = 0; round < 10; round++) {
         for (int i = 2; i < SEGMENTS; i++) {
             touch(0);
@@ -98,17 +102,21 @@ static void test_what_is_used_stays_open(void **state)
 static void test_the_longest_unused_goes(void **state)
 {
     (void)state;
+
     for (int i = 0; i < OPEN_MAX; i++) {
         touch(i);
     }
+
     (void)usleep(2000);
     for (int i = 2; i < OPEN_MAX; i++) {
         touch(i);
     }
+
     touch(OPEN_MAX);
     touch(OPEN_MAX + 1);
     assert_false(is_open(0));
     assert_false(is_open(1));
+
     for (int i = 2; i <= OPEN_MAX + 1; i++) {
         assert_true(is_open(i));
     }
@@ -163,9 +171,11 @@ static void test_maps_held_by_readers(void **state)
     enum { HELD = 12 };
     struct fixture_read held[HELD], read;
     (void)state;
+
     for (int i = 0; i < HELD; i++) {
         assert_int_equal(fixture_read(&fx, part, i, i + 1, LEN, STI_READ_MEMORY, &held[i]), STI_OK);
     }
+
     assert_int_equal(metric("streamit_storage_mapped_segments"), HELD);
     assert_true(open_count() <= OPEN_MAX);
     assert_in_range(metric("streamit_storage_held_segments"), HELD - OPEN_MAX, HELD);
@@ -173,15 +183,19 @@ static void test_maps_held_by_readers(void **state)
     assert_int_equal(fixture_read_check(&read, HELD), HELD + 1);
     assert_int_equal(read.slices[0].fd, -1);
     assert_int_equal(metric("streamit_storage_mapped_segments"), HELD);
+
     fixture_read_release(&read);
     touch(HELD); /* without a map it goes on */
+
     for (int i = 0; i < HELD; i++) {
         assert_int_equal(fixture_read_check(&held[i], i), i + 1);
         fixture_read_release(&held[i]);
     }
+
     assert_int_equal(metric("streamit_storage_held_segments"), 0);
     settle_maps();
     assert_int_equal(fixture_read(&fx, part, HELD, HELD + 1, LEN, STI_READ_MEMORY, &read), STI_OK);
+
     fixture_read_release(&read);
 }
 
@@ -191,26 +205,33 @@ static void test_few_descriptors(void **state)
     struct rlimit before, low;
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     fixture_stop(&fx);
     assert_int_equal(getrlimit(RLIMIT_NOFILE, &before), 0);
+
     low = before;
     low.rlim_cur = 256;
     fixture_option(&fx, "max_open_files", 1024);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &low), 0);
+
     fixture_start(&fx);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &before), 0);
     assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
+
     for (int i = 0; i < SEGMENTS; i++) {
         touch(i);
     }
+
     const struct descriptors *all = &part->store->descriptors;
     assert_int_equal(open_count(), SEGMENTS);
     assert_int_equal(descriptors_borrowed(all), SEGMENTS - 16);
+
     sti_metric_add(all->connections, 192);
     while (descriptors_borrowed(all) > 0) {
         (void)usleep(1000);
     }
+
     assert_int_equal(open_count(), 16);
     touch(0);
     assert_int_equal(open_count(), 16);
@@ -224,21 +245,25 @@ static void test_files_held_by_readers(void **state)
     struct fixture_read held[SEGMENTS];
     int files = 0;
     (void)state;
+
     for (int i = 0; i < SEGMENTS; i++) {
         assert_int_equal(fixture_read(&fx, part, i, i + 1, LEN, 0, &held[i]), STI_OK);
         assert_int_equal(held[i].op.slice_count, 1);
         assert_true((held[i].slices[0].data == NULL) == (held[i].slices[0].fd >= 0));
         files += held[i].slices[0].fd >= 0;
     }
+
     assert_in_range(files, OPEN_MAX + 1, 2 * OPEN_MAX);
     assert_int_equal(metric("streamit_storage_mapped_segments"), 0);
     assert_in_range(metric("streamit_storage_held_segments"), OPEN_MAX, 2 * OPEN_MAX);
     assert_int_equal(fixture_append(&fx, part, SEGMENTS, 1, PAYLOAD, 1, 1), STI_OK);
+
     touch(SEGMENTS);
     for (int i = 0; i < SEGMENTS; i++) {
         assert_int_equal(fixture_read_check(&held[i], i), i + 1);
         fixture_read_release(&held[i]);
     }
+
     assert_int_equal(metric("streamit_storage_held_segments"), 0);
 }
 
@@ -248,9 +273,11 @@ static void test_slices_are_not_copied(void **state)
 {
     struct fixture_read read;
     (void)state;
+
     for (int round = 0; round < 2; round++) {
         uint64_t copied = metric("streamit_storage_read_copied_bytes_total");
         uint64_t sliced = metric("streamit_storage_read_slice_bytes_total");
+
         for (int64_t at = 0; at < SEGMENTS; at++) {
             settle_maps();
             assert_int_equal(fixture_read(&fx, part, at, at + 1, LEN, STI_READ_MEMORY, &read),
@@ -260,6 +287,7 @@ static void test_slices_are_not_copied(void **state)
             assert_ptr_equal(read.slices[0].data, file->map + read.slices[0].file_pos);
             fixture_read_release(&read);
         }
+
         copied = metric("streamit_storage_read_copied_bytes_total") - copied;
         sliced = metric("streamit_storage_read_slice_bytes_total") - sliced;
         assert_int_equal(sliced, SEGMENTS * LEN);
@@ -271,13 +299,17 @@ static void test_slices_are_not_copied(void **state)
 static uint64_t follow(int64_t offset, uint64_t fresh_until_us)
 {
     struct fixture_read read;
+
     assert_int_equal(fixture_append(&fx, part, offset, 1, 10, 1, 1), STI_OK);
+
     pthread_mutex_lock(&part->mu);
     seglog_segment_active(part)->fresh_until_us = fresh_until_us;
     pthread_mutex_unlock(&part->mu);
+
     uint64_t before = seglog_pread_total();
     assert_int_equal(fixture_read(&fx, part, offset, INT64_MAX, LEN, 0, &read), STI_OK);
     assert_int_equal(fixture_read_check(&read, offset), offset + 1);
+
     fixture_read_release(&read);
     return seglog_pread_total() - before;
 }
@@ -350,26 +382,32 @@ static void test_an_active_partition_has_one_descriptor(void **state)
     struct sti_storage_usage usage = {.struct_size = sizeof usage};
     struct fixture_read read;
     (void)state;
+
     fx.settings.segment_bytes = 1 << 20;
     assert_int_equal(fixture_open(&fx, "a", STI_STORAGE_CREATE, &active, &st), STI_OK);
     assert_int_equal(fixture_append(&fx, active, 0, 1, 600, 1, 400), STI_OK);
     assert_true(active->index.flushed > 0);
+
     int64_t offset, found_ms;
     assert_int_equal(fx.api->offset_for_time(active, 100, &offset, &found_ms, NULL), STI_OK);
     assert_int_equal(offset, 99);
+
     fx.api->usage(active, &usage);
     assert_int_equal(usage.open_files, 1);
     assert_int_equal(fixture_read(&fx, active, 99, 100, 1, STI_READ_NO_WAIT, &read),
                      STI_E_WOULD_BLOCK);
     assert_int_equal(fixture_read(&fx, active, 99, 100, 1, 0, &read), STI_OK);
     assert_int_equal(fixture_read_check(&read, 99), 100);
+
     fixture_read_release(&read);
     fx.api->usage(active, &usage);
     assert_int_equal(usage.open_files, 2);
     assert_int_equal(fixture_sync(&fx, active, NULL), STI_OK);
+
     for (int i = 0; i < SEGMENTS; i++) {
         touch(i);
     }
+
     fx.api->usage(active, &usage);
     assert_int_equal(usage.open_files, 0);
     assert_in_range(usage.memory_bytes, 1, 2048);
@@ -383,6 +421,7 @@ static void test_eviction_gives_space_back(void **state)
     struct sti_storage_partition *parts[OPEN_MAX + 2];
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
+
     fx.settings.segment_bytes = 1 << 20;
     for (int i = 0; i < OPEN_MAX + 2; i++) {
         char topic[8];
@@ -392,8 +431,10 @@ static void test_eviction_gives_space_back(void **state)
         assert_true(parts[i]->segs[0]->reserved_end > parts[i]->segs[0]->size);
         assert_int_equal(fixture_sync(&fx, parts[i], NULL), STI_OK);
     }
+
     assert_null(parts[0]->segs[0]->file);
     assert_int_equal(parts[0]->segs[0]->reserved_end, parts[0]->segs[0]->size);
+
     for (int i = 0; i < OPEN_MAX + 2; i++) {
         assert_int_equal(fixture_append(&fx, parts[i], 1, 1, 100, 1, 1), STI_OK);
         assert_int_equal(fx.api->close(parts[i], NULL), STI_OK);
@@ -428,28 +469,35 @@ static void test_a_cut_brings_its_file(void **state)
     struct sti_storage_state st = {.struct_size = sizeof st};
     struct fixture_read read;
     (void)state;
+
     touch(SEGMENTS - 1); /* its file is open */
+
     pthread_mutex_lock(&part->store->files_mu);
     assert_int_equal(pthread_create(&thread, NULL, cut_it, NULL), 0);
+
     for (int i = 0; i < 200 && !bare; i++) {
         bare = stands_without_file();
         (void)usleep(1000);
     }
     pthread_mutex_unlock(&part->store->files_mu);
+
     assert_int_equal(pthread_join(thread, &rc), 0);
     assert_int_equal((intptr_t)rc, STI_OK);
     assert_false(bare);
     assert_int_equal(fixture_append(&fx, part, SEGMENTS - 1, 1, PAYLOAD, 1, 1), STI_OK);
+
     (void)snprintf(name, sizeof name, "%020d.log", SEGMENTS - 1);
     fixture_path(&fx, "t", name, path, sizeof path);
     assert_int_equal(fixture_read(&fx, part, SEGMENTS - 1, SEGMENTS, LEN, 0, &read), STI_OK);
     assert_int_equal(fstat(read.slices[0].fd, &by_file), 0);
     assert_int_equal(stat(path, &by_name), 0);
     assert_int_equal(by_file.st_ino, by_name.st_ino);
+
     fixture_read_release(&read);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
     assert_int_equal(st.written_end, SEGMENTS);
+
     touch(SEGMENTS - 1);
 }
 
@@ -467,11 +515,13 @@ static void test_a_read_that_a_cut_overtakes(void **state)
 {
     struct fixture_read read;
     (void)state;
+
     sti_fault_set_hook(cut_before_view);
     assert_int_equal(fixture_read(&fx, part, SEGMENTS - 1, SEGMENTS, LEN, 0, &read), STI_OK);
     assert_null(sti_fault_set_hook(NULL));
     assert_int_equal(read.op.slice_count, 0);
     assert_int_equal(read.op.bytes, 0);
+
     fixture_read_release(&read);
     touch(SEGMENTS - 2);
 }
@@ -492,14 +542,17 @@ static void test_an_open_that_a_trim_overtakes(void **state)
     struct fixture_read read;
     char name[64], path[400];
     (void)state;
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
     sti_fault_set_hook(trim_while_it_opens);
     assert_int_equal(fixture_read(&fx, part, 0, 1, LEN, 0, &read), STI_E_OFFSET_OUT_OF_RANGE);
     assert_null(sti_fault_set_hook(NULL));
+
     (void)snprintf(name, sizeof name, "%020d.index", 0);
     fixture_path(&fx, "t", name, path, sizeof path);
     assert_int_not_equal(access(path, F_OK), 0);
+
     touch(1);
 }
 
@@ -514,9 +567,11 @@ static void test_a_replacement_without_descriptors(void **state)
     struct sti_storage_partition *staged;
     int64_t from = 0, to = 2;
     (void)state;
+
     assert_int_equal(fx.api->stage(part, &from, &to, &staged, NULL), STI_OK);
     assert_int_equal(fixture_append(&fx, staged, from, (uint32_t)(to - from), PAYLOAD, 1, 1),
                      STI_OK);
+
     sti_fault_set_hook(no_descriptor);
     assert_int_equal(fx.api->replace(part, staged, NULL), STI_E_RESOURCE_EXHAUSTED);
     sti_fault_set_hook(NULL);
@@ -533,9 +588,11 @@ static void test_a_long_replacement_has_few_segments(void **state)
     int64_t from = 0, to = 2;
     (void)state;
     assert_int_equal(fx.api->stage(part, &from, &to, &staged, NULL), STI_OK);
+
     for (int i = 0; i < BATCHES; i += 16) {
         assert_int_equal(fixture_append(&fx, staged, i, 1, PAYLOAD, 1, 16), STI_OK);
     }
+
     assert_in_range(staged->seg_count, 128, BATCHES - 16);
     assert_int_equal(fx.api->close(staged, NULL), STI_OK);
 }

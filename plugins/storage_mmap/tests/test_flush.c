@@ -46,10 +46,12 @@ static int setup_one_thread(void **state)
 static int teardown(void **state)
 {
     (void)state;
+
     sti_fault_set_hook(NULL);
     if (part != NULL) {
         (void)fx.api->close(part, NULL);
     }
+
     part = NULL;
     fixture_fini(&fx);
     return 0;
@@ -64,6 +66,7 @@ static void append(int64_t offset, uint32_t batches)
 static int64_t check_truth(void)
 {
     bool ok = true;
+
     pthread_mutex_lock(&part->mu);
     int64_t end = part->synced_end;
     for (uint32_t i = 0; i < part->seg_count; i++) {
@@ -74,6 +77,7 @@ static int64_t check_truth(void)
         ok = ok && (claimed <= seg->base_offset || covered >= claimed);
     }
     pthread_mutex_unlock(&part->mu);
+
     assert_true(ok);
     return end;
 }
@@ -110,13 +114,16 @@ static int append_in_the_window(const char *point)
 static void test_append_beside_an_empty_round(void **state)
 {
     (void)state;
+
     memset(&twice, 0, sizeof twice);
     append(0, 3);
     sti_fault_set_hook(append_in_the_window);
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
+
     for (int i = 0; i < 1000 && twice.done == 0; i++) {
         test_host_settle(fx.th, NULL);
     }
+
     sti_fault_set_hook(NULL);
     assert_int_equal(twice.done, 1);
     assert_int_equal(twice.appended, 1);
@@ -141,15 +148,19 @@ static int ask_meanwhile(const char *point)
 static void test_a_cut_counts_when_it_is_synced(void **state)
 {
     (void)state;
+
     memset(&twice, 0, sizeof twice);
     append(0, 3);
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(fx.api->truncate(part, 1, NULL), STI_OK);
+
     sti_fault_set_hook(ask_meanwhile);
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
+
     for (int i = 0; i < 1000 && twice.done == 0; i++) {
         test_host_settle(fx.th, NULL);
     }
+
     sti_fault_set_hook(NULL);
     assert_true(twice.waits);
     assert_int_equal(twice.done, 1);
@@ -160,9 +171,11 @@ static void test_a_cut_counts_when_it_is_synced(void **state)
 static void test_a_cut_before_a_roll_is_synced(void **state)
 {
     (void)state;
+
     append(0, 16);
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(fx.api->truncate(part, 15, NULL), STI_OK);
+
     /* Too large for what is left, and of a higher epoch: it does not wait for a sync. */
     assert_int_equal(fixture_append_epoch(&fx, part, 15, 1, PAYLOAD + 500, 1, 1, 9, NULL), STI_OK);
     assert_int_equal(part->seg_count, 2);
@@ -176,6 +189,7 @@ static void test_a_cut_before_a_roll_is_synced(void **state)
 static void test_two_cuts_at_one_offset_are_synced(void **state)
 {
     (void)state;
+
     append(0, 16);
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(fx.api->truncate(part, 15, NULL), STI_OK);
@@ -192,6 +206,7 @@ static void test_two_cuts_at_one_offset_are_synced(void **state)
 static void test_a_cut_before_a_trim_is_synced(void **state)
 {
     (void)state;
+
     append(0, 3);
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(fx.api->truncate(part, 1, NULL), STI_OK);
@@ -222,17 +237,21 @@ static void test_older_segment_is_not_missed(void **state)
     (void)state;
     struct blocker blocker = {.task = {.run = block}};
     const struct sti_host *host = test_host_for(fx.th, "storage_mmap");
+
     pthread_mutex_init(&blocker.mu, NULL);
+
     pthread_mutex_lock(&blocker.mu);
     host->post(host->ctx, &blocker.task); /* the only thread */
     append(0, 32);                        /* fills two segments */
     assert_int_equal(part->seg_count, 2);
     assert_int_equal(fx.api->truncate(part, 31, NULL), STI_OK);
     assert_int_equal(part->segs[0]->synced_size, 0);
+
     /* Too large for what is left of the second. */
     assert_int_equal(fixture_append(&fx, part, 31, 1, PAYLOAD + 500, 1, 1), STI_OK);
     assert_int_equal(part->seg_count, 3);
     pthread_mutex_unlock(&blocker.mu);
+
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(check_truth(), 32);
     test_host_settle(fx.th, NULL);
@@ -253,15 +272,19 @@ static void test_failed_sync_of_a_replacement_poisons(void **state)
     const struct sti_host *host = test_host_for(fx.th, "storage_mmap");
     struct sti_storage_partition *staged;
     int64_t from = 0, to = 1;
+
     memset(&twice, 0, sizeof twice);
+
     pthread_mutex_lock(&blocker.mu);
     host->post(host->ctx, &blocker.task); /* the only thread: the sync of the roll must wait */
     append(0, 20);
     assert_int_equal(fx.api->stage(part, &from, &to, &staged, NULL), STI_OK);
     assert_int_equal(fixture_append(&fx, staged, from, (uint32_t)to, PAYLOAD, 1, 1), STI_OK);
+
     sti_fault_set_hook(fail_second_sync);
     int rc = fx.api->replace(part, staged, NULL);
     pthread_mutex_unlock(&blocker.mu);
+
     test_host_settle(fx.th, NULL);
     assert_int_equal(rc, STI_E_IO);
     assert_int_equal(check_truth(), 0);
@@ -281,21 +304,26 @@ static int no_descriptors(const char *point)
 static void test_no_descriptor_is_no_failed_sync(void **state)
 {
     (void)state;
+
     append(0, 3);
+
     pthread_mutex_lock(&part->mu);
     struct seglog_file *file = seglog_file_detach(part->segs[0]);
     pthread_mutex_unlock(&part->mu);
+
     seglog_file_release(file);
     refusals = 2;
     sti_fault_set_hook(no_descriptors);
     int64_t synced;
     assert_int_equal(fixture_sync(&fx, part, &synced), STI_OK);
+
     sti_fault_set_hook(NULL);
     assert_int_equal(synced, 3);
     assert_int_equal(check_truth(), 3);
     assert_int_equal(fx.failed_count, 0);
     assert_true(refusals <= 0);
     assert_true(test_host_logged(fx.th, "sync_put_off") > 0);
+
     append(3, 1);
 }
 
@@ -325,23 +353,28 @@ static void test_truth_under_load(void **state)
     pthread_t thread;
     uint64_t found = 0;
     int64_t end = 0;
+
     stop = false;
     assert_int_equal(pthread_create(&thread, NULL, look_up, &found), 0);
+
     for (int round = 0; round < 300; round++) {
         append(end, 7);
         end += 7;
+
         if (round % 3 == 0) {
             assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
         }
         if (round % 5 == 0) {
             assert_int_equal(fx.api->trim(part, end - 30 > 0 ? end - 30 : 0, NULL), STI_OK);
         }
+
         if (round % 11 == 0) {
             assert_int_equal(fx.api->truncate(part, end - 10 > 0 ? end - 10 : 0, NULL), STI_OK);
             end = end - 10 > 0 ? end - 10 : 0;
         }
         (void)check_truth();
     }
+
     stop = true;
     pthread_join(thread, NULL);
     assert_true(found > 0);
@@ -353,11 +386,13 @@ static void test_truth_under_load(void **state)
 static void test_commit_holds_for_what_is_written(void **state)
 {
     (void)state;
+
     append(0, 3);
     assert_int_equal(check_truth(), 0);
     struct sti_storage_settings settings = fx.settings;
     settings.flush_policy = STI_FLUSH_COMMIT;
     assert_int_equal(fx.api->configure(part, &settings, NULL), STI_OK);
+
     const struct timespec moment = {.tv_nsec = 1000000};
     for (int i = 0; i < 10000 && check_truth() < 3; i++) {
         nanosleep(&moment, NULL);
@@ -398,19 +433,23 @@ static void test_failed_group_is_not_tried_again(void **state)
     (void)state;
     pthread_t thread;
     int rc = STI_OK;
+
     append(0, 3);
     ((struct seglog_conf *)(uintptr_t)part->store->conf)->flush_group_bytes_max = 4 * LEN - 1;
     set_policy(STI_FLUSH_COMMIT);
     failed_syncs = 0;
     sti_fault_set_hook(first_sync_fails);
+
     pthread_mutex_lock(&part->write_mu); /* the writer comes no further than the failure */
     assert_int_equal(pthread_create(&thread, NULL, append_and_fail, &rc), 0);
+
     const struct timespec moment = {.tv_nsec = 1000000};
     for (int i = 0; i < 100 && failed_syncs < 2; i++) {
         nanosleep(&moment, NULL);
         test_host_settle(fx.th, NULL);
     }
     pthread_mutex_unlock(&part->write_mu);
+
     pthread_join(thread, NULL);
     test_host_settle(fx.th, NULL);
     sti_fault_set_hook(NULL);
@@ -450,15 +489,18 @@ static int group_sync_fails(const char *point)
 static void test_no_job_beside_the_writers_sync(void **state)
 {
     (void)state;
+
     append(0, 12);
     set_policy(STI_FLUSH_COMMIT);
     failed_syncs = job_syncs = 0;
     memset(&twice, 0, sizeof twice);
     sti_fault_set_hook(group_sync_fails);
     assert_int_equal(fixture_append(&fx, part, 12, 1, PAYLOAD, 1, 6), STI_E_IO); /* two segments */
+
     for (int i = 0; i < 1000 && twice.done == 0; i++) {
         test_host_settle(fx.th, NULL);
     }
+
     sti_fault_set_hook(NULL);
     assert_int_equal(twice.done, 1);
     assert_int_equal(failed_syncs, 1);
@@ -474,6 +516,7 @@ static void test_what_cannot_be_removed_is_not_forgotten(void **state)
     char path[512], away[520];
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
+
     append(0, 20);
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     fixture_segment_path(&fx, "t", 16, ".log", path, sizeof path);
@@ -489,6 +532,7 @@ static void test_what_cannot_be_removed_is_not_forgotten(void **state)
     assert_int_equal(st.written_end, 20);
     assert_int_equal(fx.api->truncate(part, 10, NULL), STI_OK);
     assert_int_equal(access(path, F_OK), -1);
+
     append(10, 1);
 }
 
@@ -503,9 +547,11 @@ static void test_a_sync_changes_no_age(void **state)
     uint64_t bytes;
     char path[512];
     (void)state;
+
     append(0, 20);
     assert_int_equal(fixture_open(&fx, "u", STI_STORAGE_CREATE, &other, &st), STI_OK);
     assert_int_equal(fx.api->close(other, NULL), STI_OK);
+
     fixture_copy_folder(&fx, "t", "u");
     fixture_reboot(&fx, "u", 0); /* nothing is known to be synced */
     fixture_segment_path(&fx, "u", 0, ".log", path, sizeof path);
@@ -536,19 +582,24 @@ static void test_background_syncs_leave_a_thread_free(void **state)
     static const char *const topics[] = {"a", "b", "c"}; /* one for each thread */
     struct sti_storage_partition *parts[3];
     struct sti_storage_state opened = {.struct_size = sizeof opened};
+
     part->store->fair_queue.max = 2;
     for (int i = 0; i < 3; i++) {
         assert_int_equal(fixture_open(&fx, topics[i], STI_STORAGE_CREATE, &parts[i], &opened),
                          STI_OK);
         assert_int_equal(fixture_append(&fx, parts[i], 0, 1, PAYLOAD, 1, 1), STI_OK);
     }
+
     pthread_rwlock_wrlock(&slow_disk);
     sti_fault_set_hook(wait_for_disk);
+
     for (int i = 0; i < 3; i++) {
         seglog_flush_request(parts[i], 1);
     }
+
     test_host_settle(fx.th, NULL);
     pthread_rwlock_unlock(&slow_disk);
+
     for (int i = 0; i < 3; i++) {
         assert_int_equal(fixture_sync(&fx, parts[i], NULL), STI_OK);
         assert_int_equal(fx.api->close(parts[i], NULL), STI_OK);
@@ -571,6 +622,7 @@ static void test_only_closed_segments_without_readers_leave_the_cache(void **sta
     static const struct {
         uint32_t flags, batches, drops;
     } steps[] = {{STI_APPEND_NO_READERS, 1, 0}, {STI_APPEND_NO_READERS, 16, 1}, {0, 16, 0}};
+
     for (size_t i = 0; i < sizeof steps / sizeof *steps; i++) {
         cache_drops = 0;
         fx.append_flags = steps[i].flags;
@@ -597,6 +649,7 @@ static int64_t append_behind(uint32_t batches, uint64_t not_before_us)
 {
     part->store->behind_us = not_before_us;
     append(part->written_end, batches);
+
     pthread_mutex_lock(&part->mu);
     while (atomic_load(&part->sync_job->state) != SEGLOG_JOB_IDLE) {
         pthread_cond_wait(&part->changed, &part->mu);
@@ -613,12 +666,14 @@ static void test_a_hint_causes_an_early_sync(void **state)
     settings.segment_bytes = 4 << 20;
     append(0, 16);
     assert_int_equal(fx.api->configure(part, &settings, NULL), STI_OK);
+
     (void)append_behind(1, 0); /* it begins the second segment */
     fx.append_flags = STI_APPEND_SYNC_SOON;
     (void)append_behind(HALF, 0);
     fx.append_flags = 0;
     (void)append_behind(HALF, 0);
     assert_int_equal(check_truth(), 16);
+
     fx.append_flags = STI_APPEND_SYNC_SOON;
     (void)append_behind(1, 0);
     assert_int_equal(check_truth(), part->written_end);
@@ -654,13 +709,16 @@ static void test_write_behind_syncs_nothing_but_can_fail(void **state)
     assert_int_equal(append_behind(2 * HALF, 0), PIECE); /* a large append */
     assert_int_equal(append_behind(1, UINT64_MAX), PIECE);
     assert_int_equal(append_behind(1, 0), 2 * PIECE);
+
     behind_error = ENOSYS;
     (void)append_behind(HALF, 0);
     assert_int_equal(append_behind(HALF, 0), 3 * PIECE);
     assert_false(part->poisoned);
+
     behind_error = EIO;
     (void)append_behind(HALF, 0);
     assert_int_equal(append_behind(HALF, 0), 4 * PIECE);
+
     behind_error = 0;
     assert_true(part->poisoned);
     assert_int_equal(check_truth(), 16);
@@ -670,26 +728,34 @@ static void test_a_commit_does_not_wait_for_background_syncs(void **state)
 {
     (void)state;
     struct fair_queue *background = &part->store->fair_queue;
+
     pthread_mutex_lock(&background->mu);
     background->owners[background->running++] = 0; /* takes the only place */
     background->max = 1;
     pthread_mutex_unlock(&background->mu);
+
     append(0, 1);
     seglog_flush_request(part, 1);
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK); /* as for a transaction */
+
     test_host_settle(fx.th, NULL);
     append(1, 1);
     seglog_flush_request(part, 2);
+
     pthread_mutex_lock(&part->mu);
     part->settings.flush_policy = STI_FLUSH_COMMIT;
     pthread_mutex_unlock(&part->mu);
+
     append(2, 1);
+
     pthread_mutex_lock(&part->mu);
     bool waits = part->sync_job->state == SEGLOG_JOB_POSTED && part->sync_job->queue == background;
     pthread_mutex_unlock(&part->mu);
+
     assert_false(waits);
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(check_truth(), 3);
+
     fair_queue_leave(background, 0);
 }
 
@@ -706,17 +772,21 @@ static void test_a_backlog_is_reported_in_steps(void **state)
     enum { SEGMENTS = 34, BATCHES = SEGMENTS * 16 };
     (void)state;
     seglog_flush_pause(part);
+
     for (int i = 0; i < BATCHES; i += 16) {
         append(i, 16);
     }
+
     assert_int_equal(part->seg_count, SEGMENTS);
     sti_fault_set_hook(count_publications);
     twice = (struct sync_twice){.op = {.struct_size = sizeof twice.op, .done = twice_done}};
     assert_int_equal(fx.api->sync(part, &twice.op), STI_OK);
+
     seglog_flush_resume(part);
     while (twice.done == 0) {
         test_host_settle(fx.th, NULL);
     }
+
     assert_int_equal(check_truth(), BATCHES);
     assert_int_equal(publications, 2);
 }

@@ -39,6 +39,7 @@ static int hook(const char *point)
         hits++;
         AWAIT(blocking == NULL);
     }
+
     if (fails != NULL && strcmp(point, fails) == 0) {
         hits++;
         return error;
@@ -112,6 +113,7 @@ static void stop(void)
             parts[i] = NULL;
         }
     }
+
     if (fx.self != NULL) {
         fixture_stop(&fx);
     }
@@ -125,6 +127,7 @@ static void crash(void)
         execlp("cp", "cp", "-a", folder, copy, NULL);
         _exit(1);
     }
+
     assert_int_equal(waitpid(pid, &status, 0), pid);
     assert_int_equal(status, 0);
     stop();
@@ -137,6 +140,7 @@ static void spoil(int i, int byte, size_t end)
 {
     char path[400];
     size_t len;
+
     fixture_segment_path(&fx, topics[i], 0, ".log", path, sizeof path);
     uint8_t *data = fixture_slurp(path, &len);
     memset(data + BATCH, byte, MIN(end, len) - BATCH);
@@ -147,6 +151,7 @@ static void spoil(int i, int byte, size_t end)
 static void expect(int i, int64_t end, int32_t epoch)
 {
     struct fixture_read read;
+
     assert_int_equal(open_part(i, 0), STI_OK);
     assert_int_equal(state_of(i).written_end, end);
     assert_int_equal(state_of(i).last_epoch, epoch);
@@ -158,6 +163,7 @@ static void expect(int i, int64_t end, int32_t epoch)
 static int setup(void **state)
 {
     (void)state;
+
     fixture_init(&fx, 4);
     fixture_use_journal(&fx);
     fixture_option(&fx, "idle_close_ms", 3600000);
@@ -182,19 +188,24 @@ static int teardown(void **state)
 static void test_partitions_share_a_sync(void **state)
 {
     (void)state;
+
     begin();
     uint64_t before = frames();
     blocking = "journal.sync";
     append(0, 0);
     AWAIT(hits == 1);
+
     for (int i = 1; i < PARTS; i++) {
         append(i, 0);
     }
+
     assert_int_equal(state_of(0).synced_end, COUNT);
     blocking = NULL;
+
     for (int i = 0; i < PARTS; i++) {
         await_synced(i);
     }
+
     assert_int_equal(frames(), before + 2);
     assert_int_equal(metric("streamit_storage_syncs_total"), PARTS);
     stop();
@@ -204,9 +215,11 @@ static void test_partitions_share_a_sync(void **state)
 static void test_only_concurrent_syncs_start_it(void **state)
 {
     (void)state;
+
     fixture_option(&fx, "journal_min_partitions", 2);
     begin();
     assert_int_equal(frames(), 0);
+
     seglog_journal_count_sync(parts[0]->store->journal, 1); /* a sync of another partition */
     AWAIT((commit(0, 1, 0), frames() > 0));
 }
@@ -214,6 +227,7 @@ static void test_only_concurrent_syncs_start_it(void **state)
 static void test_not_for_large_appends_or_without_permission(void **state)
 {
     (void)state;
+
     fx.append_flags = 0;
     fx.settings.segment_bytes = 1 << 20;
     begin();
@@ -221,6 +235,7 @@ static void test_not_for_large_appends_or_without_permission(void **state)
     commit(0, 1, 0);
     assert_int_equal(fixture_append(&fx, parts[0], COUNT + 1, 1, SEGLOG_ENTRY_BYTES_MAX, 1, 1),
                      STI_OK);
+
     await_synced(0);
     assert_false(has_state_topic());
 }
@@ -228,6 +243,7 @@ static void test_not_for_large_appends_or_without_permission(void **state)
 static void test_the_start_restores_partitions_that_nobody_opens(void **state)
 {
     (void)state;
+
     begin();
     crash();
     spoil(0, -1, SIZE_MAX);
@@ -235,8 +251,10 @@ static void test_the_start_restores_partitions_that_nobody_opens(void **state)
     spoil(2, 0x5a, SIZE_MAX);
     fixture_start(&fx);
     assert_false(has_state_topic());
+
     crash();
     fixture_start(&fx);
+
     for (int i = 0; i < PARTS; i++) {
         expect(i, COUNT, 0);
         assert_int_equal(state_of(i).flags, 0);
@@ -275,6 +293,7 @@ static void test_entries_from_the_tail_cache(void **state)
 {
     (void)state;
     struct fixture_read read;
+
     begin();
     for (int64_t end = COUNT; end < 30; end++) {
         assert_int_equal(fixture_read(&fx, parts[0], end - 1, end, BATCH, STI_READ_MEMORY, &read),
@@ -282,6 +301,7 @@ static void test_entries_from_the_tail_cache(void **state)
         fixture_read_release(&read);
         commit(0, 1, 0);
     }
+
     assert_true(seglog_segment_active(parts[0])->file->tail.len >= BATCH);
     crash();
     spoil(0, -1, SIZE_MAX);
@@ -333,22 +353,27 @@ static bool is_idle(struct fair_queue *queue)
 static void test_old_entries_do_not_return(void **state)
 {
     (void)state;
+
     begin();
     assert_int_equal(fx.api->truncate(parts[0], 1, NULL), STI_OK);
     commit(0, 2, 1);
     assert_int_equal(fx.api->reset(parts[1], 0, NULL), STI_OK);
     assert_int_equal(fx.api->discard(parts[2], NULL), STI_OK);
     assert_int_equal(fixture_remove(&fx, topics[2]), STI_OK);
+
     AWAIT(is_idle(&parts[0]->store->fair_queue)); /* the removal must not disturb the copy */
     assert_int_equal(open_part(2, STI_STORAGE_CREATE), STI_OK); /* with the same topic ID */
     assert_int_equal(fx.api->discard(parts[3], NULL), STI_OK);
     expect(3, COUNT, 0);
     assert_int_equal(fx.api->truncate(parts[3], 0, NULL), STI_OK);
+
     for (int i = 1; i < PARTS; i++) {
         commit(i, 3, 1);
     }
+
     crash();
     fixture_start(&fx);
+
     for (int i = 0; i < PARTS; i++) {
         expect(i, 3, 1);
     }
@@ -369,27 +394,33 @@ static void test_a_failed_journal_is_deleted_and_not_retried(void **state)
 static void test_it_stays_for_a_segment_that_cannot_be_synced(void **state)
 {
     (void)state;
+
     begin();
     failing = "flush.before_sync";
     assert_int_equal(fx.api->truncate(parts[0], 1, NULL), STI_E_IO);
+
     failing = NULL;
     stop();
     assert_true(has_state_topic());
+
     spoil(0, 0, SIZE_MAX);
     error = ENOSPC;
     failing = "journal.replay";
     fixture_start(&fx);
     assert_int_equal(open_part(0, 0), STI_E_DISK_FULL);
     expect(1, COUNT, 0);
+
     commit(1, 2, 0);
     failing = NULL;
     expect(0, COUNT, 0);
+
     AWAIT(!has_state_topic());
 }
 
 static void test_its_size_is_limited(void **state)
 {
     (void)state;
+
     fixture_option(&fx, "journal_bytes_max",
                    (int64_t)(PARTS * (COUNT - 1) + 1) * SEGLOG_FRAME_ALIGN);
     begin();
@@ -410,10 +441,12 @@ static void test_its_age_is_limited(void **state)
 static void expect_failed_start(int status)
 {
     void *self;
+
     assert_int_equal(
         sti_plugin.life->create(test_host_for(fx.th, sti_plugin.name), fx.conf, &self, NULL),
         STI_OK);
     assert_int_equal(sti_plugin.life->start(self, NULL), status);
+
     sti_plugin.life->destroy(self);
     assert_true(has_state_topic());
 }
@@ -422,15 +455,18 @@ static void test_corruption_stops_the_start(void **state)
 {
     (void)state;
     size_t len, last = (size_t)PARTS * (COUNT - 1) * SEGLOG_FRAME_ALIGN;
+
     begin();
     crash();
     uint8_t *data = fixture_slurp(journal, &len);
+
     for (size_t pos = 0; pos < last; pos += pos % SEGLOG_FRAME_ALIGN < 24 ? 6 : 5 * 512 - 24) {
         data[pos] ^= 0x10;
         fixture_spill(journal, data, len);
         data[pos] ^= 0x10;
         expect_failed_start(STI_E_DATA_LOSS);
     }
+
     fixture_spill(journal, data, last + 100); /* an unfinished last frame is no corruption */
     free(data);
     spoil(PARTS - 1, -1, SIZE_MAX);
@@ -446,12 +482,14 @@ static int first_read_fails(const char *point)
 static void test_frames_after_a_bad_first_block_are_restored(void **state)
 {
     (void)state;
+
     begin();
     crash();
     spoil(PARTS - 1, -1, SIZE_MAX);
     sti_fault_set_hook(first_read_fails);
     expect_failed_start(STI_E_IO);
     assert_int_equal(unlink(journal), 0);
+
     fixture_start(&fx);
     expect(PARTS - 1, COUNT, 0);
 }
@@ -460,15 +498,18 @@ static void test_a_failed_replay_or_recovery_distrusts_the_page_cache(void **sta
 {
     (void)state;
     char marker[400];
+
     fixture_path(&fx, topics[0], SEGLOG_FILE_SYNC_FAILED, marker, sizeof marker);
     begin();
     crash();
     failing = "journal.replay";
     fixture_start(&fx);
     assert_int_equal(unlink(marker), 0);
+
     failing = "flush.before_sync";
     assert_int_equal(open_part(0, 0), STI_E_IO);
     assert_int_equal(access(marker, F_OK), 0);
+
     failing = NULL;
     expect(0, COUNT, 0);
     assert_int_equal(access(marker, F_OK), -1);
@@ -477,12 +518,14 @@ static void test_a_failed_replay_or_recovery_distrusts_the_page_cache(void **sta
 static void test_a_repeated_removal_releases_it(void **state)
 {
     (void)state;
+
     begin();
     assert_int_equal(fx.api->discard(parts[0], NULL), STI_OK);
     parts[0] = NULL;
     failing = "remove.after_rename";
     assert_int_equal(fixture_remove(&fx, topics[0]), STI_E_IO);
     assert_int_equal(fixture_remove(&fx, topics[0]), STI_OK);
+
     stop();
     assert_false(has_state_topic());
 }
@@ -491,13 +534,16 @@ static void test_a_roll_without_descriptors_poisons_nothing(void **state)
 {
     (void)state;
     struct rlimit files;
+
     fx.settings.segment_bytes = (int64_t)(COUNT + 1) * BATCH;
     begin();
     assert_int_equal(getrlimit(RLIMIT_NOFILE, &files), 0);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &(struct rlimit){0, files.rlim_max}), 0);
+
     int rc = fixture_append_epoch(&fx, parts[0], COUNT, 1, PAYLOAD, 1, 2, 0, NULL);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &files), 0);
     assert_int_equal(rc, STI_E_RESOURCE_EXHAUSTED);
+
     commit(0, 2, 0);
     assert_int_equal(state_of(0).written_end, COUNT + 2);
     assert_int_equal(fx.failed_count, 0);

@@ -37,6 +37,7 @@ static int hook(const char *point)
 static int setup(void **state)
 {
     (void)state;
+
     fixture_init(&fx, 3);
     fixture_option(&fx, "flush_group_bytes_max", GROUP);
     fixture_start(&fx);
@@ -59,12 +60,14 @@ static struct sti_storage_partition *filled(const char *topic, int count, const 
 {
     struct sti_storage_partition *part;
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     assert_int_equal(fixture_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
     for (int i = 0; i < count; i++) {
         assert_int_equal(fixture_append_epoch(&fx, part, i * 2, 2, PAYLOAD, 1000 + i, 1,
                                               epochs == NULL ? 0 : epochs[i], NULL),
                          STI_OK);
     }
+
     assert_int_equal(fixture_sync(&fx, part, NULL),
                      STI_OK); /* from here on no file changes by itself */
     return part;
@@ -82,9 +85,11 @@ static void patch(const char *topic, int64_t base, size_t pos, const void *bytes
 {
     char path[300];
     size_t size;
+
     fixture_segment_path(&fx, topic, base, ".log", path, sizeof path);
     uint8_t *log = fixture_slurp(path, &size);
     assert_true(pos + len <= size);
+
     memcpy(log + pos, bytes, len);
     fixture_spill(path, log, size);
     free(log);
@@ -122,11 +127,13 @@ static void assert_opens(const char *topic, int status, int64_t end, int64_t cor
     struct sti_storage_partition *copy;
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct fixture_read read;
+
     int rc = fixture_open(&fx, topic, 0, &copy, &state);
     if (rc != status || state.written_end != end) {
         fail_msg("opens with %d to %d, expected %d to %d (damage from %d)", rc,
                  (int)state.written_end, status, (int)end, (int)corrupt_from);
     }
+
     if (status == STI_E_DATA_LOSS && corrupt_from >= 0) {
         char range[64];
         snprintf(range, sizeof range, "offsets %d to %d", (int)corrupt_from, (int)corrupt_to - 1);
@@ -140,6 +147,7 @@ static void assert_opens(const char *topic, int status, int64_t end, int64_t cor
         assert_int_equal(fixture_read_check(&read, 0), end);
         fixture_read_release(&read);
     }
+
     close_part(copy);
 }
 
@@ -149,6 +157,7 @@ static void test_a_hole_with_weak_policies(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t", BATCHES, NULL);
+
     for (int policy = STI_FLUSH_ONROLL; policy <= STI_FLUSH_INTERVAL; policy++) {
         for (int hole = 0; hole < BATCHES; hole += 5) {
             fx.settings.flush_policy = policy;
@@ -156,6 +165,7 @@ static void test_a_hole_with_weak_policies(void **unused)
             zeros("k", hole);
             assert_opens("k", hole == BATCHES - 1 ? STI_OK : STI_E_DATA_LOSS,
                          hole == BATCHES - 1 ? 2 * hole : 2 * BATCHES, 2 * hole, 2 * hole + 2);
+
             fixture_copy_folder(&fx, "t", "k"); /* the same after a reboot */
             zeros("k", hole);
             fixture_reboot(&fx, "k", 0);
@@ -163,6 +173,7 @@ static void test_a_hole_with_weak_policies(void **unused)
             assert_opens("k", STI_OK, 2 * hole, 0, 0); /* and it stays so */
         }
     }
+
     close_part(part);
 }
 
@@ -171,6 +182,7 @@ static void test_a_hole_with_commit(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t", BATCHES, NULL);
+
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
     for (int hole = 0; hole < BATCHES; hole++) {
         bool in_group = (BATCHES - hole) * LEN <= GROUP;
@@ -179,21 +191,25 @@ static void test_a_hole_with_commit(void **unused)
         fixture_reboot(&fx, "k", 0);
         assert_opens("k", in_group ? STI_OK : STI_E_DATA_LOSS, in_group ? 2 * hole : 2 * BATCHES,
                      2 * hole, 2 * hole + 2);
+
         fixture_copy_folder(&fx, "t", "k"); /* two holes: the distance is from the first */
         zeros("k", hole);
         zeros("k", BATCHES - 2);
         fixture_reboot(&fx, "k", 0);
+
         if (in_group) {
             assert_opens("k", STI_OK, 2 * (hole < BATCHES - 2 ? hole : BATCHES - 2), 0, 0);
         } else {
             /* The first is corruption; the second lies in the last group. */
             assert_opens("k", STI_E_DATA_LOSS, 2 * (BATCHES - 2), 2 * hole, 2 * hole + 2);
         }
+
         fixture_copy_folder(&fx, "t", "k"); /* without a reboot nothing explains a hole */
         zeros("k", hole);
         assert_opens("k", hole == BATCHES - 1 ? STI_OK : STI_E_DATA_LOSS,
                      hole == BATCHES - 1 ? 2 * hole : 2 * BATCHES, 2 * hole, 2 * hole + 2);
     }
+
     close_part(part);
 }
 
@@ -206,6 +222,7 @@ static void test_no_cut_below_the_recovery_point(void **unused)
     char path[300];
     int64_t second, newest;
     uint64_t bytes;
+
     assert_int_equal(fx.api->segment(part, 0, &second, &bytes, &newest), STI_OK);
     for (int policy = STI_FLUSH_ONROLL; policy <= STI_FLUSH_COMMIT; policy++) {
         fx.settings.flush_policy = policy;
@@ -213,15 +230,19 @@ static void test_no_cut_below_the_recovery_point(void **unused)
         fixture_reboot(&fx, "k", second);
         fixture_segment_path(&fx, "k", second, ".log", path, sizeof path);
         assert_int_equal(unlink(path), 0);
+
         fixture_copy_folder(&fx, "k", "l");
         fixture_reboot(&fx, "l", 0);
         struct sti_storage_partition *copy;
+
         /* Known to be synced: damage. Not known: a gap like that is what the policy allows. */
         assert_int_equal(fixture_open(&fx, "l", 0, &copy, &state),
                          policy == STI_FLUSH_COMMIT ? STI_E_DATA_LOSS : STI_OK);
         assert_int_equal(state.written_end, policy == STI_FLUSH_COMMIT ? 400 : second);
+
         close_part(copy);
     }
+
     close_part(part);
 }
 
@@ -229,10 +250,12 @@ static void test_no_cut_below_the_recovery_point(void **unused)
 static void test_a_group_over_two_segments(void **unused)
 {
     (void)unused;
+
     fx.settings.segment_bytes = 10 * LEN;
     struct sti_storage_partition *part = filled("t", 14, NULL); /* 10 and 4 batches */
     char path[300];
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
+
     for (int hole = 0; hole < 10; hole++) {
         bool in_group = (14 - hole) * LEN <= GROUP;
         fixture_copy_folder(&fx, "t", "k");
@@ -241,20 +264,24 @@ static void test_a_group_over_two_segments(void **unused)
         assert_opens("k", in_group ? STI_OK : STI_E_DATA_LOSS, in_group ? 2 * hole : 28, 2 * hole,
                      2 * hole + 2);
     }
+
     /* The end of the first segment is gone, at a batch's end: a gap, not a bad batch. */
     for (int whole = 0; whole < 10; whole++) {
         bool in_group = 4 * LEN <= GROUP;
         fixture_copy_folder(&fx, "t", "k");
         fixture_segment_path(&fx, "k", 0, ".log", path, sizeof path);
         assert_int_equal(truncate(path, whole * LEN), 0);
+
         fixture_reboot(&fx, "k", 0);
         assert_true(in_group);
         assert_opens("k", STI_OK, 2 * whole, 0, 0);
+
         fixture_copy_folder(&fx, "t", "k");
         assert_int_equal(truncate(path, whole * LEN), 0);
         unnoted("k");
         assert_opens("k", STI_E_DATA_LOSS, 28, 2 * whole, 20);
     }
+
     close_part(part);
 }
 
@@ -284,48 +311,60 @@ static void test_the_writer_keeps_within_a_group(void **unused)
     struct sti_task busy[3] = {{.run = wait_to_go}, {.run = wait_to_go}, {.run = wait_to_go}};
     const struct sti_host *host = test_host_for(fx.th, sti_plugin.name);
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
     assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
     int64_t offset = 0;
     go = false;
+
     for (int i = 0; i < 3; i++) { /* no thread is left for the job that syncs */
         host->post(host->ctx, &busy[i]);
     }
+
     for (int i = 0; i < 60; i++) {
         uint32_t batches = 1 + (uint32_t)i % 5;
         assert_int_equal(fixture_append(&fx, part, offset, 2, PAYLOAD, 1000 + i, batches), STI_OK);
         offset += 2 * batches;
         assert_true(unsynced(part, LEN) <= GROUP);
     }
+
     assert_true(fx.synced_count >= 60 * 3 * LEN / GROUP / 2); /* and was told of it */
     go = true;
+
     for (int i = 0; i < 3; i++) {
         test_host_settle(fx.th, NULL);
     }
+
     /* One append of several groups is synced in between, also over a roll. */
     faults.count = "segment.append.sync_group";
     assert_int_equal(fixture_append(&fx, part, offset, 2, PAYLOAD, 2000, 100), STI_OK);
     assert_true(faults.counted >= 100 * LEN / GROUP);
+
     offset += 200;
     faults.counted = 0; /* a batch larger than a group is not taken apart */
     assert_int_equal(fixture_append(&fx, part, offset, 2, 3 * GROUP, 2000, 1), STI_OK);
     assert_int_equal(faults.counted, 0);
+
     offset += 2;
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
+
     /* A sync that fails there poisons, as any other. */
     faults.fail = "segment.append.sync_group";
     faults.error = EIO;
     assert_int_equal(fixture_append(&fx, part, offset, 2, PAYLOAD, 2000, 100), STI_E_IO);
     assert_int_equal(fixture_append(&fx, part, offset, 2, PAYLOAD, 2000, 1), STI_E_POISONED);
+
     faults.fail = NULL;
     assert_int_equal(fx.failed_count, 1);
     (void)fx.api->close(part, NULL);
+
     /* The other policies do not wait. */
     fx.settings.flush_policy = STI_FLUSH_ONROLL;
     faults.counted = 0;
     assert_int_equal(fixture_open(&fx, "u", STI_STORAGE_CREATE, &part, &state), STI_OK);
     assert_int_equal(fixture_append(&fx, part, 0, 2, PAYLOAD, 2000, 100), STI_OK);
     assert_int_equal(faults.counted, 0);
+
     close_part(part);
 }
 
@@ -338,10 +377,12 @@ static void test_a_cut_is_synced_before_an_append(void **unused)
     static const struct {
         int32_t policy, epoch, syncs;
     } rows[] = {{STI_FLUSH_ONROLL, 0, 1}, {STI_FLUSH_ONROLL, 1, 0}, {STI_FLUSH_COMMIT, 1, 1}};
+
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         struct sti_storage_partition *part = filled("t", BATCHES, NULL);
         struct sti_storage_settings settings = fx.settings;
         assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
+
         settings.flush_policy = rows[i].policy;
         assert_int_equal(fx.api->configure(part, &settings, NULL), STI_OK);
         faults.count = "flush.before_sync";
@@ -350,20 +391,25 @@ static void test_a_cut_is_synced_before_an_append(void **unused)
         assert_int_equal(faults.counted, 0); /* nobody waits for the disk */
         assert_int_equal(
             fixture_append_epoch(&fx, part, 10, 2, PAYLOAD, 9000, 1, rows[i].epoch, NULL), STI_OK);
+
         int own = rows[i].policy == STI_FLUSH_COMMIT; /* of the append itself */
         assert_int_equal(faults.counted, rows[i].syncs + own);
         assert_int_equal(
             fixture_append_epoch(&fx, part, 12, 2, PAYLOAD, 9000, 1, rows[i].epoch, NULL), STI_OK);
         assert_int_equal(faults.counted, rows[i].syncs + 2 * own); /* once */
+
         close_part(part);
         assert_int_equal(fixture_remove(&fx, "t"), STI_OK);
     }
+
     /* If the cut cannot be made to last, nothing is written behind it. */
     struct sti_storage_partition *part = filled("t", BATCHES, NULL);
     assert_int_equal(fx.api->truncate(part, 10, NULL), STI_OK);
+
     faults.fail = "flush.before_sync";
     faults.error = EIO;
     assert_int_equal(fixture_append(&fx, part, 10, 2, PAYLOAD, 9000, 1), STI_E_IO);
+
     faults.fail = NULL;
     assert_int_equal(fixture_append(&fx, part, 10, 2, PAYLOAD, 9000, 1), STI_E_POISONED);
     (void)fx.api->close(part, NULL);
@@ -379,6 +425,7 @@ static void test_a_sync_covers_a_cut(void **unused)
         int64_t synced;
         assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
         assert_int_equal(fx.api->truncate(part, to[i], NULL), STI_OK);
+
         faults.count = "flush.before_sync";
         faults.counted = 0;
         assert_int_equal(fixture_sync(&fx, part, &synced), STI_OK);
@@ -386,6 +433,7 @@ static void test_a_sync_covers_a_cut(void **unused)
         assert_int_equal(faults.counted, 1);
         assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
         assert_int_equal(faults.counted, 1);
+
         close_part(part);
         assert_int_equal(fixture_remove(&fx, "t"), STI_OK);
     }
@@ -411,8 +459,10 @@ static void test_what_a_death_left_is_synced(void **unused)
     (void)unused;
     struct sti_storage_partition *part, *copy;
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     fx.settings.segment_bytes = 10 * LEN;
     part = filled("t", 34, NULL);
+
     for (int policy = STI_FLUSH_ONROLL; policy <= STI_FLUSH_COMMIT; policy++) {
         fixture_copy_folder(&fx, "t", "k");
         unnoted("k");
@@ -420,9 +470,11 @@ static void test_what_a_death_left_is_synced(void **unused)
         assert_int_equal(fixture_open(&fx, "k", 0, &copy, &state), STI_OK);
         assert_int_equal(state.written_end, 68);
         assert_int_equal(state.synced_end, policy == STI_FLUSH_COMMIT ? 68 : 0);
+
         wait_synced(copy, policy == STI_FLUSH_ONROLL ? 60 : 68); /* the closed ones, or all */
         close_part(copy);
     }
+
     close_part(part);
 }
 
@@ -436,22 +488,27 @@ static void test_a_flipped_epoch_is_corruption(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t", BATCHES, rising);
+
     for (int noted = 0; noted < 2; noted++) {
         for (int batch = 0; batch < BATCHES; batch++) {
             for (int bit = 0; bit < 32; bit += bit < 4 ? 1 : 9) {
                 int32_t flipped = rising[batch] ^ (int32_t)(1u << bit);
                 bool last = batch == BATCHES - 1;
+
                 /* Without notes a rise may come early or late, and what stands at an end is all
                  * that is known of it; with notes nothing else than what was written can be. */
                 bool before = batch == 0 || flipped >= rising[batch - 1];
                 bool plausible = before && (last ? !noted || flipped < rising[batch]
                                                  : !noted && flipped <= rising[batch + 1] &&
                                                        (batch > 0 || flipped >= 0));
+
                 fixture_copy_folder(&fx, "t", "k");
                 set_epoch("k", batch, flipped);
+
                 if (noted) {
                     note_epochs("k", notes);
                 }
+
                 if (plausible) {
                     assert_opens("k", STI_OK, 2 * BATCHES, 0, 0);
                 } else if (last) { /* nothing sound behind it: the end */
@@ -464,6 +521,7 @@ static void test_a_flipped_epoch_is_corruption(void **unused)
             }
         }
     }
+
     close_part(part);
 }
 
@@ -472,14 +530,17 @@ static void test_a_corrupt_note_costs_nothing(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t", BATCHES, rising);
+
     for (size_t at = 0; at < sizeof notes - 1; at++) {
         for (int bit = 0; bit < 8; bit++) {
             char text[sizeof notes];
             memcpy(text, notes, sizeof notes);
+
             text[at] = (char)(text[at] ^ (1 << bit));
             if (strstr(text, "2 14") != NULL || strstr(text, "5 30") != NULL) {
                 continue; /* just as if the batch before had lost its epoch: nobody can tell */
             }
+
             fixture_copy_folder(&fx, "t", "k");
             char path[300];
             fixture_path(&fx, "k", STI_FILE_EPOCHS, path, sizeof path);
@@ -487,6 +548,7 @@ static void test_a_corrupt_note_costs_nothing(void **unused)
             assert_opens("k", STI_OK, 2 * BATCHES, 0, 0);
         }
     }
+
     static const char *const others[] = {"",
                                          "0\n0\n",
                                          "0\n1\n9 0\n",
@@ -499,6 +561,7 @@ static void test_a_corrupt_note_costs_nothing(void **unused)
         note_epochs("k", others[i]);
         assert_opens("k", STI_OK, 2 * BATCHES, 0, 0);
     }
+
     close_part(part);
 }
 
@@ -506,26 +569,31 @@ static void test_a_corrupt_note_costs_nothing(void **unused)
 static void test_epochs_over_segments(void **unused)
 {
     (void)unused;
+
     fx.settings.segment_bytes = 8 * LEN; /* each epoch a segment */
     struct sti_storage_partition *part = filled("t", BATCHES, rising);
+
     for (int i = 0; i < 2; i++) {
         fixture_copy_folder(&fx, "t", "k");
         note_epochs("k", i == 0 ? notes : "0\n1\n0 0\n");
         unnoted("k");
         assert_opens("k", STI_OK, 2 * BATCHES, 0, 0);
     }
+
     fixture_copy_folder(&fx, "t", "k");
     note_epochs("k", notes);
     const uint8_t seven[4] = {0, 0, 0, 7};
     unnoted("k");
     patch("k", 16, 7 * LEN + 12, seven, 4); /* the last of its segment: its next is in another */
     assert_opens("k", STI_E_DATA_LOSS, 2 * BATCHES, 30, 32);
+
     fixture_copy_folder(&fx, "t", "k");
     note_epochs("k", notes);
     fixture_reboot(&fx, "k", 32); /* begins with the third segment */
     const uint8_t one[4] = {0, 0, 0, 1};
     patch("k", 32, 12, one, 4);
     assert_opens("k", STI_OK, 32, 0, 0); /* cut: the policy is onroll, and it was not synced */
+
     close_part(part);
 }
 
@@ -534,9 +602,11 @@ static void test_two_cuts_in_a_row(void **unused)
 {
     (void)unused;
     struct sti_storage_partition *part = filled("t", BATCHES, rising);
+
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(fx.api->truncate(part, 20, NULL), STI_OK);
     assert_int_equal(fx.api->truncate(part, 10, NULL), STI_OK);
+
     faults.count = "flush.before_sync";
     faults.counted = 0;
     assert_int_equal(fixture_append_epoch(&fx, part, 10, 2, PAYLOAD, 9000, 1, 3, NULL), STI_OK);
@@ -553,6 +623,7 @@ static void test_a_batch_in_a_record(void **unused)
     (void)unused;
     struct sti_storage_partition *part = filled("t", BATCHES, NULL);
     uint8_t inner[161];
+
     fixture_copy_folder(&fx, "t", "k");
     assert_int_equal(fixture_batch(inner, 15, 1, 100, 0, 1), sizeof inner);
     patch("k", 0, 7 * LEN + 80, inner,
@@ -566,6 +637,7 @@ static void test_a_batch_in_a_record(void **unused)
 static void test_a_batch_in_an_unfinished_write(void **unused)
 {
     (void)unused;
+
     enum { PAGE = 4096, WHOLE = PAGE / LEN, TORN = WHOLE * LEN };
     struct sti_storage_partition *part = filled("t", BATCHES, NULL);
     uint8_t inner[STI_BATCH_HEADER_LEN];
@@ -577,6 +649,7 @@ static void test_a_batch_in_an_unfinished_write(void **unused)
     fixture_segment_path(&fx, "k", 0, ".log", path, sizeof path);
     assert_int_equal(truncate(path, PAGE), 0);
     assert_opens("k", STI_OK, 2 * WHOLE, -1, -1);
+
     close_part(part);
 }
 
@@ -589,13 +662,16 @@ static size_t nested(uint8_t out[OUTER_MAX], int64_t offset)
     const uint8_t *data;
     uint8_t value[VALUE];
     size_t len;
+
     for (int at = 0; at < VALUE; at += INNER) {
         assert_int_equal(fixture_batch(value + at, offset + 1, 1, INNER - HEAD, 0, 1), INNER);
     }
+
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_append(builder, 1, NULL, 0, value, VALUE, NULL, 0, NULL),
                      STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
+
     sti_batch_patch(memcpy(out, data, len), offset, len, 0);
     sti_batch_builder_free(builder);
     return len;
@@ -605,6 +681,7 @@ static size_t nested(uint8_t out[OUTER_MAX], int64_t offset)
 static void copy_with_tail(const uint8_t *tail, size_t len)
 {
     char path[300];
+
     fixture_copy_folder(&fx, "t", "k");
     fixture_segment_path(&fx, "k", 0, ".log", path, sizeof path);
     FILE *file = fopen(path, "ab");
@@ -619,8 +696,10 @@ static void test_batches_in_an_unfinished_write(void **unused)
     struct sti_storage_partition *part = filled("t", BATCHES, NULL);
     uint8_t tail[OUTER_MAX];
     size_t len = nested(tail, 2 * BATCHES), first_inner = len - 1 - VALUE;
+
     copy_with_tail(tail, len - INNER);
     assert_opens("k", STI_OK, 2 * BATCHES, 0, 0);
+
     /* A client can choose its last bytes so that the CRC also fits the part before a batch. */
     store_be32(tail + 17, sti_crc32c(0, tail + SEGLOG_CRC_FROM, first_inner - SEGLOG_CRC_FROM));
     copy_with_tail(tail, len - INNER);
@@ -635,18 +714,21 @@ static void test_a_flipped_length_is_corruption(void **unused)
     struct sti_storage_partition *part = filled("t", BATCHES, NULL);
     uint8_t tail[OUTER_MAX + LEN];
     size_t len = nested(tail, 2 * BATCHES);
+
     memset(tail + len - 1 - VALUE, 'x', VALUE);
     store_be32(tail + 17, sti_crc32c(0, tail + SEGLOG_CRC_FROM, len - SEGLOG_CRC_FROM));
     len += fixture_batch(tail + len, 2 * BATCHES + 1, 1, PAYLOAD, 0, 1);
     tail[9] ^= 1;
     copy_with_tail(tail, len);
     assert_opens("k", STI_E_DATA_LOSS, 2 * BATCHES + 2, 2 * BATCHES, 2 * BATCHES + 1);
+
     /* A batch in its records does not hide its true end. */
     len = nested(tail, 2 * BATCHES);
     len += fixture_batch(tail + len, 2 * BATCHES + 1, 1, PAYLOAD, 0, 1);
     tail[9] ^= 1;
     copy_with_tail(tail, len);
     assert_opens("k", STI_E_DATA_LOSS, 2 * BATCHES + 2, 2 * BATCHES, 2 * BATCHES + 1);
+
     close_part(part);
 }
 
@@ -658,21 +740,25 @@ static void test_a_swap_file_with_other_offsets(void **unused)
     char path[300];
     size_t len, len_after;
     struct sti_storage_partition *part = filled("t", 2 * BATCHES, NULL);
+
     assert_true(part->seg_count > 1);
     uint32_t last_pos = part->segs[0]->last_pos;
     close_part(part);
     fixture_copy_folder(&fx, "t", "k");
     fixture_segment_path(&fx, "k", 0, ".log", path, sizeof path);
+
     uint8_t *log = fixture_slurp(path, &len);
     fixture_segment_path(&fx, "k", 0, ".log.swap", path, sizeof path);
     log[last_pos + 7] ^= 2;
     fixture_spill(path, log, len);
     log[last_pos + 7] ^= 2;
     assert_opens("k", STI_OK, 4 * BATCHES, 0, 0);
+
     fixture_segment_path(&fx, "k", 0, ".log", path, sizeof path);
     uint8_t *after = fixture_slurp(path, &len_after);
     assert_int_equal(len_after, len);
     assert_memory_equal(after, log, len);
+
     free(after);
     free(log);
 }
@@ -694,13 +780,16 @@ static void test_told_and_given_up(void **unused)
     (void)unused;
     struct sti_storage_partition *part = filled("t", 200, NULL), *copy;
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     fx.events.recovering = on_recovering;
     told.stop_at = UINT64_MAX;
+
     for (int round = 0; round < 6; round++) {
         fixture_copy_folder(&fx, "t", "k");
         unnoted("k");
         told.bytes = 0;
         told.stop_at = (uint64_t)round * 16000u;
+
         int rc = fixture_open(&fx, "k", 0, &copy, &state);
         if (rc == STI_OK) {
             assert_true(told.bytes < told.stop_at);
@@ -709,9 +798,11 @@ static void test_told_and_given_up(void **unused)
             assert_int_equal(rc, STI_E_CANCELLED);
             assert_null(copy);
         }
+
         told.bytes = 0;
         told.stop_at = UINT64_MAX;
         fx.recovered_count = 0;
+
         if (rc != STI_OK) {
             assert_int_equal(fixture_open(&fx, "k", 0, &copy, &state), STI_OK);
             assert_int_equal(fx.recovered_count, 200);
@@ -720,6 +811,7 @@ static void test_told_and_given_up(void **unused)
             close_part(copy);
         }
     }
+
     fx.events.recovering = NULL;
     close_part(part);
 }

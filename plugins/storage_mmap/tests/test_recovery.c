@@ -42,6 +42,7 @@ static struct sti_storage_partition *filled(const char *topic)
 {
     struct sti_storage_partition *part;
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     assert_int_equal(fixture_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
     for (int i = 0; i < BATCHES; i++) {
         assert_int_equal(fixture_append(&fx, part, i * 2, 2, PAYLOAD, TIME_0 + i, 1), STI_OK);
@@ -65,24 +66,29 @@ static void test_tail_cut_at_every_byte(void **unused)
     struct sti_storage_partition *part = filled("t"), *copy;
     struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
+
     for (size_t cut = 0; cut <= 2 * LEN; cut++) {
         fixture_copy_folder(&fx, "t", "k");
         fixture_segment_path(&fx, "k", 0, ".log", path, sizeof path);
         assert_int_equal(truncate(path, (off_t)(BATCHES * LEN - cut)), 0);
+
         fx.recovered_count = 0;
         assert_int_equal(fixture_open(&fx, "k", 0, &copy, &state), STI_OK);
         int64_t whole = (int64_t)((BATCHES * LEN - cut) / LEN);
         assert_int_equal(state.written_end, whole * 2);
         assert_int_equal(fx.recovered_count, whole);
         assert_int_equal(state.truncated_bytes, (BATCHES * LEN - cut) % LEN);
+
         if (cut % 90 == 0) {
             check_reads(copy, whole * 2);
             assert_int_equal(fixture_append(&fx, copy, whole * 2, 1, 10, 1, 1), STI_OK);
             check_reads(copy, whole * 2 + 1);
         }
+
         assert_int_equal(fx.api->close(copy, NULL), STI_OK);
         cut += cut > 70 && cut < 2 * LEN - 70 ? 6 : 0; /* every byte near the ends of batches */
     }
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
@@ -92,14 +98,17 @@ static void test_garbage_and_zeros_behind(void **unused)
     struct sti_storage_partition *part = filled("t"), *copy;
     struct sti_storage_state state = {.struct_size = sizeof state};
     char path[300];
+
     for (int kind = 0; kind < 3; kind++) {
         fixture_copy_folder(&fx, "t", "k");
         fixture_segment_path(&fx, "k", 0, ".log", path, sizeof path);
         int fd = open(path, O_WRONLY | O_APPEND);
         uint8_t junk[5000];
+
         for (size_t i = 0; i < sizeof junk; i++) {
             junk[i] = (uint8_t)(kind == 0 ? 0 : kind == 1 ? i * 37 : 2);
         }
+
         assert_int_equal(write(fd, junk, sizeof junk), sizeof junk);
         close(fd);
         assert_int_equal(fixture_open(&fx, "k", 0, &copy, &state), STI_OK);
@@ -108,6 +117,7 @@ static void test_garbage_and_zeros_behind(void **unused)
         check_reads(copy, BATCHES * 2);
         assert_int_equal(fx.api->close(copy, NULL), STI_OK);
     }
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
@@ -121,10 +131,12 @@ static void test_flip_every_byte_class(void **unused)
     struct fixture_read read;
     char path[300];
     size_t len;
+
     fixture_copy_folder(&fx, "t", "k");
     fixture_segment_path(&fx, "k", 0, ".log", path, sizeof path);
     uint8_t *log = fixture_slurp(path, &len);
     assert_int_equal(len, BATCHES * LEN);
+
     for (size_t at = 0; at < LEN; at += at < 64 ? 1 : 47) {
         size_t pos = 7 * LEN + at; /* in batch 7: offsets 14 and 15 */
         fixture_copy_folder(&fx, "t", "k");
@@ -138,13 +150,16 @@ static void test_flip_every_byte_class(void **unused)
         assert_int_equal(fixture_append(&fx, copy, BATCHES * 2, 1, 10, 1, 1), STI_E_POISONED);
         assert_int_equal(fixture_read(&fx, copy, 0, 48, 1 << 20, STI_READ_MEMORY, &read), STI_OK);
         assert_int_equal(fixture_read_check(&read, 0), 14);
+
         fixture_read_release(&read);
         assert_int_equal(fixture_read(&fx, copy, 14, 48, 1 << 20, 0, &read), STI_E_DATA_LOSS);
         assert_non_null(strstr(read.msg, "offsets 14 to 15"));
         assert_int_equal(fixture_read(&fx, copy, 16, 48, 1 << 20, 0, &read), STI_OK);
         assert_int_equal(fixture_read_check(&read, 16), 48);
+
         fixture_read_release(&read);
         assert_int_equal(fx.api->close(copy, NULL), STI_OK);
+
         /* It stays what it is, and nothing was cut. */
         assert_int_equal(fixture_open(&fx, "k", 0, &copy, &state), STI_E_DATA_LOSS);
         assert_int_equal(fx.api->truncate(copy, 14, NULL), STI_OK);
@@ -154,6 +169,7 @@ static void test_flip_every_byte_class(void **unused)
         assert_int_equal(state.written_end, 15);
         assert_int_equal(fx.api->close(copy, NULL), STI_OK);
     }
+
     free(log);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
@@ -165,16 +181,20 @@ static void test_corruption_across_segments(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct fixture_read read;
     char path[300];
+
     for (int i = BATCHES; i < 200; i++) {
         assert_int_equal(fixture_append(&fx, part, i * 2, 2, PAYLOAD, TIME_0 + i, 1), STI_OK);
     }
+
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     fx.api->state(part, &state);
     assert_true(state.segment_count >= 4);
+
     int64_t end;
     uint64_t bytes;
     int64_t newest;
     assert_int_equal(fx.api->segment(part, 0, &end, &bytes, &newest), STI_OK);
+
     /* A whole segment is gone. */
     fixture_copy_folder(&fx, "t", "k");
     fixture_path(&fx, "k", STI_FILE_RECOVERY, path, sizeof path);
@@ -185,9 +205,11 @@ static void test_corruption_across_segments(void **unused)
     assert_int_equal(state.written_end, 400);
     assert_int_equal(fixture_read(&fx, copy, 0, 400, 1 << 20, 0, &read), STI_OK);
     assert_int_equal(fixture_read_check(&read, 0), end);
+
     fixture_read_release(&read);
     assert_int_equal(fixture_read(&fx, copy, end, 400, 1 << 20, 0, &read), STI_E_DATA_LOSS);
     assert_int_equal(fx.api->close(copy, NULL), STI_OK);
+
     /* The end of a closed segment is cut off. */
     fixture_copy_folder(&fx, "t", "k");
     fixture_path(&fx, "k", STI_FILE_RECOVERY, path, sizeof path);
@@ -197,10 +219,12 @@ static void test_corruption_across_segments(void **unused)
     assert_int_equal(fixture_open(&fx, "k", 0, &copy, &state), STI_E_DATA_LOSS);
     assert_int_equal(fixture_read(&fx, copy, 0, 400, 1 << 20, 0, &read), STI_OK);
     assert_int_equal(fixture_read_check(&read, 0), end - 2);
+
     fixture_read_release(&read);
     assert_int_equal(fixture_read(&fx, copy, end - 1, 400, 1 << 20, 0, &read), STI_E_DATA_LOSS);
     assert_int_equal(fixture_read(&fx, copy, end, 400, 1 << 20, 0, &read), STI_OK);
     assert_int_equal(fixture_read_check(&read, end), 400);
+
     fixture_read_release(&read);
     assert_int_equal(fx.api->close(copy, NULL), STI_OK);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
@@ -213,6 +237,7 @@ static void test_synced_bytes_are_never_cut(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct fixture_read read;
     char path[300];
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK); /* in order: all of it is synced */
     fixture_segment_path(&fx, "t", 0, ".log", path, sizeof path);
     assert_int_equal(truncate(path, BATCHES * LEN - 10), 0);
@@ -220,9 +245,11 @@ static void test_synced_bytes_are_never_cut(void **unused)
     assert_int_equal(state.written_end, 48);
     assert_int_equal(fixture_read(&fx, part, 0, 48, 1 << 20, 0, &read), STI_OK);
     assert_int_equal(fixture_read_check(&read, 0), 46);
+
     fixture_read_release(&read);
     assert_int_equal(fixture_read(&fx, part, 46, 48, 1 << 20, 0, &read), STI_E_DATA_LOSS);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
+
     struct stat st;
     assert_int_equal(stat(path, &st), 0);
     assert_int_equal(st.st_size, BATCHES * LEN - 10);
@@ -237,9 +264,11 @@ static void test_indexes_are_not_trusted(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct fixture_read read;
     char path[300];
+
     for (int i = BATCHES; i < 200; i++) {
         assert_int_equal(fixture_append(&fx, part, i * 2, 2, PAYLOAD, TIME_0 + i, 1), STI_OK);
     }
+
     for (int kind = 0; kind < 4; kind++) {
         assert_int_equal(fx.api->close(part, NULL), STI_OK);
         int64_t base = 0;
@@ -249,6 +278,7 @@ static void test_indexes_are_not_trusted(void **unused)
                                      sizeof path);
                 size_t len;
                 uint8_t *data = fixture_slurp(path, &len);
+
                 if (kind == 0) {
                     assert_int_equal(unlink(path), 0);
                 } else if (kind == 1) {
@@ -263,17 +293,21 @@ static void test_indexes_are_not_trusted(void **unused)
                 }
                 free(data);
             }
+
             base += 16384 / LEN * 2;
             fixture_segment_path(&fx, "t", base, ".log", path, sizeof path);
+
             if (access(path, F_OK) != 0) {
                 break;
             }
         }
+
         assert_int_equal(fixture_open(&fx, "t", 0, &part, &state), STI_OK);
         for (int64_t offset = 0; offset < 400; offset += 7) {
             int64_t found, at;
             assert_int_equal(fixture_read(&fx, part, offset, 400, 1000, 0, &read), STI_OK);
             assert_true(fixture_read_check(&read, offset) > offset);
+
             fixture_read_release(&read);
             if (kind != 3) { /* garbled times may mislead, but only within the log */
                 assert_int_equal(
@@ -282,6 +316,7 @@ static void test_indexes_are_not_trusted(void **unused)
             }
         }
     }
+
     assert_true(test_host_metric(fx.th, "streamit_storage_index_rebuilds_total",
                                  "storage=\"storage_mmap\"") > 0);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
@@ -292,16 +327,20 @@ static void test_a_lower_interval_causes_no_rebuild(void **unused)
     (void)unused;
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct fixture_read read;
+
     fx.settings.segment_bytes = 16384;
     fx.settings.index_interval_bytes = 8192;
     struct sti_storage_partition *part = filled("t");
+
     for (int i = BATCHES; i < 3 * BATCHES; i++) {
         assert_int_equal(fixture_append(&fx, part, i * 2, 2, PAYLOAD, TIME_0 + i, 1), STI_OK);
     }
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     fx.settings.index_interval_bytes = 1024;
     assert_int_equal(fixture_open(&fx, "t", 0, &part, &state), STI_OK);
     assert_int_equal(fixture_read(&fx, part, 60, 62, 1000, 0, &read), STI_OK);
+
     fixture_read_release(&read);
     assert_int_equal(test_host_metric(fx.th, "streamit_storage_index_rebuilds_total",
                                       "storage=\"storage_mmap\""),
@@ -320,6 +359,7 @@ static void test_index_floor(void **unused)
     int fd = mkstemp(path);
     assert_true(fd >= 0);
     assert_int_equal(unlink(path), 0);
+
     for (unsigned shape = 0; shape < 5; shape++) {
         uint32_t offset = 0, pos = 0, random = 1;
         for (uint32_t i = 0; i < MANY; i++) {
@@ -330,23 +370,28 @@ static void test_index_floor(void **unused)
             places[i] = pos;
             sti_index_entry_put(bytes + i * SEGLOG_INDEX_ENTRY, shape == 4 ? random : offset, pos);
         }
+
         assert_int_equal(pwrite(fd, bytes, sizeof bytes, 0), sizeof bytes);
         for (uint32_t i = 0; i < 4 * MANY; i++) {
             uint32_t count = i % 3 == 0 ? MANY : 1 + i % MANY, at = 0, rel, found;
             bool by_pos = i % 2 == 0;
             const uint32_t *keys = by_pos ? places : offsets;
             uint32_t key = keys[i * 7 % MANY] - 1 + i % 3;
+
             while (at < count && keys[at] <= key) {
                 at++;
             }
+
             int rc = seglog_index_floor(fd, count, key, by_pos, false, &rel, &found);
             if (shape == 4 && !by_pos) {
                 continue;
             }
+
             assert_int_equal(rc, at == 0 ? STI_E_NOT_FOUND : STI_OK);
             assert_int_equal(found, at == 0 ? 0 : places[at - 1]);
         }
     }
+
     (void)close(fd);
 }
 
@@ -361,10 +406,12 @@ static void test_times_are_found_by_the_index(void **unused)
     fx.settings.segment_bytes = 8 << 20;
     fx.settings.index_interval_bytes = 4096;
     assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
+
     for (int i = 0; i < MANY; i++) {
         int64_t timestamp = i == AT ? TIME_0 + 500 : i == MANY - 1 ? TIME_0 + 900 : TIME_0;
         assert_int_equal(fixture_append(&fx, part, i, 1, 20, timestamp, 1), STI_OK);
     }
+
     for (int round = 0; round < 2; round++) {
         static const int64_t times[][2] = {{0, 0}, {1, AT}, {500, AT}, {501, MANY - 1}};
         for (int i = 0; i < 4; i++) {
@@ -375,6 +422,7 @@ static void test_times_are_found_by_the_index(void **unused)
             assert_int_equal(at, times[i][1]);
             assert_in_range(seglog_pread_total() - read, 0, 128 * 1024);
         }
+
         if (round == 0) {
             fx.settings.segment_bytes = 16384;
             assert_int_equal(fx.api->configure(part, &fx.settings, NULL), STI_OK);
@@ -382,6 +430,7 @@ static void test_times_are_found_by_the_index(void **unused)
             assert_int_equal(part->seg_count, 2);
         }
     }
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
@@ -397,9 +446,11 @@ static void test_time_index_with_a_gap(void **unused)
     fx.settings.segment_bytes = 8 << 20;
     fx.settings.index_interval_bytes = 256;
     assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
+
     for (int i = 0; i < MANY; i++) {
         assert_int_equal(fixture_append(&fx, part, i, 1, 20, TIME_0 + i, 1), STI_OK);
     }
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 
     fixture_segment_path(&fx, "t", 0, ".timeindex", path, sizeof path);
@@ -409,6 +460,7 @@ static void test_time_index_with_a_gap(void **unused)
     assert_int_equal(write(fd, data + len - SEGLOG_TIME_ENTRY, SEGLOG_TIME_ENTRY),
                      SEGLOG_TIME_ENTRY);
     assert_int_equal(close(fd), 0);
+
     free(data);
 
     assert_int_equal(fixture_open(&fx, "t", 0, &part, &state), STI_OK);
@@ -417,6 +469,7 @@ static void test_time_index_with_a_gap(void **unused)
         assert_int_equal(fx.api->offset_for_time(part, TIME_0 + i, &at, &found, NULL), STI_OK);
         assert_int_equal(at, i);
     }
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
@@ -437,6 +490,7 @@ static void test_times_that_were_lost(void **unused)
     fx.settings.segment_bytes = 8 << 20;
     fx.settings.index_interval_bytes = 16;
     assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
+
     sti_fault_set_hook(every_second_flush);
     for (int i = 0; i < MANY; i++) {
         assert_int_equal(fixture_append(&fx, part, i, 1, 20, TIME_0 + i, 1), STI_OK);
@@ -447,6 +501,7 @@ static void test_times_that_were_lost(void **unused)
             assert_int_equal(at, back);
         }
     }
+
     assert_true(flushes > 10);
     sti_fault_set_hook(NULL);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
@@ -458,6 +513,7 @@ static void test_clean_end_reads_nothing(void **unused)
     struct sti_storage_partition *part = filled("t");
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_storage_usage usage = {.struct_size = sizeof usage};
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     fx.recovered_count = 0;
     assert_int_equal(fixture_open(&fx, "t", 0, &part, &state), STI_OK);
@@ -465,6 +521,7 @@ static void test_clean_end_reads_nothing(void **unused)
     assert_int_equal(state.recovered_bytes, 0);
     assert_int_equal(state.synced_end, 48);
     assert_int_equal(state.max_timestamp, TIME_0 + BATCHES - 1);
+
     fx.api->usage(part, &usage);
     assert_int_equal(usage.open_files, 0);
     assert_int_equal(usage.maps, 0);
@@ -478,17 +535,20 @@ static void test_small_files_garbled(void **unused)
     static const char *const names[] = {"partition.metadata", "recovery-point", "log-start-offset"};
     struct sti_storage_partition *part = filled("t"), *copy;
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     assert_int_equal(fx.api->trim(part, 4, NULL), STI_OK);
     for (size_t i = 0; i < 3; i++) {
         for (int kind = 0; kind < 3; kind++) {
             char path[300];
             fixture_copy_folder(&fx, "t", "k");
             fixture_path(&fx, "k", names[i], path, sizeof path);
+
             if (kind == 0) {
                 (void)unlink(path);
             } else {
                 fixture_spill(path, "\377garbage\0\n", kind == 1 ? 10 : 0);
             }
+
             fixture_path(&fx, "k", "somebody-elses.file", path, sizeof path);
             fixture_spill(path, "x", 1);
             assert_int_equal(fixture_open(&fx, "k", 0, &copy, &state), STI_OK);
@@ -498,6 +558,7 @@ static void test_small_files_garbled(void **unused)
             assert_int_equal(access(path, F_OK), 0);
         }
     }
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
@@ -531,6 +592,7 @@ static void test_disk_full_leaves_the_log(void **unused)
     char path[300];
     struct stat st;
     int64_t next = BATCHES * 2;
+
     fixture_segment_path(&fx, "t", 0, ".log", path, sizeof path);
     for (size_t p = 0; p < 4; p++) {
         for (int after = 0; after < 3; after++) {
@@ -538,23 +600,28 @@ static void test_disk_full_leaves_the_log(void **unused)
             uint64_t needed = 0;
             fx.api->state(part, &before);
             arm(points[p], ENOSPC, after);
+
             int rc = fixture_append_epoch(&fx, part, next, 1, 9000, 1, 6, 0, &needed);
             sti_fault_set_hook(NULL);
             fx.api->state(part, &state);
             assert_int_equal(state.flags, 0);
+
             if (rc == STI_OK) {
                 next += 6;
                 continue;
             }
+
             assert_int_equal(rc, STI_E_DISK_FULL);
             assert_int_equal(needed, 6 * 9061);
             assert_int_equal(state.written_end, before.written_end);
             assert_int_equal(state.segment_count, before.segment_count);
             assert_int_equal(state.bytes, before.bytes);
         }
+
         assert_int_equal(fixture_append(&fx, part, next, 1, 100, 1, 1), STI_OK);
         next++;
     }
+
     assert_int_equal(fx.failed_count, 0);
     check_reads(part, next);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
@@ -569,6 +636,7 @@ static void test_write_error_poisons(void **unused)
     (void)unused;
     struct sti_storage_partition *part = filled("t");
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     arm("segment.append.write", EIO, 0);
     assert_int_equal(fixture_append(&fx, part, 48, 1, 10, 1, 1), STI_E_IO);
     sti_fault_set_hook(NULL);
@@ -588,6 +656,7 @@ static void test_sync_error_poisons(void **unused)
     struct sti_storage_partition *part = filled("t");
     struct sti_storage_state state = {.struct_size = sizeof state};
     int64_t synced;
+
     arm("flush.before_sync", EIO, 0);
     assert_int_equal(fixture_sync(&fx, part, &synced), STI_E_IO);
     sti_fault_set_hook(NULL);
@@ -613,24 +682,30 @@ static void test_truncation_interrupted(void **unused)
     } rows[] = {{"truncate.after_copy", true, 240, 240}, {"truncate.before_unlink", true, 240, 240},
                 {"truncate.before_cut", true, 31, 239},  {"truncate.before_cut", false, 31, 239},
                 {"truncate.after_cut", true, 30, 30},    {"truncate.after_cut", false, 30, 30}};
+
     for (size_t p = 0; p < sizeof rows / sizeof rows[0]; p++) {
         struct sti_storage_partition *part, *copy;
         struct sti_storage_state state = {.struct_size = sizeof state};
         struct fixture_read read;
+
         part = filled("t");
         for (int i = BATCHES; i < 120; i++) {
             assert_int_equal(fixture_append(&fx, part, i * 2, 2, PAYLOAD, 1, 1), STI_OK);
         }
+
         assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
         test_host_settle(fx.th, NULL);
         assert_int_equal(fixture_read(&fx, part, 30, 32, 1, STI_READ_MEMORY, &read), STI_OK);
+
         if (!rows[p].read) {
             fixture_read_release(&read);
         }
+
         arm(rows[p].point, EIO, 0);
         assert_int_not_equal(fx.api->truncate(part, 30, NULL), STI_OK);
         sti_fault_set_hook(NULL);
         fixture_copy_folder(&fx, "t", "k");
+
         int rc = fixture_open(&fx, "k", 0, &copy, &state);
         assert_int_equal(rc, STI_OK);
         assert_in_range(state.written_end, rows[p].least, rows[p].most);
@@ -638,10 +713,12 @@ static void test_truncation_interrupted(void **unused)
         assert_int_equal(fixture_append(&fx, copy, state.written_end, 1, 10, 1, 1), STI_OK);
         check_reads(copy, state.written_end + 1);
         assert_int_equal(fx.api->close(copy, NULL), STI_OK);
+
         if (rows[p].read) {
             assert_int_equal(fixture_read_check(&read, 30), 32);
             fixture_read_release(&read);
         }
+
         (void)fx.api->close(part, NULL);
         assert_int_equal(fixture_remove(&fx, "t"), STI_OK);
     }
@@ -652,18 +729,22 @@ static void test_removal_is_finished_at_start(void **unused)
     (void)unused;
     struct sti_storage_partition *part = filled("t");
     char from[300], to[400], foreign[300];
+
     (void)snprintf(foreign, sizeof foreign, "%s/%s/not-ours.deleted", fx.dir, sti_plugin.name);
     assert_int_equal(mkdir(foreign, 0755), 0);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
+
     (void)snprintf(from, sizeof from, "%s/%s/t-0", fx.dir, sti_plugin.name);
     (void)snprintf(to, sizeof to, "%s/%s/%s-0.%s.deleted", fx.dir, sti_plugin.name,
                    "0123456789abcdef0123456789abcdef", "0123456789abcdef");
     assert_int_equal(rename(from, to), 0);
+
     fixture_stop(&fx);
     fixture_start(&fx);
     fixture_stop(&fx); /* waits for what was posted */
     assert_int_equal(access(to, F_OK), -1);
     assert_int_equal(access(foreign, F_OK), 0);
+
     fixture_start(&fx);
 }
 
@@ -674,22 +755,27 @@ static void test_blobs(void **unused)
     struct sti_storage_state state = {.struct_size = sizeof state};
     void *data;
     size_t len;
+
     assert_int_equal(fx.api->blob_get(part, "producers", &data, &len, NULL), STI_E_NOT_FOUND);
     assert_int_equal(fx.api->blob_put(part, "producers", "abc", 3, NULL), STI_OK);
     assert_int_equal(fx.api->blob_put(part, "producers", "defgh", 5, NULL), STI_OK);
+
     arm("small.before_rename", ENOSPC, 0);
     assert_int_equal(fx.api->blob_put(part, "producers", "x", 1, NULL), STI_E_DISK_FULL);
     sti_fault_set_hook(NULL);
+
     static const char *const bad[] = {
         "", "..", "a/b", "A", "recovery-point", "x.log", "x.tmp", "00000000000000000007.start"};
     for (size_t i = 0; i < sizeof bad / sizeof *bad; i++) {
         assert_int_equal(fx.api->blob_put(part, bad[i], "x", 1, NULL), STI_E_INVALID_ARGUMENT);
     }
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(fixture_open(&fx, "t", 0, &part, &state), STI_OK);
     assert_int_equal(fx.api->blob_get(part, "producers", &data, &len, NULL), STI_OK);
     assert_int_equal(len, 5);
     assert_memory_equal(data, "defgh", 5);
+
     free(data);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
@@ -699,29 +785,34 @@ static void test_blobs(void **unused)
 static void test_open_files_are_bounded(void **unused)
 {
     (void)unused;
+
     enum { PARTS = 30 };
     struct sti_storage_partition *parts[PARTS];
     struct sti_storage_state state = {.struct_size = sizeof state};
     fixture_stop(&fx);
     fixture_option(&fx, "max_open_files", 8);
     fixture_start(&fx);
+
     for (int i = 0; i < PARTS; i++) {
         char topic[16];
         (void)snprintf(topic, sizeof topic, "t%d", i);
         assert_int_equal(fixture_open(&fx, topic, STI_STORAGE_CREATE, &parts[i], &state), STI_OK);
     }
+
     for (int round = 0; round < 5; round++) {
         for (int i = 0; i < PARTS; i++) {
             assert_int_equal(fixture_append(&fx, parts[i], round * 2, 2, 3000, 1, 1), STI_OK);
             check_reads(parts[i], round * 2 + 2);
         }
     }
+
     uint64_t open_files = 0;
     for (int i = 0; i < PARTS; i++) {
         struct sti_storage_usage usage = {.struct_size = sizeof usage};
         fx.api->usage(parts[i], &usage);
         open_files += usage.open_files;
     }
+
     assert_in_range(open_files, 1, 16);
     for (int i = 0; i < PARTS; i++) {
         assert_int_equal(fx.api->close(parts[i], NULL), STI_OK);
@@ -749,18 +840,22 @@ static void test_commit_shares_syncs(void **unused)
     (void)unused;
     struct sti_storage_partition *part;
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
     fx.settings.segment_bytes = 1 << 20;
     assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &state), STI_OK);
+
     shared_appends = 0;
     sharing = part;
     sti_fault_set_hook(append_meanwhile);
     assert_int_equal(fixture_append(&fx, part, 0, 1, 10, 1, 1), STI_OK);
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
+
     sti_fault_set_hook(NULL);
     fx.api->state(part, &state);
     assert_int_equal(state.synced_end, 300);
     assert_in_range(fx.synced_count, 1, 2);
+
     uint64_t syncs =
         test_host_metric(fx.th, "streamit_storage_syncs_total", "storage=\"storage_mmap\"");
     assert_in_range(syncs, 1, 3);
@@ -786,14 +881,17 @@ static void test_offset_texts(void **state)
     };
     char path[512];
     int dir_fd = open(fx.dir, O_RDONLY | O_DIRECTORY);
+
     assert_true(dir_fd >= 0);
     assert_true(snprintf(path, sizeof path, "%s/offset", fx.dir) < (int)sizeof path);
+
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         int64_t offset = -1;
         fixture_spill(path, cases[i].text, strlen(cases[i].text));
         assert_int_equal(seglog_offset_read(dir_fd, "offset", &offset), cases[i].offset >= 0);
         assert_int_equal(offset, cases[i].offset);
     }
+
     assert_int_equal(close(dir_fd), 0);
 }
 

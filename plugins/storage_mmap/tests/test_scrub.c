@@ -50,12 +50,15 @@ static uint64_t sim_clock(void *ctx, int clock_id)
 static void sim_arm(void *ctx, struct sti_timer *timer, uint64_t due_us)
 {
     (void)ctx;
+
     pthread_mutex_lock(&sim.mu);
     timer->due_us = due_us;
+
     int i = 0;
     while (i < TIMERS_MAX - 1 && sim.armed[i] != NULL) {
         i++;
     }
+
     sim.armed[i] = timer;
     pthread_mutex_unlock(&sim.mu);
 }
@@ -64,6 +67,7 @@ static bool sim_cancel(void *ctx, struct sti_timer *timer)
 {
     bool found = false;
     (void)ctx;
+
     pthread_mutex_lock(&sim.mu);
     for (int i = 0; i < TIMERS_MAX; i++) {
         found = found || sim.armed[i] == timer;
@@ -88,15 +92,19 @@ static void advance(uint64_t us)
                 next = timer;
             }
         }
+
         for (int i = 0; next != NULL && i < TIMERS_MAX; i++) {
             sim.armed[i] = sim.armed[i] == next ? NULL : sim.armed[i];
         }
+
         sim.now_us = next != NULL && next->due_us > sim.now_us ? next->due_us : sim.now_us;
         sim.now_us = next == NULL ? until : sim.now_us;
         pthread_mutex_unlock(&sim.mu);
+
         if (next == NULL) {
             break;
         }
+
         host->post(host->ctx, &next->task);
         test_host_settle(fx.th, NULL);
     }
@@ -107,6 +115,7 @@ static void advance(uint64_t us)
 static int setup_real(void **state)
 {
     (void)state;
+
     fixture_init(&fx, 3);
     fixture_option(&fx, "scrub_delay_ms", 0);
     fixture_option(&fx, "scrub_interval_ms", 1);
@@ -118,6 +127,7 @@ static int setup_real(void **state)
 static int setup(void **state)
 {
     (void)state;
+
     fixture_init(&fx, 1);
     struct sti_host *host = (struct sti_host *)(uintptr_t)test_host_for(fx.th, sti_plugin.name);
     memset(sim.armed, 0, sizeof sim.armed);
@@ -160,11 +170,13 @@ static void one_pass(void)
 static void fill(const char *topic)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     assert_int_equal(fixture_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
     for (int i = 0; i < BATCHES; i++) {
         assert_int_equal(
             fixture_append_epoch(&fx, part, i * 2, 2, PAYLOAD, 1000 + i, 1, EPOCH, NULL), STI_OK);
     }
+
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     fx.api->state(part, &state);
     assert_int_equal(state.segment_count, SEGMENTS + 1);
@@ -182,10 +194,12 @@ static void flip(int segment, const char *suffix, off_t pos, uint8_t mask)
 {
     char path[300];
     uint8_t byte;
+
     file_path(segment, suffix, path, sizeof path);
     int fd = open(path, O_RDWR);
     assert_true(fd >= 0);
     assert_int_equal(pread(fd, &byte, 1, pos), 1);
+
     byte ^= mask;
     assert_int_equal(pwrite(fd, &byte, 1, pos), 1);
     close(fd);
@@ -194,6 +208,7 @@ static void flip(int segment, const char *suffix, off_t pos, uint8_t mask)
 static void reads(int64_t from, int64_t to)
 {
     struct fixture_read read;
+
     while (from < to) {
         assert_int_equal(fixture_read(&fx, part, from, to, 1 << 20, STI_READ_MEMORY, &read),
                          STI_OK);
@@ -209,18 +224,22 @@ static void check_corruption(int64_t from, int64_t to)
     struct fixture_read read;
     struct sti_storage_state state = {.struct_size = sizeof state};
     char expect[80];
+
     (void)snprintf(expect, sizeof expect, "offsets %lld to %lld are corrupted", (long long)from,
                    (long long)to - 1);
     fx.api->state(part, &state);
     assert_int_equal(state.flags, STI_STORAGE_STATE_DAMAGED);
     assert_int_equal(state.written_end, END);
+
     if (from > 0) {
         reads(0, from);
     }
+
     for (int64_t offset = from; offset < to; offset += 1 + (to - from) / 4) {
         assert_int_equal(fixture_read(&fx, part, offset, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
         assert_non_null(strstr(read.msg, expect));
     }
+
     if (to < END) {
         reads(to, END);
     }
@@ -246,17 +265,20 @@ static bool noted(void)
 static void test_sound_data(void **state)
 {
     (void)state;
+
     fill("t");
     uint64_t open_files = metric("streamit_storage_open_segments");
     advance(59000000);
     assert_int_equal(metric("streamit_storage_scrub_bytes_total"), 0);
     assert_int_equal(metric("streamit_storage_scrub_progress_timestamp_seconds"), 0);
+
     advance(2000000);
     assert_int_equal(passes(), 1);
     assert_int_equal(metric("streamit_storage_scrub_bytes_total"), BATCHES * LEN);
     assert_in_range(metric("streamit_storage_scrub_progress_timestamp_seconds"), 1700000060,
                     1700000062);
     assert_true(metric("streamit_storage_open_segments") <= open_files);
+
     advance(86300000000);
     assert_int_equal(passes(), 1);
     advance(200000000);
@@ -274,6 +296,7 @@ static void test_sound_data(void **state)
 static void test_unsynced_and_off(void **state)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
+
     fixture_stop(&fx);
     fixture_option(&fx, "idle_close_ms", 86400000); /* what is idle gets synced */
     fixture_start(&fx);
@@ -281,12 +304,14 @@ static void test_unsynced_and_off(void **state)
     assert_int_equal(fixture_append(&fx, part, 0, 1, PAYLOAD, 1, 3), STI_OK);
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(fixture_append(&fx, part, 3, 1, PAYLOAD, 1, 2), STI_OK);
+
     flip(0, ".log", 3 * LEN + 100, 1);
     one_pass();
     assert_int_equal(metric("streamit_storage_scrub_bytes_total"), 3 * LEN);
     assert_int_equal(fx.corrupt_count, 0);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(teardown(state), 0);
+
     fixture_init(&fx, 1);
     fixture_option(&fx, "scrub_bytes_per_s", 0);
     fixture_option(&fx, "scrub_delay_ms", 0);
@@ -307,16 +332,19 @@ static void test_rate_is_bounded(void **state)
     fixture_option(&fx, "scrub_bytes_per_s", RATE);
     fx.settings.segment_bytes = 2 << 20;
     fixture_start(&fx);
+
     for (int p = 0; p < PARTS; p++) {
         char topic[8];
         struct sti_storage_state st = {.struct_size = sizeof st};
         (void)snprintf(topic, sizeof topic, "r%d", p);
         assert_int_equal(fixture_open(&fx, topic, STI_STORAGE_CREATE, &parts[p], &st), STI_OK);
+
         for (int i = 0; i < 50; i++) {
             assert_int_equal(fixture_append(&fx, parts[p], i, 1, 100000, 1, 1), STI_OK);
         }
         assert_int_equal(fixture_sync(&fx, parts[p], NULL), STI_OK);
     }
+
     advance(59999000);
     uint64_t last = 0;
     for (int second = 1; second <= 14; second++) {
@@ -326,8 +354,10 @@ static void test_rate_is_bounded(void **state)
         assert_true(bytes > last || second > 14);
         last = bytes;
     }
+
     one_pass();
     assert_int_equal(metric("streamit_storage_scrub_bytes_total"), PARTS * 50 * 100061);
+
     for (int p = 0; p < PARTS; p++) {
         assert_int_equal(fx.api->close(parts[p], NULL), STI_OK);
     }
@@ -387,14 +417,17 @@ static size_t resident(const char *path)
     struct stat st;
     unsigned char vec[64];
     int fd = open(path, O_RDONLY);
+
     assert_int_equal(fstat(fd, &st), 0);
     size_t page = (size_t)sysconf(_SC_PAGESIZE), count = 0;
     void *map = mmap(NULL, (size_t)st.st_size, PROT_READ, MAP_SHARED, fd, 0);
     assert_true(map != MAP_FAILED);
     assert_int_equal(mincore(map, (size_t)st.st_size, vec), 0);
+
     for (size_t i = 0; i < ((size_t)st.st_size + page - 1) / page; i++) {
         count += vec[i] & 1u;
     }
+
     munmap(map, (size_t)st.st_size);
     close(fd);
     return count;
@@ -404,17 +437,21 @@ static void test_page_cache_is_left_alone(void **state)
 {
     char cold[300], warm[300];
     (void)state;
+
     fill("t");
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     struct sti_storage_state st = {.struct_size = sizeof st};
     assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
+
     file_path(0, ".log", cold, sizeof cold);
     file_path(1, ".log", warm, sizeof warm);
     int fd = open(cold, O_RDONLY);
     assert_int_equal(posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED), 0);
+
     close(fd);
     size_t cold_before = resident(cold), warm_before = resident(warm);
     assert_true(warm_before > 0);
+
     one_pass();
     assert_int_equal(metric("streamit_storage_scrub_bytes_total"), BATCHES * LEN);
     assert_int_equal(resident(cold), cold_before);
@@ -431,11 +468,13 @@ static void test_flip_every_byte_class(void **state)
     static const off_t bytes[] = {0,  5,  7,  8,  10, 11, 12, 15,  16,
                                   17, 20, 21, 24, 43, 60, 61, 200, LEN - 1};
     (void)state;
+
     fill("t");
     for (size_t i = 0; i < sizeof bytes / sizeof *bytes; i++) {
         int64_t batch = PER_SEGMENT + 7; /* the eighth of segment 1 */
         off_t pos = 7 * LEN + bytes[i];
         uint8_t mask = bytes[i] == 15 ? 1 : 0x41; /* an epoch that falls, one that is too new */
+
         fx.corrupt_count = 0;
         flip(1, ".log", pos, mask);
         one_pass();
@@ -443,18 +482,22 @@ static void test_flip_every_byte_class(void **state)
         assert_non_null(strstr(fx.corruption_msg, ".log: position 2800"));
         check_corruption(batch * 2, batch * 2 + 2);
         assert_true(noted());
+
         one_pass();
         assert_int_equal(fx.corrupt_count, 1);
         reopen(STI_E_DATA_LOSS);
         check_corruption(batch * 2, batch * 2 + 2);
+
         one_pass();
         assert_int_equal(fx.corrupt_count, 1);
         flip(1, ".log", pos, mask);
         reopen(STI_OK);
         assert_false(noted());
+
         one_pass();
         assert_int_equal(fx.corrupt_count, 1);
     }
+
     assert_int_equal(metric("streamit_storage_scrub_damaged_total"), sizeof bytes / sizeof *bytes);
     assert_int_equal(fixture_append_epoch(&fx, part, END, 1, 10, 1, 1, EPOCH, NULL), STI_OK);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
@@ -464,21 +507,26 @@ static void test_flip_every_byte_class(void **state)
 static void test_corruption_at_the_edges(void **state)
 {
     (void)state;
+
     fill("t");
     flip(0, ".log", 100, 1);
     one_pass();
     assert_int_equal(fx.corrupt_count, 1);
     check_corruption(0, 2);
+
     flip(2, ".log", (PER_SEGMENT - 1) * LEN + 3, 1);
     one_pass();
     assert_int_equal(fx.corrupt_count, 2);
+
     flip(SEGMENTS, ".log", 4 * LEN + 70, 1); /* the last batch of all */
     one_pass();
     assert_int_equal(fx.corrupt_count, 3);
+
     struct fixture_read read;
     int64_t last = 3 * PER_SEGMENT * 2 - 2;
     assert_int_equal(fixture_read(&fx, part, last, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
     assert_int_equal(fixture_read(&fx, part, END - 1, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
+
     reads(2, last);
     reads(last + 2, END - 2);
     int64_t from, to;
@@ -486,11 +534,13 @@ static void test_corruption_at_the_edges(void **state)
     assert_int_equal(fx.api->damage(part, &from, &to), STI_OK);
     assert_true(from < to && to <= last);
     assert_int_equal(fixture_append(&fx, part, last, 1, 10, 1, 1), STI_E_POISONED);
+
     reopen(STI_E_DATA_LOSS);
     assert_int_equal(fx.api->truncate(part, 0, NULL), STI_OK);
     assert_int_equal(fx.api->damage(part, &from, &to), STI_E_NOT_FOUND);
     assert_false(noted());
     assert_int_equal(fixture_append(&fx, part, 0, 1, 10, 1, 1), STI_OK);
+
     one_pass();
     assert_int_equal(fx.corrupt_count, 3);
     reopen(STI_OK);
@@ -503,6 +553,7 @@ static void test_close_syncs_around_corruption(void **state)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
+
     fixture_stop(&fx);
     fixture_option(&fx, "idle_close_ms", 86400000);
     fixture_start(&fx);
@@ -510,9 +561,11 @@ static void test_close_syncs_around_corruption(void **state)
     assert_int_equal(fixture_append(&fx, part, 0, 1, PAYLOAD, 1, 3), STI_OK);
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     assert_int_equal(fixture_append(&fx, part, 3, 1, PAYLOAD, 1, 2), STI_OK);
+
     flip(0, ".log", LEN + 100, 1);
     one_pass();
     assert_int_equal(fx.corrupt_count, 1);
+
     uint64_t syncs = metric("streamit_storage_syncs_total");
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(metric("streamit_storage_syncs_total"), syncs + 1);
@@ -526,16 +579,19 @@ static void test_epoch_that_sticks_out(void **state)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
+
     assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
     for (int i = 0; i < 30; i++) {
         assert_int_equal(
             fixture_append_epoch(&fx, part, i * 2, 2, PAYLOAD, 1, 1, i < 25 ? 1 : 8, NULL), STI_OK);
     }
+
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
     flip(0, ".log", 10 * LEN + 15, 1 ^ 5);
     one_pass();
     assert_int_equal(fx.corrupt_count, 1);
     assert_non_null(strstr(fx.corruption_msg, "offsets 20 to 21 are corrupted"));
+
     one_pass();
     assert_int_equal(fx.corrupt_count, 1);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
@@ -545,29 +601,36 @@ static void test_files_cut_or_gone(void **state)
 {
     char path[300];
     (void)state;
+
     fill("t");
     file_path(2, ".log", path, sizeof path);
     assert_int_equal(truncate(path, (PER_SEGMENT - 2) * LEN + 10), 0);
+
     one_pass();
     assert_int_equal(fx.corrupt_count, 1);
     int64_t next = 3 * PER_SEGMENT * 2;
     check_corruption(next - 4, next);
     assert_int_equal(metric("streamit_storage_scrub_differs_total"), 0);
+
     file_path(1, ".log", path, sizeof path);
     assert_int_equal(unlink(path), 0);
     one_pass();
     assert_int_equal(fx.corrupt_count, 2);
+
     struct fixture_read read;
     for (int restart = 0; restart < 2; restart++) {
         reads(0, PER_SEGMENT * 2);
         assert_int_equal(fixture_read(&fx, part, PER_SEGMENT * 2, END, 1 << 20, 0, &read),
                          STI_E_DATA_LOSS);
+
         reads(2 * PER_SEGMENT * 2, next - 4);
         assert_int_equal(fixture_read(&fx, part, next - 1, END, 1 << 20, 0, &read),
                          STI_E_DATA_LOSS);
+
         reads(next, END);
         reopen(STI_E_DATA_LOSS);
     }
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
@@ -579,20 +642,24 @@ static void test_a_foreign_file(void **state)
     uint8_t data[PER_SEGMENT * LEN];
     char path[300];
     (void)state;
+
     assert_int_equal(fixture_open(&fx, "u", STI_STORAGE_CREATE, &other, &st), STI_OK);
     for (int i = 0; i <= PER_SEGMENT; i++) {
         assert_int_equal(
             fixture_append_epoch(&fx, other, i * 2, 2, PAYLOAD, 5000 + i, 1, EPOCH, NULL), STI_OK);
     }
+
     assert_int_equal(fx.api->close(other, NULL), STI_OK);
     fill("t");
     fixture_path(&fx, "u", "00000000000000000000.log", path, sizeof path);
     int fd = open(path, O_RDONLY);
     assert_int_equal(read(fd, data, sizeof data), sizeof data);
+
     close(fd);
     file_path(0, ".log", path, sizeof path);
     fd = open(path, O_WRONLY);
     assert_int_equal(write(fd, data, sizeof data), sizeof data);
+
     close(fd);
     one_pass();
     assert_int_equal(fx.corrupt_count, 1);
@@ -614,15 +681,18 @@ static int first_looks_fail(const char *point)
 static void test_unreadable(void **state)
 {
     (void)state;
+
     fill("t");
     sti_fault_set_hook(first_looks_fail);
     one_pass();
     assert_int_equal(fx.corrupt_count, 0);
     assert_int_equal(metric("streamit_storage_scrub_differs_total"), BATCHES);
+
     sti_fault_set_hook(no_reads);
     one_pass();
     sti_fault_set_hook(NULL);
     assert_int_equal(fx.corrupt_count, SEGMENTS + 1);
+
     struct fixture_read read;
     assert_int_equal(fixture_read(&fx, part, 0, END, 1 << 20, 0, &read), STI_E_DATA_LOSS);
     reopen(STI_OK); /* they can be read now, and hold */
@@ -637,8 +707,10 @@ static void test_note_is_not_believed_blindly(void **state)
                                         "0\n0 0 400 0 2 0\n00000000\n"};
     char path[300];
     (void)state;
+
     fill("t");
     fixture_path(&fx, "t", STI_FILE_DAMAGE, path, sizeof path);
+
     for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
         int fd = open(path, O_WRONLY | O_CREAT | O_TRUNC, 0640);
         assert_int_equal(write(fd, texts[i], strlen(texts[i])), strlen(texts[i]));
@@ -646,6 +718,7 @@ static void test_note_is_not_believed_blindly(void **state)
         reopen(STI_OK);
         assert_false(noted());
     }
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
 
@@ -655,11 +728,14 @@ static void test_indexes_are_built_anew(void **state)
 {
     char path[300];
     (void)state;
+
     fill("t");
     one_pass();
+
     for (int kind = 0; kind < 8; kind++) {
         uint64_t before = metric("streamit_storage_scrub_indexes_total");
         file_path(1, kind % 2 == 0 ? ".index" : ".timeindex", path, sizeof path);
+
         if (kind < 4) {
             flip(1, kind % 2 == 0 ? ".index" : ".timeindex", kind < 2 ? 3 : 2 * 12 + 7, 0x10);
         } else if (kind < 6) {
@@ -667,10 +743,12 @@ static void test_indexes_are_built_anew(void **state)
         } else {
             assert_int_equal(truncate(path, kind == 6 ? 16 : 12), 0);
         }
+
         one_pass();
         assert_int_equal(metric("streamit_storage_scrub_indexes_total"), before + 1);
         one_pass();
         assert_int_equal(metric("streamit_storage_scrub_indexes_total"), before + 1);
+
         for (int64_t offset = PER_SEGMENT * 2; offset < PER_SEGMENT * 4; offset += 2) {
             int64_t at, found;
             assert_int_equal(fx.api->offset_for_time(part, 1000 + offset / 2, &at, &found, NULL),
@@ -678,6 +756,7 @@ static void test_indexes_are_built_anew(void **state)
             assert_int_equal(at, offset);
         }
     }
+
     assert_int_equal(fx.corrupt_count, 0);
     assert_int_equal(fixture_append_epoch(&fx, part, END, 1, 10, 1, 1, EPOCH, NULL), STI_OK);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
@@ -695,6 +774,7 @@ static int no_sync(const char *point)
 static void do_what(enum what what)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
+
     if (what == TRIM) {
         assert_int_equal(fx.api->trim(part, 15, NULL), STI_OK);
     } else if (what == TRUNCATE) {
@@ -719,34 +799,42 @@ static void do_what(enum what what)
 static void test_partitions_that_change(void **state)
 {
     (void)state;
+
     fixture_stop(&fx);
     fixture_option(&fx, "scrub_bytes_per_s", 1 << 20);
     fx.settings.segment_bytes = 500000;
+
     for (int what = 0; what < WHAT_COUNT; what++) {
         for (int at = 1; at <= 16; at += 3) {
             struct sti_storage_state st = {.struct_size = sizeof st};
             fixture_start(&fx);
             assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
+
             for (int i = 0; i < 20; i++) {
                 assert_int_equal(fixture_append(&fx, part, i, 1, 99000, 1, 1), STI_OK);
             }
+
             assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
             advance(60000000 + (uint64_t)at * 140000);
             uint64_t ended = passes();
             do_what((enum what)what);
+
             if (what == STOP) {
                 fixture_stop(&fx);
                 fixture_start(&fx);
                 assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
             }
+
             one_pass();
             assert_int_equal(passes(), ended + 1);
             assert_int_equal(fx.corrupt_count, 0);
             assert_int_equal(fx.api->close(part, NULL), what == POISON ? STI_E_IO : STI_OK);
             assert_int_equal(fixture_remove(&fx, "t"), STI_OK);
+
             fixture_stop(&fx);
         }
     }
+
     fixture_start(&fx);
     assert_int_equal(metric("streamit_storage_open_segments"), 0);
 }
@@ -766,19 +854,24 @@ static void test_segments_that_are_divided(void **state)
     struct sti_storage_state st = {.struct_size = sizeof st};
     int64_t from = 0, to = 10;
     (void)state;
+
     fixture_stop(&fx);
     fixture_option(&fx, "scrub_bytes_per_s", 1 << 20);
     fx.settings.segment_bytes = 1000000;
     fixture_start(&fx);
     assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
+
     append_rising_epochs(part, 11);
     assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
+
     while (metric("streamit_storage_scrub_bytes_total") < 500000) {
         advance(100000);
     }
+
     fx.settings.segment_bytes = 200000;
     assert_int_equal(fx.api->configure(part, &fx.settings, NULL), STI_OK);
     assert_int_equal(fx.api->stage(part, &from, &to, &staged, NULL), STI_OK);
+
     append_rising_epochs(staged, 10);
     assert_int_equal(fx.api->replace(part, staged, NULL), STI_OK);
     one_pass();
@@ -792,26 +885,31 @@ static void test_beside_a_writer(void **state)
     struct sti_storage_state st = {.struct_size = sizeof st};
     int64_t end = 0;
     (void)state;
+
     assert_int_equal(fixture_open(&fx, "t", STI_STORAGE_CREATE, &part, &st), STI_OK);
     for (int round = 0; round < 400 || (passes() < 3 && round < 20000); round++) {
         assert_int_equal(fixture_append(&fx, part, end, 1, PAYLOAD, round, 9), STI_OK);
         end += 9;
+
         if (round % 4 == 0) {
             assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
         }
         if (round % 7 == 0) {
             assert_int_equal(fx.api->trim(part, end > 200 ? end - 200 : 0, NULL), STI_OK);
         }
+
         if (round % 11 == 0) {
             end -= 5;
             assert_int_equal(fx.api->truncate(part, end, NULL), STI_OK);
         }
+
         if (round % 50 == 0) {
             assert_int_equal(fx.api->close(part, NULL), STI_OK);
             assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_OK);
             assert_int_equal(st.written_end, end);
         }
     }
+
     assert_true(passes() >= 3);
     assert_int_equal(fx.corrupt_count, 0);
     assert_int_equal(metric("streamit_storage_scrub_differs_total"), 0);
@@ -836,18 +934,23 @@ static void test_beside_a_replacement(void **state)
     struct sti_storage_partition *staged;
     int64_t from = 0, to = PER_SEGMENT * 2 * 3;
     (void)state;
+
     fill("t");
     assert_int_equal(fx.api->stage(part, &from, &to, &staged, NULL), STI_OK);
+
     for (int64_t at = from; at < to; at += 6) { /* other batches */
         assert_int_equal(fixture_append_epoch(&fx, staged, at, 6, PAYLOAD, 1, 1, EPOCH, NULL),
                          STI_OK);
     }
+
     sti_fault_set_hook(let_pass);
     assert_int_equal(fx.api->replace(part, staged, NULL), STI_OK);
     sti_fault_set_hook(NULL);
+
     for (uint64_t before = passes(); passes() < before + 2;) {
         (void)usleep(200);
     }
+
     assert_int_equal(fx.corrupt_count, 0);
     assert_int_equal(metric("streamit_storage_scrub_differs_total"), 0);
     reads(0, END);

@@ -32,6 +32,7 @@ int __wrap_fstatvfs64(int fd, struct statvfs *st)
         errno = told.error;
         return -1;
     }
+
     int rc = __real_fstatvfs64(fd, st);
     if (told.on) {
         st->f_frsize = 4096;
@@ -48,6 +49,7 @@ static struct fixture fx;
 static int setup(void **state)
 {
     (void)state;
+
     memset(&told, 0, sizeof told);
     fixture_init(&fx, 2);
     fx.settings.segment_bytes = 1 << 24;
@@ -77,6 +79,7 @@ static uint64_t reserved(const char *topic)
 {
     char path[512];
     struct stat st;
+
     fixture_path(&fx, topic, "00000000000000000000.log", path, sizeof path);
     assert_int_equal(stat(path, &st), 0);
     uint64_t blocks = (uint64_t)st.st_blocks * 512u, size = (uint64_t)st.st_size;
@@ -105,12 +108,14 @@ static void make_idle(struct sti_storage_partition *part)
 static void test_tells_the_file_system(void **state)
 {
     (void)state;
+
     told.on = true;
     told.total = UINT64_C(1) << 40;
     told.free = UINT64_C(123) << 20;
     struct sti_storage_space got = space();
     assert_int_equal(got.total_bytes, told.total);
     assert_int_equal(got.free_bytes, told.free);
+
     struct sti_err err = {0};
     told.error = EIO;
     assert_int_equal(fx.api->space(fx.self, &got, &err), STI_E_IO);
@@ -121,15 +126,18 @@ static void test_tells_the_file_system(void **state)
 static void test_scarce_inodes_count_as_space(void **state)
 {
     (void)state;
+
     told.on = true;
     told.total = told.free = UINT64_C(1) << 30;
     told.inodes = 1024;
     told.free_inodes = 0; /* as on some versions of CephFS, which has no limit */
     assert_int_equal(space().free_bytes, told.free);
+
     told.free_inodes = 128;
     assert_int_equal(space().free_bytes, told.free);
     told.free_inodes = 32;
     assert_int_equal(space().free_bytes, 32 << 20);
+
     told.free = 1 << 20;
     assert_int_equal(space().free_bytes, told.free);
     told.free_inodes = 0;
@@ -142,6 +150,7 @@ static void test_quiet_partitions_give_back(void **state)
     struct sti_storage_partition *quiet = partition_with("quiet", 200);
     struct sti_storage_partition *busy = partition_with("busy", 200);
     uint64_t kept = reserved("quiet");
+
     assert_true(kept >= 65536);
     told.on = true;
     told.total = UINT64_C(1) << 36;
@@ -149,18 +158,22 @@ static void test_quiet_partitions_give_back(void **state)
     make_idle(quiet);
     (void)space(); /* there is plenty: nothing changes */
     assert_int_equal(reserved("quiet"), kept);
+
     told.free = UINT64_C(1) << 30;
     (void)space();
     assert_true(reserved("quiet") < 4096);
     assert_true(reserved("busy") >= 65536);
+
     /* What was given back is reserved again by the next append. */
     told.free = told.total;
     (void)space();
     assert_int_equal(fixture_append(&fx, quiet, 200, 1, 1000, 1000, 1), STI_OK);
     assert_true(reserved("quiet") >= 65536);
+
     struct fixture_read read;
     assert_int_equal(fixture_read(&fx, quiet, 0, 201, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
     assert_int_equal(fixture_read_check(&read, 0), 201);
+
     fixture_read_release(&read);
     assert_int_equal(fx.api->close(quiet, NULL), STI_OK);
     assert_int_equal(fx.api->close(busy, NULL), STI_OK);
@@ -171,13 +184,16 @@ static void test_reopened_segment_reserves_only_if_it_stays_open(void **state)
     (void)state;
     struct sti_storage_partition *part = partition_with("wide", 1);
     struct sti_storage_state opened = {.struct_size = sizeof opened};
+
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(fixture_open(&fx, "wide", 0, &part, &opened), STI_OK);
     seglog_file_drop(part, seglog_segment_active(part)); /* as an eviction does */
+
     for (int64_t offset = 1; offset <= 4; offset++) {
         assert_true(reserved("wide") < 4096);
         assert_int_equal(fixture_append(&fx, part, offset, 1, 1000, 1000, 1), STI_OK);
     }
+
     assert_true(reserved("wide") >= 65536);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
@@ -186,10 +202,12 @@ static void test_reopened_segment_reserves_only_if_it_stays_open(void **state)
 static void test_reserves_less_when_scarce(void **state)
 {
     (void)state;
+
     told.on = true;
     told.total = UINT64_C(64) << 20;
     told.free = UINT64_C(1) << 20;
     (void)space();
+
     struct sti_storage_partition *part = partition_with("little", 300);
     assert_true(reserved("little") <= 16384 + 4096);
     told.free = 0;
@@ -206,15 +224,18 @@ static void test_discard_syncs_nothing(void **state)
     struct sti_storage_partition *part = partition_with("gone", 100);
     const char *labels = "storage=\"storage_mmap\"";
     uint64_t syncs = test_host_metric(fx.th, "streamit_storage_syncs_total", labels);
+
     assert_int_equal(fixture_remove(&fx, "gone"), STI_E_IN_USE);
     struct fixture_read read; /* a slice outlives it */
     assert_int_equal(fixture_read(&fx, part, 0, 100, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
     assert_int_equal(fx.api->discard(part, NULL), STI_OK);
     assert_int_equal(test_host_metric(fx.th, "streamit_storage_syncs_total", labels), syncs);
     assert_int_equal(fixture_remove(&fx, "gone"), STI_OK);
+
     test_host_settle(fx.th, NULL);
     assert_int_equal(fixture_read_check(&read, 0), 100);
     fixture_read_release(&read);
+
     /* Without a removal it is what a death of the process leaves: all of it. */
     struct sti_storage_state opened = {.struct_size = sizeof opened};
     part = partition_with("stays", 100);
@@ -241,14 +262,17 @@ static void test_opens_when_nothing_can_be_written(void **state)
     struct sti_storage_state opened = {.struct_size = sizeof opened};
     struct fixture_read read;
     struct sti_storage_partition *part = partition_with("t", 200);
+
     fixture_path(&fx, "t", "partition.metadata", meta, sizeof meta);
     fixture_path(&fx, "t", "00000000000000000000.index", index, sizeof index);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
+
     for (int round = 0; round < 3; round++) { /* after an orderly end, then after none */
         FILE *file = fopen(meta, "w");
         assert_non_null(file);
         assert_true(fputs("no such thing\n", file) >= 0);
         assert_int_equal(fclose(file), 0);
+
         (void)remove(index);
         sti_fault_set_hook(nothing_is_written);
         assert_int_equal(fixture_open(&fx, "t", 0, &part, &opened), STI_OK);
@@ -257,10 +281,12 @@ static void test_opens_when_nothing_can_be_written(void **state)
         assert_int_equal(fixture_read(&fx, part, 100, 200, 1 << 24, STI_READ_MEMORY, &read),
                          STI_OK);
         assert_int_equal(fixture_read_check(&read, 100), 200);
+
         fixture_read_release(&read);
         assert_int_equal(round == 2 ? STI_OK : fx.api->discard(part, NULL), STI_OK);
         sti_fault_set_hook(NULL);
     }
+
     assert_int_equal(fixture_append(&fx, part, 200, 1, 1000, 1000, 1), STI_OK);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(fixture_open(&fx, "t", 0, &part, &opened), STI_OK);
@@ -276,18 +302,21 @@ static void test_trims_when_nothing_can_be_written(void **state)
     struct sti_storage_state opened = {.struct_size = sizeof opened};
     struct sti_storage_partition *part = partition_with("t", 200);
     static const int64_t starts[] = {100, 200};
+
     for (int i = 0; i < 2; i++) {
         sti_fault_set_hook(nothing_is_written);
         assert_int_equal(fx.api->trim(part, starts[i], NULL), STI_OK);
         fx.api->state(part, &opened);
         assert_int_equal(opened.log_start, starts[i]);
         assert_int_equal(fx.api->discard(part, NULL), STI_OK); /* as a death would leave it */
+
         sti_fault_set_hook(NULL);
         assert_int_equal(fixture_open(&fx, "t", 0, &part, &opened), STI_OK);
         assert_int_equal(opened.log_start, starts[i]);
         assert_int_equal(opened.written_end, 200);
         assert_int_equal(opened.flags, 0);
     }
+
     assert_int_equal(opened.bytes, 0);
     char marker[512];
     fixture_path(&fx, "t", "00000000000000000200.start", marker, sizeof marker);
@@ -328,9 +357,11 @@ static struct sti_storage_partition *fast_partition(const char *topic)
 {
     struct sti_storage_partition *part;
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     fx.settings.segment_bytes = 2 << 20;
     assert_int_equal(fixture_open(&fx, topic, STI_STORAGE_CREATE, &part, &state), STI_OK);
     assert_int_equal(fixture_append(&fx, part, 0, 1, BIG, 1000, 11), STI_OK);
+
     finish_spare_job(part);
     return part;
 }
@@ -346,6 +377,7 @@ static void test_a_roll_takes_the_spare(void **state)
     struct fixture_read read;
     struct sti_storage_state opened = {.struct_size = sizeof opened};
     struct sti_storage_partition *part = fast_partition("t"), *copy;
+
     assert_true(has_spare("t"));
     fixture_copy_folder(&fx, "t", "killed");
     assert_int_equal(fixture_open(&fx, "killed", 0, &copy, &opened), STI_OK);
@@ -353,12 +385,14 @@ static void test_a_roll_takes_the_spare(void **state)
     assert_false(has_spare("killed"));
     assert_int_equal(fx.api->close(copy, NULL), STI_OK);
     assert_int_equal(fixture_append(&fx, part, 11, 1, BIG, 1000, 9), STI_OK);
+
     sti_fault_set_hook(no_reservation);
     int rc = fixture_append(&fx, part, 20, 1, BIG, 1000, 20);
     sti_fault_set_hook(NULL);
     assert_int_equal(rc, STI_OK);
     assert_int_equal(fixture_read(&fx, part, 20, 40, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
     assert_int_equal(fixture_read_check(&read, 20), 40);
+
     fixture_read_release(&read);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_false(has_spare("t"));
@@ -370,12 +404,14 @@ static void test_a_spare_that_is_not_empty_is_dropped(void **state)
     char path[512];
     struct fixture_read read;
     struct sti_storage_partition *part = fast_partition("t");
+
     fixture_path(&fx, "t", STI_FILE_SPARE ".log.tmp", path, sizeof path);
     assert_int_equal(truncate(path, 100), 0);
     assert_int_equal(fixture_append(&fx, part, 11, 1, BIG, 1000, 9), STI_OK);
     assert_int_equal(fixture_append(&fx, part, 20, 1, BIG, 1000, 20), STI_OK);
     assert_int_equal(fixture_read(&fx, part, 20, 40, 1 << 24, STI_READ_MEMORY, &read), STI_OK);
     assert_int_equal(fixture_read_check(&read, 20), 40);
+
     fixture_read_release(&read);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
 }
@@ -384,22 +420,27 @@ static void test_few_partitions_have_a_spare_and_only_while_fast(void **state)
 {
     (void)state;
     struct sti_storage_partition *parts[9];
+
     for (int i = 0; i < 9; i++) {
         const char topic[] = {(char)('a' + i), '\0'};
         parts[i] = fast_partition(topic);
         assert_int_equal(has_spare(topic), i < 8);
     }
+
     pthread_mutex_lock(&parts[0]->mu);
     parts[0]->spare.until_us = 0; /* its time is over */
     seglog_job_post(parts[0]->spare.job, &parts[0]->store->fair_queue);
     pthread_mutex_unlock(&parts[0]->mu);
+
     finish_spare_job(parts[0]);
     assert_false(has_spare("a"));
     assert_true(reserved("a") < 65536);
     assert_int_equal(parts[0]->store->fast_count, 7);
+
     for (int i = 0; i < 9; i++) {
         assert_int_equal(fx.api->discard(parts[i], NULL), STI_OK);
     }
+
     told.on = true; /* a disk with little free space has no spares */
     told.total = told.free = UINT64_C(100) << 20;
     (void)space();
@@ -419,10 +460,12 @@ static int open_changed(const char *topic, size_t pos, size_t len, int byte,
     char path[512];
     size_t size;
     struct sti_storage_partition *part;
+
     fixture_copy_folder(&fx, "t", topic);
     fixture_segment_path(&fx, topic, 0, ".log", path, sizeof path);
     uint8_t *bytes = fixture_slurp(path, &size);
     assert_true(pos + len <= size);
+
     memset(bytes + pos, byte, len);
     fixture_spill(path, bytes, size);
     free(bytes);
@@ -437,6 +480,7 @@ static void test_padding_is_no_loss_and_hides_none(void **state)
     char path[512];
     struct stat st;
     struct sti_storage_state opened = {.struct_size = sizeof opened};
+
     fx.settings.flush_policy = STI_FLUSH_COMMIT;
     fx.settings.segment_bytes = 60000;
     struct sti_storage_partition *part = partition_with("t", 10);
@@ -453,6 +497,7 @@ static void test_padding_is_no_loss_and_hides_none(void **state)
     assert_int_equal(open_changed("zeros", end - len, len, 0, &opened), STI_OK);
     assert_int_equal(opened.truncated_bytes, len);
     assert_int_equal(open_changed("hole", len, len, STI_LOG_PADDING, &opened), STI_E_DATA_LOSS);
+
     /* A closed segment has no padding. */
     assert_int_equal(fixture_append(&fx, part, 11, 1, 59000, 1000, 1), STI_OK);
     fixture_segment_path(&fx, "t", 0, ".log", path, sizeof path);

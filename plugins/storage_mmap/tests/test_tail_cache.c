@@ -24,11 +24,13 @@ static bool read_range(int64_t offset, int64_t end, uint64_t max_bytes, int64_t 
 {
     struct fixture_read read;
     uint64_t before = seglog_pread_total();
+
     assert_int_equal(fixture_read(&fx, part, offset, end, max_bytes, 0, &read), STI_OK);
     bool cached = read.slices[0].fd < 0 && seglog_pread_total() == before;
     assert_int_equal(fixture_read_check(&read, offset), next);
     assert_int_equal(read.op.next_offset, next);
     assert_int_equal(read.op.last_epoch, epoch);
+
     fixture_read_release(&read);
     return cached;
 }
@@ -51,6 +53,7 @@ static int setup(void **state)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
+
     epoch = 0;
     fixture_init(&fx, 2);
     fixture_option(&fx, "tail_cache_bytes", POOL);
@@ -74,9 +77,11 @@ static void test_a_reader_uses_the_file_once_in_each_segment(void **state)
 {
     uint32_t misses = 0;
     (void)state;
+
     for (size_t i = 0; part->seg_count < 3; i++) {
         misses += follow(PAYLOAD + i % 97, 1) ? 0 : 1;
     }
+
     assert_int_equal(misses, 2);
     assert_in_range(cache_bytes(), 1024, 2047);
 }
@@ -85,6 +90,7 @@ static void test_a_read_keeps_its_bounds(void **state)
 {
     struct fixture_read read;
     (void)state;
+
     assert_true(follow(PAYLOAD, 4));
     assert_true(read_range(5, 10, 1, 6));
     assert_true(read_range(2, 10, 2 * LEN, 6));
@@ -109,6 +115,7 @@ static void test_headers_come_from_the_cache(void **state)
 {
     int64_t next = 2;
     (void)state;
+
     assert_true(follow(PAYLOAD, 4));
     uint64_t before = seglog_pread_total();
     assert_int_equal(fx.api->headers(part, 3, 5, expect_header, &next, NULL), STI_OK);
@@ -120,6 +127,7 @@ static void test_headers_come_from_the_cache(void **state)
 static void test_the_cache_grows_within_the_pool(void **state)
 {
     (void)state;
+
     assert_false(follow(PAYLOAD, 6));
     assert_true(follow(PAYLOAD, 6));
     assert_false(follow(PAYLOAD, 40));
@@ -131,9 +139,11 @@ static void test_the_cache_grows_within_the_pool(void **state)
 static void test_large_and_unread_batches_are_not_cached(void **state)
 {
     (void)state;
+
     for (int i = 0; i < 600; i++) {
         assert_int_equal(append(PAYLOAD, 1), STI_OK);
     }
+
     assert_int_equal(cache_bytes(), 0);
     assert_false(follow(20000, 1));
     assert_int_equal(cache_bytes(), 0);
@@ -142,12 +152,14 @@ static void test_large_and_unread_batches_are_not_cached(void **state)
 static void test_removed_batches_do_not_return(void **state)
 {
     (void)state;
+
     assert_true(follow(PAYLOAD, 2));
     assert_int_equal(fx.api->truncate(part, 4, NULL), STI_OK);
     epoch++;
     assert_false(follow(PAYLOAD, 1));
     assert_true(follow(PAYLOAD, 1));
     assert_int_equal(fx.api->reset(part, 6, NULL), STI_OK);
+
     epoch++;
     assert_false(follow(PAYLOAD, 1));
     assert_true(follow(PAYLOAD, 1));
@@ -161,10 +173,12 @@ static int disk_is_full(const char *point)
 static void test_a_failed_append_is_not_cached(void **state)
 {
     (void)state;
+
     sti_fault_set_hook(disk_is_full);
     int rc = append(PAYLOAD, 2);
     sti_fault_set_hook(NULL);
     assert_int_equal(rc, STI_E_DISK_FULL);
+
     epoch++;
     assert_true(follow(PAYLOAD, 1));
 }

@@ -49,6 +49,7 @@ static int setup(void **state)
 {
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
+
     fixture_init(&fx, 1);
     fixture_option(&fx, "scrub_bytes_per_s", 0);
     fx.settings.index_interval_bytes = 1 << 20; /* readers go from batch to batch */
@@ -62,10 +63,12 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
+
     sti_fault_set_hook(NULL);
     if (part != NULL) {
         assert_int_equal(fx.api->close(part, NULL), STI_OK);
     }
+
     part = NULL;
     fixture_fini(&fx);
     return 0;
@@ -78,10 +81,12 @@ static void flip(int64_t offset, unsigned at)
     uint8_t byte;
     int64_t base = offset / PER_SEGMENT * PER_SEGMENT;
     off_t pos = (off_t)((offset - base) * LEN + at);
+
     fixture_segment_path(&fx, "t", base, ".log", path, sizeof path);
     int fd = open(path, O_RDWR | O_CLOEXEC);
     assert_true(fd >= 0);
     assert_int_equal(pread(fd, &byte, 1, pos), 1);
+
     byte ^= 0x10;
     assert_int_equal(pwrite(fd, &byte, 1, pos), 1);
     (void)close(fd);
@@ -110,6 +115,7 @@ static void expect_sound(void)
     test_host_settle(fx.th, NULL);
     assert_false(is_corrupt());
     assert_int_equal(fx.corrupt_count, 0);
+
     struct sti_storage_state state = {.struct_size = sizeof state};
     fx.api->state(part, &state);
     assert_int_equal(fixture_append(&fx, part, state.written_end, 1, PAYLOAD, 1, 1), STI_OK);
@@ -124,11 +130,13 @@ static void test_a_reader_finds_corruption(void **state)
         for (size_t k = 0; k < sizeof offsets / sizeof *offsets; k++) {
             int64_t at = offsets[k];
             flip(at, bytes[i]);
+
             if (bytes[i] == LAST_OFFSET) { /* who reads from its start checks the sum */
                 assert_int_equal(read_at(at + 1), STI_OK);
             } else {
                 assert_int_equal(read_at(at), STI_E_DATA_LOSS);
             }
+
             test_host_settle(fx.th, NULL);
             assert_true(is_corrupt());
             assert_int_equal(fx.corrupt_count, 1);
@@ -138,6 +146,7 @@ static void test_a_reader_finds_corruption(void **state)
             assert_int_equal(read_at(at), STI_E_DATA_LOSS);
             assert_int_equal(read_at(at - 1), STI_OK);
             assert_int_equal(read_at(at + 1), STI_OK);
+
             test_host_settle(fx.th, NULL);
             assert_int_equal(fx.corrupt_count, 1);
             (void)teardown(state);
@@ -151,9 +160,11 @@ static void test_a_reader_finds_corruption(void **state)
 static void test_a_second_look_may_differ(void **state)
 {
     (void)state;
+
     shut_gate();
     flip(5, BASE_OFFSET);
     assert_int_equal(read_at(5), STI_E_DATA_LOSS);
+
     flip(5, BASE_OFFSET);
     open_gate();
     expect_sound();
@@ -169,12 +180,15 @@ static int no_read(const char *point)
 static void test_an_error_is_no_corruption(void **state)
 {
     (void)state;
+
     shut_gate();
     flip(5, BASE_OFFSET);
     assert_int_equal(read_at(5), STI_E_DATA_LOSS);
+
     sti_fault_set_hook(no_read);
     open_gate();
     assert_int_equal(read_at(3), STI_E_IO);
+
     test_host_settle(fx.th, NULL);
     sti_fault_set_hook(NULL);
     expect_sound();
@@ -184,10 +198,12 @@ static void test_an_error_is_no_corruption(void **state)
 static void test_it_may_be_gone(void **state)
 {
     (void)state;
+
     shut_gate();
     flip(END - 3, BASE_OFFSET);
     assert_int_equal(read_at(END - 3), STI_E_DATA_LOSS);
     assert_int_equal(fx.api->truncate(part, END - 4, NULL), STI_OK);
+
     open_gate();
     expect_sound();
     part->verify_us = 0;
@@ -195,6 +211,7 @@ static void test_it_may_be_gone(void **state)
     flip(5, BASE_OFFSET);
     assert_int_equal(read_at(5), STI_E_DATA_LOSS);
     assert_int_equal(fx.api->trim(part, PER_SEGMENT, NULL), STI_OK);
+
     open_gate();
     expect_sound();
 }
@@ -203,10 +220,12 @@ static void test_it_may_be_gone(void **state)
 static void test_a_close_comes_first(void **state)
 {
     (void)state;
+
     shut_gate();
     flip(5, BASE_OFFSET);
     assert_int_equal(read_at(5), STI_E_DATA_LOSS);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
+
     part = NULL;
     open_gate();
     assert_int_equal(fx.corrupt_count, 0);
@@ -218,17 +237,20 @@ static void test_an_emptied_file(void **state)
     char path[512];
     struct sti_storage_state st = {.struct_size = sizeof st};
     (void)state;
+
     fixture_segment_path(&fx, "t", 0, ".log", path, sizeof path);
     assert_int_equal(fx.api->close(part, NULL), STI_OK);
     assert_int_equal(truncate(path, 0), 0);
     assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_E_DATA_LOSS);
     assert_int_equal(read_at(0), STI_E_DATA_LOSS);
+
     for (int i = 0; i < 2; i++) {
         assert_true(is_corrupt());
         assert_int_equal(fixture_append(&fx, part, END, 1, PAYLOAD, 1, 1), STI_E_POISONED);
         assert_int_equal(fx.api->close(part, NULL), STI_OK);
         assert_int_equal(fixture_open(&fx, "t", 0, &part, &st), STI_E_DATA_LOSS);
     }
+
     assert_int_equal(read_at(PER_SEGMENT), STI_OK);
 }
 

@@ -180,9 +180,11 @@ static int admit(struct rpc_call *rpc, const struct h2_request *request, struct 
     if (method->handle == NULL) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "there is no method %.128s", request->path);
     }
+
     if (rpc_is_public(rpc) && rpc->wire->limit != NULL) {
         rpc->wire->limit(rpc, RPC_PUBLIC_BYTES_MAX);
     }
+
     int rc = rpc_is_public(rpc) ? STI_OK : rpc_context_authenticate(rpc, err);
     if (rc != STI_OK && rpc->other_cluster) {
         return rpc_other_cluster(rpc, err); /* the credentials are not meant for this cluster */
@@ -193,6 +195,7 @@ static int admit(struct rpc_call *rpc, const struct h2_request *request, struct 
 static void rpc_init(struct rpc_api *api, struct rpc_call *rpc, const struct rpc_method *method)
 {
     pthread_mutexattr_t attr;
+
     rpc->api = api;
     rpc->server = rpc->method = method;
     atomic_init(&rpc->refs, 1);
@@ -201,9 +204,11 @@ static void rpc_init(struct rpc_api *api, struct rpc_call *rpc, const struct rpc
     pthread_mutex_init(&rpc->mu, &attr);
     pthread_mutexattr_destroy(&attr);
     (void)atomic_fetch_add(&api->active, 1);
+
     if (method->kind == RPC_LONG_STREAM) {
         (void)atomic_fetch_add(&api->streams, 1);
     }
+
     sti_metric_add(api->calls_in_flight, 1);
     sti_metric_add(rpc_metrics_of(rpc)->open, 1);
 }
@@ -213,6 +218,7 @@ static void rpc_init(struct rpc_api *api, struct rpc_call *rpc, const struct rpc
 static void refuse(struct rpc_call *rpc, int code, const struct sti_err *err)
 {
     struct sti_request *request = &rpc->request;
+
     pthread_mutex_lock(&rpc->mu);
     rpc_finish(rpc, code, err);
     request->principal = request->client_id = request->trace_id = request->peer = "";
@@ -229,14 +235,17 @@ static bool is_routed(const struct rpc_call *rpc)
 void rpc_begin(struct rpc_api *api, struct rpc_call *rpc, const struct h2_request *request)
 {
     struct sti_err err;
+
     sti_err_clear(&err);
     rpc->wire = api->wire;
     rpc_init(api, rpc, rpc_method_of(request->path));
+
     int rc = rpc_context_fill(rpc, request) ? admit(rpc, request, &err) : STI_E_NO_MEMORY;
     if (rc != STI_OK) {
         refuse(rpc, rc, &err);
         return;
     }
+
     if (!rpc->wire->reports_lingering && api->auth && !rpc_is_public(rpc)) {
         rpc_watch_credentials(rpc);
     }
@@ -246,6 +255,7 @@ void rpc_begin(struct rpc_api *api, struct rpc_call *rpc, const struct h2_reques
     if (api->links != NULL && rpc->server->closed == rpc_job_notify) {
         rpc_links_dismiss_if_unready(rpc);
     }
+
     if (rpc->method->payload) {
         rpc->wire->read(rpc);
     } else {
@@ -258,10 +268,12 @@ void rpc_begin_nested(struct rpc_api *api, struct rpc_call *rpc, const struct rp
                       const struct sti_request *client, uint64_t address, bool despite_drain)
 {
     struct sti_err err;
+
     sti_err_clear(&err);
     rpc->nested = true;
     rpc_init(api, rpc, method);
     net_claim_pin(&rpc->claim, method->changes); /* its request has already arrived */
+
     int rc = rpc_context_copy(rpc, client) ? STI_OK : STI_E_NO_MEMORY;
     if (rc == STI_OK) {
         rc = atomic_load(&api->draining) && !despite_drain ? rpc_shutting_down(api, &err)
@@ -280,15 +292,18 @@ static bool payload_take(struct rpc_payload *payload, const struct sti_slice *sl
         payload->whole = slices[0];
         return true;
     }
+
     payload->scattered = count == 0 ? NULL : malloc(count * sizeof *slices);
     if (payload->scattered != NULL) {
         memcpy(payload->scattered, slices, count * sizeof *slices);
         return true;
     }
+
     for (size_t i = 0; i < count; i++) {
         struct sti_slice slice = slices[i];
         sti_slice_release(&slice);
     }
+
     payload->count = 0;
     return count == 0;
 }
@@ -313,6 +328,7 @@ static int payload_charge(struct rpc_call *rpc, struct sti_err *err)
     if (rpc->wire->charge != NULL) {
         return STI_OK;
     }
+
     rpc->payload.account = rpc->arena.account;
     pool_force(rpc->payload.account, len);
     return rpc->method->payload ? net_arena_check(&rpc->arena, 0, err) : STI_OK;
@@ -329,12 +345,15 @@ void rpc_received(struct rpc_call *rpc, const struct sti_slice *slices, size_t c
 {
     const struct rpc_method *server = rpc->server;
     struct sti_err err;
+
     sti_metric_add(rpc_metrics_of(rpc)->received_bytes, sti_slices_len(slices, count));
     net_claim_touch(&rpc->claim);
+
     if (!payload_take(&rpc->payload, slices, count)) {
         rpc_cut(rpc, STI_E_NO_MEMORY, NULL);
         return;
     }
+
     int rc = payload_charge(rpc, &err);
     if (server->received != NULL) {
         server->received(rpc);
@@ -346,6 +365,7 @@ void rpc_received(struct rpc_call *rpc, const struct sti_slice *slices, size_t c
         net_claim_pin(&rpc->claim, rpc->method->changes);
         rpc_ref(rpc);
         rpc_ref(rpc); /* keeps the arena until the handler has returned */
+
         if (server->handle != rpc_produce_handle || rpc_conn_order_enter(rpc)) {
             server->handle(rpc);
         }
@@ -365,6 +385,7 @@ void rpc_sent(struct rpc_call *rpc)
 static void interrupt(struct rpc_call *rpc, const struct sti_err *err)
 {
     struct sti_err reason = *err;
+
     /* Earlier messages of the call may have had an effect. */
     if (rpc->method->handle == rpc_produce_stream_handle || rpc->handled) {
         reason.traits |= STI_TRAIT_INDEFINITE;
@@ -392,17 +413,21 @@ void rpc_closed(struct rpc_call *rpc)
     if (rpc->watched) {
         rpc_unwatch_credentials(rpc);
     }
+
     pthread_mutex_lock(&rpc->mu);
     rpc->closed = true;
     __atomic_store_n(&rpc->request.cancelled, 1, __ATOMIC_RELAXED);
+
     if (!rpc->finished && !rpc->handled && method->payload) { /* its message never arrived */
         rpc_metrics_count(rpc, STI_E_CANCELLED, 0);
     } else if (rpc->responded_us != 0) {
         sti_histogram_record(rpc_metrics_of(rpc)->send_us,
                              sti_now_us(rpc->api->host) - rpc->responded_us);
     }
+
     rpc_client_close(rpc);
     pthread_mutex_unlock(&rpc->mu);
+
     if (rpc->server->closed != NULL && (rpc->handled || !method->payload)) {
         rpc->server->closed(rpc);
     }

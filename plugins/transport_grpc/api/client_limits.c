@@ -37,6 +37,7 @@ void rpc_clients_init(struct rpc_api *api)
     const struct sti_host *host = api->host;
     struct net_named_pool *pools = api->claims.pools, *calls = &pools[NET_CLAIM_CALLS];
     struct net_named_pool *waiting = &pools[NET_CLAIM_WAITING], *public = &pools[NET_CLAIM_PUBLIC];
+
     net_claims_init(&api->claims);
     net_unread_init(&pools[NET_CLAIM_UNREAD], host,
                     (uint64_t)api->conf->unread_bytes_per_client_max);
@@ -44,6 +45,7 @@ void rpc_clients_init(struct rpc_api *api)
                    host->instance);
     (void)snprintf(waiting->option, sizeof waiting->option, "half of %.140s", calls->option);
     (void)snprintf(public->option, sizeof public->option, "a part of %.140s", calls->option);
+
     uint64_t total = (uint64_t)api->conf->calls_in_flight_max;
     pool_init_shared(&calls->pool, host,
                      &(struct pool_limits){.resource = "calls",
@@ -100,20 +102,25 @@ static int open_account(struct rpc_call *rpc, struct sti_err *err)
 {
     struct rpc_api *api = rpc->api;
     uint64_t key = rpc_is_public(rpc) ? ~rpc->client_key : rpc->client_key; /* two accounts */
+
     struct pool_account *account = account_of(rpc, key);
     if (account == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a call");
     }
+
     rpc->arena.account = account;
     rpc->arena.unchecked = api->auth && rpc_is_public(rpc);
+
     int rc = net_arena_check(&rpc->arena, rpc->arena.spent + rpc->wire->call_bytes, err);
     if (rc != STI_OK) {
         rpc->arena.account = NULL;
         pool_close(account);
         return rc;
     }
+
     net_arena_set_account(&rpc->arena, account, rpc->wire->call_bytes);
     rpc->admitted = net_arena_mark(&rpc->arena);
+
     if (rpc->wire->charge != NULL) {
         rpc->wire->charge(rpc, account, key);
     }
@@ -128,21 +135,25 @@ static void ref_displaced(struct net_claim *claim)
 int rpc_client_enter(struct rpc_call *rpc, uint64_t address, struct sti_err *err)
 {
     struct rpc_api *api = rpc->api;
+
     rpc->client_key = api->auth ? net_client_key(rpc->request.principal, address) : address;
     int rc = open_account(rpc, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     struct net_arrival arrival = {.request = &rpc->request,
                                   .key = rpc->client_key,
                                   .is_public = api->auth && rpc_is_public(rpc),
                                   .ref = ref_displaced};
     rc = net_claim_enter(&api->claims, &rpc->claim, &arrival, err);
+
     if (arrival.displaced != NULL) {
         struct rpc_call *victim = STI_CONTAINER_OF(arrival.displaced, struct rpc_call, claim);
         rpc_cut(victim, STI_E_THROTTLED, err);
         rpc_unref(victim);
     }
+
     return rc;
 }
 
@@ -162,6 +173,7 @@ void rpc_client_close(struct rpc_call *rpc)
     if (rpc->claim.client == NULL) {
         return;
     }
+
     uncharge(rpc, rpc->claim.unread.bytes);
     if (rpc->method->kind == RPC_UNARY && atomic_load(&rpc->refs) == 1) {
         net_claim_leave(&rpc->claim); /* nothing works on the call any more */
@@ -179,6 +191,7 @@ static int lock_if_open(struct rpc_call *rpc, struct sti_err *err)
         return STI_OK;
     }
     pthread_mutex_unlock(&rpc->mu);
+
     (void)sti_err_set(err, STI_E_CANCELLED, "the call has ended");
     return STI_E_CANCELLED;
 }
@@ -188,6 +201,7 @@ int rpc_client_wait(struct rpc_call *rpc, struct sti_err *err)
     if (lock_if_open(rpc, err) != STI_OK) {
         return STI_E_CANCELLED;
     }
+
     int rc = net_claim_wait(&rpc->claim, err);
     pthread_mutex_unlock(&rpc->mu);
     return rc;
@@ -199,17 +213,21 @@ int rpc_client_charge(struct rpc_call *rpc, uint64_t bytes, uint64_t max_bytes, 
     if (lock_if_open(rpc, err) != STI_OK) {
         return STI_E_CANCELLED;
     }
+
     uint64_t before = rpc->claim.unread.bytes;
     STI_ASSERT(before == 0 || rpc->made == made);
     int rc = STI_OK;
+
     if (made && bytes > before) {
         struct net_arena with_response = rpc->arena;
         with_response.message_bytes += before;
         rc = net_arena_check(&with_response, bytes, err);
     }
+
     if (rc == STI_OK) {
         rc = net_unread_charge(&rpc->claim.unread, bytes, max_bytes, err);
     }
+
     if (rc == STI_OK && bytes > before) {
         sti_metric_add(rpc->api->unread_bytes, bytes - before);
         rpc->made = made;

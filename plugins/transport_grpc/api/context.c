@@ -50,8 +50,10 @@ static void copy_traceparent(char *out, size_t out_max, const uint8_t *data, siz
 static void make_trace_id(struct rpc_api *api, char out[RPC_TRACE_ID_MAX + 1])
 {
     uint64_t number = atomic_fetch_add_explicit(&api->trace_number, 1, memory_order_relaxed);
+
     number = siphash_slot(0, &number, sizeof number);
     memcpy(out, api->trace_zero, sizeof api->trace_zero);
+
     for (char *digit = out + sizeof api->trace_zero - 2; number != 0; number >>= 4) {
         *digit-- = "0123456789abcdef"[number & 15u];
     }
@@ -85,6 +87,7 @@ static void credentials_fill(struct rpc_call *rpc, const struct h2_request *from
     const struct h2_header *header = rpc_is_public(rpc) ? NULL : header_of(from, "authorization");
     struct sti_credentials *out = &rpc->credentials;
     size_t scheme_len = sizeof scheme - 1;
+
     *out = (struct sti_credentials){.struct_size = sizeof *out,
                                     .mechanism = header == NULL ? "none" : "unknown",
                                     .identity = "",
@@ -93,6 +96,7 @@ static void credentials_fill(struct rpc_call *rpc, const struct h2_request *from
                                     .connection = from->connection,
                                     .target = rpc->method->label,
                                     .encrypted = from->encrypted};
+
     if (header != NULL && header->value_len >= scheme_len &&
         strncasecmp(header->value, scheme, scheme_len) == 0) {
         out->mechanism = "bearer";
@@ -114,9 +118,11 @@ static bool names_other_cluster(const struct rpc_api *api, const struct h2_reque
 {
     const struct h2_header *header = header_of(from, "x-cluster-id");
     char own[STI_CLUSTER_ID_LEN + 1];
+
     if (header == NULL || header->value_len == 0) {
         return false;
     }
+
     api->host->cluster_id(api->host->ctx, own);
     return own[0] != '\0' &&
            (header->value_len != strlen(own) || memcmp(header->value, own, header->value_len) != 0);
@@ -134,21 +140,26 @@ bool rpc_context_fill(struct rpc_call *rpc, const struct h2_request *from)
 {
     struct rpc_api *api = rpc->api;
     char client[RPC_CLIENT_ID_MAX + 1] = "", trace[RPC_TRACE_ID_MAX + 1] = "";
+
     const struct h2_header *header = header_of(from, "x-client-id");
     if (header != NULL) {
         net_listener_copy_text(client, sizeof client, header->value, header->value_len);
     }
+
     if ((header = header_of(from, "x-trace-id")) != NULL && header->value_len > 0) {
         net_listener_copy_text(trace, sizeof trace, header->value, header->value_len);
     } else if ((header = header_of(from, "traceparent")) != NULL) {
         copy_traceparent(trace, sizeof trace, header->value, header->value_len);
     }
+
     if (trace[0] == '\0') {
         make_trace_id(api, trace);
     }
+
     bool complete = true;
     rpc->other_cluster = names_other_cluster(api, from);
     header = header_of(from, "x-routing");
+
     rpc->routes_itself = header != NULL && header->value_len == strlen("client") &&
                          memcmp(header->value, "client", header->value_len) == 0;
     if (!rpc->routes_itself && (header = header_of(from, "x-node")) != NULL) {
@@ -156,6 +167,7 @@ bool rpc_context_fill(struct rpc_call *rpc, const struct h2_request *from)
         net_listener_copy_text(node, sizeof node, header->value, header->value_len);
         rpc->node = keep(rpc, node, &complete);
     }
+
     rpc->authority =
         keep(rpc, strlen(from->authority) < AUTHORITY_SIZE ? from->authority : "", &complete);
     rpc->request = (struct sti_request){.struct_size = sizeof rpc->request,
@@ -175,6 +187,7 @@ bool rpc_context_fill(struct rpc_call *rpc, const struct h2_request *from)
 bool rpc_context_copy(struct rpc_call *rpc, const struct sti_request *client)
 {
     bool complete = true;
+
     rpc->authority = "";
     rpc->request = (struct sti_request){.struct_size = sizeof rpc->request,
                                         .principal = keep(rpc, client->principal, &complete),
@@ -193,6 +206,7 @@ int rpc_context_authenticate(struct rpc_call *rpc, struct sti_err *err)
 {
     struct rpc_api *api = rpc->api;
     char principal[STI_PRINCIPAL_MAX + 1];
+
     int rc = rpc_broker(api)->authenticate(api->broker.self, &rpc->credentials, principal,
                                            sizeof principal, err);
     if (rc == STI_OK) {
@@ -207,6 +221,7 @@ int rpc_context_recheck(struct rpc_call *rpc, struct sti_err *err)
 {
     struct rpc_api *api = rpc->api;
     char principal[STI_PRINCIPAL_MAX + 1];
+
     if (!api->auth || rpc_is_public(rpc) || rpc->nested ||
         (!atomic_load(&rpc->revoked) &&
          rpc_broker(api)->authenticate(api->broker.self, &rpc->credentials, principal,
@@ -214,6 +229,7 @@ int rpc_context_recheck(struct rpc_call *rpc, struct sti_err *err)
          strcmp(principal, rpc->request.principal) == 0)) {
         return STI_OK;
     }
+
     atomic_store(&rpc->revoked, true);
     return sti_err_set(err, STI_E_UNAUTHENTICATED,
                        "the credentials of %.140s have expired or were revoked: log in again",

@@ -11,6 +11,7 @@ static struct sti_metric *metric_of(struct rpc_api *api, int kind, const char *n
     if (method != NULL) {
         (void)snprintf(labels, sizeof labels, "%s,method=\"%s\"", api->labels, method->label);
     }
+
     return api->host->metric(api->host->ctx, kind, name, method == NULL ? api->labels : labels,
                              help);
 }
@@ -20,15 +21,18 @@ static void method_init(struct rpc_api *api, const struct rpc_method *method,
 {
     const struct sti_host *host = api->host;
     char labels[RPC_LABELS_MAX + 64];
+
     metrics->received_bytes =
         metric_of(api, STI_METRIC_COUNTER, "streamit_grpc_received_bytes_total", method,
                   "Bytes of request messages.");
     metrics->sent_bytes = metric_of(api, STI_METRIC_COUNTER, "streamit_grpc_sent_bytes_total",
                                     method, "Bytes of response messages.");
+
     if (method->kind != RPC_UNARY) {
         metrics->open = metric_of(api, STI_METRIC_GAUGE, "streamit_grpc_streams_open", method,
                                   "Streams that are open");
     }
+
     if (method->kind == RPC_RECORD_STREAM) {
         metrics->received_messages =
             metric_of(api, STI_METRIC_COUNTER, "streamit_grpc_received_messages_total", method,
@@ -37,6 +41,7 @@ static void method_init(struct rpc_api *api, const struct rpc_method *method,
             metric_of(api, STI_METRIC_COUNTER, "streamit_grpc_sent_messages_total", method,
                       "Messages written to streams.");
     }
+
     (void)snprintf(labels, sizeof labels, "%s,method=\"%s\"", api->labels, method->label);
     metrics->latency_us =
         host->histogram(host->ctx, "streamit_grpc_request_duration_seconds", labels,
@@ -54,6 +59,7 @@ void rpc_metrics_init(struct rpc_api *api)
     for (int m = 0; m < RPC_METHODS; m++) {
         method_init(api, &rpc_methods[m], &api->metrics[m]);
     }
+
     api->copied_bytes = metric_of(
         api, STI_METRIC_COUNTER, "streamit_grpc_copied_bytes_total", NULL,
         "Bytes of records copied to encode or decode them; record batches are not copied.");
@@ -96,6 +102,7 @@ static struct sti_metric *requests_of(struct rpc_call *rpc, unsigned number)
 {
     struct rpc_api *api = rpc->api;
     struct sti_metric *_Atomic *requests = &rpc_metrics_of(rpc)->requests[number];
+
     struct sti_metric *metric = atomic_load_explicit(requests, memory_order_acquire);
     if (metric == NULL) {
         char labels[RPC_LABELS_MAX + 128];
@@ -113,11 +120,14 @@ void rpc_metrics_count(struct rpc_call *rpc, int code, uint64_t sent_bytes)
 {
     unsigned number = code <= 0 ? 0u - (unsigned)code : (unsigned)code;
     struct rpc_method_metrics *metrics = rpc_metrics_of(rpc);
+
     if (number >= RPC_CODES) {
         number = (unsigned)-STI_E_INTERNAL;
     }
+
     sti_metric_add(requests_of(rpc, number), 1);
     sti_metric_add(metrics->sent_bytes, sent_bytes);
+
     if (rpc->method->kind == RPC_UNARY) {
         rpc->responded_us = sti_now_us(rpc->api->host);
         sti_histogram_record(metrics->latency_us, rpc->responded_us - rpc->request.received_us);

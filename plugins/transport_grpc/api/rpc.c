@@ -50,14 +50,17 @@ void rpc_unref(struct rpc_call *rpc)
     if (atomic_fetch_sub_explicit(&rpc->refs, 1, memory_order_acq_rel) != 1) {
         return;
     }
+
     struct rpc_api *api = rpc->api;
     const struct rpc_method *method = rpc->method;
+
     if (rpc->claim.client != NULL) {
         net_claim_leave(&rpc->claim);
     }
     if (rpc->watch != NULL) {
         rpc_broker(api)->watch_close(api->broker.self, rpc->watch);
     }
+
     rpc_payload_release(&rpc->payload);
     rpc_response_release(rpc);
     net_arena_fini(&rpc->arena);
@@ -71,6 +74,7 @@ static void turn_run(struct rpc_call *rpc, struct fair_queue *turns)
 {
     uint64_t owner = rpc->fair_task.client_key;
     uint64_t began_us = rpc_work_begin(rpc);
+
     rpc->posted->run(rpc->posted);
     rpc_work_end(rpc, began_us);
     fair_queue_leave(turns, owner);
@@ -129,9 +133,11 @@ void rpc_payload_release(struct rpc_payload *payload)
     if (payload->account != NULL) {
         pool_give(payload->account, rpc_payload_len(payload));
     }
+
     for (size_t i = 0; i < payload->count; i++) {
         sti_slice_release(&slices[i]);
     }
+
     free(payload->scattered);
     *payload = (struct rpc_payload){.count = 0};
 }
@@ -146,6 +152,7 @@ static void response_charge(struct rpc_call *rpc, const struct sti_slice *slices
     for (size_t i = 0; i < count; i++) {
         bytes += slices[i].owner == NULL ? slices[i].len : 0;
     }
+
     if (bytes > TINY_RESPONSE_BYTES) {
         pool_force(rpc->arena.account, bytes);
         (void)atomic_fetch_add(&rpc->response_bytes, bytes);
@@ -173,26 +180,31 @@ static void ending_init(struct ending *e, struct rpc_call *rpc, int code, const 
 {
     const char *trace_id = rpc->request.trace_id;
     size_t n = 0;
+
     e->text[0] = '\0';
     e->arena = (struct net_arena){.blocks = NULL};
     e->trailers[n++] = (struct h2_header){"x-trace-id", trace_id, strlen(trace_id)};
+
     if (code != STI_OK) {
         struct sti_slice packed;
         Streamit__V1__Error *error = rpc_error_new(&e->arena, code, err);
         rpc_error_text(e->text, sizeof e->text, code, err);
         rpc_error_retry(error, rpc->retry_after_ms);
+
         if (error != NULL && rpc->leader_hint != NULL) {
             error->leader_hint = (char *)rpc->leader_hint;
         }
         if (error != NULL) {
             error->other_cluster = rpc->other_cluster && code == STI_E_UNAVAILABLE;
         }
+
         /* Without memory the status is sent without its trailer. */
         if (error != NULL && rpc_pack(&e->arena, &error->base, &packed)) {
             e->trailers[n++] =
                 (struct h2_header){RPC_ERROR_TRAILER, packed.data, (size_t)packed.len};
         }
     }
+
     e->status = (struct h2_status){.code = (int)rpc_grpc_status(code),
                                    .message = e->text,
                                    .trailers = e->trailers,
@@ -202,6 +214,7 @@ static void ending_init(struct ending *e, struct rpc_call *rpc, int code, const 
 void rpc_cut(struct rpc_call *rpc, int code, const struct sti_err *err)
 {
     struct ending ending;
+
     pthread_mutex_lock(&rpc->mu); /* for leader_hint; see trim */
     ending_init(&ending, rpc, code, err);
     rpc->wire->cut(rpc, &ending.status);
@@ -213,18 +226,21 @@ static void finish(struct rpc_call *rpc, struct sti_slice *slices, size_t count,
                    const struct sti_err *err)
 {
     struct ending ending;
+
     pthread_mutex_lock(&rpc->mu);
     rpc->finished = true;
     net_claim_pin(&rpc->claim, false);
     rpc_metrics_count(rpc, code, sti_slices_len(slices, count));
     ending_init(&ending, rpc, code, err);
     response_charge(rpc, slices, count);
+
     if (rpc->wire->finish(rpc, slices, count, &ending.status) != STI_OK) {
         for (size_t i = 0; i < count; i++) {
             sti_slice_release(&slices[i]);
         }
         rpc_cut(rpc, STI_E_NO_MEMORY, NULL);
     }
+
     net_arena_fini(&ending.arena);
     pthread_mutex_unlock(&rpc->mu);
 }
@@ -252,6 +268,7 @@ int rpc_check_response(struct rpc_call *rpc, size_t len, struct sti_err *err)
                            "%s: a response of %zu bytes exceeds a 16th of memory_bytes_max",
                            rpc->method->label, len);
     }
+
     return len <= TINY_RESPONSE_BYTES ? STI_OK
                                       : net_arena_check(&rpc->arena, RESPONSE_COPIES * len, err);
 }
@@ -269,6 +286,7 @@ void rpc_respond(struct rpc_call *rpc, const ProtobufCMessage *message)
 {
     struct sti_slice packed;
     struct sti_err err;
+
     int rc = rpc->method->changes ? STI_OK /* the outcome of a change is always reported */
                                   : rpc_charge(rpc, message, &err);
     if (rc != STI_OK) {
@@ -283,6 +301,7 @@ void rpc_respond(struct rpc_call *rpc, const ProtobufCMessage *message)
 void rpc_stream_end(struct rpc_call *rpc, int code, const struct sti_err *err)
 {
     rpc_delayed_remove(rpc);
+
     pthread_mutex_lock(&rpc->mu);
     bool open = !rpc->finished;
     if (open && rpc->closed) { /* the client is gone */
@@ -292,6 +311,7 @@ void rpc_stream_end(struct rpc_call *rpc, int code, const struct sti_err *err)
         rpc_finish(rpc, code, err);
     }
     pthread_mutex_unlock(&rpc->mu);
+
     if (open) {
         rpc_unref(rpc);
     }
@@ -307,6 +327,7 @@ static void count_sent(struct rpc_call *rpc, uint64_t len)
 int rpc_send(struct rpc_call *rpc, struct sti_slice *slices, size_t count)
 {
     uint64_t len = sti_slices_len(slices, count);
+
     response_charge(rpc, slices, count);
     int rc = rpc->wire->send(rpc, slices, count);
     if (rc != STI_OK) {
@@ -315,6 +336,7 @@ int rpc_send(struct rpc_call *rpc, struct sti_slice *slices, size_t count)
         }
         return rc;
     }
+
     count_sent(rpc, len);
     return STI_OK;
 }
@@ -326,6 +348,7 @@ bool rpc_pack(struct net_arena *arena, const ProtobufCMessage *message, struct s
     if (bytes == NULL) {
         return false;
     }
+
     *out = sti_slice_borrow(bytes, protobuf_c_message_pack(message, bytes));
     return true;
 }
@@ -342,10 +365,12 @@ void *rpc_list_add(struct rpc_list *list, size_t size)
         list->rows = rows;
         list->capacity = list->capacity * 2 + 4;
     }
+
     void *row = rows == NULL ? NULL : net_arena_alloc(list->arena, 1, size);
     if (row != NULL) {
         rows[list->count++] = row;
     }
+
     list->no_memory |= row == NULL;
     return row;
 }
@@ -357,6 +382,7 @@ char *rpc_list_text(struct rpc_list *list, const char *text)
     if (copy != NULL) {
         rpc_text_repair((uint8_t *)copy, len);
     }
+
     list->no_memory |= copy == NULL;
     return copy;
 }
@@ -369,20 +395,24 @@ static void *unpack(struct net_arena *arena, const struct rpc_payload *payload,
     const struct sti_slice *spans = rpc_payload_slices(payload);
     size_t count = payload->count;
     uint64_t len = sti_slices_len(spans, count);
+
     if (count == 0) {
         (void)sti_err_set(err, STI_E_INVALID_ARGUMENT, "the call carries no request message");
         return NULL;
     }
+
     unsigned max = public ? RPC_PUBLIC_BYTES_MAX : SMALL_REQUEST_BYTES_MAX;
     if (len > max) {
         (void)sti_err_set(err, STI_E_MESSAGE_TOO_LARGE, "%s: %llu bytes, at most %u",
                           type->short_name, (unsigned long long)len, max);
         return NULL;
     }
+
     size_t fields_max = public ? RPC_PUBLIC_FIELDS_MAX : REQUEST_FIELDS_MAX;
     if (net_arena_check(arena, len + MIN(len / 2, fields_max) * FIELD_BYTES, err) != STI_OK) {
         return NULL;
     }
+
     const uint8_t *data = spans[0].data;
     if (count != 1) {
         uint8_t *copy = net_arena_alloc_raw(arena, (size_t)len);
@@ -393,14 +423,17 @@ static void *unpack(struct net_arena *arena, const struct rpc_payload *payload,
         }
         data = copy;
     }
+
     if (rpc_wire_check(type, data, (size_t)len, fields_max, err) != STI_OK) {
         return NULL;
     }
+
     ProtobufCAllocator allocator = rpc_arena_allocator(arena);
     void *message = protobuf_c_message_unpack(type, &allocator, (size_t)len, data);
     if (message == NULL) {
         (void)sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: it is malformed", type->short_name);
     }
+
     return message;
 }
 
@@ -408,8 +441,10 @@ void *rpc_unpack_message(struct rpc_call *rpc, struct net_arena *arena,
                          const ProtobufCMessageDescriptor *type, struct sti_err *err)
 {
     void *message = unpack(arena, &rpc->payload, type, rpc_is_public(rpc), err);
+
     rpc_payload_release(&rpc->payload); /* protobuf-c has copied everything */
     arena->message_bytes = 0;
+
     if (message == NULL) {
         rpc_metrics_refused(rpc->api, err->code);
     }
@@ -419,6 +454,7 @@ void *rpc_unpack_message(struct rpc_call *rpc, struct net_arena *arena,
 void *rpc_unpack(struct rpc_call *rpc, const ProtobufCMessageDescriptor *type)
 {
     struct sti_err err;
+
     sti_err_clear(&err);
     void *message = rpc_unpack_message(rpc, &rpc->arena, type, &err);
     if (message == NULL) {

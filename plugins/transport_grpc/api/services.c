@@ -16,29 +16,35 @@ int rpc_new(const struct sti_host *host, const struct rpc_conf *conf, const stru
             struct rpc_api **out, struct sti_err *err)
 {
     struct rpc_api *api = calloc(1, sizeof *api);
+
     *out = NULL;
     if (api == NULL || (api->sweeping = sti_work_new()) == NULL) {
         free(api);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a listener");
     }
+
     api->host = host;
     api->conf = conf;
     api->wire = wire;
+
     int rc = rpc_watches_new(api, err);
     if (rc != STI_OK) {
         sti_work_free(api->sweeping);
         free(api);
         return rc;
     }
+
     net_memory_init(&api->memory, host, conf->memory_bytes_max);
     rpc_clients_init(api);
     pthread_mutex_init(&api->wait_mu, NULL);
     fair_queue_init_cpu(&api->fair_queue, host);
     api->large = &api->fair_queue;
     pthread_cond_init(&api->wait_cond, NULL);
+
     for (unsigned i = 0; i < RPC_SHARDS; i++) {
         pthread_mutex_init(&api->shards[i].mu, NULL);
     }
+
     *out = api;
     return STI_OK;
 }
@@ -49,6 +55,7 @@ void rpc_free(struct rpc_api *api)
     for (unsigned i = 0; i < RPC_SHARDS; i++) {
         pthread_mutex_destroy(&api->shards[i].mu);
     }
+
     pthread_cond_destroy(&api->wait_cond);
     fair_queue_fini(&api->fair_queue);
     pthread_mutex_destroy(&api->wait_mu);
@@ -119,15 +126,19 @@ int rpc_start(struct rpc_api *api, struct sti_err *err)
     int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
                         &api->broker, err);
     struct sti_binding provider;
+
     if (host->bind(host->ctx, LARGE_BATCHES_ID, NULL, LARGE_BATCHES_MAJOR, 0, &provider, NULL) ==
         STI_OK) {
         api->large = ((const struct large_batches *)provider.vtable)->queue(provider.self);
     }
+
     host->each(host->ctx, STI_AUTH_ID, on_auth, api);
     api->sweep.task.run = sweep_run;
+
     if (rc == STI_OK && api->auth) {
         rc = rpc_broker(api)->offer(api->broker.self, offers(&api), err);
     }
+
     if (rc == STI_OK) {
         unsigned long long random;
         host->random(host->ctx, &random, sizeof random);
@@ -135,6 +146,7 @@ int rpc_start(struct rpc_api *api, struct sti_err *err)
         rpc_metrics_init(api);
         rpc_advertised_init(api);
     }
+
     return rc;
 }
 
@@ -144,16 +156,19 @@ void rpc_listening(struct rpc_api *api, int port)
     const struct sti_host *host = api->host;
     char address[320];
     struct sti_err err;
+
     address_format(address, sizeof address, conf->host, port);
     int advertised = conf->advertised_port > 0 ? (int)conf->advertised_port : port;
     atomic_store(&api->advertised_port, advertised);
     sweep_arm(api);
     rpc_clients_publish(api);
+
     if (host->node->cluster_count > 0 && rpc_links_start(api, &err) != STI_OK) {
         sti_log(host, STI_LOG_WARN, "forwarding_off",
                 "this listener forwards no calls, so clients must find the leaders by themselves",
                 STI_F_STR("error", err.msg));
     }
+
     net_listener_announce(host, &api->broker, address, api->advertised_host, advertised);
     sti_log(host, STI_LOG_INFO, "listening", "ready for gRPC clients",
             STI_F_STR("address", address), STI_F_STR("advertised_host", api->advertised_host),
@@ -169,6 +184,7 @@ static int endpoint(void *self, struct sti_endpoint *out, struct sti_err *err)
     if (port == 0) {
         return sti_err_set(err, STI_E_PRECONDITION, "%s has not started", api->host->instance);
     }
+
     bool dialed = api->advertise_dialed && api->broker.vtable->minor >= STI_BROKER_MINOR_DIALED;
     out->host = dialed ? "" : api->advertised_host;
     out->port = port;
@@ -199,13 +215,16 @@ void rpc_active_drop(struct rpc_api *api, const struct rpc_method *method)
 {
     sti_metric_sub(api->calls_in_flight, 1);
     sti_metric_sub(api->metrics[method - rpc_methods].open, 1);
+
     if (method->kind == RPC_LONG_STREAM) {
         (void)atomic_fetch_sub(&api->streams, 1);
     }
+
     if (!atomic_load(&api->waiting)) {
         (void)atomic_fetch_sub(&api->active, 1);
         return;
     }
+
     pthread_mutex_lock(&api->wait_mu);
     (void)atomic_fetch_sub(&api->active, 1);
     pthread_cond_broadcast(&api->wait_cond);
@@ -217,8 +236,10 @@ void rpc_active_drop(struct rpc_api *api, const struct rpc_method *method)
 static bool wait_for(struct rpc_api *api, bool streams_too, uint64_t until_us)
 {
     bool ok = false;
+
     pthread_mutex_lock(&api->wait_mu);
     atomic_store(&api->waiting, true);
+
     for (;;) {
         ok = atomic_load(&api->active) <= (streams_too ? 0 : atomic_load(&api->streams));
         if (ok || sti_now_us(api->host) >= until_us) {
@@ -227,6 +248,7 @@ static bool wait_for(struct rpc_api *api, bool streams_too, uint64_t until_us)
         struct timespec ts = timespec_in_ms(CLOCK_MONOTONIC, WAIT_SLICE_MS);
         (void)pthread_cond_clockwait(&api->wait_cond, &api->wait_mu, CLOCK_MONOTONIC, &ts);
     }
+
     atomic_store(&api->waiting, false);
     pthread_mutex_unlock(&api->wait_mu);
     return ok;
@@ -252,10 +274,12 @@ int rpc_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct rpc_api *api = *(struct rpc_api **)self;
     uint64_t now_us = sti_now_us(api->host);
+
     atomic_store(&api->draining, true);
     rpc_watches_notify(api);
     rpc_delayed_each(api, drain);
     deadline_ms /= RPC_STOP_PART;
+
     if (!wait_for(api, false, now_us + (uint64_t)deadline_ms * 500u)) {
         rpc_delayed_each(api, cut);
     }
@@ -263,18 +287,22 @@ int rpc_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
         return sti_err_set(err, STI_E_TIMED_OUT, "%u calls were not answered within %u ms",
                            atomic_load(&api->active) - atomic_load(&api->streams), deadline_ms);
     }
+
     return STI_OK;
 }
 
 void rpc_end(struct rpc_api *api)
 {
     atomic_store(&api->draining, true);
+
     pthread_mutex_lock(&api->wait_mu);
     atomic_store(&api->ended, true);
+
     if (api->host->timer_cancel(api->host->ctx, &api->sweep)) {
         sti_work_end(api->sweeping);
     }
     pthread_mutex_unlock(&api->wait_mu);
+
     rpc_clients_unpublish(api);
     rpc_watches_end(api);
     rpc_links_stop(api);

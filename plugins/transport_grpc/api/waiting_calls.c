@@ -29,10 +29,12 @@ static void list_each(struct rpc_shard *shard, struct list *list, size_t node_po
                       void (*visit)(struct rpc_call *rpc))
 {
     size_t count = 0, n = 0;
+
     pthread_mutex_lock(&shard->mu);
     for (struct list_node *node = list_first(list); node != NULL; node = list_next(list, node)) {
         count++;
     }
+
     /* Without memory no call is visited. Fetches then end by their own max_wait. */
     struct rpc_call **rpcs = count == 0 ? NULL : (struct rpc_call **)calloc(count, sizeof(void *));
     for (struct list_node *node = list_first(list); rpcs != NULL && n < count;
@@ -41,6 +43,7 @@ static void list_each(struct rpc_shard *shard, struct list *list, size_t node_po
         rpc_ref(rpcs[n++]);
     }
     pthread_mutex_unlock(&shard->mu);
+
     for (size_t i = 0; i < n; i++) {
         visit(rpcs[i]);
         rpc_unref(rpcs[i]);

@@ -37,9 +37,11 @@ void grpccore_call_free(struct grpccore_call *call)
     grpc_byte_buffer_destroy(call->last);
     grpc_metadata_array_destroy(&call->metadata);
     grpc_call_details_destroy(&call->details);
+
     if (call->call != NULL) {
         grpc_call_unref(call->call);
     }
+
     pthread_mutex_destroy(&call->mu);
     free(call);
 }
@@ -51,6 +53,7 @@ void grpccore_call_settle(struct grpccore_call *call)
     bool closed = call->gone && call->pending == 0 && !call->closed;
     call->closed = call->closed || closed;
     pthread_mutex_unlock(&call->mu);
+
     if (closed) {
         rpc_closed(&call->rpc);
     }
@@ -63,6 +66,7 @@ static void start(struct grpccore_call *call, const grpc_op *ops, size_t count,
     *tag = (struct grpccore_tag){.fn = fn, .call = call};
     call->pending++;
     grpccore_thread_release(tag);
+
     grpc_call_error rc = grpc_call_start_batch(call->call, ops, count, tag, NULL);
     if (rc != GRPC_CALL_OK) { /* a bug: the call ends without this batch */
         call->pending--;
@@ -77,6 +81,7 @@ static void on_done(struct grpccore_tag *tag, bool ok)
 {
     struct grpccore_call *call = tag->call;
     (void)ok;
+
     pthread_mutex_lock(&call->mu);
     call->gone = call->gone || tag == call->close_tag;
     pthread_mutex_unlock(&call->mu);
@@ -87,6 +92,7 @@ static void on_done(struct grpccore_tag *tag, bool ok)
 static grpc_op close_op(struct grpccore_call *call, const struct grpccore_tag *tag)
 {
     grpc_op op;
+
     memset(&op, 0, sizeof op);
     op.op = GRPC_OP_RECV_CLOSE_ON_SERVER;
     op.data.recv_close_on_server.cancelled = &call->cancelled;
@@ -117,10 +123,12 @@ static void deliver(struct grpccore_call *call, grpc_byte_buffer *buffer)
     grpc_byte_buffer_reader reader;
     grpc_slice *slice;
     size_t n = 0;
+
     if (buffer == NULL) {
         rpc_received(&call->rpc, NULL, 0);
         return;
     }
+
     size_t count = buffer->data.raw.slice_buffer.count;
     struct message *message = malloc(sizeof *message + (count + 1) * sizeof message->slices[0]);
     bool compressed = buffer->data.raw.compression != GRPC_COMPRESS_NONE;
@@ -134,16 +142,20 @@ static void deliver(struct grpccore_call *call, grpc_byte_buffer *buffer)
         grpc_byte_buffer_destroy(buffer);
         return;
     }
+
     sti_shared_init(&message->shared, message_last);
     message->buffer = buffer;
+
     while (n < count && grpc_byte_buffer_reader_peek(&reader, &slice) != 0) {
         message->slices[n++] = sti_shared_slice(&message->shared, GRPC_SLICE_START_PTR(*slice),
                                                 GRPC_SLICE_LENGTH(*slice));
     }
+
     grpc_byte_buffer_reader_destroy(&reader);
     if (n == 0) { /* an empty message */
         message->slices[n++] = sti_shared_slice(&message->shared, "", 0);
     }
+
     rpc_received(&call->rpc, message->slices, n);
     sti_shared_unref(&message->shared);
 }
@@ -153,6 +165,7 @@ static void on_read(struct grpccore_tag *tag, bool ok)
     struct grpccore_call *call = tag->call;
     grpc_byte_buffer *buffer = call->received;
     (void)ok;
+
     call->received = NULL;
     deliver(call, buffer);
     grpccore_call_settle(call);
@@ -162,9 +175,11 @@ static void wire_read(struct rpc_call *rpc)
 {
     struct grpccore_call *call = (struct grpccore_call *)(void *)rpc;
     grpc_op op;
+
     memset(&op, 0, sizeof op);
     op.op = GRPC_OP_RECV_MESSAGE;
     op.data.recv_message.recv_message = &call->received;
+
     pthread_mutex_lock(&call->mu);
     if (call->received != NULL) { /* it came with the call: grpccore_call_arrived hands it over */
         call->read_wanted = true;
@@ -181,6 +196,7 @@ void grpccore_call_arrived(struct grpccore_call *call)
         call->received = NULL;
         deliver(call, buffer);
     }
+
     pthread_mutex_lock(&call->mu);
     if (call->close_tag == NULL) {
         grpc_op op = close_op(call, &call->tag_close);
@@ -204,6 +220,7 @@ static grpc_byte_buffer *buffer_of(struct sti_slice *slices, size_t count)
     if (count > SLICES_INLINE && (all = malloc(count * sizeof *all)) == NULL) {
         return NULL;
     }
+
     for (size_t i = 0; i < count; i++) {
         struct sti_slice *slice = &slices[i];
         all[i] = slice->owner == NULL
@@ -211,10 +228,12 @@ static grpc_byte_buffer *buffer_of(struct sti_slice *slices, size_t count)
                      : grpc_slice_new_with_user_data((void *)(uintptr_t)slice->data,
                                                      (size_t)slice->len, slice_unref, slice->owner);
     }
+
     grpc_byte_buffer *buffer = grpc_raw_byte_buffer_create(all, count);
     for (size_t i = 0; i < count; i++) {
         grpc_slice_unref(all[i]);
     }
+
     if (all != some) {
         free(all);
     }
@@ -227,6 +246,7 @@ static size_t metadata_op(struct grpccore_call *call, grpc_op *op)
     if (call->metadata_sent) {
         return 0;
     }
+
     call->metadata_sent = true;
     op->op = GRPC_OP_SEND_INITIAL_METADATA;
     return 1;
@@ -236,7 +256,9 @@ static void wire_open(struct rpc_call *rpc)
 {
     struct grpccore_call *call = (struct grpccore_call *)(void *)rpc;
     grpc_op op;
+
     memset(&op, 0, sizeof op);
+
     pthread_mutex_lock(&call->mu);
     if (!call->closed && metadata_op(call, &op) > 0) {
         start(call, &op, 1, &call->tag_open, on_done);
@@ -247,8 +269,10 @@ static void wire_open(struct rpc_call *rpc)
 static void on_sent(struct grpccore_tag *tag, bool ok)
 {
     struct grpccore_call *call = tag->call;
+
     grpc_byte_buffer_destroy(call->sending);
     call->sending = NULL;
+
     if (ok) {
         rpc_sent(&call->rpc);
     }
@@ -260,10 +284,13 @@ static int wire_send(struct rpc_call *rpc, struct sti_slice *slices, size_t coun
     struct grpccore_call *call = (struct grpccore_call *)(void *)rpc;
     grpc_byte_buffer *buffer = buffer_of(slices, count);
     grpc_op ops[2];
+
     if (buffer == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     memset(ops, 0, sizeof ops);
+
     pthread_mutex_lock(&call->mu);
     bool open = !call->closed && !call->finished;
     if (open) {
@@ -273,6 +300,7 @@ static int wire_send(struct rpc_call *rpc, struct sti_slice *slices, size_t coun
         start(call, ops, n, &call->tag_send, on_sent);
     }
     pthread_mutex_unlock(&call->mu);
+
     if (!open) {
         grpc_byte_buffer_destroy(buffer);
     }
@@ -287,28 +315,35 @@ static void finish(struct grpccore_call *call, grpc_byte_buffer *last,
     grpc_metadata trailers[TRAILERS_MAX];
     grpc_slice details = grpc_slice_from_copied_string(status->message);
     size_t count = 0;
+
     memset(ops, 0, sizeof ops);
     memset(trailers, 0, sizeof trailers);
+
     for (; count < status->trailer_count && count < TRAILERS_MAX; count++) {
         const struct h2_header *trailer = &status->trailers[count];
         trailers[count].key = grpc_slice_from_copied_string(trailer->name);
         trailers[count].value = grpc_slice_from_copied_buffer(trailer->value, trailer->value_len);
     }
+
     size_t n = metadata_op(call, ops);
     if (last != NULL) {
         ops[n].op = GRPC_OP_SEND_MESSAGE;
         ops[n++].data.send_message.send_message = call->last = last;
     }
+
     ops[n].op = GRPC_OP_SEND_STATUS_FROM_SERVER;
     ops[n].data.send_status_from_server.status = (grpc_status_code)status->code;
     ops[n].data.send_status_from_server.status_details = &details;
     ops[n].data.send_status_from_server.trailing_metadata = trailers;
     ops[n++].data.send_status_from_server.trailing_metadata_count = count;
+
     if (call->close_tag == NULL) {
         ops[n++] = close_op(call, &call->tag_finish);
     }
+
     start(call, ops, n, &call->tag_finish, on_done);
     grpc_slice_unref(details);
+
     for (size_t i = 0; i < count; i++) {
         grpc_slice_unref(trailers[i].key);
         grpc_slice_unref(trailers[i].value);
@@ -323,13 +358,16 @@ static int wire_finish(struct rpc_call *rpc, struct sti_slice *slices, size_t co
     if (count > 0 && last == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     pthread_mutex_lock(&call->mu);
     bool open = !call->closed && !call->finished;
     call->finished = true;
+
     if (open) {
         finish(call, last, status);
     }
     pthread_mutex_unlock(&call->mu);
+
     if (!open) {
         grpc_byte_buffer_destroy(last);
     }

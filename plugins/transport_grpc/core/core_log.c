@@ -19,7 +19,9 @@ static void core_log(gpr_log_func_args *args)
                 : args->severity == GPR_LOG_SEVERITY_INFO ? STI_LOG_INFO
                                                           : STI_LOG_DEBUG;
     const char *slash = strrchr(args->file, '/');
+
     pthread_mutex_lock(&mu);
+
     /* This line is all that gRPC reports of a failed handshake: no address, no listener. */
     if (log_tls != NULL && strstr(args->message, "Handshake failed") == args->message) {
         tls_refused(log_tls, NULL, NULL, args->message);

@@ -18,6 +18,7 @@ static int refuse_crl(struct sti_err *err)
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     const struct tls_conf *tls = &((const struct rpc_conf *)conf)->tls;
+
     *self = NULL;
     if (tls->mode == TLS_ACCEPT) {
         return sti_err_set(err, STI_E_CONFIG,
@@ -27,25 +28,31 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     if (tls_has_crl(tls)) {
         return refuse_crl(err);
     }
+
     struct grpccore_transport *t = calloc(1, sizeof *t);
     if (t == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
     }
+
     t->host = host;
     t->conf = conf;
+
     int rc = tls_new(host, tls, TLS_PORT_GRPC, &t->tls, err);
     if (rc == STI_OK) {
         rc = rpc_new(host, conf, &grpccore_wire, &t->api, err);
     }
+
     if (rc != STI_OK) {
         tls_free(t->tls);
         free(t);
         return rc;
     }
+
     pthread_mutex_init(&t->poll_mu, NULL);
     for (unsigned i = 0; i < GRPCCORE_ORDERS; i++) {
         pthread_mutex_init(&t->orders[i], NULL);
     }
+
     *self = t;
     return STI_OK;
 }
@@ -63,6 +70,7 @@ static void destroy(void *self)
     for (unsigned i = 0; i < GRPCCORE_ORDERS; i++) {
         pthread_mutex_destroy(&t->orders[i]);
     }
+
     pthread_mutex_destroy(&t->poll_mu);
     tls_free(t->tls);
     rpc_free(t->api);

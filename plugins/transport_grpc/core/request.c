@@ -16,9 +16,11 @@ void grpccore_peer_of(grpc_call *call, char out[GRPCCORE_PEER_MAX + 1])
     char *peer = grpc_call_get_peer(call);
     const char *from = peer == NULL ? "" : peer;
     size_t n = 0;
+
     if (strncmp(from, "ipv4:", 5) == 0 || strncmp(from, "ipv6:", 5) == 0) {
         from += 5;
     }
+
     while (*from != '\0' && n < GRPCCORE_PEER_MAX) {
         if (strncmp(from, "%5B", 3) == 0 || strncmp(from, "%5D", 3) == 0) {
             out[n++] = from[2] == 'B' ? '[' : ']';
@@ -27,6 +29,7 @@ void grpccore_peer_of(grpc_call *call, char out[GRPCCORE_PEER_MAX + 1])
             out[n++] = *from++;
         }
     }
+
     out[n] = '\0';
     gpr_free(peer);
 }
@@ -50,9 +53,11 @@ static uint64_t deadline_us(const struct grpccore_call *call)
         GPR_CLOCK_MONOTONIC);
     gpr_timespec left = gpr_time_sub(at, gpr_now(GPR_CLOCK_MONOTONIC));
     uint64_t now_us = sti_now_us(call->t->host);
+
     if (gpr_time_cmp(at, gpr_inf_future(GPR_CLOCK_MONOTONIC)) == 0 || left.tv_sec > 365 * 86400) {
         return UINT64_MAX;
     }
+
     return left.tv_sec < 0
                ? now_us
                : now_us + (uint64_t)left.tv_sec * 1000000u + (uint64_t)left.tv_nsec / 1000u;
@@ -87,9 +92,11 @@ bool grpccore_call_begin(struct grpccore_call *call, const char *peer, uint64_t 
     struct h2_header headers[HEADERS_MAX];
     char path[TEXT_MAX], authority[TEXT_MAX];
     struct tls_names names;
+
     if (!grpccore_certificate_names(call, peer, &names)) {
         return false;
     }
+
     copy_text(path, call->details.method);
     copy_text(authority, call->details.host);
     struct h2_request request = {

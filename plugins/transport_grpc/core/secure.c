@@ -28,9 +28,11 @@ grpc_server_credentials *grpccore_credentials(struct grpccore_transport *t)
         [TLS_OFF] = GRPC_SSL_DONT_REQUEST_CLIENT_CERTIFICATE,
         [TLS_ACCEPT] = GRPC_SSL_REQUEST_CLIENT_CERTIFICATE_AND_VERIFY,
         [TLS_REQUIRE] = GRPC_SSL_REQUEST_AND_REQUIRE_CLIENT_CERTIFICATE_AND_VERIFY};
+
     if (t->tls == NULL) {
         return grpc_insecure_server_credentials_create();
     }
+
     return grpc_ssl_server_credentials_create_with_options(
         grpc_ssl_server_credentials_create_options_using_config_fetcher(
             requests[t->conf->tls.client_certificate], fetch, t));
@@ -46,23 +48,28 @@ bool grpccore_certificate_names(const struct grpccore_call *call, const char *pe
                                 struct tls_names *out)
 {
     static const char why[] = "the certificate " TLS_BAD_NAME;
+
     out->name[0] = out->subject[0] = '\0';
     if (call->t->tls == NULL) {
         return true;
     }
+
     grpc_auth_context *context = grpc_call_auth_context(call->call);
     const grpc_auth_property *name = property(context, GRPC_X509_CN_PROPERTY_NAME);
     if (name == NULL || name->value_length == 0) {
         name = property(context, GRPC_PEER_DNS_PROPERTY_NAME);
     }
+
     if (name != NULL && tls_name_valid(name->value, name->value_length)) {
         memcpy(out->name, name->value, name->value_length);
         out->name[name->value_length] = '\0';
     }
+
     const grpc_auth_property *pem = property(context, GRPC_X509_PEM_CERT_PROPERTY_NAME);
     bool ok = pem == NULL || (out->name[0] != '\0' &&
                               tls_subject_of_pem(pem->value, pem->value_length, out->subject));
     grpc_auth_context_release(context);
+
     if (!ok) {
         tls_refused(call->t->tls, peer, NULL, why);
         (void)grpc_call_cancel_with_status(call->call, GRPC_STATUS_UNAUTHENTICATED, why, NULL);

@@ -51,6 +51,7 @@ static grpc_server *server_new(const struct grpccore_transport *t)
     const struct rpc_conf *conf = t->conf;
     struct args args = {.count = 0};
     grpc_resource_quota *quota = NULL;
+
     arg_add(&args, "grpc.so_reuseport", 0);
     arg_add(&args, GRPC_ARG_MAX_RECEIVE_MESSAGE_LENGTH,
             conf->max_message_bytes + RPC_MESSAGE_SLACK_BYTES + REFUSED_BYTES);
@@ -65,9 +66,11 @@ static grpc_server *server_new(const struct grpccore_transport *t)
     arg_add(&args, GRPC_ARG_HTTP2_MAX_PINGS_WITHOUT_DATA, 0);
     arg_add(&args, GRPC_ARG_HTTP2_MIN_RECV_PING_INTERVAL_WITHOUT_DATA_MS,
             conf->keepalive_min_interval_ms);
+
     if (conf->connection_idle_ms > 0) {
         arg_add(&args, GRPC_ARG_MAX_CONNECTION_IDLE_MS, conf->connection_idle_ms);
     }
+
     if (conf->memory_bytes_max != 0) {
         quota = grpc_resource_quota_create(t->host->instance);
         grpc_resource_quota_resize(quota,
@@ -78,8 +81,10 @@ static grpc_server *server_new(const struct grpccore_transport *t)
         arg->value.pointer.p = quota;
         arg->value.pointer.vtable = grpc_resource_quota_arg_vtable();
     }
+
     grpc_channel_args channel_args = {args.count, args.rows};
     grpc_server *server = grpc_server_create(&channel_args, NULL);
+
     if (quota != NULL) {
         grpc_resource_quota_unref(quota);
     }
@@ -92,15 +97,18 @@ static int port_refused(const struct rpc_conf *conf, const char *address, struct
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_PASSIVE}, *found = NULL;
     char port[16];
     int reason = EADDRNOTAVAIL, fd = -1;
+
     (void)snprintf(port, sizeof port, "%d", (int)conf->port);
     if (getaddrinfo(conf->host, port, &hints, &found) == 0) {
         fd = socket(found->ai_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
         reason = fd < 0 || bind(fd, found->ai_addr, found->ai_addrlen) != 0 ? errno : EADDRINUSE;
         freeaddrinfo(found);
     }
+
     if (fd >= 0) {
         (void)close(fd);
     }
+
     return sti_err_set(err, reason == EADDRINUSE ? STI_E_IN_USE : STI_E_INVALID_ARGUMENT,
                        "cannot listen on %s: %s", address, strerror(reason));
 }
@@ -109,6 +117,7 @@ static int port_open(struct grpccore_transport *t, struct sti_err *err)
 {
     const struct rpc_conf *conf = t->conf;
     char address[320];
+
     address_format(address, sizeof address, conf->host, (int)conf->port);
     grpc_server_credentials *credentials = grpccore_credentials(t);
     t->port = grpc_server_add_http2_port(t->server, address, credentials);
@@ -138,6 +147,7 @@ static void core_close(struct grpccore_transport *t)
         t->poller_count--;
         (void)pthread_join(t->pollers[t->poller_count], NULL);
     }
+
     grpc_server_destroy(t->server);
     grpc_completion_queue_destroy(t->cq);
     t->server = NULL;
@@ -153,6 +163,7 @@ int grpccore_server_start(void *self, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
+
     t->poller_events =
         t->host->metric(t->host->ctx, STI_METRIC_COUNTER, "streamit_grpc_poller_events_total",
                         rpc_labels(t->api), "Events that the poller threads took from gRPC.");
@@ -161,28 +172,34 @@ int grpccore_server_start(void *self, struct sti_err *err)
     t->server = server_new(t);
     t->cq = grpc_completion_queue_create_for_next(NULL);
     grpc_server_register_completion_queue(t->server, t->cq, NULL);
+
     for (int slot = 0; slot < GRPCCORE_SLOT_ANY; slot++) {
         t->registered[slot] = grpc_server_register_method(
             t->server, grpccore_paths[slot], NULL, GRPC_SRM_PAYLOAD_READ_INITIAL_BYTE_BUFFER, 0);
     }
+
     rc = pollers_start(t, err);
     if (rc == STI_OK) {
         rc = port_open(t, err);
     }
+
     if (rc != STI_OK) {
         core_close(t);
         return rc;
     }
+
     static const char warning[] =
         "transport_grpc_core limits neither connections nor unfinished messages: do not expose it";
     sti_log(t->host, STI_LOG_WARN, "unlimited_listener", warning);
     t->host->health(t->host->ctx, "unlimited_listener", STI_HEALTH_ADVICE, warning);
     grpc_server_start(t->server);
+
     rc = grpccore_slots_post(t, err);
     if (rc != STI_OK) {
         (void)grpccore_server_stop(t, 1000, NULL);
         return rc;
     }
+
     tls_start(t->tls);
     rpc_listening(t->api, t->port);
     return STI_OK;
@@ -203,22 +220,27 @@ int grpccore_server_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct grpccore_transport *t = self;
     struct sti_err late;
+
     atomic_store(&t->stopping, true);
     tls_stop(t->tls);
     rpc_end(t->api);
+
     if (!t->shutdown_begun) { /* a stop that missed its deadline may be called again */
         t->shutdown_begun = true;
         grpccore_thread_release(&t->shutdown_tag);
         grpc_server_shutdown_and_notify(t->server, t->cq, &t->shutdown_tag);
     }
+
     if (rpc_wait(t->api, deadline_ms / RPC_STOP_PART, &late) != STI_OK) {
         sti_log(t->host, STI_LOG_WARN, "calls_cancelled",
                 "calls did not end in time and were cancelled", STI_F_STR("reason", late.msg));
     }
+
     /* A client that does not read its socket would delay the shutdown. */
     if (!shut_down_within(t, POLITE_MS)) {
         grpc_server_cancel_all_calls(t->server);
     }
+
     int rc = rpc_wait(t->api, deadline_ms / 2, err);
     if (rc == STI_OK && !shut_down_within(t, deadline_ms / 2)) {
         rc = sti_err_set(err, STI_E_TIMED_OUT, "connections did not close within %u ms",
@@ -227,5 +249,6 @@ int grpccore_server_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     if (rc == STI_OK) {
         core_close(t);
     }
+
     return rc;
 }

@@ -24,11 +24,14 @@ static int post(struct grpccore_transport *t, enum grpccore_slot slot)
 {
     struct grpccore_call *call = grpccore_call_new(t, slot);
     grpc_call_error rc;
+
     if (call == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     call->tag_new = (struct grpccore_tag){.fn = on_new, .call = call};
     grpccore_thread_release(&call->tag_new);
+
     if (slot == GRPCCORE_SLOT_ANY) {
         rc = grpc_server_request_call(t->server, &call->call, &call->details, &call->metadata,
                                       t->cq, t->cq, &call->tag_new);
@@ -37,6 +40,7 @@ static int post(struct grpccore_transport *t, enum grpccore_slot slot)
                                                  &call->deadline, &call->metadata, &call->received,
                                                  t->cq, t->cq, &call->tag_new);
     }
+
     if (rc != GRPC_CALL_OK) {
         grpccore_call_free(call);
         return STI_E_INTERNAL;
@@ -89,10 +93,12 @@ bool grpccore_later(struct rpc_call *rpc)
     if (list == NULL) {
         return false;
     }
+
     pthread_mutex_lock(&call->mu);
     bool open = !call->closed;
     call->pending += open ? 1 : 0;
     pthread_mutex_unlock(&call->mu);
+
     if (open) {
         call->later_next = list->head;
         list->head = call;
@@ -103,8 +109,10 @@ bool grpccore_later(struct rpc_call *rpc)
 static void flush(struct later_list *list)
 {
     struct grpccore_call *call = list->head;
+
     list->head = NULL;
     list->events = 0;
+
     while (call != NULL) {
         struct grpccore_call *next = call->later_next;
         rpc_later(&call->rpc);
@@ -119,19 +127,23 @@ static void arrive(struct grpccore_transport *t, struct grpccore_call *call)
     char peer[GRPCCORE_PEER_MAX + 1];
     enum grpccore_slot slot = call->slot;
     pthread_mutex_t *order = NULL;
+
     grpccore_peer_of(call->call, peer);
     uint64_t connection = grpccore_connection_id(t, peer);
+
     if (slot == GRPCCORE_SLOT_PRODUCE) {
         order = &t->orders[(connection ^ (connection >> 32)) % GRPCCORE_ORDERS];
         pthread_mutex_lock(order);
     }
     pthread_mutex_unlock(&t->poll_mu);
+
     repost(t, slot);
     if (grpccore_call_begin(call, peer, connection)) {
         grpccore_call_arrived(call);
     } else {
         grpccore_call_free(call);
     }
+
     if (order != NULL) {
         pthread_mutex_unlock(order);
     }
@@ -142,21 +154,26 @@ static bool poll_once(struct grpccore_transport *t, struct later_list *list)
 {
     gpr_timespec until = list->head == NULL ? gpr_inf_future(GPR_CLOCK_MONOTONIC)
                                             : gpr_inf_past(GPR_CLOCK_MONOTONIC);
+
     if (list->head == NULL) {
         pthread_mutex_lock(&t->poll_mu);
     } else if (pthread_mutex_trylock(&t->poll_mu) != 0) {
         flush(list); /* another thread polls, perhaps for a long time */
         return true;
     }
+
     grpc_event event = grpc_completion_queue_next(t->cq, until, NULL);
     struct grpccore_tag *tag = event.tag;
+
     if (event.type != GRPC_OP_COMPLETE) { /* no event is ready, or the queue is shut down */
         pthread_mutex_unlock(&t->poll_mu);
         flush(list);
         return event.type != GRPC_QUEUE_SHUTDOWN;
     }
+
     grpccore_thread_acquire(tag);
     sti_metric_add(t->poller_events, 1);
+
     if (tag->fn == on_new && event.success != 0) {
         arrive(t, tag->call);
     } else {
@@ -167,6 +184,7 @@ static bool poll_once(struct grpccore_transport *t, struct later_list *list)
             tag->fn(tag, event.success != 0);
         }
     }
+
     if (list->head != NULL && ++list->events >= LATER_EVENTS_MAX) {
         flush(list);
     }
@@ -176,9 +194,11 @@ static bool poll_once(struct grpccore_transport *t, struct later_list *list)
 void *grpccore_poller_main(void *transport)
 {
     struct later_list list = {.head = NULL};
+
     later_list = &list;
     while (poll_once(transport, &list)) {
     }
+
     later_list = NULL;
     return NULL;
 }

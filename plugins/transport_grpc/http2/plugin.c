@@ -130,15 +130,18 @@ static void on_begin(void *ctx, struct h2_call *h2, const struct h2_request *req
 {
     struct listener *listener = ctx;
     struct call *call = calloc(1, sizeof *call);
+
     h2_call_set_user(h2, call);
     if (call == NULL) {
         h2_call_abort(h2, &(struct h2_status){.code = H2_GRPC_RESOURCE_EXHAUSTED,
                                               .message = "NO_MEMORY: out of memory for a call"});
         return;
     }
+
     h2_call_ref(h2);
     call->h2 = h2;
     rpc_begin(listener->api, &call->rpc, request);
+
     const char *principal = call->rpc.request.principal;
     if (principal != NULL && principal[0] != '\0') {
         h2_call_set_requester(h2, &call->rpc.request);
@@ -149,6 +152,7 @@ static void on_begin(void *ctx, struct h2_call *h2, const struct h2_request *req
 static void on_received(struct h2_call *h2, struct sti_slice *message)
 {
     struct rpc_call *rpc = h2_call_user(h2);
+
     h2_call_set_requester(h2, &rpc->request);
     if (message != NULL && rpc_may_gather(rpc)) {
         h2_call_count_request(h2);
@@ -207,6 +211,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
     struct h2_stats stats;
     (void)visitor;
     (void)arg;
+
     h2_stats(listener->h2, &stats);
     const uint64_t now[CLOSE_REASONS] = {[TOO_MANY] = stats.net.refused_total,
                                          [TOO_MANY_OF_ADDRESS] = stats.net.refused_address_total,
@@ -215,6 +220,7 @@ static void collect(struct sti_collector *collector, const struct sti_metrics_vi
                                          [STALLED] = stats.net.stalled_total};
     sti_metric_set(listener->connections, stats.net.connections);
     sti_metric_set(listener->held_bytes, rpc_memory_bytes(listener->api));
+
     for (int i = 0; i < CLOSE_REASONS; i++) {
         sti_metric_add(listener->closed[i], now[i] - listener->reported[i]);
         listener->reported[i] = now[i];
@@ -238,17 +244,20 @@ static void metrics_init(struct listener *listener)
         [STALLED] = {"streamit_grpc_ended_total", "reason=\"stalled\"", ENDED_HELP}};
     const struct sti_host *host = listener->host;
     const char *labels = rpc_labels(listener->api);
+
     listener->connections = host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_grpc_connections",
                                          labels, "Open connections when last counted.");
     listener->held_bytes =
         host->metric(host->ctx, STI_METRIC_GAUGE, "streamit_grpc_memory_bytes", labels,
                      "Memory used for calls and their messages; see memory_bytes_max.");
+
     for (int i = 0; i < CLOSE_REASONS; i++) {
         char text[256];
         (void)snprintf(text, sizeof text, "%s,%s", labels, counters[i].label);
         listener->closed[i] =
             host->metric(host->ctx, STI_METRIC_COUNTER, counters[i].name, text, counters[i].help);
     }
+
     listener->collector.collect = collect;
     host->collector_add(host->ctx, &listener->collector);
 }
@@ -272,6 +281,7 @@ static void conf_fill(struct h2_conf *out, const struct sti_host *host, const st
 {
     const struct rpc_conf *api = &conf->api;
     uint64_t total = pool_total(host, POOL_REQUESTS, api->memory_bytes_max);
+
     *out = (struct h2_conf){
         .net.thread_name = "grpc",
         .net.loops = cores_poller_threads(api->poller_threads),
@@ -297,6 +307,7 @@ static void destroy(void *self)
     if (listener->h2 != NULL) {
         h2_free(listener->h2);
     }
+
     tls_free(listener->h2_conf.net.tls);
     rpc_free(listener->api);
     free(listener);
@@ -305,21 +316,25 @@ static void destroy(void *self)
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
     struct listener *listener = calloc(1, sizeof *listener);
+
     *self = NULL;
     if (listener == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
     }
+
     listener->host = host;
     listener->conf = conf;
     conf_fill(&listener->h2_conf, host, listener->conf);
     int rc =
         tls_new(host, &listener->conf->api.tls, TLS_PORT_GRPC, &listener->h2_conf.net.tls, err);
+
     rc = rc == STI_OK ? rpc_new(host, &listener->conf->api, &wire, &listener->api, err) : rc;
     if (rc != STI_OK) {
         tls_free(listener->h2_conf.net.tls);
         free(listener);
         return rc;
     }
+
     *self = listener;
     return STI_OK;
 }
@@ -343,8 +358,10 @@ static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct listener *listener = self;
+
     tls_stop(listener->h2_conf.net.tls);
     rpc_end(listener->api);
+
     int rc = h2_stop(listener->h2, deadline_ms / RPC_STOP_PART, NULL);
     if (rc != STI_OK) { /* the connections are being aborted, and that may take all the time */
         rc = h2_stop(listener->h2, deadline_ms, err);
@@ -352,11 +369,13 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     if (rc == STI_OK) {
         rc = rpc_wait(listener->api, deadline_ms, err);
     }
+
     if (rc == STI_OK && listener->listening) {
         listener->listening = false;
         listener->host->collector_remove(listener->host->ctx, &listener->collector);
         collect(&listener->collector, NULL, NULL); /* the metrics outlive the instance */
     }
+
     return rc;
 }
 
@@ -364,6 +383,7 @@ static int start(void *self, struct sti_err *err)
 {
     struct listener *listener = self;
     int port = (int)listener->conf->api.port;
+
     int rc = rpc_start(listener->api, err);
     if (rc == STI_OK) {
         net_listener_limit(listener->host, listener->conf->api.connections_max,
@@ -372,15 +392,18 @@ static int start(void *self, struct sti_err *err)
         listener->h2_conf.net.broker = rpc_broker_binding(listener->api);
         rc = h2_new(listener->host, &listener->h2_conf, &events, listener, &listener->h2, err);
     }
+
     if (rc == STI_OK) {
         rc = h2_listen(listener->h2, listener->conf->api.host, &port, err);
     }
+
     if (rc == STI_OK) {
         metrics_init(listener);
         tls_start(listener->h2_conf.net.tls);
         listener->listening = true;
         rpc_listening(listener->api, port);
     }
+
     return rc;
 }
 

@@ -9,11 +9,13 @@ void *kafka_access_new(struct kafka_request *request, size_t size, uint64_t rows
     if (!kafka_reserve(request, size + rows * KAFKA_ACCESS_ENTRY_BYTES, handler)) {
         return NULL;
     }
+
     struct kafka_access *access = kafka_alloc(request, 1, size);
     if (access == NULL) {
         kafka_disconnect(request, "out of memory");
         return NULL;
     }
+
     access->request = request;
     access->command = (struct sti_access_command){
         .struct_size = sizeof access->command, .user = "", .password = "", .arg = access};
@@ -31,12 +33,14 @@ static void submit(struct kafka_request *request)
 {
     struct kafka_access *access = request->state;
     struct sti_err err = {0};
+
     request->retry_after_ms = 0;
     access->call = (struct sti_access){.struct_size = sizeof access->call,
                                        .request = &request->context,
                                        .command = &access->command,
                                        .done = on_done,
                                        .user = access};
+
     int rc = kafka_broker(request)->access(kafka_broker_self(request), &access->call, &err);
     if (rc == STI_E_THROTTLED && request->retry_after_ms > 0) { /* by a quota */
         kafka_retry_after(request, request->retry_after_ms, submit);
@@ -70,6 +74,7 @@ void *kafka_access_entry(struct kafka_access *access, size_t size)
         if (rows == NULL) {
             return NULL;
         }
+
         access->entries =
             access->count == 0 ? rows : memcpy(rows, access->entries, access->count * size);
         access->capacity = capacity;
@@ -92,6 +97,7 @@ int16_t kafka_access_error(struct kafka_access *access, const char **message)
     int status = access->call.status;
     bool disabled = status == STI_E_UNSUPPORTED && !access->request->listener->auth &&
                     access->command.operation != STI_ACCESS_SET_QUOTA;
+
     *message = status == STI_OK ? NULL : kafka_access_text(access, "", access->call.err.msg, "");
     if (disabled) {
         return KAFKA_SECURITY_DISABLED;

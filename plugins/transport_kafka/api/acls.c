@@ -70,6 +70,7 @@ static const char *rule_read(struct kafka_access *access,
 {
     bool prefixed = from->resource_pattern_type == PREFIXED;
     const char *name = from->resource_name;
+
     if (!is_between(from->resource_type, TOPIC, TRANSACTIONAL_ID)) {
         return "the resource must be a topic, a group, a transactional id or the cluster";
     }
@@ -81,12 +82,14 @@ static const char *rule_read(struct kafka_access *access,
     if (strcmp(from->host, "*") != 0) {
         return "rules for single hosts are not supported: the host must be *";
     }
+
     if (from->resource_type == CLUSTER && (prefixed || strcmp(name, CLUSTER_NAME) != 0)) {
         return "the cluster has the literal name " CLUSTER_NAME;
     }
     if (name[0] == '\0' || (strchr(name, '*') != NULL && (prefixed || name[1] != '\0'))) {
         return "a name must not be empty, and may have a * only as the literal name *";
     }
+
     *out = (struct sti_acl){.struct_size = sizeof *out,
                             .resource = resources[from->resource_type],
                             .principal = from->principal,
@@ -106,6 +109,7 @@ static void on_created(struct kafka_request *request)
     struct kafka_create_acls_response *response = request->response;
     uint32_t end = state->next + state->access.command.acl_count;
     int status = state->access.call.status;
+
     if (end - state->next > 1 && status == STI_E_INVALID_ARGUMENT) {
         state->single_end = end;
     } else {
@@ -115,6 +119,7 @@ static void on_created(struct kafka_request *request)
             response->results[state->valid[state->next] - state->rules] = result;
         }
     }
+
     kafka_continue(request, 0, create_next);
 }
 
@@ -122,10 +127,12 @@ static void create_next(struct kafka_request *request)
 {
     struct creation *state = request->state;
     struct sti_access_command *command = &state->access.command;
+
     if (state->next == state->valid_count || state->access.no_memory) {
         kafka_access_respond(request);
         return;
     }
+
     command->flags = STI_ACCESS_ANY_USER | STI_ACCESS_FROM_KAFKA;
     command->acls = state->valid + state->next;
     command->acl_count =
@@ -138,16 +145,19 @@ void kafka_handle_create_acls(struct kafka_request *request)
     const struct kafka_create_acls_request *body = request->body;
     struct kafka_create_acls_response *response = request->response;
     uint32_t count = body->creations_count;
+
     struct creation *state =
         kafka_access_new(request, sizeof *state, count, kafka_handle_create_acls);
     if (state == NULL) {
         return;
     }
+
     struct kafka_access *access = &state->access;
     state->rules = kafka_access_alloc(access, count, sizeof *state->rules);
     state->valid = (const struct sti_acl **)kafka_access_alloc(access, count, sizeof(void *));
     response->results = kafka_access_alloc(access, count, sizeof *response->results);
     response->results_count = count;
+
     for (uint32_t i = 0; !access->no_memory && i < count; i++) {
         const char *problem = rule_read(access, &body->creations[i], &state->rules[i]);
         response->results[i].error_code = KAFKA_INVALID_REQUEST;
@@ -156,6 +166,7 @@ void kafka_handle_create_acls(struct kafka_request *request)
             state->valid[state->valid_count++] = &state->rules[i];
         }
     }
+
     create_next(request);
 }
 
@@ -177,6 +188,7 @@ static bool filter_read(const struct kafka_delete_acls_request_filters *from,
                                       [MATCH] = STI_MATCH_COVERING,
                                       [LITERAL] = STI_MATCH_LITERAL,
                                       [PREFIXED] = STI_MATCH_PREFIX};
+
     *out = (struct sti_acl_filter){.struct_size = sizeof *out};
     if (!is_between(from->resource_type_filter, ANY, RESOURCE_LAST) ||
         !is_between(from->pattern_type_filter, ANY, PREFIXED) ||
@@ -188,6 +200,7 @@ static bool filter_read(const struct kafka_delete_acls_request_filters *from,
         (from->operation != ANY && operations[from->operation] == 0)) {
         return true; /* no rule has such a host or operation */
     }
+
     out->resources =
         from->resource_type_filter == ANY ? ~0u : 1u << resources[from->resource_type_filter];
     out->principal = from->principal_filter;
@@ -196,6 +209,7 @@ static bool filter_read(const struct kafka_delete_acls_request_filters *from,
     out->operation = operations[from->operation];
     out->allow = from->permission_type != DENY;
     out->deny = from->permission_type != ALLOW;
+
     if (out->name != NULL && strcmp(out->name, CLUSTER_NAME) != 0) {
         out->resources &= ~(1u << STI_RESOURCE_CLUSTER);
     }
@@ -209,6 +223,7 @@ static void on_found(void *arg, uint32_t filter, const struct sti_acl *acl)
     if (row == NULL) {
         return;
     }
+
     size_t len = strlen(acl->name);
     bool prefixed = len > 1 && acl->name[len - 1] == '*';
     const char *name = acl->resource == STI_RESOURCE_CLUSTER
@@ -250,12 +265,15 @@ static void on_described(struct kafka_request *request)
     struct kafka_describe_acls_response_acls *acls =
         kafka_access_alloc(access, access->count, sizeof *acls);
     struct found *rows = access->entries;
+
     response->resources = kafka_access_alloc(access, access->count, sizeof *response->resources);
     response->error_code = kafka_access_error(access, &response->error_message);
+
     uint32_t count = access->no_memory ? 0 : access->count;
     if (count > 0) {
         qsort(rows, count, sizeof *rows, by_resource);
     }
+
     for (uint32_t i = 0; i < count; i++) {
         const struct kafka_delete_acls_response_matching_acls *acl = &rows[i].acl;
         if (i == 0 || by_resource(&rows[i - 1], &rows[i]) != 0) {
@@ -265,6 +283,7 @@ static void on_described(struct kafka_request *request)
                                                                 .pattern_type = acl->pattern_type,
                                                                 .acls = &acls[i]};
         }
+
         response->resources[response->resources_count - 1].acls_count++;
         acls[i] =
             (struct kafka_describe_acls_response_acls){.principal = acl->principal,
@@ -272,6 +291,7 @@ static void on_described(struct kafka_request *request)
                                                        .operation = acl->operation,
                                                        .permission_type = acl->permission_type};
     }
+
     kafka_access_respond(request);
 }
 
@@ -287,16 +307,19 @@ void kafka_handle_describe_acls(struct kafka_request *request)
         .host_filter = body->host_filter,
         .operation = body->operation,
         .permission_type = body->permission_type};
+
     struct search *state = kafka_access_new(request, sizeof *state, 1, kafka_handle_describe_acls);
     if (state == NULL) {
         return;
     }
+
     if (!filter_read(&filter, &state->filter)) {
         response->error_code = KAFKA_INVALID_REQUEST;
         response->error_message = invalid_filter;
         kafka_respond(request);
         return;
     }
+
     state->filters[0] = &state->filter;
     state->access.command.filters = state->filters;
     state->access.command.filter_count = 1;
@@ -314,11 +337,13 @@ static void on_deleted(struct kafka_request *request)
         kafka_access_alloc(access, access->count, sizeof *acls);
     const struct found *rows = access->entries;
     const char *message;
+
     int16_t code = kafka_access_error(access, &message);
     for (uint32_t i = 0; code != KAFKA_NONE && i < response->filter_results_count; i++) {
         response->filter_results[i].error_code = code;
         response->filter_results[i].error_message = message;
     }
+
     for (uint32_t i = 0; !access->no_memory && i < access->count; i++) {
         struct kafka_delete_acls_response_filter_results *result =
             &response->filter_results[rows[i].filter];
@@ -327,6 +352,7 @@ static void on_deleted(struct kafka_request *request)
             result->matching_acls = &acls[i];
         }
     }
+
     kafka_access_respond(request);
 }
 
@@ -335,20 +361,24 @@ void kafka_handle_delete_acls(struct kafka_request *request)
     const struct kafka_delete_acls_request *body = request->body;
     struct kafka_delete_acls_response *response = request->response;
     uint32_t count = body->filters_count;
+
     struct kafka_access *access =
         kafka_access_new(request, sizeof *access, count, kafka_handle_delete_acls);
     if (access == NULL) {
         return;
     }
+
     struct sti_acl_filter *filters = kafka_access_alloc(access, count, sizeof *filters);
     const struct sti_acl_filter **list =
         (const struct sti_acl_filter **)kafka_access_alloc(access, count, sizeof(void *));
     response->filter_results = kafka_access_alloc(access, count, sizeof *response->filter_results);
     response->filter_results_count = count;
+
     if (access->no_memory || count == 0) {
         kafka_access_respond(request);
         return;
     }
+
     for (uint32_t i = 0; i < count; i++) {
         list[i] = &filters[i];
         if (!filter_read(&body->filters[i], &filters[i])) {
@@ -356,6 +386,7 @@ void kafka_handle_delete_acls(struct kafka_request *request)
             response->filter_results[i].error_message = invalid_filter;
         }
     }
+
     access->command.filters = list;
     access->command.filter_count = count;
     access->command.visit_found = on_found;

@@ -44,6 +44,7 @@ static bool resource_begin(struct kafka_change *change, struct kafka_change_key 
 {
     bool is_broker = resource.type == KAFKA_CONFIG_OF_BROKER, is_named = resource.name[0] != '\0';
     const char *refusal = NULL;
+
     if (!is_broker && resource.type != KAFKA_CONFIG_OF_TOPIC &&
         resource.type != KAFKA_CONFIG_OF_GROUP) {
         refusal = "only topics, groups and brokers have settings";
@@ -53,10 +54,12 @@ static bool resource_begin(struct kafka_change *change, struct kafka_change_key 
     } else if (count > KAFKA_CONFIGS_MAX) {
         refusal = "more settings are given than the resource has";
     }
+
     if (refusal != NULL) {
         kafka_change_refuse(change, KAFKA_INVALID_REQUEST, refusal);
         return false;
     }
+
     change->call.name = is_broker ? "" : resource.name;
     change->call.flags |=
         (is_broker ? STI_TOPIC_DEFAULTS : 0) | (validate_only ? STI_TOPIC_VALIDATE_ONLY : 0);
@@ -68,10 +71,12 @@ static bool entry_add(struct kafka_change *change, struct kafka_change_key resou
                       const char *name, int operation, const char *value)
 {
     const char *key = name, *refusal = NULL;
+
     if (resource.type == KAFKA_CONFIG_OF_BROKER) {
         const struct kafka_config_name *row = kafka_config_by_broker_name(name);
         key = row != NULL && is_alterable(resource, row) ? row->key : NULL;
     }
+
     if (operation < OPERATION_SET || operation > OPERATION_SUBTRACT) {
         refusal = "the operation is unknown";
     } else if (key == NULL && operation == OPERATION_DELETE) {
@@ -84,12 +89,14 @@ static bool entry_add(struct kafka_change *change, struct kafka_change_key resou
     } else if (has_key(change, key)) {
         refusal = "it is given twice";
     }
+
     if (refusal != NULL) {
         char message[256];
         snprintf(message, sizeof message, "cannot change %.80s: %s", name, refusal);
         kafka_change_refuse(change, KAFKA_INVALID_REQUEST, message);
         return false;
     }
+
     kafka_change_add(change, key, operation == OPERATION_DELETE ? NULL : value,
                      operation == OPERATION_APPEND     ? STI_CONFIG_APPEND
                      : operation == OPERATION_SUBTRACT ? STI_CONFIG_SUBTRACT
@@ -116,11 +123,13 @@ static int alter_group(void *broker, struct sti_topic_change *call, struct sti_e
 {
     struct alteration *alteration = call->user;
     const struct kafka_request *request = alteration->change.request;
+
     for (uint32_t i = 0; i < call->config_count; i++) {
         if (call->operations[i] != STI_CONFIG_SET) {
             return sti_err_set(err, STI_E_CONFIG, "%.80s is not a list", call->config[i]->key);
         }
     }
+
     alteration->group = (struct sti_group_settings){
         .struct_size = sizeof alteration->group,
         .operation = STI_GROUP_SETTINGS_ALTER,
@@ -132,6 +141,7 @@ static int alter_group(void *broker, struct sti_topic_change *call, struct sti_e
             (call->flags & STI_TOPIC_VALIDATE_ONLY) != 0 ? STI_GROUP_SETTINGS_VALIDATE_ONLY : 0,
         .done = group_done,
         .user = alteration};
+
     int rc = kafka_check_queues(request, err);
     return rc == STI_OK ? kafka_broker(request)->group_settings(broker, &alteration->group, err)
                         : rc;
@@ -164,16 +174,19 @@ static void replace_begin(struct kafka_change *change)
 {
     const struct kafka_alter_configs_request *body = change->request->body;
     const struct kafka_alter_configs_request_resources *item = &body->resources[change->at];
+
     struct kafka_change_key resource = replace_key(change->request, change->at);
     if (!resource_begin(change, resource, item->configs_count, body->validate_only)) {
         return;
     }
+
     for (uint32_t i = 0; i < item->configs_count; i++) {
         if (!entry_add(change, resource, item->configs[i].name, OPERATION_SET,
                        item->configs[i].value)) {
             return;
         }
     }
+
     const struct kafka_config_name *names =
         resource.type == KAFKA_CONFIG_OF_GROUP ? kafka_group_config_names : kafka_config_names;
     for (const struct kafka_config_name *row = names; row->key != NULL; row++) {
@@ -181,6 +194,7 @@ static void replace_begin(struct kafka_change *change)
             kafka_change_add(change, row->key, NULL, STI_CONFIG_SET);
         }
     }
+
     resource_submit(change, resource);
 }
 
@@ -188,6 +202,7 @@ static void replace_end(struct kafka_change *change, int16_t error_code, const c
 {
     struct kafka_alter_configs_response *response = change->request->response;
     struct kafka_change_key resource = replace_key(change->request, change->at);
+
     response->responses[response->responses_count++] =
         (struct kafka_alter_configs_response_responses){.error_code = error_code,
                                                         .error_message = message,
@@ -230,16 +245,19 @@ static void update_begin(struct kafka_change *change)
     const struct kafka_incremental_alter_configs_request *body = change->request->body;
     const struct kafka_incremental_alter_configs_request_resources *item =
         &body->resources[change->at];
+
     struct kafka_change_key resource = update_key(change->request, change->at);
     if (!resource_begin(change, resource, item->configs_count, body->validate_only)) {
         return;
     }
+
     for (uint32_t i = 0; i < item->configs_count; i++) {
         if (!entry_add(change, resource, item->configs[i].name, item->configs[i].config_operation,
                        item->configs[i].value)) {
             return;
         }
     }
+
     resource_submit(change, resource);
 }
 
@@ -247,6 +265,7 @@ static void update_end(struct kafka_change *change, int16_t error_code, const ch
 {
     struct kafka_incremental_alter_configs_response *response = change->request->response;
     struct kafka_change_key resource = update_key(change->request, change->at);
+
     response->responses[response->responses_count++] =
         (struct kafka_incremental_alter_configs_response_responses){.error_code = error_code,
                                                                     .error_message = message,

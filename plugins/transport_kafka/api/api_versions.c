@@ -147,6 +147,7 @@ static bool is_misrouted(const struct kafka_request *request)
     if (body->cluster_id == NULL) {
         return false;
     }
+
     host->cluster_id(host->ctx, cluster_id);
     return body->node_id != host->node->node_id ||
            (cluster_id[0] != '\0' && strcmp(body->cluster_id, cluster_id) != 0);
@@ -160,6 +161,7 @@ void kafka_handle_api_versions(struct kafka_request *request)
     struct kafka_api_versions_response *response = request->response;
     const struct kafka_served *apis = kafka_served;
     uint32_t count = (uint32_t)kafka_served_count;
+
     if (body == NULL) {
         response->error_code = KAFKA_UNSUPPORTED_VERSION;
         apis = request->api;
@@ -175,16 +177,19 @@ void kafka_handle_api_versions(struct kafka_request *request)
     } else {
         add_features(request);
     }
+
     response->api_keys = KAFKA_NEW(request, kafka_api_versions_response_api_keys, count);
     if (response->api_keys == NULL) {
         kafka_disconnect(request, "out of memory");
         return;
     }
+
     response->api_keys_count = count;
     for (uint32_t i = 0; i < count; i++) {
         response->api_keys[i].api_key = apis[i].schema->key;
         response->api_keys[i].min_version = apis[i].schema->version_min;
         response->api_keys[i].max_version = apis[i].schema->version_max;
     }
+
     kafka_respond(request);
 }

@@ -49,6 +49,7 @@ static void submit(struct kafka_request *request)
     struct sti_group_classic *call = &state->call;
     struct sti_err err;
     bool waits = call->operation == STI_CLASSIC_JOIN || call->operation == STI_CLASSIC_SYNC;
+
     request->cancel = waits ? cancel : NULL;
     int rc = kafka_broker(request)->group_classic(kafka_broker_self(request), call, &err);
     if (rc != STI_OK) {
@@ -61,9 +62,11 @@ static void done(struct sti_group_classic *call)
 {
     struct kafka_request *request = call->user;
     const struct member_call *state = request->state;
+
     if (call->status == STI_E_RESOURCE_EXHAUSTED) {
         kafka_warn(request, "group_refused", call->err.msg);
     }
+
     if (call->status == STI_E_THROTTLED) {
         kafka_retry_after(request, call->retry_after_ms, submit);
     } else {
@@ -80,6 +83,7 @@ static struct member_call *call_new(struct kafka_request *request, int operation
     if (bytes > 0 && !kafka_reserve(request, bytes, request->api->handle)) {
         return NULL;
     }
+
     struct member_call *state = kafka_alloc(request, 1, sizeof *state);
     struct sti_classic_entry *entries = kafka_alloc(request, entry_count, sizeof *entries);
     const struct sti_classic_entry **pointers = kafka_alloc(request, entry_count, sizeof(void *));
@@ -87,9 +91,11 @@ static struct member_call *call_new(struct kafka_request *request, int operation
         kafka_disconnect(request, "out of memory");
         return NULL;
     }
+
     for (uint32_t i = 0; i < entry_count; i++) {
         pointers[i] = &entries[i];
     }
+
     state->entries = entries;
     state->call = (struct sti_group_classic){.struct_size = sizeof state->call,
                                              .operation = operation,
@@ -117,18 +123,22 @@ static void join_respond(struct kafka_request *request, const struct sti_group_c
 {
     struct kafka_join_group_response *response = request->response;
     const struct sti_classic_result *result = &call->result;
+
     response->error_code = error_of(call);
     response->member_id = call->refusal == STI_CLASSIC_NEEDS_ID ? result->member : call->member_id;
     response->protocol_name = NULL;
+
     if (call->status != STI_OK) {
         kafka_respond(request);
         return;
     }
+
     response->members = KAFKA_NEW(request, kafka_join_group_response_members, result->member_count);
     if (response->members == NULL) {
         kafka_disconnect(request, "out of memory");
         return;
     }
+
     response->members_count = result->member_count;
     for (uint32_t i = 0; i < result->member_count; i++) {
         const struct sti_classic_entry *member = result->members[i];
@@ -137,6 +147,7 @@ static void join_respond(struct kafka_request *request, const struct sti_group_c
             member->instance_id[0] == '\0' ? NULL : member->instance_id;
         response->members[i].metadata = (struct kafka_bytes){member->data, member->len};
     }
+
     response->generation_id = result->generation;
     response->protocol_type = result->protocol_type;
     response->protocol_name = result->protocol;
@@ -154,9 +165,11 @@ void kafka_handle_join_group(struct kafka_request *request)
     if (state == NULL) {
         return;
     }
+
     for (uint32_t i = 0; i < body->protocols_count; i++) {
         state->entries[i] = entry_of(body->protocols[i].name, body->protocols[i].metadata);
     }
+
     state->respond = join_respond;
     state->call.member_id = body->member_id;
     state->call.instance_id = or_empty(body->group_instance_id);
@@ -175,6 +188,7 @@ static void sync_respond(struct kafka_request *request, const struct sti_group_c
 {
     struct kafka_sync_group_response *response = request->response;
     const struct sti_classic_result *result = &call->result;
+
     response->error_code = error_of(call);
     if (call->refusal == STI_CLASSIC_LOADING) {
         response->error_code = KAFKA_REBALANCE_IN_PROGRESS;
@@ -196,16 +210,19 @@ void kafka_handle_sync_group(struct kafka_request *request)
     if (state == NULL) {
         return;
     }
+
     for (uint32_t i = 0; i < body->assignments_count; i++) {
         state->entries[i] =
             entry_of(body->assignments[i].member_id, body->assignments[i].assignment);
     }
+
     if (request->version >= 5 && (body->protocol_type == NULL || body->protocol_name == NULL)) {
         struct kafka_sync_group_response *response = request->response;
         response->error_code = KAFKA_INCONSISTENT_GROUP_PROTOCOL;
         kafka_respond(request);
         return;
     }
+
     state->respond = sync_respond;
     state->call.member_id = body->member_id;
     state->call.instance_id = or_empty(body->group_instance_id);
@@ -251,6 +268,7 @@ static void leave_respond(struct kafka_request *request, const struct sti_group_
         kafka_each_next(request);
         return;
     }
+
     response->error_code = error_of(call);
     response->members_count = 0;
     kafka_respond(request);
@@ -261,6 +279,7 @@ static void leave_member(struct kafka_request *request, uint32_t i)
     const struct kafka_leave_group_request *body = request->body;
     const struct kafka_leave_group_response *response = request->response;
     struct member_call *state = request->state;
+
     state->call.member_id = response->members[i].member_id = body->members[i].member_id;
     response->members[i].group_instance_id = body->members[i].group_instance_id;
     state->call.instance_id = or_empty(body->members[i].group_instance_id);
@@ -275,10 +294,12 @@ void kafka_handle_leave_group(struct kafka_request *request)
                        kafka_handle_leave_group)) {
         return;
     }
+
     struct member_call *state = call_new(request, STI_CLASSIC_LEAVE, body->group_id, 0);
     if (state == NULL) {
         return;
     }
+
     state->respond = leave_respond;
     response->members = KAFKA_NEW(request, kafka_leave_group_response_members, body->members_count);
     if (response->members == NULL) {

@@ -118,6 +118,7 @@ int kafka_config_shown_source(const struct sti_topic_config *config,
             (name->flags & KAFKA_CONFIG_IF_SET) != 0 && config->source == STI_CONFIG_DEFAULT;
         return hidden ? -1 : config->source;
     }
+
     /* Every topic stores its storage. Tools would list that as an override, and try to remove it. */
     int inherited = config->values[STI_CONFIG_CLUSTER] != NULL ? STI_CONFIG_CLUSTER
                     : config->values[STI_CONFIG_NODE] != NULL  ? STI_CONFIG_NODE

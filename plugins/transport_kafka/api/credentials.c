@@ -30,6 +30,7 @@ static void on_verifier(void *arg, const char *name, const struct sti_verifier *
     if (access->no_memory) {
         return;
     }
+
     struct user *user =
         access->count == 0 ? NULL : (struct user *)access->entries + access->count - 1;
     if (user == NULL || strcmp(user->name, name) != 0) {
@@ -38,6 +39,7 @@ static void on_verifier(void *arg, const char *name, const struct sti_verifier *
         }
         user->name = kafka_access_text(access, "", name, "");
     }
+
     if (user->count < sizeof user->infos / sizeof *user->infos) {
         user->infos[user->count].iterations = verifier->iterations;
         user->infos[user->count++].mechanism =
@@ -57,6 +59,7 @@ static void result_add(struct kafka_describe_user_scram_credentials_response *re
         result[-1].credential_infos_count = 0;
         return;
     }
+
     response->results_count++;
     result->user = name;
     if (user == NULL) {
@@ -75,10 +78,12 @@ static void describe(struct kafka_request *request)
     struct kafka_describe_user_scram_credentials_response *response = request->response;
     struct user *users = access->entries;
     uint32_t count = body->users_count > 0 ? body->users_count : access->count;
+
     response->results = kafka_access_alloc(access, count, sizeof *response->results);
     if (body->users_count > 0) {
         qsort(body->users, count, sizeof *body->users, by_name);
     }
+
     for (uint32_t i = 0; !access->no_memory && i < count; i++) {
         const char *name = body->users_count > 0 ? body->users[i].name : users[i].name;
         result_add(response, name,
@@ -86,6 +91,7 @@ static void describe(struct kafka_request *request)
                                  : bsearch((const void *)&name, users, access->count, sizeof *users,
                                            by_name));
     }
+
     kafka_access_respond(request);
 }
 
@@ -93,6 +99,7 @@ static void on_listed(struct kafka_request *request)
 {
     struct kafka_access *access = request->state;
     struct kafka_describe_user_scram_credentials_response *response = request->response;
+
     int16_t code = kafka_access_error(access, &response->error_message);
     if (code == KAFKA_NONE || code == KAFKA_SECURITY_DISABLED) { /* then there are no users */
         response->error_message = NULL;
@@ -137,6 +144,7 @@ static void on_altered(struct kafka_request *request)
     struct kafka_alter_user_scram_credentials_response *response = request->response;
     struct kafka_alter_user_scram_credentials_response_results *result =
         &response->results[state->current];
+
     result->error_code = kafka_access_error(&state->access, &result->error_message);
     if (state->access.call.status == STI_E_INVALID_ARGUMENT) {
         result->error_code = KAFKA_UNACCEPTABLE_CREDENTIAL;
@@ -151,6 +159,7 @@ static void alter_one(struct kafka_request *request, uint32_t i)
     struct kafka_alter_user_scram_credentials_response_results *result = &response->results[i];
     const struct change *change = &state->changes[i];
     struct sti_verifier *verifier = &state->verifier;
+
     result->user = change->name;
     if (change->repeated || (change->mechanism != SHA_256 && change->mechanism != SHA_512)) {
         result->error_code =
@@ -160,9 +169,11 @@ static void alter_one(struct kafka_request *request, uint32_t i)
         kafka_each_next(request);
         return;
     }
+
     *verifier = (struct sti_verifier){
         .struct_size = sizeof *verifier,
         .mechanism = change->mechanism == SHA_256 ? STI_SCRAM_SHA_256 : STI_SCRAM_SHA_512};
+
     if (change->upsertion != NULL) {
         verifier->iterations = change->upsertion->iterations;
         verifier->salt = change->upsertion->salt.data;
@@ -170,6 +181,7 @@ static void alter_one(struct kafka_request *request, uint32_t i)
         verifier->salted_password = change->upsertion->salted_password.data;
         verifier->salted_password_len = change->upsertion->salted_password.len;
     }
+
     state->current = i;
     state->access.command.user = change->name;
     state->access.command.verifier = verifier;
@@ -186,20 +198,24 @@ static void alter(struct kafka_request *request)
     struct kafka_alter_user_scram_credentials_response *response = request->response;
     uint32_t count = body->upsertions_count + body->deletions_count, users = 0;
     struct change *changes = kafka_access_alloc(&state->access, count, sizeof *changes);
+
     response->results = kafka_access_alloc(&state->access, count, sizeof *response->results);
     if (state->access.no_memory) {
         kafka_access_respond(request);
         return;
     }
+
     for (uint32_t i = 0; i < body->upsertions_count; i++) {
         changes[i] = (struct change){.name = body->upsertions[i].name,
                                      .upsertion = &body->upsertions[i],
                                      .mechanism = body->upsertions[i].mechanism};
     }
+
     for (uint32_t i = 0; i < body->deletions_count; i++) {
         changes[body->upsertions_count + i] = (struct change){
             .name = body->deletions[i].name, .mechanism = body->deletions[i].mechanism};
     }
+
     qsort(changes, count, sizeof *changes, by_name);
     for (uint32_t i = 0; i < count; i++) {
         if (users > 0 && by_name(&changes[users - 1], &changes[i]) == 0) {
@@ -208,6 +224,7 @@ static void alter(struct kafka_request *request)
             changes[users++] = changes[i];
         }
     }
+
     state->changes = changes;
     response->results_count = users;
     kafka_each(request, users, alter_one, kafka_access_respond);

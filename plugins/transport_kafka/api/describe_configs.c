@@ -89,19 +89,23 @@ static void synonyms_add(struct description *d, const struct sti_topic_config *c
                                   STI_CONFIG_DEFAULT};
     struct kafka_describe_configs_response_synonyms found[4];
     uint32_t count = 0;
+
     for (size_t i = 0; i < 4; i++) {
         bool own = sources[i] == STI_CONFIG_TOPIC;
         const char *name = !own                             ? as->inherited_name
                            : as->source == STI_CONFIG_TOPIC ? as->name
                                                             : NULL;
+
         if (name != NULL && config->values[sources[i]] != NULL) {
             found[count].name = name;
             found[count].value = copy(d, config->values[sources[i]]);
             found[count++].source = source_number(d, sources[i]);
         }
     }
+
     row->synonyms = KAFKA_NEW(d->request, kafka_describe_configs_response_synonyms, count);
     d->out_of_memory |= row->synonyms == NULL;
+
     if (row->synonyms != NULL) {
         memcpy(row->synonyms, found, count * sizeof *found);
         row->synonyms_count = count;
@@ -115,6 +119,7 @@ static void row_add(struct description *d, const struct sti_topic_config *config
     if (as.source < 0 || d->count == KAFKA_CONFIGS_MAX || !is_wanted(d, as.name)) {
         return;
     }
+
     struct kafka_describe_configs_response_configs *row = &d->rows[d->count++];
     *row = (struct kafka_describe_configs_response_configs){
         .name = as.name,
@@ -123,6 +128,7 @@ static void row_add(struct description *d, const struct sti_topic_config *config
         .config_source = source_number(d, as.source),
         .config_type = as.type,
         .documentation = body->include_documentation ? config->help : NULL};
+
     if (body->include_synonyms) {
         synonyms_add(d, config, &as, row);
     }
@@ -183,6 +189,7 @@ static void visit_option(void *arg, const struct sti_topic_config *option)
         if (strcmp(options[i].option, option->key) != 0) {
             continue;
         }
+
         char number[24];
         const char *value = option->value;
         if (options[i].divisor > 0 && value[0] != '-') {
@@ -192,6 +199,7 @@ static void visit_option(void *arg, const struct sti_topic_config *option)
         }
         option_add(arg, options[i].name, options[i].type, value, option->source, option->help);
     }
+
     if (strcmp(option->key, "leader_rebalance_interval_ms") == 0) {
         option_add(arg, "auto.leader.rebalance.enable", KAFKA_CONFIG_BOOLEAN,
                    strcmp(option->value, "0") != 0 ? "true" : "false", option->source,
@@ -209,11 +217,13 @@ static int broker_describe(struct description *d, struct sti_err *err)
                            "this is broker %d; it cannot describe broker \"%.40s\"", node->node_id,
                            name);
     }
+
     int rc = kafka_broker(request)->describe_settings(kafka_broker_self(request), &request->context,
                                                       "", visit_default, d, err);
     if (rc != STI_OK || name[0] == '\0') {
         return rc;
     }
+
     option_add(d, "broker.id", KAFKA_CONFIG_INT, name, STI_CONFIG_NODE, "The option node.node_id.");
     option_add(d, "node.id", KAFKA_CONFIG_INT, name, STI_CONFIG_NODE, "The option node.node_id.");
     option_add(d, "log.dirs", KAFKA_CONFIG_LIST, node->data_dir, STI_CONFIG_NODE,
@@ -230,6 +240,7 @@ static int resource_describe(struct description *d, int16_t *error_code, struct 
     struct kafka_request *request = d->request;
     const char *name = d->resource->resource_name;
     int rc;
+
     if (d->resource->resource_type == KAFKA_CONFIG_OF_TOPIC) {
         rc = name[0] == '\0'
                  ? sti_err_set(err, STI_E_INVALID_ARGUMENT, "the name of the topic is empty")
@@ -243,6 +254,7 @@ static int resource_describe(struct description *d, int16_t *error_code, struct 
                                           .group = name,
                                           .visit_config = visit_group_setting,
                                           .user = d};
+
         rc = kafka_group_settings_read(request, &call);
         *err = call.err;
         *error_code =
@@ -254,6 +266,7 @@ static int resource_describe(struct description *d, int16_t *error_code, struct 
                                "only topics, groups and brokers have settings");
         *error_code = kafka_error(rc, KAFKA_IN_CLUSTER);
     }
+
     return rc;
 }
 
@@ -262,35 +275,42 @@ static void describe_next(struct kafka_request *request)
     const struct kafka_describe_configs_request *body = request->body;
     struct kafka_describe_configs_response *response = request->response;
     struct sti_err err;
+
     if (response->results_count == body->resources_count) {
         kafka_conclude(request, kafka_respond);
         return;
     }
+
     /* The rows point to documentation, which takes memory only when the response is encoded. */
     uint64_t encoded_bytes =
         (uint64_t)response->results_count * (body->include_documentation ? 8192 : 2048);
     if (!kafka_reserve(request, RESOURCE_BYTES + encoded_bytes, describe_next)) {
         return;
     }
+
     struct description d = {.request = request,
                             .resource = &body->resources[response->results_count]};
     struct kafka_describe_configs_response_results *result =
         &response->results[response->results_count];
+
     int rc = resource_describe(&d, &result->error_code, &err);
     if (rc == STI_E_THROTTLED) {
         kafka_retry_after(request, request->retry_after_ms, describe_next);
         return;
     }
+
     result->error_message = rc == STI_OK ? NULL : copy(&d, err.msg);
     result->resource_type = d.resource->resource_type;
     result->resource_name = d.resource->resource_name;
     result->configs_count = rc == STI_OK ? d.count : 0;
+
     result->configs =
         KAFKA_NEW(request, kafka_describe_configs_response_configs, result->configs_count);
     if (d.out_of_memory || result->configs == NULL) {
         kafka_disconnect(request, "out of memory");
         return;
     }
+
     memcpy(result->configs, d.rows, result->configs_count * sizeof *d.rows);
     response->results_count++;
     kafka_continue(request, 0, describe_next);
@@ -304,6 +324,7 @@ void kafka_handle_describe_configs(struct kafka_request *request)
                        kafka_handle_describe_configs)) {
         return;
     }
+
     response->results =
         KAFKA_NEW(request, kafka_describe_configs_response_results, body->resources_count);
     if (response->results == NULL) {

@@ -61,22 +61,27 @@ static void row_failed(struct kafka_request *request, const struct row *row,
                        struct kafka_leaders *leaders)
 {
     const struct sti_fetch_row *in = &row->base;
+
     /* Without an error, a new leader does not know the high watermark yet. */
     int status = in->status == STI_OK ? STI_E_UNAVAILABLE : in->status;
     int32_t leader = status == STI_E_NOT_LEADER    ? in->leader_hint
                      : status == STI_E_STALE_EPOCH ? request->listener->host->node->node_id
                                                    : -1;
+
     row->out->error_code =
         kafka_partition_error(status, KAFKA_IN_FETCH, request->version >= KAFKA_FETCH_ID_VERSION);
     row->out->high_watermark = -1;
+
     /* Kafka sends null, unless the request failed before the partition was looked at. */
     bool is_early = status == STI_E_UNKNOWN_TOPIC || status == STI_E_UNKNOWN_PARTITION ||
                     status == STI_E_PERMISSION_DENIED;
     row->out->aborted_transactions = is_early ? no_transactions : NULL;
+
     if (leader >= 0 && request->version >= HINT_VERSION) {
         row->out->current_leader.leader_id = leader;
         row->out->current_leader.leader_epoch = in->current_leader_epoch;
     }
+
     if (leader >= 0 && request->version >= ENDPOINTS_VERSION) {
         kafka_leaders_add(request, leaders, leader);
     }
@@ -86,13 +91,16 @@ static void row_succeeded(const struct fetch *fetch, const struct row *row)
 {
     const struct sti_fetch_row *in = &row->base;
     struct kafka_fetch_response_partitions *out = row->out;
+
     out->high_watermark = in->high_watermark;
     out->last_stable_offset = in->last_stable;
     out->log_start_offset = in->log_start;
+
     if (out->aborted_transactions_count == 0) {
         out->aborted_transactions =
             fetch->call.isolation == STI_READ_COMMITTED ? no_transactions : NULL;
     }
+
     if (in->diverging_offset >= 0) { /* a client ignores epoch -1 */
         out->diverging_epoch.epoch =
             in->diverging_epoch >= 0 ? in->diverging_epoch : in->last_epoch;
@@ -105,22 +113,27 @@ static void respond(struct kafka_request *request)
     struct fetch *fetch = request->state;
     struct kafka_leaders leaders;
     bool first = true;
+
     leaders.count = 0;
     for (uint32_t i = 0; i < fetch->call.row_count; i++) {
         struct row *row = &fetch->rows[i];
         row->out->records.slices = row->base.slices; /* empty, never null */
         row->out->preferred_read_replica = row->base.preferred_replica;
+
         if (row->base.status != STI_OK || row->base.high_watermark < 0) {
             row_failed(request, row, &leaders);
             continue;
         }
+
         row_succeeded(fetch, row);
+
         /* Only the first batch of a response may exceed the limit of its partition. */
         if (row->base.slice_count > 0 && (first || row->base.bytes <= row->base.max_bytes)) {
             row->out->records.count = row->base.slice_count;
             first = false;
         }
     }
+
     if (leaders.count > 0) {
         add_endpoints(request, &leaders);
     }
@@ -142,16 +155,20 @@ static bool copy_aborted(struct kafka_request *request, const struct fetch *fetc
     uint64_t room =
         (pool_grant(request->arena.account, MIN(2 * len, kafka_room(request) / 2)) + 1) / 2;
     uint64_t used = 0;
+
     if (net_arena_reserve(&request->arena, 2 * room, NULL) != STI_OK) {
         return false;
     }
+
     for (uint32_t i = 0; i < fetch->call.row_count; i++) {
         struct row *row = &fetch->rows[i];
         size_t count;
         const struct sti_aborted *aborted = sti_fetch_aborted(&row->base, &count);
+
         if (count == 0) {
             continue;
         }
+
         struct kafka_fetch_response_aborted_transactions *copy =
             used < room && row->base.slice_count > 0 ? kafka_alloc(request, count, sizeof *copy)
                                                      : NULL;
@@ -168,6 +185,7 @@ static bool copy_aborted(struct kafka_request *request, const struct fetch *fetc
         }
         sti_fetch_release_aborted(&row->base);
     }
+
     return true;
 }
 
@@ -179,6 +197,7 @@ static void respond_within_limits(struct kafka_request *request)
     struct sti_fetch *call = &fetch->call;
     struct net_fetched size = net_unread_measure(fetch->unread.account, call);
     struct sti_err err;
+
     int rc = kafka_unread_admit(request, &fetch->unread, call, size, &err);
     if (rc == STI_E_UNAUTHENTICATED) {
         sti_fetch_release(call);
@@ -211,22 +230,26 @@ static bool take_session_rows(struct kafka_request *request)
     struct kafka_fetch_response_partitions *outs =
         KAFKA_NEW(request, kafka_fetch_response_partitions, read);
     struct kafka_fetch_response_responses *topic = NULL;
+
     fetch->rows = net_arena_alloc_raw(&request->arena, read * sizeof *fetch->rows);
     response->responses = KAFKA_NEW(request, kafka_fetch_response_responses, read);
     if (pointers == NULL || outs == NULL || fetch->rows == NULL || response->responses == NULL) {
         return false;
     }
+
     for (uint32_t i = 0; i < read; i++) {
         struct sti_fetch_row *in = fetch->call.rows[i];
         if (!kafka_fetch_session_report(in)) {
             continue;
         }
+
         if (topic == NULL || !same_topic(topic, in)) {
             topic = &response->responses[response->responses_count++];
             topic->topic = in->topic; /* it is encoded before the session can change */
             memcpy(topic->topic_id, in->topic_id, sizeof topic->topic_id);
             topic->partitions = &outs[count];
         }
+
         topic->partitions_count++;
         outs[count].partition_index = in->partition;
         fetch->rows[count] = (struct row){.base = *in, .out = &outs[count]};
@@ -235,6 +258,7 @@ static bool take_session_rows(struct kafka_request *request)
         in->aborted.len = 0;
         count++;
     }
+
     fetch->call.rows = pointers;
     fetch->call.row_count = count;
     return true;
@@ -260,6 +284,7 @@ static void session_read(struct kafka_request *request)
             return;
         }
     }
+
     if (take_session_rows(request)) {
         respond_within_limits(request);
     } else {
@@ -302,17 +327,21 @@ static void fetch_without_session(struct kafka_request *request);
 static void submit(struct kafka_request *request)
 {
     struct fetch *fetch = request->state;
+
     fetch->call.max_bytes = (uint32_t)pool_grant(fetch->unread.account, fetch->call.max_bytes);
     request->cancel = cancel;
+
     int rc = kafka_broker(request)->fetch(kafka_broker_self(request), &fetch->call, NULL);
     if (rc == STI_OK) {
         return;
     }
+
     request->cancel = NULL;
     if (rc == STI_E_THROTTLED) {
         kafka_retry(request, &fetch->pause_ms, 0, submit);
         return;
     }
+
     if (fetch->call.watch != NULL) { /* only a full response can have the error in every row */
         release(request);
         request->release = NULL;
@@ -320,6 +349,7 @@ static void submit(struct kafka_request *request)
         fetch_without_session(request);
         return;
     }
+
     for (uint32_t i = 0; i < fetch->call.row_count; i++) {
         fetch->rows[i].base.status = rc;
     }
@@ -335,23 +365,28 @@ static bool add_topic(struct kafka_request *request, const struct kafka_fetch_re
     struct kafka_fetch_response *response = request->response;
     struct kafka_fetch_response_responses *out = &response->responses[response->responses_count];
     const char *name = kafka_partition_topic(request, in->topic);
+
     out->topic = in->topic;
     memcpy(out->topic_id, in->topic_id, sizeof out->topic_id);
+
     out->partitions = KAFKA_NEW(request, kafka_fetch_response_partitions, in->partitions_count);
     if (out->partitions == NULL) {
         return false;
     }
+
     kafka_seen_topic(seen, name, request->version >= KAFKA_FETCH_ID_VERSION ? in->topic_id : NULL);
     for (uint32_t i = 0; i < in->partitions_count; i++) {
         uint32_t at = kafka_seen_add(seen, in->partitions[i].partition, fetch->call.row_count);
         struct row *row = &fetch->rows[at];
         kafka_fetch_partition_fill(&row->base, in, name, &in->partitions[i]);
+
         if (at == fetch->call.row_count) {
             fetch->call.row_count++;
             row->out = &out->partitions[out->partitions_count++];
             row->out->partition_index = row->base.partition;
         }
     }
+
     response->responses_count += out->partitions_count > 0 ? 1 : 0;
     return true;
 }
@@ -364,6 +399,7 @@ static bool fetch_new(struct kafka_request *request, struct sti_watch *watch)
     if (fetch == NULL) {
         return false;
     }
+
     int64_t bytes_max = request->listener->conf->fetch_response_bytes_max;
     fetch->call = (struct sti_fetch){
         .struct_size = sizeof fetch->call,
@@ -392,13 +428,16 @@ static bool add_topics(struct kafka_request *request, size_t count)
     struct fetch *fetch = request->state;
     struct kafka_seen seen;
     struct sti_fetch_row **pointers = kafka_alloc(request, count, sizeof(struct sti_fetch_row *));
+
     fetch->rows = net_arena_alloc_raw(&request->arena, count * sizeof *fetch->rows);
     response->responses = KAFKA_NEW(request, kafka_fetch_response_responses, body->topics_count);
+
     bool ok = pointers != NULL && fetch->rows != NULL && response->responses != NULL &&
               kafka_seen_init(request, &seen, count);
     for (size_t i = 0; ok && i < count; i++) {
         pointers[i] = &fetch->rows[i].base;
     }
+
     fetch->call.rows = pointers;
     for (uint32_t i = 0; ok && i < body->topics_count; i++) {
         ok = add_topic(request, &body->topics[i], &seen);
@@ -423,10 +462,12 @@ static void fetch_without_session(struct kafka_request *request)
         kafka_respond(request);
         return;
     }
+
     size_t row_bytes = ROW_BYTES + KAFKA_SEEN_BYTES + BROKER_ROW_BYTES;
     if (!kafka_reserve(request, count * row_bytes, fetch_without_session)) {
         return;
     }
+
     if (fetch_new(request, NULL) && add_topics(request, count)) {
         submit(request);
     } else {

@@ -61,6 +61,7 @@ static bool cover(struct fetch_session *session, uint64_t bytes)
     if (pool_take(session->account, needed - session->charged) != POOL_OK) {
         return false;
     }
+
     session->charged = needed;
     return true;
 }
@@ -98,12 +99,14 @@ static struct entry *entry_add(struct fetch_session *session, const struct topic
     if (len > STI_TOPIC_NAME_MAX || !cover(session, entry_bytes(topic->name))) {
         return NULL;
     }
+
     struct entry *entry = calloc(1, sizeof *entry + len + 1);
     if (entry == NULL ||
         !hash_table_add(&session->entries, &entry->node, hash_of(topic, partition))) {
         free(entry);
         return NULL;
     }
+
     memcpy(entry->topic, topic->name, len);
     entry->high_watermark = entry->last_stable = entry->log_start = -1;
     session->bytes += entry_bytes(entry->topic);
@@ -123,18 +126,21 @@ static void entry_remove(struct fetch_session *session, struct entry *entry)
 static bool update_topic(struct fetch_session *session, const struct kafka_fetch_request_topics *in)
 {
     struct topic_key topic = topic_key(session, in->topic, in->topic_id);
+
     for (uint32_t i = 0; i < in->partitions_count; i++) {
         int32_t partition = in->partitions[i].partition;
         struct entry *entry = entry_find(session, &topic, partition);
         if (entry == NULL && (entry = entry_add(session, &topic, partition)) == NULL) {
             return false;
         }
+
         kafka_fetch_partition_fill(&entry->row, in, entry->topic, &in->partitions[i]);
         if (sti_broker_of(&session->broker)
                 ->watch_update(session->broker.self, session->watch, &entry->row) != STI_OK) {
             return false;
         }
     }
+
     return true;
 }
 
@@ -142,6 +148,7 @@ static void forget_topic(struct fetch_session *session,
                          const struct kafka_fetch_request_forgotten_topics_data *in)
 {
     struct topic_key topic = topic_key(session, in->topic, in->topic_id);
+
     for (uint32_t i = 0; i < in->partitions_count; i++) {
         struct entry *entry = entry_find(session, &topic, in->partitions[i]);
         if (entry != NULL) {
@@ -158,13 +165,16 @@ static void session_free(void *arg)
     if (session->watch != NULL) {
         sti_broker_of(&session->broker)->watch_close(session->broker.self, session->watch);
     }
+
     HASH_FOR_EACH (entry, &session->entries, struct entry, node) {
         free(entry);
     }
+
     if (session->account != NULL) {
         pool_give(session->account, session->charged);
         pool_close(session->account);
     }
+
     hash_table_fini(&session->entries);
     free(session);
 }
@@ -183,19 +193,23 @@ static struct fetch_session *session_begin(struct kafka_request *request, size_t
     struct kafka_listener *listener = request->listener;
     struct fetch_session *session = calloc(1, sizeof *session);
     uint32_t random;
+
     if (session == NULL) {
         return NULL;
     }
+
     listener->host->random(listener->host->ctx, &random, sizeof random);
     session->id = (int32_t)(random % INT32_MAX) + 1;
     session->broker = listener->broker;
     session->by_id = request->version >= KAFKA_FETCH_ID_VERSION;
+
     session->account = pool_open(&listener->fetch_sessions, request->session->account->owner);
     if (session->account == NULL || !cover(session, count * entry_bytes("")) ||
         (session->watch = kafka_broker(request)->watch_open(kafka_broker_self(request))) == NULL) {
         session_free(session);
         return NULL;
     }
+
     request->session->fetch = session;
     request->session->fetch_free = session_free;
     return session;
@@ -213,6 +227,7 @@ static int16_t session_check(const struct kafka_request *request,
     if (session->epoch != body->session_epoch) {
         return KAFKA_INVALID_FETCH_SESSION_EPOCH;
     }
+
     bool by_id = request->version >= KAFKA_FETCH_ID_VERSION;
     return session->by_id == by_id ? KAFKA_NONE : KAFKA_FETCH_SESSION_TOPIC_ID_ERROR;
 }
@@ -222,6 +237,7 @@ struct sti_watch *kafka_fetch_session_apply(struct kafka_request *request, size_
     const struct kafka_fetch_request *body = request->body;
     struct kafka_fetch_response *response = request->response;
     struct fetch_session *session = request->session->fetch;
+
     if (is_full(body)) {
         bool begins = body->session_epoch == EPOCH_NEW && count > 0;
         if (begins || (session != NULL && session->id == body->session_id)) {
@@ -231,22 +247,27 @@ struct sti_watch *kafka_fetch_session_apply(struct kafka_request *request, size_
     } else {
         response->error_code = session_check(request, session);
     }
+
     if (session == NULL || response->error_code != KAFKA_NONE) {
         return NULL;
     }
+
     for (uint32_t i = 0; i < body->topics_count; i++) {
         if (!update_topic(session, &body->topics[i])) {
             kafka_fetch_session_abandon(request);
             return NULL;
         }
     }
+
     for (uint32_t i = 0; !is_full(body) && i < body->forgotten_topics_data_count; i++) {
         forget_topic(session, &body->forgotten_topics_data[i]);
     }
+
     if (session->entries.count == 0) { /* session_id 0 tells the client that it has ended */
         session_end(request);
         return NULL;
     }
+
     session->epoch = session->epoch == INT32_MAX ? 1 : session->epoch + 1;
     response->session_id = session->id;
     return session->watch;
@@ -267,6 +288,7 @@ bool kafka_fetch_session_report(struct sti_fetch_row *row)
     bool report = failed || row->slice_count > 0 || row->diverging_offset >= 0 ||
                   row->preferred_replica >= 0 || row->high_watermark != entry->high_watermark ||
                   row->last_stable != entry->last_stable || row->log_start != entry->log_start;
+
     entry->high_watermark = failed ? -1 : row->high_watermark;
     entry->last_stable = row->last_stable;
     entry->log_start = row->log_start;

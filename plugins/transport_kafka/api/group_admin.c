@@ -54,6 +54,7 @@ static void put_subscription(struct buffer *out, const struct sti_group_member *
 {
     buffer_put16(out, 0);
     buffer_put32(out, member->topic_count);
+
     for (uint32_t i = 0; i < member->topic_count; i++) {
         put_text(out, member->topics[i]);
     }
@@ -68,8 +69,10 @@ static void put_assignment(struct buffer *out, const struct sti_group_row *const
     for (uint32_t i = 0; i < count; i++) {
         topics += i == 0 || strcmp(rows[i]->topic, rows[i - 1]->topic) != 0;
     }
+
     buffer_put16(out, 0);
     buffer_put32(out, topics);
+
     for (uint32_t i = 0, end = 0; i < count; i++) {
         if (i == end) {
             while (end < count && strcmp(rows[end]->topic, rows[i]->topic) == 0) {
@@ -80,6 +83,7 @@ static void put_assignment(struct buffer *out, const struct sti_group_row *const
         }
         buffer_put32(out, (uint32_t)rows[i]->partition);
     }
+
     buffer_put32(out, UINT32_MAX); /* no user data */
 }
 
@@ -110,6 +114,7 @@ static void put_owned(struct buffer *out, const struct sti_group_row *const *row
             end = middle;
         }
     }
+
     while (end < count && compare_owner(rows[end], id) == 0) {
         end++;
     }
@@ -131,6 +136,7 @@ static uint64_t description_len(const struct sti_group_info *group)
             len += strlen(member->topics[k]) + 2;
         }
     }
+
     for (uint32_t i = 0; group->kind == STI_GROUP_SERVER_DRIVEN && i < group->row_count; i++) {
         len += sizeof(void *) + strlen(group->rows[i]->topic) + 10;
     }
@@ -147,11 +153,14 @@ static bool member_copy(struct kafka_request *request, const struct sti_group_me
     if (rows != NULL) {
         put_subscription(&bytes, member);
     }
+
     buffer_put(&bytes, member->metadata, member->metadata_len);
     uint32_t first_len = (uint32_t)bytes.len;
+
     if (rows != NULL) {
         put_owned(&bytes, rows, row_count, member->id);
     }
+
     buffer_put(&bytes, member->assignment, member->assignment_len);
     uint8_t *copy = bytes.failed ? NULL : kafka_alloc(request, bytes.len, 1);
     if (copy != NULL && bytes.len > 0) {
@@ -160,6 +169,7 @@ static bool member_copy(struct kafka_request *request, const struct sti_group_me
         out->member_assignment =
             (struct kafka_bytes){copy + first_len, (uint32_t)bytes.len - first_len};
     }
+
     free(bytes.data);
     bool is_static = member->instance_id[0] != '\0';
     out->member_id = kafka_shown(request, member->id);
@@ -176,6 +186,7 @@ static bool group_copy(struct kafka_request *request, const struct sti_group_inf
 {
     const struct sti_group_row **rows = NULL;
     bool classic = group->kind == STI_GROUP_CLASSIC;
+
     out->group_state = state_name(group, true);
     out->protocol_type = kafka_shown(request, protocol_type(group));
     out->protocol_data = kafka_shown(request, strcmp(out->group_state, "Stable") != 0 ? ""
@@ -183,12 +194,14 @@ static bool group_copy(struct kafka_request *request, const struct sti_group_inf
                                                         : "server");
     out->members = KAFKA_NEW(request, kafka_describe_groups_response_members, group->member_count);
     out->members_count = group->member_count;
+
     bool ok = out->protocol_type != NULL && out->protocol_data != NULL && out->members != NULL &&
               (classic || (rows = kafka_alloc(request, group->row_count, sizeof(void *))) != NULL);
     if (rows != NULL && group->row_count > 0) {
         memcpy((void *)rows, (const void *)group->rows, group->row_count * sizeof(void *));
         qsort((void *)rows, group->row_count, sizeof(void *), by_client);
     }
+
     for (uint32_t i = 0; ok && i < group->member_count; i++) {
         ok = member_copy(request, group->members[i], rows, group->row_count, &out->members[i]);
     }
@@ -202,6 +215,7 @@ static void describe_respond(struct kafka_request *request)
     const struct kafka_describe_groups_request *body = request->body;
     const struct kafka_describe_groups_response *response = request->response;
     struct kafka_describe_groups_response_groups *out = &response->groups[state->index];
+
     out->group_id = call->group;
     if (is_missing(call) || (call->status == STI_OK && call->groups[0]->kind == STI_GROUP_QUEUE)) {
         out->group_state = "Dead";
@@ -213,6 +227,7 @@ static void describe_respond(struct kafka_request *request)
         kafka_disconnect(request, "out of memory");
         return;
     }
+
     if (out->error_code == KAFKA_NONE && body->include_authorized_operations) {
         out->authorized_operations = kafka_group_operations(request, call->group);
     }
@@ -233,8 +248,10 @@ void kafka_handle_describe_groups(struct kafka_request *request)
     if (!kafka_reserve(request, count * sizeof *response->groups, kafka_handle_describe_groups)) {
         return;
     }
+
     response->groups = KAFKA_NEW(request, kafka_describe_groups_response_groups, count);
     response->groups_count = count;
+
     if (response->groups == NULL) {
         kafka_disconnect(request, "out of memory");
         return;
@@ -260,10 +277,12 @@ static bool filter_passes(struct filter *filter, const char *name)
             return filter->passes[i];
         }
     }
+
     bool passes = filter->count == 0;
     for (uint32_t i = 0; !passes && i < filter->count; i++) {
         passes = strcasecmp(filter->names[i], name) == 0;
     }
+
     if (filter->tested_count < sizeof filter->tested / sizeof *filter->tested) {
         filter->tested[filter->tested_count] = name;
         filter->passes[filter->tested_count++] = passes;
@@ -279,6 +298,7 @@ static void list_filter(struct kafka_request *request)
     struct filter states = {.names = body->states_filter, .count = body->states_filter_count};
     struct filter types = {.names = body->types_filter, .count = body->types_filter_count};
     uint32_t count = response->groups_count;
+
     response->groups_count = 0;
     for (uint32_t i = 0; i < count; i++) {
         const struct kafka_list_groups_response_groups *group = &response->groups[i];
@@ -287,6 +307,7 @@ static void list_filter(struct kafka_request *request)
             response->groups[response->groups_count++] = *group;
         }
     }
+
     kafka_respond(request);
 }
 
@@ -297,30 +318,37 @@ static void list_respond(struct kafka_request *request)
     struct kafka_list_groups_response *response = request->response;
     uint32_t count = call->status == STI_OK ? call->group_count : 0;
     uint64_t bytes = count * sizeof *response->groups;
+
     for (uint32_t i = 0; i < count; i++) {
         bytes += strlen(call->groups[i]->name) + strlen(protocol_type(call->groups[i])) + 2;
     }
+
     if (!kafka_reserve(request, bytes, kafka_group_call_run)) {
         return;
     }
+
     response->error_code = kafka_group_call_error(call);
     response->groups = KAFKA_NEW(request, kafka_list_groups_response_groups, count);
     if (response->groups == NULL) {
         kafka_disconnect(request, "out of memory");
         return;
     }
+
     for (uint32_t i = 0; i < count; i++) {
         const struct sti_group_info *group = call->groups[i];
         struct kafka_list_groups_response_groups *out = &response->groups[i];
         out->group_id = kafka_shown(request, group->name);
+
         out->protocol_type = kafka_shown(request, protocol_type(group));
         if (out->group_id == NULL || out->protocol_type == NULL) {
             kafka_disconnect(request, "out of memory");
             return;
         }
+
         out->group_state = state_name(group, false);
         out->group_type = group_type(group);
     }
+
     response->groups_count = count;
     kafka_continue(request, 0, list_filter);
 }
@@ -337,8 +365,10 @@ static void delete_respond(struct kafka_request *request)
     const struct kafka_group_call *state = request->state;
     const struct sti_group_call *call = &state->call;
     const struct kafka_delete_groups_response *response = request->response;
+
     response->results[state->index].group_id = call->group;
     response->results[state->index].error_code = kafka_group_call_error(call);
+
     if (is_missing(call)) {
         response->results[state->index].error_code = KAFKA_GROUP_ID_NOT_FOUND;
     }
@@ -359,8 +389,10 @@ void kafka_handle_delete_groups(struct kafka_request *request)
     if (!kafka_reserve(request, count * sizeof *response->results, kafka_handle_delete_groups)) {
         return;
     }
+
     response->results = KAFKA_NEW(request, kafka_delete_groups_response_results, count);
     response->results_count = count;
+
     if (response->results == NULL) {
         kafka_disconnect(request, "out of memory");
         return;

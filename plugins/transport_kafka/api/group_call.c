@@ -7,6 +7,7 @@ static const char *limit_of(const struct sti_group_call *call)
     if (call->status == STI_E_RESOURCE_EXHAUSTED) {
         return call->err.msg;
     }
+
     bool has_results = call->status == STI_OK && call->operation == STI_GROUP_COMMIT;
     for (uint32_t i = 0; has_results && i < call->row_count; i++) {
         if (call->rows[i]->status == STI_E_RESOURCE_EXHAUSTED) {
@@ -20,10 +21,12 @@ static void on_done(struct sti_group_call *call)
 {
     struct kafka_request *request = call->user;
     const struct kafka_group_call *state = request->state;
+
     const char *limit = limit_of(call);
     if (limit != NULL) {
         kafka_warn(request, "group_refused", limit);
     }
+
     if (call->status == STI_E_THROTTLED) {
         kafka_retry_after(request, call->retry_after_ms, kafka_group_call_run);
     } else if (call->operation == STI_GROUP_COMMIT || call->operation == STI_GROUP_DELETE_OFFSETS) {
@@ -51,6 +54,7 @@ struct kafka_group_call *kafka_group_call_new(struct kafka_request *request, int
                                                     .user = request},
                                            .respond = respond};
     }
+
     request->state = state;
     return state;
 }
@@ -63,9 +67,11 @@ bool kafka_group_partitions_new(struct kafka_request *request, struct kafka_grou
     if (state == NULL || rows == NULL || pointers == NULL) {
         return false;
     }
+
     for (size_t i = 0; i < count; i++) {
         pointers[i] = &rows[i];
     }
+
     state->call.rows = pointers;
     return true;
 }
@@ -74,6 +80,7 @@ struct sti_group_row *kafka_group_partition_add(struct sti_group_call *call, con
                                                 int32_t partition)
 {
     struct sti_group_row *row = call->rows[call->row_count++];
+
     *row = (struct sti_group_row){.struct_size = sizeof *row,
                                   .topic = topic,
                                   .partition = partition,
@@ -86,13 +93,16 @@ void kafka_group_call_run(struct kafka_request *request)
 {
     struct kafka_group_call *state = request->state;
     struct sti_err err;
+
     state->attempts++;
     memset(state->call.state, 0, sizeof state->call.state);
+
     int rc =
         (state->call.flags & STI_GROUP_OF_QUEUE) != 0 ? kafka_check_queues(request, &err) : STI_OK;
     if (rc == STI_OK) {
         rc = kafka_broker(request)->group_call(kafka_broker_self(request), &state->call, &err);
     }
+
     if (rc != STI_OK) {
         state->call.status = rc;
         state->call.err = err;
@@ -109,6 +119,7 @@ void kafka_group_call_for(struct kafka_request *request, int operation, uint32_t
         kafka_disconnect(request, "out of memory");
         return;
     }
+
     state->index = index;
     kafka_group_call_run(request);
 }
@@ -134,10 +145,12 @@ int kafka_group_settings_read(struct kafka_request *request, struct sti_group_se
     call->struct_size = sizeof *call;
     call->request = &request->context;
     call->done = settings_done;
+
     int rc = kafka_check_queues(request, &call->err);
     if (rc == STI_OK) {
         rc = kafka_broker(request)->group_settings(kafka_broker_self(request), call, &call->err);
     }
+
     request->retry_after_ms = call->retry_after_ms;
     return rc == STI_OK ? call->status : rc;
 }
@@ -147,6 +160,7 @@ const char *kafka_client_host(struct kafka_request *request, const char *peer)
     const char *colon = strrchr(peer, ':');
     size_t len = colon == NULL ? strlen(peer) : (size_t)(colon - peer);
     size_t bracket = len >= 2 && peer[0] == '[';
+
     char *host = kafka_alloc(request, len + 2, 1);
     if (host != NULL) {
         host[0] = '/';

@@ -33,6 +33,7 @@ static bool member_fill(struct kafka_request *request, const struct sti_group_me
     for (uint32_t i = 0; ok && i < member->topic_count; i++) {
         names[i] = copy(request, member->topics[i], &ok);
     }
+
     out->member_id = copy(request, member->id, &ok);
     out->instance_id =
         copy(request, member->instance_id[0] == '\0' ? NULL : member->instance_id, &ok);
@@ -71,10 +72,12 @@ static bool assignment_add(struct kafka_request *request, const struct sti_group
         if (out->topic_partitions == NULL) {
             return false;
         }
+
         out->topic_partitions[count].topic_name = name;
         memcpy(out->topic_partitions[count].topic_id, row->topic_id, sizeof row->topic_id);
         out->topic_partitions_count = ++count;
     }
+
     struct kafka_consumer_group_describe_response_topic_partitions *topic =
         &out->topic_partitions[count - 1];
     topic->partitions =
@@ -82,6 +85,7 @@ static bool assignment_add(struct kafka_request *request, const struct sti_group
     if (topic->partitions != NULL) {
         topic->partitions[topic->partitions_count++] = row->partition;
     }
+
     return topic->partitions != NULL;
 }
 
@@ -193,21 +197,26 @@ static bool group_fill(struct kafka_request *request, const struct sti_group_inf
 static uint64_t group_cost(const struct sti_group_info *group)
 {
     uint64_t bytes = (uint64_t)group->member_count * ITEM_BYTES;
+
     for (uint32_t i = 0; i < group->row_count; i++) {
         bytes += ROW_BYTES + 2 * strlen(group->rows[i]->topic);
     }
+
     for (uint32_t i = 0; i < group->member_count; i++) {
         const struct sti_group_member *member = group->members[i];
         bytes += member->regex == NULL ? 0 : 2 * strlen(member->regex);
         bytes += group->kind == STI_GROUP_QUEUE ? (uint64_t)member->topic_count * ROW_BYTES : 0;
+
         if (group->kind == STI_GROUP_QUEUE && equal_worker(group, i) == i) {
             bytes +=
                 (uint64_t)group->row_count * 4 * sizeof(int32_t); /* a list grows by doubling */
         }
+
         for (uint32_t t = 0; t < member->topic_count; t++) {
             bytes += 2 * (sizeof(char *) + strlen(member->topics[t]));
         }
     }
+
     return bytes;
 }
 
@@ -227,6 +236,7 @@ static void describe_respond(struct kafka_request *request)
     const struct sti_group_info *group =
         state->call.status == STI_OK ? state->call.groups[0] : NULL;
     bool ok = true;
+
     if (group == NULL) {
         out->error_code = kafka_group_call_error(&state->call);
         out->error_message = copy(request, state->call.err.msg, &ok);
@@ -244,6 +254,7 @@ static void describe_respond(struct kafka_request *request)
     } else {
         return;
     }
+
     if (ok) {
         kafka_each_next(request);
     } else {
@@ -287,6 +298,7 @@ static bool share_convert(struct kafka_request *request,
             .subscribed_topic_names_count = member->subscribed_topic_names_count,
             .assignment = member->assignment};
     }
+
     return out->members != NULL;
 }
 
@@ -298,13 +310,16 @@ static void share_respond(struct kafka_request *request)
     struct kafka_share_group_describe_response_groups *groups =
         kafka_alloc(request, from->groups_count, sizeof *groups);
     bool ok = response != NULL && groups != NULL;
+
     for (uint32_t i = 0; ok && i < from->groups_count; i++) {
         ok = share_convert(request, &from->groups[i], &groups[i]);
     }
+
     if (!ok) {
         kafka_disconnect(request, no_memory);
         return;
     }
+
     response->groups = groups;
     response->groups_count = from->groups_count;
     request->response = response;
@@ -315,13 +330,16 @@ void kafka_handle_consumer_group_describe(struct kafka_request *request)
 {
     const struct kafka_consumer_group_describe_request *body = request->body;
     struct kafka_consumer_group_describe_response *response = request->response;
+
     if (!kafka_reserve(request, (uint64_t)body->group_ids_count * ITEM_BYTES,
                        kafka_handle_consumer_group_describe)) {
         return;
     }
+
     response->groups =
         KAFKA_NEW(request, kafka_consumer_group_describe_response_groups, body->group_ids_count);
     response->groups_count = body->group_ids_count;
+
     if (response->groups == NULL) {
         kafka_disconnect(request, no_memory);
     } else {
@@ -335,11 +353,13 @@ void kafka_handle_share_group_describe(struct kafka_request *request)
     const struct kafka_share_group_describe_request *from = request->body;
     struct kafka_consumer_group_describe_request *body = request->body =
         KAFKA_NEW(request, kafka_consumer_group_describe_request, 1);
+
     request->response = KAFKA_NEW(request, kafka_consumer_group_describe_response, 1);
     if (body == NULL || request->response == NULL) {
         kafka_disconnect(request, no_memory);
         return;
     }
+
     body->group_ids = from->group_ids;
     body->group_ids_count = from->group_ids_count;
     body->include_authorized_operations = from->include_authorized_operations;

@@ -48,6 +48,7 @@ static int16_t heartbeat_error(const struct sti_group_poll *poll)
     if (poll->status == STI_E_UNAVAILABLE && poll->leader_hint >= 0) {
         return KAFKA_COORDINATOR_LOAD_IN_PROGRESS;
     }
+
     switch (poll->status) {
     case STI_E_NOT_FOUND:
         return KAFKA_UNSUPPORTED_ASSIGNOR;
@@ -67,16 +68,20 @@ static bool assignment_fill(struct kafka_request *request, const struct sti_grou
     for (uint32_t i = 0; i < poll->assigned_count; i++) {
         count += i == 0 || poll->assigned[i]->topic != poll->assigned[i - 1]->topic;
     }
+
     struct kafka_consumer_group_heartbeat_response_topic_partitions *topics =
         KAFKA_NEW(request, kafka_consumer_group_heartbeat_response_topic_partitions, count);
     int32_t *numbers = kafka_alloc(request, poll->assigned_count + 1u, sizeof *numbers);
+
     response->assignment =
         KAFKA_NEW(request, kafka_consumer_group_heartbeat_response_assignment, 1);
     if (topics == NULL || numbers == NULL || response->assignment == NULL) {
         return false;
     }
+
     response->assignment->topic_partitions = topics;
     response->assignment->topic_partitions_count = count;
+
     for (uint32_t i = 0, t = 0; i < poll->assigned_count; i++) {
         t += i > 0 && poll->assigned[i]->topic != poll->assigned[i - 1]->topic;
         if (topics[t].partitions_count++ == 0) {
@@ -85,24 +90,29 @@ static bool assignment_fill(struct kafka_request *request, const struct sti_grou
         }
         numbers[i] = poll->assigned[i]->partition;
     }
+
     return true;
 }
 
 static void heartbeat_done(struct sti_group_poll *poll)
 {
     struct kafka_request *request = poll->user;
+
     if (poll->status == STI_E_THROTTLED) {
         kafka_retry_after(request, poll->retry_after_ms, heartbeat_run);
         return;
     }
+
     if (poll->status != STI_OK) {
         refuse(request, heartbeat_error(poll), poll->err.msg);
         return;
     }
+
     struct kafka_consumer_group_heartbeat_response response = {
         .member_id = poll->member,
         .member_epoch = poll->epoch,
         .heartbeat_interval_ms = poll->epoch < 0 ? 0 : (int32_t)poll->heartbeat->interval_ms};
+
     /* The group has charged the member's client for more than the assignment takes here. */
     if (poll->unchanged || assignment_fill(request, poll, &response)) {
         respond(request, &response);
@@ -115,6 +125,7 @@ static void heartbeat_run(struct kafka_request *request)
 {
     struct heartbeat *state = request->state;
     struct sti_err err;
+
     memset(state->poll.state, 0, sizeof state->poll.state);
     int rc = kafka_broker(request)->group_poll(kafka_broker_self(request), &state->poll, &err);
     if (rc != STI_OK) {
@@ -134,6 +145,7 @@ static struct heartbeat *heartbeat_new(struct kafka_request *request, const char
         kafka_disconnect(request, no_memory);
         return NULL;
     }
+
     state->more.struct_size = sizeof state->more;
     state->poll = (struct sti_group_poll){.struct_size = sizeof state->poll,
                                           .request = &request->context,
@@ -162,12 +174,14 @@ static const char *consumer_problem(const struct kafka_request *request)
     if (body->member_epoch != 0) {
         return NULL;
     }
+
     if (body->rebalance_timeout_ms == -1) {
         return "a joining member must send its rebalance timeout";
     }
     if (body->topic_partitions == NULL || body->topic_partitions_count > 0) {
         return "a joining member must send an empty list of partitions";
     }
+
     return body->subscribed_topic_names == NULL && body->subscribed_topic_regex == NULL
                ? "a joining member must send topic names or a regular expression"
                : NULL;
@@ -178,10 +192,12 @@ static bool owned_fill(struct kafka_request *request, struct sti_group_poll *pol
 {
     const struct kafka_consumer_group_heartbeat_request *body = request->body;
     struct sti_group_row *rows = kafka_alloc(request, count + 1, sizeof *rows);
+
     const struct sti_group_row **pointers = kafka_alloc(request, count + 1, sizeof(*pointers));
     if (rows == NULL || pointers == NULL) {
         return false;
     }
+
     for (uint32_t t = 0; t < body->topic_partitions_count; t++) {
         for (uint32_t i = 0; i < body->topic_partitions[t].partitions_count; i++) {
             struct sti_group_row *row = &rows[poll->owned_count];
@@ -191,6 +207,7 @@ static bool owned_fill(struct kafka_request *request, struct sti_group_poll *pol
             pointers[poll->owned_count++] = row;
         }
     }
+
     poll->owned = pointers;
     return true;
 }
@@ -200,21 +217,26 @@ void kafka_handle_consumer_group_heartbeat(struct kafka_request *request)
     const struct kafka_consumer_group_heartbeat_request *body = request->body;
     const char *problem = consumer_problem(request);
     size_t count = 0;
+
     if (problem != NULL) {
         refuse(request, KAFKA_INVALID_REQUEST, problem);
         return;
     }
+
     for (uint32_t t = 0; t < body->topic_partitions_count; t++) {
         count += body->topic_partitions[t].partitions_count;
     }
+
     if (!kafka_reserve(request, count * ROW_BYTES, kafka_handle_consumer_group_heartbeat)) {
         return;
     }
+
     struct heartbeat *state =
         heartbeat_new(request, body->group_id, body->member_id, body->member_epoch);
     if (state == NULL) {
         return;
     }
+
     state->more.regex = body->subscribed_topic_regex;
     state->more.assignor = body->server_assignor;
     state->more.rack = body->rack_id;
@@ -223,6 +245,7 @@ void kafka_handle_consumer_group_heartbeat(struct kafka_request *request)
     state->poll.topic_count = body->subscribed_topic_names_count;
     state->poll.rebalance_timeout_ms =
         body->rebalance_timeout_ms < 0 ? 0 : (uint32_t)body->rebalance_timeout_ms;
+
     if (body->topic_partitions == NULL || owned_fill(request, &state->poll, count)) {
         heartbeat_run(request);
     } else {
@@ -252,14 +275,17 @@ void kafka_handle_share_group_heartbeat(struct kafka_request *request)
     const struct kafka_share_group_heartbeat_request *body = request->body;
     const char *problem = worker_problem(body);
     struct sti_err err;
+
     if (problem != NULL) {
         refuse(request, KAFKA_INVALID_REQUEST, problem);
         return;
     }
+
     if (kafka_check_queues(request, &err) != STI_OK) {
         refuse(request, KAFKA_UNSUPPORTED_VERSION, err.msg);
         return;
     }
+
     struct heartbeat *state =
         heartbeat_new(request, body->group_id, body->member_id, body->member_epoch);
     if (state != NULL) {

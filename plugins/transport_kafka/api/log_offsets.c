@@ -56,6 +56,7 @@ static bool lookup_new(struct kafka_request *request, size_t count,
     if (lookup == NULL || pointers == NULL) {
         return false;
     }
+
     lookup->call = (struct sti_list_offsets){.struct_size = sizeof lookup->call,
                                              .request = &request->context,
                                              .rows = pointers,
@@ -72,6 +73,7 @@ static struct sti_list_offsets_row *row_add(struct kafka_request *request, const
 {
     struct lookup *lookup = request->state;
     struct row *row = &lookup->rows[lookup->call.row_count];
+
     lookup->pointers[lookup->call.row_count++] = &row->base;
     row->out = out;
     row->base.struct_size = sizeof row->base;
@@ -101,10 +103,12 @@ static void lookup_start(struct kafka_request *request, bool built,
                          int (*call)(void *, struct sti_list_offsets *, struct sti_err *))
 {
     struct lookup *lookup = request->state;
+
     if (!built) {
         kafka_disconnect(request, "out of memory");
         return;
     }
+
     lookup->submit = call;
     lookup_submit(request);
 }
@@ -116,8 +120,10 @@ static void respond_offset(const struct kafka_request *request, const struct row
     struct kafka_list_offsets_response_partitions *out = row->out;
     int64_t oldest =
         request->version >= MAX_TIMESTAMP_VERSION ? STI_OFFSET_MAX_TIMESTAMP : STI_OFFSET_EARLIEST;
+
     out->error_code = kafka_error_in_version(kafka_error(row->base.status, KAFKA_IN_LIST_OFFSETS),
                                              &kafka_schema_list_offsets, request->version);
+
     if (row->repeated) {
         out->error_code = KAFKA_INVALID_REQUEST;
     } else if (row->base.timestamp_ms < oldest) {
@@ -136,23 +142,28 @@ static bool add_offsets(struct kafka_request *request,
     const struct kafka_list_offsets_request *body = request->body;
     struct lookup *lookup = request->state;
     const char *name = kafka_partition_topic(request, in->name);
+
     out->name = in->name;
     out->partitions =
         KAFKA_NEW(request, kafka_list_offsets_response_partitions, in->partitions_count);
     kafka_seen_topic(seen, name, NULL);
+
     for (uint32_t i = 0; out->partitions != NULL && i < in->partitions_count; i++) {
         const struct kafka_list_offsets_request_partitions *part = &in->partitions[i];
         uint32_t at = lookup->call.row_count,
                  first = kafka_seen_add(seen, part->partition_index, at);
+
         out->partitions[out->partitions_count++].partition_index = part->partition_index;
         struct sti_list_offsets_row *row = row_add(request, name, part->partition_index,
                                                    part->current_leader_epoch, &out->partitions[i]);
         row->timestamp_ms = first == at ? part->timestamp : STI_OFFSET_LATEST;
         row->flags |= body->isolation_level == 1 ? STI_OFFSETS_COMMITTED : 0;
+
         if (first != at) {
             lookup->rows[first].repeated = lookup->rows[at].repeated = true;
         }
     }
+
     return out->partitions != NULL;
 }
 
@@ -162,12 +173,15 @@ void kafka_handle_list_offsets(struct kafka_request *request)
     struct kafka_list_offsets_response *response = request->response;
     struct kafka_seen seen;
     size_t count = 0;
+
     for (uint32_t i = 0; i < body->topics_count; i++) {
         count += body->topics[i].partitions_count;
     }
+
     if (!reserve(request, count, kafka_handle_list_offsets)) {
         return;
     }
+
     response->topics = KAFKA_NEW(request, kafka_list_offsets_response_topics, body->topics_count);
     bool ok = response->topics != NULL && lookup_new(request, count, respond_offset) &&
               kafka_seen_init(request, &seen, count);
@@ -175,6 +189,7 @@ void kafka_handle_list_offsets(struct kafka_request *request)
         ok = add_offsets(request, &body->topics[i], &response->topics[response->topics_count++],
                          &seen);
     }
+
     lookup_start(request, ok, kafka_broker(request)->list_offsets);
 }
 
@@ -184,6 +199,7 @@ static void respond_epoch(const struct kafka_request *request, const struct row 
 {
     struct kafka_offset_for_leader_epoch_response_partitions *out = row->out;
     (void)request;
+
     out->error_code = kafka_error(row->base.status, KAFKA_IN_FETCH);
     if (out->error_code == KAFKA_NONE) {
         out->leader_epoch = row->base.leader_epoch;
@@ -196,6 +212,7 @@ static bool add_epochs(struct kafka_request *request,
                        struct kafka_offset_for_leader_epoch_response_topics *out)
 {
     const char *name = kafka_partition_topic(request, in->topic);
+
     out->topic = in->topic;
     out->partitions =
         KAFKA_NEW(request, kafka_offset_for_leader_epoch_response_partitions, in->partitions_count);
@@ -218,11 +235,14 @@ void kafka_handle_offset_for_leader_epoch(struct kafka_request *request)
     for (uint32_t i = 0; i < body->topics_count; i++) {
         count += body->topics[i].partitions_count;
     }
+
     if (!reserve(request, count, kafka_handle_offset_for_leader_epoch)) {
         return;
     }
+
     response->topics =
         KAFKA_NEW(request, kafka_offset_for_leader_epoch_response_topics, body->topics_count);
+
     bool ok = response->topics != NULL && lookup_new(request, count, respond_epoch);
     for (uint32_t i = 0; ok && i < body->topics_count; i++) {
         ok = add_epochs(request, &body->topics[i], &response->topics[response->topics_count++]);
@@ -236,6 +256,7 @@ static void respond_deletion(const struct kafka_request *request, const struct r
 {
     struct kafka_delete_records_response_partitions *out = row->out;
     (void)request;
+
     out->error_code = kafka_error(row->base.status, KAFKA_IN_FETCH);
     if (row->base.status == STI_E_INVALID_ARGUMENT && sti_topic_is_internal(row->base.topic)) {
         out->error_code = KAFKA_INVALID_TOPIC_EXCEPTION;
@@ -248,6 +269,7 @@ static bool add_deletions(struct kafka_request *request,
                           struct kafka_delete_records_response_topics *out)
 {
     const char *name = kafka_partition_topic(request, in->name);
+
     out->name = in->name;
     out->partitions =
         KAFKA_NEW(request, kafka_delete_records_response_partitions, in->partitions_count);
@@ -268,12 +290,15 @@ void kafka_handle_delete_records(struct kafka_request *request)
     for (uint32_t i = 0; i < body->topics_count; i++) {
         count += body->topics[i].partitions_count;
     }
+
     if (!reserve(request, count, kafka_handle_delete_records)) {
         return;
     }
+
     request->context.deadline_us = sti_now_us(request->listener->host) +
                                    (uint64_t)MAX(body->timeout_ms, DELETE_TIMEOUT_MIN_MS) * 1000u;
     response->topics = KAFKA_NEW(request, kafka_delete_records_response_topics, body->topics_count);
+
     bool ok = response->topics != NULL && lookup_new(request, count, respond_deletion);
     for (uint32_t i = 0; ok && i < body->topics_count; i++) {
         ok = add_deletions(request, &body->topics[i], &response->topics[response->topics_count++]);

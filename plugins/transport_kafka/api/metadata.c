@@ -44,6 +44,7 @@ static int32_t operations_of(uint32_t set)
                                     [STI_OP_CLUSTER_ACTION] = 9, [STI_OP_DESCRIBE_CONFIGS] = 10,
                                     [STI_OP_ALTER_CONFIGS] = 11, [STI_OP_IDEMPOTENT_WRITE] = 12};
     uint32_t out = 0;
+
     for (size_t i = 0; i < sizeof codes; i++) {
         out |= (set >> i & 1u) << codes[i];
     }
@@ -57,14 +58,17 @@ static bool fill_partition(struct kafka_request *request, const struct sti_topol
 {
     /* Clients of version 0 expect each replica among the brokers. */
     uint32_t hidden = request->version == 0 ? from->offline : 0;
+
     out->partition_index = from->partition;
     out->leader_id = from->leader;
     out->leader_epoch = from->leader_epoch;
+
     if (from->leader < 0) {
         out->error_code = KAFKA_LEADER_NOT_AVAILABLE;
     } else if (hidden != 0) {
         out->error_code = KAFKA_REPLICA_NOT_AVAILABLE;
     }
+
     return kafka_snapshot_nodes(request, from, ~hidden, &out->replica_nodes,
                                 &out->replica_nodes_count) &&
            kafka_snapshot_nodes(request, from, from->in_sync & ~hidden, &out->isr_nodes,
@@ -78,19 +82,24 @@ static bool fill_topic(const struct kafka_snapshot *s, const struct kafka_snapsh
 {
     const struct sti_topology_topic *info = &from->info;
     bool visible = info->name != NULL && info->status != STI_E_PERMISSION_DENIED;
+
     out->error_code = kafka_error(info->status, KAFKA_IN_METADATA);
     if (info->name == NULL && info->status == STI_E_UNKNOWN_TOPIC) {
         out->error_code = KAFKA_UNKNOWN_TOPIC_ID;
     }
+
     out->name = info->name;
     memcpy(out->topic_id, info->topic_id, sizeof out->topic_id);
     out->is_internal = visible && sti_topic_is_internal(info->name);
+
     if (visible && s->call.topic_operations != 0) {
         out->topic_authorized_operations = operations_of(info->operations);
     }
+
     out->partitions =
         KAFKA_NEW(s->request, kafka_metadata_response_partitions, info->partition_count);
     out->partitions_count = info->partition_count;
+
     bool ok = out->partitions != NULL;
     for (uint32_t i = 0; ok && i < info->partition_count; i++) {
         ok = fill_partition(s->request, &from->partitions[i].info, &out->partitions[i]);
@@ -101,21 +110,26 @@ static bool fill_topic(const struct kafka_snapshot *s, const struct kafka_snapsh
 static void respond_metadata(struct kafka_snapshot *s)
 {
     struct kafka_metadata_response *response = s->request->response;
+
     response->cluster_id = s->cluster_id;
     response->controller_id = s->controller;
+
     if (s->call.cluster_operations != 0) {
         response->cluster_authorized_operations = operations_of(s->cluster_operations);
     }
+
     response->brokers = KAFKA_NEW(s->request, kafka_metadata_response_brokers, s->node_count);
     response->brokers_count = s->node_count;
     response->topics = KAFKA_NEW(s->request, kafka_metadata_response_topics, s->topic_count);
     response->topics_count = s->topic_count;
+
     bool ok = response->brokers != NULL && response->topics != NULL;
     for (uint32_t i = 0; ok && i < s->node_count; i++) {
         const struct sti_topology_node *node = &s->nodes[i];
         response->brokers[i] = (struct kafka_metadata_response_brokers){
             .node_id = node->node_id, .host = node->host, .port = node->port, .rack = node->rack};
     }
+
     for (uint32_t i = 0; ok && i < s->topic_count; i++) {
         ok = fill_topic(s, &s->topics[i], &response->topics[i]);
     }
@@ -127,8 +141,10 @@ static void refuse_metadata(struct kafka_request *request)
 {
     const struct kafka_metadata_request *body = request->body;
     struct kafka_metadata_response *response = request->response;
+
     response->error_code = KAFKA_INVALID_REQUEST;
     response->topics = KAFKA_NEW(request, kafka_metadata_response_topics, body->topics_count);
+
     response->topics_count = body->topics_count;
     for (uint32_t i = 0; response->topics != NULL && i < body->topics_count; i++) {
         struct kafka_metadata_response_topics *out = &response->topics[i];
@@ -152,6 +168,7 @@ static bool name_topics(struct kafka_request *request, bool by_id, struct sti_to
     const struct kafka_metadata_request *body = request->body;
     const char **names = by_id ? NULL : kafka_alloc(request, body->topics_count, sizeof *names);
     const uint8_t **ids = by_id ? kafka_alloc(request, body->topics_count, sizeof *ids) : NULL;
+
     for (uint32_t i = 0; i < body->topics_count; i++) {
         if (names != NULL) {
             names[call->count++] = body->topics[i].name;
@@ -159,6 +176,7 @@ static bool name_topics(struct kafka_request *request, bool by_id, struct sti_to
             ids[call->count++] = body->topics[i].topic_id;
         }
     }
+
     call->names = names;
     call->ids = ids;
     return names != NULL || ids != NULL;
@@ -172,6 +190,7 @@ void kafka_handle_metadata(struct kafka_request *request)
         by_id |= has_id(&body->topics[i]);
         nameless |= body->topics[i].name == NULL;
     }
+
     if (by_id ? request->version < FIRST_VERSION_WITH_IDS : nameless) {
         if (kafka_reserve(request, (uint64_t)body->topics_count * REFUSED_TOPIC_BYTES,
                           kafka_handle_metadata)) {
@@ -179,16 +198,19 @@ void kafka_handle_metadata(struct kafka_request *request)
         }
         return;
     }
+
     struct kafka_snapshot *s = kafka_snapshot_new(request);
     if (s == NULL) {
         return;
     }
+
     bool all = body->topics == NULL || (request->version == 0 && body->topics_count == 0);
     s->call.flags =
         (all ? STI_TOPOLOGY_ALL : 0) | (body->allow_auto_topic_creation ? STI_TOPOLOGY_CREATE : 0);
     s->call.cluster_operations =
         body->include_cluster_authorized_operations ? CLUSTER_OPERATIONS : 0;
     s->call.topic_operations = body->include_topic_authorized_operations ? TOPIC_OPERATIONS : 0;
+
     if (name_topics(request, by_id, &s->call)) {
         kafka_snapshot_take(s, respond_metadata);
     } else {
@@ -223,16 +245,20 @@ static bool page_topic(struct kafka_request *request, const struct kafka_snapsho
     struct kafka_describe_topic_partitions_response *response = request->response;
     struct kafka_describe_topic_partitions_response_topics *out =
         &response->topics[response->topics_count++];
+
     out->error_code = kafka_error(from->info.status, KAFKA_IN_METADATA);
     out->name = from->info.name;
     memcpy(out->topic_id, from->info.topic_id, sizeof out->topic_id);
+
     if (from->info.status != STI_E_PERMISSION_DENIED) {
         out->is_internal = sti_topic_is_internal(out->name);
         out->topic_authorized_operations = operations_of(from->info.operations);
     }
+
     out->partitions =
         KAFKA_NEW(request, kafka_describe_topic_partitions_response_partitions, count);
     out->partitions_count = count;
+
     bool ok = out->partitions != NULL;
     for (uint32_t i = 0; ok && i < count; i++) {
         ok = page_partition(request, &from->partitions[first + i].info, &out->partitions[i]);
@@ -247,8 +273,10 @@ static void respond_page(struct kafka_snapshot *s)
     struct kafka_describe_topic_partitions_response_next_cursor *next =
         KAFKA_NEW(s->request, kafka_describe_topic_partitions_response_next_cursor, 1);
     uint32_t room = (uint32_t)MAX(body->response_partition_limit, 1);
+
     response->topics =
         KAFKA_NEW(s->request, kafka_describe_topic_partitions_response_topics, s->topic_count);
+
     bool ok = response->topics != NULL && next != NULL;
     for (uint32_t i = 0; ok && i < s->topic_count && response->next_cursor == NULL; i++) {
         const struct sti_topology_topic *info = &s->topics[i].info;
@@ -256,6 +284,7 @@ static void respond_page(struct kafka_snapshot *s)
         if (order < 0) {
             continue;
         }
+
         uint32_t first =
             order > 0 ? 0 : MIN((uint32_t)body->cursor->partition_index, info->partition_count);
         uint32_t count = MIN(info->partition_count - first, room);
@@ -264,9 +293,11 @@ static void respond_page(struct kafka_snapshot *s)
             next->partition_index = (int32_t)(first + count);
             response->next_cursor = next;
         }
+
         ok = room == 0 || page_topic(s->request, &s->topics[i], first, count);
         room -= count;
     }
+
     respond_if(s->request, ok);
 }
 
@@ -284,8 +315,10 @@ static void refuse_page(struct kafka_request *request)
 {
     const struct kafka_describe_topic_partitions_request *body = request->body;
     struct kafka_describe_topic_partitions_response *response = request->response;
+
     response->topics =
         KAFKA_NEW(request, kafka_describe_topic_partitions_response_topics, body->topics_count);
+
     response->topics_count = body->topics_count;
     for (uint32_t i = 0; response->topics != NULL && i < body->topics_count; i++) {
         response->topics[i].error_code = KAFKA_INVALID_REQUEST;
@@ -304,14 +337,17 @@ void kafka_handle_describe_topic_partitions(struct kafka_request *request)
         }
         return;
     }
+
     const char **names = kafka_alloc(request, body->topics_count, sizeof *names);
     if (names == NULL) {
         kafka_disconnect(request, "out of memory");
         return;
     }
+
     for (uint32_t i = 0; i < body->topics_count; i++) {
         names[i] = body->topics[i].name;
     }
+
     struct kafka_snapshot *s = kafka_snapshot_new(request);
     if (s != NULL) {
         s->call.flags = body->topics_count == 0 ? STI_TOPOLOGY_ALL : 0;
@@ -328,14 +364,18 @@ void kafka_handle_describe_topic_partitions(struct kafka_request *request)
 static void respond_cluster(struct kafka_snapshot *s)
 {
     struct kafka_describe_cluster_response *response = s->request->response;
+
     response->cluster_id = s->cluster_id;
     response->controller_id = s->controller;
+
     if (s->call.cluster_operations != 0) {
         response->cluster_authorized_operations = operations_of(s->cluster_operations);
     }
+
     response->brokers =
         KAFKA_NEW(s->request, kafka_describe_cluster_response_brokers, s->node_count);
     response->brokers_count = s->node_count;
+
     for (uint32_t i = 0; response->brokers != NULL && i < s->node_count; i++) {
         const struct sti_topology_node *node = &s->nodes[i];
         response->brokers[i] =
@@ -345,6 +385,7 @@ static void respond_cluster(struct kafka_snapshot *s)
                                                              .rack = node->rack,
                                                              .is_fenced = node->fenced != 0};
     }
+
     respond_if(s->request, response->brokers != NULL);
 }
 
@@ -352,6 +393,7 @@ void kafka_handle_describe_cluster(struct kafka_request *request)
 {
     const struct kafka_describe_cluster_request *body = request->body;
     struct kafka_describe_cluster_response *response = request->response;
+
     if (body->endpoint_type != ENDPOINT_BROKERS) {
         response->error_code = body->endpoint_type == ENDPOINT_CONTROLLERS
                                    ? KAFKA_MISMATCHED_ENDPOINT_TYPE
@@ -360,6 +402,7 @@ void kafka_handle_describe_cluster(struct kafka_request *request)
         kafka_respond(request);
         return;
     }
+
     struct kafka_snapshot *s = kafka_snapshot_new(request);
     if (s != NULL) {
         s->call.cluster_operations =
@@ -382,19 +425,23 @@ static bool add_replicas(struct kafka_request *request, const struct kafka_snaps
         if (p->info.disk != disk || (body->topics != NULL && !p->selected)) {
             continue;
         }
+
         if (out == NULL) {
             out = &dir->topics[dir->topics_count++];
             out->name = topic->info.name;
             out->partitions = KAFKA_NEW(request, kafka_describe_log_dirs_response_partitions,
                                         topic->info.partition_count - i);
         }
+
         if (out->partitions == NULL) {
             return false;
         }
+
         out->partitions[out->partitions_count++] =
             (struct kafka_describe_log_dirs_response_partitions){
                 .partition_index = p->info.partition, .partition_size = (int64_t)p->info.bytes};
     }
+
     return true;
 }
 
@@ -402,14 +449,17 @@ static void respond_log_dirs(struct kafka_snapshot *s)
 {
     const struct kafka_describe_log_dirs_request *body = s->request->body;
     struct kafka_describe_log_dirs_response *response = s->request->response;
+
     for (uint32_t i = 0; i < body->topics_count; i++) {
         const struct kafka_describe_log_dirs_request_topics *topic = &body->topics[i];
         kafka_snapshot_select(s, topic->topic, topic->partitions, topic->partitions_count);
     }
+
     response->error_code = kafka_error(s->call.status, KAFKA_IN_CLUSTER);
     response->results =
         KAFKA_NEW(s->request, kafka_describe_log_dirs_response_results, s->disk_count);
     response->results_count = s->disk_count;
+
     bool ok = response->results != NULL;
     for (uint32_t disk = 0; ok && disk < s->disk_count; disk++) {
         struct kafka_describe_log_dirs_response_results *dir = &response->results[disk];
@@ -418,11 +468,13 @@ static void respond_log_dirs(struct kafka_snapshot *s)
         dir->usable_bytes = s->disks[disk].free_bytes;
         dir->topics =
             KAFKA_NEW(s->request, kafka_describe_log_dirs_response_topics, s->topic_count);
+
         ok = dir->topics != NULL;
         for (uint32_t i = 0; ok && i < s->topic_count; i++) {
             ok = add_replicas(s->request, &s->topics[i], (int32_t)disk, dir);
         }
     }
+
     respond_if(s->request, ok);
 }
 
@@ -454,10 +506,12 @@ static void respond_resources(struct kafka_snapshot *s)
     struct kafka_list_config_resources_response *response = s->request->response;
     uint32_t node_count = asks_for(s->request, KAFKA_CONFIG_OF_BROKER) ? s->node_count : 0;
     const struct kafka_list_config_resources_response groups = *response;
+
     response->config_resources_count += node_count + s->topic_count;
     response->config_resources =
         KAFKA_NEW(s->request, kafka_list_config_resources_response_config_resources,
                   response->config_resources_count);
+
     struct kafka_list_config_resources_response_config_resources *out = response->config_resources;
     bool ok = out != NULL;
     for (uint32_t i = 0; ok && i < node_count; i++, out++) {
@@ -467,10 +521,12 @@ static void respond_resources(struct kafka_snapshot *s)
         out->resource_name = kafka_strdup(s->request, id);
         ok = out->resource_name != NULL;
     }
+
     for (uint32_t i = 0; ok && i < s->topic_count; i++, out++) {
         out->resource_type = KAFKA_CONFIG_OF_TOPIC;
         out->resource_name = s->topics[i].info.name;
     }
+
     if (ok) {
         memcpy(out, groups.config_resources, groups.config_resources_count * sizeof *out);
     }
@@ -504,9 +560,11 @@ static bool add_groups(struct kafka_request *request, const struct group_names *
 {
     struct kafka_list_config_resources_response *response = request->response;
     const char *name = (const char *)names->texts.data;
+
     response->config_resources =
         KAFKA_NEW(request, kafka_list_config_resources_response_config_resources, names->count);
     response->config_resources_count = names->count;
+
     bool ok = !names->texts.failed && response->config_resources != NULL;
     for (uint32_t i = 0; ok && i < names->count; i++, name += strlen(name) + 1) {
         response->config_resources[i].resource_type = KAFKA_CONFIG_OF_GROUP;
@@ -524,6 +582,7 @@ static void list_groups(struct kafka_request *request)
     struct group_names names = {.count = 0};
     struct sti_group_settings call = {
         .operation = STI_GROUP_SETTINGS_LIST, .visit_group = visit_group, .user = &names};
+
     int rc = kafka_group_settings_read(request, &call);
     if (rc == STI_E_THROTTLED) {
         kafka_retry_after(request, call.retry_after_ms, kafka_handle_list_config_resources);
@@ -538,6 +597,7 @@ static void list_groups(struct kafka_request *request)
             kafka_disconnect(request, "out of memory");
         }
     }
+
     free(names.texts.data);
 }
 
@@ -548,6 +608,7 @@ void kafka_handle_list_config_resources(struct kafka_request *request)
     const struct kafka_list_config_resources_request *body = request->body;
     struct kafka_list_config_resources_response *response = request->response;
     struct sti_err err;
+
     int rc =
         kafka_broker(request)->authorize(kafka_broker_self(request), &request->context,
                                          STI_OP_DESCRIBE_CONFIGS, STI_RESOURCE_CLUSTER, "", &err);
@@ -555,11 +616,13 @@ void kafka_handle_list_config_resources(struct kafka_request *request)
         rc = memchr(types, body->resource_types[i], sizeof types) != NULL ? STI_OK
                                                                           : STI_E_UNSUPPORTED;
     }
+
     if (rc != STI_OK) {
         response->error_code = kafka_error(rc, KAFKA_IN_CLUSTER);
         kafka_respond(request);
         return;
     }
+
     if (asks_for(request, KAFKA_CONFIG_OF_GROUP)) {
         kafka_offload(request, list_groups);
     } else {

@@ -36,6 +36,7 @@ static bool on_begin(struct sti_topology *call, const struct sti_topology_cluste
         net_arena_reserve(&s->request->arena, s->needed, &err) != STI_OK) {
         return false;
     }
+
     s->cluster_id = copy_text(s, cluster->cluster_id);
     s->controller = cluster->controller;
     s->cluster_operations = cluster->operations;
@@ -45,6 +46,7 @@ static bool on_begin(struct sti_topology *call, const struct sti_topology_cluste
     s->node_count = cluster->node_count;
     s->disk_count = cluster->disk_count;
     s->topic_count = 0;
+
     for (uint32_t i = 0; !s->failed && i < s->node_count; i++) {
         struct sti_topology_node *node = &s->nodes[i];
         *node = *cluster->nodes[i];
@@ -52,6 +54,7 @@ static bool on_begin(struct sti_topology *call, const struct sti_topology_cluste
         node->rack = node->rack[0] == '\0' ? NULL : copy_text(s, node->rack);
         kafka_node_address(s->request, &node->host, &node->port);
     }
+
     for (uint32_t i = 0; !s->failed && i < s->disk_count; i++) {
         s->disks[i] = *cluster->disks[i];
         s->disks[i].name = copy_text(s, s->disks[i].name);
@@ -74,6 +77,7 @@ static void on_partition(struct sti_topology *call, const struct sti_topology_pa
 {
     struct kafka_snapshot *s = call->user;
     int32_t *replicas = allocate(s, info->replica_count, sizeof *replicas);
+
     if (!s->failed) {
         struct sti_topology_partition *copy =
             &s->topics[s->topic_count - 1].partitions[info->partition].info;
@@ -92,6 +96,7 @@ static void on_done(struct sti_topology *call)
 {
     struct kafka_snapshot *s = call->user;
     struct kafka_request *request = s->request;
+
     if (s->failed) {
         kafka_disconnect(request, "out of memory");
     } else if (call->status == STI_E_RESOURCE_EXHAUSTED) {
@@ -112,12 +117,15 @@ static void on_done(struct sti_topology *call)
 static void attempt(struct kafka_request *request)
 {
     struct kafka_snapshot *s = request->state;
+
     net_arena_rewind(&request->arena, s->mark);
     if (s->needed > 0 && !kafka_reserve(request, s->needed, attempt)) {
         return;
     }
+
     s->reserved = s->needed;
     s->node_count = s->disk_count = s->topic_count = 0;
+
     int rc = kafka_broker(request)->metadata(kafka_broker_self(request), &s->call, &s->call.err);
     if (rc != STI_OK) {
         s->call.status = rc;
@@ -132,6 +140,7 @@ struct kafka_snapshot *kafka_snapshot_new(struct kafka_request *request)
         kafka_disconnect(request, "out of memory");
         return NULL;
     }
+
     s->call = (struct sti_topology){.struct_size = sizeof s->call,
                                     .request = &request->context,
                                     .begin = on_begin,
@@ -174,8 +183,10 @@ bool kafka_snapshot_nodes(struct kafka_request *request,
                           int32_t **ids, uint32_t *count)
 {
     size_t room = MIN((uint32_t)__builtin_popcount(set), partition->replica_count);
+
     *ids = kafka_alloc(request, room, sizeof **ids);
     *count = 0;
+
     for (uint32_t i = 0; *ids != NULL && i < partition->replica_count; i++) {
         if ((set >> i & 1u) != 0) {
             (*ids)[(*count)++] = partition->replicas[i];

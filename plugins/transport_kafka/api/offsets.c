@@ -25,6 +25,7 @@ static void find_fail(struct kafka_request *request, uint32_t i, int16_t code, c
 {
     struct kafka_find_coordinator_response *response = request->response;
     struct kafka_find_coordinator_response_coordinators *out = &response->coordinators[i];
+
     out->error_code = code;
     out->error_message = kafka_strdup(request, message);
     out->node_id = out->port = -1;
@@ -38,6 +39,7 @@ static void find_report(struct kafka_request *request, uint32_t i, int16_t code,
 {
     struct kafka_find_coordinator_response *response = request->response;
     struct kafka_find_coordinator_response_coordinators *out = &response->coordinators[i];
+
     if (code != KAFKA_NONE) {
         find_fail(request, i, code, message);
     } else if (kafka_node_find(request, node_id, &out->host, &out->port) != STI_OK) {
@@ -83,6 +85,7 @@ static void find_begin(struct kafka_request *request, uint32_t i)
     const struct kafka_find_coordinator_request *body = request->body;
     struct kafka_find_coordinator_response *response = request->response;
     const char *key = request->version >= 4 ? body->coordinator_keys[i] : body->key;
+
     response->coordinators[i].key = key;
     if (body->key_type == KEY_TRANSACTION) {
         struct kafka_transaction_call *state = kafka_transaction_call_new(
@@ -94,6 +97,7 @@ static void find_begin(struct kafka_request *request, uint32_t i)
         }
         return;
     }
+
     struct kafka_group_call *state =
         kafka_group_call_new(request, STI_GROUP_FIND, key, find_group_respond);
     if (state == NULL) {
@@ -110,6 +114,7 @@ static void find_begin(struct kafka_request *request, uint32_t i)
 static void find_finish(struct kafka_request *request)
 {
     struct kafka_find_coordinator_response *response = request->response;
+
     if (request->version < 4) {
         response->error_code = response->coordinators->error_code;
         response->error_message = response->coordinators->error_message;
@@ -128,9 +133,11 @@ void kafka_handle_find_coordinator(struct kafka_request *request)
     if (!kafka_reserve(request, (uint64_t)count * ITEM_BYTES, kafka_handle_find_coordinator)) {
         return;
     }
+
     response->coordinators =
         KAFKA_NEW(request, kafka_find_coordinator_response_coordinators, count);
     response->coordinators_count = count;
+
     if (response->coordinators == NULL) {
         kafka_disconnect(request, no_memory);
     } else {
@@ -165,22 +172,27 @@ static void commit_respond(struct kafka_request *request,
     struct sti_group_row *const *rows = state->call.rows;
     int16_t whole = commit_error(&state->call);
     int cause = STI_E_CANCELLED;
+
     for (uint32_t i = 0; i < state->call.row_count && cause == STI_E_CANCELLED; i++) {
         cause = rows[i]->status == STI_OK ? cause : rows[i]->status;
     }
+
     for (uint32_t t = 0; t < count; t++) {
         for (uint32_t i = 0; i < topics[t].partitions_count; i++) {
             const struct sti_group_row *row = *rows++;
             int status = row->status == STI_E_CANCELLED ? cause : row->status;
             int16_t code = whole;
+
             if (status != STI_OK && (status != STI_E_CANCELLED || whole == KAFKA_NONE)) {
                 code = kafka_error(status, KAFKA_IN_GROUP_PARTITION);
             }
+
             topics[t].partitions[i].partition_index = row->partition;
             topics[t].partitions[i].error_code =
                 kafka_error_in_version(code, request->api->schema, request->version);
         }
     }
+
     kafka_respond(request);
 }
 
@@ -217,19 +229,23 @@ void kafka_handle_offset_commit(struct kafka_request *request)
     for (uint32_t t = 0; t < body->topics_count; t++) {
         count += body->topics[t].partitions_count;
     }
+
     if (!kafka_reserve(request, (count + body->topics_count) * ROW_BYTES,
                        kafka_handle_offset_commit)) {
         return;
     }
+
     struct kafka_group_call *state =
         kafka_group_call_new(request, STI_GROUP_COMMIT, body->group_id, on_commit_result);
     response->topics = KAFKA_NEW(request, kafka_offset_commit_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
+
     bool ok = response->topics != NULL && kafka_group_partitions_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
         const struct kafka_offset_commit_request_topics *topic = &body->topics[t];
         const char *name =
             commit_topic(request, topic->name, topic->partitions_count, &response->topics[t]);
+
         ok = name != NULL;
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
             const struct kafka_offset_commit_request_partitions *in = &topic->partitions[i];
@@ -237,10 +253,12 @@ void kafka_handle_offset_commit(struct kafka_request *request)
                        in->committed_offset, in->committed_leader_epoch, in->committed_metadata);
         }
     }
+
     if (!ok) {
         kafka_disconnect(request, no_memory);
         return;
     }
+
     state->call.member_id = body->member_id;
     state->call.instance_id = body->group_instance_id;
     state->call.member_epoch = body->generation_id_or_member_epoch;
@@ -261,21 +279,25 @@ void kafka_handle_txn_offset_commit(struct kafka_request *request)
     for (uint32_t t = 0; t < body->topics_count; t++) {
         count += body->topics[t].partitions_count;
     }
+
     if (!kafka_reserve(request, (count + body->topics_count) * ROW_BYTES,
                        kafka_handle_txn_offset_commit)) {
         return;
     }
+
     struct kafka_group_call *state =
         kafka_group_call_new(request, STI_GROUP_COMMIT, body->group_id, txn_commit_respond);
     struct sti_transaction *transaction = kafka_alloc(request, 1, sizeof *transaction);
     response->topics = KAFKA_NEW(request, kafka_offset_commit_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
+
     bool ok = transaction != NULL && response->topics != NULL &&
               kafka_group_partitions_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
         const struct kafka_txn_offset_commit_request_topics *topic = &body->topics[t];
         const char *name =
             commit_topic(request, topic->name, topic->partitions_count, &response->topics[t]);
+
         ok = name != NULL;
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
             const struct kafka_txn_offset_commit_request_partitions *in = &topic->partitions[i];
@@ -283,15 +305,19 @@ void kafka_handle_txn_offset_commit(struct kafka_request *request)
                        in->committed_offset, in->committed_leader_epoch, in->committed_metadata);
         }
     }
+
     if (!ok) {
         kafka_disconnect(request, no_memory);
         return;
     }
+
     *transaction = kafka_transaction_of(request, body->transactional_id, body->producer_id,
                                         body->producer_epoch, request->version < TXN_NEW_VERSION);
+
     if (request->version >= TXN_RETRY_VERSION && request->version < TXN_NEW_VERSION) {
         transaction->flags |= STI_TRANSACTION_SAME_CONNECTION;
     }
+
     state->call.transaction = transaction;
     state->call.member_id = body->member_id;
     state->call.instance_id = body->group_instance_id;
@@ -321,15 +347,18 @@ static bool fetch_copy(struct kafka_request *request, const struct sti_group_row
 {
     const struct kafka_group_call *state = request->state;
     bool is_borrowed = state->call.rows == NULL; /* a name from the request may be long */
+
     out->name = is_borrowed ? kafka_strdup(request, rows[0]->topic) : rows[0]->topic;
     out->partitions =
         KAFKA_NEW(request, kafka_offset_fetch_response_groups_topics_partitions, count);
     out->partitions_count = count;
+
     bool ok = out->name != NULL && out->partitions != NULL;
     for (uint32_t i = 0; ok && i < count; i++) {
         const struct sti_group_row *row = rows[i];
         struct kafka_offset_fetch_response_groups_topics_partitions *to = &out->partitions[i];
         uint8_t *copy = row->metadata_len == 0 ? NULL : kafka_alloc(request, row->metadata_len, 1);
+
         ok = row->metadata_len == 0 || copy != NULL;
         to->partition_index = row->partition;
         to->committed_offset = row->offset;
@@ -338,10 +367,12 @@ static bool fetch_copy(struct kafka_request *request, const struct sti_group_row
             copy == NULL ? (const uint8_t *)"" : memcpy(copy, row->metadata, row->metadata_len);
         to->metadata.len = row->metadata_len;
         to->error_code = code;
+
         if (code == KAFKA_NONE) {
             to->error_code = kafka_error(row->status, KAFKA_IN_GROUP_PARTITION);
         }
     }
+
     return ok;
 }
 
@@ -352,6 +383,7 @@ static void fetch_restore_names(struct kafka_request *request)
     const struct kafka_offset_fetch_request *body = request->body;
     const struct kafka_offset_fetch_request_groups *group = &body->groups[state->index];
     uint32_t at = 0;
+
     for (uint32_t t = 0; group->topics != NULL && t < group->topics_count; t++) {
         for (uint32_t k = 0; k < group->topics[t].partition_indexes_count; k++) {
             state->call.rows[at++]->topic = group->topics[t].name;
@@ -366,21 +398,25 @@ static void fetch_respond(struct kafka_request *request)
     struct kafka_offset_fetch_response *response = request->response;
     struct kafka_offset_fetch_response_groups *out = &response->groups[state->index];
     const struct sti_group_row *const *rows = (const struct sti_group_row *const *)call->rows;
+
     /* As in Kafka, a queue group has no offsets here. Monitoring tools ask for every listed group. */
     bool succeeds = call->status == STI_OK || call->status == STI_E_NOT_FOUND;
     uint32_t count = succeeds || request->version == 1 ? call->row_count : 0;
     uint32_t topics = 0;
     uint64_t bytes = 0;
+
     if (call->status == STI_E_STALE_EPOCH || call->status == STI_E_UNKNOWN_EPOCH) {
         out->error_code = KAFKA_STALE_MEMBER_EPOCH;
     } else {
         out->error_code = (int16_t)(succeeds ? KAFKA_NONE : kafka_group_call_error(call));
     }
+
     if (call->status == STI_OK && rows == NULL) {
         rows = call->groups[0]->rows;
         count = call->groups[0]->row_count;
         bytes = (uint64_t)count * ROW_BYTES;
     }
+
     for (uint32_t i = 0; i < count; i++) {
         if (call->status != STI_OK) { /* an earlier attempt may have left a result */
             *call->rows[i] = (struct sti_group_row){.struct_size = sizeof(struct sti_group_row),
@@ -389,20 +425,25 @@ static void fetch_respond(struct kafka_request *request)
                                                     .offset = -1,
                                                     .last_epoch = -1};
         }
+
         topics += i == 0 || rows[i]->topic != rows[i - 1]->topic;
         bytes += 2 * (uint64_t)rows[i]->metadata_len;
     }
+
     if (!kafka_reserve(request, bytes + (uint64_t)topics * ITEM_BYTES, kafka_group_call_run)) {
         return;
     }
+
     fetch_restore_names(request);
     out->topics = KAFKA_NEW(request, kafka_offset_fetch_response_groups_topics, topics);
+
     bool ok = out->topics != NULL;
     for (uint32_t first = 0, end = 0; ok && first < count; first = end) {
         end = topic_end(rows, count, first);
         ok = fetch_copy(request, rows + first, end - first, out->error_code,
                         &out->topics[out->topics_count++]);
     }
+
     if (ok) {
         kafka_each_next(request);
     } else {
@@ -424,6 +465,7 @@ static void fetch_begin(struct kafka_request *request, uint32_t i)
     const struct kafka_offset_fetch_request *body = request->body;
     const struct kafka_offset_fetch_request_groups *group = &body->groups[i];
     struct kafka_offset_fetch_response *response = request->response;
+
     struct kafka_group_call *state =
         kafka_group_call_new(request, STI_GROUP_OFFSETS, group->group_id, fetch_respond);
     if (state == NULL || (group->topics != NULL &&
@@ -431,6 +473,7 @@ static void fetch_begin(struct kafka_request *request, uint32_t i)
         kafka_disconnect(request, no_memory);
         return;
     }
+
     for (uint32_t t = 0; group->topics != NULL && t < group->topics_count; t++) {
         const char *name = kafka_partition_topic(request, group->topics[t].name);
         for (uint32_t k = 0; k < group->topics[t].partition_indexes_count; k++) {
@@ -438,6 +481,7 @@ static void fetch_begin(struct kafka_request *request, uint32_t i)
                                             group->topics[t].partition_indexes[k]);
         }
     }
+
     response->groups[i].group_id = group->group_id;
     state->index = i;
     state->call.member_id = group->member_id == NULL ? "" : group->member_id;
@@ -452,15 +496,18 @@ static bool fetch_convert_request(struct kafka_request *request)
     struct kafka_offset_fetch_request *body = request->body;
     struct kafka_offset_fetch_request_groups_topics *topics =
         KAFKA_NEW(request, kafka_offset_fetch_request_groups_topics, body->topics_count);
+
     body->groups = KAFKA_NEW(request, kafka_offset_fetch_request_groups, 1);
     if (topics == NULL || body->groups == NULL) {
         return false;
     }
+
     for (uint32_t t = 0; t < body->topics_count; t++) {
         topics[t].name = body->topics[t].name;
         topics[t].partition_indexes = body->topics[t].partition_indexes;
         topics[t].partition_indexes_count = body->topics[t].partition_indexes_count;
     }
+
     body->groups_count = 1;
     body->groups->group_id = body->group_id;
     body->groups->topics = body->topics == NULL ? NULL : topics;
@@ -473,9 +520,11 @@ static bool fetch_convert_response(struct kafka_request *request)
 {
     struct kafka_offset_fetch_response *response = request->response;
     const struct kafka_offset_fetch_response_groups *group = response->groups;
+
     response->error_code = group->error_code;
     response->topics = KAFKA_NEW(request, kafka_offset_fetch_response_topics, group->topics_count);
     response->topics_count = group->topics_count;
+
     bool ok = response->topics != NULL;
     for (uint32_t t = 0; ok && t < group->topics_count; t++) {
         struct kafka_offset_fetch_response_topics *out = &response->topics[t];
@@ -483,6 +532,7 @@ static bool fetch_convert_response(struct kafka_request *request)
         out->partitions_count = group->topics[t].partitions_count;
         out->partitions =
             KAFKA_NEW(request, kafka_offset_fetch_response_partitions, out->partitions_count);
+
         ok = out->partitions != NULL;
         for (uint32_t i = 0; ok && i < out->partitions_count; i++) {
             const struct kafka_offset_fetch_response_groups_topics_partitions *from =
@@ -495,6 +545,7 @@ static bool fetch_convert_response(struct kafka_request *request)
                 .error_code = from->error_code};
         }
     }
+
     return ok;
 }
 
@@ -511,19 +562,24 @@ void kafka_handle_offset_fetch(struct kafka_request *request)
 {
     const struct kafka_offset_fetch_request *body = request->body;
     struct kafka_offset_fetch_response *response = request->response;
+
     if (request->version < 8 && body->groups_count == 0 && !fetch_convert_request(request)) {
         kafka_disconnect(request, no_memory);
         return;
     }
+
     uint64_t count = 0;
     for (uint32_t i = 0; i < body->groups_count; i++) {
         count += fetch_row_count(&body->groups[i]) + 1;
     }
+
     if (!kafka_reserve(request, count * ROW_BYTES, kafka_handle_offset_fetch)) {
         return;
     }
+
     response->groups = KAFKA_NEW(request, kafka_offset_fetch_response_groups, body->groups_count);
     response->groups_count = body->groups_count;
+
     if (response->groups == NULL) {
         kafka_disconnect(request, no_memory);
     } else {
@@ -538,10 +594,12 @@ static void delete_respond(struct kafka_request *request)
     const struct kafka_group_call *state = request->state;
     struct kafka_offset_delete_response *response = request->response;
     struct sti_group_row *const *rows = state->call.rows;
+
     response->error_code = kafka_group_call_error(&state->call);
     if (response->error_code != KAFKA_NONE) {
         response->topics_count = 0;
     }
+
     for (uint32_t t = 0; t < response->topics_count; t++) {
         for (uint32_t i = 0; i < response->topics[t].partitions_count; i++) {
             const struct sti_group_row *row = *rows++;
@@ -550,6 +608,7 @@ static void delete_respond(struct kafka_request *request)
                 row->status == STI_E_NOT_FOUND ? STI_OK : row->status, KAFKA_IN_GROUP_PARTITION);
         }
     }
+
     kafka_respond(request);
 }
 
@@ -561,29 +620,35 @@ void kafka_handle_offset_delete(struct kafka_request *request)
     for (uint32_t t = 0; t < body->topics_count; t++) {
         count += body->topics[t].partitions_count;
     }
+
     if (!kafka_reserve(request, (count + body->topics_count) * ROW_BYTES,
                        kafka_handle_offset_delete)) {
         return;
     }
+
     struct kafka_group_call *state =
         kafka_group_call_new(request, STI_GROUP_DELETE_OFFSETS, body->group_id, delete_respond);
     response->topics = KAFKA_NEW(request, kafka_offset_delete_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
+
     bool ok = response->topics != NULL && kafka_group_partitions_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
         const struct kafka_offset_delete_request_topics *topic = &body->topics[t];
         struct kafka_offset_delete_response_topics *out = &response->topics[t];
         const char *name = kafka_partition_topic(request, topic->name);
+
         out->name = topic->name;
         out->partitions =
             KAFKA_NEW(request, kafka_offset_delete_response_partitions, topic->partitions_count);
         out->partitions_count = topic->partitions_count;
         ok = out->partitions != NULL;
+
         for (uint32_t i = 0; i < topic->partitions_count; i++) {
             (void)kafka_group_partition_add(&state->call, name,
                                             topic->partitions[i].partition_index);
         }
     }
+
     if (ok) {
         kafka_group_call_run(request);
     } else {

@@ -21,13 +21,16 @@ const char *kafka_partition_topic(struct kafka_request *request, const char *nam
 bool kafka_seen_init(struct kafka_request *request, struct kafka_seen *seen, size_t count)
 {
     size_t size = 4;
+
     *seen = (struct kafka_seen){.slots = NULL};
     if (count <= 1) {
         return true;
     }
+
     while (size < 2 * count) {
         size *= 2;
     }
+
     seen->mask = (uint32_t)(size - 1);
     seen->slots = kafka_alloc(request, size, sizeof *seen->slots);
     return seen->slots != NULL;
@@ -37,6 +40,7 @@ void kafka_seen_topic(struct kafka_seen *seen, const char *topic, const uint8_t 
 {
     seen->topic = topic;
     seen->topic_id = topic_id;
+
     if (seen->slots != NULL) {
         seen->topic_hash = topic_id != NULL ? siphash_slot(0, topic_id, KAFKA_UUID_LEN)
                                             : siphash_slot(0, topic, strlen(topic));
@@ -55,12 +59,14 @@ uint32_t kafka_seen_add(struct kafka_seen *seen, int32_t partition, uint32_t row
     if (seen->slots == NULL) {
         return row;
     }
+
     for (uint64_t at = siphash_slot(seen->topic_hash, &partition, sizeof partition);; at++) {
         struct kafka_seen_slot *slot = &seen->slots[at & seen->mask];
         if (slot->topic == NULL) {
             *slot = (struct kafka_seen_slot){seen->topic, seen->topic_id, partition, row};
             return row;
         }
+
         if (slot->partition == partition && has_topic(seen, slot)) {
             return slot->row;
         }
@@ -93,6 +99,7 @@ void kafka_leaders_add(struct kafka_request *request, struct kafka_leaders *lead
             return;
         }
     }
+
     if (leaders->count < KAFKA_LEADERS_MAX &&
         kafka_node_find(request, node_id, &leader.host, &leader.port) == STI_OK) {
         leaders->nodes[leaders->count++] = leader;

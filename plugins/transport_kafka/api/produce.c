@@ -81,6 +81,7 @@ static void row_failed(struct kafka_request *request, struct row *row,
 {
     const struct produce *produce = request->state;
     const struct sti_produce_row *in = &row->base;
+
     row->out->error_code = kafka_error_in_version(
         kafka_partition_error(in->status, KAFKA_IN_PRODUCE, request->version >= ID_VERSION),
         &kafka_schema_produce, request->version);
@@ -89,6 +90,7 @@ static void row_failed(struct kafka_request *request, struct row *row,
          (in->status == STI_E_PERMISSION_DENIED && produce->refused))) { /* about the id */
         row->out->error_code = kafka_error(in->status, KAFKA_IN_TRANSACTION);
     }
+
     row->out->error_message = in->err.msg;
     if (in->refused_record >= 0) {
         row->record_error.batch_index = in->refused_record;
@@ -96,9 +98,11 @@ static void row_failed(struct kafka_request *request, struct row *row,
         row->out->record_errors = &row->record_error;
         row->out->record_errors_count = 1;
     }
+
     if (in->status == STI_E_INVALID_ARGUMENT && sti_topic_is_internal(in->topic)) {
         row->out->error_code = KAFKA_INVALID_TOPIC_EXCEPTION;
     }
+
     if (in->status == STI_E_NOT_LEADER && in->leader_hint >= 0 &&
         request->version >= HINT_VERSION) {
         row->out->current_leader.leader_id = in->leader_hint;
@@ -112,6 +116,7 @@ static void produce_done(struct sti_produce *call)
     struct kafka_request *request = call->user;
     struct produce *produce = request->state;
     struct kafka_leaders leaders;
+
     leaders.count = 0;
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct row *row = &produce->rows[i];
@@ -124,6 +129,7 @@ static void produce_done(struct sti_produce *call)
             row_failed(request, row, &leaders);
         }
     }
+
     if (leaders.count > 0) {
         add_endpoints(request, &leaders);
     }
@@ -137,19 +143,23 @@ static int16_t check_transaction(struct kafka_request *request, const char **mes
 {
     const struct kafka_produce_request *body = request->body;
     struct produce *produce = request->state;
+
     if (body->transactional_id == NULL) {
         *message = "a transactional batch needs a transactional id";
         return KAFKA_TRANSACTIONAL_ID_AUTHORIZATION_FAILED;
     }
+
     if (body->acks != -1) {
         *message = "a transaction needs acks=all";
         return KAFKA_INVALID_REQUIRED_ACKS;
     }
+
     if (produce->call.transaction == NULL) {
         produce->transaction = kafka_transaction_of(request, body->transactional_id, -1, -1,
                                                     request->version < JOIN_VERSION);
         produce->call.transaction = &produce->transaction;
     }
+
     return KAFKA_NONE;
 }
 
@@ -161,29 +171,35 @@ static int16_t check_batch(struct kafka_request *request, const struct kafka_rec
     const struct kafka_produce_request *body = request->body;
     const uint8_t *batch = records->count == 0 ? NULL : records->slices[0].data;
     uint64_t len = batch == NULL ? 0 : records->slices[0].len;
+
     if (request->version < FIRST_VERSION) {
         return KAFKA_UNSUPPORTED_VERSION;
     }
     if (body->acks < -1 || body->acks > 1) {
         return KAFKA_INVALID_REQUIRED_ACKS;
     }
+
     if (len > MAGIC_POS && batch[MAGIC_POS] != STI_BATCH_MAGIC) {
         *message = "only message format 2 is supported";
         return KAFKA_UNSUPPORTED_FOR_MESSAGE_FORMAT;
     }
+
     uint64_t first_len =
         len < LENGTH_END ? 0 : LENGTH_END + (uint64_t)load_be32(batch + LENGTH_POS);
     if (first_len == 0 || (first_len >= STI_BATCH_HEADER_LEN && first_len != len)) {
         *message = "expected exactly one record batch for each partition";
         return KAFKA_INVALID_RECORD;
     }
+
     if (len < STI_BATCH_HEADER_LEN) {
         return KAFKA_CORRUPT_MESSAGE;
     }
+
     if ((int32_t)load_be32(batch + RECORD_COUNT_POS) <= 0) {
         *message = "the batch has no records";
         return KAFKA_INVALID_RECORD;
     }
+
     uint32_t attributes = load_be16(batch + ATTRIBUTES_POS);
     uint32_t codec = attributes & STI_BATCH_CODEC_MASK;
     if (codec > STI_CODEC_ZSTD || (codec == STI_CODEC_ZSTD && request->version < ZSTD_VERSION)) {
@@ -192,6 +208,7 @@ static int16_t check_batch(struct kafka_request *request, const struct kafka_rec
     if ((attributes & STI_BATCH_TRANSACTIONAL) != 0) {
         return check_transaction(request, message);
     }
+
     return KAFKA_NONE;
 }
 
@@ -202,24 +219,29 @@ static bool add_topic(struct kafka_request *request,
 {
     struct produce *produce = request->state;
     const char *name = kafka_partition_topic(request, in->name);
+
     out->name = in->name;
     memcpy(out->topic_id, in->topic_id, sizeof out->topic_id);
+
     out->partition_responses =
         KAFKA_NEW(request, kafka_produce_response_partition_responses, in->partition_data_count);
     if (out->partition_responses == NULL) {
         return false;
     }
+
     out->partition_responses_count = in->partition_data_count;
     for (uint32_t i = 0; i < in->partition_data_count; i++) {
         const struct kafka_produce_request_partition_data *data = &in->partition_data[i];
         struct kafka_produce_response_partition_responses *response = &out->partition_responses[i];
         response->index = data->index;
         response->base_offset = -1;
+
         response->error_code = check_batch(request, &data->records, &response->error_message);
         if (response->error_code != KAFKA_NONE) {
             produce->failed = true;
             continue;
         }
+
         struct row *row = &produce->rows[produce->call.row_count++];
         row->out = response;
         row->base.struct_size = sizeof row->base;
@@ -233,6 +255,7 @@ static bool add_topic(struct kafka_request *request,
         const struct sti_slice frame = net_buffer_slice(request->frame);
         net_arena_share(&request->arena, data->records.slices, &frame);
     }
+
     return true;
 }
 
@@ -240,10 +263,12 @@ static void submit(struct kafka_request *request)
 {
     struct produce *produce = request->state;
     struct sti_err err;
+
     if (request->orphaned && produce->call.acks != STI_ACKS_NONE) { /* the client repeats it */
         kafka_respond_nothing(request);
         return;
     }
+
     int rc = kafka_broker(request)->produce(kafka_broker_self(request), &produce->call, &err);
     if (rc == STI_E_THROTTLED) {
         kafka_retry(request, &produce->pause_ms, produce->call.row_count, submit);
@@ -265,38 +290,46 @@ void kafka_handle_produce(struct kafka_request *request)
     for (uint32_t i = 0; i < body->topic_data_count; i++) {
         count += body->topic_data[i].partition_data_count;
     }
+
     if (!kafka_reserve(request, count * STI_PRODUCE_ROW_COST, kafka_handle_produce)) {
         return;
     }
+
     struct produce *produce = kafka_alloc(request, 1, sizeof *produce + count * sizeof(struct row));
     struct sti_produce_row **rows =
         kafka_alloc(request, count + 1, sizeof(struct sti_produce_row *));
     request->state = produce;
     response->responses =
         KAFKA_NEW(request, kafka_produce_response_responses, body->topic_data_count);
+
     bool ok = produce != NULL && rows != NULL && response->responses != NULL;
     for (uint32_t i = 0; ok && i < body->topic_data_count; i++) {
         ok = add_topic(request, &body->topic_data[i],
                        &response->responses[response->responses_count++]);
     }
+
     if (!ok) {
         kafka_disconnect(request, "out of memory");
         return;
     }
+
     struct sti_produce *call = &produce->call;
     for (uint32_t i = 0; i < call->row_count; i++) {
         rows[i] = &produce->rows[i].base;
     }
+
     call->struct_size = sizeof *call;
     call->acks = body->acks < 0    ? STI_ACKS_QUORUM
                  : body->acks == 0 ? STI_ACKS_NONE
                                    : STI_ACKS_LEADER;
+
     /* As in Kafka, the timeout limits only the wait for other replicas. */
     call->timeout_ms = body->acks < 0 && body->timeout_ms > 0 ? (uint32_t)body->timeout_ms : 0;
     call->request = &request->context;
     call->rows = rows;
     call->done = produce_done;
     call->user = request;
+
     if (call->row_count == 0) {
         respond(request);
     } else {

@@ -22,14 +22,17 @@ static bool add_node(struct kafka_request *request, const struct sti_cluster_nod
     struct kafka_describe_quorum_response *response = request->response;
     struct kafka_describe_quorum_response_nodes *out = &response->nodes[response->nodes_count++];
     const char *colon = strrchr(node->peer, ':');
+
     out->node_id = node->node_id;
     if (colon == NULL) {
         return true;
     }
+
     out->listeners = KAFKA_NEW(request, kafka_describe_quorum_response_listeners, 1);
     if (out->listeners == NULL) {
         return false;
     }
+
     size_t bracket = node->peer[0] == '[' && colon[-1] == ']';
     out->listeners_count = 1;
     out->listeners->name = "CONTROLLER";
@@ -45,6 +48,7 @@ static void visit_cluster(void *arg, const struct sti_cluster_info *info)
     struct kafka_request *request = quorum->request;
     struct kafka_describe_quorum_response *response = request->response;
     struct kafka_describe_quorum_response_partitions *out = quorum->partition;
+
     out->leader_id = info->controller;
     out->leader_epoch = (int32_t)(info->term & INT32_MAX);
     out->high_watermark = (int64_t)info->applied_index;
@@ -53,6 +57,7 @@ static void visit_cluster(void *arg, const struct sti_cluster_info *info)
     out->observers =
         KAFKA_NEW(request, kafka_describe_quorum_response_replica_state, info->node_count);
     response->nodes = KAFKA_NEW(request, kafka_describe_quorum_response_nodes, info->node_count);
+
     bool ok = out->current_voters != NULL && out->observers != NULL && response->nodes != NULL;
     for (uint32_t i = 0; ok && i < info->node_count; i++) {
         const struct sti_cluster_node *node = info->nodes[i];
@@ -63,6 +68,7 @@ static void visit_cluster(void *arg, const struct sti_cluster_info *info)
         state->log_end_offset = info->node_count == 1 ? out->high_watermark : -1;
         ok = !node->voter || add_node(request, node);
     }
+
     quorum->filled = ok;
 }
 
@@ -81,12 +87,14 @@ static void describe(struct kafka_request *request)
         .topic_name = metadata_topic, .partitions = &partition, .partitions_count = 1};
     struct quorum quorum = {.request = request, .partition = &partition};
     struct sti_err err;
+
     int rc = kafka_broker(request)->describe_cluster(kafka_broker_self(request), &request->context,
                                                      visit_cluster, &quorum, &err);
     if (rc == STI_E_THROTTLED) {
         kafka_retry_after(request, request->retry_after_ms, kafka_handle_describe_quorum);
         return;
     }
+
     if (rc == STI_E_PERMISSION_DENIED) {
         response->error_code = KAFKA_CLUSTER_AUTHORIZATION_FAILED;
         response->error_message = err.msg;
@@ -101,6 +109,7 @@ static void describe(struct kafka_request *request)
         response->error_code = KAFKA_UNKNOWN_TOPIC_OR_PARTITION;
         response->error_message = "the only quorum is partition 0 of __cluster_metadata";
     }
+
     if (response->topics_count == 0) {
         response->nodes_count = 0;
     }

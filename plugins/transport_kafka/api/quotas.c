@@ -39,10 +39,12 @@ static int16_t filter_check(const struct kafka_describe_client_quotas_request *b
             *message = "the entity type must be " USER ", " CLIENT_ID " or ip";
             return part->entity_type[0] == '\0' ? KAFKA_INVALID_REQUEST : KAFKA_UNSUPPORTED_VERSION;
         }
+
         if ((seen & type) != 0 || (seen | type) > OF_IP) {
             *message = "an entity type is repeated, or ip is combined with another one";
             return KAFKA_INVALID_REQUEST;
         }
+
         if (part->match_type < MATCH_NAME || part->match_type > MATCH_ANY ||
             (part->match_type == MATCH_NAME) != (part->match != NULL)) {
             *message = "the match type is unknown, or does not fit the name";
@@ -50,6 +52,7 @@ static int16_t filter_check(const struct kafka_describe_client_quotas_request *b
         }
         seen |= type;
     }
+
     return KAFKA_NONE;
 }
 
@@ -60,6 +63,7 @@ static bool filter_matches(const struct kafka_describe_client_quotas_request *bo
     if (body->components_count != 1) {
         return body->components_count == 0 && !body->strict;
     }
+
     const struct kafka_describe_client_quotas_request_components *part = body->components;
     return strcmp(part->entity_type, type) == 0 &&
            (part->match_type == MATCH_ANY ||
@@ -85,6 +89,7 @@ static void on_quota(void *arg, const struct sti_quota *quota)
     } else if (!quota->of_client_id && starts_with(name, USER_PREFIX)) {
         name += strlen(USER_PREFIX);
     }
+
     struct kafka_describe_client_quotas_response_entries *entry =
         filter_matches(access->request->body, type, name)
             ? kafka_access_entry(access, sizeof *entry)
@@ -92,14 +97,17 @@ static void on_quota(void *arg, const struct sti_quota *quota)
     if (entry == NULL) {
         return;
     }
+
     entry->entity = kafka_access_alloc(access, 1, sizeof *entry->entity);
     entry->values = kafka_access_alloc(access, RATES, sizeof *entry->values);
+
     if (!access->no_memory) {
         entry->entity_count = 1;
         entry->entity->entity_type = type;
         entry->entity->entity_name = name == NULL ? NULL : kafka_access_text(access, "", name, "");
         value_add(entry, keys[PRODUCE_RATE], (double)quota->produce_bytes_per_s);
         value_add(entry, keys[FETCH_RATE], (double)quota->fetch_bytes_per_s);
+
         if (quota->struct_size >= sizeof *quota) {
             value_add(entry, keys[TIME_RATE], quota->request_percentage);
             value_add(entry, keys[MUTATION_RATE], quota->controller_mutation_rate);
@@ -111,6 +119,7 @@ static void on_listed(struct kafka_request *request)
 {
     struct kafka_access *access = request->state;
     struct kafka_describe_client_quotas_response *response = request->response;
+
     response->error_code = kafka_access_error(access, &response->error_message);
     if (response->error_code == KAFKA_NONE) {
         response->entries = access->count > 0
@@ -124,12 +133,14 @@ static void on_listed(struct kafka_request *request)
 void kafka_handle_describe_client_quotas(struct kafka_request *request)
 {
     struct kafka_describe_client_quotas_response *response = request->response;
+
     response->entries = NULL;
     response->error_code = filter_check(request->body, &response->error_message);
     if (response->error_code != KAFKA_NONE) {
         kafka_respond(request);
         return;
     }
+
     struct kafka_access *access =
         kafka_access_new(request, sizeof *access, 1, kafka_handle_describe_client_quotas);
     if (access != NULL) {
@@ -156,10 +167,12 @@ static const char *entity_read(struct kafka_access *access,
     if (!out->of_client_id && strcmp(type, USER) != 0) {
         return "a quota must be for one " USER " or for one " CLIENT_ID;
     }
+
     const char *name = entry->entity->entity_name;
     if (name != NULL && (name[0] == '\0' || strcmp(name, "*") == 0)) {
         return "the name must not be empty or *";
     }
+
     out->name = name == NULL ? "*"
                 : out->of_client_id || starts_with(name, "Cert:") || starts_with(name, "Oidc:")
                     ? name
@@ -184,10 +197,12 @@ static const char *rates_read(const struct kafka_alter_client_quotas_request_ent
         while (k < RATES && strcmp(op->key, keys[k]) != 0) {
             k++;
         }
+
         if (k == RATES || rates[k] >= 0) {
             return "the keys must be producer_byte_rate, consumer_byte_rate, request_percentage "
                    "and controller_mutation_rate, each at most once";
         }
+
         rates[k] = op->remove ? 0 : op->value;
         if (!op->remove && !(rates[k] > 0 && rates[k] <= 0x1p63)) {
             return "a rate must be a positive number of at most 2^63";
@@ -196,6 +211,7 @@ static const char *rates_read(const struct kafka_alter_client_quotas_request_ent
             return "a rate of bytes must be a positive whole number";
         }
     }
+
     out->produce_bytes_per_s = whole_part(rates[PRODUCE_RATE]);
     out->fetch_bytes_per_s = whole_part(rates[FETCH_RATE]);
     out->request_percentage = rates[TIME_RATE];
@@ -218,21 +234,25 @@ static void alter_one(struct kafka_request *request, uint32_t i)
     struct kafka_alter_client_quotas_response *response = request->response;
     const struct kafka_alter_client_quotas_request_entries *entry = &body->entries[i];
     struct kafka_alter_client_quotas_response_entries *result = &response->entries[i];
+
     result->entity = kafka_access_alloc(access, entry->entity_count, sizeof *result->entity);
     for (uint32_t part = 0; !access->no_memory && part < entry->entity_count; part++) {
         result->entity[part].entity_type = entry->entity[part].entity_type;
         result->entity[result->entity_count++].entity_name = entry->entity[part].entity_name;
     }
+
     state->quota = (struct sti_quota){.struct_size = sizeof state->quota};
     result->error_message = entity_read(access, entry, &state->quota);
     if (result->error_message == NULL) {
         result->error_message = rates_read(entry, &state->quota);
     }
+
     if (result->error_message != NULL || access->no_memory) {
         result->error_code = KAFKA_INVALID_REQUEST;
         kafka_each_next(request);
         return;
     }
+
     state->result = result;
     access->command.quota = &state->quota;
     access->command.flags = body->validate_only ? STI_ACCESS_VALIDATE_ONLY : 0;
@@ -244,6 +264,7 @@ void kafka_handle_alter_client_quotas(struct kafka_request *request)
     const struct kafka_alter_client_quotas_request *body = request->body;
     struct kafka_alter_client_quotas_response *response = request->response;
     uint32_t count = body->entries_count;
+
     struct kafka_access *access = kafka_access_new(request, sizeof(struct alteration), count,
                                                    kafka_handle_alter_client_quotas);
     if (access != NULL) {

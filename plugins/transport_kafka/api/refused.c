@@ -13,9 +13,11 @@ static bool refuse_topic(struct kafka_request *request,
     struct kafka_alter_replica_log_dirs_response *response = request->response;
     struct kafka_alter_replica_log_dirs_response_results *out =
         &response->results[response->results_count++];
+
     out->topic_name = topic->name;
     out->partitions = KAFKA_NEW(request, kafka_alter_replica_log_dirs_response_partitions,
                                 topic->partitions_count);
+
     out->partitions_count = topic->partitions_count;
     for (uint32_t i = 0; out->partitions != NULL && i < topic->partitions_count; i++) {
         out->partitions[i].partition_index = topic->partitions[i];
@@ -31,16 +33,19 @@ static void refuse_moves(struct kafka_request *request)
     uint32_t topic_count = 0;
     uint64_t partition_count = 0;
     struct sti_err err;
+
     for (uint32_t d = 0; d < body->dirs_count; d++) {
         topic_count += body->dirs[d].topics_count;
         for (uint32_t t = 0; t < body->dirs[d].topics_count; t++) {
             partition_count += body->dirs[d].topics[t].partitions_count;
         }
     }
+
     if (!kafka_reserve(request, (topic_count + partition_count) * ROW_BYTES,
                        kafka_handle_alter_replica_log_dirs)) {
         return;
     }
+
     int rc = kafka_broker(request)->authorize(kafka_broker_self(request), &request->context,
                                               STI_OP_ALTER, STI_RESOURCE_CLUSTER, "", &err);
     if (rc == STI_OK && partition_count > 0) {
@@ -48,15 +53,18 @@ static void refuse_moves(struct kafka_request *request)
                    "a single replica cannot move to another disk: move its topic with `streamit "
                    "alter-topic --config storage=INSTANCE`");
     }
+
     int16_t code = kafka_error(rc == STI_OK ? STI_E_INVALID_ARGUMENT : rc, KAFKA_IN_CLUSTER);
     response->results =
         KAFKA_NEW(request, kafka_alter_replica_log_dirs_response_results, topic_count);
+
     bool ok = response->results != NULL;
     for (uint32_t d = 0; ok && d < body->dirs_count; d++) {
         for (uint32_t t = 0; ok && t < body->dirs[d].topics_count; t++) {
             ok = refuse_topic(request, &body->dirs[d].topics[t], code);
         }
     }
+
     if (ok) {
         kafka_respond(request);
     } else {

@@ -33,6 +33,7 @@ static struct change *change_new(struct kafka_request *request, uint64_t topic_c
     if (!kafka_reserve(request, MAX(count, topic_count) * ROW_BYTES, again)) {
         return NULL;
     }
+
     struct change *change = kafka_alloc(request, 1, sizeof *change);
     struct sti_cluster_row *rows = kafka_alloc(request, count, sizeof *rows);
     struct sti_cluster_row **pointers = kafka_alloc(request, count, sizeof(void *));
@@ -40,10 +41,12 @@ static struct change *change_new(struct kafka_request *request, uint64_t topic_c
         kafka_disconnect(request, no_memory);
         return NULL;
     }
+
     for (uint64_t i = 0; i < count; i++) {
         rows[i].struct_size = sizeof *rows;
         pointers[i] = &rows[i];
     }
+
     change->call = (struct sti_cluster_change){.struct_size = sizeof change->call,
                                                .request = &request->context,
                                                .node_id = -1,
@@ -89,10 +92,12 @@ static int16_t row_error(const struct sti_cluster_change *call, const struct sti
                          const char **message)
 {
     bool elects = call->operation == STI_CLUSTER_ELECT;
+
     if (call->status != STI_OK) {
         *message = call->err.msg;
         return kafka_error(call->status, KAFKA_IN_CLUSTER);
     }
+
     *message = row->status == STI_OK ? NULL : row->err.msg;
     if (row->status == STI_E_NOT_FOUND) {
         return elects ? KAFKA_ELECTION_NOT_NEEDED : KAFKA_NO_REASSIGNMENT_IN_PROGRESS;
@@ -104,6 +109,7 @@ static int16_t row_error(const struct sti_cluster_change *call, const struct sti
     if (row->status == STI_E_PRECONDITION && (call->flags & STI_CLUSTER_KEEP_REPLICATION) != 0) {
         return KAFKA_INVALID_REPLICATION_FACTOR;
     }
+
     if (row->status == STI_E_INVALID_ARGUMENT && !elects) {
         return KAFKA_INVALID_REPLICA_ASSIGNMENT;
     }
@@ -122,18 +128,22 @@ static void on_elected(struct sti_cluster_change *call)
     struct kafka_elect_leaders_response_replica_election_results *topics =
         KAFKA_NEW(request, kafka_elect_leaders_response_replica_election_results,
                   body->topic_partitions_count);
+
     struct kafka_elect_leaders_response_partition_result *next =
         KAFKA_NEW(request, kafka_elect_leaders_response_partition_result, call->row_count);
     if (topics == NULL || next == NULL) {
         kafka_disconnect(request, no_memory);
         return;
     }
+
     response->error_code = kafka_error(call->status, KAFKA_IN_CLUSTER);
     response->replica_election_results = topics;
     response->replica_election_results_count = body->topic_partitions_count;
+
     for (uint32_t t = 0; t < body->topic_partitions_count; t++) {
         topics[t].topic = body->topic_partitions[t].topic;
         topics[t].partition_result = next;
+
         for (uint32_t i = 0; i < body->topic_partitions[t].partitions_count; i++, row++) {
             next->partition_id = row->partition;
             next->error_code = row_error(call, row, &next->error_message);
@@ -143,6 +153,7 @@ static void on_elected(struct sti_cluster_change *call)
             }
         }
     }
+
     kafka_respond(request);
 }
 
@@ -160,10 +171,12 @@ static void elect(struct kafka_request *request)
     for (uint32_t t = 0; t < body->topic_partitions_count; t++) {
         count += body->topic_partitions[t].partitions_count;
     }
+
     struct change *change = change_new(request, body->topic_partitions_count, count, offload_elect);
     if (change == NULL) {
         return;
     }
+
     for (uint32_t t = 0; t < body->topic_partitions_count; t++) {
         const struct kafka_elect_leaders_request_topic_partitions *topic =
             &body->topic_partitions[t];
@@ -172,9 +185,11 @@ static void elect(struct kafka_request *request)
             (void)change_add(change, name, topic->partitions[i]);
         }
     }
+
     change->call.operation = STI_CLUSTER_ELECT;
     change->call.flags = body->election_type == ELECTION_UNCLEAN ? STI_CLUSTER_ACCEPT_LOSS : 0;
     change->call.done = on_elected;
+
     if (body->election_type == ELECTION_PREFERRED || body->election_type == ELECTION_UNCLEAN) {
         change_start(request);
     } else {
@@ -190,20 +205,24 @@ static void list_candidates(struct kafka_snapshot *s)
     struct kafka_request *request = s->request;
     struct kafka_elect_leaders_request *body = request->body;
     struct kafka_elect_leaders_response *response = request->response;
+
     if (s->call.status != STI_OK) {
         response->error_code = kafka_error(s->call.status, KAFKA_IN_CLUSTER);
         kafka_respond(request);
         return;
     }
+
     body->topic_partitions =
         KAFKA_NEW(request, kafka_elect_leaders_request_topic_partitions, s->topic_count);
     body->topic_partitions_count = s->topic_count;
+
     bool ok = body->topic_partitions != NULL;
     for (uint32_t t = 0; ok && t < s->topic_count; t++) {
         const struct kafka_snapshot_topic *from = &s->topics[t];
         struct kafka_elect_leaders_request_topic_partitions *topic = &body->topic_partitions[t];
         topic->topic = from->info.name;
         topic->partitions = kafka_alloc(request, from->info.partition_count, sizeof(int32_t));
+
         ok = topic->partitions != NULL;
         for (uint32_t i = 0; ok && i < from->info.partition_count; i++) {
             const struct sti_topology_partition *p = &from->partitions[i].info;
@@ -212,6 +231,7 @@ static void list_candidates(struct kafka_snapshot *s)
             }
         }
     }
+
     if (ok) {
         kafka_offload(request, elect);
     } else {
@@ -226,6 +246,7 @@ void kafka_handle_elect_leaders(struct kafka_request *request)
         kafka_offload(request, elect);
         return;
     }
+
     struct kafka_snapshot *s = kafka_snapshot_new(request);
     if (s != NULL) {
         s->call.flags = STI_TOPOLOGY_ALL | STI_TOPOLOGY_OPERATOR;
@@ -244,17 +265,20 @@ static void on_reassigned(struct sti_cluster_change *call)
     const struct sti_cluster_row *row = change->rows;
     struct kafka_alter_partition_reassignments_response_responses *topics = KAFKA_NEW(
         request, kafka_alter_partition_reassignments_response_responses, body->topics_count);
+
     struct kafka_alter_partition_reassignments_response_partitions *next = KAFKA_NEW(
         request, kafka_alter_partition_reassignments_response_partitions, call->row_count);
     if (topics == NULL || next == NULL) {
         kafka_disconnect(request, no_memory);
         return;
     }
+
     response->error_code = kafka_error(call->status, KAFKA_IN_CLUSTER);
     response->error_message = call->status == STI_OK ? NULL : call->err.msg;
     response->allow_replication_factor_change = body->allow_replication_factor_change;
     response->responses = topics;
     response->responses_count = body->topics_count;
+
     for (uint32_t t = 0; t < body->topics_count; t++) {
         topics[t].name = body->topics[t].name;
         topics[t].partitions = next;
@@ -264,6 +288,7 @@ static void on_reassigned(struct sti_cluster_change *call)
             next->error_code = row_error(call, row, &next->error_message);
         }
     }
+
     kafka_respond(request);
 }
 
@@ -274,11 +299,13 @@ static void reassign(struct kafka_request *request)
     for (uint32_t t = 0; t < body->topics_count; t++) {
         count += body->topics[t].partitions_count;
     }
+
     struct change *change =
         change_new(request, body->topics_count, count, kafka_handle_alter_partition_reassignments);
     if (change == NULL) {
         return;
     }
+
     for (uint32_t t = 0; t < body->topics_count; t++) {
         const char *name = kafka_partition_topic(request, body->topics[t].name);
         for (uint32_t i = 0; i < body->topics[t].partitions_count; i++) {
@@ -289,6 +316,7 @@ static void reassign(struct kafka_request *request)
             row->replica_count = from->replicas_count;
         }
     }
+
     change->call.operation = STI_CLUSTER_MOVE;
     change->call.flags = body->allow_replication_factor_change ? 0 : STI_CLUSTER_KEEP_REPLICATION;
     change->call.done = on_reassigned;
@@ -313,6 +341,7 @@ static bool add_moving(struct kafka_request *request, const struct kafka_snapsho
         if (!p->moving || (body->topics != NULL && !topic->partitions[i].selected)) {
             continue;
         }
+
         if (out == NULL) {
             out = &response->topics[response->topics_count++];
             out->name = topic->info.name;
@@ -320,12 +349,15 @@ static bool add_moving(struct kafka_request *request, const struct kafka_snapsho
                 KAFKA_NEW(request, kafka_list_partition_reassignments_response_partitions,
                           topic->info.partition_count - i);
         }
+
         if (out->partitions == NULL) {
             return false;
         }
+
         struct kafka_list_partition_reassignments_response_partitions *row =
             &out->partitions[out->partitions_count++];
         row->partition_index = p->partition;
+
         if (!kafka_snapshot_nodes(request, p, UINT32_MAX, &row->replicas, &row->replicas_count) ||
             !kafka_snapshot_nodes(request, p, p->adding, &row->adding_replicas,
                                   &row->adding_replicas_count) ||
@@ -334,6 +366,7 @@ static bool add_moving(struct kafka_request *request, const struct kafka_snapsho
             return false;
         }
     }
+
     return true;
 }
 
@@ -341,19 +374,23 @@ static void respond_reassignments(struct kafka_snapshot *s)
 {
     const struct kafka_list_partition_reassignments_request *body = s->request->body;
     struct kafka_list_partition_reassignments_response *response = s->request->response;
+
     for (uint32_t i = 0; i < body->topics_count; i++) {
         const struct kafka_list_partition_reassignments_request_topics *topic = &body->topics[i];
         kafka_snapshot_select(s, topic->name, topic->partition_indexes,
                               topic->partition_indexes_count);
     }
+
     response->error_code = kafka_error(s->call.status, KAFKA_IN_CLUSTER);
     response->error_message = s->call.status == STI_OK ? NULL : s->call.err.msg;
     response->topics =
         KAFKA_NEW(s->request, kafka_list_partition_reassignments_response_topics, s->topic_count);
+
     bool ok = response->topics != NULL;
     for (uint32_t i = 0; ok && i < s->topic_count; i++) {
         ok = add_moving(s->request, &s->topics[i]);
     }
+
     if (ok) {
         kafka_respond(s->request);
     } else {

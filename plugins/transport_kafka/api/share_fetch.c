@@ -68,6 +68,7 @@ static bool convert_response(struct kafka_request *request,
                              const struct kafka_share_fetch_response *from)
 {
     struct kafka_share_acknowledge_response *response = request->response;
+
     *response = (struct kafka_share_acknowledge_response){
         .error_code = from->error_code,
         .error_message = from->error_message,
@@ -76,12 +77,14 @@ static bool convert_response(struct kafka_request *request,
         .node_endpoints_count = from->node_endpoints_count,
         .responses_count = from->responses_count,
         .responses = kafka_alloc(request, from->responses_count, sizeof *response->responses)};
+
     bool ok = response->responses != NULL;
     for (uint32_t t = 0; ok && t < from->responses_count; t++) {
         struct kafka_share_acknowledge_response_responses *out = &response->responses[t];
         memcpy(out->topic_id, from->responses[t].topic_id, KAFKA_UUID_LEN);
         out->partitions_count = from->responses[t].partitions_count;
         out->partitions = kafka_alloc(request, out->partitions_count, sizeof *out->partitions);
+
         ok = out->partitions != NULL;
         for (uint32_t i = 0; ok && i < out->partitions_count; i++) {
             const struct kafka_share_fetch_response_partitions *in =
@@ -93,12 +96,14 @@ static bool convert_response(struct kafka_request *request,
                 .current_leader = in->current_leader};
         }
     }
+
     return ok;
 }
 
 static void respond(struct kafka_request *request)
 {
     struct share *share = request->state;
+
     if (is_fetch(request)) {
         request->response = &share->response;
     } else if (!convert_response(request, &share->response)) {
@@ -123,6 +128,7 @@ static void fail(struct kafka_request *request, int status)
 {
     const struct share *share = request->state;
     int16_t code = KAFKA_SHARE_SESSION_NOT_FOUND; /* every client then opens a new one */
+
     if (status == STI_E_RESOURCE_EXHAUSTED) {
         kafka_warn(request, "group_refused", share->call.err.msg); /* clients only retry */
         code = KAFKA_SHARE_SESSION_LIMIT_REACHED;
@@ -130,6 +136,7 @@ static void fail(struct kafka_request *request, int status)
                status == STI_E_UNSUPPORTED) {
         code = kafka_error(status, KAFKA_IN_GROUP);
     }
+
     kafka_share_session_close(request);
     refuse(request, code, share->call.err.msg, REFUSAL_PAUSE_MS);
 }
@@ -150,6 +157,7 @@ static void drop_results(struct kafka_request *request)
     for (uint32_t i = 0; share->has_results && i < share->call.fetched_count; i++) {
         return_records(request, i);
     }
+
     share->call.fetched_count = 0;
     (void)net_unread_release(&share->unread, 0);
 }
@@ -191,22 +199,26 @@ static void add_delivery(struct kafka_request *request, uint32_t index,
     struct share *share = request->state;
     struct sti_fetch_row *in = share->call.fetched[index];
     const struct sti_queue_delivery *delivery = &share->call.deliveries[index];
+
     if (in->status != STI_OK) {
         out->error_code = kafka_error(in->status, KAFKA_IN_DELIVERY);
         out->error_message = in->err.msg;
         set_leader(out, in->status, in->leader_hint, in->current_leader_epoch);
     }
+
     out->acquired_records =
         kafka_alloc(request, delivery->lock_count, sizeof *out->acquired_records);
     if (in->slice_count == 0 || out->acquired_records == NULL) {
         return_records(request, index);
         return;
     }
+
     for (uint32_t i = 0; i < delivery->lock_count; i++) {
         const struct sti_queue_lock *lock = &delivery->locks[i];
         out->acquired_records[i] = (struct kafka_share_fetch_response_acquired_records){
             lock->first, lock->last, (int16_t)MIN(lock->delivery_count, INT16_MAX)};
     }
+
     out->acquired_records_count = delivery->lock_count;
     out->records = (struct kafka_records){share->slices + share->slice_count, in->slice_count};
     memcpy(out->records.slices, in->slices, in->slice_count * sizeof *in->slices);
@@ -226,6 +238,7 @@ static void add_endpoints(struct kafka_request *request,
             kafka_leaders_add(request, &leaders, outs[i].current_leader.leader_id);
         }
     }
+
     response->node_endpoints =
         kafka_alloc(request, leaders.count, sizeof *response->node_endpoints);
     for (uint32_t i = 0; i < leaders.count && response->node_endpoints != NULL; i++) {
@@ -254,20 +267,24 @@ static bool build_response(struct kafka_request *request)
     struct item *items = kafka_alloc(request, count, sizeof *items);
     struct kafka_share_fetch_response_partitions *outs = kafka_alloc(request, count, sizeof *outs);
     struct kafka_share_fetch_response_responses *topic = NULL;
+
     for (uint32_t i = 0; items != NULL && i < share->listed_count; i++) {
         const struct row *row = &share->rows[i];
         items[i] = (struct item){row->base.topic_id, row->base.partition, 0, row};
     }
+
     for (uint32_t i = 0; items != NULL && i < share->call.fetched_count; i++) {
         const struct sti_fetch_row *row = share->call.fetched[i];
         items[share->listed_count + i] = (struct item){row->topic_id, row->partition, i, NULL};
         slice_count += row->slice_count;
     }
+
     share->slices = kafka_alloc(request, slice_count, sizeof *share->slices);
     response->responses = kafka_alloc(request, count, sizeof *response->responses);
     if (items == NULL || outs == NULL || share->slices == NULL || response->responses == NULL) {
         return false;
     }
+
     qsort(items, count, sizeof *items, by_partition);
     for (const struct item *item = items; item < items + count; item++) {
         if (topic == NULL || memcmp(topic->topic_id, item->topic_id, KAFKA_UUID_LEN) != 0) {
@@ -275,16 +292,19 @@ static bool build_response(struct kafka_request *request)
             memcpy(topic->topic_id, item->topic_id, KAFKA_UUID_LEN);
             topic->partitions = &outs[used];
         }
+
         if (item == items || by_partition(item - 1, item) != 0) {
             topic->partitions_count++;
             outs[used++].partition_index = item->partition;
         }
+
         if (item->row != NULL) {
             add_acknowledgement(item->row, &outs[used - 1]);
         } else {
             add_delivery(request, item->fetched, &outs[used - 1]);
         }
     }
+
     share->has_results = false;
     response->acquisition_lock_timeout_ms = (int32_t)share->call.lock_ms;
     add_endpoints(request, outs, used);
@@ -299,16 +319,19 @@ static int admit_results(struct kafka_request *request, struct sti_err *err)
     const struct sti_fetch fetch = {
         .rows = call->fetched, .row_count = call->fetched_count, .max_bytes = call->max_bytes};
     uint64_t bytes = ((uint64_t)share->listed_count + call->fetched_count) * ITEM_BYTES;
+
     for (uint32_t i = 0; i < call->fetched_count; i++) {
         bytes += (uint64_t)call->deliveries[i].lock_count * LOCK_BYTES +
                  2 * sizeof(struct sti_slice) * call->fetched[i]->slice_count;
     }
+
     int rc = kafka_unread_admit(request, &share->unread, &fetch,
                                 net_unread_measure(share->unread.account, &fetch), err);
     if (rc == STI_OK && (bytes > kafka_room(request) ||
                          net_arena_reserve(&request->arena, bytes, NULL) != STI_OK)) {
         return STI_E_THROTTLED;
     }
+
     return rc;
 }
 
@@ -376,6 +399,7 @@ static void cancel(struct kafka_request *request)
 static void release(struct kafka_request *request)
 {
     struct share *share = request->state;
+
     drop_results(request);
     for (uint32_t i = 0; i < share->slice_count; i++) {
         sti_slice_release(&share->slices[i]);
@@ -389,6 +413,7 @@ static void submit(struct kafka_request *request)
     const struct kafka_share_fetch_request *body = &share->body;
     struct sti_queue_call *call = &share->call;
     struct sti_err err;
+
     if (body->max_records > 0 && body->share_session_epoch != KAFKA_SHARE_CLOSE) {
         int64_t bytes =
             MIN(MAX(body->max_bytes, 1), request->listener->conf->fetch_response_bytes_max);
@@ -398,6 +423,7 @@ static void submit(struct kafka_request *request)
         call->max_bytes = (uint32_t)MAX(granted, 1);
         call->max_wait_ms = body->min_bytes > 0 ? (uint32_t)MAX(body->max_wait_ms, 0) : 0;
     }
+
     memset((void *)call->state, 0, sizeof call->state);
     int rc = call->session != NULL
                  ? STI_OK
@@ -407,6 +433,7 @@ static void submit(struct kafka_request *request)
         request->cancel = cancel;
         rc = kafka_broker(request)->queue_call(kafka_broker_self(request), call, &err);
     }
+
     if (rc != STI_OK) {
         call->status = rc;
         call->err = err;
@@ -423,6 +450,7 @@ static const char *add_batch(const struct kafka_share_fetch_request_acknowledgem
 {
     const uint8_t *types = (const uint8_t *)batch->acknowledge_types;
     uint32_t type_count = batch->acknowledge_types_count;
+
     if (batch->first_offset < 0 || batch->first_offset > batch->last_offset) {
         return "the first offset of an acknowledgement must be between 0 and its last offset";
     }
@@ -432,6 +460,7 @@ static const char *add_batch(const struct kafka_share_fetch_request_acknowledgem
     if (!may_renew && memchr(types, STI_QUEUE_RENEW, type_count) != NULL) {
         return "a request that renews locks must set IsRenewAck";
     }
+
     acks[(*count)++] = (struct sti_queue_ack){batch->first_offset, batch->last_offset, types[0], 0};
     for (uint32_t i = 1; i < type_count; i++) {
         if (types[i] != types[i - 1]) {
@@ -440,6 +469,7 @@ static const char *add_batch(const struct kafka_share_fetch_request_acknowledgem
             acks[(*count)++] = (struct sti_queue_ack){first, batch->last_offset, types[i], 0};
         }
     }
+
     return NULL;
 }
 
@@ -454,9 +484,11 @@ static uint32_t add_batches(struct row *row, const struct kafka_share_fetch_requ
     if (row->base.ack_count > 0) {
         row->problem = "the request has two lists of acknowledgements for this partition";
     }
+
     for (uint32_t i = 0; row->problem == NULL && i < in->acknowledgement_batches_count; i++) {
         row->problem = add_batch(&in->acknowledgement_batches[i], may_renew, acks, &count);
     }
+
     row->base.acks = acks;
     row->base.ack_count = row->problem == NULL ? count : 0;
     return count;
@@ -468,6 +500,7 @@ static struct row *add_row(struct share *share, struct kafka_seen *seen, int32_t
 {
     uint32_t at = kafka_seen_add(seen, partition, share->call.row_count);
     struct row *row = &share->rows[at];
+
     share->call.row_count += at == share->call.row_count;
     row->base.struct_size = sizeof row->base;
     row->base.partition = partition;
@@ -494,6 +527,7 @@ static struct counts count_items(const struct kafka_share_fetch_request *body)
             }
         }
     }
+
     for (uint32_t t = 0; t < body->forgotten_topics_data_count; t++) {
         counts.partitions += body->forgotten_topics_data[t].partitions_count;
     }
@@ -509,11 +543,13 @@ static bool add_rows(struct kafka_request *request, struct counts counts)
     struct sti_queue_row **pointers = kafka_alloc(request, counts.partitions, sizeof(void *));
     struct sti_queue_ack *acks = net_arena_alloc_raw(&request->arena, counts.types * sizeof *acks);
     struct kafka_seen seen;
+
     share->rows = kafka_alloc(request, counts.partitions, sizeof *share->rows);
     if (pointers == NULL || acks == NULL || share->rows == NULL ||
         !kafka_seen_init(request, &seen, counts.partitions)) {
         return false;
     }
+
     for (uint32_t t = 0; t < body->topics_count; t++) {
         kafka_seen_topic(&seen, "", body->topics[t].topic_id);
         for (uint32_t i = 0; i < body->topics[t].partitions_count; i++) {
@@ -526,6 +562,7 @@ static bool add_rows(struct kafka_request *request, struct counts counts)
             acks += add_batches(row, in, body->is_renew_ack, acks);
         }
     }
+
     share->listed_count = share->call.row_count;
     for (uint32_t t = 0; t < body->forgotten_topics_data_count; t++) {
         const struct kafka_share_fetch_request_forgotten_topics_data *in =
@@ -535,9 +572,11 @@ static bool add_rows(struct kafka_request *request, struct counts counts)
             (void)add_row(share, &seen, in->partitions[i], STI_QUEUE_ROW_FORGET);
         }
     }
+
     for (uint32_t i = 0; i < share->call.row_count; i++) {
         pointers[i] = &share->rows[i].base;
     }
+
     share->call.rows = pointers;
     return true;
 }
@@ -568,11 +607,13 @@ static void start(struct kafka_request *request, const struct kafka_share_fetch_
                        request->api->handle)) {
         return;
     }
+
     struct share *share = request->state = kafka_alloc(request, 1, sizeof *share);
     if (share == NULL) {
         kafka_disconnect(request, no_memory);
         return;
     }
+
     share->body = *body;
     share->call = (struct sti_queue_call){.struct_size = sizeof share->call,
                                           .request = &request->context,
@@ -585,11 +626,13 @@ static void start(struct kafka_request *request, const struct kafka_share_fetch_
     const char *problem = opens && counts.batches > 0
                               ? "the first request of a session cannot acknowledge records"
                               : request_problem(body);
+
     int16_t code = problem != NULL ? KAFKA_INVALID_REQUEST : KAFKA_NONE;
     if (code == KAFKA_NONE && !opens) {
         code = kafka_share_session_continue(request, body->group_id, body->member_id,
                                             body->share_session_epoch, &share->call.session);
     }
+
     if (code != KAFKA_NONE) {
         refuse(request, code, problem, 0);
     } else if (add_rows(request, counts)) {

@@ -24,6 +24,7 @@ static bool offsets_copy(struct kafka_request *request, const struct sti_group_i
     struct kafka_describe_share_group_offsets_response_partitions *next =
         kafka_alloc(request, group->row_count, sizeof *next);
     struct kafka_describe_share_group_offsets_response_topics *topic = NULL;
+
     out->topics = kafka_alloc(request, topic_count, sizeof *topic);
     bool ok = next != NULL && out->topics != NULL;
     for (uint32_t i = 0; ok && i < group->row_count; i++) {
@@ -31,6 +32,7 @@ static bool offsets_copy(struct kafka_request *request, const struct sti_group_i
         if (row->offset < 0) {
             continue;
         }
+
         if (topic == NULL || strcmp(topic->topic_name, row->topic) != 0) {
             topic = &out->topics[out->topics_count++];
             topic->topic_name = kafka_strdup(request, row->topic);
@@ -38,6 +40,7 @@ static bool offsets_copy(struct kafka_request *request, const struct sti_group_i
             memcpy(topic->topic_id, row->topic_id, KAFKA_UUID_LEN);
             ok = topic->topic_name != NULL;
         }
+
         topic->partitions_count++;
         *next++ = (struct kafka_describe_share_group_offsets_response_partitions){
             .partition_index = row->partition,
@@ -45,6 +48,7 @@ static bool offsets_copy(struct kafka_request *request, const struct sti_group_i
             .leader_epoch = MAX(row->last_epoch, 0),
             .lag = sti_group_row_lag(row)};
     }
+
     return ok;
 }
 
@@ -69,6 +73,7 @@ static bool topic_select(struct kafka_request *request,
 {
     struct sti_err err;
     int rc = STI_OK;
+
     out->topic_name = in->topic_name;
     const struct kafka_describe_share_group_offsets_response_topics *topic =
         bsearch(out, all->topics, all->topics_count, sizeof *out, by_name);
@@ -79,6 +84,7 @@ static bool topic_select(struct kafka_request *request,
                                               STI_OP_DESCRIBE, STI_RESOURCE_TOPIC,
                                               kafka_partition_topic(request, in->topic_name), &err);
     }
+
     out->partitions = kafka_alloc(request, in->partitions_count, sizeof *out->partitions);
     out->partitions_count = in->partitions_count;
     for (uint32_t i = 0; out->partitions != NULL && i < in->partitions_count; i++) {
@@ -93,6 +99,7 @@ static bool topic_select(struct kafka_request *request,
                 : bsearch(&none, topic->partitions, topic->partitions_count, sizeof none, by_index);
         out->partitions[i] = found != NULL ? *found : none;
     }
+
     return out->partitions != NULL;
 }
 
@@ -110,21 +117,27 @@ static void describe_select(struct kafka_request *request)
     struct kafka_describe_share_group_offsets_response_groups *out =
         &response->groups[state->index];
     uint64_t count = in->topics_count;
+
     for (uint32_t t = 0; t < in->topics_count; t++) {
         count += in->topics[t].partitions_count;
     }
+
     if (!kafka_reserve(request, count * ROW_BYTES, describe_select_later)) {
         return;
     }
+
     struct kafka_describe_share_group_offsets_response_topics *topics =
         kafka_alloc(request, in->topics_count, sizeof *topics);
     bool ok = topics != NULL;
     qsort(out->topics, out->topics_count, sizeof *topics, by_name);
+
     for (uint32_t t = 0; ok && t < in->topics_count; t++) {
         ok = topic_select(request, &in->topics[t], out, &topics[t]);
     }
+
     out->topics = topics;
     out->topics_count = in->topics_count;
+
     if (ok) {
         kafka_each_next(request);
     } else {
@@ -149,6 +162,7 @@ static void describe_respond(struct kafka_request *request)
         &response->groups[state->index];
     const struct sti_group_info *group = call->status == STI_OK ? call->groups[0] : &missing;
     uint32_t topic_count = 0;
+
     out->group_id = call->group;
     if (call->status != STI_OK && call->status != STI_E_NOT_FOUND) {
         out->error_code = kafka_group_call_error(call);
@@ -157,18 +171,22 @@ static void describe_respond(struct kafka_request *request)
         out->error_code = KAFKA_GROUP_ID_NOT_FOUND;
         out->error_message = "the group is a consumer group";
     }
+
     if (out->error_code != KAFKA_NONE) {
         kafka_each_next(request);
         return;
     }
+
     for (uint32_t i = 0; i < group->row_count; i++) {
         topic_count += i == 0 || group->rows[i]->topic != group->rows[i - 1]->topic;
     }
+
     if (!kafka_reserve(request,
                        (uint64_t)group->row_count * ROW_BYTES + (uint64_t)topic_count * ITEM_BYTES,
                        kafka_group_call_run)) {
         return;
     }
+
     if (!offsets_copy(request, group, topic_count, out)) {
         kafka_disconnect(request, no_memory);
     } else if (body->groups[state->index].topics != NULL) {
@@ -189,12 +207,15 @@ void kafka_handle_describe_share_group_offsets(struct kafka_request *request)
 {
     const struct kafka_describe_share_group_offsets_request *body = request->body;
     struct kafka_describe_share_group_offsets_response *response = request->response;
+
     if (!kafka_reserve(request, (uint64_t)body->groups_count * ITEM_BYTES, request->api->handle)) {
         return;
     }
+
     response->groups =
         KAFKA_NEW(request, kafka_describe_share_group_offsets_response_groups, body->groups_count);
     response->groups_count = body->groups_count;
+
     if (response->groups == NULL) {
         kafka_disconnect(request, no_memory);
     } else {
@@ -209,11 +230,13 @@ static void alter_respond(struct kafka_request *request)
     const struct kafka_group_call *state = request->state;
     struct kafka_alter_share_group_offsets_response *response = request->response;
     struct sti_group_row *const *rows = state->call.rows;
+
     if (state->call.status != STI_OK) {
         response->error_code = kafka_group_call_error(&state->call);
         response->error_message = state->call.err.msg;
         response->responses_count = 0;
     }
+
     for (uint32_t t = 0; t < response->responses_count; t++) {
         struct kafka_alter_share_group_offsets_response_responses *out = &response->responses[t];
         for (uint32_t i = 0; i < out->partitions_count; i++) {
@@ -225,6 +248,7 @@ static void alter_respond(struct kafka_request *request)
             }
         }
     }
+
     kafka_conclude(request, kafka_respond);
 }
 
@@ -236,31 +260,38 @@ void kafka_handle_alter_share_group_offsets(struct kafka_request *request)
     for (uint32_t t = 0; t < body->topics_count; t++) {
         count += body->topics[t].partitions_count;
     }
+
     if (!kafka_reserve(request, (count + body->topics_count) * ROW_BYTES, request->api->handle)) {
         return;
     }
+
     struct kafka_group_call *state =
         kafka_group_call_new(request, STI_GROUP_COMMIT, body->group_id, alter_respond);
     response->responses = kafka_alloc(request, body->topics_count, sizeof *response->responses);
     response->responses_count = body->topics_count;
+
     bool ok = response->responses != NULL && kafka_group_partitions_new(request, state, count);
     for (uint32_t t = 0; ok && t < body->topics_count; t++) {
         const struct kafka_alter_share_group_offsets_request_topics *in = &body->topics[t];
         struct kafka_alter_share_group_offsets_response_responses *out = &response->responses[t];
         const char *name = kafka_partition_topic(request, in->topic_name);
+
         out->topic_name = in->topic_name;
         out->partitions = kafka_alloc(request, in->partitions_count, sizeof *out->partitions);
         out->partitions_count = in->partitions_count;
         ok = out->partitions != NULL;
+
         for (uint32_t i = 0; i < in->partitions_count; i++) {
             kafka_group_partition_add(&state->call, name, in->partitions[i].partition_index)
                 ->offset = in->partitions[i].start_offset;
         }
     }
+
     if (!ok) {
         kafka_disconnect(request, no_memory);
         return;
     }
+
     state->call.flags |= STI_GROUP_OF_QUEUE;
     kafka_group_call_run(request);
 }
@@ -271,14 +302,17 @@ static void delete_respond(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
     struct kafka_delete_share_group_offsets_response *response = request->response;
+
     if (state->call.status != STI_OK) {
         response->error_code = kafka_group_call_error(&state->call);
         response->error_message = state->call.err.msg;
         response->responses_count = 0;
     }
+
     for (uint32_t t = 0; t < response->responses_count; t++) {
         const struct sti_group_row *row = state->call.rows[t];
         struct kafka_delete_share_group_offsets_response_responses *out = &response->responses[t];
+
         if (row->status == STI_OK) {
             memcpy(out->topic_id, row->topic_id, KAFKA_UUID_LEN);
         } else if (row->status == STI_E_NOT_FOUND) {
@@ -288,6 +322,7 @@ static void delete_respond(struct kafka_request *request)
             out->error_code = kafka_error(row->status, KAFKA_IN_GROUP_PARTITION);
         }
     }
+
     kafka_conclude(request, kafka_respond);
 }
 
@@ -295,23 +330,28 @@ void kafka_handle_delete_share_group_offsets(struct kafka_request *request)
 {
     const struct kafka_delete_share_group_offsets_request *body = request->body;
     struct kafka_delete_share_group_offsets_response *response = request->response;
+
     if (!kafka_reserve(request, (uint64_t)body->topics_count * ITEM_BYTES, request->api->handle)) {
         return;
     }
+
     struct kafka_group_call *state =
         kafka_group_call_new(request, STI_GROUP_DELETE_OFFSETS, body->group_id, delete_respond);
     response->responses = kafka_alloc(request, body->topics_count, sizeof *response->responses);
     response->responses_count = body->topics_count;
+
     if (response->responses == NULL ||
         !kafka_group_partitions_new(request, state, body->topics_count)) {
         kafka_disconnect(request, no_memory);
         return;
     }
+
     for (uint32_t t = 0; t < body->topics_count; t++) {
         response->responses[t].topic_name = body->topics[t].topic_name;
         (void)kafka_group_partition_add(
             &state->call, kafka_partition_topic(request, body->topics[t].topic_name), -1);
     }
+
     state->call.flags |= STI_GROUP_OF_QUEUE;
     kafka_group_call_run(request);
 }

@@ -37,15 +37,18 @@ int kafka_share_session_open(struct kafka_request *request, const char *group,
     if (session == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     int rc = kafka_check_queues(request, err);
     if (rc == STI_OK) {
         rc = kafka_broker(request)->queue_open(kafka_broker_self(request), &request->context, group,
                                                out, err);
     }
+
     if (rc != STI_OK) {
         free(session);
         return rc;
     }
+
     session->broker = request->listener->broker;
     session->queue = *out;
     session->logged_in = request->session->logged_in;
@@ -65,6 +68,7 @@ int16_t kafka_share_session_continue(struct kafka_request *request, const char *
     if (epoch == KAFKA_SHARE_OPEN) {
         return KAFKA_INVALID_SHARE_SESSION_EPOCH;
     }
+
     if (session == NULL || strcmp(session->group, group) != 0 ||
         strcmp(session->member_id, member_id) != 0 ||
         session->logged_in != request->session->logged_in) {
@@ -74,9 +78,11 @@ int16_t kafka_share_session_continue(struct kafka_request *request, const char *
         return rc == STI_E_PERMISSION_DENIED ? KAFKA_GROUP_AUTHORIZATION_FAILED
                                              : KAFKA_SHARE_SESSION_NOT_FOUND;
     }
+
     if (epoch != session->epoch && epoch != KAFKA_SHARE_CLOSE) {
         return KAFKA_INVALID_SHARE_SESSION_EPOCH;
     }
+
     session->epoch = session->epoch == INT32_MAX ? 1 : session->epoch + 1;
     *out = session->queue;
     return KAFKA_NONE;

@@ -55,9 +55,11 @@ static bool find_repeats(struct kafka_request *request, struct changes *all)
     if (keys == NULL || all->repeats == NULL) {
         return false;
     }
+
     for (uint32_t i = 0; i < all->count; i++) {
         keys[i] = (struct sorted_key){all->kind->key(request, i), i};
     }
+
     qsort(keys, all->count, sizeof *keys, by_key_and_index);
     for (uint32_t i = 1; i < all->count; i++) {
         if (key_compare(&keys[i - 1].key, &keys[i].key) == 0) {
@@ -66,6 +68,7 @@ static bool find_repeats(struct kafka_request *request, struct changes *all)
             all->repeats[keys[i].index] = KAFKA_CHANGE_LATER;
         }
     }
+
     return true;
 }
 
@@ -93,6 +96,7 @@ static int16_t error_of(const struct kafka_request *request, const struct sti_to
     default:
         break;
     }
+
     bool of_cluster = (call->flags & STI_TOPIC_DEFAULTS) != 0;
     return kafka_error(call->status, of_cluster ? KAFKA_IN_CLUSTER : KAFKA_IN_TOPIC);
 }

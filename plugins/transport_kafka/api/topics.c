@@ -15,15 +15,18 @@ static int32_t *replicas_new(struct kafka_change *change, uint32_t lists, uint32
 {
     enum { REPLICATION_MAX = 32 };
     int32_t *replicas = NULL;
+
     if (replication > 0 && replication <= REPLICATION_MAX) {
         replicas = kafka_alloc(change->request, (size_t)lists * replication, sizeof *replicas);
         change->out_of_memory = replicas == NULL;
     }
+
     if (replicas == NULL) {
         kafka_change_refuse(change, KAFKA_INVALID_REPLICA_ASSIGNMENT,
                             "a replica list must have 1 to 32 nodes");
         return NULL;
     }
+
     change->call.replicas = replicas;
     change->call.replica_count = lists * replication;
     change->call.replication = (int32_t)replication;
@@ -69,9 +72,11 @@ static void creation_visit(void *user, const struct sti_topic_config *config)
     struct creation *creation = user;
     const struct kafka_config_name *name = kafka_config_by_key(config->key);
     int source = kafka_config_shown_source(config, name);
+
     if (creation->config_count > 0 && creation->configs[0].name == config->key) {
         creation->config_count = 0; /* the call was throttled, and has been submitted again */
     }
+
     if (source >= 0 && creation->config_count < KAFKA_CONFIGS_MAX) {
         const char *value = kafka_strdup(creation->change.request, config->value);
         creation->change.out_of_memory |= value == NULL;
@@ -88,23 +93,27 @@ static bool creation_replicas(struct kafka_change *change)
 {
     const struct kafka_create_topics_request_topics *topic = creation_item(change);
     uint32_t count = topic->assignments_count, replication = topic->assignments[0].broker_ids_count;
+
     if (topic->num_partitions != -1 || topic->replication_factor != -1) {
         kafka_change_refuse(
             change, KAFKA_INVALID_REQUEST,
             "with replica lists, the partitions and the replication factor must be -1");
         return false;
     }
+
     for (uint32_t i = 0; i < count; i++) {
         if (topic->assignments[i].broker_ids_count != replication) {
             refuse_uneven_lists(change);
             return false;
         }
     }
+
     int32_t *replicas = replicas_new(change, count, replication);
     for (uint32_t i = 0; replicas != NULL && i < count; i++) {
         /* A partition without a list keeps this invalid node. */
         replicas[(size_t)i * replication] = -1;
     }
+
     for (uint32_t i = 0; replicas != NULL && i < count; i++) {
         uint32_t index = (uint32_t)topic->assignments[i].partition_index;
         if (index >= count) {
@@ -113,9 +122,11 @@ static bool creation_replicas(struct kafka_change *change)
                 "the partitions of the replica lists must be numbered from 0, without a gap");
             return false;
         }
+
         memcpy(replicas + (size_t)index * replication, topic->assignments[i].broker_ids,
                replication * sizeof *replicas);
     }
+
     if (replicas != NULL) {
         change->call.partitions = (int32_t)count;
     }
@@ -126,19 +137,23 @@ static void creation_begin(struct kafka_change *change)
 {
     const struct kafka_create_topics_request *body = change->request->body;
     const struct kafka_create_topics_request_topics *topic = creation_item(change);
+
     change->call.name = topic->name;
     change->call.partitions = topic->num_partitions;
     change->call.replication = topic->replication_factor;
     change->call.flags |= body->validate_only ? STI_TOPIC_VALIDATE_ONLY : 0;
     change->call.visit_config = change->request->version >= 5 ? creation_visit : NULL;
+
     if (topic->configs_count > KAFKA_CONFIGS_MAX) {
         kafka_change_refuse(change, KAFKA_INVALID_CONFIG,
                             "more settings are given than a topic has");
         return;
     }
+
     for (uint32_t i = 0; i < topic->configs_count; i++) {
         kafka_change_add(change, topic->configs[i].name, topic->configs[i].value, STI_CONFIG_SET);
     }
+
     if (topic->assignments_count == 0 || creation_replicas(change)) {
         kafka_change_submit(change, kafka_broker(change->request)->create_topic);
     }
@@ -149,20 +164,24 @@ static void creation_end(struct kafka_change *change, int16_t error_code, const 
     const struct creation *creation = (const struct creation *)change;
     struct kafka_create_topics_response *response = change->request->response;
     struct kafka_create_topics_response_topics *row = &response->topics[response->topics_count++];
+
     row->name = creation_item(change)->name;
     row->error_code = error_code;
     row->error_message = message;
     uint32_t count = error_code == KAFKA_NONE ? creation->config_count : 0;
     row->configs = KAFKA_NEW(change->request, kafka_create_topics_response_configs, count);
     change->out_of_memory |= row->configs == NULL;
+
     if (error_code != KAFKA_NONE || row->configs == NULL) {
         return;
     }
+
     memcpy(row->topic_id, change->call.topic_id, sizeof row->topic_id);
     if (count == 0) { /* the client may not describe the settings */
         row->topic_config_error_code = KAFKA_TOPIC_AUTHORIZATION_FAILED;
         return;
     }
+
     row->num_partitions = change->call.partition_count;
     row->replication_factor = (int16_t)change->call.replication_factor;
     memcpy(row->configs, creation->configs, count * sizeof *row->configs);
@@ -220,6 +239,7 @@ static bool lookup_begin(struct sti_topology *lookup, const struct sti_topology_
 static void lookup_topic(struct sti_topology *lookup, const struct sti_topology_topic *topic)
 {
     struct deletion *deletion = lookup->user;
+
     deletion->found = topic->status;
     if (topic->status == STI_OK) {
         deletion->change.call.name = kafka_strdup(deletion->change.request, topic->name);
@@ -254,6 +274,7 @@ static void deletion_look_up(struct deletion *deletion, const uint8_t *id)
 {
     struct kafka_request *request = deletion->change.request;
     struct sti_err err;
+
     deletion->id = id;
     deletion->found = STI_E_UNKNOWN_TOPIC;
     deletion->lookup = (struct sti_topology){.struct_size = sizeof deletion->lookup,
@@ -265,6 +286,7 @@ static void deletion_look_up(struct deletion *deletion, const uint8_t *id)
                                              .partition = lookup_partition,
                                              .done = lookup_done,
                                              .user = deletion};
+
     int rc = kafka_broker(request)->metadata(kafka_broker_self(request), &deletion->lookup, &err);
     if (rc != STI_OK) {
         deletion->lookup.status = rc;
@@ -294,6 +316,7 @@ static void deletion_end(struct kafka_change *change, int16_t error_code, const 
     struct kafka_delete_topics_response_responses *row =
         &response->responses[response->responses_count++];
     bool unknown_id = key.name == NULL && error_code == KAFKA_UNKNOWN_TOPIC_OR_PARTITION;
+
     row->name = key.name != NULL ? key.name : change->call.name;
     memcpy(row->topic_id, error_code == KAFKA_NONE ? change->call.topic_id : key.id,
            sizeof row->topic_id);
@@ -310,6 +333,7 @@ void kafka_handle_delete_topics(struct kafka_request *request)
                                                   .begin = deletion_begin,
                                                   .end = deletion_end};
     const struct kafka_delete_topics_request *body = request->body;
+
     kafka_change_start(request, &kind,
                        request->version < 6 ? body->topic_names_count : body->topics_count);
 }
@@ -341,11 +365,13 @@ static bool growth_replicas(struct kafka_change *change,
             return false;
         }
     }
+
     int32_t *replicas = replicas_new(change, count, replication);
     for (uint32_t i = 0; replicas != NULL && i < count; i++) {
         memcpy(replicas + (size_t)i * replication, topic->assignments[i].broker_ids,
                replication * sizeof *replicas);
     }
+
     return replicas != NULL;
 }
 
@@ -353,9 +379,11 @@ static void growth_begin(struct kafka_change *change)
 {
     const struct kafka_create_partitions_request *body = change->request->body;
     const struct kafka_create_partitions_request_topics *topic = &body->topics[change->at];
+
     change->call.name = topic->name;
     change->call.partitions = topic->count;
     change->call.flags |= STI_TOPIC_MUST_GROW | (body->validate_only ? STI_TOPIC_VALIDATE_ONLY : 0);
+
     if (topic->assignments == NULL || growth_replicas(change, topic)) {
         kafka_change_submit(change, kafka_broker(change->request)->alter_topic);
     }
@@ -366,6 +394,7 @@ static void growth_end(struct kafka_change *change, int16_t error_code, const ch
     struct kafka_create_partitions_response *response = change->request->response;
     struct kafka_create_partitions_response_results *row =
         &response->results[response->results_count++];
+
     row->name = growth_key(change->request, change->at).name;
     row->error_code = error_code;
     row->error_message = message;

@@ -52,6 +52,7 @@ static void list_visit(struct sti_transaction_call *call, const struct sti_trans
                  sizeof(int64_t), by_value) == NULL)) {
         return;
     }
+
     struct kafka_list_transactions_response_transaction_states *out =
         kafka_transaction_call_entry(state, text_bytes(info->id));
     if (out != NULL) {
@@ -66,12 +67,14 @@ static void list_respond(struct kafka_request *request)
 {
     const struct kafka_transaction_call *state = request->state;
     struct kafka_list_transactions_response *response = request->response;
+
     response->error_code = kafka_transaction_call_error(request);
     if (response->error_code == KAFKA_COORDINATOR_NOT_AVAILABLE ||
         response->error_code ==
             KAFKA_NOT_COORDINATOR) { /* here, tools retry only after this code */
         response->error_code = KAFKA_COORDINATOR_LOAD_IN_PROGRESS;
     }
+
     response->transaction_states = state->entries;
     response->transaction_states_count = state->count;
     kafka_respond(request);
@@ -83,18 +86,21 @@ static uint32_t list_states(struct kafka_request *request)
     const struct kafka_list_transactions_request *body = request->body;
     struct kafka_list_transactions_response *response = request->response;
     uint32_t states = body->state_filters_count == 0 ? UINT32_MAX : 0;
+
     response->unknown_state_filters = body->state_filters;
     for (uint32_t i = 0; i < body->state_filters_count; i++) {
         int state = 0;
         while (state < STATES && strcmp(state_names[state], body->state_filters[i]) != 0) {
             state++;
         }
+
         states |= 1u << state;
         if (state == STATES) {
             response->unknown_state_filters[response->unknown_state_filters_count++] =
                 body->state_filters[i];
         }
     }
+
     return states;
 }
 
@@ -107,6 +113,7 @@ void kafka_handle_list_transactions(struct kafka_request *request)
     if (state == NULL) {
         return;
     }
+
     qsort(body->producer_id_filters, body->producer_id_filters_count, sizeof(int64_t), by_value);
     state->index = list_states(request);
     state->entry_size = sizeof(struct kafka_list_transactions_response_transaction_states);
@@ -126,24 +133,29 @@ static void describe_visit(struct sti_transaction_call *call,
     const struct kafka_describe_transactions_response *response = request->response;
     struct kafka_describe_transactions_response_transaction_states *out =
         &response->transaction_states[state->index];
+
     out->transaction_state = state_names[state_of(info)];
     out->transaction_timeout_ms = (int32_t)info->timeout_ms;
     out->transaction_start_time_ms = info->started_ms;
     out->producer_id = info->producer_id;
     out->producer_epoch = (int16_t)info->epoch;
+
     for (uint32_t first = 0, end = 0; first < info->row_count; first = end) {
         const char *name = info->rows[first]->topic;
         while (end < info->row_count && strcmp(info->rows[end]->topic, name) == 0) {
             end++;
         }
+
         struct kafka_describe_transactions_response_topics *topic = kafka_transaction_call_entry(
             state, text_bytes(name) + 2 * sizeof(int32_t) * (end - first) + ALIGN_BYTES);
         if (topic == NULL) {
             continue;
         }
+
         topic->topic = kafka_strdup(request, name);
         topic->partitions = kafka_alloc(request, end - first, sizeof(int32_t));
         state->no_memory |= topic->topic == NULL || topic->partitions == NULL;
+
         for (uint32_t i = first; topic->partitions != NULL && i < end; i++) {
             topic->partitions[topic->partitions_count++] = info->rows[i]->partition;
         }
@@ -156,6 +168,7 @@ static void describe_respond(struct kafka_request *request)
     const struct kafka_describe_transactions_response *response = request->response;
     struct kafka_describe_transactions_response_transaction_states *out =
         &response->transaction_states[state->index];
+
     out->error_code = kafka_transaction_call_error(request);
     out->topics = state->entries;
     out->topics_count = state->count;
@@ -166,6 +179,7 @@ static void describe_begin(struct kafka_request *request, uint32_t i)
 {
     const struct kafka_describe_transactions_request *body = request->body;
     const struct kafka_describe_transactions_response *response = request->response;
+
     struct kafka_transaction_call *state = kafka_transaction_call_new(
         request, STI_TRANSACTION_DESCRIBE,
         kafka_transaction_of(request, body->transactional_ids[i], -1, -1, false), describe_respond);
@@ -186,9 +200,11 @@ void kafka_handle_describe_transactions(struct kafka_request *request)
     if (!kafka_reserve(request, (uint64_t)count * ITEM_BYTES, kafka_handle_describe_transactions)) {
         return;
     }
+
     response->transaction_states =
         KAFKA_NEW(request, kafka_describe_transactions_response_transaction_states, count);
     response->transaction_states_count = count;
+
     if (response->transaction_states == NULL) {
         kafka_disconnect(request, "out of memory");
     } else {
@@ -226,6 +242,7 @@ static void producers_respond(struct kafka_request *request)
     const struct kafka_transaction_call *state = request->state;
     const struct producers *all = state->arg;
     struct kafka_describe_producers_response_partitions *out = &all->outs[state->index];
+
     out->error_code = state->call.status == STI_E_INVALID_ARGUMENT
                           ? KAFKA_INVALID_TOPIC_EXCEPTION
                           : kafka_error(state->call.status, KAFKA_IN_FETCH);
@@ -239,6 +256,7 @@ static void producers_begin(struct kafka_request *request, uint32_t i)
     struct kafka_transaction_call *state = kafka_transaction_call_new(
         request, STI_TRANSACTION_PRODUCERS, (struct sti_transaction){.id = ""}, producers_respond);
     struct producers *all = state->arg;
+
     all->row = (struct sti_transaction_row){.struct_size = sizeof all->row,
                                             .topic = all->topics[i],
                                             .partition = all->outs[i].partition_index};
@@ -259,10 +277,12 @@ void kafka_handle_describe_producers(struct kafka_request *request)
     for (uint32_t t = 0; t < body->topics_count; t++) {
         count += body->topics[t].partition_indexes_count;
     }
+
     if (!kafka_reserve(request, (uint64_t)(count + body->topics_count) * ITEM_BYTES,
                        kafka_handle_describe_producers)) {
         return;
     }
+
     struct kafka_transaction_call *state = request->state = kafka_alloc(request, 1, sizeof *state);
     struct producers *all = kafka_alloc(request, 1, sizeof *all);
     const char **names = kafka_alloc(request, count + 1, sizeof(const char *));
@@ -271,22 +291,27 @@ void kafka_handle_describe_producers(struct kafka_request *request)
     response->topics =
         KAFKA_NEW(request, kafka_describe_producers_response_topics, body->topics_count);
     response->topics_count = body->topics_count;
+
     if (state == NULL || all == NULL || names == NULL || outs == NULL || response->topics == NULL) {
         kafka_disconnect(request, "out of memory");
         return;
     }
+
     *all = (struct producers){.topics = names, .outs = outs};
     state->arg = all;
+
     for (uint32_t t = 0; t < body->topics_count; t++) {
         const struct kafka_describe_producers_request_topics *in = &body->topics[t];
         const char *name = kafka_partition_topic(request, in->name);
         response->topics[t] = (struct kafka_describe_producers_response_topics){
             .name = in->name, .partitions = outs, .partitions_count = in->partition_indexes_count};
+
         for (uint32_t i = 0; i < in->partition_indexes_count; i++) {
             *names++ = name;
             (outs++)->partition_index = in->partition_indexes[i];
         }
     }
+
     kafka_each(request, count, producers_begin, kafka_respond);
 }
 
@@ -300,9 +325,11 @@ static void marker_respond_with(struct kafka_request *request, uint32_t index, i
     const struct kafka_write_txn_markers_request_markers *in = &body->markers[index];
     const struct kafka_write_txn_markers_response *response = request->response;
     struct kafka_write_txn_markers_response_markers *out = &response->markers[index];
+
     out->producer_id = in->producer_id;
     out->topics = KAFKA_NEW(request, kafka_write_txn_markers_response_topics, in->topics_count);
     out->topics_count = in->topics_count;
+
     bool ok = out->topics != NULL;
     for (uint32_t t = 0; ok && t < in->topics_count; t++) {
         struct kafka_write_txn_markers_response_topics *topic = &out->topics[t];
@@ -310,12 +337,14 @@ static void marker_respond_with(struct kafka_request *request, uint32_t index, i
         topic->partitions_count = in->topics[t].partition_indexes_count;
         topic->partitions = KAFKA_NEW(request, kafka_write_txn_markers_response_partitions,
                                       topic->partitions_count);
+
         ok = topic->partitions != NULL;
         for (uint32_t i = 0; ok && i < topic->partitions_count; i++) {
             topic->partitions[i].partition_index = in->topics[t].partition_indexes[i];
             topic->partitions[i].error_code = code;
         }
     }
+
     if (ok) {
         kafka_each_next(request);
     } else {
@@ -346,6 +375,7 @@ static void marker_begin(struct kafka_request *request, uint32_t i)
         marker_respond_with(request, i, KAFKA_INVALID_REQUEST);
         return;
     }
+
     struct kafka_transaction_call *state = kafka_transaction_call_new(
         request, STI_TRANSACTION_ABORT_PRODUCER,
         kafka_transaction_of(request, "", marker->producer_id, marker->producer_epoch, false),
@@ -364,12 +394,15 @@ void kafka_handle_write_txn_markers(struct kafka_request *request)
     for (uint32_t i = 0; i < body->markers_count; i++) {
         count += 1 + body->markers[i].topics_count + marker_partitions(&body->markers[i]);
     }
+
     if (!kafka_reserve(request, count * ITEM_BYTES, kafka_handle_write_txn_markers)) {
         return;
     }
+
     response->markers =
         KAFKA_NEW(request, kafka_write_txn_markers_response_markers, body->markers_count);
     response->markers_count = body->markers_count;
+
     if (response->markers == NULL) {
         kafka_disconnect(request, "out of memory");
     } else {

@@ -29,6 +29,7 @@ static void on_done(struct sti_transaction_call *call)
         status == STI_E_UNSUPPORTED) { /* most responses have no place for the reason */
         kafka_warn(request, "transaction_refused", call->err.msg);
     }
+
     if (state->no_memory) {
         kafka_disconnect(request, "out of memory");
     } else if (status == STI_E_THROTTLED) {
@@ -53,6 +54,7 @@ kafka_transaction_call_new(struct kafka_request *request, int operation,
         kafka_disconnect(request, "out of memory");
         return NULL;
     }
+
     *state = (struct kafka_transaction_call){.call = {.struct_size = sizeof state->call,
                                                       .operation = operation,
                                                       .request = &request->context,
@@ -69,10 +71,12 @@ void kafka_transaction_call_run(struct kafka_request *request)
 {
     struct kafka_transaction_call *state = request->state;
     struct sti_err err;
+
     state->attempts++;
     state->count = 0;
     state->bytes = 0;
     state->call.retry_after_ms = 0;
+
     int rc = kafka_broker(request)->transaction(kafka_broker_self(request), &state->call, &err);
     if (rc != STI_OK) {
         state->call.status = rc;
@@ -85,12 +89,14 @@ void kafka_transaction_call_run(struct kafka_request *request)
 void kafka_transaction_call_visit(struct kafka_request *request)
 {
     struct kafka_transaction_call *state = request->state;
+
     state->count_max = FIRST_ROWS + state->count + state->count / SPARE_PART;
     state->bytes_max = FIRST_BYTES + state->bytes + state->bytes / SPARE_PART;
     if (!kafka_reserve(request, state->count_max * state->entry_size + state->bytes_max,
                        kafka_transaction_call_visit)) {
         return;
     }
+
     state->entries = kafka_alloc(request, state->count_max, state->entry_size);
     if (state->entries == NULL) {
         kafka_disconnect(request, "out of memory");
@@ -113,6 +119,7 @@ int16_t kafka_transaction_call_error(const struct kafka_request *request)
     const struct kafka_transaction_call *state = request->state;
     const struct sti_transaction_call *call = &state->call;
     int16_t code = kafka_error(call->status, KAFKA_IN_TRANSACTION);
+
     if (call->status == STI_E_UNAVAILABLE && call->leader_hint >= 0) {
         code = KAFKA_COORDINATOR_LOAD_IN_PROGRESS;
     } else if (call->refused == STI_TRANSACTION_PART_TIMEOUT) {

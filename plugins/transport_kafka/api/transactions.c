@@ -32,6 +32,7 @@ static void idempotent_done(struct sti_init_producer *call)
 static void idempotent_submit(struct kafka_request *request)
 {
     struct sti_init_producer *call = request->state;
+
     call->retry_after_ms = 0;
     int rc = kafka_broker(request)->init_producer(kafka_broker_self(request), call, &call->err);
     if (rc == STI_E_THROTTLED) {
@@ -49,6 +50,7 @@ static void init_idempotent(struct kafka_request *request)
         kafka_disconnect(request, "out of memory");
         return;
     }
+
     call->struct_size = sizeof *call;
     call->request = &request->context;
     call->done = idempotent_done;
@@ -71,10 +73,12 @@ void kafka_handle_init_producer_id(struct kafka_request *request)
         init_respond(request, KAFKA_INVALID_REQUEST, -1, -1);
         return;
     }
+
     if (body->transactional_id == NULL) {
         init_idempotent(request);
         return;
     }
+
     struct kafka_transaction_call *state = kafka_transaction_call_new(
         request, STI_TRANSACTION_INIT,
         kafka_transaction_of(request, body->transactional_id, body->producer_id,
@@ -96,6 +100,7 @@ static void add_respond(struct kafka_request *request)
     struct kafka_add_partitions_to_txn_response *response = request->response;
     struct sti_transaction_row *const *rows = state->call.rows;
     int16_t code = kafka_transaction_call_error(request);
+
     for (uint32_t t = 0; t < response->results_by_topic_v3_and_below_count; t++) {
         const struct kafka_add_partitions_to_txn_response_topics *topic =
             &response->results_by_topic_v3_and_below[t];
@@ -109,6 +114,7 @@ static void add_respond(struct kafka_request *request)
             }
         }
     }
+
     kafka_respond(request);
 }
 
@@ -122,23 +128,27 @@ static bool add_rows(struct kafka_request *request, struct sti_transaction_call 
         kafka_alloc(request, count + 1, sizeof(struct sti_transaction_row *));
     struct kafka_add_partitions_to_txn_response_partitions *results =
         KAFKA_NEW(request, kafka_add_partitions_to_txn_response_partitions, count);
+
     struct kafka_add_partitions_to_txn_response_topics *topics = KAFKA_NEW(
         request, kafka_add_partitions_to_txn_response_topics, body->v3_and_below_topics_count);
     if (rows == NULL || pointers == NULL || results == NULL || topics == NULL) {
         return false;
     }
+
     for (uint32_t t = 0; t < body->v3_and_below_topics_count; t++) {
         const struct kafka_add_partitions_to_txn_request_topics *in = &body->v3_and_below_topics[t];
         const char *name = kafka_partition_topic(request, in->name);
         topics[t].name = in->name;
         topics[t].results_by_partition = results + call->row_count;
         topics[t].results_by_partition_count = in->partitions_count;
+
         for (uint32_t i = 0; i < in->partitions_count; i++, call->row_count++) {
             rows[call->row_count] = (struct sti_transaction_row){
                 .struct_size = sizeof *rows, .topic = name, .partition = in->partitions[i]};
             pointers[call->row_count] = &rows[call->row_count];
         }
     }
+
     call->rows = pointers;
     response->results_by_topic_v3_and_below = topics;
     response->results_by_topic_v3_and_below_count = body->v3_and_below_topics_count;
@@ -152,10 +162,12 @@ void kafka_handle_add_partitions_to_txn(struct kafka_request *request)
     for (uint32_t t = 0; t < body->v3_and_below_topics_count; t++) {
         count += body->v3_and_below_topics[t].partitions_count;
     }
+
     if (!kafka_reserve(request, (count + body->v3_and_below_topics_count) * ROW_BYTES,
                        kafka_handle_add_partitions_to_txn)) {
         return;
     }
+
     struct kafka_transaction_call *state = kafka_transaction_call_new(
         request, STI_TRANSACTION_ADD,
         kafka_transaction_of(request, body->v3_and_below_transactional_id,
@@ -165,6 +177,7 @@ void kafka_handle_add_partitions_to_txn(struct kafka_request *request)
     if (state == NULL) {
         return;
     }
+
     if (add_rows(request, &state->call, count)) {
         kafka_transaction_call_run(request);
     } else {
@@ -178,9 +191,11 @@ static void add_offsets_respond(struct kafka_request *request)
 {
     struct kafka_transaction_call *state = request->state;
     struct kafka_add_offsets_to_txn_response *response = request->response;
+
     if (state->call.status == STI_E_RESOURCE_EXHAUSTED) { /* its code would be fatal here */
         state->call.status = STI_E_MUST_ABORT;
     }
+
     response->error_code = kafka_transaction_call_error(request);
     kafka_respond(request);
 }
@@ -205,6 +220,7 @@ static void end_respond(struct kafka_request *request)
 {
     const struct kafka_transaction_call *state = request->state;
     struct kafka_end_txn_response *response = request->response;
+
     response->error_code = kafka_transaction_call_error(request);
     response->producer_id = state->call.producer_id;
     response->producer_epoch = (int16_t)state->call.epoch;

@@ -17,9 +17,11 @@ static bool copy_small(struct kafka_request *request, const struct sti_fetch *ca
 {
     uint64_t room = pool_grant(request->arena.account, MIN(wanted, kafka_room(request) / 2));
     bool first = true;
+
     if (net_arena_reserve(&request->arena, room, NULL) != STI_OK) {
         return false;
     }
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_fetch_row *row = call->rows[i];
         uint64_t bytes = net_slices_small_bytes(row->slices, row->slice_count);
@@ -31,6 +33,7 @@ static bool copy_small(struct kafka_request *request, const struct sti_fetch *ca
             kafka_drop_records(row);
         }
     }
+
     return true;
 }
 
@@ -45,6 +48,7 @@ int kafka_unread_admit(struct kafka_request *request, struct net_unread *unread,
         (size.copy_bytes == 0 || copy_small(request, call, size.copy_bytes))) {
         return STI_OK;
     }
+
     (void)net_unread_release(unread, 0);
     return STI_E_THROTTLED;
 }

@@ -89,6 +89,7 @@ static int64_t get_len(struct decoder *dec, const struct kafka_field *field)
     int64_t len = dec->flexible ? (int64_t)get_uvarint32(&dec->in) - 1
                   : is_string   ? (int16_t)cursor_get16(&dec->in)
                                 : (int32_t)cursor_get32(&dec->in);
+
     /* Kafka reads every negative length as null. */
     if (len < 0 ? (field->nullable & dec->version_bit) == 0
                 : (uint64_t)len > dec->in.left || (is_string && len > KAFKA_STRING_LEN_MAX)) {
@@ -103,6 +104,7 @@ static struct kafka_bytes get_bytes(struct decoder *dec, const struct kafka_fiel
     if (len <= 0) {
         return (struct kafka_bytes){len == 0 ? (const uint8_t *)"" : NULL, 0};
     }
+
     const uint8_t *data = cursor_get_bytes(&dec->in, (size_t)len);
     return (struct kafka_bytes){data, data != NULL ? (uint32_t)len : 0};
 }
@@ -116,6 +118,7 @@ static const char *get_string(struct decoder *dec, const struct kafka_field *fie
     if (text.len == 0) {
         return (const char *)text.data;
     }
+
     bool plain = memchr(text.data, 0, text.len) == NULL &&
                  memchr(text.data, KAFKA_ZERO_FIRST, text.len) == NULL;
     size_t zeros = 0;
@@ -125,15 +128,18 @@ static const char *get_string(struct decoder *dec, const struct kafka_field *fie
             fail(dec, STI_E_INVALID_ARGUMENT);
         }
     }
+
     count_items(dec, (uint32_t)zeros);
     uint8_t *copy = new_bytes(dec, text.len + zeros + 1);
     if (copy == NULL) {
         return NULL;
     }
+
     copy[text.len + zeros] = '\0';
     if (zeros == 0) {
         return memcpy(copy, text.data, text.len);
     }
+
     uint8_t *at = copy;
     for (uint32_t i = 0; i < text.len; i++) {
         if (text.data[i] == 0) {
@@ -143,6 +149,7 @@ static const char *get_string(struct decoder *dec, const struct kafka_field *fie
             *at++ = text.data[i];
         }
     }
+
     return (const char *)copy;
 }
 
@@ -153,6 +160,7 @@ static struct kafka_records get_records(struct decoder *dec, const struct kafka_
     if (slice == NULL) {
         return (struct kafka_records){NULL, 0};
     }
+
     *slice = sti_slice_borrow(bytes.data, bytes.len);
     return (struct kafka_records){slice, bytes.len > 0};
 }
@@ -180,10 +188,12 @@ static void get_array(struct decoder *dec, const struct kafka_field *field, uint
     if (count > 1 && (uint64_t)count * least_len(dec, field->type) > dec->in.left) {
         fail(dec, STI_E_INVALID_ARGUMENT);
     }
+
     count_items(dec, count > 0 ? (uint32_t)count : 0);
     uint8_t *items = count >= 0 ? new_structs(dec, field->type, (uint32_t)count) : NULL;
     store_pointer(member, items);
     store_count(member, items != NULL ? (uint32_t)count : 0);
+
     for (int64_t i = 0; items != NULL && i < count && !dec->in.failed; i++) {
         get_struct(dec, field->type, items + i * field->type->size);
     }
@@ -193,6 +203,7 @@ static void get_pointer(struct decoder *dec, const struct kafka_field *field, ui
 {
     bool present = (int8_t)cursor_get8(&dec->in) >= 0;
     uint8_t *object = present ? new_structs(dec, field->type, 1) : NULL;
+
     store_pointer(member, object);
     if (object != NULL) {
         get_struct(dec, field->type, object);
@@ -250,6 +261,7 @@ static void get_tagged_fields(struct decoder *dec, const struct kafka_type *type
         count_items(dec, 1);
         uint32_t tag = get_uvarint32(&dec->in);
         struct cursor value = cursor_split(&dec->in, get_uvarint32(&dec->in));
+
         for (size_t i = 0; i < type->field_count; i++) {
             const struct kafka_field *field = &type->fields[i];
             if (field->tagged && field->tag == tag && (field->versions & dec->version_bit) != 0) {
@@ -272,6 +284,7 @@ static void get_struct(struct decoder *dec, const struct kafka_type *type, uint8
             get_field(dec, field, object + field->offset);
         }
     }
+
     if (dec->flexible && !type->bare) {
         get_tagged_fields(dec, type, object);
     }
@@ -286,6 +299,7 @@ int kafka_decode(const struct kafka_schema *schema, const struct kafka_type *typ
     if (version < schema->version_min || version > schema->version_max) {
         return STI_E_INVALID_ARGUMENT;
     }
+
     struct decoder dec = {.in = *in,
                           .arena = arena,
                           .bytes_left = bytes_max,
@@ -293,14 +307,17 @@ int kafka_decode(const struct kafka_schema *schema, const struct kafka_type *typ
                           .version_bit = 1u << version,
                           .flexible = version >= schema->flexible_from,
                           .failure = STI_E_INVALID_ARGUMENT};
+
     uint8_t *object = new_structs(&dec, type, 1);
     if (object != NULL) {
         get_struct(&dec, type, object);
     }
+
     *in = dec.in;
     if (in->failed) {
         return dec.failure;
     }
+
     *message = object;
     return STI_OK;
 }
@@ -309,6 +326,7 @@ bool kafka_decode_header(struct cursor *in, struct kafka_header *header)
 {
     static const struct kafka_field client_id = {.kind = KAFKA_KIND_TEXT, .nullable = 1};
     struct decoder dec = {.in = *in, .version_bit = 1};
+
     header->key = (int16_t)cursor_get16(&dec.in);
     header->version = (int16_t)cursor_get16(&dec.in);
     header->correlation_id = (int32_t)cursor_get32(&dec.in);
@@ -327,6 +345,7 @@ int kafka_decode_request(const struct kafka_schema *schema, int16_t version, str
             *request = NULL;
             return STI_E_MESSAGE_TOO_LARGE;
         }
+
         for (; count > 0 && !in->failed; count--) {
             get_uvarint32(in);
             cursor_copy(in, NULL, get_uvarint32(in));

@@ -65,8 +65,10 @@ static void put_len(struct encoder *enc, const struct kafka_field *field, int64_
     if (len == NULL_LEN && (field->nullable & enc->version_bit) == 0) {
         len = 0;
     }
+
     bool is_string = prefix_len(field) == 2;
     enc->too_long |= is_string && len > KAFKA_STRING_LEN_MAX;
+
     if (enc->flexible) {
         put_uvarint(enc, (uint64_t)(len + 1));
     } else if (is_string) {
@@ -94,20 +96,24 @@ static bool is_zero(const uint8_t *text)
 static void put_string(struct encoder *enc, const struct kafka_field *field, const char *text)
 {
     static const char zero[] = {(char)KAFKA_ZERO_FIRST, (char)KAFKA_ZERO_SECOND, '\0'};
+
     if (text == NULL) {
         put_len(enc, field, NULL_LEN);
         return;
     }
+
     const uint8_t *bytes = (const uint8_t *)text;
     size_t len = strlen(text), zeros = 0;
     for (size_t i = strstr(text, zero) != NULL ? 0 : len; i < len; i++) {
         zeros += is_zero(bytes + i);
     }
+
     put_len(enc, field, (int64_t)(len - zeros));
     if (zeros == 0 || enc->memory == NULL) {
         put(enc, text, len - zeros);
         return;
     }
+
     for (size_t i = 0; i < len; i += 1 + is_zero(bytes + i)) {
         put8(enc, is_zero(bytes + i) ? 0 : bytes[i]);
     }
@@ -123,6 +129,7 @@ static void end_piece(struct encoder *enc)
         enc->slices[enc->slice_count] =
             sti_slice_borrow(enc->memory + enc->piece_start, enc->memory_len - enc->piece_start);
     }
+
     enc->slice_count++;
     enc->piece_start = enc->memory_len;
 }
@@ -132,12 +139,15 @@ static void put_records(struct encoder *enc, const struct kafka_field *field,
                         const struct kafka_records *records)
 {
     uint64_t len = sti_slices_len(records->slices, records->count);
+
     put_len(enc, field, (int64_t)len);
     enc->records_len += len;
+
     for (uint32_t i = 0; i < records->count; i++) {
         if (records->slices[i].len == 0) {
             continue;
         }
+
         end_piece(enc);
         if (enc->slices != NULL) {
             enc->slices[enc->slice_count] = records->slices[i];
@@ -154,6 +164,7 @@ static void put_array(struct encoder *enc, const struct kafka_field *field, cons
 {
     const uint8_t *items = load_pointer(member);
     int64_t count = items != NULL ? (int64_t)load_count(member) : NULL_LEN;
+
     put_len(enc, field, count);
     for (int64_t i = 0; i < count; i++) {
         put_struct(enc, field->type, items + i * field->type->size);
@@ -228,12 +239,14 @@ static void put_struct(struct encoder *enc, const struct kafka_type *type, const
         if ((field->versions & enc->version_bit) == 0) {
             continue;
         }
+
         if (!field->tagged) {
             put_field(enc, field, object + field->offset);
         } else if (!kafka_member_is_default(field, object + field->offset)) {
             tagged |= 1u << i;
         }
     }
+
     if (enc->flexible && !type->bare) {
         put_tagged_fields(enc, type, object, tagged);
     }
@@ -258,20 +271,25 @@ static int encode(struct encoder start, const struct kafka_type *type, const voi
     struct encoder size = start;
     put_struct(&size, type, message);
     end_piece(&size);
+
     if (size.too_long || size.memory_len + size.records_len > INT32_MAX) {
         return STI_E_MESSAGE_TOO_LARGE;
     }
+
     uint64_t bytes = size.slice_count * sizeof *size.slices + size.memory_len;
     int rc = bytes > bytes_max ? STI_E_RESOURCE_EXHAUSTED : reserve(arena, bytes, &out->err);
     if (rc != STI_OK) {
         return rc;
     }
+
     struct encoder enc = start;
     enc.slices = net_arena_alloc_raw(arena, size.slice_count * sizeof *enc.slices);
+
     enc.memory = net_arena_alloc_raw(arena, size.memory_len);
     if (enc.slices == NULL || enc.memory == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     put_struct(&enc, type, message);
     end_piece(&enc);
     *head = enc.memory;
@@ -299,16 +317,20 @@ int kafka_encode_response(const struct kafka_schema *schema, int16_t version,
                           uint64_t bytes_max, struct kafka_encoded *out)
 {
     struct encoder start = encoder_for(schema, version);
+
     /* A client reads the response to ApiVersions before it knows the server's versions. */
     bool has_tags = start.flexible && schema != &kafka_schema_api_versions;
+
     start.memory_len = 4 + 4 + (has_tags ? 1 : 0);
     uint8_t *head;
     int rc = encode(start, schema->response, response, arena, bytes_max, &head, out);
     if (rc != STI_OK) {
         return rc;
     }
+
     store_be32(head, (uint32_t)(out->len - 4));
     store_be32(head + 4, (uint32_t)correlation_id);
+
     if (has_tags) {
         head[8] = 0;
     }

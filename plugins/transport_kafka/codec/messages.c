@@ -114,6 +114,7 @@ static void set_defaults(const struct kafka_type *type, uint8_t *object)
     for (size_t i = 0; i < type->field_count; i++) {
         const struct kafka_field *field = &type->fields[i];
         uint8_t *member = object + field->offset;
+
         if (fixed_len(field) > 0) {
             set_default_number(field, member);
         } else if (field->kind == KAFKA_KIND_STRUCT) {
@@ -134,9 +135,11 @@ bool kafka_member_is_default(const struct kafka_field *field, const uint8_t *mem
             int32_t int32;
             int64_t int64[2];
         } initial = {.int64 = {0}};
+
         set_default_number(field, &initial);
         return memcmp(member, &initial, fixed_len(field)) == 0;
     }
+
     if (field->kind == KAFKA_KIND_STRUCT) {
         for (size_t i = 0; i < field->type->field_count; i++) {
             const struct kafka_field *inner = &field->type->fields[i];
@@ -146,6 +149,7 @@ bool kafka_member_is_default(const struct kafka_field *field, const uint8_t *mem
         }
         return true;
     }
+
     const char *pointer = load_pointer(member);
     if (pointer == NULL) {
         return field->default_null || field->nullable == 0;
@@ -153,6 +157,7 @@ bool kafka_member_is_default(const struct kafka_field *field, const uint8_t *mem
     if (field->default_null || field->kind == KAFKA_KIND_POINTER) {
         return false;
     }
+
     return field->kind == KAFKA_KIND_STRING ? *pointer == '\0' : load_count(member) == 0;
 }
 
@@ -164,12 +169,15 @@ void *kafka_new(struct net_arena *arena, const struct kafka_type *type, size_t c
     if (__builtin_mul_overflow(count, type->size, &len)) {
         return NULL;
     }
+
     uint8_t *items = net_arena_alloc_raw(arena, len);
     if (items == NULL || count == 0) {
         return items;
     }
+
     memset(items, 0, type->size);
     set_defaults(type, items);
+
     for (size_t done = type->size; done < len; done *= 2) {
         memcpy(items + done, items, done < len - done ? done : len - done);
     }

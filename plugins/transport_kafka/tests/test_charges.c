@@ -77,6 +77,7 @@ static int group_call(void *self, struct sti_group_call *call, struct sti_err *e
 {
     (void)self;
     (void)err;
+
     if (call->operation == STI_GROUP_DELETE_OFFSETS) {
         open_deletion = call;
     } else {
@@ -89,9 +90,11 @@ static int produce(void *self, struct sti_produce *call, struct sti_err *err)
 {
     (void)self;
     (void)err;
+
     if (produce_status != STI_OK) {
         return produce_status;
     }
+
     if (call->row_count == 1) {
         open_produce = call;
     } else {
@@ -104,10 +107,12 @@ static int fetch(void *self, struct sti_fetch *call, struct sti_err *err)
 {
     (void)self;
     (void)err;
+
     for (uint32_t i = 0; i < call->row_count; i++) { /* every partition is empty */
         *call->rows[i] = (struct sti_fetch_row){
             .struct_size = sizeof *call->rows[i], .topic = "", .diverging_offset = -1};
     }
+
     open_fetch = call;
     return fetch_status;
 }
@@ -131,6 +136,7 @@ static void handle_heartbeat(struct kafka_request *request)
 {
     const struct kafka_heartbeat_request *body = request->body;
     struct kafka_heartbeat_response *response = request->response;
+
     response->error_code = (int16_t)body->generation_id;
     if (body->generation_id == FAILS) {
         assert_non_null(kafka_alloc(request, 1, FAILS));
@@ -192,6 +198,7 @@ const struct kafka_served *kafka_served_find(int16_t key)
         {&kafka_schema_end_txn, kafka_handle_end_txn, 0},
         {&kafka_schema_list_groups, kafka_handle_list_groups, 0}};
     const struct kafka_served *api = apis;
+
     while (api->schema->key != key) {
         api++;
     }
@@ -209,6 +216,7 @@ static int setup(void **state)
     static uint8_t read_area[KAFKA_READ_BYTES];
     const struct net_conf net_conf = {.loops = 1};
     (void)state;
+
     th = test_host_new("/tmp", 1);
     host = *test_host_for(th, "kafka");
     host.clock_us = frozen_clock;
@@ -226,6 +234,7 @@ static int setup(void **state)
     fetch_status = produce_status = STI_OK;
     assert_int_equal(net_new(&host, &net_conf, &kafka_protocol, &listener, &listener.net, NULL),
                      STI_OK);
+
     net_current_loop = listener.net->loops;
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, pair), 0);
     conn = net_conn_new(listener.net, pair[0]);
@@ -238,6 +247,7 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
+
     atomic_store(&listener.net->loops->stop_requested, STOP_ABORT);
     net_loop_pass(listener.net->loops);
     net_current_loop = NULL;
@@ -255,6 +265,7 @@ static int teardown(void **state)
 static void send_request(const struct kafka_schema *api, size_t pos, uint32_t number, size_t len)
 {
     static uint8_t frame[HEADER + (80 << 10)];
+
     memset(frame, 0, sizeof frame);
     store_be32(frame, (uint32_t)(HEADER - KAFKA_SIZE_BYTES + len));
     store_be16(frame + KAFKA_SIZE_BYTES, (uint16_t)api->key);
@@ -282,12 +293,14 @@ static void send_batches(uint32_t rows)
     store_be32(frame + HEADER, 0xffff0001);
     store_be32(frame + HEADER + 8, 1);
     store_be32(frame + ROWS_POS, rows);
+
     for (uint8_t *batch = frame + ROWS_POS + 12; batch < frame + len; batch += ROW_LEN) {
         store_be32(batch - 4, BATCH_LEN);
         store_be32(batch + 8, BATCH_LEN - 12);
         batch[16] = 2;            /* the magic byte */
         batch[BATCH_LEN - 1] = 1; /* the number of records */
     }
+
     assert_int_equal(write(pair[1], frame, len), len);
 }
 
@@ -295,6 +308,7 @@ static void test_a_failed_request_keeps_no_memory(void **state)
 {
     const struct kafka_conn *kafka = STI_CONTAINER_OF(conn, struct kafka_conn, base);
     (void)state;
+
     conn->blocked = true; /* as if earlier responses were unread */
     conn->events |= EPOLLOUT;
     send_request(&kafka_schema_heartbeat, 2, FAILS, 8);
@@ -309,6 +323,7 @@ static void test_a_response_beyond_the_limit_is_not_built(void **state)
     uint8_t response[1];
     ssize_t got;
     (void)state;
+
     send_request(&kafka_schema_sync_group, 0, 0, 12);
     do {
         net_loop_pass(listener.net->loops);
@@ -345,11 +360,13 @@ static void fire_timer(void)
 static void test_a_request_of_a_closed_connection_continues(void **state)
 {
     (void)state;
+
     send_request(&kafka_schema_produce, 0, 0, 10);
     net_loop_pass(conn->loop);
     net_conn_close(conn);
     net_loop_pass(conn->loop);
     assert_int_equal(steps, 1);
+
     fire_timer();
     assert_int_equal(steps, 2);
 }
@@ -364,8 +381,10 @@ static void leave_loop(void)
 static void assert_that_the_loop_encodes(const struct kafka_request *request)
 {
     uint8_t response[256];
+
     assert_int_equal(request->out_bytes, 0);
     net_current_loop = conn->loop;
+
     do {
         net_loop_pass(conn->loop);
     } while (read(pair[1], response, sizeof response) < 0);
@@ -400,6 +419,7 @@ static void test_the_loop_encodes_the_errors_of_a_produce_request(void **state)
                                        [LEN - 1] = 1};
     (void)state;
     assert_int_equal(write(pair[1], frame, LEN), LEN);
+
     leave_loop();
     open_produce->rows[0]->status = STI_E_UNKNOWN_TOPIC;
     open_produce->done(open_produce);
@@ -419,11 +439,14 @@ static void send_fetch(uint32_t rows)
     store_be32(frame + HEADER, UINT32_MAX); /* a consumer */
     store_be32(frame + HEADER + 17, 1);
     store_be32(frame + ROWS_POS, rows);
+
     for (uint32_t i = 0; i < rows; i++) {
         store_be32(frame + ROWS_POS + 4 + (size_t)i * ROW_LEN, i);
     }
+
     open_fetch = NULL;
     assert_int_equal(write(pair[1], frame, len), len);
+
     for (int i = 0; i < 10 && open_fetch == NULL; i++) {
         net_loop_pass(conn->loop);
     }
@@ -440,6 +463,7 @@ static void complete_fetch_on_another_thread(void)
 static void test_a_fetch_of_a_closed_connection_is_not_encoded(void **state)
 {
     (void)state;
+
     send_fetch(1000);
     net_conn_close(conn);
     net_loop_pass(listener.net->loops);
@@ -451,18 +475,23 @@ static void test_a_fetch_of_a_closed_connection_is_not_encoded(void **state)
 static void test_only_a_slow_query_ends_when_its_client_closes(void **state)
 {
     (void)state;
+
     send_request(&kafka_schema_describe_groups, 0, 0, 4);
     net_loop_pass(conn->loop);
     assert_int_equal(shutdown(pair[1], SHUT_WR), 0);
+
     net_loop_pass(conn->loop);
     assert_int_equal(kafka_protocol.check(conn), 2 * NOW_US);
     assert_true(conn->paused && !conn->close_on_eof);
+
     open_query->context.received_us = 0;
     (void)kafka_protocol.check(conn);
     assert_true(conn->close_on_eof);
+
     while (open_query->context.cancelled == 0) {
         net_loop_pass(listener.net->loops);
     }
+
     kafka_respond_nothing(open_query);
     net_loop_pass(listener.net->loops);
 }
@@ -470,11 +499,14 @@ static void test_only_a_slow_query_ends_when_its_client_closes(void **state)
 static void test_refused_fetches_are_repeated(void **state)
 {
     (void)state;
+
     fetch_status = STI_E_THROTTLED;
     send_fetch(1);
+
     for (int i = 1; i < 10; i++) {
         fire_timer();
     }
+
     assert_int_equal(armed_us, NOW_US + 64000);
     fetch_status = STI_OK;
     fire_timer();
@@ -490,13 +522,16 @@ static void test_a_wide_produce_retries_less_often(void **state)
     produce_status = STI_E_THROTTLED;
     armed = NULL;
     send_batches(ROWS);
+
     for (int i = 0; i < 10 && armed == NULL; i++) {
         net_loop_pass(conn->loop);
     }
+
     assert_int_equal(armed_us, NOW_US + 16000);
     for (int i = 0; i < 1 + 10; i++) {
         fire_timer();
     }
+
     assert_int_equal(armed_us, NOW_US + 64000);
     produce_status = STI_OK;
     fire_timer();
@@ -507,6 +542,7 @@ static void test_fetches_beyond_the_unread_limit_wait(void **state)
 {
     struct pool_account *unread = STI_CONTAINER_OF(conn, struct kafka_conn, base)->session.unread;
     (void)state;
+
     pool_force(unread, 5 << 18); /* the limit, and the quarter for tiny responses */
     send_fetch(1);
     open_fetch->rows[0]->slices[0] = sti_slice_borrow("batch", 5);
@@ -514,6 +550,7 @@ static void test_fetches_beyond_the_unread_limit_wait(void **state)
     complete_fetch_on_another_thread();
     net_loop_pass(conn->loop);
     assert_int_equal(armed_us, NOW_US + 20000);
+
     fire_timer();
     await_response();
     pool_give(unread, 5 << 18);

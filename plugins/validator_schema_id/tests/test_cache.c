@@ -40,10 +40,12 @@ static void learn(uint32_t id, enum schema_result result)
 static void test_a_lookup_refuses_only_earlier_batches(void **state)
 {
     (void)state;
+
     assert_int_equal(check("a", 1, 10), SCHEMA_WAITS);
     struct schema_entry *entry = schema_lookup_begin(&cache);
     assert_int_equal(check("b", 1, 30), SCHEMA_WAITS);
     assert_null(schema_lookup_begin(&cache));
+
     schema_lookup_end(&cache, entry, 20, SCHEMA_UNKNOWN);
     assert_int_equal(check("b", 1, 30), SCHEMA_WAITS);
     assert_int_equal(check("a", 1, 10), SCHEMA_UNKNOWN);
@@ -54,6 +56,7 @@ static void test_a_lookup_refuses_only_earlier_batches(void **state)
 static void test_only_an_answer_ends_an_accepted_id(void **state)
 {
     (void)state;
+
     learn(1, SCHEMA_ACCEPTED);
     for (int i = 0; i < 2; i++) {
         assert_int_equal(check("a", 1, now), SCHEMA_ACCEPTED);
@@ -69,10 +72,12 @@ static void test_a_flood_is_limited_for_its_client(void **state)
 {
     int lookups = 0;
     (void)state;
+
     for (uint32_t id = 0; id < 10000; id++, now += SECOND / 1000) {
         (void)check("a", id, now);
         lookups += id % 20 == 0 ? respond(SCHEMA_UNKNOWN) : 0;
     }
+
     lookups += respond(SCHEMA_UNKNOWN);
     assert_in_range(lookups, 100, 110 + SCHEMA_CLIENT_LOOKUPS_MAX);
     (void)check("a", 2, now); /* this uses up what is left */
@@ -86,6 +91,7 @@ static void test_a_flood_is_limited_for_its_client(void **state)
 static void test_a_registry_has_time_to_load(void **state)
 {
     (void)state;
+
     for (int restart = 0; restart < 2; restart++) {
         for (int second = 0; second < LOADING_S; second++) {
             learn(1, second % 2 == 0 ? SCHEMA_UNSURE : SCHEMA_UNKNOWN);
@@ -101,11 +107,14 @@ static void test_a_registry_has_time_to_load(void **state)
 static void test_eviction(void **state)
 {
     (void)state;
+
     learn(1, SCHEMA_ACCEPTED);
     learn(2, SCHEMA_ACCEPTED);
+
     for (uint32_t id = 3; id < 2 * SCHEMA_UNKNOWN_MAX; id++) {
         learn(id, SCHEMA_UNKNOWN);
     }
+
     assert_int_equal(cache.table.count, 2 + SCHEMA_UNKNOWN_MAX);
     assert_int_equal(check("a", 1, now), SCHEMA_ACCEPTED);
     learn(3, SCHEMA_ACCEPTED);
@@ -116,6 +125,7 @@ static void test_eviction(void **state)
 static int setup(void **state)
 {
     (void)state;
+
     now = SECOND;
     memset(&cache, 0, sizeof cache);
     schema_cache_init(&cache, (struct schema_limits){.entries_max = 2,

@@ -22,6 +22,7 @@ static void test_an_empty_one_says_zero(void **state)
 static void test_a_value_comes_back_within_a_64th(void **state)
 {
     (void)state;
+
     for (uint64_t value = 1; value < UINT64_MAX / 3; value = value * 3 / 2 + 1) {
         struct histogram *h = calloc(1, sizeof *h);
         histogram_record(h, value);
@@ -37,17 +38,21 @@ static void test_quantiles_of_a_known_spread(void **state)
 {
     struct histogram *h = calloc(1, sizeof *h), *sum = calloc(1, sizeof *sum);
     (void)state;
+
     for (uint64_t i = 1; i <= 10000; i++) {
         histogram_record(h, i);
     }
+
     assert_in_range(histogram_quantile(h, 0.5), 5000, 5100);
     assert_in_range(histogram_quantile(h, 0.99), 9900, 10000);
     assert_int_equal(histogram_quantile(h, 1.0), 10000);
     assert_int_equal(h->max, 10000);
+
     histogram_merge(sum, h);
     histogram_merge(sum, h);
     assert_int_equal(sum->count, 20000);
     assert_int_equal(histogram_quantile(sum, 0.5), histogram_quantile(h, 0.5));
+
     free(h);
     free(sum);
 }
@@ -56,6 +61,7 @@ static void test_buckets_rise(void **state)
 {
     unsigned last = 0;
     (void)state;
+
     for (uint64_t value = 0; value < 1 << 16; value++) {
         unsigned bucket = histogram_bucket(value);
         assert_true(bucket == last || bucket == last + 1);
@@ -68,6 +74,7 @@ static void test_buckets_rise(void **state)
 static void test_the_bound_holds_up_to_the_largest_value(void **state)
 {
     (void)state;
+
     for (unsigned bit = 0; bit < 64; bit++) {
         uint64_t low = UINT64_C(1) << bit, high = low + (low - 1);
         const uint64_t values[] = {low, low + low / 3, high - low / 5, high};
@@ -87,12 +94,15 @@ static void test_a_value_seen_often_counts_as_often(void **state)
 {
     struct histogram *once = calloc(1, sizeof *once), *many = calloc(1, sizeof *many);
     (void)state;
+
     for (int i = 0; i < 1000; i++) {
         histogram_record(once, 777);
     }
+
     histogram_add(many, 777, 1000);
     histogram_add(many, 900, 0);
     assert_memory_equal(once, many, sizeof *once);
+
     free(once);
     free(many);
 }
@@ -102,6 +112,7 @@ static void test_a_merge_keeps_the_tail(void **state)
 {
     struct histogram *fast = calloc(1, sizeof *fast), *slow = calloc(1, sizeof *slow);
     (void)state;
+
     histogram_add(fast, 100, 9980);
     histogram_add(slow, 50000, 20);
     histogram_merge(fast, slow);
@@ -109,6 +120,7 @@ static void test_a_merge_keeps_the_tail(void **state)
     assert_int_equal(fast->max, 50000);
     assert_in_range(histogram_quantile(fast, 0.99), 100, 101);
     assert_int_equal(histogram_quantile(fast, 0.999), 50000);
+
     free(fast);
     free(slow);
 }
@@ -120,6 +132,7 @@ static void test_what_is_written_is_all_of_it(void **state)
     size_t len = 0;
     FILE *out = open_memstream(&text, &len);
     (void)state;
+
     assert_non_null(out);
     histogram_add(h, 3, 2);
     histogram_record(h, 64);
@@ -129,6 +142,7 @@ static void test_what_is_written_is_all_of_it(void **state)
     assert_int_equal(fclose(out), 0);
     assert_string_equal(text, "{\"unit\":\"us\",\"count\":5,\"max\":131,"
                               "\"buckets\":[[3,3,2],[64,64,1],[130,131,2]]}");
+
     free(text);
     free(h);
 }

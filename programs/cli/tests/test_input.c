@@ -19,6 +19,7 @@ static void open_text(const struct input_options *options, const char *text, siz
 {
     struct sti_err err;
     int fd = open(path, O_WRONLY | O_TRUNC);
+
     assert_true(fd >= 0);
     assert_int_equal(write(fd, text, strlen(text)), (ssize_t)strlen(text));
     close(fd);
@@ -40,6 +41,7 @@ static struct sti_producer_record expect(const char *key, const char *value)
 {
     struct sti_producer_record record;
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = input_next(&input, &record, &err);
     assert_string_equal(err.msg, "");
@@ -53,6 +55,7 @@ static void expect_error(int code, const char *text)
 {
     struct sti_producer_record record;
     struct sti_err err;
+
     assert_int_equal(input_next(&input, &record, &err), code);
     if (strstr(err.msg, text) == NULL) {
         fail_msg("\"%s\" is not in \"%s\"", text, err.msg);
@@ -77,6 +80,7 @@ static void test_a_key_ends_at_the_first_separator(void **state)
                                     .headers = &header,
                                     .header_count = 1};
     (void)state;
+
     open_text(&options, "a::b::c\n::\nk::NULL\nno key:\n", 100);
     struct sti_producer_record record = expect("a", "b::c");
     assert_ptr_equal(record.headers, &header);
@@ -85,6 +89,7 @@ static void test_a_key_ends_at_the_first_separator(void **state)
     expect("", "");
     expect("k", NULL);
     expect_error(STI_E_INVALID_ARGUMENT, "line 4: the line does not contain the --key-separator");
+
     input_close(&input);
 }
 
@@ -92,12 +97,15 @@ static void test_a_whole_file_is_one_record(void **state)
 {
     struct input_options options = {.path = path, .form = INPUT_WHOLE};
     (void)state;
+
     open_text(&options, "<a>\n</a>\n", 9);
     expect(NULL, "<a>\n</a>\n");
     expect_end();
+
     open_text(&options, "", 9);
     expect(NULL, "");
     expect_end();
+
     open_text(&options, "<a>\n</a>\n\n", 9);
     expect_error(STI_E_MESSAGE_TOO_LARGE, "longer than the largest message, 9 bytes");
     input_close(&input);
@@ -112,6 +120,7 @@ static void test_json_carries_every_byte(void **state)
                                     .headers = &more,
                                     .header_count = 1};
     (void)state;
+
     open_text(&options,
               "{\"topic\":\"t\",\"partition\":3,\"offset\":7,\"timestamp\":1700000000000,"
               "\"key_base64\":\"/wA=\",\"value_base64\":\"/w==\",\"headers\":[{\"name\":\"n\","
@@ -120,6 +129,7 @@ static void test_json_carries_every_byte(void **state)
               "{\"records\":2,\"latency_ms\":{}}\n"
               "{\"partition\":0,\"key\":null,\"value\":\"\"}",
               100);
+
     struct sti_producer_record record;
     struct sti_err err;
     assert_int_equal(input_next(&input, &record, &err), STI_OK);
@@ -132,9 +142,11 @@ static void test_json_carries_every_byte(void **state)
     expect_bytes(record.headers[1].name, record.headers[1].name_len, "\xff", 1);
     expect_bytes(record.headers[1].value, record.headers[1].value_len, "\0\n", 2);
     assert_string_equal(record.headers[2].name, "h");
+
     for (int i = 0; i < 2; i++) { /* the empty line, and what `consume --json` ends with */
         assert_int_equal(input_next(&input, &record, &err), STI_E_WOULD_BLOCK);
     }
+
     expect(NULL, "");
     expect_end();
 }
@@ -165,6 +177,7 @@ static void test_json_that_is_no_record_is_refused(void **state)
     };
     struct input_options options = {.path = path, .form = INPUT_JSON, .keep_partitions = true};
     (void)state;
+
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         char text[200];
         (void)snprintf(text, sizeof text, "{\"partition\":0,\"value\":\"v\"}\n%s\n", cases[i].line);
@@ -184,10 +197,12 @@ int main(void)
         cmocka_unit_test(test_json_carries_every_byte),
         cmocka_unit_test(test_json_that_is_no_record_is_refused),
     };
+
     int fd = mkstemp(path);
     if (fd < 0) {
         return 1;
     }
+
     close(fd);
     int failed = cmocka_run_group_tests(tests, NULL, NULL);
     unlink(path);

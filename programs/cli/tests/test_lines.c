@@ -26,6 +26,7 @@ static void expect_line(struct lines *lines, const char *text, size_t text_len)
     const uint8_t *line;
     size_t len;
     struct sti_err err;
+
     assert_int_equal(lines_next(lines, &line, &len, &err), STI_OK);
     assert_int_equal(len, text_len);
     assert_memory_equal(line, text, text_len);
@@ -38,6 +39,7 @@ static void test_empty_lines_and_a_last_one_without_newline(void **state)
     const uint8_t *line;
     size_t len;
     (void)state;
+
     put("a\n\nb\0c\r\nlast", 12);
     assert_int_equal(lines_open(&lines, path, 100, &err), STI_OK);
     expect_line(&lines, "a", 1);
@@ -45,10 +47,12 @@ static void test_empty_lines_and_a_last_one_without_newline(void **state)
     expect_line(&lines, "b\0c\r", 4);
     expect_line(&lines, "last", 4);
     assert_int_equal(lines_next(&lines, &line, &len, &err), STI_E_END);
+
     lines_close(&lines);
     put("", 0);
     assert_int_equal(lines_open(&lines, path, 100, &err), STI_OK);
     assert_int_equal(lines_next(&lines, &line, &len, &err), STI_E_END);
+
     lines_close(&lines);
 }
 
@@ -61,17 +65,21 @@ static void test_lines_across_blocks(void **state)
     const uint8_t *line;
     size_t len;
     (void)state;
+
     for (size_t i = 0; i < total; i++) {
         data[i] = (char)((i * 2654435761u >> 13) % 1000 == 0 ? '\n' : 'x');
     }
+
     data[total - 1] = '\n';
     put(data, total);
     assert_int_equal(lines_open(&lines, path, total, &err), STI_OK);
+
     while (lines_next(&lines, &line, &len, &err) == STI_OK) {
         assert_memory_equal(line, data + at, len);
         assert_int_equal(data[at + len], '\n');
         at += len + 1;
     }
+
     assert_int_equal(at, total);
     lines_close(&lines);
     free(data);
@@ -84,6 +92,7 @@ static void test_a_line_too_long_is_named(void **state)
     const uint8_t *line;
     size_t len;
     (void)state;
+
     put("ok\n12345678901\n", 15);
     assert_int_equal(lines_open(&lines, path, 10, &err), STI_OK);
     expect_line(&lines, "ok", 2);
@@ -98,6 +107,7 @@ static void test_files_that_cannot_be_read(void **state)
     struct lines lines;
     struct sti_err err;
     (void)state;
+
     assert_int_equal(lines_open(&lines, "/nonexistent/file", 10, &err), STI_E_NOT_FOUND);
     assert_non_null(strstr(err.msg, "/nonexistent/file"));
     assert_int_equal(lines_open(&lines, "/tmp", 10, &err), STI_E_INVALID_ARGUMENT);
@@ -112,10 +122,12 @@ int main(void)
         cmocka_unit_test(test_a_line_too_long_is_named),
         cmocka_unit_test(test_files_that_cannot_be_read),
     };
+
     int fd = mkstemp(path);
     if (fd < 0) {
         return 1;
     }
+
     close(fd);
     int failed = cmocka_run_group_tests(tests, NULL, NULL);
     unlink(path);

@@ -48,9 +48,11 @@ static char *printed(const json_t *rows, int width)
     char *text = NULL;
     size_t len;
     FILE *out = stdout;
+
     terminal_width = width;
     stdout = open_memstream(&text, &len);
     assert_non_null(stdout);
+
     cli_print_table(rows, columns);
     (void)fclose(stdout);
     stdout = out;
@@ -63,14 +65,17 @@ static void test_text(void **state)
                              "id", "x\033y", "name", "b\xc3\xa4", "count", "id", 1, 2);
     (void)state;
     char *text = printed(rows, 0);
+
     assert_string_equal(text, "NAME     COUNT  ID\n"
                               "a     12345678  x\\u001by\n"
                               "b\xc3\xa4           -  1,2\n");
+
     free(text);
     text = printed(rows, 16);
     assert_string_equal(text, "NAME     COUNT\n"
                               "a     12345678\n"
                               "b\xc3\xa4           -\n");
+
     free(text);
     json_decref(rows);
 }
@@ -82,6 +87,7 @@ static void name_make(size_t len, size_t region, size_t number, int row, char na
     for (size_t i = 0; i < len; i++) {
         name[i] = "orders-of-the-shop."[i % 19];
     }
+
     name[len] = '\0';
     name[region] = (char)('A' + row / 6);
     name[number] = (char)('0' + row % 6);
@@ -97,12 +103,15 @@ static int lines_check(const json_t *rows, int width)
         for (const char *c = line; *c != '\0'; c++) {
             columns_used += ((unsigned char)*c & 0xc0) != 0x80;
         }
+
         assert_true(columns_used <= width);
         snprintf(seen[count], sizeof seen[count], "%.*s", (int)strcspn(line, " "), line);
+
         for (int i = 0; i < count; i++) {
             assert_string_not_equal(seen[i], seen[count]);
         }
     }
+
     free(text);
     return count;
 }
@@ -110,17 +119,20 @@ static int lines_check(const json_t *rows, int width)
 static void test_cut_names(void **state)
 {
     (void)state;
+
     for (unsigned seed = 1; seed <= 200; seed++) {
         unsigned random = seed;
         size_t len = 60 + (size_t)rand_r(&random) % (LEN_MAX - 60);
         size_t region = (size_t)rand_r(&random) % len;
         size_t number = (region + 1 + (size_t)rand_r(&random) % (len - 1)) % len;
         json_t *rows = json_array();
+
         for (int row = 0; row < ROWS; row++) {
             char name[LEN_MAX + 1];
             name_make(len, region, number, row, name);
             json_array_append_new(rows, json_pack("{s:s,s:i}", "name", name, "count", row));
         }
+
         assert_int_equal(lines_check(rows, 40 + (int)(seed % 80)), ROWS + 1);
         json_decref(rows);
     }

@@ -44,11 +44,13 @@ static void *take(size_t count, size_t size)
 static void subscribe(struct conform *conform, struct group *g, uint32_t member, uint32_t percent)
 {
     uint32_t *topics = g->subscribed + (size_t)member * g->input.topic_count, count = 0;
+
     for (uint32_t t = 0; t < g->input.topic_count; t++) {
         if (conform_below(conform, 100) < percent) {
             topics[count++] = t;
         }
     }
+
     g->members[member].topics = topics;
     g->members[member].topic_count = count;
 }
@@ -76,6 +78,7 @@ static struct group *make(struct conform *conform, uint32_t members, uint32_t to
                           uint32_t partitions_max, bool same, uint32_t percent)
 {
     struct group *g = take(1, sizeof *g);
+
     g->input = (struct sti_assignment_input){
         .struct_size = sizeof g->input, .member_count = members, .topic_count = topics};
     g->members = take(members, sizeof *g->members);
@@ -85,6 +88,7 @@ static struct group *make(struct conform *conform, uint32_t members, uint32_t to
     g->ids = take((size_t)members + topics, sizeof *g->ids);
     g->subscribed = take((size_t)members * topics, sizeof *g->subscribed);
     fill_topics(conform, g, partitions_max, same);
+
     for (uint32_t m = 0; m < members; m++) {
         (void)snprintf(g->ids[m], ID_LEN, "%08x-%u", (unsigned)conform_below(conform, UINT32_MAX),
                        (unsigned)m);
@@ -95,17 +99,20 @@ static struct group *make(struct conform *conform, uint32_t members, uint32_t to
         g->member_list[m] = &g->members[m];
         subscribe(conform, g, m, percent);
     }
+
     uint32_t partitions = g->input.partition_count;
     g->topic_of = take(partitions, sizeof *g->topic_of);
     g->current = take(partitions, sizeof *g->current);
     g->owners = take(partitions, sizeof *g->owners);
     g->load = take(members, sizeof *g->load);
+
     for (uint32_t t = 0; t < topics; t++) {
         for (uint32_t p = 0; p < g->topics[t].partition_count; p++) {
             g->topic_of[g->topics[t].first + p] = t;
             g->current[g->topics[t].first + p] = NOBODY;
         }
     }
+
     g->input.members = g->member_list;
     g->input.topics = g->topic_list;
     g->input.current = g->current;
@@ -186,6 +193,7 @@ static void check_complete(const struct group *g)
             }
             continue;
         }
+
         CONFORM_EXPECT(owner < g->input.member_count,
                        "partition %u of topic %u is assigned to %u of %u", number, topic, owner,
                        g->input.member_count);
@@ -215,8 +223,10 @@ static uint32_t find_underloaded(struct group *g, const uint32_t *owners)
 {
     uint32_t *reach = take(g->input.member_count, sizeof *reach), poor = NOBODY;
     uint32_t *top = take(g->input.topic_count, sizeof *top);
+
     measure(g, owners);
     memcpy(reach, g->load, g->input.member_count * sizeof *reach);
+
     for (bool changed = true; changed;) {
         changed = false;
         for (uint32_t p = 0; p < g->input.partition_count; p++) {
@@ -225,6 +235,7 @@ static uint32_t find_underloaded(struct group *g, const uint32_t *owners)
                 *most = reach[owners[p]];
             }
         }
+
         for (uint32_t m = 0; m < g->input.member_count; m++) {
             for (uint32_t i = 0; i < g->members[m].topic_count; i++) {
                 if (top[g->members[m].topics[i]] > reach[m]) {
@@ -234,11 +245,13 @@ static uint32_t find_underloaded(struct group *g, const uint32_t *owners)
             }
         }
     }
+
     for (uint32_t m = 0; m < g->input.member_count; m++) {
         if (g->members[m].topic_count > 0 && reach[m] > g->load[m] + 1) {
             poor = m;
         }
     }
+
     free(reach);
     free(top);
     return poor;
@@ -271,17 +284,21 @@ static uint32_t fewest_moves(struct group *g)
     for (uint32_t m = 0; m < g->input.member_count; m++) {
         present += g->members[m].topic_count > 0;
     }
+
     if (present == 0) {
         return 0;
     }
+
     uint32_t share = g->input.partition_count / present, rest = g->input.partition_count % present;
     measure(g, g->current);
+
     for (uint32_t m = 0; m < g->input.member_count; m++) {
         if (g->members[m].topic_count > 0 && g->load[m] > share) {
             rich++;
             moves += g->load[m] - share;
         }
     }
+
     return moves - (rich < rest ? rich : rest);
 }
 
@@ -327,27 +344,34 @@ static void case_order(struct conform *conform)
         assign(conform, g);
         change(conform, g, 50);
         assign(conform, g);
+
         uint32_t count = g->input.member_count, partitions = g->input.partition_count;
         uint32_t *place = take(count, sizeof *place), *owners = take(partitions, sizeof *owners);
+
         for (uint32_t m = 0; m < count; m++) {
             uint32_t other = conform_below(conform, m + 1);
             place[m] = place[other];
             place[other] = m;
         }
+
         for (uint32_t m = 0; m < count; m++) {
             g->member_list[place[m]] = &g->members[m];
         }
+
         for (uint32_t p = 0; p < partitions; p++) {
             g->current[p] = g->current[p] == NOBODY ? NOBODY : place[g->current[p]];
             owners[p] = g->owners[p] == NOBODY ? NOBODY : place[g->owners[p]];
         }
+
         assign(conform, g);
         CONFORM_EXPECT(memcmp(owners, g->owners, partitions * sizeof *owners) == 0,
                        "the result depends on the order in which the members are listed");
+
         free(place);
         free(owners);
         drop(g);
     }
+
     conform_stop(conform);
 }
 
@@ -356,12 +380,14 @@ static void case_stateless(struct conform *conform)
 {
     conform_start(conform);
     struct group *before = make_random(conform, 100);
+
     for (uint32_t i = 0; i < ROUNDS * conform->rounds; i++) {
         struct group *g = make_random(conform, 70);
         assign(conform, g);
         size_t size = g->input.partition_count * sizeof *g->owners;
         uint32_t *owners = take(size, 1);
         memcpy(owners, g->owners, size);
+
         for (unsigned j = 0; j < 3; j++) {
             assign(conform, before);
             change(conform, before, 100);
@@ -369,10 +395,12 @@ static void case_stateless(struct conform *conform)
             CONFORM_EXPECT(memcmp(owners, g->owners, size) == 0,
                            "the same input has another result after other calls");
         }
+
         free(owners);
         drop(before);
         before = g;
     }
+
     drop(before);
     conform_stop(conform);
 }
@@ -383,6 +411,7 @@ static void case_balanced(struct conform *conform)
     for (uint32_t i = 0; i < ROUNDS * conform->rounds; i++) {
         uint32_t percent = conform_one_in(conform, 2) ? 100 : 20 + conform_below(conform, 70);
         struct group *g = make_random(conform, percent);
+
         for (unsigned j = 0; j < CHANGES; j++) {
             assign(conform, g);
             check_balanced(g);
@@ -403,10 +432,12 @@ static void case_sticky(struct conform *conform)
             CONFORM_EQ(count_moves(g), fewest_moves(g));
             change(conform, g, 100);
         }
+
         drop(g);
         g = make_random(conform, 50);
         assign(conform, g);
         memcpy(g->current, g->owners, g->input.partition_count * sizeof *g->current);
+
         if (find_underloaded(g, g->current) == NOBODY) {
             assign(conform, g);
             CONFORM_EXPECT(count_moves(g) == 0, "%u partitions moved, and nothing had changed",
@@ -414,6 +445,7 @@ static void case_sticky(struct conform *conform)
         }
         drop(g);
     }
+
     conform_stop(conform);
 }
 
@@ -423,6 +455,7 @@ static void case_copartitioned(struct conform *conform)
     for (uint32_t i = 0; i < ROUNDS * conform->rounds; i++) {
         uint32_t partitions = 1 + conform_below(conform, 20);
         struct group *g = make(conform, 1 + conform_below(conform, 9), 3, partitions, true, 100);
+
         for (unsigned j = 0; j < CHANGES; j++) {
             assign(conform, g);
             for (uint32_t p = partitions; p < g->input.partition_count; p++) {
@@ -434,6 +467,7 @@ static void case_copartitioned(struct conform *conform)
         }
         drop(g);
     }
+
     conform_stop(conform);
 }
 
@@ -445,12 +479,15 @@ static void case_large(struct conform *conform)
         static const uint32_t topics[] = {1, 100, 1000};
         uint32_t percent = conform_one_in(conform, 2) ? 100 : 10;
         struct group *g = make(conform, 1000, topics[i % 3], 10000 / topics[i % 3], true, percent);
+
         for (unsigned j = 0; j < 3; j++) {
             assign(conform, g);
             check_complete(g);
+
             if (conform->caps & STI_ASSIGNMENT_BALANCED) {
                 check_balanced(g);
             }
+
             memcpy(g->current, g->owners, g->input.partition_count * sizeof *g->current);
             for (uint32_t m = j; m < 1000; m += 2) {
                 subscribe(conform, g, m, g->members[m].topic_count == 0 ? percent : 0);
@@ -458,6 +495,7 @@ static void case_large(struct conform *conform)
         }
         drop(g);
     }
+
     conform_stop(conform);
 }
 
@@ -472,6 +510,7 @@ static void *assign_on(void *arg)
     struct threads *s = arg;
     const struct group *g = s->groups[s->next++];
     uint32_t *owners = take(g->input.partition_count, sizeof *owners);
+
     for (uint32_t i = 0; i < ROUNDS * s->conform->rounds; i++) {
         struct sti_err err;
         int rc = call(s->conform, g, owners, &err);
@@ -479,6 +518,7 @@ static void *assign_on(void *arg)
         CONFORM_EXPECT(memcmp(owners, g->owners, g->input.partition_count * sizeof *owners) == 0,
                        "the same input has another result while other threads assign");
     }
+
     free(owners);
     return NULL;
 }
@@ -488,16 +528,20 @@ static void case_threads(struct conform *conform)
     conform_start(conform);
     struct threads s = {.conform = conform};
     pthread_t threads[THREADS];
+
     for (unsigned i = 0; i < THREADS; i++) {
         s.groups[i] = make(conform, 50, 4, 50, false, 60);
         assign(conform, s.groups[i]);
     }
+
     for (unsigned i = 0; i < THREADS; i++) {
         CONFORM_EQ(pthread_create(&threads[i], NULL, assign_on, &s), 0);
     }
+
     for (unsigned i = 0; i < THREADS; i++) {
         pthread_join(threads[i], NULL);
     }
+
     for (unsigned i = 0; i < THREADS; i++) {
         drop(s.groups[i]);
     }
@@ -521,6 +565,7 @@ static void case_no_memory(struct conform *conform)
     if (STREAMIT_SANITIZED) {
         conform_skip("a sanitizer ends the process when memory runs out");
     }
+
     conform_start(conform);
     struct group *g = make(conform, 2000, 10, 500, true, 100);
     struct rlimit before, none;
@@ -529,18 +574,22 @@ static void case_no_memory(struct conform *conform)
     none = before;
     none.rlim_cur = 0;
     CONFORM_EQ(setrlimit(RLIMIT_AS, &none), 0);
+
     void **blocks = exhaust();
     int rc = call(conform, g, g->owners, &err);
+
     while (blocks != NULL) {
         void **next = (void **)*blocks;
         free((void *)blocks);
         blocks = next;
     }
+
     CONFORM_EQ(setrlimit(RLIMIT_AS, &before), 0);
     if (conform_responded("assign", rc, &err) != STI_OK) {
         CONFORM_STATUS(rc, STI_E_NO_MEMORY);
         assign(conform, g);
     }
+
     check_complete(g);
     drop(g);
     conform_stop(conform);

@@ -97,15 +97,19 @@ static int apply(struct sti_access_command command)
     struct sti_auth_change change = {.version = UINT64_MAX, .add = on_add, .remove = on_remove};
     struct sti_err err = {0};
     listed = 0;
+
     int rc = conform_responded("manage", auth->manage(self, &command, &change, &err), &err);
     CONFORM_EQ(change.version, version);
+
     for (uint32_t i = 0; rc == STI_OK && i < removed.count; i++) {
         drop(&entries, removed.items[i], strlen(removed.items[i]));
     }
+
     for (uint32_t i = 0; rc == STI_OK && i < added.count; i++) {
         drop(&entries, added.items[i], strlen(added.items[i]) + 1);
         push(&entries, added.items[i]);
     }
+
     drop(&added, "", 0);
     drop(&removed, "", 0);
     return rc;
@@ -177,6 +181,7 @@ static bool accepts(const char *token, size_t len)
     char principal[STI_PRINCIPAL_MAX + 1] = "";
     struct sti_err err = {0};
     int rc = auth->authenticate(self, &from, principal, sizeof principal, &err);
+
     CONFORM_EXPECT(rc == STI_OK ? strcmp(principal, ALICE) == 0
                                 : rc == STI_E_UNAUTHENTICATED || rc == STI_E_UNSUPPORTED,
                    "a token gave %s and the principal \"%s\"", sti_status_name(rc), principal);
@@ -195,6 +200,7 @@ static bool may(const char *principal, int operation, int resource, const char *
                                         .trace_id = ""};
     struct sti_err err = {0};
     int rc = auth->authorize(self, &request, operation, resource, name, &err);
+
     CONFORM_EXPECT(rc == STI_OK || rc == STI_E_PERMISSION_DENIED, "authorize returned %s",
                    sti_status_name(rc));
     return rc == STI_OK;
@@ -208,6 +214,7 @@ static int step(struct sti_exchange *exchange, const char *message, struct sti_t
     struct sti_err err = {0};
     int rc =
         conform_responded("exchange", auth->exchange(self, &from, exchange, token, &err), &err);
+
     CONFORM_CHECK(rc == STI_OK || (rc == STI_E_UNAUTHENTICATED && !exchange->complete));
     CONFORM_CHECK(exchange->reply_len < sizeof exchange->reply);
     exchange->reply[exchange->reply_len] = '\0';
@@ -230,9 +237,11 @@ static void scram_begin(struct sti_exchange *exchange, const uint8_t *salted, ch
     const char *reply = (const char *)exchange->reply;
     struct sha256_ctx hash;
     struct sti_token token;
+
     *exchange = (struct sti_exchange){.struct_size = sizeof *exchange};
     CONFORM_STATUS(step(exchange, "n,,n=alice,r=abc", &token), STI_OK);
     CONFORM_CHECK(!exchange->complete && strncmp(reply, "r=abc", 5) == 0);
+
     int len = snprintf(final, 2048, "c=biws,%.*s", (int)strcspn(reply, ","), reply);
     (void)snprintf(text, sizeof text, "n=alice,r=abc,%s,%s", reply, final);
     hmac(salted, "Client Key", key);
@@ -240,9 +249,11 @@ static void scram_begin(struct sti_exchange *exchange, const uint8_t *salted, ch
     sha256_update(&hash, sizeof key, key);
     sha256_digest(&hash, sizeof proof, proof);
     hmac(proof, text, proof);
+
     for (size_t i = 0; i < sizeof proof; i++) {
         proof[i] ^= key[i];
     }
+
     char *at = stpcpy(final + len, ",p=");
     base64_encode_raw(at, sizeof proof, proof);
     at[BASE64_ENCODE_RAW_LENGTH(sizeof proof)] = '\0';
@@ -258,6 +269,7 @@ static int verifier(int operation, const char *password, uint8_t salted[SHA256_D
                                        .salt_len = 4,
                                        .salted_password = salted,
                                        .salted_password_len = SHA256_DIGEST_SIZE};
+
     pbkdf2_hmac_sha256(strlen(password), (const uint8_t *)password, 4096, given.salt_len,
                        given.salt, SHA256_DIGEST_SIZE, salted);
     int rc = apply((struct sti_access_command){
@@ -286,6 +298,7 @@ static void begin(struct conform *conform)
 static struct sti_token begin_with_alice(struct conform *conform)
 {
     struct sti_token token;
+
     begin(conform);
     CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, "alice", PASSWORD), STI_OK);
     CONFORM_STATUS(login("alice", PASSWORD, &token, NULL), STI_OK);
@@ -300,8 +313,10 @@ static void case_strangers(struct conform *conform)
 {
     const struct sti_credentials unknown = credentials("unknown", "admin", NULL, 0);
     char principal[STI_PRINCIPAL_MAX + 1], text[2048] = "";
+
     begin(conform);
     CONFORM_CHECK(auth->authenticate(self, &unknown, principal, sizeof principal, NULL) != STI_OK);
+
     for (size_t len = 0; len < sizeof text - 1; len++) {
         CONFORM_CHECK(!accepts(text, len));
         (void)may("User:stranger", (int)(1 + len % 7), (int)(1 + len % 6), text);
@@ -314,10 +329,12 @@ static void case_passwords(struct conform *conform)
 {
     struct sti_token token = begin_with_alice(conform);
     struct sti_err wrong = {0}, unknown = {0};
+
     CONFORM_STATUS(login("alice", PASSWORD "!", &token, &wrong), STI_E_UNAUTHENTICATED);
     CONFORM_STATUS(login("alic", PASSWORD, &token, &unknown), STI_E_UNAUTHENTICATED);
     CONFORM_STATUS(login("alice", "", &token, NULL), STI_E_UNAUTHENTICATED);
     CONFORM_EXPECT(strcmp(wrong.msg, unknown.msg) == 0, "the error tells whether the user exists");
+
     CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, "alice", "another password"), STI_E_ALREADY_EXISTS);
     CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, "bob", "another password"), STI_OK);
     CONFORM_STATUS(login("bob", PASSWORD, &token, NULL), STI_E_UNAUTHENTICATED);
@@ -329,10 +346,12 @@ static void case_tokens(struct conform *conform)
 {
     struct sti_token token = begin_with_alice(conform);
     size_t len = strlen(token.text);
+
     conform_stop(conform);
     begin(conform); /* another node must accept the token too */
     load();
     CONFORM_CHECK(accepts(token.text, len));
+
     for (size_t i = 0; i + 1 < len; i++) {
         CONFORM_CHECK(!accepts(token.text, i));
         token.text[i] ^= 1;
@@ -345,24 +364,29 @@ static void case_tokens(struct conform *conform)
 static void case_revocation(struct conform *conform)
 {
     struct sti_token token = begin_with_alice(conform);
+
     ALLOW(ALICE, STI_OP_READ, TOPIC, "t");
     ALLOW("User:*", STI_OP_READ, TOPIC, "public");
     CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, "alice2", PASSWORD), STI_OK);
     ALLOW(ALICE "2", STI_OP_READ, TOPIC, "t");
     CONFORM_STATUS(user(STI_ACCESS_REPLACE_USER, "alice", "another password"), STI_OK);
     CONFORM_CHECK(!accepts(token.text, strlen(token.text)) && may(ALICE, STI_OP_READ, TOPIC, "t"));
+
     CONFORM_STATUS(login("alice", PASSWORD, &token, NULL), STI_E_UNAUTHENTICATED);
     CONFORM_STATUS(login("alice", "another password", &token, NULL), STI_OK);
     CONFORM_STATUS(propose(STI_ACCESS_DELETE_USER, "alice", "", NULL), STI_OK);
     CONFORM_EXPECT(accepts(token.text, strlen(token.text)),
                    "a change has taken effect before load");
+
     load();
     CONFORM_CHECK(!accepts(token.text, strlen(token.text)) &&
                   !may(ALICE, STI_OP_READ, TOPIC, "public"));
+
     CONFORM_STATUS(user(STI_ACCESS_DELETE_USER, "alice", ""), STI_E_NOT_FOUND);
     CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, "alice", "another password"), STI_OK);
     CONFORM_CHECK(!accepts(token.text, strlen(token.text)) && !may(ALICE, STI_OP_READ, TOPIC, "t"));
     CONFORM_CHECK(may(ALICE "2", STI_OP_READ, TOPIC, "t"));
+
     conform_stop(conform);
 }
 
@@ -372,6 +396,7 @@ static void case_rules(struct conform *conform)
     ALLOW(ALICE, STI_OP_READ, TOPIC, "orders");
     ALLOW(ALICE, STI_OP_READ, TOPIC, "orders");
     CONFORM_EQ(count_of_alice(STI_ACCESS_LIST_ACLS), 1);
+
     for (int resource = STI_RESOURCE_CLUSTER; resource <= STI_RESOURCE_ACL; resource++) {
         for (int op = STI_OP_READ; op <= STI_OP_CLUSTER_ACTION; op++) {
             CONFORM_EQ(may(ALICE, op, resource, "orders"),
@@ -382,11 +407,13 @@ static void case_rules(struct conform *conform)
                           !may("Cert:alice", op, resource, "orders"));
         }
     }
+
     CONFORM_STATUS(rule(STI_ACCESS_REMOVE_ACLS, true, ALICE, STI_OP_READ, TOPIC, "orders"),
                    STI_E_NOT_FOUND);
     CONFORM_STATUS(rule(STI_ACCESS_REMOVE_ACLS, false, ALICE, STI_OP_READ, TOPIC, "orders"),
                    STI_OK);
     CONFORM_CHECK(!may(ALICE, STI_OP_DESCRIBE, TOPIC, "orders"));
+
     conform_stop(conform);
 }
 
@@ -399,17 +426,20 @@ static void case_prefixes(struct conform *conform)
     CONFORM_CHECK(!may(ALICE, STI_OP_READ, TOPIC, "a") && !may(ALICE, STI_OP_READ, GROUP, "a.b"));
     CONFORM_CHECK(may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a."));
     CONFORM_CHECK(!may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a"));
+
     DENY("User:*", STI_OP_READ, TOPIC, "a.secret");
     CONFORM_CHECK(!may(ALICE, STI_OP_READ, TOPIC, "a.secret") &&
                   may(ALICE, STI_OP_WRITE, TOPIC, "a.secret"));
     CONFORM_CHECK(!may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a."));
     CONFORM_CHECK(may(ALICE, STI_OP_READ, STI_RESOURCE_TOPIC_PREFIX, "a.b"));
+
     ALLOW("User:*", STI_OP_ALL, TOPIC, "*");
     ALLOW(ALICE, STI_OP_ALL, TOPIC, "_*");
     CONFORM_CHECK(may(ALICE, STI_OP_READ, TOPIC, "z") && may(ALICE, STI_OP_READ, TOPIC, "__y"));
     CONFORM_CHECK(!may(ALICE, STI_OP_DESCRIBE, TOPIC, "__consumer_offsets"));
     CONFORM_CHECK(!may(STI_PRINCIPAL_ANONYMOUS, STI_OP_READ, TOPIC, "z") &&
                   !may("Cert:c", STI_OP_READ, TOPIC, "z"));
+
     ALLOW(ALICE, STI_OP_READ, TOPIC, "__consumer_offsets");
     CONFORM_CHECK(may(ALICE, STI_OP_READ, TOPIC, "__consumer_offsets"));
     conform_stop(conform);
@@ -420,18 +450,22 @@ static void case_invalid(struct conform *conform)
     static char huge[100000];
     const char *const names[] = {"", "a\tb", "a\nb", "a*b", memset(huge, 'a', sizeof huge - 1)};
     const int add = STI_ACCESS_ADD_ACLS, invalid = STI_E_INVALID_ARGUMENT;
+
     (void)begin_with_alice(conform);
     for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
         CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, names[i], PASSWORD), invalid);
         CONFORM_STATUS(rule(add, false, names[i], STI_OP_READ, TOPIC, "t"), invalid);
         CONFORM_STATUS(rule(add, false, ALICE, STI_OP_READ, GROUP, names[i]), invalid);
     }
+
     CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, "anonymous", PASSWORD), invalid);
     CONFORM_STATUS(user(STI_ACCESS_CREATE_USER, "bob", ""), invalid);
+
     for (int number = -100; number <= 100; number += 100) {
         CONFORM_STATUS(rule(add, false, ALICE, number, TOPIC, "t"), invalid);
         CONFORM_STATUS(rule(add, false, ALICE, STI_OP_READ, number, "t"), invalid);
     }
+
     CONFORM_STATUS(auth->load(self, version + 1, names + 1, 1, NULL), STI_E_DATA_LOSS);
     conform_stop(conform);
 }
@@ -442,20 +476,24 @@ static void case_scram(struct conform *conform)
     struct sti_token token;
     uint8_t salted[SHA256_DIGEST_SIZE];
     char final[2048], replayed[2048];
+
     begin(conform);
     CONFORM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, PASSWORD, salted), STI_OK);
     scram_begin(&exchange, salted, replayed);
     CONFORM_STATUS(step(&exchange, replayed, &token), STI_OK);
     CONFORM_CHECK(exchange.complete && has_session(&token));
+
     CONFORM_STATUS(step(&exchange, replayed, &token), STI_E_UNAUTHENTICATED);
     scram_begin(&exchange, salted, final);
     CONFORM_STATUS(step(&exchange, replayed, &token), STI_E_UNAUTHENTICATED);
     CONFORM_STATUS(step(&exchange, final, &token), STI_E_UNAUTHENTICATED); /* only one guess */
+
     for (size_t i = 0; i + 2 < strlen(replayed); i++) {
         scram_begin(&exchange, salted, final);
         final[i] ^= 1;
         CONFORM_STATUS(step(&exchange, final, &token), STI_E_UNAUTHENTICATED);
     }
+
     conform_stop(conform);
 }
 
@@ -465,28 +503,33 @@ static void case_verifiers(struct conform *conform)
     struct sti_token token;
     uint8_t salted[SHA256_DIGEST_SIZE];
     char final[2048];
+
     begin(conform);
     CONFORM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, PASSWORD, salted), STI_OK);
     ALLOW(ALICE, STI_OP_READ, TOPIC, "t");
     CONFORM_STATUS(login("alice", PASSWORD, &token, NULL), STI_OK);
     CONFORM_STATUS(verifier(STI_ACCESS_SET_VERIFIER, "another password", salted), STI_OK);
     CONFORM_CHECK(!has_session(&token));
+
     scram_begin(&exchange, salted, final);
     CONFORM_STATUS(verifier(STI_ACCESS_DELETE_VERIFIER, PASSWORD, salted), STI_OK);
     CONFORM_STATUS(step(&exchange, final, &token), STI_E_UNAUTHENTICATED);
     CONFORM_STATUS(verifier(STI_ACCESS_DELETE_VERIFIER, PASSWORD, salted), STI_E_NOT_FOUND);
     CONFORM_CHECK(count_of_alice(STI_ACCESS_LIST_USERS) == 0 &&
                   !may(ALICE, STI_OP_READ, TOPIC, "t"));
+
     CONFORM_EQ(count_of_alice(STI_ACCESS_LIST_ACLS), 1);
     scram_begin(&exchange, salted, final);
     conform_stop(conform);
     begin(conform);
     load();
     scram_begin(&again, salted, final);
+
     const char *salt = strstr((char *)exchange.reply, ",s=");
     const char *other = strstr((char *)again.reply, ",s=");
     CONFORM_EXPECT(salt != NULL && other != NULL && strcmp(salt, other) == 0,
                    "another node gives an unknown user another salt");
+
     conform_stop(conform);
 }
 
@@ -499,17 +542,20 @@ static void case_settings(struct conform *conform)
                   may(ALICE, STI_OP_DESCRIBE_CONFIGS, TOPIC, "a"));
     CONFORM_CHECK(may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "b") &&
                   !may(ALICE, STI_OP_ALTER, TOPIC, "b"));
+
     DENY(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "a");
     DENY(ALICE, STI_OP_ALTER, TOPIC, "b");
     CONFORM_CHECK(!may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "a") &&
                   may(ALICE, STI_OP_ALTER, TOPIC, "a"));
     CONFORM_CHECK(!may(ALICE, STI_OP_ALTER_CONFIGS, TOPIC, "b"));
+
     ALLOW(ALICE, STI_OP_IDEMPOTENT_WRITE, STI_RESOURCE_CLUSTER, "");
     ALLOW(ALICE, STI_OP_CREATE, STI_RESOURCE_CLUSTER, "");
     DENY(ALICE, STI_OP_CREATE, TOPIC, "d");
     CONFORM_CHECK(may(ALICE, STI_OP_CREATE, TOPIC, "c") && !may(ALICE, STI_OP_CREATE, TOPIC, "d"));
     CONFORM_CHECK(!may(ALICE, STI_OP_DESCRIBE, STI_RESOURCE_CLUSTER, "") &&
                   !may(ALICE, STI_OP_CREATE, TOPIC, "__consumer_offsets"));
+
     conform_stop(conform);
 }
 
@@ -528,15 +574,19 @@ static void case_threads(struct conform *conform)
 {
     struct sti_token token = begin_with_alice(conform);
     pthread_t threads[THREADS];
+
     ALLOW(ALICE, STI_OP_READ, TOPIC, "*");
     DENY(ALICE, STI_OP_READ, TOPIC, "secret");
+
     for (int i = 0; i < THREADS; i++) {
         CONFORM_EQ(pthread_create(&threads[i], NULL, ask, token.text), 0);
     }
+
     for (uint32_t i = 0; i < 100 * conform->rounds; i++) {
         ALLOW(ALICE, STI_OP_READ, GROUP, "g");
         CONFORM_STATUS(rule(STI_ACCESS_REMOVE_ACLS, false, ALICE, STI_OP_READ, GROUP, "g"), STI_OK);
     }
+
     atomic_store(&over, true);
     for (int i = 0; i < THREADS; i++) {
         pthread_join(threads[i], NULL);

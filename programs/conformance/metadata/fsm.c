@@ -40,26 +40,32 @@ static int on_apply(void *ctx, uint64_t index, const void *command, size_t len, 
     struct fixture *m = ctx;
     const uint8_t *bytes = command;
     uint32_t number;
+
     enter(m);
     CONFORM_EXPECT(index == m->index + 1, "index %" PRIu64 " is applied after %" PRIu64, index,
                    m->index);
     CONFORM_EXPECT(len >= METADATA_LEN_MIN && index < METADATA_COMMANDS_MAX,
                    "a command of %zu bytes", len);
+
     memcpy(&number, bytes, sizeof number);
     for (size_t i = METADATA_LEN_MIN; i < len; i++) {
         CONFORM_EXPECT(bytes[i] == byte_of(number, i), "byte %zu of command %u is another", i,
                        number);
     }
+
     m->numbers[index] = number;
     m->lens[index] = (uint32_t)len;
     m->index = index;
+
     if (m->applied != NULL) {
         m->applied(m, index);
     }
+
     *verdict = metadata_verdict(number);
     if (*verdict != STI_OK) {
         (void)sti_err_set(err, *verdict, "the verdict of %u", number);
     }
+
     leave(m);
     return STI_OK;
 }
@@ -67,13 +73,16 @@ static int on_apply(void *ctx, uint64_t index, const void *command, size_t len, 
 static int on_snapshot(void *ctx, const struct sti_metadata_sink *sink, struct sti_err *err)
 {
     struct fixture *m = ctx;
+
     enter(m);
     m->snapshots++;
+
     int rc = STI_OK;
     for (uint64_t i = 1; i <= m->index && rc == STI_OK; i++) {
         uint32_t pair[2] = {m->numbers[i], m->lens[i]};
         rc = sink->write(sink->ctx, pair, sizeof pair, err);
     }
+
     leave(m);
     return rc;
 }
@@ -82,14 +91,17 @@ static int on_restore(void *ctx, uint64_t index, const void *data, size_t len, s
 {
     struct fixture *m = ctx;
     (void)err;
+
     enter(m);
     CONFORM_EXPECT(len == index * 8, "a snapshot of index %" PRIu64 " has %zu bytes", index, len);
+
     for (uint64_t i = 0; i < index; i++) {
         uint32_t pair[2];
         memcpy(pair, (const uint8_t *)data + i * 8, sizeof pair);
         m->numbers[i + 1] = pair[0];
         m->lens[i + 1] = pair[1];
     }
+
     m->index = index;
     m->restores++;
     leave(m);
@@ -99,9 +111,11 @@ static int on_restore(void *ctx, uint64_t index, const void *data, size_t len, s
 static void on_leadership(void *ctx, bool leader, uint64_t term)
 {
     struct fixture *m = ctx;
+
     enter(m);
     CONFORM_EXPECT(leader != m->leads, "leadership is told twice");
     CONFORM_EXPECT(term > 0, "it leads in term 0");
+
     m->leads = leader;
     m->term = term;
     leave(m);
@@ -128,6 +142,7 @@ static void wait_change(struct fixture *m, const char *what)
 void metadata_open(struct fixture *m, struct conform *conform)
 {
     struct sti_err err = {0};
+
     conform_start(conform);
     *m = (struct fixture){.conform = conform,
                           .api = sti_metadata_of(&conform->subject),
@@ -135,8 +150,10 @@ void metadata_open(struct fixture *m, struct conform *conform)
                           .applied = m->applied};
     pthread_mutex_init(&m->mu, NULL);
     pthread_cond_init(&m->changed, NULL);
+
     int rc = m->api->open(m->self, &fsm, m, &err);
     CONFORM_STATUS(conform_responded("open", rc, &err), STI_OK);
+
     pthread_mutex_lock(&m->mu);
     while (!m->leads) {
         wait_change(m, "the only node does not lead");
@@ -168,12 +185,15 @@ static void on_done(struct sti_proposal *base, int status, const struct sti_err 
 {
     struct metadata_proposal *p = (struct metadata_proposal *)(void *)base;
     struct fixture *m = p->machine;
+
     pthread_mutex_lock(&m->mu);
     p->answers++;
     p->status = status;
+
     if (err != NULL) {
         p->err = *err;
     }
+
     pthread_cond_broadcast(&m->changed);
     pthread_mutex_unlock(&m->mu);
 }
@@ -181,38 +201,47 @@ static void on_done(struct sti_proposal *base, int status, const struct sti_err 
 int metadata_propose(struct fixture *m, struct metadata_proposal *p, uint32_t number, uint32_t len)
 {
     struct sti_err err = {0};
+
     *p = (struct metadata_proposal){.machine = m, .number = number, .bytes = malloc(len)};
     CONFORM_CHECK(p->bytes != NULL && len >= METADATA_LEN_MIN);
     memcpy(p->bytes, &number, sizeof number);
+
     for (size_t i = METADATA_LEN_MIN; i < len; i++) {
         p->bytes[i] = byte_of(number, i);
     }
+
     p->base = (struct sti_proposal){
         .struct_size = sizeof p->base, .command = p->bytes, .len = len, .done = on_done};
+
     int rc = m->api->propose(m->self, &p->base, &err);
     if (rc != STI_OK) {
         free(p->bytes);
         p->bytes = NULL;
     }
+
     return conform_responded("propose", rc, &err);
 }
 
 void metadata_wait(struct metadata_proposal *p)
 {
     struct fixture *m = p->machine;
+
     pthread_mutex_lock(&m->mu);
     while (p->answers == 0) {
         wait_change(m, "`done` was not called");
     }
+
     CONFORM_EXPECT(p->answers == 1, "`done` of a proposal was called twice");
     uint64_t index = p->base.index;
     CONFORM_EXPECT(index > 0 && index <= m->index && m->numbers[index] == p->number,
                    "`done` ran before command %u was applied, or names another index", p->number);
     pthread_mutex_unlock(&m->mu);
+
     CONFORM_STATUS(conform_responded("a proposal", p->status, &p->err),
                    metadata_verdict(p->number));
     CONFORM_EXPECT(p->status == STI_OK || strstr(p->err.msg, "the verdict of") != NULL,
                    "the sentence of the verdict is lost");
+
     free(p->bytes);
     p->bytes = NULL;
 }

@@ -16,8 +16,10 @@ static void case_order(struct conform *conform)
 {
     struct fixture *m = &machine;
     struct metadata_proposal *p = calloc(BURST, sizeof *p);
+
     CONFORM_CHECK(p != NULL);
     metadata_open(m, conform);
+
     for (uint32_t round = 0; round < 5 * conform->rounds; round++) {
         uint64_t before = m->index;
         for (uint32_t i = 0; i < BURST; i++) {
@@ -25,12 +27,14 @@ static void case_order(struct conform *conform)
                            conform_below(conform, conform_one_in(conform, 50) ? 60000 : 300);
             CONFORM_STATUS(metadata_propose(m, &p[i], round * BURST + i, len), STI_OK);
         }
+
         for (uint32_t i = 0; i < BURST; i++) {
             metadata_wait(&p[i]);
             CONFORM_EXPECT(p[i].base.index == before + i + 1,
                            "proposals of one thread are applied out of order");
         }
     }
+
     metadata_close(m);
     free(p);
 }
@@ -44,10 +48,12 @@ static void case_restart(struct conform *conform)
         metadata_reach(m, number);
         CONFORM_EXPECT(m->index == number, "%llu commands are there after a restart, expected %u",
                        (unsigned long long)m->index, number);
+
         for (uint32_t i = 1; i <= number; i++) {
             CONFORM_EXPECT(m->numbers[i] == i, "command %u is %u after a restart", i,
                            m->numbers[i]);
         }
+
         for (uint32_t i = 0; i < 100; i++) {
             metadata_commit(m, ++number, METADATA_LEN_MIN + conform_below(conform, 200));
         }
@@ -59,6 +65,7 @@ static void case_large(struct conform *conform)
 {
     struct fixture *m = &machine;
     struct metadata_proposal p;
+
     metadata_open(m, conform);
     metadata_commit(m, 1, STI_METADATA_COMMAND_MAX);
     CONFORM_STATUS(metadata_propose(m, &p, 2, STI_METADATA_COMMAND_MAX + 1),
@@ -78,6 +85,7 @@ static void case_refusals(struct conform *conform)
     struct metadata_proposal p;
     static const struct sti_metadata_fsm none;
     struct sti_err err = {0};
+
     conform_start(conform);
     *m = (struct fixture){.conform = conform,
                           .api = sti_metadata_of(&conform->subject),
@@ -86,6 +94,7 @@ static void case_refusals(struct conform *conform)
     CONFORM_STATUS(metadata_propose(m, &p, 1, METADATA_LEN_MIN), STI_E_UNAVAILABLE);
     conform_stop(conform);
     metadata_open(m, conform);
+
     int rc = m->api->open(m->self, &none, NULL, &err);
     CONFORM_STATUS(conform_responded("open", rc, &err), STI_E_PRECONDITION);
     m->api->close(m->self);
@@ -108,6 +117,7 @@ static void case_leadership(struct conform *conform)
         CONFORM_CHECK(m->api->is_leader(m->self, NULL, NULL));
         CONFORM_EXPECT((m->api->iface.caps & STI_METADATA_REPLICATED) == 0 || term > last,
                        "a restarted node leads in an old term");
+
         last = term;
         metadata_close(m);
     }
@@ -128,12 +138,15 @@ static void propose_next(struct fixture *m, uint64_t index)
 static void case_reentrant(struct conform *conform)
 {
     struct fixture *m = &machine;
+
     m->applied = propose_next;
     metadata_open(m, conform);
     metadata_commit(m, 1, 100);
+
     for (uint32_t i = 1; i < 20; i++) {
         metadata_wait(&chained[i]);
     }
+
     CONFORM_EQ(m->index, 20);
     metadata_close(m);
 }
@@ -142,6 +155,7 @@ static void *propose_many(void *arg)
 {
     struct fixture *m = &machine;
     uint32_t first = *(uint32_t *)arg;
+
     for (uint32_t i = 0; i < 100 * m->conform->rounds; i++) {
         metadata_commit(m, first + i, METADATA_LEN_MIN + i % 50);
     }
@@ -153,14 +167,17 @@ static void case_threads(struct conform *conform)
     struct fixture *m = &machine;
     pthread_t threads[THREADS];
     uint32_t firsts[THREADS];
+
     metadata_open(m, conform);
     for (uint32_t i = 0; i < THREADS; i++) {
         firsts[i] = i * 1000000;
         CONFORM_CHECK(pthread_create(&threads[i], NULL, propose_many, &firsts[i]) == 0);
     }
+
     for (uint32_t i = 0; i < THREADS; i++) {
         CONFORM_CHECK(pthread_join(threads[i], NULL) == 0);
     }
+
     CONFORM_EQ(m->index, THREADS * 100 * conform->rounds);
     metadata_close(m);
 }
@@ -174,9 +191,11 @@ static void case_close(struct conform *conform)
     for (uint32_t round = 0; round < 5 * conform->rounds; round++) {
         metadata_open(m, conform);
         metadata_reach(m, known);
+
         for (uint32_t i = 0; i < BURST; i++) {
             CONFORM_STATUS(metadata_propose(m, &p[i], i, 50), STI_OK);
         }
+
         m->api->close(m->self);
         for (uint32_t i = 0; i < BURST; i++) {
             CONFORM_EXPECT(p[i].answers == 1, "close returned before a proposal was answered");
@@ -197,6 +216,7 @@ static void check_note(struct fixture *m, const char *name, const void *data, si
     void *got = NULL;
     size_t got_len = 0;
     int rc = m->api->note_get(m->self, name, &got, &got_len, &err);
+
     CONFORM_STATUS(conform_responded("note_get", rc, &err), STI_OK);
     CONFORM_EXPECT(got_len == len && (len == 0 || memcmp(got, data, len) == 0),
                    "note %s has another content", name);
@@ -210,20 +230,24 @@ static void case_notes(struct conform *conform)
     static uint8_t data[5000];
     void *got;
     size_t len;
+
     metadata_open(m, conform);
     int rc = m->api->note_get(m->self, "never", &got, &len, &err);
     CONFORM_STATUS(conform_responded("note_get", rc, &err), STI_E_NOT_FOUND);
+
     for (size_t i = 0; i < 20; i++) {
         memset(data, (int)i, sizeof data);
         rc = m->api->note_put(m->self, "a-note", data, i * 250, &err);
         CONFORM_STATUS(conform_responded("note_put", rc, &err), STI_OK);
         check_note(m, "a-note", data, i * 250);
     }
+
     CONFORM_STATUS(m->api->note_put(m->self, "other", "x", 1, &err), STI_OK);
     metadata_close(m);
     metadata_open(m, conform);
     check_note(m, "a-note", data, 19 * 250);
     check_note(m, "other", "x", 1);
+
     metadata_close(m);
 }
 
@@ -240,16 +264,20 @@ static void live(void *arg, int fd)
 {
     const struct life *life = arg;
     struct fixture *m = &machine;
+
     if (life->calls > 0) {
         conform_power_watch(life->conform, life->calls);
     }
+
     metadata_open(m, life->conform);
     metadata_reach(m, life->first - 1);
+
     for (uint32_t number = life->first; number < life->first + 2000; number++) {
         metadata_commit(m, number, 100);
         CONFORM_EXPECT(write(fd, &number, sizeof number) == (ssize_t)sizeof number, "%s",
                        strerror(errno));
     }
+
     if (life->calls > 0) {
         conform_power_cut();
     }
@@ -261,11 +289,14 @@ static void live(void *arg, int fd)
 static uint32_t check_life(struct conform *conform, uint32_t acked)
 {
     struct fixture *m = &machine;
+
     metadata_open(m, conform);
     metadata_reach(m, acked);
+
     for (uint32_t i = 1; i <= m->index; i++) {
         CONFORM_EXPECT(m->numbers[i] == i, "command %u is %u after a crash", i, m->numbers[i]);
     }
+
     CONFORM_EXPECT(m->index <= acked + 1, "%llu commands are there, and %u were proposed",
                    (unsigned long long)m->index, acked + 1);
     uint32_t count = (uint32_t)m->index;
@@ -283,17 +314,21 @@ static void lives(struct conform *conform, bool power)
         int fd;
         uint32_t number, wanted = acked + conform_below(conform, 60);
         pid_t pid = conform_fork(live, &life, &fd);
+
         while ((power || acked < wanted) && read(fd, &number, sizeof number) == sizeof number) {
             acked = number;
         }
+
         conform_kill(pid);
         while (read(fd, &number, sizeof number) == sizeof number) {
             acked = number;
         }
+
         (void)close(fd);
         if (power) {
             conform_power_back(conform);
         }
+
         conform_step("life %u: %u commands were acknowledged", i, acked);
         acked = check_life(conform, acked);
     }

@@ -25,12 +25,14 @@ struct text {
 static void append(void *arg, const char *piece, size_t len)
 {
     struct text *text = arg;
+
     CONFORM_EXPECT(piece != NULL || len == 0, "write was called with no piece of %zu bytes", len);
     if (text->len + len + 1 > text->capacity) {
         text->capacity = (text->len + len + 1) * 2;
         text->data = realloc(text->data, text->capacity);
         CONFORM_CHECK(text->data != NULL);
     }
+
     memcpy(text->data + text->len, piece, len);
     text->len += len;
     text->data[text->len] = '\0';
@@ -43,6 +45,7 @@ static char *export(struct conform *conform)
         (const struct sti_metrics *)(const void *)conform->subject.vtable;
     struct text text = {0};
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = vt->export_now(conform->subject.self, append, &text, &err);
     CONFORM_STATUS(conform_responded("export_now", rc, &err), STI_OK);
@@ -57,6 +60,7 @@ static unsigned find(const char *text, const char *series, double *value)
 {
     unsigned count = 0;
     size_t len = strlen(series);
+
     for (const char *line = text; line != NULL && *line != '\0';) {
         const char *end = strchr(line, '\n');
         if (strncmp(line, series, len) == 0 && line[len] == ' ') {
@@ -68,6 +72,7 @@ static unsigned find(const char *text, const char *series, double *value)
         }
         line = end == NULL ? NULL : end + 1;
     }
+
     return count;
 }
 
@@ -98,6 +103,7 @@ static void case_values(struct conform *conform)
     sti_metric_add(
         make(conform, STI_METRIC_COUNTER, "conform_by_total", "way=\"out\",kind=\"b c\""), 8);
     (void)make(conform, STI_METRIC_COUNTER, "conform_nothing_total", NULL);
+
     struct sti_metric *gauge = make(conform, STI_METRIC_GAUGE, "conform_level", NULL);
     sti_metric_sub(gauge, 5);
     sti_metric_set(make(conform, STI_METRIC_GAUGE, "conform_large", NULL), UINT64_C(1) << 52);
@@ -108,6 +114,7 @@ static void case_values(struct conform *conform)
     expect(text, "conform_nothing_total", 0);
     expect(text, "conform_level", -5);
     expect(text, "conform_large", 4503599627370496.0);
+
     free(text);
     conform_stop(conform);
 }
@@ -121,16 +128,19 @@ static void case_histograms(struct conform *conform)
     struct sti_histogram *time =
         host->histogram(host->ctx, "conform_time_seconds", NULL, "Of the suite.");
     CONFORM_CHECK(bytes != NULL && time != NULL);
+
     sti_histogram_record(bytes, 0);
     sti_histogram_record(bytes, 100);
     sti_histogram_record(bytes, 28);
     sti_histogram_record(time, 1500000);
     sti_histogram_record(time, 250000);
+
     char *text = export(conform);
     expect(text, "conform_bytes_count{kind=\"x\"}", 3);
     expect(text, "conform_bytes_sum{kind=\"x\"}", 128);
     expect(text, "conform_time_seconds_count", 2);
     expect(text, "conform_time_seconds_sum", 1.75);
+
     free(text);
     conform_stop(conform);
 }
@@ -140,6 +150,7 @@ static void case_again(struct conform *conform)
 {
     conform_start(conform);
     struct sti_metric *counter = make(conform, STI_METRIC_COUNTER, "conform_again_total", NULL);
+
     for (unsigned i = 1; i <= 5; i++) {
         sti_metric_add(counter, 3);
         char *text = export(conform), *same = export(conform);
@@ -161,6 +172,7 @@ static void gather(struct sti_collector *collector, const struct sti_metrics_vis
                    void *arg)
 {
     struct gatherer *g = (struct gatherer *)(void *)collector;
+
     sti_metric_set(g->gauge, ++g->runs);
     if (visitor->value != NULL) {
         visitor->value(arg, STI_METRIC_COUNTER, "conform_gathered_total", "topic=\"*\"", "Of it.",
@@ -178,9 +190,11 @@ static void case_collectors(struct conform *conform)
                          .gauge = make(conform, STI_METRIC_GAUGE, "conform_gathered", NULL)};
     double value = 0;
     host->collector_add(host->ctx, &g.collector);
+
     char *text = export(conform);
     expect(text, "conform_gathered_total{topic=\"*\"}", 11);
     expect(text, "conform_gathered_total{topic=\"t\"}", 12);
+
     CONFORM_EQ(find(text, "conform_gathered", &value), 1);
     CONFORM_EXPECT(value >= 1, "a gauge that the collector set is told as before");
     free(text);
@@ -195,15 +209,18 @@ static void case_many(struct conform *conform)
 {
     conform_start(conform);
     char labels[64], series[96];
+
     for (unsigned i = 0; i < MANY; i++) {
         (void)snprintf(labels, sizeof labels, "n=\"%u\"", i);
         sti_metric_add(make(conform, STI_METRIC_COUNTER, "conform_many_total", labels), i + 1);
     }
+
     char *text = export(conform);
     for (unsigned i = 0; i < MANY; i += 97) {
         (void)snprintf(series, sizeof series, "conform_many_total{n=\"%u\"}", i);
         expect(text, series, i + 1.0);
     }
+
     free(text);
     conform_stop(conform);
 }
@@ -215,6 +232,7 @@ static void case_full(struct conform *conform)
     const struct sti_host *host = conform->host;
     char labels[64];
     struct sti_metric *first = make(conform, STI_METRIC_COUNTER, "conform_full_total", "n=\"0\"");
+
     unsigned made = 1;
     for (; made < 1000000; made++) {
         (void)snprintf(labels, sizeof labels, "n=\"%u\"", made);
@@ -223,11 +241,13 @@ static void case_full(struct conform *conform)
             break;
         }
     }
+
     CONFORM_EXPECT(made < 1000000, "the registry took a million values");
     sti_metric_add(first, 9);
     double refused = 0;
     char *text = export(conform);
     expect(text, "conform_full_total{n=\"0\"}", 9);
+
     CONFORM_EQ(find(text, "streamit_metrics_refused_total", &refused), 1);
     CONFORM_EXPECT(refused >= 1, "what the registry refused is not counted");
     free(text);
@@ -239,6 +259,7 @@ static void case_help(struct conform *conform)
 {
     static const char *const helps[] = {
         "a\nconform_break_total 666\n", "\\", "\"", "", "\\n", "caf\xc3\xa9"};
+
     conform_start(conform);
     for (size_t i = 0; i < sizeof helps / sizeof helps[0]; i++) {
         char name[64];
@@ -248,14 +269,17 @@ static void case_help(struct conform *conform)
         CONFORM_CHECK(metric != NULL);
         sti_metric_add(metric, i + 1);
     }
+
     double value = 0;
     char *text = export(conform);
     CONFORM_EQ(find(text, "conform_break_total", &value), 0);
+
     for (size_t i = 0; i < sizeof helps / sizeof helps[0]; i++) {
         char name[64];
         (void)snprintf(name, sizeof name, "conform_help_%zu_total", i);
         expect(text, name, (double)i + 1);
     }
+
     free(text);
     conform_stop(conform);
 }
@@ -302,6 +326,7 @@ static void *read_on(void *arg)
         CONFORM_EQ(find(text, "conform_busy_count", &events), 1);
         CONFORM_EQ(find(text, "conform_busy_sum", &sum), 1);
         CONFORM_EXPECT(counter >= last, "a counter went back from %g to %g", last, counter);
+
         last = counter;
         free(text);
     }
@@ -317,15 +342,19 @@ static void case_threads(struct conform *conform)
                                                              NULL, "Of the suite.")};
     pthread_t writers[WRITERS], readers[READERS];
     CONFORM_CHECK(s.histogram != NULL);
+
     for (unsigned i = 0; i < WRITERS; i++) {
         CONFORM_EQ(pthread_create(&writers[i], NULL, count, &s), 0);
     }
+
     for (unsigned i = 0; i < READERS; i++) {
         CONFORM_EQ(pthread_create(&readers[i], NULL, read_on, &s), 0);
     }
+
     for (unsigned i = 0; i < READERS; i++) {
         pthread_join(readers[i], NULL);
     }
+
     atomic_store(&s.stop, true);
     for (unsigned i = 0; i < WRITERS; i++) {
         pthread_join(writers[i], NULL);

@@ -29,12 +29,14 @@ static uint8_t byte_at(uint64_t seed, uint64_t pos)
 static void on_visit(struct sti_objects_call *given, const char *key, uint64_t len)
 {
     struct objects_call *call = (struct objects_call *)given;
+
     CONFORM_EXPECT(!is_in_slot, "`visit` ran inside a function of the vtable");
     CONFORM_EXPECT(!call->is_done, "`visit` ran after `done`");
     CONFORM_EXPECT(!atomic_exchange(&call->is_visiting, true), "two visits ran at once");
     CONFORM_EXPECT(sti_objects_key_ok(key, false) &&
                        strncmp(key, call->key, strlen(call->key)) == 0,
                    "the list of \"%s\" visited \"%s\"", call->key, key);
+
     call->entries = need(realloc(call->entries, (call->entry_count + 1) * sizeof *call->entries));
     call->entries[call->entry_count++] = (struct objects_entry){need(strdup(key)), len};
     objects_cancel(&(struct objects_call){.store = call->store}); /* this hangs if a lock is held */
@@ -45,9 +47,11 @@ static void on_done(struct sti_objects_call *given, int status, const struct sti
 {
     struct objects_call *call = (struct objects_call *)given;
     const char *name = op_names[call->op];
+
     CONFORM_EXPECT(!is_in_slot, "`done` of %s ran inside a function of the vtable", name);
     CONFORM_EXPECT(!atomic_exchange(&call->is_done, true), "`done` of %s was called twice", name);
     CONFORM_EXPECT(!call->is_visiting, "`done` ran during a visit");
+
     bool is_of_get = status == STI_E_NOT_FOUND || status == STI_E_OFFSET_OUT_OF_RANGE;
     CONFORM_EXPECT(status == STI_OK || status == STI_E_UNAVAILABLE || status == STI_E_TIMED_OUT ||
                        status == STI_E_CANCELLED || status == STI_E_NO_MEMORY ||
@@ -56,6 +60,7 @@ static void on_done(struct sti_objects_call *given, int status, const struct sti
                    sti_status_name(status));
     CONFORM_EXPECT(status == STI_OK ? err == NULL : err != NULL && err->msg[0] != '\0',
                    "%s: `err` must be NULL with STI_OK, and have a message otherwise", name);
+
     call->status = status;
     if (err != NULL) {
         call->err = *err;
@@ -63,6 +68,7 @@ static void on_done(struct sti_objects_call *given, int status, const struct sti
     if (call->then != NULL) {
         call->then(call);
     }
+
     sem_post(&call->ended);
 }
 
@@ -70,6 +76,7 @@ struct objects_call *objects_new(const struct objects_store *store, enum objects
                                  const char *name, uint64_t pos, uint64_t len)
 {
     struct objects_call *call = need(calloc(1, sizeof *call));
+
     call->store = store;
     call->op = op;
     call->bytes = memset(need(malloc(len + GUARD_BYTES)), GUARD, len + GUARD_BYTES);
@@ -79,6 +86,7 @@ struct objects_call *objects_new(const struct objects_store *store, enum objects
                                            .timeout_ms = store->conform->response_s * 2000,
                                            .key = call->key,
                                            .done = on_done};
+
     if (op == OBJECTS_GET) {
         call->call.buffer = call->bytes;
         call->call.pos = pos;
@@ -90,15 +98,19 @@ struct objects_call *objects_new(const struct objects_store *store, enum objects
         const uint64_t cuts[OBJECTS_SLICES + 1] = {0,       len / 7,         len / 7,
                                                    len / 2, len - len / 100, len};
         uint64_t seed = hash64_text(HASH64_INIT, call->key);
+
         for (uint64_t i = 0; i < len; i++) {
             call->bytes[i] = byte_at(seed, i);
         }
+
         for (int i = 0; i < OBJECTS_SLICES; i++) {
             call->slices[i] = sti_slice_borrow(call->bytes + cuts[i], cuts[i + 1] - cuts[i]);
         }
+
         call->call.slices = call->slices;
         call->call.slice_count = OBJECTS_SLICES;
     }
+
     return call;
 }
 
@@ -109,6 +121,7 @@ int objects_try(struct objects_call *call)
         api->put, api->get, api->list, api->remove};
     const char *name = op_names[call->op];
     struct sti_err err = {0};
+
     is_in_slot = true;
     int rc = slots[call->op](call->store->self, &call->call, &err);
     is_in_slot = false;
@@ -144,6 +157,7 @@ void objects_free(struct objects_call *call)
     for (size_t i = 0; i < call->entry_count; i++) {
         free(call->entries[i].key);
     }
+
     sem_destroy(&call->ended);
     free(call->entries);
     free(call->bytes);
@@ -154,14 +168,17 @@ void objects_check_bytes(const struct objects_call *call, uint64_t object_len)
 {
     const struct sti_objects_call *get = &call->call;
     uint64_t seed = hash64_text(HASH64_INIT, call->key);
+
     CONFORM_EXPECT(get->object_len == object_len,
                    "the object has %" PRIu64 " bytes, expected %" PRIu64, get->object_len,
                    object_len);
+
     for (uint64_t i = 0; i < get->len && get->pos + i < object_len; i++) {
         CONFORM_EXPECT(call->bytes[i] == byte_at(seed, get->pos + i),
                        "byte %" PRIu64 " of a get of %" PRIu64 " bytes at %" PRIu64 " is wrong", i,
                        get->len, get->pos);
     }
+
     for (uint64_t i = 0; i < GUARD_BYTES; i++) {
         CONFORM_EXPECT(call->bytes[get->len + i] == GUARD, "a get wrote behind its buffer");
     }
@@ -170,6 +187,7 @@ void objects_check_bytes(const struct objects_call *call, uint64_t object_len)
 size_t objects_visits(const struct objects_call *list, const char *name, uint64_t len)
 {
     size_t count = 0, skip = strlen(list->store->folder);
+
     for (size_t i = 0; i < list->entry_count; i++) {
         const struct objects_entry *entry = &list->entries[i];
         if (strncmp(entry->key, list->store->folder, skip) == 0 &&
@@ -191,6 +209,7 @@ static int run(struct objects_call *call, uint64_t object_len)
     if (rc == STI_OK && call->op == OBJECTS_GET) {
         objects_check_bytes(call, object_len);
     }
+
     objects_free(call);
     return rc;
 }
@@ -226,6 +245,7 @@ void objects_start(struct objects_store *store, struct conform *conform)
     store->conform = conform;
     store->api = sti_objects_of(&conform->subject);
     store->self = conform->subject.self;
+
     if (store->folder[0] == '\0') {
         uint64_t id; /* not from the seed: a failed run leaves its objects */
         conform->host->random(conform->host->ctx, &id, sizeof id);
@@ -249,6 +269,7 @@ void objects_end(struct objects_store *store)
     for (size_t i = 0; i < list->entry_count; i++) {
         CONFORM_STATUS(objects_remove(store, list->entries[i].key + strlen(store->folder)), STI_OK);
     }
+
     objects_free(list);
     conform_stop(store->conform);
 }

@@ -33,6 +33,7 @@ struct sti_peer_info peer_info(const struct conform_node *node)
     struct sti_peer_info info = {.struct_size = sizeof info};
     struct sti_err err = {0};
     int rc = peer_vt(node)->info(node->subject.self, &info, &err);
+
     CONFORM_STATUS(conform_responded("info", rc, &err), STI_OK);
     CONFORM_EXPECT(info.address != NULL && info.address[0] != '\0', "info tells no address");
     CONFORM_CHECK(info.calls_max > 0 && info.message_bytes_max > 0 && info.bytes_max > 0);
@@ -48,6 +49,7 @@ const char *const *peer_at(const struct conform *conform, const char *address)
 {
     static char text[400];
     static const char *const sets[] = {text, NULL};
+
     if ((conform->caps & STI_PEER_REMOTE) != 0) {
         const char *colon = strrchr(address, ':');
         CONFORM_EXPECT(colon != NULL, "%s is not host:port", address);
@@ -80,9 +82,11 @@ static uint8_t byte_of(uint32_t seed, size_t pos)
 struct peer_bytes *peer_bytes(size_t len, uint32_t seed)
 {
     struct peer_bytes *bytes = malloc(sizeof *bytes + len);
+
     CONFORM_CHECK(bytes != NULL);
     bytes->owner = (struct sti_slice_owner){.ref = bytes_ref, .unref = bytes_unref};
     atomic_init(&bytes->refs, 1);
+
     bytes->len = len;
     for (size_t i = 0; i < len; i++) {
         bytes->data[i] = byte_of(seed, i);
@@ -133,6 +137,7 @@ static uint32_t number_of(const struct sti_peer_incoming *incoming)
             bytes[have++] = incoming->request[i].data[j];
         }
     }
+
     uint32_t number;
     memcpy(&number, bytes, sizeof number);
     return number;
@@ -142,10 +147,12 @@ static void answer_twice(struct peer_service *s, struct sti_peer_incoming *incom
 {
     uint32_t count = incoming->request_count;
     struct sti_slice *slices = calloc(count == 0 ? 1 : (size_t)count * 2, sizeof *slices);
+
     CONFORM_CHECK(slices != NULL);
     for (uint32_t i = 0; i < count; i++) {
         slices[i] = slices[count + i] = incoming->request[i];
     }
+
     s->vt->respond(incoming, STI_OK, NULL, slices, count * 2);
     free(slices);
 }
@@ -154,10 +161,12 @@ static void respond_with_size(struct peer_service *s, struct sti_peer_incoming *
 {
     uint32_t len = number_of(incoming);
     uint8_t *bytes = malloc(len == 0 ? 1 : len);
+
     CONFORM_CHECK(bytes != NULL);
     for (uint32_t i = 0; i < len; i++) {
         bytes[i] = byte_of(len, i);
     }
+
     struct sti_slice slice = sti_slice_borrow(bytes, len);
     s->vt->respond(incoming, STI_OK, NULL, &slice, 1);
     memset(bytes, 0xee, len); /* the plugin must not read the bytes after `respond` */
@@ -167,6 +176,7 @@ static void respond_with_size(struct peer_service *s, struct sti_peer_incoming *
 static void respond(struct peer_service *s, struct sti_peer_incoming *incoming)
 {
     struct sti_err err;
+
     if (strcmp(incoming->method, "echo") == 0 || strcmp(incoming->method, "slow") == 0) {
         s->vt->respond(incoming, STI_OK, NULL, incoming->request, incoming->request_count);
     } else if (strcmp(incoming->method, "drop") == 0) {
@@ -189,9 +199,11 @@ static void handle(void *ctx, struct sti_peer_incoming *incoming)
     if (atomic_fetch_add(&s->inside, 1) > 0) {
         (void)atomic_fetch_add(&s->overlapped, 1);
     }
+
     CONFORM_EXPECT(strcmp(incoming->service, s->name) == 0, "service %s was given a call of %s",
                    s->name, incoming->service);
     atomic_store(&s->from_node, incoming->from_node);
+
     if (atomic_load(&s->numbered)) {
         uint32_t number = number_of(incoming);
         if (number != s->last + 1) {
@@ -199,10 +211,12 @@ static void handle(void *ctx, struct sti_peer_incoming *incoming)
         }
         s->last = number;
     }
+
     (void)atomic_fetch_add(&s->begun, 1);
     if (strcmp(incoming->method, "slow") == 0) {
         (void)usleep(SLOW_US);
     }
+
     (void)atomic_fetch_sub(&s->inside, 1);
     respond(s, incoming);
 }
@@ -212,6 +226,7 @@ void peer_serve(struct peer_service *s, const struct conform_node *node, const c
     struct sti_err err = {0};
     struct sti_peer_service service = {
         .struct_size = sizeof service, .name = name, .handle = handle, .ctx = s};
+
     memset(s, 0, sizeof *s);
     pthread_mutex_init(&s->mu, NULL);
     s->vt = peer_vt(node);
@@ -239,6 +254,7 @@ unsigned peer_held(struct peer_service *s)
 void peer_release(struct peer_service *s)
 {
     struct sti_peer_incoming *incoming;
+
     do {
         incoming = NULL;
         pthread_mutex_lock(&s->mu);
@@ -248,6 +264,7 @@ void peer_release(struct peer_service *s)
                     --s->held_count * sizeof(struct sti_peer_incoming *));
         }
         pthread_mutex_unlock(&s->mu);
+
         if (incoming != NULL) {
             s->vt->respond(incoming, STI_OK, NULL, incoming->request, incoming->request_count);
         }
@@ -260,9 +277,11 @@ static void on_state(void *ctx, struct sti_peer_connection *connection,
                      const struct sti_peer_event *event)
 {
     struct peer_link *link = ctx;
+
     CONFORM_EXPECT(atomic_fetch_add(&link->inside, 1) == 0, "`state` runs twice at a time");
     CONFORM_CHECK(connection != NULL);
     atomic_store(&link->state, event->state);
+
     if (event->state == STI_PEER_UP) {
         atomic_store(&link->there, event->node_id);
         atomic_store(&link->incarnation, event->incarnation);
@@ -276,6 +295,7 @@ static void on_state(void *ctx, struct sti_peer_connection *connection,
         pthread_mutex_unlock(&link->mu);
         (void)atomic_fetch_add(&link->downs, 1);
     }
+
     (void)atomic_fetch_sub(&link->inside, 1);
 }
 
@@ -288,6 +308,7 @@ void peer_dial(struct peer_link *link, const struct conform_node *node, int32_t 
                                  .address = address,
                                  .state = on_state,
                                  .ctx = link};
+
     memset(link, 0, sizeof *link);
     pthread_mutex_init(&link->mu, NULL);
     link->vt = peer_vt(node);
@@ -322,24 +343,29 @@ void peer_hang_up(struct peer_link *link)
 static void on_done(struct sti_peer_call *given, int status, const struct sti_err *err)
 {
     struct peer_call *call = (struct peer_call *)(void *)given;
+
     call->status = conform_responded("call", status, err);
     call->len = (size_t)sti_slices_len(given->response, given->response_count);
     CONFORM_EXPECT(status == STI_OK || call->len == 0, "%s came with %zu bytes of an answer",
                    sti_status_name(status), call->len);
+
     call->err = (struct sti_err){0};
     if (status != STI_OK) {
         CONFORM_EXPECT(err != NULL, "%s came without an error", sti_status_name(status));
         call->err = *err;
     }
+
     free(call->bytes);
     call->bytes = malloc(call->len + 1);
     CONFORM_CHECK(call->bytes != NULL);
+
     uint8_t *at = call->bytes;
     for (uint32_t i = 0; i < given->response_count; i++) {
         CONFORM_EXPECT(given->response[i].owner != NULL, "an answer's slice has no owner");
         memcpy(at, given->response[i].data, (size_t)given->response[i].len);
         at += given->response[i].len;
     }
+
     CONFORM_EXPECT(atomic_fetch_add(&call->done, 1) == 0, "`done` of a call was called twice");
 }
 
@@ -348,6 +374,7 @@ int peer_begin_slices(struct peer_link *link, struct peer_call *call, const char
                       uint32_t timeout_ms)
 {
     struct sti_err err = {0};
+
     atomic_store(&call->done, 0);
     call->call = (struct sti_peer_call){.struct_size = sizeof call->call,
                                         .timeout_ms = timeout_ms,
@@ -356,6 +383,7 @@ int peer_begin_slices(struct peer_link *link, struct peer_call *call, const char
                                         .request = slices,
                                         .request_count = count,
                                         .done = on_done};
+
     int rc = link->vt->call(link->connection, &call->call, &err);
     if (rc != STI_OK) {
         (void)conform_responded("call", rc, &err);
@@ -363,6 +391,7 @@ int peer_begin_slices(struct peer_link *link, struct peer_call *call, const char
                        sti_status_name(rc));
         call->err = err;
     }
+
     return rc;
 }
 
@@ -400,10 +429,12 @@ void peer_echo(struct conform *conform, struct peer_link *link, size_t len)
     struct peer_call call = {0};
     struct peer_bytes *bytes = peer_bytes(len, (uint32_t)len);
     int rc = peer_call(conform, link, &call, "echo", bytes->data, len, 0);
+
     CONFORM_EXPECT(rc == STI_OK, "echo of %zu bytes is %s: %s", len, sti_status_name(rc),
                    call.err.msg);
     CONFORM_EXPECT(call.len == len && peer_is(call.bytes, len, (uint32_t)len, 0),
                    "echo of %zu bytes came back as %zu, or others", len, call.len);
+
     peer_call_free(&call);
     free(bytes);
 }
@@ -418,10 +449,12 @@ void peer_echo_again(struct conform *conform, struct peer_link *link)
         if (rc == STI_OK) {
             rc = peer_wait(conform, &call);
         }
+
         CONFORM_EXPECT(rc == STI_OK || rc == STI_E_UNAVAILABLE || rc == STI_E_CONNECTION_LOST,
                        "a call while the connection is made again is %s: %s", sti_status_name(rc),
                        call.err.msg);
     }
+
     CONFORM_EXPECT(rc == STI_OK, "the connection was not made again within %u s: %s",
                    conform->response_s, call.err.msg);
     peer_call_free(&call);
@@ -438,6 +471,7 @@ void peer_world_start(struct conform *conform, struct peer_world *w)
     (void)snprintf(w->address, sizeof w->address, "%s", peer_address(&w->two));
     CONFORM_EXPECT(strcmp(w->address, peer_address(&w->one)) != 0, "two nodes have the address %s",
                    w->address);
+
     peer_serve(&w->service, &w->two, "test");
     peer_connect(conform, &w->link, &w->one, 2, w->address);
 }

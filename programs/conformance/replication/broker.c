@@ -45,10 +45,12 @@ static int submit(struct replication_replica *r,
     while (waits && *last != NULL) {
         last = &(*last)->next;
     }
+
     if (waits) {
         *last = job;
     }
     pthread_mutex_unlock(&replication_mu);
+
     if (!waits && !(takes_turn() && host->strand_try_run(host->ctx, &r->strand, &job->task))) {
         host->strand_post(host->ctx, &r->strand, &job->task);
     }
@@ -74,6 +76,7 @@ static int admit(struct replication_replica *r, int32_t leader_epoch, bool as_le
     if (leads != as_leader) {
         return as_leader ? STI_E_NOT_LEADER : STI_E_STALE_EPOCH;
     }
+
     if (r->failures > 0) {
         r->failures--;
         return STI_E_IO;
@@ -95,6 +98,7 @@ static int64_t epoch_end(const struct replication_replica *r, int32_t epoch, int
     while (count > 0 && r->log[count - 1]->epoch > epoch) {
         count--;
     }
+
     *found = count > 0 ? r->log[count - 1]->epoch : -1;
     return count * REPLICATION_RECORDS;
 }
@@ -132,16 +136,19 @@ const struct replication_batch *replication_batch_take(const struct replication_
     uint8_t head[STI_BATCH_HEADER_LEN];
     struct cursor peek = *bytes;
     const struct replication_batch *batch = part->batches;
+
     CONFORM_EXPECT(cursor_copy(&peek, head, sizeof head), "the records end inside a batch");
     while (batch != NULL && memcmp(batch->data, head, sizeof head) != 0) {
         batch = batch->next;
     }
+
     CONFORM_EXPECT(batch != NULL, "no leader has written a batch with this header");
     uint8_t *copy = malloc(batch->len);
     CONFORM_CHECK(copy != NULL);
     CONFORM_EXPECT(cursor_copy(bytes, copy, batch->len), "the records end inside a batch");
     CONFORM_EXPECT(memcmp(copy, batch->data, batch->len) == 0,
                    "the batch at %" PRId64 " has other bytes than on the leader", batch->offset);
+
     free(copy);
     return batch;
 }
@@ -155,10 +162,12 @@ static void commit(struct replication_replica *r, int64_t end)
     if (end <= r->watermark) {
         return;
     }
+
     CONFORM_EXPECT(end <= r->end, "the high watermark %" PRId64 " is beyond the log, at %" PRId64,
                    end, r->end);
     CONFORM_EXPECT(end % REPLICATION_RECORDS == 0,
                    "the high watermark %" PRId64 " is inside a batch", end);
+
     for (int32_t node = 1; node <= part->replica_count; node++) {
         const struct replication_replica *member = &part->replicas[node];
         CONFORM_EXPECT(
@@ -168,13 +177,16 @@ static void commit(struct replication_replica *r, int64_t end)
             "%s records below it",
             r->node, end, node, has(member, r->log, end, false) ? "has not synced" : "lacks");
     }
+
     CONFORM_EXPECT(
         copies(r, end, r->view.durable) >= r->view.min_insync,
         "fewer than min.insync.replicas have the records below the high watermark %" PRId64, end);
+
     for (; part->committed_end < end; part->committed_end += REPLICATION_RECORDS) {
         int64_t index = part->committed_end / REPLICATION_RECORDS;
         part->committed[index] = r->log[index];
     }
+
     r->watermark = end;
     if (r->leader_start > r->start) {
         replication_post(replication_job_new(r, replication_tell_role, NULL));
@@ -187,6 +199,7 @@ static void lead_to(struct replication_replica *r, int64_t offset, int32_t repli
                    "the first high watermark of a new leader is %" PRId64
                    ", but consumers may have seen %" PRId64,
                    MAX(offset, r->watermark), r->inherited);
+
     if (offset > r->watermark) {
         commit(r, offset);
         CONFORM_EXPECT(replicas <= copies(r, offset, false) && synced <= copies(r, offset, true),
@@ -194,6 +207,7 @@ static void lead_to(struct replication_replica *r, int64_t offset, int32_t repli
                        " comes with %d replicas and %d synced ones, but "
                        "there are %d and %d",
                        offset, replicas, synced, copies(r, offset, false), copies(r, offset, true));
+
         r->copies = replicas;
         r->synced_copies = synced;
     }
@@ -268,6 +282,7 @@ static void fill_slices(const struct replication_replica *r, struct sti_storage_
         if (read->bytes > 0 && read->bytes + batch->len > read->max_bytes) {
             break;
         }
+
         (void)atomic_fetch_add(&replication_references, 1);
         read->slices[read->slice_count] = sti_slice_borrow(batch->data, batch->len);
         read->slices[read->slice_count++].owner = &owner;
@@ -282,6 +297,7 @@ static void read_run(struct replication_replica *r, void *arg)
     struct sti_replica_read *op = arg;
     struct sti_err err;
     int32_t epoch = -1;
+
     pthread_mutex_lock(&replication_mu);
     int status = admit(r, op->leader_epoch, true);
     int64_t end = op->last_epoch < 0 ? r->end : epoch_end(r, op->last_epoch, &epoch);
@@ -292,6 +308,7 @@ static void read_run(struct replication_replica *r, void *arg)
     op->log_start = r->start;
     op->read->next_offset = op->read->offset;
     op->read->last_epoch = -1;
+
     if (status == STI_OK && !diverges && op->read->offset < r->start) {
         status = STI_E_OFFSET_OUT_OF_RANGE;
     } else if (status == STI_OK && !diverges) {
@@ -304,22 +321,27 @@ static void read_run(struct replication_replica *r, void *arg)
 static int replica_read(void *ctx, struct sti_replica_read *op)
 {
     struct replication_replica *r = enter(ctx, "read");
+
     CONFORM_CHECK(op->done != NULL && op->read->slices != NULL && op->read->slice_max >= 1);
     op->read->slice_count = 0;
     op->read->bytes = 0;
+
     if ((op->flags & STI_REPLICA_MAY_WAIT) != 0 && r->pauses > 0) {
         r->pauses--;
         op->wait_us = PAUSE_US;
         pthread_mutex_unlock(&replication_mu);
         return STI_E_THROTTLED;
     }
+
     if ((op->read->flags & STI_READ_NO_WAIT) == 0) {
         return submit(r, read_run, op, false);
     }
     pthread_mutex_unlock(&replication_mu);
+
     if (takes_turn()) {
         return STI_E_WOULD_BLOCK;
     }
+
     read_run(r, op);
     return STI_OK;
 }
@@ -328,6 +350,7 @@ static int replica_digest(void *ctx, int32_t leader_epoch, struct sti_replica_pa
 {
     struct replication_replica *r = enter(ctx, "digest");
     int status = admit(r, leader_epoch, true);
+
     op->log_start = r->start;
     if (status == STI_OK && (op->offset < r->start || op->end_offset > r->watermark)) {
         status = STI_E_OFFSET_OUT_OF_RANGE;
@@ -345,9 +368,11 @@ static int append_batches(struct replication_replica *r, struct cursor bytes)
     while (bytes.left > 0) {
         const struct replication_batch *batch = replication_batch_take(r->part, &bytes);
         const struct replication_replica *leader = &r->part->replicas[r->view.leader];
+
         if (batch->offset > r->end) {
             return STI_E_PRECONDITION;
         }
+
         if (batch->offset == r->end) {
             CONFORM_EXPECT(leader->view.leader_epoch != r->view.leader_epoch ||
                                has(r, leader->log, r->end, false),
@@ -358,6 +383,7 @@ static int append_batches(struct replication_replica *r, struct cursor bytes)
             r->end += REPLICATION_RECORDS;
         }
     }
+
     return STI_OK;
 }
 
@@ -365,6 +391,7 @@ static void append_run(struct replication_replica *r, void *arg)
 {
     struct sti_replica_append *op = arg;
     struct sti_err err;
+
     pthread_mutex_lock(&replication_mu);
     int status = admit(r, op->leader_epoch, false);
     if (status == STI_OK) {
@@ -372,10 +399,12 @@ static void append_run(struct replication_replica *r, void *arg)
         r->synced = r->holds_syncs ? r->synced : r->end;
         commit(r, MIN(r->leader_watermark, r->end));
     }
+
     op->last_epoch = replication_last_epoch(r);
     op->end_offset = r->end;
     int64_t synced = r->synced;
     pthread_mutex_unlock(&replication_mu);
+
     if (r->handle != NULL) {
         replication_vt()->progress(r->handle, r->generation, op->end_offset, synced);
     }
@@ -393,6 +422,7 @@ static void truncate_run(struct replication_replica *r, void *arg)
     struct sti_replica_truncate *op = arg;
     struct sti_err err;
     int32_t epoch;
+
     pthread_mutex_lock(&replication_mu);
     int status = admit(r, op->leader_epoch, false);
     if (status == STI_OK) {
@@ -401,12 +431,14 @@ static void truncate_run(struct replication_replica *r, void *arg)
         CONFORM_EXPECT(end >= (is_in_sync ? r->part->committed_end : r->watermark),
                        "the truncation of node %d at %" PRId64 " drops committed records", r->node,
                        end);
+
         r->end = end;
         r->synced = MIN(r->synced, end);
         r->leader_watermark = 0;
         r->generation++;
     }
     pthread_mutex_unlock(&replication_mu);
+
     if (status == STI_OK) {
         replication_tell_role(r, NULL);
     }
@@ -432,6 +464,7 @@ static unsigned members_of(const struct replication_replica *r, const struct sti
                        "change_isr names node %d twice, or it has no replica", node);
         isr |= REPLICATION_BIT(node);
     }
+
     CONFORM_EXPECT((isr & REPLICATION_BIT(r->node)) != 0, "change_isr leaves out the leader");
     CONFORM_EXPECT(op->incarnations != NULL, "change_isr has no incarnations");
     return isr;
@@ -442,9 +475,11 @@ static int decide(const struct replication_replica *r, const struct sti_isr_chan
 {
     struct replication_partition *part = r->part;
     unsigned isr = members_of(r, op);
+
     if (op->partition_epoch != part->state.partition_epoch) {
         return STI_E_STALE_EPOCH;
     }
+
     CONFORM_EXPECT(part->state.leader == r->node, "change_isr comes from a follower");
     for (uint32_t i = 0; i < op->isr_count; i++) {
         const struct replication_replica *member = &part->replicas[op->isr[i]];
@@ -452,6 +487,7 @@ static int decide(const struct replication_replica *r, const struct sti_isr_chan
         if (host == NULL || host->node->incarnation != op->incarnations[i]) {
             return STI_E_PRECONDITION;
         }
+
         CONFORM_EXPECT(
             has(member, part->committed, part->committed_end, part->state.durable),
             "node %d is proposed for the ISR, but lacks records below the high watermark "
@@ -462,11 +498,14 @@ static int decide(const struct replication_replica *r, const struct sti_isr_chan
                        ", below the result of replicated_start",
                        member->node, member->start);
     }
+
     bool removes = (part->state.isr & ~isr) != 0;
     part->removals += removes ? 1 : 0;
+
     if (part->grows_only && removes) {
         return STI_E_PRECONDITION;
     }
+
     if (part->refusal == STI_OK) {
         part->state.isr = isr;
         replication_publish(part);

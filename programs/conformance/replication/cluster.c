@@ -116,6 +116,7 @@ struct lent_role {
 static void role_fill(struct replication_replica *r, struct lent_role *out)
 {
     const struct replication_partition *part = r->part;
+
     pthread_mutex_lock(&replication_mu);
     if (!r->deaf && r->view.leader_epoch != part->state.leader_epoch) {
         r->generation++;
@@ -123,8 +124,10 @@ static void role_fill(struct replication_replica *r, struct lent_role *out)
         r->leader_watermark = 0;
         r->inherited = part->committed_end;
     }
+
     r->view = r->deaf ? r->view : part->state;
     r->start = MAX(r->start, MIN(r->leader_start, r->watermark));
+
     out->role = (struct sti_replication_role){.struct_size = sizeof out->role,
                                               .generation = r->generation,
                                               .node = r->node,
@@ -157,6 +160,7 @@ static void tell_progress(struct replication_replica *r)
     uint32_t generation = r->generation;
     int64_t end = r->end, synced = r->synced;
     pthread_mutex_unlock(&replication_mu);
+
     if (handle != NULL) {
         vtable->progress(handle, generation, end, synced);
     }
@@ -167,14 +171,17 @@ void replication_tell_role(struct replication_replica *r, void *unused)
     struct lent_role lent;
     bool has_grown;
     (void)unused;
+
     if (r->handle == NULL) {
         return;
     }
+
     role_fill(r, &lent);
     vtable->role(r->handle, &lent.role);
     REPLICATION_LOCKED(has_grown =
                            r->end != lent.role.written_end || r->synced != lent.role.synced_end);
     explicit_bzero(&lent, sizeof lent);
+
     if (has_grown) { /* the plugin may have ignored a `progress` that came before the role */
         tell_progress(r);
     }
@@ -214,6 +221,7 @@ void replication_elect(struct replication_partition *part, int32_t node)
 struct replication_partition *replication_partition(int32_t replica_count)
 {
     struct replication_partition *part = calloc(1, sizeof *part);
+
     CONFORM_CHECK(part != NULL && partition_count < REPLICATION_PARTITIONS_MAX);
     part->number = partition_count;
     part->replica_count = replica_count;
@@ -221,10 +229,12 @@ struct replication_partition *replication_partition(int32_t replica_count)
         (struct replication_state){.leader = 1,
                                    .min_insync = 1,
                                    .isr = REPLICATION_BIT(replica_count + 1) - REPLICATION_BIT(1)};
+
     for (int32_t node = 1; node <= replica_count; node++) {
         part->replicas[node].part = part;
         part->replicas[node].node = node;
     }
+
     partitions[partition_count++] = part;
     return part;
 }
@@ -244,6 +254,7 @@ static void open_run(struct replication_replica *r, void *status)
                                         .ctx = r,
                                         .role = &lent.role,
                                         .owner = 1 + (uint64_t)number / 4};
+
     (void)snprintf(topic, sizeof topic, "topic-%d", number / 2);
     REPLICATION_LOCKED(r->open = true, r->view.leader_epoch = -1 /* begins a generation */);
     role_fill(r, &lent);
@@ -251,6 +262,7 @@ static void open_run(struct replication_replica *r, void *status)
     *(int *)status = conform_responded("open", rc, &err);
     CONFORM_EXPECT(rc != STI_OK || handle != NULL, "open returned no handle");
     CONFORM_EXPECT(rc == STI_OK || err.msg[0] != '\0', "open failed without a message");
+
     explicit_bzero(&lent, sizeof lent);
     explicit_bzero(&args, sizeof args);
     explicit_bzero(topic, sizeof topic);
@@ -284,8 +296,10 @@ int replication_try_open(struct replication_replica *r)
 {
     const struct sti_host *host = replication_nodes[r->node].host;
     int status;
+
     host->strand_init(host->ctx, &r->strand);
     replication_call(r, open_run, &status);
+
     if (status != STI_OK) {
         strand_end(r);
     }
@@ -334,19 +348,23 @@ static void batch_append(struct replication_replica *r, size_t value_len)
     const uint8_t *data;
     size_t len;
     uint8_t *value = malloc(value_len);
+
     CONFORM_CHECK(value != NULL && r->end / REPLICATION_RECORDS < REPLICATION_BATCHES_MAX);
     for (size_t i = 0; i < value_len; i++) {
         value[i] = (uint8_t)(i * 31 + (i >> 8) + (size_t)serial);
     }
+
     CONFORM_STATUS(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
     for (int i = 0; i < REPLICATION_RECORDS; i++) {
         CONFORM_STATUS(sti_batch_builder_append(builder, ++serial, NULL, 0, value,
                                                 i == 0 ? value_len : 0, NULL, 0, NULL),
                        STI_OK);
     }
+
     CONFORM_STATUS(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     struct replication_batch *batch = malloc(sizeof *batch + len);
     CONFORM_CHECK(batch != NULL);
+
     *batch = (struct replication_batch){.next = r->part->batches,
                                         .offset = r->end,
                                         .epoch = r->view.leader_epoch,
@@ -401,9 +419,11 @@ void replication_await_equal(struct replication_partition *part)
                           node, r->end, replication_last_epoch(r), leader->end,
                           replication_last_epoch(leader));
     }
+
     REPLICATION_AWAIT(part->state.isr ==
                           REPLICATION_BIT(part->replica_count + 1) - REPLICATION_BIT(1),
                       "a replica has caught up, but does not join the ISR");
+
     for (int32_t node = 1; node <= part->replica_count; node++) {
         const struct replication_replica *r = &part->replicas[node];
         REPLICATION_AWAIT(r->watermark == leader->end && (r != leader || r->reported),
@@ -421,6 +441,7 @@ static void tell_nodes(void)
 {
     struct sti_replication_node rows[REPLICATION_NODES];
     const struct sti_replication_node *list[REPLICATION_NODES];
+
     for (int32_t node = 1; node <= node_count; node++) {
         rows[node - 1] = (struct sti_replication_node){.struct_size = sizeof rows[0],
                                                        .node_id = node,
@@ -429,6 +450,7 @@ static void tell_nodes(void)
                                                        .up = replication_nodes[node].host != NULL};
         list[node - 1] = &rows[node - 1];
     }
+
     for (int32_t node = 1; node <= node_count; node++) {
         if (replication_nodes[node].host != NULL && node_count > 1 &&
             STI_IFACE_HAS(vtable, nodes)) {
@@ -442,9 +464,11 @@ static void node_start(int32_t node)
     struct conform_node started;
     struct sti_binding peer;
     struct sti_peer_info info = {.struct_size = sizeof info};
+
     conform_node_start(running, CLUSTER, node, NULL, &started);
     const struct sti_host *host = started.host;
     known[node].incarnation = host->node->incarnation;
+
     if (node_count > 1) {
         if (host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &peer, NULL) != STI_OK) {
             conform_skip("the nodes need addresses: load peer_sim.so with --with");
@@ -452,17 +476,20 @@ static void node_start(int32_t node)
         CONFORM_STATUS(sti_peer_of(&peer)->info(peer.self, &info, NULL), STI_OK);
         (void)snprintf(known[node].address, ADDRESS_SIZE, "%s", info.address);
     }
+
     REPLICATION_LOCKED(replication_nodes[node] = started);
 }
 
 static void node_stop(int32_t node)
 {
     struct conform_node stopping = replication_nodes[node];
+
     for (int32_t i = 0; i < partition_count; i++) {
         if (partitions[i]->replicas[node].handle != NULL) {
             replication_close(&partitions[i]->replicas[node]);
         }
     }
+
     REPLICATION_LOCKED(replication_nodes[node] = (struct conform_node){0});
     conform_node_stop(&stopping);
 }
@@ -471,6 +498,7 @@ void replication_node_stop(int32_t node)
 {
     node_stop(node);
     tell_nodes();
+
     for (int32_t i = 0; i < partition_count; i++) {
         REPLICATION_LOCKED(partitions[i]->state.isr &= ~REPLICATION_BIT(node),
                            replication_publish(partitions[i]));
@@ -490,9 +518,11 @@ void replication_begin(struct conform *conform, int32_t count)
 {
     running = conform;
     node_count = count;
+
     for (int32_t node = 1; node <= count; node++) {
         node_start(node);
     }
+
     vtable = sti_replication_of(&replication_nodes[1].subject);
     tell_nodes();
 }
@@ -503,9 +533,11 @@ void replication_end(void)
     for (int32_t node = node_count; node >= 1; node--) {
         node_stop(node);
     }
+
     CONFORM_EXPECT(atomic_load(&replication_references) == 0,
                    "%ld references to slices of reads are still held after stop",
                    atomic_load(&replication_references));
+
     while (partition_count > 0) {
         partition_free(partitions[--partition_count]);
     }

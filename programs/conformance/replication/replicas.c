@@ -91,6 +91,7 @@ static void await_committed(const struct replication_replica *leader)
 void replication_case_copies(struct conform *conform)
 {
     struct replication_partition *parts[2 * REPLICATION_NODES];
+
     replication_begin(conform, REPLICATION_NODES);
     for (int32_t i = 0; i < 2 * REPLICATION_NODES; i++) {
         parts[i] = replication_partition(REPLICATION_NODES);
@@ -98,15 +99,18 @@ void replication_case_copies(struct conform *conform)
         parts[i]->refusal = FIXED;
         replication_open(parts[i]);
     }
+
     for (unsigned i = 0; i < 60 * conform->rounds; i++) {
         struct replication_partition *part = parts[conform_below(conform, 2 * REPLICATION_NODES)];
         replication_write(&part->replicas[part->state.leader], 1 + conform_below(conform, 4),
                           1 + conform_below(conform, 20000));
     }
+
     uint64_t most = STI_IFACE_HAS(replication_vt(), batch_bytes_max)
                         ? replication_vt()->batch_bytes_max(replication_nodes[1].subject.self)
                         : LARGE;
     CONFORM_EXPECT(most > BATCH_OVERHEAD, "batch_bytes_max is %" PRIu64, most);
+
     replication_write(&parts[0]->replicas[1], 1, (size_t)MIN(most, LARGE) - BATCH_OVERHEAD);
     for (int32_t i = 0; i < 2 * REPLICATION_NODES; i++) {
         replication_await_equal(parts[i]);
@@ -117,6 +121,7 @@ void replication_case_copies(struct conform *conform)
 void replication_case_slow_follower(struct conform *conform)
 {
     struct replication_partition *part = begin(conform, false, 1);
+
     replication_stall(&part->replicas[3], true);
     write_to_second(part);
     REPLICATION_AWAIT(part->removals > 0, "node 3 appends nothing, but no smaller ISR is proposed");
@@ -140,12 +145,14 @@ void replication_case_synced_copies(struct conform *conform)
         REPLICATION_LOCKED(CONFORM_EQ(leader->copies, REPLICATION_NODES),
                            CONFORM_EQ(leader->synced_copies, REPLICATION_NODES));
     }
+
     end(part);
 }
 
 void replication_case_isr(struct conform *conform)
 {
     struct replication_partition *part = begin(conform, false, 1);
+
     fall_behind(&part->replicas[3]);
     for (int i = 0; i < 10; i++) {
         replication_write(&part->replicas[1], 20, 5000);
@@ -159,6 +166,7 @@ void replication_case_pending_removal(struct conform *conform)
 {
     struct replication_partition *part = begin(conform, false, 1);
     unsigned before;
+
     REPLICATION_LOCKED(part->refusal = STI_E_TIMED_OUT, before = part->removals);
     replication_stall(&part->replicas[3], true);
     write_to_second(part);
@@ -176,6 +184,7 @@ void replication_case_pending_join(struct conform *conform)
 {
     struct replication_partition *part = begin(conform, false, 1);
     struct replication_replica *leader = &part->replicas[1], *joining = &part->replicas[3];
+
     replication_node_stop(3);
     replication_announce(leader);
     replication_write(leader, 3, SMALL);
@@ -192,6 +201,7 @@ void replication_case_pending_join(struct conform *conform)
 void replication_case_min_insync(struct conform *conform)
 {
     struct replication_partition *part = begin(conform, false, REPLICATION_NODES);
+
     fall_behind(&part->replicas[3]);
     replication_announce(&part->replicas[1]);
     write_to_second(part);
@@ -202,6 +212,7 @@ void replication_case_min_insync(struct conform *conform)
 void replication_case_new_leader(struct conform *conform)
 {
     struct replication_partition *part = begin(conform, false, 1);
+
     REPLICATION_LOCKED(part->replicas[2].forgets = true);
     replication_write(&part->replicas[1], 3, SMALL);
     await_committed(&part->replicas[1]);
@@ -215,21 +226,25 @@ void replication_case_new_leader(struct conform *conform)
 void replication_case_diverged(struct conform *conform)
 {
     struct replication_partition *part = begin(conform, false, 1);
+
     for (unsigned last = 2; last <= 6; last += 2) { /* the last log is shorter, equal, longer */
         conform_step("the last leader has %u new batches, the others 4", last);
         for (int32_t node = 1; node <= REPLICATION_NODES; node++) {
             replication_stall(&part->replicas[node], true);
         }
+
         for (int32_t node = 1; node <= REPLICATION_NODES; node++) {
             replication_elect(part, node);
             replication_write(&part->replicas[node], node == REPLICATION_NODES ? last : 4, SMALL);
         }
+
         for (int32_t node = 1; node <= REPLICATION_NODES; node++) {
             replication_announce(&part->replicas[node]);
             replication_stall(&part->replicas[node], false);
         }
         replication_await_equal(part);
     }
+
     end(part);
 }
 
@@ -243,6 +258,7 @@ static void await_start(const struct replication_replica *r)
 void replication_case_log_start(struct conform *conform)
 {
     struct replication_partition *part = begin(conform, false, 1);
+
     replication_node_stop(3);
     replication_write(&part->replicas[1], 5, SMALL);
     await_committed(&part->replicas[1]);
@@ -261,6 +277,7 @@ static void confirm_start(struct replication_replica *leader, void *unused)
     struct replication_partition *part = leader->part;
     int64_t start = replication_vt()->replicated_start(leader->handle);
     (void)unused;
+
     pthread_mutex_lock(&replication_mu);
     for (struct replication_replica *r = &part->replicas[1];
          r <= &part->replicas[REPLICATION_NODES]; r++) {
@@ -270,6 +287,7 @@ static void confirm_start(struct replication_replica *leader, void *unused)
                        "%" PRId64,
                        start, r->node, r->start);
     }
+
     part->confirmed_start = MAX(part->confirmed_start, start);
     pthread_mutex_unlock(&replication_mu);
 }
@@ -278,9 +296,11 @@ void replication_case_replicated_start(struct conform *conform)
 {
     struct replication_partition *part = begin(conform, false, 1);
     struct replication_replica *leader = &part->replicas[1];
+
     if (!STI_IFACE_HAS(replication_vt(), replicated_start)) {
         conform_skip("the plugin has no replicated_start");
     }
+
     /* Node 3 deletes only below its own high watermark, which stays behind. */
     REPLICATION_LOCKED(part->replicas[3].forgets = true);
     replication_write(leader, 3, SMALL);
@@ -290,19 +310,23 @@ void replication_case_replicated_start(struct conform *conform)
     replication_call(leader, confirm_start, NULL);
     REPLICATION_LOCKED(part->replicas[3].forgets = false);
     replication_write(leader, 1, SMALL);
+
     for (int64_t due_ms = replication_due_ms(); part->confirmed_start < part->deleted_end;) {
         REPLICATION_LOCKED(CONFORM_EXPECT(replication_pause(due_ms),
                                           "replicated_start does not reach the log start"));
         replication_call(leader, confirm_start, NULL);
     }
+
     end(part);
 }
 
 void replication_case_node_restart(struct conform *conform)
 {
     struct replication_partition *part = begin(conform, false, 1);
+
     replication_write(&part->replicas[1], 5, SMALL);
     replication_elect(part, 2);
+
     for (int32_t node = 1; node <= REPLICATION_NODES;
          node += 2) { /* the old leader, and a follower */
         replication_node_stop(node);
@@ -318,6 +342,7 @@ void replication_case_retries(struct conform *conform)
     struct replication_replica *leader = &part->replicas[1];
     unsigned *const counts[] = {&leader->failures, &leader->pauses, &part->replicas[2].failures};
     static const char *const steps[] = {"reads fail", "reads are postponed", "appends fail"};
+
     for (size_t i = 0; i < sizeof counts / sizeof counts[0]; i++) {
         conform_step("%s", steps[i]);
         REPLICATION_LOCKED(*counts[i] = 3);
@@ -331,6 +356,7 @@ void replication_case_close(struct conform *conform)
 {
     struct replication_partition *part = begin(conform, false, 1);
     struct replication_replica *leader = &part->replicas[1], *follower = &part->replicas[3];
+
     conform_step("a follower is closed during an append");
     replication_stall(follower, true);
     replication_write(leader, 3, SMALL);
@@ -361,11 +387,14 @@ static void part_done(struct sti_replica_part *op, int status, const struct sti_
     struct part_call *call = (struct part_call *)(void *)op;
     bool has_records = status == STI_OK && (op->flags & STI_PART_DIGEST) == 0;
     struct cursor bytes = cursor_of_slices(op->slices, has_records ? op->slice_count : 0);
+
     pthread_mutex_lock(&replication_mu);
     CONFORM_EXPECT(!call->done, "`done` of fetch_part was called twice");
+
     for (call->end = op->offset; bytes.left > 0; call->end += REPLICATION_RECORDS) {
         CONFORM_EQ(replication_batch_take(call->follower->part, &bytes)->offset, call->end);
     }
+
     call->status = conform_responded("fetch_part", status, err);
     call->done = true;
     pthread_mutex_unlock(&replication_mu);
@@ -382,6 +411,7 @@ static int fetch_part(struct part_call *call, uint32_t flags, int64_t offset, in
                                              .max_bytes = 1 << 20,
                                              .done = part_done};
         REPLICATION_LOCKED(call->done = false);
+
         int rc = replication_vt()->fetch_part(call->follower->handle, 1, 0, &call->op);
         if (rc == STI_OK) {
             REPLICATION_AWAIT(call->done, "`done` of fetch_part was not called");
@@ -389,9 +419,11 @@ static int fetch_part(struct part_call *call, uint32_t flags, int64_t offset, in
         } else {
             CONFORM_STATUS(rc, STI_E_UNAVAILABLE);
         }
+
         if (rc != STI_E_UNAVAILABLE && rc != STI_E_TIMED_OUT && rc != STI_E_CONNECTION_LOST) {
             return rc;
         }
+
         REPLICATION_LOCKED(
             CONFORM_EXPECT(replication_pause(due_ms), "fetch_part does not reach the leader"));
     }
@@ -402,17 +434,21 @@ void replication_case_fetch_part(struct conform *conform)
     struct replication_partition *part = begin(conform, false, 1);
     struct part_call call = {.follower = &part->replicas[2]};
     const int64_t from = REPLICATION_RECORDS, to = 4 * from;
+
     if (!STI_IFACE_HAS(replication_vt(), fetch_part)) {
         conform_skip("the plugin has no fetch_part");
     }
+
     CONFORM_STATUS(fetch_part(&call, 0, from, to), STI_OK);
     CONFORM_EXPECT(call.end > from && call.end <= to,
                    "the records from %" PRId64 " to %" PRId64 " end at %" PRId64, from, to,
                    call.end);
+
     CONFORM_STATUS(fetch_part(&call, STI_PART_DIGEST, from, to), STI_OK);
     REPLICATION_LOCKED(
         CONFORM_EQ(call.op.digest, replication_digest(&part->replicas[1], from, to)));
     replication_delete(part);
+
     for (uint32_t flags = 0; flags <= STI_PART_DIGEST; flags++) {
         CONFORM_STATUS(fetch_part(&call, flags, from, to), STI_E_OFFSET_OUT_OF_RANGE);
         CONFORM_EQ(call.op.log_start, part->deleted_end);
@@ -438,8 +474,10 @@ static struct replication_partition *begin_with_consumers(struct conform *confor
 {
     struct replication_partition *part = begin(conform, false, 1);
     bool has_slots = STI_IFACE_HAS(replication_vt(), can_redirect);
+
     CONFORM_EXPECT(has_slots == STI_IFACE_HAS(replication_vt(), serve_until),
                    "the plugin has only one of can_redirect and serve_until");
+
     if (!has_slots) {
         conform_skip("the plugin has no can_redirect and no serve_until");
     }
@@ -450,6 +488,7 @@ void replication_case_can_redirect(struct conform *conform)
 {
     struct replication_partition *part = begin_with_consumers(conform);
     struct replication_replica *leader = &part->replicas[1];
+
     REPLICATION_AWAIT(can_redirect(leader, 3, 0) && can_redirect(leader, 3, leader->end),
                       "can_redirect refuses a follower that has all records");
     REPLICATION_LOCKED(
@@ -472,6 +511,7 @@ void replication_case_serve_until(struct conform *conform)
 {
     struct replication_partition *part = begin_with_consumers(conform);
     struct replication_replica *first = &part->replicas[1], *follower = &part->replicas[3];
+
     REPLICATION_AWAIT(serves(follower), "a follower that has all records does not serve");
     REPLICATION_LOCKED(CONFORM_EXPECT(!serves(first), "serve_until is not 0 on a leader"));
     conform_step("the leader does not learn of its new epoch");
@@ -504,6 +544,7 @@ static void lose_messages(uint32_t per_million)
                                                  .delay_max_us = 200,
                                                  .detect_us = 10000};
     struct sti_binding sim;
+
     if (host->bind(host->ctx, STI_PEER_SIM_ID, NULL, STI_PEER_SIM_MAJOR, 0, &sim, NULL) == STI_OK) {
         ((const struct sti_peer_sim *)(const void *)sim.vtable)->weather(sim.self, &weather);
     }
@@ -515,6 +556,7 @@ static void random_step(struct conform *conform, struct replication_partition *p
     struct replication_replica *r = &part->replicas[1 + conform_below(conform, REPLICATION_NODES)];
     struct replication_replica *leader = &part->replicas[part->state.leader];
     bool on = conform_one_in(conform, 4);
+
     switch (conform_below(conform, 16)) {
     case 0:
         REPLICATION_LOCKED(r->deaf = false);
@@ -558,20 +600,24 @@ void replication_case_random_faults(struct conform *conform)
     for (unsigned round = 0; round < conform->rounds; round++) {
         struct replication_partition *parts[RANDOM_PARTITIONS];
         replication_begin(conform, REPLICATION_NODES);
+
         for (int i = 0; i < RANDOM_PARTITIONS; i++) {
             parts[i] = replication_partition(REPLICATION_NODES);
             parts[i]->state.durable = conform_one_in(conform, 2);
             parts[i]->state.min_insync = 1 + (int32_t)conform_below(conform, 2);
             replication_open(parts[i]);
         }
+
         lose_messages(LOST_PER_MILLION);
         for (unsigned step = 0; step < RANDOM_STEPS; step++) {
             conform_step("round %u, step %u", round, step);
             random_step(conform, parts[conform_below(conform, RANDOM_PARTITIONS)]);
             (void)usleep(conform_below(conform, 1500));
         }
+
         lose_messages(0);
         conform_step("round %u, after the last fault", round);
+
         for (int i = 0; i < RANDOM_PARTITIONS; i++) {
             heal(parts[i]);
         }

@@ -27,6 +27,7 @@ static void case_written_end(struct conform *conform)
     struct replication_replica *r = only_replica();
     r->holds_syncs = true;
     replication_open(r->part);
+
     for (unsigned i = 1; i <= 5; i++) {
         replication_write(r, i, SMALL);
         replication_await_equal(r->part);
@@ -42,12 +43,14 @@ static void case_synced_end(struct conform *conform)
     r->holds_syncs = r->part->state.durable = true;
     replication_write(r, 2, SMALL);
     replication_open(r->part);
+
     for (unsigned i = 0; i < 5; i++) {
         replication_write(r, i, SMALL);
         replication_sync(r);
         replication_await_equal(r->part);
         REPLICATION_LOCKED(CONFORM_EQ(r->synced_copies, 1));
     }
+
     conform_step("the flush policy changes");
     replication_write(r, 2, SMALL);
     REPLICATION_LOCKED(r->part->state.durable = false);
@@ -68,6 +71,7 @@ static void case_generations(struct conform *conform)
     REPLICATION_LOCKED(r->holds_syncs = true);
     replication_write(r, 5, SMALL);
     conform_step("a new generation has a shorter log, and a report of the old one arrives");
+
     uint32_t old = r->generation;
     int64_t old_end = r->end;
     REPLICATION_LOCKED(r->end = r->synced, r->holds_syncs = false);
@@ -82,11 +86,13 @@ static void case_generations(struct conform *conform)
 static void case_partitions(struct conform *conform)
 {
     struct replication_replica *replicas[REPLICATION_PARTITIONS_MAX];
+
     replication_begin(conform, 1);
     for (unsigned i = 0; i < REPLICATION_PARTITIONS_MAX; i++) {
         replicas[i] = only_replica();
         replication_open(replicas[i]->part);
     }
+
     for (unsigned i = 0; i < 500; i++) {
         struct replication_replica *r =
             replicas[conform_below(conform, REPLICATION_PARTITIONS_MAX)];
@@ -96,6 +102,7 @@ static void case_partitions(struct conform *conform)
             replication_open(r->part);
         }
     }
+
     for (unsigned i = 0; i < REPLICATION_PARTITIONS_MAX; i++) {
         replication_await_equal(replicas[i]->part);
     }
@@ -111,21 +118,26 @@ static void *write_on(void *replica)
 static void case_threads(struct conform *conform)
 {
     pthread_t writers[WRITERS];
+
     replication_begin(conform, 1);
     for (unsigned round = 0; round < conform->rounds; round++) {
         struct replication_replica *r = only_replica();
         replication_open(r->part);
+
         for (unsigned i = 0; i < WRITERS; i++) {
             CONFORM_EQ(pthread_create(&writers[i], NULL, write_on, r), 0);
         }
+
         for (unsigned i = 0; i < 10; i++) {
             replication_elect(r->part, 1);
         }
+
         for (unsigned i = 0; i < WRITERS; i++) {
             pthread_join(writers[i], NULL);
         }
         replication_await_equal(r->part);
     }
+
     replication_end();
 }
 
@@ -134,6 +146,7 @@ static void case_one_replica(struct conform *conform)
     if ((conform->caps & STI_REPLICATION_MANY) != 0) {
         conform_skip("only for plugins without STI_REPLICATION_MANY");
     }
+
     replication_begin(conform, 1);
     CONFORM_STATUS(replication_try_open(&replication_partition(2)->replicas[1]), STI_E_UNSUPPORTED);
     replication_end();

@@ -38,12 +38,14 @@ static uint8_t *put_record(uint8_t *out, uint32_t delta, size_t key_len, size_t 
     memset(out, 'k', key_len);
     out += key_len;
     out += sti_varint_put(out, (int64_t)value_len);
+
     for (size_t i = 0; i < value_len; i += 8) {
         *random ^= *random << 13;
         *random ^= *random >> 7;
         *random ^= *random << 17;
         memcpy(out + i, random, value_len - i < 8 ? value_len - i : 8);
     }
+
     out += value_len;
     out += sti_varint_put(out, 0); /* headers */
     return out;
@@ -76,6 +78,7 @@ static bool solve(uint32_t delta, size_t room, size_t *key_len, size_t *value_le
         while (*value_len > 0 && record_len(delta, *key_len, *value_len) > room) {
             (*value_len)--;
         }
+
         if (record_len(delta, *key_len, *value_len) == room) {
             return true;
         }
@@ -101,13 +104,16 @@ void storage_encode(const struct storage_batch *b, uint8_t *out)
                       b->len ^ UINT64_C(0x5851f42d4c957f2d);
     uint8_t *pos = out + STI_BATCH_HEADER_LEN;
     size_t key_len, value_len;
+
     if (b->len == STI_BATCH_HEADER_LEN) {
         sti_batch_gap(out, b->base, storage_last(b), b->epoch);
         return;
     }
+
     for (uint32_t i = 0; i + 1 < b->records; i++) {
         pos = put_record(pos, i, 0, 0, &random);
     }
+
     CONFORM_EXPECT(solve(b->records - 1, b->len - (size_t)(pos - out), &key_len, &value_len),
                    "the suite cannot make a batch of %u records in %u bytes", b->records, b->len);
     (void)put_record(pos, b->records - 1, key_len, value_len, &random);
@@ -137,6 +143,7 @@ void storage_model_add(struct storage_model *m, const struct storage_batch *b)
         m->batches = realloc(m->batches, m->capacity * sizeof *m->batches);
         CONFORM_CHECK(m->batches != NULL);
     }
+
     CONFORM_EQ(b->base, m->end);
     m->batches[m->count++] = *b;
     m->end = storage_last(b) + 1;
@@ -178,6 +185,7 @@ void storage_model_rewrite(const struct storage_model *m, int64_t from, int64_t 
 {
     size_t first = storage_model_find(m, from), end = storage_model_find(m, to);
     size_t half = copy ? first : first + (end - first + 1) / 2;
+
     storage_model_reset(out, m->count == 0 ? 0 : m->batches[0].base);
     for (size_t i = 0; i < m->count; i++) {
         if (i == first && half > first) {
@@ -186,10 +194,12 @@ void storage_model_rewrite(const struct storage_model *m, int64_t from, int64_t 
                 storage_gap(from, (uint32_t)(storage_last(last) + 1 - from), last->epoch);
             storage_model_add(out, &gap);
         }
+
         if (i < first || i >= half) {
             storage_model_add(out, &m->batches[i]);
         }
     }
+
     out->log_start = m->log_start;
 }
 
@@ -206,29 +216,36 @@ void storage_model_check_bytes(const struct storage_model *m, const struct stora
     size_t len, pos = 0, i = storage_model_find(m, offset);
     uint8_t *got = storage_bytes(read, &len);
     int64_t end = MIN(end_offset, m->end);
+
     CONFORM_EXPECT(len > 0 || offset >= end,
                    "a read at %" PRId64 " below %" PRId64 " returned nothing", offset, end);
     CONFORM_EXPECT(len <= max_bytes || (i < m->count && len == m->batches[i].len),
                    "a read of at most %" PRIu64 " bytes returned %zu, and not one batch", max_bytes,
                    len);
+
     for (; pos < len; i++) {
         CONFORM_EXPECT(i < m->count && m->batches[i].base < end,
                        "a read at %" PRId64 " below %" PRId64 " returned batches behind that",
                        offset, end);
+
         const struct storage_batch *b = &m->batches[i];
         uint8_t *want = malloc(b->len);
         CONFORM_CHECK(want != NULL);
+
         storage_encode(b, want);
         CONFORM_EXPECT(pos + b->len <= len, "the batch at %" PRId64 " was returned in part",
                        b->base);
+
         for (size_t at = 0; at < b->len; at++) {
             CONFORM_EXPECT(got[pos + at] == want[at],
                            "byte %zu of the batch at offset %" PRId64 " is 0x%02x, expected 0x%02x",
                            at, b->base, got[pos + at], want[at]);
         }
+
         free(want);
         pos += b->len;
     }
+
     CONFORM_EQ(read->op.next_offset, len == 0 ? offset : storage_last(&m->batches[i - 1]) + 1);
     CONFORM_EQ(read->op.last_epoch, len == 0 ? -1 : m->batches[i - 1].epoch);
     free(got);
@@ -239,31 +256,38 @@ static void check_time(const struct storage_model *m, struct storage_part *p, in
     int64_t offset, found;
     size_t i = storage_model_find(m, m->log_start);
     int rc = storage_time(p, timestamp, &offset, &found);
+
     while (i < m->count && m->batches[i].timestamp < timestamp) {
         i++;
     }
+
     if (i == m->count) {
         CONFORM_STATUS(rc, STI_E_NOT_FOUND);
         return;
     }
+
     int64_t want = m->batches[i].base < m->log_start ? m->log_start : m->batches[i].base;
     CONFORM_STATUS(rc, STI_OK);
     CONFORM_EXPECT(offset == want, "offset_for_time(%" PRId64 ") is %" PRId64 ", expected %" PRId64,
                    timestamp, offset, want);
+
     CONFORM_EQ(found, m->batches[i].timestamp);
 }
 
 void storage_model_check(const struct storage_model *m, struct storage_part *p)
 {
     struct sti_storage_state state = storage_state(p);
+
     CONFORM_EQ(state.written_end, m->end);
     CONFORM_EQ(state.log_start, m->log_start);
     CONFORM_EXPECT(state.synced_end <= state.written_end,
                    "synced end %" PRId64 " lies behind the written end %" PRId64, state.synced_end,
                    state.written_end);
+
     if (m->log_start < m->end) {
         CONFORM_EQ(state.last_epoch, storage_model_epoch(m));
     }
+
     for (int64_t next = m->log_start; next < m->end;) {
         struct storage_read read;
         CONFORM_STATUS(storage_read(p, next, m->end, 1 << 20, STI_READ_MEMORY, &read), STI_OK);
@@ -271,6 +295,7 @@ void storage_model_check(const struct storage_model *m, struct storage_part *p)
         next = storage_walk(&read, next);
         storage_release(&read);
     }
+
     for (size_t i = storage_model_find(m, m->log_start), step = 1 + (m->count - i) / 16;
          i < m->count; i += step) {
         check_time(m, p, m->batches[i].timestamp);

@@ -62,6 +62,7 @@ static void call_keep(struct storage_call *call)
 static struct storage_call *call_new(struct storage_part *p, const char *what)
 {
     struct storage_call *call = calloc(1, sizeof *call);
+
     CONFORM_CHECK(call != NULL);
     call->p = p;
     call->what = what;
@@ -74,6 +75,7 @@ static void call_answered(struct storage_call *call, int status, const struct st
     if (atomic_fetch_add(&call->answers, 1) != 0) {
         CONFORM_FAIL("`done` of %s was called twice", call->what);
     }
+
     call->status = status;
     if (status != STI_OK && status != STI_E_WOULD_BLOCK) {
         CONFORM_EXPECT(err != NULL, "`done` of %s says %s without an error object", call->what,
@@ -82,6 +84,7 @@ static void call_answered(struct storage_call *call, int status, const struct st
     if (err != NULL) {
         call->err = *err;
     }
+
     (void)conform_responded(call->what, status, err);
     if (call->pending != NULL && call->pending->on_response != NULL) {
         call->pending->on_response(call->pending);
@@ -96,15 +99,18 @@ static int call_wait(struct storage_call *call)
     if (!call->due) {
         return conform_responded(call->what, call->rc, NULL);
     }
+
     CONFORM_EXPECT(storage_waiter_wait(&call->w),
                    "%s returned OK, and `done` was not called within %u s", call->what,
                    storage_response_s);
+
     if (call->status != STI_OK && call->status != STI_E_WOULD_BLOCK) {
         CONFORM_EXPECT(call->err.code == call->status && call->err.msg[0] != '\0',
                        "%s ended with %s, and its error object says %s \"%s\"", call->what,
                        sti_status_name(call->status), sti_status_name(call->err.code),
                        call->err.msg);
     }
+
     return call->status;
 }
 
@@ -143,11 +149,13 @@ static void bytes_make(struct append_bytes *a, const struct storage_batch *batch
     for (uint32_t i = 0; i < count; i++) {
         total += batches[i].len;
     }
+
     a->data = malloc(total + 1);
     a->rows = calloc(count + 1, sizeof *a->rows);
     a->ptrs = calloc(count + 1, sizeof(*a->ptrs));
     a->slices = calloc(2 * (size_t)count + 1, sizeof *a->slices);
     CONFORM_CHECK(a->data != NULL && a->rows != NULL && a->ptrs != NULL && a->slices != NULL);
+
     uint8_t *data = a->data;
     for (uint32_t i = 0; i < count; i++) {
         const struct storage_batch *b = &batches[i];
@@ -174,6 +182,7 @@ int storage_append_flags(struct storage_part *p, const struct storage_batch *bat
 {
     struct append_bytes bytes;
     struct storage_call *call = call_new(p, "append");
+
     bytes_make(&bytes, batches, count);
     call->op.append = (struct sti_storage_append){.struct_size = sizeof call->op.append,
                                                   .batch_count = count,
@@ -182,25 +191,31 @@ int storage_append_flags(struct storage_part *p, const struct storage_batch *bat
                                                   .written_end = -2,
                                                   .flags = flags};
     storage_run(p->fixture, &p->strand, append_run, call);
+
     int rc = STORAGE_DOCUMENTED("append", call_wait(call), STI_E_DISK_FULL, STI_E_IO,
                                 STI_E_POISONED, STI_E_RESOURCE_EXHAUSTED, STI_E_INVALID_ARGUMENT,
                                 STI_E_MESSAGE_TOO_LARGE, STI_E_WOULD_BLOCK);
     CONFORM_EXPECT(rc != STI_E_WOULD_BLOCK || (flags & STI_APPEND_NO_WAIT) != 0,
                    "an append that may wait ended with WOULD_BLOCK");
+
     if (rc == STI_OK && count > 0) {
         CONFORM_EQ(call->op.append.written_end, storage_last(&batches[count - 1]) + 1);
     }
+
     CONFORM_EXPECT(rc != STI_E_DISK_FULL || call->op.append.bytes_needed > 0,
                    "an append ended with DISK_FULL and does not say how many bytes it needs");
+
     if (out != NULL) {
         out->err = call->err;
         out->written_end = call->op.append.written_end;
         out->bytes_needed = call->op.append.bytes_needed;
     }
+
     /* Overwrite the bytes, to catch an engine that reads them after `done`. */
     for (uint32_t i = 0, at = 0; i < count; at += batches[i++].len) {
         memset(bytes.data + at, 0xdd, batches[i].len);
     }
+
     free(bytes.data);
     free(bytes.rows);
     free(bytes.ptrs);
@@ -220,6 +235,7 @@ int storage_append_like(struct storage_part *p, int64_t base, uint32_t records, 
                         int64_t timestamp, uint32_t count, int32_t epoch)
 {
     struct storage_batch *batches = calloc(count, sizeof *batches);
+
     CONFORM_CHECK(batches != NULL);
     for (uint32_t i = 0; i < count; i++) {
         batches[i] = (struct storage_batch){.base = base + (int64_t)i * records,
@@ -228,6 +244,7 @@ int storage_append_like(struct storage_part *p, int64_t base, uint32_t records, 
                                             .timestamp = timestamp + i,
                                             .epoch = epoch};
     }
+
     int rc = storage_append(p, batches, count, NULL);
     free(batches);
     return rc;
@@ -250,13 +267,16 @@ static void check_slices(struct storage_part *p, const struct storage_read *read
 {
     const struct sti_storage_read *op = &read->op;
     bool memory = (op->flags & STI_READ_MEMORY) != 0;
+
     CONFORM_CHECK(op->slice_count <= op->slice_max);
     CONFORM_EQ(sti_slices_len(read->slices, op->slice_count), op->bytes);
+
     for (uint32_t i = 0; i < op->slice_count; i++) {
         const struct sti_slice *slice = &read->slices[i];
         CONFORM_CHECK(slice->len > 0);
         CONFORM_EXPECT(slice->data != NULL || (!memory && slice->fd >= 0),
                        "slice %u of a read has neither memory nor a file", i);
+
         bool is_small_copy = slice->data != NULL && slice->len <= STI_READ_COPY_MAX;
         CONFORM_EXPECT(slice->fd >= 0 || is_small_copy ||
                            (p->fixture->conform->caps & STI_STORAGE_FILES) == 0,
@@ -268,6 +288,7 @@ int storage_read_max(struct storage_part *p, int64_t offset, int64_t end_offset,
                      uint32_t flags, uint32_t slice_max, struct storage_read *out)
 {
     struct storage_call *call = call_new(p, "read");
+
     memset(out, 0, sizeof *out);
     call->op.read = (struct sti_storage_read){.struct_size = sizeof call->op.read,
                                               .flags = flags,
@@ -284,12 +305,15 @@ int storage_read_max(struct storage_part *p, int64_t offset, int64_t end_offset,
     } else {
         storage_run(p->fixture, NULL, read_run, call);
     }
+
     int rc = STORAGE_DOCUMENTED("read", call_wait(call), STI_E_OFFSET_OUT_OF_RANGE, STI_E_DATA_LOSS,
                                 STI_E_IO, STI_E_WOULD_BLOCK, STI_E_RESOURCE_EXHAUSTED);
     CONFORM_EXPECT(rc != STI_E_WOULD_BLOCK || (flags & STI_READ_NO_WAIT) != 0,
                    "a read that may wait ended with WOULD_BLOCK");
+
     out->op = call->op.read;
     out->err = call->err;
+
     if (rc == STI_OK) {
         check_slices(p, out);
     } else {
@@ -298,6 +322,7 @@ int storage_read_max(struct storage_part *p, int64_t offset, int64_t end_offset,
                        out->op.slice_count);
         out->op.slice_count = 0;
     }
+
     call->op.read.slices = NULL;
     call_keep(call);
     return rc;
@@ -331,8 +356,10 @@ static void read_file(const struct sti_slice *slice, uint8_t *out)
 uint8_t *storage_bytes(const struct storage_read *read, size_t *len)
 {
     uint8_t *out = malloc((size_t)read->op.bytes + 1);
+
     *len = 0;
     CONFORM_CHECK(out != NULL);
+
     for (uint32_t i = 0; i < read->op.slice_count; i++) {
         const struct sti_slice *slice = &read->slices[i];
         if (slice->fd >= 0) {
@@ -345,6 +372,7 @@ uint8_t *storage_bytes(const struct storage_read *read, size_t *len)
         }
         *len += (size_t)slice->len;
     }
+
     return out;
 }
 
@@ -354,16 +382,19 @@ int64_t storage_walk(const struct storage_read *read, int64_t offset)
     uint8_t *data = storage_bytes(read, &len);
     int64_t next = -1;
     int32_t epoch = -1;
+
     while (pos < len) {
         struct sti_batch_header header;
         struct sti_err err = {0};
         int rc = sti_batch_header_decode(data + pos, len - pos, &header, &err);
+
         CONFORM_EXPECT(rc == STI_OK, "what was read is no batch: %s %s", sti_status_name(rc),
                        err.msg);
         CONFORM_EXPECT(header.total_len <= len - pos, "a read ends inside the batch at %" PRId64,
                        header.base_offset);
         CONFORM_EXPECT(sti_crc32c(0, data + pos + 21, (size_t)header.total_len - 21) == header.crc,
                        "the checksum of the batch at %" PRId64 " is wrong", header.base_offset);
+
         if (next < 0) {
             CONFORM_EXPECT(header.base_offset <= offset && sti_batch_last_offset(&header) >= offset,
                            "a read at %" PRId64 " begins with the batch at %" PRId64, offset,
@@ -373,14 +404,17 @@ int64_t storage_walk(const struct storage_read *read, int64_t offset)
                            "the batch at %" PRId64 " stands where that at %" PRId64 " is expected",
                            header.base_offset, next);
         }
+
         next = sti_batch_last_offset(&header) + 1;
         epoch = header.leader_epoch;
         pos += (size_t)header.total_len;
     }
+
     free(data);
     if (next < 0) {
         next = offset;
     }
+
     CONFORM_EQ(read->op.next_offset, next);
     CONFORM_EQ(read->op.last_epoch, epoch);
     return next;
@@ -402,14 +436,17 @@ static void sync_run(void *arg)
 int storage_sync(struct storage_part *p, int64_t *synced_end)
 {
     struct storage_call *call = call_new(p, "sync");
+
     call->op.sync = (struct sti_storage_sync){
         .struct_size = sizeof call->op.sync, .done = sync_done, .synced_end = -2};
     storage_run(p->fixture, NULL, sync_run, call);
     int rc = STORAGE_DOCUMENTED("sync", call_wait(call), STI_E_IO, STI_E_POISONED, STI_E_DISK_FULL,
                                 STI_E_RESOURCE_EXHAUSTED);
+
     if (synced_end != NULL) {
         *synced_end = call->op.sync.synced_end;
     }
+
     call_keep(call);
     return rc;
 }
@@ -441,6 +478,7 @@ static struct pending_bytes *pending_new(struct storage_part *p, const char *wha
                                          void (*run)(void *arg), struct storage_pending *op)
 {
     struct pending_bytes *bytes = calloc(1, sizeof *bytes);
+
     CONFORM_CHECK(bytes != NULL);
     op->call = call_new(p, what);
     op->call->pending = op;
@@ -455,6 +493,7 @@ void storage_append_begin(struct storage_part *p, const struct storage_batch *ba
 {
     const struct sti_host *host = p->fixture->conform->host;
     struct pending_bytes *bytes = pending_new(p, "append", append_run, op);
+
     bytes_make(&bytes->append, batch, 1);
     op->call->op.append = (struct sti_storage_append){.struct_size = sizeof op->call->op.append,
                                                       .batch_count = 1,
@@ -468,6 +507,7 @@ void storage_read_begin(struct storage_part *p, int64_t offset, int64_t end_offs
 {
     const struct sti_host *host = p->fixture->conform->host;
     struct pending_bytes *bytes = pending_new(p, "read", read_run, op);
+
     op->call->op.read = (struct sti_storage_read){.struct_size = sizeof op->call->op.read,
                                                   .flags = STI_READ_MEMORY,
                                                   .offset = offset,
@@ -503,13 +543,16 @@ int storage_pending_end(struct storage_pending *op)
 {
     struct storage_call *call = op->call;
     struct pending_bytes *bytes = call->bytes;
+
     storage_pending_begun(op);
     int rc = call_wait(call);
+
     if (strcmp(call->what, "read") == 0) {
         for (uint32_t i = 0; rc == STI_OK && i < call->op.read.slice_count; i++) {
             sti_slice_release(&bytes->slices[i]);
         }
     }
+
     call->pending = NULL;
     storage_waiter_fini(&bytes->begin.returned);
     free(bytes->append.data);

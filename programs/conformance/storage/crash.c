@@ -105,6 +105,7 @@ static struct storage_part *listen(struct story *s, struct storage_part *p)
 {
     p->user = s;
     p->on_staged = staged;
+
     if (s->power) {
         p->on_synced = claim;
         claim(p, storage_state(p).synced_end);
@@ -118,29 +119,36 @@ static void live_append(struct story *s, struct storage_part *p)
     struct storage_batch batches[BATCHES_MAX];
     uint32_t count = 1 + conform_below(conform, BATCHES_MAX);
     int64_t next = s->m.end;
+
     s->epoch += conform_one_in(conform, 10) ? 1 : 0;
     for (uint32_t i = 0; i < count; i++) {
         uint32_t records = 1 + conform_below(conform, 5);
         uint32_t len = storage_len_min(records) +
                        conform_below(conform, conform_one_in(conform, 20) ? 30000 : 1500);
+
         batches[i] = (struct storage_batch){.base = next,
                                             .records = records,
                                             .len = storage_len_fit(records, len),
                                             .timestamp = 1000 + next,
                                             .epoch = s->epoch};
+
         if (conform_one_in(conform, 20)) {
             batches[i] = storage_gap(next, records = 1 + conform_below(conform, 300), s->epoch);
         }
+
         next += records;
         report(s, (struct note){.kind = NOTE_BATCH, .batch = batches[i]});
     }
+
     struct note note = {.kind = NOTE_APPEND};
     report(s, note);
     CONFORM_STATUS(storage_append(p, batches, count, NULL), STI_OK);
     report_done(s, &note);
+
     for (uint32_t i = 0; i < count; i++) {
         storage_model_add(&s->m, &batches[i]);
     }
+
     /* Often wait as a producer does, so that the next operation finds the append synced. */
     bool waits = s->fixture.settings.flush_policy == STI_FLUSH_COMMIT && next % 4 != 0;
     while (waits && storage_state(p).synced_end < next) {
@@ -174,6 +182,7 @@ static void live_cut(struct story *s, struct storage_part *p)
     if (s->loose) {
         live_sync(s, p);
     }
+
     size_t first = storage_model_find(m, m->log_start + 1);
     if (conform_one_in(s->conform, 10)) {
         struct note note = {.kind = NOTE_RESET};
@@ -209,10 +218,12 @@ static void live_cut(struct story *s, struct storage_part *p)
 static void live_blob(struct story *s, struct storage_part *p)
 {
     struct note note = {.kind = NOTE_BLOB};
+
     note.byte = conform_below(s->conform, 256);
     note.len = conform_below(s->conform, 20000);
     uint8_t *data = malloc(note.len + 1u);
     CONFORM_CHECK(data != NULL);
+
     memset(data, (int)note.byte, note.len);
     report(s, note);
     CONFORM_STATUS(storage_blob_put(p, "leader-epoch-checkpoint", data, note.len), STI_OK);
@@ -224,6 +235,7 @@ static void live_blob(struct story *s, struct storage_part *p)
 static struct storage_part *live_remove(struct story *s, struct storage_part *p)
 {
     struct note note = {.kind = NOTE_REMOVE};
+
     storage_closed(p);
     report(s, note);
     CONFORM_STATUS(storage_remove_id(&s->fixture, "t", 0, s->topic_id), STI_OK);
@@ -253,15 +265,19 @@ static void live(void *arg, int fd)
 {
     struct story *s = arg;
     struct storage_part *p;
+
     s->fd = fd;
     s->conform->random = s->seed;
+
     if (s->power) {
         conform_power_watch(s->conform, s->calls);
     }
+
     storage_start(&s->fixture, s->conform);
     s->fixture.settings.segment_bytes = INT64_C(4096) << conform_below(s->conform, 6);
     s->fixture.settings.flush_policy = (int32_t)conform_below(s->conform, 3);
     s->fixture.settings.flush_interval_ms = 5;
+
     if (!s->exists) {
         report(s, (struct note){.kind = NOTE_CREATE});
         CONFORM_STATUS(storage_open_id(&s->fixture, "t", 0, s->topic_id, STI_STORAGE_CREATE, &p),
@@ -270,8 +286,10 @@ static void live(void *arg, int fd)
     } else {
         CONFORM_STATUS(storage_open_id(&s->fixture, "t", 0, s->topic_id, 0, &p), STI_OK);
     }
+
     report(s, (struct note){.kind = NOTE_READY, .done = true});
     (void)listen(s, p);
+
     for (int i = 0; i < OPS_MAX; i++) {
         uint32_t dice = conform_below(s->conform, 100);
         if (dice < 70) {
@@ -291,10 +309,12 @@ static void live(void *arg, int fd)
         } else {
             p = live_remove(s, p);
         }
+
         if (s->power) {
             claim(p, storage_state(p).synced_end);
         }
     }
+
     if (s->power) {
         conform_power_cut();
     }
@@ -311,6 +331,7 @@ static void keep_old(struct story *s, int64_t offset)
         s->old.end = s->m.batches[i].base;
         storage_model_add(&s->old, &s->m.batches[i]);
     }
+
     s->old.log_start = s->m.log_start;
     s->loose = true;
     s->loose_at = offset;
@@ -341,11 +362,13 @@ static void note_done(struct story *s, const struct note *note)
             take_rewritten(s);
         }
         break;
+
     case NOTE_APPEND:
         for (uint32_t i = 0; i < s->batch_count; i++) {
             storage_model_add(&s->m, &s->batches[i]);
         }
         break;
+
     case NOTE_TRUNCATE:
         if (s->power) {
             keep_old(s, note->offset);
@@ -353,33 +376,41 @@ static void note_done(struct story *s, const struct note *note)
         storage_model_truncate(&s->m, note->offset);
         s->synced = MIN(note->offset, s->synced);
         break;
+
     case NOTE_SYNC:
         s->synced = MAX(note->offset, s->synced);
         s->loose = false;
         break;
+
     case NOTE_TRIM:
         s->m.log_start = note->offset;
         break;
+
     case NOTE_RESET:
         storage_model_reset(&s->m, note->offset);
         s->synced = note->offset;
         break;
+
     case NOTE_BLOB:
         s->blob_there = true;
         s->blob_byte = note->byte;
         s->blob_len = note->len;
         break;
+
     case NOTE_REMOVE:
         storage_model_fini(&s->m);
         s->exists = s->blob_there = s->loose = false;
         s->synced = 0;
         break;
+
     case NOTE_CREATE:
         s->exists = true;
         break;
+
     default:
         break;
     }
+
     s->under_way = (struct note){.kind = NOTE_READY};
     s->batch_count = 0;
 }
@@ -409,14 +440,17 @@ static unsigned read_notes(struct story *s, int fd, unsigned most)
         struct pollfd poll_fd = {.fd = fd, .events = POLLIN};
         CONFORM_EXPECT(poll(&poll_fd, 1, 30000) == 1,
                        "the process to be killed does nothing for 30 s");
+
         ssize_t n = read(fd, &note, sizeof note);
         if (n == 0) {
             break;
         }
+
         CONFORM_CHECK(n == (ssize_t)sizeof note);
         take_note(s, &note);
         count++;
     }
+
     return count;
 }
 
@@ -438,16 +472,20 @@ static void check_recovered(struct storage_part *p, const struct sti_batch_heade
     const struct story *s = p->user;
     size_t i = storage_model_find(&s->m, header->base_offset);
     const struct storage_batch *b = NULL;
+
     if (i < s->m.count) {
         b = &s->m.batches[i];
     }
+
     for (uint32_t k = 0; b == NULL && k < s->batch_count; k++) {
         b = s->batches[k].base == header->base_offset ? &s->batches[k] : NULL;
     }
+
     i = storage_model_find(&s->old, header->base_offset);
     if (s->loose && i < s->old.count && s->old.batches[i].epoch == header->leader_epoch) {
         b = &s->old.batches[i];
     }
+
     /* An interrupted truncation may or may not have taken effect, so either batch is valid. */
     CONFORM_EXPECT(
         b != NULL && b->base == header->base_offset && b->len == header->total_len &&
@@ -467,24 +505,29 @@ static void settle_loss(struct story *s, const struct sti_storage_state *state)
         s->old = *m;
         *m = undone;
     }
+
     s->loose = false;
     if (n->kind == NOTE_TRUNCATE && n->offset < synced) {
         synced = n->offset;
     }
+
     CONFORM_EXPECT(end >= synced,
                    "the log ends at %" PRId64
                    " after a loss of power; the engine had said that it is "
                    "synced up to %" PRId64,
                    end, synced);
+
     /* A trim beyond the synced end may stop at the end of the surviving log. */
     if (n->kind == NOTE_TRIM && n->offset > end && state->log_start == end) {
         m->log_start = end;
     }
+
     m->log_start = MIN(m->log_start, end);
     size_t i = storage_model_find(m, end);
     CONFORM_EXPECT(
         end <= m->end && (i == m->count || m->batches[i].base == end || end == m->log_start),
         "the log ends at %" PRId64 " after a loss of power, where no batch has ended", end);
+
     storage_model_truncate(m, end);
 }
 
@@ -508,25 +551,31 @@ static void settle_ends(struct story *s, const struct sti_storage_state *state)
         s->synced = n->offset;
     } else if (n->kind == NOTE_RESET) { /* an interrupted reset leaves a prefix, possibly empty */
         size_t i = storage_model_find(m, state->written_end);
+
         /* An earlier trim beyond the synced end may stop at the end of the surviving log. */
         if (s->power && state->written_end >= s->synced && state->written_end < m->log_start) {
             m->log_start = state->written_end;
         }
+
         CONFORM_CHECK(state->written_end <= m->end && state->log_start == m->log_start);
         CONFORM_CHECK(i == m->count || m->batches[i].base == state->written_end ||
                       state->written_end == m->log_start);
+
         storage_model_truncate(m, state->written_end);
         s->synced = 0;
     } else if (n->kind == NOTE_TRIM && state->log_start == n->offset) {
         m->log_start = n->offset;
     }
+
     if (s->power) {
         settle_loss(s, state);
     }
+
     CONFORM_EXPECT(state->written_end >= m->end,
                    "the log ends at %" PRId64 " after a crash; everything below %" PRId64
                    " had been appended",
                    state->written_end, m->end);
+
     CONFORM_EQ(state->written_end, m->end);
     CONFORM_EQ(state->log_start, m->log_start);
     CONFORM_EQ(state->flags, 0);
@@ -538,10 +587,12 @@ static void check_blob(struct story *s, struct storage_part *p)
     size_t len;
     int rc = storage_blob_get(p, "leader-epoch-checkpoint", (void **)&data, &len);
     bool fresh = s->under_way.kind == NOTE_BLOB;
+
     if (rc == STI_E_NOT_FOUND) {
         CONFORM_EXPECT(!s->blob_there, "a blob that had been put is gone after %s", end_of(s));
         return;
     }
+
     CONFORM_STATUS(rc, STI_OK);
     bool is_old = s->blob_there && len == s->blob_len;
     bool is_new = fresh && len == s->under_way.len;
@@ -549,12 +600,15 @@ static void check_blob(struct story *s, struct storage_part *p)
         is_old = is_old && data[i] == s->blob_byte;
         is_new = is_new && data[i] == s->under_way.byte;
     }
+
     CONFORM_EXPECT(is_old || is_new, "a blob of %zu bytes is there after %s that nobody has put",
                    len, end_of(s));
+
     if (is_new) {
         s->blob_byte = s->under_way.byte;
         s->blob_len = s->under_way.len;
     }
+
     s->blob_there = true;
     free(data);
 }
@@ -564,6 +618,7 @@ static struct storage_part *open_after(struct story *s)
 {
     struct storage_part *p = NULL;
     bool creating = s->under_way.kind == NOTE_CREATE, removing = s->under_way.kind == NOTE_REMOVE;
+
     int rc = storage_open_hooked(&s->fixture, "t", s->topic_id, 0, check_recovered, s, &p);
     if (rc == STI_E_NOT_FOUND && (creating || removing || !s->exists)) {
         s->topic_id = (uint8_t)(s->topic_id + (removing ? 1 : 0));
@@ -579,6 +634,7 @@ static struct storage_part *open_after(struct story *s)
         CONFORM_EXPECT(s->exists || creating, "a removed partition is there again after %s",
                        end_of(s));
     }
+
     s->exists = true;
     return p;
 }
@@ -599,8 +655,10 @@ static void settle_replaced(struct story *s, struct storage_part *p)
         if (s->power && p->opened.written_end <= offset) {
             return; /* the range is lost; settle_loss checks that it was not synced */
         }
+
         const struct storage_batch *old = &s->m.batches[storage_model_find(&s->m, offset)];
         CONFORM_EQ(storage_headers(p, offset, offset + 1, see_first, &header), 1);
+
         /* Compare the base offset too: a gap that absorbed earlier batches differs only in that. */
         if (header.base_offset != old->base || header.total_len != old->len ||
             sti_batch_last_offset(&header) != storage_last(old)) {
@@ -622,24 +680,29 @@ static void check_life(struct story *s)
                        s->under_way.kind == NOTE_RESET,
                    "open has cut %" PRIu64 " bytes, though no append was under way",
                    state.truncated_bytes);
+
     storage_model_check(&s->m, p);
     if ((s->conform->caps & STI_STORAGE_BLOBS) != 0) {
         check_blob(s, p);
     }
+
     s->under_way = (struct note){.kind = NOTE_READY};
     s->batch_count = 0;
+
     /* Appends must work again, and must survive a clean close. */
     s->epoch = storage_model_epoch(&s->m) + 1;
     struct storage_batch b = {
         .base = s->m.end, .records = 2, .len = 300, .timestamp = 5000, .epoch = s->epoch};
     CONFORM_STATUS(storage_append(p, &b, 1, NULL), STI_OK);
     storage_model_add(&s->m, &b);
+
     if (conform_one_in(s->conform, 3)) {
         storage_closed(p);
         p = NULL;
         CONFORM_STATUS(storage_open_id(&s->fixture, "t", 0, s->topic_id, 0, &p), STI_OK);
         storage_model_check(&s->m, p);
     }
+
     storage_closed(p);
     storage_stop(&s->fixture);
     s->synced = s->m.end;
@@ -650,9 +713,11 @@ void storage_case_crash(struct conform *conform)
     struct story s = {.conform = conform, .topic_id = 1};
     for (uint32_t life = 0; life < LIVES * conform->rounds; life++) {
         int fd;
+
         /* One child in four is killed early, so that the kill may hit its recovery. */
         unsigned most = conform_one_in(conform, 4) ? 0 : 1 + conform_below(conform, 600);
         uint32_t after_us = conform_below(conform, most == 0 ? 30000 : 3000);
+
         conform_step("life %u", life);
         s.seed = ((uint64_t)conform_below(conform, UINT32_MAX) << 32) +
                  conform_below(conform, UINT32_MAX);
@@ -664,6 +729,7 @@ void storage_case_crash(struct conform *conform)
         (void)close(fd);
         check_life(&s);
     }
+
     storage_model_fini(&s.m);
 }
 
@@ -675,12 +741,15 @@ static void live_recovery(void *arg, int fd)
     struct story *s = arg;
     struct storage_part *p;
     (void)fd;
+
     conform_power_watch(s->conform, s->calls);
     storage_start(&s->fixture, s->conform);
+
     /* An engine may also recover at its start, for partitions that nobody opens. */
     if (s->calls % 3 != 0 && storage_open_id(&s->fixture, "t", 0, s->topic_id, 0, &p) == STI_OK) {
         storage_closed(p);
     }
+
     storage_stop(&s->fixture);
     conform_power_cut();
 }
@@ -690,6 +759,7 @@ static void live_recovery(void *arg, int fd)
 static void lose_power(struct story *s, void (*run)(void *arg, int fd), uint32_t calls)
 {
     int fd;
+
     s->calls = 1 + conform_below(s->conform, calls);
     s->seed = ((uint64_t)conform_below(s->conform, UINT32_MAX) << 32) +
               conform_below(s->conform, UINT32_MAX);
@@ -703,6 +773,7 @@ static void lose_power(struct story *s, void (*run)(void *arg, int fd), uint32_t
 void storage_case_power_loss(struct conform *conform)
 {
     struct story s = {.conform = conform, .topic_id = 1, .power = true};
+
     conform_power_begin(conform);
     for (uint32_t life = 0; life < LOSSES * conform->rounds; life++) {
         conform_step("life %u", life);
@@ -712,6 +783,7 @@ void storage_case_power_loss(struct conform *conform)
         }
         check_life(&s);
     }
+
     conform_power_end();
     storage_model_fini(&s.old);
     storage_model_fini(&s.m);

@@ -30,6 +30,7 @@ static void fill(struct conform *conform, struct storage_part *p, struct storage
                                       storage_len_fit(records, 150 + conform_below(conform, most)),
                                   .timestamp = 1000 + m->end * 3,
                                   .epoch = 1};
+
         CONFORM_STATUS(storage_append(p, &b, 1, NULL), STI_OK);
         storage_model_add(m, &b);
     }
@@ -38,6 +39,7 @@ static void fill(struct conform *conform, struct storage_part *p, struct storage
 static rlim_t set_limit(int resource, rlim_t value)
 {
     struct rlimit limit;
+
     CONFORM_CHECK(getrlimit((__rlimit_resource_t)resource, &limit) == 0);
     rlim_t before = limit.rlim_cur;
     limit.rlim_cur = MIN(value, limit.rlim_max);
@@ -69,14 +71,17 @@ static int append_until_refused(struct conform *conform, struct storage_part *p,
                                                 .epoch = 1};
             next++;
         }
+
         int rc = storage_append(p, batches, 3, NULL);
         if (rc != STI_OK) {
             return rc;
         }
+
         for (uint32_t k = 0; k < 3; k++) {
             storage_model_add(m, &batches[k]);
         }
     }
+
     conform_skip("appends are not refused when files may not grow");
 }
 
@@ -89,6 +94,7 @@ static void check_refused(struct storage_part *p, const struct storage_model *m,
     CONFORM_EQ(poisoned, rc == STI_E_IO);
     CONFORM_EQ(atomic_load(&p->failed_count) > 0, poisoned);
     storage_model_check(m, p);
+
     if (poisoned) {
         struct storage_batch b = {.base = m->end, .records = 1, .len = 100};
         CONFORM_STATUS(storage_append(p, &b, 1, NULL), STI_E_POISONED);
@@ -99,23 +105,28 @@ void storage_case_file_limit(struct conform *conform)
 {
     struct fixture fixture;
     struct storage_model m = {0}, n = {0};
+
     (void)signal(SIGXFSZ, SIG_IGN);
     storage_start(&fixture, conform);
     fixture.settings.segment_bytes = 2 << 20;
     struct storage_part *p = storage_created(&fixture, "t"),
                         *other = storage_created(&fixture, "u");
     fill(conform, other, &n, 20, 2000);
+
     for (uint32_t round = 0; round < 4 * conform->rounds; round++) {
         fill(conform, p, &m, 10, 2000);
         uint64_t segment = storage_state(p).bytes;
         rlim_t before = set_limit(RLIMIT_FSIZE, segment + 20000 + conform_below(conform, 40000));
         int rc = append_until_refused(conform, p, &m);
         check_refused(p, &m, rc);
+
         storage_model_check(&n, other);
         (void)set_limit(RLIMIT_FSIZE, before);
+
         if (rc == STI_E_IO) {
             p = heal(&fixture, p, "t");
         }
+
         storage_model_check(&m, p);
         fill(conform, p, &m, 10, 2000);
         CONFORM_STATUS(storage_sync(p, NULL), STI_OK);
@@ -124,6 +135,7 @@ void storage_case_file_limit(struct conform *conform)
         storage_model_check(&m, p);
         CONFORM_EQ(atomic_load(&other->failed_count), 0);
     }
+
     fill(conform, other, &n, 20, 2000);
     storage_model_check(&n, other);
     storage_closed(p);
@@ -142,13 +154,16 @@ void storage_case_file_limit_others(struct conform *conform)
     size_t len;
     static uint8_t big[20000];
     bool blobs = (conform->caps & STI_STORAGE_BLOBS) != 0;
+
     (void)signal(SIGXFSZ, SIG_IGN);
     storage_start(&fixture, conform);
     struct storage_part *p = storage_created(&fixture, "t");
     fill(conform, p, &m, 60, 2000);
+
     if (blobs) {
         CONFORM_STATUS(storage_blob_put(p, "kept", "old", 3), STI_OK);
     }
+
     rlim_t before = set_limit(RLIMIT_FSIZE, 1000);
     if (blobs) {
         int rc = storage_blob_put(p, "kept", big, sizeof big);
@@ -158,16 +173,19 @@ void storage_case_file_limit_others(struct conform *conform)
                        "a blob that could not be replaced has lost its old bytes");
         free(data);
     }
+
     int64_t cut = m.batches[m.count - 3].base;
     int rc = storage_truncate(p, cut);
     CONFORM_CHECK(rc == STI_OK || rc == STI_E_IO || rc == STI_E_DISK_FULL ||
                   rc == STI_E_RESOURCE_EXHAUSTED);
+
     if (rc == STI_OK) {
         storage_model_truncate(&m, cut);
     }
     if ((storage_state(p).flags & STI_STORAGE_STATE_POISONED) == 0) {
         storage_model_check(&m, p);
     }
+
     (void)set_limit(RLIMIT_FSIZE, before);
     if ((storage_state(p).flags & STI_STORAGE_STATE_POISONED) != 0) {
         /* A failed truncation may still have taken effect after the reopen. */
@@ -176,11 +194,14 @@ void storage_case_file_limit_others(struct conform *conform)
             storage_model_truncate(&m, cut);
         }
     }
+
     storage_model_check(&m, p);
     fill(conform, p, &m, 20, 2000);
+
     if (blobs) {
         CONFORM_STATUS(storage_blob_put(p, "kept", big, sizeof big), STI_OK);
     }
+
     p = heal(&fixture, p, "t");
     storage_model_check(&m, p);
     storage_closed(p);
@@ -197,10 +218,12 @@ static unsigned take_fds(int *fds, unsigned left)
 {
     unsigned count = 0;
     int fd = open("/dev/null", O_RDONLY | O_CLOEXEC);
+
     (void)set_limit(RLIMIT_NOFILE, (rlim_t)fd + 256);
     for (; fd >= 0 && count < PLUGS; fd = fcntl(fds[0], F_DUPFD_CLOEXEC, 0)) {
         fds[count++] = fd;
     }
+
     CONFORM_CHECK(count > left);
     for (; left > 0; left--) {
         (void)close(fds[--count]);
@@ -220,12 +243,15 @@ static bool try_all(struct storage_part *p, struct storage_model *m, struct stor
 {
     bool refused = false;
     int rc = storage_read(p, m->log_start, m->end, 1 << 20, STI_READ_MEMORY, read);
+
     CONFORM_EXPECT(rc == STI_OK || rc == STI_E_RESOURCE_EXHAUSTED,
                    "a read without descriptors left ended with %s: %s", sti_status_name(rc),
                    read->err.msg);
+
     if (rc == STI_OK) {
         storage_model_check_bytes(m, read, m->log_start, m->end, 1 << 20);
     }
+
     refused = refused || rc != STI_OK;
     struct storage_batch b = {
         .base = m->end, .records = 1, .len = 5000, .timestamp = 9, .epoch = 1};
@@ -234,9 +260,11 @@ static bool try_all(struct storage_part *p, struct storage_model *m, struct stor
     CONFORM_EXPECT(rc == STI_OK || rc == STI_E_RESOURCE_EXHAUSTED,
                    "an append without descriptors left ended with %s: %s", sti_status_name(rc),
                    response.err.msg);
+
     if (rc == STI_OK) {
         storage_model_add(m, &b);
     }
+
     CONFORM_EQ(storage_state(p).written_end, m->end);
     CONFORM_EQ(storage_state(p).flags, 0);
     return refused || rc != STI_OK;
@@ -253,6 +281,7 @@ void storage_case_descriptor_limit(struct conform *conform)
     unsigned refused = 0;
     storage_start(&fixture, conform);
     memset(models, 0, sizeof models);
+
     for (int i = 0; i < COUNT; i++) {
         CONFORM_STATUS(storage_open_id(&fixture, "many", i, 1, STI_STORAGE_CREATE, &parts[i]),
                        STI_OK);
@@ -261,23 +290,29 @@ void storage_case_descriptor_limit(struct conform *conform)
             storage_closed(parts[i]);
         }
     }
+
     for (int i = 0; i < COUNT && storage_durable(&fixture); i++) {
         CONFORM_STATUS(storage_open_id(&fixture, "many", i, 1, 0, &parts[i]), STI_OK);
     }
+
     storage_settle(&fixture);
     unsigned taken = take_fds(plugs, conform_below(conform, 8));
+
     for (int i = 0; i < COUNT; i++) {
         refused += try_all(parts[i], &models[i], &reads[i]) ? 1 : 0;
     }
+
     struct storage_part *fresh;
     int rc = storage_open_id(&fixture, "many", COUNT, 1, STI_STORAGE_CREATE, &fresh);
     CONFORM_EXPECT(rc == STI_OK || rc == STI_E_RESOURCE_EXHAUSTED,
                    "an open without descriptors left ended with %s", sti_status_name(rc));
+
     free_fds(plugs, taken);
     if (rc != STI_OK) {
         CONFORM_STATUS(storage_open_id(&fixture, "many", COUNT, 1, STI_STORAGE_CREATE, &fresh),
                        STI_OK);
     }
+
     storage_closed(fresh);
     for (int i = 0; i < COUNT; i++) {
         storage_release(&reads[i]);
@@ -288,6 +323,7 @@ void storage_case_descriptor_limit(struct conform *conform)
         storage_closed(parts[i]);
         storage_model_fini(&models[i]);
     }
+
     storage_stop(&fixture);
     CONFORM_EXPECT(refused > 0 || (conform->caps & STI_STORAGE_FILES) == 0,
                    "%d partitions were read from files without descriptors", COUNT);
@@ -311,19 +347,24 @@ static void scan(struct tree *tree, const char *root, const char *below)
 {
     char path[4096];
     struct dirent *entry;
+
     join(path, sizeof path, root, below);
     DIR *dir = opendir(path);
     CONFORM_EXPECT(dir != NULL, "%s: %s", path, strerror(errno));
+
     while ((entry = readdir(dir)) != NULL) {
         char name[256];
         struct stat st;
+
         if (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0) {
             continue;
         }
+
         CONFORM_CHECK(snprintf(name, sizeof name, "%s%s%s", below, below[0] == '\0' ? "" : "/",
                                entry->d_name) < (int)sizeof name);
         join(path, sizeof path, root, name);
         CONFORM_CHECK(lstat(path, &st) == 0);
+
         if (S_ISDIR(st.st_mode)) {
             scan(tree, root, name);
         } else if (S_ISREG(st.st_mode) && st.st_size > 0 && tree->count < 256) {
@@ -331,6 +372,7 @@ static void scan(struct tree *tree, const char *root, const char *below)
             tree->sizes[tree->count++] = (uint64_t)st.st_size;
         }
     }
+
     (void)closedir(dir);
 }
 
@@ -340,10 +382,12 @@ static void copy_file(const char *from, const char *to)
     int in = open(from, O_RDONLY | O_CLOEXEC);
     int out = open(to, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0640);
     ssize_t n;
+
     CONFORM_EXPECT(in >= 0 && out >= 0, "copy %s to %s: %s", from, to, strerror(errno));
     while ((n = read(in, buf, sizeof buf)) > 0) {
         CONFORM_CHECK(write(out, buf, (size_t)n) == n);
     }
+
     CONFORM_CHECK(n == 0);
     (void)close(in);
     (void)close(out);
@@ -355,14 +399,17 @@ static void copy_tree(const char *from, const char *to)
     char a[4096], b[4096];
     struct dirent *entry;
     struct stat st;
+
     conform_remove_dir(to);
     CONFORM_CHECK(mkdir(to, 0750) == 0);
     DIR *dir = opendir(from);
     CONFORM_CHECK(dir != NULL);
+
     while ((entry = readdir(dir)) != NULL) {
         join(a, sizeof a, from, entry->d_name);
         join(b, sizeof b, to, entry->d_name);
         CONFORM_CHECK(lstat(a, &st) == 0);
+
         if (S_ISREG(st.st_mode)) {
             copy_file(a, b);
         } else if (S_ISDIR(st.st_mode) && strcmp(entry->d_name, ".") != 0 &&
@@ -370,6 +417,7 @@ static void copy_tree(const char *from, const char *to)
             copy_tree(a, b);
         }
     }
+
     (void)closedir(dir);
 }
 
@@ -386,6 +434,7 @@ static bool check_corrupt(const struct storage_model *m, struct storage_part *p,
         struct sti_batch_header header;
         int64_t offset = MAX(b->base, start);
         size_t len;
+
         conform_step("%s: read at %" PRId64, what, offset);
         int rc = storage_read(p, offset, storage_last(b) + 1, 1, STI_READ_MEMORY, &read);
         if (rc != STI_OK) {
@@ -394,9 +443,11 @@ static bool check_corrupt(const struct storage_model *m, struct storage_part *p,
             sound = false;
             continue;
         }
+
         uint8_t *got = storage_bytes(&read, &len), *want = malloc(b->len);
         CONFORM_CHECK(want != NULL);
         storage_encode(b, want);
+
         bool seems = sti_batch_header_decode(got, len, &header, NULL) == STI_OK &&
                      header.total_len <= len && header.base_offset == b->base &&
                      sti_crc32c(0, got + 21, (size_t)header.total_len - 21) == header.crc;
@@ -406,11 +457,13 @@ static bool check_corrupt(const struct storage_model *m, struct storage_part *p,
                            "a read at %" PRId64 " returned wrong bytes under a sound checksum",
                            offset);
         }
+
         sound = sound && seems;
         free(got);
         free(want);
         storage_release(&read);
     }
+
     return sound;
 }
 
@@ -422,18 +475,22 @@ static void damage(struct conform *conform, const char *root, const struct tree 
     unsigned i = conform_below(conform, tree->count);
     char path[4096];
     uint64_t pos = conform_below(conform, (uint32_t)tree->sizes[i]);
+
     join(path, sizeof path, root, tree->paths[i]);
     int fd = open(path, O_RDWR | O_CLOEXEC);
     CONFORM_EXPECT(fd >= 0, "%s: %s", path, strerror(errno));
+
     switch (flips_only ? 2 : conform_below(conform, 5)) {
     case 0:
         (void)snprintf(what, what_len, "%s cut to %" PRIu64 " bytes", tree->paths[i], pos);
         CONFORM_CHECK(ftruncate(fd, (off_t)pos) == 0);
         break;
+
     case 1:
         (void)snprintf(what, what_len, "%s deleted", tree->paths[i]);
         CONFORM_CHECK(unlink(path) == 0);
         break;
+
     default: {
         uint8_t byte, flip = (uint8_t)(1u << conform_below(conform, 8));
         CONFORM_CHECK(pread(fd, &byte, 1, (off_t)pos) == 1);
@@ -443,6 +500,7 @@ static void damage(struct conform *conform, const char *root, const struct tree 
                        flip, pos);
     }
     }
+
     (void)close(fd);
 }
 
@@ -450,6 +508,7 @@ static void damage(struct conform *conform, const char *root, const struct tree 
 static void check_times(const struct storage_model *m, struct storage_part *p, const char *what)
 {
     int64_t offset, found;
+
     for (size_t i = storage_model_find(m, m->log_start); i < m->count; i += 7) {
         int64_t timestamp = m->batches[i].timestamp;
         CONFORM_STATUS(storage_time(p, timestamp, &offset, &found), STI_OK);
@@ -473,13 +532,16 @@ static void check_partition(struct fixture *fixture, const char *topic,
         CONFORM_EXPECT(rc == STI_E_ALREADY_EXISTS, "%s: a partition can be made over the old one",
                        what);
     }
+
     if (rc != STI_OK && rc != STI_E_DATA_LOSS) {
         return;
     }
+
     CONFORM_EXPECT(rc == STI_E_DATA_LOSS || p->opened.written_end == m->end ||
                        p->opened.truncated_bytes > 0,
                    "%s: the log ends at %" PRId64 " instead of %" PRId64 ", and nothing is said",
                    what, p->opened.written_end, m->end);
+
     bool sound = check_corrupt(m, p, what) && p->opened.written_end == m->end;
     if (sound && rc == STI_OK && p->opened.log_start == m->log_start) {
         check_times(m, p, what);
@@ -488,6 +550,7 @@ static void check_partition(struct fixture *fixture, const char *topic,
         CONFORM_STATUS(storage_append_like(p, p->opened.written_end, 1, 100, 1, 1, INT32_MAX - 1),
                        STI_E_POISONED);
     }
+
     (void)storage_close(p);
 }
 
@@ -502,6 +565,7 @@ static void check_after_corruption(struct fixture *fixture, const struct storage
     } else if (storage_try_start(fixture, fixture->conform) != STI_OK) {
         return;
     }
+
     check_partition(fixture, "t", m, what);
     if (shared) {
         check_partition(fixture, "u", n, what);
@@ -510,6 +574,7 @@ static void check_after_corruption(struct fixture *fixture, const struct storage
         storage_model_check(n, other);
         storage_closed(other);
     }
+
     storage_stop(fixture);
 }
 
@@ -519,6 +584,7 @@ void storage_case_damage(struct conform *conform)
     struct storage_model m = {0}, n = {0};
     static struct tree tree;
     char kept[4096], folder[4096], what[600];
+
     storage_start(&fixture, conform);
     fixture.settings.segment_bytes = 8192;
     struct storage_part *p = storage_created(&fixture, "t"),
@@ -530,22 +596,27 @@ void storage_case_damage(struct conform *conform)
     storage_closed(p);
     storage_closed(other);
     storage_stop(&fixture);
+
     struct stat st;
     join(folder, sizeof folder, conform->instance_dir, "t-0");
     bool shared = stat(folder, &st) != 0 || !S_ISDIR(st.st_mode);
+
     if (stat(conform->instance_dir, &st) == 0) {
         scan(&tree, conform->instance_dir, shared ? "" : "t-0");
     }
     if (tree.count == 0) {
         conform_skip("the plugin keeps no files in its folder, so nothing can be damaged");
     }
+
     join(kept, sizeof kept, conform->dir, "kept");
     copy_tree(conform->instance_dir, kept);
+
     for (uint32_t round = 0; round < 40 * conform->rounds; round++) {
         damage(conform, conform->instance_dir, &tree, shared, what, sizeof what);
         check_after_corruption(&fixture, &m, &n, shared, what);
         copy_tree(kept, conform->instance_dir);
     }
+
     storage_model_fini(&m);
     storage_model_fini(&n);
 }

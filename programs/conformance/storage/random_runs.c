@@ -51,6 +51,7 @@ static void check_and_release(struct held *h)
         uint8_t *now = storage_bytes(&h->read, &len);
         CONFORM_EXPECT(len == h->len && memcmp(now, h->bytes, len) == 0,
                        "bytes of a slice have changed while it was held");
+
         free(now);
         free(h->bytes);
         h->bytes = NULL;
@@ -73,6 +74,7 @@ static void randomize_settings(struct world *w)
 {
     static const int64_t segment_bytes[] = {2000, 4096, 16384, 65536, 1 << 20};
     struct conform *conform = w->conform;
+
     w->fixture.settings.segment_bytes = segment_bytes[conform_below(conform, 5)];
     w->fixture.settings.index_interval_bytes = 1 << (4 + conform_below(conform, 10));
     w->fixture.settings.flush_policy =
@@ -87,6 +89,7 @@ static void step_append(struct world *w, struct member *v)
     uint32_t count = conform_one_in(conform, 10) ? 1 + conform_below(conform, 40)
                                                  : 1 + conform_below(conform, 6);
     int64_t next = v->m.end;
+
     v->epoch += conform_one_in(conform, 10) ? 1 : 0;
     for (uint32_t i = 0; i < count; i++) {
         uint32_t records = 1 + conform_below(conform, 5), least = storage_len_min(records);
@@ -97,13 +100,16 @@ static void step_append(struct world *w, struct member *v)
             .len = storage_len_fit(records, least + conform_below(conform, more)),
             .timestamp = 1000 + next + conform_below(conform, 50),
             .epoch = v->epoch};
+
         if (conform_one_in(conform, 20)) {
             batches[i] = storage_gap(next, records = 1 + conform_below(conform, 300), v->epoch);
         }
         next += records;
     }
+
     conform_step("append of %u batches at %" PRId64 " to %s", count, v->m.end, v->topic);
     CONFORM_STATUS(storage_append(v->p, batches, count, NULL), STI_OK);
+
     for (uint32_t i = 0; i < count; i++) {
         storage_model_add(&v->m, &batches[i]);
     }
@@ -121,15 +127,19 @@ static void step_read(struct world *w, struct member *v)
     uint64_t max_bytes = 1 + conform_below(conform, conform_one_in(conform, 2) ? 2000 : 100000);
     uint32_t flags = conform_one_in(conform, 2) ? STI_READ_MEMORY : 0u;
     uint32_t slices = conform_one_in(conform, 4) ? 1 + conform_below(conform, 3) : STORAGE_SLICES;
+
     flags |= conform_one_in(conform, 3) ? STI_READ_NO_WAIT : 0u;
     conform_step("read of %s at %" PRId64 " below %" PRId64 ", %" PRIu64 " bytes, flags %u",
                  v->topic, offset, end, max_bytes, flags);
+
     int rc = storage_read_max(v->p, offset, end, max_bytes, flags, slices, &read);
     if (rc == STI_E_WOULD_BLOCK && (flags & STI_READ_NO_WAIT) != 0) {
         return;
     }
+
     CONFORM_STATUS(rc, STI_OK);
     storage_model_check_bytes(m, &read, offset, end, max_bytes);
+
     if (conform_one_in(conform, 4) && read.op.slice_count > 0) {
         hold(w, &read);
     } else {
@@ -151,11 +161,14 @@ static void step_time(struct world *w, struct member *v)
     const struct storage_model *m = &v->m;
     int64_t timestamp = 900 + conform_below(w->conform, (uint32_t)(m->end + 200)), offset, found;
     size_t i = storage_model_find(m, m->log_start);
+
     conform_step("offset_for_time(%" PRId64 ") of %s", timestamp, v->topic);
     int rc = storage_time(v->p, timestamp, &offset, &found);
+
     while (i < m->count && m->batches[i].timestamp < timestamp) {
         i++;
     }
+
     CONFORM_STATUS(rc, i == m->count ? STI_E_NOT_FOUND : STI_OK);
     if (i < m->count) {
         CONFORM_EQ(offset, m->batches[i].base < m->log_start ? m->log_start : m->batches[i].base);
@@ -169,12 +182,14 @@ static void step_trim(struct world *w, struct member *v)
     int64_t all = m->end - m->log_start, end, newest;
     uint64_t bytes;
     int64_t start = m->log_start + conform_below(w->conform, (uint32_t)(all + 1));
+
     if (conform_one_in(w->conform, 3) &&
         storage_segment(v->p, 0, &end, &bytes, &newest) == STI_OK) {
         start = end; /* trim to a segment boundary, as retention does */
     } else if (!conform_one_in(w->conform, 10)) {
         start = m->log_start + (start - m->log_start) / 8;
     }
+
     conform_step("trim of %s to %" PRId64, v->topic, start);
     CONFORM_STATUS(storage_trim(v->p, start), STI_OK);
     m->log_start = MAX(start, m->log_start);
@@ -191,9 +206,11 @@ static void step_truncate(struct world *w, struct member *v)
                        ? first + conform_below(w->conform, (uint32_t)left)
                        : m->count - 1 - conform_below(w->conform, (uint32_t)left) / 6;
         int64_t offset = m->batches[i].base;
+
         if (m->batches[i].records > 1) {
             CONFORM_STATUS(storage_truncate(v->p, offset + 1), STI_E_INVALID_ARGUMENT);
         }
+
         conform_step("truncate of %s to %" PRId64, v->topic, offset);
         CONFORM_STATUS(storage_truncate(v->p, offset), STI_OK);
         storage_model_truncate(m, offset);
@@ -236,6 +253,7 @@ static void step_blob(struct world *w, struct member *v)
     unsigned i = conform_below(w->conform, BLOB_NAMES);
     uint8_t *data;
     size_t len;
+
     conform_step("blob %s of %s", blob_names[i], v->topic);
     if (conform_one_in(w->conform, 2)) {
         v->blobs[i].there = true;
@@ -243,13 +261,16 @@ static void step_blob(struct world *w, struct member *v)
         v->blobs[i].len = conform_below(w->conform, conform_one_in(w->conform, 5) ? 100000 : 300);
         data = malloc(v->blobs[i].len + 1);
         CONFORM_CHECK(data != NULL);
+
         memset(data, v->blobs[i].byte, v->blobs[i].len);
         CONFORM_STATUS(storage_blob_put(v->p, blob_names[i], data, v->blobs[i].len), STI_OK);
         free(data);
         return;
     }
+
     int rc = storage_blob_get(v->p, blob_names[i], (void **)&data, &len);
     CONFORM_STATUS(rc, v->blobs[i].there ? STI_OK : STI_E_NOT_FOUND);
+
     if (rc == STI_OK) {
         CONFORM_EQ(len, v->blobs[i].len);
         for (size_t at = 0; at < len; at++) {
@@ -281,6 +302,7 @@ static void reopen_one(struct world *w, struct member *v, uint32_t flags)
 static void step_reopen(struct world *w, struct member *v)
 {
     bool all = conform_one_in(w->conform, 3);
+
     for (unsigned i = 0; i < PARTITIONS; i++) {
         if (all || v == &w->members[i]) {
             conform_step("close of %s", w->members[i].topic);
@@ -288,6 +310,7 @@ static void step_reopen(struct world *w, struct member *v)
             w->members[i].p = NULL;
         }
     }
+
     if (all) {
         for (unsigned i = 0; i < HELD; i++) {
             check_and_release(&w->held[i]);
@@ -295,6 +318,7 @@ static void step_reopen(struct world *w, struct member *v)
         conform_step("restart of the node");
         storage_restart(&w->fixture);
     }
+
     for (unsigned i = 0; i < PARTITIONS; i++) {
         if (w->members[i].p == NULL) {
             reopen_one(w, &w->members[i], 0);
@@ -308,6 +332,7 @@ static void step_reopen(struct world *w, struct member *v)
 static void step_remove(struct world *w, struct member *v)
 {
     struct storage_part *none;
+
     conform_step("remove of %s", v->topic);
     storage_closed(v->p);
     CONFORM_STATUS(storage_remove_id(&w->fixture, v->topic, 0, v->topic_id), STI_OK);
@@ -357,6 +382,7 @@ static void step(struct world *w)
     } else {
         step_remove(w, v);
     }
+
     if (v->p != NULL) {
         struct sti_storage_state state = storage_state(v->p);
         check_state(v, &state);
@@ -367,20 +393,24 @@ static void run(struct conform *conform, bool reopens)
 {
     static struct world world;
     struct world *w = &world;
+
     memset(w, 0, sizeof *w);
     w->conform = conform;
     w->reopens = reopens;
     w->blobs = (conform->caps & STI_STORAGE_BLOBS) != 0;
     storage_start(&w->fixture, conform);
+
     for (unsigned i = 0; i < PARTITIONS; i++) {
         struct member *v = &w->members[i];
         (void)snprintf(v->topic, sizeof v->topic, "r%u", i);
         v->topic_id = 1;
         reopen_one(w, v, STI_STORAGE_CREATE);
     }
+
     for (int i = 0; i < STEPS; i++) {
         step(w);
     }
+
     for (unsigned i = 0; i < PARTITIONS; i++) {
         storage_model_check(&w->members[i].m, w->members[i].p);
         CONFORM_EQ(atomic_load(&w->members[i].p->failed_count), 0);
@@ -389,6 +419,7 @@ static void run(struct conform *conform, bool reopens)
             storage_remove_id(&w->fixture, w->members[i].topic, 0, w->members[i].topic_id), STI_OK);
         storage_model_fini(&w->members[i].m);
     }
+
     for (unsigned i = 0; i < HELD; i++) {
         check_and_release(&w->held[i]);
     }

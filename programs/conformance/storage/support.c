@@ -37,12 +37,15 @@ bool storage_waiter_wait(struct storage_waiter *w)
 {
     struct timespec due;
     int rc = 0;
+
     (void)clock_gettime(CLOCK_MONOTONIC, &due);
     due.tv_sec += storage_response_s;
+
     pthread_mutex_lock(&w->mu);
     while (!w->over && rc == 0) {
         rc = pthread_cond_clockwait(&w->cond, &w->mu, CLOCK_MONOTONIC, &due);
     }
+
     bool over = w->over;
     pthread_mutex_unlock(&w->mu);
     return over;
@@ -67,12 +70,14 @@ void storage_run(struct fixture *fixture, struct sti_strand *strand, void (*fn)(
 {
     const struct sti_host *host = fixture->conform->host;
     struct job job = {.task = {.run = job_run}, .fn = fn, .arg = arg};
+
     storage_waiter_init(&job.w);
     if (strand != NULL) {
         host->strand_post(host->ctx, strand, &job.task);
     } else {
         host->post(host->ctx, &job.task);
     }
+
     CONFORM_EXPECT(storage_waiter_wait(&job.w), "a call did not return within %u s",
                    storage_response_s);
     storage_waiter_fini(&job.w);
@@ -97,6 +102,7 @@ int storage_documented(const char *what, int status, const int *list, size_t cou
             return status;
         }
     }
+
     CONFORM_EXPECT(status == STI_OK || status == STI_E_NO_MEMORY,
                    "%s ended with %s, which storage.h does not name for it", what,
                    sti_status_name(status));
@@ -157,6 +163,7 @@ void storage_stop(struct fixture *fixture)
     storage_settle(fixture);
     conform_stop(fixture->conform);
     storage_calls_end();
+
     while (parts != NULL) {
         struct storage_part *p = parts;
         parts = p->next;
@@ -177,12 +184,15 @@ void storage_restart(struct fixture *fixture)
 static void on_recovered(void *ctx, const struct sti_batch_header *header)
 {
     struct storage_part *p = ctx;
+
     CONFORM_EXPECT(atomic_load(&p->opening), "a `recovered` event came outside of open");
     CONFORM_EXPECT(header->base_offset >= p->recovered_next,
                    "`recovered` events are not in offset order: %" PRId64 " after %" PRId64,
                    header->base_offset, p->recovered_next - 1);
+
     p->recovered_next = sti_batch_last_offset(header) + 1;
     (void)atomic_fetch_add(&p->recovered_count, 1);
+
     if (p->on_recovered != NULL) {
         p->on_recovered(p, header);
     }
@@ -191,11 +201,14 @@ static void on_recovered(void *ctx, const struct sti_batch_header *header)
 static void on_synced(void *ctx, int64_t synced_end)
 {
     struct storage_part *p = ctx;
+
     CONFORM_EXPECT(!atomic_load(&p->closed), "a `synced` event came after close had returned");
     CONFORM_EXPECT(atomic_fetch_add(&p->inside_synced, 1) == 0,
                    "two `synced` events of one partition at a time");
+
     atomic_store(&p->synced, synced_end);
     (void)atomic_fetch_add(&p->synced_count, 1);
+
     if (p->on_synced != NULL) {
         p->on_synced(p, synced_end);
     }
@@ -206,6 +219,7 @@ static void on_syncing(void *ctx, uint32_t flags)
 {
     struct storage_part *p = ctx;
     int step = (flags & STI_SYNCING_BEGINS) != 0 ? 1 : -1;
+
     CONFORM_EXPECT(!atomic_load(&p->closed), "a `syncing` event came after close had returned");
     CONFORM_EXPECT(atomic_fetch_add(&p->syncs[(flags & STI_SYNCING_AWAITED) != 0], step) + step >=
                        0,
@@ -215,11 +229,13 @@ static void on_syncing(void *ctx, uint32_t flags)
 static void on_failed(void *ctx, const struct sti_err *err)
 {
     struct storage_part *p = ctx;
+
     CONFORM_EXPECT(!atomic_load(&p->closed), "a `failed` event came after close had returned");
     CONFORM_EXPECT(atomic_fetch_add(&p->inside_failed, 1) == 0,
                    "two `failed` events of one partition at a time");
     CONFORM_EXPECT(err != NULL && err->code != STI_OK && err->msg[0] != '\0',
                    "a `failed` event does not say by what");
+
     atomic_store(&p->failed_code, err->code);
     (void)atomic_fetch_add(&p->failed_count, 1);
     (void)atomic_fetch_sub(&p->inside_failed, 1);
@@ -228,6 +244,7 @@ static void on_failed(void *ctx, const struct sti_err *err)
 static void on_corruption(void *ctx, const struct sti_err *err)
 {
     struct storage_part *p = ctx;
+
     CONFORM_EXPECT(!atomic_load(&p->closed), "a `damaged` event came after close had returned");
     CONFORM_EXPECT(atomic_fetch_add(&p->inside_corrupt, 1) == 0,
                    "two `damaged` events of one partition at a time");
@@ -235,6 +252,7 @@ static void on_corruption(void *ctx, const struct sti_err *err)
                    "a `damaged` event does not say what is corrupt");
     CONFORM_CHECK(atomic_load(&p->opening) || p->part == NULL ||
                   (storage_state(p).flags & STI_STORAGE_STATE_DAMAGED) != 0);
+
     (void)atomic_fetch_add(&p->corrupt_count, 1);
     (void)atomic_fetch_sub(&p->inside_corrupt, 1);
 }
@@ -268,6 +286,7 @@ static int open_part(struct fixture *fixture, struct storage_part *p, const char
                      int32_t partition, uint8_t topic_id, uint32_t flags, struct storage_part **out)
 {
     struct sti_partition_id id = id_of(topic, partition, topic_id);
+
     p->fixture = fixture;
     p->opened = (struct sti_storage_state){.struct_size = sizeof p->opened};
     p->events = (struct sti_storage_events){.struct_size = sizeof p->events,
@@ -277,6 +296,7 @@ static int open_part(struct fixture *fixture, struct storage_part *p, const char
                                             .damaged = on_corruption,
                                             .syncing = on_syncing};
     atomic_store(&p->opening, true);
+
     struct open_call call = {.fixture = fixture,
                              .args = {.struct_size = sizeof call.args,
                                       .flags = flags,
@@ -289,6 +309,7 @@ static int open_part(struct fixture *fixture, struct storage_part *p, const char
     *out = NULL;
     storage_run(fixture, NULL, open_run, &call);
     atomic_store(&p->opening, false);
+
     int rc = STORAGE_DOCUMENTED("open", storage_agree("open", call.rc, &call.err),
                                 STI_E_ALREADY_EXISTS, STI_E_NOT_FOUND, STI_E_DATA_LOSS, STI_E_IO,
                                 STI_E_DISK_FULL, STI_E_IN_USE, STI_E_RESOURCE_EXHAUSTED,
@@ -298,6 +319,7 @@ static int open_part(struct fixture *fixture, struct storage_part *p, const char
         free(p);
         return rc;
     }
+
     CONFORM_EXPECT(p->part != NULL, "open returned %s without a partition", sti_status_name(rc));
     CONFORM_EQ(rc == STI_E_DATA_LOSS, (p->opened.flags & STI_STORAGE_STATE_DAMAGED) != 0);
     p->open_status = rc;
@@ -340,6 +362,7 @@ int storage_open(struct fixture *fixture, const char *topic, uint32_t flags,
 struct storage_part *storage_created(struct fixture *fixture, const char *topic)
 {
     struct storage_part *p;
+
     CONFORM_STATUS(storage_open(fixture, topic, STI_STORAGE_CREATE, &p), STI_OK);
     CONFORM_CHECK(p != NULL);
     CONFORM_EQ(p->opened.written_end, 0);
@@ -367,6 +390,7 @@ static void close_run(void *arg)
 {
     struct close_call *call = arg;
     struct fixture *fixture = call->p->fixture;
+
     call->rc = fixture->api->close(call->p->part, &call->err);
     atomic_store(&call->p->closed, true);
     CONFORM_EXPECT(atomic_load(&call->p->syncs[0]) == 0 && atomic_load(&call->p->syncs[1]) == 0,
@@ -377,8 +401,10 @@ static void close_run(void *arg)
 int storage_close(struct storage_part *p)
 {
     struct close_call call = {.p = p};
+
     storage_run(p->fixture, &p->strand, close_run, &call);
     p->part = NULL;
+
     pthread_mutex_lock(&parts_mu);
     p->next = parts; /* kept until the node ends */
     parts = p;
@@ -609,6 +635,7 @@ int storage_rewrite(struct storage_part *p, struct storage_model *m, int64_t fro
                     bool copy)
 {
     struct stage_call call = {.p = p, .from = from, .to = to};
+
     storage_run(p->fixture, NULL, stage_run, &call);
     int rc =
         STORAGE_DOCUMENTED("stage", storage_agree("stage", call.rc, &call.err), STI_E_NOT_FOUND,
@@ -616,28 +643,35 @@ int storage_rewrite(struct storage_part *p, struct storage_model *m, int64_t fro
     if (rc != STI_OK) {
         return rc;
     }
+
     CONFORM_CHECK(call.from <= from && call.to > from && call.staged != NULL);
     struct storage_model all = {0};
     storage_model_rewrite(m, call.from, call.to, copy, &all);
     struct storage_part staged = {.fixture = p->fixture, .part = call.staged};
     p->fixture->conform->host->strand_init(p->fixture->conform->host->ctx, &staged.strand);
+
     for (size_t i = storage_model_find(&all, call.from); i < storage_model_find(&all, call.to);
          i++) {
         CONFORM_STATUS(storage_append(&staged, &all.batches[i], 1, NULL), STI_OK);
     }
+
     CONFORM_EQ(storage_state(&staged).written_end, call.to);
     storage_run(p->fixture, &staged.strand, strand_end, &staged);
+
     if (p->on_staged != NULL) {
         p->on_staged(p, call.from, call.to);
     }
+
     storage_run(p->fixture, &p->strand, replace_run, &call);
     rc =
         STORAGE_DOCUMENTED("replace", storage_agree("replace", call.rc, &call.err),
                            STI_E_PRECONDITION, STI_E_IO, STI_E_DISK_FULL, STI_E_RESOURCE_EXHAUSTED);
+
     struct storage_model other = rc == STI_OK ? *m : all;
     if (rc == STI_OK) {
         *m = all;
     }
+
     storage_model_fini(&other);
     return rc;
 }
@@ -697,6 +731,7 @@ static void blob_get_run(void *arg)
 int storage_blob_get(struct storage_part *p, const char *name, void **data, size_t *len)
 {
     struct plain_call call = {.p = p, .name = name, .got = data, .got_len = len};
+
     *data = NULL;
     *len = 0;
     storage_run(p->fixture, NULL, blob_get_run, &call);

@@ -65,6 +65,7 @@ static uint32_t sum_of(const struct sti_produce *call)
 {
     const struct sti_request *request = call->request;
     uint32_t sum = add_text(add_text(0, request->principal), request->peer);
+
     sum = add_text(add_text(sum, request->client_id), request->trace_id);
     for (uint32_t i = 0; i < call->row_count; i++) {
         const struct sti_produce_row *row = call->rows[i];
@@ -96,11 +97,13 @@ static int on_produce(void *self, struct sti_produce *call, struct sti_err *err)
 {
     int mode = atomic_load(&transport_broker.mode);
     (void)self;
+
     check_request("produce", call->request);
     CONFORM_EXPECT(call->request->principal != NULL &&
                        strcmp(call->request->principal, PRINCIPAL) == 0,
                    "produce: the principal is not the one that `authenticate` has returned");
     CONFORM_CHECK(call->done != NULL);
+
     if (mode == TRANSPORT_HOLD) {
         pthread_mutex_lock(&held_mu);
         unsigned index = atomic_load(&transport_broker.held_count);
@@ -110,6 +113,7 @@ static int on_produce(void *self, struct sti_produce *call, struct sti_err *err)
         atomic_store(&transport_broker.held_count, index + 1);
         pthread_mutex_unlock(&held_mu);
     }
+
     (void)atomic_fetch_add(&transport_broker.produced, 1);
     if (mode == TRANSPORT_RESPOND) {
         complete(call);
@@ -135,9 +139,11 @@ static int on_authenticate(void *self, const struct sti_credentials *credentials
 {
     (void)self;
     (void)err;
+
     check_running("authenticate");
     CONFORM_CHECK(credentials->mechanism != NULL && credentials->peer != NULL);
     CONFORM_CHECK(principal_max >= sizeof PRINCIPAL);
+
     memcpy(principal, PRINCIPAL, sizeof PRINCIPAL);
     return STI_OK;
 }
@@ -155,6 +161,7 @@ static int on_listener(void *self, const char *instance, const char *host, int32
 {
     (void)self;
     (void)err;
+
     CONFORM_EXPECT(strcmp(instance, CONFORM_SUBJECT) == 0,
                    "`listener` got another name than the instance's");
     (void)snprintf(transport_broker.host, sizeof transport_broker.host, "%s", host);
@@ -368,12 +375,14 @@ static void on_drained(void)
 static void on_stopped(void)
 {
     atomic_store(&has_stopped, true);
+
     pthread_mutex_lock(&held_mu);
     for (unsigned i = 0; i < atomic_load(&transport_broker.held_count); i++) {
         CONFORM_EXPECT(transport_broker.held[i] == NULL,
                        "stop returned before the `done` of a produce call");
     }
     pthread_mutex_unlock(&held_mu);
+
     if (transport_broker.stopped != NULL) {
         transport_broker.stopped();
     }

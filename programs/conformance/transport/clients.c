@@ -44,10 +44,12 @@ int transport_count(const char *folder)
 {
     int count = 0;
     DIR *dir = opendir(folder);
+
     CONFORM_EXPECT(dir != NULL, "%s: %s", folder, strerror(errno));
     while (readdir(dir) != NULL) {
         count++;
     }
+
     (void)closedir(dir);
     return count;
 }
@@ -58,6 +60,7 @@ int transport_count(const char *folder)
 static int local_address(int fd, union address *out)
 {
     socklen_t len = sizeof *out;
+
     memset(out, 0, sizeof *out);
     (void)getsockname(fd, &out->any, &len);
     return out->any.sa_family == AF_INET    ? ntohs(out->v4.sin_port)
@@ -109,18 +112,22 @@ bool transport_is_stream(void)
 void transport_begin(struct conform *conform)
 {
     char *end = NULL;
+
     response_s = conform->response_s;
     conform_start(conform);
     const char *address = conform_address(conform), *colon = strrchr(address, ':');
     CONFORM_EXPECT(address[0] != '\0', "start has announced no address");
+
     listener_port = colon == NULL ? 0 : (int)strtol(colon + 1, &end, 10);
     if (colon == NULL || end == colon + 1 || *end != '\0') {
         conform_skip("the suite needs a TCP or UDP port, but the address is %s", address);
     }
+
     int fd = find_listener();
     CONFORM_EXPECT(fd >= 0, "start has returned, but nothing listens on %s", address);
     listener_type = socket_option(fd, SO_TYPE);
     (void)local_address(fd, &listener); /* as a destination, "all addresses" means loopback */
+
     if (listener.any.sa_family == AF_INET6 && IN6_IS_ADDR_UNSPECIFIED(&listener.v6.sin6_addr)) {
         int only = 0;
         socklen_t len = sizeof only;
@@ -156,6 +163,7 @@ void transport_take_port(void)
 {
     int fd = new_socket();
     union address any_port = listener;
+
     any_port.v4.sin_port = 0; /* at the same place in both families */
     CONFORM_EXPECT(bind(fd, &any_port.any, sizeof any_port) == 0 &&
                        (!transport_is_stream() || listen(fd, 1) == 0),
@@ -167,6 +175,7 @@ int transport_try_connect(void)
 {
     const int on = 1;
     int fd = new_socket();
+
     (void)setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
     if (connect(fd, &listener.any, sizeof listener) != 0) {
         transport_close(fd, false);

@@ -86,14 +86,17 @@ static int connect_hostile(struct conform *conform, unsigned kind)
     bool is_random = conform->request == NULL || kind % 4 == 3;
     size_t len = is_random ? 1 + conform_below(conform, GARBAGE_MAX) : conform->request_len;
     uint8_t *bytes = malloc(len);
+
     CONFORM_CHECK(bytes != NULL);
     for (size_t i = 0; i < len; i++) {
         bool is_corrupt = is_random || (kind % 4 == 2 && conform_below(conform, (uint32_t)len) < 2);
         bytes[i] = is_corrupt ? (uint8_t)conform_below(conform, 256) : conform->request[i];
     }
+
     if (kind % 4 != 0) {
         transport_send(fd, bytes, kind % 4 == 1 ? conform_below(conform, (uint32_t)len) : len);
     }
+
     free(bytes);
     return fd;
 }
@@ -104,6 +107,7 @@ static void await_accepted(struct conform *conform)
     if (conform->request == NULL || !transport_is_stream()) {
         (void)usleep(QUIET_US); /* a full UDP socket would drop the request */
     }
+
     if (conform->request != NULL) {
         int fd = produce(transport_connect());
         await_response(fd);
@@ -117,6 +121,7 @@ static void case_endpoint(struct conform *conform)
 {
     struct sti_endpoint endpoint = {.struct_size = sizeof endpoint};
     struct sti_err err = {0};
+
     begin(conform);
     (void)transport_connect();
     int rc = vtable(conform)->endpoint(conform->subject.self, &endpoint, &err);
@@ -130,6 +135,7 @@ static void case_endpoint(struct conform *conform)
             transport_broker.port == endpoint.port,
         "the broker has got %s:%d, but the endpoint is %s:%d", transport_broker.host,
         transport_broker.port, endpoint.host, endpoint.port);
+
     transport_end(conform);
 }
 
@@ -148,6 +154,7 @@ static void case_offer(struct conform *conform)
     transport_begin(conform);
     CONFORM_EXPECT(transport_broker.offer_calls == 1,
                    "start has called the broker's `offer` %u times", transport_broker.offer_calls);
+
     CONFORM_EQ(vtable(conform)->offers(conform->subject.self), transport_broker.offers);
     transport_end(conform);
     conform_step("the broker refuses the offer");
@@ -159,12 +166,14 @@ static void case_offer(struct conform *conform)
 static void case_port_taken(struct conform *conform)
 {
     char port[16];
+
     begin(conform);
     transport_end(conform);
     transport_take_port();
     keep_port(conform);
     transport_broker_reset(false);
     expect_failed_start(conform, STI_E_IN_USE);
+
     (void)snprintf(port, sizeof port, "%d", transport_port());
     CONFORM_EXPECT(strstr(conform->start_err.msg, port) != NULL,
                    "the message does not name the port");
@@ -191,14 +200,17 @@ static void case_released(struct conform *conform)
         for (unsigned i = 0; i < CLIENTS; i++) {
             clients[i] = connect_hostile(conform, i);
         }
+
         await_accepted(conform);
         for (unsigned i = 0; i < CLIENTS; i++) {
             transport_close(clients[i], i % 3 == 0);
         }
+
         transport_end(conform);
         descriptors = run == 0 ? transport_count(DESCRIPTORS) : descriptors;
         threads = run == 0 ? transport_count(THREADS) : threads;
     }
+
     TRANSPORT_AWAIT(transport_count(DESCRIPTORS) <= descriptors,
                     "each run leaves descriptors open");
     TRANSPORT_AWAIT(transport_count(THREADS) <= threads, "each run leaves threads running");
@@ -217,13 +229,16 @@ static void case_stop(struct conform *conform)
 {
     conform->stop_ms = conform->response_s * 1000 / STOP_PART;
     begin(conform);
+
     for (unsigned i = 0; i < HOSTILE; i++) {
         clients[i] = connect_hostile(conform, i);
     }
+
     await_accepted(conform);
     for (unsigned i = 0; i < HOSTILE && conform->request != NULL; i += 8) {
         (void)produce(clients[i]); /* it was silent so far, and never reads */
     }
+
     transport_broker.stopped = expect_all_closed;
     transport_end(conform);
 }
@@ -236,22 +251,27 @@ static void case_malformed(struct conform *conform)
     int bystander = transport_connect();
     await_accepted(conform);
     int descriptors = transport_count(DESCRIPTORS);
+
     for (unsigned round = 0; round < 4 * conform->rounds; round++) {
         for (unsigned i = 0; i < HOSTILE; i++) {
             clients[i] = connect_hostile(conform, i);
         }
+
         await_accepted(conform);
         for (unsigned i = 0; i < HOSTILE; i++) {
             transport_close(clients[i], conform_one_in(conform, 2));
         }
+
         if (round == 0 && conform->request != NULL) { /* before it counts as idle */
             await_response(produce(bystander));
         }
     }
+
     TRANSPORT_AWAIT(transport_count(DESCRIPTORS) <= descriptors,
                     "descriptors stay open after their clients have gone");
     await_accepted(conform);
     CONFORM_EXPECT(transport_is_listening(), "malformed messages have closed the listener");
+
     transport_close(bystander, false);
     transport_end(conform);
 }
@@ -263,6 +283,7 @@ static void case_request(struct conform *conform)
         char port[16];
         struct sti_batch_header header;
         struct sti_err err = {0};
+
         clients[i] = produce(transport_connect());
         const struct sti_produce *call = transport_broker.held[i];
         const char *colon = strrchr(call->request->peer, ':');
@@ -271,13 +292,16 @@ static void case_request(struct conform *conform)
                        "`peer` is \"%s\", but the client has port %s", call->request->peer,
                        port + 1);
         CONFORM_CHECK(call->row_count >= 1 && call->rows[0]->topic != NULL);
+
         int rc = sti_batch_check(call->rows[0]->slices, call->rows[0]->slice_count,
                                  STI_CHECK_CRC | STI_CHECK_PRODUCER, UINT64_MAX, &header, &err);
         CONFORM_EXPECT(rc == STI_OK, "the row does not have one valid batch: %s", err.msg);
     }
+
     CONFORM_EXPECT(transport_broker.held[0]->request->connection !=
                        transport_broker.held[1]->request->connection,
                    "two clients have the same `connection`");
+
     respond(0, clients[0]);
     respond(1, clients[1]);
     transport_end(conform);
@@ -289,18 +313,21 @@ static void case_pieces(struct conform *conform)
     if (!transport_is_stream()) {
         conform_skip("only for TCP");
     }
+
     int fd = transport_connect();
     for (size_t sent = 0, len; sent < conform->request_len; sent += len) {
         len = 1 + conform_below(conform, 1 + (uint32_t)(conform->request_len - sent - 1) / 32);
         transport_send(fd, conform->request + sent, len);
         (void)usleep(200);
     }
+
     TRANSPORT_AWAIT(atomic_load(&transport_broker.held_count) > 0,
                     "the request does not reach `produce`");
     (void)produce(transport_connect());
     const struct sti_produce_row *cut = transport_broker.held[0]->rows[0];
     const struct sti_produce_row *whole = transport_broker.held[1]->rows[0];
     CONFORM_CHECK(strcmp(cut->topic, whole->topic) == 0);
+
     CONFORM_EQ(sti_slices_len(cut->slices, cut->slice_count),
                sti_slices_len(whole->slices, whole->slice_count));
     respond(0, fd);
@@ -315,6 +342,7 @@ static void case_completions(struct conform *conform)
     await_response(produce(transport_connect()));
     conform_step("produce returns an error");
     atomic_store(&transport_broker.mode, TRANSPORT_REFUSE);
+
     int fd = produce(transport_connect());
     TRANSPORT_AWAIT(transport_receive(fd) != 0,
                     "the client gets no response, and its connection stays open");
@@ -328,6 +356,7 @@ static void case_slow_broker(struct conform *conform)
         conform_step("%u calls wait for the broker", i);
         clients[i] = produce(transport_connect());
     }
+
     for (unsigned i = CLIENTS; i-- > 0;) {
         respond(i, clients[i]);
     }
@@ -340,16 +369,20 @@ static void case_client_gone(struct conform *conform)
     for (unsigned i = 0; i < CLIENTS; i++) {
         transport_close(produce(transport_connect()), i % 2 == 0);
     }
+
     atomic_store(&transport_broker.mode, TRANSPORT_RESPOND);
     for (unsigned i = 0; i < CLIENTS; i++) { /* these would reuse memory that was freed too early */
         clients[i] = connect_hostile(conform, 3);
     }
+
     await_accepted(conform);
     (void)usleep(QUIET_US);
+
     for (unsigned i = 0; i < CLIENTS; i++) {
         transport_respond(i);
         transport_close(clients[i], false);
     }
+
     await_accepted(conform);
     transport_end(conform);
 }
@@ -385,6 +418,7 @@ static void *respond_in_stop(void *arg)
 static void stop_during_call(struct conform *conform, void *(*responder)(void *host))
 {
     pthread_t thread;
+
     begin_with_request(conform, TRANSPORT_HOLD);
     clients[0] = produce(transport_connect());
     transport_broker.drained = note_drained;
@@ -408,10 +442,12 @@ static void expect_no_new_call(void)
 {
     unsigned before = atomic_load(&transport_broker.produced);
     int fd = transport_try_connect();
+
     transport_send(clients[0], running->request, running->request_len);
     if (fd >= 0) {
         transport_send(fd, running->request, running->request_len);
     }
+
     (void)usleep(QUIET_US);
     CONFORM_EXPECT(atomic_load(&transport_broker.produced) == before,
                    "a request that was sent after drain has reached `produce`");
@@ -432,6 +468,7 @@ static void *respond_after_switch(void *arg)
 {
     struct sti_binding now;
     const struct sti_host *host = arg;
+
     TRANSPORT_AWAIT(host->bind(host->ctx, STI_TRANSPORT_ID, CONFORM_SUBJECT, STI_TRANSPORT_MAJOR, 0,
                                &now, NULL) == STI_OK &&
                         now.generation > 1,
@@ -445,6 +482,7 @@ static void case_replaced(struct conform *conform)
 {
     pthread_t thread;
     char address[128];
+
     conform_need_live();
     begin_with_request(conform, TRANSPORT_HOLD);
     (void)snprintf(address, sizeof address, "%s", conform_address(conform));
@@ -456,6 +494,7 @@ static void case_replaced(struct conform *conform)
     pthread_join(thread, NULL);
     CONFORM_EXPECT(strcmp(address, conform_address(conform)) == 0,
                    "the successor listens on %s instead of %s", conform_address(conform), address);
+
     await_response(produce(transport_connect()));
     transport_end(conform);
 }

@@ -56,6 +56,7 @@ static struct sti_batch_builder *batch_build(const struct conform *conform,
                                              const uint8_t **data, size_t *len)
 {
     struct sti_batch_builder *builder;
+
     CONFORM_STATUS(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
     for (const struct sample *r = records; r < records + count; r++) {
         const struct sti_record_header header = {"id", r->key.data, 2, (uint32_t)r->key.len};
@@ -64,6 +65,7 @@ static struct sti_batch_builder *batch_build(const struct conform *conform,
                                                 r->key.len != 1, NULL),
                        STI_OK);
     }
+
     CONFORM_STATUS(sti_batch_builder_finish(builder, data, len, NULL), STI_OK);
     return builder;
 }
@@ -78,6 +80,7 @@ static int check(const struct conform *conform, const struct sample *records, in
     size_t len = 0;
     struct sti_batch_builder *builder = batch_build(conform, records, count, &data, &len);
     uint32_t crc = sti_crc32c(0, data, len);
+
     CONFORM_STATUS(sti_batch_iter_init(&iter, data, len, len, NULL), STI_OK);
     struct sti_validation batch = {.struct_size = sizeof batch,
                                    .topic = "orders",
@@ -95,6 +98,7 @@ static int check(const struct conform *conform, const struct sample *records, in
     CONFORM_EXPECT(batch.record >= -1 && batch.record < count, "record %d of %d is named",
                    batch.record, count);
     CONFORM_EXPECT(sti_crc32c(0, data, len) == crc, "the batch was changed");
+
     sti_batch_iter_fini(&iter);
     sti_batch_builder_free(builder);
     *index = batch.record;
@@ -105,9 +109,11 @@ static int configure(const struct conform *conform, const char *config)
 {
     const struct sti_validator *validator = sti_validator_of(&conform->subject);
     struct sti_err err = {0};
+
     if (validator->configure == NULL) {
         return config[0] == '\0' ? STI_OK : STI_E_INVALID_ARGUMENT;
     }
+
     int rc = conform_responded("configure",
                                validator->configure(conform->subject.self, config, &err), &err);
     CONFORM_EXPECT(rc == STI_OK || (rc == STI_E_INVALID_ARGUMENT && err.msg[0] != '\0'),
@@ -120,10 +126,12 @@ static int configure(const struct conform *conform, const char *config)
 static void begin(struct conform *conform)
 {
     int32_t index;
+
     conform_start(conform);
     CONFORM_EXPECT(configure(conform, conform->validator_config) == STI_OK,
                    "the plugin refuses \"%s\": give a valid text with --validator-config",
                    conform->validator_config);
+
     for (int i = 0; i < SAMPLES; i++) {
         samples[i] = (struct sample){.key = texts[i / TEXTS], .value = texts[i % TEXTS]};
         conform_step("checking a record with a %s key and a %s value", i < TEXTS ? "null" : "short",
@@ -148,6 +156,7 @@ static void *compare(void *arg)
             any_refused |= records[i].status == STI_E_INVALID_ARGUMENT;
             all_accepted &= records[i].status == STI_OK;
         }
+
         int rc = check(conform, records, count, &index);
         CONFORM_EXPECT(rc != STI_OK || !any_refused,
                        "a batch is accepted with a record that was refused alone");
@@ -155,6 +164,7 @@ static void *compare(void *arg)
                            (index < 0 ? !all_accepted : records[index].status != STI_OK),
                        "a refusal names record %d, which was accepted alone", index);
     }
+
     return NULL;
 }
 
@@ -171,19 +181,23 @@ static void case_configure(struct conform *conform)
 {
     static const char letters[] = "a1 ,=%n\"\\";
     char text[CONFIG_MAX + 1];
+
     begin(conform);
     for (uint32_t len = 0; len <= CONFIG_MAX; len++) {
         uint32_t kept =
             conform_below(conform, (uint32_t)strnlen(conform->validator_config, len) + 1);
         uint32_t variety = 1 + conform_below(conform, sizeof letters - 1);
+
         memcpy(text, conform->validator_config, kept);
         for (uint32_t i = kept; i < len; i++) {
             text[i] = letters[conform_below(conform, variety)];
         }
+
         text[len] = '\0';
         conform_step("configure with %u characters: %.40s", len, text);
         (void)configure(conform, text);
     }
+
     (void)compare(conform);
     conform_stop(conform);
 }
@@ -194,8 +208,10 @@ static void case_hostile(struct conform *conform)
                                             TEXT("9"), TEXT("\0"),      TEXT("\xff")};
     char *data = malloc(HUGE_BYTES);
     int32_t index;
+
     CONFORM_CHECK(data != NULL);
     begin(conform);
+
     for (size_t p = 0; p < sizeof patterns / sizeof *patterns; p++) {
         memcpy(data, patterns[p].data, patterns[p].len);
         for (size_t len = patterns[p].len; len <= HUGE_BYTES / 2; len *= 2) {
@@ -208,6 +224,7 @@ static void case_hostile(struct conform *conform)
                         &index);
         }
     }
+
     free(data);
     conform_stop(conform);
 }
@@ -216,6 +233,7 @@ static void case_no_blocking(struct conform *conform)
 {
     struct rusage before, after;
     int32_t index, waits = 0;
+
     begin(conform);
     for (int i = 0; i < SAMPLES; i++) {
         CONFORM_EQ(getrusage(RUSAGE_THREAD, &before), 0);
@@ -223,6 +241,7 @@ static void case_no_blocking(struct conform *conform)
         CONFORM_EQ(getrusage(RUSAGE_THREAD, &after), 0);
         waits += after.ru_nvcsw > before.ru_nvcsw;
     }
+
     CONFORM_EXPECT(waits < SAMPLES / 2, "check has blocked in %d of %d calls", waits, SAMPLES);
     conform_stop(conform);
 }
@@ -231,12 +250,14 @@ static void case_threads(struct conform *conform)
 {
     pthread_t threads[THREADS];
     struct conform copies[THREADS];
+
     begin(conform);
     for (int i = 0; i < THREADS; i++) {
         copies[i] = *conform;
         copies[i].random += conform_below(conform, UINT32_MAX);
         CONFORM_EQ(pthread_create(&threads[i], NULL, compare, &copies[i]), 0);
     }
+
     for (int i = 0; i < THREADS; i++) {
         pthread_join(threads[i], NULL);
     }

@@ -34,6 +34,7 @@ static void release(size_t count)
 static size_t run(struct heap *heap, uint64_t tasks)
 {
     static uint64_t total;
+
     for (uint32_t ms = 0; ms < 8000;) {
         total += tasks;
         ms += heap_trim(heap, total);
@@ -45,6 +46,7 @@ static void test_a_busy_node_keeps_a_little(void **state)
 {
     (void)state;
     struct heap heap = {0};
+
     allocate(64);
     release(64);
     assert_in_range(run(&heap, BUSY_TASKS), 64, 80);
@@ -79,6 +81,7 @@ static void test_an_idle_node_sleeps(void **state)
 {
     (void)state;
     struct heap heap = {0};
+
     allocate(BLOCKS_MAX);
     assert_true(run(&heap, 0) >= BLOCKS_MAX);
     assert_int_equal(heap.wait_ms, 2000);
@@ -93,6 +96,7 @@ int main(void)
         cmocka_unit_test(test_a_small_node_keeps_less),
         cmocka_unit_test(test_an_idle_node_sleeps),
     };
+
     heap_keep_free_memory();
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -43,19 +43,24 @@ static void shared(void **state)
     static struct sti_slice slices[4][1000];
     pthread_t threads[4];
     (void)state;
+
     sti_shared_init(&buffer.shared, ended);
     for (int i = 0; i < 4000; i++) {
         slices[i % 4][i / 4] = sti_shared_slice(&buffer.shared, "abc", 3);
     }
+
     struct sti_slice copy = slices[0][0];
     sti_slice_ref(&copy);
     sti_shared_unref(&buffer.shared);
+
     for (int i = 0; i < 4; i++) {
         assert_int_equal(pthread_create(&threads[i], NULL, drop, slices[i]), 0);
     }
+
     for (int i = 0; i < 4; i++) {
         assert_int_equal(pthread_join(threads[i], NULL), 0);
     }
+
     assert_int_equal(buffer.ended, 0);
     assert_int_equal(copy.len, 3);
     sti_slice_release(&copy);
@@ -77,16 +82,19 @@ static void work(void **state)
     struct sti_err err = {0};
     pthread_t thread;
     (void)state;
+
     assert_non_null(counted);
     assert_int_equal(sti_work_wait(counted, 0, &err), STI_OK);
     sti_work_begin(counted);
     sti_work_begin(counted);
     assert_int_equal(sti_work_wait(counted, 1, &err), STI_E_TIMED_OUT);
     assert_non_null(strstr(err.msg, "2 tasks"));
+
     sti_work_end(counted);
     assert_int_equal(pthread_create(&thread, NULL, end_soon, counted), 0);
     assert_int_equal(sti_work_wait(counted, 60000, &err), STI_OK);
     assert_int_equal(pthread_join(thread, NULL), 0);
+
     sti_work_free(counted);
     sti_work_free(NULL);
 }
@@ -106,6 +114,7 @@ static void expect_file(int dir_fd, const char *name, const char *text)
 {
     char *data;
     size_t len;
+
     assert_int_equal(sti_file_read(dir_fd, name, 100, &data, &len), 0);
     assert_int_equal(len, strlen(text));
     assert_string_equal(data, text);
@@ -118,6 +127,7 @@ static void files(void **state)
     size_t len = 1;
     int dir_fd = folder(path);
     (void)state;
+
     assert_int_equal(sti_file_read(dir_fd, "note", 100, &data, &len), ENOENT);
     assert_null(data);
     assert_int_equal(len, 0);
@@ -156,6 +166,7 @@ static void files(void **state)
 static void statuses(void **state)
 {
     (void)state;
+
     assert_int_equal(sti_errno_status(ENOSPC), STI_E_DISK_FULL);
     assert_int_equal(sti_errno_status(EDQUOT), STI_E_DISK_FULL);
     assert_int_equal(sti_errno_status(EMFILE), STI_E_RESOURCE_EXHAUSTED);

@@ -52,12 +52,14 @@ static int play(const char *rules, int (*scene)(void))
 {
     int status;
     pid_t pid = fork();
+
     assert_true(pid >= 0);
     if (pid == 0) {
         (void)setenv("STREAMIT_FAULT", rules, 1);
         (void)setenv("STREAMIT_FAULT_LOG", log_path, 1);
         _exit(scene());
     }
+
     assert_int_equal(waitpid(pid, &status, 0), pid);
     if (WIFSIGNALED(status)) {
         return WTERMSIG(status) == SIGKILL ? KILLED : -1;
@@ -95,6 +97,7 @@ static int only_second(void)
 static int waits(void)
 {
     struct timespec before, after;
+
     (void)clock_gettime(CLOCK_MONOTONIC, &before);
     int rc = first();
     (void)clock_gettime(CLOCK_MONOTONIC, &after);
@@ -105,6 +108,7 @@ static int waits(void)
 static void rules_count(void **state)
 {
     (void)state;
+
     assert_int_equal(play("", ten_eio), 0);
     assert_int_equal(play("test.first:EIO", ten_eio), 1);
     assert_int_equal(play("test.first:EIO@3", third_eio_only), 1);
@@ -124,10 +128,12 @@ static void a_death_is_noted_before(void **state)
 {
     (void)state;
     char text[200] = "";
+
     assert_int_equal(truncate(log_path, 0), 0);
     assert_int_equal(play("test.first:kill@7", ten_eio), KILLED);
     int fd = open(log_path, O_RDONLY);
     assert_true(fd >= 0);
+
     ssize_t len = read(fd, text, sizeof text - 1);
     close(fd);
     assert_true(len > 0);
@@ -153,6 +159,7 @@ static void what_cannot_be_understood_ends_the_process(void **state)
                                         "test.first:sleep",
                                         "test.first:sleep=1@0",
                                         "test.first:sleep=900000"};
+
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
         int got = play(wrong[i], ten_eio);
         if (got != REFUSED) {
@@ -172,9 +179,11 @@ static int hook(const char *point)
 static void the_hook_decides_instead(void **state)
 {
     (void)state;
+
     sti_fault_set_hook(hook);
     assert_int_equal(first(), 0);
     assert_int_equal(second(), EROFS);
+
     sti_fault_set_hook(NULL);
     assert_int_equal(second(), 0);
     assert_int_equal(hook_calls, 2);
@@ -189,6 +198,7 @@ static void the_list_names_every_point_once(void **state)
         seconds += strcmp(p, "test.second") == 0;
         others += strncmp(p, "test.", 5) != 0;
     }
+
     assert_int_equal(firsts, 1);
     assert_int_equal(seconds, 1);
     assert_int_equal(others, 0);
@@ -203,11 +213,13 @@ int main(void)
         cmocka_unit_test(the_hook_decides_instead),
         cmocka_unit_test(the_list_names_every_point_once),
     };
+
     int fd = mkstemp(log_path);
     if (fd < 0) {
         perror(log_path);
         return 1;
     }
+
     close(fd);
     int rc = cmocka_run_group_tests(tests, NULL, NULL);
     (void)unlink(log_path);

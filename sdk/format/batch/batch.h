@@ -92,6 +92,7 @@ static inline uint8_t *batch_varint_put(uint8_t *p, int64_t value)
         *p++ = (uint8_t)(z | 0x80u);
         z >>= 7;
     }
+
     *p++ = (uint8_t)z;
     return p;
 }
@@ -106,16 +107,19 @@ static inline const uint8_t *batch_varint_get(const uint8_t *p, const uint8_t *e
     if (__builtin_expect(end - p >= 2, 1)) {
         uint32_t a = p[0];
         uint32_t b = p[1];
+
         if (a < 0x80u) {
             *out = (int64_t)(a >> 1) ^ -(int64_t)(a & 1u);
             return p + 1;
         }
+
         if (b < 0x80u) {
             a = (a & 0x7fu) | (b << 7);
             *out = (int64_t)(a >> 1) ^ -(int64_t)(a & 1u);
             return p + 2;
         }
     }
+
     return batch_varint_get_long(p, end, out);
 }
 

@@ -29,12 +29,14 @@ int batch_buf_reserve(struct batch_buf *buf, size_t capacity, size_t keep, struc
 {
     size_t grown = buf->capacity < SIZE_MAX / 2 ? buf->capacity * 2 : SIZE_MAX;
     uint8_t *data;
+
     if (capacity <= buf->capacity) {
         return STI_OK;
     }
     if (capacity < grown && keep > 0) {
         capacity = grown;
     }
+
     data = keep > 0 ? realloc(buf->data, capacity) : malloc(capacity);
     if (data == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a buffer of %zu bytes", capacity);
@@ -42,6 +44,7 @@ int batch_buf_reserve(struct batch_buf *buf, size_t capacity, size_t keep, struc
     if (keep == 0) {
         free(buf->data);
     }
+
     buf->data = data;
     buf->capacity = capacity;
     return STI_OK;
@@ -51,20 +54,24 @@ int sti_batch_builder_new(struct sti_batch_builder **out, int codec, int level, 
 {
     struct sti_batch_builder *builder;
     int rc;
+
     *out = NULL;
     if (sti_codec_name(codec) == NULL) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "codec %d, expected 0 to %d", codec,
                            STI_CODEC_ZSTD);
     }
+
     builder = calloc(1, sizeof *builder);
     if (builder == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a batch builder");
     }
+
     rc = batch_buf_reserve(&builder->raw, BUILDER_CAPACITY_MIN, 0, err);
     if (rc != STI_OK) {
         free(builder);
         return rc;
     }
+
     builder->codec = codec;
     builder->level = level;
     sti_batch_builder_reset(builder);
@@ -124,6 +131,7 @@ size_t sti_batch_record_len_max(size_t key_len, size_t value_len,
     /* Length, attributes, timestamp delta, offset delta, key length, value length, header count. */
     size_t len = 5u + 1u + BATCH_VARINT_LEN_MAX + 5u + 5u + 5u + 5u + key_len + value_len;
     size_t i;
+
     for (i = 0; i < header_count; i++) {
         len += 5u + 5u + (size_t)headers[i].name_len + headers[i].value_len;
     }
@@ -149,6 +157,7 @@ static inline uint8_t *put_bytes(uint8_t *p, const void *data, size_t len)
         *p++ = 1; /* zigzag of -1 */
         return p;
     }
+
     p = batch_varint_put(p, (int64_t)len);
     memcpy(p, data, len);
     return p + len;
@@ -157,6 +166,7 @@ static inline uint8_t *put_bytes(uint8_t *p, const void *data, size_t len)
 static uint8_t *put_headers(uint8_t *p, const struct sti_record_header *headers, size_t count)
 {
     size_t i;
+
     for (i = 0; i < count; i++) {
         p = put_bytes(p, headers[i].name_len > 0 ? headers[i].name : "", headers[i].name_len);
         p = put_bytes(p, headers[i].value, headers[i].value_len);
@@ -175,10 +185,12 @@ static int builder_reserve(struct sti_batch_builder *builder, size_t len, struct
     if (!builder->lent) {
         return batch_buf_reserve(&builder->raw, builder->len + len, builder->len, err);
     }
+
     uint8_t *own = malloc(builder->len + len);
     if (own == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a record of %zu bytes", len);
     }
+
     memcpy(own, builder->raw.data, builder->len);
     builder->raw = (struct batch_buf){.data = own, .capacity = builder->len + len};
     builder->lent = false;
@@ -201,6 +213,7 @@ static inline int put_record(struct sti_batch_builder *builder, const struct num
                   (value == NULL ? 1u : batch_varint_len((int64_t)value_len) + value_len) +
                   batch_varint_len((int64_t)n->header_count) + n->headers_size;
     uint8_t *p;
+
     if (__builtin_expect(builder->len + body + BATCH_VARINT_LEN_MAX > builder->raw.capacity ||
                              builder->len + body + BATCH_VARINT_LEN_MAX > BUILDER_LEN_MAX ||
                              builder->count == INT32_MAX,
@@ -210,6 +223,7 @@ static inline int put_record(struct sti_batch_builder *builder, const struct num
             return rc;
         }
     }
+
     p = batch_varint_put(builder->raw.data + builder->len, (int64_t)body);
     *p++ = 0; /* attributes */
     p = batch_varint_put(p, n->time_delta);
@@ -242,6 +256,7 @@ int sti_batch_builder_append(struct sti_batch_builder *builder, int64_t timestam
                         .header_count = header_count};
     uint8_t *p;
     int rc;
+
     key_len = key == NULL ? 0 : key_len;
     value_len = value == NULL ? 0 : value_len;
     if (key_len > BUILDER_LEN_MAX || value_len > BUILDER_LEN_MAX ||
@@ -251,6 +266,7 @@ int sti_batch_builder_append(struct sti_batch_builder *builder, int64_t timestam
                            "%zu",
                            key_len, value_len, header_count, BUILDER_LEN_MAX);
     }
+
     n.headers_size = header_count == 0 ? 0 : headers_len(headers, header_count);
     rc = put_record(builder, &n, key, key_len, value, value_len, &p, err);
     if (rc != STI_OK) {
@@ -259,6 +275,7 @@ int sti_batch_builder_append(struct sti_batch_builder *builder, int64_t timestam
     if (header_count > 0) {
         p = put_headers(p, headers, header_count);
     }
+
     builder->base_timestamp = base;
     record_added(builder, timestamp_ms, p);
     return STI_OK;
@@ -283,6 +300,7 @@ int sti_batch_builder_keep(struct sti_batch_builder *builder, const struct sti_r
         .header_count = record->header_count,
         .headers_size = record->headers_len};
     uint8_t *p;
+
     int rc = put_record(builder, &n, record->key, record->key_len, record->value, record->value_len,
                         &p, err);
     if (rc != STI_OK) {
@@ -291,6 +309,7 @@ int sti_batch_builder_keep(struct sti_batch_builder *builder, const struct sti_r
     if (record->headers_len > 0) {
         memcpy(p, record->headers, record->headers_len);
     }
+
     record_added(builder, record->timestamp, p + record->headers_len);
     return STI_OK;
 }
@@ -301,10 +320,12 @@ static void builder_write_header(const struct sti_batch_builder *builder, uint8_
     const struct sti_batch_header *old = &builder->old;
     bool rewritten = old->total_len > 0;
     bool timed = builder->count == 0 || (old->attributes & STI_BATCH_LOG_APPEND_TIME) != 0;
+
     uint32_t attributes = rewritten ? old->attributes : (uint32_t)builder->codec;
     if (builder->count == 0) { /* Kafka's clients would try to decompress zero bytes */
         attributes &= ~STI_BATCH_CODEC_MASK;
     }
+
     sti_batch_patch(data, rewritten ? old->base_offset : 0, len,
                     rewritten ? old->leader_epoch : -1);
     data[BATCH_POS_MAGIC] = STI_BATCH_MAGIC;
@@ -329,11 +350,14 @@ int sti_batch_builder_finish(struct sti_batch_builder *builder, const uint8_t **
     size_t batch_len = builder->len;
     bool rewritten = builder->old.total_len > 0;
     int codec = rewritten ? (int)(builder->old.attributes & STI_BATCH_CODEC_MASK) : builder->codec;
+
     *data = NULL;
     *len = 0;
+
     if (builder->count == 0 && !rewritten) {
         return sti_err_set(err, STI_E_PRECONDITION, "a batch needs at least one record");
     }
+
     if (codec != STI_CODEC_NONE && builder->count > 0) {
         size_t packed_len;
         int rc = batch_deflate(&builder->deflater, codec, builder->level,
@@ -347,9 +371,11 @@ int sti_batch_builder_finish(struct sti_batch_builder *builder, const uint8_t **
             return sti_err_set(err, STI_E_INTERNAL, "codec %s made %zu bytes of %zu",
                                sti_codec_name(codec), packed_len, builder->len);
         }
+
         batch = builder->packed.data;
         batch_len = STI_BATCH_HEADER_LEN + packed_len;
     }
+
     builder_write_header(builder, batch, batch_len);
     *data = batch;
     *len = batch_len;

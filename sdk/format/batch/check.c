@@ -23,6 +23,7 @@ static uint32_t slices_crc(const struct sti_slice *slices, size_t count, size_t 
 {
     uint32_t crc = 0;
     size_t i;
+
     for (i = 0; i < count; i++) {
         if (slices[i].len <= skip) {
             skip -= (size_t)slices[i].len;
@@ -39,6 +40,7 @@ static int slices_verify(const struct sti_slice *slices, size_t count, uint64_t 
                          uint64_t *total, struct sti_err *err)
 {
     size_t i;
+
     *total = 0;
     for (i = 0; i < count; i++) {
         if (slices[i].len > 0 && slices[i].data == NULL) {
@@ -51,6 +53,7 @@ static int slices_verify(const struct sti_slice *slices, size_t count, uint64_t 
         }
         *total += slices[i].len;
     }
+
     return STI_OK;
 }
 
@@ -87,6 +90,7 @@ static int check_producer(const struct sti_batch_header *header, bool sparse, st
                            "attributes 0x%04x: a client may not send a control batch",
                            header->attributes);
     }
+
     if ((header->attributes & STI_BATCH_LOG_APPEND_TIME) != 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "attributes 0x%04x: a client may not set the log append time",
@@ -97,6 +101,7 @@ static int check_producer(const struct sti_batch_header *header, bool sparse, st
                            "attributes 0x%04x: a client may not set a delete horizon",
                            header->attributes);
     }
+
     if (header->base_offset != 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "base offset %lld, expected 0",
                            (long long)header->base_offset);
@@ -112,6 +117,7 @@ static int check_producer(const struct sti_batch_header *header, bool sparse, st
                            "record count %d, expected last offset delta %d + 1 and at least 1",
                            (int)header->record_count, (int)header->last_offset_delta);
     }
+
     return check_identity(header, err);
 }
 
@@ -127,11 +133,13 @@ static int check_records(const struct sti_slice *slices, size_t count, uint32_t 
 {
     int64_t newest = header->max_timestamp;
     int rc;
+
     if ((header->attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE &&
         (checks & STI_CHECK_PRODUCER) != 0 &&
         (iter->inflater = batch_inflater_new_strict()) == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the decompressor");
     }
+
     rc = sti_batch_iter_init_slices(iter, slices, count, inflated_max_of(checks), err);
     if (iter->inflated != NULL) { /* after a failure, only the size of the buffer is known */
         *inflated += rc == STI_OK ? (size_t)(iter->end - iter->pos) : iter->inflated_capacity;
@@ -141,10 +149,12 @@ static int check_records(const struct sti_slice *slices, size_t count, uint32_t 
         rc = sti_err_set(err, STI_E_CORRUPT_BATCH,
                          "the records are compressed as several frames, expected one");
     }
+
     if (rc == STI_OK) {
         struct sti_batch_iter walked = *iter;
         rc = batch_iter_walk(&walked, checks, &newest, err);
     }
+
     if (rc == STI_E_END && header->record_count > 0 && newest != header->max_timestamp) {
         header->max_timestamp = newest;
         header->restamp = 1;
@@ -177,6 +187,7 @@ int sti_batch_check_and_iter(const struct sti_slice *slices, size_t count, uint3
     struct sti_batch_header header;
     uint64_t total;
     int rc;
+
     memset(out, 0, sizeof *out);
     rc = slices_verify(slices, count, max_len, &total, err);
     if (rc != STI_OK) {
@@ -186,6 +197,7 @@ int sti_batch_check_and_iter(const struct sti_slice *slices, size_t count, uint3
         return sti_err_set(err, STI_E_CORRUPT_BATCH, "%llu bytes of a batch header of %u",
                            (unsigned long long)total, STI_BATCH_HEADER_LEN);
     }
+
     batch_slices_copy(slices, head, sizeof head);
     rc = sti_batch_header_decode(head, sizeof head, &header, err);
     if (rc != STI_OK) {
@@ -196,20 +208,24 @@ int sti_batch_check_and_iter(const struct sti_slice *slices, size_t count, uint3
             err, STI_E_CORRUPT_BATCH, "batch length %d, but %llu bytes follow the prefix",
             (int)header.batch_length, (unsigned long long)(total - STI_BATCH_PREFIX_LEN));
     }
+
     if ((checks & STI_CHECK_PRODUCER) != 0) {
         rc = check_producer(&header, (checks & STI_CHECK_SPARSE) != 0, err);
     }
+
     if (rc == STI_OK && (checks & STI_CHECK_CRC) != 0) {
         uint32_t crc = slices_crc(slices, count, BATCH_POS_ATTRIBUTES);
         if (crc != header.crc) {
             rc = sti_err_set(err, STI_E_CORRUPT_BATCH, "CRC %08x, expected %08x", header.crc, crc);
         }
     }
+
     if (rc == STI_OK && (checks & STI_CHECK_RECORDS) != 0) {
         rc = check_records(slices, count, checks, &header, inflated, iter, err);
     }
     if (rc == STI_OK) {
         *out = header;
     }
+
     return rc;
 }

@@ -20,6 +20,7 @@ uint32_t sti_crc32c(uint32_t crc, const void *data, size_t len)
         p += CRC_CHUNK;
         len -= CRC_CHUNK;
     }
+
     if (len > 0) {
         state = crc32_iscsi(p, (int)len, state);
     }
@@ -43,6 +44,7 @@ uint32_t batch_crc_shift(uint32_t difference, uint64_t len)
 {
     enum { ZERO_BITS = 10, ZEROS = (1 << ZERO_BITS) - 1 };
     static const uint8_t zeros[ZEROS];
+
     /* powers[n] is x to the power 2^n. The sequence has period 31. */
     static const uint32_t powers[31] = {
         0x40000000, 0x20000000, 0x08000000, 0x00800000, 0x00008000, 0x82f63b78, 0x6ea2d55c,
@@ -50,13 +52,16 @@ uint32_t batch_crc_shift(uint32_t difference, uint64_t len)
         0x0d65762a, 0x35d73a62, 0x28461564, 0xbf455269, 0xe2ea32dc, 0xfe7740e6, 0xf946610b,
         0x3c204f8f, 0x538586e3, 0x59726915, 0x734d5309, 0xbc1ac763, 0x7d0722cc, 0xd289cabe,
         0xe94ca9bc, 0x05b74f3f, 0xa51e1f42};
+
     /* For a few bytes, a CRC over zeros is faster than a multiplication. Undo its inversions. */
     difference = ~sti_crc32c(~difference, zeros, (size_t)(len % (ZEROS + 1u)));
     len /= ZEROS + 1u;
+
     for (unsigned n = 3 + ZERO_BITS; len != 0; n++, len >>= 1) { /* a byte is 2^3 bits */
         if ((len & 1u) != 0) {
             difference = multiply(powers[n % 31u], difference);
         }
     }
+
     return difference;
 }

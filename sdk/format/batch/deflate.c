@@ -34,12 +34,14 @@ static int gzip_deflate(struct batch_deflater *state, int level, const uint8_t *
     z_stream *z = &state->gzip;
     size_t bound;
     int rc;
+
     if (!state->gzip_ready) {
         if (level == 0 || level < 0) {
             level = Z_DEFAULT_COMPRESSION;
         } else if (level > Z_BEST_COMPRESSION) {
             level = Z_BEST_COMPRESSION;
         }
+
         rc = deflateInit2(z, level, Z_DEFLATED, GZIP_WINDOW_BITS, GZIP_MEM_LEVEL,
                           Z_DEFAULT_STRATEGY);
         if (rc != Z_OK) {
@@ -50,19 +52,23 @@ static int gzip_deflate(struct batch_deflater *state, int level, const uint8_t *
     } else {
         (void)deflateReset(z);
     }
+
     bound = deflateBound(z, len);
     rc = batch_buf_reserve(out, head + bound, 0, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     z->next_in = (Bytef *)(uintptr_t)in;
     z->avail_in = (uInt)len;
     z->next_out = out->data + head;
     z->avail_out = (uInt)bound;
+
     rc = deflate(z, Z_FINISH);
     if (rc != Z_STREAM_END) {
         return sti_err_set(err, STI_E_INTERNAL, "gzip: compression failed with %d", rc);
     }
+
     *out_len = z->total_out;
     return STI_OK;
 }
@@ -73,26 +79,31 @@ static int snappy_deflate(const uint8_t *in, size_t len, size_t head, struct bat
     size_t blocks = (len + BATCH_XERIAL_BLOCK_LEN - 1u) / BATCH_XERIAL_BLOCK_LEN;
     size_t block_bound = 4u + snappy_max_compressed_length(BATCH_XERIAL_BLOCK_LEN);
     uint8_t *p;
+
     int rc = batch_buf_reserve(out, head + BATCH_XERIAL_HEAD_LEN + blocks * block_bound, 0, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     p = out->data + head;
     memcpy(p, BATCH_XERIAL_MAGIC, BATCH_XERIAL_MAGIC_LEN);
     batch_store32(p + 8, 1);
     batch_store32(p + 12, 1);
     p += BATCH_XERIAL_HEAD_LEN;
+
     while (len > 0) {
         size_t n = len < BATCH_XERIAL_BLOCK_LEN ? len : BATCH_XERIAL_BLOCK_LEN;
         size_t packed = block_bound - 4u;
         if (snappy_compress((const char *)in, n, (char *)p + 4, &packed) != SNAPPY_OK) {
             return sti_err_set(err, STI_E_INTERNAL, "snappy: compression failed");
         }
+
         batch_store32(p, (uint32_t)packed);
         p += 4u + packed;
         in += n;
         len -= n;
     }
+
     *out_len = (size_t)(p - (out->data + head));
     return STI_OK;
 }
@@ -103,19 +114,23 @@ static int lz4_deflate(int level, const uint8_t *in, size_t len, size_t head, st
     LZ4F_preferences_t prefs;
     size_t bound, n;
     int rc;
+
     memset(&prefs, 0, sizeof prefs);
     prefs.frameInfo.blockSizeID = LZ4F_max64KB;
     prefs.frameInfo.blockMode = LZ4F_blockIndependent;
     prefs.compressionLevel = level;
     bound = LZ4F_compressFrameBound(len, &prefs);
+
     rc = batch_buf_reserve(out, head + bound, 0, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     n = LZ4F_compressFrame(out->data + head, bound, in, len, &prefs);
     if (LZ4F_isError(n)) {
         return sti_err_set(err, STI_E_INTERNAL, "lz4: %s", LZ4F_getErrorName(n));
     }
+
     *out_len = n;
     return STI_OK;
 }
@@ -126,12 +141,14 @@ static int zstd_deflate(struct batch_deflater *state, int level, const uint8_t *
     size_t bound = ZSTD_compressBound(len);
     size_t n;
     int rc;
+
     if (state->zstd == NULL) {
         state->zstd = ZSTD_createCCtx();
         if (state->zstd == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "zstd: no memory for the compressor");
         }
     }
+
     rc = batch_buf_reserve(out, head + bound, 0, err);
     if (rc != STI_OK) {
         return rc;
@@ -139,10 +156,12 @@ static int zstd_deflate(struct batch_deflater *state, int level, const uint8_t *
     if (len > BATCH_ZSTD_WINDOW && level > ZSTD_USUAL_LEVEL) { /* a node would refuse the batch */
         level = ZSTD_USUAL_LEVEL;
     }
+
     n = ZSTD_compressCCtx(state->zstd, out->data + head, bound, in, len, level);
     if (ZSTD_isError(n)) {
         return sti_err_set(err, STI_E_INTERNAL, "zstd: %s", ZSTD_getErrorName(n));
     }
+
     *out_len = n;
     return STI_OK;
 }
@@ -158,6 +177,7 @@ int batch_deflate(struct batch_deflater **state, int codec, int level, const uin
             return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the compressor");
         }
     }
+
     switch (codec) {
     case STI_CODEC_GZIP:
         return gzip_deflate(*state, level, in, len, head, out, out_len, err);

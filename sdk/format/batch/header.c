@@ -16,16 +16,19 @@ static int header_verify(const struct sti_batch_header *header, struct sti_err *
         return sti_err_set(err, STI_E_CORRUPT_BATCH, "last offset delta %d, expected 0 or more",
                            (int)header->last_offset_delta);
     }
+
     if (header->record_count < 0) {
         return sti_err_set(err, STI_E_CORRUPT_BATCH, "record count %d, expected 0 or more",
                            (int)header->record_count);
     }
+
     /* The offset after the last record must not overflow. */
     if (header->base_offset > INT64_MAX - 1 - header->last_offset_delta) {
         return sti_err_set(err, STI_E_CORRUPT_BATCH,
                            "base offset %lld and last offset delta %d overflow",
                            (long long)header->base_offset, (int)header->last_offset_delta);
     }
+
     return STI_OK;
 }
 
@@ -34,10 +37,12 @@ int sti_batch_header_decode(const uint8_t *data, size_t len, struct sti_batch_he
 {
     struct sti_batch_header header;
     int rc;
+
     if (len < STI_BATCH_HEADER_LEN) {
         return sti_err_set(err, STI_E_WOULD_BLOCK, "%zu bytes of a batch header of %u", len,
                            STI_BATCH_HEADER_LEN);
     }
+
     header.base_offset = (int64_t)batch_load64(data);
     header.batch_length = (int32_t)batch_load32(data + BATCH_POS_LENGTH);
     header.leader_epoch = (int32_t)batch_load32(data + BATCH_POS_EPOCH);
@@ -52,14 +57,17 @@ int sti_batch_header_decode(const uint8_t *data, size_t len, struct sti_batch_he
     header.base_sequence = (int32_t)batch_load32(data + BATCH_POS_BASE_SEQUENCE);
     header.record_count = (int32_t)batch_load32(data + BATCH_POS_RECORD_COUNT);
     header.restamp = 0;
+
     if (header.magic != STI_BATCH_MAGIC) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "magic %d, expected %d", (int)header.magic,
                            STI_BATCH_MAGIC);
     }
+
     rc = header_verify(&header, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     header.total_len = STI_BATCH_PREFIX_LEN + (uint64_t)(uint32_t)header.batch_length;
     *out = header;
     return STI_OK;
@@ -147,6 +155,7 @@ void sti_batch_marker(uint8_t out[STI_MARKER_LEN], int64_t producer_id, int32_t 
     /* One record of 16 bytes. Its key is a version and the type, its value a version and the epoch. */
     static const uint8_t record[STI_MARKER_LEN - STI_BATCH_HEADER_LEN] = {32, 0, 0, 0, 8,
                                                                           0,  0, 0, 0, 12};
+
     enum { POS_TYPE = STI_BATCH_HEADER_LEN + 8, POS_COORDINATOR = STI_BATCH_HEADER_LEN + 12 };
     memset(out, 0, STI_BATCH_HEADER_LEN);
     memcpy(out + STI_BATCH_HEADER_LEN, record, sizeof record);
@@ -177,6 +186,7 @@ const char *sti_codec_name(int codec)
 int sti_codec_from_name(const char *name)
 {
     int i;
+
     for (i = 0; i < CODEC_COUNT; i++) {
         if (strcmp(name, codec_names[i]) == 0) {
             return i;

@@ -84,10 +84,12 @@ static int output_grow(struct inflation *inf)
     if (inf->out_len < capacity) {
         return STI_OK;
     }
+
     capacity = capacity > SIZE_MAX / 2 ? SIZE_MAX : capacity * 2;
     if (capacity < INFLATE_CAPACITY_MIN) {
         capacity = INFLATE_CAPACITY_MIN;
     }
+
     return batch_buf_reserve(inf->out, capacity < inf->max ? capacity : inf->max, inf->out_len,
                              inf->err);
 }
@@ -113,6 +115,7 @@ static int gzip_begin(struct inflation *inf)
         return sti_err_set(inf->err, rc == Z_MEM_ERROR ? STI_E_NO_MEMORY : STI_E_INTERNAL,
                            "gzip: initialisation failed with %d", rc);
     }
+
     inf->state->gzip_ready = true;
     inf->state->frames++;
     return STI_OK;
@@ -126,6 +129,7 @@ static int gzip_step(struct inflation *inf, z_stream *z)
     size_t room = output_room(inf);
     uInt offered;
     int rc;
+
     if (room == 0) {
         if (inf->out_len < inf->max) {
             rc = output_grow(inf);
@@ -135,13 +139,16 @@ static int gzip_step(struct inflation *inf, z_stream *z)
             room = output_room(inf);
         }
     }
+
     offered = room == 0 ? 1u : (uInt)(room < (1u << 30) ? room : (1u << 30));
     z->next_out = room == 0 ? &beyond : inf->out->data + inf->out_len;
     z->avail_out = offered;
     rc = inflate(z, Z_NO_FLUSH);
+
     if (room == 0 && z->avail_out == 0) {
         return too_large(inf);
     }
+
     inf->out_len += room == 0 ? 0u : offered - z->avail_out;
     if (rc == Z_STREAM_END) {
         return STI_E_END;
@@ -154,6 +161,7 @@ static int gzip_step(struct inflation *inf, z_stream *z)
                                  : z->msg != NULL  ? z->msg
                                                    : "malformed data");
     }
+
     return STI_OK;
 }
 
@@ -162,24 +170,30 @@ static int gzip_inflate(struct inflation *inf)
     z_stream *z = &inf->state->gzip;
     const uint8_t *end = inf->in + inf->len;
     const uint8_t *pos = inf->in;
+
     if (inf->len == 0) {
         return gzip_corrupt(inf, "no data");
     }
+
     while (pos < end) {
         int rc = gzip_begin(inf);
         if (rc != STI_OK) {
             return rc;
         }
+
         z->next_in = (Bytef *)(uintptr_t)pos;
         z->avail_in = (uInt)(end - pos); /* a batch is shorter than 2^31 */
+
         do {
             rc = gzip_step(inf, z);
         } while (rc == STI_OK);
+
         if (rc != STI_E_END) {
             return rc;
         }
         pos = end - z->avail_in;
     }
+
     return STI_OK;
 }
 
@@ -188,6 +202,7 @@ static int snappy_block(struct inflation *inf, const uint8_t *in, size_t len)
 {
     size_t n;
     int rc;
+
     if (snappy_uncompressed_length((const char *)in, len, &n) != SNAPPY_OK) {
         return sti_err_set(inf->err, STI_E_CORRUPT_BATCH, "snappy: malformed length");
     }
@@ -198,6 +213,7 @@ static int snappy_block(struct inflation *inf, const uint8_t *in, size_t len)
         return sti_err_set(inf->err, STI_E_CORRUPT_BATCH,
                            "snappy: a block of %zu bytes cannot hold %zu", len, n);
     }
+
     rc = batch_buf_reserve(inf->out, inf->out_len + n + (inf->out_len + n == 0), inf->out_len,
                            inf->err);
     if (rc != STI_OK) {
@@ -207,6 +223,7 @@ static int snappy_block(struct inflation *inf, const uint8_t *in, size_t len)
         SNAPPY_OK) {
         return sti_err_set(inf->err, STI_E_CORRUPT_BATCH, "snappy: malformed block");
     }
+
     inf->out_len += n;
     return STI_OK;
 }
@@ -215,6 +232,7 @@ static int snappy_inflate(struct inflation *inf)
 {
     const uint8_t *pos = inf->in;
     const uint8_t *end = inf->in + inf->len;
+
     if (inf->len < BATCH_XERIAL_HEAD_LEN ||
         memcmp(pos, BATCH_XERIAL_MAGIC, BATCH_XERIAL_MAGIC_LEN) != 0) {
         return snappy_block(inf, pos, inf->len);
@@ -222,14 +240,17 @@ static int snappy_inflate(struct inflation *inf)
     if (inf->state->strict && (batch_load32(pos + 8) != 1 || batch_load32(pos + 12) != 1)) {
         return not_portable(inf, "snappy: the framing has another version than 1");
     }
+
     pos += BATCH_XERIAL_HEAD_LEN;
     while (pos < end) {
         uint32_t len;
         int rc;
+
         if (end - pos < 4) {
             return sti_err_set(inf->err, STI_E_CORRUPT_BATCH, "snappy: %lld bytes left over",
                                (long long)(end - pos));
         }
+
         len = batch_load32(pos);
         pos += 4;
         if (len > (uint64_t)(end - pos)) {
@@ -237,12 +258,14 @@ static int snappy_inflate(struct inflation *inf)
                                "snappy: a block of %u bytes, but %lld are left", len,
                                (long long)(end - pos));
         }
+
         rc = snappy_block(inf, pos, len);
         if (rc != STI_OK) {
             return rc;
         }
         pos += len;
     }
+
     return STI_OK;
 }
 
@@ -264,13 +287,16 @@ static int lz4_check_strictly(const struct inflation *inf)
 {
     enum { MAGIC = 0x184d2204, HEAD_LEN = 7, SIZE_LEN = 8, STORED_BIT = 31 };
     enum { DICTIONARY = 0x01, HAS_SIZE = 0x08, BLOCK_CHECKSUM = 0x10, INDEPENDENT = 0x20 };
+
     if (inf->len < HEAD_LEN || load_le32(inf->in) != MAGIC) {
         return not_portable(inf, "lz4: the first frame has no data");
     }
+
     const uint8_t flags = inf->in[4];
     if ((flags & (INDEPENDENT | DICTIONARY)) != INDEPENDENT) {
         return not_portable(inf, "lz4: the blocks depend on each other or on a dictionary");
     }
+
     uint64_t pos = HEAD_LEN + ((flags & HAS_SIZE) != 0 ? SIZE_LEN : 0);
     bool ended = false; /* Java's reader ends at a block without output */
     for (uint32_t word; pos + 4 <= inf->len && (word = load_le32(inf->in + pos)) != 0;) {
@@ -282,6 +308,7 @@ static int lz4_check_strictly(const struct inflation *inf)
         ended = empty;
         pos += 4u + (uint64_t)len + ((flags & BLOCK_CHECKSUM) != 0 ? 4u : 0u);
     }
+
     return STI_OK;
 }
 
@@ -291,19 +318,23 @@ static int lz4_inflate(struct inflation *inf)
     const uint8_t *end = inf->in + inf->len;
     size_t hint = 1;
     int rc = lz4_begin(inf);
+
     /* `hint` is 0 exactly at the end of a frame. */
     while (rc == STI_OK && (pos < end || hint != 0)) {
         uint8_t beyond;
         size_t consumed = (size_t)(end - pos);
         size_t room, produced;
+
         if (inf->out_len < inf->max) {
             rc = output_grow(inf);
             if (rc != STI_OK) {
                 return rc;
             }
         }
+
         room = output_room(inf);
         produced = room == 0 ? 1u : room;
+
         hint = LZ4F_decompress(inf->state->lz4, room == 0 ? &beyond : inf->out->data + inf->out_len,
                                &produced, pos, &consumed, NULL);
         if (LZ4F_isError(hint)) {
@@ -315,10 +346,12 @@ static int lz4_inflate(struct inflation *inf)
         if (consumed == 0 && produced == 0) {
             return sti_err_set(inf->err, STI_E_CORRUPT_BATCH, "lz4: the data are cut");
         }
+
         pos += consumed;
         inf->out_len += produced;
         inf->state->frames += hint == 0;
     }
+
     return rc == STI_OK && inf->state->strict ? lz4_check_strictly(inf) : rc;
 }
 
@@ -353,6 +386,7 @@ static int zstd_stream(struct inflation *inf)
     /* If the first call has the whole frame, the library may bypass the window. */
     ZSTD_inBuffer in = {inf->in, inf->len - 1, 0};
     size_t hint = 1;
+
     (void)ZSTD_DCtx_reset(inf->state->zstd, ZSTD_reset_session_only);
     for (; hint != 0; in.size = inf->len) {
         uint8_t beyond;
@@ -360,6 +394,7 @@ static int zstd_stream(struct inflation *inf)
         if (rc != STI_OK) {
             return rc;
         }
+
         size_t room = output_room(inf), before = in.pos;
         ZSTD_outBuffer out = {room == 0 ? &beyond : inf->out->data + inf->out_len, MAX(room, 1), 0};
         hint = ZSTD_decompressStream(inf->state->zstd, &out, &in);
@@ -374,6 +409,7 @@ static int zstd_stream(struct inflation *inf)
         }
         inf->out_len += out.pos;
     }
+
     inf->state->frames = in.pos < inf->len ? 2 : 1;
     return STI_OK;
 }
@@ -389,6 +425,7 @@ static int zstd_check_window(struct inflation *inf, size_t *direct_max)
     if (window > BATCH_ZSTD_WINDOW) {
         inf->max = MIN(inf->max, BATCH_ZSTD_WINDOW);
     }
+
     *direct_max = (size_t)MIN(window, ZSTD_BLOCKSIZE_MAX);
     return STI_OK;
 }
@@ -399,36 +436,43 @@ static int zstd_inflate(struct inflation *inf)
     if (inf->len == 0) {
         return sti_err_set(inf->err, STI_E_CORRUPT_BATCH, "zstd: no data");
     }
+
     unsigned long long stated = ZSTD_getFrameContentSize(inf->in, inf->len);
     if (stated < ZSTD_CONTENTSIZE_ERROR && stated > inf->max) { /* too large, or an invalid frame */
         return too_large(inf);
     }
+
     int rc = inf->state->strict ? zstd_check_window(inf, &direct_max) : STI_OK;
     if (rc != STI_OK) {
         return rc;
     }
+
     if (inf->state->zstd == NULL) {
         inf->state->zstd = ZSTD_createDCtx();
         if (inf->state->zstd == NULL) {
             return sti_err_set(inf->err, STI_E_NO_MEMORY, "zstd: no memory for the decompressor");
         }
     }
+
     for (;;) {
         size_t room, n;
         rc = batch_buf_reserve(inf->out, capacity, 0, inf->err);
         if (rc != STI_OK) {
             return rc;
         }
+
         room = inf->out->capacity < inf->max ? inf->out->capacity : inf->max;
         if (MAX(room, inf->len) > direct_max) {
             return zstd_stream(inf);
         }
+
         n = ZSTD_decompressDCtx(inf->state->zstd, inf->out->data, room, inf->in, inf->len);
         if (!ZSTD_isError(n)) {
             inf->state->frames = ZSTD_findFrameCompressedSize(inf->in, inf->len) < inf->len ? 2 : 1;
             inf->out_len = n;
             return STI_OK;
         }
+
         if (ZSTD_getErrorCode(n) != ZSTD_error_dstSize_tooSmall) {
             return sti_err_set(inf->err, STI_E_CORRUPT_BATCH, "zstd: %s", ZSTD_getErrorName(n));
         }
@@ -458,6 +502,7 @@ int batch_inflate(struct sti_batch_inflater **state, uint32_t codec, const uint8
 {
     struct inflation inf = {NULL, in, len, max, out, 0, err};
     int rc;
+
     *out_len = 0;
     if (*state == NULL) {
         *state = calloc(1, sizeof **state);
@@ -465,8 +510,10 @@ int batch_inflate(struct sti_batch_inflater **state, uint32_t codec, const uint8
             return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the decompressor");
         }
     }
+
     inf.state = *state;
     inf.state->frames = 0;
+
     switch (codec) {
     case STI_CODEC_GZIP:
         rc = gzip_inflate(&inf);
@@ -484,6 +531,7 @@ int batch_inflate(struct sti_batch_inflater **state, uint32_t codec, const uint8
         return sti_err_set(err, STI_E_UNSUPPORTED, "codec %u, expected 0 to %d", codec,
                            STI_CODEC_ZSTD);
     }
+
     *out_len = rc == STI_OK ? inf.out_len : 0;
     return rc;
 }
@@ -497,6 +545,7 @@ void batch_inflater_free(struct sti_batch_inflater *state)
         if (state->lz4 != NULL) {
             (void)LZ4F_freeDecompressionContext(state->lz4);
         }
+
         ZSTD_freeDCtx(state->zstd);
         free(state);
     }

@@ -42,6 +42,7 @@ __attribute__((noinline, cold)) static int record_error(const struct sti_batch_i
     if (cur->found != NO_NUMBER) {
         (void)snprintf(found, sizeof found, " %lld", (long long)cur->found);
     }
+
     return sti_err_set(err, STI_E_CORRUPT_BATCH, "record %d of %d: %s%s, %lld bytes are left",
                        (int)(iter->header.record_count - iter->left),
                        (int)iter->header.record_count, cur->field, found,
@@ -58,6 +59,7 @@ static inline bool cursor_varint(struct cursor *cur, const char *field, int len_
         cur->found = NO_NUMBER;
         return false;
     }
+
     cur->pos = next;
     return true;
 }
@@ -75,16 +77,19 @@ static inline bool cursor_bytes(struct cursor *cur, const char *field, const uin
     if (!cursor_number(cur, field, len)) {
         return false;
     }
+
     if (__builtin_expect(*len < -1 || *len > cur->end - cur->pos, 0)) {
         cur->field = field;
         cur->found = *len;
         return false;
     }
+
     *data = NULL;
     if (*len >= 0) {
         *data = cur->pos;
         cur->pos += *len;
     }
+
     return true;
 }
 
@@ -94,6 +99,7 @@ int sti_record_header_next(const uint8_t **pos, const uint8_t *end, const char *
     struct cursor cur = {*pos, end, NULL, 0, false};
     const uint8_t *name_data;
     int64_t len;
+
     if (*pos >= end) {
         return STI_E_END;
     }
@@ -101,6 +107,7 @@ int sti_record_header_next(const uint8_t **pos, const uint8_t *end, const char *
         !cursor_bytes(&cur, "header value", value, value_len) || *value_len > INT32_MAX) {
         return STI_E_CORRUPT_BATCH;
     }
+
     *name = (const char *)name_data;
     *name_len = (uint32_t)len;
     *pos = cur.pos;
@@ -114,6 +121,7 @@ static bool headers_verify(struct cursor *cur, int64_t count)
     const uint8_t *data;
     int64_t len, i;
     bool ok = true;
+
     for (i = 0; i < count && ok; i++) {
         ok = cursor_bytes(&at, "header name length", &data, &len);
         if (ok && len < 0) {
@@ -123,11 +131,13 @@ static bool headers_verify(struct cursor *cur, int64_t count)
         }
         ok = ok && cursor_bytes(&at, "header value length", &data, &len);
     }
+
     if (ok && at.pos != at.end) {
         at.field = "bytes left over after header count";
         at.found = count;
         ok = false;
     }
+
     if (!ok) {
         *cur = at;
     }
@@ -139,43 +149,52 @@ static inline bool record_decode(struct sti_batch_iter *iter, struct cursor *cur
                                  struct sti_record *out)
 {
     int64_t timestamp_delta, offset_delta, key_len, value_len, header_count;
+
     if (__builtin_expect(cur->pos == cur->end, 0)) {
         cur->field = "attributes cut, length";
         cur->found = 0;
         return false;
     }
+
     if (__builtin_expect(*cur->pos >= 0x80u && cur->strict, 0)) {
         cur->field = "attributes";
         cur->found = *cur->pos;
         return false;
     }
+
     cur->pos++; /* the format does not use the attributes of a record */
     if (!cursor_varint(cur, "timestamp delta", BATCH_VARINT_LEN_MAX, &timestamp_delta) ||
         !cursor_number(cur, "offset delta", &offset_delta)) {
         return false;
     }
+
     if (__builtin_expect(
             offset_delta < iter->delta_min || offset_delta > iter->header.last_offset_delta, 0)) {
         cur->field = "offset delta";
         cur->found = offset_delta;
         return false;
     }
+
     if (!cursor_bytes(cur, "key length", &out->key, &key_len) ||
         !cursor_bytes(cur, "value length", &out->value, &value_len) ||
         !cursor_number(cur, "header count", &header_count)) {
         return false;
     }
+
     /* A header takes two bytes or more. */
     if (__builtin_expect(header_count < 0 || header_count > (cur->end - cur->pos) / 2, 0)) {
         cur->field = "header count";
         cur->found = header_count;
         return false;
     }
+
     if (__builtin_expect(cur->pos != cur->end, 0) && !headers_verify(cur, header_count)) {
         return false;
     }
+
     iter->delta_min = offset_delta + 1;
     out->offset = iter->header.base_offset + offset_delta;
+
     /* The sum wraps like the builder's difference, so that any timestamp is restored. */
     out->timestamp =
         (iter->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0
@@ -203,6 +222,7 @@ static void piece_next(struct sti_batch_iter *iter)
     while (iter->slices->len == 0) {
         iter->slices++;
     }
+
     const struct sti_slice *slice = iter->slices++;
     size_t len = slice->len < iter->behind ? (size_t)slice->len : iter->behind;
     iter->pos = slice->data;
@@ -214,8 +234,10 @@ static void piece_next(struct sti_batch_iter *iter)
 static void pieces_copy(const struct sti_batch_iter *iter, uint8_t *out, size_t len)
 {
     size_t in_slice = (size_t)(iter->end - iter->pos);
+
     in_slice = MIN(in_slice, len);
     memcpy(out, iter->pos, in_slice);
+
     if (len > in_slice) {
         batch_slices_copy(iter->slices, out + in_slice, len - in_slice);
     }
@@ -238,24 +260,29 @@ __attribute__((noinline)) static int straddling_next(struct sti_batch_iter *iter
     size_t left = bytes_left(iter), head_len = left < sizeof head ? left : sizeof head;
     struct cursor cur = {head, head + head_len, NULL, 0, strict};
     int64_t len;
+
     pieces_copy(iter, head, head_len);
     if (!cursor_number(&cur, "length", &len)) {
         return record_error(iter, &cur, left - head_len, err);
     }
+
     size_t len_len = (size_t)(cur.pos - head);
     if (len < 0 || (uint64_t)len > left - len_len || len > INT32_MAX) {
         cur.field = "length";
         cur.found = len;
         return record_error(iter, &cur, left - head_len, err);
     }
+
     uint8_t *whole = iter->joined + iter->joined_len;
     size_t size = len_len + (size_t)len;
     pieces_copy(iter, whole, size);
     cur.pos = whole + len_len;
     cur.end = whole + size;
+
     if (!record_decode(iter, &cur, out)) {
         return record_error(iter, &cur, 0, err);
     }
+
     pieces_skip(iter, size);
     iter->joined_len += size;
     iter->left--;
@@ -267,6 +294,7 @@ int batch_iter_next(struct sti_batch_iter *iter, bool strict, struct sti_record 
 {
     struct cursor cur = {iter->pos, iter->end, NULL, 0, strict};
     int64_t len;
+
     if (__builtin_expect(iter->left == 0, 0)) {
         if (bytes_left(iter) > 0) {
             return sti_err_set(err, STI_E_CORRUPT_BATCH,
@@ -275,10 +303,12 @@ int batch_iter_next(struct sti_batch_iter *iter, bool strict, struct sti_record 
         }
         return STI_E_END;
     }
+
     if (!cursor_number(&cur, "length", &len)) {
         return iter->behind > 0 ? straddling_next(iter, strict, out, err)
                                 : record_error(iter, &cur, 0, err);
     }
+
     if (__builtin_expect(len < 0 || len > cur.end - cur.pos || len > INT32_MAX, 0)) {
         if (iter->behind > 0) {
             return straddling_next(iter, strict, out, err);
@@ -287,10 +317,12 @@ int batch_iter_next(struct sti_batch_iter *iter, bool strict, struct sti_record 
         cur.found = len;
         return record_error(iter, &cur, 0, err);
     }
+
     cur.end = cur.pos + len;
     if (!record_decode(iter, &cur, out)) {
         return record_error(iter, &cur, 0, err);
     }
+
     iter->pos = cur.end;
     iter->left--;
     return STI_OK;
@@ -311,16 +343,19 @@ static int begin_header(struct sti_batch_iter *iter, const struct sti_slice *sli
     uint64_t len = 0;
     size_t i;
     int rc;
+
     for (i = 0; i < count; i++) {
         if (slices[i].len > 0 && slices[i].data == NULL) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT, "slice %zu is not in memory", i);
         }
         len += slices[i].len;
     }
+
     if (len < sizeof head) {
         return sti_err_set(err, STI_E_CORRUPT_BATCH, "%llu bytes of a batch header of %u",
                            (unsigned long long)len, STI_BATCH_HEADER_LEN);
     }
+
     batch_slices_copy(slices, head, sizeof head);
     rc = sti_batch_header_decode(head, sizeof head, &iter->header, err);
     if (rc == STI_OK && iter->header.total_len > len) {
@@ -328,6 +363,7 @@ static int begin_header(struct sti_batch_iter *iter, const struct sti_slice *sli
                          (int)iter->header.batch_length,
                          (unsigned long long)(len - STI_BATCH_PREFIX_LEN));
     }
+
     return rc;
 }
 
@@ -349,15 +385,18 @@ static int begin_inflated(struct sti_batch_iter *iter, uint32_t codec, size_t in
     const uint8_t *records = iter->pos;
     size_t len = bytes_left(iter);
     int rc;
+
     if (iter->behind > 0) {
         pieces_copy(iter, iter->joined, len);
         records = iter->joined;
     }
+
     iter->pos = iter->end = NULL;
     iter->behind = 0;
     rc = batch_inflate(&iter->inflater, codec, records, len, inflated_max, &buf, &len, err);
     iter->inflated = buf.data;
     iter->inflated_capacity = buf.capacity;
+
     if (rc == STI_OK && iter->inflated != NULL) { /* NULL: the output is empty */
         iter->pos = iter->inflated;
         iter->end = iter->inflated + len;
@@ -370,30 +409,36 @@ int sti_batch_iter_init_slices(struct sti_batch_iter *iter, const struct sti_sli
 {
     uint32_t codec;
     int rc;
+
     iter->pos = iter->end = NULL;
     iter->behind = iter->joined_len = 0;
     iter->left = 0;
     iter->delta_min = 0;
+
     rc = begin_header(iter, slices, count, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     iter->slices = slices;
     iter->behind = (size_t)iter->header.total_len;
     piece_next(iter);
     pieces_skip(iter, STI_BATCH_HEADER_LEN);
     rc = iter->behind > 0 ? joined_reserve(iter, err) : STI_OK;
     codec = iter->header.attributes & STI_BATCH_CODEC_MASK;
+
     /* Compaction may leave an empty batch that has a codec but no compressed data. */
     if (rc == STI_OK && codec != STI_CODEC_NONE &&
         !(iter->header.record_count == 0 && bytes_left(iter) == 0)) {
         rc = begin_inflated(iter, codec, inflated_max, err);
     }
+
     if (rc != STI_OK) { /* the iterator returns no record */
         iter->pos = iter->end = NULL;
         iter->behind = 0;
         return rc;
     }
+
     iter->left = iter->header.record_count;
     return STI_OK;
 }

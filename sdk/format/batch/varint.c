@@ -14,6 +14,7 @@ const uint8_t *batch_varint_get_long(const uint8_t *p, const uint8_t *end, int64
         if (shift == 63u && byte > 1u) {
             return NULL;
         }
+
         z |= (byte & 0x7fu) << shift;
         if (byte < 0x80u) {
             *out = (int64_t)(z >> 1) ^ -(int64_t)(z & 1u);
@@ -21,6 +22,7 @@ const uint8_t *batch_varint_get_long(const uint8_t *p, const uint8_t *end, int64
         }
         shift += 7u;
     }
+
     return NULL;
 }
 
@@ -40,6 +42,7 @@ int sti_varint_get(const uint8_t **pos, const uint8_t *end, int64_t *out)
     if (next == NULL) {
         return STI_E_CORRUPT_BATCH;
     }
+
     *pos = next;
     return STI_OK;
 }

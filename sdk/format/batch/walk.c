@@ -52,6 +52,7 @@ static inline bool short_zigzag(const uint8_t **pos, uint32_t *out)
             }
         }
     }
+
     *pos = p;
     *out = z;
     return true;
@@ -73,6 +74,7 @@ static inline bool short_bytes(const uint8_t **pos, const uint8_t *end)
     if (!short_zigzag(pos, &z) || ((z & 1u) != 0 && z != 1) || (int64_t)(z >> 1) > end - *pos) {
         return false;
     }
+
     *pos += z >> 1;
     return true;
 }
@@ -101,11 +103,14 @@ static int32_t records_alike(const uint8_t *pos, const uint8_t *end, const struc
     const uint64_t step2 = shape->delta_pos < 8 ? 0 : step;
     const uint64_t want3 = load(pos + shape->value_pos) & mask3;
     uint64_t want1 = load(pos) & mask1, want2 = load(pos + 8) & mask2;
+
     /* The first byte of the delta holds seven bits. Stop before the next byte would change. */
     int32_t steps = (0x7e - (pos[shape->delta_pos] & 0x7e)) / 2, count = 0;
     int64_t room = (end - pos - LOAD_MAX) / shape->size - 1;
+
     count_max = count_max < steps ? count_max : steps;
     count_max = count_max < room ? count_max : (int32_t)room;
+
     count_max = head_len <= LOAD_MAX ? count_max : 0;
     for (; count < count_max; count++) {
         pos += shape->size;
@@ -116,6 +121,7 @@ static int32_t records_alike(const uint8_t *pos, const uint8_t *end, const struc
             break;
         }
     }
+
     return count;
 }
 
@@ -123,6 +129,7 @@ static int32_t records_alike(const uint8_t *pos, const uint8_t *end, const struc
 static bool headers_valid(const uint8_t *p, const uint8_t *next, uint32_t count)
 {
     uint32_t name;
+
     for (; count > 0; count--) {
         if (p >= next || !short_length(&p, &name) || (int64_t)name > next - p) {
             return false;
@@ -143,33 +150,42 @@ static inline const uint8_t *record_skip(const uint8_t *pos, const uint8_t *end,
 {
     const uint8_t *p = pos;
     uint32_t len, z, headers;
+
     if (!short_length(&p, &len) || (int64_t)len > end - p - LOAD_MAX) {
         return NULL;
     }
+
     const uint8_t *next = p + len;
     const uint8_t attributes = *p++;
     if (attributes >= 0x80u || !short_zigzag(&p, &z)) {
         return NULL;
     }
+
     *time = (int32_t)(z >> 1) ^ -(int32_t)(z & 1u);
     const uint8_t *delta_at = p;
+
     if (!short_length(&p, &z)) {
         return NULL;
     }
+
     *delta = (int32_t)z;
     const uint8_t *key_at = p;
+
     if (!short_bytes(&p, next)) {
         return NULL;
     }
+
     const uint8_t *value_at = p;
     if (p >= next || !short_bytes(&p, next)) {
         return NULL;
     }
+
     const uint8_t *headers_at = p;
     if (p >= next || !short_length(&p, &headers) ||
         ((headers != 0 || p != next) && !headers_valid(p, next, headers))) {
         return NULL;
     }
+
     *shape = (struct shape){.size = headers_at + 1 == next ? next - pos : 0,
                             .delta_pos = (uint32_t)(delta_at - pos),
                             .key_pos = (uint32_t)(key_at - pos),
@@ -185,12 +201,14 @@ static void records_skip(struct sti_batch_iter *iter, int64_t *newest)
     int64_t delta_min = iter->delta_min, size = 0;
     int32_t left = iter->left, latest = INT32_MIN, time, delta;
     struct shape shape;
+
     while (left > 0 && iter->end - pos > 2 * LOAD_MAX &&
            (next = record_skip(pos, iter->end, &time, &delta, &shape)) != NULL &&
            delta >= delta_min && delta <= delta_max) {
         latest = time > latest ? time : latest;
         delta_min = (int64_t)delta + 1;
         left--;
+
         if (shape.size == size && size > 0) { /* two of equal size: try records_alike */
             int32_t count_max = left < delta_max - delta ? left : delta_max - delta;
             int32_t alike = records_alike(pos, iter->end, &shape, count_max);
@@ -198,12 +216,15 @@ static void records_skip(struct sti_batch_iter *iter, int64_t *newest)
             delta_min += alike;
             left -= alike;
         }
+
         size = shape.size;
         pos = next;
     }
+
     if (latest != INT32_MIN && iter->header.base_timestamp + latest > *newest) {
         *newest = iter->header.base_timestamp + latest;
     }
+
     iter->pos = pos;
     iter->left = left;
     iter->delta_min = delta_min;
@@ -213,16 +234,19 @@ int batch_iter_walk(struct sti_batch_iter *iter, uint32_t checks, int64_t *newes
                     struct sti_err *err)
 {
     const bool keyed = (checks & STI_CHECK_KEYS) != 0, strict = (checks & STI_CHECK_PRODUCER) != 0;
+
     /* The fast paths require that no timestamp can overflow. */
     const bool usual = !keyed && iter->header.base_timestamp > INT64_MIN / 2 &&
                        iter->header.base_timestamp < INT64_MAX / 2;
     struct sti_record record;
     int rc;
+
     *newest = INT64_MIN;
     do {
         if (usual) {
             records_skip(iter, newest);
         }
+
         rc = batch_iter_next(iter, strict, &record, err);
         if (rc == STI_OK && keyed && record.key == NULL) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -234,6 +258,7 @@ int batch_iter_walk(struct sti_batch_iter *iter, uint32_t checks, int64_t *newes
             *newest = record.timestamp;
         }
     } while (rc == STI_OK);
+
     if ((iter->header.attributes & STI_BATCH_LOG_APPEND_TIME) != 0) {
         *newest = iter->header.max_timestamp; /* it applies to every record */
     }

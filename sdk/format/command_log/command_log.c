@@ -26,6 +26,7 @@ static bool looks_unfinished(const uint8_t *data, size_t got, size_t len)
     if (got < len || data[len - 1] == 0) {
         return true;
     }
+
     for (size_t at = 0; at < len; at += STI_COMMAND_SECTOR) {
         size_t part = len - at < STI_COMMAND_SECTOR ? len - at : STI_COMMAND_SECTOR;
         if (all_zero(data + at, part)) {
@@ -44,18 +45,21 @@ static int head_check(const uint8_t *data, size_t len, const uint8_t magic[8], u
         *pos = len;
         return sti_err_set(err, STI_E_DATA_LOSS, "the file ends within its header");
     }
+
     if (memcmp(data, magic, 8) != 0) {
         return sti_err_set(err, STI_E_DATA_LOSS, "this is not a %s", what);
     }
     if (batch_load32(data + HEADER_CRC_POS) != sti_crc32c(0, data, HEADER_CRC_POS)) {
         return sti_err_set(err, STI_E_DATA_LOSS, "the header's checksum is wrong");
     }
+
     if (batch_load32(data + 8) != STI_COMMAND_VERSION) {
         *pos = 8;
         return sti_err_set(err, STI_E_UNSUPPORTED,
                            "format version %u, this release reads %u: upgrade StreamIt",
                            batch_load32(data + 8), STI_COMMAND_VERSION);
     }
+
     if (batch_load32(data + 12) != head_len) {
         *pos = 12;
         return sti_err_set(err, STI_E_DATA_LOSS, "the header says another length");
@@ -101,6 +105,7 @@ static bool head_valid(const uint8_t *data, size_t got, struct sti_command_frame
         batch_load32(data + FRAME_CRC_POS) != sti_crc32c(0, data, FRAME_CRC_POS)) {
         return false;
     }
+
     out->len = batch_load32(data);
     out->count = batch_load32(data + 4);
     out->first = batch_load64(data + 8);
@@ -136,19 +141,24 @@ int sti_command_next(const uint8_t *data, const struct sti_command_frame *frame,
                      size_t *at, const uint8_t **command, size_t *len)
 {
     size_t end = frame->len - 1;
+
     if (*at == 0) {
         *at = STI_COMMAND_FRAME_HEAD_LEN;
         *taken = 0;
     }
+
     *command = NULL;
     *len = 0;
+
     if (*taken == frame->count) {
         return *at == end ? STI_E_END : STI_E_DATA_LOSS;
     }
+
     size_t left = end - *at;
     if (left < STI_COMMAND_OVERHEAD || left - STI_COMMAND_OVERHEAD < batch_load32(data + *at)) {
         return STI_E_DATA_LOSS;
     }
+
     *len = batch_load32(data + *at);
     *command = data + *at + STI_COMMAND_OVERHEAD;
     *at += STI_COMMAND_OVERHEAD + *len;
@@ -187,14 +197,17 @@ int sti_command_file_kind(const char *name, uint64_t *index)
 {
     int kind = strncmp(name, "log-", 4) == 0 ? 'l' : strncmp(name, "snapshot-", 9) == 0 ? 's' : 0;
     const char *digits = kind == 'l' ? name + 4 : name + 9;
+
     *index = 0;
     if (strncmp(name, "note-", 5) == 0) {
         size_t len = strspn(name + 5, "abcdefghijklmnopqrstuvwxyz-");
         return len > 0 && name[5 + len] == '\0' ? 's' : 0;
     }
+
     if (kind == 0 || strspn(digits, "0123456789") != DIGITS || digits[DIGITS] != '\0') {
         return 0;
     }
+
     errno = 0;
     *index = strtoull(digits, NULL, 10);
     return errno == 0 ? kind : 0;

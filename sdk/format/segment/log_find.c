@@ -52,13 +52,16 @@ static void square(uint32_t out[32], const uint32_t matrix[32])
 static void shift_init(struct sums *sums)
 {
     uint32_t bit[32], more[32];
+
     bit[0] = CRC32C_POLYNOMIAL; /* append one zero bit */
     for (unsigned i = 1; i < 32; i++) {
         bit[i] = 1u << (i - 1);
     }
+
     square(more, bit);           /* two */
     square(bit, more);           /* four */
     square(sums->shift[0], bit); /* a byte */
+
     for (unsigned i = 1; i < POWERS; i++) {
         square(sums->shift[i], sums->shift[i - 1]);
     }
@@ -87,11 +90,13 @@ static struct sums *sums_new(struct sti_log_walk *walk, uint64_t start)
         sums->known = calloc((size_t)blocks, sizeof(uint32_t));
         sums->count = 1; /* the checksum of nothing is 0 */
         shift_init(sums);
+
         if (sums->known == NULL) {
             free(sums);
             sums = NULL;
         }
     }
+
     return sums;
 }
 
@@ -115,6 +120,7 @@ static int add(struct sums *sums, uint64_t pos, size_t len, uint32_t *crc)
     if (got < len) {
         return STI_E_DATA_LOSS;
     }
+
     *crc = sti_crc32c(*crc, sums->block, len);
     return STI_OK;
 }
@@ -131,6 +137,7 @@ static int sum_to(struct sums *sums, uint64_t pos, uint32_t *crc)
         }
         sums->known[sums->count++] = next;
     }
+
     *crc = sums->known[block];
     return add(sums, sums->start + block * BLOCK, (size_t)((pos - sums->start) % BLOCK), crc);
 }
@@ -140,6 +147,7 @@ static int check_by_sums(struct sums *sums, uint64_t pos, const struct sti_batch
 {
     uint32_t before = 0, whole = 0;
     uint64_t from = pos + BATCH_POS_ATTRIBUTES, to = pos + header->total_len;
+
     int rc = sum_to(sums, from, &before);
     if (rc == STI_OK) {
         rc = sum_to(sums, to, &whole);
@@ -178,6 +186,7 @@ int sti_log_walk_find(struct sti_log_walk *walk, uint64_t pos, int64_t floor, ui
             }
             break;
         }
+
         rc = STI_E_NOT_FOUND;
         if (!is_candidate(walk, pos, data, floor, out)) {
             continue;
@@ -185,19 +194,23 @@ int sti_log_walk_find(struct sti_log_walk *walk, uint64_t pos, int64_t floor, ui
         if (sums == NULL && proved > BUDGET_FACTOR * (walk->limit - start) + BUDGET_MIN) {
             sums = sums_new(walk, start);
         }
+
         rc = sums != NULL && out->total_len > BLOCK ? check_by_sums(sums, pos, out)
                                                     : sti_log_walk_prove(walk, pos, out, NULL);
         proved += out->total_len;
+
         if (rc == STI_OK) {
             *found = pos;
             break;
         }
+
         if (rc != STI_E_DATA_LOSS) {
             (void)sti_err_set(err, rc, "read at position %" PRIu64 " or behind", pos);
             break;
         }
         rc = STI_E_NOT_FOUND;
     }
+
     sums_free(sums);
     return rc;
 }

@@ -25,6 +25,7 @@ bool sti_log_name_parse(const char *name, const char *suffix, int64_t *base_offs
     if (strspn(name, "0123456789") != BASE_DIGITS || strcmp(name + BASE_DIGITS, suffix) != 0) {
         return false;
     }
+
     errno = 0;
     long long value = strtoll(name, NULL, 10);
     *base_offset = errno == 0 ? value : 0;
@@ -45,11 +46,13 @@ int sti_log_file_kind(const char *name, int64_t *base_offset)
                  {STI_FILE_LOG_START, STI_LOG_FILE_LOG_START},
                  {STI_FILE_EPOCHS, STI_LOG_FILE_EPOCHS},
                  {STI_FILE_DAMAGE, STI_LOG_FILE_DAMAGE}};
+
     for (size_t i = 0; i < sizeof suffixes / sizeof *suffixes; i++) {
         if (sti_log_name_parse(name, suffixes[i].text, base_offset)) {
             return suffixes[i].kind;
         }
     }
+
     for (size_t i = 0; i < sizeof names / sizeof *names; i++) {
         size_t len = strlen(names[i].text);
         if (strncmp(name, names[i].text, len) == 0 && name[len] == '\0') {
@@ -59,6 +62,7 @@ int sti_log_file_kind(const char *name, int64_t *base_offset)
             return STI_LOG_FILE_TEMPORARY;
         }
     }
+
     for (size_t i = 0; i < sizeof suffixes / sizeof *suffixes; i++) {
         char spare[STI_LOG_NAME_LEN];
         (void)snprintf(spare, sizeof spare, STI_FILE_SPARE "%s.tmp", suffixes[i].text);
@@ -66,6 +70,7 @@ int sti_log_file_kind(const char *name, int64_t *base_offset)
             return STI_LOG_FILE_TEMPORARY;
         }
     }
+
     return STI_LOG_FILE_OTHER;
 }
 
@@ -78,6 +83,7 @@ static bool take_word(const char **text, const char *word)
     if (strncmp(*text, word, len) != 0) {
         return false;
     }
+
     *text += len;
     return true;
 }
@@ -90,15 +96,18 @@ static bool take_number(const char **text, char behind, int64_t min, int64_t max
     if (**text != '-' && (**text < '0' || **text > '9')) {
         return false; /* strtoll would skip white space */
     }
+
     const char *digits = **text == '-' ? *text + 1 : *text;
     if (digits[0] == '0' && (digits != *text || (digits[1] >= '0' && digits[1] <= '9'))) {
         return false; /* refuse -0 and leading zeros */
     }
+
     errno = 0;
     long long value = strtoll(*text, &end, 10);
     if (errno != 0 || *end != behind || value < min || value > max) {
         return false;
     }
+
     *text = end + 1;
     *out = value;
     return true;
@@ -142,10 +151,12 @@ static int parse_result(int rc, const char *text, const char *next, size_t *pos,
     if (rc == STI_OK) {
         return STI_OK;
     }
+
     size_t at = (size_t)(next - text);
     if (pos != NULL) {
         *pos = at;
     }
+
     return rc == STI_E_UNSUPPORTED
                ? sti_err_set(err, rc, "%s: a version that this release does not know", name)
                : sti_err_set(err, rc, "%s makes no sense from byte %zu on", name, at);
@@ -168,16 +179,19 @@ int sti_meta_parse(const char *text, size_t len, uint8_t topic_id[16], size_t *p
     int64_t version = 0;
     uint8_t id[16];
     int rc = STI_E_DATA_LOSS;
+
     if (take_word(&next, "version: ") && take_number(&next, '\n', 0, INT64_MAX, &version)) {
         if (version != 0) {
             rc = STI_E_UNSUPPORTED;
         }
+
         if (version == 0 && take_word(&next, "topic_id: ") && take_hex(&next, id, sizeof id) &&
             take_word(&next, "\n") && next == text + len) {
             memcpy(topic_id, id, sizeof id);
             rc = STI_OK;
         }
     }
+
     return parse_result(rc, text, next, pos, STI_FILE_META, err);
 }
 
@@ -195,6 +209,7 @@ int sti_recovery_point_format(char *out, size_t size, const struct sti_recovery_
         n += snprintf(out + n, size - (size_t)n, "log %" PRId64 " %s %" PRId32 "\n",
                       point->log_start, hex, point->partition);
     }
+
     for (uint32_t i = 0; i < point->segment_count && n > 0 && (size_t)n < size; i++) {
         const struct sti_log_segment *seg = &segments[i];
         n += snprintf(out + n, size - (size_t)n,
@@ -203,9 +218,11 @@ int sti_recovery_point_format(char *out, size_t size, const struct sti_recovery_
                       seg->base_offset, seg->end_offset, seg->size, seg->max_timestamp,
                       seg->last_epoch, seg->first_crc, seg->last_pos, seg->last_crc);
     }
+
     if (n < 0 || (size_t)n + CHECKSUM_LINE_LEN >= size) {
         return STI_E_INVALID_ARGUMENT;
     }
+
     return n +
            snprintf(out + n, size - (size_t)n, "%08" PRIx32 "\n", sti_crc32c(0, out, (size_t)n));
 }
@@ -217,6 +234,7 @@ static bool checksum_matches(const char *text, size_t len)
     if (len < CHECKSUM_LINE_LEN || text[len - 1] != '\n') {
         return false;
     }
+
     const char *hex = text + len - CHECKSUM_LINE_LEN;
     return take_hex(&hex, stored, sizeof stored) &&
            sti_crc32c(0, text, len - CHECKSUM_LINE_LEN) == batch_load32(stored);
@@ -229,6 +247,7 @@ static bool take_boot_id(const char **text, char out[37])
     if (len == 0 || len > 36 || (*text)[len] != '\n') {
         return false;
     }
+
     memcpy(out, *text, len);
     out[len] = '\0';
     *text += len + 1;
@@ -248,6 +267,7 @@ static bool take_old_format(const char **text)
             ok = ok && take_number(text, i < 4 ? ' ' : '\n', INT64_MIN, INT64_MAX, &number);
         }
     }
+
     return ok && take_word(text, "log ") && take_number(text, ' ', 0, INT64_MAX, &number) &&
            take_number(text, '\n', 0, UINT32_MAX, &number);
 }
@@ -259,6 +279,7 @@ static bool take_log(const char **text, struct sti_recovery_point *out)
     if (!take_word(text, "log ")) {
         return true;
     }
+
     out->has_log = take_number(text, ' ', 0, INT64_MAX, &out->log_start) &&
                    take_hex(text, out->topic_id, sizeof out->topic_id) && take_word(text, " ") &&
                    take_number(text, '\n', 0, INT32_MAX, &partition);
@@ -279,6 +300,7 @@ static bool take_segment(const char **text, struct sti_log_segment *out)
         !take_number(text, '\n', 0, UINT32_MAX, &last_crc)) {
         return false;
     }
+
     out->size = (uint32_t)size;
     out->last_epoch = (int32_t)epoch;
     out->first_crc = (uint32_t)first_crc;
@@ -313,10 +335,12 @@ static bool take_rest(const char **text, struct sti_recovery_point *out, const c
         *text = *lines = older;
         return true;
     }
+
     out->clean = take_word(text, "clean\n");
     if ((!out->clean && !take_word(text, "dirty\n")) || !take_log(text, out)) {
         return false;
     }
+
     *lines = *text;
     return take_segments(text, &out->segment_count);
 }
@@ -328,6 +352,7 @@ int sti_recovery_point_parse(const char *text, size_t len, struct sti_recovery_p
     const char *next = text, *lines = text;
     int64_t version = 0;
     int rc = STI_E_DATA_LOSS;
+
     if (!checksum_matches(text, len)) {
         next = len < CHECKSUM_LINE_LEN ? text : text + len - CHECKSUM_LINE_LEN;
     } else if (take_number(&next, '\n', 1, INT64_MAX, &version) && version != 1) {
@@ -339,6 +364,7 @@ int sti_recovery_point_parse(const char *text, size_t len, struct sti_recovery_p
             rc = STI_OK;
         }
     }
+
     if (segments != NULL) {
         *segments = (size_t)(lines - text);
     }
@@ -367,6 +393,7 @@ int sti_offset_parse(const char *text, size_t len, int64_t *offset, size_t *pos,
     const char *next = text;
     int64_t version = -1, value = -1;
     int rc = STI_E_DATA_LOSS;
+
     if (take_number(&next, '\n', 0, INT64_MAX, &version)) {
         if (version != 0) {
             rc = STI_E_UNSUPPORTED;
@@ -395,30 +422,37 @@ int sti_epochs_next(const char *text, size_t len, size_t *at, struct sti_epoch_e
 {
     const char *next = text + *at;
     int64_t version = -1, count = -1, lines = 0, epoch, offset;
+
     if (*at == 0) {
         if (take_number(&next, '\n', 0, INT64_MAX, &version) && version != 0) {
             return parse_result(STI_E_UNSUPPORTED, text, text, at, STI_FILE_EPOCHS, err);
         }
+
         const char *second = next;
         if (version != 0 || !take_number(&next, '\n', 0, INT32_MAX, &count)) {
             return parse_result(STI_E_DATA_LOSS, text, second, at, STI_FILE_EPOCHS, err);
         }
+
         for (const char *c = next; c < text + len; c++) {
             lines += *c == '\n';
         }
+
         if (lines != count) { /* the file was truncated at the end of a line */
             return parse_result(STI_E_DATA_LOSS, text, second, at, STI_FILE_EPOCHS, err);
         }
     }
+
     if (next == text + len) {
         *at = len;
         return STI_E_END;
     }
+
     const char *line = next;
     if (!take_number(&next, ' ', 0, INT32_MAX, &epoch) ||
         !take_number(&next, '\n', 0, INT64_MAX, &offset)) {
         return parse_result(STI_E_DATA_LOSS, text, line, at, STI_FILE_EPOCHS, err);
     }
+
     *out = (struct sti_epoch_entry){.epoch = (int32_t)epoch, .start_offset = offset};
     *at = (size_t)(next - text);
     return STI_OK;
@@ -436,6 +470,7 @@ int sti_damage_put(char *out, size_t size, size_t *len, const struct sti_damage_
     if (n < 0 || at >= size) {
         return STI_E_INVALID_ARGUMENT;
     }
+
     if (range != NULL) {
         n = snprintf(out + at, size - at,
                      "%" PRId64 " %" PRIu32 " %" PRIu32 " %" PRId64 " %" PRId64 " %" PRIu32 "\n",
@@ -444,9 +479,11 @@ int sti_damage_put(char *out, size_t size, size_t *len, const struct sti_damage_
     } else {
         n = snprintf(out + at, size - at, "%08" PRIx32 "\n", sti_crc32c(0, out, at));
     }
+
     if (n < 0 || (size_t)n >= size - at) {
         return STI_E_INVALID_ARGUMENT;
     }
+
     *len = at + (size_t)n;
     return STI_OK;
 }
@@ -463,6 +500,7 @@ static bool take_range(const char **text, struct sti_damage_range *out)
         !take_number(text, '\n', 0, UINT32_MAX, &crc)) {
         return false;
     }
+
     out->from_pos = (uint32_t)from_pos;
     out->to_pos = (uint32_t)to_pos;
     out->crc = (uint32_t)crc;
@@ -475,24 +513,29 @@ int sti_damage_next(const char *text, size_t len, size_t *at, struct sti_damage_
     struct sti_damage_range got = {0};
     const char *next = text + *at;
     int64_t version = -1;
+
     if (*at == 0) {
         if (!checksum_matches(text, len)) {
             next = len < CHECKSUM_LINE_LEN ? text : text + len - CHECKSUM_LINE_LEN;
             return parse_result(STI_E_DATA_LOSS, text, next, at, STI_FILE_DAMAGE, err);
         }
+
         if (!take_number(&next, '\n', 0, INT64_MAX, &version) || version != 0) {
             return parse_result(version > 0 ? STI_E_UNSUPPORTED : STI_E_DATA_LOSS, text, text, at,
                                 STI_FILE_DAMAGE, err);
         }
     }
+
     if (next + CHECKSUM_LINE_LEN == text + len) {
         *at = (size_t)(next - text);
         return STI_E_END;
     }
+
     const char *line = next;
     if (!take_range(&next, &got) || next + CHECKSUM_LINE_LEN > text + len) {
         return parse_result(STI_E_DATA_LOSS, text, line, at, STI_FILE_DAMAGE, err);
     }
+
     *out = got;
     *at = (size_t)(next - text);
     return STI_OK;

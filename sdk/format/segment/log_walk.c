@@ -26,11 +26,13 @@ int sti_log_walk_bytes(struct sti_log_walk *walk, uint64_t pos, size_t len, cons
                            "%zu bytes at position %" PRIu64 " pass the end at %" PRIu64, len, pos,
                            walk->limit);
     }
+
     if (pos < walk->buf_pos || pos - walk->buf_pos > walk->buf_len ||
         len > walk->buf_len - (size_t)(pos - walk->buf_pos)) {
         uint64_t left = walk->limit - pos;
         size_t want = left < walk->buf_capacity ? (size_t)left : walk->buf_capacity;
         int error = walk->read(walk->ctx, walk->buf, want, pos, &walk->buf_len);
+
         walk->buf_pos = pos;
         if (error != 0) {
             walk->buf_len = 0;
@@ -38,12 +40,14 @@ int sti_log_walk_bytes(struct sti_log_walk *walk, uint64_t pos, size_t len, cons
                                    : sti_err_set(err, STI_E_IO, "read at position %" PRIu64 ": %s",
                                                  pos, strerror(error));
         }
+
         if (walk->buf_len < len) {
             return sti_err_set(err, STI_E_DATA_LOSS,
                                "%zu of %zu bytes at position %" PRIu64 ", where the file ends",
                                walk->buf_len, len, pos);
         }
     }
+
     *out = walk->buf + (pos - walk->buf_pos);
     return STI_OK;
 }
@@ -62,13 +66,16 @@ int sti_log_walk_header(struct sti_log_walk *walk, uint64_t pos, struct sti_batc
     struct sti_err *detail =
         err == NULL ? NULL : &cause; /* a message costs more than the decoding */
     const uint8_t *data = NULL;
+
     if (pos >= walk->limit) {
         return STI_E_END;
     }
+
     int rc = walk->limit - pos < STI_BATCH_HEADER_LEN
                  ? sti_err_set(detail, STI_E_DATA_LOSS, "%" PRIu64 " bytes of a batch header of %u",
                                walk->limit - pos, STI_BATCH_HEADER_LEN)
                  : sti_log_walk_bytes(walk, pos, STI_BATCH_HEADER_LEN, &data, detail);
+
     if (data != NULL) {
         rc = sti_batch_header_decode(data, STI_BATCH_HEADER_LEN, out, detail);
         if (rc == STI_OK && out->total_len > walk->limit - pos) {
@@ -79,12 +86,14 @@ int sti_log_walk_header(struct sti_log_walk *walk, uint64_t pos, struct sti_batc
             rc = STI_E_DATA_LOSS;
         }
     }
+
     if (rc == STI_E_DATA_LOSS && err != NULL) {
         return no_batch(err, pos, detail);
     }
     if (rc == STI_E_IO && err != NULL) {
         *err = cause;
     }
+
     return rc;
 }
 
@@ -95,6 +104,7 @@ int sti_log_walk_prove(struct sti_log_walk *walk, uint64_t pos, struct sti_batch
     if (rc != STI_OK) {
         return rc;
     }
+
     uint32_t crc = 0;
     for (uint64_t at = pos + BATCH_POS_ATTRIBUTES, end = pos + out->total_len; at < end;) {
         const uint8_t *data;
@@ -102,18 +112,22 @@ int sti_log_walk_prove(struct sti_log_walk *walk, uint64_t pos, struct sti_batch
                               ? walk->buf_pos + walk->buf_len - at
                               : walk->buf_capacity;
         size_t len = end - at < in_buf ? (size_t)(end - at) : (size_t)in_buf;
+
         rc = sti_log_walk_bytes(walk, at, len, &data, err);
         if (rc != STI_OK) {
             return rc;
         }
+
         crc = sti_crc32c(crc, data, len);
         at += len;
     }
+
     if (crc != out->crc) {
         return sti_err_set(err, STI_E_DATA_LOSS,
                            "no valid batch at position %" PRIu64 ": CRC %08x, its bytes have %08x",
                            pos, out->crc, crc);
     }
+
     return STI_OK;
 }
 
@@ -129,10 +143,12 @@ uint64_t sti_log_walk_padding(struct sti_log_walk *walk, uint64_t pos)
         if (sti_log_walk_bytes(walk, at, len, &data, NULL) != STI_OK || data == NULL) {
             return walk->limit;
         }
+
         for (size_t i = 0; i < len; i++) {
             start = data[i] == STI_LOG_PADDING ? start : at + i + 1;
         }
         at += len;
     }
+
     return start == pos || walk->limit - start >= CERTAIN ? start : walk->limit;
 }

@@ -31,6 +31,7 @@ static void pattern_fill(void)
 {
     uint64_t x = 88172645463325252u;
     size_t i;
+
     for (i = 0; i < sizeof pattern; i++) {
         x ^= x << 13;
         x ^= x >> 7;
@@ -51,6 +52,7 @@ static void build(struct sti_batch_builder *builder, const uint8_t **batch, size
 {
     struct sti_err err;
     uint32_t i;
+
     sti_batch_builder_reset(builder);
     for (i = 0; i < RECORDS; i++) {
         must(sti_batch_builder_append(builder, 1700000000000 + i / 100, NULL, 0,
@@ -66,10 +68,12 @@ static uint64_t iterate(struct sti_batch_iter *iter, const uint8_t *batch, size_
     struct sti_err err;
     uint64_t sum = 0;
     int rc;
+
     must(sti_batch_iter_init(iter, batch, len, STI_BATCH_INFLATED_MAX, &err), &err);
     while ((rc = sti_batch_iter_next(iter, &record, &err)) == STI_OK) {
         sum += record.value[0];
     }
+
     must(rc == STI_E_END ? STI_OK : rc, &err);
     return sum;
 }
@@ -83,24 +87,29 @@ static void measure_codec(int codec)
     size_t len, plain;
     uint64_t rounds = 0, sum = 0;
     double start, spent, append_rate, iterate_rate;
+
     must(sti_batch_builder_new(&builder, codec, 0, &err), &err);
     build(builder, &batch, &len);
     plain = sti_batch_builder_len(builder);
     start = now_s();
+
     do {
         build(builder, &batch, &len);
         rounds++;
         spent = now_s() - start;
     } while (spent < limit_s);
+
     append_rate = (double)rounds * RECORDS / spent;
     memset(&iter, 0, sizeof iter);
     rounds = 0;
     start = now_s();
+
     do {
         sum += iterate(&iter, batch, len);
         rounds++;
         spent = now_s() - start;
     } while (spent < limit_s);
+
     iterate_rate = (double)rounds * RECORDS / spent;
     (void)printf("%-7s append %6.2f M records/s   iterate %7.2f M records/s   size %5.1f %%%s\n",
                  sti_codec_name(codec), append_rate / 1e6, iterate_rate / 1e6,
@@ -113,10 +122,12 @@ static void measure_crc(void)
 {
     static const size_t sizes[] = {100, 4096, sizeof pattern};
     size_t i;
+
     for (i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
         uint64_t rounds = 0;
         uint32_t crc = 0;
         double start = now_s(), spent;
+
         do {
             size_t n;
             for (n = 0; n < ((size_t)1 << 22); n += sizes[i]) {
@@ -125,6 +136,7 @@ static void measure_crc(void)
             }
             spent = now_s() - start;
         } while (spent < limit_s);
+
         (void)printf("CRC-32C of %6zu bytes: %6.2f GB/s (%08x)\n", sizes[i],
                      (double)rounds * (double)sizes[i] / spent / 1e9, crc);
     }
@@ -136,10 +148,12 @@ int main(int argc, char **argv)
     if (argc > 1) {
         limit_s = strtod(argv[1], NULL);
     }
+
     pattern_fill();
     for (codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         measure_codec(codec);
     }
+
     measure_crc();
     return 0;
 }

@@ -56,13 +56,16 @@ static inline uint8_t *test_batch(int codec, int32_t count, const void *records,
                                   size_t *len)
 {
     uint8_t *batch;
+
     *len = STI_BATCH_HEADER_LEN + records_len;
     batch = malloc(*len);
     assert_non_null(batch);
+
     memcpy(batch, golden, STI_BATCH_HEADER_LEN);
     if (records_len > 0) {
         memcpy(batch + STI_BATCH_HEADER_LEN, records, records_len);
     }
+
     batch[22] = (uint8_t)codec;
     test_store32(batch + 23, (uint32_t)(count > 0 ? count - 1 : 0));
     test_store32(batch + 57, (uint32_t)count);
@@ -86,6 +89,7 @@ static inline int test_read_all(struct sti_batch_iter *iter, const uint8_t *batc
     struct sti_record record;
     uint64_t sum = 0;
     uint32_t n = 0;
+
     int rc = sti_batch_iter_init(iter, batch, len, inflated_max, err);
     while (rc == STI_OK) {
         rc = sti_batch_iter_next(iter, &record, err);
@@ -96,25 +100,31 @@ static inline int test_read_all(struct sti_batch_iter *iter, const uint8_t *batc
             const char *name;
             uint32_t name_len, i, seen = 0;
             int64_t value_len;
+
             for (i = 0; i < record.key_len; i++) {
                 sum += record.key[i];
             }
+
             for (i = 0; i < record.value_len; i++) {
                 sum += record.value[i];
             }
+
             while (sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len) ==
                    STI_OK) {
                 sum += name_len > 0 ? (uint64_t)(unsigned char)name[name_len - 1] : 0u;
                 sum += value_len > 0 ? value[value_len - 1] : 0u;
                 seen++;
             }
+
             assert_int_equal(seen, record.header_count);
             n++;
         }
     }
+
     if (count != NULL) {
         *count = n;
     }
+
     /* The sum forces every byte to be read; its value does not matter. */
     return sum == UINT64_MAX ? STI_E_INTERNAL : rc;
 }
@@ -138,6 +148,7 @@ struct test_record {
 static inline const uint8_t *test_pool(void)
 {
     static uint8_t pool[TEST_POOL_LEN];
+
     if (pool[0] == 0) {
         uint64_t seed = 11;
         size_t i;
@@ -159,14 +170,17 @@ static inline void test_record_make(uint64_t *seed, struct test_record *out)
 {
     size_t i;
     uint64_t r = test_random(seed);
+
     memset(out, 0, sizeof *out);
     out->timestamp = GOLDEN_TIMESTAMP + (int64_t)(r % 2000) - 1000;
     out->key_len = (size_t)(r >> 16) % 4 == 0 ? 0 : (size_t)(r >> 20) % 40;
     out->key = (r >> 32) % 4 == 0 ? NULL : test_pool_bytes(seed, out->key_len);
     out->value_len = (r >> 34) % 8 == 0 ? 0 : (size_t)(r >> 38) % 300;
+
     if ((r >> 48) % 200 == 0) {
         out->value_len = 300000;
     }
+
     out->value = (r >> 56) % 8 == 0 ? NULL : test_pool_bytes(seed, out->value_len);
     out->header_count = (r >> 60) < 8 ? 0 : (size_t)(r >> 60) % (TEST_HEADERS_MAX + 1);
     for (i = 0; i < out->header_count; i++) {
@@ -207,11 +221,13 @@ static inline void test_record_compare(const struct sti_record *found,
     uint32_t name_len;
     int64_t value_len;
     size_t i;
+
     assert_true(found->offset == offset);
     assert_true(found->timestamp == expected->timestamp);
     test_same_bytes(found->key, found->key_len, expected->key, expected->key_len);
     test_same_bytes(found->value, found->value_len, expected->value, expected->value_len);
     assert_int_equal(found->header_count, expected->header_count);
+
     for (i = 0; i < expected->header_count; i++) {
         const struct sti_record_header *h = &expected->headers[i];
         assert_int_equal(sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len),
@@ -220,6 +236,7 @@ static inline void test_record_compare(const struct sti_record *found,
         assert_true(value_len == (h->value == NULL ? -1 : (int64_t)h->value_len));
         test_same_bytes(value, value_len < 0 ? 0 : (size_t)value_len, h->value, h->value_len);
     }
+
     assert_int_equal(sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len),
                      STI_E_END);
 }
@@ -232,10 +249,12 @@ static inline void test_batch_compare(struct sti_batch_iter *iter, const uint8_t
     struct test_record expected;
     struct sti_err err;
     uint32_t i;
+
     sti_err_clear(&err);
     if (sti_batch_iter_init(iter, batch, len, STI_BATCH_INFLATED_MAX, &err) != STI_OK) {
         fail_msg("%s", err.msg);
     }
+
     assert_int_equal(iter->header.record_count, count);
     for (i = 0; i < count; i++) {
         test_record_make(&seed, &expected);
@@ -244,6 +263,7 @@ static inline void test_batch_compare(struct sti_batch_iter *iter, const uint8_t
         }
         test_record_compare(&found, &expected, iter->header.base_offset + i);
     }
+
     assert_int_equal(sti_batch_iter_next(iter, &found, &err), STI_E_END);
 }
 
@@ -254,6 +274,7 @@ static inline struct sti_batch_builder *test_builder(int codec, int level, uint6
     struct sti_batch_builder *builder;
     struct test_record record;
     uint32_t i;
+
     assert_int_equal(sti_batch_builder_new(&builder, codec, level, NULL), STI_OK);
     for (i = 0; i < count; i++) {
         test_record_make(&seed, &record);

@@ -40,10 +40,12 @@ static uint8_t *slurp(size_t *len)
             capacity *= 2;
         }
     }
+
     if (data == NULL) {
         die(2, "no memory");
         return NULL;
     }
+
     data[*len] = 0;
     return data;
 }
@@ -56,6 +58,7 @@ static unsigned nibble(char c)
     if (c >= 'a' && c <= 'f') {
         return (unsigned)(c - 'a') + 10u;
     }
+
     die(2, "a hexadecimal digit was expected");
     return 0;
 }
@@ -65,6 +68,7 @@ static uint8_t *bytes_of(char *text, size_t *len)
 {
     uint8_t *out = (uint8_t *)text;
     size_t i;
+
     *len = 0;
     if (strcmp(text, "-") == 0) {
         return NULL;
@@ -72,6 +76,7 @@ static uint8_t *bytes_of(char *text, size_t *len)
     if (text[0] != 'x' || strlen(text) % 2 == 0) {
         die(2, "bytes are - or x and pairs of hexadecimal digits");
     }
+
     for (i = 1; text[i] != '\0'; i += 2) {
         out[(*len)++] = (uint8_t)(nibble(text[i]) << 4 | nibble(text[i + 1]));
     }
@@ -88,18 +93,22 @@ static void append_line(struct sti_batch_builder *builder, char *line)
     char *key_text = strtok_r(NULL, " ", &rest);
     char *value_text = strtok_r(NULL, " ", &rest);
     const uint8_t *key, *value;
+
     if (key_text == NULL || value_text == NULL) {
         die(2, "a line needs timestamp, key and value");
         return;
     }
+
     key = bytes_of(key_text, &key_len);
     value = bytes_of(value_text, &value_len);
+
     while ((word = strtok_r(NULL, " ", &rest)) != NULL) {
         char *split = strchr(word, '=');
         if (split == NULL || count == HEADERS_MAX) {
             die(2, "a header is NAME=VALUE, and there are 64 at the most");
             return;
         }
+
         *split = '\0';
         headers[count].name = (const char *)bytes_of(word, &name_len);
         headers[count].value = bytes_of(split + 1, &len);
@@ -107,6 +116,7 @@ static void append_line(struct sti_batch_builder *builder, char *line)
         headers[count].value_len = (uint32_t)len;
         count++;
     }
+
     if (sti_batch_builder_append(builder, timestamp, key, key_len, value, value_len, headers, count,
                                  &err) != STI_OK) {
         die(1, err.msg);
@@ -122,20 +132,24 @@ static void build(const char *codec_text)
     size_t len;
     char *rest, *line;
     uint8_t *text = slurp(&len);
+
     codec = codec < 0 ? (int)strtol(codec_text, NULL, 10) : codec;
     if (sti_batch_builder_new(&builder, codec, 0, &err) != STI_OK) {
         die(1, err.msg);
     }
+
     for (line = strtok_r((char *)text, "\n", &rest); line != NULL;
          line = strtok_r(NULL, "\n", &rest)) {
         append_line(builder, line);
     }
+
     if (sti_batch_builder_finish(builder, &batch, &len, &err) != STI_OK) {
         die(1, err.msg);
     }
     if (fwrite(batch, 1, len, stdout) != len) {
         die(2, "standard output takes no more");
     }
+
     sti_batch_builder_free(builder);
     free(text);
 }
@@ -143,8 +157,10 @@ static void build(const char *codec_text)
 static void print_bytes(char before, const uint8_t *data, size_t len)
 {
     size_t i;
+
     (void)putchar(before);
     (void)putchar(data == NULL ? '-' : 'x');
+
     for (i = 0; data != NULL && i < len; i++) {
         (void)printf("%02x", data[i]);
     }
@@ -156,9 +172,11 @@ static void print_record(const struct sti_record *record)
     const char *name;
     uint32_t name_len;
     int64_t value_len;
+
     (void)printf("%" PRId64 " %" PRId64, record->offset, record->timestamp);
     print_bytes(' ', record->key, record->key_len);
     print_bytes(' ', record->value, record->value_len);
+
     while (sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len) == STI_OK) {
         print_bytes(' ', (const uint8_t *)name, name_len);
         print_bytes('=', value, value_len < 0 ? 0 : (size_t)value_len);
@@ -176,19 +194,23 @@ static void read_batch(void)
     size_t len;
     uint8_t *batch = slurp(&len);
     int rc;
+
     slice = sti_slice_borrow(batch, len);
     if (sti_batch_check(&slice, 1, STI_CHECK_CRC | STI_CHECK_PRODUCER | STI_CHECK_RECORDS,
                         INT32_MAX, &header, &err) != STI_OK) {
         die(1, err.msg);
     }
+
     memset(&iter, 0, sizeof iter);
     rc = sti_batch_iter_init(&iter, batch, len, STI_BATCH_INFLATED_MAX, &err);
     while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, &record, &err)) == STI_OK) {
         print_record(&record);
     }
+
     if (rc != STI_E_END) {
         die(1, err.msg);
     }
+
     sti_batch_iter_fini(&iter);
     free(batch);
 }

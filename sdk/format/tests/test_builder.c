@@ -6,9 +6,11 @@ static uint8_t *finish_copy(struct sti_batch_builder *builder, size_t *len)
 {
     const uint8_t *data;
     uint8_t *copy;
+
     assert_int_equal(sti_batch_builder_finish(builder, &data, len, NULL), STI_OK);
     copy = malloc(*len);
     assert_non_null(copy);
+
     memcpy(copy, data, *len);
     return copy;
 }
@@ -23,6 +25,7 @@ static void golden_byte_for_byte(void **state)
     uint8_t copy[GOLDEN_LEN];
     size_t len;
     (void)state;
+
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
     assert_int_equal(
         sti_batch_builder_append(builder, GOLDEN_TIMESTAMP, "k1", 2, "hello", 5, &header, 1, NULL),
@@ -31,9 +34,11 @@ static void golden_byte_for_byte(void **state)
     assert_int_equal(len, GOLDEN_LEN);
     assert_int_equal(sti_batch_header_decode(data, len, &decoded, NULL), STI_OK);
     assert_int_equal(decoded.leader_epoch, -1);
+
     memcpy(copy, data, len);
     sti_batch_patch(copy, 0, len, 0);
     assert_memory_equal(copy, golden, GOLDEN_LEN);
+
     sti_batch_builder_free(builder);
 }
 
@@ -53,6 +58,7 @@ static void append_ten(struct sti_batch_builder *builder)
 static void rewritten(void **state)
 {
     (void)state;
+
     for (int codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         struct sti_batch_builder *builder, *less;
         struct sti_batch_iter iter = {0}, again = {0};
@@ -60,21 +66,25 @@ static void rewritten(void **state)
         struct sti_record record, kept;
         const uint8_t *data;
         size_t len;
+
         assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
         assert_int_equal(sti_batch_builder_new(&less, STI_CODEC_NONE, 0, NULL), STI_OK);
         append_ten(builder);
         uint8_t *whole = finish_copy(builder, &len);
         sti_batch_patch(whole, 500, len, 3);
         assert_int_equal(sti_batch_iter_init(&iter, whole, len, 1 << 20, NULL), STI_OK);
+
         old = iter.header;
         old.attributes |= STI_BATCH_DELETE_HORIZON;
         old.base_timestamp = 99999;
         sti_batch_builder_rewrite(less, &old);
+
         while (sti_batch_iter_next(&iter, &record, NULL) == STI_OK) {
             if (record.offset == 503 || record.offset == 508) {
                 assert_int_equal(sti_batch_builder_keep(less, &record, NULL), STI_OK);
             }
         }
+
         assert_int_equal(sti_batch_builder_finish(less, &data, &len, NULL), STI_OK);
         const struct sti_slice slice = sti_slice_borrow(data, len);
         struct sti_batch_header now;
@@ -99,6 +109,7 @@ static void rewritten(void **state)
         assert_int_equal(kept.offset, 508);
         assert_memory_equal(kept.value, "x", 1);
         assert_int_equal(sti_batch_iter_next(&again, &kept, NULL), STI_E_END);
+
         sti_batch_builder_rewrite(less, &iter.header); /* nothing stays but the producer */
         assert_int_equal(sti_batch_builder_finish(less, &data, &len, NULL), STI_OK);
         assert_int_equal(len, STI_BATCH_HEADER_LEN);
@@ -108,6 +119,7 @@ static void rewritten(void **state)
         assert_int_equal(now.max_timestamp, 1000);
         assert_int_equal(sti_batch_iter_init(&again, data, len, 1 << 20, NULL), STI_OK);
         assert_int_equal(sti_batch_iter_next(&again, &kept, NULL), STI_E_END);
+
         sti_batch_builder_reset(less);
         assert_int_equal(sti_batch_builder_finish(less, &data, &len, NULL), STI_E_PRECONDITION);
         sti_batch_iter_fini(&iter);
@@ -131,7 +143,9 @@ static void null_and_empty_bytes(void **state)
     const uint8_t *data;
     size_t len;
     (void)state;
+
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
+
     /* The lengths of null keys and values say nothing. */
     sti_batch_builder_append(builder, 1000, NULL, 9, NULL, 9, NULL, 0, NULL);
     sti_batch_builder_append(builder, 1001, "", 0, "", 0, NULL, 0, NULL);
@@ -143,6 +157,7 @@ static void null_and_empty_bytes(void **state)
     assert_int_equal(len, STI_BATCH_HEADER_LEN + sizeof records);
     assert_memory_equal(data + STI_BATCH_HEADER_LEN, records, sizeof records);
     assert_int_equal(test_check(data, len, 7, NULL), STI_OK);
+
     sti_batch_builder_free(builder);
 }
 
@@ -153,6 +168,7 @@ static void refusals(void **state)
     const uint8_t *data = golden;
     size_t len = 5;
     (void)state;
+
     assert_int_equal(sti_batch_builder_new(&builder, 5, 0, &err), STI_E_UNSUPPORTED);
     assert_null(builder);
     assert_string_equal(err.msg, "codec 5, expected 0 to 4");
@@ -161,6 +177,7 @@ static void refusals(void **state)
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, &err), STI_E_PRECONDITION);
     assert_null(data);
     assert_int_equal(len, 0);
+
     sti_batch_builder_free(builder);
     sti_batch_builder_free(NULL);
 }
@@ -175,6 +192,7 @@ static void limits_of_two_gigabytes(void **state)
     uint8_t *before = finish_copy(builder, &before_len), *after;
     struct sti_err err;
     (void)state;
+
     assert_int_equal(sti_batch_builder_append(builder, 0, golden, max + 1, NULL, 0, NULL, 0, &err),
                      STI_E_MESSAGE_TOO_LARGE);
     assert_non_null(strstr(err.msg, "limit of 2147483647"));
@@ -188,16 +206,19 @@ static void limits_of_two_gigabytes(void **state)
                      STI_E_MESSAGE_TOO_LARGE);
     assert_int_equal(sti_batch_builder_append(builder, 0, NULL, 0, NULL, 0, big, 2, NULL),
                      STI_E_MESSAGE_TOO_LARGE);
+
     big[0].value_len = UINT32_MAX;
     assert_int_equal(sti_batch_builder_append(builder, 0, NULL, 0, NULL, 0, big, 1, NULL),
                      STI_E_MESSAGE_TOO_LARGE);
     assert_int_equal(sti_batch_builder_append(builder, 0, NULL, 0, NULL, 0, big, max + 1, NULL),
                      STI_E_MESSAGE_TOO_LARGE);
+
     /* The batch is as it was. */
     assert_int_equal(sti_batch_builder_count(builder), 3);
     after = finish_copy(builder, &after_len);
     assert_int_equal(after_len, before_len);
     assert_memory_equal(after, before, before_len);
+
     free(before);
     free(after);
     sti_batch_builder_free(builder);
@@ -207,6 +228,7 @@ static void finish_twice_and_go_on(void **state)
 {
     int codec;
     (void)state;
+
     for (codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         struct sti_batch_builder *builder = test_builder(codec, 0, 21, 50);
         struct sti_batch_iter iter;
@@ -216,14 +238,17 @@ static void finish_twice_and_go_on(void **state)
         uint8_t *first = finish_copy(builder, &first_len);
         uint8_t *second = finish_copy(builder, &second_len);
         uint32_t i;
+
         assert_int_equal(first_len, second_len);
         assert_memory_equal(first, second, first_len);
+
         for (i = 0; i < 70; i++) {
             test_record_make(&seed, &record);
             if (i >= 50) {
                 assert_int_equal(test_record_append(builder, &record), STI_OK);
             }
         }
+
         free(second);
         second = finish_copy(builder, &second_len);
         memset(&iter, 0, sizeof iter);
@@ -241,6 +266,7 @@ static void reset_forgets_everything(void **state)
 {
     int codec;
     (void)state;
+
     for (codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         struct sti_batch_builder *used = test_builder(codec, 0, 8, 400);
         struct sti_batch_builder *fresh = test_builder(codec, 0, 9, 30);
@@ -249,18 +275,22 @@ static void reset_forgets_everything(void **state)
         size_t used_len, fresh_len;
         uint8_t *from_used, *from_fresh = finish_copy(fresh, &fresh_len);
         int i;
+
         free(finish_copy(used, &used_len));
         sti_batch_builder_producer(used, 7, 3, 11);
         sti_batch_builder_reset(used);
         assert_int_equal(sti_batch_builder_count(used), 0);
         assert_int_equal(sti_batch_builder_len(used), STI_BATCH_HEADER_LEN);
+
         for (i = 0; i < 30; i++) {
             test_record_make(&seed, &record);
             assert_int_equal(test_record_append(used, &record), STI_OK);
         }
+
         from_used = finish_copy(used, &used_len);
         assert_int_equal(used_len, fresh_len);
         assert_memory_equal(from_used, from_fresh, fresh_len);
+
         free(from_used);
         free(from_fresh);
         sti_batch_builder_free(used);
@@ -275,6 +305,7 @@ static void producer_identity(void **state)
     const uint8_t *data;
     size_t len;
     (void)state;
+
     sti_batch_builder_producer(builder, INT64_C(0x0102030405060708), 32767, INT32_MAX);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     assert_int_equal(sti_batch_header_decode(data, len, &header, NULL), STI_OK);
@@ -282,6 +313,7 @@ static void producer_identity(void **state)
     assert_int_equal(header.producer_epoch, 32767);
     assert_int_equal(header.base_sequence, INT32_MAX);
     assert_int_equal(test_check(data, len, 7, NULL), STI_OK);
+
     sti_batch_builder_free(builder);
 }
 
@@ -293,16 +325,19 @@ static void timestamps(void **state)
                                       {INT64_MAX, -1}, {0, INT64_MIN}, {-5, -7}};
     size_t i;
     (void)state;
+
     for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         struct sti_batch_builder *builder;
         struct sti_batch_iter iter;
         struct sti_record record;
         const uint8_t *data;
         size_t len;
+
         assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
         sti_batch_builder_append(builder, rows[i][0], NULL, 0, "a", 1, NULL, 0, NULL);
         sti_batch_builder_append(builder, rows[i][1], NULL, 0, "b", 1, NULL, 0, NULL);
         assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
+
         memset(&iter, 0, sizeof iter);
         assert_int_equal(sti_batch_iter_init(&iter, data, len, 0, NULL), STI_OK);
         assert_true(iter.header.base_timestamp == rows[i][0]);
@@ -312,6 +347,7 @@ static void timestamps(void **state)
         assert_true(record.timestamp == rows[i][0]);
         assert_int_equal(sti_batch_iter_next(&iter, &record, NULL), STI_OK);
         assert_true(record.timestamp == rows[i][1]);
+
         sti_batch_iter_fini(&iter);
         sti_batch_builder_free(builder);
     }
@@ -326,6 +362,7 @@ static void lengths_are_foretold(void **state)
     const uint8_t *data;
     size_t len, i;
     (void)state;
+
     for (i = 0; i < 300; i++) {
         size_t before = sti_batch_builder_len(builder);
         test_record_make(&seed, &record);
@@ -335,6 +372,7 @@ static void lengths_are_foretold(void **state)
                         sti_batch_record_len_max(record.key_len, record.value_len, record.headers,
                                                  record.header_count));
     }
+
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     assert_int_equal(len, sti_batch_builder_len(builder));
     sti_batch_builder_free(builder);
@@ -347,10 +385,12 @@ static void lent_memory_is_used_until_a_batch_outgrows_it(void **state)
     const uint8_t *data, *expected;
     size_t len, expected_len;
     (void)state;
+
     assert_int_equal(sti_batch_builder_new(&own, STI_CODEC_NONE, 0, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_new(&lent, STI_CODEC_NONE, 0, NULL), STI_OK);
     append_ten(lent);
     sti_batch_builder_lend(lent, memory, sizeof memory);
+
     for (int round = 0; round < 3; round++) {
         append_ten(own);
         append_ten(lent);
@@ -360,6 +400,7 @@ static void lent_memory_is_used_until_a_batch_outgrows_it(void **state)
         assert_memory_equal(data, expected, len);
         assert_int_equal(data == memory, round == 0);
     }
+
     sti_batch_builder_lend(lent, memory, sizeof memory);
     sti_batch_builder_free(lent);
     sti_batch_builder_free(own);

@@ -10,6 +10,7 @@ static void golden_passes(void **state)
     struct sti_batch_header header;
     struct sti_err err;
     (void)state;
+
     sti_err_clear(&err);
     assert_int_equal(sti_batch_check(&slice, 1, ALL_CHECKS, GOLDEN_LEN, &header, &err), STI_OK);
     assert_int_equal(header.crc, GOLDEN_CRC);
@@ -23,11 +24,13 @@ static void size_limit(void **state)
     struct sti_batch_header header;
     struct sti_err err;
     (void)state;
+
     assert_int_equal(sti_batch_check(slices, 2, 0, GOLDEN_LEN - 1, &header, &err),
                      STI_E_MESSAGE_TOO_LARGE);
     assert_non_null(strstr(err.msg, "limit of 80 bytes"));
     assert_int_equal(header.total_len, 0);
     assert_int_equal(sti_batch_check(slices, 2, 0, 0, &header, &err), STI_E_MESSAGE_TOO_LARGE);
+
     /* Lengths whose sum would wrap. */
     slices[0].len = UINT64_MAX - 3;
     assert_int_equal(sti_batch_check(slices, 2, 0, UINT64_MAX, &header, &err),
@@ -40,6 +43,7 @@ static void a_slice_must_be_in_memory(void **state)
     struct sti_batch_header header;
     struct sti_err err;
     (void)state;
+
     assert_int_equal(sti_batch_check(&slice, 1, 0, 1000, &header, &err), STI_E_INVALID_ARGUMENT);
     assert_string_equal(err.msg, "slice 0 is not in memory");
 }
@@ -58,9 +62,11 @@ static void run_mutation(const struct mutation *m)
     uint8_t *batch = malloc(GOLDEN_LEN);
     struct sti_err err;
     int rc;
+
     memcpy(batch, golden, GOLDEN_LEN);
     memcpy(batch + m->pos, m->bytes, m->len);
     test_store32(batch + 17, sti_crc32c(0, batch + 21, GOLDEN_LEN - 21));
+
     rc = test_check(batch, GOLDEN_LEN, m->checks, &err);
     if (rc != m->rc || strstr(err.msg, m->says) == NULL) {
         print_error("byte %zu: expected %d \"%s\", found %d \"%s\"\n", m->pos, m->rc, m->says, rc,
@@ -104,6 +110,7 @@ static void every_header_rule(void **state)
     };
     size_t i;
     (void)state;
+
     for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         run_mutation(&rows[i]);
     }
@@ -144,6 +151,7 @@ static void every_record_rule(void **state)
     };
     size_t i;
     (void)state;
+
     for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         run_mutation(&rows[i]);
     }
@@ -155,11 +163,13 @@ static void wrong_checksum(void **state)
     struct sti_err err;
     size_t i;
     (void)state;
+
     memcpy(batch, golden, sizeof batch);
     batch[80] ^= 1;
     assert_int_equal(test_check(batch, sizeof batch, ALL_CHECKS, &err), STI_E_CORRUPT_BATCH);
     assert_non_null(strstr(err.msg, "CRC d7024025, expected "));
     assert_int_equal(test_check(batch, sizeof batch, STI_CHECK_RECORDS, &err), STI_OK);
+
     /* Every single flipped bit under the checksum is found. */
     for (i = 21 * 8; i < GOLDEN_LEN * 8; i++) {
         memcpy(batch, golden, sizeof batch);
@@ -174,6 +184,7 @@ static void split_everywhere(void **state)
 {
     size_t a, b;
     (void)state;
+
     for (a = 0; a <= GOLDEN_LEN; a++) {
         for (b = a; b <= GOLDEN_LEN; b += 1 + (b - a) / 3) {
             size_t cut[4] = {0, a, b, GOLDEN_LEN};
@@ -182,11 +193,13 @@ static void split_everywhere(void **state)
             struct sti_err err;
             uint8_t *piece[3];
             size_t i;
+
             for (i = 0; i < 3; i++) {
                 size_t len = cut[i + 1] - cut[i];
                 piece[i] = malloc(len + (len == 0));
                 memcpy(piece[i], golden + cut[i], len);
             }
+
             slices[0] = sti_slice_borrow(piece[0], cut[1]);
             slices[1] = sti_slice_borrow(NULL, 0);
             slices[2] = sti_slice_borrow(piece[1], cut[2] - cut[1]);
@@ -196,6 +209,7 @@ static void split_everywhere(void **state)
                              STI_OK);
             assert_int_equal(header.crc, GOLDEN_CRC);
             assert_int_equal(header.record_count, 1);
+
             for (i = 0; i < 3; i++) {
                 free(piece[i]);
             }
@@ -209,9 +223,11 @@ static void one_byte_a_slice(void **state)
     struct sti_batch_header header;
     size_t i;
     (void)state;
+
     for (i = 0; i < GOLDEN_LEN; i++) {
         slices[i] = sti_slice_borrow(golden + i, 1);
     }
+
     assert_int_equal(sti_batch_check(slices, GOLDEN_LEN, ALL_CHECKS, 100, &header, NULL), STI_OK);
     assert_int_equal(sti_batch_check(slices, GOLDEN_LEN - 1, ALL_CHECKS, 100, &header, NULL),
                      STI_E_CORRUPT_BATCH);
@@ -224,11 +240,13 @@ static void cut_everywhere(void **state)
 {
     size_t len;
     (void)state;
+
     for (len = 0; len < GOLDEN_LEN; len++) {
         uint8_t *batch = malloc(len + 1);
         struct sti_err err;
         memcpy(batch, golden, len);
         assert_int_equal(test_check(batch, len, ALL_CHECKS, &err), STI_E_CORRUPT_BATCH);
+
         if (len >= STI_BATCH_HEADER_LEN) {
             test_seal(batch, len);
             assert_int_equal(test_check(batch, len, ALL_CHECKS, &err), STI_E_CORRUPT_BATCH);
@@ -243,9 +261,11 @@ static void bytes_left_over(void **state)
     uint8_t batch[GOLDEN_LEN + 1];
     struct sti_err err;
     (void)state;
+
     memcpy(batch, golden, GOLDEN_LEN);
     batch[GOLDEN_LEN] = 0;
     assert_int_equal(test_check(batch, sizeof batch, 0, &err), STI_E_CORRUPT_BATCH);
+
     test_seal(batch, sizeof batch);
     assert_int_equal(test_check(batch, sizeof batch, ALL_CHECKS, &err), STI_E_CORRUPT_BATCH);
     assert_string_equal(err.msg, "1 bytes left over after record count 1");
@@ -257,15 +277,18 @@ static void random_corruption_never_crashes(void **state)
     uint64_t seed = 3;
     int round;
     (void)state;
+
     for (round = 0; round < 20000; round++) {
         size_t len = STI_BATCH_HEADER_LEN + test_random(&seed) % (GOLDEN_LEN - 60);
         uint8_t *batch = malloc(len);
         struct sti_err err;
         int flips = 1 + (int)(test_random(&seed) % 6);
+
         memcpy(batch, golden, len);
         while (flips-- > 0) {
             batch[16 + test_random(&seed) % (len - 16)] = (uint8_t)test_random(&seed);
         }
+
         batch[16] = 2;
         test_seal(batch, len);
         (void)test_check(batch, len, STI_CHECK_CRC | STI_CHECK_RECORDS, &err);
@@ -280,11 +303,13 @@ static uint8_t *many_records(int codec, int count, size_t *len)
     const uint8_t *data;
     uint8_t *copy;
     int i;
+
     assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
     for (i = 0; i < count; i++) {
         assert_int_equal(sti_batch_builder_append(builder, 1000, NULL, 0, NULL, 0, NULL, 0, NULL),
                          STI_OK);
     }
+
     assert_int_equal(sti_batch_builder_finish(builder, &data, len, NULL), STI_OK);
     copy = malloc(*len);
     memcpy(copy, data, *len);
@@ -307,10 +332,12 @@ static void a_count_that_cannot_be_true(void **state)
     struct sti_err err;
     int codec;
     (void)state;
+
     for (codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         size_t len, i;
         uint8_t *batch = many_records(codec, 4, &len);
         assert_int_equal(test_check(batch, len, checks, &err), STI_OK);
+
         for (i = codec == STI_CODEC_NONE ? 0 : 1; i < sizeof lies / sizeof lies[0]; i++) {
             claim_records(batch, len, lies[i]);
             assert_int_equal(test_check(batch, len, checks, &err), STI_E_CORRUPT_BATCH);
@@ -329,12 +356,15 @@ static void a_count_that_compresses_well(void **state)
     struct sti_err err;
     int codec;
     (void)state;
+
     for (codec = STI_CODEC_GZIP; codec <= STI_CODEC_ZSTD; codec++) {
         size_t len;
         uint8_t *batch = many_records(codec, 5000, &len);
         assert_in_range(len, STI_BATCH_HEADER_LEN, STI_BATCH_HEADER_LEN + 5000 * 7 - 1);
         assert_int_equal(test_check(batch, len, checks, &err), STI_OK);
+
         claim_records(batch, len, 4999);
+
         /* One fewer than there are: bytes are left over. */
         assert_int_equal(test_check(batch, len, checks, &err), STI_E_CORRUPT_BATCH);
         free(batch);
@@ -352,15 +382,18 @@ static void forms_that_only_a_producer_may_not_send(void **state)
     size_t len;
     (void)state;
     uint8_t *batch = test_batch(STI_CODEC_NONE, 1, five, sizeof five, &len);
+
     assert_int_equal(test_check(batch, len, ALL_CHECKS, &err), STI_OK);
     free(batch);
     batch = test_batch(STI_CODEC_NONE, 1, six, sizeof six, &len);
     assert_int_equal(test_check(batch, len, ALL_CHECKS, &err), STI_E_CORRUPT_BATCH);
     assert_int_equal(test_check(batch, len, STI_CHECK_RECORDS, &err), STI_OK);
+
     free(batch);
     batch = test_batch(STI_CODEC_NONE, 1, high, sizeof high, &len);
     assert_int_equal(test_check(batch, len, ALL_CHECKS, &err), STI_E_CORRUPT_BATCH);
     assert_int_equal(test_check(batch, len, STI_CHECK_RECORDS, &err), STI_OK);
+
     free(batch);
 }
 

@@ -16,6 +16,7 @@ static uint8_t *plain_records(size_t *len)
     struct sti_batch_builder *builder = test_builder(STI_CODEC_NONE, 0, PLAIN_SEED, PLAIN_COUNT);
     const uint8_t *data;
     uint8_t *copy;
+
     assert_int_equal(sti_batch_builder_finish(builder, &data, len, NULL), STI_OK);
     *len -= STI_BATCH_HEADER_LEN;
     copy = malloc(*len);
@@ -33,17 +34,21 @@ static void packed_reads_as_plain(int codec, const uint8_t *packed, size_t packe
     struct sti_record record;
     struct sti_err err;
     uint32_t i;
+
     /* The builder's base timestamp is that of its first record. */
     uint64_t seed = PLAIN_SEED;
     struct test_record first;
+
     test_record_make(&seed, &first);
     for (i = 0; i < 8; i++) {
         batch[27 + i] = (uint8_t)((uint64_t)first.timestamp >> (56 - 8 * i));
     }
+
     test_seal(batch, len);
     memset(&iter, 0, sizeof iter);
     test_batch_compare(&iter, batch, len, PLAIN_SEED, PLAIN_COUNT);
     assert_int_equal(sti_batch_iter_next(&iter, &record, &err), STI_E_END);
+
     sti_batch_iter_fini(&iter);
     free(batch);
 }
@@ -56,11 +61,13 @@ static int packed_outcome(int codec, const uint8_t *packed, size_t packed_len, s
     struct sti_batch_iter iter;
     struct sti_err err;
     int rc;
+
     sti_err_clear(&err);
     memset(&iter, 0, sizeof iter);
     rc = test_read_all(&iter, batch, len, max, NULL, &err);
     assert_int_equal(err.code, rc == STI_E_END ? STI_OK : rc);
     assert_true(iter.inflated_capacity <= max || iter.inflated_capacity == 1);
+
     sti_batch_iter_fini(&iter);
     free(batch);
     return rc;
@@ -71,10 +78,12 @@ static void names(void **state)
     static const char *const all[] = {"none", "gzip", "snappy", "lz4", "zstd"};
     int i;
     (void)state;
+
     for (i = 0; i < 5; i++) {
         assert_string_equal(sti_codec_name(i), all[i]);
         assert_int_equal(sti_codec_from_name(all[i]), i);
     }
+
     assert_null(sti_codec_name(-1));
     assert_null(sti_codec_name(5));
     assert_int_equal(sti_codec_from_name("LZ4"), -1);
@@ -89,6 +98,7 @@ static void round_trips(void **state)
     struct sti_batch_iter iter;
     int codec;
     (void)state;
+
     memset(&iter, 0, sizeof iter);
     for (codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         size_t i;
@@ -96,13 +106,16 @@ static void round_trips(void **state)
             struct sti_batch_builder *builder = test_builder(codec, 0, 40 + i, counts[i]);
             const uint8_t *data;
             size_t len;
+
             assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
             assert_int_equal(data[22] & STI_BATCH_CODEC_MASK, codec);
             assert_int_equal(test_check(data, len, 7, NULL), STI_OK);
+
             test_batch_compare(&iter, data, len, 40 + i, counts[i]);
             sti_batch_builder_free(builder);
         }
     }
+
     sti_batch_iter_fini(&iter);
 }
 
@@ -113,6 +126,7 @@ static void levels(void **state)
     struct sti_batch_iter iter;
     int codec;
     (void)state;
+
     memset(&iter, 0, sizeof iter);
     for (codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         size_t i;
@@ -125,6 +139,7 @@ static void levels(void **state)
             sti_batch_builder_free(builder);
         }
     }
+
     sti_batch_iter_fini(&iter);
 }
 
@@ -144,6 +159,7 @@ static void our_dialects(void **state)
     };
     size_t i;
     (void)state;
+
     for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         struct sti_batch_builder *builder = test_builder(rows[i].codec, 0, 7, 600);
         const uint8_t *data;
@@ -161,9 +177,11 @@ static void snappy_raw(void **state)
     size_t len, packed_len;
     uint8_t *records = plain_records(&len), *packed;
     (void)state;
+
     packed_len = snappy_max_compressed_length(len);
     packed = malloc(packed_len);
     assert_int_equal(snappy_compress((char *)records, len, (char *)packed, &packed_len), SNAPPY_OK);
+
     packed_reads_as_plain(STI_CODEC_SNAPPY, packed, packed_len);
     free(packed);
     free(records);
@@ -175,6 +193,7 @@ static uint8_t *xerial(const uint8_t *in, size_t len, size_t block, size_t *out_
     size_t blocks = (len + block - 1) / block;
     uint8_t *out = malloc(16 + blocks * (4 + snappy_max_compressed_length(block)));
     uint8_t *p = out + 16;
+
     memcpy(out, "\x82SNAPPY\0\0\0\0\x09\0\0\0\x07", 16);
     while (len > 0) {
         size_t n = len < block ? len : block, packed = snappy_max_compressed_length(block);
@@ -184,6 +203,7 @@ static uint8_t *xerial(const uint8_t *in, size_t len, size_t block, size_t *out_
         in += n;
         len -= n;
     }
+
     *out_len = (size_t)(p - out);
     return out;
 }
@@ -194,10 +214,12 @@ static void snappy_xerial(void **state)
     size_t len, i;
     uint8_t *records = plain_records(&len);
     (void)state;
+
     for (i = 0; i < sizeof blocks / sizeof blocks[0]; i++) {
         size_t packed_len;
         uint8_t *packed = xerial(records, len, blocks[i], &packed_len);
         packed_reads_as_plain(STI_CODEC_SNAPPY, packed, packed_len);
+
         /* A block that claims more than is there, and bytes too few for a length. */
         test_store32(packed + 16, UINT32_MAX);
         assert_int_equal(packed_outcome(STI_CODEC_SNAPPY, packed, packed_len, 1u << 20),
@@ -206,6 +228,7 @@ static void snappy_xerial(void **state)
                          STI_E_CORRUPT_BATCH);
         free(packed);
     }
+
     free(records);
 }
 
@@ -215,12 +238,15 @@ static void lz4_frames(void **state)
     uint8_t *records = plain_records(&len);
     unsigned variant;
     (void)state;
+
     half = len / 2;
+
     /* Linked and independent blocks, with and without checksums and content size. */
     for (variant = 0; variant < 16; variant++) {
         LZ4F_preferences_t prefs;
         size_t bound, n, m;
         uint8_t *packed;
+
         memset(&prefs, 0, sizeof prefs);
         prefs.frameInfo.blockMode = (variant & 1u) != 0 ? LZ4F_blockIndependent : LZ4F_blockLinked;
         prefs.frameInfo.contentChecksumFlag =
@@ -234,19 +260,24 @@ static void lz4_frames(void **state)
         prefs.frameInfo.contentSize = (variant & 8u) != 0 ? len - half : 0;
         m = LZ4F_compressFrame(packed + n, bound - n, records + half, len - half, &prefs);
         assert_false(LZ4F_isError(n) || LZ4F_isError(m));
+
         packed_reads_as_plain(STI_CODEC_LZ4, packed, n + m);
+
         /* Half of a frame's magic behind them is no frame. */
         packed[n + m] = packed[0];
         assert_int_equal(packed_outcome(STI_CODEC_LZ4, packed, n + m + 1, 1u << 20),
                          STI_E_CORRUPT_BATCH);
+
         free(packed);
     }
+
     free(records);
 }
 
 static size_t gzip_member(const uint8_t *in, size_t len, uint8_t *out, size_t room)
 {
     z_stream z;
+
     memset(&z, 0, sizeof z);
     assert_int_equal(deflateInit2(&z, 6, Z_DEFLATED, 15 + 16, 8, Z_DEFAULT_STRATEGY), Z_OK);
     z.next_in = (Bytef *)(uintptr_t)in;
@@ -254,6 +285,7 @@ static size_t gzip_member(const uint8_t *in, size_t len, uint8_t *out, size_t ro
     z.next_out = out;
     z.avail_out = (uInt)room;
     assert_int_equal(deflate(&z, Z_FINISH), Z_STREAM_END);
+
     (void)deflateEnd(&z);
     return z.total_out;
 }
@@ -264,12 +296,14 @@ static void gzip_members(void **state)
     uint8_t *records = plain_records(&len);
     uint8_t *packed = malloc(len * 2 + 200);
     (void)state;
+
     half = len / 2;
     n = gzip_member(records, half, packed, len + 100);
     n += gzip_member(records + half, len - half, packed + n, len + 100);
     packed_reads_as_plain(STI_CODEC_GZIP, packed, n);
     packed[n] = 0x1f;
     assert_int_equal(packed_outcome(STI_CODEC_GZIP, packed, n + 1, 1u << 20), STI_E_CORRUPT_BATCH);
+
     free(packed);
     free(records);
 }
@@ -283,20 +317,24 @@ static void zstd_frames(void **state)
     ZSTD_inBuffer in;
     ZSTD_outBuffer out;
     (void)state;
+
     half = len / 2;
     bound = ZSTD_compressBound(len) * 2;
     packed = malloc(bound);
     n = ZSTD_compressCCtx(zstd, packed, bound, records, half, 3);
     assert_false(ZSTD_isError(n));
+
     in = (ZSTD_inBuffer){records + half, len - half, 0};
     out = (ZSTD_outBuffer){packed, bound, n};
     ZSTD_CCtx_setParameter(zstd, ZSTD_c_contentSizeFlag, 0);
     ZSTD_CCtx_setParameter(zstd, ZSTD_c_checksumFlag, 1);
     assert_int_equal(ZSTD_compressStream2(zstd, &out, &in, ZSTD_e_end), 0);
+
     packed_reads_as_plain(STI_CODEC_ZSTD, packed, out.pos);
     packed[out.pos] = packed[0];
     assert_int_equal(packed_outcome(STI_CODEC_ZSTD, packed, out.pos + 1, 1u << 20),
                      STI_E_CORRUPT_BATCH);
+
     ZSTD_freeCCtx(zstd);
     free(packed);
     free(records);
@@ -310,6 +348,7 @@ static void produced_is(int status, int codec, const void *packed, size_t packed
     struct sti_err err;
     size_t len;
     uint8_t *batch = test_batch(codec, 1, packed, packed_len, &len);
+
     assert_int_equal(test_check(batch, len, STI_CHECK_PRODUCER | STI_CHECK_RECORDS, &err), status);
     if (codec != STI_CODEC_ZSTD || status != STI_E_CORRUPT_BATCH) { /* else the library decides */
         assert_int_equal(test_check(batch, len, STI_CHECK_RECORDS, &err), STI_OK);
@@ -324,13 +363,16 @@ static uint8_t *long_record(size_t value_len, size_t *len)
     const uint8_t *data;
     uint8_t *bytes = calloc(1, value_len + 100);
     uint64_t seed = 1;
+
     for (size_t i = 0; i < 4000; i++) {
         bytes[i] = bytes[value_len - 4000 + i] = (uint8_t)test_random(&seed);
     }
+
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_append(builder, 0, NULL, 0, bytes, value_len, NULL, 0, NULL),
                      STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &data, len, NULL), STI_OK);
+
     *len -= STI_BATCH_HEADER_LEN;
     memcpy(bytes, data + STI_BATCH_HEADER_LEN, *len);
     sti_batch_builder_free(builder);
@@ -379,10 +421,12 @@ static void strict_zstd(void **state)
     uint8_t *packed = malloc(ROOM);
     (void)state;
     ZSTD_CCtx_setParameter(zstd, ZSTD_c_contentSizeFlag, 0);
+
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         size_t len;
         uint8_t *record = long_record(rows[i].value_len, &len);
         size_t n = ZSTD_compress2(zstd, packed, ROOM, record, len);
+
         assert_false(ZSTD_isError(n));
         packed[WINDOW_POS] = (uint8_t)((rows[i].window_log - 10) << 3);
         produced_is(rows[i].status, STI_CODEC_ZSTD, packed, n);
@@ -390,9 +434,11 @@ static void strict_zstd(void **state)
         assert_int_not_equal(
             test_check(cut, len, STI_CHECK_PRODUCER | STI_CHECK_RECORDS, &(struct sti_err){0}),
             STI_OK);
+
         free(cut);
         free(record);
     }
+
     ZSTD_freeCCtx(zstd);
     free(packed);
 }
@@ -409,6 +455,7 @@ static void a_large_batch_of_the_highest_level_can_be_produced(void **state)
     assert_int_equal(sti_batch_builder_append(builder, 0, NULL, 0, value, VALUE_LEN, NULL, 0, NULL),
                      STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
+
     produced_is(STI_OK, STI_CODEC_ZSTD, data + STI_BATCH_HEADER_LEN, len - STI_BATCH_HEADER_LEN);
     sti_batch_builder_free(builder);
     free(value);
@@ -422,11 +469,13 @@ static uint8_t *bomb(int codec, size_t size, size_t *len)
     struct sti_batch_builder *builder;
     uint8_t *zeros = calloc(1, size), *copy;
     const uint8_t *data;
+
     assert_non_null(zeros);
     assert_int_equal(sti_batch_builder_new(&builder, codec, 1, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_append(builder, 0, NULL, 0, zeros, size, NULL, 0, NULL),
                      STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &data, len, NULL), STI_OK);
+
     copy = malloc(*len);
     memcpy(copy, data, *len);
     sti_batch_builder_free(builder);
@@ -439,11 +488,13 @@ static void bombs_stay_below_the_limit(void **state)
     const size_t size = (size_t)8 << 20, max = (size_t)1 << 20;
     int codec;
     (void)state;
+
     for (codec = STI_CODEC_GZIP; codec <= STI_CODEC_ZSTD; codec++) {
         size_t len;
         uint8_t *batch = bomb(codec, size, &len);
         struct sti_batch_iter iter;
         struct sti_err err;
+
         assert_in_range(len, 61, size / 10);
         memset(&iter, 0, sizeof iter);
         assert_int_equal(sti_batch_iter_init(&iter, batch, len, max, &err),
@@ -451,6 +502,7 @@ static void bombs_stay_below_the_limit(void **state)
         assert_non_null(strstr(err.msg, "limit of 1048576 bytes"));
         assert_true(iter.inflated_capacity <= max);
         assert_int_equal(sti_batch_iter_init(&iter, batch, len, 0, &err), STI_E_MESSAGE_TOO_LARGE);
+
         /* The same iterator under a sufficient limit. */
         assert_int_equal(test_read_all(&iter, batch, len, size + 100, NULL, &err), STI_E_END);
         sti_batch_iter_fini(&iter);
@@ -463,19 +515,23 @@ static void the_limit_is_exact(void **state)
 {
     int codec;
     (void)state;
+
     for (codec = STI_CODEC_GZIP; codec <= STI_CODEC_ZSTD; codec++) {
         static const size_t sizes[] = {1, 100, 16384, 70000};
         size_t i;
+
         for (i = 0; i < sizeof sizes / sizeof sizes[0]; i++) {
             size_t len, plain_len;
             uint8_t *batch = bomb(codec, sizes[i], &len);
             uint8_t *plain = bomb(STI_CODEC_NONE, sizes[i], &plain_len);
             struct sti_batch_iter iter;
+
             plain_len -= STI_BATCH_HEADER_LEN;
             memset(&iter, 0, sizeof iter);
             assert_int_equal(test_read_all(&iter, batch, len, plain_len, NULL, NULL), STI_E_END);
             assert_int_equal(test_read_all(&iter, batch, len, plain_len - 1, NULL, NULL),
                              STI_E_MESSAGE_TOO_LARGE);
+
             sti_batch_iter_fini(&iter);
             free(plain);
             free(batch);
@@ -509,15 +565,18 @@ static void lying_sizes(void **state)
     };
     size_t i;
     (void)state;
+
     for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         size_t len;
         uint8_t *batch = test_batch(rows[i].codec, 1, rows[i].bytes, rows[i].len, &len);
         struct sti_batch_iter iter;
         struct sti_err err;
+
         memset(&iter, 0, sizeof iter);
         assert_int_equal(test_read_all(&iter, batch, len, (size_t)64 << 20, NULL, &err),
                          rows[i].rc);
         assert_true(iter.inflated_capacity <= 65536);
+
         sti_batch_iter_fini(&iter);
         free(batch);
     }
@@ -530,12 +589,14 @@ static void lz4_states_another_size(void **state)
     uint8_t *records = plain_records(&len), *packed;
     LZ4F_preferences_t prefs;
     (void)state;
+
     memset(&prefs, 0, sizeof prefs);
     prefs.frameInfo.contentSize = len;
     bound = LZ4F_compressFrameBound(len, &prefs);
     packed = malloc(bound);
     n = LZ4F_compressFrame(packed, bound, records, len, &prefs);
     assert_false(LZ4F_isError(n));
+
     packed[6]++; /* the size stands in bytes 6 to 13, under the checksum of the header */
     assert_int_equal(packed_outcome(STI_CODEC_LZ4, packed, n, 1u << 20), STI_E_CORRUPT_BATCH);
     free(packed);
@@ -549,13 +610,16 @@ static void cut_anywhere_is_corrupt(void **state)
     size_t len;
     int codec;
     (void)state;
+
     for (codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         struct sti_batch_builder *builder = test_builder(codec, 0, 3, 12);
         struct sti_batch_iter iter;
         const uint8_t *data;
         size_t cut;
+
         assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
         memset(&iter, 0, sizeof iter);
+
         for (cut = STI_BATCH_HEADER_LEN; cut < len; cut++) {
             uint8_t *batch = malloc(cut);
             struct sti_err err;
@@ -567,6 +631,7 @@ static void cut_anywhere_is_corrupt(void **state)
             assert_string_not_equal(err.msg, "");
             free(batch);
         }
+
         test_batch_compare(&iter, data, len, 3, 12);
         sti_batch_iter_fini(&iter);
         sti_batch_builder_free(builder);
@@ -581,29 +646,36 @@ static void flips_never_crash(void **state)
     uint64_t seed = 17;
     int codec;
     (void)state;
+
     for (codec = STI_CODEC_GZIP; codec <= STI_CODEC_ZSTD; codec++) {
         struct sti_batch_builder *builder = test_builder(codec, 0, 3, 12);
         struct sti_batch_iter iter;
         const uint8_t *data;
         size_t len;
         int round;
+
         assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
         memset(&iter, 0, sizeof iter);
+
         for (round = 0; round < 3000; round++) {
             uint8_t *batch = malloc(len);
             int flips = 1 + (int)(test_random(&seed) % 3), rc;
             memcpy(batch, data, len);
+
             while (flips-- > 0) {
                 /* Every other round close to the front, where the formats have their headers. */
                 size_t range = round % 2 == 0 ? len - 61 : 24;
                 batch[61 + test_random(&seed) % range] ^= (uint8_t)(1u << (test_random(&seed) % 8));
             }
+
             rc = test_read_all(&iter, batch, len, max, NULL, NULL);
             assert_true(rc == STI_E_END || rc == STI_E_CORRUPT_BATCH ||
                         rc == STI_E_MESSAGE_TOO_LARGE);
             assert_true(iter.inflated_capacity <= max);
+
             free(batch);
         }
+
         test_batch_compare(&iter, data, len, 3, 12);
         sti_batch_iter_fini(&iter);
         sti_batch_builder_free(builder);

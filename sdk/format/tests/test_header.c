@@ -6,6 +6,7 @@ static void golden_fields(void **state)
     struct sti_batch_header header;
     struct sti_err err;
     (void)state;
+
     assert_int_equal(sti_batch_header_decode(golden, GOLDEN_LEN, &header, &err), STI_OK);
     assert_int_equal(header.base_offset, 0);
     assert_int_equal(header.batch_length, 69);
@@ -30,9 +31,11 @@ static void every_field_is_where_it_belongs(void **state)
     struct sti_batch_header h;
     size_t i;
     (void)state;
+
     for (i = 0; i < sizeof bytes; i++) {
         bytes[i] = (uint8_t)i;
     }
+
     bytes[16] = 2;
     assert_int_equal(sti_batch_header_decode(bytes, sizeof bytes, &h, NULL), STI_OK);
     assert_true(h.base_offset == INT64_C(0x0001020304050607));
@@ -56,20 +59,24 @@ static void a_changed_header_keeps_the_checksum_right(void **state)
 {
     static const size_t lens[] = {0, 1, 7, 300, 65536, 1000003};
     (void)state;
+
     for (size_t i = 0; i < sizeof lens / sizeof *lens; i++) {
         struct sti_batch_builder *builder = NULL;
         const uint8_t *data = NULL;
         size_t len = 0;
         char *value = calloc(1, lens[i] + 1);
+
         assert_non_null(value);
         assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
         assert_int_equal(
             sti_batch_builder_append(builder, 5, "k", 1, value, lens[i], NULL, 0, NULL), STI_OK);
         assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
+
         uint8_t *bytes = malloc(len), *before = malloc(len);
         if (bytes == NULL || before == NULL) {
             abort();
         }
+
         memcpy(bytes, data, len);
         memcpy(before, data, len);
         sti_batch_stamp(bytes + STI_BATCH_PATCH_LEN, len, INT64_C(1700000000123));
@@ -83,6 +90,7 @@ static void a_changed_header_keeps_the_checksum_right(void **state)
         assert_memory_equal(bytes, before, 17);
         assert_memory_equal(bytes + 23, before + 23, 12);
         assert_memory_equal(bytes + 43, before + 43, len - 43);
+
         sti_batch_stamp(bytes + STI_BATCH_PATCH_LEN, len, INT64_C(1700000000124)); /* and again */
         assert_int_equal(sti_batch_check(&slice, 1, STI_CHECK_CRC, len, &header, &err), STI_OK);
         sti_batch_restamp(before + STI_BATCH_PATCH_LEN, len, 7);
@@ -90,15 +98,18 @@ static void a_changed_header_keeps_the_checksum_right(void **state)
         assert_int_equal(sti_batch_check(&slice, 1, STI_CHECK_CRC, len, &header, &err), STI_OK);
         assert_int_equal(header.attributes, 0);
         assert_true(header.max_timestamp == 7 && header.base_timestamp == 5);
+
         sti_batch_number(before + STI_BATCH_PATCH_LEN, len, INT64_C(1) << 40, INT16_MAX, INT32_MAX);
         assert_int_equal(sti_batch_check(&slice, 1, STI_CHECK_CRC, len, &header, &err), STI_OK);
         assert_true(header.producer_id == INT64_C(1) << 40 && header.record_count == 1);
         assert_int_equal(header.producer_epoch, INT16_MAX);
         assert_int_equal(header.base_sequence, INT32_MAX);
         assert_int_equal(header.max_timestamp, 7);
+
         sti_batch_number(before + STI_BATCH_PATCH_LEN, len, -1, -1, -1);
         assert_int_equal(sti_batch_check(&slice, 1, STI_CHECK_CRC, len, &header, &err), STI_OK);
         assert_true(header.producer_id == -1 && header.producer_epoch == -1);
+
         sti_batch_builder_free(builder);
         free(before);
         free(bytes);
@@ -111,6 +122,7 @@ static void a_cut_header_waits(void **state)
     struct sti_batch_header header;
     size_t len;
     (void)state;
+
     memset(&header, 0x5a, sizeof header);
     for (len = 0; len < STI_BATCH_HEADER_LEN; len++) {
         uint8_t *bytes = malloc(len + 1);
@@ -146,10 +158,12 @@ static void refusals_name_the_field(void **state)
     };
     size_t i;
     (void)state;
+
     for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         uint8_t bytes[GOLDEN_LEN];
         struct sti_batch_header header;
         struct sti_err err;
+
         memcpy(bytes, golden, sizeof bytes);
         memcpy(bytes + rows[i].pos, rows[i].bytes, rows[i].len);
         assert_int_equal(sti_batch_header_decode(bytes, sizeof bytes, &header, &err), rows[i].rc);
@@ -163,6 +177,7 @@ static void the_largest_offset(void **state)
     uint8_t bytes[GOLDEN_LEN];
     struct sti_batch_header header;
     (void)state;
+
     memcpy(bytes, golden, sizeof bytes);
     memcpy(bytes, "\x7f\xff\xff\xff\xff\xff\xff\xfe", 8);
     assert_int_equal(sti_batch_header_decode(bytes, sizeof bytes, &header, NULL), STI_OK);
@@ -175,6 +190,7 @@ static void patch_leaves_the_checksum_right(void **state)
     struct sti_batch_header header;
     struct sti_err err;
     (void)state;
+
     memcpy(bytes, golden, sizeof bytes);
     sti_batch_patch(bytes, INT64_C(0x0102030405060708), GOLDEN_LEN, 0x11223344);
     assert_int_equal(sti_batch_header_decode(bytes, sizeof bytes, &header, &err), STI_OK);
@@ -197,6 +213,7 @@ static void a_gap_is_a_batch(void **state)
     struct sti_record record;
     struct sti_err err;
     (void)state;
+
     sti_batch_gap(bytes, 1000, INT64_C(1000) + INT32_MAX, 7);
     assert_int_equal(test_check(bytes, sizeof bytes, STI_CHECK_CRC | STI_CHECK_RECORDS, &err),
                      STI_OK);
@@ -209,7 +226,9 @@ static void a_gap_is_a_batch(void **state)
     assert_int_equal(header.producer_id, -1);
     assert_int_equal(sti_batch_iter_init(&iter, bytes, sizeof bytes, 0, &err), STI_OK);
     assert_int_equal(sti_batch_iter_next(&iter, &record, &err), STI_E_END);
+
     sti_batch_iter_fini(&iter);
+
     /* No client may send one. */
     sti_batch_gap(bytes, 0, 5, -1);
     assert_int_equal(test_check(bytes, sizeof bytes, STI_CHECK_PRODUCER, &err),
@@ -220,9 +239,11 @@ static void codec_names(void **state)
 {
     int codec;
     (void)state;
+
     for (codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         assert_int_equal(sti_codec_from_name(sti_codec_name(codec)), codec);
     }
+
     assert_string_equal(sti_codec_name(STI_CODEC_LZ4), "lz4");
     assert_null(sti_codec_name(-1));
     assert_null(sti_codec_name(5));

@@ -10,24 +10,30 @@ static void golden_record(void **state)
     uint32_t name_len;
     int64_t value_len;
     (void)state;
+
     memset(&iter, 0, sizeof iter);
     assert_int_equal(sti_batch_iter_init(&iter, golden, GOLDEN_LEN, 0, NULL), STI_OK);
     assert_int_equal(sti_batch_iter_next(&iter, &record, NULL), STI_OK);
     assert_true(record.offset == 0);
     assert_true(record.timestamp == GOLDEN_TIMESTAMP);
+
     test_same_bytes(record.key, record.key_len, "k1", 2);
     test_same_bytes(record.value, record.value_len, "hello", 5);
     assert_int_equal(record.header_count, 1);
+
     pos = record.headers;
     assert_int_equal(sti_record_header_next(&pos, pos + record.headers_len, &name, &name_len,
                                             &value, &value_len),
                      STI_OK);
+
     test_same_bytes((const uint8_t *)name, name_len, "h1", 2);
     assert_true(value_len == 2);
     test_same_bytes(value, 2, "v1", 2);
+
     /* The end comes again and again. */
     assert_int_equal(sti_batch_iter_next(&iter, &record, NULL), STI_E_END);
     assert_int_equal(sti_batch_iter_next(&iter, &record, NULL), STI_E_END);
+
     sti_batch_iter_fini(&iter);
     sti_batch_iter_fini(&iter);
 }
@@ -40,6 +46,7 @@ static void offsets_follow_the_base(void **state)
     uint8_t *copy;
     size_t len;
     (void)state;
+
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     copy = malloc(len);
     memcpy(copy, data, len);
@@ -48,6 +55,7 @@ static void offsets_follow_the_base(void **state)
     test_batch_compare(&iter, copy, len, 12, 20);
     assert_true(iter.header.base_offset == INT64_C(1) << 40);
     assert_int_equal(iter.header.leader_epoch, 6);
+
     sti_batch_iter_fini(&iter);
     free(copy);
     sti_batch_builder_free(builder);
@@ -59,6 +67,7 @@ static void log_append_time_wins(void **state)
     struct sti_batch_iter iter;
     struct sti_record record;
     (void)state;
+
     memcpy(batch, golden, sizeof batch);
     batch[22] |= STI_BATCH_LOG_APPEND_TIME;
     memcpy(batch + 35, "\0\0\0\0\0\0\0\x2a", 8);
@@ -78,6 +87,7 @@ static void a_thinned_batch(void **state)
     struct sti_batch_iter iter;
     struct sti_record record;
     (void)state;
+
     test_store32(batch + 23, 9);
     memset(&iter, 0, sizeof iter);
     assert_int_equal(sti_batch_iter_init(&iter, batch, len, 0, NULL), STI_OK);
@@ -87,6 +97,7 @@ static void a_thinned_batch(void **state)
     assert_true(record.offset == 5);
     assert_int_equal(sti_batch_iter_next(&iter, &record, NULL), STI_E_END);
     assert_true(sti_batch_last_offset(&iter.header) == 9);
+
     sti_batch_iter_fini(&iter);
     free(batch);
 }
@@ -100,14 +111,17 @@ static void offsets_must_grow(void **state)
     struct sti_record record;
     struct sti_err err;
     (void)state;
+
     memset(&iter, 0, sizeof iter);
     assert_int_equal(sti_batch_iter_init(&iter, batch, len, 0, NULL), STI_OK);
     assert_int_equal(sti_batch_iter_next(&iter, &record, NULL), STI_OK);
+
     /* The same verdict again and again. */
     assert_int_equal(sti_batch_iter_next(&iter, &record, &err), STI_E_CORRUPT_BATCH);
     assert_non_null(strstr(err.msg, "record 1 of 2: offset delta 1"));
     assert_int_equal(sti_batch_iter_next(&iter, &record, &err), STI_E_CORRUPT_BATCH);
     assert_non_null(strstr(err.msg, "record 1 of 2: offset delta 1"));
+
     sti_batch_iter_fini(&iter);
     free(batch);
 }
@@ -119,18 +133,22 @@ static void an_empty_batch(void **state)
     struct sti_record record;
     int codec;
     (void)state;
+
     memset(&iter, 0, sizeof iter);
     for (codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         size_t len;
         uint8_t *batch = test_batch(codec, 0, NULL, 0, &len);
         assert_int_equal(sti_batch_iter_init(&iter, batch, len, 0, NULL), STI_OK);
         assert_int_equal(sti_batch_iter_next(&iter, &record, NULL), STI_E_END);
+
         free(batch);
+
         /* With a record to come, no bytes are too few. */
         batch = test_batch(codec, 1, NULL, 0, &len);
         assert_int_equal(test_read_all(&iter, batch, len, 1000, NULL, NULL), STI_E_CORRUPT_BATCH);
         free(batch);
     }
+
     sti_batch_iter_fini(&iter);
 }
 
@@ -140,6 +158,7 @@ static void more_bytes_than_the_batch(void **state)
     struct sti_batch_iter iter;
     uint32_t count;
     (void)state;
+
     memcpy(two, golden, GOLDEN_LEN);
     memcpy(two + GOLDEN_LEN, golden, GOLDEN_LEN);
     memset(&iter, 0, sizeof iter);
@@ -156,6 +175,7 @@ static void what_cannot_begin(void **state)
     size_t len;
     int codec;
     (void)state;
+
     memset(&iter, 0, sizeof iter);
     for (len = 0; len < GOLDEN_LEN; len++) {
         uint8_t *cut = malloc(len + 1);
@@ -165,11 +185,13 @@ static void what_cannot_begin(void **state)
         /* What could not begin gives no record. */
         assert_int_equal(sti_batch_iter_next(&iter, &record, NULL), STI_E_END);
     }
+
     for (codec = STI_CODEC_ZSTD + 1; codec <= 7; codec++) {
         uint8_t *batch = test_batch(codec, 1, "1234567", 7, &len);
         assert_int_equal(sti_batch_iter_init(&iter, batch, len, 100, &err), STI_E_UNSUPPORTED);
         free(batch);
     }
+
     sti_batch_iter_fini(&iter);
 }
 
@@ -194,12 +216,14 @@ static void headers_by_themselves(void **state)
     };
     size_t i;
     (void)state;
+
     for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         uint8_t *bytes = malloc(rows[i].len + (rows[i].len == 0));
         const uint8_t *pos = bytes, *value;
         const char *name;
         uint32_t name_len;
         int64_t value_len;
+
         memcpy(bytes, rows[i].bytes, rows[i].len);
         assert_int_equal(
             sti_record_header_next(&pos, bytes + rows[i].len, &name, &name_len, &value, &value_len),
@@ -217,19 +241,23 @@ static void noise_never_crashes(void **state)
     uint64_t seed = 4;
     int round;
     (void)state;
+
     memset(&iter, 0, sizeof iter);
     for (round = 0; round < 20000; round++) {
         size_t n = test_random(&seed) % sizeof noise, len, i;
         uint8_t *batch;
+
         for (i = 0; i < n; i++) {
             /* Small numbers make records that go on for a while. */
             uint64_t r = test_random(&seed);
             noise[i] = (uint8_t)(round % 2 == 0 ? r : r % 16);
         }
+
         batch = test_batch((int)(test_random(&seed) % 8), 1 + round % 40, noise, n, &len);
         (void)test_read_all(&iter, batch, len, 1u << 20, NULL, NULL);
         free(batch);
     }
+
     sti_batch_iter_fini(&iter);
 }
 
@@ -243,18 +271,23 @@ static void corruption_never_crashes(void **state)
     size_t len;
     int round;
     (void)state;
+
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     memset(&iter, 0, sizeof iter);
+
     for (round = 0; round < 10000; round++) {
         uint8_t *copy = malloc(len);
         int flips = 1 + (int)(test_random(&seed) % 8);
         memcpy(copy, data, len);
+
         while (flips-- > 0) {
             copy[test_random(&seed) % len] ^= (uint8_t)(1u << (test_random(&seed) % 8));
         }
+
         (void)test_read_all(&iter, copy, len, 1u << 20, NULL, NULL);
         free(copy);
     }
+
     /* And it can still read a good one. */
     test_batch_compare(&iter, data, len, 33, 10);
     sti_batch_iter_fini(&iter);
@@ -285,9 +318,11 @@ struct kept {
 static void same_record(const struct kept *kept)
 {
     const struct sti_record *a = &kept->record, *b = &kept->whole;
+
     assert_true(a->offset == b->offset && a->timestamp == b->timestamp);
     assert_int_equal(a->header_count, b->header_count);
     assert_true((a->key == NULL) == (b->key == NULL) && (a->value == NULL) == (b->value == NULL));
+
     test_same_bytes(a->key, a->key_len, b->key, b->key_len);
     test_same_bytes(a->value, a->value_len, b->value, b->value_len);
     test_same_bytes(a->headers, a->headers_len, b->headers, b->headers_len);
@@ -302,6 +337,7 @@ static void same_scattered(struct sti_batch_iter *iter, struct sti_batch_iter *w
     struct sti_err err, expected;
     size_t count = scatter(data, len, piece, slices), n = 0, i;
     int rc = sti_batch_iter_init_slices(iter, slices, count, 1u << 20, &err);
+
     assert_int_equal(sti_batch_iter_init(whole, data, len, 1u << 20, &expected), rc);
     while (rc == STI_OK) {
         assert_true(n < 64);
@@ -309,12 +345,15 @@ static void same_scattered(struct sti_batch_iter *iter, struct sti_batch_iter *w
         assert_int_equal(sti_batch_iter_next(whole, &kept[n].whole, &expected), rc);
         n++;
     }
+
     if (rc != STI_E_END) {
         assert_string_equal(err.msg, expected.msg);
     }
+
     for (i = 0; i + 1 < n; i++) {
         same_record(&kept[i]);
     }
+
     for (i = 1; i < count; i += 2) {
         free((void *)(uintptr_t)slices[i].data);
     }
@@ -327,26 +366,32 @@ static void scattered(void **state)
     uint64_t seed = 9;
     int codec;
     (void)state;
+
     memset(&iter, 0, sizeof iter);
     memset(&whole, 0, sizeof whole);
+
     for (codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         struct sti_batch_builder *builder = test_builder(codec, 0, 40 + (uint64_t)codec, 10);
         const uint8_t *data;
         size_t len, piece;
         int round;
+
         assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
         for (piece = 1; piece < len + 16; piece += piece < 80 ? 1 : 13) {
             same_scattered(&iter, &whole, data, len, piece);
         }
+
         uint8_t *copy = malloc(len);
         for (round = 0; round < 500; round++) {
             memcpy(copy, data, len);
             copy[test_random(&seed) % len] ^= (uint8_t)(1u << (test_random(&seed) % 8));
             same_scattered(&iter, &whole, copy, len, 1 + test_random(&seed) % 90);
         }
+
         free(copy);
         sti_batch_builder_free(builder);
     }
+
     sti_batch_iter_fini(&iter);
     sti_batch_iter_fini(&whole);
 }
@@ -358,6 +403,7 @@ static void a_slice_that_is_elsewhere(void **state)
     struct sti_batch_iter iter;
     struct sti_err err;
     (void)state;
+
     memset(&iter, 0, sizeof iter);
     assert_int_equal(sti_batch_iter_init_slices(&iter, slices, 2, 0, &err), STI_E_INVALID_ARGUMENT);
     assert_string_equal(err.msg, "slice 1 is not in memory");

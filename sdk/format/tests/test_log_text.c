@@ -16,6 +16,7 @@ static void names_of_segments(void **state)
     char name[STI_LOG_NAME_LEN];
     int64_t base = -1;
     (void)state;
+
     sti_log_name(name, 0, ".log");
     assert_string_equal(name, "00000000000000000000.log");
     sti_log_name(name, INT64_MAX, ".timeindex");
@@ -56,6 +57,7 @@ static void kinds_of_files(void **state)
         {"", STI_LOG_FILE_OTHER, 0},
     };
     (void)state;
+
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         int64_t base = -1;
         assert_int_equal(sti_log_file_kind(cases[i].name, &base), cases[i].kind);
@@ -71,10 +73,12 @@ static void metadata(void **state)
     struct sti_err err;
     (void)state;
     int n = sti_meta_format(text, sizeof text, topic_id);
+
     assert_string_equal(text, "version: 0\ntopic_id: 00112233445566778899aabbccddeeff\n");
     assert_int_equal(sti_meta_parse(text, (size_t)n, id, &pos, &err), STI_OK);
     assert_memory_equal(id, topic_id, 16);
     assert_int_equal(sti_meta_format(text, (size_t)n, topic_id), STI_E_INVALID_ARGUMENT);
+
     /* Every cut, and one byte more. */
     for (int i = 0; i < n; i++) {
         char cut[80];
@@ -83,9 +87,11 @@ static void metadata(void **state)
         assert_int_equal(sti_meta_parse(cut, (size_t)i, id, &pos, &err), STI_E_DATA_LOSS);
         assert_true(pos <= (size_t)i);
     }
+
     static const char more[] = "version: 0\ntopic_id: 00112233445566778899aabbccddeeff\n\n";
     assert_int_equal(sti_meta_parse(more, sizeof more - 1, id, &pos, &err), STI_E_DATA_LOSS);
     assert_int_equal(pos, sizeof more - 2);
+
     static const char newer[] = "version: 1\ntopic_uuid: x\n";
     assert_int_equal(sti_meta_parse(newer, sizeof newer - 1, id, &pos, &err), STI_E_UNSUPPORTED);
     static const char upper[] = "version: 0\ntopic_id: 00112233445566778899AABBCCDDEEFF\n";
@@ -112,6 +118,7 @@ static void recovery_points(void **state)
     size_t pos, at;
     (void)state;
     int n = sti_recovery_point_format(text, sizeof text, &point, NULL);
+
     assert_true(strncmp(text, "1\n7 0123-ab\ndirty\n", 18) == 0);
     assert_int_equal(n, 18 + 9);
     assert_int_equal(sti_recovery_point_parse(text, (size_t)n, &got, &at, &pos, NULL), STI_OK);
@@ -137,11 +144,14 @@ static void recovery_points(void **state)
     assert_int_equal(got.segment_count, 2);
     assert_memory_equal(got.topic_id, point.topic_id, 16);
     assert_string_equal(got.boot_id, "-");
+
     for (int i = 0; i < 2; i++) {
         assert_true(sti_recovery_segment_next(text, &at, &row));
         assert_memory_equal(&row, &rows[i], sizeof row);
     }
+
     assert_false(sti_recovery_segment_next(text, &at, &row));
+
     /* Each bit of each byte, and each cut: refused, and nothing is given. */
     for (int i = 0; i < n; i++) {
         for (int bit = 0; bit < 8; bit++) {
@@ -152,12 +162,15 @@ static void recovery_points(void **state)
             assert_int_equal(got.recovery_point, -5);
             text[i] = (char)(text[i] ^ 1 << bit);
         }
+
         char saved = text[i];
         text[i] = '\0';
         assert_int_equal(sti_recovery_point_parse(text, (size_t)i, &got, NULL, &pos, NULL),
                          STI_E_DATA_LOSS);
+
         text[i] = saved;
     }
+
     assert_int_equal(sti_recovery_point_format(text, (size_t)n, &point, rows),
                      STI_E_INVALID_ARGUMENT);
 }
@@ -189,6 +202,7 @@ static void recovery_points_signed_nonsense(void **state)
         {"", STI_E_DATA_LOSS},
     };
     (void)state;
+
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         char text[128];
         struct sti_recovery_point got;
@@ -223,6 +237,7 @@ static void offsets(void **state)
         {"x\n7\n", STI_E_DATA_LOSS, 0},
     };
     (void)state;
+
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         int64_t offset = -1;
         size_t pos = 0;
@@ -232,6 +247,7 @@ static void offsets(void **state)
         assert_int_equal(offset >= 0, cases[i].rc == STI_OK);
         assert_int_equal(pos, cases[i].pos);
     }
+
     char text[40];
     assert_int_equal(sti_offset_format(text, sizeof text, 123), 6);
     assert_string_equal(text, "0\n123\n");
@@ -241,8 +257,10 @@ static void offsets(void **state)
 static int epochs_all(const char *text, size_t *at, struct sti_epoch_entry *last, int *count)
 {
     int rc;
+
     *at = 0;
     *count = 0;
+
     while ((rc = sti_epochs_next(text, strlen(text), at, last, NULL)) == STI_OK) {
         (*count)++;
     }
@@ -260,6 +278,7 @@ static void epochs_formatted(void **state)
     size_t at;
     int count;
     (void)state;
+
     assert_int_equal(sti_epochs_format(text, sizeof text, entries, 2), strlen(expected));
     assert_string_equal(text, expected);
     assert_int_equal(epochs_all(text, &at, &last, &count), STI_E_END);
@@ -267,6 +286,7 @@ static void epochs_formatted(void **state)
     assert_true(last.start_offset == INT64_MAX);
     assert_int_equal(sti_epochs_format(text, sizeof text, NULL, 0), 4);
     assert_string_equal(text, "0\n0\n");
+
     for (size_t size = 0; size <= strlen(expected); size++) {
         assert_int_equal(sti_epochs_format(text, size, entries, 2), STI_E_INVALID_ARGUMENT);
     }
@@ -278,12 +298,14 @@ static void epochs(void **state)
     size_t at;
     int count;
     (void)state;
+
     assert_int_equal(epochs_all("0\n2\n1 0\n4 1000\n", &at, &last, &count), STI_E_END);
     assert_int_equal(count, 2);
     assert_int_equal(last.epoch, 4);
     assert_int_equal(last.start_offset, 1000);
     assert_int_equal(epochs_all("0\n0\n", &at, &last, &count), STI_E_END);
     assert_int_equal(count, 0);
+
     static const struct {
         const char *text;
         int rc, count;
@@ -319,15 +341,18 @@ static void damage(void **state)
     size_t len = 0, at = 0;
     struct sti_err err;
     (void)state;
+
     assert_int_equal(sti_damage_put(text, sizeof text, &len, &range), STI_OK);
     assert_int_equal(sti_damage_put(text, sizeof text, &len, &range), STI_OK);
     assert_int_equal(sti_damage_put(text, sizeof text, &len, NULL), STI_OK);
     assert_int_equal(strlen(text), len);
     assert_true(strncmp(text, "0\n42 93 200 44 47 4294967295\n42 ", 32) == 0);
+
     for (int i = 0; i < 2; i++) {
         assert_int_equal(sti_damage_next(text, len, &at, &got, &err), STI_OK);
         assert_memory_equal(&got, &range, sizeof got);
     }
+
     assert_int_equal(sti_damage_next(text, len, &at, &got, &err), STI_E_END);
     for (size_t i = 0; i < len; i++) {
         text[i] ^= 4;
@@ -335,6 +360,7 @@ static void damage(void **state)
         assert_int_equal(sti_damage_next(text, len, &at, &got, &err), STI_E_DATA_LOSS);
         text[i] ^= 4;
     }
+
     /* Right sums over wrong lines. */
     static const char *const wrong[] = {"1\n",
                                         "0\n42 93 92 44 47 1\n",
@@ -350,6 +376,7 @@ static void damage(void **state)
         assert_int_equal(sti_damage_next(text, (size_t)n, &at, &got, &err),
                          i == 0 ? STI_E_UNSUPPORTED : STI_E_DATA_LOSS);
     }
+
     /* As many as there may be, of the longest kind, have room; one byte less has not. */
     range = (struct sti_damage_range){.base_offset = INT64_MAX,
                                       .from_offset = INT64_MAX - 1,
@@ -358,11 +385,14 @@ static void damage(void **state)
                                       .to_pos = STI_LOG_POS_MAX,
                                       .crc = UINT32_MAX};
     len = 0;
+
     for (unsigned i = 0; i < STI_DAMAGE_RANGES_MAX; i++) {
         assert_int_equal(sti_damage_put(text, sizeof text, &len, &range), STI_OK);
     }
+
     assert_int_equal(sti_damage_put(text, len + 9, &len, NULL), STI_E_INVALID_ARGUMENT);
     assert_int_equal(sti_damage_put(text, sizeof text, &len, NULL), STI_OK);
+
     at = 0;
     while (sti_damage_next(text, len, &at, &got, &err) == STI_OK) {
         assert_memory_equal(&got, &range, sizeof got);
@@ -377,13 +407,16 @@ static void index_entries(void **state)
     uint8_t out[STI_TIME_ENTRY_LEN];
     (void)state;
     struct sti_index_entry entry = sti_index_entry_get(bytes);
+
     assert_int_equal(entry.rel_offset, 0x01020304);
     assert_int_equal(entry.pos, 0x05060708);
     sti_index_entry_put(out, entry.rel_offset, entry.pos);
     assert_memory_equal(out, bytes, sizeof bytes);
+
     struct sti_time_entry time = sti_time_entry_get(times);
     assert_true(time.timestamp == INT64_MIN + 1);
     assert_int_equal(time.rel_offset, 0xfffefdfc);
+
     sti_time_entry_put(out, time.timestamp, time.rel_offset);
     assert_memory_equal(out, times, sizeof times);
 }

@@ -45,18 +45,21 @@ static int append_all(struct sti_batch_builder *builder)
     uint64_t seed = SEED;
     uint32_t i;
     int rc = STI_OK;
+
     for (i = 0; i < COUNT; i++) {
         test_record_make(&seed, &record);
         if (i == 3) {
             record.value = test_pool();
             record.value_len = 200000;
         }
+
         if (test_record_append(builder, &record) != STI_OK) {
             rc = STI_E_NO_MEMORY;
             assert_int_equal(sti_batch_builder_count(builder), i);
             assert_int_equal(test_record_append(builder, &record), STI_OK);
         }
     }
+
     return rc;
 }
 
@@ -71,19 +74,23 @@ static bool run(int codec, long n)
     uint32_t count;
     size_t len = 0;
     bool failed = false;
+
     memset(&iter, 0, sizeof iter);
     left = n;
+
     if (sti_batch_builder_new(&builder, codec, 0, NULL) != STI_OK) {
         assert_null(builder);
         failed = true;
         assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
     }
+
     failed = append_all(builder) != STI_OK || failed;
     if (sti_batch_builder_finish(builder, &batch, &len, NULL) != STI_OK) {
         assert_null(batch);
         failed = true;
         assert_int_equal(sti_batch_builder_finish(builder, &batch, &len, NULL), STI_OK);
     }
+
     slice[0] = sti_slice_borrow(batch, 70);
     slice[1] = sti_slice_borrow(batch + 70, len - 70);
     if (sti_batch_check(slice, 2, 7, INT32_MAX, &header, NULL) != STI_OK) {
@@ -91,14 +98,17 @@ static bool run(int codec, long n)
         failed = true;
         assert_int_equal(sti_batch_check(slice, 2, 7, INT32_MAX, &header, NULL), STI_OK);
     }
+
     if (test_read_all(&iter, batch, len, STI_BATCH_INFLATED_MAX, &count, NULL) != STI_E_END) {
         failed = true;
         assert_int_equal(test_read_all(&iter, batch, len, STI_BATCH_INFLATED_MAX, &count, NULL),
                          STI_E_END);
     }
+
     left = -1;
     assert_int_equal(count, COUNT);
     assert_int_equal(header.record_count, COUNT);
+
     sti_batch_iter_fini(&iter);
     sti_batch_builder_free(builder);
     return failed;
@@ -108,6 +118,7 @@ static void every_allocation_fails_once(void **state)
 {
     int codec;
     (void)state;
+
     for (codec = STI_CODEC_NONE; codec <= STI_CODEC_ZSTD; codec++) {
         long n = 0;
         while (run(codec, n)) {
@@ -125,6 +136,7 @@ static void the_status_says_so(void **state)
     struct sti_batch_builder *builder;
     struct sti_err err;
     (void)state;
+
     left = 0;
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, &err), STI_E_NO_MEMORY);
     left = -1;

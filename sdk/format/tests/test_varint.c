@@ -24,10 +24,12 @@ static void known_bytes(void **state)
     };
     size_t i;
     (void)state;
+
     for (i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         uint8_t buf[10];
         const uint8_t *pos = buf;
         int64_t back = 42;
+
         assert_int_equal(sti_varint_put(buf, rows[i].value), rows[i].len);
         assert_int_equal(sti_varint_len(rows[i].value), rows[i].len);
         assert_memory_equal(buf, rows[i].bytes, rows[i].len);
@@ -42,19 +44,23 @@ static void every_length(void **state)
     unsigned bit;
     int delta;
     (void)state;
+
     for (bit = 0; bit < 63; bit++) {
         for (delta = -2; delta <= 2; delta++) {
             int64_t magnitude = (INT64_C(1) << bit) + delta;
             int64_t values[2] = {magnitude, -magnitude};
             size_t i;
+
             for (i = 0; i < 2; i++) {
                 uint8_t *buf = malloc(sti_varint_len(values[i]));
                 const uint8_t *pos = buf;
                 int64_t back = 0;
                 size_t len = sti_varint_put(buf, values[i]);
+
                 assert_int_equal(len, sti_varint_len(values[i]));
                 assert_int_equal(sti_varint_get(&pos, buf + len, &back), STI_OK);
                 assert_true(back == values[i]);
+
                 /* One byte less is cut, and moves nothing. */
                 pos = buf;
                 assert_int_equal(sti_varint_get(&pos, buf + len - 1, &back), STI_E_CORRUPT_BATCH);
@@ -74,12 +80,15 @@ static void not_a_varint(void **state)
     const uint8_t *pos = eleven;
     int64_t value = 7;
     (void)state;
+
     assert_int_equal(sti_varint_get(&pos, eleven + sizeof eleven, &value), STI_E_CORRUPT_BATCH);
     assert_ptr_equal(pos, eleven);
     pos = too_big;
     assert_int_equal(sti_varint_get(&pos, too_big + sizeof too_big, &value), STI_E_CORRUPT_BATCH);
+
     pos = too_big;
     assert_int_equal(sti_varint_get(&pos, too_big, &value), STI_E_CORRUPT_BATCH);
+
     /* Longer than needed is no error: all readers of the format take it. */
     pos = padded;
     assert_int_equal(sti_varint_get(&pos, padded + sizeof padded, &value), STI_OK);

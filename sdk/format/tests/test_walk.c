@@ -39,21 +39,26 @@ static bool same_verdict(uint64_t *seed, const uint8_t *batch, size_t len)
     int64_t newest = INT64_MIN;
     size_t count = split(seed, batch, len, slices);
     int rc, check;
+
     memset(&iter, 0, sizeof iter);
     sti_err_clear(&err);
     sti_err_clear(&checked);
+
     rc = sti_batch_iter_init(&iter, batch, len, STI_BATCH_INFLATED_MAX, &err);
     while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, &record, &err)) == STI_OK) {
         newest = record.timestamp > newest ? record.timestamp : newest;
     }
+
     check = sti_batch_check(slices, count, STI_CHECK_RECORDS, len, &header, &checked);
     if (check != (rc == STI_E_END ? STI_OK : rc) || strcmp(err.msg, checked.msg) != 0) {
         fail_msg("iterator: %d %s; check: %d %s", rc, err.msg, check, checked.msg);
     }
+
     if (check == STI_OK && header.record_count > 0) {
         assert_true(header.max_timestamp == newest);
         assert_int_equal(header.restamp, newest != iter.header.max_timestamp);
     }
+
     sti_batch_iter_fini(&iter);
     slices_free(slices, count);
     return check == STI_OK;
@@ -67,6 +72,7 @@ static struct sti_batch_builder *alike(unsigned kind, uint32_t count, size_t val
                                                        {"", NULL, 0, 0}};
     struct sti_batch_builder *builder;
     uint32_t i;
+
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
     for (i = 0; i < count; i++) {
         size_t len = value_len + ((kind & 4) != 0 ? i * 7u % 13u : 0);
@@ -77,6 +83,7 @@ static struct sti_batch_builder *alike(unsigned kind, uint32_t count, size_t val
                              test_pool() + i, len, headers, (kind & 16) != 0 ? 1 + i % 2 : 0, NULL),
                          STI_OK);
     }
+
     return builder;
 }
 
@@ -87,6 +94,7 @@ static void sound_batches(void **state)
     unsigned kind;
     size_t i;
     (void)state;
+
     for (kind = 0; kind < 32; kind++) {
         for (i = 0; i < sizeof lens / sizeof lens[0]; i++) {
             /* More than 8192, so that offset deltas of one, two and three bytes occur. */
@@ -94,6 +102,7 @@ static void sound_batches(void **state)
             struct sti_batch_builder *builder = alike(kind, count, lens[i]);
             const uint8_t *data;
             size_t len;
+
             assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
             assert_true(same_verdict(&seed, data, len));
             sti_batch_builder_free(builder);
@@ -106,10 +115,12 @@ static void damaged(uint64_t *seed, const uint8_t *data, size_t len, int rounds)
 {
     uint8_t *batch = malloc(len);
     int sound = 0, round;
+
     assert_non_null(batch);
     for (round = 0; round < rounds; round++) {
         int changes = 1 + (int)(test_random(seed) % 2);
         memcpy(batch, data, len);
+
         while (changes-- > 0) {
             size_t at = STI_BATCH_HEADER_LEN + test_random(seed) % (len - STI_BATCH_HEADER_LEN);
             uint64_t r = test_random(seed);
@@ -118,6 +129,7 @@ static void damaged(uint64_t *seed, const uint8_t *data, size_t len, int rounds)
         }
         sound += same_verdict(seed, batch, len) ? 1 : 0;
     }
+
     assert_true(sound > 0);
     free(batch);
 }
@@ -127,6 +139,7 @@ static void corrupt_batches(void **state)
     uint64_t seed = 7;
     unsigned kind;
     (void)state;
+
     for (kind = 0; kind < 32; kind++) {
         struct sti_batch_builder *builder = alike(kind, 80, 2 + kind % 3 * 40);
         const uint8_t *data;
@@ -135,6 +148,7 @@ static void corrupt_batches(void **state)
         damaged(&seed, data, len, 3000);
         sti_batch_builder_free(builder);
     }
+
     for (kind = 0; kind < 20; kind++) {
         struct sti_batch_builder *builder = test_builder(STI_CODEC_NONE, 0, kind + 1, 12);
         const uint8_t *data;
@@ -154,14 +168,17 @@ static void numbers_that_are_longer_than_needed(void **state)
     uint8_t records[40 * 10];
     size_t len, i;
     (void)state;
+
     for (i = 0; i < 40; i++) {
         memcpy(records + 10 * i, record, 10);
         records[10 * i + 3] = (uint8_t)(2 * i); /* the offset delta */
     }
+
     uint8_t *batch = test_batch(STI_CODEC_NONE, 40, records, sizeof records, &len);
     assert_true(same_verdict(&seed, batch, len));
     batch[STI_BATCH_HEADER_LEN + 10 * 5 + 8] = 5; /* headers: -3 */
     assert_false(same_verdict(&seed, batch, len));
+
     free(batch);
 }
 
@@ -171,16 +188,19 @@ static void timestamps_that_overflow(void **state)
     uint64_t seed = 13;
     size_t first, len, i;
     (void)state;
+
     for (first = 0; first < sizeof times / sizeof times[0]; first++) {
         struct sti_batch_builder *builder;
         const uint8_t *data;
         assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
+
         for (i = 0; i < 60; i++) {
             int64_t time = times[(first + i / 20) % (sizeof times / sizeof times[0])];
             assert_int_equal(
                 sti_batch_builder_append(builder, time, NULL, 0, "value", 5, NULL, 0, NULL),
                 STI_OK);
         }
+
         assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
         assert_true(same_verdict(&seed, data, len));
         sti_batch_builder_free(builder);

@@ -366,6 +366,7 @@ static inline const char *sti_operation_name(int operation)
                                         "describe the settings of",
                                         "alter the settings of",
                                         "write idempotently to"};
+
     return operation >= STI_OP_READ && operation <= STI_OP_IDEMPOTENT_WRITE ? names[operation]
                                                                             : names[0];
 }

@@ -180,6 +180,7 @@ static inline uint64_t sti_produce_cost(const struct sti_produce *call)
 {
     uint64_t cost = (uint64_t)call->row_count * STI_PRODUCE_ROW_COST;
     uint32_t i;
+
     for (i = 0; i < call->row_count; i++) {
         cost += sti_slices_len(call->rows[i]->slices, call->rows[i]->slice_count);
     }
@@ -326,6 +327,7 @@ static inline void sti_fetch_release_aborted(struct sti_fetch_row *row)
 static inline void sti_fetch_release(struct sti_fetch *call)
 {
     uint32_t r, s;
+
     for (r = 0; r < call->row_count; r++) {
         for (s = 0; s < call->rows[r]->slice_count; s++) {
             sti_slice_release(&call->rows[r]->slices[s]);

@@ -117,6 +117,7 @@ static inline bool sti_objects_key_ok(const char *key, bool is_folder)
         }
         part += len + 1;
     }
+
     return true;
 }
 

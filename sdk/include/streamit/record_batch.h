@@ -216,6 +216,7 @@ static inline bool sti_batch_is_visible(const struct sti_batch_header *header,
                                         const struct sti_aborted *aborted, size_t count)
 {
     size_t i;
+
     for (i = 0; (header->attributes & STI_BATCH_TRANSACTIONAL) != 0 && i < count &&
                 aborted[i].first_offset <= header->base_offset;
          i++) {

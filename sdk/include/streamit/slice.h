@@ -61,10 +61,12 @@ static inline void sti_slice_ref(const struct sti_slice *slice)
 static inline void sti_slice_release(struct sti_slice *slice)
 {
     struct sti_slice_owner *owner = slice->owner;
+
     slice->owner = NULL;
     slice->data = NULL;
     slice->len = 0;
     slice->fd = -1;
+
     if (owner != NULL) {
         owner->unref(owner);
     }
@@ -74,6 +76,7 @@ static inline void sti_slice_release(struct sti_slice *slice)
 static inline struct sti_slice sti_slice_borrow(const void *data, size_t len)
 {
     struct sti_slice slice;
+
     slice.data = (const uint8_t *)data;
     slice.len = len;
     slice.owner = NULL;
@@ -88,6 +91,7 @@ static inline uint64_t sti_slices_len(const struct sti_slice *slices, size_t cou
 {
     uint64_t len = 0;
     size_t i;
+
     for (i = 0; i < count; i++) {
         len += slices[i].len;
     }

@@ -186,6 +186,7 @@ STI_PRINTF(3, 4) static inline int sti_err_set(struct sti_err *err, int code, co
         err->code = code;
         err->traits = sti_status_traits(code);
         va_start(args, fmt);
+
         if (vsnprintf(err->msg, sizeof err->msg, fmt, args) < 0) {
             err->msg[0] = '\0';
         }
@@ -203,25 +204,30 @@ STI_PRINTF(3, 4) static inline int sti_err_wrap(struct sti_err *err, int code, c
         char cause[sizeof err->msg];
         va_list args;
         int n;
+
         memcpy(cause, err->msg, sizeof cause);
         cause[sizeof cause - 1] = '\0';
         va_start(args, fmt);
         n = vsnprintf(err->msg, sizeof err->msg, fmt, args);
         va_end(args);
+
         if (n < 0) {
             err->msg[0] = '\0';
             n = 0;
         }
+
         if ((size_t)n + 3 < sizeof err->msg) {
             memcpy(err->msg + n, ": ", 2);
             memcpy(err->msg + n + 2, cause, sizeof err->msg - (size_t)n - 3);
             err->msg[sizeof err->msg - 1] = '\0';
         }
+
         if (err->code == STI_OK) {
             err->code = code;
             err->traits = sti_status_traits(code);
         }
     }
+
     return code;
 }
 

@@ -45,6 +45,7 @@ void faultfs_fail(const char *what, const char *path)
     char line[512];
     int n = snprintf(line, sizeof line,
                      "{\"event\":\"faultfs\",\"msg\":\"%s\",\"path\":\"%.200s\"}\n", what, path);
+
     (void)!syscall(SYS_write, 2, line, (size_t)n);
     (void)syscall(SYS_exit_group, 86);
     __builtin_unreachable();
@@ -75,6 +76,7 @@ static bool ours_at(int dir_fd, const char *path, char out[FAULTFS_PATH_MAX])
     if (root_len == 0) {
         return false;
     }
+
     if (path[0] == '/') {
         (void)snprintf(out, FAULTFS_PATH_MAX, "%s", path);
     } else {
@@ -85,6 +87,7 @@ static bool ours_at(int dir_fd, const char *path, char out[FAULTFS_PATH_MAX])
             return false;
         }
     }
+
     return below_root(out);
 }
 
@@ -104,6 +107,7 @@ static uint64_t parent_of(const char *full)
 {
     char folder[FAULTFS_PATH_MAX];
     struct stat st;
+
     (void)snprintf(folder, sizeof folder, "%.*s", (int)(leaf_of(full) - full - 1), full);
     uint64_t id = stat(folder, &st) == 0 ? faultfs_id_of(st.st_ino) : 0;
     if (id == 0) {
@@ -119,8 +123,10 @@ static uint64_t object_of(int fd, struct stat *st)
         (!S_ISREG(st->st_mode) && !S_ISDIR(st->st_mode))) {
         return 0;
     }
+
     uint64_t id = faultfs_id_of(st->st_ino);
     char path[FAULTFS_PATH_MAX];
+
     if (id == 0 && fd_path(fd, path) && below_root(path)) {
         faultfs_fail("a file that it has not seen", path);
     }
@@ -149,6 +155,7 @@ static int open_noted(int dir_fd, const char *path, int flags, mode_t mode, cons
 {
     struct stat st = {0};
     struct faultfs_record *record = NULL;
+
     faultfs_lock();
     bool was = fstatat(dir_fd, path, &st, AT_SYMLINK_NOFOLLOW) == 0;
     if (!was && (flags & O_CREAT) != 0) {
@@ -158,8 +165,10 @@ static int open_noted(int dir_fd, const char *path, int flags, mode_t mode, cons
         record =
             faultfs_note(FAULTFS_TRUNC, faultfs_id_of(st.st_ino), 0, 0, NULL, NULL, NULL, 0, NULL);
     }
+
     long fd = syscall(SYS_openat, dir_fd, path, flags, mode);
     int error = errno;
+
     if (record != NULL && fd >= 0 && !was && fstat((int)fd, &st) == 0) {
         record->id = faultfs_id_new(st.st_ino);
     }
@@ -176,6 +185,7 @@ static int open_any(int dir_fd, const char *path, int flags, mode_t mode)
     if (boot_id_file[0] != '\0' && strcmp(path, "/proc/sys/kernel/random/boot_id") == 0) {
         path = boot_id_file;
     }
+
     if (ours_at(dir_fd, path, full)) {
         int error = faultfs_fault(FAULTFS_CALL_OPEN, relative(full), NULL);
         if (error != 0) {
@@ -188,6 +198,7 @@ static int open_any(int dir_fd, const char *path, int flags, mode_t mode)
             return open_noted(dir_fd, path, flags, mode, full);
         }
     }
+
     return (int)syscall(SYS_openat, dir_fd, path, flags, mode);
 }
 
@@ -274,21 +285,26 @@ static ssize_t write_any(int fd, const struct iovec *iov, int count, off_t pos, 
     for (int i = 0; i < count; i++) {
         len += iov[i].iov_len;
     }
+
     size_t want = len;
     int error = fd_fault(FAULTFS_CALL_WRITE, fd, &want);
     if (error != 0) {
         return failed(error);
     }
+
     if (want < len) {
         count = iov_cut(iov, count, want, part);
         iov = part;
     }
+
     if (!faultfs_journal_on()) {
         return write_raw(fd, iov, count, pos, flags);
     }
+
     faultfs_lock();
     uint64_t id = object_of(fd, &st);
     struct faultfs_record *record = NULL;
+
     if (id != 0) {
         bool append = (fcntl(fd, F_GETFL) & O_APPEND) != 0;
         off_t at = append ? st.st_size : pos < 0 ? lseek(fd, 0, SEEK_CUR) : pos;
@@ -296,12 +312,15 @@ static ssize_t write_any(int fd, const struct iovec *iov, int count, off_t pos, 
     } else {
         faultfs_unlock(); /* a socket or a pipe may block */
     }
+
     ssize_t n = write_raw(fd, iov, count, pos, flags);
     error = errno;
+
     if (record != NULL) {
         faultfs_done(record, n < 0 ? -error : n);
         faultfs_unlock();
     }
+
     errno = error;
     return n;
 }
@@ -344,6 +363,7 @@ static void note_copied(int fd, uint64_t id, off_t pos, ssize_t len)
 {
     char *data = len > 0 ? malloc((size_t)len) : NULL;
     struct iovec iov = {.iov_base = data, .iov_len = len > 0 ? (size_t)len : 0};
+
     if (len > 0 && (data == NULL || syscall(SYS_pread64, fd, data, (size_t)len, pos) != len)) {
         faultfs_fail("copied bytes cannot be read back", "");
     }
@@ -359,19 +379,23 @@ EXPORT ssize_t copy_file_range(int from, off_t *from_pos, int to, off_t *to_pos,
 {
     struct stat st;
     int error = fd_fault(FAULTFS_CALL_READ, from, &len);
+
     error = error != 0 ? error : fd_fault(FAULTFS_CALL_WRITE, to, &len);
     if (error != 0) {
         return failed(error);
     }
+
     faultfs_lock();
     uint64_t id = faultfs_journal_on() ? object_of(to, &st) : 0;
     off_t pos = to_pos != NULL ? *to_pos : lseek(to, 0, SEEK_CUR);
     ssize_t n = syscall(SYS_copy_file_range, from, from_pos, to, to_pos, len, flags);
     error = errno;
+
     if (id != 0) {
         note_copied(to, id, pos, n);
     }
     faultfs_unlock();
+
     errno = error;
     return n;
 }
@@ -383,18 +407,23 @@ EXPORT ssize_t sendfile(int to, int from, off_t *pos, size_t len)
     if (error != 0) {
         return failed(error);
     }
+
     faultfs_lock();
     uint64_t id = faultfs_journal_on() ? object_of(to, &st) : 0;
     off_t at = id != 0 ? lseek(to, 0, SEEK_CUR) : 0;
+
     if (id == 0) {
         faultfs_unlock(); /* a write to a socket may block */
     }
+
     ssize_t n = syscall(SYS_sendfile, to, from, pos, len);
     error = errno;
+
     if (id != 0) {
         note_copied(to, id, at, n);
         faultfs_unlock();
     }
+
     errno = error;
     return n;
 }
@@ -409,6 +438,7 @@ EXPORT int ftruncate(int fd, off_t size)
     if (error != 0) {
         return failed(error);
     }
+
     faultfs_lock();
     uint64_t id = faultfs_journal_on() ? object_of(fd, &st) : 0;
     struct faultfs_record *record =
@@ -416,6 +446,7 @@ EXPORT int ftruncate(int fd, off_t size)
                 : faultfs_note(FAULTFS_TRUNC, id, 0, (uint64_t)size, NULL, NULL, NULL, 0, NULL);
     long rc = syscall(SYS_ftruncate, fd, size);
     error = errno;
+
     if (record != NULL) {
         faultfs_done(record, rc < 0 ? -error : 0);
     }
@@ -439,17 +470,20 @@ EXPORT int fallocate(int fd, int mode, off_t pos, off_t len)
     if (error != 0) {
         return failed(error);
     }
+
     faultfs_lock();
     uint64_t id = faultfs_journal_on() ? object_of(fd, &st) : 0;
     if (id != 0 && mode != FALLOC_FL_KEEP_SIZE) {
         faultfs_fail("only fallocate with KEEP_SIZE is modelled", "");
     }
+
     struct faultfs_record *record = id == 0
                                         ? NULL
                                         : faultfs_note(FAULTFS_FALLOC, id, (uint64_t)len,
                                                        (uint64_t)pos, NULL, NULL, NULL, 0, NULL);
     long rc = syscall(SYS_fallocate, fd, mode, pos, len);
     error = errno;
+
     if (record != NULL) {
         faultfs_done(record, rc < 0 ? -error : 0);
     }
@@ -460,6 +494,7 @@ EXPORT int fallocate(int fd, int mode, off_t pos, off_t len)
 EXPORT int posix_fallocate(int fd, off_t pos, off_t len)
 {
     struct stat st;
+
     faultfs_lock();
     if (faultfs_journal_on() && object_of(fd, &st) != 0) {
         faultfs_fail("posix_fallocate is not modelled", "");
@@ -480,21 +515,25 @@ static int sync_any(int fd, long number)
     struct stat st;
     uint64_t begun = 0;
     int error = 0;
+
     faultfs_lock();
     uint64_t id = faultfs_journal_on() ? object_of(fd, &st) : 0;
     if (id != 0) {
         faultfs_done(faultfs_note(FAULTFS_SYNC, id, 0, 0, NULL, NULL, NULL, 0, &begun), 0);
     }
     faultfs_unlock();
+
     error = fd_fault(FAULTFS_CALL_SYNC, fd, NULL);
     if (error == 0 && !(nosync && id != 0) && syscall(number, fd) != 0) {
         error = errno;
     }
+
     if (id != 0) {
         faultfs_lock();
         faultfs_done(faultfs_note(FAULTFS_SYNCED, id, begun, 0, NULL, NULL, NULL, 0, NULL), -error);
         faultfs_unlock();
     }
+
     return error != 0 ? failed(error) : 0;
 }
 
@@ -535,10 +574,12 @@ static int rename_any(int from_dir, const char *from, int to_dir, const char *to
 {
     char full[FAULTFS_PATH_MAX], target[FAULTFS_PATH_MAX];
     struct stat st = {0};
+
     bool ours = ours_at(from_dir, from, full);
     if (ours_at(to_dir, to, target) != ours && faultfs_journal_on()) {
         faultfs_fail("a rename into or out of the folder is not modelled", ours ? full : target);
     }
+
     int error = ours ? faultfs_fault(FAULTFS_CALL_RENAME, relative(full), NULL) : 0;
     if (error != 0) {
         return failed(error);
@@ -546,18 +587,22 @@ static int rename_any(int from_dir, const char *from, int to_dir, const char *to
     if (!ours || !faultfs_journal_on()) {
         return (int)syscall(SYS_renameat2, from_dir, from, to_dir, to, flags);
     }
+
     faultfs_lock();
     uint64_t folder = parent_of(full);
     if (flags != 0 || parent_of(target) != folder) {
         faultfs_fail("only a plain rename within a folder is modelled", full);
     }
+
     struct faultfs_record *record = NULL;
     if (fstatat(from_dir, from, &st, AT_SYMLINK_NOFOLLOW) == 0) {
         record = faultfs_note(FAULTFS_RENAME, faultfs_id_of(st.st_ino), folder, 0, leaf_of(full),
                               leaf_of(target), NULL, 0, NULL);
     }
+
     long rc = syscall(SYS_renameat2, from_dir, from, to_dir, to, flags);
     error = errno;
+
     if (record != NULL) {
         faultfs_done(record, rc < 0 ? -error : 0);
     }
@@ -585,6 +630,7 @@ static int unlink_any(int dir_fd, const char *path, int flags)
     char full[FAULTFS_PATH_MAX];
     struct stat st = {0};
     bool ours = ours_at(dir_fd, path, full);
+
     int error = ours ? faultfs_fault(FAULTFS_CALL_UNLINK, relative(full), NULL) : 0;
     if (error != 0) {
         return failed(error);
@@ -592,15 +638,19 @@ static int unlink_any(int dir_fd, const char *path, int flags)
     if (!ours || !faultfs_journal_on()) {
         return (int)syscall(SYS_unlinkat, dir_fd, path, flags);
     }
+
     faultfs_lock();
     struct faultfs_record *record = NULL;
+
     if (fstatat(dir_fd, path, &st, AT_SYMLINK_NOFOLLOW) == 0) {
         record = faultfs_note((flags & AT_REMOVEDIR) != 0 ? FAULTFS_RMDIR : FAULTFS_UNLINK,
                               faultfs_id_of(st.st_ino), parent_of(full), 0, leaf_of(full), NULL,
                               NULL, 0, NULL);
     }
+
     long rc = syscall(SYS_unlinkat, dir_fd, path, flags);
     error = errno;
+
     if (record != NULL) {
         faultfs_done(record, rc < 0 ? -error : 0);
     }
@@ -628,6 +678,7 @@ EXPORT int mkdirat(int dir_fd, const char *path, mode_t mode)
     char full[FAULTFS_PATH_MAX];
     struct stat st = {0};
     bool ours = ours_at(dir_fd, path, full);
+
     int error = ours ? faultfs_fault(FAULTFS_CALL_MKDIR, relative(full), NULL) : 0;
     if (error != 0) {
         return failed(error);
@@ -635,6 +686,7 @@ EXPORT int mkdirat(int dir_fd, const char *path, mode_t mode)
     if (!ours || !faultfs_journal_on()) {
         return (int)syscall(SYS_mkdirat, dir_fd, path, mode);
     }
+
     faultfs_lock();
     bool is_root = strcmp(full, root) == 0, was = fstatat(dir_fd, path, &st, 0) == 0;
     struct faultfs_record *record =
@@ -644,6 +696,7 @@ EXPORT int mkdirat(int dir_fd, const char *path, mode_t mode)
                            NULL, 0, NULL);
     long rc = syscall(SYS_mkdirat, dir_fd, path, mode);
     error = errno;
+
     if (record != NULL) {
         if (rc == 0 && stat(full, &st) == 0) {
             root_dev = st.st_dev;
@@ -695,11 +748,13 @@ EXPORT ssize_t preadv2(int fd, const struct iovec *iov, int count, off_t pos, in
     for (int i = 0; i < count; i++) {
         len += iov[i].iov_len;
     }
+
     size_t want = len;
     int error = fd_fault(FAULTFS_CALL_READ, fd, &want);
     if (error != 0) {
         return failed(error);
     }
+
     if (want < len) {
         count = iov_cut(iov, count, want, part);
         iov = part;
@@ -733,12 +788,14 @@ ALIAS(preadv2) ssize_t preadv64v2(int fd, const struct iovec *iov, int count, of
 EXPORT void *mmap(void *at, size_t len, int prot, int flags, int fd, off_t pos)
 {
     struct stat st;
+
     if (fd >= 0 && (flags & MAP_ANONYMOUS) == 0) {
         int error = fd_fault(FAULTFS_CALL_MMAP, fd, NULL);
         if (error != 0) {
             errno = error;
             return MAP_FAILED;
         }
+
         if (faultfs_journal_on() && (prot & PROT_WRITE) != 0 && (flags & MAP_TYPE) != MAP_PRIVATE) {
             faultfs_lock();
             if (object_of(fd, &st) != 0) {
@@ -747,6 +804,7 @@ EXPORT void *mmap(void *at, size_t len, int prot, int flags, int fd, off_t pos)
             faultfs_unlock();
         }
     }
+
     return (void *)syscall(SYS_mmap, at, len, prot, flags, fd,
                            pos); // NOLINT(performance-no-int-to-ptr)
 }
@@ -767,24 +825,29 @@ static void scan(const char *path, uint64_t id)
     if (dir == NULL) {
         faultfs_fail("a folder that cannot be listed", path);
     }
+
     const struct dirent *entry;
     while ((entry = readdir(dir)) != NULL) {
         char full[FAULTFS_PATH_MAX];
         struct stat st;
+
         if (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0 ||
             snprintf(full, sizeof full, "%s/%s", path, entry->d_name) >= FAULTFS_PATH_MAX ||
             lstat(full, &st) != 0) {
             continue;
         }
+
         uint64_t child = faultfs_id_new(st.st_ino);
         uint64_t allocated = (uint64_t)st.st_blocks * 512u;
         faultfs_done(faultfs_note(S_ISDIR(st.st_mode) ? FAULTFS_INIT_DIR : FAULTFS_INIT_FILE, child,
                                   id, allocated, entry->d_name, NULL, NULL, 0, NULL),
                      0);
+
         if (S_ISDIR(st.st_mode)) {
             scan(full, child);
         }
     }
+
     (void)closedir(dir);
 }
 
@@ -793,6 +856,7 @@ __attribute__((constructor)) static void begin(void)
     const char *folder = getenv("FAULTFS_ROOT"), *journal = getenv("FAULTFS_JOURNAL");
     const char *control = getenv("FAULTFS_CONTROL"), *boot_id = getenv("FAULTFS_BOOT_ID");
     struct stat st;
+
     nosync = getenv("FAULTFS_NOSYNC") != NULL;
     if (boot_id != NULL) {
         (void)snprintf(boot_id_file, sizeof boot_id_file, "%s", boot_id);
@@ -803,9 +867,11 @@ __attribute__((constructor)) static void begin(void)
     if (control != NULL && !faultfs_control_open(control)) {
         faultfs_fail("its control file cannot be used", control);
     }
+
     if (journal != NULL && !faultfs_journal_open(journal)) {
         faultfs_fail("its journal cannot be used", journal);
     }
+
     (void)snprintf(root, sizeof root, "%s", folder);
     if (journal != NULL && stat(root, &st) == 0) {
         faultfs_lock();
@@ -815,6 +881,7 @@ __attribute__((constructor)) static void begin(void)
         scan(root, id);
         faultfs_unlock();
     }
+
     root_len = strlen(root);
     (void)unsetenv("LD_PRELOAD"); /* child processes do not load faultfs */
 }

@@ -40,12 +40,15 @@ bool faultfs_journal_open(const char *path)
     if (fd < 0 || fstat((int)fd, &st) != 0) {
         return false;
     }
+
     long map =
         syscall(SYS_mmap, NULL, (size_t)st.st_size, PROT_READ | PROT_WRITE, MAP_SHARED, (int)fd, 0);
     (void)syscall(SYS_close, (int)fd);
+
     if (map == -1) {
         return false;
     }
+
     journal = (struct faultfs_journal *)map;
     journal->magic = FAULTFS_JOURNAL_MAGIC;
     journal->capacity = (uint64_t)st.st_size;
@@ -86,12 +89,14 @@ struct faultfs_record *faultfs_note(enum faultfs_op op, uint64_t id, uint64_t ot
     for (int i = 0; i < iov_count; i++) {
         data_len += iov[i].iov_len;
     }
+
     size_t len =
         (sizeof(struct faultfs_record) + name_len + name2_len + data_len + 7u) & ~(size_t)7u;
     uint64_t used = atomic_load(&journal->used);
     if (used + len > journal->capacity) {
         faultfs_fail("the journal is full", name == NULL ? "" : name);
     }
+
     struct faultfs_record *record = (struct faultfs_record *)((char *)journal + used);
     *record = (struct faultfs_record){.len = (uint32_t)len,
                                       .op = (uint8_t)op,
@@ -103,19 +108,23 @@ struct faultfs_record *faultfs_note(enum faultfs_op op, uint64_t id, uint64_t ot
                                       .pos = pos,
                                       .data_len = (uint32_t)data_len,
                                       .name2_len = (uint16_t)name2_len};
+
     char *at = (char *)(record + 1);
     memcpy(at, name == NULL ? "" : name, name_len);
     at += name_len;
     memcpy(at, name2 == NULL ? "" : name2, name2_len);
     at += name2_len;
+
     for (int i = 0; i < iov_count; i++) {
         memcpy(at, iov[i].iov_base, iov[i].iov_len);
         at += iov[i].iov_len;
     }
+
     uint64_t count = atomic_load(&journal->count);
     if (number != NULL) {
         *number = count;
     }
+
     atomic_store(&journal->count, count + 1);
     atomic_store(&journal->used, used + len);
     return record;
@@ -152,15 +161,18 @@ uint64_t faultfs_id_new(uint64_t inode)
         if (table == NULL) {
             faultfs_fail("no memory for its table of files", "");
         }
+
         for (size_t i = 0; i < object_capacity; i++) {
             if (objects[i].id != 0) {
                 *slot_of(table, capacity, objects[i].inode) = objects[i];
             }
         }
+
         free(objects);
         objects = table;
         object_capacity = capacity;
     }
+
     struct object *slot = slot_of(objects, object_capacity, inode);
     object_count += slot->id == 0 ? 1 : 0;
     *slot = (struct object){.inode = inode, .id = ++id_last};

@@ -23,12 +23,15 @@ bool faultfs_control_open(const char *path)
     if (fd < 0) {
         return false;
     }
+
     long map =
         syscall(SYS_mmap, NULL, sizeof *control, PROT_READ | PROT_WRITE, MAP_SHARED, (int)fd, 0);
     (void)syscall(SYS_close, (int)fd);
+
     if (map == -1) {
         return false;
     }
+
     control = (struct faultfs_control *)map;
     return control->magic == FAULTFS_CONTROL_MAGIC && control->rules_count == FAULTFS_RULES;
 }
@@ -63,6 +66,7 @@ static bool hits(struct faultfs_rule *rule)
     if (rule->times != 0 && atomic_load(&rule->hits) >= rule->times) {
         return false;
     }
+
     (void)atomic_fetch_add(&rule->hits, 1);
     return true;
 }
@@ -88,11 +92,13 @@ int faultfs_fault(enum faultfs_call call, const char *path, size_t *len)
         if (rule->kill != 0) {
             (void)kill(getpid(), SIGKILL);
         }
+
         if (rule->error == FAULTFS_SHORT && len != NULL) {
             *len = *len > 1 ? *len / 2 : *len;
         } else if (rule->error > 0) {
             error = rule->error;
         }
     }
+
     return error;
 }

@@ -67,11 +67,13 @@ static int authenticate(void *self, const struct sti_credentials *from, char *pr
 {
     const struct conf *conf = atomic_load(&((struct list *)self)->conf);
     const char *found = NULL;
+
     if (strcmp(from->mechanism, "none") == 0) {
         found = STI_PRINCIPAL_ANONYMOUS;
     } else if (strcmp(from->mechanism, "bearer") != 0) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "only bearer tokens are taken");
     }
+
     for (size_t i = 0; found == NULL && i < conf->users.count; i++) {
         const struct user *user = conf->users.rows[i];
         if (strlen(user->token) == from->secret_len &&
@@ -79,9 +81,11 @@ static int authenticate(void *self, const struct sti_credentials *from, char *pr
             found = user->principal;
         }
     }
+
     if (found == NULL || strlen(found) >= principal_max) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "the token is not known");
     }
+
     memcpy(principal, found, strlen(found) + 1);
     return STI_OK;
 }
@@ -108,10 +112,12 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
 {
     struct list *list = calloc(1, sizeof *list);
     (void)host;
+
     *self = list;
     if (list == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a list");
     }
+
     atomic_init(&list->conf, conf);
     return STI_OK;
 }

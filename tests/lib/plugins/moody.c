@@ -26,10 +26,12 @@ static int create(const struct sti_host *host, const void *options, void **self,
     if (conf->fails == CREATE_CRASHES) {
         (void)raise(SIGKILL);
     }
+
     struct moody *moody = *self = calloc(1, sizeof *moody);
     if (moody == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
+
     *moody = (struct moody){.host = host, .conf = conf};
     return STI_OK;
 }
@@ -47,12 +49,14 @@ static int start(void *self, struct sti_err *err)
 {
     struct moody *moody = self;
     const struct sti_host *host = moody->host;
+
     if (moody->conf->fails == START) {
         return sti_err_set(err, STI_E_IO, "not today");
     }
     if (moody->conf->fails == STOP_HANGS) {
         host->health(host->ctx, "will_hang", STI_HEALTH_DEGRADED, "this instance will not stop");
     }
+
     moody->collector.collect = collect;
     host->collector_add(host->ctx, &moody->collector);
     return STI_OK;
@@ -70,8 +74,10 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct moody *moody = self;
     (void)deadline_ms;
     (void)err;
+
     while (moody->conf->fails == STOP_HANGS && pause() < 0) {
     }
+
     moody->host->collector_remove(moody->host->ctx, &moody->collector);
     return STI_OK;
 }

@@ -17,6 +17,7 @@ static int check(void *self, struct sti_validation *batch, struct sti_err *err)
 {
     const struct sti_host *host = self;
     (void)err;
+
     while (access(batch->config, F_OK) == 0) {
         sti_log(host, STI_LOG_INFO, "gate_closed", "a check is blocked");
         (void)usleep(POLL_US);

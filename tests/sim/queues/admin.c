@@ -89,6 +89,7 @@ static void alter(struct simtxn_link *link, const char *const *config)
         link->targets[SIMTXN_TO_GROUP] = node;
         struct simtxn_call *call = simtxn_call_new(link, SIMTXN_TO_GROUP, settings_send);
         struct settings *s = call->more = sim_alloc(sizeof *s);
+
         s->args = (struct sti_group_settings){.struct_size = sizeof s->args,
                                               .operation = STI_GROUP_SETTINGS_ALTER,
                                               .request = &call->request,
@@ -116,12 +117,14 @@ static void set_up(struct simtxn_link *link)
 {
     struct sim *sim = link->sim;
     struct sim_queues *q = sim->queues;
+
     q->count_limit = 2 + (uint32_t)sim_random(sim, 4);
     q->unfinished_max = sim_chance(sim, 2) ? 10 : 1000;
     q->backoff_ms = sim_chance(sim, 2) ? 0 : 100;
     q->starts_at_latest = !sim->loses_offsets && sim_chance(sim, 2);
     q->has_dead_letters = !sim_chance(sim, 5);
     q->copies_records = sim_chance(sim, 2);
+
     const char *const config[] = {"share.record.lock.duration.ms",
                                   text_of(SIMQUEUE_LOCK_MS),
                                   "share.delivery.count.limit",
@@ -138,8 +141,10 @@ static void set_up(struct simtxn_link *link)
                                   q->copies_records ? "true" : "false",
                                   NULL};
     alter(link, config);
+
     const struct catalog_image *image =
         catalog_get(((struct broker *)sim->nodes[0].broker)->catalog);
+
     for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log = simqueue_next(log)) {
         memcpy(q->logs[log].topic_id, catalog_find(image, simtxn_partitions[log].topic)->id, 16);
     }
@@ -160,6 +165,7 @@ static void group_done(struct sti_group_call *args)
     for (uint32_t i = 0; status == STI_OK && i < args->row_count; i++) {
         status = args->rows[i]->status;
     }
+
     if (status == STI_OK && args->operation == STI_GROUP_DESCRIBE) {
         for (uint32_t i = 0; i < args->groups[0]->row_count; i++) {
             const struct sti_group_row *row = args->groups[0]->rows[i];
@@ -169,6 +175,7 @@ static void group_done(struct sti_group_call *args)
         sim_fail(call->sim, "node %d resets or deletes the group (operation %d) while workers run",
                  (int)call->node->id, (int)args->operation);
     }
+
     simtxn_call_respond(call, status, args->leader_hint, &args->err);
 }
 
@@ -183,6 +190,7 @@ static int group_call(struct simtxn_link *link, int operation, const int64_t *st
     struct simtxn_call *call = simtxn_call_new(link, SIMTXN_TO_GROUP, group_send);
     struct rows *rows = call->more = sim_alloc(sizeof *rows);
     struct sti_group_call *args = &call->offsets.args;
+
     *args = (struct sti_group_call){.struct_size = sizeof *args,
                                     .operation = operation,
                                     .request = &call->request,
@@ -194,18 +202,21 @@ static int group_call(struct simtxn_link *link, int operation, const int64_t *st
                                     .start = {.offset = -1, .timestamp_ms = STI_OFFSET_EARLIEST},
                                     .done = group_done,
                                     .user = call};
+
     for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log = simqueue_next(log)) {
         rows->of[log] = (struct sti_group_row){.struct_size = sizeof rows->of[log],
                                                .topic = simtxn_partitions[log].topic,
                                                .partition = simtxn_partitions[log].index,
                                                .offset = starts != NULL ? starts[log] : 0,
                                                .last_epoch = -1};
+
         if (operation == STI_GROUP_COMMIT ||
             (log == SIMTXN_ORDERS && operation != STI_GROUP_DELETE &&
              operation != STI_GROUP_DESCRIBE)) {
             rows->listed[args->row_count++] = &rows->of[log];
         }
     }
+
     return simtxn_call_run(link);
 }
 
@@ -224,23 +235,29 @@ static void reset(struct simtxn_link *link)
                                          "share.heartbeat.interval.ms", "1000", NULL};
     struct sim *sim = link->sim;
     int64_t starts[SIMTXN_LOGS] = {0};
+
     sim->queues->problem = "the group without workers cannot be reset";
     sim->queues->dismissed = true;
     alter(link, config);
+
     while (sim->queues->absent < SIMQUEUE_WORKERS) {
         simtxn_sleep(sim, THINK_US_MAX);
     }
+
     for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log = simqueue_next(log)) {
         int64_t start = simtxn_replicas_end(sim, log) - (int64_t)sim_random(sim, RESET_RECORDS_MAX);
         starts[log] = start > 0 ? start : 0;
         simqueue_history_reset(sim, log, starts[log]);
     }
+
     while (group_call(link, STI_GROUP_COMMIT, starts) != STI_OK) {
         simtxn_sleep(sim, THINK_US_MAX);
     }
+
     for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log = simqueue_next(log)) {
         simqueue_history_fence(sim, log, link->call->request.received_us);
     }
+
     sim->reached[SIM_GROUP_RESETS]++;
     sim->queues->dismissed = sim->queues->starts_at_latest = false;
 }
@@ -255,13 +272,16 @@ static bool is_drained(struct simtxn_link *link, int64_t *dead)
         group_call(link, STI_GROUP_DESCRIBE, NULL) != STI_OK) {
         return false;
     }
+
     const struct rows *rows = link->call->more;
     for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log = simqueue_next(log)) {
         const struct sti_group_row *row = &rows->of[log];
         dead[log] = row->dead;
+
         if (sim->queues->logs[log].assigned_ms == 0) {
             return false; /* workers also fetch without an assignment, but the checks need its time */
         }
+
         if (row->unfinished != 0 || row->offset != simtxn_replicas_end(sim, log)) {
             sim_note(sim, "%s-%d is finished up to %lld of %lld, with %lld unfinished records",
                      simtxn_partitions[log].topic, (int)row->partition, (long long)row->offset,
@@ -269,6 +289,7 @@ static bool is_drained(struct simtxn_link *link, int64_t *dead)
             return false;
         }
     }
+
     return simtxn_replicas_settled(sim, false);
 }
 
@@ -282,6 +303,7 @@ static void dead_letters_read(struct sim *sim, enum simtxn_log log, int64_t *nex
         struct sti_slice slice;
         struct sti_record letter;
         struct sti_err err;
+
         struct sti_storage_read read = {.struct_size = sizeof read,
                                         .flags = STI_READ_MEMORY,
                                         .offset = *next,
@@ -294,12 +316,15 @@ static void dead_letters_read(struct sim *sim, enum simtxn_log log, int64_t *nex
                 STI_OK) {
             sim_fail(sim, "the dead letters cannot be read: %s", err.msg);
         }
+
         while (sti_batch_iter_next(&iter, &letter, &err) == STI_OK) {
             simqueue_history_dead_letter(sim, &letter);
         }
+
         *next = read.next_offset;
         sti_slice_release(&slice);
     }
+
     sti_batch_iter_fini(&iter);
 }
 
@@ -311,6 +336,7 @@ static void log_check(struct simtxn_link *link, enum simtxn_log log, int64_t end
     const struct sim_queues *q = sim->queues;
     const struct simtxn_fetched *fetched;
     int64_t dead = 0;
+
     /* The start `earliest` is behind the records that were deleted before. */
     bool began_later = log == SIMTXN_RECENT && !q->starts_at_latest && !q->logs[log].was_reset;
     for (int64_t offset = began_later ? q->logs[log].assigned_start : q->logs[log].start;
@@ -318,6 +344,7 @@ static void log_check(struct simtxn_link *link, enum simtxn_log log, int64_t end
         if (simtxn_fetch(link, log, (struct simtxn_position){offset, -1}, &fetched) != STI_OK) {
             continue;
         }
+
         for (; offset < fetched->log_start; offset++) {
             if (simtxn_history_committed_at(sim, log, offset) >
                 (q->starts_at_latest ? q->logs[log].assigned_transaction : 0)) {
@@ -325,6 +352,7 @@ static void log_check(struct simtxn_link *link, enum simtxn_log log, int64_t end
                     sim, log, &(struct simtxn_record){.offset = offset, .leader_epoch = -1});
             }
         }
+
         for (size_t i = 0; i < fetched->range.count; i++) {
             const struct simtxn_record *record = &fetched->range.records[i];
             if (record->offset < end &&
@@ -334,6 +362,7 @@ static void log_check(struct simtxn_link *link, enum simtxn_log log, int64_t end
         }
         offset = fetched->next.offset;
     }
+
     if (dead > counted_dead) {
         sim_fail(sim, "%s-%d has %lld dead records, and the group counts %lld",
                  simtxn_partitions[log].topic, (int)simtxn_partitions[log].index, (long long)dead,
@@ -346,17 +375,21 @@ static void drain_and_check(struct simtxn_link *link, int64_t *ends)
 {
     struct sim *sim = link->sim;
     int64_t dead[SIMTXN_LOGS];
+
     sim->queues->problem = "the queue has not drained";
     while (!is_drained(link, dead)) {
         simtxn_sleep(sim, THINK_US_MAX);
     }
+
     sim->queues->problem = "the logs cannot be read";
     for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log = simqueue_next(log)) {
         ends[log] = simtxn_replicas_end(sim, log);
     }
+
     for (enum simtxn_log log = SIMTXN_COPIES; log < SIMTXN_LATEST; log++) {
         dead_letters_read(sim, log, &ends[log]);
     }
+
     for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log = simqueue_next(log)) {
         log_check(link, log, ends[log], dead[log]);
     }
@@ -366,24 +399,29 @@ static void admin_run(struct simtxn_link *link)
 {
     struct sim *sim = link->sim;
     int64_t ends[SIMTXN_LOGS] = {0};
+
     set_up(link);
     sim->queues->produces = true;
     start(sim, "producer", 0, producer_run);
     start(sim, "straggler", 0, simqueue_straggler_run);
+
     for (unsigned i = 0; i < SIMQUEUE_WORKERS; i++) {
         start(sim, "worker", i, simqueue_worker_run);
     }
+
     for (; !sim->queues->finish; simtxn_sleep(sim, THINK_US_MAX)) {
         /* A coordinator that has lost the whole group cannot know about its workers. */
         if (sim->queues->joined && !sim->loses_offsets) {
             attempt_reset(link);
         }
     }
+
     drain_and_check(link, ends);
     if (sim_chance(sim, RESET_ODDS)) {
         reset(link);
         drain_and_check(link, ends);
     }
+
     sim->queues->problem = NULL;
 }
 

@@ -44,6 +44,7 @@ static void relay_note(const struct relay *relay)
 {
     const struct group_queue_store *copy = &relay->copy;
     enum simtxn_log log = simqueue_log_of(observed, copy->topic_id, copy->partition);
+
     sim_note(observed, "node %d %s %s-%d in epoch %d: end %lld of epoch %d, %u ranges: %s %s",
              (int)relay->node->id,
              relay->term == NULL   ? "loads"
@@ -58,10 +59,12 @@ static void relay_done(struct group_queue_store *copy)
 {
     struct relay *relay = STI_CONTAINER_OF(copy, struct relay, copy);
     struct group_queue_store *call = relay->call;
+
     if (copy->status == STI_OK && relay->must_fail) {
         sim_fail(observed, "the coordinator takes a write of node %d with an old epoch or version",
                  (int)relay->node->id);
     }
+
     observed->reached[SIM_FENCED_WRITES] += relay->must_fail && copy->status == STI_E_STALE_EPOCH;
     if (copy->status == STI_OK && relay->term != NULL) {
         simqueue_history_stored(relay->term, &copy->state, relay->asked_us);
@@ -69,6 +72,7 @@ static void relay_done(struct group_queue_store *copy)
     if (simqueue_misbehaves(observed, LOST_ODDS)) {
         copy->status = sti_err_set(&copy->err, STI_E_TIMED_OUT, "the answer is lost");
     }
+
     relay_note(relay);
     if (call != NULL) {
         if (copy->status == STI_OK && relay->term == NULL) {
@@ -76,10 +80,12 @@ static void relay_done(struct group_queue_store *copy)
             call->state = copy->state;
             call->version = copy->version;
         }
+
         call->status = copy->status;
         call->err = copy->err;
         call->done(call);
     }
+
     free(relay);
 }
 
@@ -90,6 +96,7 @@ static struct relay *relay_new(struct broker *broker, const struct group_queue_s
 {
     uint32_t count = term != NULL ? call->state.range_count : 0;
     struct relay *relay = sim_alloc(sizeof *relay + count * sizeof *relay->ranges);
+
     relay->timer.task.run = relay_send;
     relay->node = &observed->nodes[broker->host->node->node_id - 1];
     relay->broker = broker;
@@ -98,6 +105,7 @@ static struct relay *relay_new(struct broker *broker, const struct group_queue_s
     relay->copy.group = SIMQUEUE_GROUP;
     relay->copy.state.ranges = relay->ranges;
     relay->copy.done = relay_done;
+
     for (uint32_t i = 0; i < count; i++) {
         relay->ranges[i] = call->state.ranges[i];
     }
@@ -139,6 +147,7 @@ static void relay_send(struct sti_task *task)
         free(relay);
         return;
     }
+
     relay->asked_us = sti_now_us(observed->host);
     relay->must_fail = relay->term != NULL && relay->term->fenced;
     __real_group_queue_store(relay->broker, &relay->copy);

@@ -47,6 +47,7 @@ void sim_queues_epoch_seen(struct sim *sim, const char *topic, int32_t partition
         if (leader_epoch >= SIMQUEUE_EPOCHS_MAX) {
             FAIL(sim, log, offset, "has leader epoch %d", (int)leader_epoch);
         }
+
         for (int32_t epoch = 0; epoch < leader_epoch; epoch++) {
             if (superseded[epoch] == 0 || offset < superseded[epoch]) {
                 superseded[epoch] = offset + 1;
@@ -79,6 +80,7 @@ static struct simqueue_record *record_find(const struct sim *sim, enum simtxn_lo
     if (is->offset < 0 || is->offset >= SIMQUEUE_OFFSETS_MAX) {
         FAIL(sim, log, is->offset, "is not among the first %d offsets", SIMQUEUE_OFFSETS_MAX);
     }
+
     struct simqueue_record *record = sim->queues->logs[log].records[is->offset];
     while (record != NULL && is->leader_epoch >= 0 && record->is.leader_epoch != is->leader_epoch) {
         record = record->next;
@@ -104,12 +106,14 @@ static void check_redelivery(struct sim *sim, const struct simqueue_record *reco
 {
     uint64_t now_us = sti_now_us(sim->host);
     int node_id = (int)last->term->node->id;
+
     if (last->holder != NULL && !last->ending) {
         if (last->holder->opened != NULL && now_us < last->until_us) {
             FAIL(sim, record->log, record->is.offset, "has two locks on node %d", node_id);
         }
         sim->reached[last->holder->opened != NULL ? SIM_EXPIRED_LOCKS : SIM_CLOSED_LOCKS]++;
     }
+
     if (count != last->count + 1) {
         FAIL(sim, record->log, record->is.offset, "has delivery %d after delivery %d on node %d",
              (int)count, (int)last->count, node_id);
@@ -118,6 +122,7 @@ static void check_redelivery(struct sim *sim, const struct simqueue_record *reco
         FAIL(sim, record->log, record->is.offset, "is delivered in its backoff by node %d",
              node_id);
     }
+
     sim->reached[SIM_BACKOFFS] += last->backoff_until_us != 0;
 }
 
@@ -131,6 +136,7 @@ struct simqueue_record *simqueue_history_delivered(const struct simqueue_session
     const struct simqueue_term *term = term_of(session->node, log);
     struct simqueue_record *record = record_find(sim, log, is);
     int node_id = (int)session->node->id;
+
     if (record == NULL) {
         record = sim_alloc(sizeof *record);
         *record =
@@ -139,6 +145,7 @@ struct simqueue_record *simqueue_history_delivered(const struct simqueue_session
         known->end = is->offset < known->end ? known->end : is->offset + 1;
         sim->reached[SIM_REUSED_OFFSETS] += record->next != NULL;
     }
+
     if (term == NULL || is->offset < known->start || count < 1 ||
         count > (int32_t)sim->queues->count_limit) {
         FAIL(sim, log, is->offset, "must not have delivery %d on node %d", (int)count, node_id);
@@ -149,10 +156,12 @@ struct simqueue_record *simqueue_history_delivered(const struct simqueue_session
              (int)count, node_id, record->stored_count >= DOOMED ? "its end" : "that count",
              (double)record->stored_us / 1e6);
     }
+
     struct simqueue_lock *lock = &record->locks[node_id - 1];
     if (lock->term == term) {
         check_redelivery(sim, record, lock, count);
     }
+
     *lock = (struct simqueue_lock){.term = term,
                                    .holder = session,
                                    .count = count,
@@ -197,6 +206,7 @@ static void lock_answered(const struct sim *sim, struct simqueue_lock *lock,
                           enum sti_queue_ack_type type, int status, uint64_t asked_us)
 {
     uint64_t backoff_us = sim->queues->backoff_ms * UINT64_C(1000);
+
     if (status == STI_E_PRECONDITION) {
         lock->ending = false;
     } else if (status == STI_OK && type == STI_QUEUE_RENEW) {
@@ -215,14 +225,17 @@ void simqueue_history_acknowledged(const struct simqueue_session *session,
     struct simqueue_lock *lock = &record->locks[session->node->id - 1];
     const struct simqueue_term *term = term_of(session->node, record->log);
     bool was_holder = held->lock.holder == session;
+
     if (lock->holder == session) {
         lock_answered(sim, lock, held->type, status, asked_us);
     }
+
     if (status == STI_E_PRECONDITION) {
         record->accepts -= was_holder && finishes(held);
         record->rejects -= was_holder && held->type == STI_QUEUE_REJECT;
         sim->reached[SIM_FORMER_HOLDERS] += !was_holder;
     }
+
     if (status != STI_OK) {
         return;
     }
@@ -231,7 +244,9 @@ void simqueue_history_acknowledged(const struct simqueue_session *session,
              "is acknowledged with type %d on node %d by a session without its lock",
              (int)held->type, (int)session->node->id);
     }
+
     sim->reached[SIM_GAPS + (int)held->type]++;
+
     /* In another term, the offset may be that of another record. */
     if (held->type != STI_QUEUE_RENEW && (held->lock.term == term || !may_lose_tail(sim))) {
         confirm(term, record,
@@ -294,6 +309,7 @@ static struct broker_partition_snapshot snapshot_of(const struct sim_node *node,
 {
     struct broker_partition *part = simtxn_partition_of(node, simtxn_partitions[log]);
     struct broker_partition_snapshot snapshot = {0};
+
     if (part != NULL) {
         snapshot = broker_partition_snapshot(part);
         broker_partition_unref(part);
@@ -307,6 +323,7 @@ void simqueue_history_loaded(const struct sim_node *node, const struct group_que
     struct sim *sim = node->sim;
     enum simtxn_log log = simqueue_log_of(sim, call->topic_id, call->partition);
     struct simqueue_term *term = sim_alloc(sizeof *term);
+
     *term = (struct simqueue_term){.node = node,
                                    .log = log,
                                    .leader_epoch = call->leader_epoch,
@@ -314,6 +331,7 @@ void simqueue_history_loaded(const struct sim_node *node, const struct group_que
                                    .loaded_us = sti_now_us(sim->host),
                                    .older = sim->queues->logs[log].terms};
     sim->queues->logs[log].terms = term;
+
     for (struct simqueue_term *old = term->older; old != NULL && !sim->loses_offsets;
          old = old->older) {
         if (old->version == term->version ||
@@ -322,13 +340,16 @@ void simqueue_history_loaded(const struct sim_node *node, const struct group_que
                  (int)node->id);
         }
     }
+
     simqueue_history_fence(sim, log, asked_us);
     check_counts(term, &call->state, asked_us);
+
     const struct broker_partition_snapshot now = snapshot_of(node, log);
     if (now.leads && now.readable) { /* the epoch may have no records */
         sim_queues_epoch_seen(sim, simtxn_partitions[log].topic, call->partition, now.leader_epoch,
                               now.written_end);
     }
+
     sim->reached[SIM_LOADS]++;
 }
 
@@ -341,17 +362,21 @@ const struct simqueue_term *simqueue_history_writes(const struct sim_node *node,
     const struct group_queue_state *state = &call->state;
     const struct simqueue_term *term = known->terms;
     int64_t unfinished = 0, log_start = log == SIMTXN_RECENT ? snapshot_of(node, log).log_start : 0;
+
     while (term != NULL && (term->node != node || term->version != call->version)) {
         term = term->older;
     }
+
     for (uint32_t i = 0; i < state->range_count; i++) {
         unfinished += state->ranges[i].last - state->ranges[i].first + 1;
     }
+
     if (term == NULL || state->end > SIMQUEUE_OFFSETS_MAX ||
         unfinished > sim->queues->unfinished_max) {
         FAIL(sim, log, state->end, "ends a state of node %d with %lld unfinished records%s",
              (int)node->id, (long long)unfinished, term == NULL ? ", which it has not loaded" : "");
     }
+
     sim->reached[SIM_FULL_STATES] += unfinished == sim->queues->unfinished_max;
     for (int64_t offset = 0; offset < state->end; offset++) {
         int32_t count = count_in(state, offset);
@@ -362,6 +387,7 @@ const struct simqueue_term *simqueue_history_writes(const struct sim_node *node,
         if (count == FINISHED && log == SIMTXN_LATEST && !known->emptied[offset]) {
             known->emptied[offset] = is_emptied(node, offset);
         }
+
         for (const struct simqueue_record *r = known->records[offset]; r != NULL; r = r->next) {
             const struct simqueue_lock *lock = &r->locks[node->id - 1];
             if (lock->term == term && count < lock->count - 1) {
@@ -370,6 +396,7 @@ const struct simqueue_term *simqueue_history_writes(const struct sim_node *node,
             }
         }
     }
+
     return term;
 }
 
@@ -377,6 +404,7 @@ void simqueue_history_stored(const struct simqueue_term *term,
                              const struct group_queue_state *state, uint64_t asked_us)
 {
     struct simqueue_log *known = &term->node->sim->queues->logs[term->log];
+
     check_counts(term, state, asked_us);
     for (int64_t offset = 0; offset < state->end; offset++) {
         int32_t count = count_in(state, offset);
@@ -415,6 +443,7 @@ static const char *header_of(const struct sim *sim, const struct sti_record *let
     const char *name;
     uint32_t name_len;
     int64_t len;
+
     while (sti_record_header_next(&pos, letter->headers + letter->headers_len, &name, &name_len,
                                   &value, &len) == STI_OK) {
         if (name_len == strlen(wanted) && memcmp(name, wanted, name_len) == 0 && len > 0) {
@@ -437,10 +466,12 @@ static bool has_right_value(const struct sim *sim, const struct sti_record *lett
     if (!sim->queues->copies_records) {
         return letter->value == NULL;
     }
+
     if (letter->value == NULL) { /* it must say why; the other logs keep all records */
         return strstr(header_of(sim, letter, "__dlq.errors.message", text),
                       record->log >= SIMTXN_LATEST ? "not copied" : "corrupted") != NULL;
     }
+
     bool was_gap = record->is.timestamp_ms == 0; /* on another replica */
     return was_gap || memcmp(letter->value, &record->is.value, sizeof record->is.value) == 0;
 }
@@ -454,17 +485,20 @@ void simqueue_history_dead_letter(struct sim *sim, const struct sti_record *lett
     long partition = strtol(header_of(sim, letter, "__dlq.errors.partition", text), NULL, 10);
     const char *topic = header_of(sim, letter, "__dlq.errors.topic", text);
     bool has_cause = false;
+
     for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log = simqueue_next(log)) {
         if (strcmp(simtxn_partitions[log].topic, topic) != 0 ||
             simtxn_partitions[log].index != partition) {
             continue;
         }
+
         for (struct simqueue_record *r = record_find(sim, log, &any); r != NULL; r = r->next) {
             if (is_doomed(r) && has_right_value(sim, letter, r)) {
                 has_cause = r->has_dead_letter = true;
             }
         }
     }
+
     if (!has_cause) {
         sim_fail(sim, "%s-%ld@%lld has a dead letter without a cause, or with a wrong value", topic,
                  partition, (long long)any.offset);
@@ -479,6 +513,7 @@ bool simqueue_history_check(struct sim *sim, enum simtxn_log log, const struct s
     if ((record != NULL && record->accepts > 0) || queues->logs[log].emptied[is->offset]) {
         return false;
     }
+
     bool deleted = queues->logs[log].deleted[is->offset];
     if (record != NULL &&
         (queues->has_dead_letters ? record->has_dead_letter
@@ -486,6 +521,7 @@ bool simqueue_history_check(struct sim *sim, enum simtxn_log log, const struct s
         sim->reached[SIM_EXHAUSTED] += record->rejects == 0;
         return !deleted;
     }
+
     if (is_lost(sim, log, is)) {
         return false; /* an unclean election has brought it back: see decisions/groups.md#queues */
     }
@@ -496,5 +532,6 @@ bool simqueue_history_check(struct sim *sim, enum simtxn_log log, const struct s
              : record == NULL ? "was never delivered"
                               : "has no accept and no dead letter");
     }
+
     return false;
 }

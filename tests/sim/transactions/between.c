@@ -31,9 +31,11 @@ static void on_lag(struct sti_task *task)
     const struct sim *sim = disturbed;
     const struct sim_node *node = &sim->nodes[sim_random(sim, (uint64_t)sim->node_count)];
     uint64_t until_us = sti_now_us(sim->host) + sim_random(sim, LAG_US_MAX);
+
     if (node->process != NULL) {
         virtual_node_hang_syncs(node->process, until_us);
     }
+
     sim->host->timer_arm(sim->host->ctx, STI_CONTAINER_OF(task, struct sti_timer, task),
                          until_us + 1);
 }

@@ -55,6 +55,7 @@ void simtxn_call_respond(struct simtxn_call *call, int status, int32_t leader_hi
 {
     call->status = status;
     call->leader_hint = leader_hint;
+
     if (status != STI_OK && err != NULL) {
         call->err = *err;
     }
@@ -65,6 +66,7 @@ void simtxn_call_respond(struct simtxn_call *call, int status, int32_t leader_hi
 static void on_go(struct sti_task *task)
 {
     struct simtxn_call *call = STI_CONTAINER_OF(task, struct simtxn_call, go.task);
+
     call->request.received_us = sti_now_us(call->sim->host);
     int rc = call->node->broker == NULL ? STI_E_UNAVAILABLE : call->send(call, call->node->broker);
     if (rc != STI_OK) {
@@ -82,6 +84,7 @@ static void on_back(struct sti_task *task)
         call_free(call);
         return;
     }
+
     sim_space_count(call->sim, call->status);
     call->responded = true;
     pthread_cond_signal(&call->link->responded);
@@ -129,6 +132,7 @@ static void await_response(struct simtxn_link *link)
     const struct sti_host *host = link->sim->host;
     const struct simtxn_call *call = link->call;
     const struct virtual_node *process = call->node->process;
+
     pthread_mutex_lock(&link->mu);
     for (int i = 0; i < PATIENCE_STEPS && !call->responded && call->node->process == process; i++) {
         arm(host, &link->timer, PATIENCE_STEP_US);
@@ -144,12 +148,14 @@ int simtxn_call_run(struct simtxn_link *link)
     struct simtxn_call *call = link->call;
     unsigned *target = &link->targets[call->destination];
     bool breaks = link->breaks && sim_chance(sim, BREAK_ODDS);
+
     if (call->node->process == NULL) {
         simtxn_call_respond(call, STI_E_UNAVAILABLE, -1, NULL); /* connection refused */
     } else {
         arm(virtual_node_host(call->node->process, "clients"), &call->go,
             sim_random(sim, breaks && sim_chance(sim, 2) ? LATE_US_MAX : WAY_US_MAX));
     }
+
     if (breaks) {
         *target =
             sim_chance(sim, 2) ? *target : (unsigned)sim_random(sim, (uint64_t)sim->node_count);
@@ -157,19 +163,24 @@ int simtxn_call_run(struct simtxn_link *link)
         simtxn_sleep(sim, NOTICE_US_MAX);
         return STI_E_CONNECTION_LOST;
     }
+
     await_response(link);
     if (call->responded && call->status == STI_OK) {
         return STI_OK;
     }
+
     *target = call->responded && call->leader_hint > 0
                   ? (unsigned)call->leader_hint - 1
                   : (unsigned)sim_random(sim, (uint64_t)sim->node_count);
+
     if (!call->responded) {
         abandon(link);
         return STI_E_TIMED_OUT;
     }
+
     sim_note(sim, "%s: node %d: %s %s", link->name, (int)call->node->id,
              sti_status_name(call->status), call->err.msg);
+
     bool is_validated =
         sim->validated && call->builder != NULL && call->destination < SIMTXN_COPIES;
     if ((call->status == STI_E_INVALID_ARGUMENT && !is_validated) ||
@@ -178,6 +189,7 @@ int simtxn_call_run(struct simtxn_link *link)
         sim_fail(sim, "node %d refuses a call of %s: %s", (int)call->node->id, link->name,
                  call->err.msg);
     }
+
     simtxn_sleep(sim, call->leader_hint > 0 ? BACKOFF_US_MAX / 5 : BACKOFF_US_MAX);
     return call->status;
 }
@@ -224,12 +236,15 @@ int simtxn_create_topic(struct simtxn_link *link, const char *topic, int32_t par
             (struct sti_config_entry){.key = config[0], .value = config[1]};
         call->topic.config[count] = &call->topic.entries[count];
     }
+
     for (int i = 0; sim_is_tiered(link->sim, topic) && i < SIM_TIER_SETTINGS; i++) {
         call->topic.config[count++] = &link->sim->tier_settings[i];
     }
+
     if (link->sim->validated && strcmp(topic, SIM_TOPIC) == 0) {
         call->topic.config[count++] = &sim_validator_setting;
     }
+
     call->topic.args = (struct sti_topic_change){.struct_size = sizeof call->topic.args,
                                                  .partitions = partitions,
                                                  .replication = link->sim->replication,
@@ -257,6 +272,7 @@ static int deletion_send(struct simtxn_call *call, void *broker)
 int simtxn_delete(struct simtxn_link *link)
 {
     struct simtxn_call *call = simtxn_call_new(link, SIMTXN_RECENT, deletion_send);
+
     call->deletion.rows[0] = &call->deletion.row;
     call->deletion.row = (struct sti_list_offsets_row){
         .struct_size = sizeof call->deletion.row, .topic = SIM_RECENT, .offset = STI_OFFSET_LATEST};
@@ -288,6 +304,7 @@ int simtxn_coordinate(struct simtxn_link *link, int operation, struct sti_transa
 {
     struct simtxn_call *call = simtxn_call_new(link, SIMTXN_TO_COORDINATOR, transaction_send);
     struct sti_transaction_call *args = &call->transaction.args;
+
     *args = (struct sti_transaction_call){.struct_size = sizeof *args,
                                           .operation = operation,
                                           .request = &call->request,
@@ -305,14 +322,17 @@ int simtxn_coordinate(struct simtxn_link *link, int operation, struct sti_transa
                                          .partition = simtxn_partitions[argument].index,
                                          .topic = simtxn_partitions[argument].topic};
     }
+
     sim_note(link->sim, "%s asks node %d: operation %d (%u) of %s, producer %lld, epoch %d",
              link->name, (int)call->node->id, operation, argument, producer->id,
              (long long)producer->producer_id, (int)producer->epoch);
+
     int rc = simtxn_call_run(link);
     if (rc == STI_OK && (operation == STI_TRANSACTION_INIT || operation == STI_TRANSACTION_END)) {
         producer->producer_id = args->producer_id;
         producer->epoch = args->epoch;
     }
+
     return rc;
 }
 
@@ -334,6 +354,7 @@ static struct sti_slice batch_make(struct simtxn_call *call, int32_t sequence,
     uint8_t value[PADDED_BYTES] = {0};
     const uint8_t *data = NULL;
     size_t len = 0;
+
     int rc = sti_batch_builder_new(&call->builder, STI_CODEC_NONE, 0, NULL);
     for (uint32_t i = 0; rc == STI_OK && i < count; i++) {
         memcpy(value, &values[i], sizeof *values);
@@ -341,14 +362,17 @@ static struct sti_slice batch_make(struct simtxn_call *call, int32_t sequence,
             call->builder, sti_now_ms(call->sim->host), &values[i].key, sizeof values[i].key, value,
             call->destination >= SIMTXN_LATEST ? sizeof value : sizeof *values, NULL, 0, NULL);
     }
+
     if (rc == STI_OK) {
         sti_batch_builder_producer(call->builder, call->producer.producer_id, call->producer.epoch,
                                    sequence);
         rc = sti_batch_builder_finish(call->builder, &data, &len, NULL);
     }
+
     if (rc != STI_OK) {
         abort();
     }
+
     sti_batch_set_transactional((uint8_t *)(uintptr_t)data + STI_BATCH_PATCH_LEN, len,
                                 sequence >= 0);
     return sti_slice_borrow(data, len);
@@ -360,6 +384,7 @@ int simtxn_produce(struct simtxn_link *link, const struct sti_transaction *produ
 {
     struct simtxn_call *call = simtxn_call_new(link, log, produce_send);
     struct sti_produce_row *row = call->produce.rows[0] = &call->produce.row;
+
     call->producer =
         producer != NULL ? *producer : (struct sti_transaction){.producer_id = -1, .epoch = -1};
     bool old = (call->producer.flags & STI_TRANSACTION_EXPLICIT) != 0;
@@ -380,6 +405,7 @@ int simtxn_produce(struct simtxn_link *link, const struct sti_transaction *produ
                              .done = produce_done,
                              .user = call,
                              .transaction = producer != NULL ? &call->producer : NULL};
+
     int rc = simtxn_call_run(link);
     if (rc == STI_OK && producer != NULL) {
         sim_note(link->sim, "%s: node %d has %s-%d@%lld+%u of transaction %u", link->name,
@@ -388,6 +414,7 @@ int simtxn_produce(struct simtxn_link *link, const struct sti_transaction *produ
         simtxn_history_acknowledged(link->sim, log, row->base_offset, row->leader_epoch, values,
                                     count);
     }
+
     return rc;
 }
 
@@ -398,6 +425,7 @@ static void take_committed(struct simtxn_call *call, const struct sti_slice *sli
     struct sti_batch_header header;
     size_t count;
     const struct sti_aborted *aborted = sti_fetch_aborted(&call->fetch.row, &count);
+
     for (size_t at = 0; at < slice->len; at += (size_t)header.total_len) {
         if (sti_batch_header_decode(slice->data + at, slice->len - at, &header, NULL) != STI_OK) {
             sim_fail(call->sim, "node %d sends a broken batch", (int)call->node->id);
@@ -414,26 +442,31 @@ static void fetch_done(struct sti_fetch *args)
     const struct sti_fetch_row *row = args->rows[0];
     enum simtxn_log log = (enum simtxn_log)call->destination;
     char source[32];
+
     call->fetched = (struct simtxn_fetched){.range = {.from = row->offset, .to = row->offset},
                                             .next = {row->offset, row->last_epoch},
                                             .log_start = row->log_start,
                                             .last_stable = row->last_stable,
                                             .high_watermark = row->high_watermark,
                                             .leader_epoch = row->current_leader_epoch};
+
     for (uint32_t i = 0; i < row->slice_count; i++) {
         take_committed(call, &row->slices[i]);
         call->fetched.range.to = row->next_offset;
         call->fetched.next = (struct simtxn_position){row->next_offset, row->next_last_epoch};
     }
+
     if (sim_racks_check(call->node, row)) {
         call->fetched.last_stable = -1; /* it may be below that of the leader */
     }
+
     sti_fetch_release(args);
     if (row->status == STI_OK && row->diverging_offset >= 0) {
         call->fetched.next = (struct simtxn_position){row->diverging_offset, row->diverging_epoch};
     } else if (row->status == STI_E_OFFSET_OUT_OF_RANGE) {
         call->fetched.next = (struct simtxn_position){row->log_start, -1};
     }
+
     (void)snprintf(source, sizeof source, "a fetch from node %d", (int)call->node->id);
     simtxn_history_read(call->sim, log, &call->fetched.range, source);
     simtxn_history_stable(call->sim, log, row->last_stable, "the last stable offset");
@@ -452,6 +485,7 @@ int simtxn_fetch(struct simtxn_link *link, enum simtxn_log log, struct simtxn_po
 {
     struct simtxn_call *call = simtxn_call_new(link, log, fetch_send);
     uint32_t bytes = 1 + (uint32_t)sim_random(link->sim, FETCH_BYTES_MAX);
+
     call->fetch.rows[0] = &call->fetch.row;
     call->fetch.row = (struct sti_fetch_row){.struct_size = sizeof call->fetch.row,
                                              .partition = simtxn_partitions[log].index,
@@ -473,6 +507,7 @@ int simtxn_fetch(struct simtxn_link *link, enum simtxn_log log, struct simtxn_po
                                           .done = fetch_done,
                                           .user = call};
     *out = &call->fetched;
+
     int rc = simtxn_call_run(link);
     if (rc == STI_OK && call->fetch.row.preferred_replica > 0) {
         link->targets[log] = (unsigned)call->fetch.row.preferred_replica - 1;
@@ -486,6 +521,7 @@ static void poll_done(struct sti_group_poll *args)
 {
     struct simtxn_call *call = args->user;
     struct simtxn_member member = {.epoch = args->epoch, .unchanged = args->unchanged};
+
     if (args->status == STI_OK) {
         (void)snprintf(member.id, sizeof member.id, "%s", args->member);
         for (uint32_t i = 0; i < args->assigned_count; i++) {
@@ -509,6 +545,7 @@ int simtxn_poll(struct simtxn_link *link, struct simtxn_member *member)
     static const char *const topics[] = {SIM_TOPIC};
     struct simtxn_call *call = simtxn_call_new(link, SIMTXN_TO_GROUP, poll_send);
     uint32_t count = 0;
+
     call->member = *member;
     for (int32_t p = 0; p < SIMTXN_INPUTS; p++) {
         call->poll.owned[p] = (struct sti_group_row){
@@ -517,6 +554,7 @@ int simtxn_poll(struct simtxn_link *link, struct simtxn_member *member)
             call->poll.rows[count++] = &call->poll.owned[p];
         }
     }
+
     call->poll.args =
         (struct sti_group_poll){.struct_size = sizeof call->poll.args,
                                 .member_epoch = member->epoch,
@@ -532,6 +570,7 @@ int simtxn_poll(struct simtxn_link *link, struct simtxn_member *member)
                                 .start = {.offset = -1, .timestamp_ms = STI_OFFSET_EARLIEST},
                                 .done = poll_done,
                                 .user = call};
+
     int rc = simtxn_call_run(link);
     if (rc == STI_OK) {
         *member = call->member;
@@ -553,6 +592,7 @@ static int offsets_send(struct simtxn_call *call, void *broker)
 static struct simtxn_call *offsets_new(struct simtxn_link *link, int operation, int32_t partition)
 {
     struct simtxn_call *call = simtxn_call_new(link, SIMTXN_TO_GROUP, offsets_send);
+
     call->offsets.rows[0] = &call->offsets.row;
     call->offsets.row = (struct sti_group_row){
         .struct_size = sizeof call->offsets.row, .topic = SIM_TOPIC, .partition = partition};
@@ -577,6 +617,7 @@ int simtxn_commit_offset(struct simtxn_link *link, const struct sti_transaction 
     if ((producer->flags & STI_TRANSACTION_EXPLICIT) != 0) {
         call->producer.flags |= STI_TRANSACTION_SAME_CONNECTION;
     }
+
     call->member = *member;
     call->offsets.row.offset = at.offset;
     call->offsets.row.last_epoch = at.last_epoch;
@@ -590,8 +631,10 @@ int simtxn_commit_offset(struct simtxn_link *link, const struct sti_transaction 
 int simtxn_read_offset(struct simtxn_link *link, int32_t partition, struct simtxn_position *out)
 {
     struct simtxn_call *call = offsets_new(link, STI_GROUP_OFFSETS, partition);
+
     call->offsets.args.flags =
         sim_chance(link->sim, 2) ? STI_GROUP_AWAIT_STABLE : STI_GROUP_REQUIRE_STABLE;
+
     int rc = simtxn_call_run(link);
     if (rc == STI_OK) {
         *out = (struct simtxn_position){call->offsets.row.offset, call->offsets.row.last_epoch};

@@ -109,6 +109,7 @@ static void init(struct client *c)
     while (c->must_init) {
         uint32_t timeout_ms =
             TIMEOUT_MS_MIN + (uint32_t)sim_random(c->sim, TIMEOUT_MS_MAX - TIMEOUT_MS_MIN);
+
         int rc = simtxn_coordinate(&c->link, STI_TRANSACTION_INIT, &c->producer, timeout_ms);
         if (rc == STI_OK) {
             memset(c->sequences, 0, sizeof c->sequences);
@@ -146,24 +147,31 @@ static int send_batch(struct client *c, enum simtxn_log log, struct simtxn_value
 {
     int rc = c->added[log] ? STI_OK : add(c, STI_TRANSACTION_ADD, log);
     bool breaks = c->link.breaks;
+
     if (rc != STI_OK) {
         return rc;
     }
+
     c->added[log] = true;
     for (uint32_t i = 0; i < count; i++) {
         values[i].transaction = c->transaction;
         values[i].serial = c->serial++;
     }
+
     /* After an eviction, a duplicate of the old protocol can be stored in a later transaction. */
     c->link.breaks = breaks && !(is_old(c) && c->sim->tight);
+
     do {
         rc = simtxn_produce(&c->link, &c->producer, log, c->sequences[log], values, count);
     } while (retries(c, rc));
+
     c->link.breaks = breaks;
+
     /* In a cluster, a leader that was replaced may lack the last batches. */
     if (rc == STI_E_OUT_OF_ORDER_SEQUENCE && !is_old(c) && c->sim->node_count == 1) {
         sim_fail(c->sim, "the sequence of %s is forgotten during a transaction", c->link.name);
     }
+
     c->sequences[log] += (int32_t)count;
     if (misbehaves(c, STALL_ODDS)) {
         simtxn_sleep(c->sim, STALL_US_MAX);
@@ -175,22 +183,27 @@ static int send_batch(struct client *c, enum simtxn_log log, struct simtxn_value
 static bool end(struct client *c, int status, bool commit)
 {
     int rc, attempts = 0;
+
     commit = commit && status == STI_OK;
     if (misbehaves(c, CRASH_ODDS)) {
         crash(c);
     }
+
     /* In the old protocol, only a new epoch stops the calls that are still on their way. */
     if (c->must_init || (status != STI_OK && is_old(c))) {
         c->must_init = true;
         return false;
     }
+
     if (commit) {
         simtxn_history_commits(c->sim, c->transaction);
     }
+
     do {
         rc = simtxn_coordinate(&c->link, STI_TRANSACTION_END, &c->producer, commit);
         attempts++;
     } while (retries(c, rc));
+
     /* A commit that is FENCED may have succeeded in an earlier attempt. */
     if (rc == STI_OK || rc == STI_E_MUST_ABORT || (rc == STI_E_FENCED && attempts == 1)) {
         simtxn_history_told(c->sim, c->transaction,
@@ -200,6 +213,7 @@ static bool end(struct client *c, int status, bool commit)
         sim_fail(c->sim, "%s cannot end transaction %u: %s", c->link.name, c->transaction,
                  sti_status_name(rc));
     }
+
     c->must_init = rc != STI_OK;
     if (!is_old(c)) {
         memset(c->sequences, 0, sizeof c->sequences);
@@ -215,6 +229,7 @@ static bool write_transaction(struct client *c)
                                            SIMTXN_LATEST, SIMTXN_RECENT};
     uint64_t batches = 1 + sim_random(c->sim, BATCHES_MAX);
     int rc = STI_OK;
+
     begin(c);
     for (uint64_t i = 0; rc == STI_OK && i < batches; i++) {
         struct simtxn_value values[RECORDS_MAX] = {{0}};
@@ -225,6 +240,7 @@ static bool write_transaction(struct client *c)
             logs[sim_random(c->sim, i == 0 ? SIMTXN_INPUTS : sizeof logs / sizeof *logs)];
         rc = send_batch(c, log, values, 1 + (uint32_t)sim_random(c->sim, RECORDS_MAX));
     }
+
     return end(c, rc, !misbehaves(c, ABORT_ODDS));
 }
 
@@ -233,6 +249,7 @@ static void writer_run(struct client *c)
 {
     c->producer.id = ids[c->number];
     crash(c);
+
     while (!c->done) {
         bool last = c->sim->simtxn_clients->finish;
         c->link.breaks = !last;
@@ -247,6 +264,7 @@ static void writer_run(struct client *c)
 static void zombie_run(struct client *c)
 {
     struct simtxn_value value = {0};
+
     c->link.breaks = true;
     while (!c->sim->simtxn_clients->finish) {
         c->producer.id = ids[sim_random(c->sim, sizeof ids / sizeof *ids)];
@@ -254,6 +272,7 @@ static void zombie_run(struct client *c)
         (void)write_transaction(c);
         simtxn_sleep(c->sim, STALL_US_MAX);
     }
+
     c->producer.id = "dead";
     crash(c);
     begin(c);
@@ -276,13 +295,16 @@ static void polls_run(struct client *c)
     for (struct simtxn_member *member = &copier->member;;) {
         struct simtxn_member response = *member;
         unsigned life = copier->life;
+
         if (copier->frozen) {
             simtxn_sleep(c->sim, THINK_US_MAX);
             continue;
         }
+
         if (copier->busy >= 0) {
             response.reads[copier->busy] = true;
         }
+
         int rc = simtxn_poll(&c->link, &response);
         if (rc == STI_E_UNKNOWN_MEMBER && life == copier->life) {
             leave(copier);
@@ -290,8 +312,10 @@ static void polls_run(struct client *c)
         if (rc != STI_OK || life != copier->life) {
             continue;
         }
+
         memcpy(member->id, response.id, sizeof member->id);
         member->epoch = response.epoch;
+
         for (int32_t p = 0; p < SIMTXN_INPUTS && !response.unchanged; p++) {
             if (response.reads[p] && !member->reads[p] && copier->busy != p) {
                 sim_note(c->sim, "%s has partition %d from offset %lld on", c->link.name, (int)p,
@@ -309,29 +333,35 @@ static bool copy_records(struct copier *copier, const struct simtxn_member *memb
 {
     struct client *c = &copier->copies;
     uint32_t count = (uint32_t)fetched->range.count;
+
     *next = fetched->next;
     struct simtxn_value *all = sim_alloc(count * sizeof *all);
+
     for (uint32_t i = 0; i < count; i++) {
         all[i] = (struct simtxn_value){.source = (uint32_t)fetched->range.records[i].offset,
                                        .source_log = (uint16_t)p};
     }
+
     begin(c);
     uint32_t first = 1 + (uint32_t)sim_random(c->sim, count);
     int rc = send_batch(c, SIMTXN_COPIES, all, first);
     if (rc == STI_OK && first < count) {
         rc = send_batch(c, SIMTXN_COPIES + 1, all + first, count - first);
     }
+
     free(all);
     if (rc == STI_OK && (rc = add(c, STI_TRANSACTION_ADD_GROUP, 0)) == STI_OK) {
         do {
             rc = simtxn_commit_offset(&c->link, &c->producer, member, p, *next);
         } while (retries(c, rc));
     }
+
     if (misbehaves(c, FREEZE_ODDS)) { /* the group continues without it */
         copier->frozen = true;
         simtxn_sleep(c->sim, STALL_US_MAX);
         copier->frozen = false;
     }
+
     return end(c, rc, !misbehaves(c, 2 * ABORT_ODDS));
 }
 
@@ -342,17 +372,21 @@ static struct simtxn_position copy_partition(struct copier *copier, int32_t p)
     const struct simtxn_member member = copier->member;
     struct simtxn_position at = member.positions[p];
     const struct simtxn_fetched *fetched;
+
     if ((at.offset < 0 && simtxn_read_offset(&c->link, p, &at) != STI_OK) ||
         simtxn_fetch(&c->link, (enum simtxn_log)(SIMTXN_ORDERS + p), at, &fetched) != STI_OK) {
         return at;
     }
+
     if (fetched->range.count == 0) {
         c->sim->simtxn_clients->copied[p] = fetched->next.offset;
         return fetched->next;
     }
+
     if (!copy_records(copier, &member, p, fetched, &at)) {
         at.offset = -1;
     }
+
     init(c); /* ends a transaction with an unknown outcome */
     return at;
 }
@@ -360,12 +394,15 @@ static struct simtxn_position copy_partition(struct copier *copier, int32_t p)
 static void copies_run(struct client *c)
 {
     struct copier *copier = STI_CONTAINER_OF(c, struct copier, copies);
+
     c->producer.id = ids[WRITERS - 1 + c->number];
     crash(c);
+
     for (;;) {
         int32_t p = (int32_t)sim_random(c->sim, SIMTXN_INPUTS);
         unsigned life = copier->life;
         c->link.breaks = !c->sim->simtxn_clients->finish;
+
         if (copier->member.reads[p]) {
             copier->busy = p;
             struct simtxn_position next = copy_partition(copier, p);
@@ -392,9 +429,11 @@ static void reader_run(struct client *c)
             c->done = true;
             at = (struct simtxn_position){0, -1};
         }
+
         if (simtxn_fetch(&c->link, (enum simtxn_log)c->number, at, &fetched) != STI_OK) {
             continue;
         }
+
         /* A power failure of the only node may lose markers that were not acknowledged. */
         bool continues =
             fetched->leader_epoch == last.leader_epoch || (sim->node_count > 1 && !sim->loses);
@@ -403,10 +442,12 @@ static void reader_run(struct client *c)
             sim_fail(sim, "%s: the last stable offset goes back from %lld to %lld", c->link.name,
                      (long long)last.last_stable, (long long)fetched->last_stable);
         }
+
         last = fetched->last_stable >= 0 ? *fetched : last;
         c->hurries = c->done && fetched->next.offset > at.offset;
         at = fetched->next;
         c->read_end = c->done ? at.offset : 0;
+
         if (misbehaves(c, REWIND_ODDS)) {
             at = (struct simtxn_position){(int64_t)sim_random(sim, (uint64_t)at.offset + 1), -1};
         }
@@ -418,6 +459,7 @@ static void create_topics(struct client *c)
     const struct sim *sim = c->sim;
     const char *producers = sim->tight ? "2" : "100", *unclean = sim->loses ? "true" : "false";
     const char *in_sync = sim->loses || sim->node_count == 1 ? "1" : "2";
+
     /* With --queues, only the logs that the group reads lose records. NULL ends a list early. */
     const char *flush = sim->queues != NULL && sim->loses ? "flush.policy" : NULL;
     static const char *const dead_letters[] = {"flush.policy", "commit", NULL};
@@ -443,8 +485,10 @@ static void create_topics(struct client *c)
 static void operator_run(struct client *c)
 {
     struct simtxn_clients *clients = c->sim->simtxn_clients;
+
     create_topics(c);
     clients->created = true;
+
     while (!clients->finish) {
         struct sti_transaction victim = {.id = ids[sim_random(c->sim, sizeof ids / sizeof *ids)]};
         simtxn_sleep(c->sim, STALL_US_MAX / 2);
@@ -478,25 +522,31 @@ static unsigned writer_count(const struct sim *sim)
 void sim_transactions_start(struct sim *sim)
 {
     struct simtxn_clients *clients = sim->simtxn_clients = sim_alloc(sizeof *clients);
+
     simtxn_history_init(sim);
     simtxn_disturb(sim);
     start(sim, &clients->operator, "operator", 0, operator_run);
+
     for (int i = 0; !clients->created; i++) {
         if (i == SIMTXN_CREATE_S * 100) {
             sim_fail(sim, "the topics could not be created within %d s", SIMTXN_CREATE_S);
         }
         virtual_host_run(sim->vh, 10000);
     }
+
     for (unsigned i = 0; i < writer_count(sim); i++) {
         start(sim, &clients->writers[i], "writer", i, i < WRITERS - 1 ? writer_run : zombie_run);
     }
+
     if (sim->queues != NULL) {
         sim_queues_start(sim);
         return;
     }
+
     for (unsigned i = 0; i < SIMTXN_LOGS; i++) {
         start(sim, &clients->readers[i], "reader", i, reader_run);
     }
+
     for (unsigned i = 0; i < COPIERS; i++) {
         leave(&clients->copiers[i]);
         start(sim, &clients->copiers[i].polls, "member", i, polls_run);
@@ -534,6 +584,7 @@ const char *sim_transactions_problem(const struct sim *sim, bool tell)
     if (sim->queues != NULL) {
         return sim_queues_problem(sim);
     }
+
     for (int32_t p = 0; p < SIMTXN_INPUTS; p++) {
         if (clients->copied[p] != simtxn_replicas_end(sim, (enum simtxn_log)(SIMTXN_ORDERS + p))) {
             return "the group has not copied all records";
@@ -542,6 +593,7 @@ const char *sim_transactions_problem(const struct sim *sim, bool tell)
             return "a reader has not read all records from the store";
         }
     }
+
     return NULL;
 }
 

@@ -57,6 +57,7 @@ static void conclude(struct sim *sim, uint32_t number, enum sti_outcome outcome,
 {
     struct transaction *txn = &sim->outcomes->transactions[number];
     const char *word = outcome == STI_OUTCOME_COMMIT ? "committed" : "aborted";
+
     if (txn->outcome == outcome) {
         return;
     }
@@ -68,6 +69,7 @@ static void conclude(struct sim *sim, uint32_t number, enum sti_outcome outcome,
                  word, source, simtxn_partitions[log].topic, (int)simtxn_partitions[log].index,
                  (long long)offset);
     }
+
     sim_note(sim, "transaction %u is %s by %s", number, word, source);
     txn->outcome = outcome;
 }
@@ -84,6 +86,7 @@ void simtxn_history_acknowledged(struct sim *sim, enum simtxn_log log, int64_t o
         txn->wrote[log] = true;
         txn->first_epochs[log] = leader_epoch;
     }
+
     for (uint32_t i = 0; i < count && !sim->loses; i++, offset++) {
         if (offset < 0 || offset >= OFFSETS_MAX || known->values[offset].transaction != 0) {
             sim_fail(sim, "%s-%d: offset %lld is acknowledged twice, or not valid",
@@ -114,6 +117,7 @@ static bool loss_is_known(const struct sim *sim, enum simtxn_log log, int32_t le
 void simtxn_history_commits(struct sim *sim, uint32_t transaction)
 {
     struct transaction *txn = &sim->outcomes->transactions[transaction];
+
     txn->commits = true;
     for (enum simtxn_log log = 0; sim->loses && log < SIMTXN_LOGS; log++) {
         if (txn->wrote[log] && loss_is_known(sim, log, txn->first_epochs[log])) {
@@ -135,15 +139,18 @@ void simtxn_range_add(const struct sim *sim, struct simtxn_range *range, const u
     struct sti_batch_iter iter = {0};
     struct sti_record record;
     struct sti_err err;
+
     int rc = sti_batch_iter_init(&iter, batch, len, 0, &err);
     while (rc == STI_OK && (rc = sti_batch_iter_next(&iter, &record, &err)) == STI_OK) {
         if (range->count == range->room) {
             range->room = 2 * range->room + 1;
             range->records = realloc(range->records, range->room * sizeof *range->records);
         }
+
         if (range->records == NULL || record.value_len < sizeof range->records->value) {
             sim_fail(sim, "offset %lld has no record of a client", (long long)record.offset);
         }
+
         range->records[range->count] =
             (struct simtxn_record){.offset = record.offset,
                                    .timestamp_ms = record.timestamp,
@@ -151,6 +158,7 @@ void simtxn_range_add(const struct sim *sim, struct simtxn_range *range, const u
         memcpy(&range->records[range->count].value, record.value, sizeof range->records->value);
         range->count += record.offset >= range->from;
     }
+
     sti_batch_iter_fini(&iter);
     if (rc != STI_E_END) {
         sim_fail(sim, "a batch is broken: %s", err.msg);
@@ -214,6 +222,7 @@ void simtxn_history_read(struct sim *sim, enum simtxn_log log, const struct simt
                      offset);
         }
     }
+
     if (next < range->count) {
         sim_fail(sim, "%s has offset %lld out of order", source,
                  (long long)range->records[next].offset);
@@ -237,6 +246,7 @@ void simtxn_history_check_copies(struct sim *sim)
 {
     const struct simtxn_history *history = sim->outcomes;
     uint8_t(*copies)[OFFSETS_MAX] = sim_alloc(SIMTXN_INPUTS * sizeof *copies);
+
     for (enum simtxn_log log = SIMTXN_COPIES; log < SIMTXN_LATEST; log++) {
         for (int64_t offset = 0; offset < history->logs[log].end; offset++) {
             const struct simtxn_value *value = &history->logs[log].values[offset];
@@ -245,6 +255,7 @@ void simtxn_history_check_copies(struct sim *sim)
             }
         }
     }
+
     for (enum simtxn_log log = SIMTXN_ORDERS; log < SIMTXN_COPIES; log++) {
         for (int64_t offset = 0; offset < history->logs[log].end; offset++) {
             if (copies[log][offset] != is_committed(history, &history->logs[log].values[offset])) {
@@ -253,6 +264,7 @@ void simtxn_history_check_copies(struct sim *sim)
             }
         }
     }
+
     free(copies);
 }
 

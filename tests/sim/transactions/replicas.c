@@ -33,6 +33,7 @@ struct broker_partition *simtxn_partition_of(const struct sim_node *node,
     static const uint8_t any[16];
     struct broker_partition *part = NULL;
     struct sti_err err;
+
     return node->broker != NULL &&
                    broker_lookup(node->broker, of.topic, any, of.index, &part, &err) == STI_OK
                ? part
@@ -43,6 +44,7 @@ static int64_t end_of(const struct sim_node *node, struct simtxn_partition of)
 {
     struct sti_storage_partition *store = sim_disk_find_topic(node->disk, of.topic, of.index);
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     if (store != NULL) {
         sim_disk_storage->state(store, &state);
     }
@@ -83,6 +85,7 @@ static bool is_settled(const struct sim *sim, struct simtxn_partition of, bool t
                      (int)snapshot.leader, snapshot.isr_count);
         }
     }
+
     return settled;
 }
 
@@ -92,10 +95,12 @@ bool simtxn_replicas_settled(const struct sim *sim, bool tell)
     for (enum simtxn_log log = 0; log < SIMTXN_LOGS; log++) {
         settled = is_settled(sim, simtxn_partitions[log], tell) && settled;
     }
+
     for (int32_t p = 0; p < SIM_OFFSETS_PARTITIONS; p++) {
         settled =
             is_settled(sim, (struct simtxn_partition){BROKER_OFFSETS_TOPIC, p}, tell) && settled;
     }
+
     for (int32_t p = 0; p < PRODUCER_ID_COORDINATORS; p++) {
         settled = is_settled(sim, (struct simtxn_partition){CATALOG_TRANSACTIONS_TOPIC, p}, tell) &&
                   settled;
@@ -109,6 +114,7 @@ static void read_batches(struct replica *r)
 {
     r->batches =
         sim_alloc((size_t)(r->state.written_end - r->state.log_start) * sizeof *r->batches);
+
     for (int64_t offset = r->state.log_start; offset < r->state.written_end;) {
         struct batch *batch = &r->batches[r->count++];
         struct sti_err err;
@@ -119,6 +125,7 @@ static void read_batches(struct replica *r)
                                         .max_bytes = 1,
                                         .slices = &batch->slice,
                                         .slice_max = 1};
+
         if (sti_storage_read_wait(sim_disk_storage->read, r->store, &read, &err) != STI_OK ||
             sti_batch_header_decode(batch->slice.data, batch->slice.len, &batch->header, &err) !=
                 STI_OK) {
@@ -142,14 +149,17 @@ static bool is_committed(const struct replica *r, size_t index)
     while (before > 0 && !is_marker_of(&r->batches[before], header)) {
         before--;
     }
+
     if (!r->sim->loses && is_marker_of(&r->batches[before], header) &&
         r->batches[before].header.producer_epoch > header->producer_epoch) {
         sim_fail(r->sim, "%s has a batch at %lld, after the marker that has ended its epoch",
                  r->name, (long long)header->base_offset);
     }
+
     while (after < r->count && !is_marker_of(&r->batches[after], header)) {
         after++;
     }
+
     if (after == r->count) {
         sim_fail(r->sim, "%s has no marker for offset %lld", r->name,
                  (long long)header->base_offset);
@@ -167,6 +177,7 @@ static void check_batches(struct replica *r, const struct buffer *aborted)
             batch->header.record_count == 0) {
             continue;
         }
+
         bool committed =
             (batch->header.attributes & STI_BATCH_TRANSACTIONAL) == 0 || is_committed(r, i);
         if (committed != sti_batch_is_visible(&batch->header, (const void *)aborted->data,
@@ -178,6 +189,7 @@ static void check_batches(struct replica *r, const struct buffer *aborted)
             simtxn_range_add(r->sim, &range, batch->slice.data, batch->slice.len);
         }
     }
+
     simtxn_history_read(r->sim, r->log, &range, r->name);
     free(range.records);
 }
@@ -201,18 +213,22 @@ static bool check_replica(struct sim *sim, const struct sim_node *node, enum sim
                    (int)of.index);
     sim_disk_storage->state(r.store, &r.state);
     read_batches(&r);
+
     int rc = broker_aborted_find(part, part->log, r.state.log_start, r.state.written_end, &aborted);
     bool unchanged = version == atomic_load(&part->transactions.version);
     broker_partition_unref(part);
+
     if (unchanged && rc != STI_OK) {
         sim_fail(sim, "%s has no state of its transactions", r.name);
     }
     if (unchanged) {
         check_batches(&r, &aborted);
     }
+
     for (size_t i = 0; i < r.count; i++) {
         sti_slice_release(&r.batches[i].slice);
     }
+
     free(r.batches);
     free(aborted.data);
     return unchanged;

@@ -33,11 +33,13 @@ static size_t aborted_put(uint8_t *bytes, const struct sti_fetch_row *row)
 {
     size_t count, n = 0;
     const struct sti_aborted *aborted = sti_fetch_aborted(row, &count);
+
     for (size_t i = 0; i < count; i++) {
         Streamit__V1__AbortedTransaction m = STREAMIT__V1__ABORTED_TRANSACTION__INIT;
         m.producer_id = aborted[i].producer_id;
         m.first_offset = aborted[i].first_offset;
         m.last_offset = aborted[i].last_offset;
+
         size_t len = streamit__v1__aborted_transaction__get_packed_size(&m); /* below 128 */
         if (bytes != NULL) {
             bytes[n] = KEY_FIELD_10;
@@ -45,6 +47,7 @@ static size_t aborted_put(uint8_t *bytes, const struct sti_fetch_row *row)
         }
         n += 2 + len;
     }
+
     return n;
 }
 
@@ -60,9 +63,11 @@ static size_t header_put(uint8_t *bytes, const struct rpc_fetch_out *out)
 {
     size_t n = 0;
     uint64_t batches = batches_len(out);
+
     bytes[n++] = KEY_FIELD_15;
     n += store_uvarint(bytes + n, body_len(out) + payload_len(out));
     n += streamit__v1__fetch_result__pack(&out->result, bytes + n);
+
     if (batches > 0) {
         n += aborted_put(bytes + n, out->data);
         bytes[n++] = KEY_FIELD_15;
@@ -76,11 +81,13 @@ static size_t payloads_take(struct rpc_fetch_out *out, struct sti_slice *slices)
 {
     struct sti_fetch_row *row = out->data;
     size_t n = row->slice_count;
+
     if (out->decoded) {
         slices[0] = out->records;
         out->records = sti_slice_borrow(NULL, 0);
         return 1;
     }
+
     memcpy(slices, row->slices, n * sizeof *slices);
     row->slice_count = 0;
     return n;
@@ -96,12 +103,15 @@ struct sti_slice *rpc_fetch_encode(struct net_arena *arena, struct rpc_fetch_out
         header_len += 1 + uvarint_len(body + payload_len(&outs[r])) + body;
         slices_max += 2u + outs[r].data->slice_count;
     }
+
     struct sti_slice *slices = net_arena_alloc(arena, slices_max, sizeof *slices);
     uint8_t *bytes = net_arena_alloc_raw(arena, (size_t)header_len);
     size_t pos = 0, begin = 0, n = 0;
+
     if (slices == NULL || bytes == NULL) {
         return NULL;
     }
+
     for (size_t r = 0; r < count; r++) {
         pos += header_put(bytes + pos, &outs[r]);
         /* Without a payload, the next header extends this slice. */
@@ -111,9 +121,11 @@ struct sti_slice *rpc_fetch_encode(struct net_arena *arena, struct rpc_fetch_out
             n += payload_len(&outs[r]) > 0 ? payloads_take(&outs[r], slices + n) : 0;
         }
     }
+
     if (n == 0) { /* an empty message still needs one slice */
         slices[n++] = sti_slice_borrow("", 0);
     }
+
     *slice_count = n;
     return slices;
 }

@@ -58,6 +58,7 @@ static int count_rows(const struct layout *layout, const struct sti_slice *spans
                       size_t *out, struct sti_err *err)
 {
     struct cursor cur = cursor_of_slices(spans, count);
+
     *out = 0;
     while (cur.left > 0) {
         uint32_t number, type;
@@ -80,14 +81,17 @@ static void skim(struct cursor *cur, bool is_partition, uint64_t *skipped)
         uint64_t before = cur->left;
         uint32_t number, type;
         struct cursor value = {.left = 0};
+
         if (!rpc_read_key(cur, &number, &type)) {
             return;
         }
+
         bool nested = type == RPC_WIRE_BYTES &&
                       number == (uint32_t)(is_partition ? PARTITION_BATCH : REQUEST_PARTITIONS);
         if (!(nested ? rpc_read_nested(cur, &value) : rpc_skip_field(cur, type))) {
             return;
         }
+
         *skipped += before - cur->left - value.left;
         if (!is_partition && nested) {
             skim(&value, true, skipped);
@@ -98,6 +102,7 @@ static void skim(struct cursor *cur, bool is_partition, uint64_t *skipped)
 bool rpc_produce_is_long(const struct sti_slice *spans, size_t count)
 {
     uint64_t skipped = 0;
+
     if (sti_slices_len(spans, count) > RPC_PARSE_INLINE_BYTES) {
         struct cursor cur = cursor_of_slices(spans, count);
         skim(&cur, false, &skipped);
@@ -133,6 +138,7 @@ static int read_text(struct cursor *value, const char *field, char *to, unsigned
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: %llu bytes, at most %u", field,
                            (unsigned long long)len, max);
     }
+
     (void)cursor_copy(value, to, len);
     to[len] = '\0';
     if (!rpc_text_valid((const uint8_t *)to, (size_t)len)) {
@@ -157,6 +163,7 @@ static int read_topic_id(struct cursor *value, struct rpc_produce_partition *par
                            "ProducePartition.topic_id: %llu bytes, expected 16",
                            (unsigned long long)value->left);
     }
+
     memset(partition->data.topic_id, 0, sizeof partition->data.topic_id);
     (void)cursor_copy(value, partition->data.topic_id, value->left);
     return STI_OK;
@@ -169,32 +176,38 @@ static int read_number(struct cursor *cur, uint32_t number, const char *name,
     if (!rpc_read_varint(cur, &value)) {
         return cut(err, name);
     }
+
     if (number == PARTITION_BY_KEY) {
         partition->by_key = value != 0;
         return STI_OK;
     }
+
     if (number == PARTITION_EXPECTED_OFFSET) {
         partition->data.flags |= STI_PRODUCE_CONDITIONAL;
         partition->data.expected_offset = (int64_t)value;
         return STI_OK;
     }
+
     if (number == PARTITION_GAPS || number == PARTITION_KEEP_OFFSETS) {
         uint32_t flag = number == PARTITION_GAPS ? STI_PRODUCE_GAPS : STI_PRODUCE_KEEP_OFFSETS;
         partition->data.flags =
             value != 0 ? partition->data.flags | flag : partition->data.flags & ~flag;
         return STI_OK;
     }
+
     if (number != PARTITION_COMPRESSION) {
         *(number == PARTITION_NUMBER  ? &partition->data.partition
           : number == PARTITION_COUNT ? &partition->partition_count
                                       : &partition->sequence) = (int32_t)(uint32_t)value;
         return STI_OK;
     }
+
     if (value > STI_CODEC_ZSTD) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ProducePartition.compression: unknown codec %llu, the last is %d",
                            (unsigned long long)value, STI_CODEC_ZSTD);
     }
+
     partition->codec = (int32_t)value;
     return STI_OK;
 }
@@ -206,22 +219,26 @@ static int read_producer(struct cursor *cur, struct rpc_produce_partition *parti
     while (cur->left > 0) {
         uint32_t number, type;
         uint64_t value = 0;
+
         bool good = rpc_read_key(cur, &number, &type);
         if (!good ||
             !(number > PRODUCER_EPOCH ? rpc_skip_field(cur, type)
                                       : type == RPC_WIRE_VARINT && rpc_read_varint(cur, &value))) {
             return cut(err, "producer");
         }
+
         if (value > (number == PRODUCER_ID ? INT64_MAX : INT16_MAX)) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "ProducePartition.producer: its %s is out of range; send the "
                                "response of InitProducer",
                                number == PRODUCER_ID ? "id" : "epoch");
         }
+
         partition->producer_id = number == PRODUCER_ID ? (int64_t)value : partition->producer_id;
         partition->producer_epoch =
             number == PRODUCER_EPOCH ? (int32_t)value : partition->producer_epoch;
     }
+
     return STI_OK;
 }
 
@@ -233,6 +250,7 @@ static int check_row(const struct rpc_produce_partition *partition, struct sti_e
             err, STI_E_INVALID_ARGUMENT,
             "ProducePartition.records: records and a batch are both given; send one of them");
     }
+
     if (partition->record_count == 0 && (partition->by_key || partition->has_producer)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "ProducePartition.%s: it needs `records`",
                            partition->by_key ? "by_key" : "producer");
@@ -242,11 +260,13 @@ static int check_row(const struct rpc_produce_partition *partition, struct sti_e
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ProducePartition.by_key: a conditional append must name its partition");
     }
+
     if (partition->has_producer && partition->sequence < 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ProducePartition.sequence: %d is negative; 0 follows 2^31 - 1",
                            (int)partition->sequence);
     }
+
     return STI_OK;
 }
 
@@ -276,17 +296,21 @@ static int read_row(struct cursor *cur, struct rpc_produce_partition *partition,
 {
     int rc = STI_OK;
     size_t slice_count = 0;
+
     partition->body = *cur;
     while (rc == STI_OK && cur->left > 0) {
         uint32_t number, type;
         struct cursor value;
+
         if (!rpc_read_key(cur, &number, &type)) {
             return cut(err, NULL);
         }
+
         const char *name = field_name(number);
         bool scalar = number == PARTITION_NUMBER || number == PARTITION_COMPRESSION ||
                       number == PARTITION_SEQUENCE ||
                       (number >= PARTITION_BY_KEY && number <= PARTITION_KEEP_OFFSETS);
+
         if (name == NULL) {
             rc = rpc_skip_field(cur, type) ? STI_OK : cut(err, NULL);
         } else if (type != (scalar ? RPC_WIRE_VARINT : RPC_WIRE_BYTES)) {
@@ -309,6 +333,7 @@ static int read_row(struct cursor *cur, struct rpc_produce_partition *partition,
             rc = value.failed ? cut(err, name) : STI_OK;
         }
     }
+
     partition->data.slices = slices;
     partition->data.slice_count = (uint32_t)slice_count;
     return rc == STI_OK ? check_row(partition, err) : rc;
@@ -324,12 +349,14 @@ static int read_scalar(const struct layout *layout, struct cursor *cur, uint32_t
     while (which < SCALARS && layout->numbers[which] != number) {
         which++;
     }
+
     if (which == SCALARS) {
         return rpc_skip_field(cur, type) ? STI_OK : malformed(err, layout->name, NULL);
     }
     if (type != RPC_WIRE_VARINT || !rpc_read_varint(cur, &value)) {
         return malformed(err, layout->name, scalar_names[which]);
     }
+
     switch (which) {
     case ID:
         produce->id = value;
@@ -357,12 +384,14 @@ static int read_transaction_field(struct cursor *cur, struct rpc_transaction *to
     uint32_t number, type;
     uint64_t value = 0;
     struct cursor text;
+
     bool good = rpc_read_key(cur, &number, &type);
     if (good && number == TRANSACTION_ID) {
         return type == RPC_WIRE_BYTES && rpc_read_nested(cur, &text)
                    ? read_text(&text, "Transaction.id", to->id, STI_TRANSACTIONAL_ID_MAX, err)
                    : malformed(err, "Transaction", "id");
     }
+
     if (!good || number > TRANSACTION_EPOCH) {
         good = good && rpc_skip_field(cur, type);
     } else if (type != RPC_WIRE_VARINT || !rpc_read_varint(cur, &value)) {
@@ -372,6 +401,7 @@ static int read_transaction_field(struct cursor *cur, struct rpc_transaction *to
     } else {
         to->transaction.epoch = (int32_t)(uint32_t)value;
     }
+
     return good ? STI_OK : malformed(err, "Transaction", NULL);
 }
 
@@ -381,11 +411,14 @@ static int read_transaction(struct net_arena *arena, struct cursor *cur,
 {
     struct rpc_transaction *to = produce->transaction;
     int rc = STI_OK;
+
     if (to == NULL && (to = produce->transaction = net_arena_alloc(arena, 1, sizeof *to)) == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request");
     }
+
     to->transaction.id = to->id;
     produce->call.transaction = &to->transaction;
+
     while (rc == STI_OK && cur->left > 0) {
         rc = read_transaction_field(cur, to, err);
     }
@@ -398,12 +431,14 @@ static struct rpc_produce *produce_new(struct net_arena *arena, size_t row_count
     if (produce == NULL) {
         return NULL;
     }
+
     produce->partitions = net_arena_alloc(arena, row_count, sizeof *produce->partitions);
     produce->partition_pointers =
         (struct sti_produce_row **)net_arena_alloc(arena, row_count, sizeof(void *));
     if (produce->partitions == NULL || produce->partition_pointers == NULL) {
         return NULL;
     }
+
     for (size_t i = 0; i < row_count; i++) {
         struct sti_produce_row *row = &produce->partitions[i].data;
         *row = (struct sti_produce_row){.struct_size = sizeof *row,
@@ -415,6 +450,7 @@ static struct rpc_produce *produce_new(struct net_arena *arena, size_t row_count
                                         .refused_record = -1};
         produce->partition_pointers[i] = row;
     }
+
     produce->call = (struct sti_produce){.struct_size = sizeof produce->call,
                                          .acks = STI_ACKS_QUORUM,
                                          .row_count = (uint32_t)row_count,
@@ -431,21 +467,26 @@ static int read_request(struct net_arena *arena, const struct layout *layout, st
     while (rc == STI_OK && cur->left > 0) {
         uint32_t number, type;
         struct cursor body;
+
         if (!rpc_read_key(cur, &number, &type)) {
             return malformed(err, layout->name, NULL);
         }
+
         if (number != REQUEST_PARTITIONS && number != layout->transaction) {
             rc = read_scalar(layout, cur, number, type, produce, err);
             continue;
         }
+
         if (type != RPC_WIRE_BYTES || !rpc_read_nested(cur, &body)) {
             return malformed(err, layout->name,
                              number == REQUEST_PARTITIONS ? "partitions" : "transaction");
         }
+
         if (number == layout->transaction) {
             rc = read_transaction(arena, &body, produce, err);
             continue;
         }
+
         struct rpc_produce_partition *partition = &produce->partitions[i++];
         rc = read_row(&body, partition, slices, slices_max, err);
         produce->by_key = produce->by_key || partition->by_key;
@@ -453,6 +494,7 @@ static int read_request(struct net_arena *arena, const struct layout *layout, st
         slices_max -= partition->data.slice_count;
         produce->record_bytes += partition->record_count > 0 ? partition->body.left : 0;
     }
+
     return rc;
 }
 
@@ -462,6 +504,7 @@ int rpc_produce_decode(struct net_arena *arena, enum rpc_produce_kind kind,
 {
     const struct layout *layout = &layouts[kind];
     size_t row_count;
+
     *out = NULL;
     int rc = count_rows(layout, spans, count, &row_count, err);
     if (rc != STI_OK) {
@@ -476,22 +519,26 @@ int rpc_produce_decode(struct net_arena *arena, enum rpc_produce_kind kind,
                            "%s.partitions: %zu partitions, at most %zu in one call", layout->name,
                            row_count, rows_max);
     }
+
     /* The second part is for the broker's row, the order of a stream, and the result. */
     rc = net_arena_reserve(
         arena, row_count * (sizeof(struct rpc_produce_partition) + STI_PRODUCE_ROW_COST), err);
     if (rc != STI_OK) {
         return rc;
     }
+
     struct rpc_produce *produce = produce_new(arena, row_count);
     struct sti_slice *slices = net_arena_alloc(arena, count + row_count, sizeof *slices);
     if (produce == NULL || slices == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions",
                            row_count);
     }
+
     struct cursor cur = cursor_of_slices(spans, count);
     rc = read_request(arena, layout, &cur, produce, slices, count + row_count, err);
     if (rc == STI_OK) {
         *out = produce;
     }
+
     return rc;
 }

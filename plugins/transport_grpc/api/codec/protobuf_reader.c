@@ -18,6 +18,7 @@ bool rpc_read_varint(struct cursor *cur, uint64_t *out)
 bool rpc_read_key(struct cursor *cur, uint32_t *number, uint32_t *type)
 {
     uint64_t key = cursor_get_uvarint(cur); /* 0 after a failure */
+
     *number = (uint32_t)(key >> 3);
     *type = (uint32_t)(key & 7u);
     return key >> 3 >= 1 && key >> 3 <= FIELD_NUMBER_MAX &&
@@ -41,6 +42,7 @@ bool rpc_read_bytes(struct cursor *cur, struct sti_slice *value)
 bool rpc_skip_field(struct cursor *cur, uint32_t type)
 {
     uint64_t value;
+
     switch (type) {
     case RPC_WIRE_VARINT:
         return rpc_read_varint(cur, &value);
@@ -123,6 +125,7 @@ static bool walk_value(struct walk *walk, const ProtobufCFieldDescriptor *field,
         walk->why = "a string is not UTF-8 or holds a zero byte";
         return false;
     }
+
     if (field->type == PROTOBUF_C_TYPE_MESSAGE) {
         return walk_message(walk, field->descriptor, value, depth + 1);
     }
@@ -133,20 +136,24 @@ static bool walk_message(struct walk *walk, const ProtobufCMessageDescriptor *ty
                          const struct sti_slice *span, unsigned depth)
 {
     struct cursor cur = cursor_of_slices(span, 1);
+
     walk->why = "it is truncated or malformed";
     if (depth > DEPTH_MAX) {
         walk->why = "it is nested too deeply";
         return false;
     }
+
     while (cur.left > 0) {
         uint32_t number, wire_type;
         if (!rpc_read_key(&cur, &number, &wire_type)) {
             return false;
         }
+
         if (walk->fields_left == 0) {
             walk->why = "it has too many fields";
             return false;
         }
+
         walk->fields_left--;
         const ProtobufCFieldDescriptor *field =
             protobuf_c_message_descriptor_get_field(type, number);
@@ -155,18 +162,21 @@ static bool walk_message(struct walk *walk, const ProtobufCMessageDescriptor *ty
             walk->why = "a field has the wrong wire type";
             return false;
         }
+
         if (field == NULL || wire_type != RPC_WIRE_BYTES) {
             if (!rpc_skip_field(&cur, wire_type)) {
                 return false;
             }
             continue;
         }
+
         struct sti_slice value;
         if (!rpc_read_bytes(&cur, &value) || !walk_value(walk, field, &value, depth)) {
             return false;
         }
         walk->why = "it is truncated or malformed";
     }
+
     return true;
 }
 

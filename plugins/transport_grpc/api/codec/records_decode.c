@@ -22,9 +22,11 @@ static int peek_header(const struct cursor *cur, struct sti_batch_header *out, s
 {
     struct cursor at = *cur;
     uint8_t head[STI_BATCH_HEADER_LEN];
+
     if (!cursor_copy(&at, head, sizeof head)) {
         return sti_err_set(err, STI_E_DATA_LOSS, "a batch header is truncated");
     }
+
     int rc = sti_batch_header_decode(head, sizeof head, out, err);
     if (rc == STI_E_CORRUPT_BATCH) {
         return sti_err_set(err, STI_E_DATA_LOSS, "a batch header is corrupted");
@@ -36,6 +38,7 @@ bool rpc_batches_compressed(const struct sti_slice *slices, size_t count)
 {
     struct sti_batch_header header = {0};
     bool compressed = false;
+
     struct cursor cur = cursor_of_slices(slices, count);
     while (!compressed && cur.left > 0 && peek_header(&cur, &header, NULL) == STI_OK &&
            cursor_copy(&cur, NULL, header.total_len)) {
@@ -67,6 +70,7 @@ static bool reserve(struct writer *w, size_t more)
     if (w->bytes != NULL && more <= w->capacity - w->len) {
         return true;
     }
+
     size_t capacity = w->capacity == 0 ? FIRST_BYTES : w->capacity;
     while (capacity - w->len < more) {
         if (capacity > SIZE_MAX / 2) {
@@ -74,10 +78,12 @@ static bool reserve(struct writer *w, size_t more)
         }
         capacity *= 2;
     }
+
     struct block *block = realloc(w->block, sizeof *block + capacity);
     if (block == NULL) {
         return false;
     }
+
     w->block = block;
     w->bytes = block->bytes;
     w->capacity = capacity;
@@ -124,8 +130,10 @@ static size_t record_len(const struct sti_record *record)
     int64_t value_len;
     size_t len =
         1 + uvarint_len((uint64_t)record->offset) + 1 + uvarint_len((uint64_t)record->timestamp);
+
     len += record->key == NULL ? 0 : bytes_len(record->key_len);
     len += record->value == NULL ? 0 : bytes_len(record->value_len);
+
     while (sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len) == STI_OK) {
         len += bytes_len(header_len(name_len, value_len));
     }
@@ -140,21 +148,26 @@ static void put_record(struct writer *w, const struct sti_record *record, size_t
     const char *name;
     uint32_t name_len;
     int64_t value_len;
+
     put_head(w, KEY_RECORDS, len);
     put_varint(w, 1, (uint64_t)record->offset);
     put_varint(w, 2, (uint64_t)record->timestamp);
+
     if (record->key != NULL) {
         put_bytes(w, 3, record->key, record->key_len);
     }
     if (record->value != NULL) {
         put_bytes(w, 4, record->value, record->value_len);
     }
+
     while (sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len) == STI_OK) {
         put_head(w, 5 << 3 | RPC_WIRE_BYTES, header_len(name_len, value_len));
         put_bytes(w, 1, name, name_len);
+
         /* A header name may be any bytes. Invalid UTF-8 in a string field would make the whole
          * message unreadable for the client. */
         rpc_text_repair(w->bytes + w->len - name_len, name_len);
+
         if (value_len >= 0) {
             put_bytes(w, 2, value, (uint64_t)value_len);
         }
@@ -172,18 +185,22 @@ static int decode_batch(struct rpc_decoding *d, struct writer *w, struct sti_bat
     const struct sti_slice batch = sti_slice_borrow(data, len);
     size_t max = d->small_only ? STI_BATCH_SMALL_MAX : STI_BATCH_INFLATED_MAX;
     int rc = sti_batch_iter_init_slices(iter, &batch, 1, max, err);
+
     bool compressed = (iter->header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE;
     if (compressed) {
         d->inflated += rc == STI_OK ? (size_t)(iter->end - iter->pos) : iter->inflated_capacity;
     }
+
     if (rc == STI_E_MESSAGE_TOO_LARGE && d->small_only) {
         sti_err_clear(err);
         return RPC_FOUND_LARGE;
     }
+
     while (rc == STI_OK && (rc = sti_batch_iter_next(iter, &record, err)) == STI_OK) {
         if (record.offset < d->offset) {
             continue;
         }
+
         size_t size = record_len(&record);
         size_t whole = bytes_len(size);
         bool must = w->len == 0 && d->allow_oversized;
@@ -191,6 +208,7 @@ static int decode_batch(struct rpc_decoding *d, struct writer *w, struct sti_bat
             d->next_offset = record.offset;
             return STI_E_END;
         }
+
         if (compressed && whole > d->bytes_max && d->admit != NULL &&
             (rc = d->admit(d->arg, whole, err)) != STI_OK) {
             return rc;
@@ -198,11 +216,13 @@ static int decode_batch(struct rpc_decoding *d, struct writer *w, struct sti_bat
         if (!reserve(w, whole)) {
             return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a record of %zu bytes", whole);
         }
+
         put_record(w, &record, size);
         d->copied += whole;
         d->next_offset = record.offset + 1;
         d->last_epoch = iter->header.leader_epoch;
     }
+
     return rc == STI_E_END ? STI_OK : rc;
 }
 
@@ -216,6 +236,7 @@ static const uint8_t *one_piece(struct cursor *cur, size_t len, uint8_t **owned)
     if (cursor_count_slices(cur, len) == 1) {
         return cursor_get_bytes(cur, len);
     }
+
     *owned = malloc(len);
     if (*owned != NULL) {
         (void)cursor_copy(cur, *owned, len);
@@ -229,6 +250,7 @@ static int next_batch(struct rpc_decoding *d, struct writer *w, struct sti_batch
     struct sti_batch_header header = {0};
     uint8_t *owned;
     int64_t begin = d->next_offset;
+
     int rc = peek_header(cur, &header, err);
     if (rc != STI_OK) {
         return rc;
@@ -236,33 +258,41 @@ static int next_batch(struct rpc_decoding *d, struct writer *w, struct sti_batch
     if (header.total_len > cur->left) {
         return sti_err_set(err, STI_E_DATA_LOSS, "a batch is truncated");
     }
+
     const uint8_t *data = one_piece(cur, header.total_len, &owned);
     if (data == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a batch of %llu bytes",
                            (unsigned long long)header.total_len);
     }
+
     int64_t base = header.base_offset, after = sti_batch_last_offset(&header) + 1;
     bool consistent = header.record_count == (int64_t)header.last_offset_delta + 1;
     struct sti_slice batch = sti_slice_borrow(data, (size_t)header.total_len);
     d->copied += owned == NULL ? 0 : header.total_len;
+
     rc = sti_batch_check(&batch, 1, STI_CHECK_CRC, header.total_len, &header, err);
     if (rc == STI_E_CORRUPT_BATCH) {
         rc = sti_err_set(err, STI_E_DATA_LOSS, "the batch at offset %lld has a wrong checksum",
                          (long long)base);
     }
+
     for (; d->aborted_count > 0 && d->aborted->last_offset < base; d->aborted_count--) {
         d->aborted++;
     }
+
     if (rc == STI_OK && sti_batch_is_visible(&header, d->aborted, d->aborted_count)) {
         rc = decode_batch(d, w, iter, data, (size_t)header.total_len, err);
     } else if (rc == STI_OK) { /* with an older epoch, the next fetch would seem to diverge */
         d->last_epoch = header.leader_epoch;
     }
+
     free(owned);
+
     /* After a checksum error, use the header only if its fields are consistent. */
     bool plausible = rc != STI_E_DATA_LOSS || consistent;
     bool again = rc == RPC_FOUND_LARGE || rc == STI_E_END || rc == STI_E_NO_MEMORY ||
                  rc == STI_E_THROTTLED || rc == STI_E_CANCELLED;
+
     bool passed = rc == STI_OK || (w->len == 0 && !again && plausible);
     if (passed) {
         d->next_offset = after > begin ? after : begin;
@@ -275,20 +305,24 @@ int rpc_batches_decode(struct rpc_decoding *d, struct sti_err *err)
     struct writer writer = {.bytes = NULL};
     struct sti_batch_iter iter;
     int rc = STI_OK;
+
     memset(&iter, 0, sizeof iter);
     struct cursor cur = cursor_of_slices(d->slices, d->slice_count);
     d->records = sti_slice_borrow(NULL, 0);
     d->next_offset = d->offset;
     d->last_epoch = -1;
     d->copied = d->inflated = 0;
+
     while (rc == STI_OK && cur.left > 0) {
         rc = next_batch(d, &writer, &iter, &cur, err);
     }
+
     sti_batch_iter_fini(&iter);
     if (writer.len == 0) {
         free(writer.block);
         return rc == STI_E_END ? STI_OK : rc;
     }
+
     /* Only `len` bytes are charged to the client, so return the rest. */
     struct block *exact = realloc(writer.block, sizeof *exact + writer.len);
     writer.block = exact != NULL ? exact : writer.block;

@@ -55,11 +55,13 @@ static bool reserve(void **array, size_t *capacity, size_t wanted, size_t size)
     if (wanted <= *capacity) {
         return true;
     }
+
     size_t larger = wanted > SIZE_MAX / 2 / size ? wanted : wanted * 2;
     void *grown = larger > SIZE_MAX / size ? NULL : realloc(*array, larger * size);
     if (grown == NULL) {
         return false;
     }
+
     *array = grown;
     *capacity = larger;
     return true;
@@ -74,9 +76,11 @@ static int gather(struct encoder *enc, struct cursor *record, struct sti_slice *
         *out = sti_slice_borrow(cursor_get_bytes(record, len), len);
         return STI_OK;
     }
+
     if (!reserve((void **)&enc->scratch, &enc->scratch_capacity, len, 1)) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a record of %zu bytes", len);
     }
+
     (void)cursor_copy(record, enc->scratch, len);
     enc->copied += len;
     *out = sti_slice_borrow(enc->scratch, len);
@@ -105,14 +109,17 @@ static int read_header(const struct sti_slice *message, struct sti_record_header
         if (number == 2 && !read_value(&cur, type, &value)) {
             return cut(err, "Header.value");
         }
+
         if (number > 2 && !rpc_skip_field(&cur, type)) {
             return cut(err, "Header");
         }
     }
+
     if (!rpc_text_valid(name.data, (size_t)name.len)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "Header.key: it is not UTF-8 or holds a zero byte");
     }
+
     *out = (struct sti_record_header){.name = (const char *)name.data,
                                       .value = value.data,
                                       .name_len = (uint32_t)name.len,
@@ -136,6 +143,7 @@ static int add_header(struct encoder *enc, struct cursor *cur, uint32_t type, st
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for %zu headers of a record",
                            record->header_count);
     }
+
     return read_header(&header, &enc->headers[record->header_count++], err);
 }
 
@@ -143,14 +151,17 @@ static int read_record(struct encoder *enc, const struct sti_slice *message, str
                        struct sti_err *err)
 {
     int rc = STI_OK;
+
     *record = (struct record){.timestamp_ms = 0};
     struct cursor cur = cursor_of_slices(message, 1);
     while (rc == STI_OK && cur.left > 0) {
         uint32_t number, type;
         uint64_t value = 0;
+
         if (!rpc_read_key(&cur, &number, &type)) {
             return cut(err, "Record");
         }
+
         if (number == 1) {
             rc = read_value(&cur, type, &record->key) ? STI_OK : cut(err, "Record.key");
         } else if (number == 2) {
@@ -165,6 +176,7 @@ static int read_record(struct encoder *enc, const struct sti_slice *message, str
             rc = rpc_skip_field(&cur, type) ? STI_OK : cut(err, "Record");
         }
     }
+
     return rc;
 }
 
@@ -173,9 +185,11 @@ static int encode_record(struct encoder *enc, struct cursor *cur, struct sti_err
     struct sti_slice message = sti_slice_borrow("", 0);
     struct record record = {.timestamp_ms = 0};
     struct cursor bytes;
+
     if (!rpc_read_nested(cur, &bytes)) {
         return cut(err, "ProducePartition.records");
     }
+
     int rc = gather(enc, &bytes, &message, err);
     if (rc == STI_OK) {
         rc = read_record(enc, &message, &record, err);
@@ -183,11 +197,13 @@ static int encode_record(struct encoder *enc, struct cursor *cur, struct sti_err
     if (rc != STI_OK) {
         return rc;
     }
+
     rc = sti_batch_builder_append(enc->builder,
                                   record.timestamp_ms == 0 ? enc->now_ms : record.timestamp_ms,
                                   record.key.data, (size_t)record.key.len, record.value.data,
                                   (size_t)record.value.len, enc->headers, record.header_count, err);
     enc->copied += message.len;
+
     size_t batch_len = sti_batch_builder_len(enc->builder);
     if (rc == STI_OK && batch_len > enc->bytes_max) {
         rc = sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
@@ -202,6 +218,7 @@ static int encode_record(struct encoder *enc, struct cursor *cur, struct sti_err
                          "%llu bytes before compression",
                          (unsigned long long)enc->bytes_max * REQUEST_TIMES);
     }
+
     return rc;
 }
 
@@ -213,6 +230,7 @@ static int encode_row(struct encoder *enc, struct rpc_produce_partition *partiti
     const uint8_t *data;
     size_t len;
     int rc = STI_OK;
+
     while (rc == STI_OK && cur.left > 0) {
         uint32_t number, type;
         bool ok = rpc_read_key(&cur, &number, &type);
@@ -222,24 +240,28 @@ static int encode_row(struct encoder *enc, struct rpc_produce_partition *partiti
             return cut(err, "ProducePartition");
         }
     }
+
     if (t != NULL) {
         sti_batch_builder_producer(enc->builder, t->producer_id, t->epoch, partition->sequence);
     } else if (partition->has_producer) {
         sti_batch_builder_producer(enc->builder, partition->producer_id, partition->producer_epoch,
                                    partition->sequence);
     }
+
     if (rc == STI_OK) {
         rc = sti_batch_builder_finish(enc->builder, &data, &len, err);
     }
     if (rc == STI_OK && t != NULL) { /* the builder is ours, and is not used again */
         sti_batch_set_transactional((uint8_t *)(uintptr_t)data + STI_BATCH_PATCH_LEN, len, true);
     }
+
     if (rc == STI_OK) {
         *out = sti_slice_borrow(data, len);
         partition->data.slices = out;
         partition->data.slice_count = 1;
         enc->bytes += sti_batch_builder_len(enc->builder);
     }
+
     return rc;
 }
 
@@ -251,6 +273,7 @@ static int move_batch(struct net_arena *arena, struct rpc_batches *batches, stru
     if (copy == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a batch");
     }
+
     batch->data = memcpy(copy, batch->data, (size_t)batch->len);
     sti_batch_builder_free(batches->builders[--batches->count]);
     return STI_OK;
@@ -264,6 +287,7 @@ static int reserve_batches(struct net_arena *arena, const struct rpc_produce *pr
     for (uint32_t i = 0; i < produce->call.row_count; i++) {
         bytes += (uint64_t)produce->partitions[i].record_count * RECORD_EXTRA_BYTES;
     }
+
     uint64_t rows_bytes = (uint64_t)produce->call.row_count * STI_PRODUCE_ROW_COST;
     return net_arena_reserve(arena, MIN(bytes, REQUEST_TIMES * bytes_max) + rows_bytes, err);
 }
@@ -275,33 +299,40 @@ int rpc_records_encode(struct net_arena *arena, struct rpc_produce *produce, uin
     struct encoder enc = {
         .bytes_max = bytes_max, .now_ms = now_ms, .transaction = produce->call.transaction};
     uint32_t rows = produce->call.row_count;
+
     *batches = (struct rpc_batches){.builders = NULL};
     *copied = 0;
+
     int rc = reserve_batches(arena, produce, bytes_max, err);
     if (rc != STI_OK) { /* nothing has changed, so the caller may try again */
         return rc;
     }
+
     batches->builders = (struct sti_batch_builder **)net_arena_alloc(arena, rows, sizeof(void *));
     struct sti_slice *slices = net_arena_alloc(arena, rows, sizeof *slices);
     if (batches->builders == NULL || slices == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the records of %u partitions",
                            rows);
     }
+
     for (uint32_t i = 0; rc == STI_OK && i < rows; i++) {
         struct rpc_produce_partition *partition = &produce->partitions[i];
         if (partition->record_count == 0) {
             continue;
         }
+
         rc = sti_batch_builder_new(&enc.builder, partition->codec, 0, err);
         if (rc == STI_OK) {
             batches->builders[batches->count++] = enc.builder;
             rc = encode_row(&enc, partition, &slices[i], err);
         }
+
         if (rc == STI_OK &&
             (partition->codec != STI_CODEC_NONE || slices[i].len < SMALL_BATCH_BYTES)) {
             rc = move_batch(arena, batches, &slices[i], err);
         }
     }
+
     free(enc.scratch);
     free(enc.headers);
     *copied = enc.copied;

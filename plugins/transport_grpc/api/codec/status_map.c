@@ -84,21 +84,25 @@ Streamit__V1__Error *rpc_error_new(struct net_arena *arena, int code, const stru
     if (out == NULL) {
         return NULL;
     }
+
     streamit__v1__error__init(out);
     bool same = same_code(code, err);
     const char *text = same ? err->msg : sti_status_text(code);
     uint32_t traits = same ? err->traits : sti_status_traits(code);
     out->code = (Streamit__V1__ErrorCode)(code < 0 ? -code : code);
+
     out->message = net_arena_strndup(arena, text, strlen(text));
     if (out->message == NULL) {
         return NULL;
     }
+
     /* A truncated name may end inside a character. */
     rpc_text_repair((uint8_t *)out->message, strlen(text));
     out->retriable = (traits & STI_TRAIT_RETRIABLE) != 0;
     out->refresh = (traits & STI_TRAIT_REFRESH) != 0;
     out->outcome_unknown = (traits & STI_TRAIT_INDEFINITE) != 0;
     out->over_quota = (traits & STI_TRAIT_OVER_QUOTA) != 0;
+
     bool later = code == STI_E_THROTTLED || code == STI_E_UNAVAILABLE;
     out->retry_after_ms = later ? RPC_RETRY_AFTER_MS : 0;
     return out;

@@ -61,6 +61,7 @@ static void deliver(struct rpc_consume *consume, struct rpc_owned *owned,
     struct rpc_builder builder = {.slices = NULL};
     struct rpc_message *fields = NULL;
     bool has_message = gap != NULL || reading->records.left > 0;
+
     if (has_message) {
         response.topic = owned->topic;
         response.partition = row->partition;
@@ -71,6 +72,7 @@ static void deliver(struct rpc_consume *consume, struct rpc_owned *owned,
         rpc_put_raw(&builder, reading->records);
         fields = rpc_builder_finish(&builder, account);
     }
+
     struct delivery *delivery = has_message && fields == NULL ? NULL : malloc(sizeof *delivery);
     if (delivery == NULL) {
         struct sti_err err;
@@ -79,6 +81,7 @@ static void deliver(struct rpc_consume *consume, struct rpc_owned *owned,
         rpc_consume_end(consume, &err);
         return;
     }
+
     *delivery = (struct delivery){.owned = owned,
                                   .end = {row->offset, row->last_epoch},
                                   .fields = fields,
@@ -97,6 +100,7 @@ static void on_result(struct rpc_reader *reader, struct rpc_position *position,
     const Streamit__V1__FetchResult *result = reading->fields;
     const struct sti_err *err = &reading->row->err;
     struct sti_err gap;
+
     if (err->code == STI_OK && result->known_diverging_epoch_case != 0) {
         (void)sti_err_set(&gap, STI_E_DATA_LOSS,
                           "%.150s-%d: the records from offset %lld on were lost, and are replaced",
@@ -131,6 +135,7 @@ static void adapt(struct rpc_consume *consume, uint64_t bytes, uint64_t took_us)
     uint32_t *limit = &consume->reader.request.max_bytes;
     uint64_t wanted =
         MIN(bytes * FETCH_WORTH_US / (took_us + 1), (uint64_t)*limit * FETCH_GROWTH_MAX);
+
     wanted =
         MIN(wanted, MAX(consume->record_bytes, (uint64_t)RECORD_BYTES_MIN) * FETCH_RECORDS_MAX);
     *limit = (uint32_t)MIN(MAX(wanted, (uint64_t)FETCH_BYTES_MIN), bytes_max(consume));
@@ -156,13 +161,16 @@ static int on_confirmation(struct rpc_consume *consume, struct sti_err *err)
 {
     struct rpc_call *rpc = consume->job.rpc;
     struct net_arena arena = {.account = rpc->arena.account, .unchecked = true};
+
     if (rpc_payload_len(&rpc->payload) > RPC_PUBLIC_BYTES_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ConsumeRequest: after the first message, send only `processed`");
     }
+
     const Streamit__V1__ConsumeRequest *request =
         rpc_unpack_message(rpc, &arena, &streamit__v1__consume_request__descriptor, err);
     int rc = request == NULL ? err->code : STI_OK;
+
     if (request != NULL && request->processed > consume->last_id) {
         rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
                          "ConsumeRequest.processed: %llu, but the last response was %llu",
@@ -176,6 +184,7 @@ static int on_confirmation(struct rpc_consume *consume, struct sti_err *err)
             consume->waiting_since_us = now_us;
         }
     }
+
     net_arena_fini(&arena);
     return rc;
 }
@@ -192,9 +201,11 @@ static int on_subscription(struct rpc_consume *consume, struct sti_err *err)
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ConsumeRequest: the first message needs `group` and `topics`");
     }
+
     if (request->max_poll_interval_ms == 0) {
         request->max_poll_interval_ms = POLL_INTERVAL_MS_DEFAULT;
     }
+
     consume->request = request;
     Streamit__V1__FetchRequest *fetch = &consume->reader.request;
     streamit__v1__fetch_request__init(fetch);
@@ -211,6 +222,7 @@ static void receive(struct rpc_consume *consume)
     if (!rpc_job_receive(&consume->job)) {
         return;
     }
+
     if (consume->job.rpc->payload.count == 0) {
         rpc_consume_end(consume, NULL);
     } else if ((consume->request == NULL ? on_subscription : on_confirmation)(consume, &err) !=
@@ -226,18 +238,22 @@ static void send_next(struct rpc_consume *consume)
 {
     enum { ID = 1 }; /* the number of that field */
     struct sti_err err;
+
     LIST_FOR_EACH_SAFE (delivery, &consume->unsent, struct delivery, node) {
         bool first = list_is_empty(&consume->sent);
         if (delivery->fields != NULL && rpc_job_is_writing(&consume->job)) {
             return;
         }
+
         list_remove(&delivery->node);
         list_push_back(&consume->sent, &delivery->node);
         delivery->id = consume->last_id += delivery->fields != NULL;
+
         if (delivery->fields == NULL) {
             (void)confirm(consume, first ? consume->last_id : 0);
             continue;
         }
+
         struct rpc_builder builder = {.slices = NULL};
         rpc_put_varint(&builder, ID, delivery->id);
         rpc_put_raw(&builder, rpc_message_cursor(delivery->fields));
@@ -246,6 +262,7 @@ static void send_next(struct rpc_consume *consume)
         delivery->fields = NULL;
         consume->waiting_since_us =
             first ? rpc_job_now_us(&consume->job) : consume->waiting_since_us;
+
         if (rc != STI_OK) {
             rpc_consume_end(consume, &err);
             return;
@@ -258,13 +275,16 @@ static void check_progress(struct rpc_consume *consume)
     uint32_t interval_ms = consume->request->max_poll_interval_ms;
     uint64_t due_us = consume->waiting_since_us + interval_ms * UINT64_C(1000);
     struct sti_err err;
+
     if (list_is_empty(&consume->sent)) {
         return;
     }
+
     if (rpc_job_now_us(&consume->job) < due_us) {
         rpc_job_wake_at(&consume->job, due_us);
         return;
     }
+
     (void)sti_err_set(
         &err, STI_E_TIMED_OUT,
         "the client has confirmed nothing for max_poll_interval_ms = %u, and has lost "
@@ -289,14 +309,17 @@ static void serve(struct rpc_consume *consume)
 {
     while (rpc_reader_collect(&consume->reader)) {
     }
+
     if (consume->revoking) {
         drop_unsent(consume);
     }
+
     if (!consume->ending) {
         send_next(consume);
         rpc_member_step(consume);
         check_progress(consume);
     }
+
     if (!consume->ending &&
         consume->held_bytes < 2 * (uint64_t)consume->reader.request.max_bytes + DELIVERY_BYTES) {
         rpc_reader_fetch(&consume->reader);
@@ -306,14 +329,17 @@ static void serve(struct rpc_consume *consume)
 static void wind_up(struct rpc_consume *consume)
 {
     bool stopped = rpc_reader_stop(&consume->reader);
+
     drop_unsent(consume);
     if ((consume->request != NULL && !rpc_member_leave(consume)) || !stopped ||
         rpc_job_is_writing(&consume->job)) {
         return;
     }
+
     LIST_FOR_EACH_SAFE (delivery, &consume->sent, struct delivery, node) {
         delivery_free(consume, delivery);
     }
+
     rpc_member_free(consume);
     rpc_job_end(&consume->job, consume->end.code, &consume->end);
 }
@@ -322,6 +348,7 @@ static void step(struct rpc_job *job)
 {
     struct rpc_consume *consume = (struct rpc_consume *)(void *)job;
     struct sti_err err;
+
     if (!consume->ending) {
         receive(consume);
     }

@@ -66,6 +66,7 @@ static size_t owned_size(const char *topic)
 void rpc_owned_seek(struct rpc_owned *owned, struct rpc_mark mark)
 {
     Streamit__V1__FetchPartition *row = &owned->position.request;
+
     row->offset = mark.offset;
     row->last_epoch = mark.epoch;
     row->known_last_epoch_case = mark.epoch < 0
@@ -79,26 +80,31 @@ static void owned_add(struct rpc_consume *consume, const Streamit__V1__GroupPart
     struct pool_account *account = consume->job.rpc->arena.account;
     size_t size = owned_size(from->topic);
     struct sti_err err;
+
     enum pool_verdict verdict = pool_take(account, size);
     if (verdict != POOL_OK) {
         (void)pool_refusal(account, verdict, STI_E_THROTTLED, &err);
         rpc_consume_end(consume, &err);
         return;
     }
+
     struct rpc_owned *owned = calloc(1, size);
     if (owned == NULL) {
         pool_give(account, size);
         end_without_memory(consume);
         return;
     }
+
     Streamit__V1__FetchPartition *row = &owned->position.request;
     streamit__v1__fetch_partition__init(row);
     row->topic = memcpy(owned->topic, from->topic, size - sizeof *owned);
     row->partition = from->partition;
+
     if (from->topic_id.len == sizeof owned->topic_id) {
         row->topic_id.data = memcpy(owned->topic_id, from->topic_id.data, sizeof owned->topic_id);
         row->topic_id.len = sizeof owned->topic_id;
     }
+
     owned->confirmed =
         (struct rpc_mark){from->offset, from->known_last_epoch_case == 0 ? -1 : from->last_epoch};
     owned->committed = from->offset;
@@ -134,19 +140,24 @@ static Streamit__V1__GroupPartition **rows_of(struct rpc_consume *consume, struc
     size_t room = MIN(max, consume->owned_count) + 1;
     Streamit__V1__GroupPartition **rows =
         (Streamit__V1__GroupPartition **)net_arena_alloc(arena, room, sizeof(void *));
+
     *of = (struct rpc_owned **)net_arena_alloc(arena, room, sizeof(void *));
     *count = 0;
+
     if (rows == NULL || *of == NULL) {
         return NULL;
     }
+
     LIST_FOR_EACH (owned, &consume->owned, struct rpc_owned, node) {
         if (*count == max || (wanted != NULL && !wanted(owned))) {
             continue;
         }
+
         Streamit__V1__GroupPartition *row = net_arena_alloc(arena, 1, sizeof *row);
         if (row == NULL) {
             return NULL;
         }
+
         streamit__v1__group_partition__init(row);
         row->topic = owned->topic;
         row->partition = owned->position.request.partition;
@@ -154,6 +165,7 @@ static Streamit__V1__GroupPartition **rows_of(struct rpc_consume *consume, struc
         (*of)[*count] = owned;
         rows[(*count)++] = row;
     }
+
     return rows;
 }
 
@@ -175,11 +187,13 @@ static struct rpc_route *route_begin(struct rpc_consume *consume, struct rpc_rou
                                      ProtobufCMessage *request)
 {
     struct sti_err err;
+
     if (route == NULL || request == NULL || rpc_route_request(route, request, &err) != STI_OK) {
         rpc_route_free(route);
         end_without_memory(consume);
         return NULL;
     }
+
     if (rpc_route_step(route)) {
         rpc_job_wake(&consume->job, false);
     }
@@ -191,6 +205,7 @@ static void *response_of(struct rpc_route *route, const ProtobufCMessageDescript
                          struct sti_err *err)
 {
     const struct rpc_route_partition *partition = route->partitions;
+
     *err = partition->err;
     void *response =
         partition->has_response ? rpc_cursor_unpack(&route->arena, type, partition->result) : NULL;
@@ -231,11 +246,13 @@ static void assignment_apply(struct rpc_consume *consume, Streamit__V1__GroupPar
     if (count > 0) {
         qsort((void *)rows, count, sizeof(void *), compare_rows);
     }
+
     LIST_FOR_EACH (owned, &consume->owned, struct rpc_owned, node) {
         Streamit__V1__GroupPartition **found =
             count == 0 ? NULL
                        : (Streamit__V1__GroupPartition **)bsearch(owned, (void *)rows, count,
                                                                   sizeof(void *), compare_owned);
+
         owned->assigned = found != NULL;
         if (found != NULL) {
             (*found)->offset = KNOWN;
@@ -244,6 +261,7 @@ static void assignment_apply(struct rpc_consume *consume, Streamit__V1__GroupPar
             consume->revoking = true;
         }
     }
+
     for (size_t i = 0; i < count && !consume->ending; i++) {
         if (rows[i]->offset != KNOWN) {
             owned_add(consume, rows[i]);
@@ -257,6 +275,7 @@ static void poll_begin(struct rpc_consume *consume)
     Streamit__V1__PollAssignmentRequest request = STREAMIT__V1__POLL_ASSIGNMENT_REQUEST__INIT;
     struct rpc_route *route = route_new(consume, RPC_API "PollAssignment");
     struct rpc_owned **of;
+
     request.group = from->group;
     request.member_id = consume->member_id;
     request.member_epoch = consume->member_epoch;
@@ -270,11 +289,13 @@ static void poll_begin(struct rpc_consume *consume)
     request.owned =
         route == NULL ? NULL : rows_of(consume, route, NULL, SIZE_MAX - 1, &request.n_owned, &of);
     consume->polled_us = rpc_job_now_us(&consume->job);
+
     for (size_t i = 0; request.owned != NULL && i < request.n_owned; i++) {
         if (rpc_position_failing_ms(&of[i]->position, consume->polled_us) > STALLED_MS) {
             request.owned[i]->error = rpc_error_new(&route->arena, of[i]->position.failure, NULL);
         }
     }
+
     consume->poll = route_begin(consume, route, request.owned == NULL ? NULL : &request.base);
 }
 
@@ -283,9 +304,11 @@ static void poll_failed(struct rpc_consume *consume, const struct sti_err *err, 
     uint32_t asked_ms = consume->request->session_timeout_ms;
     uint64_t session_us =
         (asked_ms == 0 ? SESSION_MS_DEFAULT : MAX(asked_ms, (uint32_t)ATTEMPT_MS)) * UINT64_C(1000);
+
     if (consume->failing_since_us == 0) {
         consume->failing_since_us = now_us;
     }
+
     consume->next_poll_us = now_us + PAUSE_US;
     if (retry_or_end(consume, err) && now_us > consume->failing_since_us + session_us) {
         end_unavailable(consume, err);
@@ -300,13 +323,16 @@ static void poll_end(struct rpc_consume *consume)
         response_of(route, &streamit__v1__poll_assignment_response__descriptor, &err);
     uint64_t now_us = rpc_job_now_us(&consume->job);
     bool cancelled = route->reason.code != STI_OK;
+
     consume->poll = NULL;
     consume->next_poll_us = 0;
+
     if (response != NULL) {
         consume->failing_since_us = 0;
         consume->member_epoch = response->member_epoch;
         (void)snprintf(consume->member_id, sizeof consume->member_id, "%s", response->member_id);
     }
+
     if (response != NULL && !response->unchanged && !consume->ending) {
         assignment_apply(consume, response->assigned, response->n_assigned);
     } else if (response != NULL && !cancelled) {
@@ -314,14 +340,17 @@ static void poll_end(struct rpc_consume *consume)
     } else if (response == NULL && err.code != STI_E_CANCELLED) {
         poll_failed(consume, &err, now_us);
     }
+
     rpc_route_free(route);
 }
 
 static void poll_cancel(struct rpc_consume *consume)
 {
     struct sti_err err;
+
     (void)sti_err_set(&err, STI_E_CANCELLED, "the poll was cancelled");
     consume->next_poll_us = 0;
+
     if (consume->poll != NULL) {
         rpc_route_cancel(consume->poll, &err);
     }
@@ -336,6 +365,7 @@ static void release_revoked(struct rpc_consume *consume)
         if (owned->position.wanted) {
             continue;
         }
+
         if (owned->position.round != NULL || owned->deliveries > 0 || owned->committing ||
             owned->committed != owned->confirmed.offset) {
             consume->revoking = true;
@@ -360,6 +390,7 @@ static void commit_begin(struct rpc_consume *consume)
 {
     Streamit__V1__CommitOffsetsRequest *request = &consume->commit_request;
     struct rpc_route *route = route_new(consume, RPC_API "CommitOffsets");
+
     streamit__v1__commit_offsets_request__init(request);
     request->group = consume->request->group;
     request->member_id = consume->member_id;
@@ -369,10 +400,12 @@ static void commit_begin(struct rpc_consume *consume)
                                                   &request->n_partitions, &consume->commit_owned);
     consume->dirty = request->n_partitions == COMMIT_ROWS_MAX;
     consume->next_commit_us = rpc_job_now_us(&consume->job) + PAUSE_US;
+
     if (request->partitions != NULL && request->n_partitions == 0) {
         rpc_route_free(route);
         return;
     }
+
     for (size_t i = 0; request->partitions != NULL && i < request->n_partitions; i++) {
         Streamit__V1__GroupPartition *row = request->partitions[i];
         struct rpc_owned *owned = consume->commit_owned[i];
@@ -381,10 +414,12 @@ static void commit_begin(struct rpc_consume *consume)
         row->offset = owned->confirmed.offset;
         row->known_last_epoch_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
         row->last_epoch = owned->confirmed.epoch;
+
         /* Those that did not fit come first next time. */
         list_remove(&owned->node);
         list_push_back(&consume->owned, &owned->node);
     }
+
     consume->commit =
         route_begin(consume, route, request->partitions == NULL ? NULL : &request->base);
 }
@@ -405,12 +440,15 @@ static void commit_end(struct rpc_consume *consume)
     struct sti_err err;
     const Streamit__V1__CommitOffsetsResponse *response =
         response_of(consume->commit, &streamit__v1__commit_offsets_response__descriptor, &err);
+
     for (size_t i = 0; i < request->n_partitions; i++) {
         struct rpc_owned *owned = consume->commit_owned[i];
         bool answered = response != NULL && i < response->n_partitions;
         const Streamit__V1__Error *error = answered ? response->partitions[i]->error : NULL;
         int code = error == NULL ? STI_OK : -(int)error->code;
+
         owned->committing = false;
+
         /* After these errors the partition is gone or is another member's. */
         if (answered && (code == STI_OK || code == STI_E_FENCED || code == STI_E_UNKNOWN_TOPIC ||
                          code == STI_E_UNKNOWN_PARTITION)) {
@@ -419,8 +457,10 @@ static void commit_end(struct rpc_consume *consume)
             (void)sti_err_set(&err, code, "%s", error->message);
         }
     }
+
     rpc_route_free(consume->commit);
     consume->commit = NULL;
+
     if (err.code != STI_OK) {
         commit_failed(consume, &err);
     } else if (consume->ending || consume->revoking) {
@@ -436,6 +476,7 @@ static void commit_step(struct rpc_consume *consume)
     if (consume->commit != NULL || !consume->dirty) {
         return;
     }
+
     if (rpc_job_now_us(&consume->job) >= consume->next_commit_us) {
         commit_begin(consume);
     } else {
@@ -451,15 +492,18 @@ void rpc_member_step(struct rpc_consume *consume)
     if (consume->revoking) {
         release_revoked(consume);
     }
+
     if (consume->poll != NULL && rpc_route_step(consume->poll)) {
         poll_end(consume);
         if (consume->revoking) { /* the next step may be able to release them */
             rpc_job_wake(&consume->job, false);
         }
     }
+
     if (consume->poll != NULL || consume->ending) {
         return;
     }
+
     if (rpc_job_now_us(&consume->job) >= consume->next_poll_us) {
         poll_begin(consume);
     } else {
@@ -478,36 +522,43 @@ static void leave_begin(struct rpc_consume *consume)
 bool rpc_member_leave(struct rpc_consume *consume)
 {
     bool late = rpc_job_now_us(&consume->job) >= consume->leave_by_us;
+
     consume->dirty = consume->dirty && !late;
     commit_step(consume);
     bool committed = consume->commit == NULL && !consume->dirty;
+
     /* A member that is joining needs its id to leave. */
     if (late || (committed && consume->member_id[0] != '\0')) {
         poll_cancel(consume);
     } else {
         rpc_job_wake_at(&consume->job, consume->leave_by_us);
     }
+
     if (consume->poll != NULL && rpc_route_step(consume->poll)) {
         poll_end(consume);
     }
     if (!committed || consume->poll != NULL) {
         return false;
     }
+
     LIST_FOR_EACH (owned, &consume->owned, struct rpc_owned, node) {
         if (consume->end.code == STI_OK && is_uncommitted(owned)) {
             (void)sti_err_set(&consume->end, STI_E_UNAVAILABLE,
                               "the last confirmation was not committed in time");
         }
     }
+
     /* A static member keeps its partitions for its session. */
     if (!consume->leave_decided && !late && consume->member_id[0] != '\0' &&
         consume->request->instance_id[0] == '\0') {
         leave_begin(consume);
     }
+
     consume->leave_decided = true;
     if (consume->leave != NULL && rpc_route_step(consume->leave)) {
         rpc_route_free(consume->leave);
         consume->leave = NULL;
     }
+
     return consume->leave == NULL;
 }

@@ -7,12 +7,15 @@ static void run(struct sti_task *task)
 {
     struct rpc_job *job = (struct rpc_job *)(void *)task;
     struct rpc_call *rpc = job->rpc;
+
     rpc_ref(rpc); /* the step may end the call */
     job->step(job);
+
     pthread_mutex_lock(&rpc->mu);
     bool again = job->running = job->again && !job->ended;
     job->again = false;
     pthread_mutex_unlock(&rpc->mu);
+
     if (again) {
         rpc_job_begin(job, false);
     }
@@ -36,6 +39,7 @@ void rpc_job_wake(struct rpc_job *job, bool here)
     job->again = job->running;
     job->running = job->running || begins;
     pthread_mutex_unlock(&job->rpc->mu);
+
     if (begins) {
         rpc_job_begin(job, here);
     }
@@ -45,9 +49,11 @@ static void on_timer(struct sti_task *task)
 {
     struct rpc_job *job = STI_CONTAINER_OF(task, struct rpc_job, timer.task);
     struct rpc_call *rpc = job->rpc;
+
     pthread_mutex_lock(&rpc->mu);
     job->armed = false;
     pthread_mutex_unlock(&rpc->mu);
+
     rpc_job_wake(job, false);
     rpc_unref(rpc);
 }
@@ -55,6 +61,7 @@ static void on_timer(struct sti_task *task)
 void rpc_job_wake_at(struct rpc_job *job, uint64_t due_us)
 {
     const struct sti_host *host = job->rpc->api->host;
+
     pthread_mutex_lock(&job->rpc->mu);
     if (!job->armed) {
         job->armed = true;
@@ -74,11 +81,14 @@ void *rpc_job_new(struct rpc_call *rpc, size_t size, void (*step)(struct rpc_job
         rpc_unref(rpc);
         return NULL;
     }
+
     *job = (struct rpc_job){
         .task.run = run, .rpc = rpc, .step = step, .timer.task.run = on_timer, .running = true};
+
     pthread_mutex_lock(&rpc->mu);
     rpc->state = job;
     pthread_mutex_unlock(&rpc->mu);
+
     rpc_delayed_add(rpc);
     return job;
 }
@@ -97,6 +107,7 @@ void rpc_job_notify(struct rpc_call *rpc)
     pthread_mutex_lock(&rpc->mu);
     struct rpc_job *job = rpc->state;
     pthread_mutex_unlock(&rpc->mu);
+
     if (job != NULL) {
         rpc_job_wake(job, false);
     }
@@ -105,8 +116,10 @@ void rpc_job_notify(struct rpc_call *rpc)
 void rpc_job_received(struct rpc_call *rpc)
 {
     struct rpc_job *job = rpc->state;
+
     sti_metric_add(rpc_metrics_of(rpc)->received_messages, rpc->payload.count > 0);
     bool here = job->quick && rpc_payload_len(&rpc->payload) <= RPC_INLINE_BYTES;
+
     pthread_mutex_lock(&rpc->mu);
     job->received = true;
     pthread_mutex_unlock(&rpc->mu);
@@ -116,10 +129,12 @@ void rpc_job_received(struct rpc_call *rpc)
 void rpc_job_sent(struct rpc_call *rpc)
 {
     struct rpc_job *job = rpc->state;
+
     pthread_mutex_lock(&rpc->mu);
     bool awaited = job->awaits_sent;
     job->writing = job->awaits_sent = false;
     pthread_mutex_unlock(&rpc->mu);
+
     if (awaited || !job->quick) {
         rpc_job_wake(job, false);
     }
@@ -166,10 +181,12 @@ int rpc_job_send(struct rpc_job *job, struct rpc_builder *builder, struct sti_er
 {
     struct rpc_call *rpc = job->rpc;
     struct rpc_message *message = rpc_builder_finish(builder, rpc->arena.account);
+
     pthread_mutex_lock(&rpc->mu);
     bool sent = job->writing =
         message != NULL && rpc_send(rpc, rpc_message_lend(message), message->count) == STI_OK;
     pthread_mutex_unlock(&rpc->mu);
+
     rpc_message_unref(message);
     return sent ? STI_OK : sti_err_set(err, STI_E_INTERNAL, "no memory for a response");
 }
@@ -179,10 +196,12 @@ int rpc_job_send(struct rpc_job *job, struct rpc_builder *builder, struct sti_er
 static void stop(struct rpc_job *job)
 {
     const struct sti_host *host = job->rpc->api->host;
+
     pthread_mutex_lock(&job->rpc->mu);
     job->ended = true;
     bool cancelled = job->armed && host->timer_cancel(host->ctx, &job->timer);
     pthread_mutex_unlock(&job->rpc->mu);
+
     if (cancelled) {
         rpc_unref(job->rpc);
     }
@@ -202,6 +221,7 @@ void rpc_job_respond(struct rpc_job *job, struct rpc_builder *builder)
         rpc_job_end(job, rpc->method->changes ? STI_E_INTERNAL : STI_E_NO_MEMORY, NULL);
         return;
     }
+
     stop(job);
     rpc_delayed_remove(rpc);
     rpc_respond_slices(rpc, rpc_message_lend(message), message->count);

@@ -6,9 +6,11 @@
 static void on_closed(struct rpc_nested *nested)
 {
     struct rpc_subcall *sub = nested->user;
+
     pthread_mutex_lock(&sub->job->rpc->mu);
     sub->nested = NULL;
     pthread_mutex_unlock(&sub->job->rpc->mu);
+
     sub->outcome = nested->outcome;
     nested->outcome.response = NULL;
     rpc_subcall_complete(sub);
@@ -22,17 +24,20 @@ static bool is_local(const struct rpc_subcall *sub)
 void rpc_subcall_start(struct rpc_subcall *sub, struct rpc_message *request)
 {
     struct rpc_call *rpc = sub->job->rpc;
+
     rpc_ref(rpc); /* until rpc_subcall_complete */
     if (!is_local(sub)) {
         rpc_links_call(sub, request);
         return;
     }
+
     struct rpc_nested *nested = sub->nested = calloc(1, sizeof *nested);
     if (nested == NULL) {
         (void)sti_err_set(&sub->outcome.err, STI_E_NO_MEMORY, "no memory for a call");
         rpc_subcall_complete(sub);
         return;
     }
+
     const struct sti_request client = {.principal = rpc->request.principal,
                                        .client_id = rpc->request.client_id,
                                        .peer = rpc->request.peer,
@@ -51,16 +56,19 @@ void rpc_subcall_cancel(struct rpc_subcall *sub)
     if (sub->method->changes) {
         return;
     }
+
     if (!is_local(sub)) {
         rpc_links_cancel(sub);
         return;
     }
+
     pthread_mutex_lock(&sub->job->rpc->mu);
     struct rpc_nested *nested = sub->nested;
     if (nested != NULL) {
         rpc_ref(&nested->rpc);
     }
     pthread_mutex_unlock(&sub->job->rpc->mu);
+
     if (nested != NULL) {
         rpc_nested_cancel(nested);
         rpc_unref(&nested->rpc);

@@ -26,6 +26,7 @@ void rpc_error_read(struct cursor bytes, struct sti_err *err, uint32_t *retry_af
                       (error->outcome_unknown ? STI_TRAIT_INDEFINITE : 0u);
         *retry_after_ms = error->retry_after_ms;
     }
+
     net_arena_fini(&arena);
 }
 
@@ -49,6 +50,7 @@ void rpc_subcall_complete(struct rpc_subcall *sub)
     struct rpc_call *rpc = job->rpc;
     const struct rpc_message *response = sub->outcome.response;
     bool here = sub->quick && response != NULL && response->len <= RPC_INLINE_BYTES;
+
     atomic_store(&sub->done, true);
     rpc_job_wake(job, here);
     rpc_unref(rpc);
@@ -67,6 +69,7 @@ static void on_close(struct sti_task *task)
 {
     struct rpc_nested *nested = STI_CONTAINER_OF(task, struct rpc_nested, close);
     struct rpc_call *rpc = &nested->rpc;
+
     rpc_ref(rpc);
     hold_drop(nested); /* first, so that the client's next call has its shares back */
     nested->closed(nested);
@@ -78,10 +81,12 @@ static void on_close(struct sti_task *task)
 static void end(struct rpc_nested *nested)
 {
     const struct sti_host *host = nested->rpc.api->host;
+
     nested->has_ended = true;
     if (nested->ended != NULL) {
         nested->ended(nested);
     }
+
     nested->close.run = on_close;
     host->post(host->ctx, &nested->close);
 }
@@ -109,14 +114,17 @@ static void wire_cut(struct rpc_call *rpc, const struct h2_status *status)
 {
     struct rpc_nested *nested = nested_of(rpc);
     struct cursor error = cursor_of_bytes(NULL, 0);
+
     if (nested->has_ended) {
         return;
     }
+
     for (size_t i = 0; i < status->trailer_count; i++) {
         if (strcmp(status->trailers[i].name, RPC_ERROR_TRAILER) == 0) {
             error = cursor_of_bytes(status->trailers[i].value, status->trailers[i].value_len);
         }
     }
+
     rpc_error_read(error, &nested->outcome.err, &nested->outcome.retry_after_ms);
     end(nested);
 }
@@ -125,6 +133,7 @@ static int wire_finish(struct rpc_call *rpc, struct sti_slice *slices, size_t co
                        const struct h2_status *status)
 {
     struct rpc_nested *nested = nested_of(rpc);
+
     if (status->code != 0) {
         wire_cut(rpc, status);
     } else if (!nested->has_ended) {
@@ -133,6 +142,7 @@ static int wire_finish(struct rpc_call *rpc, struct sti_slice *slices, size_t co
                           cursor_of_slices(slices, count));
         end(nested);
     }
+
     for (size_t i = 0; i < count; i++) {
         sti_slice_release(&slices[i]);
     }
@@ -176,12 +186,15 @@ static void on_deliver(struct sti_task *task)
     if (request == NULL) {
         end_with(nested, STI_E_NO_MEMORY, "no memory for a request");
     }
+
     pthread_mutex_lock(&nested->rpc.mu);
     bool wanted = !nested->has_ended;
     pthread_mutex_unlock(&nested->rpc.mu);
+
     if (wanted && request != NULL) {
         rpc_received(&nested->rpc, rpc_message_lend(request), request->count);
     }
+
     rpc_message_unref(request);
     hold_drop(nested);
 }
@@ -190,6 +203,7 @@ void rpc_nested_deliver(struct rpc_nested *nested, struct rpc_message *request, 
 {
     nested->request = request;
     nested->deliver.run = on_deliver;
+
     if (here || request == NULL) {
         on_deliver(&nested->deliver);
     } else {

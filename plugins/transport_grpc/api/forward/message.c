@@ -17,6 +17,7 @@ static void message_last(struct sti_shared *shared)
     for (size_t i = 0; i < message->held_count; i++) {
         message->held[i]->unref(message->held[i]);
     }
+
     pool_give(message->account, message->charged);
     pool_close(message->account);
     free(message);
@@ -70,6 +71,7 @@ static void put_head(struct rpc_builder *builder, uint32_t number, uint32_t type
         builder->failed = true;
         return;
     }
+
     size_t len = store_uvarint(bytes, (uint64_t)number << 3 | type);
     rpc_put_raw(builder, cursor_of_bytes(bytes, len + store_uvarint(bytes + len, value)));
 }
@@ -107,6 +109,7 @@ void rpc_builder_clear(struct rpc_builder *builder)
     for (size_t i = 0; i < builder->count; i++) {
         sti_slice_release(&builder->slices[i]);
     }
+
     free(builder->slices);
     net_arena_fini(&builder->arena);
     *builder = (struct rpc_builder){.slices = NULL};
@@ -138,14 +141,17 @@ static void message_fill(struct rpc_message *message, struct rpc_builder *builde
             copies += part->len;
             continue;
         }
+
         if (copies > run) {
             message_add(message, run, (uint64_t)(copies - run));
             run = copies;
         }
+
         message_add(message, part->data, part->len);
         message->held[message->held_count++] = part->owner;
         part->owner = NULL;
     }
+
     if (copies > run || message->count == 0) {
         message_add(message, run, (uint64_t)(copies - run));
     }
@@ -162,9 +168,11 @@ static struct rpc_message *finish(struct rpc_builder *builder, struct pool_accou
             copied -= builder->slices[i].len;
         }
     }
+
     size_t slices = 2 * held + 1;
     size_t size = sizeof(struct rpc_message) + slices * sizeof(struct sti_slice) +
                   held * sizeof(void *) + (size_t)copied;
+
     struct rpc_message *message = builder->failed ? NULL : malloc(size);
     if (message != NULL) {
         *message = (struct rpc_message){
@@ -176,6 +184,7 @@ static struct rpc_message *finish(struct rpc_builder *builder, struct pool_accou
         pool_force(account, message->charged);
         message_fill(message, builder, (uint8_t *)(message->held + held));
     }
+
     rpc_builder_clear(builder);
     return message;
 }
@@ -198,6 +207,7 @@ void *rpc_cursor_unpack(struct net_arena *arena, const ProtobufCMessageDescripto
     ProtobufCAllocator allocator = rpc_arena_allocator(arena);
     size_t len = (size_t)bytes.left;
     uint8_t *data = net_arena_alloc_raw(arena, len + 1);
+
     return data != NULL && cursor_copy(&bytes, data, len)
                ? protobuf_c_message_unpack(type, &allocator, len, data)
                : NULL;

@@ -55,9 +55,11 @@ static void position_advance(struct rpc_position *position, struct rpc_reading *
     const Streamit__V1__FetchResult *result = reading->fields;
     Streamit__V1__FetchPartition *row = &position->request;
     bool diverges = result->known_diverging_epoch_case != 0;
+
     reading->advanced = diverges || result->next_offset != row->offset;
     reading->first_epoch = wants_epoch(row) && result->leader_epoch >= 0;
     row->offset = result->next_offset;
+
     if (reading->advanced || reading->first_epoch) {
         row->known_last_epoch_case = STREAMIT__V1__FETCH_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
         row->last_epoch = diverges ? result->diverging_epoch : result->leader_epoch;
@@ -70,6 +72,7 @@ static bool report(struct rpc_reader *reader, struct rpc_round *round, uint32_t 
     struct rpc_position *position = (struct rpc_position *)(void *)round->rows[index];
     const struct rpc_route_partition *partition = &round->route->partitions[index];
     struct rpc_reading reading = {.route = round->route, .row = partition};
+
     position->round = NULL;
     if (!position->wanted) {
         return false;
@@ -77,8 +80,10 @@ static bool report(struct rpc_reader *reader, struct rpc_round *round, uint32_t 
     if (partition->has_response) {
         reading.fields = rpc_route_fetched(partition, &round->route->arena, &reading.records);
     }
+
     bool succeeded = partition->err.code == STI_OK && reading.fields != NULL;
     bool failed = partition->err.code != STI_OK && partition->err.code != STI_E_CANCELLED;
+
     if (succeeded) {
         position->failure = STI_OK;
         position_advance(position, &reading);
@@ -91,6 +96,7 @@ static bool report(struct rpc_reader *reader, struct rpc_round *round, uint32_t 
         }
         position->failure = partition->err.code;
     }
+
     list_push_back(&reader->idle, &position->node);
     if (succeeded || failed) {
         reader->on_result(reader, position, &reading);
@@ -104,10 +110,12 @@ bool rpc_reader_collect(struct rpc_reader *reader)
         if (!rpc_route_step(round->route)) {
             continue;
         }
+
         bool progress = false;
         for (uint32_t i = 0; i < round->count; i++) {
             progress = report(reader, round, i) || progress;
         }
+
         for (size_t i = 0; i < round->count; i++) {
             struct rpc_position *position = (struct rpc_position *)(void *)round->rows[i];
             if (!progress) {
@@ -119,10 +127,12 @@ bool rpc_reader_collect(struct rpc_reader *reader)
                 list_push_back(&reader->idle, &position->node);
             }
         }
+
         list_remove(&round->node);
         rpc_route_free(round->route);
         return true;
     }
+
     return false;
 }
 
@@ -131,11 +141,13 @@ bool rpc_reader_stop(struct rpc_reader *reader)
     LIST_FOR_EACH_SAFE (position, &reader->idle, struct rpc_position, node) {
         rpc_reader_remove(position);
     }
+
     LIST_FOR_EACH (round, &reader->rounds, struct rpc_round, node) {
         for (size_t i = 0; i < round->count; i++) {
             rpc_reader_remove((struct rpc_position *)(void *)round->rows[i]);
         }
     }
+
     while (rpc_reader_collect(reader)) {
     }
     return list_is_empty(&reader->rounds);
@@ -152,6 +164,7 @@ static int32_t leader_of(const struct rpc_reader *reader, const struct rpc_posit
                               .request = &rpc->request,
                               .name = row->topic,
                               .index = row->partition};
+
     if (row->topic_id.len == sizeof at.topic_id) {
         memcpy(at.topic_id, row->topic_id.data, sizeof at.topic_id);
     }
@@ -162,11 +175,13 @@ static int32_t leader_of(const struct rpc_reader *reader, const struct rpc_posit
 static struct rpc_round *round_get(struct rpc_reader *reader, int32_t node_id)
 {
     size_t max = (size_t)MIN(reader->job->rpc->api->conf->partitions_per_call_max, ROUND_ROWS_MAX);
+
     LIST_FOR_EACH (round, &reader->rounds, struct rpc_round, node) {
         if (round->node_id == node_id && round->count < max) {
             return round;
         }
     }
+
     struct rpc_route *route = rpc_route_new(reader->job, rpc_method_of(RPC_API "Fetch"));
     struct rpc_round *round =
         route == NULL ? NULL : net_arena_alloc(&route->arena, 1, sizeof *round);
@@ -174,6 +189,7 @@ static struct rpc_round *round_get(struct rpc_reader *reader, int32_t node_id)
         rpc_route_free(route);
         return NULL;
     }
+
     round->route = route;
     round->node_id = node_id;
     list_push_back(&reader->rounds, &round->node);
@@ -185,18 +201,22 @@ static void round_begin(struct rpc_reader *reader, struct rpc_round *round, uint
 {
     Streamit__V1__FetchRequest request = reader->request;
     struct sti_err err;
+
     round->began_us = now_us;
     request.n_partitions = 0;
     request.partitions = round->rows = (Streamit__V1__FetchPartition **)net_arena_alloc(
         &round->route->arena, round->count, sizeof(void *));
+
     LIST_FOR_EACH (position, &round->joined, struct rpc_position, node) {
         if (round->rows != NULL) {
             round->rows[request.n_partitions++] = &position->request;
         }
         request.max_wait_ms = wants_epoch(&position->request) ? 0 : request.max_wait_ms;
     }
+
     bool begun =
         round->rows != NULL && rpc_route_request(round->route, &request.base, &err) == STI_OK;
+
     LIST_FOR_EACH_SAFE (position, &round->joined, struct rpc_position, node) {
         list_remove(&position->node);
         position->round = begun ? round : NULL;
@@ -206,6 +226,7 @@ static void round_begin(struct rpc_reader *reader, struct rpc_round *round, uint
             rpc_job_wake_at(reader->job, position->not_before_us);
         }
     }
+
     if (!begun) {
         list_remove(&round->node);
         rpc_route_free(round->route);
@@ -217,6 +238,7 @@ static void round_begin(struct rpc_reader *reader, struct rpc_round *round, uint
 void rpc_reader_fetch(struct rpc_reader *reader)
 {
     uint64_t now_us = rpc_job_now_us(reader->job), due_us = UINT64_MAX;
+
     LIST_FOR_EACH_SAFE (position, &reader->idle, struct rpc_position, node) {
         struct rpc_round *round = position->not_before_us > now_us
                                       ? NULL
@@ -232,11 +254,13 @@ void rpc_reader_fetch(struct rpc_reader *reader)
             rpc_job_wake(reader->job, false);
         }
     }
+
     LIST_FOR_EACH_SAFE (round, &reader->rounds, struct rpc_round, node) {
         if (round->began_us == 0) {
             round_begin(reader, round, now_us);
         }
     }
+
     if (due_us != UINT64_MAX) {
         rpc_job_wake_at(reader->job, due_us);
     }

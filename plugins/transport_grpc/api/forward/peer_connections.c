@@ -74,14 +74,17 @@ static struct sti_slice *frame(struct net_arena *arena, const ProtobufCMessage *
                                const struct rpc_message *body, uint32_t *count)
 {
     size_t len = protobuf_c_message_get_packed_size(header);
+
     *count = 1 + (uint32_t)(body == NULL ? 0 : body->count);
     uint8_t *bytes = net_arena_alloc_raw(arena, uvarint_len(len) + len);
     struct sti_slice *slices = net_arena_alloc(arena, *count, sizeof *slices);
     if (bytes == NULL || slices == NULL) {
         return NULL;
     }
+
     size_t pos = store_uvarint(bytes, len);
     slices[0] = sti_slice_borrow(bytes, pos + protobuf_c_message_pack(header, bytes + pos));
+
     for (uint32_t i = 1; body != NULL && i < *count; i++) {
         slices[i] = body->slices[i - 1];
     }
@@ -121,6 +124,7 @@ static void links_close(struct rpc_links *links, bool all)
 {
     struct list closing = {0};
     struct sti_location at;
+
     pthread_mutex_lock(&links->mu);
     LIST_FOR_EACH_SAFE (link, &links->all, struct rpc_link, node) {
         if (all || is_surplus(links, link) || !locate(links->api, link->node_id, &at) ||
@@ -131,6 +135,7 @@ static void links_close(struct rpc_links *links, bool all)
         }
     }
     pthread_mutex_unlock(&links->mu);
+
     LIST_FOR_EACH_SAFE (link, &closing, struct rpc_link, node) {
         peer_of(links)->hang_up(link->connection);
         free(link);
@@ -164,6 +169,7 @@ static void health_check(struct rpc_links *links)
 {
     const struct sti_host *host = links->api->host;
     bool unready = false;
+
     atomic_store(&links->asked, false);
     if (sti_now_us(host) >= links->health_due_us) {
         links->health_due_us = sti_now_us(host) + HEALTH_US;
@@ -182,6 +188,7 @@ void rpc_links_dismiss_if_unready(struct rpc_call *rpc)
         watch_arm(links);
         pthread_mutex_unlock(&links->mu);
     }
+
     if (atomic_load(&links->unready) && rpc->wire->dismiss != NULL) {
         rpc->wire->dismiss(rpc, UINT64_C(2) * HEALTH_US);
     }
@@ -190,8 +197,10 @@ void rpc_links_dismiss_if_unready(struct rpc_call *rpc)
 static void on_watch(struct sti_task *task)
 {
     struct rpc_links *links = STI_CONTAINER_OF(task, struct rpc_links, watch.task);
+
     links_close(links, false);
     health_check(links);
+
     pthread_mutex_lock(&links->mu);
     links->armed = false;
     watch_arm(links);
@@ -211,6 +220,7 @@ static struct rpc_link *link_get(struct rpc_links *links, const struct sti_locat
             return link;
         }
     }
+
     size_t size = strlen(at->peer) + 1;
     struct rpc_link *link = links->serving ? calloc(1, sizeof *link + size) : NULL;
     const struct sti_peer_dial dial = {
@@ -220,6 +230,7 @@ static struct rpc_link *link_get(struct rpc_links *links, const struct sti_locat
         free(link);
         return NULL;
     }
+
     link->node_id = at->node_id;
     memcpy(link->address, at->peer, size);
     list_push_back(&links->all, &link->node);
@@ -242,6 +253,7 @@ static int charge(struct rpc_links *links, struct rpc_subcall *sub)
         if (account == NULL) {
             return sti_err_set(&sub->outcome.err, STI_E_NO_MEMORY, "no memory for a call");
         }
+
         enum pool_verdict verdict = pool_take(account, charge_of(sub, kind));
         if (verdict != POOL_OK) {
             (void)pool_refusal(account, verdict, STI_E_THROTTLED, &sub->outcome.err);
@@ -250,6 +262,7 @@ static int charge(struct rpc_links *links, struct rpc_subcall *sub)
         }
         sub->accounts[kind] = account;
     }
+
     return STI_OK;
 }
 
@@ -269,6 +282,7 @@ static void fail(struct rpc_subcall *sub, int status, bool sent)
     int node_id = (int)sub->node_id;
     bool refused = status == STI_E_UNAVAILABLE || status == STI_E_PERMISSION_DENIED ||
                    status == STI_E_PRECONDITION || status == STI_E_UNSUPPORTED;
+
     if (status == STI_E_MESSAGE_TOO_LARGE) {
         (void)sti_err_set(err, sent && sub->method->changes ? STI_E_INTERNAL : status,
                           "the message exceeds message_bytes_max of the peer plugin: call node %d "
@@ -291,11 +305,13 @@ static void on_result(struct sti_peer_call *call, int status, const struct sti_e
     struct rpc_outcome *outcome = &sub->outcome;
     struct net_arena arena = {.blocks = NULL};
     (void)err;
+
     pthread_mutex_lock(&rpc->api->links->mu);
     sub->link->calls--;
     sub->link->bytes -= sub->bytes;
     sub->link = NULL;
     pthread_mutex_unlock(&rpc->api->links->mu);
+
     struct cursor body =
         cursor_of_slices(call->response, status == STI_OK ? call->response_count : 0);
     const Streamit__Peer__ForwardedResult *result =
@@ -308,6 +324,7 @@ static void on_result(struct sti_peer_call *call, int status, const struct sti_e
     } else {
         rpc_outcome_adopt(outcome, rpc->arena.account, sub->method, body);
     }
+
     net_arena_fini(&arena);
     complete(sub);
 }
@@ -323,6 +340,7 @@ static int send_call(struct rpc_links *links, struct rpc_subcall *sub,
     uint64_t left_ms = sub->deadline_us > now_us ? (sub->deadline_us - now_us) / 1000 + 1 : 1;
     struct rpc_link *link =
         locate(links->api, sub->node_id, &at) ? link_get(links, &at, sub->bytes) : NULL;
+
     header.id = sub->id = links->next_id++;
     header.principal = (char *)rpc->request.principal;
     header.client_id = (char *)rpc->request.client_id;
@@ -336,16 +354,19 @@ static int send_call(struct rpc_links *links, struct rpc_subcall *sub,
                                        .method = sub->method->label,
                                        .done = on_result,
                                        .user = sub};
+
     sub->call.request = frame(arena, &header.base, request, &sub->call.request_count);
     if (link == NULL || sub->call.request == NULL) {
         return STI_E_UNAVAILABLE;
     }
+
     int rc = peer_of(links)->call(link->connection, &sub->call, NULL);
     if (rc == STI_OK) {
         sub->link = link;
         link->calls++;
         link->bytes += sub->bytes;
     }
+
     return rc;
 }
 
@@ -353,14 +374,17 @@ void rpc_links_call(struct rpc_subcall *sub, struct rpc_message *request)
 {
     struct rpc_links *links = sub->job->rpc->api->links;
     struct net_arena arena = {.blocks = NULL};
+
     sub->bytes = request->len;
     if (charge(links, sub) != STI_OK) {
         complete(sub);
         return;
     }
+
     pthread_mutex_lock(&links->mu);
     int rc = send_call(links, sub, request, &arena);
     pthread_mutex_unlock(&links->mu);
+
     net_arena_fini(&arena);
     if (rc != STI_OK) {
         fail(sub, rc, false);
@@ -382,16 +406,19 @@ void rpc_links_cancel(struct rpc_subcall *sub)
     struct rpc_links *links = sub->job->rpc->api->links;
     Streamit__Peer__ForwardedCall header = STREAMIT__PEER__FORWARDED_CALL__INIT;
     struct net_arena arena = {.blocks = NULL};
+
     struct sti_peer_call *call = malloc(sizeof *call);
     if (call == NULL) {
         return;
     }
+
     header.id = sub->id;
     *call = (struct sti_peer_call){.struct_size = sizeof *call,
                                    .service = links->service,
                                    .method = "cancel",
                                    .done = on_cancelled};
     call->request = frame(&arena, &header.base, NULL, &call->request_count);
+
     pthread_mutex_lock(&links->mu);
     if (call->request == NULL || sub->link == NULL || sub->link->closing ||
         peer_of(links)->call(sub->link->connection, call, NULL) != STI_OK) {
@@ -418,11 +445,13 @@ static void on_served(struct rpc_nested *nested)
     uint32_t count = 0;
     Streamit__V1__Error *error =
         outcome->response == NULL ? rpc_error_new(&arena, outcome->err.code, &outcome->err) : NULL;
+
     rpc_error_retry(error, outcome->retry_after_ms);
     if (outcome->response != NULL || (error != NULL && rpc_pack(&arena, &error->base, &packed))) {
         header.error = (ProtobufCBinaryData){(size_t)packed.len, (uint8_t *)(uintptr_t)packed.data};
         slices = frame(&arena, &header.base, outcome->response, &count);
     }
+
     peer_of(nested->links)
         ->respond(nested->user, slices == NULL ? STI_E_INTERNAL : STI_OK, NULL, slices,
                   slices == NULL ? 0 : count);
@@ -440,14 +469,17 @@ static void on_served_closed(struct rpc_nested *nested)
 static void serve_cancel(struct rpc_links *links, uint64_t id)
 {
     struct rpc_nested *found = NULL;
+
     pthread_mutex_lock(&links->served_mu);
     LIST_FOR_EACH (nested, &links->served[id % SERVED_BUCKETS], struct rpc_nested, node) {
         found = nested->id == id ? nested : found;
     }
+
     if (found != NULL) {
         rpc_ref(&found->rpc);
     }
     pthread_mutex_unlock(&links->served_mu);
+
     if (found != NULL) {
         rpc_nested_cancel(found);
         rpc_unref(&found->rpc);
@@ -461,6 +493,7 @@ static bool is_quick(const struct rpc_method *method, struct cursor body)
     if (method->handle != rpc_produce_handle || body.left > RPC_PUBLIC_BYTES_MAX) {
         return false;
     }
+
     while (fields <= QUICK_FIELDS_MAX && rpc_read_key(&body, &number, &type) &&
            rpc_skip_field(&body, type)) {
         fields++;
@@ -484,15 +517,19 @@ static void serve_call(struct rpc_links *links, struct rpc_nested *nested,
         .connection = of_node(incoming, header->connection),
         .deadline_us =
             header->timeout_ms == 0 ? UINT64_MAX : began_us + header->timeout_ms * UINT64_C(1000)};
+
     nested->id = of_node(incoming, header->id);
     nested->links = links;
     nested->ended = on_served;
     nested->closed = on_served_closed;
+
     pthread_mutex_lock(&links->served_mu);
     list_push_back(&links->served[nested->id % SERVED_BUCKETS], &nested->node);
     pthread_mutex_unlock(&links->served_mu);
+
     rpc_nested_begin(api, nested, method, &client, header->address, false);
     struct pool_account *account = nested->rpc.arena.account;
+
     /* This thread also replicates, so it runs only what is quick and needs a short latency. */
     bool here = is_quick(method, body);
     rpc_nested_deliver(nested, account == NULL ? NULL : rpc_message_adopt(account, body), here);
@@ -519,6 +556,7 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
     const Streamit__Peer__ForwardedCall *header =
         unframe(&arena, &streamit__peer__forwarded_call__descriptor, &body);
     const struct rpc_method *method = forwarded_method(incoming->method);
+
     rpc_put_raw(&held, body);
     if (header != NULL && strcmp(incoming->method, "cancel") == 0) {
         serve_cancel(links, of_node(incoming, header->id));
@@ -530,6 +568,7 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
         nested->user = incoming;
         serve_call(links, nested, method, header, cursor_of_slices(held.slices, held.count));
     }
+
     rpc_builder_clear(&held);
     net_arena_fini(&arena);
 }
@@ -547,6 +586,7 @@ static void resource_pools_init(struct rpc_links *links)
     uint64_t calls = (uint64_t)conf->forwarded_calls_max;
     const struct sti_host *host = links->api->host;
     uint64_t bytes = pool_total(host, POOL_FORWARDED, conf->forwarded_bytes_max);
+
     bytes = MAX(bytes, 4 * (uint64_t)conf->max_message_bytes);
     pool_init_shared(&links->pools[CALLS], host,
                      &(struct pool_limits){.resource = "forwarded_calls",
@@ -568,8 +608,10 @@ static int links_open(struct rpc_links *links, struct sti_err *err)
     const struct sti_host *host = links->api->host;
     const struct sti_peer_service service = {
         .struct_size = sizeof service, .name = links->service, .handle = on_incoming, .ctx = links};
+
     (void)snprintf(links->service, sizeof links->service, "grpc:%.58s", host->instance);
     links->info.struct_size = sizeof links->info;
+
     int rc = host->bind(host->ctx, STI_PEER_ID, NULL, STI_PEER_MAJOR, 0, &links->peer, err);
     if (rc == STI_OK) {
         links->info.struct_size = sizeof links->info;
@@ -596,6 +638,7 @@ int rpc_links_start(struct rpc_api *api, struct sti_err *err)
         free(links);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a listener");
     }
+
     links->api = api;
     links->watch.task.run = on_watch;
     links->serving = true;
@@ -603,11 +646,13 @@ int rpc_links_start(struct rpc_api *api, struct sti_err *err)
     pthread_mutex_init(&links->mu, NULL);
     pthread_mutex_init(&links->served_mu, NULL);
     resource_pools_init(links);
+
     int rc = links_open(links, err);
     if (rc != STI_OK) {
         links_free(links);
         return rc;
     }
+
     api->links = links;
     pool_publish(&links->pools[CALLS], host);
     pool_publish(&links->pools[BYTES], host);
@@ -620,13 +665,16 @@ void rpc_links_stop(struct rpc_api *api)
     if (links == NULL) {
         return;
     }
+
     pthread_mutex_lock(&links->mu);
     bool was_serving = links->serving;
     links->serving = false;
+
     if (links->armed && api->host->timer_cancel(api->host->ctx, &links->watch)) {
         sti_work_end(links->watching);
     }
     pthread_mutex_unlock(&links->mu);
+
     if (was_serving) {
         peer_claim_end(&links->claim);
         links_close(links, true);

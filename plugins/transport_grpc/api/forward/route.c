@@ -49,6 +49,7 @@ static void held_release(struct rpc_route *route, const struct rpc_route_partiti
         partition->held->state = RPC_PARTITION_WAITING;
         route->waiting++;
     }
+
     for (struct rpc_route_partition *held = partition->held; held != NULL && !partition->appended;
          held = held->held) {
         rpc_route_partition_behind(held);
@@ -72,8 +73,10 @@ static void row_end(struct rpc_route *route, struct rpc_route_partition *partiti
         partition->in_doubt && err->code != STI_OK && err->code != STI_E_IDEMPOTENT_REPLAY;
     bool unreachable = is_misdirected(err->code) || err->code == STI_E_UNAVAILABLE ||
                        err->code == STI_E_CONNECTION_LOST;
+
     partition->state = RPC_PARTITION_DONE;
     held_release(route, partition);
+
     if (unreachable && (doubtful || err->code != STI_E_UNAVAILABLE)) {
         err->code = doubtful ? STI_E_TIMED_OUT : STI_E_UNAVAILABLE;
         err->traits = sti_status_traits(err->code);
@@ -103,12 +106,14 @@ static bool may_retry(const struct rpc_route *route, const struct rpc_route_part
 {
     int code = partition->err.code;
     bool of_partition = route->target == RPC_TO_LEADERS || route->target == RPC_TO_LEADER;
+
     /* The leader may not have learned of a new topic yet. */
     bool behind = of_partition && partition->first->located == STI_OK &&
                   (code == STI_E_UNKNOWN_TOPIC || code == STI_E_UNKNOWN_PARTITION);
     bool passes = is_misdirected(code) || code == STI_E_UNAVAILABLE ||
                   code == STI_E_CONNECTION_LOST || behind;
     const struct rpc_route_partition *appended = partition->first->last_appended;
+
     return passes && (partition->repeatable || !partition->in_doubt) && partition->index >= 0 &&
            (appended == NULL || appended <= partition);
 }
@@ -120,6 +125,7 @@ static void row_settle(struct rpc_route *route, const struct part *part,
     partition->in_doubt =
         partition->in_doubt ||
         (route->method->changes && (partition->err.traits & STI_TRAIT_INDEFINITE) != 0);
+
     if (part->hurried && partition->err.code == STI_E_CANCELLED) {
         sti_err_clear(&partition->err);
         route->retry_us = now_us;
@@ -130,6 +136,7 @@ static void row_settle(struct rpc_route *route, const struct part *part,
         route->hurried = route->fetch_wait_ms > 0;
         return;
     }
+
     partition->state = RPC_PARTITION_WAITING;
     partition->has_response = false;
     route->waiting++;
@@ -143,6 +150,7 @@ static void result_read(const struct rpc_route *route, struct rpc_route_partitio
     uint32_t number, type;
     uint64_t base_offset = 0;
     bool good = true;
+
     while (good && rpc_read_key(&cur, &number, &type) && number <= RESULT_BASE_OFFSET) {
         if (number == RESULT_ERROR && (good = rpc_read_nested(&cur, &error))) {
             rpc_error_read(error, &partition->err, &partition->retry_after_ms);
@@ -152,6 +160,7 @@ static void result_read(const struct rpc_route *route, struct rpc_route_partitio
             good = good && rpc_skip_field(&cur, type);
         }
     }
+
     /* A former leader may report an offset for records that its successor does not have. */
     partition->appended =
         route->produce != NULL && (int64_t)base_offset >= 0 && !is_misdirected(partition->err.code);
@@ -167,6 +176,7 @@ static bool part_collect(struct rpc_route *route, struct part *part, uint64_t no
     struct cursor cur = outcome->response == NULL ? cursor_of_bytes(NULL, 0)
                                                   : rpc_message_cursor(outcome->response);
     bool needed = false;
+
     for (struct rpc_route_partition *partition = part->rows; partition != NULL;
          partition = partition->next) {
         uint32_t number, type;
@@ -175,9 +185,11 @@ static bool part_collect(struct rpc_route *route, struct part *part, uint64_t no
         partition->retry_after_ms = outcome->retry_after_ms;
         partition->result = cur;
         partition->has_response = !partition->call_failed;
+
         if (partition->call_failed || route->target != RPC_TO_LEADERS) {
             continue;
         }
+
         partition->has_response = rpc_read_key(&cur, &number, &type) &&
                                   number == rpc_route_result_field(route) &&
                                   rpc_read_nested(&cur, &partition->result);
@@ -188,11 +200,13 @@ static bool part_collect(struct rpc_route *route, struct part *part, uint64_t no
                               "the response of node %d lacks a partition", (int)part->sub.node_id);
         }
     }
+
     for (struct rpc_route_partition *partition = part->rows; partition != NULL;
          partition = partition->next) {
         row_settle(route, part, partition, now_us);
         needed = needed || partition->has_response;
     }
+
     return needed;
 }
 
@@ -222,6 +236,7 @@ static bool row_locate(struct rpc_route *route, struct rpc_route_partition *part
                               .request = &rpc->request,
                               .name = partition->name,
                               .index = partition->index};
+
     if (first->pass != route->pass) {
         memcpy(at.topic_id, partition->topic_id, sizeof at.topic_id);
         first->pass = route->pass;
@@ -230,6 +245,7 @@ static bool row_locate(struct rpc_route *route, struct rpc_route_partition *part
                              : rpc_locate(rpc->api, &at);
         first->node_id = first->located == STI_OK ? at.node_id : rpc->api->host->node->node_id;
     }
+
     if (at.kind == STI_LOCATE_NODE &&
         (first->located != STI_OK || first->node_id != partition->index)) {
         route->patience_ms = 0; /* the nodes that have answered may have taken over from it */
@@ -247,6 +263,7 @@ static bool row_locate(struct rpc_route *route, struct rpc_route_partition *part
     } else {
         return true;
     }
+
     partition->call_failed = false;
     return false;
 }
@@ -260,12 +277,14 @@ static struct part *part_get(struct rpc_route *route, struct list *parts, int32_
             return part;
         }
     }
+
     struct part *part = LIST_OBJECT(list_first(&route->ended), struct part, node);
     if (part != NULL && part->sub.outcome.response == NULL) {
         list_remove(&part->node);
     } else if ((part = net_arena_alloc(&route->arena, 1, sizeof *part)) == NULL) {
         return NULL;
     }
+
     *part = (struct part){.sub = {.job = route->job,
                                   .method = route->method,
                                   .node_id = node_id,
@@ -291,18 +310,22 @@ static void put_fetch_limits(const struct rpc_route *route, struct rpc_builder *
 static void part_send(struct rpc_route *route, struct part *part)
 {
     struct rpc_builder builder = {.slices = NULL};
+
     rpc_put_raw(&builder, rpc_message_cursor(route->head));
     if (route->target == RPC_TO_LEADERS && route->method->handle == rpc_fetch_handle) {
         put_fetch_limits(route, &builder);
     }
+
     for (const struct rpc_route_partition *partition = part->rows;
          route->target == RPC_TO_LEADERS && partition != NULL; partition = partition->next) {
         rpc_put_bytes(&builder, route->partition_field, partition->request);
     }
+
     struct rpc_message *request = rpc_builder_finish(&builder, route->arena.account);
     part->hurried = route->hurried;
     part->sub.quick = route->quick && route->pass == 1 && route->parts_max == 1;
     list_push_back(&route->flying, &part->node);
+
     if (request != NULL) {
         rpc_subcall_start(&part->sub, request);
         rpc_message_unref(request);
@@ -318,17 +341,20 @@ static void rows_send(struct rpc_route *route, uint64_t now_us)
 {
     struct list parts = {0};
     uint32_t count = 0;
+
     route->pass++;
     for (struct rpc_route_partition *partition = route->partitions;
          partition < route->partitions + route->partition_count; partition++) {
         if (partition->state != RPC_PARTITION_WAITING || !row_locate(route, partition, now_us)) {
             continue;
         }
+
         struct part *part = part_get(route, &parts, partition->first->node_id);
         if (part == NULL) {
             (void)sti_err_set(&partition->err, STI_E_NO_MEMORY, "no memory for a request");
             continue;
         }
+
         count += part->rows == NULL;
         partition->state = RPC_PARTITION_SENT;
         partition->next = NULL;
@@ -336,10 +362,12 @@ static void rows_send(struct rpc_route *route, uint64_t now_us)
         part->end = &partition->next;
         route->waiting--;
     }
+
     route->parts_max = MAX(route->parts_max, count);
     for (struct list_node *node; (node = list_pop_front(&parts)) != NULL;) {
         part_send(route, STI_CONTAINER_OF(node, struct part, node));
     }
+
     if (route->waiting > 0) {
         pause_begin(route, now_us);
     }
@@ -357,6 +385,7 @@ static void rows_give_up(struct rpc_route *route)
         !atomic_load(&route->job->rpc->api->draining)) {
         return;
     }
+
     for (struct rpc_route_partition *partition = route->partitions;
          partition < route->partitions + route->partition_count; partition++) {
         if (partition->state == RPC_PARTITION_WAITING && partition->err.code == STI_OK) {
@@ -378,10 +407,12 @@ void rpc_route_cancel(struct rpc_route *route, const struct sti_err *reason)
 bool rpc_route_step(struct rpc_route *route)
 {
     uint64_t now_us = rpc_job_now_us(route->job);
+
     LIST_FOR_EACH_SAFE (part, &route->flying, struct part, node) {
         if (!atomic_load(&part->sub.done)) {
             continue;
         }
+
         list_remove(&part->node);
         if (part_collect(route, part, now_us)) {
             list_push_back(&route->ended, &part->node);
@@ -391,17 +422,20 @@ bool rpc_route_step(struct rpc_route *route)
             list_push_front(&route->ended, &part->node);
         }
     }
+
     LIST_FOR_EACH (part, &route->flying, struct part, node) {
         if (!part->hurried && !route->method->changes && (route->hurried || is_cancelled(route))) {
             part->hurried = true;
             rpc_subcall_cancel(&part->sub);
         }
     }
+
     rows_give_up(route);
     if (route->waiting > 0 && (now_us >= route->retry_us || route->hurried)) {
         rows_send(route, now_us);
         rows_give_up(route);
     }
+
     if (route->waiting > 0) {
         rpc_job_wake_at(route->job, route->retry_us);
     }
@@ -413,10 +447,12 @@ void rpc_route_free(struct rpc_route *route)
     if (route == NULL) {
         return;
     }
+
     STI_ASSERT(list_is_empty(&route->flying));
     LIST_FOR_EACH (part, &route->ended, struct part, node) {
         rpc_message_unref(part->sub.outcome.response);
     }
+
     rpc_message_unref(route->head);
     rpc_payload_release(&route->payload);
     struct net_arena arena = route->arena;

@@ -51,20 +51,25 @@ static int rows_new(struct rpc_route *route, size_t count, const ProtobufCMessag
     if (rc != STI_OK) {
         return rc;
     }
+
     rpc_put_fields(&builder, head);
     route->head = rpc_builder_finish(&builder, route->arena.account);
+
     route->partitions = net_arena_alloc(&route->arena, count, sizeof *route->partitions);
     if (route->head == NULL || route->partitions == NULL) {
         return no_memory(err);
     }
+
     route->waiting = route->partition_count = (uint32_t)count;
     route->quick = route->quick && count <= QUICK_ROWS_MAX;
+
     for (struct rpc_route_partition *partition = route->partitions;
          partition < route->partitions + count; partition++) {
         partition->name = "";
         partition->first = partition;
         partition->repeatable = !route->method->changes || route->method->repeatable;
     }
+
     return STI_OK;
 }
 
@@ -89,10 +94,12 @@ static int rows_link(struct rpc_route *route, bool hold, struct sti_err *err)
     if (sorted == NULL) {
         return no_memory(err);
     }
+
     for (uint32_t i = 0; i < route->partition_count; i++) {
         struct rpc_route_partition *partition = sorted[i] = &route->partitions[i];
         partition->key = rpc_route_key(partition, partition->index);
     }
+
     qsort((void *)sorted, route->partition_count, sizeof(void *), by_key_and_place);
     for (uint32_t i = 1; i < route->partition_count; i++) {
         sorted[i]->first = sorted[i]->key == sorted[i - 1]->key ? sorted[i - 1]->first : sorted[i];
@@ -102,6 +109,7 @@ static int rows_link(struct rpc_route *route, bool hold, struct sti_err *err)
             route->waiting--;
         }
     }
+
     return STI_OK;
 }
 
@@ -122,30 +130,37 @@ int rpc_route_produce(struct rpc_route *route, enum rpc_produce_kind kind, struc
     Streamit__V1__ProduceRequest head = STREAMIT__V1__PRODUCE_REQUEST__INIT;
     Streamit__V1__Transaction transaction = STREAMIT__V1__TRANSACTION__INIT;
     struct rpc_call *rpc = route->job->rpc;
+
     route->payload = rpc->payload;
     rpc->payload = (struct rpc_payload){.count = 0};
     route->arena.message_bytes = rpc_payload_len(&route->payload);
+
     int rc = rpc_produce_read(rpc, &route->arena, kind, &route->payload, &route->produce, err);
     if (rc != STI_OK) {
         rpc_metrics_refused(rpc->api, rc);
         return rc;
     }
+
     const struct sti_produce *call = &route->produce->call;
     head.acks = acks[call->acks];
     head.timeout_ms = call->timeout_ms;
     head.replicas_min = call->replicas_min;
     head.replicas_synced_min = call->replicas_synced_min;
+
     if (call->transaction != NULL) {
         transaction.id = (char *)call->transaction->id;
         transaction.producer_id = call->transaction->producer_id;
         transaction.epoch = call->transaction->epoch;
         head.transaction = &transaction;
     }
+
     route->partition_field = PRODUCE_PARTITIONS;
     route->patience_ms = call->timeout_ms == 0 ? route->patience_ms : call->timeout_ms;
+
     if ((rc = rows_new(route, call->row_count, &head.base, err)) != STI_OK) {
         return rc;
     }
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         const struct rpc_produce_partition *from = &route->produce->partitions[i];
         struct rpc_route_partition *partition = &route->partitions[i];
@@ -155,6 +170,7 @@ int rpc_route_produce(struct rpc_route *route, enum rpc_produce_kind kind, struc
         partition->request = from->body;
         partition->repeatable = call->transaction != NULL || has_producer_id(from);
     }
+
     return rows_link(route, kind == RPC_PRODUCE_STREAMED, err);
 }
 
@@ -175,9 +191,11 @@ static void partition_read(ProtobufCMessage *message, struct rpc_route_partition
     char *const *topic = (char *const *)field_of(message, "topic");
     const int32_t *partition = field_of(message, "partition");
     STI_ASSERT(topic != NULL && partition != NULL);
+
     row->name = *topic;
     row->index = *partition;
     row->offset = offset == NULL ? -1 : *offset;
+
     if (id != NULL && id->len == sizeof row->topic_id) {
         memcpy(row->topic_id, id->data, sizeof row->topic_id);
     }
@@ -190,13 +208,16 @@ static int partitions_read(struct rpc_route *route, ProtobufCMessage *request, s
     ProtobufCMessage **from = *(ProtobufCMessage ***)(void *)((char *)request + field->offset);
     size_t *count_field = (size_t *)(void *)((char *)request + field->quantifier_offset);
     size_t count = *count_field;
+
     if (count == 0 || count > (size_t)route->job->rpc->api->conf->partitions_per_call_max) {
         route->target = RPC_HERE; /* the handler has the response to that */
         return rows_new(route, 1, request, err);
     }
+
     *count_field = 0;
     int rc = rows_new(route, count, request, err);
     *count_field = count;
+
     for (size_t i = 0; rc == STI_OK && i < count; i++) {
         struct sti_slice packed;
         if (!rpc_pack(&route->arena, from[i], &packed)) {
@@ -205,6 +226,7 @@ static int partitions_read(struct rpc_route *route, ProtobufCMessage *request, s
         partition_read(from[i], &route->partitions[i]);
         route->partitions[i].request = cursor_of_bytes(packed.data, (size_t)packed.len);
     }
+
     route->partition_field = field->id;
     if (request->descriptor == &streamit__v1__fetch_request__descriptor) {
         const Streamit__V1__FetchRequest *fetch =
@@ -212,6 +234,7 @@ static int partitions_read(struct rpc_route *route, ProtobufCMessage *request, s
         route->fetch_bytes = fetch->max_bytes == 0 ? FETCH_BYTES_DEFAULT : fetch->max_bytes;
         route->fetch_wait_ms = fetch->max_wait_ms;
     }
+
     return rc == STI_OK ? rows_link(route, false, err) : rc;
 }
 
@@ -225,6 +248,7 @@ static const char *subject_of(ProtobufCMessage *request)
             return *subject;
         }
     }
+
     Streamit__V1__Transaction *const *transaction =
         (Streamit__V1__Transaction *const *)field_of(request, "transaction");
     return transaction == NULL || *transaction == NULL ? "" : (*transaction)->id;
@@ -242,10 +266,12 @@ static bool has_address(const struct rpc_call *rpc, int32_t node_id, const char 
     const struct rpc_api *api = rpc->api;
     struct sti_node_info node = {.struct_size = sizeof node};
     char host[RPC_HOST_SIZE], address[RPC_HOST_SIZE + 16];
+
     if (rpc_broker(api)->find_node(api->broker.self, &rpc->request, node_id, host, &node) !=
         STI_OK) {
         return false;
     }
+
     address_format(address, sizeof address, host, node.port);
     return strcmp(address, wanted) == 0;
 }
@@ -262,6 +288,7 @@ static int nodes_read(struct rpc_route *route, ProtobufCMessage *request, struct
             *kept = id;
         }
     }
+
     if (ids.no_memory) {
         return no_memory(err);
     }
@@ -269,10 +296,12 @@ static int nodes_read(struct rpc_route *route, ProtobufCMessage *request, struct
         return sti_err_set(err, STI_E_UNAVAILABLE, "no node is up%s%.150s",
                            rpc->node == NULL ? "" : " at ", rpc->node == NULL ? "" : rpc->node);
     }
+
     if (rpc->node != NULL) { /* that client tries again by itself */
         route->target = RPC_TO_NAMED;
         route->patience_ms = 0;
     }
+
     int rc = rows_new(route, ids.count, request, err);
     for (size_t i = 0; rc == STI_OK && i < ids.count; i++) {
         route->partitions[i].index = *(const int32_t *)ids.rows[i];
@@ -288,6 +317,7 @@ int rpc_route_request(struct rpc_route *route, ProtobufCMessage *request, struct
     if (route->target == RPC_TO_ALL || route->target == RPC_TO_NAMED) {
         return nodes_read(route, request, err);
     }
+
     int rc = rows_new(route, 1, request, err);
     if (rc == STI_OK && route->target == RPC_TO_LEADER) {
         partition_read(request, route->partitions);
@@ -295,6 +325,7 @@ int rpc_route_request(struct rpc_route *route, ProtobufCMessage *request, struct
         route->partitions->name = subject_of(request);
         route->target = route->partitions->name[0] == '\0' ? RPC_HERE : route->target;
     }
+
     return rc;
 }
 
@@ -312,10 +343,12 @@ void rpc_route_put_result(const struct rpc_route *route,
     Streamit__V1__ProduceResult produced = STREAMIT__V1__PRODUCE_RESULT__INIT;
     Streamit__V1__FetchResult fetched = STREAMIT__V1__FETCH_RESULT__INIT;
     Streamit__V1__ListOffsetsResult listed = STREAMIT__V1__LIST_OFFSETS_RESULT__INIT;
+
     if (partition->has_response) {
         rpc_put_bytes(builder, number, partition->result);
         return;
     }
+
     Streamit__V1__Error *error =
         rpc_error_new(&builder->arena, partition->err.code, &partition->err);
     builder->failed = builder->failed || error == NULL;
@@ -339,10 +372,12 @@ Streamit__V1__FetchResult *rpc_route_fetched(const struct rpc_route_partition *p
 {
     struct cursor cur = *records = partition->result, head = cur;
     uint32_t number, type;
+
     while (rpc_read_key(&cur, &number, &type) && number < FIRST_RECORDS_FIELD &&
            rpc_skip_field(&cur, type)) {
         *records = cur;
     }
+
     return rpc_cursor_unpack(arena, &streamit__v1__fetch_result__descriptor,
                              cursor_split(&head, head.left - records->left));
 }
@@ -352,6 +387,7 @@ Streamit__V1__FetchResult *rpc_route_fetched(const struct rpc_route_partition *p
 static void put_fetched(const struct rpc_route *route, struct rpc_builder *builder)
 {
     uint64_t taken = 0, limit = route->fetch_bytes + route->fetch_bytes / UINT64_C(8);
+
     for (const struct rpc_route_partition *partition = route->partitions;
          partition < route->partitions + route->partition_count; partition++) {
         struct cursor records = {.left = 0};
@@ -375,6 +411,7 @@ void rpc_route_put_response(const struct rpc_route *route, struct rpc_builder *b
         put_fetched(route, builder);
         return;
     }
+
     for (const struct rpc_route_partition *partition = route->partitions;
          partition < route->partitions + route->partition_count; partition++) {
         if (route->target == RPC_TO_LEADERS) {
@@ -383,6 +420,7 @@ void rpc_route_put_response(const struct rpc_route *route, struct rpc_builder *b
             rpc_put_raw(builder, partition->result);
         }
     }
+
     if (route->target == RPC_TO_ALL) { /* the last value of a field counts */
         rpc_put_bytes(builder, NEXT_NODE, cursor_of_bytes(NULL, 0));
     }
@@ -392,12 +430,14 @@ const struct rpc_route_partition *rpc_route_failure(const struct rpc_route *rout
 {
     const struct rpc_route_partition *end = route->partitions + route->partition_count,
                                      *row = route->partitions;
+
     if (route->target != RPC_TO_LEADERS) {
         while (row < end && row->has_response) {
             row++;
         }
         return row < end ? row : NULL;
     }
+
     while (row < end && row->call_failed && row->err.code == route->partitions->err.code &&
            row->err.traits == route->partitions->err.traits) {
         row++;

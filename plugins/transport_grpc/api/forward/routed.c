@@ -23,11 +23,14 @@ static int unary_route(struct unary *call, struct sti_err *err)
     if (route == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request");
     }
+
     route->deadline_us = rpc->request.deadline_us == 0 ? UINT64_MAX : rpc->request.deadline_us;
     route->quick = true;
+
     if (rpc->method->handle == rpc_produce_handle) {
         return rpc_route_produce(route, RPC_PRODUCE_UNARY, err);
     }
+
     ProtobufCMessage *request = rpc_unpack_message(rpc, &route->arena, rpc->method->request, err);
     return request == NULL ? err->code : rpc_route_request(route, request, err);
 }
@@ -40,13 +43,16 @@ static bool unary_postpone(struct unary *call)
     struct rpc_call *rpc = call->job.rpc;
     uint64_t now_us = rpc_job_now_us(&call->job);
     bool unknown = false;
+
     for (uint32_t i = 0; route->produce != NULL && i < route->partition_count; i++) {
         unknown =
             unknown || (route->produce->partitions[i].by_key && route->partitions[i].index < 0);
     }
+
     if (!unknown || now_us >= rpc->request.received_us + RPC_NEW_TOPIC_US) {
         return false;
     }
+
     rpc->payload = route->payload;
     route->payload = (struct rpc_payload){.count = 0};
     rpc_route_free(route);
@@ -62,14 +68,17 @@ static void unary_step(struct rpc_job *job)
     struct sti_err err;
     int rc = rpc_job_check(job, &err);
     bool begins = call->route == NULL;
+
     if (begins && (rc != STI_OK || (rc = unary_route(call, &err)) != STI_OK)) {
         rpc_route_free(call->route);
         rpc_job_end(job, rc, &err);
         return;
     }
+
     if (begins && unary_postpone(call)) {
         return;
     }
+
     struct rpc_route *route = call->route;
     if (rc != STI_OK) {
         rpc_route_cancel(route, &err);
@@ -77,6 +86,7 @@ static void unary_step(struct rpc_job *job)
     if (!rpc_route_step(route)) {
         return;
     }
+
     const struct rpc_route_partition *failure = rpc_route_failure(route);
     if (rc != STI_OK && !route->method->changes) { /* the outcome of a change is always reported */
         rpc_job_end(job, rc, &err);
@@ -87,6 +97,7 @@ static void unary_step(struct rpc_job *job)
         rpc_route_put_response(route, &response);
         rpc_job_respond(job, &response);
     }
+
     rpc_route_free(route);
 }
 
@@ -146,6 +157,7 @@ static void refuse_behind_failures(struct stream *stream)
         stream->failures[kept] = stream->failures[i];
         kept += stream->failures[i].id > stream->last_answered;
     }
+
     stream->failure_count = kept;
     for (struct rpc_route_partition *partition = route->partitions;
          partition < route->partitions + route->partition_count; partition++) {
@@ -173,6 +185,7 @@ static int remember_failures(struct stream *stream, struct sti_err *err)
                                "(stream_partitions_max)",
                                count);
         }
+
         if (count == stream->failure_count) { /* the first new one */
             size_t size = (count + route->partition_count) * sizeof(struct failure);
             struct failure *grown = realloc(stream->failures, size);
@@ -184,6 +197,7 @@ static int remember_failures(struct stream *stream, struct sti_err *err)
         }
         stream->failures[count++] = (struct failure){partition->key, stream->last_id};
     }
+
     if (count > stream->failure_count) {
         stream->failure_count = count;
         qsort(stream->failures, count, sizeof(struct failure), by_key);
@@ -197,16 +211,19 @@ static int request_begin(struct stream *stream, struct sti_err *err)
     if (route == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request");
     }
+
     route->quick = true;
     int rc = rpc_route_produce(route, RPC_PRODUCE_STREAMED, err);
     if (rc == STI_OK) {
         rc = rpc_produce_check_ids(route->produce, stream->last_id, stream->last_id,
                                    stream->last_answered, err);
     }
+
     if (rc != STI_OK) {
         rpc_route_free(route);
         return rc;
     }
+
     stream->route = route;
     stream->last_id = route->produce->id;
     stream->last_answered = route->produce->answered;
@@ -219,20 +236,25 @@ static int request_respond(struct stream *stream, struct sti_err *err)
 {
     struct rpc_route *route = stream->route;
     struct rpc_builder builder = {.slices = NULL};
+
     rpc_put_varint(&builder, RESULT_ID, stream->last_id);
     for (uint32_t i = 0; i < route->partition_count; i++) {
         rpc_route_put_result(route, &route->partitions[i], &builder, RESULT_PARTITIONS);
     }
+
     struct rpc_message *result = rpc_builder_finish(&builder, route->arena.account);
     builder.failed = result == NULL;
+
     if (result != NULL) {
         rpc_put_varint(&builder, THROUGH, stream->last_id);
         rpc_put_bytes(&builder, RESULTS, rpc_message_cursor(result));
     }
+
     int rc = rpc_job_send(&stream->job, &builder, err);
     if (rc == STI_OK) {
         rc = remember_failures(stream, err);
     }
+
     rpc_message_unref(result);
     rpc_route_free(route);
     stream->route = NULL;
@@ -246,6 +268,7 @@ static void stream_step(struct rpc_job *job)
     if (end->code == STI_OK) {
         (void)rpc_job_check(job, end);
     }
+
     for (;;) {
         if (stream->route != NULL && end->code != STI_OK) {
             rpc_route_cancel(stream->route, end);
@@ -253,10 +276,12 @@ static void stream_step(struct rpc_job *job)
         if (stream->route != NULL && (!rpc_route_step(stream->route) || rpc_job_is_writing(job))) {
             return;
         }
+
         if (stream->route != NULL && job->here && !stream->route->quick) {
             rpc_job_wake(job, false);
             return;
         }
+
         if (stream->route != NULL && request_respond(stream, &err) != STI_OK) {
             *end = err;
         }
@@ -266,11 +291,13 @@ static void stream_step(struct rpc_job *job)
         if (!rpc_job_receive(job)) {
             return;
         }
+
         stream->half_closed = job->rpc->payload.count == 0;
         if (!stream->half_closed && request_begin(stream, &err) != STI_OK) {
             *end = err;
         }
     }
+
     if (!rpc_job_is_writing(job)) {
         free(stream->failures);
         rpc_job_end(job, end->code, end);

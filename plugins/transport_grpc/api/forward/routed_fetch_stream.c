@@ -25,6 +25,7 @@ static void on_result(struct rpc_reader *reader, struct rpc_position *position,
 {
     struct stream *stream = STI_CONTAINER_OF(reader, struct stream, reader);
     const struct rpc_route_partition *partition = reading->row;
+
     /* A round gives up on a partition without a leader as soon as another one has a result. */
     bool awaits_leader =
         partition->err.code == STI_E_UNAVAILABLE &&
@@ -33,10 +34,12 @@ static void on_result(struct rpc_reader *reader, struct rpc_position *position,
         (partition->err.code == STI_E_THROTTLED && partition->retry_after_ms <= stream->wait_ms)) {
         return;
     }
+
     if (partition->err.code != STI_OK) {
         rpc_reader_remove(position);
         stream->left--;
     }
+
     if (partition->err.code != STI_OK || reading->advanced || reading->first_epoch) {
         rpc_route_put_result(reading->route, partition, &stream->message, RESULTS);
     }
@@ -53,20 +56,24 @@ static int stream_open(struct stream *stream, struct sti_err *err)
         rpc_client_wait(rpc, err) != STI_OK) {
         return err->code;
     }
+
     struct rpc_position *positions =
         net_arena_alloc(&rpc->arena, request->n_partitions, sizeof *positions);
     if (positions == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a stream");
     }
+
     struct rpc_reader *reader = &stream->reader;
     *reader = (struct rpc_reader){.job = &stream->job, .request = *request, .on_result = on_result};
     stream->wait_ms = request->max_wait_ms == 0 ? RPC_STREAM_WAIT_MS : request->max_wait_ms;
     reader->request.max_wait_ms = request->min_bytes > 1 ? stream->wait_ms : RPC_STREAM_WAIT_MS;
     reader->request.max_bytes = request->max_bytes == 0 ? RPC_STREAM_BYTES : request->max_bytes;
+
     for (stream->left = 0; stream->left < request->n_partitions; stream->left++) {
         positions[stream->left].request = *request->partitions[stream->left];
         rpc_reader_add(reader, &positions[stream->left]);
     }
+
     stream->silent_until_us = rpc_job_now_us(&stream->job) + stream->wait_ms * UINT64_C(1000);
     rpc->wire->open(rpc);
     return STI_OK;
@@ -78,12 +85,14 @@ static int stream_send(struct stream *stream, struct sti_err *err)
     struct rpc_builder *message = &stream->message;
     while (message->count == 0 && !message->failed && rpc_reader_collect(&stream->reader)) {
     }
+
     uint64_t now_us = rpc_job_now_us(&stream->job);
     bool empty = message->count == 0 && !message->failed;
     if (empty && now_us < stream->silent_until_us) {
         rpc_job_wake_at(&stream->job, stream->silent_until_us);
         return STI_OK;
     }
+
     uint64_t wait_ms = empty ? MAX(stream->wait_ms, (uint32_t)RPC_IDLE_MS_MIN) : stream->wait_ms;
     stream->silent_until_us = now_us + wait_ms * 1000;
     return rpc_job_send(&stream->job, message, err);

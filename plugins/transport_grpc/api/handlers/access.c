@@ -18,11 +18,13 @@ static void on_login(struct sti_login *call)
 {
     struct rpc_call *rpc = call->user;
     Streamit__V1__LoginResponse response = STREAMIT__V1__LOGIN_RESPONSE__INIT;
+
     explicit_bzero((void *)(uintptr_t)rpc->credentials.secret, rpc->credentials.secret_len);
     if (call->status != STI_OK) {
         refuse(rpc, call->status, &call->err);
         return;
     }
+
     response.token = call->token.text;
     response.principal = call->token.principal;
     response.expires_in_ms = call->token.expires_in_ms;
@@ -39,12 +41,14 @@ void rpc_login_handle(struct rpc_call *rpc)
         rpc_unref(rpc);
         return;
     }
+
     struct sti_login *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
     int rc = STI_E_NO_MEMORY;
     rpc->credentials.mechanism = "plain";
     rpc->credentials.identity = request->user;
     rpc->credentials.secret = request->password;
     rpc->credentials.secret_len = (uint32_t)strlen(request->password);
+
     if (call != NULL) {
         *call = (struct sti_login){.struct_size = sizeof *call,
                                    .request = &rpc->request,
@@ -53,6 +57,7 @@ void rpc_login_handle(struct rpc_call *rpc)
                                    .user = rpc};
         rc = rpc_broker(rpc->api)->login(rpc->api->broker.self, call, &err);
     }
+
     if (rc != STI_OK) {
         refuse(rpc, rc, &err);
     }
@@ -100,6 +105,7 @@ static void on_quota(void *arg, const struct sti_quota *quota)
         row->of_client_id = quota->of_client_id;
         row->producer_byte_rate = (double)quota->produce_bytes_per_s;
         row->consumer_byte_rate = (double)quota->fetch_bytes_per_s;
+
         if (quota->struct_size >= sizeof *quota) {
             row->request_percentage = quota->request_percentage;
             row->controller_mutation_rate = quota->controller_mutation_rate;
@@ -111,10 +117,12 @@ static void on_done(struct sti_access *call)
 {
     struct access *access = (struct access *)(void *)call;
     Streamit__V1__AccessResponse response = STREAMIT__V1__ACCESS_RESPONSE__INIT;
+
     if (call->status != STI_OK || access->list.no_memory) {
         refuse(access->rpc, access->list.no_memory ? STI_E_NO_MEMORY : call->status, &call->err);
         return;
     }
+
     if (access->command.operation == STI_ACCESS_LIST_USERS) {
         response.users = (Streamit__V1__User **)access->list.rows;
         response.n_users = access->list.count;
@@ -125,6 +133,7 @@ static void on_done(struct sti_access *call)
         response.acls = (Streamit__V1__Acl **)access->list.rows;
         response.n_acls = access->list.count;
     }
+
     rpc_respond(access->rpc, &response.base);
     rpc_unref(access->rpc);
 }
@@ -146,6 +155,7 @@ static bool acls_read(struct net_arena *arena, const Streamit__V1__AclsRequest *
                                    .deny = from->deny};
         rows[command->acl_count++] = &acls[i];
     }
+
     command->acls = rows;
     return command->acl_count == request->n_acls;
 }
@@ -164,6 +174,7 @@ static int quota_read(const Streamit__V1__Quota *from, struct sti_quota *out, st
                       from->controller_mutation_rate};
     const char *colon = strchr(from->name, ':');
     bool removes_only = true;
+
     for (size_t i = 0; i < sizeof rates / sizeof rates[0]; i++) {
         bool whole = i < 2;
         if (!isfinite(rates[i]) || (rates[i] < 0 && islessgreater(rates[i], -1.0)) ||
@@ -172,15 +183,18 @@ static int quota_read(const Streamit__V1__Quota *from, struct sti_quota *out, st
                                "%s must be a positive %snumber, 0 to keep it, or -1 to remove it",
                                keys[i], whole ? "whole " : "");
         }
+
         removes_only = removes_only && rates[i] <= 0;
         rates[i] = rates[i] > 0 ? rates[i] : rates[i] < 0 ? 0 : STI_QUOTA_KEEP;
     }
+
     if (!removes_only && !from->of_client_id && strcmp(from->name, "*") != 0 &&
         (colon == NULL || colon[1] == '\0' || strcmp(colon, ":*") == 0)) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "principal \"%.100s\" matches nobody: write User:NAME, Cert:NAME or *",
                            from->name);
     }
+
     *out = (struct sti_quota){.struct_size = sizeof *out,
                               .of_client_id = from->of_client_id,
                               .name = from->name,
@@ -218,6 +232,7 @@ static int command_read(struct access *access, int operation, const void *reques
         command->quota = &access->quota;
         return quota_read(request, &access->quota, err);
     }
+
     return STI_OK;
 }
 
@@ -233,13 +248,16 @@ void rpc_access_handle(struct rpc_call *rpc)
         [STI_ACCESS_SET_QUOTA] = &streamit__v1__quota__descriptor,
         [STI_ACCESS_LIST_QUOTAS] = &streamit__v1__list_quotas_request__descriptor};
     struct sti_err err = {0};
+
     const void *request = rpc_unpack(rpc, types[rpc->method->access]);
     if (request == NULL) {
         rpc_unref(rpc);
         return;
     }
+
     struct access *access = net_arena_alloc(&rpc->arena, 1, sizeof *access);
     int rc = STI_E_NO_MEMORY;
+
     if (access != NULL) {
         access->rpc = rpc;
         access->list.arena = &rpc->arena;
@@ -247,11 +265,13 @@ void rpc_access_handle(struct rpc_call *rpc)
                                            .request = &rpc->request,
                                            .command = &access->command,
                                            .done = on_done};
+
         rc = command_read(access, rpc->method->access, request, &err);
         if (rc == STI_OK) {
             rc = rpc_broker(rpc->api)->access(rpc->api->broker.self, &access->call, &err);
         }
     }
+
     if (rc != STI_OK) {
         refuse(rpc, rc, &err);
     }

@@ -29,6 +29,7 @@ static void node_fill(const struct rpc_call *rpc, const struct sti_cluster_node 
     streamit__v1__node_address__init(&row->address);
     row->node.address = &row->address;
     row->address.node_id = from->node_id;
+
     row->address.host = row->host;
     if (from->host == NULL || from->host[0] == '\0') {
         (void)rpc_node_address(rpc, from->node_id, row->host, &row->address.port);
@@ -36,6 +37,7 @@ static void node_fill(const struct rpc_call *rpc, const struct sti_cluster_node 
         row->address.host = (char *)from->host;
         row->address.port = from->port;
     }
+
     row->node.state = (Streamit__V1__NodeState)from->state;
     row->node.rack = (char *)(from->rack == NULL ? "" : from->rack);
     row->node.version = (char *)(from->version == NULL ? "" : from->version);
@@ -51,6 +53,7 @@ static void on_condition(void *arg, const char *instance, const char *name, int 
 {
     Streamit__V1__NodeCondition *row = rpc_list_add(arg, sizeof *row);
     (void)instance;
+
     if (row != NULL) {
         streamit__v1__node_condition__init(row);
         row->name = rpc_list_text(arg, name);
@@ -89,16 +92,19 @@ static void on_described(void *arg, const struct sti_cluster_info *info)
     Streamit__V1__DescribeClusterResponse response = STREAMIT__V1__DESCRIBE_CLUSTER_RESPONSE__INIT;
     Streamit__V1__PartitionCounts counts = STREAMIT__V1__PARTITION_COUNTS__INIT;
     struct node_row *rows = net_arena_alloc(&rpc->arena, info->node_count, sizeof *rows);
+
     response.nodes = (Streamit__V1__NodeDescription **)net_arena_alloc(
         &rpc->arena, info->node_count, sizeof(void *));
     if (rows == NULL || response.nodes == NULL) {
         rpc_no_memory(rpc);
         return;
     }
+
     for (uint32_t i = 0; i < info->node_count; i++) {
         node_fill(rpc, info->nodes[i], &rows[i]);
         response.nodes[i] = &rows[i].node;
     }
+
     response.n_nodes = info->node_count;
     response.cluster_id = (char *)info->cluster_id;
     response.controller = info->controller;
@@ -117,10 +123,12 @@ void rpc_describe_cluster_handle(struct rpc_call *rpc)
 {
     const struct sti_broker *broker = rpc_broker(rpc->api);
     struct sti_err err;
+
     if (rpc_unpack(rpc, &streamit__v1__describe_cluster_request__descriptor) == NULL) {
         rpc_unref(rpc);
         return;
     }
+
     sti_err_clear(&err);
     int rc =
         broker->describe_cluster(rpc->api->broker.self, &rpc->request, on_described, rpc, &err);
@@ -135,6 +143,7 @@ void rpc_describe_cluster_handle(struct rpc_call *rpc)
 static void on_changed(struct sti_cluster_change *change)
 {
     struct rpc_call *rpc = change->user;
+
     if (change->status == STI_OK) {
         Streamit__V1__ChangeClusterResponse response = STREAMIT__V1__CHANGE_CLUSTER_RESPONSE__INIT;
         response.changed = change->changed;
@@ -150,6 +159,7 @@ static void change_fill(struct rpc_call *rpc, const Streamit__V1__ChangeClusterR
 {
     bool one = request->known_partition_case ==
                STREAMIT__V1__CHANGE_CLUSTER_REQUEST__KNOWN_PARTITION_PARTITION;
+
     *change = (struct sti_cluster_change){
         .struct_size = sizeof *change,
         .operation = (int32_t)request->operation,
@@ -171,15 +181,18 @@ void rpc_change_cluster_handle(struct rpc_call *rpc)
 {
     const struct sti_broker *broker = rpc_broker(rpc->api);
     struct sti_err err;
+
     Streamit__V1__ChangeClusterRequest *request =
         rpc_unpack(rpc, &streamit__v1__change_cluster_request__descriptor);
     if (request == NULL) {
         rpc_unref(rpc);
         return;
     }
+
     sti_err_clear(&err);
     struct sti_cluster_change *change = net_arena_alloc(&rpc->arena, 1, sizeof *change);
     int rc = STI_E_NO_MEMORY;
+
     if ((int)request->operation < STI_CLUSTER_DRAIN ||
         (int)request->operation > STI_CLUSTER_FINALIZE) {
         rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT,
@@ -189,6 +202,7 @@ void rpc_change_cluster_handle(struct rpc_call *rpc)
         change_fill(rpc, request, change);
         rc = broker->change_cluster(rpc->api->broker.self, change, &err);
     }
+
     if (rc != STI_OK) {
         rpc_finish(rpc, rc, &err);
         rpc_unref(rpc);

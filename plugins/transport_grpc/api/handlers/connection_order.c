@@ -13,11 +13,13 @@
 bool rpc_conn_order_enter(struct rpc_call *rpc)
 {
     struct rpc_shard *shard = rpc_shard_of(rpc);
+
     /* No lock is needed: a holder of this connection was counted before the next message arrived.
      */
     if (rpc->nested || atomic_load_explicit(&shard->holder_count, memory_order_acquire) == 0) {
         return true;
     }
+
     pthread_mutex_lock(&shard->mu);
     struct rpc_call *holder = NULL;
     LIST_FOR_EACH (other, &shard->holders, struct rpc_call, order_node) {
@@ -37,7 +39,9 @@ void rpc_conn_order_suspend(struct rpc_call *rpc)
     if (rpc->nested) { /* routed calls have no order */
         return;
     }
+
     rpc->order_suspended = true;
+
     pthread_mutex_lock(&shard->mu);
     if (!list_is_linked(&rpc->order_node)) {
         list_push_front(&shard->holders, &rpc->order_node);
@@ -53,6 +57,7 @@ static struct rpc_call *pass_on(struct rpc_shard *shard, struct rpc_call *holder
     struct rpc_call *next =
         LIST_OBJECT(list_pop_front(&holder->order_queue), struct rpc_call, order_node);
     list_remove(&holder->order_node);
+
     if (next == NULL) {
         (void)atomic_fetch_sub_explicit(&shard->holder_count, 1, memory_order_release);
     } else {
@@ -94,21 +99,26 @@ void rpc_conn_order_resume(struct rpc_call *rpc)
 {
     struct rpc_shard *shard = rpc_shard_of(rpc);
     struct rpc_call *next;
+
     if (rpc->nested) {
         return;
     }
+
     uint64_t ends_us = sti_now_us(rpc->api->host) + FAIR_SLICE_US;
     rpc_ref(rpc);
+
     while ((next = pass_on(shard, rpc)) != NULL) {
         rpc_unref(rpc);
         rpc = next;
         if (sti_now_us(rpc->api->host) >= ends_us && postpone(rpc)) {
             break;
         }
+
         rpc->method->handle(rpc);
         if (rpc->order_suspended) { /* this call will resume the queue itself */
             break;
         }
     }
+
     rpc_unref(rpc);
 }

@@ -60,6 +60,7 @@ static enum kind child_kind(enum kind kind, uint32_t number)
 static bool next_bytes(struct cursor *cur, uint32_t *number, struct sti_slice *out)
 {
     uint32_t type;
+
     while (rpc_read_key(cur, number, &type)) {
         if (type == RPC_WIRE_BYTES) {
             return rpc_read_bytes(cur, out);
@@ -74,6 +75,7 @@ static void text_of(const struct sti_slice *message, uint32_t wanted, char out[N
 {
     struct sti_slice field;
     uint32_t number;
+
     out[0] = '\0';
     struct cursor cur = cursor_of_slices(message, 1);
     while (next_bytes(&cur, &number, &field)) {
@@ -90,15 +92,19 @@ static bool defines(enum kind kind, const struct sti_slice *scope, const char *s
 {
     struct sti_slice child;
     uint32_t number;
+
     struct cursor cur = cursor_of_slices(scope, 1);
     while (next_bytes(&cur, &number, &child)) {
         enum kind what = child_kind(kind, number);
         char name[NAME_MAX_LEN];
+
         if (what == KIND_FILE) {
             continue;
         }
+
         text_of(&child, 1, name);
         size_t len = strlen(name);
+
         if (strcmp(symbol, name) == 0) {
             return true;
         }
@@ -106,11 +112,13 @@ static bool defines(enum kind kind, const struct sti_slice *scope, const char *s
             defines(what, &child, symbol + len + 1)) {
             return true;
         }
+
         /* The values of an enum are siblings of the enum. */
         if (what == KIND_ENUM && defines(KIND_ENUM, &child, symbol)) {
             return true;
         }
     }
+
     return false;
 }
 
@@ -125,6 +133,7 @@ bool rpc_descriptor_by_name(const char *file, struct sti_slice *out)
     struct sti_slice set = descriptor_set();
     uint32_t number;
     char name[NAME_MAX_LEN];
+
     struct cursor cur = cursor_of_slices(&set, 1);
     while (next_bytes(&cur, &number, out)) {
         text_of(out, 1, name);
@@ -140,6 +149,7 @@ bool rpc_descriptor_by_symbol(const char *symbol, struct sti_slice *out)
     struct sti_slice set = descriptor_set();
     uint32_t number;
     char package[NAME_MAX_LEN];
+
     struct cursor cur = cursor_of_slices(&set, 1);
     while (next_bytes(&cur, &number, out)) {
         text_of(out, 2, package);
@@ -158,6 +168,7 @@ static void services_of(const struct sti_slice *file, void (*visit)(void *arg, c
     struct sti_slice child;
     uint32_t number;
     char package[NAME_MAX_LEN], name[NAME_MAX_LEN], full[2 * NAME_MAX_LEN];
+
     text_of(file, 2, package);
     struct cursor cur = cursor_of_slices(file, 1);
     while (next_bytes(&cur, &number, &child)) {
@@ -174,6 +185,7 @@ void rpc_descriptor_services(void (*visit)(void *arg, const char *name), void *a
     struct sti_slice set = descriptor_set();
     struct sti_slice file;
     uint32_t number;
+
     struct cursor cur = cursor_of_slices(&set, 1);
     while (next_bytes(&cur, &number, &file)) {
         services_of(&file, visit, arg);

@@ -37,6 +37,7 @@ static int row_fill(const Streamit__V1__FetchPartition *from, uint32_t max_bytes
                                   .leader_hint = -1,
                                   .high_watermark = -1,
                                   .diverging_offset = -1};
+
     /* A stream would keep the name twice, and the copy in its response cannot be refused. */
     if (strlen(from->topic) > STI_TOPIC_NAME_MAX) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
@@ -50,6 +51,7 @@ static int row_fill(const Streamit__V1__FetchPartition *from, uint32_t max_bytes
         STREAMIT__V1__FETCH_PARTITION__KNOWN_LEADER_EPOCH_LEADER_EPOCH) {
         row->leader_epoch = from->leader_epoch;
     }
+
     if (from->known_last_epoch_case == STREAMIT__V1__FETCH_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH) {
         row->last_epoch = from->last_epoch;
     }
@@ -60,6 +62,7 @@ static int row_fill(const Streamit__V1__FetchPartition *from, uint32_t max_bytes
     if (from->topic_id.len != 0) {
         memcpy(row->topic_id, from->topic_id.data, sizeof row->topic_id);
     }
+
     return STI_OK;
 }
 
@@ -76,6 +79,7 @@ static uint32_t bytes_max(const struct rpc_api *api, const Streamit__V1__FetchRe
         bytes =
             bytes_default > rows + RESPONSE_BYTES_MIN ? bytes_default - rows : RESPONSE_BYTES_MIN;
     }
+
     uint64_t most = (uint64_t)api->conf->fetch_response_bytes_max;
     return (uint32_t)(bytes < most ? bytes : most);
 }
@@ -88,6 +92,7 @@ static struct rpc_fetch *fetch_make(struct rpc_call *rpc, const Streamit__V1__Fe
                           err) != STI_OK) {
         return NULL;
     }
+
     struct rpc_fetch *fetch = net_arena_alloc(&rpc->arena, 1, sizeof *fetch);
     struct sti_fetch_row *rows = net_arena_alloc(&rpc->arena, count, sizeof *rows);
     struct sti_fetch_row **pointers =
@@ -96,6 +101,7 @@ static struct rpc_fetch *fetch_make(struct rpc_call *rpc, const Streamit__V1__Fe
         (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions", count);
         return NULL;
     }
+
     for (size_t i = 0; i < count; i++) {
         if (row_fill(request->partitions[i], max_bytes, &rows[i], err) != STI_OK) {
             return NULL;
@@ -105,10 +111,12 @@ static struct rpc_fetch *fetch_make(struct rpc_call *rpc, const Streamit__V1__Fe
             fetch->epochs_wanted ||
             (request->partitions[i]->known_last_epoch_case != 0 && rows[i].last_epoch < 0);
     }
+
     fetch->rpc = rpc;
     fetch->partitions = rows;
     fetch->max_bytes = max_bytes;
     fetch->decode = request->decode != 0;
+
     bool files = rpc->wire->files && !fetch->decode;
     fetch->call = (struct sti_fetch){.struct_size = sizeof fetch->call,
                                      .flags = files ? 0 : STI_FETCH_MEMORY,
@@ -145,18 +153,22 @@ struct rpc_fetch *rpc_fetch_new(struct rpc_call *rpc, uint32_t bytes_default,
 {
     struct rpc_fetch *fetch = NULL;
     struct sti_err err;
+
     Streamit__V1__FetchRequest *request = rpc_unpack(rpc, &streamit__v1__fetch_request__descriptor);
     if (request == NULL) {
         return NULL;
     }
+
     sti_err_clear(&err);
     if (rpc_fetch_check_count(rpc, request, &err) == STI_OK) {
         fetch = fetch_make(rpc, request, bytes_max(rpc->api, request, bytes_default), &err);
     }
+
     if (fetch == NULL) {
         rpc_finish(rpc, err.code, &err);
         return NULL;
     }
+
     fetch->call.done = done;
     rpc->state = fetch;
     return fetch;
@@ -166,6 +178,7 @@ void rpc_fetch_limit(struct rpc_fetch *fetch)
 {
     const struct rpc_call *rpc = fetch->rpc;
     uint64_t bytes = pool_grant(rpc->claim.unread.account, fetch->max_bytes);
+
     /* The first two are charged to the client's memory. Any response may need some for copies. */
     if (fetch->decode || rpc->nested || pool_is_tight(rpc->arena.account)) {
         bytes = pool_grant(rpc->arena.account, bytes);
@@ -228,6 +241,7 @@ int rpc_fetch_charge_files(struct rpc_fetch *fetch, struct net_arena *arena, str
 static uint64_t decoded_max(struct rpc_fetch *fetch, uint64_t bytes)
 {
     const struct sti_fetch *call = &fetch->call;
+
     rpc_fetch_limit(fetch);
     for (uint32_t r = 0; r < call->row_count; r++) {
         if (is_compressed(call->rows[r])) {
@@ -241,6 +255,7 @@ int rpc_fetch_charge(struct rpc_fetch *fetch, struct net_arena *arena, struct st
 {
     struct net_fetched size = net_unread_measure(fetch->rpc->claim.unread.account, &fetch->call);
     uint64_t bytes = size.bytes + size.aborted_bytes;
+
     bytes = fetch->decode ? decoded_max(fetch, bytes) : MAX(bytes, size.file_bytes);
     int rc = bytes == 0
                  ? STI_OK
@@ -267,6 +282,7 @@ static void row_check(const struct rpc_fetch *fetch, struct sti_fetch_row *row)
         const struct sti_slice *slice = &row->slices[s];
         copied += slice->owner == NULL ? slice->len : 0; /* see codec/fetch_encode.c */
     }
+
     if (row->status == STI_OK && (fetch->call.flags & STI_FETCH_MEMORY) != 0 && !in_memory(row)) {
         row->status = sti_err_set(&row->err, STI_E_INTERNAL,
                                   "topic %s, partition %d: bytes that are not in memory",
@@ -282,6 +298,7 @@ static int admit_record(void *arg, uint64_t bytes, struct sti_err *err)
     struct rpc_call *rpc = arg;
     const struct rpc_conf *conf = rpc->api->conf;
     int64_t total = (int64_t)rpc->api->memory.clients.limits.total;
+
     int64_t max = MAX(total / 4, 2 * conf->max_message_bytes);
     if (total > 0 && bytes > (uint64_t)max) {
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
@@ -299,10 +316,12 @@ static void row_decode(struct rpc_fetch *fetch, struct sti_fetch_row *row,
 {
     struct rpc_fetch_message *message = &fetch->message;
     uint64_t used = MIN(message->bytes, fetch->call.max_bytes), left = fetch->call.max_bytes - used;
+
     if (message->inflated >= STI_BATCH_INFLATED_MAX) {
         row_release(row);
         return;
     }
+
     struct rpc_decoding d = {.slices = row->slices,
                              .slice_count = row->slice_count,
                              .offset = row->offset,
@@ -312,19 +331,23 @@ static void row_decode(struct rpc_fetch *fetch, struct sti_fetch_row *row,
                              .admit = admit_record,
                              .arg = fetch->rpc};
     d.aborted = sti_fetch_aborted(row, &d.aborted_count);
+
     int rc = rpc_batches_decode(&d, &row->err);
     message->large = rc == RPC_FOUND_LARGE;
     if (message->large) {
         return;
     }
+
     bool refused = rc == STI_E_THROTTLED || rc == STI_E_CANCELLED;
     if (rc != STI_OK && !refused) {
         row->status =
             sti_err_wrap(&row->err, rc, "topic %s, partition %d", row->topic, (int)row->partition);
     }
+
     message->inflated += d.inflated;
     sti_metric_add(fetch->rpc->api->copied_bytes, d.copied);
     row_release(row);
+
     /* The records can exceed what was charged in advance. The first one can exceed max_bytes. */
     uint64_t bytes = used + d.records.len;
     if (refused || (d.records.len > 0 &&
@@ -334,6 +357,7 @@ static void row_decode(struct rpc_fetch *fetch, struct sti_fetch_row *row,
         fetch->pause_ms = MAX(fetch->pause_ms, RPC_RETRY_AFTER_MS);
         return;
     }
+
     out->records = d.records;
     out->result.next_offset = d.next_offset;
     out->last_epoch = d.last_epoch;
@@ -347,8 +371,10 @@ static void row_end(const struct rpc_fetch *fetch, struct sti_fetch_row *row,
     if (row->slice_count == 0) {
         return;
     }
+
     out->result.next_offset = row->next_offset;
     out->last_epoch = row->next_last_epoch;
+
     /* A stream would send the same batches again and again. */
     if ((fetch->streamed || fetch->rpc->nested) && row->next_offset <= row->offset) {
         row->status = sti_err_set(&row->err, STI_E_DATA_LOSS,
@@ -365,10 +391,12 @@ static int error_fill(struct rpc_call *rpc, struct net_arena *arena, struct sti_
     if (row->status != STI_E_OFFSET_OUT_OF_RANGE) {
         result->high_watermark = -1;
     }
+
     result->error = rpc_error_new(arena, row->status, &row->err);
     if (result->error == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
+
     rpc_error_retry(result->error, row->retry_after_ms);
     if (row->status == STI_E_NOT_LEADER) {
         char *hint = rpc_leader_hint(rpc, arena, row->leader_hint);
@@ -376,6 +404,7 @@ static int error_fill(struct rpc_call *rpc, struct net_arena *arena, struct sti_
             result->error->leader_hint = hint;
         }
     }
+
     return STI_OK;
 }
 
@@ -386,6 +415,7 @@ int rpc_fetch_out(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_e
     struct sti_fetch_row *row = fetch->call.rows[message->count];
     struct rpc_fetch_out *out = &message->outs[message->count];
     Streamit__V1__FetchResult *result = &out->result;
+
     *out = (struct rpc_fetch_out){.data = row,
                                   .decoded = fetch->decode,
                                   .records = sti_slice_borrow(NULL, 0),
@@ -399,6 +429,7 @@ int rpc_fetch_out(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_e
     result->leader_epoch = row->current_leader_epoch;
     result->next_offset = row->offset;
     row_check(fetch, row);
+
     if (row->status == STI_OK && row->diverging_offset >= 0) {
         result->next_offset = row->diverging_offset;
         result->known_diverging_epoch_case =
@@ -409,9 +440,11 @@ int rpc_fetch_out(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_e
     } else if (row->status == STI_OK) {
         row_end(fetch, row, out);
     }
+
     if (message->large) {
         return RPC_FOUND_LARGE;
     }
+
     message->count++;
     message->bytes += out->records.len;
     return row->status == STI_OK ? STI_OK : error_fill(rpc, arena, row, result, err);
@@ -441,6 +474,7 @@ void rpc_fetch_post(struct rpc_fetch *fetch)
 {
     struct rpc_call *rpc = fetch->rpc;
     bool large = fetch->message.large;
+
     pthread_mutex_lock(&rpc->mu);
     fetch->queued = true;
     drop_if_closed(fetch);
@@ -451,6 +485,7 @@ void rpc_fetch_post(struct rpc_fetch *fetch)
 bool rpc_fetch_resume(struct rpc_fetch *fetch)
 {
     struct rpc_call *rpc = fetch->rpc;
+
     pthread_mutex_lock(&rpc->mu);
     fetch->queued = false;
     bool open = !rpc->closed;
@@ -486,6 +521,7 @@ static int respond(struct rpc_call *rpc, struct rpc_fetch *fetch, struct sti_err
     struct sti_fetch *call = &fetch->call;
     struct rpc_fetch_message *message = &fetch->message;
     int rc = STI_OK;
+
     if (message->outs == NULL) {
         message->outs = net_arena_alloc(&rpc->arena, call->row_count, sizeof *message->outs);
         if (message->outs == NULL) {
@@ -493,11 +529,13 @@ static int respond(struct rpc_call *rpc, struct rpc_fetch *fetch, struct sti_err
         }
         rc = rpc_fetch_charge(fetch, &rpc->arena, err);
     }
+
     while (rc == STI_OK && message->count < call->row_count) {
         bool cancelled = call->rows[message->count]->status == STI_E_CANCELLED;
         rc = cancelled && atomic_load(&rpc->api->draining) ? rpc_shutting_down(rpc->api, err)
                                                            : rpc_fetch_out(fetch, &rpc->arena, err);
     }
+
     struct sti_slice *slices =
         rc == STI_OK ? rpc_fetch_encode(&rpc->arena, message->outs, message->count, &slice_count)
                      : NULL;
@@ -508,6 +546,7 @@ static int respond(struct rpc_call *rpc, struct rpc_fetch *fetch, struct sti_err
         rpc_respond_slices(rpc, slices, slice_count);
         return STI_OK;
     }
+
     return rc != STI_OK ? rc : sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
 }
 
@@ -516,6 +555,7 @@ static void finish(struct rpc_fetch *fetch)
 {
     struct rpc_call *rpc = fetch->rpc;
     struct sti_err err;
+
     sti_err_clear(&err);
     if (!rpc_fetch_resume(fetch)) { /* the client is gone */
         rpc_metrics_count(rpc, STI_E_CANCELLED, 0);
@@ -524,14 +564,17 @@ static void finish(struct rpc_fetch *fetch)
         if (rc == STI_OK) {
             rc = respond(rpc, fetch, &err);
         }
+
         if (rc == RPC_FOUND_LARGE) {
             rpc_fetch_post(fetch); /* on_task again */
             return;
         }
+
         if (rc != STI_OK) {
             rpc_finish(rpc, rc, &err);
         }
     }
+
     rpc_fetch_out_free(fetch->message.outs, fetch->message.count);
     sti_fetch_release(&fetch->call);
     rpc_unref(rpc);
@@ -546,11 +589,14 @@ static void on_fetched(struct sti_fetch *call)
 {
     struct rpc_fetch *fetch = call->user;
     struct rpc_call *rpc = fetch->rpc;
+
     pthread_mutex_lock(&rpc->mu);
     fetch->has_response = true;
     pthread_mutex_unlock(&rpc->mu);
+
     rpc_delayed_remove(rpc);
     struct sti_err err;
+
     if (!rpc_fetch_needs_executor(fetch)) {
         finish(fetch);
     } else if (rpc_fetch_charge_files(fetch, &rpc->arena, &err) == STI_OK) {
@@ -568,17 +614,21 @@ static void fetch_begin(struct rpc_call *rpc, struct rpc_fetch *fetch)
 {
     struct rpc_api *api = rpc->api;
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = STI_OK;
+
     if (fetch->call.max_wait_ms > 0) {
         rpc_delayed_add(rpc);
         rc = rpc_client_wait(rpc, &err);
     }
+
     rpc_ref(rpc); /* for the broker */
     if (rc == STI_OK) {
         rpc_fetch_limit(fetch);
         rc = rpc_broker(api)->fetch(api->broker.self, &fetch->call, &err);
     }
+
     if (rc != STI_OK) {
         rpc_delayed_remove(rpc);
         rpc_finish(rpc, rc, &err);
@@ -591,6 +641,7 @@ static void fetch_begin(struct rpc_call *rpc, struct rpc_fetch *fetch)
         }
         pthread_mutex_unlock(&rpc->mu);
     }
+
     rpc_unref(rpc);
 }
 

@@ -36,6 +36,7 @@ static void throttle(struct rpc_fetch *fetch, struct sti_fetch_row *row)
     if (ms > fetch->wait_ms) {
         return;
     }
+
     fetch->pause_ms = MAX(fetch->pause_ms, ms);
     row->status = STI_OK;
     row->high_watermark = -1;
@@ -66,11 +67,14 @@ static void on_pause_over(struct sti_task *task)
     struct rpc_fetch *fetch = STI_CONTAINER_OF(task, struct rpc_fetch, pause.task);
     struct rpc_call *rpc = fetch->rpc;
     struct sti_err err;
+
     sti_err_clear(&err);
+
     pthread_mutex_lock(&rpc->mu);
     fetch->pausing = false;
     bool closed = rpc->closed;
     pthread_mutex_unlock(&rpc->mu);
+
     if (closed || rpc_context_continues(rpc, &err) != STI_OK) {
         rpc_stream_end(fetch->rpc, err.code, &err);
     } else {
@@ -84,11 +88,14 @@ static void begin_later(struct rpc_fetch *fetch)
     struct rpc_call *rpc = fetch->rpc;
     const struct sti_host *host = rpc->api->host;
     uint64_t now_us = sti_now_us(host), due_us = now_us + (uint64_t)fetch->pause_ms * 1000u;
+
     (void)silence_ms(fetch, now_us);
     fetch->pause_ms = 0;
+
     pthread_mutex_lock(&rpc->mu);
     fetch->pausing = true;
     fetch->pause = (struct sti_timer){.task.run = on_pause_over};
+
     /* A later close or drain sees `pausing`. An earlier one is noticed here. */
     bool over = rpc->closed || atomic_load(&rpc->api->draining);
     host->timer_arm(host->ctx, &fetch->pause, over ? 0 : due_us);
@@ -115,6 +122,7 @@ static void advance_rows(struct rpc_fetch *fetch, const struct rpc_fetch_out *ou
         struct sti_fetch_row *row = outs[i].data;
         bool moved = row->offset != outs[i].result.next_offset;
         row->offset = outs[i].result.next_offset;
+
         if (row->diverging_offset >= 0) {
             row->last_epoch = row->diverging_epoch;
         } else if (outs[i].last_epoch >= 0) {
@@ -122,6 +130,7 @@ static void advance_rows(struct rpc_fetch *fetch, const struct rpc_fetch_out *ou
         } else if (row->last_epoch < 0) {
             row->last_epoch = row->current_leader_epoch;
         }
+
         if (row->status != STI_OK) {
             rpc_broker(api)->watch_remove(api->broker.self, fetch->call.watch, row);
             fetch->partitions_left--;
@@ -152,10 +161,12 @@ static size_t collect_updates(const struct rpc_fetch *fetch, struct rpc_fetch_ou
 static int send_response(struct rpc_fetch *fetch, struct sti_slice *slices, size_t count)
 {
     struct rpc_call *rpc = fetch->rpc;
+
     pthread_mutex_lock(&rpc->mu);
     fetch->writing = !rpc->closed;
     int rc = rpc_send(rpc, slices, count);
     fetch->writing = fetch->writing && rc == STI_OK;
+
     bool closed = rpc->closed; /* a closed call gets no rpc_sent */
     pthread_mutex_unlock(&rpc->mu);
     return closed ? STI_E_CANCELLED : rc;
@@ -174,6 +185,7 @@ static int message_fill(struct rpc_fetch *fetch, struct sti_err *err)
     struct sti_fetch *call = &fetch->call;
     struct rpc_fetch_message *message = &fetch->message;
     int rc = STI_OK;
+
     if (message->outs == NULL) {
         message->outs = net_arena_alloc(&message->arena, call->row_count, sizeof *message->outs);
         if (message->outs == NULL) {
@@ -183,12 +195,14 @@ static int message_fill(struct rpc_fetch *fetch, struct sti_err *err)
             postpone_rows(fetch);
         }
     }
+
     while (rc == STI_OK && message->count < call->row_count) {
         if (call->rows[message->count]->status == STI_E_THROTTLED) {
             throttle(fetch, call->rows[message->count]);
         }
         rc = rpc_fetch_out(fetch, &message->arena, err);
     }
+
     return rc;
 }
 
@@ -215,18 +229,22 @@ static int respond(struct rpc_fetch *fetch, struct rpc_fetch_message *message, b
     size_t count = message->count, slice_count = 0;
     struct rpc_fetch_out *updates = net_arena_alloc(&message->arena, count, sizeof *updates);
     int rc = STI_OK;
+
     if (updates == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
+
     for (size_t i = 0; i < count; i++) {
         progress = progress || outs[i].result.next_offset != outs[i].data->offset;
     }
+
     size_t n = collect_updates(fetch, outs, updates, count);
     *sent = n > 0 || (!progress && fetch->pause_ms == 0) ||
             silence_ms(fetch, sti_now_us(fetch->rpc->api->host)) + fetch->pause_ms > fetch->wait_ms;
     fetch->silent_since_us = *sent ? 0 : fetch->silent_since_us;
     fetch->idle = n == 0 && !progress && !fetch->epochs_wanted;
     fetch->epochs_wanted = fetch->epochs_wanted && !*sent;
+
     struct sti_slice *slices =
         *sent ? rpc_fetch_encode(&message->arena, updates, n, &slice_count) : NULL;
     if (*sent && slices == NULL) {
@@ -235,10 +253,12 @@ static int respond(struct rpc_fetch *fetch, struct rpc_fetch_message *message, b
     if (rc == STI_OK) {
         advance_rows(fetch, outs, count);
     }
+
     rpc_fetch_out_free(updates, n);
     sti_fetch_release(&fetch->call);
     rpc_client_reduce_charge(fetch->rpc,
                              slices == NULL ? 0 : net_slices_weight(slices, slice_count));
+
     if (rc == STI_OK && *sent) { /* the next round may begin at once */
         rc = send_response(fetch, slices, slice_count);
     }
@@ -251,25 +271,31 @@ static void step(struct rpc_fetch *fetch)
     struct rpc_call *rpc = fetch->rpc;
     struct sti_err err;
     bool sent = false;
+
     sti_err_clear(&err);
     int rc = rpc_fetch_resume(fetch) ? rpc_context_continues(rpc, &err) : STI_E_CANCELLED;
     if (rc == STI_OK) {
         rc = message_fill(fetch, &err);
     }
+
     if (rc == RPC_FOUND_LARGE) {
         rpc_fetch_post(fetch); /* on_step_task again */
         return;
     }
+
     struct rpc_fetch_message message = fetch->message; /* the next round may begin in `respond` */
     fetch->message = (struct rpc_fetch_message){.outs = NULL};
+
     if (rc == STI_OK) {
         rc = check_errors(rpc, &message, &err);
     }
     if (rc == STI_OK) {
         rc = respond(fetch, &message, &sent, &err);
     }
+
     rpc_fetch_out_free(message.outs, message.count);
     net_arena_fini(&message.arena);
+
     if (rc != STI_OK) {
         sti_fetch_release(&fetch->call);
         rpc_stream_end(fetch->rpc, rc, &err);
@@ -289,9 +315,11 @@ static void on_fetched(struct sti_fetch *call)
 {
     struct rpc_fetch *fetch = call->user;
     struct rpc_call *rpc = fetch->rpc;
+
     pthread_mutex_lock(&rpc->mu);
     fetch->has_response = true;
     pthread_mutex_unlock(&rpc->mu);
+
     struct sti_err err;
     if (!rpc_fetch_needs_executor(fetch)) {
         step(fetch);
@@ -308,10 +336,13 @@ void rpc_fetch_stream_sent(struct rpc_call *rpc)
 {
     struct rpc_fetch *fetch = rpc->state;
     struct sti_err err;
+
     sti_err_clear(&err);
+
     pthread_mutex_lock(&rpc->mu);
     fetch->writing = false;
     pthread_mutex_unlock(&rpc->mu);
+
     if (rpc_context_continues(rpc, &err) != STI_OK) {
         rpc_stream_end(fetch->rpc, err.code, &err);
     } else if (fetch->partitions_left == 0) {
@@ -330,25 +361,31 @@ static void begin(struct rpc_fetch *fetch)
     struct rpc_call *rpc = fetch->rpc;
     struct rpc_api *api = rpc->api;
     struct sti_err err;
+
     sti_err_clear(&err);
+
     pthread_mutex_lock(&rpc->mu);
     fetch->has_response = false;
     rpc->with_broker = false;
     uint64_t round = ++fetch->round;
     pthread_mutex_unlock(&rpc->mu);
+
     fetch->call.state[0] = fetch->call.state[1] = NULL;
     uint32_t wait_ms = fetch->epochs_wanted ? 0 : fetch->wait_ms;
     fetch->call.min_bytes = fetch->min_bytes;
+
     if (fetch->idle && fetch->wait_ms < RPC_IDLE_MS_MIN) {
         wait_ms = RPC_IDLE_MS_MIN;
         fetch->call.min_bytes = 1;
     }
+
     /* The arrival time is that of this round, not of the stream. */
     rpc->request.received_us = sti_now_us(api->host);
     uint64_t silent_ms = silence_ms(fetch, rpc->request.received_us);
     fetch->call.max_wait_ms = wait_ms - (uint32_t)MIN(silent_ms, wait_ms);
     rpc_fetch_limit(fetch);
     rpc_ref(rpc); /* the stream may end within the call */
+
     int rc = rpc_broker(api)->fetch(api->broker.self, &fetch->call, &err);
     if (rc != STI_OK) {
         rpc_stream_end(fetch->rpc, rc, &err);
@@ -362,6 +399,7 @@ static void begin(struct rpc_fetch *fetch)
         }
         pthread_mutex_unlock(&rpc->mu);
     }
+
     rpc_unref(rpc);
 }
 
@@ -371,11 +409,14 @@ void rpc_fetch_stream_closed(struct rpc_call *rpc)
     if (fetch == NULL) { /* its request was refused */
         return;
     }
+
     rpc_fetch_stream_drain(rpc);
+
     pthread_mutex_lock(&rpc->mu);
     bool writing = fetch->writing;
     fetch->writing = false;
     pthread_mutex_unlock(&rpc->mu);
+
     if (writing) { /* rpc_sent will not come any more */
         rpc_stream_end(fetch->rpc, STI_E_CANCELLED, NULL);
     }
@@ -395,8 +436,10 @@ static bool watch_rows(struct rpc_fetch *fetch)
 {
     struct rpc_api *api = fetch->rpc->api;
     struct sti_watch *watch = rpc_broker(api)->watch_open(api->broker.self);
+
     fetch->call.watch = fetch->rpc->watch = watch;
     fetch->partitions_left = fetch->call.row_count;
+
     bool ok = watch != NULL;
     for (uint32_t i = 0; ok && i < fetch->partitions_left; i++) {
         ok =
@@ -409,22 +452,27 @@ void rpc_fetch_stream_handle(struct rpc_call *rpc)
 {
     struct rpc_fetch *fetch = rpc_fetch_new(rpc, RPC_STREAM_BYTES, on_fetched);
     struct sti_err err;
+
     if (fetch == NULL) {
         rpc_unref(rpc);
         return;
     }
+
     fetch->streamed = true;
     fetch->min_bytes = fetch->call.min_bytes;
     fetch->wait_ms = fetch->call.max_wait_ms == 0 ? RPC_STREAM_WAIT_MS : fetch->call.max_wait_ms;
     sti_err_clear(&err);
+
     if (rpc_client_wait(rpc, &err) != STI_OK) {
         rpc_stream_end(rpc, STI_E_THROTTLED, &err);
         return;
     }
+
     if (!watch_rows(fetch)) {
         rpc_stream_end(rpc, sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a stream"), &err);
         return;
     }
+
     rpc_delayed_add(rpc);
     rpc->wire->open(rpc);
     begin(fetch);

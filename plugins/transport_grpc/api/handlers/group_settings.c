@@ -6,6 +6,7 @@
 static int settings_call(struct rpc_call *rpc, struct sti_group_settings *call, struct sti_err *err)
 {
     const struct sti_broker *broker = rpc_broker(rpc->api);
+
     call->struct_size = sizeof *call;
     call->request = &rpc->request;
     sti_err_clear(err);
@@ -18,9 +19,11 @@ static void on_altered(struct sti_group_settings *call)
 {
     struct rpc_call *rpc = call->user;
     Streamit__V1__AlterGroupResponse response = STREAMIT__V1__ALTER_GROUP_RESPONSE__INIT;
+
     if (call->status == STI_E_CONFIG) { /* in this API, CONFIG is about a node's file */
         call->status = call->err.code = STI_E_INVALID_ARGUMENT;
     }
+
     if (call->status == STI_OK) {
         rpc_respond(rpc, &response.base);
     } else {
@@ -37,11 +40,13 @@ void rpc_alter_group_handle(struct rpc_call *rpc)
     const struct sti_config_entry **config =
         rpc_config_entries(rpc, request->n_config, request->config);
     struct sti_err err;
+
     if (call == NULL || config == NULL) {
         rpc_no_memory(rpc);
         rpc_unref(rpc);
         return;
     }
+
     *call = (struct sti_group_settings){
         .operation = STI_GROUP_SETTINGS_ALTER,
         .group = request->group,
@@ -50,6 +55,7 @@ void rpc_alter_group_handle(struct rpc_call *rpc)
         .flags = request->validate_only ? STI_GROUP_SETTINGS_VALIDATE_ONLY : 0,
         .done = on_altered,
         .user = rpc};
+
     int rc = settings_call(rpc, call, &err);
     if (rc != STI_OK) {
         rpc_finish(rpc, rc, &err);
@@ -87,14 +93,17 @@ int rpc_group_settings_describe(struct rpc_call *rpc, Streamit__V1__DescribeGrou
                                       .visit_config = on_setting,
                                       .done = on_described,
                                       .user = &list};
+
     int rc = settings_call(rpc, &call, err);
     if (rc == STI_OK) {
         rc = call.status;
         *err = call.err;
     }
+
     if (list.no_memory) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the settings of a group");
     }
+
     response->config = (Streamit__V1__TopicConfig **)list.rows;
     response->n_config = list.count;
     return rc == STI_E_PERMISSION_DENIED ? STI_OK : rc;

@@ -46,6 +46,7 @@ static int row_in(const Streamit__V1__GroupPartition *from, struct sti_group_row
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "GroupPartition.topic_id: %zu bytes, expected 16", from->topic_id.len);
     }
+
     *row = (struct sti_group_row){.struct_size = sizeof *row,
                                   .partition = from->partition,
                                   .topic = from->topic,
@@ -55,6 +56,7 @@ static int row_in(const Streamit__V1__GroupPartition *from, struct sti_group_row
                                   .metadata = from->metadata[0] == '\0' ? NULL : from->metadata,
                                   .end = -1,
                                   .lag_ms = -1};
+
     if (from->topic_id.len != 0) {
         memcpy(row->topic_id, from->topic_id.data, sizeof row->topic_id);
     }
@@ -71,6 +73,7 @@ static struct sti_group_row **rows_in(struct rpc_call *rpc, size_t count,
                           err) != STI_OK) {
         return NULL;
     }
+
     struct sti_group_row *rows = net_arena_alloc(&rpc->arena, count + 1, sizeof *rows);
     struct sti_group_row **pointers =
         (struct sti_group_row **)net_arena_alloc(&rpc->arena, count + 1, sizeof(void *));
@@ -78,12 +81,14 @@ static struct sti_group_row **rows_in(struct rpc_call *rpc, size_t count,
         (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions", count);
         return NULL;
     }
+
     for (size_t i = 0; i < count; i++) {
         pointers[i] = &rows[i];
         if (row_in(from[i], &rows[i], err) != STI_OK) {
             return NULL;
         }
     }
+
     return pointers;
 }
 
@@ -99,14 +104,17 @@ static void offset_out(const struct sti_group_row *row, Streamit__V1__GroupParti
         out->topic_id.len = sizeof row->topic_id;
         out->topic_id.data = (uint8_t *)(uintptr_t)row->topic_id;
     }
+
     if (row->offset >= 0) {
         out->known_offset_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_OFFSET_OFFSET;
         out->offset = row->offset;
     }
+
     if (row->last_epoch >= 0) {
         out->known_last_epoch_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
         out->last_epoch = row->last_epoch;
     }
+
     if (row->metadata != NULL && is_utf8(row->metadata)) { /* Kafka clients commit any bytes */
         out->metadata = (char *)row->metadata;
     }
@@ -119,6 +127,7 @@ static bool row_out(struct rpc_call *rpc, const struct sti_group_row *row,
     streamit__v1__group_partition__init(out);
     out->topic = (char *)row->topic;
     out->partition = row->partition;
+
     if (row->status != STI_OK) {
         struct sti_err err;
         const char *why = row->message != NULL ? row->message : sti_status_text(row->status);
@@ -126,6 +135,7 @@ static bool row_out(struct rpc_call *rpc, const struct sti_group_row *row,
         out->error = rpc_error_new(&rpc->arena, row->status, &err);
         return out->error != NULL;
     }
+
     offset_out(row, out);
     return true;
 }
@@ -138,6 +148,7 @@ static Streamit__V1__GroupPartition **rows_out(struct rpc_call *rpc, uint32_t co
     Streamit__V1__GroupPartition **pointers =
         (Streamit__V1__GroupPartition **)net_arena_alloc(&rpc->arena, count + 1u, sizeof(void *));
     bool complete = out != NULL && pointers != NULL;
+
     for (uint32_t i = 0; complete && i < count; i++) {
         complete = row_out(rpc, rows[i], &out[i]);
         pointers[i] = &out[i];
@@ -187,6 +198,7 @@ static struct rpc_member *member_take(struct rpc_shard *shard, uint64_t connecti
                                            strcmp((*at)->call.group, group) != 0)))) {
         at = &(*at)->next;
     }
+
     struct rpc_member *member = *at;
     if (member != NULL) {
         *at = member->next;
@@ -199,6 +211,7 @@ static struct rpc_member *member_take(struct rpc_shard *shard, uint64_t connecti
 static void member_returns(struct rpc_call *rpc, const char *group, const char *id)
 {
     struct rpc_shard *shard = rpc_shard_of(rpc);
+
     pthread_mutex_lock(&shard->mu);
     struct rpc_member *member =
         shard->members == NULL ? NULL : member_take(shard, rpc->request.connection, group, id);
@@ -214,35 +227,42 @@ static void member_answered(struct rpc_call *rpc, const struct sti_group_poll *c
     struct rpc_shard *shard = rpc_shard_of(rpc);
     struct rpc_member *oldest = NULL, **end = &shard->members;
     struct pool_account *account = rpc->arena.account;
+
     size_t bytes = sizeof(struct rpc_member) + strlen(call->group) + strlen(call->member) +
                    strlen(request->principal) + strlen(request->peer) + 4;
     if (!rpc->wire->reports_disconnect || pool_take(account, bytes) != POOL_OK) {
         return;
     }
+
     struct rpc_member *member = malloc(bytes);
     if (member == NULL) {
         pool_give(account, bytes);
         return;
     }
+
     *member = (struct rpc_member){
         .api = rpc->api, .account = pool_ref(account), .bytes = bytes, .request = *request};
     member->request.client_id = member->request.trace_id = "";
     member->request.deadline_us = 0;
     member->request.retry_after_ms = NULL;
     member->call.operation = STI_GROUP_GONE;
+
     char *at = text_put(member->texts, call->group, &member->call.group);
     at = text_put(at, call->member, &member->call.member_id);
     at = text_put(at, request->principal, &member->request.principal);
     (void)text_put(at, request->peer, &member->request.peer);
+
     pthread_mutex_lock(&shard->mu);
     if (shard->member_count == MEMBERS_MAX) {
         oldest = shard->members;
         shard->members = oldest->next;
         shard->member_count--;
     }
+
     while (*end != NULL) {
         end = &(*end)->next;
     }
+
     *end = member;
     shard->member_count++;
     pthread_mutex_unlock(&shard->mu);
@@ -261,11 +281,13 @@ static void on_gone(struct sti_group_call *call)
 static void member_gone(struct rpc_member *member)
 {
     struct rpc_api *api = member->api;
+
     member->call.struct_size = sizeof member->call;
     member->call.request = &member->request;
     member->call.done = on_gone;
     member->call.user = member;
     (void)atomic_fetch_add(&api->active, 1);
+
     if (atomic_load(&api->draining) ||
         rpc_broker(api)->group_call(api->broker.self, &member->call, NULL) != STI_OK) {
         on_gone(&member->call);
@@ -276,9 +298,11 @@ static void member_gone(struct rpc_member *member)
 static bool member_lost(struct rpc_api *api, uint64_t connection, const char *group, const char *id)
 {
     struct rpc_shard *shard = rpc_shard_at(api, connection);
+
     pthread_mutex_lock(&shard->mu);
     struct rpc_member *member = member_take(shard, connection, group, id);
     pthread_mutex_unlock(&shard->mu);
+
     if (member != NULL) {
         member_gone(member);
     }
@@ -314,10 +338,12 @@ static void poll_respond(struct rpc_call *rpc, const struct sti_group_poll *call
     Streamit__V1__PollAssignmentResponse response = STREAMIT__V1__POLL_ASSIGNMENT_RESPONSE__INIT;
     struct sti_slice packed;
     struct sti_err err;
+
     response.member_id = (char *)call->member;
     response.member_epoch = call->epoch;
     response.unchanged = call->unchanged;
     response.n_assigned = call->assigned_count;
+
     response.assigned = rows_out(rpc, call->assigned_count, call->assigned);
     if (response.assigned != NULL && rpc_charge(rpc, &response.base, &err) != STI_OK) {
         /* Act as if the response had been lost, so the next poll gets it. The member still needs
@@ -326,6 +352,7 @@ static void poll_respond(struct rpc_call *rpc, const struct sti_group_poll *call
         response.unchanged = true;
         response.n_assigned = 0;
     }
+
     if (response.assigned != NULL && rpc_pack(&rpc->arena, &response.base, &packed)) {
         rpc_respond_slices(rpc, &packed, 1);
     } else {
@@ -338,6 +365,7 @@ static void poll_drained(struct rpc_call *rpc, const struct sti_group_poll *call
 {
     const struct sti_host *host = rpc->api->host;
     struct sti_err err;
+
     if (host->node_state(host->ctx) == STI_NODE_READY && call->member_id[0] != '\0') {
         poll_respond(rpc, &(struct sti_group_poll){.member = call->member_id,
                                                    .member_epoch = call->member_epoch,
@@ -352,13 +380,16 @@ static void on_polled(struct sti_group_poll *call)
 {
     struct rpc_call *rpc = call->user;
     struct waiting_member *member = rpc->state;
+
     if (call->status == STI_OK) { /* before the check of `closed`, so no close is missed */
         member_answered(rpc, call);
     }
+
     pthread_mutex_lock(&rpc->mu);
     member->answered = true;
     bool closed = rpc->closed;
     pthread_mutex_unlock(&rpc->mu);
+
     rpc_delayed_remove(rpc);
     if (closed) { /* the client is gone */
         rpc_metrics_count(rpc, STI_E_CANCELLED, 0);
@@ -372,6 +403,7 @@ static void on_polled(struct sti_group_poll *call)
     } else {
         poll_respond(rpc, call);
     }
+
     rpc_unref(rpc);
 }
 
@@ -401,10 +433,12 @@ static struct waiting_member *member_new(struct rpc_call *rpc,
     if (owned == NULL || member == NULL) {
         return NULL;
     }
+
     for (size_t i = 0; i < request->n_owned; i++) {
         const Streamit__V1__Error *error = request->owned[i]->error;
         owned[i]->status = error != NULL && (int)error->code > 0 ? -(int)error->code : STI_OK;
     }
+
     member->call = (struct sti_group_poll){
         .struct_size = sizeof member->call,
         .member_epoch = request->member_epoch,
@@ -432,24 +466,29 @@ void rpc_poll_assignment_handle(struct rpc_call *rpc)
     struct rpc_api *api = rpc->api;
     const struct sti_broker *broker = rpc_broker(api);
     struct sti_err err;
+
     Streamit__V1__PollAssignmentRequest *request =
         rpc_unpack(rpc, &streamit__v1__poll_assignment_request__descriptor);
     if (request == NULL) {
         rpc_unref(rpc);
         return;
     }
+
     (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a request");
     struct waiting_member *member = member_new(rpc, request, &err);
     member_returns(rpc, request->group, request->member_id);
     int rc = member == NULL ? err.code : STI_OK;
     rpc_delayed_add(rpc);
+
     if (rc == STI_OK) {
         rc = rpc_client_wait(rpc, &err);
     }
+
     rpc_ref(rpc); /* for the broker */
     if (rc == STI_OK) {
         rc = broker->group_poll(api->broker.self, &member->call, &err);
     }
+
     if (rc != STI_OK) {
         rpc_delayed_remove(rpc);
         rpc_finish(rpc, rc, &err);
@@ -462,6 +501,7 @@ void rpc_poll_assignment_handle(struct rpc_call *rpc)
         }
         pthread_mutex_unlock(&rpc->mu);
     }
+
     rpc_unref(rpc);
 }
 
@@ -472,6 +512,7 @@ static void respond_rows(struct rpc_call *rpc, uint32_t count,
                          const struct sti_group_row *const *rows)
 {
     Streamit__V1__CommitOffsetsResponse response = STREAMIT__V1__COMMIT_OFFSETS_RESPONSE__INIT;
+
     response.n_partitions = count;
     response.partitions = rows_out(rpc, count, rows);
     if (response.partitions != NULL) {
@@ -487,11 +528,13 @@ static char *text(struct rpc_call *rpc, const char *from)
     if (from == NULL || is_utf8(from)) {
         return (char *)(from == NULL ? "" : from);
     }
+
     size_t len = strlen(from);
     char *copy = net_arena_strndup(&rpc->arena, from, len);
     if (copy == NULL) {
         return (char *)"?";
     }
+
     rpc_text_repair((uint8_t *)copy, len);
     return copy;
 }
@@ -507,12 +550,14 @@ static void respond_list(struct rpc_call *rpc, const struct sti_group_call *call
     Streamit__V1__ListGroupsResponse response = STREAMIT__V1__LIST_GROUPS_RESPONSE__INIT;
     Streamit__V1__GroupSummary *groups =
         net_arena_alloc(&rpc->arena, call->group_count + 1u, sizeof *groups);
+
     response.groups = (Streamit__V1__GroupSummary **)net_arena_alloc(
         &rpc->arena, call->group_count + 1u, sizeof(void *));
     if (groups == NULL || response.groups == NULL) {
         rpc_no_memory(rpc);
         return;
     }
+
     response.next_node = rpc_leader_hint(rpc, &rpc->arena, call->leader_hint);
     if (response.next_node == NULL) {
         struct sti_err err;
@@ -522,6 +567,7 @@ static void respond_list(struct rpc_call *rpc, const struct sti_group_call *call
         fail(rpc, err.code, &err, -1, 0);
         return;
     }
+
     for (uint32_t i = 0; i < call->group_count; i++) {
         const struct sti_group_info *from = call->groups[i];
         streamit__v1__group_summary__init(&groups[i]);
@@ -531,6 +577,7 @@ static void respond_list(struct rpc_call *rpc, const struct sti_group_call *call
         groups[i].type = type_of(from);
         response.groups[i] = &groups[i];
     }
+
     response.n_groups = call->group_count;
     rpc_respond(rpc, &response.base);
 }
@@ -540,11 +587,13 @@ static bool members_out(struct rpc_call *rpc, const struct sti_group_info *from,
 {
     Streamit__V1__MemberDescription *members =
         net_arena_alloc(&rpc->arena, from->member_count + 1u, sizeof *members);
+
     response->members = (Streamit__V1__MemberDescription **)net_arena_alloc(
         &rpc->arena, from->member_count + 1u, sizeof(void *));
     if (members == NULL || response->members == NULL) {
         return false;
     }
+
     for (uint32_t i = 0; i < from->member_count; i++) {
         streamit__v1__member_description__init(&members[i]);
         members[i].member_id = text(rpc, from->members[i]->id);
@@ -553,6 +602,7 @@ static bool members_out(struct rpc_call *rpc, const struct sti_group_info *from,
         members[i].host = text(rpc, from->members[i]->host);
         response->members[i] = &members[i];
     }
+
     response->n_members = from->member_count;
     return true;
 }
@@ -564,6 +614,7 @@ static bool progress_out(struct rpc_call *rpc, const struct sti_group_row *row,
     if (out->queue == NULL) {
         return false;
     }
+
     streamit__v1__queue_progress__init(out->queue);
     out->queue->delivered_end = row->delivered_end;
     out->queue->unfinished = row->unfinished;
@@ -580,11 +631,13 @@ static bool offsets_out(struct rpc_call *rpc, const struct sti_group_info *from,
     Streamit__V1__GroupPartition **committed = rows_out(rpc, from->row_count, from->rows);
     Streamit__V1__GroupOffset *offsets =
         net_arena_alloc(&rpc->arena, from->row_count + 1u, sizeof *offsets);
+
     response->partitions = (Streamit__V1__GroupOffset **)net_arena_alloc(
         &rpc->arena, from->row_count + 1u, sizeof(void *));
     if (committed == NULL || offsets == NULL || response->partitions == NULL) {
         return false;
     }
+
     for (uint32_t i = 0; i < from->row_count; i++) {
         streamit__v1__group_offset__init(&offsets[i]);
         offset_out(from->rows[i], committed[i]); /* an error only concerns the end and the lag */
@@ -595,10 +648,12 @@ static bool offsets_out(struct rpc_call *rpc, const struct sti_group_info *from,
         offsets[i].lag_ms = from->rows[i]->lag_ms;
         offsets[i].member_id = text(rpc, from->rows[i]->member_id);
         response->partitions[i] = &offsets[i];
+
         if (from->kind == STI_GROUP_QUEUE && !progress_out(rpc, from->rows[i], &offsets[i])) {
             return false;
         }
     }
+
     response->n_partitions = from->row_count;
     return true;
 }
@@ -616,6 +671,7 @@ static bool waits_out(struct rpc_call *rpc, const struct sti_group_info *from,
         if (row == NULL) {
             return false;
         }
+
         streamit__v1__group_wait__init(row);
         row->kind = (Streamit__V1__GroupWaitKind)wait->kind;
         row->producer_id = wait->producer_id;
@@ -625,6 +681,7 @@ static bool waits_out(struct rpc_call *rpc, const struct sti_group_info *from,
         row->offset = wait->offset;
         row->partitions = wait->partition_count;
     }
+
     response->waits = (Streamit__V1__GroupWait **)list.rows;
     response->n_waits = list.count;
     return true;
@@ -633,12 +690,14 @@ static bool waits_out(struct rpc_call *rpc, const struct sti_group_info *from,
 static void respond_description(struct rpc_call *rpc, const struct sti_group_info *from)
 {
     Streamit__V1__DescribeGroupResponse response = STREAMIT__V1__DESCRIBE_GROUP_RESPONSE__INIT;
+
     response.group = (char *)from->name;
     response.state = (Streamit__V1__GroupState)from->state;
     response.epoch = from->epoch;
     response.type = type_of(from);
     response.member_waits =
         from->struct_size > offsetof(struct sti_group_info, member_waits) && from->member_waits;
+
     Streamit__V1__GroupRebalances rebalances = STREAMIT__V1__GROUP_REBALANCES__INIT;
     if (STI_HAS(from, rebalances)) {
         rebalances.count = from->rebalances->count;
@@ -647,6 +706,7 @@ static void respond_description(struct rpc_call *rpc, const struct sti_group_inf
         rebalances.departure = text(rpc, from->rebalances->departure);
         response.rebalances = &rebalances;
     }
+
     struct sti_err err;
     int rc =
         from->kind == STI_GROUP_QUEUE ? rpc_group_settings_describe(rpc, &response, &err) : STI_OK;
@@ -665,13 +725,16 @@ static void respond_missing(struct rpc_call *rpc, const struct sti_group_call *c
 {
     Streamit__V1__DescribeGroupResponse response = STREAMIT__V1__DESCRIBE_GROUP_RESPONSE__INIT;
     struct sti_err err;
+
     response.group = (char *)call->group;
     response.type = STREAMIT__V1__GROUP_TYPE__GROUP_QUEUE;
+
     int rc = rpc_group_settings_describe(rpc, &response, &err);
     for (size_t i = 0; rc == STI_OK && i < response.n_config; i++) {
         response.settings_only |=
             response.config[i]->source == STREAMIT__V1__CONFIG_SOURCE__CONFIG_GROUP;
     }
+
     if (response.settings_only) {
         rpc_respond(rpc, &response.base);
     } else if (rc != STI_OK && rc != STI_E_UNSUPPORTED) {
@@ -704,6 +767,7 @@ static bool keep_text(struct rpc_call *rpc, const char **borrowed)
     if (len > 0 && copy == NULL) {
         return false;
     }
+
     *borrowed = copy;
     return true;
 }
@@ -722,20 +786,24 @@ static bool keep_rows(struct rpc_call *rpc, const struct sti_group_call *call)
                 return false;
             }
         }
+
         if (row->status != STI_OK) {
             row->message = copy;
         } else if (call->operation == STI_GROUP_OFFSETS && !keep_text(rpc, &row->metadata)) {
             return false;
         }
     }
+
     return true;
 }
 
 static void on_called(struct sti_group_call *call)
 {
     struct rpc_call *rpc = call->user;
+
     /* The responses to LeaveGroup, DeleteGroup and DeleteOffsets have no fields. */
     Streamit__V1__LeaveGroupResponse empty = STREAMIT__V1__LEAVE_GROUP_RESPONSE__INIT;
+
     if (call->status == STI_E_NOT_FOUND && call->operation == STI_GROUP_DESCRIBE) {
         respond_missing(rpc, call);
     } else if (call->status != STI_OK) {
@@ -757,6 +825,7 @@ static void on_called(struct sti_group_call *call)
     } else {
         rpc_respond(rpc, &empty.base);
     }
+
     rpc_unref(rpc);
 }
 
@@ -768,14 +837,17 @@ static void call_begin(struct rpc_call *rpc, const struct sti_group_call *given,
 {
     const struct sti_broker *broker = rpc_broker(rpc->api);
     struct sti_err err;
+
     (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a request");
     struct sti_group_call *call = net_arena_alloc(&rpc->arena, 1, sizeof(struct operation));
     struct sti_group_row **rows = call == NULL ? NULL : rows_in(rpc, count, partitions, &err);
+
     bool surveys = given->operation == STI_GROUP_LIST || given->operation == STI_GROUP_DESCRIBE ||
                    given->operation == STI_GROUP_RESET;
     if (rows != NULL && surveys && net_arena_reserve(&rpc->arena, SURVEY_BYTES, &err) != STI_OK) {
         rows = NULL;
     }
+
     int rc = err.code;
     if (rows != NULL) {
         *call = *given;
@@ -789,6 +861,7 @@ static void call_begin(struct rpc_call *rpc, const struct sti_group_call *given,
         sti_err_clear(&err);
         rc = broker->group_call(rpc->api->broker.self, call, &err);
     }
+
     if (rc != STI_OK) {
         rpc_finish(rpc, rc, &err);
         rpc_unref(rpc);
@@ -807,6 +880,7 @@ void rpc_commit_offsets_handle(struct rpc_call *rpc)
         }
         *transaction = rpc_transaction_of(request->transaction);
     }
+
     call_begin(rpc,
                &(struct sti_group_call){.operation = STI_GROUP_COMMIT,
                                         .group = request->group,

@@ -74,7 +74,9 @@ static void watch_send(struct watch *watch)
     struct rpc_call *rpc = watch->rpc;
     Grpc__Health__V1__HealthCheckResponse response = GRPC__HEALTH__V1__HEALTH_CHECK_RESPONSE__INIT;
     uint8_t bytes[16]; /* a small number */
+
     response.status = watch->known ? current(rpc->api) : SERVICE_UNKNOWN;
+
     pthread_mutex_lock(&rpc->mu);
     if (!rpc->closed && !rpc->finished && !watch->writing && watch->sent != (int)response.status) {
         struct sti_slice message =
@@ -99,6 +101,7 @@ void rpc_health_watch_sent(struct rpc_call *rpc)
 void rpc_health_watch_closed(struct rpc_call *rpc)
 {
     struct rpc_watch_list *list = rpc->api->watches;
+
     pthread_mutex_lock(&list->mu);
     struct watch *watch = rpc->state;
     bool listed = watch != NULL && list_is_linked(&watch->node);
@@ -106,6 +109,7 @@ void rpc_health_watch_closed(struct rpc_call *rpc)
         list_remove(&watch->node);
     }
     pthread_mutex_unlock(&list->mu);
+
     if (listed) {
         rpc_stream_end(rpc, STI_E_CANCELLED, NULL);
     }
@@ -124,11 +128,14 @@ static void arm(struct rpc_watch_list *list)
 static void poll_state(struct sti_task *task)
 {
     struct rpc_watch_list *list = STI_CONTAINER_OF(task, struct rpc_watch_list, timer.task);
+
     pthread_mutex_lock(&list->mu);
     list->armed = false;
+
     LIST_FOR_EACH (watch, &list->watches, struct watch, node) {
         watch_send(watch);
     }
+
     arm(list);
     pthread_cond_broadcast(&list->cond);
     pthread_mutex_unlock(&list->mu);
@@ -161,22 +168,27 @@ void rpc_health_watch_handle(struct rpc_call *rpc)
     struct rpc_watch_list *list = rpc->api->watches;
     Grpc__Health__V1__HealthCheckRequest *request =
         rpc_unpack(rpc, &grpc__health__v1__health_check_request__descriptor);
+
     struct watch *watch = request == NULL ? NULL : net_arena_alloc(&rpc->arena, 1, sizeof *watch);
     if (request != NULL && watch == NULL) {
         rpc_no_memory(rpc);
     }
+
     if (watch == NULL) {
         rpc_unref(rpc);
         return;
     }
+
     *watch = (struct watch){.rpc = rpc, .known = known_service(request->service), .sent = -1};
     rpc->state = watch;
     rpc_ref(rpc); /* until this function is done with it */
+
     if (enlist(list, watch)) {
         watch_send(watch);
     } else {
         rpc_stream_end(rpc, STI_E_UNAVAILABLE, NULL);
     }
+
     rpc_unref(rpc);
 }
 
@@ -186,6 +198,7 @@ int rpc_watches_new(struct rpc_api *api, struct sti_err *err)
     if (list == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the list of health watches");
     }
+
     list->api = api;
     list->timer.task.run = poll_state;
     pthread_mutex_init(&list->mu, NULL);
@@ -197,14 +210,18 @@ int rpc_watches_new(struct rpc_api *api, struct sti_err *err)
 void rpc_watches_end(struct rpc_api *api)
 {
     struct rpc_watch_list *list = api->watches;
+
     pthread_mutex_lock(&list->mu);
     list->ended = true;
+
     if (list->armed && api->host->timer_cancel(api->host->ctx, &list->timer)) {
         list->armed = false;
     }
+
     while (list->armed) {
         pthread_cond_wait(&list->cond, &list->mu);
     }
+
     struct watch *watch;
     while ((watch = LIST_OBJECT(list_pop_front(&list->watches), struct watch, node)) != NULL) {
         pthread_mutex_unlock(&list->mu);

@@ -29,9 +29,11 @@ static bool dialed_address(const struct rpc_call *rpc, char host[RPC_HOST_SIZE],
     if (len == 0 || len >= RPC_HOST_SIZE) {
         return false;
     }
+
     memcpy(host, rpc->authority, len + 1);
     char *colon = strrchr(host, ':');
     bool bare_ipv6 = colon != NULL && host[0] != '[' && strchr(host, ':') != colon;
+
     bool has_port = colon != NULL && !bare_ipv6 && colon[1] != '\0' && strchr(colon, ']') == NULL;
     if (has_port) {
         char *end;
@@ -41,11 +43,13 @@ static bool dialed_address(const struct rpc_call *rpc, char host[RPC_HOST_SIZE],
             *colon = '\0';
         }
     }
+
     len = strlen(host);
     if (host[0] == '[' && host[len - 1] == ']') { /* fields of an address have no brackets */
         memmove(host, host + 1, len - 2);
         host[len - 2] = '\0';
     }
+
     return rpc_text_valid((const uint8_t *)host, strlen(host));
 }
 
@@ -61,6 +65,7 @@ bool rpc_node_address(const struct rpc_call *rpc, int32_t node_id, char host[RPC
         *port = node.port;
         return known;
     }
+
     *port = api->advertised_port;
     if (!api->advertise_dialed || !dialed_address(rpc, host, port)) {
         memcpy(host, api->advertised_host, sizeof api->advertised_host);
@@ -73,6 +78,7 @@ char *rpc_leader_hint(const struct rpc_call *rpc, struct net_arena *arena, int32
     char host[RPC_HOST_SIZE];
     int32_t port;
     char *out = NULL;
+
     if (node_id >= 0 && rpc_node_address(rpc, node_id, host, &port)) {
         out = net_arena_alloc(arena, 1, sizeof host + 16);
     }
@@ -96,12 +102,14 @@ void rpc_find_leader_handle(struct rpc_call *rpc)
     Streamit__V1__FindLeaderResponse response = STREAMIT__V1__FIND_LEADER_RESPONSE__INIT;
     char host[RPC_HOST_SIZE];
     struct sti_err err;
+
     Streamit__V1__FindLeaderRequest *request =
         rpc_unpack(rpc, &streamit__v1__find_leader_request__descriptor);
     if (request == NULL) {
         rpc_unref(rpc);
         return;
     }
+
     sti_err_clear(&err);
     int rc = rpc_broker(api)->find_leader(api->broker.self, &rpc->request, request->topic,
                                           request->partition, &node, &err);
@@ -110,6 +118,7 @@ void rpc_find_leader_handle(struct rpc_call *rpc)
             &err, STI_E_UNAVAILABLE, "%s-%d is led by node %d, whose listener %s is not known yet",
             request->topic, (int)request->partition, (int)node.node_id, rpc->request.listener);
     }
+
     if (rc == STI_OK) {
         response.node_id = node.node_id;
         response.host = host;
@@ -118,5 +127,6 @@ void rpc_find_leader_handle(struct rpc_call *rpc)
     } else {
         rpc_finish(rpc, rc, &err);
     }
+
     rpc_unref(rpc);
 }

@@ -28,10 +28,12 @@ int rpc_produce_read(struct rpc_call *rpc, struct net_arena *arena, enum rpc_pro
     struct rpc_api *api = rpc->api;
     const struct sti_slice *spans = rpc_payload_slices(payload);
     size_t count = payload->count;
+
     *out = NULL;
     if (count == 0) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "the call carries no request message");
     }
+
     uint64_t len = sti_slices_len(spans, count);
     uint64_t max = (uint64_t)api->conf->max_message_bytes + RPC_MESSAGE_SLACK_BYTES;
     if (len > max) {
@@ -40,6 +42,7 @@ int rpc_produce_read(struct rpc_call *rpc, struct net_arena *arena, enum rpc_pro
             "a request of %llu bytes exceeds the limit of %llu (max_message_bytes and 64 KiB)",
             (unsigned long long)len, (unsigned long long)max);
     }
+
     /* A message may outlive its call only if it stays charged, which only a transport can do. */
     bool may_share = count == 1 && payload->account == NULL;
     int rc = rpc_produce_decode(arena, kind, spans, count,
@@ -48,6 +51,7 @@ int rpc_produce_read(struct rpc_call *rpc, struct net_arena *arena, enum rpc_pro
         (rc = rpc_produce_split(rpc, arena, *out, err)) != STI_OK) {
         *out = NULL;
     }
+
     for (uint32_t i = 0; rc == STI_OK && i < (*out)->call.row_count; i++) {
         const struct rpc_produce_partition *partition = &(*out)->partitions[i];
         (*out)->slow = (*out)->slow || (*out)->record_bytes > RPC_INLINE_BYTES ||
@@ -56,6 +60,7 @@ int rpc_produce_read(struct rpc_call *rpc, struct net_arena *arena, enum rpc_pro
             net_arena_share(arena, (struct sti_slice *)(uintptr_t)partition->data.slices, spans);
         }
     }
+
     return rc;
 }
 
@@ -69,16 +74,19 @@ int rpc_produce_check_ids(const struct rpc_produce *produce, uint64_t last_id, u
             "ProduceStreamRequest.id: %llu after %llu; ids must increase, and cannot be 0", id,
             (unsigned long long)last_id);
     }
+
     if (answered > through) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ProduceStreamRequest.answered: %llu, but the last response was %llu",
                            answered, (unsigned long long)through);
     }
+
     if (answered < last_answered) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ProduceStreamRequest.answered: %llu after %llu; it cannot decrease",
                            answered, (unsigned long long)last_answered);
     }
+
     return STI_OK;
 }
 
@@ -87,9 +95,11 @@ int rpc_produce_encode(struct rpc_call *rpc, struct net_arena *arena, struct rpc
 {
     struct rpc_api *api = rpc->api;
     uint64_t copied = 0;
+
     if (produce->record_bytes == 0) {
         return STI_OK;
     }
+
     int rc = rpc_records_encode(arena, produce, (uint64_t)api->conf->max_message_bytes,
                                 sti_now_ms(api->host), batches, &copied, err);
     sti_metric_add(api->copied_bytes, copied);
@@ -101,6 +111,7 @@ static void on_response_task(struct sti_task *task)
     struct rpc_produce *produce = STI_CONTAINER_OF(task, struct rpc_produce, fair_task.task);
     struct rpc_call *rpc = produce->rpc;
     uint64_t owner = produce->fair_task.client_key, began_us = rpc_work_begin(rpc);
+
     produce->respond(&produce->call); /* it may free `produce` */
     rpc_work_end(rpc, began_us);
     fair_queue_leave(&rpc->api->fair_queue, owner);
@@ -116,10 +127,12 @@ static void on_done(struct sti_produce *call)
     for (uint32_t i = 0; i < call->row_count && errors <= INLINE_ERRORS_MAX; i++) {
         errors += call->rows[i]->status != STI_OK;
     }
+
     if (errors <= INLINE_ERRORS_MAX || call == submitting) {
         produce->respond(call);
         return;
     }
+
     rpc_ref(produce->rpc);
     produce->fair_task = (struct fair_task){.task.run = on_response_task,
                                             .client_key = client_key_of(call->request)};
@@ -158,31 +171,38 @@ static bool result_fill(struct rpc_call *rpc, struct net_arena *arena,
     out->replicas_synced = row->replicas_synced;
     out->log_start = row->log_start;
     out->append_time_ms = row->append_time_ms;
+
     bool plain = STI_CONTAINER_OF(row, const struct rpc_produce_partition, data)->has_producer;
     if (row->status == STI_OK || (row->status == STI_E_IDEMPOTENT_REPLAY && plain)) {
         return true;
     }
+
     out->error = rpc_error_new(arena, row->status, &row->err);
     if (out->error == NULL) {
         return false;
     }
+
     rpc_error_retry(out->error, row->retry_after_ms);
     out->error->bytes_needed = row->bytes_needed;
+
     if (row->log_end >= 0) {
         out->known_log_end_case = STREAMIT__V1__PRODUCE_RESULT__KNOWN_LOG_END_LOG_END;
         out->log_end = row->log_end;
     }
+
     if (row->refused_record >= 0) {
         out->known_refused_record_case =
             STREAMIT__V1__PRODUCE_RESULT__KNOWN_REFUSED_RECORD_REFUSED_RECORD;
         out->refused_record = row->refused_record;
     }
+
     if (row->status == STI_E_NOT_LEADER) {
         char *hint = rpc_leader_hint(rpc, arena, row->leader_hint);
         if (hint != NULL) {
             out->error->leader_hint = hint;
         }
     }
+
     return true;
 }
 
@@ -195,6 +215,7 @@ Streamit__V1__ProduceResult **rpc_produce_results(struct rpc_call *rpc, struct n
     if (results == NULL || pointers == NULL) {
         return NULL;
     }
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         pointers[i] = &results[i];
         if (!result_fill(rpc, arena, call->rows[i], &results[i])) {
@@ -218,17 +239,20 @@ static void on_produced(struct sti_produce *call)
     struct unary *unary = call->user;
     struct rpc_call *rpc = unary->rpc;
     Streamit__V1__ProduceResponse response = STREAMIT__V1__PRODUCE_RESPONSE__INIT;
+
     /* The broker no longer needs the batches, so free the receive buffer before the client reads
      * the response. */
     rpc_payload_release(&rpc->payload);
     rpc_batches_free(&unary->batches);
     response.n_partitions = call->row_count;
+
     response.partitions = rpc_produce_results(rpc, &rpc->arena, call);
     if (response.partitions == NULL) { /* the batches may be stored, so report an unknown outcome */
         rpc_finish(rpc, STI_E_INTERNAL, NULL);
     } else {
         rpc_respond(rpc, &response.base);
     }
+
     rpc_unref(rpc);
 }
 
@@ -237,6 +261,7 @@ static void submit(struct rpc_call *rpc, struct unary *unary)
 {
     struct rpc_api *api = rpc->api;
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = rpc_produce_encode(rpc, &rpc->arena, unary->produce, &unary->batches, &err);
     if (rc != STI_OK) {
@@ -244,6 +269,7 @@ static void submit(struct rpc_call *rpc, struct unary *unary)
         fail(rpc, unary, rc, &err);
         return;
     }
+
     rc = rpc_produce_submit(unary->produce, &err);
     if (rc != STI_OK) {
         fail(rpc, unary, rc, &err);
@@ -254,6 +280,7 @@ static void submit(struct rpc_call *rpc, struct unary *unary)
 static bool decode(struct rpc_call *rpc, struct unary *unary)
 {
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc =
         rpc_produce_read(rpc, &rpc->arena, RPC_PRODUCE_UNARY, &rpc->payload, &unary->produce, &err);
@@ -262,6 +289,7 @@ static bool decode(struct rpc_call *rpc, struct unary *unary)
         fail(rpc, unary, rc, &err);
         return false;
     }
+
     rpc_produce_bind(rpc, unary->produce, &rpc->request, on_produced, unary);
     return true;
 }
@@ -284,11 +312,13 @@ void rpc_produce_handle(struct rpc_call *rpc)
         rpc_unref(rpc);
         return;
     }
+
     unary->rpc = rpc;
     bool is_long = rpc_produce_is_long(rpc_payload_slices(&rpc->payload), rpc->payload.count);
     if (!is_long && !decode(rpc, unary)) {
         return;
     }
+
     if (is_long || unary->produce->slow) {
         unary->task.run = on_task;
         rpc_conn_order_suspend(rpc);

@@ -91,11 +91,13 @@ static struct item *item_new(struct stream *stream)
     struct rpc_call *rpc = stream->rpc;
     struct net_arena arena = {.account = rpc->arena.account,
                               .message_bytes = rpc_payload_len(&rpc->payload)};
+
     struct item *item = net_arena_alloc(&arena, 1, sizeof *item);
     if (item == NULL) {
         rpc_payload_release(&rpc->payload);
         return NULL;
     }
+
     item->stream = stream;
     item->arena = arena; /* the arena contains the item itself */
     item->payload = rpc->payload;
@@ -134,9 +136,11 @@ static void forget(struct stream *stream, uint32_t count)
 static void drop_all(struct stream *stream, struct list *list, uint32_t *count)
 {
     struct item *item;
+
     while ((item = item_of(list_pop_front(list))) != NULL) {
         item_free(item);
     }
+
     forget(stream, *count);
     *count = 0;
 }
@@ -171,6 +175,7 @@ static void settle_unlock(struct stream *stream)
         }
     }
     pthread_mutex_unlock(&rpc->mu);
+
     if (settled) {
         rpc_delayed_remove(rpc);
         rpc_unref(rpc);
@@ -197,17 +202,21 @@ void rpc_produce_stream_received(struct rpc_call *rpc)
     struct stream *stream = rpc->state;
     struct sti_err err;
     int rc = rpc->payload.count == 0 ? STI_OK : rpc_context_recheck(rpc, &err);
+
     pthread_mutex_lock(&rpc->mu);
     stream->reading = false;
+
     if (rc != STI_OK) {
         end_locked(stream, rc, &err);
     }
+
     if (rpc->payload.count == 0 || stream->ended) { /* half-closed, or too late */
         rpc_payload_release(&rpc->payload);
         end_locked(stream, STI_OK, NULL);
         settle_unlock(stream);
         return;
     }
+
     sti_metric_add(rpc_metrics_of(rpc)->received_messages, 1);
     struct item *item = item_new(stream);
     if (item == NULL) {
@@ -219,6 +228,7 @@ void rpc_produce_stream_received(struct rpc_call *rpc)
         produce_window_enter(&stream->window, item->bytes, item->request.received_us);
         sti_metric_add(rpc->api->stream_requests, 1);
     }
+
     read_start(stream);
     bool busy = stream->busy;
     stream->busy = true;
@@ -239,11 +249,13 @@ static bool pack_responses(struct stream *stream, struct net_arena *arena, uint6
 {
     Streamit__V1__ProduceStreamResponse response = STREAMIT__V1__PRODUCE_STREAM_RESPONSE__INIT;
     Streamit__V1__ProduceStreamResult *results = net_arena_alloc(arena, *count, sizeof *results);
+
     response.results =
         (Streamit__V1__ProduceStreamResult **)net_arena_alloc(arena, *count, sizeof(void *));
     if (results == NULL || response.results == NULL) {
         return false;
     }
+
     size_t bytes = 0;
     struct item *item = item_of(list_first(&stream->answered));
     for (; item != NULL && (response.n_results == 0 || bytes < RESPONSE_BYTES_MAX);
@@ -252,17 +264,21 @@ static bool pack_responses(struct stream *stream, struct net_arena *arena, uint6
         streamit__v1__produce_stream_result__init(result);
         result->id = item->produce->id;
         result->n_partitions = item->produce->call.row_count;
+
         result->partitions = rpc_produce_results(stream->rpc, arena, &item->produce->call);
         if (result->partitions == NULL) {
             return false;
         }
+
         bytes += streamit__v1__produce_stream_result__get_packed_size(result);
         response.results[response.n_results++] = result;
     }
+
     /* Requests that do not fit are not reported as answered yet. */
     for (; item != NULL; item = item_of(list_next(&stream->answered, &item->node))) {
         through = MIN(through, item->produce->id - 1);
     }
+
     *count = response.n_results;
     response.through = stream->through = MAX(stream->through, through);
     return rpc_pack(arena, &response.base, out);
@@ -283,17 +299,21 @@ static void write_start(struct stream *stream)
     struct rpc_call *rpc = stream->rpc;
     struct net_arena arena = {.blocks = NULL};
     struct sti_slice message;
+
     if (stream->writing || rpc->flush_listed || list_is_empty(&stream->answered)) {
         return;
     }
+
     if (rpc->closed) {
         drop_all(stream, &stream->answered, &stream->answered_count);
         return;
     }
+
     size_t count = stream->answered_count;
     uint64_t through = !list_is_empty(&stream->open)
                            ? item_of(list_first(&stream->open))->produce->id - 1
                            : stream->last_id;
+
     bool packed = pack_responses(stream, &arena, through, &count, &message);
     if (!packed || rpc_send(rpc, &message, 1) != STI_OK) {
         /* End the stream: the client must not count a request as answered whose result it never
@@ -304,14 +324,17 @@ static void write_start(struct stream *stream)
         end_locked(stream, STI_E_NO_MEMORY, NULL);
         return;
     }
+
     net_arena_fini(&arena);
     uint64_t now_us = sti_now_us(rpc->api->host);
+
     for (size_t i = 0; i < count; i++) {
         struct item *item = item_of(list_pop_front(&stream->answered));
         sti_histogram_record(rpc_metrics_of(rpc)->latency_us, now_us - item->request.received_us);
         produce_window_leave(&stream->window, item->bytes, now_us);
         item_free(item);
     }
+
     stream->answered_count -= (uint32_t)count;
     stream->writing_count = (uint32_t)count;
     stream->writing = true;
@@ -320,6 +343,7 @@ static void write_start(struct stream *stream)
 void rpc_produce_stream_sent(struct rpc_call *rpc)
 {
     struct stream *stream = rpc->state;
+
     pthread_mutex_lock(&rpc->mu);
     written(stream);
     write_start(stream);
@@ -342,13 +366,16 @@ static void on_produced(struct sti_produce *call)
     struct item *item = call->user;
     struct stream *stream = item->stream;
     struct rpc_call *rpc = stream->rpc;
+
     item_release(item);
     rpc_ref(rpc); /* another thread may settle the stream as soon as the lock is free */
+
     pthread_mutex_lock(&rpc->mu);
     rpc_order_table_drop(item->produce);
     list_remove(&item->node);
     list_push_back(&stream->answered, &item->node);
     stream->answered_count++;
+
     if (stream->writing || rpc->flush_listed || !flush_later(rpc)) {
         write_start(stream);
     }
@@ -359,6 +386,7 @@ static void on_produced(struct sti_produce *call)
 void rpc_later(struct rpc_call *rpc)
 {
     struct stream *stream = rpc->state;
+
     pthread_mutex_lock(&rpc->mu);
     rpc->flush_listed = false;
     write_start(stream);
@@ -372,6 +400,7 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
 {
     struct rpc_call *rpc = stream->rpc;
     const struct rpc_conf *conf = rpc->api->conf;
+
     int rc = rpc_produce_read(rpc, &item->arena, RPC_PRODUCE_STREAMED, &item->payload,
                               &item->produce, err);
     if (rc != STI_OK) {
@@ -380,7 +409,9 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
     if (item->produce->call.transaction != NULL) {
         atomic_store_explicit(&rpc->transactional, true, memory_order_relaxed);
     }
+
     rpc_produce_bind(rpc, item->produce, &item->request, on_produced, item);
+
     pthread_mutex_lock(&rpc->mu);
     rc = rpc_produce_check_ids(item->produce, stream->last_id, stream->through,
                                stream->last_answered, err);
@@ -389,6 +420,7 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
                                   (size_t)conf->stream_partitions_max, err);
         net_arena_cover(&rpc->arena, stream->orders.bytes);
     }
+
     if (rc == STI_OK) {
         stream->last_id = item->produce->id;
         stream->last_answered = item->produce->answered;
@@ -405,16 +437,20 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
 static void refuse(struct stream *stream, struct item *item, int rc, const struct sti_err *err)
 {
     struct rpc_call *rpc = stream->rpc;
+
     rpc_metrics_refused(rpc->api, rc);
+
     pthread_mutex_lock(&rpc->mu);
     if (stream->end_code == STI_OK) {
         stream->ended = false; /* after a half-close, OK would imply that all were answered */
     }
+
     end_locked(stream, rc, err);
     if (item->opened) {
         rpc_order_table_drop(item->produce);
         list_remove(&item->node);
     }
+
     item_free(item);
     forget(stream, 1);
     drop_all(stream, &stream->queued, &stream->queued_count);
@@ -425,17 +461,20 @@ static void submit(struct item *item)
 {
     struct sti_produce *call = &item->produce->call;
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = rpc_produce_submit(item->produce, &err);
     if (rc == STI_OK) {
         return; /* the item may be gone */
     }
+
     for (uint32_t i = 0; i < call->row_count; i++) {
         struct sti_produce_row *row = call->rows[i];
         row->status = rc;
         row->err = err;
         row->retry_after_ms = item->retry_after_ms;
     }
+
     on_produced(call);
 }
 
@@ -471,6 +510,7 @@ static bool wait_for_memory(struct stream *stream, struct item *item)
 {
     struct rpc_call *rpc = stream->rpc;
     const struct sti_host *host = rpc->api->host;
+
     pthread_mutex_lock(&rpc->mu);
     bool waits = item->pauses < PAUSES_MAX && !rpc->closed && !atomic_load(&rpc->api->draining);
     if (waits) {
@@ -499,34 +539,42 @@ static bool advance(struct stream *stream, struct item *item, enum place place)
     struct rpc_api *api = stream->rpc->api;
     struct sti_err err;
     int rc = STI_OK;
+
     sti_err_clear(&err);
     bool is_long = place == ON_ARRIVAL &&
                    rpc_produce_is_long(rpc_payload_slices(&item->payload), item->payload.count);
     if (!is_long && item->produce == NULL) {
         rc = decode(stream, item, &err);
     }
+
     if (is_long || (rc == STI_OK && place == ON_ARRIVAL && item->produce->slow)) {
         pass_on(stream, item);
         return false;
     }
+
     if (rc == STI_OK && item->produce->record_bytes > 0 && !item->encoded) {
         rc = rpc_produce_encode(stream->rpc, &item->arena, item->produce, &item->batches, &err);
         item->encoded = rc == STI_OK;
     }
+
     if (rc == STI_E_THROTTLED && wait_for_memory(stream, item)) {
         return false;
     }
+
     if (rc != STI_OK) {
         refuse(stream, item, rc, &err);
         return true;
     }
+
     stream->admit.bytes = sti_produce_cost(&item->produce->call);
     stream->admit.resume = on_admitted;
     stream->admit.request = &item->request;
     stream->current = item; /* on_admitted may come before admit returns */
+
     if (rpc_broker(api)->admit(api->broker.self, &stream->admit) != STI_OK) {
         return false;
     }
+
     stream->current = NULL;
     submit(item);
     return true;
@@ -538,27 +586,33 @@ static void run_from(struct stream *stream, enum place place)
     struct rpc_call *rpc = stream->rpc;
     struct item *item = stream->current;
     uint64_t ends_us = place == ON_EXECUTOR ? sti_now_us(rpc->api->host) + FAIR_SLICE_US : 0;
+
     stream->current = NULL;
     for (;;) {
         if (item != NULL && !advance(stream, item, place)) {
             return;
         }
+
         pthread_mutex_lock(&rpc->mu);
         if (rpc->closed) {
             drop_all(stream, &stream->queued, &stream->queued_count);
         }
+
         item = item_of(list_pop_front(&stream->queued));
         if (item == NULL) {
             break;
         }
+
         stream->queued_count--;
         read_start(stream);
         pthread_mutex_unlock(&rpc->mu);
+
         if (place == ON_EXECUTOR && sti_now_us(rpc->api->host) >= ends_us) {
             pass_on(stream, item);
             return;
         }
     }
+
     stream->busy = false;
     settle_unlock(stream);
 }
@@ -571,12 +625,15 @@ void rpc_produce_stream_closed(struct rpc_call *rpc)
     if (stream == NULL) { /* it was refused */
         return;
     }
+
     pthread_mutex_lock(&rpc->mu);
     end_locked(stream, STI_E_CANCELLED, NULL);
     pause_cut(stream);
+
     LIST_FOR_EACH (item, &stream->open, struct item, node) {
         __atomic_store_n(&item->request.cancelled, 1, __ATOMIC_RELAXED);
     }
+
     written(stream);
     drop_all(stream, &stream->answered, &stream->answered_count);
     settle_unlock(stream);
@@ -587,6 +644,7 @@ void rpc_produce_stream_drain(struct rpc_call *rpc)
     struct stream *stream = rpc->state;
     struct sti_err err;
     int rc = rpc_context_continues(rpc, &err);
+
     pthread_mutex_lock(&rpc->mu);
     end_locked(stream, rc, &err);
     pause_cut(stream);
@@ -601,13 +659,16 @@ void rpc_produce_stream_handle(struct rpc_call *rpc)
         rpc_unref(rpc);
         return;
     }
+
     stream->rpc = rpc;
     rpc->state = stream;
     rpc_delayed_add(rpc);
     rpc->wire->open(rpc);
+
     pthread_mutex_lock(&rpc->mu);
     read_start(stream);
     pthread_mutex_unlock(&rpc->mu);
+
     if (atomic_load(&rpc->api->draining)) { /* a drain may have missed this stream in the list */
         rpc_produce_stream_drain(rpc);
     }

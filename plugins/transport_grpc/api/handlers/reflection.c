@@ -52,6 +52,7 @@ static void respond_file(struct response *response, bool found, const struct sti
         respond_error(response, RPC_GRPC_NOT_FOUND, "there is no such file or symbol");
         return;
     }
+
     response->file.len = (size_t)file->len;
     response->file.data = (uint8_t *)(uintptr_t)file->data;
     grpc__reflection__v1__file_descriptor_response__init(&response->files);
@@ -77,6 +78,7 @@ static void service_add(void *arg, const char *name)
     if (copy == NULL || list->count == SERVICES_MAX) {
         return;
     }
+
     Grpc__Reflection__V1__ServiceResponse *row = &list->rows[list->count];
     grpc__reflection__v1__service_response__init(row);
     row->name = copy;
@@ -90,6 +92,7 @@ static void respond_services(struct response *response)
         respond_error(response, RPC_GRPC_RESOURCE_EXHAUSTED, "no memory for the list");
         return;
     }
+
     list->arena = &response->arena;
     rpc_descriptor_services(service_add, list);
     grpc__reflection__v1__list_service_response__init(&response->services);
@@ -104,9 +107,11 @@ static void respond_services(struct response *response)
 static void respond(struct response *response, request_type *request)
 {
     struct sti_slice file = sti_slice_borrow(NULL, 0);
+
     grpc__reflection__v1__server_reflection_response__init(&response->response);
     response->response.valid_host = request->host;
     response->response.original_request = request;
+
     switch (request->message_request_case) {
     case GRPC__REFLECTION__V1__SERVER_REFLECTION_REQUEST__MESSAGE_REQUEST_FILE_BY_FILENAME:
         respond_file(response, rpc_descriptor_by_name(request->file_by_filename, &file), &file);
@@ -132,11 +137,13 @@ void rpc_reflection_received(struct rpc_call *rpc)
 {
     struct response response = {.rpc = rpc, .arena.account = rpc->arena.account};
     struct sti_err err;
+
     sti_err_clear(&err);
     if (rpc->payload.count == 0) { /* the client has finished sending */
         rpc_stream_end(rpc, STI_OK, NULL);
         return;
     }
+
     request_type *request =
         net_arena_check(&response.arena, RESPONSE_BYTES, &err) != STI_OK
             ? NULL
@@ -149,6 +156,7 @@ void rpc_reflection_received(struct rpc_call *rpc)
     } else {
         respond(&response, request);
     }
+
     net_arena_fini(&response.arena);
 }
 

@@ -19,6 +19,7 @@ static void visit(struct sti_plugins_call *call, const struct sti_instance_info 
         row->generation = info->generation;
         row->action = rpc_list_text(rows, info->action);
         row->reason = rpc_list_text(rows, info->reason);
+
         if (STI_HAS(info, host)) {
             row->host = rpc_list_text(rows, info->host);
             row->port = info->port;
@@ -31,10 +32,12 @@ static void on_done(struct sti_plugins_call *call)
     const struct rpc_list *rows = &STI_CONTAINER_OF(call, struct operation, call)->rows;
     struct rpc_call *rpc = call->user;
     Streamit__V1__PluginsResponse response = STREAMIT__V1__PLUGINS_RESPONSE__INIT;
+
     if (call->status == STI_OK && rows->no_memory) {
         call->status = sti_err_set(&call->err, STI_E_NO_MEMORY, "no memory for a response");
         call->err.traits = STI_TRAIT_INDEFINITE;
     }
+
     if (call->status != STI_OK) {
         rpc_finish(rpc, call->status, &call->err);
     } else {
@@ -43,6 +46,7 @@ static void on_done(struct sti_plugins_call *call)
         response.n_instances = rows->count;
         rpc_respond(rpc, &response.base);
     }
+
     rpc_unref(rpc);
 }
 
@@ -51,6 +55,7 @@ static void begin(struct rpc_call *rpc, enum sti_plugins_operation operation)
     struct operation *op = net_arena_alloc(&rpc->arena, 1, sizeof *op);
     struct sti_err err;
     int rc = sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a call");
+
     if (op != NULL) {
         op->rows.arena = &rpc->arena;
         op->call = (struct sti_plugins_call){.struct_size = sizeof op->call,
@@ -61,6 +66,7 @@ static void begin(struct rpc_call *rpc, enum sti_plugins_operation operation)
                                              .user = rpc};
         rc = rpc_broker(rpc->api)->plugins(rpc->api->broker.self, &op->call, &err);
     }
+
     if (rc != STI_OK) {
         rpc_finish(rpc, rc, &err);
         rpc_unref(rpc);

@@ -26,12 +26,14 @@ static void count_row(struct operation *op, const struct rpc_list *list,
                       const ProtobufCMessage *row)
 {
     struct rpc_call *rpc = op->call.user;
+
     if (list->no_memory) {
         (void)sti_err_set(&op->err, STI_E_NO_MEMORY, "no memory for a response");
     } else if (!rpc->method->changes) {
         op->len += protobuf_c_message_get_packed_size(row);
         (void)rpc_check_response(rpc, op->len, &op->err);
     }
+
     if (op->err.code != STI_OK && rpc->method->changes) {
         op->err.traits = STI_TRAIT_INDEFINITE;
     } else if (op->err.code != STI_OK) {
@@ -45,6 +47,7 @@ static void visit_topic(struct sti_remote_call *call, const struct sti_remote_to
     if (op->err.code != STI_OK) {
         return;
     }
+
     struct {
         Streamit__V1__RemoteTopic topic; /* first */
         uint8_t id[16];
@@ -61,10 +64,12 @@ static void visit_topic(struct sti_remote_call *call, const struct sti_remote_to
         row->topic.use = (Streamit__V1__RemoteUse)info->use;
         row->topic.n_settings = info->setting_count;
         row->topic.settings = row->settings;
+
         for (uint32_t i = 0; i < info->setting_count; i++) {
             row->settings[i] = rpc_list_text(&op->topics, info->settings[i]);
         }
     }
+
     count_row(op, &op->topics, (const ProtobufCMessage *)row);
 }
 
@@ -74,6 +79,7 @@ static void visit_partition(struct sti_remote_call *call, const struct sti_remot
     if (op->err.code != STI_OK) {
         return;
     }
+
     Streamit__V1__RemotePartition *row = rpc_list_add(&op->partitions, sizeof *row);
     if (row != NULL) {
         streamit__v1__remote_partition__init(row);
@@ -82,11 +88,13 @@ static void visit_partition(struct sti_remote_call *call, const struct sti_remot
         row->remote_end = info->end;
         row->objects = info->objects;
         row->bytes = info->bytes;
+
         if (info->err.code != STI_OK) {
             row->error = rpc_error_new(op->partitions.arena, info->err.code, &info->err);
             op->partitions.no_memory |= row->error == NULL;
         }
     }
+
     count_row(op, &op->partitions, (const ProtobufCMessage *)row);
 }
 
@@ -95,11 +103,14 @@ static void on_done(struct sti_remote_call *call)
     struct operation *op = STI_CONTAINER_OF(call, struct operation, call);
     struct rpc_call *rpc = call->user;
     Streamit__V1__RemoteResponse response = STREAMIT__V1__REMOTE_RESPONSE__INIT;
+
     rpc_delayed_remove(rpc);
+
     /* Name the cause, so that the client continues elsewhere. A restore may have had an effect. */
     if (op->err.code == STI_OK && call->status == STI_E_CANCELLED && !rpc->method->changes) {
         (void)rpc_context_continues(rpc, &op->err);
     }
+
     if (op->err.code != STI_OK) {
         rpc_finish(rpc, op->err.code, &op->err);
     } else if (call->status != STI_OK) {
@@ -109,11 +120,13 @@ static void on_done(struct sti_remote_call *call)
         response.n_topics = op->topics.count;
         response.partitions = (Streamit__V1__RemotePartition **)op->partitions.rows;
         response.n_partitions = op->partitions.count;
+
         if (call->operation == STI_REMOTE_RESTORE && (call->flags & STI_REMOTE_DRY_RUN) == 0) {
             response.topic_id = (ProtobufCBinaryData){sizeof call->topic_id, call->topic_id};
         }
         rpc_respond(rpc, &response.base);
     }
+
     rpc_unref(rpc);
 }
 
@@ -125,8 +138,10 @@ static void begin(struct rpc_call *rpc, const struct sti_remote_call *given,
     struct operation *op = net_arena_alloc(&rpc->arena, 1, sizeof *op);
     size_t id_len = id == NULL ? 0 : id->len;
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = STI_E_NO_MEMORY;
+
     if (id_len != 0 && id_len != sizeof given->id) {
         rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT, "%s: log_id has %zu bytes, expected 16",
                          rpc->method->label, id_len);
@@ -139,14 +154,17 @@ static void begin(struct rpc_call *rpc, const struct sti_remote_call *given,
         op->call.visit_partition = visit_partition;
         op->call.done = on_done;
         op->call.user = rpc;
+
         if (id_len != 0) {
             memcpy(op->call.id, id->data, id_len);
         }
+
         rpc_delayed_add(rpc); /* first, so that a drain either finds the call or is seen here */
         rc = atomic_load(&rpc->api->draining)
                  ? rpc_shutting_down(rpc->api, &err)
                  : broker->remote(rpc->api->broker.self, &op->call, &err);
     }
+
     if (rc != STI_OK) {
         rpc_delayed_remove(rpc);
         rpc_finish(rpc, rc, &err);

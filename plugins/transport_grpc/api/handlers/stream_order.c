@@ -73,11 +73,14 @@ static struct rpc_order *add(struct rpc_order_table *table, const struct sti_pro
         free(order);
         return NULL;
     }
+
     order->partition = row->partition;
     memcpy(order->topic, row->topic, len + 1);
+
     if (len == 0) {
         memcpy(order->topic_id, row->topic_id, sizeof order->topic_id);
     }
+
     table->bytes += entry_bytes(order);
     return order;
 }
@@ -91,6 +94,7 @@ static void number(struct rpc_order *order, const struct rpc_produce *produce,
         order->began = produce->id;
         order->failed = 0;
     }
+
     order->rows++;
     row->order = &order->order;
     row->order_epoch = order->epoch;
@@ -106,11 +110,13 @@ int rpc_order_table_take(struct rpc_order_table *table, struct rpc_produce *prod
     for (uint32_t i = 0; rc == STI_OK && i < produce->call.row_count; i++) {
         struct sti_produce_row *row = &produce->partitions[i].data;
         uint64_t hash = row_hash(row);
+
         struct rpc_order *order = find(table, row, hash);
         if (order == NULL && (table->entries.count >= table->entries.bucket_count ||
                               table->entries.count >= count_max)) {
             sweep(table, produce->answered); /* before the table grows */
         }
+
         if (order == NULL && table->entries.count >= count_max) {
             rc = sti_err_set(err, STI_E_RESOURCE_EXHAUSTED,
                              "ProduceStreamRequest.partitions: more than %zu partitions of the "
@@ -119,10 +125,12 @@ int rpc_order_table_take(struct rpc_order_table *table, struct rpc_produce *prod
         } else if (order == NULL && (order = add(table, row, hash)) == NULL) {
             rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory for the order of a stream");
         }
+
         if (rc == STI_OK) {
             number(order, produce, row);
         }
     }
+
     if (rc != STI_OK) {
         rpc_order_table_drop(produce);
     }
@@ -141,6 +149,7 @@ void rpc_order_table_drop(struct rpc_produce *produce)
             (order->failed == 0 || produce->id < order->failed)) {
             order->failed = produce->id;
         }
+
         order->rows--;
         row->order = NULL;
     }

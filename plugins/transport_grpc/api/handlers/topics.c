@@ -15,8 +15,10 @@ static void on_offsets(struct sti_list_offsets *call)
     Streamit__V1__ListOffsetsResponse response = STREAMIT__V1__LIST_OFFSETS_RESPONSE__INIT;
     Streamit__V1__ListOffsetsResult *results =
         net_arena_alloc(&rpc->arena, call->row_count, sizeof *results);
+
     response.partitions = (Streamit__V1__ListOffsetsResult **)net_arena_alloc(
         &rpc->arena, call->row_count, sizeof(void *));
+
     bool complete = results != NULL && response.partitions != NULL;
     for (uint32_t i = 0; complete && i < call->row_count; i++) {
         const struct sti_list_offsets_row *row = call->rows[i];
@@ -26,6 +28,7 @@ static void on_offsets(struct sti_list_offsets *call)
         results[i].offset = row->offset;
         results[i].found_ms = row->found_ms;
         results[i].leader_epoch = row->leader_epoch;
+
         if (row->status != STI_OK) {
             results[i].error = rpc_error_new(&rpc->arena, row->status, &row->err);
             complete = results[i].error != NULL;
@@ -33,12 +36,14 @@ static void on_offsets(struct sti_list_offsets *call)
         }
         response.partitions[i] = &results[i];
     }
+
     response.n_partitions = call->row_count;
     if (complete) {
         rpc_respond(rpc, &response.base);
     } else {
         rpc_no_memory(rpc);
     }
+
     rpc_unref(rpc);
 }
 
@@ -59,6 +64,7 @@ static int offsets_new(struct rpc_call *rpc, size_t count, struct sti_list_offse
                           err) != STI_OK) {
         return STI_E_THROTTLED;
     }
+
     struct sti_list_offsets *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
     struct sti_list_offsets_row *rows = net_arena_alloc(&rpc->arena, count, sizeof *rows);
     struct sti_list_offsets_row **pointers =
@@ -67,9 +73,11 @@ static int offsets_new(struct rpc_call *rpc, size_t count, struct sti_list_offse
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions",
                            count);
     }
+
     for (size_t i = 0; i < count; i++) {
         pointers[i] = &rows[i];
     }
+
     *call = (struct sti_list_offsets){.struct_size = sizeof *call,
                                       .row_count = (uint32_t)count,
                                       .request = &rpc->request,
@@ -109,12 +117,14 @@ void rpc_list_offsets_handle(struct rpc_call *rpc)
 {
     struct sti_list_offsets *call = NULL;
     struct sti_err err;
+
     Streamit__V1__ListOffsetsRequest *request =
         rpc_unpack(rpc, &streamit__v1__list_offsets_request__descriptor);
     if (request == NULL) {
         rpc_unref(rpc);
         return;
     }
+
     sti_err_clear(&err);
     int rc = offsets_new(rpc, request->n_partitions, &call, &err);
     for (size_t i = 0; rc == STI_OK && i < request->n_partitions; i++) {
@@ -123,6 +133,7 @@ void rpc_list_offsets_handle(struct rpc_call *rpc)
         call->rows[i]->timestamp_ms = from->timestamp_ms;
         call->rows[i]->flags = request->read_committed ? STI_OFFSETS_COMMITTED : 0;
     }
+
     if (rc == STI_OK) {
         rc = rpc_broker(rpc->api)->list_offsets(rpc->api->broker.self, call, &err);
     }
@@ -136,12 +147,14 @@ void rpc_delete_records_handle(struct rpc_call *rpc)
     const struct sti_broker *broker = rpc_broker(rpc->api);
     struct sti_list_offsets *call = NULL;
     struct sti_err err;
+
     Streamit__V1__DeleteRecordsRequest *request =
         rpc_unpack(rpc, &streamit__v1__delete_records_request__descriptor);
     if (request == NULL) {
         rpc_unref(rpc);
         return;
     }
+
     sti_err_clear(&err);
     int rc = offsets_new(rpc, request->n_partitions, &call, &err);
     for (size_t i = 0; call != NULL && rc == STI_OK && i < request->n_partitions; i++) {
@@ -149,6 +162,7 @@ void rpc_delete_records_handle(struct rpc_call *rpc)
         rc = row_set(rpc, call->rows[i], from->topic, from->partition, &from->topic_id, &err);
         call->rows[i]->offset = from->before_offset;
     }
+
     if (rc == STI_OK) {
         rc = broker->delete_records(rpc->api->broker.self, call, &err);
     }
@@ -164,12 +178,14 @@ void rpc_upload_records_handle(struct rpc_call *rpc)
     struct sti_list_offsets *call = NULL;
     struct sti_err err;
     sti_err_clear(&err);
+
     int rc = offsets_new(rpc, request->n_partitions, &call, &err);
     for (size_t i = 0; call != NULL && rc == STI_OK && i < request->n_partitions; i++) {
         const Streamit__V1__UploadRecordsPartition *from = request->partitions[i];
         rc = row_set(rpc, call->rows[i], from->topic, from->partition, &from->topic_id, &err);
         call->rows[i]->offset = STI_OFFSET_LATEST;
     }
+
     if (rc == STI_OK) {
         rc = broker->upload_records(rpc->api->broker.self, call, &err);
     }
@@ -210,6 +226,7 @@ const struct sti_config_entry **rpc_config_entries(struct rpc_call *rpc, size_t 
     if (config == NULL || pointers == NULL) {
         return NULL;
     }
+
     for (size_t i = 0; i < count; i++) {
         config[i].key = entries[i]->key;
         config[i].value = entries[i]->reset ? NULL : entries[i]->value;
@@ -229,6 +246,7 @@ static bool config_fill(struct rpc_call *rpc, struct sti_topic_change *change, s
 static void change_begin(struct rpc_call *rpc, struct sti_topic_change *change, change_fn fn)
 {
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = fn(rpc->api->broker.self, change, &err);
     if (rc != STI_OK) {
@@ -243,6 +261,7 @@ static bool change_failed(struct rpc_call *rpc, const struct sti_topic_change *c
     if (change->status == STI_OK) {
         return false;
     }
+
     rpc->retry_after_ms = change->retry_after_ms;
     rpc_finish(rpc, change->status, &change->err);
     return true;
@@ -270,6 +289,7 @@ void rpc_create_topic_handle(struct rpc_call *rpc)
         rpc_unref(rpc);
         return;
     }
+
     struct sti_topic_change *change =
         change_new(rpc, request->name, request->timeout_ms, request->validate_only, on_created);
     if (change == NULL || !config_fill(rpc, change, request->n_config, request->config)) {
@@ -277,8 +297,10 @@ void rpc_create_topic_handle(struct rpc_call *rpc)
         rpc_unref(rpc);
         return;
     }
+
     change->partitions = request->partitions == 0 ? -1 : request->partitions;
     change->replication = request->replication == 0 ? -1 : request->replication;
+
     if (request->topic_id.len == sizeof change->topic_id) {
         memcpy(change->topic_id, request->topic_id.data, sizeof change->topic_id);
     }
@@ -303,6 +325,7 @@ void rpc_alter_topic_handle(struct rpc_call *rpc)
         rpc_unref(rpc);
         return;
     }
+
     struct sti_topic_change *change =
         change_new(rpc, request->name, request->timeout_ms, request->validate_only, on_altered);
     if (change == NULL || !config_fill(rpc, change, request->n_config, request->config)) {
@@ -310,6 +333,7 @@ void rpc_alter_topic_handle(struct rpc_call *rpc)
         rpc_unref(rpc);
         return;
     }
+
     change->partitions = request->partitions == 0 ? -1 : request->partitions;
     change->flags |= request->defaults ? STI_TOPIC_DEFAULTS : 0;
     change->flags |= request->allow_data_loss ? STI_TOPIC_ALLOW_DATA_LOSS : 0;
@@ -334,6 +358,7 @@ void rpc_delete_topic_handle(struct rpc_call *rpc)
         rpc_unref(rpc);
         return;
     }
+
     struct sti_topic_change *change =
         change_new(rpc, request->name, request->timeout_ms, false, on_deleted);
     if (change == NULL) {
@@ -341,6 +366,7 @@ void rpc_delete_topic_handle(struct rpc_call *rpc)
         rpc_unref(rpc);
         return;
     }
+
     change_begin(rpc, change, rpc_broker(rpc->api)->delete_topic);
 }
 
@@ -389,6 +415,7 @@ static void gather_summary(void *arg, const struct sti_topic_info *topic)
     if (g->failed) {
         return;
     }
+
     if (g->count == g->capacity) {
         size_t capacity = g->capacity == 0 ? 64 : g->capacity * 2;
         Streamit__V1__TopicSummary **larger =
@@ -399,13 +426,16 @@ static void gather_summary(void *arg, const struct sti_topic_info *topic)
         if (g->count > 0) {
             memcpy((void *)larger, (const void *)g->topics, g->count * sizeof(void *));
         }
+
         g->topics = larger;
         g->capacity = capacity;
     }
+
     Streamit__V1__TopicSummary *summary = gather_alloc(g, 1, sizeof *summary);
     if (summary == NULL) {
         return;
     }
+
     streamit__v1__topic_summary__init(summary);
     summary->name = keep(g, topic->name);
     summary->topic_id = keep_id(g, topic->topic_id);
@@ -433,6 +463,7 @@ static void query_on_turn(struct sti_task *task)
         query->step(query);
         return;
     }
+
     rpc_finish(rpc, STI_E_CANCELLED, NULL);
     rpc_unref(rpc);
 }
@@ -446,12 +477,14 @@ static void query_post(struct rpc_call *rpc, const ProtobufCMessageDescriptor *d
         rpc_unref(rpc);
         return;
     }
+
     struct query *query = net_arena_alloc(&rpc->arena, 1, sizeof *query);
     if (query == NULL) {
         rpc_no_memory(rpc);
         rpc_unref(rpc);
         return;
     }
+
     *query =
         (struct query){.task.run = query_on_turn, .step = step, .rpc = rpc, .request = request};
     rpc_post(rpc, &query->task);
@@ -463,6 +496,7 @@ static void list_topics(struct query *query)
     struct rpc_api *api = rpc->api;
     struct gather g = {.rpc = rpc};
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc =
         rpc_broker(api)->list_topics(api->broker.self, &rpc->request, gather_summary, &g, &err);
@@ -476,6 +510,7 @@ static void list_topics(struct query *query)
         response.topics = g.topics;
         rpc_respond(rpc, &response.base);
     }
+
     rpc_unref(rpc);
 }
 
@@ -502,9 +537,11 @@ static void gather_node(struct gather *g, int32_t node_id)
     while (i < g->node_count && g->nodes[i]->node_id != node_id) {
         i++;
     }
+
     if (i < g->node_count || node_id < 0 || !rpc_node_address(g->rpc, node_id, host, &port)) {
         return;
     }
+
     if ((g->node_count & (g->node_count - 1)) == 0) { /* the array is full at each power of two */
         Streamit__V1__NodeAddress **larger =
             (Streamit__V1__NodeAddress **)gather_alloc(g, 2 * g->node_count + 1, sizeof(void *));
@@ -513,6 +550,7 @@ static void gather_node(struct gather *g, int32_t node_id)
         }
         g->nodes = larger;
     }
+
     Streamit__V1__NodeAddress *node = gather_alloc(g, 1, sizeof *node);
     if (!g->failed) {
         streamit__v1__node_address__init(node);
@@ -530,6 +568,7 @@ static Streamit__V1__PartitionDescription *describe_partition(struct gather *g, 
     if (out == NULL) {
         return NULL;
     }
+
     streamit__v1__partition_description__init(out);
     out->partition = info->partition;
     out->leader = info->leader;
@@ -544,26 +583,31 @@ static Streamit__V1__PartitionDescription *describe_partition(struct gather *g, 
     out->high_watermark = info->high_watermark;
     out->log_end = info->log_end;
     out->bytes = info->bytes;
+
     if (info->last_stable >= 0) {
         out->known_last_stable_case =
             STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_LAST_STABLE_LAST_STABLE;
         out->last_stable = info->last_stable;
     }
+
     if (info->local_start >= 0) {
         out->known_local_start_case =
             STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_LOCAL_START_LOCAL_START;
         out->local_start = info->local_start;
     }
+
     if (info->remote_end >= 0) {
         out->known_remote_end_case =
             STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_REMOTE_END_REMOTE_END;
         out->remote_end = info->remote_end;
         out->remote_bytes = info->remote_bytes;
     }
+
     if (info->storage != NULL) {
         out->storage = keep(g, info->storage);
         out->bytes_to_move = info->bytes_to_move;
     }
+
     if (info->status != STI_OK) {
         struct sti_err err;
         (void)sti_err_set(&err, info->status, "topic %s, partition %d: %s", topic,
@@ -572,6 +616,7 @@ static Streamit__V1__PartitionDescription *describe_partition(struct gather *g, 
         out->error = rpc_error_new(&g->rpc->arena, info->status, &err);
         g->failed = g->failed || out->error == NULL;
     }
+
     return out;
 }
 
@@ -582,15 +627,18 @@ static void gather_description(void *arg, const struct sti_topic_info *topic)
     if (out == NULL) {
         return;
     }
+
     streamit__v1__topic_description__init(out);
     out->name = keep(g, topic->name);
     out->topic_id = keep_id(g, topic->topic_id);
     out->replication = topic->replication;
+
     size_t partitions = topic->partitions == NULL ? 0 : topic->partition_count;
     size_t settings = topic->config == NULL ? 0 : topic->config_count;
     out->partitions =
         (Streamit__V1__PartitionDescription **)gather_alloc(g, partitions, sizeof(void *));
     out->config = (Streamit__V1__TopicConfig **)gather_alloc(g, settings, sizeof(void *));
+
     for (size_t i = 0; !g->failed && i < partitions; i++) {
         const struct sti_partition_info *info = topic->partitions[i];
         out->partitions[i] = describe_partition(g, topic->name, info);
@@ -599,6 +647,7 @@ static void gather_description(void *arg, const struct sti_topic_info *topic)
             gather_node(g, info->replicas[r]);
         }
     }
+
     for (size_t i = 0; !g->failed && i < settings; i++) {
         Streamit__V1__TopicConfig *config = gather_alloc(g, 1, sizeof *config);
         if (config != NULL) {
@@ -610,6 +659,7 @@ static void gather_description(void *arg, const struct sti_topic_info *topic)
         }
         out->config[i] = config;
     }
+
     out->n_partitions = partitions;
     out->n_config = settings;
     g->description = out;
@@ -632,12 +682,14 @@ static void describe_topic(struct query *query)
     struct rpc_api *api = rpc->api;
     struct gather g = {.rpc = rpc};
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = rpc_broker(api)->describe_topic(api->broker.self, &rpc->request, request->name,
                                              gather_description, &g, &err);
     if (rpc->other_cluster && (rc != STI_OK || !is_known_topic(&g, &request->known_topic_id))) {
         rc = rpc_other_cluster(rpc, &err);
     }
+
     if (rc != STI_OK) {
         rpc_finish(rpc, rc, &err);
     } else if (g.failed) {
@@ -652,6 +704,7 @@ static void describe_topic(struct query *query)
         response.cluster_id = cluster_id;
         rpc_respond(rpc, &response.base);
     }
+
     rpc_unref(rpc);
 }
 
@@ -672,11 +725,13 @@ static void await_topic(struct query *query)
     const struct sti_broker *broker = rpc_broker(api);
     struct sti_await *await = &query->await;
     struct sti_err err;
+
     *await = (struct sti_await){.struct_size = sizeof *await,
                                 .request = &rpc->request,
                                 .topic = request->name,
                                 .done = on_awaited};
     sti_err_clear(&err);
+
     if (broker->await_topic(api->broker.self, await, &err) != STI_OK) {
         describe_topic(query); /* reports the error, if there is one */
     }

@@ -24,11 +24,13 @@ static void respond_producer(struct rpc_call *rpc, int64_t producer_id, int32_t 
 static void on_id(struct sti_init_producer *call)
 {
     struct rpc_call *rpc = call->user;
+
     if (call->status != STI_OK) {
         rpc->retry_after_ms = call->retry_after_ms;
         fail(rpc, call->status, &call->err);
         return;
     }
+
     respond_producer(rpc, call->producer_id, call->producer_epoch);
     rpc_unref(rpc);
 }
@@ -37,9 +39,11 @@ static void init_idempotent(struct rpc_call *rpc)
 {
     const struct sti_broker *broker = rpc_broker(rpc->api);
     struct sti_err err;
+
     sti_err_clear(&err);
     struct sti_init_producer *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
     int rc = STI_E_NO_MEMORY;
+
     if (broker->init_producer == NULL) {
         rc = sti_err_set(&err, STI_E_UNSUPPORTED, "this node does not support producer ids");
     } else if (call != NULL) {
@@ -50,6 +54,7 @@ static void init_idempotent(struct rpc_call *rpc)
                                            .user = rpc};
         rc = broker->init_producer(rpc->api->broker.self, call, &err);
     }
+
     if (rc != STI_OK) {
         fail(rpc, rc, &err);
     }
@@ -75,6 +80,7 @@ static void count_row(struct operation *op, const ProtobufCMessage *row)
         (void)sti_err_set(&op->err, STI_E_NO_MEMORY, "no memory for a response");
         return;
     }
+
     op->found_len += protobuf_c_message_get_packed_size(row);
     (void)rpc_check_response(op->rpc, op->found_len, &op->err);
 }
@@ -98,12 +104,14 @@ static void partitions_out(struct operation *op, const struct sti_transaction_in
         if (topic == NULL || strcmp(topic, info->rows[i]->topic) != 0) {
             topic = rpc_list_text(&list, info->rows[i]->topic);
         }
+
         if (row != NULL) {
             streamit__v1__transaction_partition__init(row);
             row->topic = topic;
             row->partition = info->rows[i]->partition;
         }
     }
+
     out->partitions = (Streamit__V1__TransactionPartition **)list.rows;
     out->n_partitions = list.count;
     op->found.no_memory |= list.no_memory;
@@ -116,6 +124,7 @@ static void visit_transaction(struct sti_transaction_call *call,
     if (op->err.code != STI_OK || (op->topic != NULL && !has_topic(info, op->topic))) {
         return;
     }
+
     struct {
         Streamit__V1__TransactionDescription description; /* first */
         Streamit__V1__Transaction name;
@@ -132,6 +141,7 @@ static void visit_transaction(struct sti_transaction_call *call,
         row->description.timeout_ms = info->timeout_ms;
         partitions_out(op, info, &row->description);
     }
+
     count_row(op, (const ProtobufCMessage *)row);
 }
 
@@ -141,6 +151,7 @@ static void visit_producer(struct sti_transaction_call *call, const struct sti_p
     if (op->err.code != STI_OK) {
         return;
     }
+
     Streamit__V1__ProducerDescription *row = rpc_list_add(&op->found, sizeof *row);
     if (row != NULL) {
         streamit__v1__producer_description__init(row);
@@ -159,13 +170,16 @@ static void respond_list(struct operation *op)
     struct rpc_call *rpc = op->rpc;
     Streamit__V1__ListTransactionsResponse response =
         STREAMIT__V1__LIST_TRANSACTIONS_RESPONSE__INIT;
+
     response.transactions = (Streamit__V1__TransactionDescription **)op->found.rows;
     response.n_transactions = op->found.count;
+
     response.next_node = rpc_leader_hint(rpc, &rpc->arena, op->call.leader_hint);
     if (response.next_node != NULL) {
         rpc_respond(rpc, &response.base);
         return;
     }
+
     (void)sti_err_set(&op->err, STI_E_UNAVAILABLE,
                       "this node does not know the coordinators: connect to another node");
     rpc_finish(rpc, op->err.code, &op->err);
@@ -177,6 +191,7 @@ static void respond(struct operation *op)
         STREAMIT__V1__DESCRIBE_TRANSACTION_RESPONSE__INIT;
     Streamit__V1__DescribeProducersResponse producers =
         STREAMIT__V1__DESCRIBE_PRODUCERS_RESPONSE__INIT;
+
     switch (op->call.operation) {
     case STI_TRANSACTION_INIT:
     case STI_TRANSACTION_END:
@@ -200,9 +215,11 @@ static void on_called(struct sti_transaction_call *call)
 {
     struct operation *op = call->user;
     struct rpc_call *rpc = op->rpc;
+
     if (call->status == STI_E_COORDINATOR_MOVED || call->status == STI_E_NOT_LEADER) {
         rpc->leader_hint = rpc_leader_hint(rpc, &rpc->arena, call->leader_hint);
     }
+
     if (call->status != STI_OK) {
         rpc->retry_after_ms = call->retry_after_ms;
         rpc_finish(rpc, call->status, &call->err);
@@ -211,6 +228,7 @@ static void on_called(struct sti_transaction_call *call)
     } else {
         respond(op);
     }
+
     rpc_unref(rpc);
 }
 
@@ -230,8 +248,10 @@ static void begin(struct rpc_call *rpc, const struct operation *given)
     const struct sti_broker *broker = rpc_broker(rpc->api);
     struct operation *op = net_arena_alloc(&rpc->arena, 1, sizeof *op);
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = STI_E_NO_MEMORY;
+
     if (op != NULL) {
         *op = *given;
         op->rpc = rpc;
@@ -248,6 +268,7 @@ static void begin(struct rpc_call *rpc, const struct operation *given)
         op->call.user = op;
         rc = broker->transaction(rpc->api->broker.self, &op->call, &err);
     }
+
     if (rc != STI_OK) {
         fail(rpc, rc, &err);
     }
@@ -260,6 +281,7 @@ void rpc_init_producer_handle(struct rpc_call *rpc)
                                     .transaction = rpc_transaction_of(request->previous),
                                     .timeout_ms = request->timeout_ms}};
     op.call.transaction.id = request->transactional_id;
+
     if (request->transactional_id[0] == '\0' && request->previous == NULL) {
         init_idempotent(rpc);
     } else {

@@ -84,10 +84,12 @@ static struct buffer *buffer_new(struct fake_broker *fb, const struct sti_slice 
     if (buffer == NULL) {
         abort();
     }
+
     buffer->owner = (struct sti_slice_owner){.ref = buffer_ref, .unref = buffer_unref};
     buffer->fb = fb;
     buffer->refs = 1;
     buffer->len = 0;
+
     for (size_t i = 0; i < count; i++) {
         memcpy(buffer->bytes + buffer->len, slices[i].data, slices[i].len);
         buffer->len += slices[i].len;
@@ -109,6 +111,7 @@ static struct partition *partition_find(struct fake_broker *fb, const char *name
                                         int *status, struct sti_err *err)
 {
     struct topic *topic = topic_find(fb, name);
+
     *status = STI_OK;
     if (topic == NULL) {
         *status = sti_err_set(err, STI_E_UNKNOWN_TOPIC, "there is no topic %.200s", name);
@@ -122,6 +125,7 @@ static struct partition *partition_find(struct fake_broker *fb, const char *name
 static void note_request(struct fake_broker *fb, const struct sti_request *request)
 {
     struct fake_broker_facts *f = &fb->facts;
+
     snprintf(f->client_id, sizeof f->client_id, "%s", request->client_id);
     snprintf(f->trace_id, sizeof f->trace_id, "%s", request->trace_id);
     snprintf(f->peer, sizeof f->peer, "%s", request->peer);
@@ -137,11 +141,13 @@ static uint64_t fetch_row(struct fake_broker *fb, struct sti_fetch_row *row)
 {
     struct partition *part =
         partition_find(fb, row->topic, row->partition, &row->status, &row->err);
+
     row->bytes = 0;
     row->slice_count = 0;
     row->high_watermark = -1;
     row->next_offset = row->offset;
     row->next_last_epoch = -1;
+
     if (strcmp(row->topic, "not-leader") == 0) {
         row->status = sti_err_set(&row->err, STI_E_NOT_LEADER, "node 2 leads");
         row->leader_hint = 2;
@@ -153,22 +159,27 @@ static uint64_t fetch_row(struct fake_broker *fb, struct sti_fetch_row *row)
         row->retry_after_ms = fb->throttle_ms;
         fb->throttle_ms = 0;
     }
+
     if (part == NULL || row->status != STI_OK) {
         return 0;
     }
+
     row->high_watermark = row->last_stable = (int64_t)part->count;
     row->current_leader_epoch = 3;
+
     if (row->offset < 0 || row->offset > (int64_t)part->count) {
         row->status = sti_err_set(&row->err, STI_E_OFFSET_OUT_OF_RANGE, "offset %lld of %zu",
                                   (long long)row->offset, part->count);
         return 0;
     }
+
     for (size_t i = (size_t)row->offset; i < part->count; i++) {
         struct buffer *buffer = part->records[i];
         if (row->slice_count == STI_FETCH_SLICES_MAX ||
             (row->slice_count > 0 && row->bytes + buffer->len > row->max_bytes)) {
             break;
         }
+
         buffer->owner.ref(&buffer->owner);
         row->slices[row->slice_count] = sti_slice_borrow(buffer->bytes, buffer->len);
         row->slices[row->slice_count++].owner = &buffer->owner;
@@ -176,6 +187,7 @@ static uint64_t fetch_row(struct fake_broker *fb, struct sti_fetch_row *row)
         row->next_offset++;
         row->next_last_epoch = 3;
     }
+
     return row->bytes;
 }
 
@@ -188,9 +200,11 @@ static bool fetch_try(struct fake_broker *fb, struct sti_fetch *call, bool last)
         bytes += fetch_row(fb, call->rows[r]);
         failed = failed || call->rows[r]->status != STI_OK;
     }
+
     if (failed || bytes >= call->min_bytes || last) {
         return true;
     }
+
     sti_fetch_release(call);
     return false;
 }
@@ -218,14 +232,17 @@ static void waiter_due(struct sti_task *task)
 {
     struct waiter *waiter = (struct waiter *)(void *)task;
     struct fake_broker *fb = waiter->fb;
+
     pthread_mutex_lock(&fb->mu);
     bool mine = waiter_take(fb, waiter);
     if (mine) {
         (void)fetch_try(fb, waiter->call, true);
     }
     pthread_mutex_unlock(&fb->mu);
+
     struct sti_fetch *call = waiter->call;
     waiter_drop(waiter, mine ? 2 : 1);
+
     if (mine) {
         call->done(call);
     }
@@ -247,6 +264,7 @@ static void fake_watch_remove(void *self, struct sti_watch *watch, struct sti_fe
 {
     uint32_t kept = 0;
     (void)self;
+
     for (uint32_t i = 0; i < watch->count; i++) {
         watch->rows[kept] = watch->rows[i];
         kept += watch->rows[i] != row ? 1 : 0;
@@ -262,6 +280,7 @@ static int fake_watch_update(void *self, struct sti_watch *watch, struct sti_fet
         watch->rows = realloc(watch->rows, (watch->count + 1) * sizeof(void *));
         watch->results = realloc(watch->results, (watch->count + 1) * sizeof(void *));
     }
+
     row->state = watch;
     watch->rows[watch->count++] = row;
     return STI_OK;
@@ -278,23 +297,28 @@ static void fake_watch_close(void *self, struct sti_watch *watch)
 static int fake_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
 {
     struct fake_broker *fb = self;
+
     if (call->watch != NULL) {
         call->row_count = call->watch->count;
         call->rows =
             memcpy(call->watch->results, call->watch->rows, call->row_count * sizeof(void *));
     }
+
     if (strcmp(call->rows[0]->topic, "busy") == 0) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the broker is starting");
     }
+
     struct waiter *waiter = calloc(1, sizeof *waiter);
     if (waiter == NULL) {
         abort();
     }
+
     pthread_mutex_lock(&fb->mu);
     fb->facts.fetches++;
     fb->facts.wait_ms = call->max_wait_ms;
     fb->facts.min_bytes = call->min_bytes;
     note_request(fb, call->request);
+
     bool now = fetch_try(fb, call, call->max_wait_ms == 0);
     if (!now) {
         waiter->fb = fb;
@@ -309,6 +333,7 @@ static int fake_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
                             sti_now_us(fb->host) + call->max_wait_ms * 1000u);
     }
     pthread_mutex_unlock(&fb->mu);
+
     if (now) {
         free(waiter);
         call->done(call);
@@ -320,6 +345,7 @@ static int fake_fetch(void *self, struct sti_fetch *call, struct sti_err *err)
 static void waiters_wake(struct fake_broker *fb, struct sti_fetch *cancelled)
 {
     struct waiter *ready = NULL;
+
     pthread_mutex_lock(&fb->mu);
     struct waiter **at = &fb->waiters;
     while (*at != NULL) {
@@ -336,6 +362,7 @@ static void waiters_wake(struct fake_broker *fb, struct sti_fetch *cancelled)
         }
     }
     pthread_mutex_unlock(&fb->mu);
+
     while (ready != NULL) {
         struct waiter *waiter = ready;
         struct sti_fetch *call = waiter->call;
@@ -359,6 +386,7 @@ static void produce_row(struct fake_broker *fb, struct sti_produce_row *row)
 {
     struct partition *part =
         partition_find(fb, row->topic, row->partition, &row->status, &row->err);
+
     if (strcmp(row->topic, "not-leader") == 0) {
         row->leader_hint = 2;
         row->status = sti_err_set(&row->err, STI_E_NOT_LEADER, "node 2 leads");
@@ -369,6 +397,7 @@ static void produce_row(struct fake_broker *fb, struct sti_produce_row *row)
         row->retry_after_ms = 7;
         row->status = STI_E_THROTTLED;
     }
+
     if (row->status == STI_OK && row->order != NULL) {
         struct sti_produce_order *order = row->order;
         bool newer = row->order_epoch > order->epoch;
@@ -378,24 +407,30 @@ static void produce_row(struct fake_broker *fb, struct sti_produce_row *row)
             *order = (struct sti_produce_order){row->order_epoch, row->order_sequence + 1};
         }
     }
+
     if (row->status != STI_OK) {
         return;
     }
+
     if (strcmp(row->topic, "sink") == 0) {
         row->base_offset = 0;
         return;
     }
+
     part->records =
         (struct buffer **)realloc((void *)part->records, (part->count + 1) * sizeof *part->records);
     if (part->records == NULL) {
         abort();
     }
+
     struct buffer *buffer = buffer_new(fb, row->slices, row->slice_count);
     struct sti_batch_header header;
+
     if (sti_batch_header_decode(buffer->bytes, buffer->len, &header, NULL) == STI_OK &&
         header.total_len == buffer->len) {
         sti_batch_patch(buffer->bytes, (int64_t)part->count, buffer->len, 3);
     }
+
     part->records[part->count] = buffer;
     row->base_offset = (int64_t)part->count++;
     row->leader_epoch = 3;
@@ -422,34 +457,43 @@ static int fake_produce(void *self, struct sti_produce *call, struct sti_err *er
     if (strcmp(call->rows[0]->topic, "busy") == 0) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the broker is starting");
     }
+
     bool hold = strcmp(call->rows[0]->topic, "hold") == 0;
+
     pthread_mutex_lock(&fb->mu);
     fb->facts.produces++;
+
     /* One connection only: the transport took the calls in the order of received_us. */
     fb->facts.disorder += call->request->received_us < fb->last_produce_us;
     fb->last_produce_us = call->request->received_us;
     note_request(fb, call->request);
+
     for (uint32_t r = 0; r < call->row_count; r++) {
         produce_row(fb, call->rows[r]);
     }
+
     if (hold) {
         fb->held[fb->facts.held++] = call;
     }
     pthread_mutex_unlock(&fb->mu);
+
     if (!hold) {
         struct response *response = calloc(1, sizeof *response);
         if (response == NULL) {
             abort();
         }
+
         waiters_wake(fb, NULL);
         response->call = call;
         response->task.run = respond_run;
+
         if (call->acks == STI_ACKS_LEADER) { /* one kind is answered inline */
             respond_run(&response->task);
         } else {
             fb->host->post(fb->host->ctx, &response->task);
         }
     }
+
     return STI_OK;
 }
 
@@ -462,6 +506,7 @@ void fake_broker_release(struct fake_broker *fb)
             call = fb->held[--fb->facts.held];
         }
         pthread_mutex_unlock(&fb->mu);
+
         if (call == NULL) {
             return;
         }
@@ -475,6 +520,7 @@ static int fake_list_offsets(void *self, struct sti_list_offsets *call, struct s
 {
     struct fake_broker *fb = self;
     (void)err;
+
     pthread_mutex_lock(&fb->mu);
     for (uint32_t r = 0; r < call->row_count; r++) {
         struct sti_list_offsets_row *row = call->rows[r];
@@ -484,12 +530,14 @@ static int fake_list_offsets(void *self, struct sti_list_offsets *call, struct s
             row->offset = row->timestamp_ms == STI_OFFSET_EARLIEST ? 0 : (int64_t)part->count;
             row->leader_epoch = 3;
         }
+
         if (strcmp(row->topic, "throttled") == 0) {
             row->status = STI_E_THROTTLED;
             row->retry_after_ms = 9;
         }
     }
     pthread_mutex_unlock(&fb->mu);
+
     call->done(call);
     return STI_OK;
 }
@@ -500,6 +548,7 @@ void fake_broker_topic(struct fake_broker *fb, const char *name, int32_t partiti
     if (topic == NULL || fb->topic_count == TOPICS_MAX) {
         abort();
     }
+
     snprintf(topic->name, sizeof topic->name, "%s", name);
     topic->partition_count = partitions;
     fb->topics[fb->topic_count++] = topic;
@@ -509,6 +558,7 @@ static int fake_create(void *self, struct sti_topic_change *call, struct sti_err
 {
     struct fake_broker *fb = self;
     (void)err;
+
     pthread_mutex_lock(&fb->mu);
     if (topic_find(fb, call->name) != NULL) {
         call->status =
@@ -525,6 +575,7 @@ static int fake_create(void *self, struct sti_topic_change *call, struct sti_err
         }
     }
     pthread_mutex_unlock(&fb->mu);
+
     call->done(call);
     return STI_OK;
 }
@@ -533,6 +584,7 @@ static int fake_alter(void *self, struct sti_topic_change *call, struct sti_err 
 {
     struct fake_broker *fb = self;
     (void)err;
+
     pthread_mutex_lock(&fb->mu);
     struct topic *topic = topic_find(fb, call->name);
     if (topic == NULL) {
@@ -544,6 +596,7 @@ static int fake_alter(void *self, struct sti_topic_change *call, struct sti_err 
         topic->partition_count = call->partitions;
     }
     pthread_mutex_unlock(&fb->mu);
+
     call->done(call);
     return STI_OK;
 }
@@ -563,8 +616,10 @@ static int fake_delete(void *self, struct sti_topic_change *call, struct sti_err
 {
     struct fake_broker *fb = self;
     (void)err;
+
     pthread_mutex_lock(&fb->mu);
     call->status = STI_E_UNKNOWN_TOPIC;
+
     for (size_t i = 0; i < fb->topic_count; i++) {
         if (strcmp(fb->topics[i]->name, call->name) == 0) {
             topic_free(fb->topics[i]);
@@ -574,6 +629,7 @@ static int fake_delete(void *self, struct sti_topic_change *call, struct sti_err
         }
     }
     pthread_mutex_unlock(&fb->mu);
+
     call->done(call);
     return STI_OK;
 }
@@ -591,6 +647,7 @@ static void topic_visit(const struct topic *topic, bool in_full,
     static const struct sti_topic_config *const settings[] = {&setting};
     struct sti_partition_info infos[PARTITIONS_MAX];
     const struct sti_partition_info *pointers[PARTITIONS_MAX];
+
     for (int32_t p = 0; p < topic->partition_count; p++) {
         infos[p] =
             (struct sti_partition_info){.struct_size = sizeof infos[p],
@@ -607,6 +664,7 @@ static void topic_visit(const struct topic *topic, bool in_full,
                                         .status = p == 1 ? STI_E_POISONED : STI_OK};
         pointers[p] = &infos[p];
     }
+
     struct sti_topic_info info = {.struct_size = sizeof info,
                                   .replication = 1,
                                   .name = topic->name,
@@ -625,6 +683,7 @@ static int fake_list(void *self, const struct sti_request *request,
     struct fake_broker *fb = self;
     (void)request;
     (void)err;
+
     pthread_mutex_lock(&fb->mu);
     for (size_t i = 0; i < fb->topic_count; i++) {
         topic_visit(fb->topics[i], false, visit, arg);
@@ -639,12 +698,14 @@ static int fake_describe(void *self, const struct sti_request *request, const ch
 {
     struct fake_broker *fb = self;
     (void)request;
+
     pthread_mutex_lock(&fb->mu);
     struct topic *topic = topic_find(fb, name);
     if (topic != NULL) {
         topic_visit(topic, true, visit, arg);
     }
     pthread_mutex_unlock(&fb->mu);
+
     return topic != NULL ? STI_OK
                          : sti_err_set(err, STI_E_UNKNOWN_TOPIC, "there is no topic %.200s", name);
 }
@@ -654,18 +715,22 @@ static int fake_find_leader(void *self, const struct sti_request *request, const
 {
     struct fake_broker *fb = self;
     int status;
+
     if (strcmp(topic, "throttled") == 0) {
         *request->retry_after_ms = 10;
         return sti_err_set(err, STI_E_THROTTLED, "%s is over its quota", request->principal);
     }
+
     if (strcmp(topic, "not-leader") == 0) {
         out->node_id = 2;
         out->leader_epoch = 4;
         return STI_OK;
     }
+
     pthread_mutex_lock(&fb->mu);
     (void)partition_find(fb, topic, partition, &status, err);
     pthread_mutex_unlock(&fb->mu);
+
     out->node_id = 1;
     out->host = "";
     out->leader_epoch = 3;
@@ -675,6 +740,7 @@ static int fake_find_leader(void *self, const struct sti_request *request, const
 static int fake_admit(void *self, struct sti_admit *admit)
 {
     struct fake_broker *fb = self;
+
     pthread_mutex_lock(&fb->mu);
     bool no_room = fb->no_room;
     if (no_room) {
@@ -698,11 +764,13 @@ void fake_broker_room(struct fake_broker *fb, bool room)
     pthread_mutex_lock(&fb->mu);
     struct sti_admit *admit = room ? fb->waiting_for_room : NULL;
     fb->no_room = !room;
+
     if (room) {
         fb->waiting_for_room = NULL;
         fb->facts.no_room = 0;
     }
     pthread_mutex_unlock(&fb->mu);
+
     while (admit != NULL) {
         struct sti_admit *next = admit->next;
         admit->resume(admit);
@@ -718,10 +786,12 @@ static int fake_authenticate(void *self, const struct sti_credentials *from, cha
     if (strcmp(from->mechanism, "unknown") == 0) {
         return sti_err_set(err, STI_E_UNSUPPORTED, "mechanism %s", from->mechanism);
     }
+
     bool token = strcmp(from->mechanism, "bearer") == 0;
     if (token && from->secret_len == 3 && memcmp(from->secret, "bad", 3) == 0) {
         return sti_err_set(err, STI_E_UNAUTHENTICATED, "the token of %s is bad", from->peer);
     }
+
     snprintf(principal, principal_max, "User:%.*s", token ? (int)from->secret_len : 9,
              token ? (const char *)from->secret : "anonymous");
     return STI_OK;
@@ -732,15 +802,18 @@ static int fake_init_producer(void *self, struct sti_init_producer *call, struct
 {
     static _Atomic int64_t next = 1000;
     (void)self;
+
     if (strcmp(call->request->client_id, "starting") == 0) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the broker is starting");
     }
+
     if (strcmp(call->request->client_id, "failing") == 0) {
         call->status = sti_err_set(&call->err, STI_E_DISK_FULL, "no block of producer ids");
     } else {
         call->producer_id = next++;
         call->producer_epoch = 5;
     }
+
     call->done(call);
     return STI_OK;
 }
@@ -752,6 +825,7 @@ static int fake_listener(void *self, const char *instance, const char *host, int
 {
     struct fake_broker *fb = self;
     (void)err;
+
     pthread_mutex_lock(&fb->mu);
     snprintf(fb->facts.listening, sizeof fb->facts.listening, "%s %s:%d", instance, host, port);
     pthread_mutex_unlock(&fb->mu);
@@ -765,6 +839,7 @@ static int fake_find_node(void *self, const struct sti_request *request, int32_t
     if (node_id != 2 || strcmp(request->listener, "transport_grpc") != 0) {
         return STI_E_NOT_FOUND;
     }
+
     snprintf(host, 256, "other.example");
     out->host = host;
     out->port = 9999;
@@ -802,10 +877,12 @@ static int fake_describe_cluster(void *self, const struct sti_request *request,
                                                  .below_min_insync = 3,
                                                  .moving = 4};
     (void)self;
+
     if (strcmp(request->principal, "User:nobody") == 0) {
         return sti_err_set(err, STI_E_PERMISSION_DENIED,
                            "User:nobody may not describe the cluster");
     }
+
     visit(arg, &info);
     return STI_OK;
 }
@@ -814,18 +891,22 @@ static int fake_change_cluster(void *self, struct sti_cluster_change *call, stru
 {
     struct fake_broker *fb = self;
     int32_t last = call->replica_count == 0 ? -1 : call->replicas[call->replica_count - 1];
+
     if (call->timeout_ms == 1) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the broker is starting");
     }
+
     pthread_mutex_lock(&fb->mu);
     snprintf(fb->facts.change, sizeof fb->facts.change, "%d node %d %s-%d x%d flags %u: %u to %d",
              call->operation, call->node_id, call->topic == NULL ? "all" : call->topic,
              call->partition, call->replication, call->flags, call->replica_count, last);
     pthread_mutex_unlock(&fb->mu);
+
     call->changed = 5;
     if (call->operation == STI_CLUSTER_REMOVE) {
         call->status = sti_err_set(&call->err, STI_E_PRECONDITION, "too few nodes would be left");
     }
+
     call->done(call);
     return STI_OK;
 }
@@ -925,13 +1006,16 @@ struct fake_broker *fake_broker_new(const struct sti_host *host)
 {
     static const char *const names[] = {"not-leader", "disk-full", "throttled",
                                         "hold",       "order",     "sink"};
+
     struct fake_broker *fb = calloc(1, sizeof *fb);
     if (fb == NULL) {
         abort();
     }
+
     fb->host = host;
     pthread_mutex_init(&fb->mu, NULL);
     pthread_mutex_init(&fb->groups.mu, NULL);
+
     for (size_t i = 0; i < sizeof names / sizeof names[0]; i++) {
         fake_broker_topic(fb, names[i], 1);
     }
@@ -943,6 +1027,7 @@ void fake_broker_free(struct fake_broker *fb)
     for (size_t i = 0; i < fb->topic_count; i++) {
         topic_free(fb->topics[i]);
     }
+
     pthread_mutex_destroy(&fb->groups.mu);
     pthread_mutex_destroy(&fb->mu);
     free(fb);
@@ -953,8 +1038,10 @@ struct fake_broker_facts fake_broker_facts(struct fake_broker *fb)
     pthread_mutex_lock(&fb->mu);
     struct fake_broker_facts facts = fb->facts;
     pthread_mutex_unlock(&fb->mu);
+
     facts.slices_out = __atomic_load_n(&fb->slices_out, __ATOMIC_ACQUIRE);
     facts.cancels = __atomic_load_n(&fb->cancels, __ATOMIC_ACQUIRE);
+
     pthread_mutex_lock(&fb->groups.mu);
     facts.members = fb->groups.waiting_count;
     facts.member_cancels = fb->groups.cancels;

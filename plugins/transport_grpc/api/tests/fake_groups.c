@@ -65,6 +65,7 @@ static int provoked(const char *group, struct sti_err *err, int32_t *leader_hint
         *leader_hint = 2;
         return sti_err_set(err, STI_E_COORDINATOR_MOVED, "node 2 coordinates the group");
     }
+
     if (group != NULL && strcmp(group, "gone") == 0) {
         return sti_err_set(err, STI_E_UNKNOWN_MEMBER, "the member was removed");
     }
@@ -75,10 +76,13 @@ int fake_groups_poll(struct fake_groups *g, struct sti_group_poll *call, struct 
 {
     const struct sti_group_row *last =
         call->owned_count == 0 ? &none : call->owned[call->owned_count - 1];
+
     if (strcmp(call->group, "busy") == 0) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being loaded");
     }
+
     call->status = provoked(call->group, &call->err, &call->leader_hint);
+
     pthread_mutex_lock(&g->mu);
     snprintf(g->call, sizeof g->call,
              "member '%s' %d instance '%s' topics %u: %s owned %u: %s-%d timeouts %u %u start "
@@ -87,6 +91,7 @@ int fake_groups_poll(struct fake_groups *g, struct sti_group_poll *call, struct 
              call->topic_count == 0 ? "" : call->topics[0], call->owned_count, last->topic,
              (int)last->partition, call->session_timeout_ms, call->rebalance_timeout_ms,
              (long long)call->start.timestamp_ms, (long long)call->start.offset);
+
     bool waits = call->status == STI_OK && call->member_epoch > 0;
     if (waits && g->waiting_count == FAKE_MEMBERS_MAX) {
         abort();
@@ -95,6 +100,7 @@ int fake_groups_poll(struct fake_groups *g, struct sti_group_poll *call, struct 
         g->waiting[g->waiting_count++] = call;
     }
     pthread_mutex_unlock(&g->mu);
+
     if (!waits) {
         call->member = "m1";
         call->epoch = 1;
@@ -102,6 +108,7 @@ int fake_groups_poll(struct fake_groups *g, struct sti_group_poll *call, struct 
         call->assigned_count = 2;
         call->done(call);
     }
+
     return STI_OK;
 }
 
@@ -109,6 +116,7 @@ int fake_groups_poll(struct fake_groups *g, struct sti_group_poll *call, struct 
 static bool respond(struct fake_groups *g, struct sti_group_poll *wanted, int status)
 {
     struct sti_group_poll *call = NULL;
+
     pthread_mutex_lock(&g->mu);
     for (uint64_t i = 0; i < g->waiting_count && call == NULL; i++) {
         if (wanted == NULL || g->waiting[i] == wanted) {
@@ -117,9 +125,11 @@ static bool respond(struct fake_groups *g, struct sti_group_poll *wanted, int st
         }
     }
     pthread_mutex_unlock(&g->mu);
+
     if (call == NULL) {
         return false;
     }
+
     call->status = status;
     call->member = call->member_id;
     call->epoch = call->member_epoch;
@@ -162,6 +172,7 @@ int fake_groups_call(struct fake_groups *g, struct sti_group_call *call, struct 
     if (call->group != NULL && strcmp(call->group, "busy") == 0) {
         return sti_err_set(err, STI_E_UNAVAILABLE, "the group is being loaded");
     }
+
     pthread_mutex_lock(&g->mu);
     snprintf(g->call, sizeof g->call,
              "%d: %s '%s' %d rows %u: %s-%d %lld %d flags %u start %lld %lld", (int)call->operation,
@@ -172,10 +183,12 @@ int fake_groups_call(struct fake_groups *g, struct sti_group_call *call, struct 
              (long long)call->start.offset);
     g->gone += call->operation == STI_GROUP_GONE;
     pthread_mutex_unlock(&g->mu);
+
     call->status = provoked(call->group, &call->err, &call->leader_hint);
     for (uint32_t i = 0; call->status == STI_OK && i < call->row_count; i++) {
         row_answer(call->operation, call->rows[i]);
     }
+
     call->groups = info_pointers;
     call->leader_hint = call->operation == STI_GROUP_LIST ? 2 : call->leader_hint;
     call->group_count = call->operation == STI_GROUP_LIST ? 2 : 1;

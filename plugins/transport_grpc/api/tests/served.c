@@ -40,6 +40,7 @@ static int host_node_state(void *ctx)
 static void store(const struct sti_option *option, const char *text, void *conf)
 {
     char *at = (char *)conf + option->offset, *end;
+
     if (option->type == STI_OPT_STRING) {
         *(const char **)(void *)at = text;
     } else if (option->type == STI_OPT_BOOL) {
@@ -68,10 +69,12 @@ static void apply(const struct sti_plugin *plugin, char *settings, void *conf)
         char *value = strchr(key, '=');
         const struct sti_option *const *option = plugin->options;
         assert_non_null(value);
+
         *value++ = '\0';
         while (*option != NULL && strcmp((*option)->key, key) != 0) {
             option++;
         }
+
         if (*option == NULL) {
             fail_msg("%s has no option %s", plugin->name, key);
         } else {
@@ -85,15 +88,18 @@ static void *conf_new(const struct sti_plugin *plugin, const char *settings)
 {
     size_t common_len = strlen(common) + 1, len = strlen(settings) + 1;
     char *conf = calloc(1, plugin->conf_size + common_len + len);
+
     assert_non_null(conf);
     char *text = conf + plugin->conf_size;
     memcpy(text, common, common_len);
     memcpy(text + common_len, settings, len);
+
     for (const struct sti_option *const *option = plugin->options; *option != NULL; option++) {
         if ((*option)->def != NULL) {
             store(*option, (*option)->def, conf);
         }
     }
+
     apply(plugin, text, conf);
     apply(plugin, text + common_len, conf);
     return conf;
@@ -103,6 +109,7 @@ int served_start(struct served *f, const char *settings, void **self, void **con
                  struct sti_err *err)
 {
     const struct sti_lifecycle *life = f->plugin->life;
+
     *conf = conf_new(f->plugin, settings);
     int rc = life->create(&f->host, *conf, self, err);
     if (rc == STI_OK && (rc = life->start(*self, err)) != STI_OK) {
@@ -127,27 +134,34 @@ struct served *served_new(const char *settings, int32_t partitions)
 {
     struct served *f = calloc(1, sizeof *f);
     struct sti_err err;
+
     assert_non_null(f);
     void *library = dlopen(served_file, RTLD_NOW | RTLD_LOCAL);
     if (library == NULL) {
         fail_msg("%s", dlerror());
     }
+
     f->plugin = dlsym(library, "sti_plugin");
     assert_non_null(f->plugin);
     __atomic_store_n(&served_node_state, STI_NODE_READY, __ATOMIC_RELEASE);
     f->th = test_host_new("/", 2);
     f->fb = fake_broker_new(test_host_for(f->th, "broker"));
+
     if (partitions > 0) {
         fake_broker_topic(f->fb, "orders", partitions);
     }
+
     test_host_provide(f->th, "broker", fake_broker_iface(), f->fb);
     f->host = *test_host_for(f->th, "transport_grpc");
     f->host.announce = host_announce;
     f->host.node_state = host_node_state;
+
     if (served_start(f, settings, &f->self, &f->conf, &err) != STI_OK) {
         fail_msg("%s", err.msg);
     }
+
     f->port = served_port(f, f->self);
+
     /* The tests wait for the broker without looking at their client's queue, on which gRPC counts.
      */
     (void)setenv("GRPC_CLIENT_CHANNEL_BACKUP_POLL_INTERVAL_MS", "10", 1);
@@ -162,21 +176,26 @@ void served_free(struct served *f)
                                          "streamit_grpc_stream_requests_in_flight",
                                          "streamit_grpc_unread_bytes"};
     struct sti_err err;
+
     grpc_channel_destroy(f->channel);
     if (!f->stopped && f->plugin->life->stop(f->self, 10000, &err) != STI_OK) {
         fail_msg("%s", err.msg);
     }
+
     for (size_t i = 0; i < sizeof gauges / sizeof gauges[0]; i++) {
         assert_int_equal(test_host_metric(f->th, gauges[i], LISTENER), 0);
     }
+
     assert_int_equal(
         test_host_metric(f->th, "streamit_grpc_streams_open", LISTENER ",method=\"ProduceStream\""),
         0);
     assert_int_equal(test_host_logged(f->th, "grpc_batch_refused"), 0);
     assert_int_equal(test_host_logged(f->th, "slot_lost"), 0);
+
     grpc_shutdown();
     assert_int_equal(fake_broker_facts(f->fb).slices_out, 0);
     assert_int_equal(fake_broker_facts(f->fb).waiting, 0);
+
     f->plugin->life->destroy(f->self);
     free(f->conf);
     test_host_free(f->th);
@@ -195,6 +214,7 @@ void served_await(struct served *f, size_t field, uint64_t value)
         }
         (void)usleep(1000);
     }
+
     fail_msg("field %zu is %llu and did not become %llu", field, (unsigned long long)now,
              (unsigned long long)value);
 }

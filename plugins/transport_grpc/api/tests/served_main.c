@@ -20,8 +20,10 @@ static void serve(void **state)
     char line[64];
     struct sti_err err;
     (void)state;
+
     printf("port %d\n", f->port);
     fflush(stdout);
+
     while (fgets(line, sizeof line, stdin) != NULL) {
         if (strcmp(line, "drain\n") == 0) {
             printf("drained %s\n", sti_status_name(served_drain(f, 5000, &err)));

@@ -55,6 +55,7 @@ static void produce(struct served *f, const char *topic, int32_t partition, int 
     Streamit__V1__ProducePartition part = STREAMIT__V1__PRODUCE_PARTITION__INIT;
     Streamit__V1__ProducePartition *parts[] = {&part};
     Streamit__V1__ProduceRequest request = STREAMIT__V1__PRODUCE_REQUEST__INIT;
+
     part.topic = (char *)topic;
     part.partition = partition;
     part.batch = (ProtobufCBinaryData){len, (uint8_t *)(uintptr_t)batch};
@@ -78,6 +79,7 @@ static size_t fetch_request(uint8_t *out, const char *topic, int64_t offset, uin
     Streamit__V1__FetchPartition part = STREAMIT__V1__FETCH_PARTITION__INIT;
     Streamit__V1__FetchPartition *parts[] = {&part};
     Streamit__V1__FetchRequest request = STREAMIT__V1__FETCH_REQUEST__INIT;
+
     part.topic = (char *)topic;
     part.offset = offset;
     request.max_wait_ms = wait_ms;
@@ -100,8 +102,10 @@ static int health(struct served *f, const char *service, grpc_status_code *statu
     Grpc__Health__V1__HealthCheckRequest request = GRPC__HEALTH__V1__HEALTH_CHECK_REQUEST__INIT;
     struct test_call call;
     int out = -1;
+
     request.service = (char *)service;
     test_call_message(&call, f->channel, HEALTH "Check", &request.base);
+
     *status = call.status;
     if (call.status == GRPC_STATUS_OK) {
         Grpc__Health__V1__HealthCheckResponse *response =
@@ -110,6 +114,7 @@ static int health(struct served *f, const char *service, grpc_status_code *statu
         out = (int)response->status;
         grpc__health__v1__health_check_response__free_unpacked(response, NULL);
     }
+
     test_call_free(&call);
     return out;
 }
@@ -122,10 +127,12 @@ static void test_produce_fetch(void **state)
     struct test_call call;
     uint8_t request[256];
     char *batch = malloc(LARGE_BYTES);
+
     assert_non_null(batch);
     for (size_t i = 0; i < LARGE_BYTES; i++) {
         batch[i] = (char)(i * 7 + (i >> 12));
     }
+
     for (int acks = 0; acks <= 2; acks++) {
         produce(f, "orders", 0, acks, batch, LARGE_BYTES, &call);
         Streamit__V1__ProduceResponse *response = produced(&call);
@@ -135,9 +142,11 @@ static void test_produce_fetch(void **state)
         assert_int_equal(response->partitions[0]->base_offset, acks);
         assert_int_equal(response->partitions[0]->leader_epoch, 3);
         assert_int_equal(response->partitions[0]->append_time_ms, -1);
+
         streamit__v1__produce_response__free_unpacked(response, NULL);
         test_call_free(&call);
     }
+
     size_t len = fetch_request(request, "orders", 1, 0);
     test_call_run(&call, f->channel, API "Fetch", request, len);
     Streamit__V1__FetchResponse *response = fetched(&call);
@@ -145,6 +154,7 @@ static void test_produce_fetch(void **state)
     assert_int_equal(response->partitions[0]->high_watermark, 3);
     assert_int_equal(response->partitions[0]->batches.len, LARGE_BYTES); /* 3 MiB by default */
     assert_memory_equal(response->partitions[0]->batches.data, batch, LARGE_BYTES);
+
     streamit__v1__fetch_response__free_unpacked(response, NULL);
     test_call_free(&call);
     free(batch);
@@ -166,6 +176,7 @@ static void test_row_errors(void **state)
                 {"throttled", STREAMIT__V1__ERROR_CODE__THROTTLED},
                 {"nothing", STREAMIT__V1__ERROR_CODE__UNKNOWN_TOPIC}};
     struct served *f = *state;
+
     for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
         struct test_call call;
         produce(f, rows[i].topic, 0, 1, "x", 1, &call);
@@ -180,6 +191,7 @@ static void test_row_errors(void **state)
         assert_int_equal(error->retriable, i == 0 || i == 2);
         assert_int_equal(error->refresh, i == 0 || i == 3);
         assert_int_equal(response->partitions[0]->base_offset, -1);
+
         streamit__v1__produce_response__free_unpacked(response, NULL);
         test_call_free(&call);
     }
@@ -189,11 +201,14 @@ static void expect(struct served *f, const char *path, const void *request, size
                    grpc_status_code status, int code, const char *text)
 {
     struct test_call call;
+
     test_call_run(&call, f->channel, path, request, len);
     assert_int_equal(call.status, status);
+
     if (text != NULL) {
         assert_non_null(strstr(call.text, text));
     }
+
     if (code != 0) {
         assert_non_null(call.error);
         assert_int_equal(call.error->code, code);
@@ -213,21 +228,26 @@ static void test_call_errors(void **state)
         API "FindLeader",    API "InitProducer",  API "DescribeCluster", API "ChangeCluster",
         API "DeleteRecords", API "UploadRecords", API "ListRemote",      API "VerifyRemote",
         API "RestoreTopic",  API "ListPlugins",   API "Reload",          HEALTH "Check"};
+
     for (size_t i = 0; i < sizeof methods / sizeof methods[0]; i++) {
         expect(f, methods[i], "\xff\xff\xff", 3, GRPC_STATUS_INVALID_ARGUMENT,
                -STI_E_INVALID_ARGUMENT, "malformed");
     }
+
     expect(f, API "Produce", "", 0, GRPC_STATUS_INVALID_ARGUMENT, -STI_E_INVALID_ARGUMENT,
            "no partition");
     expect(f, API "Fetch", "", 0, GRPC_STATUS_INVALID_ARGUMENT, -STI_E_INVALID_ARGUMENT,
            "no partition");
     expect(f, API "Nothing", "", 0, GRPC_STATUS_UNIMPLEMENTED, -STI_E_UNSUPPORTED, "Nothing");
     expect(f, "/other.Service/Method", "x", 1, GRPC_STATUS_UNIMPLEMENTED, -STI_E_UNSUPPORTED, NULL);
+
     produce(f, "busy", 0, 1, "x", 1, &call);
     assert_int_equal(call.status, GRPC_STATUS_UNAVAILABLE);
     assert_string_equal(call.text, "UNAVAILABLE: the broker is starting");
     assert_true(call.error->retriable);
+
     test_call_free(&call);
+
     /* Too large: refused with the limit's name; far too large: by the transport, unread. */
     size_t len = 16u << 20;
     uint8_t *large = calloc(1, len);
@@ -237,6 +257,7 @@ static void test_call_errors(void **state)
     expect(f, API "Produce", large, len, GRPC_STATUS_RESOURCE_EXHAUSTED, 0, NULL);
     expect(f, API "CreateTopic", large, 2u << 20, GRPC_STATUS_INVALID_ARGUMENT,
            -STI_E_MESSAGE_TOO_LARGE, "at most");
+
     free(large);
 }
 
@@ -244,6 +265,7 @@ static void test_request_splits(void **state)
 {
     struct served *f = *state;
     uint8_t request[256];
+
     size_t len = fetch_request(request, "orders", 0, 0);
     for (size_t slice = 1; slice < len; slice += 3) {
         struct test_call call;
@@ -252,6 +274,7 @@ static void test_request_splits(void **state)
         assert_int_equal(call.status, GRPC_STATUS_OK);
         test_call_free(&call);
     }
+
     /* Every cut: a response, mostly a refusal. */
     for (size_t cut = 0; cut < len; cut++) {
         struct test_call call;
@@ -269,6 +292,7 @@ static void test_context(void **state)
     struct test_call call;
     uint8_t request[256];
     size_t len = fetch_request(request, "orders", 0, 0);
+
     test_call_start(&call, f->channel, API "Fetch", request, len, 0, 10000, second);
     test_call_wait(&call);
     test_call_free(&call);
@@ -279,15 +303,18 @@ static void test_context(void **state)
     assert_int_equal(strncmp(a.peer, "127.0.0.1:", 10), 0);
     assert_true(a.deadline_us > a.received_us + 8000000 &&
                 a.deadline_us < a.received_us + 11000000);
+
     static const char *const plain[] = {"x-client-id", "billing",   "x-trace-id", "trace 7",
                                         "traceparent", "00-broken", NULL};
     test_call_start(&call, f->channel, API "Fetch", request, len, 0, 10000, plain);
     test_call_wait(&call);
     test_call_free(&call);
+
     struct fake_broker_facts b = fake_broker_facts(f->fb);
     assert_string_equal(b.trace_id, "trace 7");
     assert_string_equal(b.client_id, "billing");
     assert_int_equal(a.connection, b.connection);
+
     /* Another connection. */
     grpc_channel *other = test_channel_new(f->port);
     test_call_run(&call, other, API "Fetch", request, len);
@@ -302,21 +329,25 @@ static void test_long_poll(void **state)
     struct test_call waiting, call;
     uint8_t request[256];
     size_t len = fetch_request(request, "orders", 0, 20000);
+
     test_call_start(&waiting, f->channel, API "Fetch", request, len, 0, 30000, NULL);
     AWAIT(f, waiting, 1);
     produce(f, "orders", 0, 0, "hello", 5, &call);
     test_call_free(&call);
     test_call_wait(&waiting);
+
     Streamit__V1__FetchResponse *response = fetched(&waiting);
     assert_int_equal(response->partitions[0]->batches.len, 5);
     streamit__v1__fetch_response__free_unpacked(response, NULL);
     test_call_free(&waiting);
+
     /* Nothing comes: an empty answer after max_wait. */
     len = fetch_request(request, "orders", 1, 30);
     test_call_run(&call, f->channel, API "Fetch", request, len);
     response = fetched(&call);
     assert_int_equal(response->partitions[0]->batches.len, 0);
     assert_int_equal(response->partitions[0]->high_watermark, 1);
+
     streamit__v1__fetch_response__free_unpacked(response, NULL);
     test_call_free(&call);
     assert_int_equal(fake_broker_facts(f->fb).cancels, 0);
@@ -328,18 +359,22 @@ static void test_long_poll_gone(void **state)
     struct test_call waiting;
     uint8_t request[256];
     size_t len = fetch_request(request, "orders", 0, 20000);
+
     test_call_start(&waiting, f->channel, API "Fetch", request, len, 0, 30000, NULL);
     AWAIT(f, waiting, 1);
     assert_int_equal(grpc_call_cancel(waiting.call, NULL), GRPC_CALL_OK);
+
     test_call_wait(&waiting);
     assert_int_equal(waiting.status, GRPC_STATUS_CANCELLED);
     AWAIT(f, waiting, 0);
     AWAIT(f, cancels, 1);
     test_call_free(&waiting);
+
     /* The client's deadline ends the wait as well. */
     test_call_start(&waiting, f->channel, API "Fetch", request, len, 0, 100, NULL);
     test_call_wait(&waiting);
     assert_int_equal(waiting.status, GRPC_STATUS_DEADLINE_EXCEEDED);
+
     AWAIT(f, waiting, 0);
     AWAIT(f, cancels, 2);
     test_call_free(&waiting);
@@ -352,8 +387,10 @@ static void test_cancel_races(void **state)
     struct test_call calls[64], call;
     uint8_t request[256];
     size_t len = fetch_request(request, "orders", 1, 1000);
+
     produce(f, "orders", 0, 1, "x", 1, &call);
     test_call_free(&call);
+
     for (int round = 0; round < 10; round++) {
         for (int i = 0; i < 64; i++) {
             test_call_start(&calls[i], f->channel, API "Fetch", request, len, 0, 10000, NULL);
@@ -361,12 +398,15 @@ static void test_cancel_races(void **state)
                 assert_int_equal(grpc_call_cancel(calls[i].call, NULL), GRPC_CALL_OK);
             }
         }
+
         for (int i = 1; i < 64; i += 3) {
             assert_int_equal(grpc_call_cancel(calls[i].call, NULL), GRPC_CALL_OK);
         }
+
         produce(f, "orders", 0, 0, "x", 1, &call);
         test_call_free(&call);
         len = fetch_request(request, "orders", round + 2, 1000);
+
         for (int i = 0; i < 64; i++) {
             test_call_wait(&calls[i]);
             assert_true(calls[i].status == GRPC_STATUS_OK ||
@@ -383,18 +423,22 @@ static void test_many_in_flight(void **state)
     struct test_call call;
     uint8_t request[256];
     size_t len = fetch_request(request, "orders", 0, 20000);
+
     assert_non_null(calls);
     for (size_t i = 0; i < CALLS_MANY; i++) {
         test_call_start(&calls[i], f->channel, API "Fetch", request, len, 0, 30000, NULL);
     }
+
     AWAIT(f, waiting, CALLS_MANY);
     produce(f, "orders", 0, 0, "all of you", 10, &call);
     test_call_free(&call);
+
     for (size_t i = 0; i < CALLS_MANY; i++) {
         test_call_wait(&calls[i]);
         assert_int_equal(calls[i].status, GRPC_STATUS_OK);
         test_call_free(&calls[i]);
     }
+
     free(calls);
 }
 
@@ -402,10 +446,12 @@ static void test_many_in_flight(void **state)
 static void test_order(void **state)
 {
     struct served *f = *state;
+
     enum { NUMBERS = 500 };
     struct test_call *calls = calloc(NUMBERS, sizeof *calls);
     grpc_status_code status;
     assert_non_null(calls);
+
     (void)health(f, "", &status);
     for (uint32_t i = 0; i < NUMBERS; i++) {
         uint32_t number = i + 1;
@@ -413,11 +459,13 @@ static void test_order(void **state)
         memcpy(request + 13, &number, 4);
         test_call_start(&calls[i], f->channel, API "Produce", request, 17, 0, 30000, NULL);
     }
+
     for (uint32_t i = 0; i < NUMBERS; i++) {
         test_call_wait(&calls[i]);
         assert_int_equal(calls[i].status, GRPC_STATUS_OK);
         test_call_free(&calls[i]);
     }
+
     assert_int_equal(fake_broker_facts(f->fb).produces, NUMBERS);
     assert_int_equal(fake_broker_facts(f->fb).disorder, 0);
     free(calls);
@@ -429,14 +477,17 @@ static void test_limit_of_calls(void **state)
     struct test_call waiting[3], call;
     uint8_t request[256];
     size_t len = fetch_request(request, "orders", 0, 20000);
+
     for (int i = 0; i < 3; i++) {
         test_call_start(&waiting[i], f->channel, API "Fetch", request, len, 0, 30000, NULL);
     }
+
     AWAIT(f, waiting, 3);
     test_call_run(&call, f->channel, API "Fetch", request, len);
     assert_int_equal(call.status, GRPC_STATUS_RESOURCE_EXHAUSTED);
     assert_int_equal(call.error->code, STREAMIT__V1__ERROR_CODE__THROTTLED);
     assert_true(call.error->retriable);
+
     test_call_free(&call);
     for (int i = 0; i < 3; i++) {
         assert_int_equal(grpc_call_cancel(waiting[i].call, NULL), GRPC_CALL_OK);
@@ -449,10 +500,12 @@ static void test_health(void **state)
 {
     struct served *f = *state;
     grpc_status_code status;
+
     assert_int_equal(health(f, "", &status), 1);
     assert_int_equal(health(f, "streamit.v1.StreamIt", &status), 1);
     assert_int_equal(health(f, "other", &status), -1);
     assert_int_equal(status, GRPC_STATUS_NOT_FOUND);
+
     __atomic_store_n(&served_node_state, STI_NODE_STARTING, __ATOMIC_RELEASE);
     assert_int_equal(health(f, "", &status), 2);
     __atomic_store_n(&served_node_state, STI_NODE_READY, __ATOMIC_RELEASE);
@@ -468,26 +521,32 @@ static void test_drain(void **state)
     uint8_t request[256];
     static const uint8_t produce_held[] = {0x7a, 9, 0x0a, 4, 'h', 'o', 'l', 'd', 0x7a, 1, 'x'};
     size_t len = fetch_request(request, "orders", 0, 20000);
+
     test_call_start(&waiting, f->channel, API "Fetch", request, len, 0, 30000, NULL);
     test_call_start(&held, f->channel, API "Produce", produce_held, sizeof produce_held, 0, 30000,
                     NULL);
     AWAIT(f, waiting, 1);
     AWAIT(f, held, 1);
+
     /* The produce call is not answered: drain says so. The fetch is answered, also on a slow
      * machine. */
     assert_int_equal(served_drain(f, 500, &err), STI_E_TIMED_OUT);
     assert_non_null(strstr(err.msg, "1 calls"));
+
     test_call_wait(&waiting);
     assert_int_equal(waiting.status, GRPC_STATUS_OK);
     test_call_free(&waiting);
     assert_int_equal(health(f, "", &status), 2);
+
     produce(f, "orders", 0, 0, "x", 1, &call);
     assert_int_equal(call.status, GRPC_STATUS_UNAVAILABLE);
     assert_string_equal(call.text, "UNAVAILABLE: node 1 is shutting down");
+
     test_call_free(&call);
     fake_broker_release(f->fb);
     test_call_wait(&held);
     assert_int_equal(held.status, GRPC_STATUS_OK);
+
     test_call_free(&held);
     assert_int_equal(served_drain(f, 5000, &err), STI_OK);
 }
@@ -502,16 +561,19 @@ static void test_stop_under_load(void **state)
     uint8_t request[256];
     static const uint8_t produce_held[] = {0x7a, 9, 0x0a, 4, 'h', 'o', 'l', 'd', 0x7a, 1, 'x'};
     size_t len = fetch_request(request, "orders", 0, 20000);
+
     assert_non_null(calls);
     for (size_t i = 0; i < CALLS_MANY; i++) {
         test_call_start(&calls[i], f->channel, API "Fetch", request, len, 0, 30000, NULL);
     }
+
     AWAIT(f, waiting, CALLS_MANY);
     test_call_start(&held, f->channel, API "Produce", produce_held, sizeof produce_held, 0, 30000,
                     NULL);
     AWAIT(f, held, 1);
     assert_int_equal(f->plugin->life->stop(f->self, 2000, &err), STI_E_TIMED_OUT);
     assert_non_null(strstr(err.msg, "1 calls"));
+
     for (size_t i = 0; i < CALLS_MANY; i++) {
         test_call_wait(&calls[i]);
         assert_true(calls[i].status == GRPC_STATUS_OK ||
@@ -519,11 +581,13 @@ static void test_stop_under_load(void **state)
                     calls[i].status == GRPC_STATUS_CANCELLED);
         test_call_free(&calls[i]);
     }
+
     test_call_wait(&held);
     assert_int_not_equal(held.status, GRPC_STATUS_OK);
     test_call_free(&held);
     fake_broker_release(f->fb);
     free(calls);
+
     /* The kernel would end the process now; the test asks again. */
     assert_int_equal(f->plugin->life->stop(f->self, 5000, &err), STI_OK);
     f->stopped = true;
@@ -534,20 +598,24 @@ static void test_topics(void **state)
     struct served *f = *state;
     struct test_call call;
     Streamit__V1__CreateTopicRequest create = STREAMIT__V1__CREATE_TOPIC_REQUEST__INIT;
+
     create.name = (char *)"new";
     create.partitions = 2;
     test_call_message(&call, f->channel, API "CreateTopic", &create.base);
     assert_int_equal(call.status, GRPC_STATUS_OK);
+
     Streamit__V1__CreateTopicResponse *created =
         streamit__v1__create_topic_response__unpack(NULL, call.len, call.data);
     assert_int_equal(created->partitions, 2);
     assert_int_equal(created->replication, 1);
     assert_int_equal(created->topic_id.len, 16);
+
     streamit__v1__create_topic_response__free_unpacked(created, NULL);
     test_call_free(&call);
     test_call_message(&call, f->channel, API "CreateTopic", &create.base);
     assert_int_equal(call.status, GRPC_STATUS_ALREADY_EXISTS);
     assert_string_equal(call.text, "ALREADY_EXISTS: topic new exists");
+
     test_call_free(&call);
 
     Streamit__V1__DescribeTopicRequest describe = STREAMIT__V1__DESCRIBE_TOPIC_REQUEST__INIT;
@@ -561,6 +629,7 @@ static void test_topics(void **state)
                      STREAMIT__V1__ERROR_CODE__POISONED);
     assert_int_equal(described->topic->partitions[0]->n_isr, 1);
     assert_int_equal(described->topic->config[0]->source, STREAMIT__V1__CONFIG_SOURCE__CONFIG_NODE);
+
     streamit__v1__describe_topic_response__free_unpacked(described, NULL);
     test_call_free(&call);
 
@@ -576,6 +645,7 @@ static void test_find_leader(void **state)
     struct served *f = *state;
     struct test_call call;
     struct sti_endpoint endpoint = {.struct_size = sizeof endpoint};
+
     test_call_run(&call, f->channel, API "FindLeader", "\x0a\x06orders", 8);
     Streamit__V1__FindLeaderResponse *response =
         streamit__v1__find_leader_response__unpack(NULL, call.len, call.data);
@@ -583,6 +653,7 @@ static void test_find_leader(void **state)
     assert_string_equal(response->host, "broker.example");
     assert_int_equal(response->port, f->port);
     assert_int_equal(response->node_id, 1);
+
     streamit__v1__find_leader_response__free_unpacked(response, NULL);
     test_call_free(&call);
     const struct sti_transport *vtable =
@@ -598,6 +669,7 @@ static void test_other_nodes(void **state)
     struct served *f = *state;
     struct test_call call;
     char listening[64];
+
     snprintf(listening, sizeof listening, "transport_grpc broker.example:%d", f->port);
     assert_string_equal(fake_broker_facts(f->fb).listening, listening);
     test_call_run(&call, f->channel, API "FindLeader", "\x0a\x0anot-leader", 12);
@@ -607,6 +679,7 @@ static void test_other_nodes(void **state)
     assert_string_equal(leader->host, "other.example");
     assert_int_equal(leader->port, 9999);
     assert_int_equal(leader->leader_epoch, 4);
+
     streamit__v1__find_leader_response__free_unpacked(leader, NULL);
     test_call_free(&call);
     test_call_run(&call, f->channel, API "DescribeTopic", "\x0a\x0anot-leader", 12);
@@ -619,6 +692,7 @@ static void test_other_nodes(void **state)
     assert_int_equal(topic->nodes[1]->node_id, 1);
     assert_string_equal(topic->nodes[1]->host, "broker.example");
     assert_int_equal(topic->nodes[1]->port, f->port);
+
     streamit__v1__describe_topic_response__free_unpacked(topic, NULL);
     test_call_free(&call);
 }
@@ -628,6 +702,7 @@ static void test_describe_cluster(void **state)
     static const char *const nobody[] = {"authorization", "Bearer nobody", NULL};
     struct served *f = *state;
     struct test_call call;
+
     test_call_run(&call, f->channel, API "DescribeCluster", "", 0);
     Streamit__V1__DescribeClusterResponse *c =
         streamit__v1__describe_cluster_response__unpack(NULL, call.len, call.data);
@@ -655,11 +730,13 @@ static void test_describe_cluster(void **state)
     assert_int_equal(c->partitions->moving, 4);
     assert_int_equal(c->node_id, 1);
     assert_true(c->time_us > 1500000000000000);
+
     streamit__v1__describe_cluster_response__free_unpacked(c, NULL);
     test_call_free(&call);
     test_call_start(&call, f->channel, API "DescribeCluster", "", 0, 0, 10000, nobody);
     test_call_wait(&call);
     assert_int_equal(call.status, GRPC_STATUS_PERMISSION_DENIED);
+
     test_call_free(&call);
 }
 
@@ -669,14 +746,17 @@ static void test_change_cluster(void **state)
     struct test_call call;
     int32_t replicas[] = {3, 1};
     Streamit__V1__ChangeClusterRequest change = STREAMIT__V1__CHANGE_CLUSTER_REQUEST__INIT;
+
     expect(f, API "ChangeCluster", "", 0, GRPC_STATUS_INVALID_ARGUMENT, -STI_E_INVALID_ARGUMENT,
            "unknown operation 0");
     change.operation = STREAMIT__V1__CLUSTER_OPERATION__CLUSTER_DRAIN;
     change.node_id = 2;
     test_call_message(&call, f->channel, API "ChangeCluster", &change.base);
+
     Streamit__V1__ChangeClusterResponse *changed =
         streamit__v1__change_cluster_response__unpack(NULL, call.len, call.data);
     assert_int_equal(changed->changed, 5);
+
     streamit__v1__change_cluster_response__free_unpacked(changed, NULL);
     test_call_free(&call);
     assert_string_equal(fake_broker_facts(f->fb).change, "1 node 2 all--1 x0 flags 0: 0 to -1");
@@ -696,10 +776,12 @@ static void test_change_cluster(void **state)
     change.operation = STREAMIT__V1__CLUSTER_OPERATION__CLUSTER_REMOVE;
     test_call_message(&call, f->channel, API "ChangeCluster", &change.base);
     assert_string_equal(call.text, "PRECONDITION: too few nodes would be left");
+
     test_call_free(&call);
     change.timeout_ms = 1;
     test_call_message(&call, f->channel, API "ChangeCluster", &change.base);
     assert_int_equal(call.status, GRPC_STATUS_UNAVAILABLE);
+
     test_call_free(&call);
 }
 
@@ -715,10 +797,12 @@ static void test_init_producer(void **state)
         assert_non_null(response);
         assert_true(response->producer_id > before);
         assert_int_equal(response->producer_epoch, 5);
+
         before = response->producer_id;
         streamit__v1__init_producer_response__free_unpacked(response, NULL);
         test_call_free(&call);
     }
+
     static const char *const texts[] = {"UNAVAILABLE: the broker is starting",
                                         "DISK_FULL: no block of producer ids"};
     for (int i = 0; i < 2; i++) {
@@ -737,19 +821,23 @@ static void test_port_in_use(void **state)
     struct sti_err err;
     void *second, *conf;
     char port[32], address[64];
+
     snprintf(port, sizeof port, "port=%d", f->port);
     snprintf(address, sizeof address, "127.0.0.1:%d", f->port);
     assert_int_equal(served_start(f, port, &second, &conf, &err), STI_E_IN_USE);
     assert_non_null(strstr(err.msg, address));
     assert_string_equal(served_announced, address);
+
     /* An address that is not here. */
     assert_int_equal(served_start(f, "host=192.0.2.1", &second, &conf, &err),
                      STI_E_INVALID_ARGUMENT);
     assert_non_null(strstr(err.msg, "192.0.2.1"));
+
     /* A second listener beside the first. */
     assert_int_equal(served_start(f, "", &second, &conf, &err), STI_OK);
     assert_int_not_equal(served_port(f, second), f->port);
     assert_int_equal(f->plugin->life->stop(second, 5000, &err), STI_OK);
+
     f->plugin->life->destroy(second);
     free(conf);
 }
@@ -760,24 +848,30 @@ static void test_garbage_on_the_wire(void **state)
     struct served *f = *state;
     grpc_status_code status;
     uint8_t garbage[4096], response[64];
+
     for (size_t i = 0; i < sizeof garbage; i++) {
         garbage[i] = (uint8_t)(i * 131 + 7);
     }
+
     for (int round = 0; round < 3; round++) {
         struct sockaddr_in to = {.sin_family = AF_INET,
                                  .sin_port = htons((uint16_t)f->port),
                                  .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
         int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+
         assert_true(fd >= 0);
         assert_int_equal(connect(fd, (struct sockaddr *)&to, sizeof to), 0);
+
         if (round > 0) { /* a preface that promises HTTP/2 */
             (void)send(fd, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 24, MSG_NOSIGNAL);
         }
+
         (void)send(fd, garbage, sizeof garbage, MSG_NOSIGNAL);
         if (round < 2) { /* the last one stays open and silent */
             while (recv(fd, response, sizeof response, 0) > 0) {
             }
         }
+
         assert_int_equal(health(f, "", &status), 1);
         (void)close(fd);
     }

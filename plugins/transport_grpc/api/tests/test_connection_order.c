@@ -39,6 +39,7 @@ static int wire_finish(struct rpc_call *rpc, struct sti_slice *slices, size_t co
     Streamit__V1__ProduceResponse *response =
         streamit__v1__produce_response__unpack(NULL, (size_t)slices[0].len, slices[0].data);
     assert_non_null(response);
+
     ((struct call *)(void *)rpc)->offset = response->partitions[0]->base_offset;
     streamit__v1__produce_response__free_unpacked(response, NULL);
     (void)atomic_fetch_add(&answered, 1);
@@ -95,13 +96,16 @@ static size_t request_pack(int kind, int32_t partition, uint8_t **out)
     struct sti_batch_builder *builder;
     const uint8_t *batch;
     int codec = kind == 1 ? STI_CODEC_GZIP : STI_CODEC_NONE;
+
     assert_int_equal(sti_batch_builder_new(&builder, codec, 0, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_append(builder, 1, NULL, 0, value, LARGE, NULL, 0, NULL),
                      STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &batch, &part.batch.len, NULL), STI_OK);
+
     part.batch.data = (uint8_t *)(uintptr_t)batch;
     part.topic = (char *)(uintptr_t) "orders";
     part.partition = partition;
+
     if (kind > 1) {
         part.batch.len = 0;
         part.n_records = 1;
@@ -109,10 +113,12 @@ static size_t request_pack(int kind, int32_t partition, uint8_t **out)
         record.known_value_case = STREAMIT__V1__RECORD__KNOWN_VALUE_VALUE;
         record.value = (ProtobufCBinaryData){kind == 2 ? SMALL : LARGE, value};
     }
+
     request.n_partitions = 1;
     request.partitions = parts;
     *out = malloc(streamit__v1__produce_request__get_packed_size(&request));
     assert_non_null(*out);
+
     size_t len = streamit__v1__produce_request__pack(&request, *out);
     sti_batch_builder_free(builder);
     return len;
@@ -139,16 +145,19 @@ static void test_order(void **state)
     struct sti_err err;
     int64_t next[CONNECTIONS] = {0};
     (void)state;
+
     fake_broker_topic(fb, "orders", CONNECTIONS);
     test_host_provide(th, "broker", fake_broker_iface(), fb);
     assert_int_equal(rpc_new(test_host_for(th, "transport"), &conf, &wire, &api, &err), STI_OK);
     assert_int_equal(rpc_start(api, &err), STI_OK);
+
     for (int i = 0; i < 4 * CONNECTIONS; i++) {
         uint8_t *request;
         size_t len = request_pack(i % 4, i / 4, &request);
         messages[i] = sti_slice_borrow(request, len);
         messages[i].owner = &owner;
     }
+
     for (int i = 0; i < CALLS; i++) {
         int connection = i % CONNECTIONS;
         const struct h2_request request = {.path = "/streamit.v1.StreamIt/Produce",
@@ -156,19 +165,23 @@ static void test_order(void **state)
                                            .peer = "",
                                            .connection = (uint64_t)connection * RPC_SHARDS,
                                            .deadline_us = UINT64_MAX};
+
         rpc_begin(api, &calls[i].rpc, &request);
         rpc_received(&calls[i].rpc, &messages[connection * 4 + (i * 7 + i / 5) % 4], 1);
     }
+
     await(&answered);
     for (int i = 0; i < CALLS; i++) {
         assert_int_equal(calls[i].offset, next[i % CONNECTIONS]++);
         rpc_closed(&calls[i].rpc);
     }
+
     await(&freed);
     assert_int_equal(rpc_wait(api, 5000, &err), STI_OK);
     rpc_free(api);
     test_host_free(th);
     fake_broker_free(fb);
+
     for (int i = 0; i < 4 * CONNECTIONS; i++) {
         free((void *)(uintptr_t)messages[i].data);
     }
@@ -191,9 +204,11 @@ static void test_many_errors_are_encoded_in_a_turn(void **state)
     struct sti_slice message = sti_slice_borrow(rows, sizeof rows);
     struct rpc_api *api;
     (void)state;
+
     for (int i = 0; i < ROWS; i++) { /* partition 0 of the unknown topic x */
         memcpy(rows[i], (uint8_t[]){0x7a, 3, 0x0a, 1, 'x'}, ROW_LEN);
     }
+
     memset(calls, 0, sizeof calls);
     answered = freed = charged = 0;
     struct sti_broker broker = *(const struct sti_broker *)(const void *)fake_broker_iface();
@@ -202,15 +217,19 @@ static void test_many_errors_are_encoded_in_a_turn(void **state)
     test_host_provide(th, "broker", &broker.iface, fb);
     assert_int_equal(rpc_new(test_host_for(th, "transport"), &conf, &wire, &api, NULL), STI_OK);
     assert_int_equal(rpc_start(api, NULL), STI_OK);
+
     for (int i = 0; i < CALLS; i++) {
         rpc_begin(api, &calls[i].rpc, &request);
         rpc_received(&calls[i].rpc, &message, 1);
     }
+
     await(&answered);
     await(&charged);
+
     for (int i = 0; i < CALLS; i++) {
         rpc_closed(&calls[i].rpc);
     }
+
     await(&freed);
     assert_int_equal(rpc_wait(api, 5000, NULL), STI_OK);
     rpc_free(api);
@@ -253,29 +272,35 @@ static void test_queued_calls_do_not_extend_a_turn(void **state)
     struct rpc_api *api;
     int turns = 0;
     (void)state;
+
     memset(calls, 0, sizeof calls);
     answered = freed = 0;
     fake_broker_topic(fb, "orders", 1);
     test_host_provide(th, "broker", fake_broker_iface(), fb);
+
     struct sti_host host = *test_host_for(th, "transport");
     host.post = post_one;
     host.clock_us = slow_clock_us;
     assert_int_equal(rpc_new(&host, &conf, &wire, &api, NULL), STI_OK);
     assert_int_equal(rpc_start(api, NULL), STI_OK);
+
     for (int i = 0; i < CALLS; i++) { /* only the first one needs the executor */
         struct sti_slice message = sti_slice_borrow(bytes[i > 0], lens[i > 0]);
         rpc_begin(api, &calls[i].rpc, &request);
         rpc_received(&calls[i].rpc, &message, 1);
     }
+
     for (struct sti_task *task; (task = posted) != NULL; turns++) {
         posted = NULL;
         task->run(task);
     }
+
     await(&answered);
     for (int i = 0; i < CALLS; i++) {
         assert_int_equal(calls[i].offset, i);
         rpc_closed(&calls[i].rpc);
     }
+
     await(&freed);
     assert_int_equal(rpc_wait(api, UINT32_MAX, NULL), STI_OK);
     rpc_free(api);

@@ -34,10 +34,12 @@ static int setup(void **state)
 {
     static uint8_t value[PAYLOAD];
     struct sti_err err;
+
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, &err), STI_OK);
     assert_int_equal(
         sti_batch_builder_append(builder, 1, NULL, 0, value, sizeof value, NULL, 0, &err), STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &batch, &batch_len, &err), STI_OK);
+
     *state = served_new("", 8);
     return 0;
 }
@@ -55,6 +57,7 @@ static size_t request_slices(const uint8_t *head, size_t head_len, const char *t
 {
     uint8_t part[64], all[128];
     size_t n = 0, len = 0, topic_len = strlen(topic);
+
     part[n++] = 0x0a;
     part[n++] = (uint8_t)topic_len;
     memcpy(part + n, topic, topic_len);
@@ -85,12 +88,14 @@ static void unary(struct served *f, const char *path, grpc_slice *slices, size_t
 {
     struct test_stream s;
     char text[256];
+
     test_stream_open(&s, f->channel, path, 30000);
     assert_true(test_stream_send_slices(&s, slices, count));
     test_stream_half_close(&s);
     grpc_byte_buffer *response = test_stream_receive_buffer(&s);
     assert_non_null(response);
     assert_true(grpc_byte_buffer_length(response) >= len_min);
+
     grpc_byte_buffer_destroy(response);
     assert_int_equal(test_stream_end(&s, text, sizeof text), GRPC_STATUS_OK);
 }
@@ -110,17 +115,22 @@ static void test_unary(void **state)
     static const uint8_t head[] = {0x08, 0x01};
     struct served *f = *state;
     grpc_slice slices[2];
+
     /* The broker of the test copies what it keeps: before counting, once. */
     unary(f, API "Produce", slices, request_slices(head, sizeof head, "orders", slices), 1);
     size_t before = copies_bytes();
+
     for (int i = 0; i < ROUNDS; i++) {
         unary(f, API "Produce", slices, request_slices(head, sizeof head, "sink", slices), 1);
     }
+
     check(f, "Produce", before, received_copied_max);
     before = copies_bytes();
+
     for (int i = 0; i < ROUNDS; i++) {
         unary(f, API "Fetch", slices, fetch_slices(slices), batch_len);
     }
+
     check(f, "Fetch", before, 0);
     assert_int_equal(fake_broker_facts(f->fb).produces, ROUNDS + 1);
 }
@@ -132,15 +142,18 @@ static void test_streams(void **state)
     char text[256];
     size_t before = copies_bytes();
     grpc_slice slices[2];
+
     test_stream_open(&s, f->channel, API "ProduceStream", 30000);
     for (int i = 1; i <= ROUNDS; i++) {
         const uint8_t head[] = {0x08, (uint8_t)i, 0x10, 0x01};
         assert_true(test_stream_send_slices(&s, slices, request_slices(head, 4, "sink", slices)));
     }
+
     test_stream_half_close(&s);
     assert_int_equal(test_stream_end(&s, text, sizeof text), GRPC_STATUS_OK);
     check(f, "ProduceStream", before, received_copied_max);
     before = copies_bytes();
+
     for (int i = 0; i < ROUNDS; i++) {
         test_stream_open(&s, f->channel, API "FetchStream", 30000);
         assert_true(test_stream_send_slices(&s, slices, fetch_slices(slices)));
@@ -148,10 +161,12 @@ static void test_streams(void **state)
         grpc_byte_buffer *message = test_stream_receive_buffer(&s);
         assert_non_null(message);
         assert_true(grpc_byte_buffer_length(message) >= batch_len);
+
         grpc_byte_buffer_destroy(message);
         assert_int_equal(grpc_call_cancel(s.call, NULL), GRPC_CALL_OK);
         (void)test_stream_end(&s, text, sizeof text);
     }
+
     check(f, "FetchStream", before, 0);
 }
 
@@ -162,6 +177,7 @@ static void test_counting(void **state)
     void *(*volatile copy)(void *restrict, const void *restrict, size_t) = memcpy;
     (void)state;
     size_t before = copies_bytes();
+
     (void)copy(to, from, sizeof from);
     assert_int_equal(copies_bytes() - before, COPIES_LARGE);
     grpc_slice slice = grpc_slice_from_copied_buffer((const char *)from, sizeof from);

@@ -33,6 +33,7 @@ static uint8_t memory[BYTES];
 static void slice_add(struct sti_fetch_row *row, size_t from, size_t len, bool owned)
 {
     struct sti_slice *slice = &row->slices[row->slice_count++];
+
     *slice = sti_slice_borrow(memory + from, len);
     if (owned) {
         slice->owner = &owner;
@@ -51,6 +52,7 @@ static void check_layout(const unsigned counts[ROWS], size_t size, bool owned)
     Streamit__V1__FetchResponse response = STREAMIT__V1__FETCH_RESPONSE__INIT;
     struct sti_fetch call = {.row_count = ROWS, .rows = partition_pointers};
     struct net_arena arena = {.blocks = NULL};
+
     for (unsigned r = 0; r < ROWS; r++) {
         memset(&rows[r], 0, sizeof rows[r]);
         partition_pointers[r] = &rows[r];
@@ -62,16 +64,19 @@ static void check_layout(const unsigned counts[ROWS], size_t size, bool owned)
         result->high_watermark = r == 2 ? -1 : 123456789012;
         full[r] = *result;
         full_pointers[r] = &full[r];
+
         for (unsigned s = 0; s < counts[r]; s++) {
             slice_add(&rows[r], s * size, size, owned);
         }
         full[r].batches = (ProtobufCBinaryData){counts[r] * size, memory};
     }
+
     response.n_partitions = ROWS;
     response.partitions = full_pointers;
     size_t len = streamit__v1__fetch_response__get_packed_size(&response);
     uint8_t *expected = malloc(len + 1);
     assert_non_null(expected);
+
     (void)streamit__v1__fetch_response__pack(&response, expected);
 
     size_t count, at = 0;
@@ -79,15 +84,18 @@ static void check_layout(const unsigned counts[ROWS], size_t size, bool owned)
     assert_non_null(slices);
     assert_int_equal(sti_slices_len(slices, count), len);
     assert_int_equal(refs, owned ? counts[0] + counts[1] + counts[2] + counts[3] : 0);
+
     for (size_t i = 0; i < count; i++) {
         assert_memory_equal(slices[i].data, expected + at, slices[i].len);
         at += slices[i].len;
         sti_slice_release(&slices[i]);
     }
+
     net_arena_fini(&arena);
     assert_int_equal(refs, 0);
     sti_fetch_release(&call); /* nothing is left to release */
     assert_int_equal(refs, 0);
+
     free(expected);
 }
 
@@ -97,9 +105,11 @@ static void test_layouts(void **state)
                                              {1, 1, 1, 1}, {0, 2, 0, 3}, {16, 0, 16, 16}};
     static const size_t sizes[] = {1, 23, 127, 128, 16384, 18000};
     (void)state;
+
     for (size_t i = 0; i < sizeof memory; i++) {
         memory[i] = (uint8_t)(i * 31);
     }
+
     for (size_t l = 0; l < sizeof layouts / sizeof layouts[0]; l++) {
         for (size_t s = 0; s < sizeof sizes / sizeof sizes[0]; s++) {
             check_layout(layouts[l], sizes[s], true);
@@ -117,11 +127,13 @@ static void test_in_place(void **state)
     struct net_arena arena = {.blocks = NULL};
     size_t count;
     (void)state;
+
     memset(&row, 0, sizeof row);
     slice_add(&row, 100, 100000, true);
     struct sti_slice *slices = rpc_fetch_encode(&arena, &out, 1, &count);
     assert_int_equal(count, 2);
     assert_ptr_equal(slices[1].data, memory + 100);
+
     sti_slice_release(&slices[1]);
     net_arena_fini(&arena);
     assert_int_equal(refs, 0);

@@ -35,6 +35,7 @@ static void poll_start(struct served *f, struct test_call *call, int32_t epoch)
 {
     Streamit__V1__PollAssignmentRequest request = STREAMIT__V1__POLL_ASSIGNMENT_REQUEST__INIT;
     uint8_t bytes[256];
+
     request.group = (char *)"g1";
     request.member_id = (char *)"m1";
     request.member_epoch = epoch;
@@ -60,6 +61,7 @@ static void test_join(void **state)
     Streamit__V1__GroupPartition part = STREAMIT__V1__GROUP_PARTITION__INIT;
     Streamit__V1__GroupPartition *parts[] = {&part, &part};
     Streamit__V1__PollAssignmentRequest request = STREAMIT__V1__POLL_ASSIGNMENT_REQUEST__INIT;
+
     request.group = (char *)"g1";
     request.instance_id = (char *)"i1";
     request.topics = topics;
@@ -72,6 +74,7 @@ static void test_join(void **state)
     request.rebalance_timeout_ms = 6000;
     request.start_timestamp_ms = -1;
     test_call_message(&call, f->channel, API "PollAssignment", &request.base);
+
     Streamit__V1__PollAssignmentResponse *response = polled(&call);
     assert_said(f, "member '' 0 instance 'i1' topics 2: orders* owned 2: orders-3 timeouts 5000 "
                    "6000 start -1 -1");
@@ -79,6 +82,7 @@ static void test_join(void **state)
     assert_int_equal(response->member_epoch, 1);
     assert_false(response->unchanged);
     assert_int_equal(response->n_assigned, 2);
+
     const Streamit__V1__GroupPartition *a = response->assigned[0], *b = response->assigned[1];
     assert_string_equal(a->topic, "orders");
     assert_int_equal(a->topic_id.len, 16);
@@ -91,6 +95,7 @@ static void test_join(void **state)
     assert_int_equal(b->topic_id.len, 0);
     assert_int_equal(b->known_offset_case, STREAMIT__V1__GROUP_PARTITION__KNOWN_OFFSET_OFFSET);
     assert_int_equal(b->known_last_epoch_case, 0);
+
     streamit__v1__poll_assignment_response__free_unpacked(response, NULL);
     test_call_free(&call);
     request.known_start_offset_case =
@@ -99,6 +104,7 @@ static void test_join(void **state)
     test_call_message(&call, f->channel, API "PollAssignment", &request.base);
     assert_said(f, "member '' 0 instance 'i1' topics 0:  owned 0: --1 timeouts 5000 6000 start -1 "
                    "0");
+
     test_call_free(&call);
 }
 
@@ -106,14 +112,17 @@ static void test_wait(void **state)
 {
     struct served *f = *state;
     struct test_call waiting;
+
     poll_start(f, &waiting, 1);
     AWAIT(f, members, 1);
     fake_broker_regroup(f->fb);
     test_call_wait(&waiting);
+
     Streamit__V1__PollAssignmentResponse *response = polled(&waiting);
     assert_true(response->unchanged);
     assert_int_equal(response->n_assigned, 0);
     assert_string_equal(response->member_id, "m1");
+
     streamit__v1__poll_assignment_response__free_unpacked(response, NULL);
     test_call_free(&waiting);
     assert_int_equal(fake_broker_facts(f->fb).member_cancels, 0);
@@ -124,9 +133,11 @@ static void test_member_gone(void **state)
 {
     struct served *f = *state;
     struct test_call waiting;
+
     poll_start(f, &waiting, 1);
     AWAIT(f, members, 1);
     assert_int_equal(grpc_call_cancel(waiting.call, NULL), GRPC_CALL_OK);
+
     test_call_wait(&waiting);
     assert_int_equal(waiting.status, GRPC_STATUS_CANCELLED);
     AWAIT(f, members, 0);
@@ -140,6 +151,7 @@ static void test_member_gone_between_calls(void **state)
     struct served *f = *state;
     struct test_call call;
     grpc_channel *own = test_channel_new(f->port);
+
     test_call_run(&call, own, API "PollAssignment", "\012\002g1", 4);
     assert_int_equal(call.status, GRPC_STATUS_OK);
     test_call_free(&call);
@@ -148,6 +160,7 @@ static void test_member_gone_between_calls(void **state)
     test_call_run(&call, own, API "LeaveGroup", "\012\002g2\022\002m1", 8);
     test_call_free(&call);
     grpc_channel_destroy(own);
+
     if (strcmp(f->plugin->name, "transport_grpc") == 0) {
         AWAIT(f, members_gone, 1);
         assert_said(f, "8: g1 'm1' 0 rows 0: --1 -1 -1 flags 0 start 0 0");
@@ -158,6 +171,7 @@ static void test_cancel_races(void **state)
 {
     struct served *f = *state;
     struct test_call calls[48];
+
     for (int round = 0; round < 10; round++) {
         for (int i = 0; i < 48; i++) {
             poll_start(f, &calls[i], 1);
@@ -165,6 +179,7 @@ static void test_cancel_races(void **state)
                 assert_int_equal(grpc_call_cancel(calls[i].call, NULL), GRPC_CALL_OK);
             }
         }
+
         fake_broker_regroup(f->fb);
         for (int i = 0; i < 48; i++) {
             if (i % 3 != 0) {
@@ -183,11 +198,14 @@ static void test_drain(void **state)
     struct served *f = *state;
     struct test_call waiting[3];
     struct sti_err err;
+
     for (int i = 0; i < 3; i++) {
         poll_start(f, &waiting[i], 1);
     }
+
     AWAIT(f, members, 3);
     assert_int_equal(served_drain(f, 10000, &err), STI_OK);
+
     for (int i = 0; i < 3; i++) {
         test_call_wait(&waiting[i]);
         assert_int_equal(waiting[i].status, GRPC_STATUS_UNAVAILABLE);
@@ -201,6 +219,7 @@ static void expect(struct served *f, const char *path, const void *request, size
                    const char *text, const char *hint)
 {
     struct test_call call;
+
     test_call_run(&call, f->channel, path, request, len);
     assert_non_null(call.error);
     assert_int_equal(call.error->code, code);
@@ -216,6 +235,7 @@ static void test_errors(void **state)
         API "DescribeGroup",  API "ResetOffsets",  API "DeleteGroup"};
     struct served *f = *state;
     uint8_t *large = calloc(1, 2u << 20);
+
     assert_non_null(large);
     for (size_t i = 0; i < sizeof methods / sizeof methods[0]; i++) {
         expect(f, methods[i], "\012\004busy", 6, -STI_E_UNAVAILABLE, "being loaded", "");
@@ -227,8 +247,10 @@ static void test_errors(void **state)
         expect(f, methods[i], "\x0a\x01\xff", 3, -STI_E_INVALID_ARGUMENT, "UTF-8", "");
         expect(f, methods[i], large, 2u << 20, -STI_E_MESSAGE_TOO_LARGE, "at most", "");
     }
+
     free(large);
     expect(f, API "ListGroups", "\xff\xff\xff", 3, -STI_E_INVALID_ARGUMENT, "malformed", "");
+
     /* CommitOffsets with a topic id of 2 bytes. */
     expect(f, API "CommitOffsets", "\x0a\x01g\x22\x04\x1a\x02xx", 9, -STI_E_INVALID_ARGUMENT,
            "topic_id: 2 bytes", "");
@@ -241,6 +263,7 @@ static void test_offsets(void **state)
     Streamit__V1__GroupPartition parts[3];
     Streamit__V1__GroupPartition *pointers[] = {&parts[0], &parts[1], &parts[2]};
     Streamit__V1__CommitOffsetsRequest commit = STREAMIT__V1__COMMIT_OFFSETS_REQUEST__INIT;
+
     for (int i = 0; i < 3; i++) {
         streamit__v1__group_partition__init(&parts[i]);
         parts[i].topic = (char *)(i == 2 ? "none" : "orders");
@@ -249,6 +272,7 @@ static void test_offsets(void **state)
         parts[i].offset = 100;
         parts[i].known_last_epoch_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
     }
+
     commit.group = (char *)"g1";
     commit.member_id = (char *)"m1";
     commit.member_epoch = 4;
@@ -256,6 +280,7 @@ static void test_offsets(void **state)
     commit.n_partitions = 3;
     test_call_message(&call, f->channel, API "CommitOffsets", &commit.base);
     assert_said(f, "1: g1 'm1' 4 rows 3: orders-0 100 0 flags 0 start 0 0");
+
     Streamit__V1__CommitOffsetsResponse *committed =
         streamit__v1__commit_offsets_response__unpack(NULL, call.len, call.data);
     assert_int_equal(committed->n_partitions, 3);
@@ -266,6 +291,7 @@ static void test_offsets(void **state)
     assert_int_equal(committed->partitions[1]->known_offset_case, 0);
     assert_int_equal(committed->partitions[2]->error->code, -STI_E_UNKNOWN_TOPIC);
     assert_string_equal(committed->partitions[2]->error->message, "there is no such topic");
+
     streamit__v1__commit_offsets_response__free_unpacked(committed, NULL);
     test_call_free(&call);
 
@@ -275,6 +301,7 @@ static void test_offsets(void **state)
     fetch.n_partitions = 2;
     parts[0].known_offset_case = parts[1].known_offset_case = 0;
     test_call_message(&call, f->channel, API "FetchOffsets", &fetch.base);
+
     Streamit__V1__FetchOffsetsResponse *fetched =
         streamit__v1__fetch_offsets_response__unpack(NULL, call.len, call.data);
     assert_int_equal(fetched->n_partitions, 2);
@@ -283,6 +310,7 @@ static void test_offsets(void **state)
     assert_string_equal(fetched->partitions[0]->metadata, "noted");
     assert_int_equal(fetched->partitions[1]->known_offset_case, 0); /* none, and no error */
     assert_null(fetched->partitions[1]->error);
+
     streamit__v1__fetch_offsets_response__free_unpacked(fetched, NULL);
     test_call_free(&call);
 }
@@ -291,6 +319,7 @@ static void test_describe(void **state)
 {
     struct served *f = *state;
     struct test_call call;
+
     test_call_run(&call, f->channel, API "ListGroups", "", 0);
     Streamit__V1__ListGroupsResponse *list =
         streamit__v1__list_groups_response__unpack(NULL, call.len, call.data);
@@ -300,6 +329,7 @@ static void test_describe(void **state)
     assert_int_equal(list->groups[0]->state, STREAMIT__V1__GROUP_STATE__GROUP_REBALANCING);
     assert_int_equal(list->groups[0]->members, 1);
     assert_int_equal(list->groups[1]->state, STREAMIT__V1__GROUP_STATE__GROUP_EMPTY);
+
     streamit__v1__list_groups_response__free_unpacked(list, NULL);
     test_call_free(&call);
 
@@ -323,6 +353,7 @@ static void test_describe(void **state)
     assert_int_equal(group->partitions[1]->committed->error->code, -STI_E_UNAVAILABLE);
     assert_int_equal(group->partitions[1]->end, -1);
     assert_int_equal(group->partitions[1]->lag_ms, -1);
+
     streamit__v1__describe_group_response__free_unpacked(group, NULL);
     test_call_free(&call);
 }
@@ -332,16 +363,19 @@ static void test_maintain(void **state)
     struct served *f = *state;
     struct test_call call;
     Streamit__V1__ResetOffsetsRequest reset = STREAMIT__V1__RESET_OFFSETS_REQUEST__INIT;
+
     reset.group = (char *)"g1";
     reset.topic = (char *)"orders";
     reset.timestamp_ms = 12345;
     reset.validate_only = true;
     test_call_message(&call, f->channel, API "ResetOffsets", &reset.base);
     assert_said(f, "6: g1 'none' 0 rows 1: orders--1 -1 -1 flags 1 start 12345 -1");
+
     Streamit__V1__ResetOffsetsResponse *response =
         streamit__v1__reset_offsets_response__unpack(NULL, call.len, call.data);
     assert_int_equal(response->n_partitions, 2);
     assert_int_equal(response->partitions[0]->offset, 7);
+
     streamit__v1__reset_offsets_response__free_unpacked(response, NULL);
     test_call_free(&call);
     reset.known_partition_case = STREAMIT__V1__RESET_OFFSETS_REQUEST__KNOWN_PARTITION_PARTITION;
@@ -350,14 +384,17 @@ static void test_maintain(void **state)
     reset.validate_only = false;
     test_call_message(&call, f->channel, API "ResetOffsets", &reset.base);
     assert_said(f, "6: g1 'none' 0 rows 1: orders-0 -1 -1 flags 0 start 12345 5");
+
     test_call_free(&call);
     test_call_run(&call, f->channel, API "LeaveGroup", "\x0a\x02g1\x12\x02m1", 8);
     assert_int_equal(call.status, GRPC_STATUS_OK);
     assert_said(f, "3: g1 'm1' 0 rows 0: --1 -1 -1 flags 0 start 0 0");
+
     test_call_free(&call);
     test_call_run(&call, f->channel, API "DeleteGroup", "\x0a\x02g1", 4);
     assert_int_equal(call.status, GRPC_STATUS_OK);
     assert_said(f, "7: g1 'none' 0 rows 0: --1 -1 -1 flags 0 start 0 0");
+
     test_call_free(&call);
 }
 

@@ -98,6 +98,7 @@ static const struct rpc_wire wire = {.read = wire_read,
 static int setup(void **state)
 {
     (void)state;
+
     memset(calls, 0, sizeof calls);
     call_count = request_len = 0;
     th = test_host_new("/", 1);
@@ -105,6 +106,7 @@ static int setup(void **state)
     fake_broker_topic(fb, "t", 1);
     test_host_provide(th, "broker", fake_broker_iface(), fb);
     assert_int_equal(rpc_new(test_host_for(th, "grpc"), &conf, &wire, &api, NULL), STI_OK);
+
     api->claims.pools[NET_CLAIM_WAITING].pool.limits.per_client = 0; /* every call may wait */
     assert_int_equal(rpc_start(api, NULL), STI_OK);
     return 0;
@@ -113,12 +115,14 @@ static int setup(void **state)
 static int teardown(void **state)
 {
     (void)state;
+
     fake_broker_release(fb);
     for (size_t i = 0; i < call_count; i++) {
         if (!calls[i].rpc.closed) {
             rpc_closed(&calls[i].rpc);
         }
     }
+
     assert_int_equal(rpc_wait(api, UINT32_MAX, NULL), STI_OK);
     assert_int_equal(rpc_memory_bytes(api), 0);
     rpc_free(api);
@@ -151,6 +155,7 @@ static void deliver(struct call *call)
 static struct call *start(const char *peer, const char *method)
 {
     char path[64];
+
     assert_true(call_count <= CALLS_MAX);
     struct call *call = &calls[call_count++];
     atomic_store(&call->code, -1);
@@ -162,6 +167,7 @@ static struct call *start(const char *peer, const char *method)
                                    .address = (uint64_t)peer[strcspn(peer, ":") - 1],
                                    .connection = call_count,
                                    .deadline_us = UINT64_MAX});
+
     if (atomic_load(&call->code) == -1) {
         deliver(call);
     }
@@ -172,10 +178,12 @@ static struct call *start(const char *peer, const char *method)
 static void flood(const char *method)
 {
     struct call *call;
+
     do {
         call = start("10.0.0.1:1", method);
         assert_true(rpc_memory_bytes(api) < SHARE + SHARE / 4);
     } while (atomic_load(&call->code) != RPC_GRPC_RESOURCE_EXHAUSTED);
+
     assert_true(call_count > 1);
     assert_string_equal(call->text,
                         "THROTTLED: 10.0.0.1 would exceed its share of bytes of memory for calls "
@@ -189,6 +197,7 @@ static void flood(const char *method)
 static void test_unread_answers_keep_no_rows(void **state)
 {
     (void)state;
+
     ADD(ACKS_LEADER, 1);
     ADD("\x7a\x06\x0a\x01u\x7a\x01x", ROWS); /* to an unknown topic */
     struct call *call = start("10.0.0.1:1", "Produce");
@@ -200,12 +209,15 @@ static void test_unread_answers_keep_no_rows(void **state)
 static void test_many_offsets_are_encoded_in_a_turn(void **state)
 {
     (void)state;
+
     ADD("\x0a\x01g", 1);
     ADD("\x12\x03\x0a\x01t", 129);
+
     struct call *call = start("10.0.0.1:1", "FetchOffsets");
     while (atomic_load(&call->code) == -1) {
         (void)sched_yield();
     }
+
     assert_int_equal(atomic_load(&call->code), RPC_GRPC_OK);
     assert_non_null(call->rpc.posted);
 }
@@ -213,6 +225,7 @@ static void test_many_offsets_are_encoded_in_a_turn(void **state)
 static void test_request_above_the_share_is_served_alone(void **state)
 {
     (void)state;
+
     ADD("\x7a\x09\x0a\x04hold\x7a\x01x", 5 * (size_t)ROWS);
     assert_int_equal(atomic_load(&start("10.0.0.1:1", "Produce")->code), -1);
     assert_true(rpc_memory_bytes(api) > SHARE);
@@ -225,10 +238,12 @@ static void test_request_above_the_share_is_served_alone(void **state)
 static void test_unread_refusals_take_no_place(void **state)
 {
     (void)state;
+
     for (int i = 0; i < CALLS_MAX; i++) {
         assert_int_equal(atomic_load(&start("10.0.0.1:1", "Unknown")->code),
                          RPC_GRPC_UNIMPLEMENTED);
     }
+
     ADD(ACKS_LEADER "\x7a\x06\x0a\x01u\x7a\x01x", 1);
     assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), RPC_GRPC_OK);
 }
@@ -236,14 +251,17 @@ static void test_unread_refusals_take_no_place(void **state)
 static void test_cancelled_calls_stay_in_the_share(void **state)
 {
     (void)state;
+
     ADD("\x7a\x09\x0a\x04hold\x7a\x01x", 1);
     for (int i = 0; i < CALLS_MAX / 2; i++) {
         rpc_closed(&start("10.0.0.1:1", "Produce")->rpc);
     }
+
     assert_string_equal(start("10.0.0.1:1", "Produce")->text,
                         "THROTTLED: 10.0.0.1 would exceed its share of calls in flight "
                         "(node.client_share_percent of plugins.grpc.calls_in_flight_max = 100)");
     assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), -1);
+
     fake_broker_release(fb);
     while (atomic_load(&api->active) > 2) {
         (void)sched_yield();
@@ -254,6 +272,7 @@ static void test_cancelled_calls_stay_in_the_share(void **state)
 static struct call *watch(const char *peer, uint64_t address)
 {
     struct call *call = &calls[call_count++];
+
     rpc_begin(api, &call->rpc,
               &(struct h2_request){.path = "/grpc.health.v1.Health/Watch",
                                    .authority = "",
@@ -278,17 +297,21 @@ static void test_largest_address_loses_its_calls_without_credentials(void **stat
     (void)state;
     api->auth = true;
     struct call *oldest = watch("10.0.0.1:1", 1);
+
     for (int i = 0; i < 3 * LIMIT; i++) {
         (void)watch("10.0.0.2:1", 2);
     }
+
     struct call *newest = watch("10.0.0.3:1", 3);
     assert_string_equal(oldest->text, "");
     assert_string_equal(newest->text, "");
+
     size_t open = 0;
     for (size_t i = 0; i < call_count; i++) {
         open += calls[i].text[0] == '\0' ? 1 : 0;
         assert_null(strstr(calls[i].text, "10.0.0"));
     }
+
     assert_int_equal(open, LIMIT);
 }
 
@@ -297,9 +320,11 @@ static void test_waiting_logins_of_one_address_do_not_keep_out_another(void **st
     enum { LIMIT = CALLS_MAX / RPC_PUBLIC_CALLS_PART + 1 };
     (void)state;
     api->auth = true;
+
     for (int i = 0; i < LIMIT; i++) {
         net_claim_pin(&watch("10.0.0.1:1", 1)->rpc.claim, true); /* as a login that waits */
     }
+
     assert_string_equal(watch("10.0.0.2:1", 2)->text, "");
     assert_non_null(strstr(calls[0].text, "THROTTLED"));
 }
@@ -308,6 +333,7 @@ static void test_calls_without_credentials_take_no_memory_of_clients(void **stat
 {
     uint64_t total = (uint64_t)conf.memory_bytes_max;
     (void)state;
+
     api->auth = true;
     struct pool_account *unauthenticated = watch("10.0.0.1:1", 1)->rpc.arena.account;
     api->auth = false; /* the next call needs no credentials */
@@ -322,9 +348,11 @@ static void test_a_client_far_beyond_its_share_leaves_the_reserve(void **state)
     uint64_t total = (uint64_t)conf.memory_bytes_max;
     (void)state;
     struct pool_account *large = net_memory_open(&api->memory, "10.0.0.1");
+
     pool_force(large, total);
     ADD(ACKS_LEADER "\x7a\x06\x0a\x01u\x7a\x01x", 1);
     assert_int_equal(atomic_load(&start("10.0.0.2:1", "Produce")->code), RPC_GRPC_OK);
+
     pool_give(large, total);
     pool_close(large);
 }
@@ -349,6 +377,7 @@ static void test_last_account_serves_only_its_client(void **state)
 {
     static struct rpc_wire keeping;
     (void)state;
+
     keeping = wire;
     keeping.charge = wire_charge;
     keeping.last_account = wire_last_account;
@@ -372,12 +401,14 @@ static void produce_large(void)
     struct sti_batch_builder *builder;
     const uint8_t *data;
     size_t len;
+
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_ZSTD, 0, NULL), STI_OK);
     for (int i = 0; i < 256; i++) {
         assert_int_equal(
             sti_batch_builder_append(builder, 1, NULL, 0, zeros, sizeof zeros, NULL, 0, NULL),
             STI_OK);
     }
+
     assert_int_equal(sti_batch_builder_finish(builder, &data, &len, NULL), STI_OK);
     ADD(ACKS_LEADER "\x7a", 1);
     add_length(4 + uvarint_len(len) + len);
@@ -385,6 +416,7 @@ static void produce_large(void)
     add_length(len);
     add((const char *)data, len, 1);
     assert_int_equal(atomic_load(&start("10.0.0.1:1", "Produce")->code), RPC_GRPC_OK);
+
     sti_batch_builder_free(builder);
     request_len = 0;
 }
@@ -402,18 +434,22 @@ static void test_a_fetch_of_a_large_batch_waits_in_another_queue(void **state)
 {
     static struct fair_queue large;
     (void)state;
+
     fair_queue_init(&large, api->host, 1, 1);
     api->large = &large;
     produce_large();
     ADD("\x30\x01\x2a\x03\x0a\x01t", 1); /* decode */
+
     for (int streamed = 0; streamed < 2; streamed++) {
         large.owners[large.running++] = 0; /* takes the only slot */
         struct call *call = start("10.0.0.1:1", streamed ? "FetchStream" : "Fetch");
+
         for (bool waits = false; !waits; (void)sched_yield()) {
             pthread_mutex_lock(&large.mu);
             waits = !list_is_empty(&large.waiting);
             pthread_mutex_unlock(&large.mu);
         }
+
         wait_for_running(&api->fair_queue, 0);
         fair_queue_leave(&large, 0);
         wait_for_running(&large, 0);
@@ -433,12 +469,15 @@ static void test_waiting_fetches(void **state)
 static void test_errors_of_a_stream_must_fit_into_the_share(void **state)
 {
     (void)state;
+
     ADD("\x2a\x03\x0a\x01t", ROWS);
     struct call *call = start("10.0.0.1:1", "FetchStream");
     pool_force(call->rpc.arena.account, SHARE);
+
     for (int i = 0; i < ROWS; i++) {
         ((struct rpc_fetch *)call->rpc.state)->partitions[i].offset = 1; /* out of range */
     }
+
     rpc_fetch_drain(&call->rpc); /* ends the wait */
     pool_give(call->rpc.arena.account, SHARE);
     assert_int_equal(call->response_bytes, 0);
@@ -448,6 +487,7 @@ static void test_errors_of_a_stream_must_fit_into_the_share(void **state)
 static void test_waiting_fetch_gives_back_its_message(void **state)
 {
     (void)state;
+
     ADD("\x08\xe0\xa7\x12", ROWS);
     ADD("\x2a\x03\x0a\x01t", 1);
     struct call *call = start("10.0.0.1:1", "Fetch");
@@ -458,10 +498,12 @@ static void test_waiting_fetch_gives_back_its_message(void **state)
 static void test_record_beyond_max_bytes_is_charged(void **state)
 {
     (void)state;
+
     ADD(ACKS_LEADER, 1);
     ADD("\x7a\x6b\x0a\x01t\x72\x66\x12\x64", 1);
     ADD("x", 100);
     assert_int_equal(atomic_load(&start("10.0.0.1:1", "Produce")->code), RPC_GRPC_OK);
+
     request_len = 0;
     ADD("\x18\x01\x30\x01\x2a\x03\x0a\x01t", 1); /* decode one byte */
     assert_true(start("10.0.0.1:1", "Fetch")->rpc.claim.unread.bytes > 100);
@@ -471,10 +513,12 @@ static void test_refused_raise_keeps_the_charge(void **state)
 {
     struct sti_err err;
     (void)state;
+
     ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
     struct rpc_call *rpc = &start("10.0.0.1:1", "Fetch")->rpc;
     assert_int_equal(
         rpc_client_charge(&start("10.0.0.1:2", "Fetch")->rpc, SHARE / 2, 0, true, &err), STI_OK);
+
     uint64_t before = rpc_memory_bytes(api);
     assert_int_equal(rpc_client_charge(rpc, SHARE / 4, 0, true, &err), STI_OK);
     assert_int_equal(rpc_client_charge(rpc, SHARE / 3, 0, true, &err), STI_OK);
@@ -486,16 +530,19 @@ static void test_refused_raise_keeps_the_charge(void **state)
 static void test_stream_is_slowed_down(void **state)
 {
     (void)state;
+
     ADD("\x08\x01", 1); /* the id */
     ADD("\x7a\x09\x0a\x04hold\x7a\x01x", ROWS);
     atomic_store(&reads, 0);
     struct call *call = start("10.0.0.1:1", "ProduceStream");
+
     for (request[1] = 2; atomic_load(&reads) == request[1]; request[1]++) {
         if (pool_is_tight(call->rpc.arena.account)) {
             request_len = 13; /* the read was requested before; fill it with one row */
         }
         deliver(call);
     }
+
     assert_in_range(rpc_memory_bytes(api), SHARE / 2, SHARE);
     assert_int_equal(fake_broker_facts(fb).held, 3);
     assert_int_equal(atomic_load(&call->code), -1);
@@ -504,15 +551,18 @@ static void test_stream_is_slowed_down(void **state)
 static void test_stream_waits_for_memory(void **state)
 {
     (void)state;
+
     ADD("\x08\x01", 1); /* the id */
     ADD("\x7a\x09\x0a\x04hold\x7a\x01x", ROWS);
     struct pool_account *account = net_memory_open(&api->memory, "10.0.0.1");
     pool_force(account, SHARE - SHARE / 16);
+
     struct call *call = start("10.0.0.1:1", "ProduceStream");
     int held = (int)fake_broker_facts(fb).held;
     pool_give(account, SHARE - SHARE / 16);
     pool_close(account);
     assert_int_equal(held, 0);
+
     while (fake_broker_facts(fb).held == 0 && atomic_load(&call->code) == -1) {
         (void)sched_yield();
     }
@@ -537,6 +587,7 @@ static void occupy(struct fair_queue *turns, bool take)
 {
     static struct fair_task held[FAIR_SLOTS_MAX];
     uint64_t owner = client_key_of(&(struct sti_request){.principal = "", .peer = "10.0.0.1:1"});
+
     for (uint32_t i = 0; i < MIN(turns->per_client_max, turns->max - 1); i++) {
         if (take) {
             held[i] = (struct fair_task){.task.run = do_nothing, .client_key = owner};
@@ -550,12 +601,14 @@ static void occupy(struct fair_queue *turns, bool take)
 static void test_cancelled_fetch_keeps_no_rows_while_it_waits(void **state)
 {
     (void)state;
+
     produce_large();
     ADD("\x30\x01\x2a\x03\x0a\x01t", 1); /* decode */
     static struct fair_queue large;
     fair_queue_init(&large, api->host, 2, 1);
     api->large = &large;
     occupy(&large, true);
+
     for (int streamed = 0; streamed < 2; streamed++) {
         struct call *call = start("10.0.0.1:1", streamed ? "FetchStream" : "Fetch");
         wait_for_running(&api->fair_queue, 0);
@@ -563,12 +616,14 @@ static void test_cancelled_fetch_keeps_no_rows_while_it_waits(void **state)
         rpc_closed(&call->rpc);
         assert_int_equal(fake_broker_facts(fb).slices_out, 0);
     }
+
     occupy(&large, false);
 }
 
 static void test_queries_end_when_their_caller_has_gone(void **state)
 {
     (void)state;
+
     ADD("\x0a\x01t", 1);
     for (int lists = 0; lists < 2; lists++) {
         occupy(&api->fair_queue, true);
@@ -589,8 +644,10 @@ static void test_files_of_a_waiting_fetch_are_charged(void **state)
     struct sti_fetch_row row = {.slices = {file}, .slice_count = 1}, *rows = &row;
     struct sti_err err;
     (void)state;
+
     api->claims.pools[NET_CLAIM_UNREAD].pool.limits.per_client = 4 << 16;
     ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
+
     for (int i = 0; i < 5; i++) {
         struct rpc_fetch fetch = {.rpc = &start("10.0.0.1:1", "Fetch")->rpc,
                                   .call = {.rows = &rows, .row_count = 1}};
@@ -602,14 +659,17 @@ static void test_files_of_a_waiting_fetch_are_charged(void **state)
 static void test_many_fields_are_decoded_in_a_turn(void **state)
 {
     (void)state;
+
     ADD("\x08\x01\x7a\x09\x0a\x04hold\x7a\x01x", 1); /* 1 is the id or acks */
     ADD("\x40\x00", RPC_PARSE_INLINE_BYTES / 2);
     occupy(&api->fair_queue, true);
     (void)start("10.0.0.1:1", "Produce");
     (void)start("10.0.0.1:1", "ProduceStream");
+
     uint64_t produces = fake_broker_facts(fb).produces;
     occupy(&api->fair_queue, false);
     assert_int_equal(produces, 0);
+
     wait_for_running(&api->fair_queue, 0);
     assert_int_equal(fake_broker_facts(fb).held, 2);
 }
@@ -618,6 +678,7 @@ static void test_only_bytes_outside_of_batches_make_a_message_long(void **state)
 {
     enum { LEN = 2 * RPC_PARSE_INLINE_BYTES };
     (void)state;
+
     for (int records = 0; records < 2; records++) {
         request_len = 0;
         ADD("\x7a", 1);
@@ -632,6 +693,7 @@ static void test_only_bytes_outside_of_batches_make_a_message_long(void **state)
 static void test_displaced_calls_take_no_place(void **state)
 {
     (void)state;
+
     ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
     for (int i = 0; i < CALLS_MAX; i++) {
         (void)start("10.0.0.1:1", "Fetch");
@@ -642,11 +704,13 @@ static void test_displaced_calls_take_no_place(void **state)
 static void test_two_large_clients_leave_places_for_a_small_one(void **state)
 {
     (void)state;
+
     ADD("\x08\xe0\xa7\x12\x2a\x03\x0a\x01t", 1); /* wait for 300 s */
     for (int i = 0; i < CALLS_MAX / 2; i++) {
         (void)start("10.0.0.1:1", "Fetch");
         (void)start("10.0.0.2:1", "Fetch");
     }
+
     assert_int_equal(atomic_load(&start("10.0.0.3:1", "Fetch")->code), -1);
     assert_string_equal(calls[0].text,
                         "THROTTLED: the node has no room for more calls in flight of "
@@ -656,14 +720,17 @@ static void test_two_large_clients_leave_places_for_a_small_one(void **state)
 static void test_unread_answer_does_not_outlive_its_token(void **state)
 {
     (void)state;
+
     api->auth = true;
     ADD("\x2a\x03\x0a\x01t", 1);
     struct call *stolen = start("10.0.0.1:1", "Fetch"), *other = start("10.0.0.2:1", "Fetch");
     atomic_store(&stolen->rpc.revoked, true);
+
     for (int i = 0; i < RPC_REVOKED_SWEEPS; i++) {
         assert_int_equal(atomic_load(&stolen->code), RPC_GRPC_OK);
         rpc_sweep_credentials(api);
     }
+
     assert_int_equal(atomic_load(&stolen->code), RPC_GRPC_UNAUTHENTICATED);
     assert_int_equal(atomic_load(&other->code), RPC_GRPC_OK);
 }
@@ -671,15 +738,19 @@ static void test_unread_answer_does_not_outlive_its_token(void **state)
 static void test_throttled_stream_repeats_in_turns(void **state)
 {
     (void)state;
+
     occupy(&api->fair_queue, true);
     ADD("\x08\xe0\xa7\x12\x2a\x0b\x0a\x09throttled", 1); /* wait for 300 s */
     (void)start("10.0.0.1:1", "FetchStream");
+
     while (!a_turn_waits() && fake_broker_facts(fb).fetches == 1) {
         (void)sched_yield();
     }
+
     uint64_t fetches = fake_broker_facts(fb).fetches;
     occupy(&api->fair_queue, false);
     assert_int_equal(fetches, 1);
+
     while (fake_broker_facts(fb).fetches == 1) {
         (void)sched_yield();
     }
@@ -694,6 +765,7 @@ static void test_rows_of_records_keep_no_builders(void **state)
     struct sti_err err;
     uint64_t copied;
     (void)state;
+
     ADD("\x7a\x04\x20\x01\x72\x00", 5); /* gzip */
     ADD("\x7a\x02\x72\x00", 5);
     struct sti_slice message = sti_slice_borrow(request, request_len);
@@ -703,6 +775,7 @@ static void test_rows_of_records_keep_no_builders(void **state)
     assert_int_equal(batches.count, 0);
     assert_int_equal(rpc_records_encode(&arena, produce, 100, 1, &batches, &copied, &err),
                      STI_E_MESSAGE_TOO_LARGE); /* all rows together */
+
     rpc_batches_free(&batches);
     net_arena_fini(&arena);
 }
@@ -714,6 +787,7 @@ static bool is_shared(struct pool_limits limits, size_t batch_len, size_t messag
     struct sti_slice_owner owner = {.ref = NULL};
     struct sti_slice batch = {.len = batch_len}, message = {.len = message_len, .owner = &owner};
     struct resource_pool pool;
+
     pool_init(&pool, &limits);
     struct net_arena arena = {.account = pool_open(&pool, "client")};
     net_arena_share(&arena, &batch, &message);
@@ -726,6 +800,7 @@ static void test_followers_can_keep_only_a_small_part_of_a_share(void **state)
 {
     const struct pool_limits usual = {.total = 1 << 30, .per_client = 512 << 20};
     (void)state;
+
     assert_true(is_shared(usual, BYTES_MAX - 100, BYTES_MAX));
     assert_false(is_shared(usual, BYTES_MAX / 2, BYTES_MAX));
     assert_false(is_shared(usual, 50 << 20, 50 << 20));
@@ -743,12 +818,14 @@ static void test_followers_keep_no_message_that_loses_its_charge(void **state)
     struct rpc_produce *produce;
     struct resource_pool pool;
     (void)state;
+
     row.topic = (char[]){"t"};
     row.batch = (ProtobufCBinaryData){sizeof batch, batch};
     message.n_partitions = 1;
     message.partitions = &rows;
     payload.whole.len = streamit__v1__produce_request__pack(&message, request);
     pool_init(&pool, &(struct pool_limits){.total = 0});
+
     struct pool_account *account = pool_open(&pool, "client");
     for (int by_services = 0; by_services < 2; by_services++) {
         struct net_arena arena = {.account = account};
@@ -759,6 +836,7 @@ static void test_followers_keep_no_message_that_loses_its_charge(void **state)
         assert_ptr_equal(produce->partitions[0].data.slices[0].owner, by_services ? NULL : &owner);
         net_arena_fini(&arena);
     }
+
     pool_close(account);
     pool_fini(&pool);
 }

@@ -22,6 +22,7 @@ static size_t sample(uint8_t *out)
     Streamit__V1__ProducePartition b = STREAMIT__V1__PRODUCE_PARTITION__INIT;
     Streamit__V1__ProducePartition *partitions[] = {&a, &b};
     Streamit__V1__ProduceRequest request = STREAMIT__V1__PRODUCE_REQUEST__INIT;
+
     memset(batch_a, 0xa5, sizeof batch_a);
     memset(batch_b, 0x5a, sizeof batch_b);
     a.topic = (char *)"orders";
@@ -43,6 +44,7 @@ static size_t sample(uint8_t *out)
 static void assert_batch(const struct sti_produce_row *row, const uint8_t *bytes, size_t len)
 {
     size_t pos = 0;
+
     assert_int_equal(sti_slices_len(row->slices, row->slice_count), len);
     for (uint32_t i = 0; i < row->slice_count; i++) {
         assert_null(row->slices[i].owner);
@@ -55,6 +57,7 @@ static void assert_sample(const struct rpc_produce *produce)
 {
     static const uint8_t none[16] = {0};
     const struct sti_produce *call = &produce->call;
+
     assert_int_equal(call->acks, STI_ACKS_LEADER);
     assert_int_equal(call->timeout_ms, 70000);
     assert_int_equal(call->replicas_min, 2);
@@ -76,6 +79,7 @@ static int decode(struct net_arena *arena, const struct sti_slice *spans, size_t
                   struct rpc_produce **out)
 {
     struct sti_err err;
+
     sti_err_clear(&err);
     int rc = rpc_produce_decode(arena, RPC_PRODUCE_UNARY, spans, count, 100, out, &err);
     assert_int_equal(err.code, rc);
@@ -90,6 +94,7 @@ static int decode_bytes(const void *bytes, size_t len)
     struct net_arena arena = {.blocks = NULL};
     struct rpc_produce *produce;
     int rc = decode(&arena, &span, 1, &produce);
+
     net_arena_fini(&arena);
     return rc;
 }
@@ -99,6 +104,7 @@ static void test_every_split(void **state)
     uint8_t bytes[BYTES_MAX];
     size_t len = sample(bytes);
     (void)state;
+
     for (size_t first = 0; first <= len; first++) {
         size_t second = first + (len - first) / 2;
         struct sti_slice spans[4] = {
@@ -106,6 +112,7 @@ static void test_every_split(void **state)
             sti_slice_borrow(bytes, 0), sti_slice_borrow(bytes + second, len - second)};
         struct net_arena arena = {.blocks = NULL};
         struct rpc_produce *produce;
+
         assert_int_equal(decode(&arena, spans, 4, &produce), STI_OK);
         assert_sample(produce);
         net_arena_fini(&arena);
@@ -120,9 +127,11 @@ static void test_one_byte_spans(void **state)
     struct net_arena arena = {.blocks = NULL};
     struct rpc_produce *produce;
     (void)state;
+
     for (size_t i = 0; i < len; i++) {
         spans[i] = sti_slice_borrow(bytes + i, 1);
     }
+
     assert_int_equal(decode(&arena, spans, len, &produce), STI_OK);
     assert_sample(produce);
     net_arena_fini(&arena);
@@ -137,6 +146,7 @@ static void test_in_place(void **state)
     struct net_arena arena = {.blocks = NULL};
     struct rpc_produce *produce;
     (void)state;
+
     assert_int_equal(decode(&arena, &span, 1, &produce), STI_OK);
     assert_int_equal(produce->call.rows[0]->slice_count, 1);
     assert_true(produce->call.rows[0]->slices[0].data > bytes);
@@ -150,6 +160,7 @@ static void test_every_cut(void **state)
     size_t len = sample(bytes);
     unsigned refused = 0;
     (void)state;
+
     for (size_t cut = 0; cut < len; cut++) {
         uint8_t *copy = malloc(cut + 1); /* so that a read beyond the cut is seen */
         assert_non_null(copy);
@@ -157,6 +168,7 @@ static void test_every_cut(void **state)
         refused += decode_bytes(copy, cut) == STI_E_INVALID_ARGUMENT;
         free(copy);
     }
+
     /* Only a cut between two partitions leaves a whole message with a partition. */
     assert_int_equal(refused, len - 1);
 }
@@ -166,6 +178,7 @@ static void test_refusals(void **state)
     uint8_t bytes[BYTES_MAX];
     uint8_t name[260];
     (void)state;
+
     assert_int_equal(decode_bytes("", 0), STI_E_INVALID_ARGUMENT);
     assert_int_equal(decode_bytes("\x08\x01", 2), STI_E_INVALID_ARGUMENT); /* no partition */
     assert_int_equal(decode_bytes("\x7a\x00", 2), STI_OK);                 /* an empty one */
@@ -181,6 +194,7 @@ static void test_refusals(void **state)
     assert_int_equal(decode_bytes("\x7b\x7c", 2), STI_E_INVALID_ARGUMENT);             /* a group */
     assert_int_equal(decode_bytes("\x7a\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01", 11),
                      STI_E_INVALID_ARGUMENT);
+
     /* A name of 249 bytes passes, of 250 does not. */
     for (size_t len = 249; len <= 250; len++) {
         memset(name, 'x', sizeof name);
@@ -194,9 +208,11 @@ static void test_refusals(void **state)
         assert_int_equal(decode_bytes(bytes, len + 6),
                          len == 249 ? STI_OK : STI_E_INVALID_ARGUMENT);
     }
+
     for (size_t i = 0; i < 101; i++) {
         memcpy(bytes + 2 * i, "\x7a", 2);
     }
+
     assert_int_equal(decode_bytes(bytes, 200), STI_OK);
     assert_int_equal(decode_bytes(bytes, 202), STI_E_RESOURCE_EXHAUSTED);
 }
@@ -220,10 +236,12 @@ static void test_unknown_and_repeated(void **state)
     struct net_arena arena = {.blocks = NULL};
     struct rpc_produce *produce;
     (void)state;
+
     assert_int_equal(decode(&arena, &span, 1, &produce), STI_OK);
     assert_int_equal(produce->call.acks, STI_ACKS_LEADER);
     assert_string_equal(produce->call.rows[0]->topic, "u");
     assert_batch(produce->call.rows[0], (const uint8_t *)"cde", 3);
+
     net_arena_fini(&arena);
 }
 
@@ -235,22 +253,27 @@ static void test_mutations(void **state)
     uint32_t seed = 42;
     unsigned compared = 0;
     (void)state;
+
     for (int round = 0; round < 20000; round++) {
         struct net_arena arena = {.blocks = NULL};
         struct rpc_produce *produce;
         memcpy(mutated, bytes, len);
+
         for (int i = 0; i < 3; i++) {
             seed = seed * 1664525u + 1013904223u;
             mutated[(seed >> 8) % len] = (uint8_t)(seed >> 24);
         }
+
         size_t split = (seed >> 10) % len;
         struct sti_slice spans[2] = {sti_slice_borrow(mutated, split),
                                      sti_slice_borrow(mutated + split, len - split)};
+
         Streamit__V1__ProduceRequest *other =
             streamit__v1__produce_request__unpack(NULL, len, mutated);
         if (decode(&arena, spans, 2, &produce) == STI_OK && other != NULL) {
             assert_int_equal(other->n_partitions, produce->call.row_count);
             assert_int_equal(other->timeout_ms, produce->call.timeout_ms);
+
             for (size_t i = 0; i < other->n_partitions; i++) {
                 assert_int_equal(other->partitions[i]->partition, produce->call.rows[i]->partition);
                 assert_string_equal(other->partitions[i]->topic, produce->call.rows[i]->topic);
@@ -259,11 +282,13 @@ static void test_mutations(void **state)
             }
             compared++;
         }
+
         if (other != NULL) {
             streamit__v1__produce_request__free_unpacked(other, NULL);
         }
         net_arena_fini(&arena);
     }
+
     assert_true(compared > 1000);
 }
 

@@ -55,10 +55,12 @@ static void expect(struct served *f, const char *path, const char *request, size
                    grpc_status_code status, const char *text)
 {
     struct test_call call;
+
     test_call_run(&call, f->channel, path, request, len);
     if (call.status != status || strstr(call.text, text) == NULL) {
         fail_msg("%s: %d \"%s\"", path, (int)call.status, call.text);
     }
+
     if (status != GRPC_STATUS_OK) {
         assert_int_equal(call.error->code, STREAMIT__V1__ERROR_CODE__THROTTLED);
         assert_true(call.error->retriable);
@@ -90,10 +92,12 @@ static void test_calls(void **state)
     struct served *f = *state;
     struct test_call changing;
     struct test_stream s[3];
+
     test_call_start(&changing, f->channel, API "Produce", held, sizeof held, 0, LIMIT_MS, NULL);
     AWAIT(f, held, 1);
     test_stream_open(&s[0], f->channel, API "ProduceStream", LIMIT_MS);
     test_stream_open(&s[1], f->channel, API "ProduceStream", LIMIT_MS);
+
     /* The youngest stream is idle from its start. A stream that got a response is not reliably idle:
      * the server notes that progress when the response is sent, maybe after the client has read it.
      */
@@ -101,13 +105,16 @@ static void test_calls(void **state)
         await_calls(f, 3);
         test_stream_open(&s[2], f->channel, API "ProduceStream", LIMIT_MS);
         await_calls(f, 4);
+
         for (int i = 0; i < 2; i++) {
             assert_true(test_stream_produce(&s[i], round + 1, round, "orders", 0, "x", 1));
             free(test_stream_receive(&s[i], &(size_t){0}));
         }
+
         expect(f, API "ListTopics", "", 0, GRPC_STATUS_OK, "");
         ended(&s[2], GRPC_STATUS_RESOURCE_EXHAUSTED);
     }
+
     test_stream_half_close(&s[0]);
     test_stream_half_close(&s[1]);
     ended(&s[0], GRPC_STATUS_OK);
@@ -115,6 +122,7 @@ static void test_calls(void **state)
     fake_broker_release(f->fb);
     test_call_wait(&changing);
     assert_int_equal(changing.status, GRPC_STATUS_OK);
+
     test_call_free(&changing);
 }
 
@@ -122,21 +130,25 @@ static void test_waits(void **state)
 {
     struct served *f = *state;
     struct test_call waiting[2];
+
     for (int i = 0; i < 2; i++) {
         test_call_start(&waiting[i], f->channel, API "Fetch", wait, sizeof wait - 1, 0, LIMIT_MS,
                         NULL);
     }
+
     AWAIT(f, waiting, 2);
     expect(f, API "Fetch", wait, sizeof wait - 1, GRPC_STATUS_RESOURCE_EXHAUSTED,
            "waiting fetches");
     expect(f, API "FetchStream", ask, sizeof ask - 1, GRPC_STATUS_RESOURCE_EXHAUSTED,
            "waiting fetches");
     expect(f, API "Fetch", ask, sizeof ask - 1, GRPC_STATUS_OK, "");
+
     for (int i = 0; i < 2; i++) {
         assert_int_equal(grpc_call_cancel(waiting[i].call, NULL), GRPC_CALL_OK);
         test_call_wait(&waiting[i]);
         test_call_free(&waiting[i]);
     }
+
     AWAIT(f, waiting, 0);
 }
 
@@ -159,11 +171,13 @@ static void produce(struct served *f, size_t value_len, bool control)
     struct test_call call;
     const uint8_t *batch;
     uint8_t *value = calloc(1, value_len);
+
     assert_non_null(value);
     assert_int_equal(sti_batch_builder_new(&builder, STI_CODEC_NONE, 0, NULL), STI_OK);
     assert_int_equal(sti_batch_builder_append(builder, 1, NULL, 0, value, value_len, NULL, 0, NULL),
                      STI_OK);
     assert_int_equal(sti_batch_builder_finish(builder, &batch, &part.batch.len, NULL), STI_OK);
+
     part.batch.data = (uint8_t *)(uintptr_t)batch;
     if (control) {
         part.batch.data[22] |= STI_BATCH_CONTROL;
@@ -172,14 +186,17 @@ static void produce(struct served *f, size_t value_len, bool control)
             part.batch.data[17 + i] = (uint8_t)(crc >> (24 - 8 * i));
         }
     }
+
     part.topic = (char *)(uintptr_t) "orders";
     request.n_partitions = 1;
     request.partitions = parts;
+
     for (int i = 0; i < 2; i++) {
         test_call_message(&call, f->channel, API "Produce", &request.base);
         assert_int_equal(call.status, GRPC_STATUS_OK);
         test_call_free(&call);
     }
+
     sti_batch_builder_free(builder);
     free(value);
 }
@@ -199,27 +216,33 @@ static void test_unread(void **state)
     struct served *f = *state;
     struct test_stream unread, stream;
     size_t len = 0;
+
     produce(f, VALUE_BYTES, false);
     open_fetch(f, &unread, API "Fetch", ask_8m);
+
     for (int i = 0; i < PATIENCE &&
                     test_host_metric(f->th, "streamit_grpc_unread_bytes", LISTENER) < VALUE_BYTES;
          i++) {
         (void)usleep(1000);
     }
+
     expect(f, API "Fetch", ask, sizeof ask - 1, GRPC_STATUS_RESOURCE_EXHAUSTED,
            "unread_bytes_per_client_max");
     open_fetch(f, &stream, API "FetchStream", "\x08\x01\x2a\x08\x0a\x06orders");
     free(test_stream_receive(&stream, &len)); /* an empty message after max_wait_ms */
     assert_int_equal(len, 0);
     assert_int_equal(grpc_call_cancel(stream.call, NULL), GRPC_CALL_OK);
+
     ended(&stream, GRPC_STATUS_CANCELLED);
     open_fetch(f, &stream, API "FetchStream", ask_8m); /* waits */
     assert_false(test_stream_poll(&stream, 200));
     assert_int_equal(grpc_call_cancel(unread.call, NULL), GRPC_CALL_OK);
+
     ended(&unread, GRPC_STATUS_CANCELLED);
     free(test_stream_receive(&stream, &len));
     assert_true(len > VALUE_BYTES);
     assert_int_equal(grpc_call_cancel(stream.call, NULL), GRPC_CALL_OK);
+
     ended(&stream, GRPC_STATUS_CANCELLED);
 }
 
@@ -230,6 +253,7 @@ static void test_nothing_to_read(void **state)
 {
     struct served *f = *state;
     struct test_stream stream;
+
     produce(f, 10, true);
     open_fetch(f, &stream, API "FetchStream", ask_decoded);
     AWAIT(f, waiting, 1);
@@ -245,25 +269,31 @@ static void test_files(void **state)
     struct rlimit before, low;
     struct pollfd crowd[CROWD];
     int closed = 0;
+
     if (strstr(served_file, "transport_grpc_core") != NULL) {
         skip(); /* gRPC's C core has no limit on connections */
     }
+
     assert_int_equal(getrlimit(RLIMIT_NOFILE, &before), 0);
     low = before;
     low.rlim_cur = FILES;
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &low), 0);
+
     struct served *f = *state = served_new("connections_max=-1", 1);
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &before), 0);
     struct sockaddr_in at = {.sin_family = AF_INET,
                              .sin_port = htons((uint16_t)f->port),
                              .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+
     for (int i = 0; i < CROWD; i++) {
         crowd[i] = (struct pollfd){.fd = socket(AF_INET, SOCK_STREAM, 0), .events = POLLRDHUP};
         assert_int_equal(connect(crowd[i].fd, (struct sockaddr *)&at, sizeof at), 0);
     }
+
     for (int i = 0; i < PATIENCE && (closed = poll(crowd, CROWD, 0)) < CLOSED_LEAST; i++) {
         (void)usleep(1000);
     }
+
     assert_true(closed >= CLOSED_LEAST);
     for (int i = 0; i < CROWD; i++) {
         (void)close(crowd[i].fd);
@@ -275,6 +305,7 @@ static void test_memory(void **state)
 {
     struct served *f = *state;
     struct test_stream unread;
+
     produce(f, VALUE_BYTES, false);
     open_fetch(f, &unread, API "Fetch", decode_8m);
     await_unread(f);
@@ -283,6 +314,7 @@ static void test_memory(void **state)
     open_fetch(f, &second, API "Fetch", decode_8m);
     free(test_stream_receive(&second, &len));
     assert_in_range(len, VALUE_BYTES, VALUE_BYTES + 1000);
+
     ended(&second, GRPC_STATUS_OK);
     assert_int_equal(grpc_call_cancel(unread.call, NULL), GRPC_CALL_OK);
     ended(&unread, GRPC_STATUS_CANCELLED);
@@ -297,6 +329,7 @@ int main(int argc, char **argv)
         cmocka_unit_test_setup_teardown(test_nothing_to_read, setup, teardown),
         cmocka_unit_test_teardown(test_files, teardown),
         cmocka_unit_test_setup_teardown(test_memory, setup_memory, teardown)};
+
     served_file = argc > 1 ? argv[1] : "";
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -63,6 +63,7 @@ static void *decode(const struct kafka_schema *schema, int16_t version, const ch
     struct kafka_bytes bytes = unhex(hex);
     struct cursor in = cursor_of_bytes(bytes.data, bytes.len);
     void *request;
+
     assert_int_equal(kafka_decode(schema, schema->request, version, &in, &arena, 1 << 20, &request),
                      status);
     return request;
@@ -71,6 +72,7 @@ static void *decode(const struct kafka_schema *schema, int16_t version, const ch
 static void *decode_frame(struct cursor in, struct kafka_header *header)
 {
     void *request;
+
     assert_true(kafka_decode_header(&in, header));
     assert_int_equal(kafka_decode_request(kafka_schema_find(header->key), header->version, &in,
                                           &arena, UINT64_MAX, &request),
@@ -96,6 +98,7 @@ static void api_versions_of_librdkafka(void **state)
     struct kafka_header header;
     const struct kafka_api_versions_request *request =
         decode_frame(cursor_of_bytes(bytes.data, bytes.len), &header);
+
     assert_int_equal(header.correlation_id, 1);
     assert_same(header.client_id, unhex("72646b61666b61"));
     assert_string_equal(request->client_software_name, "librdkafka");
@@ -112,10 +115,12 @@ static void produce_of_kcat(void **state)
     struct kafka_header header;
     const struct kafka_produce_request *request =
         decode_frame(cursor_of_slices(&frame, 1), &header);
+
     assert_null(header.client_id.data);
     assert_null(request->transactional_id);
     assert_int_equal(request->acks, -1);
     assert_string_equal(request->topic_data[0].name, "t1");
+
     const struct kafka_records *records = &request->topic_data[0].partition_data[0].records;
     assert_int_equal(records->count, 1);
     assert_ptr_equal(records->slices[0].data, bytes.data + bytes.len - 3);
@@ -125,6 +130,7 @@ static void produce_of_kcat(void **state)
         kafka_new(&arena, &kafka_produce_response_partition_responses_type, 1);
     row->base_offset = 42;
     row->log_start_offset = 0;
+
     struct kafka_produce_response_responses topic = {
         .name = "t1", .partition_responses = row, .partition_responses_count = 1};
     struct kafka_produce_response response = {.responses = &topic, .responses_count = 1};
@@ -155,6 +161,7 @@ static void records_are_not_copied(void **state)
     struct sti_slice files[] = {{.len = 100, .fd = 7}, {.len = 0, .fd = 8}, {.len = 50, .fd = 9}};
     struct kafka_fetch_response_partitions *rows =
         kafka_new(&arena, &kafka_fetch_response_partitions_type, 3);
+
     rows[0].records = (struct kafka_records){files, 3};
     rows[2].records = (struct kafka_records){files, 1};
     struct kafka_fetch_response_responses topic = {.partitions = rows, .partitions_count = 3};
@@ -163,11 +170,14 @@ static void records_are_not_copied(void **state)
     assert_int_equal(
         kafka_encode_response(&kafka_schema_fetch, 4, 1, &response, &arena, UINT64_MAX, &out),
         STI_OK);
+
     const int fds[] = {-1, 7, 9, -1, 7};
     assert_int_equal(out.count, 5);
+
     for (size_t i = 0; i < out.count; i++) {
         assert_int_equal(out.slices[i].fd, fds[i]);
     }
+
     assert_int_equal(out.len, sti_slices_len(out.slices, out.count));
 
     files[0].len = INT32_MAX / 2;
@@ -181,12 +191,14 @@ static void null_differs_from_empty(void **state)
     (void)state;
     const struct kafka_schema *schema = &kafka_schema_metadata;
     const struct kafka_metadata_request *request = decode(schema, 1, "00000000", STI_OK);
+
     assert_non_null(request->topics);
     assert_true(request->allow_auto_topic_creation); /* the default */
     request = decode(schema, 1, "ffffffff", STI_OK);
     assert_null(request->topics);
     assert_same(encode(schema, schema->request, 1, request), unhex("ffffffff"));
     assert_same(encode(schema, schema->request, 0, request), unhex("00000000"));
+
     decode(schema, 0, "ffffffff", STI_E_INVALID_ARGUMENT);
     decode(schema, 1, "00000001 ffff", STI_E_INVALID_ARGUMENT);
 }
@@ -196,6 +208,7 @@ static void a_zero_byte_does_not_end_a_name(void **state)
     (void)state;
     const struct kafka_schema *schema = &kafka_schema_sasl_handshake;
     const struct kafka_sasl_handshake_request *request = decode(schema, 0, "0004 6100c000", STI_OK);
+
     assert_string_equal(request->mechanism, "a\xc0\x80\xc0\xc0\x80");
     assert_same(encode(schema, schema->request, 0, request), unhex("0004 6100c000"));
     decode(schema, 0, "0003 61c080", STI_E_INVALID_ARGUMENT);
@@ -205,12 +218,14 @@ static void a_long_string_is_not_cut(void **state)
 {
     (void)state;
     char *text = net_arena_alloc(&arena, KAFKA_STRING_LEN_MAX + 2, 1);
+
     memset(text, 'x', KAFKA_STRING_LEN_MAX + 1);
     const struct kafka_schema *schema = &kafka_schema_sasl_handshake;
     struct kafka_sasl_handshake_request request = {text};
     struct kafka_encoded out;
     assert_int_equal(kafka_encode(schema, schema->request, 0, &request, &arena, &out),
                      STI_E_MESSAGE_TOO_LARGE);
+
     request.mechanism++;
     assert_int_equal(kafka_encode(schema, schema->request, 0, &request, &arena, &out), STI_OK);
 }
@@ -224,6 +239,7 @@ static void unknown_tags_are_skipped(void **state)
         decode(&kafka_schema_fetch, 12, FETCH_12 "03 00 02 0263 01 01 ff e807 00", STI_OK);
     assert_string_equal(request->cluster_id, "c");
     assert_int_equal(request->replica_state.replica_id, -1);
+
     decode(&kafka_schema_fetch, 12, FETCH_12 "01 00 01 0263", STI_E_INVALID_ARGUMENT);
     decode(&kafka_schema_fetch, 12, FETCH_12 "ffffffff0f 05 00", STI_E_INVALID_ARGUMENT);
     decode(&kafka_schema_fetch, 12, FETCH_12 "808080808000", STI_E_INVALID_ARGUMENT);
@@ -254,6 +270,7 @@ static void items_are_limited(void **state)
     (void)state;
     static uint8_t bytes[8 + 2 * KAFKA_ITEMS_MAX + 8];
     void *request;
+
     for (uint32_t extra = 0; extra < 2; extra++) {
         const struct kafka_schema *schema = &kafka_schema_metadata;
         int expected = extra == 0 ? STI_OK : STI_E_MESSAGE_TOO_LARGE;
@@ -283,9 +300,11 @@ static void zero_bytes_count_as_items(void **state)
     const struct kafka_schema *schema = &kafka_schema_metadata;
     void *request;
     (void)state;
+
     for (size_t i = 0; i < NAMES; i++) {
         store_be16(bytes + 4 + i * (2 + LEN), LEN);
     }
+
     for (uint32_t count = NAMES - 1; count <= NAMES; count++) {
         store_be32(bytes, count);
         struct cursor in = cursor_of_bytes(bytes, sizeof bytes);
@@ -300,13 +319,16 @@ static void fill(const struct kafka_type *type, int16_t version, uint8_t *object
 {
     static const char *const texts[] = {"a", "bc", "def"};
     static uint8_t next;
+
     for (size_t i = 0; i < type->field_count; i++) {
         const struct kafka_field *field = &type->fields[i];
         uint8_t *member = object + field->offset;
         const char *text = texts[++next % 3];
+
         if ((field->versions >> version & 1) == 0) {
             continue;
         }
+
         if (fixed_len(field) > 0) {
             for (size_t at = 0; at < fixed_len(field); at++) {
                 member[at] =
@@ -326,6 +348,7 @@ static void fill(const struct kafka_type *type, int16_t version, uint8_t *object
         } else {
             store_pointer(member, text);
         }
+
         if (field->kind == KAFKA_KIND_ARRAY) {
             store_count(member, 2);
         } else if (field->kind >= KAFKA_KIND_TEXT && field->kind <= KAFKA_KIND_RECORDS) {
@@ -348,10 +371,12 @@ static void check_message(const struct kafka_schema *schema, const struct kafka_
         void *copy;
         assert_int_equal(kafka_decode(schema, type, version, &in, &memory, UINT64_MAX, &copy),
                          len < bytes.len ? STI_E_INVALID_ARGUMENT : STI_OK);
+
         if (len == bytes.len) {
             assert_int_equal(in.left, 0);
             assert_same(encode(schema, type, version, copy), bytes);
         }
+
         net_arena_fini(&memory);
         free(part);
     }
@@ -360,9 +385,11 @@ static void check_message(const struct kafka_schema *schema, const struct kafka_
 static void every_message_in_every_version(void **state)
 {
     (void)state;
+
     for (size_t i = 0; kafka_schemas[i] != NULL; i++) {
         const struct kafka_schema *schema = kafka_schemas[i];
         assert_ptr_equal(kafka_schema_find(schema->key), schema);
+
         for (int16_t version = schema->version_min; version <= schema->version_max; version++) {
             for (int side = 0; side < 2; side++) {
                 const struct kafka_type *type = side == 0 ? schema->request : schema->response;
@@ -373,6 +400,7 @@ static void every_message_in_every_version(void **state)
             }
         }
     }
+
     assert_null(kafka_schema_find(-1));
 }
 

@@ -23,6 +23,7 @@ static void remember(const uint32_t *owners, uint32_t count)
     free(last);
     last = malloc((count + 1u) * sizeof *last);
     last_count = last == NULL ? 0 : count;
+
     if (last != NULL) {
         memcpy(last, owners, count * sizeof *last);
     }
@@ -40,6 +41,7 @@ static void spoil(const struct sti_assignment_input *input, uint32_t *owners)
     if (count < 2) {
         return;
     }
+
     if (IS(assignment_partition_lost)) {
         owners[count - 1] = STI_ASSIGNMENT_NOBODY;
     } else if (IS(assignment_subscription_ignored)) {
@@ -64,6 +66,7 @@ static int on_assign(void *self, const struct sti_assignment_input *input, uint3
 {
     struct sti_assignment_input given = *input;
     uint32_t *nobody = NULL;
+
     if (IS(assignment_moves_all)) {
         nobody = malloc((input->partition_count + 1u) * sizeof *nobody);
         if (nobody == NULL) {
@@ -72,8 +75,10 @@ static int on_assign(void *self, const struct sti_assignment_input *input, uint3
         memset(nobody, 0xff, input->partition_count * sizeof *nobody);
         given.current = nobody;
     }
+
     int rc = real->assign(self, &given, owners, err);
     free(nobody);
+
     if (rc == STI_OK) {
         spoil(input, owners);
     }
@@ -96,6 +101,7 @@ __attribute__((constructor)) static void load(void)
     if (real_plugin == NULL) {
         return; /* the descriptor stays empty, and is refused */
     }
+
     real = (const struct sti_assignment *)(const void *)real_plugin->provides[0];
     own_vtable = *real;
     own_vtable.assign = on_assign;

@@ -62,23 +62,28 @@ static int put(const void *data, size_t len)
     if (how == MSYNC) {
         off_t page = journal_end / PAGE * PAGE;
         size_t skip = (size_t)(journal_end - page);
+
         if (ftruncate(journal, journal_end + (off_t)len) != 0) {
             return -1;
         }
+
         uint8_t *map = mmap(NULL, skip + len, PROT_READ | PROT_WRITE, MAP_SHARED, journal, page);
         if (map == MAP_FAILED) {
             return -1;
         }
+
         memcpy(map + skip, data, len);
         int rc = msync(map, skip + len, MS_SYNC);
         (void)munmap(map, skip + len);
         return rc;
     }
+
     if (how == STDIO) {
         return fwrite(data, 1, len, journal_stream) == len && fflush(journal_stream) == 0
                    ? fsync(journal)
                    : -1;
     }
+
     if (how == UNSEEN) {
         /* The C library's own function, past the one that the program exports. */
         void *libc = dlopen("libc.so.6", RTLD_NOW);
@@ -87,6 +92,7 @@ static int put(const void *data, size_t len)
                    ? (int)call(SYS_fsync, journal)
                    : -1;
     }
+
     if (pwrite(journal, data, len, journal_end) != (ssize_t)len) {
         return -1;
     }
@@ -101,17 +107,21 @@ static int add(struct record *record, const void *data, size_t len, struct sti_e
     if (bytes == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "journal: out of memory");
     }
+
     record->magic = MAGIC;
     record->len = (uint32_t)len;
     memcpy(bytes, record, sizeof *record);
     memcpy(bytes + sizeof *record, len == 0 ? "" : data, len);
     record->crc = sti_crc32c(0, bytes + skip, total - skip);
     memcpy(bytes, record, sizeof *record);
+
     int rc = put(bytes, total);
     free(bytes);
+
     if (rc != 0) {
         return sti_err_set(err, STI_E_IO, "journal: %s", strerror(errno));
     }
+
     journal_end += (off_t)total;
     return STI_OK;
 }
@@ -120,9 +130,11 @@ static int note(const struct sti_storage_partition *part, enum kind kind, int64_
                 const char *name, const void *data, size_t len, struct sti_err *err)
 {
     struct record record = part->who;
+
     record.kind = (int32_t)kind;
     record.base = base;
     (void)snprintf(record.name, sizeof record.name, "%s", name);
+
     pthread_mutex_lock(&mu);
     int rc = add(&record, data, len, err);
     pthread_mutex_unlock(&mu);
@@ -135,6 +147,7 @@ static bool is_sound(const uint8_t *at, size_t left, struct record *record)
     if (left < sizeof *record) {
         return false;
     }
+
     memcpy(record, at, sizeof *record);
     return record->magic == MAGIC && record->len <= left - sizeof *record &&
            record->crc == sti_crc32c(0, at + skip, sizeof *record + record->len - skip);
@@ -168,6 +181,7 @@ static void replay_append(struct sti_storage_partition *part, const struct recor
     struct sti_append_batch *batches[] = {&batch};
     struct sti_storage_append op = {
         .struct_size = sizeof op, .batch_count = 1, .batches = batches, .done = append_done};
+
     memcpy(batch.head, data, sizeof batch.head);
     (void)real->append(part, &op);
 }
@@ -179,15 +193,19 @@ static void replay_one(const struct record *r, const uint8_t *data)
     struct sti_partition_id id = {
         .struct_size = sizeof id, .partition = r->partition, .topic = r->topic};
     struct sti_storage_open args = {.struct_size = sizeof args, .id = &id, .settings = &plain};
+
     memcpy(id.topic_id, r->topic_id, sizeof id.topic_id);
     args.flags = r->kind == CREATE ? STI_STORAGE_CREATE : 0;
+
     if (r->kind == REMOVE) {
         (void)real->remove(instance, &id, NULL);
         return;
     }
+
     if (real->open(instance, &args, &part, &state, NULL) != STI_OK) {
         return;
     }
+
     if (r->kind == APPEND) {
         replay_append(part, r, data);
     } else if (r->kind == RESET) {
@@ -199,6 +217,7 @@ static void replay_one(const struct record *r, const uint8_t *data)
     } else if (r->kind == BLOB) {
         (void)real->blob_put(part, r->name, data, r->len, NULL);
     }
+
     (void)real->close(part, NULL);
 }
 
@@ -206,25 +225,30 @@ static int replay(struct sti_err *err)
 {
     struct stat st;
     struct record r;
+
     if (fstat(journal, &st) != 0) {
         return sti_err_set(err, STI_E_IO, "journal: %s", strerror(errno));
     }
+
     size_t size = (size_t)st.st_size, pos = 0;
     uint8_t *bytes = malloc(size + 1);
     if (bytes == NULL || pread(journal, bytes, size, 0) != (ssize_t)size) {
         free(bytes);
         return sti_err_set(err, STI_E_IO, "journal: it cannot be read");
     }
+
     while (is_sound(bytes + pos, size - pos, &r)) {
         replay_one(&r, bytes + pos + sizeof r);
         pos += sizeof r + r.len;
     }
+
     for (size_t at = pos; at < size; at++) {
         if (is_sound(bytes + at, size - at, &r)) {
             free(bytes);
             return sti_err_set(err, STI_E_DATA_LOSS, "journal: damaged at byte %zu", pos);
         }
     }
+
     /* Report the truncation as lost log data if the record was a batch, or may have been one. */
     bool is_other =
         size - pos >= sizeof r && r.kind >= CREATE && r.kind <= REMOVE && r.kind != APPEND;
@@ -242,10 +266,12 @@ static int open_journal(void)
 {
     int parent = open(host->node->data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     const char *folder = how == ELSEWHERE ? ".." : host->instance;
+
     (void)mkdirat(parent, folder, 0750);
     int dir = openat(parent, folder, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     journal =
         openat(dir, "journal", O_RDWR | O_CREAT | O_CLOEXEC | (how == DSYNC ? O_DSYNC : 0), 0640);
+
     int rc = journal < 0 ? -1 : fsync(dir) | fsync(parent);
     (void)close(dir);
     (void)close(parent);
@@ -273,10 +299,12 @@ static int j_start(void *self, struct sti_err *err)
     if (how == NEVER) {
         sti_log(host, STI_LOG_WARN, "journal_not_synced", "a loss of power will lose data");
     }
+
     if (rc == STI_OK && how == STDIO) {
         journal_stream = fdopen(journal, "r+");
         (void)fseeko(journal_stream, journal_end, SEEK_SET);
     }
+
     if (rc != STI_OK) {
         (void)close(journal);
         (void)real_plugin->life->stop(self, 30000, NULL); /* destroy follows: no task may be left */
@@ -300,17 +328,21 @@ static int j_open(void *self, const struct sti_storage_open *args,
     struct sti_storage_partition *part = calloc(1, sizeof *part);
     struct sti_storage_settings settings = *args->settings;
     struct sti_storage_open own = *args;
+
     settings.flush_policy = STI_FLUSH_ONROLL;
     own.settings = &settings;
     *out = NULL;
+
     if (part == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "journal: out of memory");
     }
+
     int rc = real->open(self, &own, &part->real, state, err);
     if (rc != STI_OK) {
         free(part);
         return rc;
     }
+
     part->events = args->events;
     part->events_ctx = args->events_ctx;
     part->who.partition = args->id->partition;
@@ -346,6 +378,7 @@ static void j_state(struct sti_storage_partition *part, struct sti_storage_state
 static bool follows(struct sti_storage_partition *part, const struct sti_storage_append *op)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     real->state(part->real, &state);
     int64_t next = state.written_end;
     for (uint32_t i = 0; i < op->batch_count && next >= 0; i++) {
@@ -363,26 +396,32 @@ static int journal_batches(struct sti_storage_partition *part, const struct sti_
     for (uint32_t i = 0; i < op->batch_count && rc == STI_OK; i++) {
         const struct sti_append_batch *b = op->batches[i];
         struct record r = part->who;
+
         uint8_t *data = malloc(b->len), *at = data;
         if (data == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "journal: out of memory");
         }
+
         memcpy(at, b->head, sizeof b->head);
         at += sizeof b->head;
+
         for (uint32_t k = 0; k < b->slice_count; k++) {
             memcpy(at, b->slices[k].data, (size_t)b->slices[k].len);
             at += b->slices[k].len;
         }
+
         r.kind = APPEND;
         r.base = b->base_offset;
         r.last = b->last_offset;
         r.timestamp = b->max_timestamp;
         r.epoch = b->leader_epoch;
+
         pthread_mutex_lock(&mu);
         rc = add(&r, data, (size_t)b->len, err);
         pthread_mutex_unlock(&mu);
         free(data);
     }
+
     return rc;
 }
 
@@ -505,6 +544,7 @@ __attribute__((constructor)) static void load_engine(void)
     if (real_plugin == NULL) {
         return; /* the descriptor stays empty, and is refused */
     }
+
     real = (const struct sti_storage *)(const void *)real_plugin->provides[0];
     own_vtable.iface = real->iface;
     own_vtable.iface.struct_size = sizeof own_vtable;

@@ -61,8 +61,10 @@ static int on_propose(void *self, struct sti_proposal *given, struct sti_err *er
     if (p == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     *p = (struct passed){.base = *given, .given = given};
     p->base.done = on_done;
+
     int rc = real->propose(self, &p->base, err);
     if (rc != STI_OK) {
         free(p);
@@ -70,6 +72,7 @@ static int on_propose(void *self, struct sti_proposal *given, struct sti_err *er
         given->index = 1;
         given->done(given, STI_OK, NULL);
     }
+
     return rc;
 }
 
@@ -78,6 +81,7 @@ static int on_note_put(void *self, const char *name, const void *data, size_t le
 {
     void *old;
     size_t old_len;
+
     if (IS(metadata_note_kept) && real->note_get(self, name, &old, &old_len, err) == STI_OK) {
         free(old);
         return STI_OK;
@@ -101,6 +105,7 @@ __attribute__((constructor)) static void load(void)
     if (real_plugin == NULL) {
         return; /* the descriptor stays empty, and is refused */
     }
+
     real = (const struct sti_metadata *)(const void *)real_plugin->provides[0];
     own_vtable = *real;
     own_vtable.open = on_open;

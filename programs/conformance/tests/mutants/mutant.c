@@ -68,11 +68,13 @@ static void on_synced(void *ctx, int64_t synced_end)
     if (part->events.synced == NULL) {
         return;
     }
+
     struct late_event *late = IS(event_after_close) ? calloc(1, sizeof *late) : NULL;
     if (late == NULL) {
         part->events.synced(part->events_ctx, synced_end);
         return;
     }
+
     *late = (struct late_event){.timer.task.run = late_event_run,
                                 .synced = part->events.synced,
                                 .ctx = part->events_ctx,
@@ -142,33 +144,40 @@ static int m_open(void *self, const struct sti_storage_open *args,
     struct sti_storage_open own = *args;
     struct sti_storage_settings settings = settings_of(args->settings);
     struct sti_partition_id id = *args->id;
+
     *out = NULL;
     if (part == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "mutant: out of memory");
     }
+
     (void)pthread_mutex_init(&part->mu, NULL);
     part->last_recovered = -1;
     part->highest_epoch = -1;
+
     if (args->events != NULL) {
         part->events = *args->events;
         part->events_ctx = args->events_ctx;
     }
+
     own.events = &own_events;
     own.events_ctx = part;
     own.settings = &settings;
     own.id = &id;
+
     if (IS(opened_not_synced) && (args->flags & STI_STORAGE_CREATE) == 0) {
         settings.flush_policy = STI_FLUSH_ONROLL;
     }
     if (IS(topic_id_ignored) && (args->flags & STI_STORAGE_CREATE) == 0) {
         (void)real->list(self, take_id, &id, NULL);
     }
+
     int rc = real->open(self, &own, &part->real, state, err);
     if (rc != STI_OK && rc != STI_E_DATA_LOSS) {
         (void)pthread_mutex_destroy(&part->mu);
         free(part);
         return rc;
     }
+
     spoil_recovery(part, state);
     *out = part;
     return rc;
@@ -179,6 +188,7 @@ static int m_close(struct sti_storage_partition *part, struct sti_err *err)
     if (IS(close_loses_tail) && part->base_count > 0) {
         (void)real->truncate(part->real, part->bases[part->base_count - 1], NULL);
     }
+
     int rc = real->close(part->real, err);
     (void)pthread_mutex_destroy(&part->mu);
     free(part);
@@ -200,6 +210,7 @@ static void m_state(struct sti_storage_partition *part, struct sti_storage_state
     if (IS(lock_across_done)) {
         pthread_mutex_lock(&part->mu);
     }
+
     real->state(part->real, out);
     if (IS(lock_across_done)) {
         pthread_mutex_unlock(&part->mu);
@@ -210,6 +221,7 @@ static void m_state(struct sti_storage_partition *part, struct sti_storage_state
     if (IS(epoch_stays)) {
         out->last_epoch = part->highest_epoch;
     }
+
     if (IS(state_ignores_size)) {
         out->truncated_bytes = 0;
     }
@@ -262,22 +274,27 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
     struct own_append *own = (struct own_append *)(void *)op;
     struct sti_storage_append *given = own->given;
     struct sti_storage_partition *part = own->part;
+
     given->written_end = op->written_end;
     given->bytes_needed = op->bytes_needed;
+
     if (status == STI_OK) {
         note_batches(part, op);
     } else if (IS(refusal_appends_part) && given->batch_count > 1) {
         append_part(part, given);
     }
+
     free(own->rows);
     free(own->ptrs);
     free(own);
+
     if (IS(answer_lost_on_error) && status != STI_OK) {
         return;
     }
     if (IS(lock_across_done)) {
         pthread_mutex_lock(&part->mu);
     }
+
     given->done(given, status, err);
     if (IS(lock_across_done)) {
         pthread_mutex_unlock(&part->mu);
@@ -291,6 +308,7 @@ static void append_done(struct sti_storage_append *op, int status, const struct 
 static void close_gaps(struct own_append *own)
 {
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     real->state(own->part->real, &state);
     int64_t next = state.written_end;
     for (uint32_t i = 0; i < own->op.batch_count; i++) {
@@ -308,11 +326,13 @@ static int m_append(struct sti_storage_partition *part, struct sti_storage_appen
     if (own == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     own->op = *given;
     own->given = given;
     own->part = part;
     own->op.done = append_done;
     own->rows = calloc((size_t)given->batch_count + 1, sizeof *own->rows);
+
     own->ptrs = calloc((size_t)given->batch_count + 1, sizeof(*own->ptrs));
     if (own->rows == NULL || own->ptrs == NULL) {
         free(own->rows);
@@ -320,20 +340,24 @@ static int m_append(struct sti_storage_partition *part, struct sti_storage_appen
         free(own);
         return STI_E_NO_MEMORY;
     }
+
     for (uint32_t i = 0; i < given->batch_count; i++) {
         own->rows[i] = *given->batches[i];
         own->ptrs[i] = &own->rows[i];
     }
+
     own->op.batches = own->ptrs;
     if (IS(gap_accepted)) {
         close_gaps(own);
     }
+
     int rc = real->append(part->real, &own->op);
     if (rc != STI_OK) {
         free(own->rows);
         free(own->ptrs);
         free(own);
     }
+
     return rc;
 }
 
@@ -361,6 +385,7 @@ static void reuse_memory(struct sti_slice *slice)
     if (*buffer == NULL) {
         *buffer = malloc(BUFFER_BYTES);
     }
+
     if (slice->data != NULL && *buffer != NULL && slice->len <= BUFFER_BYTES) {
         memcpy(*buffer, slice->data, (size_t)slice->len);
         slice->data = *buffer;
@@ -372,21 +397,26 @@ static void read_done(struct sti_storage_read *op, int status, const struct sti_
     struct own_read *own = (struct own_read *)(void *)op;
     struct sti_storage_read *given = own->given;
     struct sti_err other;
+
     given->slice_count = op->slice_count;
     given->bytes = op->bytes;
     given->next_offset = op->next_offset - (IS(next_offset_short) && op->slice_count > 0 ? 1 : 0);
     given->last_epoch = op->last_epoch;
+
     if (IS(short_read) && op->slice_count > 0) {
         op->slices[op->slice_count - 1].len--;
         given->bytes--;
     }
+
     for (uint32_t i = 0; i < op->slice_count && IS(slice_reused); i++) {
         reuse_memory(&op->slices[i]);
     }
+
     if (IS(status_undocumented) && status == STI_E_OFFSET_OUT_OF_RANGE) {
         status = sti_err_set(&other, STI_E_INTERNAL, "the offset lies outside");
         err = &other;
     }
+
     free(own);
     given->done(given, status, err);
 }
@@ -406,8 +436,10 @@ static void carried_read_run(struct sti_task *task)
 {
     struct own_read *own = STI_CONTAINER_OF(task, struct own_read, task);
     struct sti_storage_read *given = own->given;
+
     given->slice_count = 0;
     own->rc = real->read(own->part->real, given);
+
     pthread_mutex_lock(&own->mu);
     own->over = true;
     pthread_cond_signal(&own->cond);
@@ -418,14 +450,17 @@ static void carried_read_run(struct sti_task *task)
 static int carry_read(struct sti_storage_partition *part, struct sti_storage_read *given)
 {
     struct own_read own = {.given = given, .part = part, .task.run = carried_read_run};
+
     (void)pthread_mutex_init(&own.mu, NULL);
     (void)pthread_cond_init(&own.cond, NULL);
     host->post(host->ctx, &own.task);
+
     pthread_mutex_lock(&own.mu);
     while (!own.over) {
         pthread_cond_wait(&own.cond, &own.mu);
     }
     pthread_mutex_unlock(&own.mu);
+
     (void)pthread_cond_destroy(&own.cond);
     (void)pthread_mutex_destroy(&own.mu);
     return own.rc;
@@ -439,18 +474,22 @@ static int m_read(struct sti_storage_partition *part, struct sti_storage_read *g
     if (IS(would_block_always) && given->offset % 7 == 3) {
         return STI_E_WOULD_BLOCK;
     }
+
     struct own_read *own = calloc(1, sizeof *own);
     if (own == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     own->op = *given;
     own->given = given;
     own->part = part;
     own->op.done = read_done;
+
     if (IS(read_skips_batch) && given->offset % 5 == 4) {
         int64_t other = next_base(part, given->offset);
         own->op.offset = other < given->end_offset ? other : given->offset;
     }
+
     int rc = real->read(part->real, &own->op);
     if (rc != STI_OK) {
         free(own);
@@ -479,14 +518,17 @@ static int m_sync(struct sti_storage_partition *part, struct sti_storage_sync *g
 {
     struct own_sync *own = calloc(1, sizeof *own);
     struct sti_storage_state state = {.struct_size = sizeof state};
+
     if (own == NULL) {
         return STI_E_NO_MEMORY;
     }
+
     real->state(part->real, &state);
     own->op = *given;
     own->given = given;
     own->before = state.synced_end < state.written_end ? state.synced_end : state.written_end - 1;
     own->op.done = sync_done;
+
     int rc = real->sync(part->real, &own->op);
     if (rc != STI_OK) {
         free(own);
@@ -552,10 +594,12 @@ static int m_stage(struct sti_storage_partition *part, int64_t *from, int64_t *t
                    struct sti_storage_partition **staged, struct sti_err *err)
 {
     struct sti_storage_partition *own = calloc(1, sizeof *own);
+
     *staged = NULL;
     if (own == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "mutant: out of memory");
     }
+
     (void)pthread_mutex_init(&own->mu, NULL);
     int rc = real->stage(part->real, from, to, &own->real, err);
     if (rc == STI_OK) {
@@ -564,6 +608,7 @@ static int m_stage(struct sti_storage_partition *part, int64_t *from, int64_t *t
         (void)pthread_mutex_destroy(&own->mu);
         free(own);
     }
+
     return rc;
 }
 
@@ -581,6 +626,7 @@ static int m_trim(struct sti_storage_partition *part, int64_t new_start, struct 
 {
     int64_t end, newest;
     uint64_t bytes;
+
     int rc = real->trim(part->real, new_start, err);
     if (IS(trim_too_much) && rc == STI_OK && new_start > 0 &&
         real->segment(part->real, 0, &end, &bytes, &newest) == STI_OK) {
@@ -652,10 +698,12 @@ static int m_blob_put(struct sti_storage_partition *part, const char *name, cons
 {
     void *old;
     size_t old_len;
+
     if (IS(blob_put_in_two_steps)) {
         (void)real->blob_put(part->real, name, data, len / 2, NULL);
         wait_for_blob_readers();
     }
+
     if (IS(blob_not_replaced) && real->blob_get(part->real, name, &old, &old_len, NULL) == STI_OK) {
         free(old);
         return STI_OK;
@@ -727,6 +775,7 @@ __attribute__((constructor)) static void load_engine(void)
     if (real_plugin == NULL) {
         return; /* the descriptor stays empty, and is refused */
     }
+
     real = (const struct sti_storage *)(const void *)real_plugin->provides[0];
     size_t size =
         real->iface.struct_size < sizeof own_vtable ? real->iface.struct_size : sizeof own_vtable;

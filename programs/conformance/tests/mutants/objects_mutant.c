@@ -43,6 +43,7 @@ static struct sti_objects_call *wrap(struct sti_objects_call *given)
     if (own == NULL) {
         abort();
     }
+
     *own = (struct wrapped){.call = *given, .given = given};
     own->call.done = on_done;
     own->call.visit = on_visit;
@@ -97,6 +98,7 @@ __attribute__((constructor)) static void load(void)
     if (real_plugin == NULL) {
         return; /* the descriptor stays empty, and is refused */
     }
+
     real = sti_objects_of(&(struct sti_binding){.vtable = real_plugin->provides[0]});
     own_vtable = *real;
     own_vtable.get = on_get;

@@ -44,23 +44,27 @@ static void on_done(struct sti_peer_call *call, int status, const struct sti_err
     struct passed *p = (struct passed *)(void *)call;
     struct sti_peer_call *given = p->given;
     struct sti_err other = *err;
+
     if (IS(peer_lost_as_unavailable) && status == STI_E_CONNECTION_LOST) {
         status = sti_err_set(&other, STI_E_UNAVAILABLE, "nothing was sent");
     }
     if (IS(peer_sentence_lost)) {
         other.msg[0] = '\0';
     }
+
     if (IS(peer_done_after_hang_up) && status == STI_E_CANCELLED) {
         p->status = status;
         p->timer.task.run = late_done;
         host->timer_arm(host->ctx, &p->timer, sti_now_us(host) + 1000000);
         return;
     }
+
     given->response = call->response;
     given->response_count = call->response_count;
     if (IS(peer_answer_short) && given->response_count > 1) {
         given->response_count--;
     }
+
     given->done(given, status, &other);
     if (IS(peer_done_twice)) {
         given->done(given, status, &other);
@@ -82,27 +86,33 @@ static int m_call(struct sti_peer_connection *connection, struct sti_peer_call *
 {
     static struct passed *kept; /* the order is for one connection and thread only */
     static unsigned number;
+
     struct passed *p = calloc(1, sizeof *p);
     if (p == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory");
     }
+
     p->given = call;
     p->call = *call;
     p->call.done = on_done;
+
     if (IS(peer_timeout_ignored)) {
         p->call.timeout_ms = 0;
     } else if (IS(peer_timeout_early)) {
         p->call.timeout_ms = (call->timeout_ms + 99) / 100; /* early even on a busy machine */
     }
+
     if (IS(peer_reference_kept) && call->request_count > 0) {
         sti_slice_ref(&call->request[0]);
     }
     if (IS(peer_reference_dropped) && call->request_count > 1 && call->request[0].owner != NULL) {
         call->request[0].owner->unref(call->request[0].owner);
     }
+
     if (IS(peer_order_swapped)) {
         static uint32_t bytes;
         static struct sti_slice slice;
+
         if (kept == NULL && ++number % 7 == 0 && call->request_count == 1) {
             memcpy(&bytes, call->request[0].data, sizeof bytes);
             slice = sti_slice_borrow(&bytes, sizeof bytes);
@@ -110,14 +120,17 @@ static int m_call(struct sti_peer_connection *connection, struct sti_peer_call *
             kept = p;
             return STI_OK;
         }
+
         struct passed *second = kept;
         kept = NULL;
         int rc = pass(connection, p, err);
+
         if (second != NULL) {
             (void)pass(connection, second, NULL);
         }
         return rc;
     }
+
     return pass(connection, p, err);
 }
 
@@ -159,14 +172,17 @@ static int m_dial(void *self, const struct sti_peer_dial *args, struct sti_peer_
 {
     static struct watcher *all; /* kept until the end */
     struct sti_peer_dial own = *args;
+
     struct watcher *w = calloc(1, sizeof *w);
     if (w == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory");
     }
+
     *w = (struct watcher){.next = all, .state = args->state, .ctx = args->ctx};
     all = w;
     own.state = on_state;
     own.ctx = w;
+
     if (IS(peer_node_ignored)) {
         own.node_id = -1;
     }
@@ -190,11 +206,14 @@ static int m_withdraw(void *self, const char *name, struct sti_err *err)
 {
     struct leaving *l = IS(peer_withdraw_early) ? calloc(1, sizeof *l) : NULL;
     pthread_t thread;
+
     if (l == NULL) {
         return real->withdraw(self, name, err);
     }
+
     l->self = self;
     (void)snprintf(l->name, sizeof l->name, "%s", name);
+
     if (pthread_create(&thread, NULL, withdraw_aside, l) == 0) {
         (void)pthread_detach(thread);
     }
@@ -214,6 +233,7 @@ static int m_create(const struct sti_host *given, const void *conf, void **self,
 {
     static struct sti_host hosts[8];
     static unsigned count;
+
     host = given;
     if (IS(peer_cluster_ignored) && count < 8) {
         hosts[count] = *given;
@@ -237,16 +257,20 @@ __attribute__((constructor)) static void load(void)
     if (real_plugin == NULL) {
         return; /* the descriptor stays empty, and is refused */
     }
+
     real = (const struct sti_peer *)(const void *)real_plugin->provides[0];
     own_vtable = *real;
+
     if (!IS(none)) {
         own_vtable.call = m_call;
         own_vtable.dial = m_dial;
         own_vtable.withdraw = m_withdraw;
     }
+
     if (IS(peer_cancel_ignored)) {
         own_vtable.cancel = m_cancel;
     }
+
     own_life = *real_plugin->life;
     own_life.create = m_create;
     sti_plugin = *real_plugin;

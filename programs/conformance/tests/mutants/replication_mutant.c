@@ -35,6 +35,7 @@ static void on_watermark(void *ctx, uint32_t generation, int64_t offset, int32_t
     if ((IS(follower_not_told) && !part->leads) || (IS(empty_not_reported) && offset == 0)) {
         return;
     }
+
     part->ops->set_high_watermark(part->ctx, generation, offset, replicas,
                                   IS(synced_overcounted) ? replicas : synced);
 }
@@ -53,6 +54,7 @@ static void keep_slice(struct sti_replica_read *op, int status, const struct sti
 static int on_read(void *ctx, struct sti_replica_read *op)
 {
     struct sti_replication_partition *part = ctx;
+
     op->last_epoch = IS(epoch_not_compared) ? -1 : op->last_epoch;
     if (IS(slice_kept)) {
         real_read_done = op->done;
@@ -78,8 +80,10 @@ static void on_appended(struct sti_replica_append *op, int status, const struct 
 static int on_append(void *ctx, struct sti_replica_append *op)
 {
     struct sti_replication_partition *part = ctx;
+
     real_appended = op->done;
     op->done = on_appended;
+
     if (IS(batch_short)) {
         ((struct sti_slice *)(uintptr_t)op->slices)[op->slice_count - 1].len--;
     }
@@ -106,6 +110,7 @@ static int on_change_isr(void *ctx, struct sti_isr_change *op)
         atomic_exchange(&part->proposed_epoch, op->partition_epoch + 1) > op->partition_epoch) {
         return STI_E_UNAVAILABLE;
     }
+
     part->has_proposed = true;
     if (IS(removed_at_once)) {
         part->ops->set_high_watermark(part->ctx, part->generation, part->written_end, 1, 0);
@@ -140,18 +145,21 @@ static struct sti_replication_role take_role(struct sti_replication_partition *p
                                              const struct sti_replication_role *given)
 {
     struct sti_replication_role role = *given;
+
     part->generation = role.generation;
     part->log_start = role.log_start;
     part->leads = role.leader == role.node;
     role.durable_ends = role.durable_ends && !IS(sync_not_awaited);
     role.min_insync = IS(min_insync_ignored) ? 1 : role.min_insync;
     role.replica_count = IS(replicas_ignored) ? 1 : role.replica_count;
+
     if (IS(last_member_ignored) && role.isr_count > 2) {
         role.isr_count--;
     }
     if (IS(new_leader_early) && part->leads) {
         part->ops->set_high_watermark(part->ctx, role.generation, role.high_watermark, 1, 0);
     }
+
     return role;
 }
 
@@ -160,9 +168,11 @@ static int on_open(void *self, const struct sti_replication_open *given,
 {
     struct sti_replication_partition *part = calloc(1, sizeof *part);
     struct sti_replication_open args = *given;
+
     if (part == NULL) {
         abort();
     }
+
     part->ops = given->ops;
     part->ctx = given->ctx;
     struct sti_replication_role role = take_role(part, given->role);
@@ -170,8 +180,10 @@ static int on_open(void *self, const struct sti_replication_open *given,
     args.ctx = part;
     args.role = &role;
     args.partition = IS(index_ignored) ? 0 : args.partition;
+
     int rc = real->open(self, &args, &part->inner, err);
     *out = rc == STI_OK ? part : NULL;
+
     if (rc != STI_OK) {
         free(part);
     }
@@ -192,6 +204,7 @@ static void on_progress(struct sti_replication_partition *part, uint32_t generat
     if (IS(join_not_counted) && part->has_proposed) {
         part->ops->set_high_watermark(part->ctx, generation, written_end, 1, 0);
     }
+
     real->progress(part->inner, IS(generation_ignored) ? part->generation : generation, written_end,
                    synced_end);
 }
@@ -245,6 +258,7 @@ __attribute__((constructor)) static void load(void)
     if (real_plugin == NULL) {
         return; /* the descriptor stays empty, and is refused */
     }
+
     real = sti_replication_of(&(struct sti_binding){.vtable = real_plugin->provides[0]});
     own_vtable = *real;
     own_vtable.open = on_open;

@@ -36,6 +36,7 @@ static int sync_late(int fd)
     static _Atomic int waiting[LATE]; /* descriptors + 1 */
     static _Atomic unsigned turn;
     unsigned mine = atomic_fetch_add(&turn, 1) % LATE;
+
     int before = atomic_exchange(&waiting[mine], dup(fd) + 1) - 1;
     if (before >= 0) {
         (void)__real_fdatasync(before);
@@ -59,6 +60,7 @@ static bool has_segments(int fd)
 {
     char path[4096], pattern[4200];
     glob_t found = {0};
+
     (void)snprintf(pattern, sizeof pattern, "%s/*.log", path_of(fd, path));
     (void)glob(pattern, GLOB_NOSORT, NULL, &found);
     size_t count = found.gl_pathc;

@@ -37,18 +37,22 @@ static void on_done(struct sti_produce *call)
 static int on_produce(void *self, struct sti_produce *call, struct sti_err *err)
 {
     struct sti_request *request = (struct sti_request *)(uintptr_t)call->request;
+
     request->principal = IS(principal_ignored) ? STI_PRINCIPAL_ANONYMOUS : request->principal;
     request->connection = IS(connection_same) ? 1 : request->connection;
     request->received_us = IS(time_missing) ? 0 : request->received_us;
+
     if (IS(blocks)) {
         real_done = call->done;
         call->done = on_done;
         is_waiting = true;
     }
+
     int rc = real_broker->produce(self, call, err);
     while (is_waiting) {
         (void)usleep(1000);
     }
+
     if (IS(request_reused)) {
         request->client_id = "another client";
     }
@@ -103,6 +107,7 @@ static int on_create(const struct sti_host *host, const void *conf, void **self,
     static struct sti_host own_hosts[2];
     static unsigned created;
     struct sti_host *own_host = &own_hosts[created++ % 2];
+
     real_host = host;
     *own_host = *host;
     own_host->bind = on_bind;
@@ -122,6 +127,7 @@ static int on_start(void *self, struct sti_err *err)
 {
     pthread_t thread;
     int rc = real->start(self, err);
+
     if (IS(descriptor_kept)) {
         (void)open("/dev/null", O_RDONLY | O_CLOEXEC);
     } else if (IS(thread_kept)) {
@@ -173,6 +179,7 @@ __attribute__((constructor)) static void load(void)
     if (real_plugin == NULL) {
         return; /* the descriptor stays empty, and is refused */
     }
+
     real = real_plugin->life;
     sti_plugin = *real_plugin;
     sti_plugin.name = "mutant";

@@ -13,6 +13,7 @@ static int configure(void *self, const char *config, struct sti_err *err)
 {
     (void)self;
     (void)err;
+
     if (IS(config_stored)) {
         len_max = strlen(config);
     }
@@ -27,6 +28,7 @@ static int refuse(struct sti_validation *batch, const struct sti_record *record,
     } else if (IS(record_changed)) {
         *(uint8_t *)(uintptr_t)record->value ^= 1;
     }
+
     return sti_err_set(IS(reason_missing) ? NULL : err,
                        IS(status_wrong) ? STI_E_CORRUPT_BATCH : STI_E_INVALID_ARGUMENT,
                        "the value is too long%.*s", IS(record_quoted) ? (int)record->value_len : 0,
@@ -37,9 +39,11 @@ static int check(void *self, struct sti_validation *batch, struct sti_err *err)
 {
     struct sti_record record;
     (void)self;
+
     if (IS(blocks)) {
         (void)usleep(1000);
     }
+
     while (sti_validation_next(batch, &record) && !(IS(first_only) && batch->record > 0)) {
         if (record.value_len > len_max) {
             return refuse(batch, &record, err);
