@@ -24,7 +24,8 @@ if(NOT STREAMIT_SANITIZED)
 endif()
 add_subdirectory(tests)
 
-# `node`: the daemon and its plugins. `programs`: everything that is installed. `all` adds tests and benchmarks, most of the work.
+# `node`: the daemon and its plugins. `programs`: everything that is installed. `all` adds tests and benchmarks, most of
+# the work.
 get_property(streamit_plugins GLOBAL PROPERTY STREAMIT_PLUGINS)
 add_custom_target(node DEPENDS streamitd ${streamit_plugins})
 add_custom_target(programs DEPENDS node streamit streamit_client streamit_batch streamit_engine streamit-conform streamit_manuals)

@@ -2,8 +2,9 @@
 #   docker build -t streamit .
 #   docker run -p 9092:9092 -p 9090:9090 streamit
 # That node has no login. Write -p 127.0.0.1:9092:9092 and -p 127.0.0.1:9090:9090 to keep other machines out.
-# Kafka clients on the host connect to localhost:9092, those in other containers to port 29092. The console is at http://localhost:9090/.
-# It reads Kafka's KAFKA_* variables. Arguments go to streamitd: --set PATH=VALUE. See docs/guides/deploy.md.
+# Kafka clients on the host connect to localhost:9092, those in other containers to port 29092. The console is at
+# http://localhost:9090/. It reads Kafka's KAFKA_* variables. Arguments go to streamitd: --set PATH=VALUE. See
+# docs/guides/deploy.md.
 
 # Debian 13, because streamit-mirror needs librdkafka 2.6.1 for a SCRAM login to Kafka 4.
 FROM debian:trixie-slim AS build
@@ -33,7 +34,8 @@ USER 10001:10001
 RUN streamitd --config /etc/streamit/dev.cfg --check && streamitd --config /etc/streamit/streamit.cfg --check && streamit-mirror --version
 VOLUME /var/lib/streamit
 EXPOSE 8080 8081 8082 9090 9092 9094 29092
-# From when its listeners accept, a working node touches this file every 2 s. That does not depend on ports, TLS or other nodes.
+# From when its listeners accept, a working node touches this file every 2 s. That does not depend on ports, TLS or
+# other nodes.
 ENV STREAMIT_HEALTH_FILE=/dev/shm/streamit-health
 HEALTHCHECK --interval=2s --timeout=5s --retries=10 --start-period=10m CMD ["sh", "-c", \
     "find \"$STREAMIT_HEALTH_FILE\" -newermt '10 seconds ago' | grep -q ."]

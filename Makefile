@@ -9,7 +9,8 @@ JOBS      ?= $(shell nproc 2>/dev/null || echo 2)
 TEST_JOBS ?= $(shell echo $$((3 * $(JOBS))))
 # Extra arguments for cmake, e.g. CMAKE_ARGS=-DSTREAMIT_ASAN=ON (give BUILD a folder of its own then).
 CMAKE_ARGS ?=
-# STRICT=ON, as in the gates: warnings are errors, and no plugin may be left out. A build folder keeps the value until it gets another.
+# STRICT=ON, as in the gates: warnings are errors, and no plugin may be left out. A build folder keeps the value until
+# it gets another.
 STRICT    ?=
 # Seconds of each fuzzer.
 FUZZ_S    ?= 60
@@ -32,7 +33,8 @@ export STREAMIT_TESTS_BUILT := 1
 
 CMAKE := cmake -S . -G Ninja --log-level=WARNING $(if $(STRICT),-DSTREAMIT_STRICT=$(STRICT))
 
-# $(call variant,NAME,OPTIONS,TARGET): configure the folder build-NAME with these options of CMake, and build the target in it.
+# $(call variant,NAME,OPTIONS,TARGET): configure the folder build-NAME with these options of CMake, and build the target
+# in it.
 variant = $(CMAKE) -B $(BUILD)-$(1) $(2) > /dev/null && ninja -C $(BUILD)-$(1) -j $(JOBS) $(3)
 
 help: ## this list

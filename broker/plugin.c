@@ -325,7 +325,8 @@ static bool create_internal_topic(struct broker *broker, const char *name)
 
 /* ---- lifecycle ----------------------------------------------------------------------------- */
 
-/* Allocate the broker, its catalog and the state of all modules as one zeroed block, or return NULL. */
+/* Allocate the broker, its catalog and the state of all modules as one zeroed block, or return
+ * NULL. */
 static struct broker *broker_alloc(void)
 {
     size_t pos[MODULES], len = sizeof(struct broker) + sizeof(struct catalog);
@@ -668,7 +669,8 @@ static const struct sti_iface *const provides[] = {
                                                        .minor = (oldest),                          \
                                                        .iface = prefix##_ID,                       \
                                                        .flags = how}
-/* The broker asks for the oldest minor that it can use, and tests later slots with STI_IFACE_HAS. */
+/* The broker asks for the oldest minor that it can use, and tests later slots with
+ * STI_IFACE_HAS. */
 NEED(storage, STI_STORAGE, 0, 0);
 NEED(metadata, STI_METADATA, 0, 0);
 NEED(replication, STI_REPLICATION, 0, 0);

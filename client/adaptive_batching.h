@@ -1,4 +1,5 @@
-/* adaptive_batching.h -- adaptive batching: decides when a producer without linger_ms holds partial batches.
+/* adaptive_batching.h -- adaptive batching: decides when a producer without linger_ms holds partial
+ * batches.
  *
  * A request costs a node far more than a record, and a node that responds faster only gets more
  * requests. So a steady stream of records is sent once per PACE_US (decisions/client.md#batching).

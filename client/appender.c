@@ -1,7 +1,8 @@
 /* appender.c -- conditional appends, each in one Produce call.
  *
- * A producer id lets the server tell a retry from a conflict. Each batch gets new sequence numbers, even
- * if the previous one has failed. So the server never takes a new batch for the retry of an older one.
+ * A producer id lets the server tell a retry from a conflict. Each batch gets new sequence numbers,
+ * even if the previous one has failed. So the server never takes a new batch for the retry of an
+ * older one.
  */
 #include "streamit/appender.h"
 

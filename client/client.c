@@ -249,13 +249,14 @@ void client_conn_record_status(struct client_conn *conn, int code)
 /* ---- channels that give up ----------------------------------------------------------------------
  *
  * A channel of gRPC 1.51 can stop connecting for ever, and its state does not show that. It takes a
- * name with two addresses, such as `localhost`. After a new lookup, the first address can fail before
- * the second has reported its initial state. pick_first then waits for the second address, but never
- * starts an attempt there. Also, a failed name lookup is repeated only after up to two minutes.
+ * name with two addresses, such as `localhost`. After a new lookup, the first address can fail
+ * before the second has reported its initial state. pick_first then waits for the second address,
+ * but never starts an attempt there. Also, a failed name lookup is repeated only after up to two
+ * minutes.
  *
  * So a channel that stays disconnected gets a spare, which is created again while it fails too. The
- * first of the two that connects is kept. The old channel stays until then, because it remembers its
- * addresses while the name server is down. */
+ * first of the two that connects is kept. The old channel stays until then, because it remembers
+ * its addresses while the name server is down. */
 
 #define SPARE_AFTER_US   3000000u  /* the time without a connection before each new spare */
 #define SPARE_CONNECT_US 30000000u /* the same, while the spare has not reported a failure */

@@ -4,9 +4,9 @@
  *     FetchStream (poll thread) -> message -> rows queued by partition -> sti_consumer_poll:
  *     checksum, decode, return
  *
- * A stream carries partitions of one leader, as many as fit into a call. A seek, a pause or a retry cancels its call and
- * opens a new one at the current offsets. Rows stay in gRPC's buffers until they are returned; the
- * poll thread reads only the batch headers.
+ * A stream carries partitions of one leader, as many as fit into a call. A seek, a pause or a retry
+ * cancels its call and opens a new one at the current offsets. Rows stay in gRPC's buffers until
+ * they are returned; the poll thread reads only the batch headers.
  *
  * Lock. Each consumer has one mutex. Fields marked "caller only" belong to the thread that calls
  * sti_consumer_poll, and need no lock.
@@ -17,8 +17,8 @@
 #include "assignment.h"
 #include "internal.h"
 
-/* The most partitions in a fetch or a commit. With the longest topic names, such a request still has
- * less than the 1 MiB that a server accepts. */
+/* The most partitions in a fetch or a commit. With the longest topic names, such a request still
+ * has less than the 1 MiB that a server accepts. */
 enum { CALL_ROWS_MAX = 2048 };
 
 /* A FetchResponse as received. It lives as long as one of its rows. consumer->mu protects `refs`.

@@ -808,7 +808,8 @@ static void stream_update(struct fstream *s)
     }
 }
 
-/* Find or create a stream to a server that has room for a partition. Returns NULL if memory runs out. */
+/* Find or create a stream to a server that has room for a partition. Returns NULL if memory runs
+ * out. */
 static struct fstream *stream_get(struct sti_consumer *c, struct client_conn *conn)
 {
     struct fstream *s = c->streams;

@@ -1,7 +1,7 @@
 /* huge_pages.h -- memory for large batches, in huge pages (decisions/client.md#backlog).
  *
- * A new megabyte of small pages costs 256 page faults, which is several times as much as filling it.
- * So two blocks share one huge page. Without transparent huge pages they are ordinary memory.
+ * A new megabyte of small pages costs 256 page faults, which is several times as much as filling
+ * it. So two blocks share one huge page. Without transparent huge pages they are ordinary memory.
  */
 #ifndef STREAMIT_CLIENT_HUGE_PAGES_H
 #define STREAMIT_CLIENT_HUGE_PAGES_H

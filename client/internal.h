@@ -318,8 +318,8 @@ struct client_call {
     grpc_metadata metadata[CLIENT_METADATA_MAX];
     grpc_status_code status;
     grpc_slice details;
-    /* Runs once for each start, on the poll thread or within client_call_start. `in` is borrowed, and
-     * NULL after a failure. The callback may free the call. */
+    /* Runs once for each start, on the poll thread or within client_call_start. `in` is borrowed,
+     * and NULL after a failure. The callback may free the call. */
     void (*done)(struct client_call *call, grpc_byte_buffer *in,
                  const struct client_failure *failure);
 };
@@ -558,9 +558,11 @@ void client_topic_refresh_start(struct client_topic *topic);
 /* Make a server that creates topics on demand create this one, and wait for it.
  * @return as sti_admin_find_leader; STI_E_UNKNOWN_TOPIC if the server does not create it */
 int client_topic_auto_create(struct client_topic *topic, uint64_t due_us, struct sti_err *err);
-/* Like client_topic_auto_create without waiting, and only if the latest lookup did not find the topic. */
+/* Like client_topic_auto_create without waiting, and only if the latest lookup did not find the
+ * topic. */
 void client_topic_auto_create_start(struct client_topic *topic);
-/* Call client_topic_refresh if the topic is not known or is outdated. Returns its result, or STI_OK. */
+/* Call client_topic_refresh if the topic is not known or is outdated. Returns its result, or
+ * STI_OK. */
 int client_topic_ensure(struct client_topic *topic, uint64_t due_us, struct sti_err *err);
 /* Get the cached id of the topic; all zero if it is not known. */
 void client_topic_id(struct client_topic *topic, uint8_t id[16]);
@@ -573,7 +575,8 @@ bool client_topic_leader_is_former(struct client_topic *topic, int32_t partition
 /* Return the leader of a partition. If it is not known: the last one that has stored a batch, or
  * any server. */
 struct client_conn *client_topic_leader(struct client_topic *topic, int32_t partition);
-/* Return true if a server other than `from` leads the partition, unless only that server is failing.
+/* Return true if a server other than `from` leads the partition, unless only that server is
+ * failing.
  * @param failure  the failure of `from`, or NULL. Its leader hint is applied. If no other leader is
  * known then, a lookup starts */
 bool client_topic_leader_moved(struct client_topic *topic, int32_t partition,

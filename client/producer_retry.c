@@ -91,7 +91,8 @@ static void id_done(struct client_request *req, const struct sti_err *err)
     producer_busy_end(producer);
 }
 
-/* Start the request from a timer, without the lock, because it may end within client_request_start. */
+/* Start the request from a timer, without the lock, because it may end within
+ * client_request_start. */
 static void id_fire(struct client_timer *timer, bool cancelled)
 {
     struct sti_producer *producer = STI_CONTAINER_OF(timer, struct sti_producer, id_timer);

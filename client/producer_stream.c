@@ -113,7 +113,8 @@ static struct partition *ready_pop(struct pstream *s)
  * until one is stored. */
 static bool may_send(struct partition *part)
 {
-    /* The server limits only a whole stream, and loosely, since one partition must not stop others. */
+    /* The server limits only a whole stream, and loosely, since one partition must not stop
+     * others. */
     if (produce_window_is_full(&part->in_flight, IN_FLIGHT_BASE_BYTES)) {
         return false;
     }

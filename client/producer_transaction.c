@@ -4,15 +4,15 @@
  *                      |  <--a failure--'-------------------------'
  *                      '--abort--> ABORTING --stored, nothing in flight--> IDLE
  *
- * The servers begin a transaction with its first batch or offset. Its end returns a new epoch, which
- * fences whatever is still on its way, and in which all sequence numbers start at 0.
+ * The servers begin a transaction with its first batch or offset. Its end returns a new epoch,
+ * which fences whatever is still on its way, and in which all sequence numbers start at 0.
  *
  * Failures. The first failure in a transaction stops the producer (`stopped`), so that nothing more
  * is sent. Only an abort starts it again. A refusal of the coordinator stops it for ever (BROKEN).
  *
- * FENCED has two causes: the servers have aborted the transaction, or another producer has taken the
- * id. InitProducer with the old epoch succeeds only after the first. So a failed batch always asks
- * for an abort, and the abort finds out which it was.
+ * FENCED has two causes: the servers have aborted the transaction, or another producer has taken
+ * the id. InitProducer with the old epoch succeeds only after the first. So a failed batch always
+ * asks for an abort, and the abort finds out which it was.
  */
 #include "member.h"
 #include "producer.h"
@@ -62,7 +62,8 @@ static void fail(struct sti_producer *producer, struct sti_err *err)
     *err = producer->stop_err;
 }
 
-/* Mark the error of a request to the coordinator as one to retry, or else as the end of the producer.
+/* Mark the error of a request to the coordinator as one to retry, or else as the end of the
+ * producer.
  * @locks producer->mu held */
 static void retry_or_close(struct sti_producer *producer, struct sti_err *err)
 {

@@ -1,5 +1,5 @@
-# A toolchain file that compiles for arm64, and runs the tests under qemu-user. CMAKE_SYSROOT names a folder with the libraries of
-# that architecture; tests/deploy/test_arm64.py makes one.
+# A toolchain file that compiles for arm64, and runs the tests under qemu-user. CMAKE_SYSROOT names a folder with the
+# libraries of that architecture; tests/deploy/test_arm64.py makes one.
 set(CMAKE_SYSTEM_NAME Linux)
 set(CMAKE_SYSTEM_PROCESSOR aarch64)
 set(CMAKE_C_COMPILER aarch64-linux-gnu-gcc)

@@ -16,8 +16,9 @@ streamit_try_flags(STREAMIT_HAS_STACK_CLASH -fstack-clash-protection)
 streamit_try_flags(STREAMIT_HAS_CF_PROTECTION -fcf-protection)
 streamit_try_flags(STREAMIT_HAS_BRANCH_PROTECTION -mbranch-protection=standard)
 
-# _FORTIFY_SOURCE needs optimisation, and its __*_chk functions hide calls from the sanitizers. A distribution's flags may have
-# defined it already. Code that replaces a function of the C library must replace its __*_chk or __*_2 variant too.
+# _FORTIFY_SOURCE needs optimisation, and its __*_chk functions hide calls from the sanitizers. A distribution's flags
+# may have defined it already. Code that replaces a function of the C library must replace its __*_chk or __*_2 variant
+# too.
 if(NOT STREAMIT_SANITIZED AND CMAKE_BUILD_TYPE MATCHES "Rel")
   streamit_try_flags(STREAMIT_HAS_FORTIFY_3 -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=3)
   if(NOT STREAMIT_HAS_FORTIFY_3)

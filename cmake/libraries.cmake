@@ -1,5 +1,6 @@
-# Finds the libraries. All that are required and missing are named in one error. A plugin whose own library is missing or too old is
-# left out: its name is in STREAMIT_LEFT_OUT, and the file left-out.txt of the build folder has the reason and the cost.
+# Finds the libraries. All that are required and missing are named in one error. A plugin whose own library is missing
+# or too old is left out: its name is in STREAMIT_LEFT_OUT, and the file left-out.txt of the build folder has the reason
+# and the cost.
 include(CheckCSourceCompiles)
 find_package(PkgConfig REQUIRED)
 find_package(Threads REQUIRED)
@@ -37,7 +38,8 @@ streamit_find(PCRE2 libpcre2-8)
 streamit_find(PROTOBUF_C libprotobuf-c)
 streamit_find(ZLIB zlib)
 streamit_find(ZSTD libzstd)
-# Snappy has no pkg-config file on some systems. That of gRPC lists some seventy libraries that libgrpc.so brings by itself.
+# Snappy has no pkg-config file on some systems. That of gRPC lists some seventy libraries that libgrpc.so brings by
+# itself.
 foreach(library snappy grpc gpr)
   string(TOUPPER ${library}_LIBRARY variable)
   find_library(${variable} ${library})

@@ -1,5 +1,6 @@
-# The tests with real nodes that `make test` runs: one for each capability that the README names. They may use only the packages
-# with the purposes `build` and `test` in tools/packages.txt. Every other script with real nodes gets the label `slow`.
+# The tests with real nodes that `make test` runs: one for each capability that the README names. They may use only the
+# packages with the purposes `build` and `test` in tools/packages.txt. Every other script with real nodes gets the label
+# `slow`.
 set(STREAMIT_QUICK_TESTS
   integration_readme          # the README as written: kcat, Python, a swapped plugin, kill -9, and the first steps
   integration_docs            # links and names in the documents

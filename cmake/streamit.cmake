@@ -86,8 +86,8 @@ else()
   target_compile_definitions(streamit_flags INTERFACE STREAMIT_FAULTS=0)
 endif()
 
-# streamit_module(NAME SOURCES...): a file that a node loads. The loader refuses it if the group may write to it or to its folder,
-# which the umask 002 of ordinary users would allow.
+# streamit_module(NAME SOURCES...): a file that a node loads. The loader refuses it if the group may write to it or to
+# its folder, which the umask 002 of ordinary users would allow.
 function(streamit_module name)
   add_library(${name} MODULE ${ARGN})
   add_custom_command(TARGET ${name} POST_BUILD COMMAND chmod go-w "$<TARGET_FILE:${name}>" "$<TARGET_FILE_DIR:${name}>" VERBATIM)
@@ -95,8 +95,8 @@ endfunction()
 
 # streamit_plugin(NAME plugin.c SOURCES... [LINK libraries...]): build/lib/streamit/NAME.so, which exports one symbol.
 #
-# Tests share its objects through two more targets. NAME_code has all sources except plugin.c. NAME_linked adds plugin.c with the
-# descriptor renamed to sti_plugin_NAME, for a program that contains several plugins.
+# Tests share its objects through two more targets. NAME_code has all sources except plugin.c. NAME_linked adds plugin.c
+# with the descriptor renamed to sti_plugin_NAME, for a program that contains several plugins.
 function(streamit_plugin name)
   cmake_parse_arguments(ARG "" "" "LINK" ${ARGN})
   list(REMOVE_ITEM ARG_UNPARSED_ARGUMENTS plugin.c)

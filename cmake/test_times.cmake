@@ -1,5 +1,6 @@
-# The long tests: name, and seconds in `make test-slow` on 2 cores, beside five other tests. ctest starts the longest first, also in a new
-# build folder. The seconds only decide the order and need not be exact. Add a test that takes over a minute.
+# The long tests: name, and seconds in `make test-slow` on 2 cores, beside five other tests. ctest starts the longest
+# first, also in a new build folder. The seconds only decide the order and need not be exact. Add a test that takes over
+# a minute.
 set(STREAMIT_TEST_TIMES
   "conformance_mutants              290"
   "sim_cluster_slow                 270"

@@ -2,7 +2,8 @@
 include(quick_tests)
 include(test_times)
 
-# The daemon with fault points is in this build if it was configured so, or else in the folder that `make build-faults` builds.
+# The daemon with fault points is in this build if it was configured so, or else in the folder that `make build-faults`
+# builds.
 set(STREAMIT_FAULT_BUILD "${CMAKE_BINARY_DIR}-faults")
 if(STREAMIT_FAULTS)
   set(STREAMIT_FAULT_BUILD "${CMAKE_BINARY_DIR}")
@@ -10,8 +11,9 @@ endif()
 set(STREAMIT_TEST_ENVIRONMENT "STREAMIT_BUILD=${CMAKE_BINARY_DIR}" "STREAMIT_FAULT_BUILD=${STREAMIT_FAULT_BUILD}"
   "STREAMIT_SANITIZED=$<BOOL:${STREAMIT_SANITIZED}>" PYTHONDONTWRITEBYTECODE=1)
 if(STREAMIT_ASAN)
-  # The sanitizers of GCC 12 and clang 14 guess where the thread-local block of a loaded library is. The guess is wrong if the block
-  # begins 16 bytes into a page, and the leak check then crashes at exit. Without the guess, the check still scans these blocks.
+  # The sanitizers of GCC 12 and clang 14 guess where the thread-local block of a loaded library is. The guess is wrong
+  # if the block begins 16 bytes into a page, and the leak check then crashes at exit. Without the guess, the check
+  # still scans these blocks.
   list(APPEND STREAMIT_TEST_ENVIRONMENT
     "LSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lib/lsan.supp:print_suppressions=0:intercept_tls_get_addr=0"
     ASAN_OPTIONS=detect_leaks=1:abort_on_error=0:halt_on_error=1:detect_stack_use_after_return=0:quarantine_size_mb=64)
@@ -20,18 +22,19 @@ if(STREAMIT_UBSAN)
   list(APPEND STREAMIT_TEST_ENVIRONMENT UBSAN_OPTIONS=print_stacktrace=1:halt_on_error=1)
 endif()
 if(STREAMIT_TSAN)
-  # ThreadSanitizer cannot follow a thread that takes the locks of all shards, as a reload of quotas does. So it does not check the
-  # order of locks, which docs/internals/LOCKS.md describes.
+  # ThreadSanitizer cannot follow a thread that takes the locks of all shards, as a reload of quotas does. So it does
+  # not check the order of locks, which docs/internals/LOCKS.md describes.
   set(options ignore_noninstrumented_modules=1:detect_deadlocks=0:history_size=4:intercept_tls_get_addr=0)
   list(APPEND STREAMIT_TEST_ENVIRONMENT "TSAN_OPTIONS=suppressions=${PROJECT_SOURCE_DIR}/tests/lib/tsan.supp:${options}")
 endif()
 
 # streamit_test(NAME LABELS labels... [TIMEOUT seconds] [SERIAL] COMMAND command...)
 #
-# The command is a target, a program, or a Python script relative to the current folder. The timeout only ends a hang; it is 900 s by default.
-# A SERIAL test runs alone. A test with the label `release` does not exist in a sanitizer build. A test with the label `full`,
-# `extra` or `bench` runs only with `ctest -C LABEL`. A script gets the label `slow`, unless it is a unit or conformance
-# test or is listed in quick_tests.cmake. test_times.cmake decides when a test starts.
+# The command is a target, a program, or a Python script relative to the current folder. The timeout only ends a hang;
+# it is 900 s by default. A SERIAL test runs alone. A test with the label `release` does not exist in a sanitizer build.
+# A test with the label `full`, `extra` or `bench` runs only with `ctest -C LABEL`. A script gets the label `slow`,
+# unless it is a unit or conformance test or is listed in quick_tests.cmake. test_times.cmake decides when a test
+# starts.
 function(streamit_test name)
   cmake_parse_arguments(ARG "SERIAL" "TIMEOUT" "LABELS;COMMAND" ${ARGN})
   if(STREAMIT_SANITIZED AND "release" IN_LIST ARG_LABELS)
@@ -74,7 +77,8 @@ function(streamit_test name)
   set_tests_properties(${name} PROPERTIES ${properties} LABELS "${ARG_LABELS}" ENVIRONMENT "${environment}")
 endfunction()
 
-# streamit_scripts(PREFIX NAMES... LABELS ...): the test PREFIX_NAME for each script test_NAME.py, with the options of streamit_test.
+# streamit_scripts(PREFIX NAMES... LABELS ...): the test PREFIX_NAME for each script test_NAME.py, with the options of
+# streamit_test.
 function(streamit_scripts prefix)
   list(FIND ARGN LABELS count)
   list(SUBLIST ARGN 0 ${count} names)
@@ -84,14 +88,16 @@ function(streamit_scripts prefix)
   endforeach()
 endfunction()
 
-# streamit_release_cases(PREFIX NAME LABELS labels... CASES cases...): the test PREFIX_NAME_release. It runs the cases of test_NAME.py
-# that check something only without sanitizers: they measure memory, or preload libfaketime. Without CASES it runs all.
+# streamit_release_cases(PREFIX NAME LABELS labels... CASES cases...): the test PREFIX_NAME_release. It runs the cases
+# of test_NAME.py that check something only without sanitizers: they measure memory, or preload libfaketime. Without
+# CASES it runs all.
 function(streamit_release_cases prefix name)
   cmake_parse_arguments(ARG "" "" "LABELS;CASES" ${ARGN})
   streamit_test(${prefix}_${name}_release LABELS ${ARG_LABELS} release COMMAND test_${name}.py ${ARG_CASES})
 endfunction()
 
-# streamit_unit_test(NAME SOURCES... [LINK libraries...] [LABELS labels...]): a cmocka program. Its label is `unit` by default.
+# streamit_unit_test(NAME SOURCES... [LINK libraries...] [LABELS labels...]): a cmocka program. Its label is `unit` by
+# default.
 function(streamit_unit_test name)
   cmake_parse_arguments(ARG "" "" "LINK;LABELS" ${ARGN})
   if(NOT ARG_LABELS)

@@ -63,11 +63,12 @@ int kernel_node_list(struct kernel_node *node, FILE *out, bool json, struct sti_
 /* Create the instances, lock the data folder, start the instances, and log `ready`. After a failure
  * nothing is running. */
 int kernel_node_start(struct kernel_node *node, struct sti_err *err);
-/* Read and check the whole file again. Add, remove and replace the instances that allow it, and give
- * the others their changed reloadable options. After an error nothing has changed. Other changes
- * are shown as the condition restart_needed. */
+/* Read and check the whole file again. Add, remove and replace the instances that allow it, and
+ * give the others their changed reloadable options. After an error nothing has changed. Other
+ * changes are shown as the condition restart_needed. */
 int kernel_node_reload(struct kernel_node *node, struct sti_err *err);
-/* Like kernel_node_reload, and replace `instance` although it has not changed. For streamit-conform. */
+/* Like kernel_node_reload, and replace `instance` although it has not changed. For
+ * streamit-conform. */
 int kernel_node_replace(struct kernel_node *node, const char *instance, struct sti_err *err);
 /* Run the reload that a client has asked for, if there is one. */
 void kernel_node_serve_call(struct kernel_node *node);

@@ -1,4 +1,5 @@
-/* node_internal.h -- struct kernel_node, shared by node.c and the other kernel files that need it. */
+/* node_internal.h -- struct kernel_node, shared by node.c and the other kernel files that need
+ * it. */
 #ifndef STREAMIT_KERNEL_NODE_INTERNAL_H
 #define STREAMIT_KERNEL_NODE_INTERNAL_H
 

@@ -1,5 +1,5 @@
-# config_doc writes docs/reference/CONFIGURATION.md and etc/reference.cfg from the option tables; `docs` rewrites both, and two
-# tests compare them with the tree.
+# config_doc writes docs/reference/CONFIGURATION.md and etc/reference.cfg from the option tables; `docs` rewrites both,
+# and two tests compare them with the tree.
 if(TARGET config_doc)
   return()
 endif()

@@ -3,8 +3,8 @@
 #
 #   tools/built-tests.sh BUILD [--named]
 #
-# It builds the tests if they are missing. It installs the packages of the slow tests and updates the daemon with fault points, except
-# with --named: a developer who runs a few tests by name should not wait for that.
+# It builds the tests if they are missing. It installs the packages of the slow tests and updates the daemon with fault
+# points, except with --named: a developer who runs a few tests by name should not wait for that.
 set -eu
 build=$1
 cd "$(dirname "$0")/.."

@@ -3,8 +3,9 @@
 #
 #   tools/dist.sh BUILD [FOLDER]        FOLDER replaces BUILD/dist
 #
-# The archive has an installation, the files of etc/, and every library that these need except glibc. It runs wherever it is unpacked,
-# because each file finds the others relative to itself. The licences of the libraries come from their packages, so this needs dpkg.
+# The archive has an installation, the files of etc/, and every library that these need except glibc. It runs wherever
+# it is unpacked, because each file finds the others relative to itself. The licences of the libraries come from their
+# packages, so this needs dpkg.
 set -eu
 umask 022
 export LC_ALL=C

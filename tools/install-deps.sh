@@ -5,10 +5,10 @@
 #   tools/install-deps.sh --print PURPOSE... print the packages of a purpose, install nothing
 #
 # Runs on a bare Debian or Ubuntu: needs /bin/sh, apt and dpkg only. When nothing is missing it is one dpkg-query.
-# A package from another suite (PACKAGE/SUITE in the list) is installed from there by name, because apt prefers the older one in
-# main. If no source of this machine has that suite, one is added, with the mirror that Debian's own packages come from.
-# It installs what it can get, and names the rest. Its status is 0 if only packages of the purpose `build` are then missing, because
-# CMake knows which of them the build can do without.
+# A package from another suite (PACKAGE/SUITE in the list) is installed from there by name, because apt prefers the
+# older one in main. If no source of this machine has that suite, one is added, with the mirror that Debian's own
+# packages come from. It installs what it can get, and names the rest. Its status is 0 if only packages of the purpose
+# `build` are then missing, because CMake knows which of them the build can do without.
 # STREAMIT_SKIP_DEPS=1 skips it, for systems whose packages are managed in another way.
 set -eu
 
@@ -149,7 +149,8 @@ source_of()
 }
 
 suite_file=
-# add_suite SUITE: add a source for it, unless there is one; mirror and key are those of its base, bookworm for bookworm-backports
+# add_suite SUITE: add a source for it, unless there is one; mirror and key are those of its base, bookworm for
+# bookworm-backports
 add_suite()
 {
     if grep -rqs "^[^#]*$1" /etc/apt/sources.list /etc/apt/sources.list.d; then
@@ -221,7 +222,8 @@ if [ -n "$new_services" ] && [ ! -e "$policy" ]; then
     $as_root chmod 755 "$policy"
 fi
 
-# Where no init system runs, nothing boots from these files: dpkg need not sync each of them, as in Debian's container images.
+# Where no init system runs, nothing boots from these files: dpkg need not sync each of them, as in Debian's container
+# images.
 io=
 if [ ! -d /run/systemd/system ] && [ "$(cat /proc/1/comm 2> /dev/null)" != init ]; then
     io="-o Dpkg::Options::=--force-unsafe-io"

@@ -6,9 +6,10 @@
 #
 # BUILD is a folder in which everything is built.
 #
-# clang-tidy is slow, so it reads only the C files that differ from the commit in tools/lint-baseline.txt, or include a header that
-# does. It reads all files with LINT=all, if .clang-tidy differs, or if that commit is not in the history of this clone. It remembers
-# under BUILD/lint which files were clean, so a second run costs only what has changed since the first.
+# clang-tidy is slow, so it reads only the C files that differ from the commit in tools/lint-baseline.txt, or include a
+# header that does. It reads all files with LINT=all, if .clang-tidy differs, or if that commit is not in the history of
+# this clone. It remembers under BUILD/lint which files were clean, so a second run costs only what has changed since
+# the first.
 set -u
 cd "$(dirname "$0")/.." || exit 1
 build=${1:-build}

@@ -334,7 +334,8 @@ static void *application_main(void *unused)
     return unused;
 }
 
-/* Send the records of `load`, and store their latencies in `took`. @return the number of requests */
+/* Send the records of `load`, and store their latencies in `took`.
+ * @return the number of requests */
 static uint64_t produce(double *took)
 {
     uint64_t acked = 0, previous = 0, sent = 0, requests = 0; /* the last two requests end there */

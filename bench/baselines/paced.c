@@ -11,8 +11,8 @@
  * sends it to a consumer. The producer sends at most REQUESTS requests per second. Both clients are
  * child processes, and their CPU time is not counted.
  *
- * `onroll` has the same producer and no consumer. As with flush.policy=onroll, a second thread syncs
- * the file every 4 MiB, and no response waits for that. The first 0.3 s are not measured.
+ * `onroll` has the same producer and no consumer. As with flush.policy=onroll, a second thread
+ * syncs the file every 4 MiB, and no response waits for that. The first 0.3 s are not measured.
  */
 #include <fcntl.h>
 #include <isa-l/crc.h>

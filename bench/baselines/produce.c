@@ -3,10 +3,11 @@
  *     raw_produce socket|grpc|polled PORT TOPIC COUNT     {"p50_us":N,"p99_us":N}
  *
  * One thread sends records of 1 KB to partition 0 of a node on loopback, over a ProduceStream with
- * acks=leader. `socket` writes HTTP/2 by hand, like the load for Redis and NATS in ../loads/redis_nats.c, so
- * its time is that of the node and the kernel. `grpc` adds gRPC's C core, with one batch of
- * operations for each record. `polled` adds a thread that waits for the responses, as in any client
- * library that reports deliveries while the application does other work.
+ * acks=leader. `socket` writes HTTP/2 by hand, like the load for Redis and NATS in
+ * ../loads/redis_nats.c, so its time is that of the node and the kernel. `grpc` adds gRPC's C core,
+ * with one batch of operations for each record. `polled` adds a thread that waits for the
+ * responses, as in any client library that reports deliveries while the application does other
+ * work.
  */
 #include <arpa/inet.h>
 #include <netinet/tcp.h>

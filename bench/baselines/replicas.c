@@ -5,8 +5,8 @@
  *     {"bytes":N,"seconds":S,"mb_per_s":N,"cpu_s_per_gb":N}
  *
  * The main process builds batches from records of 1 KB, and sends them to three nodes in turn, over
- * loopback TCP. Each batch is filled up to a block of 1 MiB. A node checks the CRC, writes the block
- * to a file, and sends it to the other two nodes, which check and write it too. One byte
+ * loopback TCP. Each batch is filled up to a block of 1 MiB. A node checks the CRC, writes the
+ * block to a file, and sends it to the other two nodes, which check and write it too. One byte
  * acknowledges a block. The client keeps up to five batches for each node until all three have
  * written them. There are no requests or indexes. The time ends with the last acknowledgement.
  * `cpu_s_per_gb` is the CPU time of the nodes for each GB and replica. NODES is 3 by default.

@@ -6,11 +6,11 @@
  *
  *     {"bytes":N,"seconds":S,"mb_per_s":N,"round_trips_per_s":N}
  *
- * `sink` imitates a producer: the client sends messages, and the server responds to each with 16 bytes.
- * `source` and `sendfile` imitate a consumer: the client sends requests of 16 bytes, and the server
- * responds to each with a message. At most WINDOW requests (default: 1) are in flight. Very small
- * messages measure the cost of a round trip. The data comes from a ring of 256 MiB or from the
- * file, so it is not in the inner CPU caches. It is received into one buffer of 256 KiB.
+ * `sink` imitates a producer: the client sends messages, and the server responds to each with 16
+ * bytes. `source` and `sendfile` imitate a consumer: the client sends requests of 16 bytes, and the
+ * server responds to each with a message. At most WINDOW requests (default: 1) are in flight. Very
+ * small messages measure the cost of a round trip. The data comes from a ring of 256 MiB or from
+ * the file, so it is not in the inner CPU caches. It is received into one buffer of 256 KiB.
  *
  * The server is a thread with an epoll loop and one connection. The client is the main thread.
  */

@@ -1,5 +1,6 @@
-// The loads of bench/queues.py, in one JVM that stays warm. Each line of the input has a method of this class, the servers, the topic,
-// the group and further arguments, separated by tabs. The answer has a line NAME=NUMBER for each result, and then the line "end".
+// The loads of bench/queues.py, in one JVM that stays warm. Each line of the input has a method of this class, the
+// servers, the topic, the group and further arguments, separated by tabs. The answer has a line NAME=NUMBER for each
+// result, and then the line "end".
 
 import java.io.*;
 import java.net.Socket;
@@ -107,7 +108,8 @@ public class QueueLoad {
         }
     }
 
-    // Starts workers, and waits until each has accepted its first records. Arguments: their number, max.poll.records, share.acquire.mode.
+    // Starts workers, and waits until each has accepted its first records. Arguments: their number, max.poll.records,
+    // share.acquire.mode.
     static void join() throws Exception {
         Map<String, Object> config = Map.of("bootstrap.servers", servers, "group.id", group, "max.poll.records", number(1),
                                             "share.acquire.mode", args.get(2), "enable.metrics.push", false);
@@ -134,7 +136,8 @@ public class QueueLoad {
         opened.clear();
     }
 
-    // Arguments: the number of records to reach, and "commit" to commit after each poll. Otherwise the next poll carries the accepts.
+    // Arguments: the number of records to reach, and "commit" to commit after each poll. Otherwise the next poll
+    // carries the accepts.
     static void take() throws Exception {
         long before = taken.get(), goal = number(0);
         double begin = nowMs();
@@ -187,7 +190,8 @@ public class QueueLoad {
         watcher.get();
     }
 
-    // A worker that is only a connection with a share session. A thousand whole clients would need more CPU time than the servers.
+    // A worker that is only a connection with a share session. A thousand whole clients would need more CPU time than
+    // the servers.
     static class Session implements AutoCloseable {
         static final short VERSION = 2;
         static final byte ACCEPT = 1, RECORD_LIMIT = 1;
@@ -237,7 +241,8 @@ public class QueueLoad {
     }
 
     // Workers that need 100 ms for a record. They start within a second, which is not timed.
-    // Arguments: the topic ID, their number, the milliseconds to time, and "silent" if one more takes a record and never answers.
+    // Arguments: the topic ID, their number, the milliseconds to time, and "silent" if one more takes a record and
+    // never answers.
     static void crowd() throws Exception {
         var sessions = new ArrayList<Session>();
         for (int i = 0; i < number(1); i++) sessions.add(new Session(args.get(0)));

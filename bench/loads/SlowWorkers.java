@@ -1,5 +1,6 @@
-// The Java workers of bench/workers.py. Arguments: the servers, the milliseconds of a job, and GROUP:ACQUIRE_MODE for each worker.
-// A group reads the topic of its name. Each run of a job prints the group, the job, and 1 if its accept was confirmed or else 0.
+// The Java workers of bench/workers.py. Arguments: the servers, the milliseconds of a job, and GROUP:ACQUIRE_MODE for
+// each worker. A group reads the topic of its name. Each run of a job prints the group, the job, and 1 if its accept
+// was confirmed or else 0.
 
 import java.time.Duration;
 import java.util.*;

@@ -1,8 +1,9 @@
 // A load in the shape of an application, with franz-go: application SERVERS TOPIC PARTITIONS RATE SIZE
 //
-// It writes a first record to each partition, and starts a group of consumers. Then it prints a line, and producers send RATE records
-// per second with random keys, in an open loop. For each line of standard input, it prints the latencies since the line before. A latency
-// runs from the time at which a record was scheduled until a consumer has it. At the end of the input, it checks that every record arrived.
+// It writes a first record to each partition, and starts a group of consumers. Then it prints a line, and producers
+// send RATE records per second with random keys, in an open loop. For each line of standard input, it prints the
+// latencies since the line before. A latency runs from the time at which a record was scheduled until a consumer has
+// it. At the end of the input, it checks that every record arrived.
 //
 // After the line "catch-up SECONDS", another consumer first reads the topic from its start, for at most that time.
 // If APPLICATION_TLS_CA names the certificate of a CA, all connections use TLS.

@@ -11,9 +11,10 @@
  * which a record was scheduled, so a stalled server does not slow the load down. Records that are
  * scheduled during the warm-up are sent in addition to RECORDS, and are not measured.
  *
- * Values, schedule and histograms (H) are the same as in `streamit bench`: see programs/cli/load_generator.h and
- * programs/cli/histogram.h. `ack_us` is the time from schedule to ack, and `late_us` from schedule to send.
- * Without a RATE, a record is scheduled when it is sent. `seconds` ends at the last ack.
+ * Values, schedule and histograms (H) are the same as in `streamit bench`: see
+ * programs/cli/load_generator.h and programs/cli/histogram.h. `ack_us` is the time from schedule to
+ * ack, and `late_us` from schedule to send. Without a RATE, a record is scheduled when it is sent.
+ * `seconds` ends at the last ack.
  *
  * Both servers acknowledge the records of a connection in order, so the acks are only counted. The
  * program uses plain TCP, and sends all records that are due in one write.

@@ -242,7 +242,8 @@ static int topic_alter(struct catalog_image *next, const struct catalog_topic *t
     return ok ? rc : catalog_no_memory(err);
 }
 
-/* Check that the settings from which a command was computed have not changed. `topic` may be NULL. */
+/* Check that the settings from which a command was computed have not changed. `topic` may be
+ * NULL. */
 static int expected_check(const struct catalog_topic *topic,
                           const Streamit__Internal__AlterTopic *c, struct sti_err *err)
 {

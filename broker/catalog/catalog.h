@@ -16,10 +16,11 @@
 struct ProtobufCMessage;
 struct Streamit__Internal__RemoteRow;
 
-/* Feature levels (decisions/metadata.md#feature-levels). A release raises CATALOG_LEVEL when it writes a command, a file or a
- * peer call that the previous release cannot read. It uses the new format only after the cluster
- * has finalized that level (catalog_level_finalized). The `version` of a command is the level that it
- * needs; every node refuses the command until that level is finalized. */
+/* Feature levels (decisions/metadata.md#feature-levels). A release raises CATALOG_LEVEL when it
+ * writes a command, a file or a peer call that the previous release cannot read. It uses the new
+ * format only after the cluster has finalized that level (catalog_level_finalized). The `version`
+ * of a command is the level that it needs; every node refuses the command until that level is
+ * finalized. */
 enum {
     CATALOG_LEVEL_COMPARE_LOGS = 3,    /* rules for data folders that may be copies */
     CATALOG_LEVEL_SPREAD_FAILOVER = 3, /* elections even out the leaders of a topic */
@@ -52,7 +53,8 @@ static inline bool catalog_level_finalized(const struct catalog_image *image, ui
     return image->level >= level;
 }
 
-/* True if the cluster is new, and will finalize `level` by itself once all its nodes have joined. */
+/* True if the cluster is new, and will finalize `level` by itself once all its nodes have
+ * joined. */
 static inline bool catalog_level_is_pending(const struct catalog_image *image, uint32_t level)
 {
     return !catalog_level_finalized(image, level) && image->lowest_level >= level;
@@ -70,8 +72,8 @@ static inline bool catalog_has_producer_key(const struct catalog_image *image)
     return (image->producer_key[0] | image->producer_key[1]) != 0;
 }
 
-/* Returns CATALOG_LEVEL. In a build with fault points, the environment variable STREAMIT_FEATURE_LEVEL
- * overrides it, so that tests can simulate a newer release. */
+/* Returns CATALOG_LEVEL. In a build with fault points, the environment variable
+ * STREAMIT_FEATURE_LEVEL overrides it, so that tests can simulate a newer release. */
 uint32_t catalog_level(void);
 
 /* Apply one encoded command.
@@ -341,8 +343,10 @@ static inline bool catalog_is_state_topic(const char *name)
 
 enum { CATALOG_REPLICATION_DEFAULT = 3 };
 
-/* CATALOG_REPLICATION_DEFAULT, or the number of brokers if there are fewer, counting those that are down.
- * @param expected  the number of configured nodes; those that have not registered count as brokers */
+/* CATALOG_REPLICATION_DEFAULT, or the number of brokers if there are fewer, counting those that are
+ * down.
+ * @param expected  the number of configured nodes; those that have not registered count as
+ *                  brokers */
 int32_t catalog_default_replication(const struct catalog_image *image, uint32_t expected);
 /* Check that the cluster has enough nodes for a replication factor, counting nodes that are down.
  * @param expected  the number of configured nodes; some may not have registered yet

@@ -1,7 +1,8 @@
 /* group_entries.c -- the groups that have settings: finds, changes and restores their entries.
  *
  * A public hash of its name selects the page of an entry, so snapshots are the same on every node.
- * A page is sorted, so chosen names cannot make a search long. A change copies one page of pointers.
+ * A page is sorted, so chosen names cannot make a search long. A change copies one page of
+ * pointers.
  */
 #include <stdlib.h>
 
@@ -104,7 +105,8 @@ static int room_check(const struct catalog_image *image, const char *owner, stru
     return STI_OK;
 }
 
-/* Compute the entry that results from a change of `old`, which may be NULL. It borrows from both. */
+/* Compute the entry that results from a change of `old`, which may be NULL. It borrows from
+ * both. */
 static int draft_make(const struct catalog_group *old, const struct catalog_group_change *change,
                       struct catalog_group *draft, struct sti_err *err)
 {

@@ -72,7 +72,8 @@ struct catalog_remote {
     uint64_t bytes;        /* of all objects */
     int64_t time_ms;       /* when the manifest was written */
     int64_t max_timestamp; /* of all objects; -1 without any */
-    /* The largest timestamp and the size of the first object, so that retention needs no request. */
+    /* The largest timestamp and the size of the first object, so that retention needs no
+     * request. */
     int64_t first_timestamp;
     uint64_t first_bytes;
 };
@@ -207,7 +208,8 @@ struct catalog_image {
     struct catalog_page *by_name[CATALOG_PAGES], *by_id[CATALOG_PAGES], *listed[CATALOG_PAGES];
     /* The last CATALOG_DELETED_MAX deleted topics, oldest first. A node that was down uses them to
      * delete its files. For older deleted topics, see ../topics/orphans.c. Those that are
-     * beyond the newest CATALOG_DELETED_PARTITIONS_MAX partitions have only their first partition. */
+     * beyond the newest CATALOG_DELETED_PARTITIONS_MAX partitions have only their first
+     * partition. */
     struct catalog_page *deleted;
     struct catalog_group_page *groups[CATALOG_GROUP_PAGES];
     uint32_t group_count;
@@ -265,8 +267,9 @@ struct catalog_cursor {
  * the last topic. */
 const struct catalog_topic *catalog_next(const struct catalog_image *image,
                                          struct catalog_cursor *at);
-/* Like catalog_next, but it may leave out topics that were created up to the metadata index `since`. The
- * cursor stays valid in later images: it may then repeat a topic, and misses only new ones. */
+/* Like catalog_next, but it may leave out topics that were created up to the metadata index
+ * `since`. The cursor stays valid in later images: it may then repeat a topic, and misses only new
+ * ones. */
 const struct catalog_topic *catalog_next_since(const struct catalog_image *image, uint64_t since,
                                                struct catalog_cursor *at);
 /* Call `changed` for each topic that differs between two images, deleted topics first. A topic

@@ -32,8 +32,8 @@ typedef bool catalog_change_fn(void *ctx, const struct catalog_image *image,
  * false if out of memory. */
 bool catalog_change_topic(struct catalog_image *next, const struct catalog_topic *topic,
                           int32_t index, catalog_change_fn *change, void *ctx);
-/* Like catalog_change_topic for one partition, but copies the topic at most once per image. `change`
- * must not read other partitions or change the list of replicas. */
+/* Like catalog_change_topic for one partition, but copies the topic at most once per image.
+ * `change` must not read other partitions or change the list of replicas. */
 bool catalog_change_partition(struct catalog_image *next, const struct catalog_topic *topic,
                               int32_t index, catalog_change_fn *change, void *ctx);
 /* Call `change` for every partition of `image`, and store the results in its successor `next`.
@@ -86,14 +86,15 @@ uint32_t catalog_min_insync_of(const struct catalog_topic *topic,
  * @param avoid  a node that leads only if no other can; -1: none */
 void catalog_elect_leader(const struct catalog_image *image, struct catalog_partition *p,
                           int32_t avoid);
-/* Remove a replica from the ISR, and record in `eligible` and `may_lack_records` what it still has. The
- * last member stays if it is only behind, or unwritable without an eligible replacement. The caller
- * then calls catalog_elect_leader. */
+/* Remove a replica from the ISR, and record in `eligible` and `may_lack_records` what it still has.
+ * The last member stays if it is only behind, or unwritable without an eligible replacement. The
+ * caller then calls catalog_elect_leader. */
 void catalog_demote(const struct catalog_image *image, struct catalog_partition *p,
                     const struct catalog_rules *rules, int replica,
                     Streamit__Internal__ReplicaState state);
 /* The last step of each change of a partition. Complete a reassignment whose replicas are all in
- * sync, update min_insync, and clear `eligible` and `may_lack_records` if the ISR is large enough. */
+ * sync, update min_insync, and clear `eligible` and `may_lack_records` if the ISR is large
+ * enough. */
 void catalog_finish_change(const struct catalog_image *image, const struct catalog_topic *topic,
                            struct catalog_partition *p);
 /* After a command has elected new leaders for the partitions of `node`, spread these over the

@@ -8,7 +8,8 @@
  *                 so that the other nodes lead equal numbers of partitions after its failure.
  *
  * Topics differ in traffic, so the counts within a topic decide, and the totals only break ties
- * (decisions/metadata.md#placement). Nodes that are down get replicas of new partitions only if too few nodes are up.
+ * (decisions/metadata.md#placement). Nodes that are down get replicas of new partitions only if too
+ * few nodes are up.
  *
  * A plan changes the replica lists of existing partitions. First, each list gets the required
  * number of usable nodes. To balance, steps are then repeated until none changes anything. This

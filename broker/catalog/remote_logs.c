@@ -2,8 +2,8 @@
  *
  * A topic is tiered while its own remote.storage.enable is true. It then has one row for each
  * partition, which only the leader of the current epoch can replace. When the topic is deleted, or
- * tiering is turned off, its folder in the store moves to image->removals until it is empty. Nothing
- * is removed from a folder while a restored topic reads it.
+ * tiering is turned off, its folder in the store moves to image->removals until it is empty.
+ * Nothing is removed from a folder while a restored topic reads it.
  */
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,8 +1,8 @@
 /* topic_limits.c -- checks the totals and shares of topics and partitions against an image.
  *
- * The state machine makes this check, so nodes that propose at the same moment cannot exceed a limit
- * together. The rule is that of a pool (lib/limits/resource_pool.h). It is repeated here because a verdict
- * must stay the same in later releases.
+ * The state machine makes this check, so nodes that propose at the same moment cannot exceed a
+ * limit together. The rule is that of a pool (lib/limits/resource_pool.h). It is repeated here
+ * because a verdict must stay the same in later releases.
  */
 #include <string.h>
 

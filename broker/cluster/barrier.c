@@ -1,7 +1,8 @@
 /* barrier.c -- delays the response to a change until the other nodes have applied it.
  *
  * A client may send its next request to any node. The response to a ping has the applied index of
- * its node, so controller.c pings the nodes that a barrier waits for. All barriers share these pings.
+ * its node, so controller.c pings the nodes that a barrier waits for. All barriers share these
+ * pings.
  *
  * No barrier waits for a node that is fenced or has ended. A node that misses the timeout is not
  * awaited again until it has caught up, so a frozen or unreachable node delays changes only once.

@@ -29,7 +29,8 @@ struct broker_cluster_conf {
 struct broker_cluster_callbacks {
     /* The node has registered, and may take roles. Runs once, on an executor thread. */
     void (*joined)(struct broker *broker);
-    /* Respond to a peer call of another folder, on the peer plugin's thread. False: unknown method. */
+    /* Respond to a peer call of another folder, on the peer plugin's thread. False: unknown
+     * method. */
     bool (*serve)(struct broker *broker, struct sti_peer_incoming *incoming);
 };
 
@@ -57,7 +58,8 @@ struct broker_listeners {
 /* The registration of this node (membership.c). */
 struct broker_membership {
     struct broker_periodic_task periodic_task;
-    /* Only the periodic task uses the fields from here to known_count, once the node has started. */
+    /* Only the periodic task uses the fields from here to known_count, once the node has
+     * started. */
     bool note_written, joined, handed_over, cut_off, listeners_differ;
     bool was_open;      /* this node has served anonymous clients, and has not refused them since */
     uint64_t resign_us; /* the earliest time to resign as metadata leader again */
@@ -291,8 +293,10 @@ void broker_membership_start(struct broker *broker);
 uint8_t *broker_level_command(struct broker *broker, uint32_t level, size_t *len);
 /* Finalize this version's feature level if the data folder is new, and wait for that. */
 void broker_finalize_new_standalone(struct broker *broker);
-/* Take the addresses of the present transports, after a reload. If they have changed, wait up to two
- * seconds for their registration. @return STI_OK, STI_E_NO_MEMORY @thread main */
+/* Take the addresses of the present transports, after a reload. If they have changed, wait up to
+ * two seconds for their registration.
+ * @return STI_OK, STI_E_NO_MEMORY
+ * @thread main */
 int broker_listeners_publish(struct broker *broker, struct sti_err *err);
 /* Implements sti_broker.listener. @return STI_OK, STI_E_NO_MEMORY */
 int broker_listener(void *self, const char *instance, const char *host, int32_t port,
@@ -307,14 +311,18 @@ enum { BROKER_BARRIER_TIMEOUT_US = 3000000 };
  * once, inside this call or on another thread, and must not block. `confirmed` is false if a node
  * is late, this node stops, or memory has run out. @thread any @locks none */
 void broker_barrier(struct broker *broker, void (*done)(void *ctx, bool confirmed), void *ctx);
-/* After a barrier: find a node that may accept records for a topic, and is not known to have applied
- * the command `index`. @return its ID, or -1  @thread any @locks takes c->mu */
+/* After a barrier: find a node that may accept records for a topic, and is not known to have
+ * applied the command `index`.
+ * @return its ID, or -1
+ * @thread any
+ * @locks takes c->mu */
 int32_t broker_unconfirmed_leader(struct broker *broker, const char *topic_name, uint64_t index);
 /* Move the barriers that have ended to `ended`.
  * @return the time of the next timeout, or BROKER_NEVER  @locks c->mu held */
 uint64_t broker_barriers_check(struct broker *broker, const struct catalog_image *image,
                                uint64_t now, struct list *ended);
-/* The interval in microseconds at which barriers need pings of a node; 0: none. @locks c->mu held */
+/* The interval in microseconds at which barriers need pings of a node; 0: none.
+ * @locks c->mu held */
 uint64_t broker_barriers_ping_interval(const struct broker_member *member,
                                        const struct catalog_image *image, uint64_t now);
 /* Run the callbacks of ended barriers, and free them. @locks none */
@@ -328,8 +336,8 @@ void broker_barriers_stop(struct broker *broker);
 void broker_controller_init(struct broker *broker);
 void broker_controller_stop(struct broker *broker);
 void broker_controller_fini(struct broker *broker);
-/* Send a peer call to a node, on the connection of the pings. The node must respond to it at once, and
- * clients must not be able to multiply it. call->done runs later, and only after STI_OK.
+/* Send a peer call to a node, on the connection of the pings. The node must respond to it at once,
+ * and clients must not be able to multiply it. call->done runs later, and only after STI_OK.
  * @return STI_OK, STI_E_UNAVAILABLE (no connection), or an error of sti_peer.call */
 int broker_controller_call(struct broker *broker, int32_t node_id, struct sti_peer_call *call);
 /* The same for a call that may take long, or that clients cause. It uses a second connection, which
@@ -422,8 +430,8 @@ struct broker_log_search {
     uint32_t count;
     bool forced; /* an operator has accepted the loss of records */
     /* Runs once, on any thread, possibly inside broker_find_longest_logs. The status is STI_OK,
-     * STI_E_UNAVAILABLE (a replica did not respond) or STI_E_NO_MEMORY. Undecided rows keep `leader`
-     * -1. */
+     * STI_E_UNAVAILABLE (a replica did not respond) or STI_E_NO_MEMORY. Undecided rows keep
+     * `leader` -1. */
     void (*done)(struct broker_log_search *search, int status, const struct sti_err *err);
 };
 /* Query the replicas, and set `leader` and `accept_loss` in each row whose partition has no
@@ -432,7 +440,8 @@ void broker_find_longest_logs(struct broker *broker, struct broker_log_search *s
 
 /* ---- maintenance.c -------------------------------------------------------------------------- */
 
-/* Periodic task function: on the controller, continue the removal of nodes and elect preferred leaders. */
+/* Periodic task function: on the controller, continue the removal of nodes and elect preferred
+ * leaders. */
 uint64_t broker_maintenance_run(void *ctx);
 /* Implements sti_broker.change_cluster. After STI_OK, the result arrives through call->done.
  * @return STI_OK, STI_E_NO_MEMORY, or an error of broker_request_enter */

@@ -363,8 +363,8 @@ static void sessions_restart(struct broker_controller *c, uint64_t now)
     }
 }
 
-/* True if a connection has been up for a session timeout, but the node does not respond. The network
- * may have dropped it without TCP noticing.
+/* True if a connection has been up for a session timeout, but the node does not respond. The
+ * network may have dropped it without TCP noticing.
  * @locks c->mu held */
 static bool is_stuck(const struct broker_member *member, uint64_t now)
 {

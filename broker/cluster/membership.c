@@ -173,8 +173,8 @@ static uint8_t *registration_encode(struct broker *broker, const struct catalog_
     broker_disk_id(broker, row.disk_id);
 
     /* If the list is too long, report a power failure instead. That also makes these replicas
-     * doubtful, because they never sync. If a cluster default has given one flush.policy=commit, its
-     * storage refuses to open it, and it is reported as unwritable. */
+     * doubtful, because they never sync. If a cluster default has given one flush.policy=commit,
+     * its storage refuses to open it, and it is reported as unwritable. */
     bool listed = empty_count <= EMPTY_MAX;
     struct catalog_register reg = {.node = &row,
                                    .known = m->known,
@@ -314,7 +314,8 @@ int broker_listener(void *self, const char *instance, const char *host, int32_t 
     struct broker_membership *m = &broker->cluster->membership;
 
     if (broker_is_reloading(broker)) {
-        return STI_OK; /* the reload may still fail; broker_listeners_publish follows if it does not */
+        /* the reload may still fail; broker_listeners_publish follows if it does not */
+        return STI_OK;
     }
 
     pthread_mutex_lock(&m->mu);

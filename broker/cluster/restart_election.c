@@ -8,8 +8,8 @@
  * The wait begins again when one of them goes down, and with each new controller. A replica that
  * has left the ISR is then elected if its log has more than the complete one. Its log may also end
  * with records of a newer epoch that were never acknowledged, and lack older ones that were
- * acknowledged later. If the responses allow both readings, the election waits for a second complete
- * replica.
+ * acknowledged later. If the responses allow both readings, the election waits for a second
+ * complete replica.
  *
  * Everything here is a pure function. unclean_recovery.c collects the responses.
  */

@@ -1,9 +1,10 @@
-/* watchdog.c -- reacts when this node runs but cannot do its work (decisions/replication.md#gray-failures).
+/* watchdog.c -- reacts when this node runs but cannot do its work
+ * (decisions/replication.md#gray-failures).
  *
  * If the disk of a replicated partition hangs, the node is stalled. It says so in its responses to
  * pings, so that the controller fences it. It refuses requests for such partitions, unless the
- * controller spares it. If it is the controller, it resigns, because its copy of the metadata may be
- * on the same disk.
+ * controller spares it. If it is the controller, it resigns, because its copy of the metadata may
+ * be on the same disk.
  *
  * A node that has handed over partitions to its followers says that too, and is then not elected as
  * preferred leader. That ends after a waiting time, once all brokers reach the node.

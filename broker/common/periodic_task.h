@@ -4,8 +4,8 @@
  * overlap, and a stop waits for the current run.
  *
  * Threads. `run` runs on an executor thread, without a lock. Any thread may call
- * broker_periodic_task_schedule, and so may `run`. It takes no lock if the periodic task is already due early
- * enough.
+ * broker_periodic_task_schedule, and so may `run`. It takes no lock if the periodic task is already
+ * due early enough.
  */
 #ifndef STREAMIT_BROKER_COMMON_PERIODIC_TASK_H
 #define STREAMIT_BROKER_COMMON_PERIODIC_TASK_H

@@ -29,7 +29,8 @@ struct broker_proposal_kind {
     uint32_t in_flight_max; /* commands; at most BROKER_COMMANDS_MAX */
     uint32_t interval_us;   /* the shortest time between two commands; 0: they are sent at once */
     uint32_t flags;         /* STI_PROPOSAL_* */
-    /* Return the command for broker_propose. To send nothing, remove all entries and return NULL. */
+    /* Return the command for broker_propose. To send nothing, remove all entries and return
+     * NULL. */
     uint8_t *(*encode)(struct list *entries, uint32_t count, size_t *len);
     /* Take the result of a command, and remove all of its entries from the list. */
     void (*done)(struct broker *broker, struct list *entries, int status,
@@ -59,11 +60,13 @@ struct broker_proposal_queue {
 void broker_proposals_init(struct broker_proposal_queue *queue, struct broker *broker,
                            const struct broker_proposal_kind *kind);
 void broker_proposals_fini(struct broker_proposal_queue *queue);
-/* Add an entry, at the front if it is `urgent`. Without an interval, `done` may run inside this call.
+/* Add an entry, at the front if it is `urgent`. Without an interval, `done` may run inside this
+ * call.
  * @return false if the queue is stopped; the caller then keeps the entry  @locks none */
 bool broker_proposals_add(struct broker_proposal_queue *queue, struct list_node *entry,
                           bool urgent);
-/* Refuse new entries, and move the waiting ones to `unsent`. A kind with an interval requires this. */
+/* Refuse new entries, and move the waiting ones to `unsent`. A kind with an interval requires
+ * this. */
 void broker_proposals_stop(struct broker_proposal_queue *queue, struct list *unsent);
 
 #endif /* STREAMIT_BROKER_COMMON_PROPOSE_H */

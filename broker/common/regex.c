@@ -8,7 +8,8 @@
 #define PCRE2_CODE_UNIT_WIDTH 8
 #include <pcre2.h>
 
-/* The limits count points. One point is about the work of trying one simple item of an expression. */
+/* The limits count points. One point is about the work of trying one simple item of an
+ * expression. */
 enum {
     NAME_POINTS = 8,             /* for starting a match */
     ITEM_BYTES_PER_POINT = 8,    /* of an item that is compared with one character */

@@ -2,7 +2,8 @@
  *
  * An expression has RE2's syntax and must match the whole name, byte by byte. PCRE2 does the work.
  *
- * No call takes much more than 3 ms, whatever the expression (decisions/groups.md#regular-expressions).
+ * No call takes much more than 3 ms, whatever the expression
+ * (decisions/groups.md#regular-expressions).
  */
 #ifndef STREAMIT_BROKER_COMMON_REGEX_H
 #define STREAMIT_BROKER_COMMON_REGEX_H

@@ -3,8 +3,8 @@
  * Produce requests wait for acknowledgements, and fetches wait for records. Nearly all of them
  * finish before their timeout, so starting and cancelling must be cheap with any number of
  * requests. A timeout is a list node inside its request, linked into the slot of its tick. The
- * periodic task runs at the earliest tick that has a timeout, and at least once per turn of the wheel.
- * Cancelling does not touch the periodic task.
+ * periodic task runs at the earliest tick that has a timeout, and at least once per turn of the
+ * wheel. Cancelling does not touch the periodic task.
  *
  * The slots do not use lib/base/list.h, because every waiting request passes through them: with
  * list.h, a start and a cancel take 272 instructions instead of 253.

@@ -9,8 +9,8 @@
  *   4. Save the checkpoint.
  *
  * Older segments are replaced first, so a tombstone never disappears before the records it deletes.
- * The records of a transaction change in one run, which then drops it from the list of aborted ones.
- * Only a later run removes its marker.
+ * The records of a transaction change in one run, which then drops it from the list of aborted
+ * ones. Only a later run removes its marker.
  *
  * A run is a job (partition/log/log.h) of short steps on the executor, throttled by
  * compaction_bytes_per_s. It keeps the storage of the partition open. It ends early when the
@@ -706,7 +706,8 @@ bool broker_compact_begin(const struct broker_compact_plan *plan)
     run->merge_period_ms =
         plan->retention_ms < 0 ? INT64_MAX : plan->retention_ms / MERGE_PERIODS + 1;
 
-    /* An engine without files chooses smaller segments itself, and would split a merged one again. */
+    /* An engine without files chooses smaller segments itself, and would split a merged one
+     * again. */
     bool has_files = (plan->log->vt->iface.caps & STI_STORAGE_FILES) != 0;
     run->merged_bytes_max = has_files ? (uint64_t)plan->segment_bytes : 0;
 

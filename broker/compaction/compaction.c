@@ -25,7 +25,8 @@
 
 enum {
     RATIO_ONE = 1000000, /* topic settings store ratios in millionths */
-    /* After a check that takes longer than CHECK_FREE_US, the periodic task rests for a multiple of that. */
+    /* After a check that takes longer than CHECK_FREE_US, the periodic task rests for a multiple of
+     * that. */
     CHECK_FREE_US = 1000,
     REST_FACTOR = 3,
     REST_MAX_US = 500000

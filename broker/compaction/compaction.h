@@ -20,7 +20,8 @@ struct broker_compaction_conf {
 static inline size_t broker_compaction_map_bytes(const struct sti_host *host,
                                                  const struct broker_compaction_conf *conf)
 {
-    /* The default holds the keys of any plain batch of 1 MiB, which another node may have accepted. */
+    /* The default holds the keys of any plain batch of 1 MiB, which another node may have
+     * accepted. */
     uint64_t least = conf->memory_bytes > 0 ? 1024 : 4u << 20;
     int64_t configured = conf->memory_bytes > 0 ? conf->memory_bytes : -1;
     uint64_t bytes = pool_total(host, POOL_COMPACTION, configured) / (uint64_t)(conf->parallel + 1);
@@ -46,7 +47,8 @@ struct broker_compaction {
     uint64_t last_owner;    /* of the newest run; only the periodic task uses it */
     uint64_t rest_us;       /* the periodic task checks no partitions before this time */
     uint64_t roll_us;       /* and closes no segments before this one */
-    /* One run at a time has a large batch. That can take seconds, so it does not use queues.large. */
+    /* One run at a time has a large batch. That can take seconds, so it does not use
+     * queues.large. */
     pthread_mutex_t large_mu;
     struct broker_cleaner_slot slots[BROKER_COMPACTION_PARALLEL_MAX + 1];
 };
@@ -104,7 +106,8 @@ void broker_horizon_query(struct broker_partition *part, struct broker_horizon *
 
 /* ---- stale_replica.c ------------------------------------------------------------------------ */
 
-/* Periodic task function: ask the leaders of unchecked replicas how far they have removed tombstones. */
+/* Periodic task function: ask the leaders of unchecked replicas how far they have removed
+ * tombstones. */
 uint64_t broker_stale_run(void *ctx);
 /* A partition was opened or has a new role. Schedule its check, if it needs one. */
 void broker_stale_on_role(struct broker_partition *part);

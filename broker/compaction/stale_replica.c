@@ -9,8 +9,9 @@
  * An empty follower fetches at once, and only stores the leader's response. With that offset it can
  * continue its copy after a restart, and can answer as a leader.
  *
- * A periodic task repeats the query until the leader has responded. A client can have thousands of such
- * partitions, so one call asks for many of them, and it does not use the connection of the pings.
+ * A periodic task repeats the query until the leader has responded. A client can have thousands of
+ * such partitions, so one call asks for many of them, and it does not use the connection of the
+ * pings.
  */
 #include <stdlib.h>
 
@@ -75,7 +76,8 @@ static void on_ends(struct broker_ends_query *asked, const struct broker_replica
     free(query);
 }
 
-/* Send the first check of a list, with others that have the same leader, and remove them from it. */
+/* Send the first check of a list, with others that have the same leader, and remove them from
+ * it. */
 static void query_send(struct broker *broker, struct list *checks)
 {
     struct broker_replica_id ids[QUERY_ROWS_MAX];

@@ -1,11 +1,12 @@
 /* charge.h -- charges new state of a coordinator to its client.
  *
- * Groups, their offsets and transactional ids are *retained* for days after their clients have gone.
- * They have their own pool, so that they take no room from members and open transactions.
+ * Groups, their offsets and transactional ids are *retained* for days after their clients have
+ * gone. They have their own pool, so that they take no room from members and open transactions.
  *
  * A client has a share on each node. After a failover, one node may have to load several of these
- * shares, which can be more than its total. That must not stop the other clients. So what the largest
- * holder has beyond its share does not count against them; that client itself can add nothing.
+ * shares, which can be more than its total. That must not stop the other clients. So what the
+ * largest holder has beyond its share does not count against them; that client itself can add
+ * nothing.
  */
 #ifndef STREAMIT_BROKER_COORDINATOR_CHARGE_H
 #define STREAMIT_BROKER_COORDINATOR_CHARGE_H

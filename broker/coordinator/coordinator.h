@@ -50,7 +50,8 @@ struct coordinator_shard {
 struct coordinator_ops {
     const char *key_name; /* for error messages, such as "group" */
     size_t shard_size;
-    /* True: a write can start after each call, whose client then pays for the time to fill the batch.
+    /* True: a write can start after each call, whose client then pays for the time to fill the
+     * batch.
      * False: all calls that wait together get into one batch. */
     bool writes_after_each_call;
     /* Initialize the zeroed rest of a shard, and release it. @thread any */
@@ -72,7 +73,8 @@ struct coordinator_ops {
     bool (*fill_batch)(struct coordinator_shard *shard);
     /* Handle the result of that batch, in writer.status. An unload may have come in between. */
     void (*written)(struct coordinator_shard *shard);
-    /* The others may be NULL. This one runs when later batches can no longer overtake that batch. */
+    /* The others may be NULL. This one runs when later batches can no longer overtake that
+     * batch. */
     void (*write_started)(struct coordinator_shard *shard);
     /* Run at the end of each task, after the writes have started. */
     void (*task_ended)(struct coordinator_shard *shard);
@@ -93,7 +95,8 @@ struct coordinator {
     bool draining, stopping;
 };
 
-/* Work that a shard has started elsewhere, such as a call to another node. The stop waits for it. */
+/* Work that a shard has started elsewhere, such as a call to another node. The stop waits for
+ * it. */
 struct coordinator_operation {
     struct sti_task task;
     struct coordinator_shard *shard;
@@ -111,7 +114,9 @@ void coordinator_fini(struct coordinator *coordinator);
 void coordinator_drain(struct coordinator *coordinator);
 /* Start to stop all shards. Wait for `pending` after the partitions are closed. */
 void coordinator_stop(struct coordinator *coordinator);
-/* Find or create a shard. @return NULL if the node is stopping or memory has run out @locks mu held */
+/* Find or create a shard.
+ * @return NULL if the node is stopping or memory has run out
+ * @locks mu held */
 struct coordinator_shard *coordinator_shard_get(struct coordinator *coordinator, int32_t index);
 /* Post a task that follows a change of leadership, and then calls `check`. @locks mu held */
 void coordinator_post_check(struct coordinator_shard *shard);

@@ -2,8 +2,8 @@
  * the connection.
  *
  * A *subqueue* has the calls of one method, for one client and one node. Only some of them are in
- * flight, and the others wait in order. Markers have their own subqueues, because a verification may wait
- * for them.
+ * flight, and the others wait in order. Markers have their own subqueues, because a verification
+ * may wait for them.
  */
 #include <stdlib.h>
 #include <string.h>

@@ -1,8 +1,9 @@
 /* replay.c -- a new coordinator replays its partition of an internal topic before it serves.
  *
- * The replay starts when the high watermark has reached the end that the log had at the first attempt.
- * From then on, none of the records that earlier coordinators have written can be lost. Only markers
- * are appended meanwhile. Any client can keep sending those, so the replay does not wait for them.
+ * The replay starts when the high watermark has reached the end that the log had at the first
+ * attempt. From then on, none of the records that earlier coordinators have written can be lost.
+ * Only markers are appended meanwhile. Any client can keep sending those, so the replay does not
+ * wait for them.
  *
  * One run of the cleaner removes the old records of a key, and a later run removes its tombstone. A
  * replay across both would restore the key, so no run begins during a replay.

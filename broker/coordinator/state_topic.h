@@ -1,4 +1,5 @@
-/* state_topic.h -- an internal topic as the state topic of a coordinator: its care, replay and writes. */
+/* state_topic.h -- an internal topic as the state topic of a coordinator: its care, replay and
+ * writes. */
 #ifndef STREAMIT_BROKER_COORDINATOR_STATE_TOPIC_H
 #define STREAMIT_BROKER_COORDINATOR_STATE_TOPIC_H
 
@@ -17,7 +18,8 @@ struct state_topic {
     const char *name;
     const char *condition; /* the health condition for a topic that is in memory */
     int32_t partitions;    /* of a new topic */
-    /* The earliest time to create the topic. BROKER_NEVER during an attempt, which owns the next field. */
+    /* The earliest time to create the topic. BROKER_NEVER during an attempt, which owns the next
+     * field. */
     _Atomic uint64_t create_us;
     bool minimal_config; /* the storage has refused the full topic configuration */
     struct broker_periodic_task maintenance;
@@ -37,7 +39,8 @@ void state_topic_fini(struct state_topic *state_topic);
 int state_topic_find(struct state_topic *state_topic, const char *key, int32_t *index,
                      int32_t *leader, struct sti_err *err);
 /* Return the coordinator with the next higher node id, or else the lowest; -1 if it is not known.
- * Clients follow this ring to list everything, so they need no permission to describe the cluster. */
+ * Clients follow this ring to list everything, so they need no permission to describe the
+ * cluster. */
 int32_t state_topic_next_node(const struct state_topic *state_topic);
 
 /* ---- replay.c: on the strand of the coordinator ------------------------------------------------ */
@@ -93,8 +96,8 @@ bool state_topic_writer_init(struct state_topic_writer *writer, struct sti_stran
 void state_topic_writer_fini(struct state_topic_writer *writer);
 /* Append the records of the builder.
  * @param transaction, request  NULL, or the transaction of the batch and its client, borrowed until
- *     the write ends. Such a batch may wait for seconds for the coordinator of the transaction, so it
- *     needs a writer of its own. broker_transaction_outcome tells later what became of it.
+ *     the write ends. Such a batch may wait for seconds for the coordinator of the transaction, so
+ *     it needs a writer of its own. broker_transaction_outcome tells later what became of it.
  * @return true if the write has already ended, or there are no records; `done` then does not run */
 bool state_topic_write(struct state_topic_writer *writer, struct broker_partition *part,
                        const struct sti_transaction *transaction,
@@ -117,7 +120,8 @@ static inline bool state_topic_is_appended(const struct state_topic_writer *writ
 
 enum { STATE_TOPIC_SUBQUEUES = 512 };
 
-/* A tick of a coordinator visits all its entries. So with many of them, close deadlines share a tick.
+/* A tick of a coordinator visits all its entries. So with many of them, close deadlines share a
+ * tick.
  * @return the shortest time until the next one */
 static inline uint64_t state_topic_tick_gap_us(uint64_t entries)
 {
@@ -158,13 +162,14 @@ void state_topic_queue_init(struct state_topic_queue *queue, struct broker *brok
  * calls of each keep their order. @thread any @locks queue->mu held */
 void state_topic_enqueue(struct state_topic_queue *queue, const struct sti_request *request,
                          struct sti_task *task);
-/* Like state_topic_enqueue, but on this thread unless the client has waiting calls. `ran` is not always called.
+/* Like state_topic_enqueue, but on this thread unless the client has waiting calls. `ran` is not
+ * always called.
  * @return false if the strand is busy; the task is then not queued
  * @thread any @locks none */
 bool state_topic_try_run(struct state_topic_queue *queue, const struct sti_request *request,
                          struct sti_task *task);
-/* Count the time of the running task for the quota of a client. A task calls this when it begins. In
- * state_topic_try_run it has no effect, because the transport measures that thread. */
+/* Count the time of the running task for the quota of a client. A task calls this when it begins.
+ * In state_topic_try_run it has no effect, because the transport measures that thread. */
 void state_topic_measure(struct state_topic_queue *queue, const struct sti_request *request);
 /* True if a call of an owner that has arrived before `at_us` may still be waiting.
  * @thread any @locks none */
@@ -199,7 +204,8 @@ struct broker_backlog {
 /* Queue an entry that is in no list. list_remove takes it out again. */
 void broker_backlog_add(struct broker_backlog *backlog, const char *owner, struct list_node *entry);
 /* Call this before a batch. The log is long while over broker.coordinator_log_bytes_max of the
- * coordinator's partition are not compacted. At half of that, the partition is due for compaction. */
+ * coordinator's partition are not compacted. At half of that, the partition is due for
+ * compaction. */
 void broker_backlog_watch(struct broker_backlog *backlog, struct broker_partition *part);
 /* Check that a client has not added too much to a long log. @return STI_OK, STI_E_THROTTLED */
 int broker_backlog_admit(struct broker_backlog *backlog, const struct sti_request *request,

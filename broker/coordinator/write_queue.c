@@ -5,8 +5,8 @@
  * other owners until they have caught up. The writer never rests for that: a range begins no
  * earlier than the position of the owner that is furthest behind.
  *
- * A new coordinator must replay all that is not compacted. So while the log is too long, each client
- * may add only a part of the limit, and then gets THROTTLED until compaction advances.
+ * A new coordinator must replay all that is not compacted. So while the log is too long, each
+ * client may add only a part of the limit, and then gets THROTTLED until compaction advances.
  */
 #include "broker/coordinator/state_topic.h"
 

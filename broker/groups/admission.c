@@ -1,4 +1,5 @@
-/* admission.c -- decides whether a client may add state, start a query, or write to the offsets topic.
+/* admission.c -- decides whether a client may add state, start a query, or write to the offsets
+ * topic.
  *
  * State is charged to groups->state (memory.h), and the working memory of calls to groups->queries.
  *
@@ -8,9 +9,9 @@
  * free what it has.
  *
  * But the assignment that follows a departure or a change of topics waits while nobody can pay for
- * it. So do start offsets, the removal of a deleted topic from a group with members, and the release
- * of a part of the revoked partitions. The tombstones of deleted topics and expired offsets are
- * free: each replaces a record that was paid for.
+ * it. So do start offsets, the removal of a deleted topic from a group with members, and the
+ * release of a part of the revoked partitions. The tombstones of deleted topics and expired offsets
+ * are free: each replaces a record that was paid for.
  */
 #include "broker/groups/admission.h"
 
@@ -390,7 +391,8 @@ int group_admit_queue_state(struct group_shard *shard, struct group_partition *p
 
 /* ---- classic groups ------------------------------------------------------------------------- */
 
-/* Check that the members of a classic group and `len` more bytes take at most `max` in its record. */
+/* Check that the members of a classic group and `len` more bytes take at most `max` in its
+ * record. */
 static int check_record_len(const struct consumer_group *group, size_t len, size_t max,
                             struct sti_err *err)
 {

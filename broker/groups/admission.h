@@ -29,15 +29,16 @@ int group_admit_poll(struct group_shard *shard, struct consumer_group *group,
 int group_admit_worker(struct group_shard *shard, struct consumer_group *group,
                        const struct group_member *member, struct sti_group_poll *call, bool writes,
                        struct pool_account *payer, struct sti_err *err);
-/* Check the limits for a state of `len` bytes in a partition of a queue group, and charge its memory.
- * Workers must be able to finish records. So a small state needs no room and no quota, and a large
- * one may overdraw both. A long log or a full disk slows all down.
+/* Check the limits for a state of `len` bytes in a partition of a queue group, and charge its
+ * memory. Workers must be able to finish records. So a small state needs no room and no quota, and
+ * a large one may overdraw both. A long log or a full disk slows all down.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_THROTTLED */
 int group_admit_queue_state(struct group_shard *shard, struct group_partition *p, size_t len,
                             const struct sti_request *request, struct pool_account *payer,
                             struct sti_err *err);
-/* group_member_poll for an admitted poll. A member that releases only a part of its revoked partitions pays
- * for the write. While it is far over its quota, it can only release all of them at once. */
+/* group_member_poll for an admitted poll. A member that releases only a part of its revoked
+ * partitions pays for the write. While it is far over its quota, it can only release all of them at
+ * once. */
 int group_run_poll(struct broker *broker, struct consumer_group *group,
                    const struct sti_group_poll *call, const struct group_times *times,
                    const char *new_id, struct pool_account *payer, struct group_member **out,

@@ -15,7 +15,8 @@ struct group_broadcast {
     const char *drop_group; /* each node drops its state of this group */
     uint64_t client_key;    /* the key of the client */
     void (*done)(struct group_broadcast *broadcast);
-    /* Result: STI_OK, or STI_E_UNAVAILABLE if a node has not confirmed within 10 s or this one stops. */
+    /* Result: STI_OK, or STI_E_UNAVAILABLE if a node has not confirmed within 10 s or this one
+     * stops. */
     struct sti_err err;
 
     struct sti_peer_call call;

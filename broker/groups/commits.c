@@ -77,9 +77,9 @@ void group_hold_offset(const struct consumer_group *group, const struct sti_grou
     }
 }
 
-/* Give an epoch to each start or reset of a queue that lacks one: no record before its offset is newer
- * than the current leader. Without an epoch, a later leader cannot tell that the log has lost its tail,
- * and skips the records that have got those offsets again. */
+/* Give an epoch to each start or reset of a queue that lacks one: no record before its offset is
+ * newer than the current leader. Without an epoch, a later leader cannot tell that the log has lost
+ * its tail, and skips the records that have got those offsets again. */
 static void set_last_epochs(struct broker *broker, struct sti_group_call *call)
 {
     for (uint32_t i = 0; i < call->row_count; i++) {

@@ -7,7 +7,8 @@
 
 /* ---- commits.c ---- */
 
-/* Queue a call in its group, which must exist. Rows with status STI_OK are written; then `done` runs. */
+/* Queue a call in its group, which must exist. Rows with status STI_OK are written; then `done`
+ * runs. */
 void group_commit(struct group_shard *shard, struct sti_group_call *call);
 /* Count a pending commit in the partition of a row, if the row is valid. */
 void group_hold_offset(const struct consumer_group *group, const struct sti_group_row *row,
@@ -85,7 +86,8 @@ typedef void group_resume_fn(struct group_shard *shard, struct sti_group_call *c
  * if its client has too many waiting calls. */
 void group_await_stable(struct group_shard *shard, struct sti_group_call *call,
                         group_resume_fn *resume);
-/* Like group_await_stable, but wait for a complete refresh of the group. Call it after an incomplete one. */
+/* Like group_await_stable, but wait for a complete refresh of the group. Call it after an
+ * incomplete one. */
 void group_await_refresh(struct group_shard *shard, struct sti_group_call *call,
                          group_resume_fn *resume);
 /* Check that a group, which may be NULL, has no pending offsets.
@@ -94,7 +96,8 @@ int group_check_stable(const struct consumer_group *group, struct sti_err *err);
 /* Apply the outcomes of transactions, and end the waits that are over. It may read the log.
  * @param all  false: only for shard->ended and shard->woken */
 void group_txn_settle(struct group_shard *shard, bool all);
-/* Discard the transactional commits of a shard that is being unloaded, and fail the waiting calls. */
+/* Discard the transactional commits of a shard that is being unloaded, and fail the waiting
+ * calls. */
 void group_txn_clear(struct group_shard *shard);
 /* Abort the transactions that block the compaction of a long log. The shard must be serving. */
 void group_evict_transactions(struct group_shard *shard, uint64_t now);

@@ -243,8 +243,8 @@ static bool rack_differs(const struct beat *beat)
     return rack != NULL && strncmp(rack, old == NULL ? "" : old, GROUP_NAME_MAX) != 0;
 }
 
-/* True if a heartbeat shows that its member has given up the deleted topics. The epoch alone does not:
- * clients send it while they still revoke, and then commit their last offsets. */
+/* True if a heartbeat shows that its member has given up the deleted topics. The epoch alone does
+ * not: clients send it while they still revoke, and then commit their last offsets. */
 static bool has_dropped_topics(const struct beat *beat)
 {
     const struct sti_group_poll *call = beat->call;

@@ -46,7 +46,8 @@ struct broker_groups {
     struct fair_queue listing;    /* one listing of each client at a time */
     struct coordinator coordinator;
     _Atomic(struct group_shard *) overdrawing; /* the one whose load may exceed `state`, or NULL */
-    /* The calls of queue_store.c that may run a shard on their own thread. The stop waits for them. */
+    /* The calls of queue_store.c that may run a shard on their own thread. The stop waits for
+     * them. */
     struct sti_work *entering;
     _Atomic bool stopping;
     struct broker *broker;
@@ -87,7 +88,8 @@ void broker_groups_on_marker(struct broker_partition *part, int64_t producer_id)
 void broker_groups_serve_log_offsets(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Respond to a node without partitions that asks for the lag of the groups of this node. */
 void broker_groups_serve_lags(struct broker *broker, struct sti_peer_incoming *incoming);
-/* Load or store the state of a queue for a leader on another node: the peer method "queue_store". */
+/* Load or store the state of a queue for a leader on another node: the peer method
+ * "queue_store". */
 void broker_groups_serve_queue_store(struct broker *broker, struct sti_peer_incoming *incoming);
 /* Call `resume_queue` for a coordinator: the peer method "queue_resume". */
 void broker_groups_serve_queue_resume(struct broker *broker, struct sti_peer_incoming *incoming);

@@ -1,7 +1,7 @@
 /* kind.h -- what a shard does differently for each kind of group.
  *
- * A new kind needs a value of enum group_kind_id, this struct, a row in the table of coordinator.c, and
- * its requests. If it stores more than offsets, it also needs its records.
+ * A new kind needs a value of enum group_kind_id, this struct, a row in the table of coordinator.c,
+ * and its requests. If it stores more than offsets, it also needs its records.
  */
 #ifndef STREAMIT_BROKER_GROUPS_KIND_H
 #define STREAMIT_BROKER_GROUPS_KIND_H
@@ -17,7 +17,8 @@ struct group_kind {
     /* Give the members their full timeouts, after a load. */
     void (*loaded)(struct consumer_group *group, uint64_t now);
     /* Evict the members that have missed a deadline, and answer the calls that have timed out.
-     * @param not_serving  the error for calls if the shard cannot serve, else NULL; deadlines restart
+     * @param not_serving  the error for calls if the shard cannot serve, else NULL; deadlines
+     *                     restart
      * @return the next deadline in the group */
     uint64_t (*tick)(struct group_shard *shard, struct consumer_group *group, uint64_t now,
                      const struct sti_err *not_serving);
@@ -42,9 +43,9 @@ struct group_kind {
     void (*describe)(const struct consumer_group *group, struct sti_group_info *info);
     void (*describe_member)(const struct consumer_group *group, const struct group_member *member,
                             struct sti_group_member *info);
-    /* These two are NULL if an offset says all about the progress in a partition. The first corrects
-     * a row that has the offset and its metadata. The second counts the records from `from` to
-     * before `end` that the group has not finished. */
+    /* These two are NULL if an offset says all about the progress in a partition. The first
+     * corrects a row that has the offset and its metadata. The second counts the records from
+     * `from` to before `end` that the group has not finished. */
     void (*describe_offset)(const struct group_partition *p, struct sti_group_row *row);
     int64_t (*lag_records)(const struct group_partition *p, int64_t from, int64_t end);
 };
@@ -53,8 +54,9 @@ extern const struct group_kind group_server_driven_kind, group_classic_kind, gro
 
 /* ---- kind_server_driven.c: for all kinds whose members poll ---- */
 
-/* Match the subscriptions of all members, or of those that are not settled. A member whose topics are
- * forbidden is removed. So is one whose owner has no room for them: it would miss their records.
+/* Match the subscriptions of all members, or of those that are not settled. A member whose topics
+ * are forbidden is removed. So is one whose owner has no room for them: it would miss their
+ * records.
  * @return false if a subscription must wait for the next slice */
 bool group_match_members(struct group_shard *shard, struct consumer_group *group,
                          const struct catalog_image *image, bool with_settled);

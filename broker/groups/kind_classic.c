@@ -82,8 +82,8 @@ static const struct sti_classic_entry *const *list_members(const struct consumer
     return pointers;
 }
 
-/* Respond to a JOIN or SYNC with the current generation. A leader that has restarted must not assign
- * again. If it cannot be told so, it is told that its predecessor leads. */
+/* Respond to a JOIN or SYNC with the current generation. A leader that has restarted must not
+ * assign again. If it cannot be told so, it is told that its predecessor leads. */
 static void send_generation(struct group_shard *shard, const struct consumer_group *group,
                             struct group_member *member)
 {
@@ -285,7 +285,8 @@ static void end_cancelled(struct group_shard *shard, struct consumer_group *grou
 
 /* Read the name of a topic, and add the topic to the group if the member's owner has room for it.
  * `request` must be allowed to describe the topic, or the group would reveal that it exists.
- * That is checked before the lookup, whose time would reveal the topic if a member repeats its name.
+ * That is checked before the lookup, whose time would reveal the topic if a member repeats its
+ * name.
  * @return NULL if the group does not have it; an allowed name is then noted as missing */
 static struct group_topic *read_topic(struct broker *broker, struct consumer_group *group,
                                       const struct group_member *member,
@@ -323,8 +324,8 @@ static int64_t read_count(const struct broker *broker, struct cursor *in)
     return MIN(count, (int64_t)group_names_max(broker));
 }
 
-/* Note the subscription and the partitions of a member. Both are in Kafka's consumer protocol, whose
- * versions all begin alike. Malformed bytes are no error: they only matter to the members.
+/* Note the subscription and the partitions of a member. Both are in Kafka's consumer protocol,
+ * whose versions all begin alike. Malformed bytes are no error: they only matter to the members.
  * The member pays for its subscription, and the client that has sent the assignments for those.
  * That can be any client of the group, so an assignment adds no topic. */
 static void note_member(struct group_shard *shard, struct consumer_group *group,

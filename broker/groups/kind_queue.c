@@ -1,13 +1,14 @@
 /* kind_queue.c -- runs a queue group: the heartbeats of its workers, and its start offsets.
  *
  * The workers of one subscription divide its leaders (state/queue_assign.h). A worker has each
- * partition of its leaders whose start offset is stored. Partitions are shared, so nothing is revoked:
- * each heartbeat computes the list, and the epoch of the worker grows when the list differs. A
- * heartbeat that names topics waits for their start offsets, except in partitions without a leader.
+ * partition of its leaders whose start offset is stored. Partitions are shared, so nothing is
+ * revoked: each heartbeat computes the list, and the epoch of the worker grows when the list
+ * differs. A heartbeat that names topics waits for their start offsets, except in partitions
+ * without a leader.
  *
  * Workers are not stored. The group is written only for a new subscription, for its first worker
- * and after its last one. If it had workers, the next coordinator waits one session timeout for them
- * before it treats the group as empty.
+ * and after its last one. If it had workers, the next coordinator waits one session timeout for
+ * them before it treats the group as empty.
  */
 #include "broker/groups/queue_groups.h"
 
@@ -252,8 +253,8 @@ void *group_queue_describe_assignments(struct group_shard *shard,
 
 /* ---- responses ----------------------------------------------------------------------------- */
 
-/* Only a heartbeat can change an assignment, so they are frequent where a change can be urgent. In a
- * large group, each leader has other workers meanwhile. */
+/* Only a heartbeat can change an assignment, so they are frequent where a change can be urgent. In
+ * a large group, each leader has other workers meanwhile. */
 static uint32_t interval_ms_of(const struct consumer_group *group,
                                const struct group_config *config, const struct assignment *a)
 {
@@ -268,8 +269,9 @@ static uint32_t interval_ms_of(const struct consumer_group *group,
     return MIN(interval_ms, config->heartbeat_interval_ms);
 }
 
-/* Workers often start together, and the first would lock records at all leaders. So a new worker with
- * several leaders waits briefly for others, except after a failover. @return true while it waits */
+/* Workers often start together, and the first would lock records at all leaders. So a new worker
+ * with several leaders waits briefly for others, except after a failover.
+ * @return true while it waits */
 static bool delay_join(struct group_shard *shard, const struct consumer_group *group,
                        struct group_member *member, const struct assignment *a)
 {
@@ -332,7 +334,8 @@ static void send_assignment(struct group_shard *shard, const struct consumer_gro
     free(rows);
 }
 
-/* Respond to the waiting heartbeat of a worker, unless it must wait longer. @return its assignment */
+/* Respond to the waiting heartbeat of a worker, unless it must wait longer.
+ * @return its assignment */
 static struct assignment try_respond(struct group_shard *shard, const struct consumer_group *group,
                                      struct group_member *member)
 {

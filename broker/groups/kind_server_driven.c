@@ -1,4 +1,5 @@
-/* kind_server_driven.c -- runs a group whose members poll, and whose partitions a plugin assigns. */
+/* kind_server_driven.c -- runs a group whose members poll, and whose partitions a plugin
+ * assigns. */
 #include "broker/groups/admission.h"
 
 #include <sys/param.h>

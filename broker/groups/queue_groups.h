@@ -17,7 +17,8 @@ void group_queue_stores_expire(struct group_shard *shard, uint64_t now);
 
 /* ---- queue_resume.c ---- */
 
-/* Remind the leaders of unwritten dead letters, if that is due at `now`. The shard must be serving. */
+/* Remind the leaders of unwritten dead letters, if that is due at `now`. The shard must be
+ * serving. */
 void group_queues_resume(struct group_shard *shard, const struct catalog_image *image,
                          uint64_t now);
 
@@ -29,13 +30,14 @@ int group_check_kind(const struct consumer_group *group, bool of_queue, int refu
                      struct sti_err *err);
 /* Make a group that has passed that check a queue group. This is stored before its next commit. */
 void group_make_queue(struct group_shard *shard, struct consumer_group *group);
-/* True if a reset makes its group a queue group: the group was never used, and the call says so or the
- * name has settings. Only queue groups use settings. */
+/* True if a reset makes its group a queue group: the group was never used, and the call says so or
+ * the name has settings. Only queue groups use settings. */
 bool group_creates_queue(struct group_shard *shard, const struct consumer_group *group,
                          const struct sti_group_call *call);
 /* How long a group with `rejoin_us` still waits for the workers of its last coordinator. */
 uint64_t group_rejoin_left_us(struct group_shard *shard, const struct consumer_group *group);
-/* Apply the rules of STI_GROUP_OF_QUEUE to any call. A queue group can be changed only without workers.
+/* Apply the rules of STI_GROUP_OF_QUEUE to any call. A queue group can be changed only without
+ * workers.
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_PRECONDITION, STI_E_UNAVAILABLE (it may have workers),
  * STI_E_UNSUPPORTED (the feature level), STI_E_INVALID_ARGUMENT (a transaction) */
 int group_queue_check_call(struct group_shard *shard, const struct sti_group_call *call,
@@ -44,7 +46,8 @@ int group_queue_check_call(struct group_shard *shard, const struct sti_group_cal
  * @return STI_OK, STI_E_NOT_FOUND, STI_E_UNAVAILABLE */
 int group_queue_delete_offsets(struct group_shard *shard, struct sti_group_call *call,
                                struct sti_err *err);
-/* Have all leaders drop their state after a stored reset or deletion, and then complete its call. */
+/* Have all leaders drop their state after a stored reset or deletion, and then complete its
+ * call. */
 void group_queue_drop(struct group_shard *shard, struct sti_group_call *call);
 
 /* ---- kind_queue.c ---- */

@@ -1,8 +1,8 @@
 /* queue_resets.c -- keeps queue groups and consumer groups apart, and resets and deletes queues.
  *
- * A reset is a commit without a state, so the coordinator refuses the next write of each leader. But
- * a delivery waits for no write. So the client is answered only when each node that can lead has
- * dropped its state.
+ * A reset is a commit without a state, so the coordinator refuses the next write of each leader.
+ * But a delivery waits for no write. So the client is answered only when each node that can lead
+ * has dropped its state.
  */
 #include "broker/groups/queue_groups.h"
 

@@ -1,8 +1,8 @@
 /* queue_resume.c -- has dead letters written while no worker runs.
  *
  * After a restart or an election, only the coordinator has the state of a queue. So it reminds the
- * leader of each partition whose stored state has unwritten dead letters. A leader that has loaded the
- * state ignores that. Reminders are repeated, so their failures need no handling.
+ * leader of each partition whose stored state has unwritten dead letters. A leader that has loaded
+ * the state ignores that. Reminders are repeated, so their failures need no handling.
  *
  * The peer method "queue_resume" takes a QueueStoreRequest without a state. Its response is empty.
  */

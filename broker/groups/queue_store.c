@@ -45,8 +45,8 @@ static const ProtobufCBinaryData no_state;
 /* ---- at the coordinator --------------------------------------------------------------------- */
 
 /* Refuse a deposed leader. Epochs go back if the metadata is restored from a backup, and the queue
- * must continue then. So the epoch in a record of an earlier coordinator counts only until this node
- * has had the time to learn it from the metadata. */
+ * must continue then. So the epoch in a record of an earlier coordinator counts only until this
+ * node has had the time to learn it from the metadata. */
 static int check_leader(const struct group_shard *shard, const struct catalog_partition *catalog,
                         const struct group_partition *p, int32_t leader_epoch, struct sti_err *err)
 {

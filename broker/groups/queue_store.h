@@ -11,17 +11,19 @@
 #include "streamit/request.h"
 
 enum group_queue_operation {
-    /* Store leader_epoch and a new version, which fences all earlier writers, and return the state. */
+    /* Store leader_epoch and a new version, which fences all earlier writers, and return the
+     * state. */
     GROUP_QUEUE_LOAD = 1,
     GROUP_QUEUE_WRITE = 2 /* replace the state, if leader_epoch and `version` are the stored ones */
 };
 
 /* Caller's memory until `done`, with all that it points to.
  *
- * Statuses: STALE_EPOCH (the coordinator knows a newer leader epoch or another version: load again),
- * NOT_FOUND (the group has no state for the partition: no member has it yet, or it was deleted),
- * PRECONDITION (the name is that of a consumer group). After any other error the outcome is
- * unknown, and the caller repeats the call after a pause. A repeated WRITE may have a newer state. */
+ * Statuses: STALE_EPOCH (the coordinator knows a newer leader epoch or another version: load
+ * again), NOT_FOUND (the group has no state for the partition: no member has it yet, or it was
+ * deleted), PRECONDITION (the name is that of a consumer group). After any other error the outcome
+ * is unknown, and the caller repeats the call after a pause. A repeated WRITE may have a newer
+ * state. */
 struct group_queue_store {
     enum group_queue_operation operation;
     const char *group;

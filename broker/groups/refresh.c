@@ -38,8 +38,9 @@ static void delete_topic(struct group_shard *shard, struct consumer_group *group
     group_topic_drop(group, topic);
 }
 
-/* Drop the deleted topics. If a topic has new partitions, its subscriptions are matched again, which
- * adds them at the cost of the members. @return false if that has to wait for time or quota */
+/* Drop the deleted topics. If a topic has new partitions, its subscriptions are matched again,
+ * which adds them at the cost of the members.
+ * @return false if that has to wait for time or quota */
 static bool follow_topics(struct group_shard *shard, struct consumer_group *group,
                           const struct catalog_image *image)
 {

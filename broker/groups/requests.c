@@ -744,8 +744,9 @@ static void call_execute(struct group_shard *shard, struct sti_group_call *call,
     }
 }
 
-/* Continue a call that has waited for a refresh. It does not wait for topics that were created since,
- * because other clients could starve it. A stale classic group has forgotten its subscriptions. */
+/* Continue a call that has waited for a refresh. It does not wait for topics that were created
+ * since, because other clients could starve it. A stale classic group has forgotten its
+ * subscriptions. */
 static void call_refreshed(struct group_shard *shard, struct sti_group_call *call, bool refreshed)
 {
     const struct consumer_group *group = group_find(&shard->groups, call->group);

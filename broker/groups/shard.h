@@ -34,8 +34,8 @@ enum {
     GROUP_METADATA_MAX = 4096,    /* bytes of metadata for one committed offset */
     /* Bytes of members that a group writes at once, and of the offsets of a commit or reset. */
     GROUP_WRITE_MAX = 8 << 20,
-    /* Bytes of the record of a classic group. New members fill only GROUP_WRITE_MAX of it. The rest is
-     * for the assignments, and for metadata that grows with them. */
+    /* Bytes of the record of a classic group. New members fill only GROUP_WRITE_MAX of it. The rest
+     * is for the assignments, and for metadata that grows with them. */
     GROUP_CLASSIC_RECORD_MAX = 12 << 20,
     GROUP_WAITER_LOG_US = 15000000 /* between the log lines on a group's waiting consumers */
 };
@@ -205,8 +205,9 @@ void group_mark_dirty(struct group_shard *shard, struct consumer_group *group);
 /* Respond to the waiting poll of a member if its assignment has changed and is stored. */
 void group_notify_member(struct group_shard *shard, const struct consumer_group *group,
                          struct group_member *member);
-/* Respond to the waiting poll of a member with an error, or with STI_OK for "unchanged". A heartbeat
- * gets STI_E_UNAVAILABLE instead of that, because it waits only while its changes are not stored. */
+/* Respond to the waiting poll of a member with an error, or with STI_OK for "unchanged". A
+ * heartbeat gets STI_E_UNAVAILABLE instead of that, because it waits only while its changes are not
+ * stored. */
 void group_poll_end(struct group_shard *shard, struct group_member *member, int status,
                     const struct sti_err *err);
 /* Complete a poll, which can then no longer be cancelled. @thread any */
@@ -233,15 +234,16 @@ int group_change_protocol(struct group_shard *shard, struct consumer_group *grou
 /* For a loop that removes members: true for the first one, and for more until the slice is over.
  * The timer removes the rest. @param removed  counts the removals; 0 before the loop */
 bool group_may_evict(struct group_shard *shard, uint32_t *removed);
-/* Remove the members whose owner was deleted, or may no longer read the group. After a change of the
- * rules, have the group refreshed, which authorizes their topics again. */
+/* Remove the members whose owner was deleted, or may no longer read the group. After a change of
+ * the rules, have the group refreshed, which authorizes their topics again. */
 void group_evict_denied(struct group_shard *shard, struct consumer_group *group);
 
 /* ---- refresh.c ---- */
 
 /* Update the topics of a group from the cluster metadata, and compute a new assignment if
  * needed. A member is removed if its owner has no room for its topics.
- * @return false if that must wait (group_slice_is_over, group_may_assign); only known topics may then move */
+ * @return false if that must wait (group_slice_is_over, group_may_assign); only known topics may
+ *         then move */
 bool group_refresh(struct group_shard *shard, struct consumer_group *group);
 /* The work of a task of group_refresh_later. */
 void group_run_refresh(struct group_shard *shard, struct consumer_group *group);

@@ -1,8 +1,8 @@
 /* timeouts.c -- the tick of a shard: it ends sessions and cancelled calls, and expires offsets.
  *
  * Each shard has one timer. It fires at the next deadline of a member, and at least once a second
- * while there are groups. Each tick also checks the leadership and the topics. It leaves the refresh
- * of each group to a task, which takes turns with the calls of clients.
+ * while there are groups. Each tick also checks the leadership and the topics. It leaves the
+ * refresh of each group to a task, which takes turns with the calls of clients.
  *
  * A session must not expire while its member cannot reach the coordinator. So all sessions restart
  * while the node is cut off from the cluster, and after a pause of this process: see excuse_pause.
@@ -19,9 +19,9 @@ enum {
     DAY_MS = 86400000
 };
 
-/* Move the deadlines of a group after a tick that is `late_us` late. A busy node looks like a paused
- * one, and clients can make it busy. So a session restarts only once without a call of its member.
- * After that, and for all other deadlines, only the lost time is added. */
+/* Move the deadlines of a group after a tick that is `late_us` late. A busy node looks like a
+ * paused one, and clients can make it busy. So a session restarts only once without a call of its
+ * member. After that, and for all other deadlines, only the lost time is added. */
 static void excuse_pause(struct consumer_group *group, uint64_t now, uint64_t late_us)
 {
     uint64_t longest = now;
@@ -82,8 +82,8 @@ static void expire_topics(struct group_shard *shard, struct consumer_group *grou
     }
 }
 
-/* True if a queue group has a state in some topic. That never expires, because the next worker would
- * start at the end of the topic and skip the jobs that wait. */
+/* True if a queue group has a state in some topic. That never expires, because the next worker
+ * would start at the end of the topic and skip the jobs that wait. */
 static bool has_queue_state(const struct consumer_group *group)
 {
     for (uint32_t t = 0; group->kind == GROUP_QUEUE && t < group->topic_count; t++) {

@@ -7,11 +7,13 @@
  *     group->calls -> unwritten -> writing -> the client is answered -> unmarked -> the marker
  *
  * It passes through the queue of its group, so that it overtakes no earlier commit. Then it gets a
- * batch and a writer of its own, because that batch may wait for the coordinator of the transaction.
+ * batch and a writer of its own, because that batch may wait for the coordinator of the
+ * transaction.
  *
  * Nothing here depends on the last stable offset, which the transactions of other groups hold back.
  * But compaction ends at that offset, and a load reads all records after it. So a transaction is
- * aborted if it stays open for BROKER_EVICT_US, and broker.coordinator_log_bytes_max are written meanwhile.
+ * aborted if it stays open for BROKER_EVICT_US, and broker.coordinator_log_bytes_max are written
+ * meanwhile.
  */
 #include "broker/groups/admission.h"
 #include "broker/groups/commits.h"
@@ -549,7 +551,8 @@ static void waiter_check(struct group_shard *shard, struct waiter *w, uint64_t n
     w->task.run = waiter_run;
     w->generation = shard->base.generation;
 
-    /* An unload discards the transactional commits, and the next load can end before the task runs. */
+    /* An unload discards the transactional commits, and the next load can end before the task
+     * runs. */
     w->stable = stable && shard->base.state == COORDINATOR_SERVING;
     coordinator_enqueue(&shard->base, w->call->request, &w->task);
 }
@@ -653,7 +656,8 @@ static bool is_idle(const struct group_caller *caller, uint64_t now)
 }
 
 /* Find or add the entry of a producer, and make it the last one. A producer whose entry was
- * replaced only has to repeat one call. @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
+ * replaced only has to repeat one call.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_UNAVAILABLE */
 static int caller_touch(struct consumer_group *group, int64_t producer_id, uint64_t now,
                         struct pool_account *payer, struct sti_err *err)
 {

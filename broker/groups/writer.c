@@ -3,8 +3,8 @@
  * Clients see a change only after it is stored with acks=quorum. If a write fails, its commits
  * fail, and its groups are written again in their current state.
  *
- * Owners take turns in each batch, and so do the groups of an owner. A replay needs no order between
- * groups. Within a group, calls keep their order, and never precede an earlier change: the
+ * Owners take turns in each batch, and so do the groups of an owner. A replay needs no order
+ * between groups. Within a group, calls keep their order, and never precede an earlier change: the
  * tombstones of a deleted topic, for example, rely on the stored subscription.
  */
 #include "broker/groups/admission.h"
@@ -148,8 +148,9 @@ static int send_call(struct group_shard *shard, struct consumer_group *group,
     return rc;
 }
 
-/* Fill the batch, with one change or one call of a group at a time. The calls that wait when a change
- * is written go before the next change, so that a group which keeps changing cannot starve them. */
+/* Fill the batch, with one change or one call of a group at a time. The calls that wait when a
+ * change is written go before the next change, so that a group which keeps changing cannot starve
+ * them. */
 static int fill_batch(struct group_shard *shard, int64_t now_ms, struct sti_err *err)
 {
     struct sti_group_call **sent_end = &shard->sent;

@@ -4,8 +4,8 @@
  * Fetch requests count their partitions against broker.fetch_partitions_max.
  *
  * A request counts as at most half of the limit per client, so a request of any size can run. The
- * transports limit its real memory. It must also leave as much of that limit free as it takes, up to
- * a sixteenth. So large requests do not keep out the small ones of the same client.
+ * transports limit its real memory. It must also leave as much of that limit free as it takes, up
+ * to a sixteenth. So large requests do not keep out the small ones of the same client.
  *
  * The check and the charge are two steps, so each thread can exceed a limit by one request.
  */
@@ -23,8 +23,8 @@ void broker_budget_fini(struct broker_budget *budget)
     pool_fini(&budget->pool);
 }
 
-/* Look up the account of a reservation by name, and leave it in the cache if that has room. This is not
- * inlined, so that other requests need no buffer for the name. */
+/* Look up the account of a reservation by name, and leave it in the cache if that has room. This is
+ * not inlined, so that other requests need no buffer for the name. */
 __attribute__((noinline)) static void account_open(struct broker_budget *budget, size_t slot,
                                                    const struct sti_request *request,
                                                    struct broker_reservation *reservation)
@@ -111,9 +111,9 @@ void broker_budget_leave(struct broker_budget *budget, const struct broker_reser
 
 /* ---- transports that wait for the produce budget -------------------------------------------- */
 
-/* When a request ends, the oldest waiter of each client is resumed, if it fits. So the cost does not
- * depend on how many wait. A resumed transport asks again, and that resumes the next one. The chain
- * continues even if the request then fails before it takes anything from the budget. */
+/* When a request ends, the oldest waiter of each client is resumed, if it fits. So the cost does
+ * not depend on how many wait. A resumed transport asks again, and that resumes the next one. The
+ * chain continues even if the request then fails before it takes anything from the budget. */
 
 struct waiter {
     struct list_node node; /* in admit_clients, or in `later` of its client's oldest waiter */
@@ -173,8 +173,9 @@ void broker_admission_leave(struct broker *broker, const struct broker_reservati
     }
 }
 
-/* Queue a transport, which takes over the reservation. admit_waiting is written before the check here,
- * and after the return of a reservation in broker_admission_leave. So one of the two sees the other.
+/* Queue a transport, which takes over the reservation. admit_waiting is written before the check
+ * here, and after the return of a reservation in broker_admission_leave. So one of the two sees the
+ * other.
  * @return false if the reservation fits now, or memory has run out */
 static bool waiter_add(struct broker_limits *limits, struct sti_admit *admit,
                        const struct broker_reservation *reservation)

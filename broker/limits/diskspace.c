@@ -298,7 +298,8 @@ static void disk_init(struct broker *broker, struct broker_disk *disk,
         return;
     }
 
-    /* See lib/datadir/plugin_marker.h. Without memory, the disk counts as that of the data folder. */
+    /* See lib/datadir/plugin_marker.h. Without memory, the disk counts as that of the data
+     * folder. */
     char link[PATH_MAX];
     (void)snprintf(link, sizeof link, "%s/%s/folder", host->node->data_dir, binding->name);
     disk->separate = access(link, F_OK) == 0 ? strdup(binding->name) : NULL;

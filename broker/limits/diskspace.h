@@ -11,8 +11,8 @@
  * thresholds. Reads, deletions, retention and other changes always work; the last free bytes are
  * reserved for them.
  *
- * The space below the read-only threshold is the *reserve*. Coordinators and markers use it too. Its
- * second half is for ending transactions, and each client may write only a share of it.
+ * The space below the read-only threshold is the *reserve*. Coordinators and markers use it too.
+ * Its second half is for ending transactions, and each client may write only a share of it.
  *
  * Storage in memory has no levels, and is only measured here. It enforces its own limit with
  * RESOURCE_EXHAUSTED.
@@ -152,8 +152,8 @@ bool broker_disk_reserve_is_low(const struct broker_disk *disk);
 /* Count what a coordinator writes for a client, if the reserve of its disk is low. Any thread. */
 void broker_reserve_charge(struct broker *broker, const struct sti_request *request,
                            uint64_t bytes);
-/* Check that a client has not used its share of that reserve. The share is a 16th of the reserve, or
- * as much as is still left for the others, whichever is more. Any thread.
+/* Check that a client has not used its share of that reserve. The share is a 16th of the reserve,
+ * or as much as is still left for the others, whichever is more. Any thread.
  * @return STI_OK, STI_E_THROTTLED */
 int broker_reserve_check(struct broker *broker, const struct sti_request *request,
                          uint32_t *retry_after_ms, struct sti_err *err);

@@ -24,8 +24,8 @@ struct broker_limits_conf {
 /* A pool of requests in flight. */
 struct broker_budget {
     struct resource_pool pool;
-    /* The accounts of the first clients stay open, at their client_key_slot. So their requests need no
-     * lock and no allocation. */
+    /* The accounts of the first clients stay open, at their client_key_slot. So their requests need
+     * no lock and no allocation. */
     _Atomic uint64_t keys[BROKER_CACHED_ACCOUNTS];
     struct pool_account *_Atomic accounts[BROKER_CACHED_ACCOUNTS];
     struct sti_metric *gauge, *refused[3]; /* indexed by enum pool_verdict */
@@ -63,7 +63,8 @@ struct broker_limits {
 bool broker_limits_init(struct broker *broker, const void *options);
 void broker_limits_fini(struct broker *broker);
 void broker_limits_stop(struct broker *broker);
-/* Set the quotas. @return STI_OK, STI_E_CONFIG (a quota, or an unused auth plugin), STI_E_NO_MEMORY */
+/* Set the quotas.
+ * @return STI_OK, STI_E_CONFIG (a quota, or an unused auth plugin), STI_E_NO_MEMORY */
 int broker_limits_check(struct broker *broker, struct sti_err *err);
 /* Bind the auth plugin, and register the metrics. @return STI_OK, or an error of sti_host.bind */
 int broker_limits_bind(struct broker *broker, struct sti_err *err);
@@ -101,8 +102,8 @@ int broker_authorize_action(struct broker *broker, const struct sti_request *req
 /* broker_authorize_action for a topic, or for the cluster if `topic` is "". */
 int broker_authorize(struct broker *broker, const struct sti_request *request, int operation,
                      const char *topic, struct sti_err *err);
-/* broker_authorize_action for the topic of a row, which may have an ID and no name. Rules name topics,
- * so the name is looked up first. A refusal does not reveal it.
+/* broker_authorize_action for the topic of a row, which may have an ID and no name. Rules name
+ * topics, so the name is looked up first. A refusal does not reveal it.
  * @param name    in: the name in the row. Out: the name of the topic, possibly in `buffer`
  * @return as broker_authorize_action; STI_E_UNKNOWN_TOPIC if the row has only an unknown ID */
 int broker_authorize_partition(struct broker *broker, const struct sti_request *request,

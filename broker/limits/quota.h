@@ -9,8 +9,8 @@
  *
  * Each quota is a token bucket that holds rate x window tokens, and starts full. A request is
  * accepted while the bucket is not empty, and may overdraw it. So a batch that is larger than the
- * bucket only delays the next one, by at most QUOTA_THROTTLE_MAX_MS. Measured time includes stalls of
- * the machine, so it delays a client by at most QUOTA_TIME_THROTTLE_MAX_MS.
+ * bucket only delays the next one, by at most QUOTA_THROTTLE_MAX_MS. Measured time includes stalls
+ * of the machine, so it delays a client by at most QUOTA_TIME_THROTTLE_MAX_MS.
  *
  * Cost. Without rules, a check is one relaxed load. With rules, it takes a hash and one of 64
  * locks, once for the client ID and once for the principal.
@@ -106,8 +106,8 @@ void quota_init(struct quota *q, const struct sti_host *host);
 /* Register the metrics. */
 void quota_metrics(struct quota *q);
 void quota_fini(struct quota *q);
-/* Replace the rules; after an error the old rules stay. A client's throttle time is converted to its new
- * rate: if the rate doubles, the remaining wait halves.
+/* Replace the rules; after an error the old rules stay. A client's throttle time is converted to
+ * its new rate: if the rate doubles, the remaining wait halves.
  * @param conf  its rules are borrowed until the next quota_set or quota_fini returns
  * @return STI_OK, STI_E_CONFIG, STI_E_NO_MEMORY */
 int quota_set(struct quota *q, const struct quota_conf *conf, struct sti_err *err);
@@ -144,7 +144,8 @@ static inline bool quota_active(const struct quota *q, enum quota_kind kind)
     return atomic_load_explicit(&q->active[kind], memory_order_relaxed) != 0;
 }
 
-/* Measures work for QUOTA_TIME. It has copies of the names, because the work may end the request. */
+/* Measures work for QUOTA_TIME. It has copies of the names, because the work may end the
+ * request. */
 struct quota_timer {
     struct quota *quota; /* NULL: nothing is measured */
     uint64_t began_us;

@@ -1,7 +1,7 @@
 /* request_context.c -- the checks at the start of every request, and the log of topic changes.
  *
- * The order is fixed. broker_request_enter checks that the node is serving, that the deadline has not
- * passed, and the quotas of time and of requests.
+ * The order is fixed. broker_request_enter checks that the node is serving, that the deadline has
+ * not passed, and the quotas of time and of requests.
  * Then broker_authorize runs for each topic. It runs before the topic
  * is looked up, so that a refusal does not reveal whether the topic exists.
  *
@@ -69,8 +69,8 @@ int broker_request_enter(struct broker *broker, const struct sti_request *reques
 
     struct quota *q = &broker->limits->quota;
 
-    /* A transport that delays gets the throttle time from broker_charge_time. Its retries would take
-     * time too, and so might never end. */
+    /* A transport that delays gets the throttle time from broker_charge_time. Its retries would
+     * take time too, and so might never end. */
     bool checks_time = quota_active(q, QUOTA_TIME) && !sti_request_delays(request);
     if (request != &broker_internal_request &&
         ((checks_time && !quota_take(q, request, QUOTA_TIME, 0, now_us, &refusal)) ||

@@ -316,16 +316,18 @@ void broker_partition_fail_poisoned(struct broker_partition *part)
                                "stored: see the node's log");
 }
 
-/* A follower must not fetch while it is offline (replica_failure.c), while it may have keys that the
- * leader has deleted, or before its log starts at the remote end. @locks part->mu held */
+/* A follower must not fetch while it is offline (replica_failure.c), while it may have keys that
+ * the leader has deleted, or before its log starts at the remote end.
+ * @locks part->mu held */
 static bool may_replicate(const struct broker_partition *part)
 {
     return part->state != BROKER_PART_OFFLINE && !part->disk_down &&
            !broker_compacted_may_be_stale(&part->compaction) && !broker_awaits_remote_end(part);
 }
 
-/* The log start for replication. Followers delete the records below that of their leader, so one that
- * still looks for its remote log must not report its local start. @locks part->mu held */
+/* The log start for replication. Followers delete the records below that of their leader, so one
+ * that still looks for its remote log must not report its local start.
+ * @locks part->mu held */
 static int64_t replicated_start(const struct broker_partition *part)
 {
     return part->leads && broker_start_is_unknown(part) ? 0 : broker_log_start(part);

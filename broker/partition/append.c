@@ -7,7 +7,9 @@
  *     QUEUED --strand--> APPENDING --storage done--> WAITING --offsets move--> DONE
  *
  * Tasks are posted to the strand under part->mu, so that none can follow the task that closes the
- * partition. A role change, a truncation and the close must not overlap an append. They pause appends (broker_log_pause_appends): no new append starts, and their task runs when the active one has ended.
+ * partition. A role change, a truncation and the close must not overlap an append. They pause
+ * appends (broker_log_pause_appends): no new append starts, and their task runs when the active one
+ * has ended.
  *
  * Inline appends. A small batch is appended on the thread of its request if the queue is empty, the
  * strand is idle and storage does not block. Waking another thread would cost more than the write.
@@ -93,7 +95,8 @@ void broker_gap_shorten(struct broker_batch *batch, int64_t from, int64_t last)
 }
 
 /* Assign offsets to a batch, starting at `offset`. A replicated batch must already start there.
- * @return STI_E_PRECONDITION if it does not, or the result of broker_verification_check or broker_sequence_check */
+ * @return STI_E_PRECONDITION if it does not, or the result of broker_verification_check or
+ *         broker_sequence_check */
 static int batch_admit(struct broker_partition *part, struct broker_batch *batch, int64_t offset,
                        int32_t epoch, struct sti_err *err)
 {
@@ -133,8 +136,9 @@ static int batch_admit(struct broker_partition *part, struct broker_batch *batch
     return broker_sequence_check(part, batch, err);
 }
 
-/* Let duplicates wait for the acknowledgement of their originals. A batch with BROKER_UNWRITTEN waits
- * likewise for the one before it. @locks none */
+/* Let duplicates wait for the acknowledgement of their originals. A batch with BROKER_UNWRITTEN
+ * waits likewise for the one before it.
+ * @locks none */
 static void duplicates_wait(struct broker_partition *part, struct broker_batch *batches)
 {
     uint32_t count = broker_batches_count(batches);
@@ -150,7 +154,8 @@ static void duplicates_wait(struct broker_partition *part, struct broker_batch *
     }
 }
 
-/* Handle a batch that is left out of the append, because it is a duplicate, must wait or was refused. */
+/* Handle a batch that is left out of the append, because it is a duplicate, must wait or was
+ * refused. */
 static void skip_batch(struct broker_partition *part, struct broker_batch *batch, int status,
                        const struct sti_err *err)
 {

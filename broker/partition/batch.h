@@ -50,8 +50,8 @@ struct broker_batch {
     struct broker_stamps stamps; /* the end of each stage, for metrics */
 };
 
-/* A flag of struct sti_produce_row. A write to another partition will rely on this batch, so it waits
- * for a sync while the ISR has one member: see acks.c. */
+/* A flag of struct sti_produce_row. A write to another partition will rely on this batch, so it
+ * waits for a sync while the ISR has one member: see acks.c. */
 #define BROKER_PRODUCE_SYNC_IF_ALONE 0x80000000u
 
 struct broker_batch_queue {
@@ -80,8 +80,9 @@ struct broker_replicated_set {
  * slice_count + 1 slices. */
 void broker_batch_set_payload(struct broker_batch *batch, const struct sti_slice *slices,
                               uint32_t slice_count);
-/* Refuse the batch of a row because of a rule of its topic. The caller still appends it. It then fails
- * with STI_E_INVALID_ARGUMENT, unless it is the retry of a batch that an earlier rule has accepted.
+/* Refuse the batch of a row because of a rule of its topic. The caller still appends it. It then
+ * fails with STI_E_INVALID_ARGUMENT, unless it is the retry of a batch that an earlier rule has
+ * accepted.
  * @param record  the index of the record at fault, or -1 */
 STI_PRINTF(3, 4)
 void broker_batch_refuse(struct broker_batch *batch, int32_t record, const char *reason, ...);

@@ -1,9 +1,9 @@
 /* clock.c -- decides whether the wall clock can be trusted.
  *
- * A deletion cannot be undone, so all code that deletes by the wall clock calls broker_clock_read. If it
- * jumps relative to the monotonic clock, deletion by time pauses for retention_clock_settle_ms. A
- * clock that was already wrong at startup is detected only in a cluster, by comparison with the
- * other nodes (cluster/peer_service.c).
+ * A deletion cannot be undone, so all code that deletes by the wall clock calls broker_clock_read.
+ * If it jumps relative to the monotonic clock, deletion by time pauses for
+ * retention_clock_settle_ms. A clock that was already wrong at startup is detected only in a
+ * cluster, by comparison with the other nodes (cluster/peer_service.c).
  */
 #include <stdlib.h>
 

@@ -1,11 +1,11 @@
 /* conditions.c -- the refusals and conflicts that take effect after the check for duplicates.
  *
- * The retry of a stored batch must get its first result. By then the log end has moved, and the rules
- * of the topic may have changed. So a request only notes its condition or refusal in the batch, and
- * the strand applies it when it has found that the batch is new.
+ * The retry of a stored batch must get its first result. By then the log end has moved, and the
+ * rules of the topic may have changed. So a request only notes its condition or refusal in the
+ * batch, and the strand applies it when it has found that the batch is new.
  *
- * A conflict is answered when the log before it is acknowledged. Until then a failover can remove the
- * winner's records, and a delayed attempt of the loser could still be stored.
+ * A conflict is answered when the log before it is acknowledged. Until then a failover can remove
+ * the winner's records, and a delayed attempt of the loser could still be stored.
  */
 #include "broker/partition/internal.h"
 

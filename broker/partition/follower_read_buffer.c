@@ -1,8 +1,10 @@
-/* follower_read_buffer.c -- serves a follower's read from batches that wait for their acknowledgement.
+/* follower_read_buffer.c -- serves a follower's read from batches that wait for their
+ * acknowledgement.
  *
  * Such a batch is still in the buffer that received it. Sending it from there costs less than
- * mapping it and sending it from the file (decisions/replication.md#speed). The slices of the read share that
- * buffer, so this works only if the transport has named its owner. All other reads go to storage.
+ * mapping it and sending it from the file (decisions/replication.md#speed). The slices of the read
+ * share that buffer, so this works only if the transport has named its owner. All other reads go to
+ * storage.
  */
 #include <stdlib.h>
 #include <string.h>

@@ -11,7 +11,8 @@ static inline void broker_strand_post(struct broker_partition *part, struct sti_
     host->strand_post(host->ctx, &part->strand, task);
 }
 
-/* Tell hung_disk.c that a task has ended, so strands that wait for a thread do not count as hung. */
+/* Tell hung_disk.c that a task has ended, so strands that wait for a thread do not count as
+ * hung. */
 static inline void broker_activity_task_ended(const struct broker_partition *part)
 {
     _Atomic bool *progressed = &part->broker->partitions->progressed;
@@ -20,7 +21,8 @@ static inline void broker_activity_task_ended(const struct broker_partition *par
     }
 }
 
-/* Tell hung_disk.c that a task of this partition has ended work on the disk. @locks part->mu held */
+/* Tell hung_disk.c that a task of this partition has ended work on the disk.
+ * @locks part->mu held */
 static inline void broker_activity_progress(struct broker_partition *part)
 {
     STI_ASSERT_LOCKED(&part->mu);
@@ -155,8 +157,8 @@ void broker_timestamp_append(struct broker_partition *part, struct broker_batch 
 
 /* ---- conditions.c ---------------------------------------------------------------------------- */
 
-/* A result of the checks on the strand: the batch is not written, and gets its response when the log
- * before it is acknowledged. */
+/* A result of the checks on the strand: the batch is not written, and gets its response when the
+ * log before it is acknowledged. */
 enum { BROKER_UNWRITTEN = BROKER_MUST_DELAY + 1 };
 
 /* Apply the refusal and the condition of a batch that has its offsets, and is no duplicate.
@@ -164,7 +166,8 @@ enum { BROKER_UNWRITTEN = BROKER_MUST_DELAY + 1 };
  * @thread strand */
 int broker_conditions_check(struct broker_partition *part, struct broker_batch *batch,
                             struct sti_err *err);
-/* Write the result of a batch with `conflicts`. @return STI_E_PRECONDITION, STI_E_INVALID_ARGUMENT */
+/* Write the result of a batch with `conflicts`.
+ * @return STI_E_PRECONDITION, STI_E_INVALID_ARGUMENT */
 int broker_conflict_error(const struct broker_batch *batch, struct sti_err *err);
 
 /* ---- follower_read_buffer.c ------------------------------------------------------------------ */

@@ -1,6 +1,7 @@
 /* partition.c -- the basic operations on a partition, which all other files of this folder use.
  *
- * Nothing here changes a log or calls replication. Work for later files is only posted or scheduled.
+ * Nothing here changes a log or calls replication. Work for later files is only posted or
+ * scheduled.
  */
 #include <stdlib.h>
 #include <string.h>

@@ -61,8 +61,9 @@ struct broker_table_shard {
 
 /* Callbacks into later folders. They run without a lock, unless they say otherwise. */
 struct broker_partitions_callbacks {
-    /* A linked reader has changes; see broker_reader_poll. This may remove reader->node from its list. With
-     * `may_inline` it may return a task, which runs on this thread after the unlock. @locks part->mu held */
+    /* A linked reader has changes; see broker_reader_poll. This may remove reader->node from its
+     * list. With `may_inline` it may return a task, which runs on this thread after the unlock.
+     * @locks part->mu held */
     struct sti_task *(*reader_changed)(struct broker_reader *reader,
                                        enum broker_reader_change change, int64_t grown,
                                        bool may_inline);
@@ -84,7 +85,8 @@ struct broker_partitions_callbacks {
     /* Called after contact with the controller is lost. Returns true if it is certain that none of
      * these nodes has taken over a partition from this node. @locks part->mu held */
     bool (*confirm_leadership)(struct broker *broker, const int32_t *nodes, uint32_t count);
-    /* Send a verification to the coordinator of its producer. verification->done runs once, within seconds. */
+    /* Send a verification to the coordinator of its producer. verification->done runs once, within
+     * seconds. */
     void (*ask)(struct broker *broker, struct broker_verification *verification);
     /* A marker of this leader is below the high watermark, or with the producer ID -1, the
      * transactions were loaded. */
@@ -185,10 +187,12 @@ struct broker_appending {
     long waits; /* of the thread, before an inline append: see thread_waits */
 };
 
-/* The local replica of a partition. Other folders read only its first four fields, which are constant.
+/* The local replica of a partition. Other folders read only its first four fields, which are
+ * constant.
  *
- * `mu` protects every field that is not constant or atomic and has no other note. "Strand writes" means
- * that only the strand changes a field, with `mu` held, so the strand may read it without the lock. */
+ * `mu` protects every field that is not constant or atomic and has no other note. "Strand writes"
+ * means that only the strand changes a field, with `mu` held, so the strand may read it without the
+ * lock. */
 struct broker_partition {
     struct broker *broker;
     char *topic; /* the name of the topic */
@@ -264,7 +268,8 @@ struct broker_partition {
         bool syncing;                      /* a sync for transactional batches is in progress */
     } acks;
 
-    /* Only the named file or subfolder uses the fields of these: see FIELD_OWNERS in check_layers.py. */
+    /* Only the named file or subfolder uses the fields of these: see FIELD_OWNERS in
+     * check_layers.py. */
     struct { /* retention.c */
         struct sti_task task;
         bool posted;
@@ -283,7 +288,8 @@ struct broker_partition {
     uint64_t extensions[];        /* later folders: see broker_partitions_extend */
 };
 
-/* The role and the offsets of a partition at one moment. See the fields of struct broker_partition. */
+/* The role and the offsets of a partition at one moment. See the fields of struct
+ * broker_partition. */
 struct broker_partition_snapshot {
     int state;        /* enum broker_part_state */
     int offline_code; /* STI_OK unless the state is BROKER_PART_OFFLINE */
@@ -460,8 +466,8 @@ static inline uint64_t broker_partition_client_key(const struct broker_partition
     return strand_client_key(&part->strand);
 }
 
-/* True if readers of committed records stop at the last stable offset. In __consumer_offsets they do
- * not, because any user of a group could keep that offset from moving. */
+/* True if readers of committed records stop at the last stable offset. In __consumer_offsets they
+ * do not, because any user of a group could keep that offset from moving. */
 static inline bool broker_is_isolated(const struct broker_partition *part)
 {
     return part->isolated;
@@ -500,7 +506,8 @@ struct broker_activity broker_partition_activity(struct broker_partition *part);
 /* ---- reading the log ------------------------------------------------------------------------- */
 
 /* Request records or their checksum from the leader that a snapshot names. The reference to the log
- * keeps replication open. @return STI_E_UNAVAILABLE, or as `fetch_part` of the replication plugin */
+ * keeps replication open.
+ * @return STI_E_UNAVAILABLE, or as `fetch_part` of the replication plugin */
 int broker_fetch_from_leader(struct broker_log *log,
                              const struct broker_partition_snapshot *snapshot,
                              struct sti_replica_part *op);
@@ -525,8 +532,9 @@ static inline uint64_t broker_replicable_bytes_max(const struct broker *broker)
 
 /* Append a list of validated batches in order. On success, `done` of each batch runs once, possibly
  * before this function returns.
- * @return STI_OK, STI_E_NOT_ENOUGH_REPLICAS, an error of broker_role_check_serving or (for replicated
- * batches) broker_role_check_follower, broker_partition_closed_error, or the offline reason */
+ * @return STI_OK, STI_E_NOT_ENOUGH_REPLICAS, an error of broker_role_check_serving or (for
+ * replicated batches) broker_role_check_follower, broker_partition_closed_error, or the offline
+ * reason */
 int broker_log_append(struct broker_partition *part, struct broker_batch *batches,
                       enum broker_append_mode mode, struct sti_err *err);
 /* Remove a batch whose request has timed out. A batch that storage is writing cannot be removed; it
@@ -537,7 +545,8 @@ bool broker_batch_cancel(struct broker_partition *part, struct broker_batch *bat
  * this function returns, with STI_OK, STI_E_NOT_LEADER, STI_E_PRECONDITION (a compacted topic),
  * STI_E_OFFSET_OUT_OF_RANGE, STI_E_UNAVAILABLE, the offline reason, a storage error, or
  * STI_E_NOT_ENOUGH_REPLICAS (other replicas still have the records; repeat the call). A tiered
- * partition gives STI_E_TIMED_OUT until the change is committed; repeat the call with its offset. */
+ * partition gives STI_E_TIMED_OUT until the change is committed; repeat the call with its
+ * offset. */
 void broker_records_delete(struct broker_partition *part, struct broker_deletion *deletion);
 /* Post the retention task of a partition, if its log is open. @locks none */
 void broker_retention_post(struct broker_partition *part);

@@ -1,11 +1,12 @@
 /* readers.c -- decides what a consumer may read, and keeps the readers that wait for more.
  *
  * The thread that moves a high watermark also replicates other topics, so it checks only
- * BROKER_FETCH_CHECKS_MAX readers. If there are more, they move to the list `unchecked`, and come back
- * in turns of that size.
+ * BROKER_FETCH_CHECKS_MAX readers. If there are more, they move to the list `unchecked`, and come
+ * back in turns of that size.
  *
- * A follower serves the consumers of its rack (decisions/replication.md#follower-reads). It never judges a position: whatever
- * it cannot serve gets NOT_LEADER, and the leader then reports a wrong offset or a divergence.
+ * A follower serves the consumers of its rack (decisions/replication.md#follower-reads). It never
+ * judges a position: whatever it cannot serve gets NOT_LEADER, and the leader then reports a wrong
+ * offset or a divergence.
  */
 #include "broker/partition/internal.h"
 
@@ -186,7 +187,8 @@ static enum broker_reader_change change_of(const struct broker_partition *part,
     }
 
     if (reader->committed && reader->end < reader->data->high_watermark) {
-        return BROKER_CHANGED_STATE; /* records that were held back are readable; their bytes are not known */
+        /* records that were held back are readable; their bytes are not known */
+        return BROKER_CHANGED_STATE;
     }
 
     *grown = (int64_t)(part->readers.readable_bytes - reader->counted);

@@ -92,7 +92,8 @@ bool broker_follower_has_consumers(const struct broker_partition *part, uint64_t
 
 /* Find what an unlinked reader may read, and set the current epoch and the leader hint of its row.
  * If reader->opening is set afterwards, the result and the offsets mean nothing.
- * @return STI_OK, an error of broker_role_check_serving or broker_partition_closed_error, or the offline reason */
+ * @return STI_OK, an error of broker_role_check_serving or broker_partition_closed_error, or the
+ *         offline reason */
 int broker_readable_range(struct broker_partition *part, struct broker_reader *reader,
                           struct sti_fetch_row *row, struct broker_range *range,
                           struct sti_err *err);

@@ -1,4 +1,5 @@
-/* replication_ops.c -- the operations that a partition offers to its replication plugin (replication.h).
+/* replication_ops.c -- the operations that a partition offers to its replication plugin
+ * (replication.h).
  *
  * On a leader, the plugin reads batches for the followers and proposes ISR changes (isr.c). On a
  * follower, it appends the leader's batches, truncates a diverging log, and moves the high
@@ -170,7 +171,8 @@ static uint64_t batch_len(struct cursor c)
                : 0;
 }
 
-/* Free a set whose batches have ended. The caller still has the set's reference to the partition. */
+/* Free a set whose batches have ended. The caller still has the set's reference to the
+ * partition. */
 static void set_free(struct broker_replicated_set *set)
 {
     /* Appends are paused at once, so that no append of a new leader comes first. */
@@ -511,8 +513,8 @@ static void raise_start_run(struct sti_task *task)
 }
 
 /* Restart the empty log at the base offset of the first batch, and append the batches. The lower
- * start is hidden from the replication plugin, which would otherwise fetch deleted records. The task
- * and its reference then pass to the set, for raise_start_run. */
+ * start is hidden from the replication plugin, which would otherwise fetch deleted records. The
+ * task and its reference then pass to the set, for raise_start_run. */
 static void lower_start_run(struct sti_task *task)
 {
     struct held_task *held = STI_CONTAINER_OF(task, struct held_task, task);

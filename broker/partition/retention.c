@@ -6,13 +6,13 @@
  * (limits/diskspace.c).
  *
  * Only the leader applies the retention settings; a follower adopts the leader's log start offset.
- * Deletion stops at the first transaction that has no marker (broker_deletable_end). The active segment
- * is deleted only by age, so that records expire even if the topic is idle. For the same reason,
- * every replica of a compacted topic closes an active segment that is too old.
+ * Deletion stops at the first transaction that has no marker (broker_deletable_end). The active
+ * segment is deleted only by age, so that records expire even if the topic is idle. For the same
+ * reason, every replica of a compacted topic closes an active segment that is too old.
  *
  * In a tiered partition, broker/tiering applies the retention settings to the remote log. Each
- * replica here deletes what lies below its remote snapshot (remote.h): by the local settings, on a low disk,
- * and if it is corrupted.
+ * replica here deletes what lies below its remote snapshot (remote.h): by the local settings, on a
+ * low disk, and if it is corrupted.
  */
 #include <stdlib.h>
 
@@ -319,8 +319,8 @@ static bool start_is_replicated(struct broker_partition *part, int64_t start)
            (part->repl != NULL && replication->replicated_start(part->repl) >= start);
 }
 
-/* Return the log start offset after the next step of a deletion from `start` up to `before`. Appends
- * wait for a step, and a long one would be taken for a hung disk. */
+/* Return the log start offset after the next step of a deletion from `start` up to `before`.
+ * Appends wait for a step, and a long one would be taken for a hung disk. */
 static int64_t step_end(struct broker_partition *part, int64_t start, int64_t before)
 {
     const struct sti_storage *vt = part->log->vt;

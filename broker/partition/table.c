@@ -31,7 +31,8 @@ struct broker_table_shard *broker_shard_of(struct broker *broker, const char *na
     return &broker->partitions->table[hash32_text(HASH32_INIT, name) % BROKER_SHARDS];
 }
 
-/* Return the link to the topic with this name. It is NULL if there is none. @locks shard lock held */
+/* Return the link to the topic with this name. It is NULL if there is none.
+ * @locks shard lock held */
 static struct broker_topic **shard_find(struct broker_table_shard *shard, const char *name)
 {
     size_t count = sizeof shard->slots / sizeof(struct broker_topic *);

@@ -1,9 +1,11 @@
 /* dead_letter.c -- builds one batch of dead letters, and has it appended.
  *
- *     check rights and topic -> fetch the records, if they are copied -> build -> append (forward.c)
+ *     check rights and topic -> fetch the records, if they are copied -> build -> append
+ *     (forward.c)
  *
  * The fetch and the append are ordinary requests of the principal that has set up the dead letters.
- * The batch is built in that principal's turn in a fair queue. One step runs at a time, without a lock.
+ * The batch is built in that principal's turn in a fair queue. One step runs at a time, without a
+ * lock.
  *
  * A fault that an operator can correct fails the call, and the records stay unfinished. A fault of
  * one record must not stop the others. So if a record is deleted, corrupted or too large, its dead
@@ -92,8 +94,9 @@ static struct sti_record_header header_of(const char *name, const char *value)
                                       .value_len = (uint32_t)strlen(value)};
 }
 
-/* List the headers of a record, except those with HEADER_PREFIX. Such a header is forged or describes
- * an earlier failure, and a reader could take it for ours. @return their number */
+/* List the headers of a record, except those with HEADER_PREFIX. Such a header is forged or
+ * describes an earlier failure, and a reader could take it for ours.
+ * @return their number */
 static size_t headers_copy(const struct sti_record *record, struct sti_record_header *out)
 {
     const size_t prefix_len = sizeof HEADER_PREFIX - 1;
@@ -287,8 +290,8 @@ static int letters_build(struct job *job)
 
 /* ---- the steps ------------------------------------------------------------------------------ */
 
-/* The limit of the leader can be lower than that of this node, because it can be a node's option. The
- * job then starts again with fewer dead letters, and at last without the copy. */
+/* The limit of the leader can be lower than that of this node, because it can be a node's option.
+ * The job then starts again with fewer dead letters, and at last without the copy. */
 static void on_appended(struct queue_forward *forward, int status, const struct sti_err *err)
 {
     struct job *job = STI_CONTAINER_OF(forward, struct job, forward);
@@ -401,7 +404,8 @@ static void job_start(struct job *job)
     }
 }
 
-/* Choose the partition with the number of the source, or else the next one that can take records. */
+/* Choose the partition with the number of the source, or else the next one that can take
+ * records. */
 static int partition_choose(struct job *job, const struct catalog_topic *topic, struct sti_err *err)
 {
     for (int32_t i = 0; i < topic->partition_count; i++) {

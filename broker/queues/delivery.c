@@ -4,10 +4,11 @@
  *                                ^      | none        | nothing to lock
  *                                +-- wait <-----------+
  *
- * A read reserves nothing. When it has ended, the call locks what is still available in its batches.
- * Most reads end at once. While one waits for the disk or the object store, other workers leave its
- * partitions alone, because they would read the same batches. They do so for at most EXCLUSIVE_READ_US.
- * A partition that makes no progress pauses, so that it does not delay the others of its session.
+ * A read reserves nothing. When it has ended, the call locks what is still available in its
+ * batches. Most reads end at once. While one waits for the disk or the object store, other workers
+ * leave its partitions alone, because they would read the same batches. They do so for at most
+ * EXCLUSIVE_READ_US. A partition that makes no progress pauses, so that it does not delay the
+ * others of its session.
  */
 #include <string.h>
 
@@ -105,7 +106,8 @@ static bool is_cancelled(const struct sti_queue_session *session)
 
 /* ---- locking --------------------------------------------------------------------------------- */
 
-/* Decode the header at a position in the slices of a row. Returns false if there is no whole batch. */
+/* Decode the header at a position in the slices of a row. Returns false if there is no whole
+ * batch. */
 static bool header_at(const struct sti_fetch_row *row, uint64_t pos,
                       struct sti_batch_header *header)
 {
@@ -190,7 +192,8 @@ static bool lock_batch(struct result *result, const struct sti_batch_header *hea
 }
 
 /* Lock the records of a row, and finish its markers, aborted batches and batches without records.
- * Markers do not end a run, or each small transaction would take one of the few slices of the row. */
+ * Markers do not end a run, or each small transaction would take one of the few slices of the
+ * row. */
 static void lock_row(struct result *result, struct queue_demand *demand, struct runs *runs)
 {
     struct queue_partition *queue = result->attachment->queue;
@@ -264,8 +267,8 @@ static bool result_finish(struct result *result, struct queue_demand *demand)
     return runs.count > 0 || queue_activate(queue, &view) != STI_OK || view.offset != row->offset;
 }
 
-/* Put an attachment that is in a response behind the others. After an error it pauses, because clients fetch
- * again at once. The other partitions of the session are served meanwhile. */
+/* Put an attachment that is in a response behind the others. After an error it pauses, because
+ * clients fetch again at once. The other partitions of the session are served meanwhile. */
 static void attachment_end_turn(struct queue_attachment *attachment, int status)
 {
     struct sti_queue_session *session = attachment->session;
@@ -476,7 +479,8 @@ static int attachment_view(struct queue_attachment *attachment, struct queue_vie
 
         attachment->queue->attachment_count++;
         if (attachment->queue->activity != NULL && attachment->queue->phase == QUEUE_UNLOADED) {
-            /* The heartbeat of a new worker may have created the state, and its client may have room. */
+            /* The heartbeat of a new worker may have created the state, and its client may have
+             * room. */
             attachment->queue->activity->runners[QUEUE_LOADS].retry_us = 0;
             queue_set_payer(attachment->queue->activity, attachment->session->client);
         }
@@ -518,8 +522,8 @@ static bool lacks_memory(const struct queue_attachment *attachment)
            STI_OK;
 }
 
-/* Put the first ready attachments that have records or an error into session->read, until they promise
- * max_records. Attachments that have neither begin to wait for their queues. */
+/* Put the first ready attachments that have records or an error into session->read, until they
+ * promise max_records. Attachments that have neither begin to wait for their queues. */
 static void choose(struct sti_queue_session *session)
 {
     uint32_t wanted = session->call->max_records, visits = 0;

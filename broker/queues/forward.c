@@ -22,8 +22,8 @@
 enum {
     APPEND_TIMEOUT_MS = 4000,
     CALL_TIMEOUT_MS = 5000,
-    /* A call counts as this much more in broker.inflight_bytes_max, so that the small batches of one
-     * principal cannot use up the calls of a connection. */
+    /* A call counts as this much more in broker.inflight_bytes_max, so that the small batches of
+     * one principal cannot use up the calls of a connection. */
     CALL_COST_BYTES = 512 << 10
 };
 

@@ -26,8 +26,8 @@ struct queue_forward {
 /* Set `broker`, `principal` and `request` of a zeroed struct. */
 void queue_forward_init(struct queue_forward *forward, struct broker *broker,
                         const char *principal);
-/* Append the batch with acks=quorum. Any thread, without a lock. `done` runs once, on any thread and
- * possibly before this returns. */
+/* Append the batch with acks=quorum. Any thread, without a lock. `done` runs once, on any thread
+ * and possibly before this returns. */
 void queue_forward_send(struct queue_forward *forward);
 
 #endif /* STREAMIT_BROKER_QUEUES_FORWARD_H */

@@ -2,9 +2,10 @@
  *
  *     group --- session --- attachment --- queue --- activity --- job
  *
- * A *queue* is the state of one group for one partition. An *attachment* says that a session reads a partition.
- * A *job* loads or stores a state, or writes dead letters. A *runner* runs the jobs of one kind in order.
- * All fields and functions belong to the strand of the group, unless they say otherwise.
+ * A *queue* is the state of one group for one partition. An *attachment* says that a session reads
+ * a partition. A *job* loads or stores a state, or writes dead letters. A *runner* runs the jobs of
+ * one kind in order. All fields and functions belong to the strand of the group, unless they say
+ * otherwise.
  */
 #ifndef STREAMIT_BROKER_QUEUES_INTERNAL_H
 #define STREAMIT_BROKER_QUEUES_INTERNAL_H
@@ -278,7 +279,8 @@ void queue_report_letters(struct queue_partition *queue, const struct sti_err *e
 
 /* ---- payers.c */
 
-/* Give a payer to each record that needs a dead letter. Call it before a session leaves the queue. */
+/* Give a payer to each record that needs a dead letter. Call it before a session leaves the
+ * queue. */
 void queue_payers_assign(struct queue_partition *queue);
 /* Choose the next payer that is within its quota, and list at most `max` of its dead records.
  * @return NULL with STI_E_THROTTLED or STI_E_NO_MEMORY in `err` */
@@ -291,8 +293,8 @@ void queue_payer_release(struct queue_payer *payer, uint32_t records);
 
 /* Begin a task of the strand: read the clock and the settings, and follow broker_queues_drop. */
 void queue_enter(struct queue_group *group);
-/* Make room in an active queue for `more` records. If the array grows, `account` pays for all of it.
- * The smallest array is never refused, and a larger one leaves room for members and sessions.
+/* Make room in an active queue for `more` records. If the array grows, `account` pays for all of
+ * it. The smallest array is never refused, and a larger one leaves room for members and sessions.
  * @return as queue_charge, STI_E_NO_MEMORY */
 int queue_reserve(struct queue_partition *queue, struct pool_account *account, uint64_t more,
                   struct sti_err *err);
@@ -346,7 +348,8 @@ void queue_read_free(struct sti_queue_session *session);
 
 /* ---- queues.c */
 
-/* Give a new session its group and its `holder`. Any thread. @return false, with `err` as queue_alloc */
+/* Give a new session its group and its `holder`. Any thread.
+ * @return false, with `err` as queue_alloc */
 bool queue_group_join(struct broker *broker, const char *name, struct sti_queue_session *session,
                       struct sti_err *err);
 /* Note that a session was freed. */

@@ -1,8 +1,8 @@
 /* jobs.c -- what a queue does outside its strand: loads and writes of its state, and dead letters.
  *
- * Each of the three has a runner, with one job at a time. A job takes all work that has gathered. After
- * a failure the runner pauses, twice as long each time. Locks stay meanwhile, so workers do not notice
- * a new coordinator. The jobs of a group in each runner are limited too.
+ * Each of the three has a runner, with one job at a time. A job takes all work that has gathered.
+ * After a failure the runner pauses, twice as long each time. Locks stay meanwhile, so workers do
+ * not notice a new coordinator. The jobs of a group in each runner are limited too.
  */
 #include <string.h>
 
@@ -337,8 +337,9 @@ static void job_end(struct sti_task *task)
     free(job);
 }
 
-/* Delay the write after a large one, so that it gathers more changes. Each write has the whole state.
- * So a group could otherwise outrun the compaction of the offsets topic, and stall for seconds. */
+/* Delay the write after a large one, so that it gathers more changes. Each write has the whole
+ * state. So a group could otherwise outrun the compaction of the offsets topic, and stall for
+ * seconds. */
 static void pace_writes(const struct queue_job *job)
 {
     struct queue_group *group = job->queue->group;

@@ -1,8 +1,8 @@
 /* payers.c -- whose quota pays for a dead letter.
  *
  * A dead letter is written with the rights of another principal, and can be far larger than its
- * compressed record. So it also counts for the client that held the last lock. The clients of a queue
- * are served round-robin, and one that is over its quota does not hold back the others.
+ * compressed record. So it also counts for the client that held the last lock. The clients of a
+ * queue are served round-robin, and one that is over its quota does not hold back the others.
  *
  * Payers are not stored. After a load, the client that pays for the state takes their place.
  */

@@ -53,8 +53,9 @@ int queue_activate(struct queue_partition *queue, struct queue_view *view)
     return activate(queue, view);
 }
 
-/* True if the activity has nothing that must be kept. Without attachments, a later load brings the available
- * records back. It would not bring back a backoff, and nobody would write the dead letters. */
+/* True if the activity has nothing that must be kept. Without attachments, a later load brings the
+ * available records back. It would not bring back a backoff, and nobody would write the dead
+ * letters. */
 static bool is_idle(const struct queue_partition *queue)
 {
     const struct queue_activity *activity = queue->activity;
@@ -123,8 +124,9 @@ void broker_queues_on_change(struct broker_reader *reader)
     queue_wake(queue->group, &queue->task);
 }
 
-/* Give the waiting attachments their turns, while there are records or an error. The attachment of a session
- * without a call becomes ready too, so it costs nothing until the next call. @return as queue_refresh */
+/* Give the waiting attachments their turns, while there are records or an error. The attachment of
+ * a session without a call becomes ready too, so it costs nothing until the next call.
+ * @return as queue_refresh */
 static int serve_waiters(struct queue_partition *queue, struct queue_view *view)
 {
     int rc = activate(queue, view), served = 0;

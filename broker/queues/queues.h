@@ -1,4 +1,5 @@
-/* queues.h -- the delivery of records to queue groups: node-wide state, lifecycle and entry points. */
+/* queues.h -- the delivery of records to queue groups: node-wide state, lifecycle and entry
+ * points. */
 #ifndef STREAMIT_BROKER_QUEUES_QUEUES_H
 #define STREAMIT_BROKER_QUEUES_QUEUES_H
 

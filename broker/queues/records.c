@@ -1,7 +1,7 @@
 /* records.c -- the state machine of records.h.
  *
- * A delivery or an acknowledgement costs a binary search, and one step for each of its records. Only
- * a write, a deadline and the end of a session visit all entries.
+ * A delivery or an acknowledgement costs a binary search, and one step for each of its records.
+ * Only a write, a deadline and the end of a session visit all entries.
  */
 #include "broker/queues/records.h"
 

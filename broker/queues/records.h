@@ -8,8 +8,8 @@
  * A record is WAITING until its count is stored and its backoff has passed. So a failover loses at
  * most the count of the current delivery.
  *
- * Each unfinished record has one entry in a sorted array. Nothing here reads a clock, takes a lock or
- * does I/O. The caller provides the array, so an acknowledgement cannot fail for lack of memory.
+ * Each unfinished record has one entry in a sorted array. Nothing here reads a clock, takes a lock
+ * or does I/O. The caller provides the array, so an acknowledgement cannot fail for lack of memory.
  */
 #ifndef STREAMIT_BROKER_QUEUES_RECORDS_H
 #define STREAMIT_BROKER_QUEUES_RECORDS_H
@@ -89,7 +89,8 @@ bool queue_record_is_alone(const struct queue_record *record, const struct group
 const struct queue_record *queue_records_first_available(struct queue_records *records);
 /* Lock the available and the new offsets of one batch, as far as the demand, the limit and the
  * capacity allow. A record that must be alone ends the demand.
- * @param locks  gets a struct sti_queue_lock for each run of offsets  @return their number of offsets */
+ * @param locks  gets a struct sti_queue_lock for each run of offsets
+ *               @return their number of offsets */
 uint32_t queue_records_lock(struct queue_records *records, int64_t first, int64_t last,
                             struct queue_demand *demand, const struct group_config *config,
                             uint64_t now_us, struct buffer *locks);

@@ -1,4 +1,5 @@
-/* session.c -- the life of a session, and the start of its calls: checks, attachments, acknowledgements. */
+/* session.c -- the life of a session, and the start of its calls: checks, attachments,
+ * acknowledgements. */
 #include <string.h>
 
 #include "broker/queues/internal.h"
@@ -54,7 +55,8 @@ static void attachment_free(struct queue_attachment *attachment)
     queue_free(attachment->session->client->account, attachment, sizeof *attachment);
 }
 
-/* Apply the flags of a row. An attachment that the session does not read stays only for its locks. */
+/* Apply the flags of a row. An attachment that the session does not read stays only for its
+ * locks. */
 static void attachment_update(struct queue_attachment *attachment, uint32_t flags)
 {
     const struct queue_activity *activity =
@@ -128,9 +130,10 @@ static void acknowledge(struct queue_pending_ack *pending)
     }
 }
 
-/* Limit a worker that acknowledges too late to the records that it can finish in half a lock. Otherwise
- * all its locks would expire, and each record would be processed again until its deliveries end.
- * Later acknowledgements adjust the limit. It at most doubles, because one quick record proves little. */
+/* Limit a worker that acknowledges too late to the records that it can finish in half a lock.
+ * Otherwise all its locks would expire, and each record would be processed again until its
+ * deliveries end. Later acknowledgements adjust the limit. It at most doubles, because one quick
+ * record proves little. */
 static void adapt_to_worker(struct sti_queue_session *session, const struct sti_queue_call *call)
 {
     const struct queue_group *group = session->group;

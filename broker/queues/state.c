@@ -1,8 +1,8 @@
 /* state.c -- keeps the state of a queue in step with its partition, and applies acknowledgements.
  *
- * A state is valid for one leader epoch. A log loses its tail only with a new epoch, so the state is
- * compared with the log once, after its load. Each use begins with queue_refresh, so correctness does
- * not depend on any notification.
+ * A state is valid for one leader epoch. A log loses its tail only with a new epoch, so the state
+ * is compared with the log once, after its load. Each use begins with queue_refresh, so correctness
+ * does not depend on any notification.
  */
 #include <string.h>
 
@@ -109,7 +109,8 @@ int queue_reserve(struct queue_partition *queue, struct pool_account *account, u
     return STI_OK;
 }
 
-/* Shrink an array that is mostly unused, if memory is short. One slow job could keep it for hours. */
+/* Shrink an array that is mostly unused, if memory is short. One slow job could keep it for
+ * hours. */
 static void records_shrink(struct queue_activity *activity)
 {
     struct queue_records *records = &activity->records;
@@ -328,8 +329,8 @@ static int64_t next_offset(struct queue_records *records)
     return record != NULL ? record->offset : records->end;
 }
 
-/* End the locks that are due, and finish the records below the log start offset. A locked one stays,
- * because its worker has it. */
+/* End the locks that are due, and finish the records below the log start offset. A locked one
+ * stays, because its worker has it. */
 static void expire(struct queue_partition *queue, int64_t log_start)
 {
     struct queue_group *group = queue->group;
@@ -353,7 +354,8 @@ static void expire(struct queue_partition *queue, int64_t log_start)
     }
 }
 
-/* The time until the next window of a node; 0 within one. The nodes take turns by the wall clock. */
+/* The time until the next window of a node; 0 within one. The nodes take turns by the wall
+ * clock. */
 static uint64_t window_delay_ms(uint64_t now_ms, uint32_t node_index, uint32_t node_count)
 {
     if (node_count <= 1) {

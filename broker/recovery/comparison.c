@@ -8,8 +8,9 @@
  * A difference between two intact logs indicates a bug, but does not show which log is right. So it
  * is only reported.
  *
- * One periodic task checks all followers, one range at a time, and then pauses for compare_interval_ms.
- * After each range it pauses nine times as long as the range took, to limit the load on the disks.
+ * One periodic task checks all followers, one range at a time, and then pauses for
+ * compare_interval_ms. After each range it pauses nine times as long as the range took, to limit
+ * the load on the disks.
  */
 #include <stdlib.h>
 

@@ -1,4 +1,5 @@
-/* handover.c -- hands over the partitions of a leader whose followers do not fetch (decisions/replication.md#gray-failures).
+/* handover.c -- hands over the partitions of a leader whose followers do not fetch
+ * (decisions/replication.md#gray-failures).
  *
  * The ISR is too small to acknowledge records. Enough other replicas
  * are up, but none of them fetches, so they probably cannot reach this node. The leader then hands
@@ -57,7 +58,8 @@ void broker_handover_check(struct broker_partition *part, const struct broker_ac
 
     bool restarted = processes != state->processes; /* a node that was only fenced has not */
 
-    /* A restarted replica may come from a snapshot. It leads only after a comparison of the logs. */
+    /* A restarted replica may come from a snapshot. It leads only after a comparison of the
+     * logs. */
     struct handover handover = {
         .topic = topic, .index = part->index, .successors = up & p->eligible & ~p->restarted};
     bool helps = handover.successors != 0 && (uint32_t)__builtin_popcount(up) >= p->min_insync;
@@ -93,9 +95,9 @@ static void propose(struct broker *broker, uint8_t *command, size_t len)
 
 /* Add the successors to the ISR, and then leave it. Each command is safe without the other.
  *
- * Joining the ISR declares that a replica has synced its log. If that is not known of a successor, this
- * replica reports itself as unwritable instead. That also elects a successor, but leaves this replica not
- * eligible. */
+ * Joining the ISR declares that a replica has synced its log. If that is not known of a successor,
+ * this replica reports itself as unwritable instead. That also elects a successor, but leaves this
+ * replica not eligible. */
 static void hand_over(struct broker *broker, const struct handover *handover)
 {
     const struct catalog_partition *p = &handover->topic->partitions[handover->index];

@@ -1,12 +1,13 @@
-/* hung_disk.c -- finds partitions whose disk hangs although their node runs (decisions/replication.md#gray-failures).
+/* hung_disk.c -- finds partitions whose disk hangs although their node runs
+ * (decisions/replication.md#gray-failures).
  *
  * An append has not ended, or a sync that acknowledgements wait for has not advanced.
  * An append that waits for a thread does not count while other partitions make progress: its owner
  * has a backlog. Nor does it count while its log is being synced further.
  * A move that holds appends waits for its target, and move_queue.c limits that time.
- * A sync does not count while its storage instance completes other syncs, or while the settings that
- * ask for it wait in such a backlog. This file only counts hung partitions;
- * cluster/watchdog.c gets the node fenced. A hang on a separate disk only marks that disk as down.
+ * A sync does not count while its storage instance completes other syncs, or while the settings
+ * that ask for it wait in such a backlog. This file only counts hung partitions; cluster/watchdog.c
+ * gets the node fenced. A hang on a separate disk only marks that disk as down.
  *
  * Time is counted in checks, so a pause of the process is not taken for a hung disk.
  */

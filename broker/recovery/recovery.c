@@ -1,8 +1,8 @@
 /* recovery.c -- decides when offline partitions are reopened or repaired.
  *
- * One periodic task runs while any partition needs attention. Each round starts the reopens, repairs and
- * failure reports that are due. The delay of a partition doubles with each failure, from
- * reopen_min_ms up to reopen_max_ms.
+ * One periodic task runs while any partition needs attention. Each round starts the reopens,
+ * repairs and failure reports that are due. The delay of a partition doubles with each failure,
+ * from reopen_min_ms up to reopen_max_ms.
  */
 #include "broker/recovery/recovery.h"
 

@@ -80,7 +80,8 @@ uint64_t broker_recovery_run(void *ctx);
 uint64_t broker_comparison_run(void *ctx);
 /* Drop the references of an unfinished round, and destroy the periodic task. */
 void broker_comparison_fini(struct broker_comparison *comparison);
-/* Start to repair a corrupted log, if that is possible now. Returns true if it still needs a repair. */
+/* Start to repair a corrupted log, if that is possible now. Returns true if it still needs a
+ * repair. */
 bool broker_repair_if_due(struct broker_partition *part);
 /* Decide whether a leader hands over its partition, and propose all handovers of a round. */
 void broker_handover_check(struct broker_partition *part, const struct broker_activity *now,

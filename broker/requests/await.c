@@ -1,14 +1,14 @@
 /* await.c -- waits until a partition is open, or until its new leader knows the high watermark.
  *
  * After a start, requests may arrive for partitions that are not open yet. Such a request moves its
- * partition to the front of the queue (partition/lifecycle/open_queue.c). A timer then checks the partition
- * after 1 ms, 2 ms, 4 ms and so on, so no thread waits. The wait ends when the partition is open,
- * offline, deleted or closed, when the request is cancelled or its deadline passes, or after
- * opening_wait_max_ms.
+ * partition to the front of the queue (partition/lifecycle/open_queue.c). A timer then checks the
+ * partition after 1 ms, 2 ms, 4 ms and so on, so no thread waits. The wait ends when the partition
+ * is open, offline, deleted or closed, when the request is cancelled or its deadline passes, or
+ * after opening_wait_max_ms.
  *
- * A client can have tens of thousands of such requests, and their checks run on the executor. So the
- * pause grows with their number: a client gets about one check in CHECK_SPACING_US. All waits can
- * still end at once, and one check can visit a whole topic. So the checks also take turns.
+ * A client can have tens of thousands of such requests, and their checks run on the executor. So
+ * the pause grows with their number: a client gets about one check in CHECK_SPACING_US. All waits
+ * can still end at once, and one check can visit a whole topic. So the checks also take turns.
  */
 #include <stdlib.h>
 

@@ -7,38 +7,39 @@
  *        high watermark moved, timeout,  <--  wait at all partitions
  *        cancelled, or drain
  *
- * Reading is tried on the caller's thread first, with STI_READ_NO_WAIT. If a partition would have to wait
- * for the disk, that partition and the following ones are read on the executor. Nothing at or above the
- * high watermark is read. The first batch is always returned whole, whatever the limits are.
+ * Reading is tried on the caller's thread first, with STI_READ_NO_WAIT. If a partition would have
+ * to wait for the disk, that partition and the following ones are read on the executor. Nothing at
+ * or above the high watermark is read. The first batch is always returned whole, whatever the
+ * limits are.
  *
- * Waiting. `state` is RUNNING or DELAYED. The thread that changes DELAYED to RUNNING owns the request
- * from then on. The rows are in the lists of their partitions, so an append finds the requests that
- * wait for it. The timeout is started once; a request that is woken early waits again for the
- * remaining time.
+ * Waiting. `state` is RUNNING or DELAYED. The thread that changes DELAYED to RUNNING owns the
+ * request from then on. The rows are in the lists of their partitions, so an append finds the
+ * requests that wait for it. The timeout is started once; a request that is woken early waits again
+ * for the remaining time.
  *
  * min_bytes. Each append subtracts its bytes from what the waiting requests still need, and a
  * request is read again when it needs nothing more. A second row of the same partition would count
  * the same bytes again, so a request that names a partition twice is refused.
  *
- * Watches. A fetch with a watch has only the partitions with changes, and gets more of them when it wakes.
- * watch.c keeps the other partitions.
+ * Watches. A fetch with a watch has only the partitions with changes, and gets more of them when it
+ * wakes. watch.c keeps the other partitions.
  *
  * Opening. If a partition is still being opened after a start, it moves to the front of the queue,
- * and the request waits for it, even if it would not wait for records. Records of other partitions are
- * not delayed by that. A partition whose records are being loaded from the object store waits in the same
- * way; if other partitions answer the request, it is empty, and the load goes on.
+ * and the request waits for it, even if it would not wait for records. Records of other partitions
+ * are not delayed by that. A partition whose records are being loaded from the object store waits
+ * in the same way; if other partitions answer the request, it is empty, and the load goes on.
  *
- * Racks. A follower can lose its leader without any event. So the fetch of a consumer in this node's
- * rack also wakes at recheck_us. fetch_racks.c has the redirects.
+ * Racks. A follower can lose its leader without any event. So the fetch of a consumer in this
+ * node's rack also wakes at recheck_us. fetch_racks.c has the redirects.
  *
- * Quotas. A request of a client that is over its quota is refused at once, in each partition. Otherwise
- * it reads no more than is left of the quota, except for its first batch, and is charged for what
- * it returns.
+ * Quotas. A request of a client that is over its quota is refused at once, in each partition.
+ * Otherwise it reads no more than is left of the quota, except for its first batch, and is charged
+ * for what it returns.
  *
- * Turns. One append or one tick can wake all fetches of a client. So if a fetch, or the other fetches
- * of its client, hold more than BROKER_FETCH_PARTITIONS_FREE partitions, it begins and continues in the turns
- * of that client. So does one that reads the same records again, after it has waited for min_bytes.
- * Reads that must wait for the disk have turns in another queue.
+ * Turns. One append or one tick can wake all fetches of a client. So if a fetch, or the other
+ * fetches of its client, hold more than BROKER_FETCH_PARTITIONS_FREE partitions, it begins and
+ * continues in the turns of that client. So does one that reads the same records again, after it
+ * has waited for min_bytes. Reads that must wait for the disk have turns in another queue.
  *
  * Lifetime. `refs` counts the owner, the timeout, and each call of fetch_delay in progress.
  */
@@ -258,9 +259,9 @@ static void on_timeout(struct broker_timeout *timeout)
     fetch_unref(f);
 }
 
-/* Wait, unless enough records have arrived since the partitions were read. All partitions are linked before the
- * state becomes DELAYED; records that arrive meanwhile are found by the check after it. From then on
- * another thread may own the call: only `f` itself may be used.
+/* Wait, unless enough records have arrived since the partitions were read. All partitions are
+ * linked before the state becomes DELAYED; records that arrive meanwhile are found by the check
+ * after it. From then on another thread may own the call: only `f` itself may be used.
  * @param bytes_needed  0: any record is enough */
 static void fetch_delay(struct broker_fetch *f, uint64_t bytes_needed)
 {
@@ -430,7 +431,8 @@ static int corruption_status(struct broker_partition *part, int64_t offset, stru
     return STI_E_DATA_LOSS;
 }
 
-/* Start to load the last stable offset; its end wakes the fetch. Returns false if the partition has failed. */
+/* Start to load the last stable offset; its end wakes the fetch. Returns false if the partition has
+ * failed. */
 static bool partition_await_stable(struct broker_fetch_partition *partition)
 {
     struct sti_err err;
@@ -523,8 +525,8 @@ static enum partition_step partition_prepare(struct broker_fetch_partition *part
     return partition_locate(partition, &range);
 }
 
-/* Load the leader epochs and the cleaner checkpoint, if the partition needs them. Returns false if the partition
- * has failed. */
+/* Load the leader epochs and the cleaner checkpoint, if the partition needs them. Returns false if
+ * the partition has failed. */
 static bool partition_load(struct broker_fetch_partition *partition)
 {
     struct broker_log *log = broker_log_get(partition->part);
@@ -609,7 +611,8 @@ static void partition_fail_read(struct broker_fetch_partition *partition, int st
     partition_fail(partition, status, err);
 }
 
-/* Add the aborted transactions to a read that has ended, drop its log, and charge or filter its batches.
+/* Add the aborted transactions to a read that has ended, drop its log, and charge or filter its
+ * batches.
  * @return the new status; `err` is set with STI_E_THROTTLED */
 static int read_complete(struct broker_fetch *f, struct broker_fetch_partition *partition,
                          int status, struct sti_err *err)

@@ -13,11 +13,12 @@ enum {
     BROKER_FETCH_EXCESS_MAX = 16 << 20 /* what may be copied beyond the size of the response */
 };
 
-/* A flag of struct sti_fetch. The fetch is a part of another request, which has passed the quotas, and
- * charges and counts the bytes that it returns. */
+/* A flag of struct sti_fetch. The fetch is a part of another request, which has passed the quotas,
+ * and charges and counts the bytes that it returns. */
 #define BROKER_FETCH_NESTED 0x80000000u
-/* Another such flag. The fetch waits only for partitions that are being opened or read from the object
- * store, and at most for max_wait_ms. A read that takes longer continues, and is not an error. */
+/* Another such flag. The fetch waits only for partitions that are being opened or read from the
+ * object store, and at most for max_wait_ms. A read that takes longer continues, and is not an
+ * error. */
 #define BROKER_FETCH_POLL 0x40000000u
 
 enum fetch_state { FETCH_RUNNING = 0, FETCH_DELAYED = 1 };
@@ -92,8 +93,8 @@ int broker_fetch_check_unique(const struct broker_fetch *f, struct sti_err *err)
 /* Fail every partition with STI_E_THROTTLED, and respond. */
 void broker_fetch_throttle(struct broker *broker, struct sti_fetch *call,
                            const struct sti_err *reason, uint32_t retry_after_ms);
-/* Check the request against the quotas and limits, and reserve its partitions in the fetch budget. The
- * caller reports STI_E_THROTTLED in the partitions, and returns other errors. */
+/* Check the request against the quotas and limits, and reserve its partitions in the fetch budget.
+ * The caller reports STI_E_THROTTLED in the partitions, and returns other errors. */
 int broker_fetch_enter(struct broker *broker, const struct sti_fetch *call, uint64_t now_us,
                        struct broker_reservation *reservation, uint32_t *retry_after_ms,
                        struct sti_err *err);
@@ -105,7 +106,8 @@ void broker_fetch_set_rack(struct broker_fetch *f);
 /* On a leader outside the consumer's rack: send a valid partition to a follower in that rack.
  * @return false if this node must serve it */
 bool broker_fetch_redirect(struct broker_fetch_partition *partition);
-/* Complete a failed partition of a consumer with a rack. The error of a follower may become NOT_LEADER. */
+/* Complete a failed partition of a consumer with a rack. The error of a follower may become
+ * NOT_LEADER. */
 void broker_fetch_refer_to_leader(struct broker_fetch_partition *partition);
 
 /* ---- watch.c */
@@ -119,7 +121,8 @@ void broker_fetch_unlink(struct broker_fetch_partition *partition);
  * @locks part->mu held */
 struct broker_fetch *broker_fetch_partition_notify(struct broker_fetch_partition *partition,
                                                    enum broker_reader_change change, int64_t grown);
-/* Mark a fetch as delayed, after its partitions were linked. Another thread may own it from then on.
+/* Mark a fetch as delayed, after its partitions were linked. Another thread may own it from then
+ * on.
  * @return true if enough has happened since the partitions were read */
 bool broker_fetch_delay_partitions(struct broker_fetch *f);
 /* The number of partitions that a fetch visits if it begins or continues now. For its owner. */
@@ -130,7 +133,8 @@ uint32_t broker_watch_count(const struct sti_watch *watch);
 void broker_watch_take(struct broker_fetch *f);
 /* Give the unlinked partitions of a fetch back to its watch. */
 void broker_watch_return(struct broker_fetch *f);
-/* Make all partitions the results of a call that reads nothing. The next fetch reads all of them. */
+/* Make all partitions the results of a call that reads nothing. The next fetch reads all of
+ * them. */
 void broker_watch_list_all(struct sti_watch *watch, struct sti_fetch *call);
 
 /* ---- fetch_copies.c */
@@ -155,8 +159,8 @@ int broker_fetch_charge_stored(struct broker_fetch_partition *partition, struct 
 /* Set row->aborted for a completed read that has batches.
  * @param log  NULL if this thread must not read headers
  * @param err    set only with STI_E_THROTTLED
- * @return as broker_aborted_find, STI_E_THROTTLED or STI_E_UNSUPPORTED; after an error the slices were
- * released. STI_E_WOULD_BLOCK also means that the log has changed, and must be read again */
+ * @return as broker_aborted_find, STI_E_THROTTLED or STI_E_UNSUPPORTED; after an error the slices
+ * were released. STI_E_WOULD_BLOCK also means that the log has changed, and must be read again */
 int broker_fetch_list_aborted(struct broker_fetch_partition *partition, struct broker_log *log,
                               struct sti_err *err);
 

@@ -1,10 +1,10 @@
 /* fetch_copies.c -- removes the batches without records from the result of a read, lists its
  * aborted transactions, and charges the memory of copies.
  *
- * Compaction leaves such batches, to cover offsets and to keep the state of producers. Several Kafka
- * clients stall or crash on them (STI_FETCH_NO_EMPTY). They may alternate with other batches, so
- * the rest is copied; a partition has too few slices to describe it. Only the compacted part of a log is
- * read this way.
+ * Compaction leaves such batches, to cover offsets and to keep the state of producers. Several
+ * Kafka clients stall or crash on them (STI_FETCH_NO_EMPTY). They may alternate with other batches,
+ * so the rest is copied; a partition has too few slices to describe it. Only the compacted part of
+ * a log is read this way.
  *
  * Copies and lists are charged to their client until they are released. A fetch can wait in several
  * queues while it holds them, before its transport counts them as an unread response. The same
@@ -141,9 +141,9 @@ static void copy_take(struct copy *copy, struct sti_storage_read *read)
 
 /* Write the batch that takes a reader past the gap at the end of a log. `to` has room for a marker.
  *
- * A growing copy ends with a gap after each transaction of its source, and librdkafka reports an error
- * after ten responses with only an empty batch. So there the reader gets a marker, as from the source.
- * That marker has no producer, and ends no transaction.
+ * A growing copy ends with a gap after each transaction of its source, and librdkafka reports an
+ * error after ten responses with only an empty batch. So there the reader gets a marker, as from
+ * the source. That marker has no producer, and ends no transaction.
  * @return the length of the batch */
 static size_t put_end_gap(const struct broker_partition *part, uint8_t *to, const uint8_t *from,
                           const struct sti_batch_header *header)

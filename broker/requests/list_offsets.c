@@ -6,18 +6,19 @@
  * Storage finds the first batch whose max timestamp is high enough. That batch is decoded, and its
  * first record with such a timestamp is the response. There may be none, because that record lies
  * before the start of the log, or because an older version stored a wrong max timestamp in the
- * header, or because the batch is a marker. Then the following batches are decoded one by one. As in
- * Kafka, the response may be an aborted record, and the largest timestamp may be that of a marker.
+ * header, or because the batch is a marker. Then the following batches are decoded one by one. As
+ * in Kafka, the response may be an aborted record, and the largest timestamp may be that of a
+ * marker.
  *
  * In a tiered partition the search begins in the remote log. A row that needs a load keeps its
- * position, and the request goes on with the next row, so the partitions load side by side. Such rows
- * are repeated after a pause. So are deletions and uploads, until they are committed.
+ * position, and the request goes on with the next row, so the partitions load side by side. Such
+ * rows are repeated after a pause. So are deletions and uploads, until they are committed.
  *
- * Fairness. A request that may read a log, or has many rows, takes turns with those of other clients
- * (lib/limits/fair_queue.h), so a short search does not wait for a long one. If the client cancels or its
- * deadline passes, the request ends before its next batch. Deletions sync files, so they always take
- * turns. A row keeps its turn while it is on the partition's strand. A large batch is read again in a
- * turn of the queue for large batches.
+ * Fairness. A request that may read a log, or has many rows, takes turns with those of other
+ * clients (lib/limits/fair_queue.h), so a short search does not wait for a long one. If the client
+ * cancels or its deadline passes, the request ends before its next batch. Deletions sync files, so
+ * they always take turns. A row keeps its turn while it is on the partition's strand. A large batch
+ * is read again in a turn of the queue for large batches.
  * A client can make its own turns wait for long. So a search does not keep the log open between its
  * reads: that would stop the deletion of the partition, and its reopening after a failure.
  */
@@ -187,8 +188,8 @@ static void search_end(struct broker_list_offsets *o, int status, int64_t offset
 
 static void search_read_done(struct sti_storage_read *op, int status, const struct sti_err *err);
 
-/* Return a reference to the log, or fail the lookup and return NULL. On a disk that hangs, each retry
- * of a client would take one more shared thread. */
+/* Return a reference to the log, or fail the lookup and return NULL. On a disk that hangs, each
+ * retry of a client would take one more shared thread. */
 static struct broker_log *log_for_lookup(struct broker_partition *part,
                                          struct sti_list_offsets_row *row)
 {
@@ -274,8 +275,8 @@ static int search_remote(struct broker_list_offsets *o, int64_t local_start, str
 }
 
 /* Move the search to the first local batch that may have the record.
- * @return STI_OK; STI_E_NOT_FOUND; STI_E_OFFSET_OUT_OF_RANGE (the records that were skipped have just
- * been deleted); an error of storage's `offset_for_time` */
+ * @return STI_OK; STI_E_NOT_FOUND; STI_E_OFFSET_OUT_OF_RANGE (the records that were skipped have
+ * just been deleted); an error of storage's `offset_for_time` */
 static int search_locate(struct broker_list_offsets *o, struct sti_err *err)
 {
     const struct sti_storage *vt = o->log->vt;
@@ -338,7 +339,8 @@ static bool search_read(struct broker_list_offsets *o)
     return atomic_exchange(&o->read_step, 1) == 1;
 }
 
-/* Leave a search that needs a load from the object store. Its row keeps the state for the next pass. */
+/* Leave a search that needs a load from the object store. Its row keeps the state for the next
+ * pass. */
 static void search_defer(struct broker_list_offsets *o, struct sti_list_offsets_row *row)
 {
     if (o->is_last_pass) {
@@ -537,7 +539,8 @@ static int64_t partition_end(const struct broker_list_offsets *o, struct broker_
                : broker_high_watermark(part);
 }
 
-/* Find the end of an epoch, or else the epoch of the batch at the row's offset. Both read headers. */
+/* Find the end of an epoch, or else the epoch of the batch at the row's offset. Both read
+ * headers. */
 static void partition_read_epoch(struct broker_partition *part, struct sti_list_offsets_row *row)
 {
     struct sti_batch_header header = {.leader_epoch = -1}; /* stays so if it was just deleted */

@@ -2,9 +2,9 @@
  *
  *     measure the topics -> begin, which may refuse the size -> show each topic -> done
  *
- * A client chooses the size of the response, with a request of a few bytes. So only a small call runs
- * on the caller's thread; a large one continues in the turns of its client. A topic that is named
- * many times is shown once, so the response is never larger than the request plus all topics.
+ * A client chooses the size of the response, with a request of a few bytes. So only a small call
+ * runs on the caller's thread; a large one continues in the turns of its client. A topic that is
+ * named many times is shown once, so the response is never larger than the request plus all topics.
  */
 #include <stdlib.h>
 #include <string.h>

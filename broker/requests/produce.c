@@ -6,21 +6,22 @@
  * everything that is stored. A partition that fails gets its own error; the others continue.
  *
  * A request with a compressed batch or very many partitions is checked on the executor instead
- * (produce_offload.c). Its remaining partitions fail when its client has gone, or when it has reached
- * inflate_bytes_max.
+ * (produce_offload.c). Its remaining partitions fail when its client has gone, or when it has
+ * reached inflate_bytes_max.
  * A large batch has its turn in another queue, so that smaller batches do not wait for it.
  *
  * A request that is over a quota (limits/quota.c) or a limit on requests in flight
- * (limits/admission.c) fails with THROTTLED in all partitions. A disk that fills up only affects the partitions
- * that use it (limits/diskspace.c). With STI_REQUEST_DELAY, a throttled partition does not fail: its
- * request pauses in the queue of its connection, so that no later batch overtakes it.
+ * (limits/admission.c) fails with THROTTLED in all partitions. A disk that fills up only affects
+ * the partitions that use it (limits/diskspace.c). With STI_REQUEST_DELAY, a throttled partition
+ * does not fail: its request pauses in the queue of its connection, so that no later batch
+ * overtakes it.
  *
  * Validators have their own fair queue, so that a slow one takes no turns from other topics.
  * A validator that has no result yet pauses the request in the same way, with any transport.
  *
- * Lifetime. A request has one block of memory. `pending` counts the partitions without a result, plus one
- * while partitions are being queued, so that the request is not answered too early. `refs` keeps the
- * memory until the timeout, which may fire late, has ended too.
+ * Lifetime. A request has one block of memory. `pending` counts the partitions without a result,
+ * plus one while partitions are being queued, so that the request is not answered too early. `refs`
+ * keeps the memory until the timeout, which may fire late, has ended too.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -107,8 +108,8 @@ static uint64_t produce_due_us(const struct broker_produce *p)
     return MIN(due, deadline);
 }
 
-/* The acks did not arrive in time. Fail the partitions that storage is not writing now; the others get
- * their result when they are written. */
+/* The acks did not arrive in time. Fail the partitions that storage is not writing now; the others
+ * get their result when they are written. */
 static void on_timeout(struct broker_timeout *timeout)
 {
     struct broker_produce *p = STI_CONTAINER_OF(timeout, struct broker_produce, timeout);
@@ -259,8 +260,9 @@ static bool may_pause(const struct broker_produce *p)
            sti_now_us(p->broker->host) < MIN(produce_due_us(p), limit_us);
 }
 
-/* Decide whether a partition waits for its validator. The wait ends after half of the timeout, so that the
- * client gets the reason. The pauses grow, because each check decompresses the batch again. */
+/* Decide whether a partition waits for its validator. The wait ends after half of the timeout, so
+ * that the client gets the reason. The pauses grow, because each check decompresses the batch
+ * again. */
 static bool awaits_validator(const struct broker_produce *p, struct sti_produce_row *row)
 {
     uint64_t now = sti_now_us(p->broker->host), waited_us = now - p->started_us;
@@ -275,7 +277,8 @@ static void pause_ended(struct sti_task *task)
     fair_queue_enter(broker_produce_fair_queue(p), &p->fair_task);
 }
 
-/* Repeat the next partition later. The request must be queued, and the caller must not use it any more. */
+/* Repeat the next partition later. The request must be queued, and the caller must not use it any
+ * more. */
 static void produce_pause(struct broker_produce *p)
 {
     const struct sti_host *host = p->broker->host;
@@ -342,7 +345,8 @@ static void produce_defer(struct broker_produce *p, enum next_step step)
     }
 }
 
-/* Wait for the acks, after the last partition was submitted. The caller must not use `p` afterwards. */
+/* Wait for the acks, after the last partition was submitted. The caller must not use `p`
+ * afterwards. */
 static void produce_submitted(struct broker_produce *p)
 {
     if (atomic_load(&p->pending) > 1) {

@@ -52,11 +52,12 @@ static inline struct fair_queue *broker_produce_fair_queue(const struct broker_p
  * @return STI_OK (append it); one of the reasons above; the error of the partition */
 int broker_produce_check_batch(struct broker_produce *p, struct broker_batch *batch, bool queued,
                                struct sti_err *err);
-/* Queue a request if it has a compressed batch or very many partitions, or if its connection has a queued
- * request. Its turn starts after those of the connection's earlier requests.
+/* Queue a request if it has a compressed batch or very many partitions, or if its connection has a
+ * queued request. Its turn starts after those of the connection's earlier requests.
  * @return true if it was queued; the caller must then not use it any more */
 bool broker_produce_enqueue(struct broker_produce *p);
-/* Queue a request for which broker_produce_enqueue has returned false, without starting its turn. */
+/* Queue a request for which broker_produce_enqueue has returned false, without starting its
+ * turn. */
 void broker_produce_hold(struct broker_produce *p);
 /* Remove a queued request whose partitions are all submitted, and continue its connection. */
 void broker_produce_dequeue(struct broker_produce *p);

@@ -1,13 +1,14 @@
 /* produce_checks.c -- checks a produced batch, before it is queued at its partition.
  *
- *     the condition of the partition -> the size -> the format -> the rules of the topic -> its validator
+ *     the condition of the partition -> the size -> the format -> the rules of the topic -> its
+ *     validator
  *
  * The check of the format decompresses and decodes all records, once. A rule that needs the records
  * gets a copy of that iterator, so a topic without such a rule does not read them again. With
  * broker_batch_refuse a rule names a record and a reason, and spares the retry of a stored batch.
  *
- * The records of a mirror were accepted by their source, perhaps under other settings. A refusal would
- * stop the copy forever. So only the limits of replication and compaction apply to them.
+ * The records of a mirror were accepted by their source, perhaps under other settings. A refusal
+ * would stop the copy forever. So only the limits of replication and compaction apply to them.
  */
 #include <string.h>
 
@@ -20,7 +21,8 @@
 /* A mirror can skip offsets quickly. This leaves enough of them for all later appends. */
 #define EXPECTED_OFFSET_MAX (INT64_C(1) << 62)
 
-/* The part of node.memory_bytes_max for one decompressed batch. Its compaction needs it twice more. */
+/* The part of node.memory_bytes_max for one decompressed batch. Its compaction needs it twice
+ * more. */
 enum { DECOMPRESSED_PERCENT = 20 };
 
 /* Check the condition that a partition has in its flags. */
@@ -74,8 +76,8 @@ static int size_check(const struct broker_batch *batch, uint64_t len, struct sti
     return STI_OK;
 }
 
-/* Refuse a batch that decompresses to more than the node's memory allows. The check of the format has
- * only two fixed limits, so a node with little memory decompresses a large batch twice.
+/* Refuse a batch that decompresses to more than the node's memory allows. The check of the format
+ * has only two fixed limits, so a node with little memory decompresses a large batch twice.
  * @thread in the slot for large batches */
 __attribute__((noinline)) static int
 memory_check(struct broker_produce *p, const struct broker_batch *batch, struct sti_err *err)
@@ -151,7 +153,8 @@ static int format_check(struct broker_produce *p, struct broker_batch *batch, ui
 
 /* ---- the rules of the topic ------------------------------------------------------------------ */
 
-/* Return the oldest timestamp of a batch, which its header does not have; INT64_MAX if it has none. */
+/* Return the oldest timestamp of a batch, which its header does not have; INT64_MAX if it has
+ * none. */
 __attribute__((noinline)) static int64_t oldest_timestamp(struct sti_batch_iter records)
 {
     struct sti_record record;

@@ -2,9 +2,9 @@
  *
  * A compressed batch is decompressed to check its records, and a few kilobytes can grow to
  * STI_BATCH_INFLATED_MAX. So a request with such a batch takes turns with those of other clients
- * (lib/limits/fair_queue.h). So does one with more than BROKER_PRODUCE_PARTITIONS_FREE partitions. Later requests of its
- * connection wait behind it, which keeps the order of their appends. All of them count towards
- * inflight_bytes_max, which limits the queue.
+ * (lib/limits/fair_queue.h). So does one with more than BROKER_PRODUCE_PARTITIONS_FREE partitions.
+ * Later requests of its connection wait behind it, which keeps the order of their appends. All of
+ * them count towards inflight_bytes_max, which limits the queue.
  *
  * A shard lists the first request of each connection. That request has the others in `later`.
  */

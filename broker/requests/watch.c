@@ -8,15 +8,16 @@
  *       +------- it is at the end of its partition ----------+------- otherwise -------------+
  *
  * An idle row is linked, and costs nothing until its partition changes. A fetch takes the rows with
- * changes when it begins and each time it wakes, and gives them back when it responds. In between they
- * are ordinary rows of fetch.c.
+ * changes when it begins and each time it wakes, and gives them back when it responds. In between
+ * they are ordinary rows of fetch.c.
  *
- * While a fetch runs, a row with changes stays linked, so that it counts bytes for min_bytes. Otherwise
- * its first change unlinks it. So a watch that nobody reads costs each partition one check.
+ * While a fetch runs, a row with changes stays linked, so that it counts bytes for min_bytes.
+ * Otherwise its first change unlinks it. So a watch that nobody reads costs each partition one
+ * check.
  *
  * Permissions and the contact to the cluster can change without an event at a partition. So a fetch
- * checks them for the idle rows, but only every BROKER_RECHECK_US, while the node is impaired, or when
- * a follower has not heard from its leader in time.
+ * checks them for the idle rows, but only every BROKER_RECHECK_US, while the node is impaired, or
+ * when a follower has not heard from its leader in time.
  *
  * Locks. part->mu > watch->mu. What they do not protect belongs to the one user of the watch.
  */
@@ -76,7 +77,9 @@ static bool is_due(const struct sti_watch *watch)
            (watch->grown > 0 && watch->grown >= atomic_load(&watch->fetch->bytes_needed));
 }
 
-/* Record the changes of a row in its watch. @return as broker_fetch_partition_notify  @locks part->mu held */
+/* Record the changes of a row in its watch.
+ * @return as broker_fetch_partition_notify
+ * @locks part->mu held */
 static struct broker_fetch *watch_notify(struct broker_fetch_partition *partition,
                                          enum broker_reader_change change, int64_t grown)
 {

@@ -3,8 +3,8 @@
  *   1. Write the row "the old copy counts" (log_locations.c), and create the new copy.
  *   2. Copy the batches below the high watermark, at a limited rate.
  *   3. Copy the blobs, sync, and copy what was appended meanwhile. Repeat that until it is little.
- *   4. Pause appends: appends wait in their queue. Copy the rest, and sync it. If that takes too long,
- *      the periodic task of move_queue.c releases the log, and the job goes back to step 2.
+ *   4. Pause appends: appends wait in their queue. Copy the rest, and sync it. If that takes too
+ *      long, the periodic task of move_queue.c releases the log, and the job goes back to step 2.
  *   5. In one task of the strand: check that both logs are equal, write the row "the new copy
  *      counts", and switch the partition to it. Release the log.
  *   6. Wait for the reads of the old copy, remove it, and drop the row.
@@ -16,7 +16,8 @@
  * A restart empties storage that is not durable, and open transactions must then fail. So a move to
  * such storage repeats steps 2 to 4 until their coordinators have stored that (verification.c).
  *
- * If the write of step 5 fails, a restart may find either row. Both copies are equal then, so appends stay paused until the old row is durable again.
+ * If the write of step 5 fails, a restart may find either row. Both copies are equal then, so
+ * appends stay paused until the old row is durable again.
  *
  * A move is a job (partition/log/log.h), so a close or a reopen of the partition waits for its end.
  */
@@ -68,7 +69,8 @@ static bool is_stopping(const struct broker *broker)
     return atomic_load(&broker->state) >= BROKER_DRAINING;
 }
 
-/* Check that the replica still can and should move to its target, which a reload may have dropped. */
+/* Check that the replica still can and should move to its target, which a reload may have
+ * dropped. */
 static int check(struct broker_job *job, const struct broker_partition_snapshot *snapshot)
 {
     const struct topic_config values = broker_partition_config(job->part);

@@ -1,8 +1,9 @@
 /* move_queue.c -- chooses the next replica to move, and reports those that cannot move.
  *
- * A periodic task looks at all replicas: after a start, when the storage of a topic is altered, when a move
- * ends, and every second while a replica waits. One move runs at a time, in the order of topic names.
- * A replica whose wanted instance is missing or too small stays where it is and keeps serving.
+ * A periodic task looks at all replicas: after a start, when the storage of a topic is altered,
+ * when a move ends, and every second while a replica waits. One move runs at a time, in the order
+ * of topic names. A replica whose wanted instance is missing or too small stays where it is and
+ * keeps serving.
  */
 #include <inttypes.h>
 #include <stdlib.h>

@@ -1,4 +1,5 @@
-/* storage_moves.h -- moving the replicas of this node to another storage instance (decisions/storage.md#storage-moves).
+/* storage_moves.h -- moving the replicas of this node to another storage instance
+ * (decisions/storage.md#storage-moves).
  *
  * The setting `storage` of a topic names the instance that its replicas should be in: the *wanted*
  * one. A replica stays in its *current* instance until move.c has copied it.

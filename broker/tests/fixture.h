@@ -63,7 +63,8 @@ static inline void fix_budget(struct broker_budget *budget, uint64_t total)
 void fix_free(struct fixture *fix);
 /* The options' own defaults as the kernel would fill them. */
 void fix_conf_defaults(struct broker_conf *conf);
-/* Lower node.client_share_percent. @return the total of a pool that then has this limit per client */
+/* Lower node.client_share_percent.
+ * @return the total of a pool that then has this limit per client */
 static inline int64_t fix_total_for(struct fixture *fix, int64_t client_limit)
 {
     fix->node.client_share_percent = 10;

@@ -436,7 +436,8 @@ static void test_damage(void **state)
     assert_int_equal(test_host_metric(fix->th, "streamit_partitions_offline", NULL), 0);
 }
 
-/* What waits for the strand when corruption is found is refused with the corruption, not as poisoned. */
+/* What waits for the strand when corruption is found is refused with the corruption, not as
+ * poisoned. */
 static void test_corruption_beside_an_append(void **state)
 {
     struct fixture *fix = with_topic(state, NULL, NULL);

@@ -288,8 +288,9 @@ static struct seen read_all(struct world *w)
     return seen;
 }
 
-/* Read until the result equals the model. With delete.retention.ms=0, compaction can remove a record
- * that was just read, and its tombstone before that is read. The next read must lack the record. */
+/* Read until the result equals the model. With delete.retention.ms=0, compaction can remove a
+ * record that was just read, and its tombstone before that is read. The next read must lack the
+ * record. */
 static struct seen read_model(struct world *w)
 {
     struct seen seen = read_all(w);

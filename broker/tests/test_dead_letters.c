@@ -1,4 +1,5 @@
-/* test_dead_letters.c -- the dead letters of group "g" for partition 0 of "t", in the topic "dead". */
+/* test_dead_letters.c -- the dead letters of group "g" for partition 0 of "t", in the topic
+ * "dead". */
 #include <time.h>
 
 #include "broker/catalog/group_config.h"
@@ -418,7 +419,8 @@ static void commit_setting(struct fixture *fix, const char *key, const char *val
     free(command);
 }
 
-/* The second node leads partition 0 of "dead", and this node partition 1. One call has been sent. */
+/* The second node leads partition 0 of "dead", and this node partition 1. One call has been
+ * sent. */
 static struct fixture *start_cluster(void **state)
 {
     const struct timespec moment = {.tv_nsec = 1000000};

@@ -824,7 +824,8 @@ static void test_one_complete_replica_is_back(void **state_at)
     assert_int_equal(COMPARE(w, 1, LOG(0, 200, 0), {.known = true, .start = 50, .end = 100}).leader,
                      -1);
 
-    /* Node 1 may have written as a leader that nobody followed, unless its watermark disproves it. */
+    /* Node 1 may have written as a leader that nobody followed, unless its watermark disproves
+     * it. */
     assert_int_equal(COMPARE(w, 99, LOG(1, 200, 100), LOG(0, 100, 0)).leader, -1);
     assert_int_equal(propose(w, COMPARE(w, 1, LOG(1, 200, 101), LOG(0, 100, 0))), STI_OK);
     EXPECT(w, "1 isr 1 eligible 3 doubtful 2");

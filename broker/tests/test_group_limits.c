@@ -237,7 +237,7 @@ static void members_that_were_never_matched_are_limited_after_a_load(void **stat
     virtual_host_run(vh, TICK_US);
     struct consumer_group *group = group_find(&shard_of_g(fix)->groups, "g");
     group_set_unfinished(group);
-    group->refresh_queued = true;                 /* no refresh runs */
+    group->refresh_queued = true; /* no refresh runs */
 
     while (held(fix, &eve) < LIMIT - LIMIT / 4) { /* the rest is for the topics of the group */
         assert_int_equal(join_as(fix, &r, &eve, "g", "t*"), STI_OK);

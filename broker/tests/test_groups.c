@@ -566,7 +566,8 @@ static void a_reset_fails_if_its_topic_is_deleted_after_the_lookup(void **state)
     assert_int_equal(committed(fix, 0), 5);
 }
 
-/* A group is written before the commits that wait. A load takes the last topic ID for the newest. */
+/* A group is written before the commits that wait. A load takes the last topic ID for the
+ * newest. */
 static void a_waiting_commit_of_a_deleted_topic_is_not_written(void **state)
 {
     static struct sti_group_heartbeat heartbeat = {.struct_size = sizeof heartbeat};

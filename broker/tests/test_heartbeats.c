@@ -1,4 +1,5 @@
-/* test_heartbeats.c -- members of KIP-848: their timeouts, and groups that also have other members. */
+/* test_heartbeats.c -- members of KIP-848: their timeouts, and groups that also have other
+ * members. */
 #include <stdio.h>
 #include <string.h>
 
@@ -311,7 +312,8 @@ static int allow_topics_if(void *self, const struct sti_request *request, int op
                : STI_E_PERMISSION_DENIED;
 }
 
-/* The metadata has new rules before the plugin does. A search in between must not be the last one. */
+/* The metadata has new rules before the plugin does. A search in between must not be the last
+ * one. */
 static void a_search_is_repeated_when_the_plugin_has_loaded_new_rules(void **state)
 {
     static const struct sti_auth guard = {
@@ -398,7 +400,8 @@ static int allow_no_prefix(void *self, const struct sti_request *request, int op
     return resource == STI_RESOURCE_TOPIC_PREFIX ? STI_E_PERMISSION_DENIED : STI_OK;
 }
 
-/* Otherwise a member could guess the start of a new name, and see whether its group is refreshed. */
+/* Otherwise a member could guess the start of a new name, and see whether its group is
+ * refreshed. */
 static void a_prefix_with_hidden_topics_does_not_filter_new_topics(void **state)
 {
     static const struct sti_auth guard = {.iface = {.struct_size = sizeof guard},

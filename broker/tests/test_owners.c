@@ -490,7 +490,8 @@ static void test_no_kafka_settings_before_the_level(void **state)
     fix_free(fix);
 }
 
-/* The series of produced records: a bit for the first letter of each topic, and the count of the row "*". */
+/* The series of produced records: a bit for the first letter of each topic, and the count of the
+ * row "*". */
 struct series {
     unsigned topics;
     double others;

@@ -438,7 +438,8 @@ static void test_each_new_topic_is_even_also_after_a_failure(void **state)
         for (int32_t replication = 1; replication <= 3; replication++) {
             struct world *w = restart(state, nodes);
             create_all_sizes(w, replication);
-            /* On more nodes, even replicas can exclude an even failover (decisions/metadata.md#placement). */
+            /* On more nodes, even replicas can exclude an even failover
+             * (decisions/metadata.md#placement). */
             uint32_t slack = nodes == 3 ? 1 : replication == 2 ? 3 : nodes == 4 ? 1 : 2;
             assert_topics_even(w, nodes, slack);
             assert_in_range(spread(w, NULL, nodes, LEADERS), 0, 1);

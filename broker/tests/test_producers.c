@@ -485,7 +485,8 @@ static void test_share_on_a_leader(void **state)
     pool_fini(&pool);
 }
 
-/* Client "a" fills tables with invented IDs. The transactions of "b" must not take them all over. */
+/* Client "a" fills tables with invented IDs. The transactions of "b" must not take them all
+ * over. */
 static void test_a_transaction_does_not_pay_for_the_producers_of_others(void **state)
 {
     enum { PARTITIONS = 8, INVENTED = SHARE / 128 / PARTITIONS / 2 };

@@ -1,7 +1,7 @@
 /* test_queue_delivery.c -- the delivery to queue groups on one node, on the virtual clock.
  *
- * The linker sends the calls of the coordinator through this file, which can hold them or fail them.
- * Each test begins with the workers `a` and `b` on one empty partition.
+ * The linker sends the calls of the coordinator through this file, which can hold them or fail
+ * them. Each test begins with the workers `a` and `b` on one empty partition.
  */
 #include <string.h>
 

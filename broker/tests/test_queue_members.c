@@ -1,4 +1,5 @@
-/* test_queue_members.c -- the workers of queue groups, their start offsets, and the kinds of groups. */
+/* test_queue_members.c -- the workers of queue groups, their start offsets, and the kinds of
+ * groups. */
 #include "broker/partition/producers/producers.h"
 #include "broker/users/users.h"
 #include "queue_group_calls.h"

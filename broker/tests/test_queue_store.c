@@ -1,4 +1,5 @@
-/* test_queue_store.c -- the stored state of queue groups: encoding, fencing, limits, other nodes. */
+/* test_queue_store.c -- the stored state of queue groups: encoding, fencing, limits, other
+ * nodes. */
 #include <stdlib.h>
 
 #include "cluster_fixture.h"
@@ -49,7 +50,8 @@ static struct group_queue_store leader_of(struct fixture *fix, int32_t partition
     return call;
 }
 
-/* Write a state, or with NULL load it, and let a little time pass. @return the status, or PENDING */
+/* Write a state, or with NULL load it, and let a little time pass.
+ * @return the status, or PENDING */
 static int store(struct fixture *fix, struct group_queue_store *call,
                  const struct group_queue_state *state)
 {
@@ -62,7 +64,8 @@ static int store(struct fixture *fix, struct group_queue_store *call,
     return call->status;
 }
 
-/* Give "g" start offsets in "t", and no workers. @return the leader of partition 0, after its load */
+/* Give "g" start offsets in "t", and no workers.
+ * @return the leader of partition 0, after its load */
 static struct group_queue_store begin(struct fixture *fix, int32_t partitions)
 {
     struct worker w;
@@ -163,7 +166,8 @@ static void the_largest_state_survives_a_restart(void **state)
     expect_state(&call.state, &largest);
 }
 
-/* The last worker has left after the last write, so compaction leaves the offset before its group. */
+/* The last worker has left after the last write, so compaction leaves the offset before its
+ * group. */
 static void the_record_of_the_group_may_follow_its_state(void **state)
 {
     struct fixture *fix = *state;
@@ -428,7 +432,8 @@ static void lag_counts_unfinished_and_undelivered_records(void **state)
 
 /* ---- other nodes ---- */
 
-/* Make the node one of three. It coordinates "g", and the second node "f". They lead t-0 and t-1. */
+/* Make the node one of three. It coordinates "g", and the second node "f". They lead t-0 and
+ * t-1. */
 static void cluster_begin(struct fixture *fix)
 {
     const struct catalog_create create = {.name = BROKER_OFFSETS_TOPIC,

@@ -1,7 +1,7 @@
 /* test_racks.c -- consumers with a rack: when a leader redirects them, and what a follower serves.
  *
- * This node is in rack "a", and node 2 in rack "b". Partition t-0 has the offsets 0 to 2, and the high
- * watermark 2.
+ * This node is in rack "a", and node 2 in rack "b". Partition t-0 has the offsets 0 to 2, and the
+ * high watermark 2.
  */
 #include <stdlib.h>
 

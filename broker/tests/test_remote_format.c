@@ -1,4 +1,5 @@
-/* test_remote_format.c -- manifests, pages, indexes and blocks with correct checksums and bad content. */
+/* test_remote_format.c -- manifests, pages, indexes and blocks with correct checksums and bad
+ * content. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdlib.h>

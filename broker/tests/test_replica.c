@@ -463,7 +463,8 @@ static void test_a_gap_across_the_end(void **state)
     assert_int_equal(append_to(&follower, &append, 1, &gap, 1), STI_E_PRECONDITION);
 }
 
-/* The topic is not compacted, so after a restart only the checkpoint shows that the log has gaps. */
+/* The topic is not compacted, so after a restart only the checkpoint shows that the log has
+ * gaps. */
 static void test_a_copied_gap_is_remembered(void **state)
 {
     struct fixture *fix = *state;
@@ -876,8 +877,8 @@ static void test_the_start_stays_if_its_batch_is_stale(void **state)
     check_start_after_failure(*state, 0, STI_E_STALE_EPOCH);
 }
 
-/* The leader has deleted the records at which the logs diverge. Its start lies inside a batch of the
- * follower, and it may not know the follower's epoch any more. */
+/* The leader has deleted the records at which the logs diverge. Its start lies inside a batch of
+ * the follower, and it may not know the follower's epoch any more. */
 static void test_logs_diverge_below_the_start(void **state)
 {
     struct fixture *fix = *state;

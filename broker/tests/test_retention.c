@@ -619,7 +619,8 @@ static void test_an_append_without_a_thread_hangs_only_if_all_do(void **state)
     broker_partition_unref(part);
 }
 
-/* Wait for the tasks that were posted. @return true if one has reported progress since the last call */
+/* Wait for the tasks that were posted.
+ * @return true if one has reported progress since the last call */
 static bool has_progressed(struct fixture *fix, struct broker_partition *part)
 {
     test_host_settle(fix->th, &part->strand);

@@ -93,7 +93,8 @@ static void listed(struct sti_list_offsets *call)
     flag_raise(call->user);
 }
 
-/* Call list_offsets with a timestamp, or delete_records with an offset. @return the offset or error */
+/* Call list_offsets with a timestamp, or delete_records with an offset.
+ * @return the offset or error */
 static int64_t ask(struct fixture *fix, bool deletes, int64_t value)
 {
     struct flag done = {0};
@@ -273,7 +274,8 @@ static void test_deletion_needs_no_replicated_commit(void **state)
     assert_deletion_without_followers(*state, true);
 }
 
-/* A group and a transactional id are used while the clock is behind, and are idle while it is ahead. */
+/* A group and a transactional id are used while the clock is behind, and are idle while it is
+ * ahead. */
 static void test_nothing_expires_by_a_clock_that_has_jumped(void **state)
 {
     const int64_t jump_us = INT64_C(40) * 24 * 3600 * SECOND_US;
@@ -310,7 +312,8 @@ static void test_a_search_by_timestamp(void **state)
     assert_int_equal(ask(fix, false, STI_OFFSET_MAX_TIMESTAMP), 1);
 }
 
-/* Restart with aborted, merged and open transactions. @return where the loaded snapshot ends, or -1 */
+/* Restart with aborted, merged and open transactions.
+ * @return where the loaded snapshot ends, or -1 */
 static int64_t restart_and_check(struct fixture *fix)
 {
     fix->conf.partitions.transactions_aborted_max = 2;

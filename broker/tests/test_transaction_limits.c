@@ -944,7 +944,8 @@ static int64_t check_join(struct broker_partition *part, int64_t producer_id, in
 }
 
 /* A linear search makes the newest producer hundreds of times as expensive as the oldest. The test
- * compares CPU times, and only the most favourable round counts, so a busy machine does not affect it. */
+ * compares CPU times, and only the most favourable round counts, so a busy machine does not affect
+ * it. */
 static void a_batch_does_not_pay_for_the_transactions_of_others(void **state)
 {
     enum { JOINS = 5000, TIMES = 500, ROUNDS = 9, FACTOR = 25 };

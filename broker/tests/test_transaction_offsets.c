@@ -354,8 +354,8 @@ static void a_deleted_topic_takes_its_pending_offsets_along(void **state)
     }
 }
 
-/* The batch has "g" when it finds that a topic of "i" is deleted. That cancels a write of a producer
- * whose earlier transaction has ended, which a partition of "g" waits for. */
+/* The batch has "g" when it finds that a topic of "i" is deleted. That cancels a write of a
+ * producer whose earlier transaction has ended, which a partition of "g" waits for. */
 static void a_cancelled_write_puts_no_group_into_a_batch_twice(void **state)
 {
     struct fixture *fix = *state;

@@ -387,8 +387,8 @@ static void test_a_failed_write_and_a_deleted_topic(void **state)
     assert_int_equal(call(fix, &p, STI_TRANSACTION_DESCRIBE, 0), STI_E_NOT_FOUND);
 }
 
-/* Delete "t", let its ID leave the list of deleted topics, and give that ID to a new "t". A node of an
- * earlier version can propose that. */
+/* Delete "t", let its ID leave the list of deleted topics, and give that ID to a new "t". A node of
+ * an earlier version can propose that. */
 static void use_the_id_again(struct fixture *fix)
 {
     uint8_t id[16];

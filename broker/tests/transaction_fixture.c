@@ -1,4 +1,5 @@
-/* transaction_fixture.c -- makes the calls of transactional producers, and reads committed records. */
+/* transaction_fixture.c -- makes the calls of transactional producers, and reads committed
+ * records. */
 #include "transaction_fixture.h"
 
 #include <stdio.h>

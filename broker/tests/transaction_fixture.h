@@ -26,7 +26,8 @@ int end(struct fixture *fix, struct producer *p, bool commit);
 struct producer start(struct fixture *fix, const char *id, uint32_t flags);
 void send_begin(struct fixture *fix, struct producer *p, int32_t partition, struct produce_call *c);
 int send_one(struct fixture *fix, struct producer *p, int32_t partition);
-/* Return the offsets that a reader of committed records gets, and the LSO. It reads batch by batch. */
+/* Return the offsets that a reader of committed records gets, and the LSO. It reads batch by
+ * batch. */
 const char *visible(struct fixture *fix, int32_t partition);
 struct broker_partition *partition_of(struct fixture *fix, int32_t partition);
 

@@ -14,8 +14,8 @@ struct worker {
     struct sti_queue_ack ack;
     struct flag done;
     unsigned calls;
-    /* The last response. "0-2 5x2 1:7" has offsets 0 to 2, the second delivery of offset 5, and offset 7
-     * of partition 1. An error is the name of its status. */
+    /* The last response. "0-2 5x2 1:7" has offsets 0 to 2, the second delivery of offset 5, and
+     * offset 7 of partition 1. An error is the name of its status. */
     char got[400];
     uint32_t records, batches;
 };

@@ -8,11 +8,12 @@
  * entries are evicted. A download that finds no room waits, so readers cannot evict each other's
  * blocks before they are used. A client may pin three quarters of what the others have left.
  *
- * A fetch may end before its download, and come back much later. So the end of a download starts the
- * next one for each reader that has waited, down to the blocks. What a client has waited for is
+ * A fetch may end before its download, and come back much later. So the end of a download starts
+ * the next one for each reader that has waited, down to the blocks. What a client has waited for is
  * marked as unread until that client returns: it does not expire, and is evicted last.
  *
- * A failed download stays for FAILURE_US and while it is unread, so that its fetches find the error.
+ * A failed download stays for FAILURE_US and while it is unread, so that its fetches find the
+ * error.
  */
 #include <search.h>
 #include <stdlib.h>
@@ -262,7 +263,8 @@ static struct tier_entry *oldest_of(struct tier_cache *cache, enum tier_rank ran
     return LIST_OBJECT(list_first(&cache->entries[rank]), struct tier_entry, node);
 }
 
-/* Evict entries until `cost` more bytes of a client fit. Returns false if the download must wait. */
+/* Evict entries until `cost` more bytes of a client fit. Returns false if the download must
+ * wait. */
 static bool make_room(const struct tier_lookup *lookup, size_t slot, uint64_t cost)
 {
     struct tier_cache *cache = &lookup->tiering->cache;
@@ -337,7 +339,8 @@ static bool download_failed(struct tier_entry *entry)
     bool outdated =
         entry->kind <= TIER_PAGE && manifest_of(entry)->object.nonce != view.committed.nonce;
 
-    /* A deposed leader and an old cluster state name garbage-collected manifests too. A publish finds out. */
+    /* A deposed leader and an old cluster state name garbage-collected manifests too. A publish
+     * finds out. */
     bool unchecked = io->status == STI_E_DATA_LOSS && entry->kind == TIER_MANIFEST && io->missing;
     if (unchecked) {
         broker_remote_set_manifest_missing(part, entry->object.nonce, true);

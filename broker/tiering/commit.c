@@ -1,7 +1,7 @@
 /* commit.c -- commits the changes of all partitions with one command, at most once a second.
  *
- * The response to a proposal decides nothing: a command that has timed out may still be applied. A row
- * is proposed again until the cluster state has it, or can no longer accept it.
+ * The response to a proposal decides nothing: a command that has timed out may still be applied. A
+ * row is proposed again until the cluster state has it, or can no longer accept it.
  */
 #include <stdlib.h>
 

@@ -1,12 +1,13 @@
 /* gc.c -- removes the objects that a partition no longer needs, and those of deleted topics.
  *
- * A garbage collection goes by a manifest that was committed at least remote_delete_delay_ms ago. It removes an
- * object only if that manifest does not name it, and its version is not above the manifest's. No
- * later manifest can name such an object, so a garbage collection is safe even on a node that no longer leads.
- * A folder that a restore has taken over has its own versions, so that limit does not apply there.
+ * A garbage collection goes by a manifest that was committed at least remote_delete_delay_ms ago.
+ * It removes an object only if that manifest does not name it, and its version is not above the
+ * manifest's. No later manifest can name such an object, so a garbage collection is safe even on a
+ * node that no longer leads. A folder that a restore has taken over has its own versions, so that
+ * limit does not apply there.
  *
- * What may be the only copy of some records stays: the versions that the manifest lists as kept, and
- * the objects that a restored topic of this cluster may read.
+ * What may be the only copy of some records stays: the versions that the manifest lists as kept,
+ * and the objects that a restored topic of this cluster may read.
  *
  * Manifests are removed first. So a manifest that a restore finds has its objects.
  */
@@ -105,8 +106,8 @@ static void manifest_listed(struct sti_objects_call *call, const char *key, uint
     }
 }
 
-/* Report a range as corrupt, unless it was deleted, or another node may have collected garbage by a newer
- * manifest.
+/* Report a range as corrupt, unless it was deleted, or another node may have collected garbage by a
+ * newer manifest.
  * @param is_list  a manifest or a page is lost: a later version replaces it if it comes first */
 static void corruption_report(struct tier_gc *gc, int64_t from, int64_t to, bool is_list)
 {
@@ -172,7 +173,8 @@ static void manifest_downloaded(struct tier_io *io)
     tier_list(io, manifest_listed, manifests_list);
 }
 
-/* True if `topic` is another one that reads a folder in which the garbage collection removes objects. */
+/* True if `topic` is another one that reads a folder in which the garbage collection removes
+ * objects. */
 static bool is_copy(const struct tier_gc *gc, const struct catalog_topic *topic)
 {
     char folder[CATALOG_FOLDER_SIZE];

@@ -131,7 +131,8 @@ static void partition_end(struct tier_worker *worker, int status)
 
 static void partition_begin(struct tier_worker *worker);
 
-/* End a partition with corruption. It is verified again if a garbage collection may have removed the object. */
+/* End a partition with corruption. It is verified again if a garbage collection may have removed
+ * the object. */
 static void partition_corrupt(struct tier_worker *worker, int64_t from, int64_t to, bool is_list)
 {
     struct tier_io *io = &worker->listing.io;

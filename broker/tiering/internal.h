@@ -106,7 +106,8 @@ static inline uint64_t tier_block_pos(const tier_index *index, size_t block)
 }
 /* The number of blocks from `first` on that fit into `bytes`; at least 1. */
 size_t tier_blocks_within(const tier_index *index, size_t first, uint64_t bytes);
-/* Check the blocks from `first` on, which `data` holds. @return the number of intact ones in a row */
+/* Check the blocks from `first` on, which `data` holds.
+ * @return the number of intact ones in a row */
 size_t tier_blocks_check(const tier_index *index, size_t first, const uint8_t *data, uint64_t len);
 
 /* ---- store.c --------------------------------------------------------------------------------- */
@@ -217,7 +218,8 @@ void tier_wake(struct broker_tiering *tiering);
 
 enum tier_state { TIER_DOWNLOADING, TIER_READY, TIER_FAILED };
 
-/* The lists of entries, in the order of eviction. Those from TIER_RANK_PINNED on are not evicted. */
+/* The lists of entries, in the order of eviction. Those from TIER_RANK_PINNED on are not
+ * evicted. */
 enum tier_rank {
     TIER_RANK_BLOCKS,
     TIER_RANK_METADATA, /* manifests, pages and indexes */
@@ -251,7 +253,8 @@ struct tier_entry {
     struct tier_io io; /* has the content, or the error */
 };
 
-/* What the cache has of one partition. The periodic task frees it when it is empty. @locks cache.mu */
+/* What the cache has of one partition. The periodic task frees it when it is empty.
+ * @locks cache.mu */
 struct tier_partition {
     struct broker_partition *part; /* holds a reference; must be first, as the key of the tree */
     struct list_node node, starved_node;
@@ -293,7 +296,8 @@ struct tier_lookup {
     int64_t blocks_at; /* set by tier_cache_find: the next cached blocks begin here */
 };
 
-/* Take cache.mu, and set lookup->cached. Returns false if memory has run out; it is held then too. */
+/* Take cache.mu, and set lookup->cached. Returns false if memory has run out; it is held then
+ * too. */
 bool tier_cache_lock(struct tier_lookup *lookup);
 /* Return the entry that serves `offset` and has the highest kind up to `kind_max`, or NULL.
  * @locks cache.mu held, also for the next four */
@@ -311,7 +315,8 @@ struct tier_entry *tier_cache_blocks(struct tier_lookup *lookup, int64_t offset,
 /* Note that a client has got the content or the error of an entry. A failed entry may be freed.
  * @param consumed  the client does not need it again */
 void tier_cache_use(const struct tier_lookup *lookup, struct tier_entry *entry, bool consumed);
-/* Return the reader that continues at `offset`, or repeats its last read; else a new one or NULL. */
+/* Return the reader that continues at `offset`, or repeats its last read; else a new one or
+ * NULL. */
 struct tier_reader *tier_reader_get(const struct tier_lookup *lookup, int64_t offset);
 /* The bytes of one request of a reader, which may be NULL. */
 static inline uint64_t tier_reader_piece(const struct tier_reader *reader)
@@ -344,8 +349,8 @@ struct tier_listing {
     uint8_t *found; /* for each object, a bit for each kind */
 };
 
-/* Run the comparison. The status is that of a request; an unreadable page is reported in `lost`, and
- * nothing is listed then. */
+/* Run the comparison. The status is that of a request; an unreadable page is reported in `lost`,
+ * and nothing is listed then. */
 void tier_compare_listing(struct tier_listing *listing, tier_step *done);
 /* Free the manifest and the results. */
 void tier_listing_clear(struct tier_listing *listing);
@@ -433,7 +438,8 @@ bool tier_segment_is_closed(struct broker_partition *part, int64_t offset, int64
 /* True if retention drops the first object of a row. */
 bool tier_is_expired(const struct broker_remote_view *view, const struct catalog_remote *row,
                      int64_t now_ms);
-/* Start a job whose inputs are set. It sets `ended` and io.status last; then the caller frees it. */
+/* Start a job whose inputs are set. It sets `ended` and io.status last; then the caller frees
+ * it. */
 void tier_publish_start(struct tier_publish *publish);
 
 /* ---- gc.c ------------------------------------------------------------------------------------ */

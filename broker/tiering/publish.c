@@ -1,5 +1,5 @@
-/* publish.c -- writes and commits the next version of a remote log, or downloads the remote snapshot of a
- * replica.
+/* publish.c -- writes and commits the next version of a remote log, or downloads the remote
+ * snapshot of a replica.
  *
  *     list the manifests -> download the manifest -> drop objects -> upload -> write a page
  *         -> write the manifest -> check the marker -> commit -> take it as the remote snapshot
@@ -191,7 +191,8 @@ static void row_summarize(struct tier_publish *publish)
     row->first_timestamp = manifest->count > 0 ? age_timestamp(&manifest->objects[0]) : -1;
 }
 
-/* Complete publish->state, without what has expired or was deleted. Returns false if out of memory. */
+/* Complete publish->state, without what has expired or was deleted. Returns false if out of
+ * memory. */
 static bool state_finish(struct tier_publish *publish)
 {
     Streamit__Internal__RemoteState *state = &publish->state;
@@ -343,7 +344,8 @@ static bool is_current(const struct tier_publish *publish)
            (now.committed.version > 0 || now.local_start == publish->view.local_start);
 }
 
-/* Write a copy of publish->left into publish->aside, where a restore finds it as a log of its own. */
+/* Write a copy of publish->left into publish->aside, where a restore finds it as a log of its
+ * own. */
 static void aside_write(struct tier_publish *publish, tier_step *next)
 {
     Streamit__Internal__Manifest m = *publish->left.message;
@@ -636,7 +638,8 @@ static int version_begin(struct tier_publish *publish, struct sti_err *err)
     commit->remote.time_ms = broker_clock_stamp(publish->part->broker);
     host->random(host->ctx, &commit->remote.nonce, sizeof commit->remote.nonce);
 
-    /* Only the last manifest of one version and epoch can be committed, so it must be the newest. */
+    /* Only the last manifest of one version and epoch can be committed, so it must be the
+     * newest. */
     commit->remote.nonce = (uint64_t)publish->attempt << 48 | commit->remote.nonce >> 16;
 
     if (old == NULL && view->committed.version > 0 && view->local_start == view->committed.end) {
@@ -667,7 +670,8 @@ static int version_begin(struct tier_publish *publish, struct sti_err *err)
     return rc == STI_E_NO_MEMORY ? sti_err_set(err, rc, "out of memory") : STI_OK;
 }
 
-/* Refuse a version that no node can read, or whose kept versions an older leader would collect as garbage. */
+/* Refuse a version that no node can read, or whose kept versions an older leader would collect as
+ * garbage. */
 static int version_check(struct tier_publish *publish, struct sti_err *err)
 {
     const struct broker_partition *part = publish->part;
@@ -894,7 +898,8 @@ static bool has_gap(const struct broker_remote_view *view)
 }
 
 /* True if the local log has the last batch of a manifest, or begins behind it. That batch was below
- * a high watermark once. The present one may be lower until the followers have a remote snapshot again.
+ * a high watermark once. The present one may be lower until the followers have a remote snapshot
+ * again.
  * @param header  of the local batch before the end of the manifest */
 static bool log_continues(const struct tier_publish *publish, const struct tier_manifest *manifest,
                           const struct sti_batch_header *header)

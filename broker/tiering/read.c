@@ -163,7 +163,8 @@ static int range_check(const struct tier_lookup *lookup, bool tiered, int64_t of
                              part->topic, part->index, (long long)offset);
 }
 
-/* Find the blocks that have `offset`, or start to download them. *out has a reference with STI_OK. */
+/* Find the blocks that have `offset`, or start to download them. *out has a reference with
+ * STI_OK. */
 static int blocks_acquire(struct tier_lookup *lookup, int64_t offset, bool searches,
                           struct tier_entry **out, struct sti_err *err)
 {

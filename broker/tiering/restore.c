@@ -138,7 +138,8 @@ static void manifest_write(struct tier_worker *worker)
     uint8_t *data = NULL;
     size_t len = 0;
 
-    /* The old cluster may have uploaded more, or may still do so. A take-over must not remove that. */
+    /* The old cluster may have uploaded more, or may still do so. A take-over must not remove
+     * that. */
     later.folder = m.folders[m.n_folders - 1];
     later.after = found->manifest.remote.version;
     later.last = UINT64_MAX;
@@ -450,7 +451,8 @@ static void manifests_chosen(struct tier_io *io)
 
 static void candidate_next(struct tier_worker *worker);
 
-/* Take the listing_compared manifest for its partition. The objects of its pages are removed again. */
+/* Take the listing_compared manifest for its partition. The objects of its pages are removed
+ * again. */
 static void candidate_take(struct tier_worker *worker)
 {
     struct tier_found *found = found_of(worker);

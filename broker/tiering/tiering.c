@@ -1,9 +1,9 @@
 /* tiering.c -- the lifecycle of this folder, and the periodic task that starts its jobs.
  *
- * The periodic task owns the list of the tiered partitions of this node. It looks at each of them up to
- * four times a second, which needs no request to the store, and starts the job that is due. A
- * partition has at most one publish and one garbage collection at a time. A partition that has started a job
- * moves to the end of the list, so all get their turns.
+ * The periodic task owns the list of the tiered partitions of this node. It looks at each of them
+ * up to four times a second, which needs no request to the store, and starts the job that is due. A
+ * partition has at most one publish and one garbage collection at a time. A partition that has
+ * started a job moves to the end of the list, so all get their turns.
  *
  * The controller also removes the objects of deleted topics. It forgets a topic when it has found
  * its folder empty twice, because a put of an old leader may arrive late.
@@ -451,7 +451,8 @@ static void log_free(struct broker_tiering *tiering, struct tier_log *log)
     atomic_fetch_sub(&tiering->log_count, 1);
 }
 
-/* Run local retention more often than retention_check_interval_ms if the topic or the disk need it. */
+/* Run local retention more often than retention_check_interval_ms if the topic or the disk need
+ * it. */
 static void trim_consider(const struct round *round, struct tier_log *log,
                           const struct broker_remote_view *view)
 {

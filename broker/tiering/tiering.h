@@ -55,7 +55,8 @@ void broker_tiering_on_removals(struct broker *broker);
 int broker_remote_read(struct broker_partition *part, struct sti_storage_read *op,
                        struct broker_remote_read *more, struct sti_err *err);
 /* Advance *offset over the remote blocks whose records are all older than `timestamp_ms`. It
- * stops once it has reached the local start. After STI_E_WOULD_BLOCK, continue with the new *offset.
+ * stops once it has reached the local start. After STI_E_WOULD_BLOCK, continue with the new
+ * *offset.
  * @return as broker_remote_read */
 int broker_remote_find_time(struct broker_partition *part, uint64_t owner, int64_t timestamp_ms,
                             int64_t *offset, struct sti_err *err);

@@ -13,7 +13,8 @@
  * before the call fails. Added partitions and topics that already have records cannot be rolled
  * back, and the deletion can fail too; the error then has the trait INDEFINITE. A topic that is
  * created before the node is serving stays, and its partitions are reopened later
- * (partition/lifecycle/reopen.c). So does any topic in a cluster: other nodes may have acknowledged records.
+ * (partition/lifecycle/reopen.c). So does any topic in a cluster: other nodes may have acknowledged
+ * records.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -22,7 +23,8 @@
 #include "broker/topics/admin.h"
 #include "lib/limits/client_key.h"
 
-/* A client's next change waits while those in flight cost this much: 30 small ones, or a large one. */
+/* A client's next change waits while those in flight cost this much: 30 small ones, or a large
+ * one. */
 enum { FLYING_COST_MAX = 330 };
 
 /* A placement considers about this many replicas of changes in progress, the newest first. */
@@ -305,9 +307,9 @@ void broker_change_settled(struct broker_topic *topic, struct broker_change *wai
     }
 }
 
-/* Respond to a call whose proposal has failed. An alteration that was computed from outdated settings,
- * or paid for too few partitions, runs again instead. So does a creation with a chosen ID whose name
- * is taken, because its own earlier attempt may have taken it. */
+/* Respond to a call whose proposal has failed. An alteration that was computed from outdated
+ * settings, or paid for too few partitions, runs again instead. So does a creation with a chosen ID
+ * whose name is taken, because its own earlier attempt may have taken it. */
 static void call_rejected(const struct broker_change *change, int status, const struct sti_err *err)
 {
     struct sti_topic_change *call = change->call;

@@ -50,7 +50,8 @@ int broker_topic_settings_check(const struct sti_topic_change *call, bool alter,
                                 struct sti_err *err);
 /* Make all checks of a call's settings that concern one setting at a time, and convert them.
  * @param caller  the result of broker_owner_of
- * @param out     returned (free), also after an error; it borrows strings from the call and the image
+ * @param out     returned (free), also after an error; it borrows strings from the call and the
+ *                image
  * @return as broker_topic_settings_check; STI_E_PERMISSION_DENIED, STI_E_NO_MEMORY */
 int broker_topic_settings_prepare(struct broker *broker, const struct catalog_image *image,
                                   struct sti_topic_change *call, bool alter, const char *caller,
@@ -168,8 +169,8 @@ void broker_topic_call_respond(struct sti_topic_change *call, int status,
  * @return STI_OK; STI_E_UNAVAILABLE if the node is not serving: call->done does not run */
 int broker_topic_call_run(struct broker *broker, struct sti_topic_change *call,
                           const struct broker_topic_call_kind *kind, struct sti_err *err);
-/* Propose the command of a call with its quota charge, in the turn of the caller. After STI_OK, the call is
- * answered when the change is complete.
+/* Propose the command of a call with its quota charge, in the turn of the caller. After STI_OK, the
+ * call is answered when the change is complete.
  * @param command  given; NULL means that the caller ran out of memory while encoding it
  * @param growth   its replicas are given
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED, STI_E_NO_MEMORY, or an error of the metadata plugin */
@@ -188,8 +189,8 @@ int32_t *broker_topic_place(struct broker *broker, const struct sti_topic_change
  * @locks admin_mu held */
 void broker_change_applied(struct broker *broker, const struct catalog_topic *topic);
 
-/* Respond to the calls in `waiting` after all partitions of a topic have opened or closed. They fail if
- * `failure` has a code.
+/* Respond to the calls in `waiting` after all partitions of a topic have opened or closed. They
+ * fail if `failure` has a code.
  * @param gone  the topic is deleted, and its partitions were closed
  * @locks none */
 void broker_change_settled(struct broker_topic *topic, struct broker_change *waiting, bool gone,
@@ -230,13 +231,15 @@ void broker_applied_index_stop(struct broker *broker);
 
 /* ---- orphans.c, apply.c and metrics.c ------------------------------------------------------- */
 
-/* Periodic task function: search for topics that have files but are not in the metadata (orphans.c). */
+/* Periodic task function: search for topics that have files but are not in the metadata
+ * (orphans.c). */
 uint64_t broker_orphans_run(void *ctx);
-/* Remove the files of deleted topics, if the node has missed more deletions than the metadata lists.
- * Call it after broker_watermarks_load, before any partition opens. It blocks. @locks none */
+/* Remove the files of deleted topics, if the node has missed more deletions than the metadata
+ * lists. Call it after broker_watermarks_load, before any partition opens. It blocks.
+ * @locks none */
 void broker_orphans_remove_deleted(struct broker *broker);
-/* Periodic task function: replace unusable replicas, and retry failed removals of files. A new failure
- * schedules the next run. */
+/* Periodic task function: replace unusable replicas, and retry failed removals of files. A new
+ * failure schedules the next run. */
 uint64_t broker_recheck_run(void *ctx);
 
 /* Remove the local files of a partition that has moved to other nodes, if they are older than the

@@ -202,7 +202,8 @@ static int partitions_check(struct broker *broker, struct sti_topic_change *call
 }
 
 /* Check that there is room for the new partitions. They count for the owner of the topic. If it has
- * none, a limited caller still cannot use the reserve. A limited caller learns no other owner's name.
+ * none, a limited caller still cannot use the reserve. A limited caller learns no other owner's
+ * name.
  * @locks admin_mu held */
 static int growth_check(struct broker *broker, const struct sti_topic_change *call,
                         const char *caller, const struct catalog_topic *catalog,

@@ -152,7 +152,8 @@ static uint8_t *note_make(struct broker *broker, size_t *len)
 
 /* ---- the note ------------------------------------------------------------------------------- */
 
-/* Respond to the calls that waited for the note, and release the topics that have nothing pending. */
+/* Respond to the calls that waited for the note, and release the topics that have nothing
+ * pending. */
 static void note_ended(struct broker *broker)
 {
     struct broker_change *waiting = NULL;

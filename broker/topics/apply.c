@@ -2,9 +2,9 @@
  *
  * Each command yields a new image. This file acts on its differences from the previous image, and
  * then publishes it. Partitions open and close on their own strands, and open in the order of
- * partition/lifecycle/open_queue.c. Each reports to broker_topic_settled. After the last partition of a topic,
- * the waiting calls are answered (admin.c). If files were created, the note is written first
- * (applied_index.c).
+ * partition/lifecycle/open_queue.c. Each reports to broker_topic_settled. After the last partition
+ * of a topic, the waiting calls are answered (admin.c). If files were created, the note is written
+ * first (applied_index.c).
  *
  * Storage knows a partition by its topic's name. So a new topic waits while a deleted one of the
  * same name is still closing: its partitions exist and count as pending, but are not opened yet.
@@ -13,8 +13,8 @@
  * of an owner are postponed while it has more than removals_max() that are being removed. They
  * take no memory, and those that are deleted meanwhile never exist on this node.
  *
- * The static functions that work on topics and partitions run under admin_mu. The periodic task, the
- * callbacks of the state machine and the public functions take that lock themselves.
+ * The static functions that work on topics and partitions run under admin_mu. The periodic task,
+ * the callbacks of the state machine and the public functions take that lock themselves.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -192,7 +192,8 @@ static void partition_open(struct broker_topic *topic, struct broker_partition *
     }
 }
 
-/* Count a close as pending. In a topic that waits for its name, it takes the place of the open that never began. */
+/* Count a close as pending. In a topic that waits for its name, it takes the place of the open that
+ * never began. */
 static void partition_prepare_close(struct broker_topic *topic, struct broker_partition *part)
 {
     if (broker_local_of(topic)->waits_for_name) {
@@ -373,8 +374,8 @@ static bool should_replace(struct broker_partition *part, const struct catalog_p
            (uint32_t)__builtin_popcount(current->isr) >= current->min_insync;
 }
 
-/* Open a replica soon if clients need it, although their calls do not make it urgent: it belongs to a
- * coordinator, or its leader has too few in-sync replicas. `part` may be NULL. */
+/* Open a replica soon if clients need it, although their calls do not make it urgent: it belongs to
+ * a coordinator, or its leader has too few in-sync replicas. `part` may be NULL. */
 static void open_if_needed(struct broker_partition *part, const struct catalog_partition *state)
 {
     if (part == NULL) {
@@ -582,10 +583,10 @@ static void purge_retry(struct broker *broker, const struct catalog_topic *from,
     broker_topic_unref(topic);
 }
 
-/* Carry out the deletions that the note lacks, at a start. A client may have created and deleted any
- * number of partitions while this node was down, and each removal takes memory. Partitions that are
- * newer than the note have files only if the node stopped just after it had created them. So only
- * broker.partitions_max of them are tried, and orphans.c reports the files of the others. */
+/* Carry out the deletions that the note lacks, at a start. A client may have created and deleted
+ * any number of partitions while this node was down, and each removal takes memory. Partitions that
+ * are newer than the note have files only if the node stopped just after it had created them. So
+ * only broker.partitions_max of them are tried, and orphans.c reports the files of the others. */
 static void purge_missed(struct broker *broker, const struct catalog_page *deleted)
 {
     int64_t tries = broker_topics_capacity(broker->host, broker->topics->conf).partitions;

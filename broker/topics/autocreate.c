@@ -238,8 +238,8 @@ static bool is_current(const struct broker_wanted_topic *topic, uint64_t now_us)
     return topic->requests > 0 && now_us < topic->last_us + keep_us;
 }
 
-/* Find or add a name. Returns NULL if the table is full. Nothing current is evicted: with more names
- * than slots, none would stay long enough to be reported. */
+/* Find or add a name. Returns NULL if the table is full. Nothing current is evicted: with more
+ * names than slots, none would stay long enough to be reported. */
 static struct broker_wanted_topic *wanted_slot(struct broker_topics *topics, const char *name,
                                                uint64_t now_us)
 {

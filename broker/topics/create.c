@@ -5,8 +5,9 @@
 #include "broker/cluster/cluster.h"
 #include "broker/topics/admin.h"
 
-/* A client chooses only this part of an ID, by which its retry is recognized. The rest is random, so
- * that the ID of a deleted topic never returns: a node may still have its files (decisions/metadata.md#creating-topics). */
+/* A client chooses only this part of an ID, by which its retry is recognized. The rest is random,
+ * so that the ID of a deleted topic never returns: a node may still have its files
+ * (decisions/metadata.md#creating-topics). */
 enum { CHOSEN_ID_BYTES = 8 };
 
 /* A flag of struct sti_topic_change: it is the first member of a struct broker_restoration. */

@@ -1,4 +1,5 @@
-/* describe.c -- the read-only calls: list topics, describe a topic or its settings, and find a leader.
+/* describe.c -- the read-only calls: list topics, describe a topic or its settings, and find a
+ * leader.
  *
  * Assignments and settings come from the current image; offsets and status come from the local
  * partitions. No lock is held while a visitor runs.

@@ -221,10 +221,10 @@ int broker_mutations_take(struct broker *broker, struct sti_topic_change *call, 
 
 /* ---- settings ------------------------------------------------------------------------------- */
 
-/* The first seven settings decide how often a segment or object is started, and how long it stays. Each
- * segment costs files, syncs and memory, however small it is, and no quota counts those. Each read
- * can walk over the headers of one index interval, and each new producer can evict or search as many
- * as a partition remembers. Both may happen on a network thread. */
+/* The first seven settings decide how often a segment or object is started, and how long it stays.
+ * Each segment costs files, syncs and memory, however small it is, and no quota counts those. Each
+ * read can walk over the headers of one index interval, and each new producer can evict or search
+ * as many as a partition remembers. Both may happen on a network thread. */
 static const struct {
     const char *key;
     int64_t min, max;

@@ -11,9 +11,9 @@
  * cluster state has a newer partition epoch than the local checkpoint
  * (partition/log/watermark_checkpoint.c). After a restore of older metadata, it may not.
  *
- * The metadata lists only the last CATALOG_DELETED_MAX deletions. If all of them are newer than this
- * node's last run, the metadata is far ahead of the files. A replica that was in use in that run, and
- * whose topic is gone, was then deleted and not lost. Its files are removed at the start.
+ * The metadata lists only the last CATALOG_DELETED_MAX deletions. If all of them are newer than
+ * this node's last run, the metadata is far ahead of the files. A replica that was in use in that
+ * run, and whose topic is gone, was then deleted and not lost. Its files are removed at the start.
  *
  * Topics are created and deleted during the search. A topic is known from before its files exist
  * until they are gone, so an orphan counts only if a second listing still contains it.

@@ -283,8 +283,8 @@ static bool is_mirror(const char *mode)
     return mode != NULL && strcmp(mode, topic_config_append_modes[TOPIC_APPEND_MIRROR]) == 0;
 }
 
-/* A mirrored topic is exempt from the rules for records, and one foreign record ends its copy. So only
- * a client that may alter the cluster can begin or end that mode. */
+/* A mirrored topic is exempt from the rules for records, and one foreign record ends its copy. So
+ * only a client that may alter the cluster can begin or end that mode. */
 static int mode_authorize(struct broker *broker, const struct catalog_topic *topic,
                           const struct sti_request *request, const struct catalog_setting *row,
                           struct sti_err *err)

@@ -129,7 +129,8 @@ int broker_applied_index_load(struct broker *broker, struct sti_err *err);
 void broker_topics_open_all(struct broker *broker);
 /* Start the search for topics that have files but are not in the metadata (orphans.c). */
 void broker_orphans_start(struct broker *broker);
-/* Stop the periodic tasks of this folder, and answer the requests that wait for a partition to open. */
+/* Stop the periodic tasks of this folder, and answer the requests that wait for a partition to
+ * open. */
 void broker_topics_drain(struct broker *broker);
 /* Register and unregister the collector of the per-topic metrics (metrics.c). */
 void broker_topic_metrics_start(struct broker *broker);
@@ -210,8 +211,8 @@ int broker_create_topic(void *self, struct sti_topic_change *call, struct sti_er
 int broker_alter_topic(void *self, struct sti_topic_change *call, struct sti_err *err);
 int broker_delete_topic(void *self, struct sti_topic_change *call, struct sti_err *err);
 /* These four return STI_OK, an error of broker_request_enter, or one of STI_E_PERMISSION_DENIED,
- * STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION and STI_E_NO_MEMORY. broker_find_leader may also return
- * an error of broker_auto_create. */
+ * STI_E_UNKNOWN_TOPIC, STI_E_UNKNOWN_PARTITION and STI_E_NO_MEMORY. broker_find_leader may also
+ * return an error of broker_auto_create. */
 int broker_list_topics(void *self, const struct sti_request *request,
                        void (*visit)(void *arg, const struct sti_topic_info *topic), void *arg,
                        struct sti_err *err);

@@ -1,4 +1,5 @@
-/* validate.c -- checks of names, storage, replica lists and limits that several kinds of change share. */
+/* validate.c -- checks of names, storage, replica lists and limits that several kinds of change
+ * share. */
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,8 +1,9 @@
 /* validators.c -- calls the validator that a topic names.
  *
  * The broker binds no validator. Each call reads the name from the cluster state, and runs inside a
- * visit of host->each. The kernel stops a replaced instance only after its visits, so a reload needs
- * no lock here. Whatever goes wrong, no record passes unchecked: the producer gets UNAVAILABLE.
+ * visit of host->each. The kernel stops a replaced instance only after its visits, so a reload
+ * needs no lock here. Whatever goes wrong, no record passes unchecked: the producer gets
+ * UNAVAILABLE.
  */
 #include "broker/topics/validators.h"
 

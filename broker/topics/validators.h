@@ -6,8 +6,8 @@
 
 /* Let the validator of its topic check a produced batch.
  * @param wait_ms  out: if not 0, the validator asks to be called again after this time
- * @return STI_OK: append the batch, which may be marked by broker_batch_refuse; STI_E_UNAVAILABLE; an
- * error of broker_partition_check_serving
+ * @return STI_OK: append the batch, which may be marked by broker_batch_refuse; STI_E_UNAVAILABLE;
+ * an error of broker_partition_check_serving
  * @thread executor */
 int broker_validator_check_batch(struct broker_batch *batch, const struct sti_batch_iter *records,
                                  uint32_t *wait_ms, struct sti_err *err);

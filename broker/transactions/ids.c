@@ -235,8 +235,8 @@ static int charge(const struct txn_client *owner, uint64_t bytes, struct sti_err
     return STI_OK;
 }
 
-/* Check that a client has room to take over `txn`, or for a new id if that is NULL. No id is dropped
- * to make room: its producer may still repeat a commit, and must get the outcome. */
+/* Check that a client has room to take over `txn`, or for a new id if that is NULL. No id is
+ * dropped to make room: its producer may still repeat a commit, and must get the outcome. */
 static int check_room(const struct txn_client *owner, const char *id, const struct txn *txn,
                       struct sti_err *err)
 {

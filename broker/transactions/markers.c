@@ -5,9 +5,9 @@
  * unavailable for long, and the client has paid for only one attempt.
  *
  * A small END can cause thousands of markers. So each client has a *window* in a shard: while that
- * many of its markers are in flight, its transactions wait, and then take turns with one window each.
- * Markers count only in the *round* in which they were sent, so that a partition that does not answer
- * cannot block the others.
+ * many of its markers are in flight, its transactions wait, and then take turns with one window
+ * each. Markers count only in the *round* in which they were sent, so that a partition that does
+ * not answer cannot block the others.
  *
  * Slow markers thus leave the window, and are sent again after a timeout. So the leader has a limit
  * too: once it holds TXN_MARKERS_HELD, it takes only one for each partition.

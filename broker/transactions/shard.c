@@ -49,8 +49,9 @@ static uint64_t fail_old(struct txn_shard *shard, struct list *requests, uint64_
     return due;
 }
 
-/* Respond to a request when the state that it has seen is stored. With several replicas, every response
- * follows a write that began after its request. That proves that this node was still the leader. */
+/* Respond to a request when the state that it has seen is stored. With several replicas, every
+ * response follows a write that began after its request. That proves that this node was still the
+ * leader. */
 static void respond_when_stored(struct txn_shard *shard, struct txn_request *request,
                                 struct txn *txn)
 {

@@ -222,7 +222,8 @@ int txn_partition_compare(const void *a, const void *b);
 struct broker_participant txn_partition_of(const struct catalog_topic *topic, int32_t partition);
 /* Apply a request to the state, and fill in its results.
  * @param subject  out: the id that the response is about, or NULL
- * @return the status of the response; TXN_BLOCKED: the request is in a list, and runs again later */
+ * @return the status of the response; TXN_BLOCKED: the request is in a list, and runs again
+ *         later */
 int txn_apply(struct txn_shard *shard, struct txn_request *request, struct txn **subject);
 /* True if a request is free of the quota: it ends a transaction, or no client has caused it. */
 bool txn_is_exempt(const struct txn_shard *shard, const struct txn_request *request);

@@ -75,7 +75,8 @@ static bool needs_id(const struct txn *txn)
     return txn == NULL || txn->current.id < 0 || txn->current.epoch >= TXN_EPOCH_LAST;
 }
 
-/* Fence the current producer. If that needs a producer ID and none is ready, the next init takes one. */
+/* Fence the current producer. If that needs a producer ID and none is ready, the next init takes
+ * one. */
 static void raise_epoch(struct txn_shard *shard, struct txn *txn, enum sti_outcome outcome)
 {
     txn->previous = txn->current;

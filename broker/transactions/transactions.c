@@ -1,4 +1,5 @@
-/* transactions.c -- starts and stops the coordinator, reports its gauges, and passes on role changes. */
+/* transactions.c -- starts and stops the coordinator, reports its gauges, and passes on role
+ * changes. */
 #include <string.h>
 
 #include "broker/transactions/shard.h"

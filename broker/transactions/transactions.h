@@ -1,4 +1,5 @@
-/* transactions.h -- the transaction coordinator: its node-wide state, lifecycle and entry points. */
+/* transactions.h -- the transaction coordinator: its node-wide state, lifecycle and entry
+ * points. */
 #ifndef STREAMIT_BROKER_TRANSACTIONS_TRANSACTIONS_H
 #define STREAMIT_BROKER_TRANSACTIONS_TRANSACTIONS_H
 

@@ -1,4 +1,5 @@
-/* verification.c -- carries a leader's request to the coordinator of a producer, and the response back. */
+/* verification.c -- carries a leader's request to the coordinator of a producer, and the response
+ * back. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

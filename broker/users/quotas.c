@@ -4,10 +4,11 @@
  * version. Their first byte is 1, so they sort before the plugin's entries, and the plugin never
  * gets them. Fields are separated by tabs; a rate of 0 is not set:
  *
- *     \1quota  client_id|principal  NAME  PRODUCE_BYTES_PER_S  FETCH_BYTES_PER_S  [PERCENT  MUTATIONS]
+ *     \1quota  client_id|principal  NAME  PRODUCE_BYTES_PER_S FETCH_BYTES_PER_S [PERCENT MUTATIONS]
  *
- * The last two may have fractions. They are written only if one is set: see CATALOG_LEVEL_FOUR_QUOTAS.
- * A name has no control characters. So the entries are sorted by kind and name.
+ * The last two may have fractions. They are written only if one is set: see
+ * CATALOG_LEVEL_FOUR_QUOTAS. A name has no control characters. So the entries are sorted by kind
+ * and name.
  */
 #include <inttypes.h>
 #include <math.h>

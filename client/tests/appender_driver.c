@@ -1,5 +1,6 @@
-/* appender_driver.c -- appender_driver SERVER TOPIC VALUE COUNT: competes for offsets of partition 0
- * until it has won COUNT, and prints each with VALUE. For tests/integration/test_conditional.py. */
+/* appender_driver.c -- appender_driver SERVER TOPIC VALUE COUNT: competes for offsets of partition
+ * 0 until it has won COUNT, and prints each with VALUE. For
+ * tests/integration/test_conditional.py. */
 #include <stdlib.h>
 
 #include "streamit/appender.h"

@@ -1,7 +1,7 @@
 /* test_routing.c -- tests that calls and partitions find their way to a server after a failure.
  *
- * The linker replaces client_connect_start, so a test decides when an attempt ends, and what another
- * thread does while the producer's lock is released for it.
+ * The linker replaces client_connect_start, so a test decides when an attempt ends, and what
+ * another thread does while the producer's lock is released for it.
  */
 #include <semaphore.h>
 #include <setjmp.h>

@@ -493,8 +493,8 @@ static void test_a_backlog_waits_only_for_a_server_that_stores(void **state)
     assert_int_equal(producer_backlog_due_us(&part, MIB), 0);
 }
 
-/* A producer with one partition that sends nothing. Each record fills a batch, and two records are a
- * backlog. The server counts as active for an hour, so no wait ends by itself. */
+/* A producer with one partition that sends nothing. Each record fills a batch, and two records are
+ * a backlog. The server counts as active for an hour, so no wait ends by itself. */
 struct backlog {
     struct sti_client client;
     struct client_topic cached;

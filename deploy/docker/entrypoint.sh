@@ -1,5 +1,6 @@
 #!/bin/sh
-# The entry point of the image: chooses the configuration file, and becomes streamitd. An argument --config wins, because it comes later.
+# The entry point of the image: chooses the configuration file, and becomes streamitd. An argument --config wins,
+# because it comes later.
 set -eu
 
 config=dev.cfg

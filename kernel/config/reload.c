@@ -4,7 +4,8 @@
  *     the others -> start the new ones -> switch -> answer -> stop the old instances
  *
  * A failure before the switch undoes the earlier steps in reverse order, so a new listener never
- * serves under the old options of the auth plugin. The switch cannot fail. Changes that need a restart are reported until the next reload.
+ * serves under the old options of the auth plugin. The switch cannot fail. Changes that need a
+ * restart are reported until the next reload.
  *
  * A client's call is answered before the old instances drain, because one of them may carry it. For
  * the same reason, no call waits during a reload: it is refused, and the client retries.

@@ -46,8 +46,9 @@ const char *kernel_interface_below(const struct sti_plugin *desc, enum kernel_sw
  * @return STI_OK, STI_E_ABI_MISMATCH (major, minor), STI_E_PLUGIN_REFUSED. The message starts with
  * the interface's id. */
 int kernel_interface_check(const struct sti_iface *iface, struct sti_err *err);
-/* Check that a plugin which uses this version of an interface knows its present layout. An interface
- * with major 0 may have changed since. @return STI_OK, STI_E_ABI_MISMATCH */
+/* Check that a plugin which uses this version of an interface knows its present layout. An
+ * interface with major 0 may have changed since.
+ * @return STI_OK, STI_E_ABI_MISMATCH */
 int kernel_interface_check_need(const char *id, uint16_t major, uint16_t minor,
                                 struct sti_err *err);
 

@@ -1,10 +1,10 @@
 /* loader.h -- loads a plugin file and checks its descriptor.
  *
- * kernel_loader_open refuses a file or folder that other users own or can write to. It then maps the
- * file and checks the descriptor in a fixed order: magic, ABI major, ABI minor, struct_size, flags,
- * name, lifecycle, options, interfaces, requirements. It reads a field only after it has checked
- * the size that covers it, and calls no function of the plugin. (The library's constructors do run
- * when it is mapped.) Built-in descriptors get the same checks.
+ * kernel_loader_open refuses a file or folder that other users own or can write to. It then maps
+ * the file and checks the descriptor in a fixed order: magic, ABI major, ABI minor, struct_size,
+ * flags, name, lifecycle, options, interfaces, requirements. It reads a field only after it has
+ * checked the size that covers it, and calls no function of the plugin. (The library's constructors
+ * do run when it is mapped.) Built-in descriptors get the same checks.
  *
  * Errors are STI_E_PLUGIN_REFUSED or STI_E_ABI_MISMATCH, in the form `file: field found, expected:
  * remedy`. Even after an error, `optional` is true if the descriptor could be read far enough to

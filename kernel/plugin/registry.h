@@ -1,9 +1,9 @@
 /* registry.h -- the instances of a node, and the lookup of interfaces.
  *
- * Built-in plugins come first, then those of `plugins` in the order of the file. A registry does not
- * change once it is in use: a reload makes a new one. Registries and instances are freed only with
- * the node, so any thread may read them. States and roles change on the main thread, and on the
- * thread that retires an instance.
+ * Built-in plugins come first, then those of `plugins` in the order of the file. A registry does
+ * not change once it is in use: a reload makes a new one. Registries and instances are freed only
+ * with the node, so any thread may read them. States and roles change on the main thread, and on
+ * the thread that retires an instance.
  *
  * An interface can be looked up while its instance is started or draining, by an instance that is
  * itself past `create`.
@@ -30,7 +30,8 @@ enum kernel_instance_state {
     KERNEL_DESTROYED = 6
 };
 
-/* Only the collectors, resources, health conditions and listeners of current instances are shown. */
+/* Only the collectors, resources, health conditions and listeners of current instances are
+ * shown. */
 enum kernel_role {
     KERNEL_CURRENT = 0,
     KERNEL_PLANNED = 1, /* a reload has made it, and has not switched yet */
@@ -93,7 +94,8 @@ const struct sti_iface *kernel_registry_provides(const struct kernel_instance *i
 /* The option of `who` that names an instance for an interface, or NULL. */
 const struct sti_option *kernel_registry_chooser(const struct kernel_instance *who,
                                                  const char *iface);
-/* Say that several instances provide an interface, and how `who` can choose one. @return `status` */
+/* Say that several instances provide an interface, and how `who` can choose one.
+ * @return `status` */
 int kernel_registry_refuse_several(const struct kernel_registry *registry,
                                    const struct kernel_instance *who, const char *iface, int status,
                                    struct sti_err *err);

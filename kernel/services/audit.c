@@ -469,8 +469,8 @@ static int file_open(const struct kernel_audit *audit)
     return open(audit->conf.path, O_WRONLY | O_APPEND | O_CREAT | O_NONBLOCK | O_CLOEXEC, 0600);
 }
 
-/* Rename a full file to PATH.old. Links and pipes are left to the operator. After a failure the file
- * keeps growing, which is better than to lose lines. */
+/* Rename a full file to PATH.old. Links and pipes are left to the operator. After a failure the
+ * file keeps growing, which is better than to lose lines. */
 static void file_rotate(struct kernel_audit *audit)
 {
     const struct kernel_audit_conf *conf = &audit->conf;

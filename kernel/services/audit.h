@@ -15,15 +15,15 @@
  * address, and by address without the name.
  *
  * Growth. An entry is charged the length of its line, and stays for `repeat_ms` after each line. So
- * the allowed events of a principal write at most `bytes_per_client_max` in that time, and an eighth
- * more for users and rules. Denials get a 64th of it for each action and kind of resource.
+ * the allowed events of a principal write at most `bytes_per_client_max` in that time, and an
+ * eighth more for users and rules. Denials get a 64th of it for each action and kind of resource.
  *
  * Failure. Lines that cannot be written are retried every second, and entries stay meanwhile. What
  * is left at the end goes to the node's log. A crash loses the counts that were not due yet. The
  * file is opened for each write, so it can be rotated by renaming it.
  *
- * Threads. kernel_audit_add on any thread: it takes one of several mutexes and does no I/O. A task of
- * the executor writes and syncs, and only that task removes entries.
+ * Threads. kernel_audit_add on any thread: it takes one of several mutexes and does no I/O. A task
+ * of the executor writes and syncs, and only that task removes entries.
  */
 #ifndef STREAMIT_KERNEL_SERVICES_AUDIT_H
 #define STREAMIT_KERNEL_SERVICES_AUDIT_H

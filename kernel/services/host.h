@@ -1,7 +1,7 @@
 /* host.h -- implements the services of struct sti_host.
  *
- * A node has one struct kernel_services. Each instance gets its own table, whose ctx is the instance,
- * so that log lines, health conditions and listeners carry the instance's name.
+ * A node has one struct kernel_services. Each instance gets its own table, whose ctx is the
+ * instance, so that log lines, health conditions and listeners carry the instance's name.
  *
  * Threads. Any thread may call any service. The mutex protects only health conditions and
  * listeners. It is never held during a callback: visits work on a copy.

@@ -13,8 +13,8 @@
  * previous line timed out. A line that cannot be written is counted and dropped. This also holds if
  * other processes write to the same pipe.
  *
- * The newest lines of level info and above are kept in memory for kernel_log_visit, even if they could
- * not be written.
+ * The newest lines of level info and above are kept in memory for kernel_log_visit, even if they
+ * could not be written.
  *
  * Threads. Any. One mutex is held while a line is rate-limited and written, never during a
  * callback.
@@ -83,7 +83,8 @@ void kernel_log_time(uint64_t us, char *out, size_t size);
 void kernel_log_quote(FILE *out, const char *text);
 
 /* Log a line of the kernel, for example:
- *     kernel_log_event(log, STI_LOG_INFO, "ready", "ready to accept connections", STI_F_INT("n", n));
+ *     kernel_log_event(log, STI_LOG_INFO, "ready", "ready to accept connections", STI_F_INT("n",
+ *     n));
  */
 #define kernel_log_event(log, level, event, ...)                                                   \
     kernel_log_write((log), (level), "kernel", (event), STI_LOG_FIRST_(__VA_ARGS__, NULL),         \

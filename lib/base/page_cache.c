@@ -1,5 +1,5 @@
-/* page_cache.c -- probes with RWF_NOWAIT, and loads with sendfile to /dev/null. Unlike readahead(2),
- * that waits for the pages and reports errors. Unlike madvise, it needs no map. */
+/* page_cache.c -- probes with RWF_NOWAIT, and loads with sendfile to /dev/null. Unlike
+ * readahead(2), that waits for the pages and reports errors. Unlike madvise, it needs no map. */
 #include "lib/base/page_cache.h"
 
 #include <errno.h>

@@ -1,4 +1,5 @@
-/* strand.h -- tells the executor whose work a strand does, so that owners take turns at its threads.
+/* strand.h -- tells the executor whose work a strand does, so that owners take turns at its
+ * threads.
  *
  * Like STRAND_THREAD_WORD, these words are a private agreement between our hosts and this header,
  * and no part of the plugin ABI. A host may ignore them. kernel/services/executor.h has the rules.
@@ -11,7 +12,8 @@
 enum { STRAND_QUEUED_WORD = STRAND_THREAD_WORD - 1, STRAND_CLIENT_WORD = STRAND_THREAD_WORD - 2 };
 enum { STRAND_DISK_WORD = STRAND_THREAD_WORD - 3 };
 
-/* Run the strand on the threads of a separate disk, from the next time that it is queued. Any thread.
+/* Run the strand on the threads of a separate disk, from the next time that it is queued. Any
+ * thread.
  * @param instance  the name of its storage instance, valid while the strand gets tasks; NULL, the
  * default: the shared threads */
 static inline void strand_set_disk(struct sti_strand *strand, const char *instance)

@@ -1,9 +1,10 @@
 /* torn_write.h -- tells the batches after an invalid one from batches inside its records.
  *
- * A client can put valid batches into a record. If the write of that record is interrupted, they must
- * not count as batches that follow the invalid one, or the log would look corrupted. But a corrupted
- * length also makes a batch look unfinished, and then acknowledged batches do follow. In that case
- * the batch is complete before its claimed end. Recovery and `streamit dump` share this rule.
+ * A client can put valid batches into a record. If the write of that record is interrupted, they
+ * must not count as batches that follow the invalid one, or the log would look corrupted. But a
+ * corrupted length also makes a batch look unfinished, and then acknowledged batches do follow. In
+ * that case the batch is complete before its claimed end. Recovery and `streamit dump` share this
+ * rule.
  */
 #ifndef STREAMIT_LIB_BASE_TORN_WRITE_H
 #define STREAMIT_LIB_BASE_TORN_WRITE_H
@@ -14,8 +15,9 @@
 
 #include "streamit/log_files.h"
 
-/* True if the bytes from `pos` to `end` are a valid batch except for its length. A client can give a
- * part of its batch the CRC of the whole, but not all of its records. Also true if that is not known. */
+/* True if the bytes from `pos` to `end` are a valid batch except for its length. A client can give
+ * a part of its batch the CRC of the whole, but not all of its records. Also true if that is not
+ * known. */
 static inline bool unfinished_ends_at(struct sti_log_walk *walk, uint64_t pos, uint64_t end)
 {
     struct sti_batch_header header;
@@ -42,8 +44,8 @@ static inline bool unfinished_ends_at(struct sti_log_walk *walk, uint64_t pos, u
 }
 
 /* Return where the search for valid batches begins, after the invalid one at `pos`. If its header
- * continues the log at `offset`, that is its true end, or else its claimed end, which may be beyond the
- * end of the file. Otherwise it is pos + 1. The records are checked at most once. */
+ * continues the log at `offset`, that is its true end, or else its claimed end, which may be beyond
+ * the end of the file. Otherwise it is pos + 1. The records are checked at most once. */
 static inline uint64_t unfinished_skip(struct sti_log_walk *walk, uint64_t pos, int64_t offset)
 {
     enum { HEAD = STI_BATCH_HEADER_LEN, CRC_FROM = 21 };

@@ -134,7 +134,8 @@ struct totals {
     json_t *row;
 };
 
-/* Append the number of partitions that this node leads, and their records, bytes and end offsets. */
+/* Append the number of partitions that this node leads, and their records, bytes and end
+ * offsets. */
 static void on_totals(void *arg, const struct sti_topic_info *topic)
 {
     struct totals *totals = arg;

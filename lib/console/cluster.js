@@ -107,8 +107,8 @@ const NEAR_MS = 30000 /* between an incident and its lines */, REPEAT_MS = 30000
 const OF_FAILOVER = /^(metadata_leader|metadata_leadership|metadata_leader_lost|groups_loaded)$/;
 const OF_START = /^(node_registered|node_joined|node_unfenced|cluster_joined|recovery_done|metadata_leader|metadata_leadership|metadata_caught_up)$/;
 
-// Merge log lines into events {lines, first: the line that names it}, newest first. The death or the start of a node takes
-// the lines that it causes. Other lines merge with their repeats.
+// Merge log lines into events {lines, first: the line that names it}, newest first. The death or the start of a node
+// takes the lines that it causes. Other lines merge with their repeats.
 function eventsOf(lines) {
   const anchors = lines.filter(({line}) => line.event === 'node_fenced' || line.event === 'ready').map(first => ({first, lines: []}));
   const events = [...anchors], repeats = new Map();
@@ -196,7 +196,8 @@ async function loadTopic(name, signal) {
   })};
 }
 
-// All groups, or the readers of args.topic, by name: {name, word, members, isQueue, keepsRebalancing, lag: [records, seconds] if known}.
+// All groups, or the readers of args.topic, by name: {name, word, members, isQueue, keepsRebalancing, lag: [records,
+// seconds] if known}.
 async function loadGroups(args = {}) {
   const groups = new Map();
   for (const answer of await askAll('groups', args)) {
@@ -267,7 +268,8 @@ function topicList() {
   const more = having(button('', showAll), {id: 'more', hidden: true});
   const list = table('topics', ['Topic', 'Partitions:n wide', 'Records:n', 'Size:n wide', 'Records/s:n', 'State:nowrap'], showAll);
   const out = having(section('Topics', [find, label], list, more), {
-    // The figures of a long list take long, so they are refreshed less often. The list rests for a minute if it has used up a request quota.
+    // The figures of a long list take long, so they are refreshed less often. The list rests for a minute if it has
+    // used up a request quota.
     isDue: slow => performance.now() >= restsUntil
       && (before.size > FIRST_ROWS ? state.turn % (5 * SLOW) === 0 : slow || [...before.values()].some(row => row[3] === undefined)),
     async load() {

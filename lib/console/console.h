@@ -12,8 +12,8 @@
  *     topic    name, from                 settings; partitions with leader, replicas, ISR, offsets
  *     node     after, since, options      state, health, disks, the log lines after number `after`,
  *                                         and the samples of the load after number `since`
- *     groups   topic                      the groups that the node coordinates, with their lag; with
- *                                         `topic` only its readers, and their lag in it
+ *     groups   topic                      the groups that the node coordinates, with their lag;
+ *                                         with `topic` only its readers, and their lag in it
  *     group    name                       members, the offset of each partition, and causes of lag
  *     transactions                        the open ones that the node coordinates, oldest first
  *     plugins                             the node's instances, with their advertised addresses
@@ -84,8 +84,8 @@ struct console_query {
     int32_t node_id;                           /* the node that has the data */
 };
 
-/* True if the node has an auth plugin. Call console_has_auth only in `create`, and console_authenticates
- * later. */
+/* True if the node has an auth plugin. Call console_has_auth only in `create`, and
+ * console_authenticates later. */
 bool console_has_auth(const struct sti_host *host);
 bool console_authenticates(const struct console *console);
 /* Create a console for at most `total` queries, and `share` of one client.

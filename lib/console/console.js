@@ -169,7 +169,8 @@ function fill(body, rows, none) {
   at?.remove();
 }
 
-// A table with the columns "Name:classes". A click on a column sorts by it. Its method show(rows, none) takes rows as `fill` does.
+// A table with the columns "Name:classes". A click on a column sorts by it. Its method show(rows, none) takes rows as
+// `fill` does.
 function table(id, columns, sorting = () => {}) {
   const body = having(element('tbody'), {id}), heads = columns.map(column => column.split(':'));
   let rows = [], none = 'Loading …', by = -1, order = 1;

@@ -1,4 +1,5 @@
-/* logins.c -- passes the passwords that browsers and Prometheus send with each request to the broker.
+/* logins.c -- passes the passwords that browsers and Prometheus send with each request to the
+ * broker.
  *
  * The broker decides which login is checked next, so a login gives up its place among the queries.
  * The limit on connections bounds the logins whose callers still wait. The others are cancelled

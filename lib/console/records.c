@@ -2,17 +2,17 @@
  *
  * `records` is one step of a search. The partition's leader reads from the offset `from`, or from
  * the first record at or after `time`, up to the offset `to`. Without a start it reads the newest
- * `limit` offsets. A record matches if it has the key `key`, and if its key, value or headers contain
- * `text`. The step returns the first `limit` matches, or with `last` the last ones. It ends after
- * STEP_US or STEP_BYTES, and the caller goes on at the offset `next`. So a node keeps nothing
+ * `limit` offsets. A record matches if it has the key `key`, and if its key, value or headers
+ * contain `text`. The step returns the first `limit` matches, or with `last` the last ones. It ends
+ * after STEP_US or STEP_BYTES, and the caller goes on at the offset `next`. So a node keeps nothing
  * between two steps, and a search ends when its caller stops asking.
  *
  * `record` returns the bytes of one record, in pieces.
  *
  * One batch can take a second to decompress. So the work leaves the strand, and has a turn in
- * console->readers from its first fetch until its result is built. A client thus uses one thread, and
- * holds the batches of one query. It pays for a whole step in advance, so that many queries at once
- * get no more time than one after the other.
+ * console->readers from its first fetch until its result is built. A client thus uses one thread,
+ * and holds the batches of one query. It pays for a whole step in advance, so that many queries at
+ * once get no more time than one after the other.
  */
 #include "internal.h"
 

@@ -130,7 +130,8 @@ function headersText(data) {
   return lines.join('\n');
 }
 
-// Indent JSON without converting it, so that long numbers keep their digits. @return texts and elements; null if it is not JSON
+// Indent JSON without converting it, so that long numbers keep their digits.
+// @return texts and elements; null if it is not JSON
 function formatted(text) {
   try {
     if (typeof JSON.parse(text) !== 'object') return null;

@@ -1,4 +1,5 @@
-/* users.c -- the queries that list users and ACL rules. The broker shows them to superusers only. */
+/* users.c -- the queries that list users and ACL rules. The broker shows them to superusers
+ * only. */
 #include "internal.h"
 
 #include <stdlib.h>

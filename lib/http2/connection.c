@@ -6,8 +6,9 @@
  *
  * The *backlog* of a connection is memory that is not charged to any account: statuses and refusals
  * that the peer has not read, the input that waits behind them, and an unfinished header block. It
- * can reach a megabyte. A backlog of up to BACKLOG_FREE_BYTES is ignored. The larger ones are summed.
- * While the sum exceeds backlog_bytes_max, a check closes each connection that has such a backlog.
+ * can reach a megabyte. A backlog of up to BACKLOG_FREE_BYTES is ignored. The larger ones are
+ * summed. While the sum exceeds backlog_bytes_max, a check closes each connection that has such a
+ * backlog.
  */
 #include <stdlib.h>
 
@@ -156,7 +157,8 @@ void h2_schedule_stall_check(struct conn *conn)
 }
 
 /* Estimate the backlog of a connection. @return 0 if it is small enough to be ignored
- * @param blocked  nothing can be sent; otherwise only headers count, because a flush sends the rest */
+ * @param blocked  nothing can be sent; otherwise only headers count, because a flush sends the
+ *                 rest */
 static uint64_t backlog_of(const struct conn *conn, bool blocked)
 {
     uint64_t bytes = (uint64_t)conn->block_bytes * BLOCK_TIMES;
@@ -197,8 +199,8 @@ static uint64_t check_backlog(struct conn *conn, uint64_t now_us)
 }
 
 /* The time since which the peer has held up a message of the call, by not sending or not reading
- * it. Returns `now_us` if a message is held up only by this side, or if the first one has not begun.
- * Returns UINT64_MAX if no message is in progress. */
+ * it. Returns `now_us` if a message is held up only by this side, or if the first one has not
+ * begun. Returns UINT64_MAX if no message is in progress. */
 static uint64_t stalled_since(const struct h2_call *call, uint64_t now_us)
 {
     uint64_t in_us = call->in_us == 0 ? now_us : UINT64_MAX, out_us = UINT64_MAX;

@@ -2,8 +2,8 @@
  *
  * Two types of frames bypass nghttp2. The payload of a large DATA frame is read from the socket
  * directly into its message; all other input is read into the loop's scratch buffer. WINDOW_UPDATE
- * goes to frames_out.c. nghttp2 gets an empty DATA frame only if a stream ends, or if DATA arrives for a
- * stream without a call.
+ * goes to frames_out.c. nghttp2 gets an empty DATA frame only if a stream ends, or if DATA arrives
+ * for a stream without a call.
  *
  * The receive window of the connection is renewed regardless of the user. The window of a stream
  * starts at STREAM_WINDOW and is renewed as the user reads messages. A longer message gets a window

@@ -1,5 +1,5 @@
-/* frames_out.c -- fills the output of a connection with the frames of nghttp2, and builds the DATA and
- * WINDOW_UPDATE frames.
+/* frames_out.c -- fills the output of a connection with the frames of nghttp2, and builds the DATA
+ * and WINDOW_UPDATE frames.
  *
  * Calls take turns. In its turn a call adds one DATA frame with as many messages as fit. The frame
  * has at most FRAME_OUT_SHARED bytes while other calls wait, so a small response waits for only a

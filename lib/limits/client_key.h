@@ -1,8 +1,9 @@
-/* client_key.h -- the 64-bit key of a client (resource_pool.h), and its slot in a table of fixed size.
+/* client_key.h -- the 64-bit key of a client (resource_pool.h), and its slot in a table of fixed
+ * size.
  *
  * A client can choose among many addresses, so it must not reach a principal with one. The keys of
- * addresses have the top bit set, and their own half of each table. Topics that count for nobody use
- * that half too, so that they cannot make users share a slot. Keys are the same in every run,
+ * addresses have the top bit set, and their own half of each table. Topics that count for nobody
+ * use that half too, so that they cannot make users share a slot. Keys are the same in every run,
  * because the order of turns depends on them, and a simulation must be repeatable.
  */
 #ifndef STREAMIT_LIB_LIMITS_CLIENT_KEY_H
@@ -31,7 +32,8 @@ static inline uint64_t client_key_word(const char *at)
     return le64toh(word);
 }
 
-/* Every request needs this hash, so it takes eight bytes at a time. The last two words may overlap. */
+/* Every request needs this hash, so it takes eight bytes at a time. The last two words may
+ * overlap. */
 static inline uint64_t client_key_hash_address(const char *name, size_t len)
 {
     if (len < sizeof(uint64_t)) {

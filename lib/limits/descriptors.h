@@ -6,8 +6,8 @@
  *     1/8   everything else
  *
  * Open segments borrow what connections do not use, except for a margin for new ones. When
- * connections use up that margin, storage closes segments to restore it. Until then, listeners count
- * the borrowed descriptors as connections, so the process does not run out of descriptors.
+ * connections use up that margin, storage closes segments to restore it. Until then, listeners
+ * count the borrowed descriptors as connections, so the process does not run out of descriptors.
  *
  * Plugins share no variables, so two gauges hold the counts. Any thread may call these functions.
  */

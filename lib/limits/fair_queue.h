@@ -41,9 +41,9 @@ struct fair_queue {
 };
 
 /* A few kilobytes can decompress to STI_BATCH_INFLATED_MAX, and only decompressing them shows that.
- * So a task first tries with a limit of STI_BATCH_SMALL_MAX. If the batch needs more, it starts again
- * in the node's queue for large batches, which has one slot. It frees its buffer before it leaves.
- * The broker provides that queue to the transports of this tree. */
+ * So a task first tries with a limit of STI_BATCH_SMALL_MAX. If the batch needs more, it starts
+ * again in the node's queue for large batches, which has one slot. It frees its buffer before it
+ * leaves. The broker provides that queue to the transports of this tree. */
 #define LARGE_BATCHES_ID "streamit.internal.large_batches"
 enum { LARGE_BATCHES_MAJOR = 1 };
 

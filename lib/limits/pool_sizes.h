@@ -45,11 +45,13 @@ uint64_t pool_total(const struct sti_host *host, enum memory_pool pool, int64_t 
 /* The limit per client in a pool of any unit. It is 0 (no limit) only if `total` is. */
 uint64_t pool_client_limit(const struct sti_host *host, uint64_t total);
 
-/* The most bytes to which a batch may decompress, if it can take `percent` of node.memory_bytes_max.
+/* The most bytes to which a batch may decompress, if it can take `percent` of
+ * node.memory_bytes_max.
  * @return STI_BATCH_SMALL_MAX to STI_BATCH_INFLATED_MAX */
 size_t pool_decompressed_max(const struct sti_host *host, uint32_t percent);
 
-/* How many tasks of one client and one fair queue the memory allows to decompress at once; at least 1. */
+/* How many tasks of one client and one fair queue the memory allows to decompress at once; at
+ * least 1. */
 uint32_t pool_decompressions_max(const struct sti_host *host);
 
 #endif /* STREAMIT_LIB_LIMITS_POOL_SIZES_H */

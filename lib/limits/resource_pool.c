@@ -132,7 +132,8 @@ struct pool_account *pool_ref(struct pool_account *account)
     return account;
 }
 
-/* Drop what may be the last reference. This is not inlined, so that the others need no stack frame. */
+/* Drop what may be the last reference. This is not inlined, so that the others need no stack
+ * frame. */
 __attribute__((noinline)) static void close_last(struct pool_account *account)
 {
     struct resource_pool *pool = account->pool;

@@ -1,12 +1,13 @@
-/* resource_pool.h -- counts how much of one resource each client holds, against the limit per client
- * and a total.
+/* resource_pool.h -- counts how much of one resource each client holds, against the limit per
+ * client and a total.
  *
  * A client is a principal, or an address if the client is not authenticated. Whatever a client can
  * make grow is charged to its client's account before it is spent, and given back when it is freed.
  *
- * A charge is refused if the client would exceed its limit, or all clients the total. The last eighth
- * of the total is a reserve for clients that hold little, so that a few clients who have used their
- * whole limits do not stop the others. Forced charges can fill it too, unless it is a firm reserve.
+ * A charge is refused if the client would exceed its limit, or all clients the total. The last
+ * eighth of the total is a reserve for clients that hold little, so that a few clients who have
+ * used their whole limits do not stop the others. Forced charges can fill it too, unless it is a
+ * firm reserve.
  *
  * Threads. Any thread may call any function, except pool_init and pool_fini. Opening, closing
  * and pool_usage take the pool's lock, and under it only that of its companion.
@@ -41,8 +42,8 @@ struct pool_limits {
     const char *total_option;      /* "broker.group_bytes_max" */
     const char *per_client_option; /* "broker.topics_per_client_max" */
     uint64_t total, per_client;    /* 0: no limit */
-    /* Forced charges of large clients do not fill the reserve, so small clients may exceed the total.
-     * Each large client still uses as much of the reserve as one small client can. */
+    /* Forced charges of large clients do not fill the reserve, so small clients may exceed the
+     * total. Each large client still uses as much of the reserve as one small client can. */
     bool firm_reserve;
     /* NULL, or a pool in which each account keeps one of the same client open. It must live longer
      * than these accounts, and have no companion itself. */
@@ -84,7 +85,8 @@ struct pool_usage {
 
 void pool_init(struct resource_pool *pool, const struct pool_limits *limits);
 
-/* Like pool_init, but node.client_share_percent gives `per_client_option`, and `per_client` if it is
+/* Like pool_init, but node.client_share_percent gives `per_client_option`, and `per_client` if it
+ * is
  * 0. */
 void pool_init_shared(struct resource_pool *pool, const struct sti_host *host,
                       const struct pool_limits *limits);

@@ -1,4 +1,5 @@
-/* trusted_addresses.c -- a hash table of users, in which a new one replaces the oldest of its neighbors. */
+/* trusted_addresses.c -- a hash table of users, in which a new one replaces the oldest of its
+ * neighbors. */
 #include "trusted_addresses.h"
 
 #include <arpa/inet.h>

@@ -1,4 +1,5 @@
-/* trusted_addresses.h -- where a client comes from, and the addresses from which users have authenticated.
+/* trusted_addresses.h -- where a client comes from, and the addresses from which users have
+ * authenticated.
  *
  * A client without credentials can have any number of addresses, so a share for each address does
  * not limit it. But it has few networks, and it cannot make an address known. A user can, but
@@ -47,7 +48,8 @@ int trusted_add(struct trusted_addresses *known, uint64_t user, uint32_t address
 /* @return the index of a user, below TRUSTED_USERS, or TRUSTED_NONE */
 int trusted_find_user(const struct trusted_addresses *known, uint64_t user);
 
-/* @return the index of an address of the user at `index`, below TRUSTED_ADDRESSES, or TRUSTED_NONE */
+/* @return the index of an address of the user at `index`, below TRUSTED_ADDRESSES, or
+ *         TRUSTED_NONE */
 int trusted_find_address(const struct trusted_addresses *known, int index, uint32_t address);
 
 /* True if any user has authenticated from the address. This visits all users. */

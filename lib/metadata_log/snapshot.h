@@ -29,7 +29,8 @@ void metalog_snapshot_name(char name[32], uint64_t index);
 int metalog_snapshot_write(int dir_fd, const char *dir_path, uint64_t index, metalog_fill_fn *fill,
                            void *fill_ctx, uint64_t *len, struct sti_err *err);
 /* Read and check a snapshot.
- * @param file  out: the whole file; the caller frees it. The payload is at METALOG_SNAPSHOT_HEADER_LEN.
+ * @param file  out: the whole file; the caller frees it. The payload is at
+ *              METALOG_SNAPSHOT_HEADER_LEN.
  * @return STI_OK, STI_E_DATA_LOSS (with file and position), STI_E_UNSUPPORTED (format version), an
  * I/O status */
 int metalog_snapshot_read(int dir_fd, const char *dir_path, uint64_t index, uint8_t **file,

@@ -1,21 +1,23 @@
 /* accept.c -- accepts connections, spreads them over the loops, and limits their number.
  *
- * When connections_max is reached, the new connection goes to the fullest loop, because a client can
- * choose on which loops it keeps its connections. One of that loop is evicted:
+ * When connections_max is reached, the new connection goes to the fullest loop, because a client
+ * can choose on which loops it keeps its connections. One of that loop is evicted:
  * 1. If over an eighth have not authenticated: an old one of them, even if it
- *    is busy. Addresses with many go first, and known addresses (lib/limits/trusted_addresses.h) last.
- * 2. If a user has over half of them, from whatever addresses: one of that user, even if it is busy.
- * 3. The oldest connection that never sent a request, unless these are few and its address is known;
- *    else the one idle for the longest time.
+ *    is busy. Addresses with many go first, and known addresses (lib/limits/trusted_addresses.h)
+ *    last.
+ * 2. If a user has over half of them, from whatever addresses: one of that user, even if it is
+ *    busy.
+ * 3. The oldest connection that never sent a request, unless these are few and its address is
+ *    known; else the one idle for the longest time.
  *    Those of the address with the most connections go first, if it has over a sixteenth of them.
  *    An address with over half of them evicts only its own.
  * 4. If all are busy: the longest silent connection of the address with the most connections,
  *    unless that is the address of the new connection.
  * If a refused connection was evicted, and the limit is still exceeded, another one is evicted.
- * If none can be evicted, or the address has connections_per_address_max connections, the new connection
- * is opened with `refusal` set, so that the protocol can send an error. A connection from an address
- * at its limit evicts no other one, and can wait for a TLS handshake. So a loop keeps at most
- * REFUSED_MAX such connections, and closes further ones at once.
+ * If none can be evicted, or the address has connections_per_address_max connections, the new
+ * connection is opened with `refusal` set, so that the protocol can send an error. A connection
+ * from an address at its limit evicts no other one, and can wait for a TLS handshake. So a loop
+ * keeps at most REFUSED_MAX such connections, and closes further ones at once.
  *
  * The same happens when all listeners together have all_connections_max. README.md says how they
  * share that limit, and how the time of rules 2 to 4 is limited.
@@ -410,7 +412,8 @@ static bool evict_greedy(struct net_loop *loop, uint64_t max)
 }
 
 /* The connection that rules 3 and 4 evict for a new one, or NULL. If there is none here but the new
- * one may evict those of other addresses, the other loops are asked to make room for the next try. */
+ * one may evict those of other addresses, the other loops are asked to make room for the next
+ * try. */
 static struct net_conn *choose_victim_or_signal(const struct net_conn *conn, uint64_t max)
 {
     struct net_loop *loop = conn->loop;

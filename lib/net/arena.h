@@ -50,9 +50,9 @@ void net_arena_cover(struct net_arena *arena, uint64_t bytes);
 int net_arena_reserve(struct net_arena *arena, uint64_t bytes, struct sti_err *err);
 
 /* Give a batch the owner of the request's message, so that the broker can send it to followers from
- * there (decisions/replication.md#speed). A follower that hangs then keeps a few MB of the client's memory for some
- * seconds. So this has no effect unless the client's limits are far above that, and the batch is most
- * of a message of moderate size. It takes no reference. */
+ * there (decisions/replication.md#speed). A follower that hangs then keeps a few MB of the client's
+ * memory for some seconds. So this has no effect unless the client's limits are far above that, and
+ * the batch is most of a message of moderate size. It takes no reference. */
 void net_arena_share(const struct net_arena *arena, struct sti_slice *batch,
                      const struct sti_slice *message);
 

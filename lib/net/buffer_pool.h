@@ -1,4 +1,5 @@
-/* buffer_pool.h -- limits the memory that connections hold, and provides buffers for their requests.
+/* buffer_pool.h -- limits the memory that connections hold, and provides buffers for their
+ * requests.
  *
  * Bytes are charged to a connection and to its struct net, against connection_bytes_max and
  * memory_bytes_max. A request is charged from the moment when its length is known until the last

@@ -258,9 +258,10 @@ static struct net_claim *find_idle_request(struct net_client *client, uint32_t p
     return NULL;
 }
 
-/* An idle request of the largest client of the shard that has one, or NULL. Clients that are smaller
- * than `client` are spared. All with up to `few` requests are equal, and among equals the one whose
- * last request is oldest loses. So a flood from new addresses cannot single out a new request.
+/* An idle request of the largest client of the shard that has one, or NULL. Clients that are
+ * smaller than `client` are spared. All with up to `few` requests are equal, and among equals the
+ * one whose last request is oldest loses. So a flood from new addresses cannot single out a new
+ * request.
  * Only these keep their pinned requests, or one client could fill the shard with logins that wait.
  * @locks client->shard->mu held */
 static struct net_claim *find_idle_of_largest(struct net_client *client, uint64_t few)

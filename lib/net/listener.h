@@ -45,7 +45,8 @@ void net_memory_unpublish(struct net_memory *memory);
 /* node.memory_bytes_max, or UINT64_MAX if the host does not state it. */
 uint64_t net_node_bytes(const struct sti_host *host);
 
-/* The bytes of requests that one connection may hold, from the option memory_bytes_max; 0: no limit. */
+/* The bytes of requests that one connection may hold, from the option memory_bytes_max; 0: no
+ * limit. */
 uint64_t net_connection_bytes_max(const struct sti_host *host, int64_t bytes_max);
 
 /* Set the limits on connections from the option connections_max, so that all listeners together

@@ -13,10 +13,10 @@
  * charges it to the client of the connection. The broker then throttles that client's requests. A
  * refusal takes time too, so a client that goes on regardless is muted: epoll ignores its input.
  *
- * There are no timers. At `check_us` the loop checks the timeouts of all its connections. Those that
- * remain are checked again after CHECK_MIN_US at the earliest. A new timeout may be checked sooner.
- * But any client can cause one in each pass, so checks then get only a CHECK_PART of the time. A loop
- * without a pending timeout sleeps until the next event.
+ * There are no timers. At `check_us` the loop checks the timeouts of all its connections. Those
+ * that remain are checked again after CHECK_MIN_US at the earliest. A new timeout may be checked
+ * sooner. But any client can cause one in each pass, so checks then get only a CHECK_PART of the
+ * time. A loop without a pending timeout sleeps until the next event.
  */
 #include <poll.h>
 #include <stdio.h>

@@ -3,13 +3,13 @@
  * A struct net has one or more loops, each a thread with an epoll descriptor, and at most one
  * listening socket. It accepts and dials connections, applies the limits and timeouts, and runs the
  * TLS handshake. The protocol parses and writes the bytes, in the callbacks of struct net_protocol.
- * buffer_pool.h has the memory for requests, and output.h sends responses. README.md shows how the parts
- * fit together.
+ * buffer_pool.h has the memory for requests, and output.h sends responses. README.md shows how the
+ * parts fit together.
  *
- * Threads. A connection stays on one loop, except for net_conn_move. All its callbacks and tasks run on
- * that loop's thread and must not block. A function that takes a connection may be called only on
- * that thread, unless it is tagged `@thread any`. No such function runs a callback before it
- * returns. Other threads reach a connection with net_post.
+ * Threads. A connection stays on one loop, except for net_conn_move. All its callbacks and tasks
+ * run on that loop's thread and must not block. A function that takes a connection may be called
+ * only on that thread, unless it is tagged `@thread any`. No such function runs a callback before
+ * it returns. Other threads reach a connection with net_post.
  *
  * References. The loop holds a reference to a connection until after `closed`. Work that can
  * outlast the connection holds its own. A reference also keeps the memory of the struct net, so the

@@ -182,7 +182,8 @@ void net_signal(struct net *net, const struct net_loop *except, unsigned signals
 struct net_loop *net_emptiest_loop(struct net *net);
 /* Assign a connection that is in no list of a loop. @thread any */
 void net_conn_set_loop(struct net_conn *conn, struct net_loop *loop);
-/* Allocate a connection for the urgent loop, or else the emptiest. @return NULL if memory has run out
+/* Allocate a connection for the urgent loop, or else the emptiest.
+ * @return NULL if memory has run out
  * @thread any */
 struct net_conn *net_conn_new(struct net *net, int fd);
 /* Call epoll_ctl for the socket. @return false on failure; conn->error is set */
@@ -225,7 +226,8 @@ bool net_evict_idle(struct net_loop *loop);
  * counts as authenticated too. Only the first call has an effect. */
 void net_unauthenticated_leave(struct net_conn *conn, uint64_t user);
 /* The peer has shown the certificate of `user`, so its address is known. If the protocol
- * authenticates, it stays unauthenticated until net_conn_set_client: no user would count it before. */
+ * authenticates, it stays unauthenticated until net_conn_set_client: no user would count it
+ * before. */
 void net_unauthenticated_certified(struct net_conn *conn, uint64_t user);
 /* The part of the connection's address, or of refused connections, that belongs to its loop. */
 static inline struct net_handshakes *net_handshakes_of(const struct net_conn *conn)

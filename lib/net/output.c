@@ -6,8 +6,8 @@
  * process.
  *
  * Storage returns slices whose pages are cached, but Linux may evict them before a slow client has
- * read them. The output then pauses while the executor loads them again. A loop has one such load at
- * a time, so a slow disk cannot take all threads of the executor.
+ * read them. The output then pauses while the executor loads them again. A loop has one such load
+ * at a time, so a slow disk cannot take all threads of the executor.
  *
  * A connection has a struct net_output only during a flush and while it cannot send. Each loop
  * keeps one spare, so a flush normally allocates nothing.
@@ -155,7 +155,8 @@ static void file_copy_free(struct net_mark *mark, bool sent)
     free(copy);
 }
 
-/* Copies stay for as long as their clients do not read, so all connections together have a limit. */
+/* Copies stay for as long as their clients do not read, so all connections together have a
+ * limit. */
 static bool may_copy_file(const struct net *net)
 {
     uint64_t max = net->conf.memory_bytes_max / FILE_COPIES_PART;
@@ -337,7 +338,8 @@ static ssize_t send_file(struct net_conn *conn, const struct piece *piece)
 }
 
 /* Send the first pieces with one system call.
- * @return the number of bytes sent; 0 if a file could not be read, or with PAGES_COLD; -1 with errno */
+ * @return the number of bytes sent; 0 if a file could not be read, or with PAGES_COLD; -1 with
+ *         errno */
 static ssize_t send_some(struct net_conn *conn)
 {
     const struct net_output *out = conn->out;

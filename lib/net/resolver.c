@@ -1,8 +1,9 @@
 /* resolver.c -- looks up host names, and remembers their addresses.
  *
- * getaddrinfo can take a minute and cannot be cancelled. So a lookup has a detached thread, and each
- * name has at most one lookup at a time. The thread holds a reference to the struct net and never
- * uses the host, so a stop does not wait for it. A plugin that dials must be STI_PLUGIN_RESIDENT.
+ * getaddrinfo can take a minute and cannot be cancelled. So a lookup has a detached thread, and
+ * each name has at most one lookup at a time. The thread holds a reference to the struct net and
+ * never uses the host, so a stop does not wait for it. A plugin that dials must be
+ * STI_PLUGIN_RESIDENT.
  *
  * A name keeps its addresses until a name server gives others, or says that the name has none.
  */

@@ -1,4 +1,5 @@
-/* resolver.h -- turns a host and a port into socket addresses. No function waits. Private to lib/net. */
+/* resolver.h -- turns a host and a port into socket addresses. No function waits. Private to
+ * lib/net. */
 #ifndef STREAMIT_LIB_NET_RESOLVER_H
 #define STREAMIT_LIB_NET_RESOLVER_H
 

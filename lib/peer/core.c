@@ -274,7 +274,8 @@ uint32_t peerconn_incoming_max(const struct sti_host *host, const struct peercon
         return (uint32_t)conf->connections_max;
     }
 
-    /* Anyone who reaches the port can open these, so they must leave memory and files for the rest. */
+    /* Anyone who reaches the port can open these, so they must leave memory and files for the
+     * rest. */
     uint64_t count = MIN(host->node->memory_bytes_max / BYTES_EACH, MOST);
     struct rlimit files;
     if (getrlimit(RLIMIT_NOFILE, &files) == 0) {

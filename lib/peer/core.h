@@ -2,11 +2,11 @@
  *
  * The core handles the handshake, the order of calls, limits and timeouts, and runs each `done`
  * exactly once. An engine (a peer plugin) provides links, which deliver messages reliably and in
- * order until they break. For each link, the engine calls peerconn_link_received for one message at a
- * time, and finally peerconn_link_closed once.
+ * order until they break. For each link, the engine calls peerconn_link_received for one message at
+ * a time, and finally peerconn_link_closed once.
  *
- * The engine holds a reference to a link until peerconn_link_closed. Each unanswered incoming call holds
- * one, and so does the connection that dialed the link. The last release calls ops->free.
+ * The engine holds a reference to a link until peerconn_link_closed. Each unanswered incoming call
+ * holds one, and so does the connection that dialed the link. The last release calls ops->free.
  *
  * Lock order: connection->mu > link->mu > the engine's locks. core->mu is a leaf. No lock is held
  * during a handler, `done` or `state`. Only ops->queue and ops->random run under a lock.
@@ -60,7 +60,8 @@ struct peerconn_link {
 struct peerconn_ops {
     /* Create a link to `address`, without connecting. Returns NULL if memory has run out. */
     struct peerconn_link *(*new_link)(void *engine, const char *address);
-    /* Start to connect. A failure is reported by peerconn_link_closed, possibly during this call. */
+    /* Start to connect. A failure is reported by peerconn_link_closed, possibly during this
+     * call. */
     void (*open)(struct peerconn_link *link);
     /* Queue a message, and take ownership of it, even if the link is closing.
      * @locks link->mu held */

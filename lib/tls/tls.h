@@ -118,7 +118,8 @@ int32_t tls_node(const struct tls_session *session);
  * @param plain_reply  a constant text that is sent to a client without TLS
  * @return false if memory has run out; the caller must then end the connection */
 bool tls_session_adopt(struct tls_session *session, void *gnutls, const char *plain_reply);
-/* Report a request of `len` bytes on an adopted session. Reads fail after 40 KiB that are not reported.
+/* Report a request of `len` bytes on an adopted session. Reads fail after 40 KiB that are not
+ * reported.
  * @return false if it must not be served, for example because the certificate has been revoked */
 bool tls_delivered(struct tls_session *session, size_t len);
 

@@ -177,7 +177,8 @@ int acl_rule_check(const struct sti_acl *rule, struct sti_err *err)
 
 bool acl_rule_is_new(const struct sti_acl *rule)
 {
-    /* Older versions take every topic that begins with "__" for internal, and refuse such a prefix. */
+    /* Older versions take every topic that begins with "__" for internal, and refuse such a
+     * prefix. */
     bool reserved_prefix = rule->resource == STI_RESOURCE_TOPIC && !rule->deny &&
                            strncmp(rule->name, "__", 2) == 0 && strchr(rule->name, '*') != NULL;
 

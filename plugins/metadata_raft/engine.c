@@ -170,8 +170,9 @@ static void check_leadership(struct quorum *quorum)
     }
 }
 
-/* Send a heartbeat to each member that has stored a newly committed entry. C-Raft would tell it only
- * with the next regular one, and the client of a change waits until all nodes have applied it. */
+/* Send a heartbeat to each member that has stored a newly committed entry. C-Raft would tell it
+ * only with the next regular one, and the client of a change waits until all nodes have applied
+ * it. */
 static void announce_commit(struct quorum *quorum)
 {
     if (!quorum_leads(quorum)) {

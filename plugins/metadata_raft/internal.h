@@ -281,8 +281,8 @@ int quorum_new(struct quorum **out, const struct sti_host *host, const struct qu
 void quorum_free(void *self);
 /* Open the folder, and start C-Raft if this node is a member already. This function and the next
  * three are slots of struct sti_metadata, and run on the calling thread.
- * @return STI_E_PRECONDITION (opened before), or as quorum_recover, quorum_start_raft, host->cluster_join
- * and the peer plugin's `info` and `serve` */
+ * @return STI_E_PRECONDITION (opened before), or as quorum_recover, quorum_start_raft,
+ * host->cluster_join and the peer plugin's `info` and `serve` */
 int quorum_open(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx, struct sti_err *err);
 /* Fail all proposals, and close. Exits with status 1 if the disk hangs for 10 s. */
 void quorum_close(void *self);
@@ -345,7 +345,8 @@ uint64_t quorum_new_raft_id(const struct sti_host *host);
 int quorum_recover(struct quorum *quorum, struct sti_err *err);
 
 /* ---- restored.c ------------------------------------------------------------------------------ */
-/* Find out whether this member was restored from a copy. Runs during open, after quorum_start_raft. */
+/* Find out whether this member was restored from a copy. Runs during open, after
+ * quorum_start_raft. */
 void quorum_restored_open(struct quorum *quorum);
 /* Periodic work: regain trust, raise the alarm after a contradiction, and write the note. */
 void quorum_restored_step(struct quorum *quorum, uint64_t now_us);

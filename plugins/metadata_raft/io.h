@@ -52,7 +52,8 @@ struct quorum_io {
     struct quorum_stored *stored; /* NULL after raft_start has returned */
     /* Sends a message to a member, or drops it. */
     void (*send)(void *ctx, raft_id to, const struct buffer *message);
-    /* Runs on the disk strand when an operation has ended, and must post a call of quorum_io_done. */
+    /* Runs on the disk strand when an operation has ended, and must post a call of
+     * quorum_io_done. */
     void (*done)(void *ctx);
     void *ctx;
 

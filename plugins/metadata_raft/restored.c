@@ -1,7 +1,8 @@
 /* restored.c -- keeps a member that was restored from a copy from harming the others.
  *
  * Such a member has forgotten votes and entries. With a node that was down, it could form a
- * majority that lacks committed entries. So it regains its rights in steps (decisions/metadata.md#restored-voters):
+ * majority that lacks committed entries. So it regains its rights in steps
+ * (decisions/metadata.md#restored-voters):
  *
  *   QUORUM_ASKING   It ignores all Raft messages, and collects the term and the end of the log of
  *                other voters from their hellos. It needs enough that every majority of the past
@@ -259,8 +260,9 @@ static bool has_reported(const struct quorum *quorum, uint64_t raft_id)
     return link != NULL;
 }
 
-/* Leave QUORUM_ASKING if enough voters have reported. The best log names the voters, because the list
- * of this node may be old. @return the number of reports that are still needed */
+/* Leave QUORUM_ASKING if enough voters have reported. The best log names the voters, because the
+ * list of this node may be old.
+ * @return the number of reports that are still needed */
 static unsigned evaluate_reports(struct quorum *quorum)
 {
     struct quorum_report best = own_report(quorum);

@@ -32,13 +32,15 @@ struct console;
  * @param console  runs queries of the console and checks permissions; NULL: neither is needed. It
  * outlives the server, and is drained before prom_server_stop
  * @param tls  NULL: plain connections only; else TLS only. It outlives the server
- * @return STI_OK, an error of sti_host.listen, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED (no thread) */
+ * @return STI_OK, an error of sti_host.listen, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED (no
+ *         thread) */
 int prom_server_start(struct prom_server **out, const struct sti_host *host,
                       const struct prom_conf *conf, struct console *console, struct tls *tls,
                       struct sti_err *err);
 /* The port that it listens on. */
 uint16_t prom_server_port(const struct prom_server *server);
-/* Leave new connections to another instance, and wait until the requests in progress are answered. */
+/* Leave new connections to another instance, and wait until the requests in progress are
+ * answered. */
 void prom_server_hand_over(struct prom_server *server, uint32_t deadline_ms);
 /* Close listener and connections, end the thread, free. NULL is ignored. */
 void prom_server_stop(struct prom_server *server);

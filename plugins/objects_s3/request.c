@@ -1,7 +1,8 @@
 /* request.c -- builds the requests, checks the responses, and explains the errors.
  *
  * libcurl signs the requests. Its version 7.88 does that correctly only if the query is sorted and
- * escaped, x-amz-content-sha256 is set, and no header is removed with "Name:" (decisions/tiering.md#s3).
+ * escaped, x-amz-content-sha256 is set, and no header is removed with "Name:"
+ * (decisions/tiering.md#s3).
  */
 #include "request.h"
 

@@ -31,7 +31,8 @@ struct s3_store {
     int64_t backoff_ms;  /* 0 unless the last fetch failed or gave expired credentials */
 };
 
-/* The thread, with the store as `arg`. It runs the jobs of `calls`, and ends when those are stopping. */
+/* The thread, with the store as `arg`. It runs the jobs of `calls`, and ends when those are
+ * stopping. */
 void *s3_store_main(void *arg);
 
 #endif /* STREAMIT_OBJECTS_S3_STORE_H */

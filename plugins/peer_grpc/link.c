@@ -4,8 +4,8 @@
  * one message is sent at a time; frames that are queued meanwhile share the next one. Slices are
  * passed on by reference in both directions, without a copy.
  *
- * Only one message is read at a time. When peerconn_link_can_read is false, flow control therefore stops
- * the sender.
+ * Only one message is read at a time. When peerconn_link_can_read is false, flow control therefore
+ * stops the sender.
  */
 #include <stdlib.h>
 #include <string.h>

@@ -10,8 +10,9 @@
  * The disk can be slower than the network, and each partition may have an append in memory. So the
  * next fetch waits while too many received bytes are not appended yet. State calls continue.
  *
- * On a slow link one response can take longer than replica_lag_max_ms. Heartbeats then tell the leader
- * that this node is still receiving it. If nothing arrives, the fetch times out, and they end.
+ * On a slow link one response can take longer than replica_lag_max_ms. Heartbeats then tell the
+ * leader that this node is still receiving it. If nothing arrives, the fetch times out, and they
+ * end.
  *
  * A failed call starts a new session, in which all partitions send their positions again.
  */
@@ -22,8 +23,8 @@
 
 enum {
     STREAMING_BYTES = 16 << 10, /* a response of this size is likely to be followed by another */
-    /* A part of node->backlog_max. A live channel has more room than the catch-up channel, because its
-     * wait delays acknowledgements. */
+    /* A part of node->backlog_max. A live channel has more room than the catch-up channel, because
+     * its wait delays acknowledgements. */
     CATCH_UP_PART = 2,
     HEARTBEAT_TICKS = 3, /* by default longer than fetch_wait_ms, so an idle link has none */
     RETRY_MIN_US = 5000,
@@ -68,20 +69,23 @@ struct isr_fetcher *isr_live_channel(struct isr_partition *part, struct isr_node
         return NULL;
     }
 
-    /* The channel stays for a leader epoch, because positions on two channels could overtake each other. */
+    /* The channel stays for a leader epoch, because positions on two channels could overtake each
+     * other. */
     if (!newer && part->live != NULL && part->live->node == leader) {
         return part->live;
     }
 
-    /* A node often leads every nth partition. Fibonacci hashing spreads those; a remainder may not. */
+    /* A node often leads every nth partition. Fibonacci hashing spreads those; a remainder may
+     * not. */
     uint32_t hash = (part->topic_id[0] + (uint32_t)part->index) * UINT32_C(0x9e3779b9);
     uint64_t live_count = leader->channel_count - 1;
     part->live = live_channel_at(leader, (uint32_t)((hash * live_count) >> 32));
     return part->live;
 }
 
-/* Move all partitions of a channel that the leader lacks to a lower one. The leader has accepted none of
- * their positions here, so none can be overtaken. @locks none */
+/* Move all partitions of a channel that the leader lacks to a lower one. The leader has accepted
+ * none of their positions here, so none can be overtaken.
+ * @locks none */
 static void leave_channel(struct isr_fetcher *fetcher)
 {
     STI_ASSERT(channel_of(fetcher) > ISR_CATCH_UP);

@@ -1,7 +1,7 @@
 /* isr.h -- the state of replication_isr, and the functions that its files share.
  *
- * For each other node and channel, a fetcher replicates the partitions that the other node leads, and
- * a responder serves those that this node leads. A position is a follower's log end (wire.h).
+ * For each other node and channel, a fetcher replicates the partitions that the other node leads,
+ * and a responder serves those that this node leads. A position is a follower's log end (wire.h).
  *
  * Lock order: partition->mu > fetcher->mu, responder->mu > isr->mu, shard->mu. No lock is held
  * during an operation of the broker or a call of the peer plugin.
@@ -153,9 +153,10 @@ struct isr_deferred {
 
 /* ---- nodes ----------------------------------------------------------------------------------- */
 
-/* A channel is a separate connection and session. Partitions that catch up use their own channel, so that
- * old data does not delay the acknowledgements of the others. All other channels are live channels. One
- * thread serves a connection, so there are further ones if the peer plugin has several threads. */
+/* A channel is a separate connection and session. Partitions that catch up use their own channel,
+ * so that old data does not delay the acknowledgements of the others. All other channels are live
+ * channels. One thread serves a connection, so there are further ones if the peer plugin has
+ * several threads. */
 enum isr_channel { ISR_LIVE = 0, ISR_CATCH_UP = 1 };
 
 /* A fetch or state call to a leader. */
@@ -364,7 +365,8 @@ enum isr_update { ISR_WATERMARK, ISR_RECORDS, ISR_FIRST };
  * @locks part->mu held */
 void isr_queue_update(struct isr_replica *replica, enum isr_update what,
                       struct isr_deferred *deferred);
-/* Respond to the delayed fetch, on the calling thread if possible. Only isr_run_deferred calls this. */
+/* Respond to the delayed fetch, on the calling thread if possible. Only isr_run_deferred calls
+ * this. */
 void isr_responder_flush(struct isr_responder *responder);
 /* Return the time between two lag checks. */
 static inline uint64_t isr_tick_us(const struct isr *isr)

@@ -8,10 +8,10 @@
  * the replica has not reached. When it does, the current end becomes the next target. `ticks`
  * counts the lag checks since the target was set, so it shows how long records have waited.
  *
- * A replica leaves the ISR after replica_lag_max_ms without progress, or after ISR_SLOW_LAG_US of lag.
- * The partitions of a follower share a link and a disk. So a replica also makes progress while its
- * follower works on records that were sent before its own. Later records do not count: they show
- * that this replica is stuck.
+ * A replica leaves the ISR after replica_lag_max_ms without progress, or after ISR_SLOW_LAG_US of
+ * lag. The partitions of a follower share a link and a disk. So a replica also makes progress while
+ * its follower works on records that were sent before its own. Later records do not count: they
+ * show that this replica is stuck.
  *
  * A replica may join the ISR when it has reached the high watermark. With an ISR of one, every
  * append moves the watermark, and no follower would reach it. So a replica that is almost_in_sync
@@ -109,7 +109,8 @@ static void advance_high_watermark(struct isr_partition *part, struct isr_deferr
 
 /* ---- the log start -------------------------------------------------------------------------- */
 
-/* True if a replica outside the ISR has the records that it needs to join, and follows the start. */
+/* True if a replica outside the ISR has the records that it needs to join, and follows the
+ * start. */
 static bool is_joining(const struct isr_partition *part, const struct isr_replica *r)
 {
     return r->is_replica && r->start_ticks <= 1 && position_counts(r) &&
@@ -145,8 +146,8 @@ int64_t isr_lead_confirm_start(struct isr_partition *part)
 
 /* ---- progress ------------------------------------------------------------------------------- */
 
-/* Return the responder that records the progress of a channel. The live channels share a link and a disk,
- * so the records of one can wait behind those of another. */
+/* Return the responder that records the progress of a channel. The live channels share a link and a
+ * disk, so the records of one can wait behind those of another. */
 static struct isr_responder *progress_channel(struct isr_responder *responder)
 {
     return isr_is_live(responder) ? &responder->node->responder[ISR_LIVE] : responder;
@@ -543,7 +544,8 @@ static void replica_add(struct isr_partition *part, int32_t id)
     part->replicas = r;
 }
 
-/* Log that a new role adds a replica to the ISR, or removes it. The log limits the rate of each event. */
+/* Log that a new role adds a replica to the ISR, or removes it. The log limits the rate of each
+ * event. */
 static void log_isr_change(const struct isr_replica *r, const struct sti_replication_role *role)
 {
     const struct isr_partition *part = r->part;
@@ -704,16 +706,17 @@ void isr_lead_matched(struct isr_replica *r, struct isr_deferred *deferred)
     on_position_changed(r, deferred);
 }
 
-/* True if a position on the catch-up channel was overtaken by a later one on the live channel. A follower
- * returns to the live channel whenever its log is truncated or reset. But it leaves the live channel
- * only after its request there was answered. */
+/* True if a position on the catch-up channel was overtaken by a later one on the live channel. A
+ * follower returns to the live channel whenever its log is truncated or reset. But it leaves the
+ * live channel only after its request there was answered. */
 static bool is_overtaken(const struct isr_replica *r, const struct isr_responder *responder)
 {
     return responder == &r->node->responder[ISR_CATCH_UP] && r->responder != responder &&
            r->wants_records;
 }
 
-/* Record the flags of a position. The first consumer may wait for a watermark that was not urgent. */
+/* Record the flags of a position. The first consumer may wait for a watermark that was not
+ * urgent. */
 static void note_consumers(struct isr_replica *r, uint32_t flags, struct isr_deferred *deferred)
 {
     bool had_consumers = r->has_consumers;

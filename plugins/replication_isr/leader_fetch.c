@@ -138,9 +138,10 @@ static struct isr_replica *pop_update(struct isr_responder *responder)
 
 /* ---- the size of a response ------------------------------------------------------------------ */
 
-/* Measure the link when a fetch arrives. The link is idle for one round trip after each response, so
- * a response should take several. But new records wait behind it, so it must not be larger than that,
- * or take long on a slow or throttled link. @locks responder->mu held */
+/* Measure the link when a fetch arrives. The link is idle for one round trip after each response,
+ * so a response should take several. But new records wait behind it, so it must not be larger than
+ * that, or take long on a slow or throttled link.
+ * @locks responder->mu held */
 static void measure_link(struct isr_responder *responder, uint64_t now_us)
 {
     STI_ASSERT_LOCKED(&responder->mu);
@@ -207,7 +208,8 @@ static struct isr_fetch_result *row_add(struct isr_response *resp, const struct 
     return result;
 }
 
-/* True for a validation before the first high watermark of a leader epoch. A failover waits for it. */
+/* True for a validation before the first high watermark of a leader epoch. A failover waits for
+ * it. */
 static bool is_takeover(const struct isr_replica *r)
 {
     return r->validate && !r->part->watermark_reported;
@@ -334,7 +336,9 @@ static void read_narrow(struct sti_storage_read *read, uint64_t position, uint64
     read->slice_count = kept;
 }
 
-/* Make `result` the next piece of the batch that was read. @return its length @locks part->mu held */
+/* Make `result` the next piece of the batch that was read.
+ * @return its length
+ * @locks part->mu held */
 static uint64_t piece_fill(struct isr_response *resp, struct isr_replica *r,
                            struct isr_fetch_result *result)
 {
@@ -605,8 +609,9 @@ static void refuse(struct isr *isr, struct sti_peer_incoming *incoming, int stat
     isr->peer->respond(incoming, status, NULL, NULL, 0);
 }
 
-/* Replace the response of an old session if it waits for a read. That disk may hang, and the follower
- * also needs the partitions of other disks. @locks responder->mu held */
+/* Replace the response of an old session if it waits for a read. That disk may hang, and the
+ * follower also needs the partitions of other disks.
+ * @locks responder->mu held */
 static void response_abandon(struct isr_responder *responder)
 {
     if (!responder->responding || responder->abandoned == ABANDONED_MAX) {

@@ -44,7 +44,8 @@ static uint64_t count_others(const struct isr *isr)
     return count;
 }
 
-/* Return the live channels for a new node. In a large cluster, one to each node uses all threads. */
+/* Return the live channels for a new node. In a large cluster, one to each node uses all
+ * threads. */
 static uint32_t count_live_channels(const struct isr *isr)
 {
     uint64_t others = count_others(isr);

@@ -23,8 +23,8 @@
  *
  * A request with the version ISR_WIRE_STARTS ends with the follower's log start for each position,
  * as int64_t. Followers of version 0.3 send ISR_WIRE_HOLD, with one more uint64_t that the leader
- * ignores. An older leader refuses a request with STI_E_INVALID_ARGUMENT. The follower then uses the
- * previous version until it reconnects.
+ * ignores. An older leader refuses a request with STI_E_INVALID_ARGUMENT. The follower then uses
+ * the previous version until it reconnects.
  *
  * A batch that does not fit into a response is sent in pieces, one for each request of its offset.
  * The row of a piece has the status STI_E_MESSAGE_TOO_LARGE, so an older follower ignores its

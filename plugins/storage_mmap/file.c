@@ -1,8 +1,8 @@
 /* file.c -- opens, maps and closes the files of segments, within the limits of the instance.
  *
  * Files are reference counted, so eviction, retention, truncation and close never disturb a reader.
- * Eviction closes an unused file itself; any other last reference posts the closing to the executor.
- * The plugin itself reads with pread only.
+ * Eviction closes an unused file itself; any other last reference posts the closing to the
+ * executor. The plugin itself reads with pread only.
  * Maps are for slices, and their pages are loaded before a slice is returned: a disk error then
  * causes a status here instead of SIGBUS in the reader.
  *
@@ -12,9 +12,9 @@
  * write error together with the inode.
  *
  * The limit follows the descriptors that connections leave (lib/limits/descriptors.h). While many
- * files are open, the sweep checks it every LIMIT_CHECK_US. Eviction cannot close a file that is lent
- * to slices, so these files have a limit of their own. Beyond it, or beyond max_maps, reads return
- * copies.
+ * files are open, the sweep checks it every LIMIT_CHECK_US. Eviction cannot close a file that is
+ * lent to slices, so these files have a limit of their own. Beyond it, or beyond max_maps, reads
+ * return copies.
  */
 #include <errno.h>
 #include <fcntl.h>

@@ -16,17 +16,18 @@
  *
  * Even such a sync can keep a CPU for a millisecond while it submits the pages, and a network loop
  * may wait for that CPU. So between two syncs, the job starts the write-back of small appends in
- * pieces. This write-behind does not wait for the disk and moves no synced end. The next sync reports
- * the errors of the disk. An error in starting the write-back counts as a failed sync, because the
- * file system may have dropped the pages, and may report that only once. Small logs take part:
- * partitions that grow evenly get their first sync together, and would write all their data at once.
+ * pieces. This write-behind does not wait for the disk and moves no synced end. The next sync
+ * reports the errors of the disk. An error in starting the write-back counts as a failed sync,
+ * because the file system may have dropped the pages, and may report that only once. Small logs
+ * take part: partitions that grow evenly get their first sync together, and would write all their
+ * data at once.
  *
  * A log without readers (STI_APPEND_NO_READERS) drops a closed segment from the page cache once it
- * is synced, so that the next writes reuse its pages (decisions/replication.md#speed). The active segment stays
- * cached, because recovery and a new leader read it.
+ * is synced, so that the next writes reuse its pages (decisions/replication.md#speed). The active
+ * segment stays cached, because recovery and a new leader read it.
  *
- * With `commit`, the job may run in the journal instead (journal.h). The synced end is then ahead of
- * the synced size of the active segment.
+ * With `commit`, the job may run in the journal instead (journal.h). The synced end is then ahead
+ * of the synced size of the active segment.
  *
  * A failed sync poisons the partition and is never retried, because Linux may have dropped the
  * pages and forgotten the error. The recovery point follows the synced end by whole segments.
@@ -234,7 +235,8 @@ void seglog_flush_write_behind(struct sti_storage_partition *part, uint64_t len)
     }
 }
 
-/* Start the write-back of the range that is due. If the call is not available, the next sync does it.
+/* Start the write-back of the range that is due. If the call is not available, the next sync does
+ * it.
  * @thread the sync job */
 static void write_behind(struct sti_storage_partition *part)
 {

@@ -1,11 +1,12 @@
 /* folder.c -- opens and locks the folder of an instance, which may be on a disk of its own.
  *
- * Without the option `folder`, the partitions are in <data_dir>/<instance>, the *home*. With it, the
- * home has only the file `folder`, and the other folder has the file `folder-id`. Both start with the
- * same random id. So a disk that is not mounted, another disk, and a forgotten option never look like
- * an instance without partitions. They stop the start, except that a node of a cluster starts
- * without a disk that is not mounted, and any node without one that hangs or returns I/O errors.
- * The instance is then *missing*: it writes nothing, and every call fails with STI_E_IO.
+ * Without the option `folder`, the partitions are in <data_dir>/<instance>, the *home*. With it,
+ * the home has only the file `folder`, and the other folder has the file `folder-id`. Both start
+ * with the same random id. So a disk that is not mounted, another disk, and a forgotten option
+ * never look like an instance without partitions. They stop the start, except that a node of a
+ * cluster starts without a disk that is not mounted, and any node without one that hangs or returns
+ * I/O errors. The instance is then *missing*: it writes nothing, and every call fails with
+ * STI_E_IO.
  *
  * The id is written into the other folder first. After a crash in between, the next start finds an
  * id without partitions, and replaces it. lib/datadir/plugin_marker.h reads both files too.
@@ -48,8 +49,8 @@ static int open_dir(const char *path)
     return open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
 }
 
-/* True if a folder has an entry that is named like a partition, or cannot be listed. With `foreign`,
- * only an entry that lacks the metadata of a partition counts. */
+/* True if a folder has an entry that is named like a partition, or cannot be listed. With
+ * `foreign`, only an entry that lacks the metadata of a partition counts. */
 static bool has_partitions(int dir_fd, bool foreign)
 {
     char meta[NAME_MAX + sizeof "/" STI_FILE_META];
@@ -89,7 +90,8 @@ static bool is_nested(const char *path, const char *data_dir)
     return nested;
 }
 
-/* Read a file into *text, which the caller frees. It is NULL if the folder or the file is missing. */
+/* Read a file into *text, which the caller frees. It is NULL if the folder or the file is
+ * missing. */
 static int read_text(int dir_fd, const char *dir, const char *name, char **text,
                      struct sti_err *err)
 {
@@ -286,7 +288,8 @@ static bool contains(const char *folder, const char *path)
     return strncmp(folder, path, len) == 0 && (len == 1 || path[len] == '/' || path[len] == '\0');
 }
 
-/* Add the instance to `claims`, unless its folder overlaps that of an instance with another name. */
+/* Add the instance to `claims`, unless its folder overlaps that of an instance with another
+ * name. */
 static int claim(struct seglog_store *store, const struct folders *f, struct sti_err *err)
 {
     char *path = store->claimed = realpath(f->path, NULL);
@@ -328,8 +331,8 @@ static void *first_probe_main(void *path)
     return NULL;
 }
 
-/* True if the disk of a folder does not respond. A thread then stays behind. It cannot be one of the
- * executor, because a stop waits for those. */
+/* True if the disk of a folder does not respond. A thread then stays behind. It cannot be one of
+ * the executor, because a stop waits for those. */
 static bool disk_hangs(const char *folder)
 {
     enum {

@@ -353,8 +353,8 @@ bool seglog_index_floor_pending(const struct seglog_index *index, uint32_t key, 
 /* ---- checking and rebuilding --------------------------------------------------------------- */
 
 /* True if an index of `len` bytes covers its log: the last entry is within a few intervals of the
- * end of the segment. The interval may have been lowered since. That must not cause rebuilds, because
- * they read whole segments, and appends can wait for them. */
+ * end of the segment. The interval may have been lowered since. That must not cause rebuilds,
+ * because they read whole segments, and appends can wait for them. */
 static bool index_is_complete(struct seglog_file *file, uint64_t len, uint32_t size,
                               int64_t interval)
 {

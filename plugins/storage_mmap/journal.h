@@ -1,4 +1,5 @@
-/* journal.h -- one sync for the small appends of many partitions (decisions/storage.md#shared-journal).
+/* journal.h -- one sync for the small appends of many partitions
+ * (decisions/storage.md#shared-journal).
  *
  * While many partitions with the policy `commit` sync at once, their sync jobs go to the journal.
  * It copies the new bytes of their active segments into one frame, and syncs only that. When it is
@@ -16,7 +17,8 @@
  *     deleted only without pins. If the partition is closed with a pin, the next open replays it.
  *   - The empty file `journal-in-use` is durable while the journal has needed entries, and never
  *     exists without it. So a start that finds only this file reports a possible loss.
- *   - A frame is written only after the one before it is synced. So only the last can be unfinished.
+ *   - A frame is written only after the one before it is synced. So only the last can be
+ *     unfinished.
  *
  * journal->mu is a leaf lock, which may be taken under part->mu.
  */
@@ -135,7 +137,8 @@ int seglog_replay_partition(struct seglog_journal *journal, const char *name, st
 int seglog_pwrite(int fd, const uint8_t *data, size_t len, uint64_t pos);
 
 /* ---- flush.c */
-/* True if a copy of *out in the journal would complete the sync that is due. @locks part->mu held */
+/* True if a copy of *out in the journal would complete the sync that is due.
+ * @locks part->mu held */
 bool seglog_flush_may_journal(const struct sti_storage_partition *part,
                               struct seglog_unsynced *out);
 /* End a sync job that the journal has run, and post it again if more is due.

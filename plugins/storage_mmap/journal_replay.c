@@ -179,7 +179,8 @@ static size_t member_end(const struct replay *r, size_t first, char name[NAME_MA
     return end;
 }
 
-/* Write and sync the entries of one member, if its marker exists. Recovery judges a missing segment.
+/* Write and sync the entries of one member, if its marker exists. Recovery judges a missing
+ * segment.
  * @return 0 or an errno */
 static int replay_member(const struct seglog_store *store, const char *name,
                          const uint8_t *const *entries, size_t count)

@@ -428,7 +428,8 @@ static int write_run(struct sti_storage_partition *part, const struct sti_storag
     int rc = 0;
 
     if (run->file->cold_appends > 0) {
-        /* With more busy partitions than open files, the next eviction would free the space again. */
+        /* With more busy partitions than open files, the next eviction would free the space
+         * again. */
         run->file->cold_appends--;
     } else {
         rc = seglog_segment_reserve(part, seg, run->file->log_fd, run->len);
@@ -681,7 +682,8 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
 }
 
 /* Delete the marker of a missing journal. Until the log continues, each open reports the possible
- * loss, because the node may have stopped before the cluster knew of it. @locks part->write_mu held */
+ * loss, because the node may have stopped before the cluster knew of it.
+ * @locks part->write_mu held */
 static void forget_lost_journal(struct sti_storage_partition *part)
 {
     if (!part->journal_lost) {

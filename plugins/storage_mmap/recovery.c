@@ -12,8 +12,8 @@
  * batches follow, it is corruption, unless the machine has rebooted: a power failure can leave
  * holes in unsynced data. The log is then truncated at the hole, which is logged and counted. With
  * the policy `commit`, this applies only within flush_group_bytes_max of the end, because no more
- * is ever unsynced. Data that is known to have been synced is never truncated. Batches that a client
- * has put into the records of the invalid one do not count (lib/base/torn_write.h).
+ * is ever unsynced. Data that is known to have been synced is never truncated. Batches that a
+ * client has put into the records of the invalid one do not count (lib/base/torn_write.h).
  *
  * Padding at the end of the last segment is truncated by the same rules, but it is not a loss.
  *

@@ -395,7 +395,8 @@ int seglog_folder_probe(int dir_fd);
 int seglog_disk_check_present(const struct seglog_store *store, struct sti_err *err);
 /* Fail if the disk is missing, has failed or hangs. Any thread. @return STI_OK, STI_E_IO */
 int seglog_disk_check(struct seglog_store *store, struct sti_err *err);
-/* Like seglog_read, but a read that may wait for a separate disk runs on the threads of that disk. */
+/* Like seglog_read, but a read that may wait for a separate disk runs on the threads of that
+ * disk. */
 int seglog_disk_read(struct sti_storage_partition *part, struct sti_storage_read *op);
 /* Make the name of the instance's folder durable, once per process. This is done before the first
  * partition is created, so that startup does not wait for the disk.
@@ -423,7 +424,8 @@ void seglog_store_post_removal(struct seglog_store *store, const char *name);
 /* Allocate an idle job. `part` may be NULL. @return NULL if memory has run out */
 struct seglog_job *seglog_job_new(struct seglog_store *store, struct sti_storage_partition *part,
                                   void (*fn)(struct seglog_job *job));
-/* Run a job of a partition in the turn of its topic. The job must be idle, or must be the caller. */
+/* Run a job of a partition in the turn of its topic. The job must be idle, or must be the
+ * caller. */
 void seglog_job_post(struct seglog_job *job, struct fair_queue *queue);
 /* Run a job at the time `due_us`. The job must be idle, or must be the caller. */
 void seglog_job_arm(struct seglog_job *job, uint64_t due_us);
@@ -483,8 +485,8 @@ bool seglog_file_may_lend(const struct seglog_file *file);
 struct sti_slice_owner *seglog_file_lend(struct seglog_file *file);
 /* True if the file is mapped, or max_maps allows another map. */
 bool seglog_file_may_map(const struct seglog_file *file);
-/* Open the offset index for lookups, unless it is open. It is closed with `file`. A missing index is
- * created empty.
+/* Open the offset index for lookups, unless it is open. It is closed with `file`. A missing index
+ * is created empty.
  * @return file->index_fd; -1 after an error, or if the segment is being replaced or was deleted
  * @locks none, except write_mu */
 int seglog_file_index(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
@@ -531,7 +533,8 @@ bool seglog_slice_copy(const uint8_t *data, size_t len, struct sti_slice *out);
  * @return false if the read must use the file; `op` is unchanged then */
 bool seglog_tail_read(struct sti_storage_partition *part, struct sti_storage_read *op,
                       uint32_t *end_pos);
-/* A read has used the file of a segment from `pos` on. Create or grow the cache if that would help. */
+/* A read has used the file of a segment from `pos` on. Create or grow the cache if that would
+ * help. */
 void seglog_tail_missed(struct sti_storage_partition *part, uint64_t serial, uint32_t pos);
 /* Add batches of `len` bytes in all, as they are published. `file` may be NULL. */
 void seglog_tail_append(struct seglog_file *file, struct sti_append_batch *const *batches,

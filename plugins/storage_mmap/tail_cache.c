@@ -1,12 +1,13 @@
 /* tail_cache.c -- keeps the newest batches of a partition in memory, for readers that keep up.
  *
  * The cache is a copy of the last published bytes of the active segment, in whole batches. Readers
- * size it: a small read from the end of the file asks for a few times its distance from that end. So
- * a partition without such readers, or with large batches, has no cache and its appends copy nothing.
- * A read gets a copy of its own, so that a slow client holds neither the cache nor the file.
+ * size it: a small read from the end of the file asks for a few times its distance from that end.
+ * So a partition without such readers, or with large batches, has no cache and its appends copy
+ * nothing. A read gets a copy of its own, so that a slow client holds neither the cache nor the
+ * file.
  *
- * The cache belongs to the open file, and is freed when that is closed, truncated or rolled, or when
- * nobody reads it. All instances share one limit; beyond it, readers use the file.
+ * The cache belongs to the open file, and is freed when that is closed, truncated or rolled, or
+ * when nobody reads it. All instances share one limit; beyond it, readers use the file.
  *
  * Every function runs with part->mu held.
  */

@@ -84,7 +84,8 @@ int seglog_view_open(struct sti_storage_partition *part, int64_t offset, bool no
  * @param clip  out: the start of the next corrupted range, or the size of the segment */
 uint32_t seglog_view_skip_corruption(struct sti_storage_partition *part,
                                      const struct seglog_view *view, uint32_t pos, uint32_t *clip);
-/* Like seglog_index_floor, for both the pending entries and the file. *pos is 0 if nothing is found.
+/* Like seglog_index_floor, for both the pending entries and the file. *pos is 0 if nothing is
+ * found.
  * @return STI_OK, STI_E_WOULD_BLOCK */
 int seglog_view_floor(struct sti_storage_partition *part, struct seglog_view *view, uint32_t key,
                       bool by_pos, uint32_t *rel_offset, uint32_t *pos);
@@ -112,7 +113,8 @@ int seglog_iter_skip_bad(struct sti_storage_partition *part, struct seglog_view 
                          struct seglog_iter *s, const struct seglog_bad_batch *bad, int64_t offset,
                          struct sti_batch_header *header, struct sti_err *err);
 /* Read the header of the next batch, skipping corrupted ranges.
- * @return STI_OK; STI_E_END; STI_E_DATA_LOSS (as seglog_iter_skip_bad); STI_E_WOULD_BLOCK; STI_E_IO;
+ * @return STI_OK; STI_E_END; STI_E_DATA_LOSS (as seglog_iter_skip_bad); STI_E_WOULD_BLOCK;
+ *         STI_E_IO;
  * STI_E_NO_MEMORY */
 int seglog_iter_next(struct sti_storage_partition *part, struct seglog_view *view,
                      struct seglog_iter *s, int64_t offset, struct sti_batch_header *header,

@@ -235,7 +235,8 @@ static const char *why_too_large(const struct kafka_conn *conn)
 }
 
 /* Check the size of a frame, and get its buffer. A login never waits for memory, so clients without
- * credentials cannot keep users out by holding it. The limit on connections bounds these buffers. */
+ * credentials cannot keep users out by holding it. The limit on connections bounds these
+ * buffers. */
 static void frame_begin(struct kafka_conn *conn)
 {
     struct kafka_session *session = &conn->session;

@@ -55,8 +55,9 @@ extern const struct net_protocol kafka_protocol;
 void kafka_conn_fail(struct kafka_conn *conn, enum kafka_close why, const char *reason);
 /* A request has made progress: continue reading, if that is possible now. */
 void kafka_conn_update(struct kafka_conn *conn);
-/* Mark a connection without requests as idle, unless it may hold locks of a queue, which a close would
- * end. @return the time at which to call this again, or UINT64_MAX */
+/* Mark a connection without requests as idle, unless it may hold locks of a queue, which a close
+ * would end.
+ * @return the time at which to call this again, or UINT64_MAX */
 uint64_t kafka_conn_check_idle(struct kafka_conn *conn);
 /* Drop one of conn->users. @thread any */
 void kafka_conn_leave(struct kafka_conn *conn);

@@ -28,7 +28,8 @@ enum {
     WORKER = DELIVERY | ACKNOWLEDGEMENT,
     PARTITION = PRODUCE | FETCH | LIST_OFFSETS,
     COORDINATOR = GROUP | GROUP_ROW | PRODUCER_ID | TRANSACTION | TRANSACTION_ROW,
-    /* Share consumers raise an exception for most codes, so they get only those that name WORKER. */
+    /* Share consumers raise an exception for most codes, so they get only those that name
+     * WORKER. */
     ANY = ((1 << KAFKA_CONTEXTS) - 1) & ~WORKER
 };
 
@@ -155,7 +156,8 @@ static const struct {
     {&kafka_schema_end_txn, KAFKA_PRODUCER_FENCED, 2, KAFKA_INVALID_PRODUCER_EPOCH},
     /* After this code old clients abort and continue. INVALID_TXN_STATE would be fatal. */
     {&kafka_schema_add_offsets_to_txn, KAFKA_TRANSACTION_ABORTABLE, 4, KAFKA_UNKNOWN_PRODUCER_ID},
-    /* In every version: Flink repeats a commit at each restore until it gets a code that it knows. */
+    /* In every version: Flink repeats a commit at each restore until it gets a code that it
+     * knows. */
     {&kafka_schema_end_txn, KAFKA_TRANSACTION_ABORTABLE, INT16_MAX, KAFKA_UNKNOWN_PRODUCER_ID},
     {&kafka_schema_txn_offset_commit, KAFKA_TRANSACTION_ABORTABLE, 4, KAFKA_INVALID_TXN_STATE},
     {&kafka_schema_txn_offset_commit, KAFKA_COORDINATOR_LOAD_IN_PROGRESS, 2,

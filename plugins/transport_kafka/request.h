@@ -1,11 +1,13 @@
 /* request.h -- one Kafka request, and all that its handler needs.
  *
- * The handler of an API (api/api_versions.c) is the first step of a request, and is called on the loop of
- * the connection. Each step leads to exactly one of these calls, at once or later, on any thread:
+ * The handler of an API (api/api_versions.c) is the first step of a request, and is called on the
+ * loop of the connection. Each step leads to exactly one of these calls, at once or later, on any
+ * thread:
  *
- *     kafka_respond, kafka_respond_and_close, kafka_respond_nothing, kafka_disconnect    end the handler
- *     kafka_continue, kafka_retry_after, kafka_offload, kafka_each, kafka_each_next,
- *     kafka_conclude, a failed kafka_reserve                                         name the next step
+ *     kafka_respond, kafka_respond_and_close, kafka_respond_nothing, kafka_disconnect end the
+ *     handler kafka_continue, kafka_retry_after, kafka_offload, kafka_each, kafka_each_next,
+ *     kafka_conclude, a failed kafka_reserve                                         name the next
+ *                                                                                    step
  *
  * After that call the request may be gone, unless the caller is still inside a step.
  * Likewise, a step must not use the arena after it has made a call whose `done` may use it.
@@ -45,7 +47,8 @@ struct kafka_request {
      * call that ends the step. That call waits for it, so it never runs after a `done` has
      * returned. It may make that call itself. */
     void (*cancel)(struct kafka_request *request);
-    /* Optional: the response has been sent or dropped. Runs on the loop, unless that has stopped. */
+    /* Optional: the response has been sent or dropped. Runs on the loop, unless that has
+     * stopped. */
     void (*release)(struct kafka_request *request);
 
     /* The rest is private. */
@@ -154,13 +157,13 @@ uint64_t kafka_room(const struct kafka_request *request);
  * until `release`. A long response that is not reserved and exceeds the client's share closes the
  * connection.
  *
- * A `done` of the broker may run on a thread that other clients wait for, such as a coordinator, and
- * no share limits that time. So a response that repeats the items of its request is encoded in a
- * later step. */
+ * A `done` of the broker may run on a thread that other clients wait for, such as a coordinator,
+ * and no share limits that time. So a response that repeats the items of its request is encoded in
+ * a later step. */
 void kafka_respond(struct kafka_request *request);
 
-/* Like kafka_respond, and close the connection afterwards. `reason` is for the log, and must last as
- * long as the arena. */
+/* Like kafka_respond, and close the connection afterwards. `reason` is for the log, and must last
+ * as long as the arena. */
 void kafka_respond_and_close(struct kafka_request *request, const char *reason);
 
 /* Send no response, as for Produce with acks=0. */
@@ -183,8 +186,8 @@ void kafka_continue(struct kafka_request *request, uint32_t delay_ms,
 /* Log a warning about a request whose response has no place for the reason. @thread any */
 void kafka_warn(const struct kafka_request *request, const char *event, const char *reason);
 
-/* kafka_continue for a call that the broker has throttled. `retry_after_ms` is the broker's time, or 0
- * if it has given none, as when its audit log is full. */
+/* kafka_continue for a call that the broker has throttled. `retry_after_ms` is the broker's time,
+ * or 0 if it has given none, as when its audit log is full. */
 void kafka_retry_after(struct kafka_request *request, uint32_t retry_after_ms,
                        void (*step)(struct kafka_request *request));
 
@@ -192,12 +195,12 @@ void kafka_retry_after(struct kafka_request *request, uint32_t retry_after_ms,
  * and its time counts for request_percentage. `cancel` is not called for such a step. */
 void kafka_offload(struct kafka_request *request, void (*step)(struct kafka_request *request));
 
-/* End a step on the loop with `last`, which builds and encodes the response. It runs on the executor
- * if the request holds much memory, because nothing interrupts it. */
+/* End a step on the loop with `last`, which builds and encodes the response. It runs on the
+ * executor if the request holds much memory, because nothing interrupts it. */
 void kafka_conclude(struct kafka_request *request, void (*last)(struct kafka_request *request));
 
-/* Run `begin` as a step for each of `count` items, and then `finish` as in kafka_conclude. The step of
- * an item ends with kafka_each_next. */
+/* Run `begin` as a step for each of `count` items, and then `finish` as in kafka_conclude. The step
+ * of an item ends with kafka_each_next. */
 void kafka_each(struct kafka_request *request, uint32_t count,
                 void (*begin)(struct kafka_request *request, uint32_t i),
                 void (*finish)(struct kafka_request *request));

@@ -1,8 +1,8 @@
 /* sasl.c -- SaslHandshake and SaslAuthenticate: PLAIN (RFC 4616), SCRAM and OAUTHBEARER.
  *
  * Each message of the client is one `login` call of the broker, which queues it with all other
- * logins. A complete login gives a token. The session keeps it, and the broker checks it before each
- * request, so a new password, the deletion of the user or the expiry of a JWT closes the
+ * logins. A complete login gives a token. The session keeps it, and the broker checks it before
+ * each request, so a new password, the deletion of the user or the expiry of a JWT closes the
  * connection.
  *
  * A failure closes the connection. Only wrong credentials get a response, because clients give up

@@ -3,9 +3,9 @@
  * A connection starts with the credentials of its TLS certificate, or with none. SASL replaces them
  * with kafka_session_login. The broker checks the credentials again before each request that is not
  * KAFKA_API_PUBLIC, and the connection closes if they are not valid. Until a check has succeeded, a
- * request has at most KAFKA_PUBLIC_BYTES_MAX, and the connection counts as unused: it is the first to
- * be evicted, and is closed after stall_timeout_ms. After that, kafka_session_recheck also covers
- * public requests, and those that take long.
+ * request has at most KAFKA_PUBLIC_BYTES_MAX, and the connection counts as unused: it is the first
+ * to be evicted, and is closed after stall_timeout_ms. After that, kafka_session_recheck also
+ * covers public requests, and those that take long.
  *
  * Threads. A request that does not overlap has the session for itself until its handler ends, and
  * may use it on any thread. The session outlives all requests of its connection.

@@ -137,7 +137,8 @@ struct schema_entry *schema_lookup_begin(struct schema_cache *cache)
 }
 
 /* Return what a lookup proves. After SCHEMA_UNSURE, the registry has loading_ms to list the id.
- * That time is counted for each id, because a registry can restart unnoticed between two lookups. */
+ * That time is counted for each id, because a registry can restart unnoticed between two
+ * lookups. */
 static enum schema_result entry_confirm(const struct schema_cache *cache,
                                         struct schema_entry *entry, uint64_t began_us,
                                         enum schema_result result)

@@ -1,4 +1,5 @@
-/* plugin.c -- validator_schema_id: the check of a batch, the requests to the registry, the lifecycle.
+/* plugin.c -- validator_schema_id: the check of a batch, the requests to the registry, the
+ * lifecycle.
  *
  *     byte 0: zero     bytes 1-4: the schema id, big-endian     then the payload, which is not read
  *

@@ -90,7 +90,8 @@ void schema_cache_fini(struct schema_cache *cache);
 enum schema_result schema_cache_check(struct schema_cache *cache,
                                       const struct sti_validation *batch, const char *subject,
                                       uint32_t id, uint64_t now_us, bool *queued);
-/* Take the next lookup from the queue, or return NULL. The entry is pinned until schema_lookup_end. */
+/* Take the next lookup from the queue, or return NULL. The entry is pinned until
+ * schema_lookup_end. */
 struct schema_entry *schema_lookup_begin(struct schema_cache *cache);
 /* Store the result of a lookup. @param began_us  a time before its request was sent */
 void schema_lookup_end(struct schema_cache *cache, struct schema_entry *entry, uint64_t began_us,

@@ -169,7 +169,8 @@ static void check_end(struct reader *r, size_t i)
 }
 
 /* Check --until-end outside a group, for one partition or with -1 for all. Markers and aborted
- * records move a position without a result of the poll. Returns true if all partitions are finished. */
+ * records move a position without a result of the poll. Returns true if all partitions are
+ * finished. */
 static bool reached(struct reader *r, int32_t partition)
 {
     bool ends = r->all->source.until_end && r->all->source.group == NULL;

@@ -215,8 +215,8 @@ static const char *text_of(const json_t *object, const char *key)
     return json_string_value(json_object_get(object, key));
 }
 
-/* Report the Kafka addresses of a node that fail. If a named one works, the rest are taken to be for
- * other networks. If only the dialed host works, which proves little, they get a warning.
+/* Report the Kafka addresses of a node that fail. If a named one works, the rest are taken to be
+ * for other networks. If only the dialed host works, which proves little, they get a warning.
  * @param rows  from cli_probe_kafka; given */
 static void check_kafka(struct doctor *d, json_t *rows)
 {

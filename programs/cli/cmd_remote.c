@@ -310,7 +310,8 @@ static json_t *settings_json(const struct sti_admin_remote_topic *log)
     return settings;
 }
 
-/* Return an old setting for the shell, or "", which selects the default. The store is not trusted. */
+/* Return an old setting for the shell, or "", which selects the default. The store is not
+ * trusted. */
 static const char *old_value(const json_t *settings, const char *key)
 {
     const char *value = json_string_value(json_object_get(settings, key));

@@ -230,7 +230,8 @@ static json_t *partition_json(const struct sti_admin_partition *p,
     return row;
 }
 
-/* Where each replica of a partition is stored. Both values are null if its node has not responded. */
+/* Where each replica of a partition is stored. Both values are null if its node has not
+ * responded. */
 static json_t *storage_json(const struct sti_admin_description *d, size_t index)
 {
     json_t *rows = json_array();

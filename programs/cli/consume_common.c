@@ -1,4 +1,5 @@
-/* consume_common.c -- what `consume` and `copy` share: the end offsets of --until-end, and warnings. */
+/* consume_common.c -- what `consume` and `copy` share: the end offsets of --until-end, and
+ * warnings. */
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>

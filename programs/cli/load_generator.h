@@ -1,4 +1,5 @@
-/* load_generator.h -- generated record values and their schedule, for `produce --size` and `bench`. */
+/* load_generator.h -- generated record values and their schedule, for `produce --size` and
+ * `bench`. */
 #ifndef STREAMIT_CLI_LOAD_GENERATOR_H
 #define STREAMIT_CLI_LOAD_GENERATOR_H
 

@@ -14,8 +14,8 @@ add_executable(streamit-conform main.c runner.c host.c power.c $<$<NOT:$<BOOL:${
 target_link_libraries(streamit-conform PRIVATE streamit_flags streamit_conform_suites streamit_kernel Threads::Threads ${CMAKE_DL_LIBS})
 install(TARGETS streamit-conform RUNTIME DESTINATION "${CMAKE_INSTALL_BINDIR}")
 
-# conformance_test(PLUGIN [FULL] [LABELS labels...] [ARGS arguments...] [QUICK_ARGS arguments...]): a quick run with a fixed seed.
-# FULL adds a long run, which takes a new seed each time and prints it.
+# conformance_test(PLUGIN [FULL] [LABELS labels...] [ARGS arguments...] [QUICK_ARGS arguments...]): a quick run with a
+# fixed seed. FULL adds a long run, which takes a new seed each time and prints it.
 function(conformance_test plugin)
   if(plugin IN_LIST STREAMIT_LEFT_OUT)
     return()
@@ -68,7 +68,8 @@ if(TARGET transport_grpc_core)
   transport_test(transport_grpc_core grpc slow)
 endif()
 
-# sdk_install checks the templates without sanitizers. The peer suite also stops one node while another one still uses the plugin.
+# sdk_install checks the templates without sanitizers. The peer suite also stops one node while another one still uses
+# the plugin.
 streamit_module(template_peer ../../sdk/template/peer.c)
 target_link_libraries(template_peer PRIVATE streamit_sdk)
 set_target_properties(template_peer PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY "${CMAKE_CURRENT_BINARY_DIR}")

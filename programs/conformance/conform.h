@@ -1,8 +1,8 @@
 /* conform.h -- the functions that a suite may use, and the structures that it defines.
  *
  * Every case runs in its own process, so a crash, a hang or a leak fails only that case. A case may
- * change resource limits, fork, and kill its children. It begins without a node. conform_start starts
- * one with the daemon's kernel: it loads the plugin with the options from --set, and adds a
+ * change resource limits, fork, and kill its children. It begins without a node. conform_start
+ * starts one with the daemon's kernel: it loads the plugin with the options from --set, and adds a
  * stand-in for the broker whose host table the case may use.
  *
  * The first failed check ends the process, on any thread, and passes the reason to the runner in
@@ -47,8 +47,8 @@ struct conform {
     const char *validator_config; /* the text of --validator-config, or "" */
     struct conform_host *node;
 
-    /* A case may set these two for the next conform_start or conform_try_start. If the plugin refuses one
-     * of the options, the case is skipped. */
+    /* A case may set these two for the next conform_start or conform_try_start. If the plugin
+     * refuses one of the options, the case is skipped. */
     const char *const *sets; /* "key=value", NULL-terminated */
     uint32_t stop_ms;        /* the deadline for drain and stop together; 0: 15 s */
 
@@ -87,12 +87,13 @@ extern const struct conform_suite conform_storage_suite, conform_metrics_suite, 
     conform_metadata_suite, conform_assignment_suite, conform_auth_suite, conform_objects_suite,
     conform_replication_suite, conform_transport_suite, conform_validator_suite;
 
-/* Start a node in data_dir, and stop it. An error fails the case. No thread remains after conform_stop,
- * so the case may fork. */
+/* Start a node in data_dir, and stop it. An error fails the case. No thread remains after
+ * conform_stop, so the case may fork. */
 void conform_start(struct conform *conform);
 void conform_stop(struct conform *conform);
 
-/* Like conform_start, but an error is returned. @return STI_OK, or the status of the failed start */
+/* Like conform_start, but an error is returned.
+ * @return STI_OK, or the status of the failed start */
 int conform_try_start(struct conform *conform);
 
 /* Skip the case unless the plugin has STI_PLUGIN_LIVE. */

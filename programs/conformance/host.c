@@ -1,8 +1,8 @@
 /* host.c -- the node that hosts the plugin: the daemon's kernel, and a stand-in for the broker.
  *
- * Only this file of the tool uses the kernel (decisions/plugins.md#conformance). The plugin gets the same descriptor
- * checks, option parsing, threads, timers and error messages as in the daemon. The suites see only
- * struct sti_host.
+ * Only this file of the tool uses the kernel (decisions/plugins.md#conformance). The plugin gets
+ * the same descriptor checks, option parsing, threads, timers and error messages as in the daemon.
+ * The suites see only struct sti_host.
  */
 #include <errno.h>
 #include <fcntl.h>

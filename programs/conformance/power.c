@@ -1,9 +1,9 @@
 /* power.c -- simulates a power failure with a model of the disk.
  *
- * conform_power_watch starts to observe the file calls of this process (file_calls.c). The model keeps
- * the last synced contents of each file, and every list of names that each folder has had since its
- * last sync. At the failure, the process writes a folder that the disk could contain, and exits.
- * conform_power_back installs that folder and changes the boot ID.
+ * conform_power_watch starts to observe the file calls of this process (file_calls.c). The model
+ * keeps the last synced contents of each file, and every list of names that each folder has had
+ * since its last sync. At the failure, the process writes a folder that the disk could contain, and
+ * exits. conform_power_back installs that folder and changes the boot ID.
  *
  * The model allows the worst that ext4 and xfs may do:
  *

@@ -12,7 +12,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
-/* A busy node returns no memory while it holds less than this, and less than half of memory_bytes. */
+/* A busy node returns no memory while it holds less than this, and less than half of
+ * memory_bytes. */
 enum { HEAP_KEPT_BYTES = 256 << 20 };
 
 /* The state of heap_trim. Set the first field, and the others to zero. */

@@ -310,7 +310,8 @@ static void settings_apply(const struct environment *env, struct kernel_config *
     }
 }
 
-/* Set `host` and `port` of an instance, or with a prefix `advertised_host` and `advertised_port`. */
+/* Set `host` and `port` of an instance, or with a prefix `advertised_host` and
+ * `advertised_port`. */
 static void address_apply(struct kernel_config *config, const char *instance, const char *prefix,
                           const struct listener *address, struct variable *from)
 {
@@ -362,8 +363,9 @@ static bool has_wildcard(const struct listeners *list)
     return false;
 }
 
-/* Give `host` to the gRPC, HTTP and other client ports that have none of their own. They give access
- * to the same records, so their default of all addresses would bypass the restriction of `from`. */
+/* Give `host` to the gRPC, HTTP and other client ports that have none of their own. They give
+ * access to the same records, so their default of all addresses would bypass the restriction of
+ * `from`. */
 static int other_ports_restrict(struct kernel_config *config, const char *host,
                                 const struct variable *from, struct sti_err *err)
 {

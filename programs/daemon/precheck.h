@@ -4,8 +4,8 @@
 
 #include "kernel/node.h"
 
-/* Implements `precheck` of struct kernel_node_args. It blocks until the check has ended, for at most
- * 10 s. If the check cannot be started, it logs that, and returns STI_OK.
+/* Implements `precheck` of struct kernel_node_args. It blocks until the check has ended, for at
+ * most 10 s. If the check cannot be started, it logs that, and returns STI_OK.
  * @return STI_OK, STI_E_CONFIG */
 int precheck(const struct kernel_node_args *args, struct sti_err *err);
 

@@ -3,12 +3,13 @@
  *     stopped --copy_start--> comparing --the source reaches the target's end--> copying
  *
  * Every error stops the partition, and a failed connection to the source stops all of them. A start
- * trusts nothing from before: it reads the target's last record, and fetches the source from there. So a
- * source that was created again, or has lost its tail, is noticed before another record is appended.
+ * trusts nothing from before: it reads the target's last record, and fetches the source from there.
+ * So a source that was created again, or has lost its tail, is noticed before another record is
+ * appended.
  *
- * A topic can also be created again and outgrow its copy between two fetches, without any error. The copy
- * then has old records before new ones. So the first start also compares the oldest record, and
- * verify.c checks the partitions that run.
+ * A topic can also be created again and outgrow its copy between two fetches, without any error.
+ * The copy then has old records before new ones. So the first start also compares the oldest
+ * record, and verify.c checks the partitions that run.
  */
 #include "mirror.h"
 
@@ -155,8 +156,8 @@ static void stop_on_error(struct mirror *m, struct partition *part, int rc,
     }
 }
 
-/* Stop all partitions if a connection has failed. librdkafka reports that before it delivers anything
- * from the next connection. */
+/* Stop all partitions if a connection has failed. librdkafka reports that before it delivers
+ * anything from the next connection. */
 static void connections_check(struct mirror *m)
 {
     (void)rd_kafka_poll(m->source.consumer, 0);
@@ -361,8 +362,8 @@ static void on_message(struct mirror *m, rd_kafka_message_t *message)
     rd_kafka_message_destroy(message);
 }
 
-/* Markers and aborted records can follow the last record. A group may have committed the offset after
- * them, which would be out of range without this gap. */
+/* Markers and aborted records can follow the last record. A group may have committed the offset
+ * after them, which would be out of range without this gap. */
 static void end_gaps_fill(struct mirror *m)
 {
     struct sti_err err;

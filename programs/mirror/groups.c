@@ -366,8 +366,8 @@ static void batch_copy(struct mirror *m, struct group *const *groups, size_t cou
     }
 }
 
-/* Count the groups that are left out. They make --finish fail before it opens a topic, so that it can
- * run again. */
+/* Count the groups that are left out. They make --finish fail before it opens a topic, so that it
+ * can run again. */
 static void left_out_check(struct mirror *m, bool finishes)
 {
     const char *example = NULL;

@@ -1,7 +1,7 @@
 /* lock.c -- the lock of the topics and partitions.
  *
- * It is a ticket lock. With a backlog, the thread that copies releases it only for moments, and would
- * take a plain mutex again before another thread has woken up.
+ * It is a ticket lock. With a backlog, the thread that copies releases it only for moments, and
+ * would take a plain mutex again before another thread has woken up.
  */
 #include "mirror.h"
 

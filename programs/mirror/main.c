@@ -1,8 +1,8 @@
 /* main.c -- streamit-mirror: copies topics into StreamIt, and keeps the offset of every record.
  *
- * One thread copies records, and one copies group offsets. The main thread runs a round every second: it
- * reads the topics and offsets of the source, starts the partitions that do not run, and decides whether
- * the work is done.
+ * One thread copies records, and one copies group offsets. The main thread runs a round every
+ * second: it reads the topics and offsets of the source, starts the partitions that do not run, and
+ * decides whether the work is done.
  */
 #include <unistd.h>
 
@@ -99,7 +99,8 @@ static const char *wait_reason(const struct options *options, const struct parti
     return at_end ? NULL : "records are being copied";
 }
 
-/* True if all records are copied that --until-end or --finish waits for, except in stopped topics. */
+/* True if all records are copied that --until-end or --finish waits for, except in stopped
+ * topics. */
 static bool is_copied(const struct mirror *m, struct rounds *rounds, int64_t asked_ms)
 {
     if (!m->options.until_end && !m->options.finish) {
@@ -136,7 +137,8 @@ static bool is_copied(const struct mirror *m, struct rounds *rounds, int64_t ask
     return waiting == 0;
 }
 
-/* Copy the groups a last time, open the topics, and end the program. That needs a round without errors.
+/* Copy the groups a last time, open the topics, and end the program. That needs a round without
+ * errors.
  * @param warnings  their number at the start of the round */
 static void work_end(struct mirror *m, struct rounds *rounds, int64_t began_ms, uint64_t warnings)
 {

@@ -1,10 +1,11 @@
 /* mirror.h -- the state of streamit-mirror, and the functions of its files. See README.md.
  *
- * A function that returns a status fills `err`. Its caller passes that to topic_error, or to report_error
- * if it concerns no topic. A temporary error is retried in the next round.
+ * A function that returns a status fills `err`. Its caller passes that to topic_error, or to
+ * report_error if it concerns no topic. A temporary error is retried in the next round.
  *
- * state_lock protects the topics, the partitions and the totals. Functions that use them are called with
- * it, and release it while they wait for a cluster. Only the main thread adds topics and starts partitions.
+ * state_lock protects the topics, the partitions and the totals. Functions that use them are called
+ * with it, and release it while they wait for a cluster. Only the main thread adds topics and
+ * starts partitions.
  */
 #ifndef STREAMIT_MIRROR_H
 #define STREAMIT_MIRROR_H
@@ -53,7 +54,8 @@ struct sample {
 struct partition {
     struct topic *topic;
     int32_t index;
-    /* The source in the latest round. Without a leader, `leader` is -1 and the offsets are older. */
+    /* The source in the latest round. Without a leader, `leader` is -1 and the offsets are
+     * older. */
     int32_t leader;
     int64_t source_start, source_end; /* log start and high watermark; -1: not known yet */
     int64_t first_end;                /* the first known source_end, for --until-end */
@@ -70,9 +72,11 @@ struct partition {
     int64_t start, acked; /* its log start, and its acknowledged end */
     int64_t failed_at;    /* `acked` when the topic was stopped */
     bool target_offline;  /* it had no leader at the latest sync */
-    /* The copy has all that the source had at `complete_ms`. At `goal_ms`, the source ended at `goal`. */
+    /* The copy has all that the source had at `complete_ms`. At `goal_ms`, the source ended at
+     * `goal`. */
     int64_t complete_ms, goal_ms, goal;
-    /* For verify.c: the record to compare, the one for the check after that, and the last one sent. */
+    /* For verify.c: the record to compare, the one for the check after that, and the last one
+     * sent. */
     struct sample check, next_check, newest;
     bool verifying;
     struct sti_appender *appender;
@@ -237,7 +241,8 @@ bool options_match(const regex_t *regex, const char *name);
 void *must(void *memory);
 /* Print a line to standard error. */
 STI_PRINTF(1, 2) void report_line(const char *format, ...);
-/* Warn of a temporary error, or end the program with any other. STI_OK is ignored. Needs no lock. */
+/* Warn of a temporary error, or end the program with any other. STI_OK is ignored. Needs no
+ * lock. */
 void report_error(struct mirror *m, int rc, const struct sti_err *err);
 /* Show the totals and the lag, unless that was done a moment ago. */
 void report_progress(const struct mirror *m, bool is_last);
@@ -251,14 +256,14 @@ void source_close(struct source *source);
 int source_error(rd_kafka_resp_err_t code, const char *what, struct sti_err *err);
 /* How long a request to the source may take. */
 int source_timeout_ms(const struct mirror *m);
-/* Wait for the result of an admin request, and destroy its queue. The caller destroys *out, also after
- * an error. Call it without state_lock. */
+/* Wait for the result of an admin request, and destroy its queue. The caller destroys *out, also
+ * after an error. Call it without state_lock. */
 int source_await(const struct mirror *m, rd_kafka_queue_t *queue, const char *what,
                  rd_kafka_event_t **out, struct sti_err *err);
 /* Ask all brokers for their consumer groups. The caller destroys *out, also after an error. */
 int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err *err);
-/* Call this after a failed or incomplete list. librdkafka asks every broker that a client has ever known,
- * so only a new client stops waiting for one that has left the cluster. */
+/* Call this after a failed or incomplete list. librdkafka asks every broker that a client has ever
+ * known, so only a new client stops waiting for one that has left the cluster. */
 void source_lister_close(struct source *source);
 /* Update the source offsets of all partitions that have a leader. */
 int source_offsets_update(struct mirror *m, struct sti_err *err);
@@ -276,13 +281,14 @@ uint32_t record_digest(const struct sti_record *record);
 int target_read_end(struct mirror *m, struct partition *part, struct sti_err *err);
 /* Read `first`: the first record from the offset `from` on, if that is before `last`. */
 int target_read_first(struct mirror *m, struct partition *part, int64_t from, struct sti_err *err);
-/* Start the append of the offsets from part->end to `end`, after waiting for the previous one. `run` has
- * their records, or is NULL. There are at most 2^31 such offsets. Sends nothing if the partition
- * stops during the wait. */
+/* Start the append of the offsets from part->end to `end`, after waiting for the previous one.
+ * `run` has their records, or is NULL. There are at most 2^31 such offsets. Sends nothing if the
+ * partition stops during the wait. */
 int target_send(struct mirror *m, struct partition *part, const struct run *run, int64_t end,
                 struct sti_err *err);
-/* Wait for the append in flight, if there is one. If it is slow, stop the partition instead. After an
- * error, part->end must be read again. Only the thread that copies records calls this and target_send. */
+/* Wait for the append in flight, if there is one. If it is slow, stop the partition instead. After
+ * an error, part->end must be read again. Only the thread that copies records calls this and
+ * target_send. */
 int target_wait(struct mirror *m, struct partition *part, struct sti_err *err);
 /* Append batches without records until the log ends at `end` or later, and wait for them. No append
  * may be in flight. */
@@ -298,7 +304,8 @@ bool copy_is_using(const struct mirror *m, const struct partition *part);
 void copy_stop(struct partition *part);
 /* Delete the records of the target that the source has deleted. */
 int copy_log_start(struct mirror *m, struct partition *part, struct sti_err *err);
-/* Compare a sample with the first record that a fetch from its offset has returned, or with NULL. */
+/* Compare a sample with the first record that a fetch from its offset has returned, or with
+ * NULL. */
 int sample_compare(const struct partition *part, struct sample *sample,
                    const struct sti_record *record, struct sti_err *err);
 /* The thread that copies records, until the program ends. @param arg  the mirror */
@@ -317,7 +324,8 @@ void topics_start(struct mirror *m, bool sync_all);
 /* End append.mode=mirror. */
 void topics_finish(struct mirror *m);
 void topics_free(struct mirror *m);
-/* Copy the offsets of the selected groups, and name those that are left out. Call it without state_lock.
+/* Copy the offsets of the selected groups, and name those that are left out. Call it without
+ * state_lock.
  * @param is_last  store all offsets, and make --finish fail if a group is left out */
 void groups_copy(struct mirror *m, bool is_last);
 void groups_free(struct mirror *m);

@@ -1,4 +1,5 @@
-/* report.c -- messages and progress. On a terminal, the progress is one line that is overwritten. */
+/* report.c -- messages and progress. On a terminal, the progress is one line that is
+ * overwritten. */
 #include <unistd.h>
 
 #include "lib/base/escape.h"

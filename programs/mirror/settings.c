@@ -1,8 +1,9 @@
 /* settings.c -- creates a topic in the target, and copies its partition count and its settings.
  *
- * The settings that decide which records exist are copied even where they are defaults of the source,
- * and the target must accept them. Others are copied if the topic overrides them, and may be left out.
- * max.message.bytes is also copied if the default of the source is higher than that of the target.
+ * The settings that decide which records exist are copied even where they are defaults of the
+ * source, and the target must accept them. Others are copied if the topic overrides them, and may
+ * be left out. max.message.bytes is also copied if the default of the source is higher than that of
+ * the target.
  */
 #include "lib/base/units.h"
 #include "mirror.h"
@@ -147,7 +148,8 @@ static int size_limit_set(struct mirror *m, const struct topic *topic, long long
     return sti_admin_alter_topic(m->target, topic->name, 0, &setting, 1, err);
 }
 
-/* Let producers write batches as large as in the source, or as large as the target can replicate. */
+/* Let producers write batches as large as in the source, or as large as the target can
+ * replicate. */
 static int size_limit_copy(struct mirror *m, const struct topic *topic,
                            const rd_kafka_ConfigEntry_t *entry,
                            const struct sti_admin_description *target, struct sti_err *err)

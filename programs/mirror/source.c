@@ -1,6 +1,7 @@
 /* source.c -- the clients of the source, on librdkafka.
  *
- * The consumer has no group, and commits nothing. All partitions deliver to one queue of limited size.
+ * The consumer has no group, and commits nothing. All partitions deliver to one queue of limited
+ * size.
  */
 #include <errno.h>
 #include <stdatomic.h>
@@ -271,7 +272,8 @@ int source_groups_list(struct mirror *m, rd_kafka_event_t **out, struct sti_err 
 
     rd_kafka_metadata_destroy(brokers);
 
-    /* The request ends before source_await gives up, and has the groups of the brokers that answer. */
+    /* The request ends before source_await gives up, and has the groups of the brokers that
+     * answer. */
     rd_kafka_AdminOptions_t *options =
         rd_kafka_AdminOptions_new(source->lister, RD_KAFKA_ADMIN_OP_LISTCONSUMERGROUPS);
     (void)rd_kafka_AdminOptions_set_request_timeout(options, source_timeout_ms(m) / 2, reason,
@@ -351,8 +353,8 @@ static bool has_leader(const rd_kafka_topic_partition_list_t *list, int32_t lead
     return false;
 }
 
-/* Before version 2.2, a thread of librdkafka that finds the queue full sleeps for a second, unless it
- * gets a request. So after half a queue, each leader with a backlog gets a cheap request. */
+/* Before version 2.2, a thread of librdkafka that finds the queue full sleeps for a second, unless
+ * it gets a request. So after half a queue, each leader with a backlog gets a cheap request. */
 void source_consumed(struct mirror *m, const rd_kafka_message_t *message)
 {
     struct source *source = &m->source;

@@ -1,8 +1,8 @@
-/* topics.c -- follows the topics and partitions of the source. A topic that disappears there keeps its
- * copy. If it comes back, its partitions are compared as at any start.
+/* topics.c -- follows the topics and partitions of the source. A topic that disappears there keeps
+ * its copy. If it comes back, its partitions are compared as at any start.
  *
- * An error that is not temporary stops its topic. The topic is tried again from time to time, because
- * somebody may have raised a limit, granted a right or deleted the copy.
+ * An error that is not temporary stops its topic. The topic is tried again from time to time,
+ * because somebody may have raised a limit, granted a right or deleted the copy.
  */
 #include "mirror.h"
 #include "streamit/auth.h"

@@ -1,8 +1,8 @@
 /* verify.c -- notices a topic that was created again between two fetches.
  *
- * librdkafka 2.0 has no topic ids. So each check fetches one record again, which was copied before the
- * previous check began, and compares its digest. It uses a client of its own, and the copy continues
- * meanwhile. All of this runs on the main thread.
+ * librdkafka 2.0 has no topic ids. So each check fetches one record again, which was copied before
+ * the previous check began, and compares its digest. It uses a client of its own, and the copy
+ * continues meanwhile. All of this runs on the main thread.
  */
 #include "mirror.h"
 

@@ -1,6 +1,6 @@
 #!/bin/sh
-# `make test` runs this script. It runs the daemon's checks of the plugin and the conformance suite of its interface, and
-# then sends one record through a node that has loaded the plugin.
+# `make test` runs this script. It runs the daemon's checks of the plugin and the conformance suite of its interface,
+# and then sends one record through a node that has loaded the plugin.
 set -eu
 streamit plugin check ./myplugin.so
 streamit-conform ./myplugin.so@CONFORM@

@@ -1,5 +1,5 @@
-/* fuzz_auth.c -- fuzzes auth_acl with tokens, SCRAM messages, and commands that change users and rules. The
- * commands pass through the broker's state machine and back to the plugin.
+/* fuzz_auth.c -- fuzzes auth_acl with tokens, SCRAM messages, and commands that change users and
+ * rules. The commands pass through the broker's state machine and back to the plugin.
  *
  * The input is a list of steps. A step has three bytes (kind, operation, resource) and two strings,
  * each terminated by '|'. `load` must accept everything that `manage` accepts. Authorization

@@ -1,7 +1,7 @@
 /* fuzz_group_settings.c -- fuzzes the values of group settings, their command and their snapshots.
  *
- * Each line of the input is a change: a byte that selects the setting, one that names the group, and
- * the value, where none is a reset. The whole input is also used as an encoded GroupSettings.
+ * Each line of the input is a change: a byte that selects the setting, one that names the group,
+ * and the value, where none is a reset. The whole input is also used as an encoded GroupSettings.
  */
 #include "broker/catalog/catalog.h"
 #include "broker/catalog/group_config.h"

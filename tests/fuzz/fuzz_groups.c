@@ -2,8 +2,8 @@
  *
  * Each record of the input has one byte (1: no value), a two-byte key length, a two-byte value
  * length, the key and the value. The decoded state is encoded and decoded again, and must be the
- * same. A classic group is also run through a rebalance, whatever its record says. Each value is also
- * decoded as the state of a queue, which nodes send to each other.
+ * same. A classic group is also run through a rebalance, whatever its record says. Each value is
+ * also decoded as the state of a queue, which nodes send to each other.
  */
 #include <string.h>
 

@@ -1,5 +1,5 @@
-/* fuzz_offset_header.c -- fuzzes the parser of the header streamit-expected-offset. The input is used
- * twice: as the encoded headers of a record, and as the value of that header. */
+/* fuzz_offset_header.c -- fuzzes the parser of the header streamit-expected-offset. The input is
+ * used twice: as the encoded headers of a record, and as the value of that header. */
 #include <string.h>
 
 #include "broker/requests/offset_header.h"

@@ -1,7 +1,8 @@
 /* fuzz_replica.c -- the requests that a leader of replication_isr gets from a follower (wire.h).
  *
- * This node leads partition 0 of the topic whose ID is zero, and node 2 follows. An input is a sequence
- * of requests: a byte that selects the method and the growth of the log, a length byte, and the bytes.
+ * This node leads partition 0 of the topic whose ID is zero, and node 2 follows. An input is a
+ * sequence of requests: a byte that selects the method and the growth of the log, a length byte,
+ * and the bytes.
  */
 #include "fuzz.h"
 #include "isr.h"

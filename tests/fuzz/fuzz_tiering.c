@@ -1,8 +1,8 @@
 /* fuzz_tiering.c -- decodes what an object store may hold: keys, manifests, pages, indexes, blocks.
  *
- * The low three bits of the first byte select an enum tier_kind, or else a key. If bit 3 is set, the
- * checksums of frames and blocks are corrected first. Blocks follow their index, which follows one
- * byte with its length. The name of each document is taken from its content, as a writer of the
+ * The low three bits of the first byte select an enum tier_kind, or else a key. If bit 3 is set,
+ * the checksums of frames and blocks are corrected first. Blocks follow their index, which follows
+ * one byte with its length. The name of each document is taken from its content, as a writer of the
  * store could choose it. What is accepted must be safe for the arithmetic of the other files.
  */
 #include <string.h>

@@ -1,7 +1,7 @@
 /* fuzz_validators.c -- fuzzes the parsers of validator_json and validator_schema_id.
  *
- * The first line of the input is validator.config. The rest is the key and the value of a record, and
- * also a response of the registry. No instance is started, so nothing is sent.
+ * The first line of the input is validator.config. The rest is the key and the value of a record,
+ * and also a response of the registry. No instance is started, so nothing is sent.
  */
 #include "fuzz.h"
 #include "schema_id.h"

@@ -2,15 +2,17 @@
 # Run the fuzzers over their kept corpora, two at a time.
 #
 #   tests/fuzz/run.sh BUILD [SECONDS] [NAME]...      SECONDS each, 60 by default; all fuzzers without a name
-#   tests/fuzz/run.sh --same BUILD [INPUTS] [NAME]...  that many inputs each, 5000 by default, from FUZZ_SEED or 1, twice:
+#   tests/fuzz/run.sh --same BUILD [INPUTS] [NAME]... that many inputs each, 5000 by default, from FUZZ_SEED or 1,
+#   twice:
 #                                                      do both runs go the same way?
 #
 # What a fuzzer finds interesting stays in BUILD/fuzz-corpus/NAME and is gone on with in the next run. An input that
 # crashes, hangs or leaks is left as BUILD/fuzz-found/NAME-..., named in the last line, and the status is 1.
 #
-# FUZZ_SEED=N begins with the kept corpus alone, and goes the same way again whenever and wherever the same sources are built
-# by the same compiler: a longer run without a finding is one for every shorter run too. CI sets it. Such a run learns nothing
-# from the operands of comparisons, of which some are addresses. Without FUZZ_SEED every run goes another way.
+# FUZZ_SEED=N begins with the kept corpus alone, and goes the same way again whenever and wherever the same sources are
+# built by the same compiler: a longer run without a finding is one for every shorter run too. CI sets it. Such a run
+# learns nothing from the operands of comparisons, of which some are addresses. Without FUZZ_SEED every run goes another
+# way.
 set -u
 here=$(cd "$(dirname "$0")" && pwd) || exit 1
 same=

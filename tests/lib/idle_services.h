@@ -1,4 +1,5 @@
-/* idle_services.h -- host services that do nothing, for the hosts of tests that do not watch them. */
+/* idle_services.h -- host services that do nothing, for the hosts of tests that do not watch
+ * them. */
 #ifndef STREAMIT_TESTS_IDLE_SERVICES_H
 #define STREAMIT_TESTS_IDLE_SERVICES_H
 

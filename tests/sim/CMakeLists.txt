@@ -38,8 +38,9 @@ target_link_libraries(sim_blocking_plugin PRIVATE streamit_flags streamit_sdk Th
 set_target_properties(sim_blocking_plugin PROPERTIES PREFIX "" LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/plugins")
 streamit_test(sim_loaded LABELS sim release COMMAND test_loaded.py)
 
-# sim_test(NAME QUICK SEEDS [OPTION...]): the first SEEDS seeds of a scenario. A seed takes 0.2 to 1 s of a core, and five times as
-# long with sanitizers. So only the first QUICK seeds run in `make test` and with sanitizers; NAME_slow has the others.
+# sim_test(NAME QUICK SEEDS [OPTION...]): the first SEEDS seeds of a scenario. A seed takes 0.2 to 1 s of a core, and
+# five times as long with sanitizers. So only the first QUICK seeds run in `make test` and with sanitizers; NAME_slow
+# has the others.
 function(sim_test name quick seeds)
   if(ARGN AND NOT SIM_CLUSTER)
     return()
@@ -109,7 +110,8 @@ if(SIM_CLUSTER)
     COMMAND ${CMAKE_COMMAND} --build "${CMAKE_BINARY_DIR}" --target sim_mutants)
   set_tests_properties(sim_mutants_build PROPERTIES FIXTURES_SETUP sim_mutants)
 
-  # Few seeds find these bugs, so their search begins at one that has. After a change of the code it may need thousands more.
+  # Few seeds find these bugs, so their search begins at one that has. After a change of the code it may need thousands
+  # more.
   set(first_seed_3 340)
   set(first_seed_7 2170)
   set(first_seed_12 208)
@@ -121,7 +123,8 @@ if(SIM_CLUSTER)
   set(first_seed_88 1843)
   set(first_seed_98 2155)
 
-  # mutant_tests(FIRST LAST [OPTION...]): a test for each of these known bugs. It ends at the first seed that finds its bug.
+  # mutant_tests(FIRST LAST [OPTION...]): a test for each of these known bugs. It ends at the first seed that finds its
+  # bug.
   function(mutant_tests first last)
     foreach(mutant RANGE ${first} ${last})
       set(seed 1)

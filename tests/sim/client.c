@@ -7,10 +7,12 @@
  * client times out after a while, even if the node is still processing the request.
  *
  * In a tiered run, a rereader of each partition jumps back to old offsets, and at the end reads the
- * whole log. One producer sometimes sends an acknowledged batch again, after it may have left the disks.
+ * whole log. One producer sometimes sends an acknowledged batch again, after it may have left the
+ * disks.
  *
- * With --conditional, each batch expects the last log end that its producer has seen; odd producers put
- * that into headers. After a conflict the records go into a new batch, so a false conflict stores them twice.
+ * With --conditional, each batch expects the last log end that its producer has seen; odd producers
+ * put that into headers. After a conflict the records go into a new batch, so a false conflict
+ * stores them twice.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -505,7 +507,8 @@ static void producer_step(struct client *client)
     client_send(client, call);
 }
 
-/* Check the response to a conditional append. @return true if it was a conflict, which is handled */
+/* Check the response to a conditional append.
+ * @return true if it was a conflict, which is handled */
 static bool conflict_handle(struct client *client, const struct call *call)
 {
     const struct sti_produce_row *row = &call->of.produce.row;

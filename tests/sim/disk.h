@@ -82,7 +82,8 @@ void disk_check_handle(const struct sti_storage_partition *part, enum disk_insta
 
 /* ---- handles.c */
 
-/* Return the vtable of an instance. It checks each handle, and then calls `storage`, which is copied. */
+/* Return the vtable of an instance. It checks each handle, and then calls `storage`, which is
+ * copied. */
 const struct sti_storage *disk_checked_vtable(const struct sti_storage *storage,
                                               enum disk_instance instance);
 

@@ -85,7 +85,8 @@ static bool any_power(const struct sim *sim)
     return sim->loses || (sim->transactions && sim->node_count == 1);
 }
 
-/* A transaction or an upload needs many steps, so few succeed while outages are long and overlap. */
+/* A transaction or an upload needs many steps, so few succeed while outages are long and
+ * overlap. */
 static uint64_t down_us_max(const struct sim *sim)
 {
     bool brief = any_power(sim) ||

@@ -7,15 +7,17 @@
  * With --classic the members join, sync and send heartbeats instead of polls. The first of them is
  * static. They give up all partitions in each rebalance, and read their offsets afterwards.
  *
- * With --consumer-protocol they send the heartbeats of KIP-848, which name only what has changed. They
- * keep reading a revoked partition for a while, and sometimes leave. The first of them is static.
+ * With --consumer-protocol they send the heartbeats of KIP-848, which name only what has changed.
+ * They keep reading a revoked partition for a while, and sometimes leave. The first of them is
+ * static.
  *
  * Invariants:
  *
  * - A member starts a partition at or after the last acknowledged commit, and never after the last
  *   processed record, so no record is skipped.
  * - After a partition is assigned to a member, no previous owner can commit for it.
- * - With heartbeats, a partition that one member reads goes to another only if the first was removed.
+ * - With heartbeats, a partition that one member reads goes to another only if the first was
+ *   removed.
  *
  * The offsets topic is not synced before each acknowledgement, so a power failure of all machines
  * may lose the last commits. Records are then processed again, but none is skipped.

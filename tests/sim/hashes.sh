@@ -3,7 +3,8 @@
 #
 #   tests/sim/hashes.sh PROGRAM [PLAIN [OTHER]]
 #
-# PROGRAM is sim_cluster. PLAIN seeds run without options (default: 200), and OTHER seeds in each other scenario (default: 20).
+# PROGRAM is sim_cluster. PLAIN seeds run without options (default: 200), and OTHER seeds in each other scenario
+# (default: 20).
 set -u
 program=${1:?usage: hashes.sh PROGRAM [PLAIN [OTHER]]}
 status=0

@@ -1,8 +1,9 @@
 /* loaded.c -- loads a replication plugin from a file, in place of replication_isr.
  *
- * The linker has redirected the blocking calls of this program to the virtual host. Those of a loaded
- * file go to the C library, where they would block the only thread. So this file overwrites their
- * addresses in the plugin's table of imports, and in those of the libraries that it has loaded.
+ * The linker has redirected the blocking calls of this program to the virtual host. Those of a
+ * loaded file go to the C library, where they would block the only thread. So this file overwrites
+ * their addresses in the plugin's table of imports, and in those of the libraries that it has
+ * loaded.
  */
 #include <dlfcn.h>
 #include <errno.h>

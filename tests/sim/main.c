@@ -12,7 +12,8 @@
  *     --tombstones   start a machine from a copy that has deleted keys of a compacted topic
  *     --recover      continue with the old metadata of one machine
  *     --backups      start the whole cluster from backups; a standby restores its tiered topic
- *     --mixed        run two of the scenarios --members to --recover, with random faults and deletions
+ *     --mixed        run two of the scenarios --members to --recover, with random faults and
+ *                    deletions
  *     --transactions producers of transactions, and a group that copies their records
  *     --queues       the workers of a queue group read those records, and others
  *     --moves        topics move between two disks of each machine; the target may be slow or fail
@@ -23,11 +24,13 @@
  *     --zones        six machines in three racks; whole racks fail, also while a vote moves
  *     --tiered       tier the topics in every seed, and not only in half of them
  *     --validator    a validator delays and refuses batches, and is missing on some nodes
- *     --bandwidth    each connection between nodes carries 100 to 800 KB/s; combines with any scenario
+ *     --bandwidth    each connection between nodes carries 100 to 800 KB/s; combines with any
+ *                    scenario
  *     --replay       run each seed twice, with different heap layouts; fail if the runs differ
  *     --replication FILE.so  run this plugin in place of replication_isr, with its default options
  *     -v             log every event to stderr
- *     --mutant N     (sim_mutants) enable a known bug, and stop at the first seed that fails only with it
+ *     --mutant N     (sim_mutants) enable a known bug, and stop at the first seed that fails only
+ *                    with it
  *
  * The exit status is 1 if a seed fails or, with --mutant, if no seed finds the bug. Each seed runs
  * in a child process, because killed simulated processes do not free their memory.

@@ -11,8 +11,8 @@
 
 enum { STEP_US = 50000, STEPS_MAX = 600, REPLACEMENTS = 12, PAUSES_MAX = 8, RUN_US_MAX = 5000 };
 
-/* Run until every machine votes, and knows that all replicas are in sync. Only the leader's count of
- * the voters is current. */
+/* Run until every machine votes, and knows that all replicas are in sync. Only the leader's count
+ * of the voters is current. */
 static void wait_healthy(struct sim *sim, const char *after)
 {
     for (int step = 0, healthy_steps = 0; healthy_steps < 10; step++) {
@@ -31,7 +31,8 @@ static void wait_healthy(struct sim *sim, const char *after)
 }
 
 /* The machine hangs and fails while it joins, and each time it returns with an empty disk. Another
- * one runs only now and then, so the new member catches up before a change of the voters commits. */
+ * one runs only now and then, so the new member catches up before a change of the voters
+ * commits. */
 static void replace_repeatedly(struct sim *sim, struct sim_node *node)
 {
     for (int i = 0; i < REPLACEMENTS; i++) {

@@ -1,8 +1,8 @@
 /* mirrors.c -- two mirrors copy the same source into one partition, as streamit-mirror does.
  *
- * The source is a function: it begins above 2^32, lacks a third of its offsets, and each record has its
- * offset as value. The mirrors cut their batches differently. They do not wait for responses, so late
- * attempts are common. Each continues at the highest log end that a response has named.
+ * The source is a function: it begins above 2^32, lacks a third of its offsets, and each record has
+ * its offset as value. The mirrors cut their batches differently. They do not wait for responses,
+ * so late attempts are common. Each continues at the highest log end that a response has named.
  */
 #include <stdlib.h>
 #include <sys/param.h>

@@ -16,7 +16,8 @@ enum {
 };
 
 /* The links become fast again, because an empty replica cannot overtake the producers otherwise.
- * A message in transit stays slow, so the time for the recovery starts when it must have arrived. */
+ * A message in transit stays slow, so the time for the recovery starts when it must have
+ * arrived. */
 static void random_faults(struct sim *sim)
 {
     if (sim_chance(sim, 3)) {

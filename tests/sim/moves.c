@@ -1,8 +1,9 @@
 /* moves.c -- the scenario --moves: topics move back and forth between two disks of each machine.
  *
  * An operator changes the storage of random topics, also of internal ones and of those that still
- * move. Appends and syncs of the new copy may be slow or fail, and so may the removal of a copy. Reads
- * of the old copy are slow, so that some last across the switch. Crashes are aimed at the switch.
+ * move. Appends and syncs of the new copy may be slow or fail, and so may the removal of a copy.
+ * Reads of the old copy are slow, so that some last across the switch. Crashes are aimed at the
+ * switch.
  *
  * This file follows a move only by the calls that the disks get, and by the event `replica_moved`.
  */

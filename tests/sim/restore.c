@@ -285,7 +285,8 @@ static struct sti_storage_state stored_state(const struct sim_node *node, int32_
 }
 
 /* The survivor has missed the last deletions. If its log is longer than all others, and none has a
- * newer epoch, it must lead nevertheless. The deleted records then come back (decisions/replication.md#deleting-records). */
+ * newer epoch, it must lead nevertheless. The deleted records then come back
+ * (decisions/replication.md#deleting-records). */
 static void allow_missed_deletions(struct sim *sim, const struct sim_node *survivor)
 {
     for (int32_t p = 0; sim->deletions && p < sim->partition_count; p++) {

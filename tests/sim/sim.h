@@ -218,7 +218,8 @@ extern const struct sti_storage *sim_disk_storage;
 
 /* ---- moves.c: topics move between the two disks of each machine */
 
-/* True if the run begins with a move to a slow disk, and has no other fault until that has ended. */
+/* True if the run begins with a move to a slow disk, and has no other fault until that has
+ * ended. */
 static inline bool sim_has_slow_move(const struct sim *sim)
 {
     return sim->moves && sim->seed % 4 == 1;
@@ -300,7 +301,8 @@ void sim_tiers_trim(struct sim *sim, const char *topic, int32_t partition,
 void sim_tiers_recover(struct sim *sim);
 /* Accept the loss of rows that only this machine has applied, before it starts from a copy. */
 void sim_tiers_restore(const struct sim_node *node);
-/* Say what is not uploaded or garbage-collected; with `tell`, log details. @return NULL if everything is */
+/* Say what is not uploaded or garbage-collected; with `tell`, log details.
+ * @return NULL if everything is */
 const char *sim_tiers_problem(const struct sim *sim, bool tell);
 /* Compare the replicas with the store. Some seeds then delete the remote log, which must vanish. */
 void sim_tiers_check(struct sim *sim);
@@ -321,7 +323,8 @@ void sim_node_kill(struct sim_node *node, bool power);
 /* Stop the process cleanly and then call `stopped`, unless the process is killed first. */
 void sim_node_stop(struct sim_node *node, void (*stopped)(struct sim_node *node));
 /* True if, in this node's metadata, every partition has an in-sync or eligible replica among
- * `nodes` (one bit for each node id). The internal topics and those of transactions count too. Also true if the node is down.
+ * `nodes` (one bit for each node id). The internal topics and those of transactions count too. Also
+ * true if the node is down.
  */
 bool sim_node_covered(const struct sim_node *node, uint32_t nodes);
 /* True if the node runs and, in its metadata, every replica of every partition is in sync. */
@@ -331,10 +334,11 @@ bool sim_node_all_in_sync(const struct sim_node *node);
 uint32_t sim_node_isr(const struct sim_node *node, int32_t partition);
 /* The leader epoch of a partition of SIM_TOPIC in this node's metadata; 0 if the node is down. */
 int32_t sim_node_leader_epoch(const struct sim_node *node, int32_t partition);
-/* The last epoch of a partition that began with a loss, in this node's metadata; -1 if there is none
- * or the node is down. */
+/* The last epoch of a partition that began with a loss, in this node's metadata; -1 if there is
+ * none or the node is down. */
 int32_t sim_node_loss_epoch(const struct sim_node *node, const char *topic, int32_t partition);
-/* True if this node's metadata names this storage instance for a topic; false if the node is down. */
+/* True if this node's metadata names this storage instance for a topic; false if the node is
+ * down. */
 bool sim_node_wants_storage(const struct sim_node *node, const char *topic, const char *instance);
 /* True if this machine should store a partition. Only with sim->zones do some brokers lack one. */
 bool sim_node_is_replica(const struct sim_node *node, const char *topic, int32_t partition);

@@ -1,8 +1,8 @@
 /* space.c -- the scenario --full-disks: disks fill up, and get space again.
  *
- * At random times the logs of some disks, or of all, are limited to little more than their size. With
- * some room left, the broker slows and then refuses appends. With none, writes fail before the broker
- * has measured the disk. Removed segments free their space. The metadata always has space.
+ * At random times the logs of some disks, or of all, are limited to little more than their size.
+ * With some room left, the broker slows and then refuses appends. With none, writes fail before the
+ * broker has measured the disk. Removed segments free their space. The metadata always has space.
  */
 #include <sys/param.h>
 

@@ -3,9 +3,9 @@
  * A request travels to the store, takes effect there, and its response travels back. The first two
  * steps run outside the machines, so a request survives the process that has sent it.
  *
- * While there are faults, requests are slow, fail, or meet an outage. A put or remove that has failed
- * may take effect much later. A get may return a flipped bit, but only once for each object, so a
- * correct broker never reports corruption.
+ * While there are faults, requests are slow, fail, or meet an outage. A put or remove that has
+ * failed may take effect much later. A get may return a flipped bit, but only once for each object,
+ * so a correct broker never reports corruption.
  */
 #include <stdlib.h>
 #include <string.h>

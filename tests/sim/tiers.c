@@ -6,7 +6,8 @@
  * other object, no trimmed log and no replica at the end may have another batch at its offset.
  *
  * `cluster recover` brings old rows back. The first commit after it may therefore go back too. A
- * copy of a disk that nobody notices can also lose the newest row (decisions/metadata.md#restored-voters).
+ * copy of a disk that nobody notices can also lose the newest row
+ * (decisions/metadata.md#restored-voters).
  */
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,12 +1,13 @@
 /* validator.c -- the option --validator: SIM_TOPIC has a validator that delays and refuses batches.
  *
- * Some records need a schema id, which is a hash of their value. Each process looks these ids up with
- * the cache of validator_schema_id. Half of them are registered only after their first refusal. A
- * process may lack the validator for its first seconds.
+ * Some records need a schema id, which is a hash of their value. Each process looks these ids up
+ * with the cache of validator_schema_id. Half of them are registered only after their first
+ * refusal. A process may lack the validator for its first seconds.
  *
- * This file checks every produce call on its way to the broker and back. Some calls get a *twin*: the
- * same batch, right behind it on its connection. The validator refuses a twin at once, as after a change
- * of its rules. If the first call stores the batch, the twin must still count as a duplicate.
+ * This file checks every produce call on its way to the broker and back. Some calls get a *twin*:
+ * the same batch, right behind it on its connection. The validator refuses a twin at once, as after
+ * a change of its rules. If the first call stores the batch, the twin must still count as a
+ * duplicate.
  */
 #include <stdlib.h>
 

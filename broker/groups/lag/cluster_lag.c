@@ -1,13 +1,15 @@
 /* cluster_lag.c -- exports the lag of all groups of the cluster on a node without partitions.
  *
  * Such a node coordinates no group, but operators read its metrics to see the whole cluster. It
- * regularly makes the peer call "lags" to each broker, and keeps the last response of each for a short
- * time. A response has the rows that the broker itself exports, so lag.c limits and shares them:
+ * regularly makes the peer call "lags" to each broker, and keeps the last response of each for a
+ * short time. A response has the rows that the broker itself exports, so lag.c limits and shares
+ * them:
  *
  *     row: group, topic (each with a 16-bit length), records (64 bits), milliseconds (64 bits)
  *
  * The label `coordinator` keeps the series apart while two brokers report a group that has moved.
- * A broker of an older version refuses the call, and its groups are missing (decisions/operations.md#cluster-lag).
+ * A broker of an older version refuses the call, and its groups are missing
+ * (decisions/operations.md#cluster-lag).
  */
 #include <stdio.h>
 #include <stdlib.h>

@@ -504,7 +504,8 @@ struct division {
     uint32_t spare; /* this many clients that need more get one more */
 };
 
-/* Find the largest `each` for which the series are within their limit. @locks groups->lags_mu held */
+/* Find the largest `each` for which the series are within their limit.
+ * @locks groups->lags_mu held */
 static struct division divide(const struct broker_groups *groups)
 {
     uint32_t max = (uint32_t)groups->broker->topics->conf->metrics_topics_max, low = 0, high = max;

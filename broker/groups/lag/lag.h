@@ -75,7 +75,8 @@ void group_query_send(struct group_offset_query *query);
 
 /* Look up and store the missing start offsets of a group that polls, whose subscriptions are
  * matched. The first subscriber that has polled decides, and pays.
- * @return GROUP_REFRESH_DONE, GROUP_REFRESH_LOOKUPS, or GROUP_REFRESH_UNFINISHED (group_slice_is_over) */
+ * @return GROUP_REFRESH_DONE, GROUP_REFRESH_LOOKUPS, or GROUP_REFRESH_UNFINISHED
+ *         (group_slice_is_over) */
 enum group_refresh group_init_offsets(struct group_shard *shard, struct consumer_group *group,
                                       const struct catalog_image *image);
 /* Run STI_GROUP_RESET on a group without members, and complete the call. */

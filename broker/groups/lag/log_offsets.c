@@ -352,7 +352,8 @@ struct peer_request {
 };
 
 /* Count one part of a query as complete. The last part posts the query to its strand. If a client
- * waits for it, the query takes a turn of that client, because encoding the response is expensive. */
+ * waits for it, the query takes a turn of that client, because encoding the response is
+ * expensive. */
 static void query_part_done(struct group_offset_query *query)
 {
     if (atomic_fetch_sub(&query->pending, 1) == 1) {

@@ -6,8 +6,8 @@
  * looked up later; "latest" then means the time of the start, so that no newer record is skipped.
  * A new coordinator does not know that time, and starts the partition at its beginning.
  *
- * A worker has joined even if no partition could start. So for a queue group, "latest" means the time
- * of that join, unless the first lookup succeeds.
+ * A worker has joined even if no partition could start. So for a queue group, "latest" means the
+ * time of that join, unless the first lookup succeeds.
  */
 #include "broker/groups/admission.h"
 #include "broker/groups/commits.h"
@@ -339,7 +339,8 @@ static void reset_stored(struct sti_group_call *call)
     free(call);
 }
 
-/* Check that the group, if it exists, has no members or pending offsets, and is not being deleted. */
+/* Check that the group, if it exists, has no members or pending offsets, and is not being
+ * deleted. */
 static int reset_check(const struct group_shard *shard, const char *name,
                        struct consumer_group **group, struct sti_err *err)
 {

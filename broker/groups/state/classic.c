@@ -460,8 +460,8 @@ static struct group_member *join_new(struct consumer_group *group,
     return member;
 }
 
-/* A hash of the topics that a consumer subscribes to, in any order; 0 if they cannot be read. The rest
- * of its metadata changes with each restart. To limit the time, all that follows the first
+/* A hash of the topics that a consumer subscribes to, in any order; 0 if they cannot be read. The
+ * rest of its metadata changes with each restart. To limit the time, all that follows the first
  * GROUP_NAMES_MAX names of a longer list is hashed as one piece. */
 static uint64_t subscription_hash(const struct group_classic *classic,
                                   const struct group_member *member)

@@ -4,8 +4,8 @@
  *     EMPTY --join--> JOINING --all have joined--> SYNCING --the leader's sync--> STABLE
  *                        ^--- a member joins, changes or is removed ---'------------'
  *
- * A classic group is a consumer_group of kind GROUP_CLASSIC; its members are group_members without a
- * subscription. So offsets, lag, expiry and owners work as in every other group.
+ * A classic group is a consumer_group of kind GROUP_CLASSIC; its members are group_members without
+ * a subscription. So offsets, lag, expiry and owners work as in every other group.
  *
  * The generation is not the group epoch. The epoch grows only when the group must be stored: with
  * the leader's assignments, when a static member gets a new id, and when the last member is gone.

@@ -40,7 +40,8 @@ enum {
     GROUP_PAST_MAX = 8,
     GROUP_PAST_LEN_MAX = 16384,
     GROUP_NAMES_MAX = 10000, /* of a subscription, unless group_names_max allows more */
-    /* Beyond this, the epochs restart. The rest of the range is for changes that wait for a write. */
+    /* Beyond this, the epochs restart. The rest of the range is for changes that wait for a
+     * write. */
     GROUP_EPOCH_MAX = 1 << 30
 };
 
@@ -92,8 +93,8 @@ struct group_subscription {
     size_t len;           /* group_topics_len of `topics` */
     uint64_t hash;        /* group_topics_hash of `topics` */
     uint64_t since_index; /* metadata index of the first use; 0: not known yet */
-    /* Topics created up to these metadata indexes were compared with the names, and with the patterns
-     * and the regular expression. 0: none were. */
+    /* Topics created up to these metadata indexes were compared with the names, and with the
+     * patterns and the regular expression. 0: none were. */
     uint64_t named_index, checked_index;
     struct group_allowance allowed;
     struct group_names missing;           /* the names that had no topic */
@@ -206,8 +207,8 @@ struct group_topic {
     struct group_lag lag; /* see lag.c */
 };
 
-/* The protocol of the members. kind.h has the differences. A consumer group changes between the first
- * two while it is empty. A queue group keeps its kind until it is deleted. */
+/* The protocol of the members. kind.h has the differences. A consumer group changes between the
+ * first two while it is empty. A queue group keeps its kind until it is deleted. */
 enum group_kind_id { GROUP_SERVER_DRIVEN, GROUP_CLASSIC, GROUP_QUEUE, GROUP_KINDS };
 
 /* What is left of the *refresh* of a group, which follows the metadata and computes the assignment.
@@ -276,7 +277,8 @@ struct consumer_group {
     struct list_node lag_node; /* in a list of its owner */
     uint32_t lag_topic;        /* the index of the next topic to query */
     struct group_churn churn;
-    /* When the log has last named a consumer that waits to join with Kafka's other protocol; or 0. */
+    /* When the log has last named a consumer that waits to join with Kafka's other protocol;
+     * or 0. */
     uint64_t waiter_logged_us;
     /* transactional_offsets.c */
     struct list txn_commits; /* commits in transactions that have not ended, the oldest first */
@@ -296,7 +298,8 @@ struct group_table {
     size_t kept, added;         /* partitions at and since the last trim of a load: see records.c */
 };
 
-/* Visit all groups of a table, as `struct consumer_group *var`. The body must not add or delete any. */
+/* Visit all groups of a table, as `struct consumer_group *var`. The body must not add or delete
+ * any. */
 #define GROUP_FOR_EACH(var, table) LIST_FOR_EACH (var, &(table)->all, struct consumer_group, node)
 
 struct group_times {

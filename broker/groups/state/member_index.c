@@ -1,5 +1,6 @@
-/* member_index.c -- the hash table of a group. It finds members by id or instance id, and subscriptions by
- * their names. So the time to load a record does not grow with the size of its group. */
+/* member_index.c -- the hash table of a group. It finds members by id or instance id, and
+ * subscriptions by their names. So the time to load a record does not grow with the size of its
+ * group. */
 #include "broker/groups/state/internal.h"
 
 #include <stdlib.h>

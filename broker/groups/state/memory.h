@@ -26,9 +26,9 @@
 
 #include "broker/coordinator/charge.h"
 
-/* The costs in bytes. They include neither the exported lag nor the one running assignment of a shard.
- * Each member pays for its subscription even if others share it: its record repeats the names, and
- * the time of an assignment grows with members x topics. */
+/* The costs in bytes. They include neither the exported lag nor the one running assignment of a
+ * shard. Each member pays for its subscription even if others share it: its record repeats the
+ * names, and the time of an assignment grows with members x topics. */
 enum {
     GROUP_BYTES = 768,              /* plus the name */
     GROUP_CLASSIC_BYTES = 640,      /* more for a classic group, also after its last member */

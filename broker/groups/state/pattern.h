@@ -44,8 +44,9 @@ void group_patterns_init(struct group_patterns *patterns, const char *const *nam
 bool group_patterns_match(struct group_patterns *patterns, const char *topic);
 /* True if one of the names or patterns matches the topic. */
 bool group_matches(const char *const *names, uint32_t count, const char *topic);
-/* Find a common prefix, possibly "", of all matches of the patterns and the regular expression among
- * `names`. @return false if there are only plain names */
+/* Find a common prefix, possibly "", of all matches of the patterns and the regular expression
+ * among `names`.
+ * @return false if there are only plain names */
 bool group_common_prefix(const char *const *names, uint32_t count, char prefix[GROUP_PREFIX_SIZE]);
 
 #endif /* STREAMIT_BROKER_GROUPS_STATE_PATTERN_H */

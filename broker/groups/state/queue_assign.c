@@ -24,7 +24,8 @@ void group_leaders_add(struct group_leaders *leaders, int32_t node)
     leaders->partition_count++;
 }
 
-/* True if one leader for each worker gives none more load than an even division of the partitions. */
+/* True if one leader for each worker gives none more load than an even division of the
+ * partitions. */
 static bool has_enough_workers(const struct group_leaders *leaders, uint32_t worker_count)
 {
     uint32_t share = (leaders->partition_count + worker_count - 1) / worker_count;

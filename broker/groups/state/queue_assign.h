@@ -1,8 +1,9 @@
 /* queue_assign.h -- divides the leaders of some topics among the workers that subscribe to them.
  *
- * A client fetches from all its leaders. With several, it locks records that it cannot start yet, or
- * waits at a leader without records. More partitions of the same leader cost it nothing. So a worker
- * gets as few leaders as a balanced load allows, and all their partitions. These are pure functions.
+ * A client fetches from all its leaders. With several, it locks records that it cannot start yet,
+ * or waits at a leader without records. More partitions of the same leader cost it nothing. So a
+ * worker gets as few leaders as a balanced load allows, and all their partitions. These are pure
+ * functions.
  */
 #ifndef STREAMIT_BROKER_GROUPS_STATE_QUEUE_ASSIGN_H
 #define STREAMIT_BROKER_GROUPS_STATE_QUEUE_ASSIGN_H

@@ -204,8 +204,8 @@ static void put_assignment(struct buffer *out, const struct holdings *h,
     block_end(out, from);
 }
 
-/* The next coordinator of a queue group has no members. So it gets their newest subscriptions as past
- * ones, and skips no records of a topic that is created before they are back. */
+/* The next coordinator of a queue group has no members. So it gets their newest subscriptions as
+ * past ones, and skips no records of a topic that is created before they are back. */
 static void put_past(struct buffer *out, const struct consumer_group *group)
 {
     const struct group_subscription *s, *current[GROUP_PAST_MAX];

@@ -10,7 +10,8 @@
  *     group    key    int16 2, str group
  *              value  int16 3, str "streamit", int32 epoch, null, null, int64 time (ms), members,
  *                     int32 count, past subscriptions (Kafka's tools stop before them),
- *                     str owner, int8 split; for a queue group also int8 1 (empty) or 2 (has workers)
+ *                     str owner, int8 split; for a queue group also int8 1 (empty) or 2 (has
+ *                     workers)
  *     member          str id, str instance id or null, str client id, str host,
  *                     int32 rebalance timeout, int32 session timeout, subscription, assignment
  *
@@ -39,10 +40,10 @@
  *
  * A classic group has one record, with the key of a group:
  *
- *     classic  value  int16 3, str protocol type, int32 generation, str protocol or null, str leader
- *                     or null, int64 time (ms), members with their bytes as they have sent them;
- *                     after Kafka's fields: int32 epoch, int8 rebalancing, str owner, str owner of
- *                     the assignments, and for each member str owner
+ *     classic  value  int16 3, str protocol type, int32 generation, str protocol or null, str
+ *                     leader or null, int64 time (ms), members with their bytes as they have sent
+ *                     them; after Kafka's fields: int32 epoch, int8 rebalancing, str owner, str
+ *                     owner of the assignments, and for each member str owner
  *
  * A queue group has no records of members. Their subscriptions are written as past ones.
  *
@@ -90,7 +91,8 @@ int group_read_record(struct group_table *table, const struct sti_record *record
  * @return STI_OK, STI_E_NO_MEMORY */
 int group_read_end(struct group_table *table, struct sti_err *err);
 
-/* The record of an offset in a transaction. The pointers are borrowed from the table or the record. */
+/* The record of an offset in a transaction. The pointers are borrowed from the table or the
+ * record. */
 struct group_txn_offset {
     struct consumer_group *group;   /* NULL: it deletes an offset that does not exist */
     char owner[GROUP_NAME_MAX + 1]; /* of the commit; "" for a tombstone, which names none */

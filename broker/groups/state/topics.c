@@ -1,4 +1,5 @@
-/* topics.c -- the topics of a group, with their partitions and the subscriptions that match them. */
+/* topics.c -- the topics of a group, with their partitions and the subscriptions that match
+ * them. */
 #include "broker/groups/state/internal.h"
 
 #include <stdlib.h>

@@ -17,13 +17,13 @@ int group_topic_check(const struct consumer_group *group, const char *name, int3
 struct group_topic *group_topic_put(struct consumer_group *group, const char *name,
                                     const uint8_t id[16], int32_t count,
                                     struct pool_account *payer);
-/* Free the topics that are not read and have no offsets. The group must not be `stale`, unless it is
- * being loaded: its subscriptions have no matches then. */
+/* Free the topics that are not read and have no offsets. The group must not be `stale`, unless it
+ * is being loaded: its subscriptions have no matches then. */
 void group_topics_trim(struct consumer_group *group);
 /* Remove a topic from the matches of all subscriptions. A group that is being loaded has none. */
 void group_topic_unmatch(struct consumer_group *group, const struct group_topic *topic);
-/* Free a deleted topic with its offsets, and take its partitions from their assignees. No subscription
- * may match it. */
+/* Free a deleted topic with its offsets, and take its partitions from their assignees. No
+ * subscription may match it. */
 void group_topic_drop(struct consumer_group *group, struct group_topic *topic);
 /* Add a topic to the matches of a subscription. @return false if memory has run out */
 bool group_match_add(struct group_subscription *subscription, struct group_topic *topic);

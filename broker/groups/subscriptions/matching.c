@@ -1,4 +1,5 @@
-/* matching.c -- finds the topics of a subscription: by name, and by a search that runs in slices. */
+/* matching.c -- finds the topics of a subscription: by name, and by a search that runs in
+ * slices. */
 #include "broker/common/regex.h"
 #include "broker/groups/admission.h"
 
@@ -36,9 +37,9 @@ static int add_match(struct consumer_group *group, const struct group_member *me
     return topic != NULL && group_match_add(member->subscription, topic) ? STI_OK : STI_E_NO_MEMORY;
 }
 
-/* Check that a topic matches the regular expression of a member, and that it may describe the topic.
- * A name that takes too long is an error, unless another client owns the topic: that client could
- * otherwise remove the member.
+/* Check that a topic matches the regular expression of a member, and that it may describe the
+ * topic. A name that takes too long is an error, unless another client owns the topic: that client
+ * could otherwise remove the member.
  * @param regex  is compiled when it is first needed */
 static int match_regex(struct broker *broker, const struct consumer_group *group,
                        const struct group_member *member, const struct catalog_topic *catalog,
@@ -70,7 +71,8 @@ static int match_regex(struct broker *broker, const struct consumer_group *group
     return STI_OK;
 }
 
-/* Compare the next slice of the new topics with the patterns and the regular expression of a member.
+/* Compare the next slice of the new topics with the patterns and the regular expression of a
+ * member.
  * @param work  out: the steps @return as group_match_topics; STI_E_THROTTLED: topics are left */
 static int search_slice(struct group_shard *shard, struct consumer_group *group,
                         const struct group_member *member, struct group_patterns *patterns,
@@ -110,7 +112,8 @@ static int search_slice(struct group_shard *shard, struct consumer_group *group,
     return rc;
 }
 
-/* Look up the topics that a subscription names, and note the missing ones. @return as group_match_topics */
+/* Look up the topics that a subscription names, and note the missing ones.
+ * @return as group_match_topics */
 static int match_names(struct group_shard *shard, struct consumer_group *group,
                        const struct group_member *member, const struct catalog_image *image,
                        struct sti_err *err)
@@ -209,8 +212,9 @@ bool group_has_old_rules(struct broker *broker, const struct group_member *membe
            member->allowed_rules != group_rules_version(broker);
 }
 
-/* Authorize the names and patterns of a member as its join did. Its group would otherwise reveal the
- * changes of topics that new rules hide from it. @return as group_match_topics */
+/* Authorize the names and patterns of a member as its join did. Its group would otherwise reveal
+ * the changes of topics that new rules hide from it.
+ * @return as group_match_topics */
 static int authorize_again(struct group_shard *shard, struct group_member *member,
                            struct sti_err *err)
 {
@@ -249,8 +253,8 @@ static int authorize_again(struct group_shard *shard, struct group_member *membe
 }
 
 /* A loaded member keeps its topics, although its client may have had a share on each node. But it
- * may never have been matched before, so the limit is one share for each node. One more is added, so that a restart
- * with a somewhat lower limit per client removes no member. */
+ * may never have been matched before, so the limit is one share for each node. One more is added,
+ * so that a restart with a somewhat lower limit per client removes no member. */
 static bool may_exceed_limit(const struct group_member *member, const struct catalog_image *image)
 {
     const struct pool_account *account = member->charge.account;

@@ -9,7 +9,8 @@
 struct group_changes {
     uint64_t since_index; /* the metadata index at that round; 0: there was none */
     uint32_t topic_count; /* of the cluster at that round */
-    /* The changes up to this image are cached. It is NULL, or has a reference until the next tick. */
+    /* The changes up to this image are cached. It is NULL, or has a reference until the next
+     * tick. */
     const struct catalog_image *image;
     bool complete;
     /* Sorted names, in one allocation. New and deleted topics count as changed. */

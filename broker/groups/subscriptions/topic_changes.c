@@ -131,8 +131,9 @@ static bool has_changed_topic(const struct group_changes *c, const struct consum
     return found;
 }
 
-/* Advance the metadata index up to which topics were compared, unless a new topic is one of `missing`
- * or starts with `prefix`. Either may be NULL. @return true if it has advanced */
+/* Advance the metadata index up to which topics were compared, unless a new topic is one of
+ * `missing` or starts with `prefix`. Either may be NULL.
+ * @return true if it has advanced */
 static bool skip(struct group_shard *shard, const struct catalog_image *image, uint64_t *index,
                  const struct group_names *missing, const char *prefix)
 {

@@ -128,14 +128,16 @@ void broker_partition_set_offline_reason(struct broker_partition *part,
 /* Set the earliest time of the next reopen or repair. A failure doubles the delay.
  * @locks part->mu held */
 void broker_retry_backoff(struct broker_partition *part, bool failed);
-/* Let reopen.c bring a partition online whose corruption is gone. Any thread. @locks part->mu held */
+/* Let reopen.c bring a partition online whose corruption is gone. Any thread.
+ * @locks part->mu held */
 void broker_corruption_ended(struct broker_partition *part);
 /* Mark a corrupted log as being repaired, and return it with a reference. Returns NULL if a repair
  * runs or is not due. @locks takes part->mu */
 struct broker_log *broker_repair_begin(struct broker_partition *part);
 /* Allow a reopen if the log is `repaired`, or else a later repair. @locks takes part->mu */
 void broker_repair_end(struct broker_partition *part, bool repaired);
-/* Return why there is no open log: the offline reason, or STI_E_UNAVAILABLE. @locks takes part->mu */
+/* Return why there is no open log: the offline reason, or STI_E_UNAVAILABLE.
+ * @locks takes part->mu */
 int broker_partition_not_open_error(struct broker_partition *part, struct sti_err *err);
 /* True until the first open has created or found the log of a new replica. Any thread. */
 bool broker_partition_is_new(const struct broker_partition *part);
@@ -169,8 +171,10 @@ void broker_replica_report_disk_full(struct broker_partition *part);
 /* Take a replica offline after an I/O error of a read, if another one is in sync.
  * @return true if another replica takes over @locks none */
 bool broker_replica_report_read_error(struct broker_partition *part);
-/* Give up a replica while its disk is down, and resume it afterwards. This waits neither for the disk
- * nor for the strand. Calls must not overlap. @return true if it must be repeated @locks none */
+/* Give up a replica while its disk is down, and resume it afterwards. This waits neither for the
+ * disk nor for the strand. Calls must not overlap.
+ * @return true if it must be repeated
+ * @locks none */
 bool broker_replica_check_disk(struct broker_partition *part);
 /* True if a replica failure must be reported to the cluster. @locks part->mu held */
 bool broker_failure_is_unreported(const struct broker_partition *part);
@@ -222,8 +226,9 @@ void broker_partition_fail_all(struct broker_partition *part, bool closed);
 int broker_log_create_copy(struct broker_partition *part, const struct sti_binding *storage,
                            const struct sti_storage_settings *settings, struct broker_log **out,
                            struct sti_err *err);
-/* Make such a copy the log of its partition. The caller has a reference to each of the two logs, and
- * retires the old one. @thread strand, with appends paused */
+/* Make such a copy the log of its partition. The caller has a reference to each of the two logs,
+ * and retires the old one.
+ * @thread strand, with appends paused */
 void broker_log_switch(struct broker_log *log);
 
 /* ---- reopen.c -------------------------------------------------------------------------------- */

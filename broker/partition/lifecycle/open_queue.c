@@ -4,16 +4,16 @@
  * Partitions wait in the background queue and are opened a few at a time. A request moves its
  * partition to the urgent queue, which has priority and one reserved slot. So a client never waits
  * behind a long background recovery. Partitions of new topics are urgent from the start. Internal
- * topics, and followers that a leader needs for its ISR, are promoted: they are urgent, but requests
- * go first. In the urgent queue, the owners of topics take turns.
+ * topics, and followers that a leader needs for its ISR, are promoted: they are urgent, but
+ * requests go first. In the urgent queue, the owners of topics take turns.
  *
  *     BACKGROUND --request--> URGENT --free slot--> POSTED to the strand --> online or offline
  *
  * At most `parallel` partitions are opened at a time. That limits the memory and the executor
- * threads that recovery uses. After a crash, each open can take long. So if one owner has all slots,
- * the others share one more. A new log needs little CPU and waits for four syncs, which the disk
- * can combine with those of others. So new logs have additional slots, up to CREATIONS_MAX in all.
- * An open on a separate disk that is down has no slot, because it may never return.
+ * threads that recovery uses. After a crash, each open can take long. So if one owner has all
+ * slots, the others share one more. A new log needs little CPU and waits for four syncs, which the
+ * disk can combine with those of others. So new logs have additional slots, up to CREATIONS_MAX in
+ * all. An open on a separate disk that is down has no slot, because it may never return.
  *
  * Progress is logged at most once per second (recovery_progress), and once at the end
  * (recovery_done). /ready shows how many partitions are left. Neither counts a topic that waits for
@@ -78,7 +78,8 @@ static struct list *urgent_subqueue(struct broker_open_queue *queue,
                                           strand_client_key(&part->strand))];
 }
 
-/* Queue an urgent partition. Those that were only promoted stay behind all others of their subqueue.
+/* Queue an urgent partition. Those that were only promoted stay behind all others of their
+ * subqueue.
  * @locks queue->mu held */
 static void push_urgent(struct broker_open_queue *queue, struct broker_partition *part,
                         bool promoted)

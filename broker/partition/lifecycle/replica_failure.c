@@ -1,11 +1,11 @@
 /* replica_failure.c -- reports failed replicas of this node to the cluster.
  *
- * A replica is unwritable if it accepts no appends: its log is corrupted, a write or sync has failed,
- * or its disk is full while it leads. After a report the cluster elects another leader. If there is
- * none, this replica stays leader and serves what it can read. If all disks are full, leadership
- * comes back to it. So it reports a full disk again only after a pause that grows: retention and
- * uploads, which free space, need a leader that stays. If another replica is in sync, a full disk is
- * reported as "behind": the log is intact, so the replica stays eligible.
+ * A replica is unwritable if it accepts no appends: its log is corrupted, a write or sync has
+ * failed, or its disk is full while it leads. After a report the cluster elects another leader. If
+ * there is none, this replica stays leader and serves what it can read. If all disks are full,
+ * leadership comes back to it. So it reports a full disk again only after a pause that grows:
+ * retention and uploads, which free space, need a leader that stays. If another replica is in sync,
+ * a full disk is reported as "behind": the log is intact, so the replica stays eligible.
  *
  * A replica is doubtful if its log is missing, or if complete records at its end are missing or
  * corrupted. It serves neither clients nor followers until it has reported that, and it leads again
@@ -17,8 +17,8 @@
  * Once the replica cannot be elected, a corrupted log is repaired (recovery/), and a missing log is
  * created and replicated again (topics/apply.c).
  *
- * While a disk is down, all its replicas leave the ISR, except a last member. Their strands may hang,
- * so these reports do not use them. The logs stay open, and resume when the disk does.
+ * While a disk is down, all its replicas leave the ISR, except a last member. Their strands may
+ * hang, so these reports do not use them. The logs stay open, and resume when the disk does.
  *
  * Each report is a command. One new topic on a full disk causes thousands, which must not delay or
  * displace other commands. So only IN_FLIGHT_MAX are proposed at a time, and those of replicas that
@@ -315,7 +315,8 @@ bool broker_replica_check_disk(struct broker_partition *part)
                                 : NULL;
     pthread_mutex_unlock(&part->mu);
 
-    /* All threads of the disk may hang, so use this one. A strand that is busy or has ended refuses. */
+    /* All threads of the disk may hang, so use this one. A strand that is busy or has ended
+     * refuses. */
     if (changed) {
         struct disk_change change = {.task.run = disk_change_run, .part = part};
         (void)host->strand_try_run(host->ctx, &part->strand, &change.task);

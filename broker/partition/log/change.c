@@ -65,8 +65,8 @@ static void report_discarded(struct broker_partition *part, int64_t offset)
             STI_F_INT("offset", offset), STI_F_INT("end_offset", end));
 }
 
-/* Step 2. A truncation for the leader moves *offset down to the start of a batch: compaction may have
- * merged batches, or the logs differ earlier, which the next fetch finds. */
+/* Step 2. A truncation for the leader moves *offset down to the start of a batch: compaction may
+ * have merged batches, or the logs differ earlier, which the next fetch finds. */
 static int lower_checkpoints(struct broker_partition *part, const struct broker_log_change *change,
                              int64_t *offset, struct sti_err *err)
 {

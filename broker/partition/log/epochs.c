@@ -8,8 +8,8 @@
  * partitions never load it, because a reader in the newest epoch does not need it, and neither does
  * an append. A corrupted range counts as part of the epoch before it.
  *
- * The table of a tiered partition begins with the epochs of its remote snapshot (remote.h). So readers are
- * checked in the same way wherever the local log starts.
+ * The table of a tiered partition begins with the epochs of its remote snapshot (remote.h). So
+ * readers are checked in the same way wherever the local log starts.
  *
  * The file `leader-epoch-checkpoint` (Kafka's format, log_files.h) is a copy of the table. Storage
  * uses it to detect a corrupted epoch, and tools read it. The retention task and the close write
@@ -74,7 +74,8 @@ bool broker_epochs_diverge(const struct broker_partition *part, int64_t offset, 
         return false;
     }
 
-    /* A remote snapshot that is newer than an old cluster state lacks the epochs of deleted records. */
+    /* A remote snapshot that is newer than an old cluster state lacks the epochs of deleted
+     * records. */
     const struct broker_epochs *epochs = part->epochs.table;
     if (broker_has_remote(part) && has_table(part) && offset <= epochs->entries[0].start_offset) {
         return false;

@@ -15,8 +15,9 @@
 #define BROKER_BLOB_PRODUCERS_1 "producers-1.snapshot"
 #define BROKER_BLOB_REMOTE      "remote-state"
 
-/* One open log. Its partition holds a reference, so the strand uses part->log without one. Other code
- * takes a reference, and must also keep the partition alive. The first five fields are constant. */
+/* One open log. Its partition holds a reference, so the strand uses part->log without one. Other
+ * code takes a reference, and must also keep the partition alive. The first five fields are
+ * constant. */
 struct broker_log {
     struct broker_partition *part;
     struct sti_binding storage;
@@ -31,7 +32,8 @@ struct broker_log {
 
 /* Why appends wait. */
 enum broker_pause_reason {
-    BROKER_PAUSE_TASK, /* one task of the strand, such as a role change, a truncation or the close */
+    /* one task of the strand, such as a role change, a truncation or the close */
+    BROKER_PAUSE_TASK,
     BROKER_PAUSE_DESCRIBE, /* a client lists the producers; the number of these is limited */
     BROKER_PAUSE_MOVE, /* a move waits for its target, so waiting appends do not show a hung disk */
     BROKER_PAUSE_SWITCH, /* a move stores which copy counts; only the move may end this pause */
@@ -66,8 +68,8 @@ struct broker_partition_snapshot;
 typedef void broker_job_step(struct broker_job *job);
 
 /* Background work on one log, as a chain of steps. Each step ends with one call that schedules the
- * next one, and must not use the job afterwards. `end` runs instead of the next step if that is NULL,
- * if the job has failed, or if the partition is closing (STI_E_CANCELLED). */
+ * next one, and must not use the job afterwards. `end` runs instead of the next step if that is
+ * NULL, if the job has failed, or if the partition is closing (STI_E_CANCELLED). */
 struct broker_job {
     broker_job_step *end; /* calls broker_job_finish, or schedules itself again */
     /* Optional. Runs before each step; an error fails the job. It may write `err`. */
@@ -83,7 +85,8 @@ struct broker_job {
     struct sti_err err;
     broker_job_step *step;
     struct sti_storage_read read;
-    /* Whole batches if read.slice_count is 1. The next read, or the end of an append, releases it. */
+    /* Whole batches if read.slice_count is 1. The next read, or the end of an append, releases
+     * it. */
     struct sti_slice slice;
     struct sti_storage_append append;
     struct sti_storage_sync sync;
@@ -167,7 +170,8 @@ struct broker_log *broker_log_get(struct broker_partition *part);
 /* Drop a reference. The close may continue then, and the broker may be freed. @locks none */
 void broker_log_put(struct broker_log *log);
 /* Drop a reference to a log that is no longer part->log.
- * @return true if it was the last one; otherwise the last broker_log_put posts `task` to the strand */
+ * @return true if it was the last one; otherwise the last broker_log_put posts `task` to the
+ *         strand */
 bool broker_log_retire(struct broker_log *log, struct sti_task *task);
 /* Close and free a log that nobody uses. With `discard`, it need not be synced. Blocks.
  * @return as storage's `close` */
@@ -179,13 +183,17 @@ uint64_t broker_log_bytes(struct broker_partition *part);
 /* Read the header of the batch that contains `offset`. @return as storage's `headers` */
 int broker_read_header(struct broker_log *log, int64_t offset, struct sti_batch_header *out,
                        struct sti_err *err);
-/* Let storage find the corruption in the segment of `offset`. The partition goes offline. Blocks. */
+/* Let storage find the corruption in the segment of `offset`. The partition goes offline.
+ * Blocks. */
 void broker_corruption_report(struct broker_log *log, int64_t offset);
-/* Run a task on the strand while no append is active. No append starts until broker_log_resume_appends. Tasks
- * run in order. `task` is NULL if the caller has paused appends already. @locks part->mu held */
+/* Run a task on the strand while no append is active. No append starts until
+ * broker_log_resume_appends. Tasks run in order. `task` is NULL if the caller has paused appends
+ * already.
+ * @locks part->mu held */
 void broker_log_pause_appends(struct broker_partition *part, struct sti_task *task,
                               enum broker_pause_reason reason);
-/* The same without the lock. Returns false if the partition is closing; the task then does not run. */
+/* The same without the lock. Returns false if the partition is closing; the task then does not
+ * run. */
 bool broker_log_try_pause_appends(struct broker_partition *part, struct sti_task *task,
                                   enum broker_pause_reason reason);
 /* Change the reason of a pause. Returns false if there is none for `from`. @locks takes part->mu */
@@ -282,7 +290,8 @@ int broker_location_set(const struct broker_partition *part, const struct sti_bi
 void broker_locations_prune(struct broker *broker);
 /* True if a row names this instance. */
 bool broker_locations_use(struct broker *broker, const char *storage);
-/* Write the note if it has changed. Blocks. After an error, a restart finds the old or the new note.
+/* Write the note if it has changed. Blocks. After an error, a restart finds the old or the new
+ * note.
  * @return STI_OK, or an error of the metadata's `note_put` */
 int broker_locations_save(struct broker *broker, struct sti_err *err);
 /* Remove the closed log of a replica from every instance. Blocks.
@@ -301,7 +310,8 @@ int broker_location_find(const struct broker_partition *part, const struct sti_s
 
 /* ---- epochs.c -------------------------------------------------------------------------------- */
 
-/* True if broker_epochs_end can respond for this epoch without broker_epochs_load. @locks part->mu held */
+/* True if broker_epochs_end can respond for this epoch without broker_epochs_load.
+ * @locks part->mu held */
 bool broker_epochs_known(const struct broker_partition *part, int32_t epoch);
 /* Load the start offsets of all leader epochs. Blocks on the disk; the caller keeps `log` open.
  * @return STI_OK, STI_E_NO_MEMORY, STI_E_UNAVAILABLE, or an error of storage's `headers`
@@ -335,8 +345,9 @@ static inline void broker_epochs_fini(struct broker_epoch_cache *epochs)
 
 /* Load the cleaner checkpoint, unless it is loaded. Blocks; the caller keeps `log` open. */
 void broker_compacted_load(struct broker_log *log);
-/* Return the offset below which batches may have no records, or -1 if broker_compacted_load must run
- * first. @locks part->mu held */
+/* Return the offset below which batches may have no records, or -1 if broker_compacted_load must
+ * run first.
+ * @locks part->mu held */
 int64_t broker_compacted_empty_end(const struct broker_partition *part);
 /* Write the cleaner checkpoint. @return STI_OK, or an error of storage's `blob_put`
  * @thread strand */

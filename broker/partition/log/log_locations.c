@@ -1,17 +1,17 @@
 /* log_locations.c -- knows in which storage instance the log of a replica is.
  *
- * A replica normally has one copy, and an open looks for it in every instance. A move makes a second
- * one. Before that, it writes a row into a note of the metadata plugin. The row alone then says which
- * copy counts, until the other one is removed. So a replica without a row has at most one copy, and
- * that copy is complete. Several instances may still show a log, because one wraps another or
- * because the note was lost. The one that has all offsets then counts, but only the topic's own
- * instance if that has a copy. Otherwise the replica stays offline. Its copies stay too, unless
- * another node has the records and replaces them.
+ * A replica normally has one copy, and an open looks for it in every instance. A move makes a
+ * second one. Before that, it writes a row into a note of the metadata plugin. The row alone then
+ * says which copy counts, until the other one is removed. So a replica without a row has at most
+ * one copy, and that copy is complete. Several instances may still show a log, because one wraps
+ * another or because the note was lost. The one that has all offsets then counts, but only the
+ * topic's own instance if that has a copy. Otherwise the replica stays offline. Its copies stay
+ * too, unless another node has the records and replaces them.
  *
  * A replica in storage that is not durable has a row too, because a restart leaves nothing to find.
  *
- * A change takes effect in memory at once, and is durable after broker_locations_save. A dropped row is
- * obeyed until then, because a restart would still find it.
+ * A change takes effect in memory at once, and is durable after broker_locations_save. A dropped
+ * row is obeyed until then, because a restart would still find it.
  */
 #include <search.h>
 #include <stdlib.h>

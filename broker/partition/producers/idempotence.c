@@ -8,8 +8,8 @@
  * invalidates the state. The next batch of an idempotent producer loads it again, from the newest
  * snapshot that matches the log and from the batch headers after that snapshot.
  *
- * Without such a snapshot, a tiered partition begins with the producers of its remote snapshot (remote.h). Its
- * transactions need only the local log, because none is open below the remote end.
+ * Without such a snapshot, a tiered partition begins with the producers of its remote snapshot
+ * (remote.h). Its transactions need only the local log, because none is open below the remote end.
  *
  * The leader refuses an ID that belongs to another principal, before it looks at the sequence. The
  * first batch of a principal in a partition costs a keyed hash, and later ones a string comparison.
@@ -606,8 +606,8 @@ static int reserve_producer(struct broker_partition *part, struct broker_batch *
 }
 
 /* True if a transactional batch has a sequence number that was used before the open transaction.
- * `rc` and `first` are the results of producers_check. In the old protocol such a batch need not be a
- * retry: librdkafka uses the numbers of batches again that it has abandoned in an abort. */
+ * `rc` and `first` are the results of producers_check. In the old protocol such a batch need not be
+ * a retry: librdkafka uses the numbers of batches again that it has abandoned in an abort. */
 static bool reuses_sequence(struct broker_partition *part, const struct sti_batch_header *header,
                             int rc, int64_t first)
 {
@@ -648,7 +648,8 @@ static int check_client(struct broker_partition *part, struct broker_batch *batc
         producers_skips(producers, header, rc)) {
         rc = STI_OK;
     } else if (rc == STI_E_UNKNOWN_PRODUCER && transaction != NULL) {
-        /* It has no open transaction here, so this is no retry. The coordinator has confirmed it. */
+        /* It has no open transaction here, so this is no retry. The coordinator has confirmed
+         * it. */
         bool continues = (transaction->flags & STI_TRANSACTION_EXPLICIT) != 0 &&
                          broker_may_continue_unknown(part->broker, batch);
         rc = continues || header->base_sequence == 0 ? STI_OK : STI_E_OUT_OF_ORDER_SEQUENCE;

@@ -1,4 +1,5 @@
-/* producers.h -- the idempotent producers of a partition: their IDs, their state and its snapshots. */
+/* producers.h -- the idempotent producers of a partition: their IDs, their state and its
+ * snapshots. */
 #ifndef STREAMIT_BROKER_PARTITION_PRODUCERS_PRODUCERS_H
 #define STREAMIT_BROKER_PARTITION_PRODUCERS_PRODUCERS_H
 
@@ -155,7 +156,8 @@ bool producers_is_claimed(const struct producers *producers, int64_t producer_id
 void producers_claim(struct producers *producers, int64_t producer_id, const char *owner);
 /* Charge `owner` for a producer that is not remembered yet, before producers_note adds it. This may
  * evict another one.
- * @return STI_OK, STI_E_THROTTLED (the share or the total is used up, or was recently), STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_THROTTLED (the share or the total is used up, or was recently),
+ *         STI_E_NO_MEMORY */
 int producers_reserve(struct producers *producers, const struct producers_limits *limits,
                       int64_t producer_id, const char *owner, struct sti_err *err);
 /* True if the producer is remembered. */
@@ -222,13 +224,14 @@ static inline void broker_producers_on_append(struct broker_partition_producers 
 /* Remember the sequence of a row that has failed, if it has STI_PRODUCE_ANY_SEQUENCE. */
 void broker_refusal_note(struct broker *broker, const struct sti_request *request,
                          const struct sti_produce_row *row);
-/* True if a batch of an unknown producer may be appended whatever its sequence is: refused_sequences.c. */
+/* True if a batch of an unknown producer may be appended whatever its sequence is:
+ * refused_sequences.c. */
 bool broker_may_continue_unknown(struct broker *broker, const struct broker_batch *batch);
 
 /* ---- idempotence.c --------------------------------------------------------------------------- */
 
-/* Pause appends for a task that calls broker_producers_describe, and ends BROKER_PAUSE_DESCRIBE. Readers
- * may ask for that, so they must not keep appends waiting.
+/* Pause appends for a task that calls broker_producers_describe, and ends BROKER_PAUSE_DESCRIBE.
+ * Readers may ask for that, so they must not keep appends waiting.
  * @return STI_OK; STI_E_THROTTLED, STI_E_UNAVAILABLE: the task does not run */
 int broker_producers_pause_appends(struct broker_partition *part, struct sti_task *task,
                                    struct sti_err *err);
@@ -254,7 +257,8 @@ void broker_sequence_failed(struct broker_partition *part, const struct broker_b
 /* Reset the producer state for a log that was opened or restarted. */
 void broker_producers_opened(struct broker_partition *part, const struct sti_storage_state *state);
 /* Load the producer state, unless it is loaded.
- * @return STI_OK, STI_E_WOULD_BLOCK (in an inline append), STI_E_NO_MEMORY, or an error of storage's
+ * @return STI_OK, STI_E_WOULD_BLOCK (in an inline append), STI_E_NO_MEMORY, or an error of
+ *         storage's
  * `headers` */
 int broker_producers_load(struct broker_partition *part, struct sti_err *err);
 /* Drop the producer state. The next batch of an idempotent producer loads it again. */
@@ -262,7 +266,8 @@ void broker_producers_invalidate(struct broker_partition *part);
 /* Call this before committed batches from `offset` on are removed, or replaced by those of another
  * replica. It lowers the compaction checkpoint. With transactions it also drops the producer state
  * and its snapshots.
- * @return STI_OK; STI_E_UNAVAILABLE or an error of storage's `blob_put`: the log must not be changed
+ * @return STI_OK; STI_E_UNAVAILABLE or an error of storage's `blob_put`: the log must not be
+ *         changed
  * @thread strand, with appends paused */
 int broker_committed_change(struct broker_partition *part, int64_t offset, struct sti_err *err);
 /* True if enough was appended to justify a new snapshot. This is cheap. */

@@ -6,8 +6,8 @@
  *
  * The table belongs to the node, because a refused batch may have no partition. It has a fixed
  * size. A key belongs to one set of slots. If that is full, the client with the most slots in it
- * loses one, so nobody can make the node forget the few refusals of another client. Batches of known
- * producers that succeed never use the table.
+ * loses one, so nobody can make the node forget the few refusals of another client. Batches of
+ * known producers that succeed never use the table.
  */
 #include "broker/partition/internal.h"
 #include "lib/base/hash.h"
@@ -62,7 +62,8 @@ static struct broker_refusal *slot_of(struct broker_refusals *refusals, uint64_t
     return victim;
 }
 
-/* True if the slot has a recent refusal of this key with a lower sequence. Sequences wrap around. */
+/* True if the slot has a recent refusal of this key with a lower sequence. Sequences wrap
+ * around. */
 static bool is_lower(const struct broker_refusal *slot, uint64_t key, int32_t sequence,
                      uint64_t now_us)
 {

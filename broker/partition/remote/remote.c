@@ -4,8 +4,9 @@
  * Otherwise it would give uploaded offsets to new records. That happens only after an unclean
  * election, after a power failure, or on storage that is not durable.
  *
- * A follower starts a new log there when its remote snapshot arrives, if it is empty, if its records differ
- * from the remote ones, or if it cannot catch up from its leader. Any other follower keeps its log.
+ * A follower starts a new log there when its remote snapshot arrives, if it is empty, if its
+ * records differ from the remote ones, or if it cannot catch up from its leader. Any other follower
+ * keeps its log.
  *
  * A log that begins above the remote end shows that the cluster state is old. A leader keeps it.
  */
@@ -179,9 +180,9 @@ bool broker_storage_settings(struct broker_partition *part, struct sti_storage_s
 
 /* Return the remote end if the log must start again there before it leads, else -1.
  *
- * No checksum covers the epoch of a batch. A log is known to continue the remote one if it has later
- * records from the epoch of the commit, or has taken that manifest as its remote snapshot. Another epoch is
- * then corruption, which must not cost the records that are not uploaded. */
+ * No checksum covers the epoch of a batch. A log is known to continue the remote one if it has
+ * later records from the epoch of the commit, or has taken that manifest as its remote snapshot.
+ * Another epoch is then corruption, which must not cost the records that are not uploaded. */
 static int64_t leader_restart_offset(struct broker_partition *part, struct broker_log *log)
 {
     const struct sti_storage *vt = log->vt;

@@ -4,9 +4,10 @@
  * record before that offset has the epoch that the remote log has. The two logs are then equal
  * wherever both have records.
  *
- * The *remote snapshot* of a replica is the state of one manifest: its remote end, the leader epochs below
- * it, and the idempotent producers at it. A replica has a remote snapshot only while its log continues it. It
- * deletes local records only below its remote snapshot, so it needs no object store to lead later.
+ * The *remote snapshot* of a replica is the state of one manifest: its remote end, the leader
+ * epochs below it, and the idempotent producers at it. A replica has a remote snapshot only while
+ * its log continues it. It deletes local records only below its remote snapshot, so it needs no
+ * object store to lead later.
  *
  * This folder makes no request to the store. broker/tiering does, and passes the results here.
  */
@@ -29,7 +30,8 @@ struct broker_remote {
     uint32_t generation;   /* see catalog_topic.remote_generation */
     uint32_t settings_crc; /* see catalog_settings_crc */
     struct catalog_remote committed;
-    /* NULL, or the remote snapshot. Its producers are left out while `saved` is set. Strand writes. */
+    /* NULL, or the remote snapshot. Its producers are left out while `saved` is set. Strand
+     * writes. */
     Streamit__Internal__RemoteState *snapshot;
     bool short_segments; /* storage has the short segments of a low disk. @thread strand */
     bool saved;          /* storage has the remote snapshot as a blob */
@@ -65,8 +67,8 @@ struct broker_remote_snapshot_offer {
 
 enum { BROKER_START_UNKNOWN = -2 };
 
-/* True if the replica has stored a remote snapshot, but an old cluster state has no remote log. This ends when
- * the leader has looked at the store. Any thread. */
+/* True if the replica has stored a remote snapshot, but an old cluster state has no remote log.
+ * This ends when the leader has looked at the store. Any thread. */
 static inline bool broker_start_is_unknown(const struct broker_partition *part)
 {
     return atomic_load(&part->offsets.remote_start) == BROKER_START_UNKNOWN &&
@@ -161,8 +163,8 @@ void broker_remote_update(struct broker_partition *part, const struct catalog_to
  * @param detach  if the result is false, report the partition again when it is tiered again
  * @return false if it is closed or no longer tiered */
 bool broker_remote_view(struct broker_partition *part, bool detach, struct broker_remote_view *out);
-/* Let a replica take the state of a committed manifest as its remote snapshot. A follower whose log cannot
- * continue it starts a new log at its end.
+/* Let a replica take the state of a committed manifest as its remote snapshot. A follower whose log
+ * cannot continue it starts a new log at its end.
  * @return false if the partition is closing; `done` then does not run */
 bool broker_remote_snapshot_offer(struct broker_remote_snapshot_offer *offer);
 /* Report that the store has no remote log to adopt: see broker_start_is_unknown. */
@@ -192,10 +194,12 @@ bool broker_remote_snapshot_set(struct broker_partition *part,
                                 const Streamit__Internal__RemoteState *state);
 /* Write the remote snapshot to its blob if that has failed before. */
 void broker_remote_snapshot_save(struct broker_partition *part);
-/* Read the remote snapshot from its blob, unless there is one. broker_remote_snapshot_check must follow. */
+/* Read the remote snapshot from its blob, unless there is one. broker_remote_snapshot_check must
+ * follow. */
 void broker_remote_snapshot_load(struct broker_partition *part, struct broker_log *log);
-/* Drop the remote snapshot unless the log continues it. Call this after each change other than an append or a
- * trim. An empty log gets the epoch of the remote record before it in state->last_epoch. */
+/* Drop the remote snapshot unless the log continues it. Call this after each change other than an
+ * append or a trim. An empty log gets the epoch of the remote record before it in
+ * state->last_epoch. */
 void broker_remote_snapshot_check(struct broker_partition *part, struct broker_log *log,
                                   struct sti_storage_state *state);
 /* Load the producers of the remote snapshot, if there is one, and raise *end to its offset.
@@ -209,14 +213,16 @@ int broker_remote_snapshot_producers(struct broker_partition *part, struct produ
 /* Write the settings for storage. A tiered partition gets shorter segments while its disk is low.
  * @return true if that has changed since the last call */
 bool broker_storage_settings(struct broker_partition *part, struct sti_storage_settings *out);
-/* Load the remote snapshot of a log that was just opened, and reset the log of a leader if it must be.
+/* Load the remote snapshot of a log that was just opened, and reset the log of a leader if it must
+ * be.
  * @param state  is updated @return STI_OK, or an error of storage's `reset` */
 int broker_remote_open(struct broker_partition *part, struct broker_log *log,
                        struct sti_storage_state *state, struct sti_err *err);
 /* Reset the log if next_role makes this node the leader, and the log must be reset for that.
  * @locks part->mu held; it is released meanwhile. Appends must be paused */
 void broker_remote_before_leading(struct broker_partition *part);
-/* Return the offset at which a follower starts again if it has nothing in common with its leader. */
+/* Return the offset at which a follower starts again if it has nothing in common with its
+ * leader. */
 int64_t broker_remote_restart_offset(struct broker_partition *part, int64_t leader_start);
 /* Ask for an upload or a deletion up to *offset. With STI_OK, *offset is what was reached.
  * @return STI_OK, STI_E_TIMED_OUT (not yet), or the reason of broker_waits_fail */

@@ -1,4 +1,5 @@
-/* remote_frame.c -- the frame around the messages of remote.proto, and the check of a remote snapshot.
+/* remote_frame.c -- the frame around the messages of remote.proto, and the check of a remote
+ * snapshot.
  *
  * Whoever can write the object store can also write a correct checksum. Two bytes of a message can
  * decode to a hundred, so the decoder gets only the memory that a valid message can need.

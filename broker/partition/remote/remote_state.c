@@ -1,7 +1,9 @@
-/* remote_state.c -- keeps the remote snapshot of a replica (remote.h), and compares its log with the remote log.
+/* remote_state.c -- keeps the remote snapshot of a replica (remote.h), and compares its log with
+ * the remote log.
  *
- * The blob `remote-state` is a copy of the remote snapshot, so that a restart needs no object store. It is
- * checked against the log at each open. A storage without blobs keeps the remote snapshot only in memory.
+ * The blob `remote-state` is a copy of the remote snapshot, so that a restart needs no object
+ * store. It is checked against the log at each open. A storage without blobs keeps the remote
+ * snapshot only in memory.
  */
 #include <stdlib.h>
 
@@ -38,7 +40,8 @@ const Streamit__Internal__RemoteState *broker_remote_snapshot(const struct broke
 bool broker_remote_snapshot_is_missing(const struct broker_partition *part)
 {
     int64_t start = broker_local_start(part);
-    /* No remote snapshot fits a leader whose log begins above the remote end. It must upload without one. */
+    /* No remote snapshot fits a leader whose log begins above the remote end. It must upload
+     * without one. */
     return broker_has_remote(part) && broker_remote_snapshot(part) == NULL &&
            start > broker_log_start(part) && !(part->leads && start > part->remote->committed.end);
 }

@@ -1,5 +1,5 @@
-/* last_stable.c -- what readers need to know about transactions: the last stable offset (LSO), and which
- * transactions were aborted. It also schedules the task of verification.c.
+/* last_stable.c -- what readers need to know about transactions: the last stable offset (LSO), and
+ * which transactions were aborted. It also schedules the task of verification.c.
  */
 #include <stdlib.h>
 
@@ -66,8 +66,8 @@ int broker_stable_check(struct broker_partition *part, struct sti_err *err)
 /* Return the offset below which all records are replicated, and their transactions are decided.
  *
  * A marker in this log shows the decision. Followers with a full disk can store it only after a
- * deletion or an upload, so these must not wait for its replication. A tiered topic does wait while it
- * has enough in-sync replicas.
+ * deletion or an upload, so these must not wait for its replication. A tiered topic does wait while
+ * it has enough in-sync replicas.
  * @return -1 if the transactions are not loaded yet @locks part->mu held */
 static int64_t decided_end(struct broker_partition *part)
 {
@@ -165,7 +165,8 @@ void broker_aborted_forget(struct broker_partition *part, int64_t offset)
 }
 
 /* Append the spans that begin before `to`, and have their markers at `from` or later.
- * @return -1; if some are merged, the offset after their markers. Only later spans are appended then */
+ * @return -1; if some are merged, the offset after their markers. Only later spans are appended
+ *         then */
 static int64_t collect(const struct txnindex_spans *spans, int64_t from, int64_t to,
                        struct buffer *out)
 {
@@ -302,7 +303,8 @@ int broker_transaction_outcome(struct broker_partition *part, struct broker_log 
 
     free(found.data);
 
-    /* The caller may have read the batch before compaction removed it, and its entry in the list. */
+    /* The caller may have read the batch before compaction removed it, and its entry in the
+     * list. */
     if (*outcome == STI_OUTCOME_COMMIT &&
         offset < broker_partition_snapshot(part).compacted.changed_end) {
         struct sti_batch_header now = {.record_count = 0};

@@ -204,8 +204,9 @@ struct broker_open_transaction broker_oldest_transaction(struct broker_partition
 /* Check that corruption does not keep the last stable offset unknown.
  * @return STI_OK, STI_E_DATA_LOSS @locks takes part->mu */
 int broker_stable_check(struct broker_partition *part, struct sti_err *err);
-/* Return the offset below which records may be deleted: as broker_stable_offset_load, but a marker need
- * not be replicated. In a corrupted log it is the high watermark. @locks takes part->mu */
+/* Return the offset below which records may be deleted: as broker_stable_offset_load, but a marker
+ * need not be replicated. In a corrupted log it is the high watermark.
+ * @locks takes part->mu */
 int64_t broker_deletable_end(struct broker_partition *part);
 /* Return the offset below which records may be uploaded: as broker_stable_offset_load, but below
  * min.insync.replicas a marker need not be replicated. @locks takes part->mu */
@@ -231,22 +232,27 @@ int broker_aborted_find(struct broker_partition *part, struct broker_log *log, i
 int broker_transaction_outcome(struct broker_partition *part, struct broker_log *log,
                                int64_t producer_id, int64_t offset, int64_t *since,
                                enum sti_outcome *outcome);
-/* Return the end of the last segment that has, with all later ones, more than `bytes_max`. It is 0 if
- * the log is not that long, or if its storage cannot compact. @thread any */
+/* Return the end of the last segment that has, with all later ones, more than `bytes_max`. It is 0
+ * if the log is not that long, or if its storage cannot compact.
+ * @thread any */
 int64_t broker_log_far_end(struct broker_partition *part, uint64_t bytes_max);
 /* Ask the coordinators to abort the open transactions that began below `before`, and have more than
  * `bytes_max` of the log after them. A coordinator spares those younger than BROKER_EVICT_US.
- * Markers can be slow, so the leader also asks for the outcome, and ends aborted transactions itself.
+ * Markers can be slow, so the leader also asks for the outcome, and ends aborted transactions
+ * itself.
  * @thread any @locks takes part->mu */
 void broker_transactions_evict(struct broker_partition *part, int64_t before, uint64_t bytes_max);
-/* Post the task that loads and verifies them, unless there are no transactions. @locks part->mu held */
+/* Post the task that loads and verifies them, unless there are no transactions.
+ * @locks part->mu held */
 void broker_verification_post(struct broker_partition *part);
 /* Post it at `due_us` or earlier. @locks takes part->mu */
 void broker_verification_schedule(struct broker_partition *part, uint64_t due_us);
-/* Show readers these transactions, which are given. NULL: they are not known. @locks takes part->mu */
+/* Show readers these transactions, which are given. NULL: they are not known.
+ * @locks takes part->mu */
 void broker_transactions_publish(struct broker_partition *part, const struct txnindex *index,
                                  bool damaged);
-/* Return a number that changes when the aborted transactions of batches that were read may change. */
+/* Return a number that changes when the aborted transactions of batches that were read may
+ * change. */
 uint32_t broker_transactions_version(const struct broker_partition *part);
 /* Call this before segments are replaced, and again afterwards. */
 void broker_transactions_on_replace(struct broker_partition *part);
@@ -256,12 +262,13 @@ void broker_transactions_on_replace(struct broker_partition *part);
 /* Check that the header of a batch fits batch->transaction and its acks.
  * @return STI_OK, STI_E_INVALID_ARGUMENT */
 int broker_transaction_check(const struct broker_batch *batch, struct sti_err *err);
-/* Prepare marker->batch for broker_log_append. Its `done` drops the caller's reference to `part`. */
+/* Prepare marker->batch for broker_log_append. Its `done` drops the caller's reference to
+ * `part`. */
 void broker_marker_init(struct broker_marker *marker, struct broker_partition *part,
                         const struct broker_decision *decision);
 /* Check a transactional batch or a marker of this leader, before broker_sequence_check.
- * @return STI_OK; BROKER_MUST_DELAY (pass it to broker_verification_delay); STI_E_THROTTLED; STI_E_UNAVAILABLE (the
- * marker must be sent again); an error of broker_producers_load */
+ * @return STI_OK; BROKER_MUST_DELAY (pass it to broker_verification_delay); STI_E_THROTTLED;
+ * STI_E_UNAVAILABLE (the marker must be sent again); an error of broker_producers_load */
 int broker_verification_check(struct broker_partition *part, struct broker_batch *batch,
                               struct sti_err *err);
 void broker_verification_delay(struct broker_partition *part, struct broker_batch *batch);
@@ -274,14 +281,16 @@ void broker_verification_clear(struct broker_partition *part);
 bool broker_verification_report_volatile(struct broker_partition *part);
 /* Say whether a move to storage that is not durable is running. @locks takes part->mu */
 void broker_verification_set_volatile(struct broker_partition *part, bool moves);
-/* A marker was refused because too few replicas are in sync. Ask its coordinator now, and then write
- * the marker, so that retention can free the disks of the followers. @locks part->mu held */
+/* A marker was refused because too few replicas are in sync. Ask its coordinator now, and then
+ * write the marker, so that retention can free the disks of the followers.
+ * @locks part->mu held */
 void broker_marker_refused(struct broker_partition *part, int64_t producer_id);
 /* Load the transactions again without waiting for the retry. @thread strand @locks part->mu held */
 void broker_verification_retry(struct broker_partition *part);
 /* Prepare the transactions of a new partition. */
 void broker_verification_init(struct broker_partition *part);
-/* Count a marker from a coordinator. Returns false if the node has `max`, and the partition has one. */
+/* Count a marker from a coordinator. Returns false if the node has `max`, and the partition has
+ * one. */
 bool broker_marker_admit(struct broker_partition *part, uint32_t max);
 /* Undo broker_marker_admit when the marker is answered. Any thread may call both. */
 void broker_marker_release(struct broker_partition *part);

@@ -1,5 +1,5 @@
-/* verification.c -- the leader's side of transactions: it asks their coordinators, and checks each batch
- * and marker where it gets its offsets.
+/* verification.c -- the leader's side of transactions: it asks their coordinators, and checks each
+ * batch and marker where it gets its offsets.
  *
  * An *entry* is what this leader knows about the current transaction of one producer. It is not
  * stored, and ends with the leader epoch or a marker. The leader asks the coordinator
@@ -152,9 +152,10 @@ void broker_verification_resume(struct broker_partition *part)
     }
 }
 
-/* End the wait of a producer's batches. Those whose verification has failed get its error, and the others
- * are checked again. A client whose verification has failed may have named the producer of another one.
- * So it goes last, and keeps only some batches: each can cause a new verification. Appends are paused. */
+/* End the wait of a producer's batches. Those whose verification has failed get its error, and the
+ * others are checked again. A client whose verification has failed may have named the producer of
+ * another one. So it goes last, and keeps only some batches: each can cause a new verification.
+ * Appends are paused. */
 static void delayed_release(struct broker_partition *part, struct txn_entry *entry,
                             const struct broker_verification *q)
 {
@@ -387,8 +388,9 @@ static bool is_volatile(struct broker_partition *part)
            (!broker_is_durable(&part->storage) || part->transactions.becomes_volatile);
 }
 
-/* Ask for the first delayed batch of the producer, or else about its transaction. An open transaction
- * without a number goes first: its marker needs the number, and the batch may wait for that marker.
+/* Ask for the first delayed batch of the producer, or else about its transaction. An open
+ * transaction without a number goes first: its marker needs the number, and the batch may wait for
+ * that marker.
  * @param urgent  the verification counts towards URGENT_MAX */
 static void ask(struct broker_partition *part, struct txn_entry *entry, bool urgent)
 {
@@ -437,8 +439,8 @@ static void ask(struct broker_partition *part, struct txn_entry *entry, bool urg
     part->broker->partitions->callbacks->ask(part->broker, q);
 }
 
-/* After a loss, do not wait for the coordinator. A follower may have compacted the transaction with a
- * marker that it has truncated since. If it led next, it would not end the transaction.
+/* After a loss, do not wait for the coordinator. A follower may have compacted the transaction with
+ * a marker that it has truncated since. If it led next, it would not end the transaction.
  * @return true if the transaction is being ended */
 static bool end_if_lost(struct broker_partition *part, struct txn_entry *entry)
 {
@@ -458,8 +460,8 @@ static bool is_nearly_full(const struct broker_partition *part)
     return part->transactions.entry_count >= max - max / POOL_RESERVE_PART;
 }
 
-/* An entry whose owner is unknown counts for every client. So it must not wait long for its verification
- * in a nearly full partition. */
+/* An entry whose owner is unknown counts for every client. So it must not wait long for its
+ * verification in a nearly full partition. */
 static bool is_urgent(const struct broker_partition *part, const struct txn_entry *entry,
                       uint64_t now)
 {
@@ -468,9 +470,11 @@ static bool is_urgent(const struct broker_partition *part, const struct txn_entr
 }
 
 /* Ask about the transactions that are new to this leader, or whose time is over. No client pays for
- * these verifications, and all transactions of a client can be due at once. So each run asks only a few,
- * and the others follow every RETRY_US. A batch or a marker causes its own verification at once.
- * @param evicted_end  transactions that began below this offset are due: see broker_transactions_evict */
+ * these verifications, and all transactions of a client can be due at once. So each run asks only a
+ * few, and the others follow every RETRY_US. A batch or a marker causes its own verification at
+ * once.
+ * @param evicted_end  transactions that began below this offset are due: see
+ *                     broker_transactions_evict */
 static void ask_due(struct broker_partition *part, int64_t evicted_end)
 {
     const struct txnindex_spans *open = &part->transactions.index.open;
@@ -652,7 +656,8 @@ static int check_marker(struct broker_partition *part, const struct broker_marke
     return STI_OK;
 }
 
-/* True if a client may have more than `limit` entries. After a load, some owners are not known yet. */
+/* True if a client may have more than `limit` entries. After a load, some owners are not known
+ * yet. */
 static bool has_more(const struct broker_partition *part, uint64_t owner, int64_t limit)
 {
     LIST_FOR_EACH (entry, &part->transactions.entries, struct txn_entry, node) {

@@ -204,8 +204,9 @@ struct sti_delivery {
     /* Normally -1. Otherwise the server has lost records of this partition, all below this offset,
      * that it had acknowledged to this producer. The next stored batch reports this once. */
     int64_t lost_end;
-    /* Normally -1. With STI_E_INVALID_ARGUMENT or STI_E_INVALID_TIMESTAMP: the index of the first record
-     * that a rule of the topic has refused. The others are not stored either, and may be sent again. */
+    /* Normally -1. With STI_E_INVALID_ARGUMENT or STI_E_INVALID_TIMESTAMP: the index of the first
+     * record that a rule of the topic has refused. The others are not stored either, and may be
+     * sent again. */
     int32_t refused_record;
 };
 
@@ -452,8 +453,8 @@ STI_CLIENT_API int sti_consumer_resume(struct sti_consumer *consumer, const char
 STI_CLIENT_API int sti_consumer_position(struct sti_consumer *consumer, const char *topic,
                                          int32_t partition, int64_t *offset, struct sti_err *err);
 
-/* Return the number of partitions of a topic as of the latest lookup, or 0; see metadata_refresh_ms.
- * Outside a group, the application must assign new partitions. */
+/* Return the number of partitions of a topic as of the latest lookup, or 0; see
+ * metadata_refresh_ms. Outside a group, the application must assign new partitions. */
 STI_CLIENT_API int32_t sti_consumer_topic_partitions(struct sti_consumer *c, const char *topic);
 
 /* Get the next records of any partition. Waits at most `timeout_ms`, and not at all on the poll
@@ -581,7 +582,8 @@ STI_CLIENT_API int sti_consumer_commit_start(struct sti_consumer *consumer,
                                              void *arg, struct sti_err *err);
 
 /* Fetch the offset that the group has committed for a partition; *offset is -1 if there is none.
- * @return STI_OK; STI_E_PRECONDITION (no subscription); STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION;
+ * @return STI_OK; STI_E_PRECONDITION (no subscription); STI_E_UNKNOWN_TOPIC;
+ *         STI_E_UNKNOWN_PARTITION;
  * STI_E_UNSTABLE_OFFSET (a transaction with an offset stays open); a request error */
 STI_CLIENT_API int sti_consumer_committed(struct sti_consumer *consumer, const char *topic,
                                           int32_t partition, int64_t *offset, struct sti_err *err);
@@ -736,8 +738,8 @@ STI_CLIENT_API int sti_admin_find_leader(struct sti_client *client, const char *
                                          struct sti_err *err);
 
 /* Find an offset of a partition.
- * @param timestamp_ms  STI_START_END (the high watermark), STI_START_BEGINNING, or a time: the first
- * record at or after that time. *offset is -1 if there is no such record
+ * @param timestamp_ms  STI_START_END (the high watermark), STI_START_BEGINNING, or a time: the
+ * first record at or after that time. *offset is -1 if there is no such record
  * @return STI_OK; STI_E_UNKNOWN_TOPIC; STI_E_UNKNOWN_PARTITION; a request error */
 STI_CLIENT_API int sti_admin_list_offset(struct sti_client *client, const char *topic,
                                          int32_t partition, int64_t timestamp_ms, int64_t *offset,
@@ -907,7 +909,8 @@ STI_CLIENT_API int sti_admin_reset_offsets(struct sti_client *client, const char
 STI_CLIENT_API int sti_admin_delete_group(struct sti_client *client, const char *group,
                                           struct sti_err *err);
 /* Delete the offsets of a group in one topic. The group may have members that read other topics.
- * @return STI_OK; STI_E_NOT_FOUND; STI_E_PRECONDITION (a member reads the topic); a request error */
+ * @return STI_OK; STI_E_NOT_FOUND; STI_E_PRECONDITION (a member reads the topic); a request
+ *         error */
 STI_CLIENT_API int sti_admin_delete_offsets(struct sti_client *client, const char *group,
                                             const char *topic, struct sti_err *err);
 

@@ -26,7 +26,8 @@ struct sti_admin_wait {
 struct sti_admin_lag_causes {
     size_t wait_count;
     const struct sti_admin_wait *waits;
-    int member_waits; /* 1: a Kafka consumer with another group.protocol waits for the members to leave */
+    /* 1: a Kafka consumer with another group.protocol waits for the members to leave */
+    int member_waits;
     /* The following fields are zero unless the group rebalances again and again. */
     uint32_t rebalances;
     int64_t first_ms, last_ms; /* time since the first and the last of them */

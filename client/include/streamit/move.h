@@ -32,8 +32,9 @@ struct sti_admin_replica {
     uint64_t bytes_to_move;
 };
 
-/* Ask the nodes of a topic about their replicas, for at most two seconds. A node that has no replica
- * in sync is not asked. `topic` must come from sti_admin_describe_topic, and keeps the responses. */
+/* Ask the nodes of a topic about their replicas, for at most two seconds. A node that has no
+ * replica in sync is not asked. `topic` must come from sti_admin_describe_topic, and keeps the
+ * responses. */
 STI_CLIENT_API void sti_admin_ask_replicas(struct sti_client *client,
                                            struct sti_admin_description *topic);
 /* Return what `node` has said about its replica of topic->partitions[index]. The name is valid as

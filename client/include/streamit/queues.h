@@ -1,4 +1,5 @@
-/* streamit/queues.h -- the administration of queue groups. client.h has the rules for all functions.
+/* streamit/queues.h -- the administration of queue groups. client.h has the rules for all
+ * functions.
  *
  * A queue group hands single records to workers, which use Kafka's protocol for share groups. The
  * functions of client.h list, describe, reset and delete it. In its description, `committed` is the
@@ -37,8 +38,8 @@ STI_CLIENT_API const struct sti_admin_queue *
 sti_admin_group_queue(const struct sti_admin_group_description *description);
 
 /* Change `count` settings of a queue group, which need not exist yet. All apply, or none.
- * @return STI_OK; STI_E_INVALID_ARGUMENT (name or setting); STI_E_RESOURCE_EXHAUSTED (the client has
- * settings for too many groups); a request error */
+ * @return STI_OK; STI_E_INVALID_ARGUMENT (name or setting); STI_E_RESOURCE_EXHAUSTED (the client
+ * has settings for too many groups); a request error */
 STI_CLIENT_API int sti_admin_alter_group(struct sti_client *client, const char *group,
                                          const struct sti_admin_setting *settings, size_t count,
                                          struct sti_err *err);

@@ -1,5 +1,5 @@
-/* streamit/reload.h -- the plugin instances of a node, in libstreamit. client.h has the rules for all
- * functions. These calls go only to the first address in the client's `servers`.
+/* streamit/reload.h -- the plugin instances of a node, in libstreamit. client.h has the rules for
+ * all functions. These calls go only to the first address in the client's `servers`.
  */
 #ifndef STREAMIT_RELOAD_H
 #define STREAMIT_RELOAD_H
@@ -19,7 +19,8 @@ struct sti_admin_instance {
      * restart. A list has only the last two. */
     const char *action;
     const char *reason; /* a sentence, or "" */
-    /* In a list: the address that a transport advertises. "" is the host that a client has dialed. */
+    /* In a list: the address that a transport advertises. "" is the host that a client has
+     * dialed. */
     const char *host;
     int32_t port; /* 0: it is no transport, or the node is controller-only or too old */
 };

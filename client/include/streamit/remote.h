@@ -4,8 +4,8 @@
  * Producers and consumers need nothing of this header. See docs/guides/tiered-storage.md.
  *
  * Time. Listing, verifying and restoring can take minutes. The client's timeout_ms limits only the
- * attempts to start such a call. Its own `timeout_ms` limits the wait for the result; 0 waits without
- * limit, until sti_client_cancel.
+ * attempts to start such a call. Its own `timeout_ms` limits the wait for the result; 0 waits
+ * without limit, until sti_client_cancel.
  *
  * Errors. STI_E_UNAVAILABLE also means that the store fails; the message then names it. That is
  * retried for only two seconds. STI_E_UNSUPPORTED also means that the node has no objects plugin.
@@ -26,8 +26,8 @@ struct sti_admin_tiers {
     uint64_t remote_bytes; /* in the store */
 };
 
-/* Return the tiers of topic->partitions[index], or NULL if there is no such row. The result is valid
- * as long as `topic`, which must come from sti_admin_describe_topic. */
+/* Return the tiers of topic->partitions[index], or NULL if there is no such row. The result is
+ * valid as long as `topic`, which must come from sti_admin_describe_topic. */
 STI_CLIENT_API const struct sti_admin_tiers *
 sti_admin_partition_tiers(const struct sti_admin_description *topic, size_t index);
 
@@ -79,8 +79,8 @@ STI_CLIENT_API int sti_admin_list_remote(struct sti_client *client, const char *
                                          uint32_t timeout_ms, struct sti_admin_remote **out,
                                          struct sti_err *err);
 
-/* Check that the store has all objects of a topic. Corruption is reported in the partitions of *out, and
- * is no error of the call.
+/* Check that the store has all objects of a topic. Corruption is reported in the partitions of
+ * *out, and is no error of the call.
  * @param partition  -1: all
  * @param records    also read all records, and check their checksums
  * @return STI_OK; STI_E_PRECONDITION (the topic is not tiered); STI_E_UNKNOWN_TOPIC;
@@ -100,8 +100,9 @@ struct sti_admin_restore {
     uint32_t flags;       /* STI_RESTORE_* */
 };
 
-/* Create a topic from a remote log, without copying records. Its retention is switched off. *out has
- * that one log, and its partitions; corrupt ones are restored too. An unknown outcome is not retried.
+/* Create a topic from a remote log, without copying records. Its retention is switched off. *out
+ * has that one log, and its partitions; corrupt ones are restored too. An unknown outcome is not
+ * retried.
  * @return STI_OK; STI_E_NOT_FOUND; STI_E_PRECONDITION (several logs have the name; the log is being
  * deleted; or it is in use, with STI_RESTORE_TAKE_OVER); those of sti_admin_create_topic */
 STI_CLIENT_API int sti_admin_restore_topic(struct sti_client *client,

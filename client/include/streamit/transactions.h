@@ -15,8 +15,8 @@
  * coordinators; one about offsets for the consumer's timeout_ms. sti_client_cancel ends a request,
  * and sti_producer_purge the wait for records.
  *
- * Threads. The four functions wait, so on the poll thread they return STI_E_WOULD_BLOCK. They may be
- * called in on_rebalance. One thread at a time may call them; other threads may send meanwhile.
+ * Threads. The four functions wait, so on the poll thread they return STI_E_WOULD_BLOCK. They may
+ * be called in on_rebalance. One thread at a time may call them; other threads may send meanwhile.
  */
 #ifndef STREAMIT_TRANSACTIONS_H
 #define STREAMIT_TRANSACTIONS_H
@@ -31,10 +31,12 @@ extern "C" {
 
 enum sti_remedy {
     STI_REMEDY_RETRY = 1, /* call the same function again, or close the producer */
-    /* Call sti_producer_abort. After STI_E_MUST_ABORT the cause is temporary, such as a timeout or a
-     * rebalance: repeat the transaction. Other codes say why a record or an offset was refused. */
+    /* Call sti_producer_abort. After STI_E_MUST_ABORT the cause is temporary, such as a timeout or
+     * a rebalance: repeat the transaction. Other codes say why a record or an offset was
+     * refused. */
     STI_REMEDY_ABORT = 2,
-    /* Close the producer: it is fenced (STI_E_FENCED), or the servers refuse its transactional id. */
+    /* Close the producer: it is fenced (STI_E_FENCED), or the servers refuse its transactional
+     * id. */
     STI_REMEDY_CLOSE = 3
 };
 
@@ -46,7 +48,8 @@ static inline enum sti_remedy sti_transaction_remedy(const struct sti_err *err)
                                                       : STI_REMEDY_ABORT;
 }
 
-/* Begin a transaction. Its timeout starts with its first record or offset; an empty one costs nothing.
+/* Begin a transaction. Its timeout starts with its first record or offset; an empty one costs
+ * nothing.
  *
  * Only the first call sends a request. It fences earlier producers with this transactional id, and
  * aborts their open transaction. Make it before the first poll of a consumer: the group withholds
@@ -57,9 +60,9 @@ static inline enum sti_remedy sti_transaction_remedy(const struct sti_err *err)
  * (too many ids); STI_E_CONCURRENT_TRANSACTIONS; STI_E_FENCED; a request error */
 STI_CLIENT_API int sti_producer_begin(struct sti_producer *producer, struct sti_err *err);
 
-/* Add offsets of a group member to the transaction, and wait until they are stored. They take effect
- * with the commit. The subscription must have commit_interval_ms = 0. Call this function on the
- * consumer's thread, after the last poll of the transaction.
+/* Add offsets of a group member to the transaction, and wait until they are stored. They take
+ * effect with the commit. The subscription must have commit_interval_ms = 0. Call this function on
+ * the consumer's thread, after the last poll of the transaction.
  *
  * Rebalances. If the member has given up or lost a partition after a poll returned its records,
  * another member will process these again. This function then returns STI_E_MUST_ABORT. To keep the
@@ -90,7 +93,8 @@ STI_CLIENT_API int sti_producer_commit(struct sti_producer *producer, struct sti
  * @param consumer  the group member whose records the transaction has processed, or NULL. It moves
  * back to its committed offsets. Call this function on its thread
  * @return STI_OK; STI_E_NO_TRANSACTION; STI_E_PRECONDITION (a commit must be repeated; the consumer
- * has no subscription, or automatic commits); STI_E_FENCED; STI_E_UNSTABLE_OFFSET; a request error */
+ * has no subscription, or automatic commits); STI_E_FENCED; STI_E_UNSTABLE_OFFSET; a request
+ * error */
 STI_CLIENT_API int sti_producer_abort(struct sti_producer *producer, struct sti_consumer *consumer,
                                       struct sti_err *err);
 

@@ -1,4 +1,5 @@
-/* test_turns.c -- the limits of a connection. The test's thread runs the loop and sets its clock. */
+/* test_turns.c -- the limits of a connection. The test's thread runs the loop and sets its
+ * clock. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

@@ -1,4 +1,5 @@
-/* test_resource_pool.c -- shares, the total and its reserve, clients, and charges from several threads. */
+/* test_resource_pool.c -- shares, the total and its reserve, clients, and charges from several
+ * threads. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

@@ -686,7 +686,8 @@ static void test_refused_connections_get_few_bytes_and_little_time(void **state)
     tls_free(tls);
 }
 
-/* A session of lib/tls and an unauthenticated connection, on a socket pair. One thread runs both. */
+/* A session of lib/tls and an unauthenticated connection, on a socket pair. One thread runs
+ * both. */
 struct duel {
     int fds[2];
     struct tls_session *session;
@@ -806,7 +807,8 @@ static void expect_refusal(struct tls *tls, const char *error)
     }
 }
 
-/* The unauthenticated connection's signature is wrong, so each reason shows that no key was used before it. */
+/* The unauthenticated connection's signature is wrong, so each reason shows that no key was used
+ * before it. */
 static void test_tls_refuses_expensive_certificates(void **state)
 {
     (void)state;

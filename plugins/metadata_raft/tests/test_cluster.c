@@ -651,8 +651,9 @@ static void random_fault(struct cluster *cluster, struct node *restored, char **
     }
 }
 
-/* Crashes, cuts, losses and new or restored disks at random; then everything but one node works again, and the
- * cluster must, too. @return number of commands that were acknowledged */
+/* Crashes, cuts, losses and new or restored disks at random; then everything but one node works
+ * again, and the cluster must, too.
+ * @return number of commands that were acknowledged */
 static uint32_t history(uint64_t seed, bool verbose)
 {
     static const char *const sets[] = {"snapshot_log_entries=100", "proposal_timeout_ms=5000",

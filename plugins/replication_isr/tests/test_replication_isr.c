@@ -170,8 +170,8 @@ static void produce_wide(struct world *w, int count)
     }
 }
 
-/* If a validation on the live channel waited for the records of all other partitions, its replica would
- * be behind again by then. */
+/* If a validation on the live channel waited for the records of all other partitions, its replica
+ * would be behind again by then. */
 static void test_busy_partitions_rejoin_the_isr(void **state)
 {
     enum { WIDE = 600 };
@@ -196,7 +196,8 @@ static void test_busy_partitions_rejoin_the_isr(void **state)
     finish(w);
 }
 
-/* The follower has sent this position on the catch-up channel before it returned to the live channel. */
+/* The follower has sent this position on the catch-up channel before it returned to the live
+ * channel. */
 static void test_an_overtaken_position_is_refused(void **state)
 {
     (void)state;
@@ -487,9 +488,9 @@ static void test_throttled(void **state)
     finish(w);
 }
 
-/* Each response takes longer than the timeout of a fetch. The followers stay in the ISR for 30 s, and
- * leave it while a response is in transit. No record is sent twice, so they finish in the time that
- * the link needs. */
+/* Each response takes longer than the timeout of a fetch. The followers stay in the ISR for 30 s,
+ * and leave it while a response is in transit. No record is sent twice, so they finish in the time
+ * that the link needs. */
 static void test_a_slow_link(void **state)
 {
     (void)state;
@@ -644,7 +645,8 @@ static void test_full_followers_adopt_the_start(void **state)
     finish(w);
 }
 
-/* The leader is further ahead than the followers can store, and deletes only below its watermark. */
+/* The leader is further ahead than the followers can store, and deletes only below its
+ * watermark. */
 static void test_full_followers_catch_up_in_steps(void **state)
 {
     (void)state;

@@ -72,7 +72,8 @@ struct world {
     struct disk *disks[WORLD_NODES_MAX];
     struct process *processes[WORLD_NODES_MAX];
     uint64_t incarnations[WORLD_NODES_MAX];
-    int holds_appends; /* of followers, in the partitions below this one; see world_release_appends */
+    /* of followers, in the partitions below this one; see world_release_appends */
+    int holds_appends;
     struct job *held;
     bool hangs_next_read; /* of a leader; it becomes `hung_read`, which the test must complete */
     struct sti_replica_read *hung_read;

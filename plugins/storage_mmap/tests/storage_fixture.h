@@ -33,13 +33,16 @@ struct fixture {
     uint32_t append_flags;
 };
 
-/* Prepare an instance in a new folder. fixture_option may change its options before fixture_start. */
+/* Prepare an instance in a new folder. fixture_option may change its options before
+ * fixture_start. */
 void fixture_init(struct fixture *fx, uint32_t threads);
-/* Like fixture_init, in a folder that the caller keeps. End with fixture_leave instead of fixture_fini. */
+/* Like fixture_init, in a folder that the caller keeps. End with fixture_leave instead of
+ * fixture_fini. */
 void fixture_init_at(struct fixture *fx, char *dir, uint32_t threads);
 void fixture_leave(struct fixture *fx);
 void fixture_option(struct fixture *fx, const char *key, int64_t value);
-/* Before fixture_start: use the policy `commit`, and the journal of storage_mmap for every small sync. */
+/* Before fixture_start: use the policy `commit`, and the journal of storage_mmap for every small
+ * sync. */
 void fixture_use_journal(struct fixture *fx);
 void fixture_start(struct fixture *fx);
 void fixture_stop(struct fixture *fx);

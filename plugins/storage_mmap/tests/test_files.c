@@ -199,7 +199,8 @@ static void test_maps_held_by_readers(void **state)
     fixture_read_release(&read);
 }
 
-/* Segments borrow the descriptors that connections do not use, and return them without a request. */
+/* Segments borrow the descriptors that connections do not use, and return them without a
+ * request. */
 static void test_few_descriptors(void **state)
 {
     struct rlimit before, low;
@@ -510,7 +511,8 @@ static int cut_before_view(const char *point)
     return 0;
 }
 
-/* The log ends at the very offset by the time the read looks: nothing is there, and no corruption. */
+/* The log ends at the very offset by the time the read looks: nothing is there, and no
+ * corruption. */
 static void test_a_read_that_a_cut_overtakes(void **state)
 {
     struct fixture_read read;

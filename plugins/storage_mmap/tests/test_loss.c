@@ -616,7 +616,8 @@ static void test_two_cuts_in_a_row(void **unused)
 
 /* ---- other ---------------------------------------------------------------------------------- */
 
-/* Records may hold what looks like a batch. The range of a corruption ends where the next one begins.
+/* Records may hold what looks like a batch. The range of a corruption ends where the next one
+ * begins.
  */
 static void test_a_batch_in_a_record(void **unused)
 {
@@ -732,8 +733,8 @@ static void test_a_flipped_length_is_corruption(void **unused)
     close_part(part);
 }
 
-/* The swap file of an unfinished replacement has the size and the CRCs of the old segment, but other
- * offsets. It must not replace the segment. */
+/* The swap file of an unfinished replacement has the size and the CRCs of the old segment, but
+ * other offsets. It must not replace the segment. */
 static void test_a_swap_file_with_other_offsets(void **unused)
 {
     (void)unused;

@@ -1,4 +1,5 @@
-/* test_tail_cache.c -- tests when reads come from memory, and that they equal those from the file. */
+/* test_tail_cache.c -- tests when reads come from memory, and that they equal those from the
+ * file. */
 #include <errno.h>
 #include <string.h>
 

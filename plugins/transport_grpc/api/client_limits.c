@@ -2,8 +2,8 @@
  *
  * A fetch of a client with many unread bytes gets a smaller response. Beyond that limit, or the one
  * on waiting fetches, it fails with THROTTLED. A call beyond the limit on calls cancels the longest
- * idle call of the same client, so that a program that never finishes its calls does not block other
- * programs at the same address.
+ * idle call of the same client, so that a program that never finishes its calls does not block
+ * other programs at the same address.
  *
  * Memory. The call, its messages, its arena and its responses are charged to the client's account
  * in api->memory. Each step whose size the client controls is checked first (lib/net/arena.h). All
@@ -11,8 +11,8 @@
  * memory_bytes_max.
  *
  * On a node with authentication, all calls that need no credentials have one small share in
- * common. Unauthenticated clients then cannot starve users, from any number of addresses. When it is
- * full, the address that holds most loses a call.
+ * common. Unauthenticated clients then cannot starve users, from any number of addresses. When it
+ * is full, the address that holds most loses a call.
  * Their number also bounds their memory, so no login or health check is refused for lack of it.
  */
 #include <stdio.h>

@@ -9,8 +9,9 @@
 
 enum {
     SMALL_REQUEST_BYTES_MAX = 1 << 20, /* of every message that is unpacked rather than streamed */
-    /* A share does not limit a client's only call, and a short request can ask for the same metadata
-     * many times. So a response gets a part of memory_bytes_max, but at least RESPONSE_BYTES_MIN. */
+    /* A share does not limit a client's only call, and a short request can ask for the same
+     * metadata many times. So a response gets a part of memory_bytes_max, but at least
+     * RESPONSE_BYTES_MIN. */
     RESPONSE_PART = 16,
     RESPONSE_BYTES_MIN = 4 << 20,
     RESPONSE_COPIES = 2, /* a response is packed, and then copied by the transport */

@@ -186,7 +186,8 @@ bool rpc_pack(struct net_arena *arena, const ProtobufCMessage *message, struct s
  * @return NULL if it is invalid, or the client has no memory for it; see `err` */
 void *rpc_unpack_message(struct rpc_call *rpc, struct net_arena *arena,
                          const ProtobufCMessageDescriptor *type, struct sti_err *err);
-/* Decode the request of a call. @return NULL as rpc_unpack_message; the call has then been finished */
+/* Decode the request of a call.
+ * @return NULL as rpc_unpack_message; the call has then been finished */
 void *rpc_unpack(struct rpc_call *rpc, const ProtobufCMessageDescriptor *type);
 /* Begin a handler: define `request`, or end the call. */
 #define RPC_REQUEST(Type, type)                                                                    \
@@ -336,7 +337,8 @@ void rpc_list_transactions_handle(struct rpc_call *rpc);
 void rpc_describe_transaction_handle(struct rpc_call *rpc);
 void rpc_abort_transaction_handle(struct rpc_call *rpc);
 void rpc_describe_producers_handle(struct rpc_call *rpc);
-/* Convert the transaction of a request, whose id it borrows. NULL becomes one without a producer. */
+/* Convert the transaction of a request, whose id it borrows. NULL becomes one without a
+ * producer. */
 struct sti_transaction rpc_transaction_of(const Streamit__V1__Transaction *from);
 
 void rpc_list_plugins_handle(struct rpc_call *rpc);

@@ -1,7 +1,7 @@
 /* services.h -- the gRPC services of a node, and their interface to a transport.
  *
- * A transport (transport_grpc, transport_grpc_core) owns the sockets and the calls. It reports events
- * with rpc_begin, rpc_received, rpc_sent and rpc_closed, and the services act through struct
+ * A transport (transport_grpc, transport_grpc_core) owns the sockets and the calls. It reports
+ * events with rpc_begin, rpc_received, rpc_sent and rpc_closed, and the services act through struct
  * rpc_wire. Both directions mirror lib/http2/http2.h. Its structs for a request, a header and a
  * status are used here, but none of its functions.
  *
@@ -179,7 +179,8 @@ void rpc_begin(struct rpc_api *api, struct rpc_call *rpc, const struct h2_reques
 void rpc_received(struct rpc_call *rpc, const struct sti_slice *slices, size_t count);
 /* The message of wire->send has been sent. */
 void rpc_sent(struct rpc_call *rpc);
-/* True for a call of Produce, or of a ProduceStream without transactions: a commit must not wait. */
+/* True for a call of Produce, or of a ProduceStream without transactions: a commit must not
+ * wait. */
 bool rpc_may_gather(const struct rpc_call *rpc);
 /* The transport will end the call, because it has no memory for its messages. */
 void rpc_throttled(struct rpc_call *rpc, const struct sti_err *err);
@@ -214,7 +215,8 @@ const struct sti_binding *rpc_broker_binding(const struct rpc_api *api);
 /* Announce the port on which the transport now listens. */
 void rpc_listening(struct rpc_api *api, int port);
 /* Any client can leave a response unread. So each step of a shutdown waits for clients for only
- * 1/RPC_STOP_PART of its timeout, and leaves the rest to the broker, which must close all partitions. */
+ * 1/RPC_STOP_PART of its timeout, and leaves the rest to the broker, which must close all
+ * partitions. */
 enum { RPC_STOP_PART = 6 };
 /* Refuse new broker calls as UNAVAILABLE, report NOT_SERVING to health checks, cancel fetches that
  * wait, end the streams of records, and wait for the calls in progress. The transport keeps

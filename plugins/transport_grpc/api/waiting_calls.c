@@ -1,8 +1,8 @@
-/* waiting_calls.c -- the lists of waiting fetches, polls and streams, in which drain and stop find them. The
- * lists are sharded by connection, so that no lock is shared by all fetches.
+/* waiting_calls.c -- the lists of waiting fetches, polls and streams, in which drain and stop find
+ * them. The lists are sharded by connection, so that no lock is shared by all fetches.
  *
- * A transport that does not report slow calls has a second list, of all authenticated calls. Without
- * it, a call could keep the shares of its user for ever after its token was revoked.
+ * A transport that does not report slow calls has a second list, of all authenticated calls.
+ * Without it, a call could keep the shares of its user for ever after its token was revoked.
  */
 #include <stdlib.h>
 

@@ -2,9 +2,9 @@
  *
  * A start creates the completion queue, the pollers, the port, the server and the slots. A failure
  * undoes them in reverse order. At a stop the services end their streams, and gRPC closes its ports
- * and waits for calls and connections. What is left after a sixth of the deadline, or soon after the
- * last call, is cut off. The queue is shut down only when no call is left, because a late response
- * of the broker would start a batch on it.
+ * and waits for calls and connections. What is left after a sixth of the deadline, or soon after
+ * the last call, is cut off. The queue is shut down only when no call is left, because a late
+ * response of the broker would start a batch on it.
  */
 #include <errno.h>
 #include <grpc/grpc_security.h>

@@ -1,9 +1,10 @@
 /* transport.h -- what the files of this folder share: the listener on gRPC's C core, and its calls.
  *
  * The services (../api) decide what a call does; this folder receives and answers it. A slot
- * (struct grpccore_call) is posted to gRPC and completes on a poller thread when a call arrives. slot.c
- * then posts the next slot, and passes the call to the services. Each of their operations starts a
- * gRPC batch (call.c), whose tag comes back on a poller thread. rpc_closed follows the last tag.
+ * (struct grpccore_call) is posted to gRPC and completes on a poller thread when a call arrives.
+ * slot.c then posts the next slot, and passes the call to the services. Each of their operations
+ * starts a gRPC batch (call.c), whose tag comes back on a poller thread. rpc_closed follows the
+ * last tag.
  */
 #ifndef STREAMIT_TRANSPORT_GRPC_CORE_TRANSPORT_H
 #define STREAMIT_TRANSPORT_GRPC_CORE_TRANSPORT_H
@@ -95,8 +96,8 @@ extern const struct rpc_wire grpccore_wire;
 struct grpccore_call *grpccore_call_new(struct grpccore_transport *t, enum grpccore_slot slot);
 /* Free a slot for which no call arrived. */
 void grpccore_call_free(struct grpccore_call *call);
-/* Call this after grpccore_call_begin. It delivers the message that came with the call, if the services
- * asked for it. If the call is not finished yet, it asks gRPC to report its end. */
+/* Call this after grpccore_call_begin. It delivers the message that came with the call, if the
+ * services asked for it. If the call is not finished yet, it asks gRPC to report its end. */
 void grpccore_call_arrived(struct grpccore_call *call);
 /* Decrease `pending`, and call rpc_closed if the call has ended and nothing else is pending. */
 void grpccore_call_settle(struct grpccore_call *call);

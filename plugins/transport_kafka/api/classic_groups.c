@@ -1,4 +1,5 @@
-/* classic_groups.c -- JoinGroup, SyncGroup, Heartbeat and LeaveGroup: the members of classic groups. */
+/* classic_groups.c -- JoinGroup, SyncGroup, Heartbeat and LeaveGroup: the members of classic
+ * groups. */
 #include "../request.h"
 
 #include "streamit/broker_classic.h"
@@ -257,7 +258,8 @@ void kafka_handle_heartbeat(struct kafka_request *request)
 
 /* ---- LeaveGroup ------------------------------------------------------------------------------ */
 
-/* An error about one member goes into its row, if the version has rows. Any other ends the request. */
+/* An error about one member goes into its row, if the version has rows. Any other ends the
+ * request. */
 static void leave_respond(struct kafka_request *request, const struct sti_group_classic *call)
 {
     struct kafka_leave_group_response *response = request->response;

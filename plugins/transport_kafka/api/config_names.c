@@ -119,7 +119,8 @@ int kafka_config_shown_source(const struct sti_topic_config *config,
         return hidden ? -1 : config->source;
     }
 
-    /* Every topic stores its storage. Tools would list that as an override, and try to remove it. */
+    /* Every topic stores its storage. Tools would list that as an override, and try to remove
+     * it. */
     int inherited = config->values[STI_CONFIG_CLUSTER] != NULL ? STI_CONFIG_CLUSTER
                     : config->values[STI_CONFIG_NODE] != NULL  ? STI_CONFIG_NODE
                                                                : STI_CONFIG_DEFAULT;

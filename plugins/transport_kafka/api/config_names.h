@@ -1,4 +1,5 @@
-/* config_names.h -- Kafka's names, types and sources for the settings of topics, nodes and groups. */
+/* config_names.h -- Kafka's names, types and sources for the settings of topics, nodes and
+ * groups. */
 #ifndef STREAMIT_TRANSPORT_KAFKA_API_CONFIG_NAMES_H
 #define STREAMIT_TRANSPORT_KAFKA_API_CONFIG_NAMES_H
 

@@ -1,4 +1,5 @@
-/* fetch_session.c -- keeps the partitions of a fetch session, and what was last reported of each. */
+/* fetch_session.c -- keeps the partitions of a fetch session, and what was last reported of
+ * each. */
 #include "fetch_session.h"
 
 #include <stdlib.h>

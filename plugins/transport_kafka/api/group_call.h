@@ -1,4 +1,5 @@
-/* group_call.h -- what the requests about groups share. A call is repeated while it is throttled. */
+/* group_call.h -- what the requests about groups share. A call is repeated while it is
+ * throttled. */
 #ifndef STREAMIT_TRANSPORT_KAFKA_API_GROUP_CALL_H
 #define STREAMIT_TRANSPORT_KAFKA_API_GROUP_CALL_H
 

@@ -1,7 +1,7 @@
 /* group_describe.c -- ConsumerGroupDescribe (KIP-848) and ShareGroupDescribe (KIP-932).
  *
- * The fields of the second are a subset of the first. So ShareGroupDescribe runs with the structs of
- * ConsumerGroupDescribe, and its response is converted at the end.
+ * The fields of the second are a subset of the first. So ShareGroupDescribe runs with the structs
+ * of ConsumerGroupDescribe, and its response is converted at the end.
  */
 #include <stdlib.h>
 

@@ -1,8 +1,8 @@
-/* metadata_view.h -- a copy of the nodes and partitions in the arena of a request, for the handlers that
- * describe the cluster.
+/* metadata_view.h -- a copy of the nodes and partitions in the arena of a request, for the handlers
+ * that describe the cluster.
  *
- * The client is charged for the copy and for the response before either is made. If that exceeds its
- * share, the request waits.
+ * The client is charged for the copy and for the response before either is made. If that exceeds
+ * its share, the request waits.
  */
 #ifndef STREAMIT_KAFKA_METADATA_VIEW_H
 #define STREAMIT_KAFKA_METADATA_VIEW_H
@@ -40,7 +40,8 @@ struct kafka_snapshot {
     bool failed; /* memory has run out */
 };
 
-/* Allocate a snapshot as request->state. @return NULL if memory has run out; the handler has ended */
+/* Allocate a snapshot as request->state.
+ * @return NULL if memory has run out; the handler has ended */
 struct kafka_snapshot *kafka_snapshot_new(struct kafka_request *request);
 
 /* Fill the snapshot in. `respond` runs on any thread, and must end the step. call.status is then

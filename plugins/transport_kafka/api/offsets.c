@@ -376,7 +376,8 @@ static bool fetch_copy(struct kafka_request *request, const struct sti_group_row
     return ok;
 }
 
-/* Give the rows of a finished call the whole names of their topics again; see kafka_partition_topic. */
+/* Give the rows of a finished call the whole names of their topics again; see
+ * kafka_partition_topic. */
 static void fetch_restore_names(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;
@@ -399,7 +400,8 @@ static void fetch_respond(struct kafka_request *request)
     struct kafka_offset_fetch_response_groups *out = &response->groups[state->index];
     const struct sti_group_row *const *rows = (const struct sti_group_row *const *)call->rows;
 
-    /* As in Kafka, a queue group has no offsets here. Monitoring tools ask for every listed group. */
+    /* As in Kafka, a queue group has no offsets here. Monitoring tools ask for every listed
+     * group. */
     bool succeeds = call->status == STI_OK || call->status == STI_E_NOT_FOUND;
     uint32_t count = succeeds || request->version == 1 ? call->row_count : 0;
     uint32_t topics = 0;

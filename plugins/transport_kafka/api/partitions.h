@@ -48,7 +48,8 @@ void kafka_seen_topic(struct kafka_seen *seen, const char *topic, const uint8_t 
 /* Add a partition of the current topic. @return the `row` with which it was first added */
 uint32_t kafka_seen_add(struct kafka_seen *seen, int32_t partition, uint32_t row);
 
-/* Set the inputs of a row of Fetch. It is not zeroed, because most of its kilobyte is for results. */
+/* Set the inputs of a row of Fetch. It is not zeroed, because most of its kilobyte is for
+ * results. */
 void kafka_fetch_partition_fill(struct sti_fetch_row *row,
                                 const struct kafka_fetch_request_topics *topic, const char *name,
                                 const struct kafka_fetch_request_partitions *in);
@@ -63,7 +64,8 @@ int16_t kafka_partition_error(int status, enum kafka_context context, bool by_id
 /* Repeat a call that the broker has refused because too many are in flight. The connection is not
  * read meanwhile.
  * @param pause_ms  0 at first; it doubles with each refusal
- * @param rows      how many rows the broker reads before it refuses. More rows mean longer pauses */
+ * @param rows      how many rows the broker reads before it refuses. More rows mean longer
+ *                  pauses */
 void kafka_retry(struct kafka_request *request, uint32_t *pause_ms, uint32_t rows,
                  void (*step)(struct kafka_request *request));
 

@@ -1,8 +1,8 @@
 /* quorum.c -- DescribeQuorum.
  *
- * Each node responds from its own state. It does not know how far the logs of the members reach, and
- * reports -1 for that. Tools show a cluster as offline after any error but a missing permission, so
- * a node that cannot answer closes the connection, and the client asks another one.
+ * Each node responds from its own state. It does not know how far the logs of the members reach,
+ * and reports -1 for that. Tools show a cluster as offline after any error but a missing
+ * permission, so a node that cannot answer closes the connection, and the client asks another one.
  */
 #include <stdlib.h>
 

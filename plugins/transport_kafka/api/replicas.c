@@ -1,7 +1,7 @@
 /* replicas.c -- ElectLeaders, AlterPartitionReassignments and ListPartitionReassignments.
  *
- * A change is one call of change_cluster, with a row for each partition in the order of the request.
- * The list may be long, so it is built and checked on the executor.
+ * A change is one call of change_cluster, with a row for each partition in the order of the
+ * request. The list may be long, so it is built and checked on the executor.
  */
 #include <sys/param.h>
 

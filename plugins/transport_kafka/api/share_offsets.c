@@ -65,7 +65,8 @@ static int by_index(const void *a, const void *b)
            (left->partition_index < right->partition_index);
 }
 
-/* Respond to a topic of the request from `all`, which is sorted. @return false if memory has run out */
+/* Respond to a topic of the request from `all`, which is sorted.
+ * @return false if memory has run out */
 static bool topic_select(struct kafka_request *request,
                          const struct kafka_describe_share_group_offsets_request_topics *in,
                          const struct kafka_describe_share_group_offsets_response_groups *all,
@@ -105,8 +106,8 @@ static bool topic_select(struct kafka_request *request,
 
 static void describe_select_later(struct kafka_request *request);
 
-/* Replace all offsets of a group by those that the request names. This is a step of its own, so that
- * the coordinator does not search for them. */
+/* Replace all offsets of a group by those that the request names. This is a step of its own, so
+ * that the coordinator does not search for them. */
 static void describe_select(struct kafka_request *request)
 {
     const struct kafka_group_call *state = request->state;

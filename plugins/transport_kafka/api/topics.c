@@ -353,7 +353,8 @@ static bool growth_allocate(struct kafka_request *request, uint32_t count)
     return response->results != NULL;
 }
 
-/* Copy the replica lists of new partitions into the call. @return false if the item has been refused */
+/* Copy the replica lists of new partitions into the call.
+ * @return false if the item has been refused */
 static bool growth_replicas(struct kafka_change *change,
                             const struct kafka_create_partitions_request_topics *topic)
 {

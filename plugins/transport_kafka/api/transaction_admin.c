@@ -317,8 +317,8 @@ void kafka_handle_describe_producers(struct kafka_request *request)
 
 /* ---- WriteTxnMarkers ------------------------------------------------------------------------- */
 
-/* Nobody but the coordinator writes markers. So an abort ends the whole transaction there, whichever
- * partitions it names, and each of them gets the result. */
+/* Nobody but the coordinator writes markers. So an abort ends the whole transaction there,
+ * whichever partitions it names, and each of them gets the result. */
 static void marker_respond_with(struct kafka_request *request, uint32_t index, int16_t code)
 {
     const struct kafka_write_txn_markers_request *body = request->body;

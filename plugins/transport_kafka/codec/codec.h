@@ -19,8 +19,8 @@
 enum {
     KAFKA_UUID_LEN = 16,
     KAFKA_STRING_LEN_MAX = INT16_MAX,
-    /* Items of all arrays, tagged fields, and zero bytes in strings, in one message. This bounds the
-     * time for which the decoder and the handler of a request occupy a loop. */
+    /* Items of all arrays, tagged fields, and zero bytes in strings, in one message. This bounds
+     * the time for which the decoder and the handler of a request occupy a loop. */
     KAFKA_ITEMS_MAX = 100000,
     /* A C string holds a zero byte as these two bytes, which never occur in UTF-8. */
     KAFKA_ZERO_FIRST = 0xC0,

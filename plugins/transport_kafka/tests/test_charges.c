@@ -146,7 +146,8 @@ static void handle_heartbeat(struct kafka_request *request)
     }
 }
 
-/* The assignment exceeds the limit for one request. Its bytes do not exist, so a copy would crash. */
+/* The assignment exceeds the limit for one request. Its bytes do not exist, so a copy would
+ * crash. */
 static void handle_sync(struct kafka_request *request)
 {
     struct kafka_sync_group_response *response = request->response;
@@ -556,7 +557,8 @@ static void test_fetches_beyond_the_unread_limit_wait(void **state)
     pool_give(unread, 5 << 18);
 }
 
-/* Send `count` Produce requests of 200 KiB, as far as the node reads them. Add their calls to `calls`. */
+/* Send `count` Produce requests of 200 KiB, as far as the node reads them. Add their calls to
+ * `calls`. */
 static void flood(size_t count, size_t *sent, struct sti_produce **calls, size_t *call_count)
 {
     enum { ROWS_POS = HEADER + 14, BATCH_POS = ROWS_POS + 12, LEN = 200 << 10 };

@@ -1,5 +1,6 @@
 #!/bin/sh
-# generate.sh PROGRAM SECTION SUMMARY [EMULATOR...]: a manual page out of a program's own help, so that the two cannot differ.
+# generate.sh PROGRAM SECTION SUMMARY [EMULATOR...]: a manual page out of a program's own help, so that the two cannot
+# differ.
 set -eu
 program=$1 section=$2 summary=$3
 shift 3

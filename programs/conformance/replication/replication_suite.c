@@ -1,4 +1,5 @@
-/* replication_suite.c -- the suite of streamit.replication: its cases with one node, and the list. */
+/* replication_suite.c -- the suite of streamit.replication: its cases with one node, and the
+ * list. */
 #include "replication_suite.h"
 
 enum { SMALL = 100, WRITERS = 4, WRITES = 500 };

@@ -108,7 +108,8 @@ extern struct conform_node
         pthread_mutex_unlock(&replication_mu);                                                     \
     } while (0)
 
-/* Wait until `cond` holds, which is tested with the lock held. The rest is the failure's message. */
+/* Wait until `cond` holds, which is tested with the lock held. The rest is the failure's
+ * message. */
 #define REPLICATION_AWAIT(cond, ...)                                                               \
     do {                                                                                           \
         int64_t due_ms_ = replication_due_ms();                                                    \
@@ -134,7 +135,8 @@ void replication_node_start(int32_t node);
 /* The plugin's vtable. @thread any */
 const struct sti_replication *replication_vt(void);
 
-/* A partition on nodes 1 to `replica_count`, which are all in sync. Node 1 leads. It is not open. */
+/* A partition on nodes 1 to `replica_count`, which are all in sync. Node 1 leads. It is not
+ * open. */
 struct replication_partition *replication_partition(int32_t replica_count);
 /* @return the status of `open` */
 int replication_try_open(struct replication_replica *r);
@@ -156,7 +158,8 @@ void replication_announce(struct replication_replica *r);
 /* Call `run` on the strand of an open replica, and wait for it. */
 void replication_call(struct replication_replica *r,
                       void (*run)(struct replication_replica *r, void *arg), void *arg);
-/* Wait until all replicas are in sync, have the leader's log, and have its end as their watermark. */
+/* Wait until all replicas are in sync, have the leader's log, and have its end as their
+ * watermark. */
 void replication_await_equal(struct replication_partition *part);
 
 /* For broker.c. The first three need the lock. */

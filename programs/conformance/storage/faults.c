@@ -519,8 +519,8 @@ static void check_times(const struct storage_model *m, struct storage_part *p, c
     }
 }
 
-/* Check a partition whose files may be corrupted. The engine must report the corruption, or report that
- * it has truncated the log. */
+/* Check a partition whose files may be corrupted. The engine must report the corruption, or report
+ * that it has truncated the log. */
 static void check_partition(struct fixture *fixture, const char *topic,
                             const struct storage_model *m, const char *what)
 {

@@ -214,7 +214,8 @@ void storage_model_add(struct storage_model *m, const struct storage_batch *b);
 /* The index of the first batch that ends at or after `offset`; `count` if there is none. */
 size_t storage_model_find(const struct storage_model *m, int64_t offset);
 void storage_model_truncate(struct storage_model *m, int64_t offset);
-/* Make `out` a new model with the result of storage_rewrite. `from` and `to` are segment boundaries. */
+/* Make `out` a new model with the result of storage_rewrite. `from` and `to` are segment
+ * boundaries. */
 void storage_model_rewrite(const struct storage_model *m, int64_t from, int64_t to, bool copy,
                            struct storage_model *out);
 /* Empty the model, and restart it at `offset`. */

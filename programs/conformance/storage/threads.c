@@ -1,7 +1,7 @@
 /* threads.c -- tests concurrent calls, and that callbacks run without a lock of the engine.
  *
- * Several threads post calls to the executor, so that up to CONFORM_THREADS calls are in the engine at
- * once. A batch's contents depend only on its number, so a reader can check them by itself.
+ * Several threads post calls to the executor, so that up to CONFORM_THREADS calls are in the engine
+ * at once. A batch's contents depend only on its number, so a reader can check them by itself.
  */
 #include <inttypes.h>
 #include <stdlib.h>

@@ -1,7 +1,7 @@
 /* clients.c -- the sockets of the transport suite.
  *
- * The plugin runs in this process, so its listener is found among the descriptors. That socket shows
- * whether clients need TCP or UDP, and which address they can connect to.
+ * The plugin runs in this process, so its listener is found among the descriptors. That socket
+ * shows whether clients need TCP or UDP, and which address they can connect to.
  */
 #include "transport_suite.h"
 

@@ -191,7 +191,8 @@ static void case_restart(struct conform *conform)
     }
 }
 
-/* A library may keep descriptors and threads from its first use, so the first run does not count. */
+/* A library may keep descriptors and threads from its first use, so the first run does not
+ * count. */
 static void case_released(struct conform *conform)
 {
     int descriptors = 0, threads = 0;

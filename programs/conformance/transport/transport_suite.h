@@ -84,7 +84,8 @@ int transport_try_connect(void);
 void transport_close(int fd, bool abort);
 /* Send without waiting. Bytes that the transport does not take are dropped. */
 void transport_send(int fd, const void *data, size_t len);
-/* Read what has arrived. @return the number of bytes; -1 if there are none and the stream has ended */
+/* Read what has arrived.
+ * @return the number of bytes; -1 if there are none and the stream has ended */
 ssize_t transport_receive(int fd);
 /* The client's own port. */
 int transport_port_of(int fd);

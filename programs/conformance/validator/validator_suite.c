@@ -70,7 +70,8 @@ static struct sti_batch_builder *batch_build(const struct conform *conform,
     return builder;
 }
 
-/* Call `check`, and test the rules that hold for every call. @param index  out: the refused record */
+/* Call `check`, and test the rules that hold for every call.
+ * @param index out: the refused record */
 static int check(const struct conform *conform, const struct sample *records, int32_t count,
                  int32_t *index)
 {
@@ -141,7 +142,8 @@ static void begin(struct conform *conform)
     conform_step("checking further batches");
 }
 
-/* Check random batches against the results of their records. @param arg  the caller's own struct conform */
+/* Check random batches against the results of their records.
+ * @param arg the caller's own struct conform */
 static void *compare(void *arg)
 {
     struct conform *conform = arg;

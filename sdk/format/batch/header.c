@@ -152,7 +152,8 @@ void sti_batch_set_transactional(uint8_t rest[STI_BATCH_HEADER_LEN - STI_BATCH_P
 void sti_batch_marker(uint8_t out[STI_MARKER_LEN], int64_t producer_id, int32_t epoch, bool commit,
                       int32_t coordinator_epoch, int64_t timestamp_ms)
 {
-    /* One record of 16 bytes. Its key is a version and the type, its value a version and the epoch. */
+    /* One record of 16 bytes. Its key is a version and the type, its value a version and the
+     * epoch. */
     static const uint8_t record[STI_MARKER_LEN - STI_BATCH_HEADER_LEN] = {32, 0, 0, 0, 8,
                                                                           0,  0, 0, 0, 12};
 

@@ -7,8 +7,8 @@
  *
  * Sizes in the input are not trusted. The output buffer starts small and doubles as output arrives,
  * up to the caller's limit. A stated size is used only if the format could compress that much. The
- * window of lz4 is at most 4 MiB; zstd decodes directly into the output and needs none, unless it is
- * strict. Trailing bytes that are not another frame are corruption.
+ * window of lz4 is at most 4 MiB; zstd decodes directly into the output and needs none, unless it
+ * is strict. Trailing bytes that are not another frame are corruption.
  *
  * A consumer cannot get past a batch that it cannot read. So produced batches are decompressed
  * *strictly*, which also refuses what the readers of Kafka's clients refuse:

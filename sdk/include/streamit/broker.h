@@ -38,8 +38,8 @@
  * it also returns no record that could be lost in a power failure.
  *
  * Transactions. The last stable offset (LSO) is the first offset of the oldest transaction that has
- * not ended below the high watermark; without one it is the high watermark. STI_READ_COMMITTED reads
- * only below it. Markers and aborted batches are returned, and the reader skips them with
+ * not ended below the high watermark; without one it is the high watermark. STI_READ_COMMITTED
+ * reads only below it. Markers and aborted batches are returned, and the reader skips them with
  * sti_batch_is_visible. __consumer_offsets is always read uncommitted. See broker_transactions.h.
  *
  * Other protocols. The requests of Kafka's protocol (Produce, Fetch, ListOffsets, Metadata,
@@ -106,9 +106,9 @@ struct sti_produce_row {
     int32_t partition;
     const char *topic;
     uint8_t topic_id[16];
-    /* Exactly one record batch v2; borrowed until done. If a slice has an owner, the broker may take
-     * a reference to send it to followers. That can outlive `done` and the transport's `stop`, but
-     * not its `destroy`. Name an owner only if it holds little more than the batch. */
+    /* Exactly one record batch v2; borrowed until done. If a slice has an owner, the broker may
+     * take a reference to send it to followers. That can outlive `done` and the transport's `stop`,
+     * but not its `destroy`. Name an owner only if it holds little more than the batch. */
     const struct sti_slice *slices;
     uint32_t slice_count;
     uint32_t flags;                  /* STI_PRODUCE_* */
@@ -139,17 +139,17 @@ struct sti_produce_row {
 /* The sequence may skip numbers, so one counter can serve many partitions. Only the batches since
  * the last gap are recognized as retries, and an unknown producer is accepted. */
 #define STI_PRODUCE_GAPS 0x4u
-/* Since 0.21. Append only if the log ends at expected_offset. Otherwise the row has a conflict: it gets
- * PRECONDITION and log_end, when the log up to there is as safe as `acks` requires. The retry of a
- * stored batch with a producer id is no conflict. The batch must not be transactional. */
+/* Since 0.21. Append only if the log ends at expected_offset. Otherwise the row has a conflict: it
+ * gets PRECONDITION and log_end, when the log up to there is as safe as `acks` requires. The retry
+ * of a stored batch with a producer id is no conflict. The batch must not be transactional. */
 #define STI_PRODUCE_CONDITIONAL 0x8u
 /* Since 0.21, with STI_PRODUCE_CONDITIONAL. The batch is a copy from another log, for a topic with
  * append.mode=mirror. It has no producer id, and may have fewer records than offsets
  * (STI_CHECK_SPARSE). Its timestamps stay, and the topic's rules for sizes, keys and times do not
  * apply. The client needs ALTER of the cluster too. */
 #define STI_PRODUCE_KEEP_OFFSETS 0x10u
-/* With append.mode=conditional, each record of a row without STI_PRODUCE_CONDITIONAL needs this header,
- * with its offset in decimal. A conflict then has the status INVALID_ARGUMENT. */
+/* With append.mode=conditional, each record of a row without STI_PRODUCE_CONDITIONAL needs this
+ * header, with its offset in decimal. A conflict then has the status INVALID_ARGUMENT. */
 #define STI_EXPECTED_OFFSET_HEADER "streamit-expected-offset"
 
 struct sti_produce {
@@ -303,7 +303,8 @@ struct sti_fetch {
 /* Leave out batches without records, which compaction creates. If there is no other batch up to the
  * high watermark, the last one is returned, with codec 0. */
 #define STI_FETCH_NO_EMPTY 0x2u
-/* With STI_FETCH_NO_EMPTY: leave out that last batch too. The fetch then waits as at the log end. */
+/* With STI_FETCH_NO_EMPTY: leave out that last batch too. The fetch then waits as at the log
+ * end. */
 #define STI_FETCH_NO_EMPTY_END 0x4u
 
 /* The entries of row->aborted. @param count  out: their number */
@@ -388,7 +389,8 @@ struct sti_config_entry {
     const char *value; /* in alter_topic, NULL restores the default */
 };
 
-/* What alter_topic does with the value of an entry. The last two are for settings that are lists. */
+/* What alter_topic does with the value of an entry. The last two are for settings that are
+ * lists. */
 enum sti_config_operation { STI_CONFIG_SET = 0, STI_CONFIG_APPEND = 1, STI_CONFIG_SUBTRACT = 2 };
 
 /* The part of a change that was refused. */
@@ -445,7 +447,8 @@ struct sti_topic_change {
  * value of their own. */
 #define STI_TOPIC_DEFAULTS 0x2u
 /* Accept settings as Kafka does. Its spellings are valid ("False", "1.0E-4", "compact, delete"),
- * and the reset of an unknown key is ignored. ALREADY_EXISTS takes precedence over other refusals. */
+ * and the reset of an unknown key is ignored. ALREADY_EXISTS takes precedence over other
+ * refusals. */
 #define STI_TOPIC_LENIENT 0x4u
 /* For alter_topic: fail unless `partitions` is more than the topic has. */
 #define STI_TOPIC_MUST_GROW 0x8u
@@ -954,8 +957,10 @@ struct sti_broker {
     int (*change_cluster)(void *self, struct sti_cluster_change *call, struct sti_err *err);
     /* Run one operation of enum sti_plugins_operation on this node; the struct lists the statuses.
      * Any thread; `done` runs on any thread, possibly before the call returns.
-     * @return STI_OK; STI_E_UNAVAILABLE (also while an earlier reload runs), STI_E_INVALID_ARGUMENT,
-     * STI_E_PERMISSION_DENIED, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNSUPPORTED: done never runs */
+     * @return STI_OK; STI_E_UNAVAILABLE (also while an earlier reload runs),
+     *         STI_E_INVALID_ARGUMENT,
+     * STI_E_PERMISSION_DENIED, STI_E_THROTTLED, STI_E_TIMED_OUT, STI_E_UNSUPPORTED: done never
+     * runs */
     int (*plugins)(void *self, struct sti_plugins_call *call, struct sti_err *err);
     /* Since 0.21. True if any client has the quota request_percentage. Only then should a transport
      * measure its time; see sti_broker_limits_time. Any thread. */

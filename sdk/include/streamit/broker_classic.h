@@ -84,7 +84,8 @@ struct sti_group_classic {
     const char *instance_id;   /* "": the member is not static */
     const char *protocol_type; /* JOIN: for example "consumer". SYNC: checked unless NULL */
     const char *protocol;      /* SYNC: checked unless NULL */
-    /* JOIN: the protocols, the preferred one first. SYNC of the leader: assignments by member id. */
+    /* JOIN: the protocols, the preferred one first. SYNC of the leader: assignments by member
+     * id. */
     const struct sti_classic_entry *const *entries;
     uint32_t entry_count;
     uint32_t flags;               /* STI_CLASSIC_* */

@@ -70,7 +70,8 @@ struct sti_group_start {
  *   patterns. The rows of `owned` need only topic_id and partition.
  * - The member needs DESCRIBE for its topics, and finds its own start offsets.
  * - A closed connection does not shorten its session.
- * - While the group is being loaded, or classic consumers must leave first, leader_hint is this node.
+ * - While the group is being loaded, or classic consumers must leave first, leader_hint is this
+ *   node.
  * More statuses: UNKNOWN_EPOCH (the member never had that epoch, or has paused); IN_USE (a member
  * that has not paused has the instance id); NOT_FOUND (no such assignor); CONFIG (`regex` is not
  * valid, or too slow); PRECONDITION (no such group, or its members are not consumers). */
@@ -175,8 +176,8 @@ enum sti_group_kind {
     STI_GROUP_SERVER_DRIVEN = 0, /* the broker; the members poll */
     /* A member: see broker_classic.h. As in Kafka, also a group that only ever had offsets. */
     STI_GROUP_CLASSIC = 1,
-    /* Since 0.21. The broker; members share partitions. A member has partition rows[i] of its topics
-     * if its `assignment` is NULL, or has bit i % 8 of byte i / 8 set. */
+    /* Since 0.21. The broker; members share partitions. A member has partition rows[i] of its
+     * topics if its `assignment` is NULL, or has bit i % 8 of byte i / 8 set. */
     STI_GROUP_QUEUE = 2
 };
 
@@ -225,7 +226,8 @@ struct sti_group_info {
     const struct sti_group_rebalances *rebalances; /* NULL unless `keeps_rebalancing` */
     uint32_t wait_count;
     bool keeps_rebalancing;
-    /* In the last 30 s, a consumer with Kafka's other protocol has waited for the members to leave. */
+    /* In the last 30 s, a consumer with Kafka's other protocol has waited for the members to
+     * leave. */
     bool member_waits;
     /* Only with STI_GROUP_WITH_LAG: the records that are not committed, and the age of the oldest,
      * as last measured. Both are -1 if the lag of no topic is known. */
@@ -249,11 +251,12 @@ struct sti_group_info {
  * flags, its row has the offset from before the transaction. */
 #define STI_GROUP_REQUIRE_STABLE 0x2u /* the row gets UNSTABLE_OFFSET */
 #define STI_GROUP_AWAIT_STABLE   0x4u /* the call waits first, and gets it after a timeout */
-/* For LIST, since 0.21: report each group's lag in the topics that the caller may describe. If there
- * is a row, only its topic counts, and only the groups that use this topic are listed. */
+/* For LIST, since 0.21: report each group's lag in the topics that the caller may describe. If
+ * there is a row, only its topic counts, and only the groups that use this topic are listed. */
 #define STI_GROUP_WITH_LAG 0x8u
-/* Since 0.21. The call is about a queue group, and a consumer group gets NOT_FOUND. Without this flag,
- * a queue group gets NOT_FOUND from COMMIT and OFFSETS, and from DELETE_OFFSETS with STI_GROUP_KAFKA.
+/* Since 0.21. The call is about a queue group, and a consumer group gets NOT_FOUND. Without this
+ * flag, a queue group gets NOT_FOUND from COMMIT and OFFSETS, and from DELETE_OFFSETS with
+ * STI_GROUP_KAFKA.
  * COMMIT: each row's partition starts again at its offset. This creates a missing group.
  * DELETE_OFFSETS: each row is a whole topic. Both get PRECONDITION while the group has members. */
 #define STI_GROUP_OF_QUEUE 0x10u

@@ -36,8 +36,8 @@ struct sti_instance_info {
      * restart. A list has only the last two. */
     const char *action;
     const char *reason; /* a sentence, or "" */
-    /* Since 0.21, in a list: the address that a transport advertises. "" is the host that the client
-     * has connected to. NULL and 0 for other instances, and on a controller-only node. */
+    /* Since 0.21, in a list: the address that a transport advertises. "" is the host that the
+     * client has connected to. NULL and 0 for other instances, and on a controller-only node. */
     const char *host;
     int32_t port;
 };
@@ -45,8 +45,8 @@ struct sti_instance_info {
 /* The caller keeps a call valid until `done`. `visit` runs before `done`, on the same thread, and
  * must not block. A call cannot be cancelled.
  *
- * Statuses: CONFIG (the reload was refused or has failed, and nothing has changed), UNAVAILABLE (the
- * node stops). A change that needs a restart is not an error. */
+ * Statuses: CONFIG (the reload was refused or has failed, and nothing has changed), UNAVAILABLE
+ * (the node stops). A change that needs a restart is not an error. */
 struct sti_plugins_call {
     uint32_t struct_size;
     int32_t operation; /* enum sti_plugins_operation */

@@ -22,7 +22,8 @@ extern "C" {
 #endif
 
 /* One worker of one group at one node: the partitions that it reads there, and its locks. A session
- * has one user and one call at a time. The broker charges its memory to the client that opened it. */
+ * has one user and one call at a time. The broker charges its memory to the client that opened
+ * it. */
 struct sti_queue_session;
 
 /* The numbers are those of KIP-932 and KIP-1222. */
@@ -127,8 +128,8 @@ enum sti_group_settings_operation {
 #define STI_GROUP_SETTINGS_VALIDATE_ONLY 0x1u /* ALTER: change nothing */
 
 /* Read or change the settings of groups, at any node. DESCRIBE and LIST run their visits and `done`
- * before the call returns. ALTER is done when the change applies on all nodes that are not fenced. If
- * one does not confirm that, the status is UNAVAILABLE, although the change is committed.
+ * before the call returns. ALTER is done when the change applies on all nodes that are not fenced.
+ * If one does not confirm that, the status is UNAVAILABLE, although the change is committed.
  *
  * Statuses: INVALID_ARGUMENT (the name or the operation), CONFIG (a key or a value),
  * PERMISSION_DENIED, RESOURCE_EXHAUSTED (the client has settings for too many groups), UNSUPPORTED

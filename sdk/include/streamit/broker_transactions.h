@@ -16,8 +16,9 @@
  *   retry   every status with STI_TRAIT_RETRIABLE. After END, repeat the same END until it has
  *           another result: the decision may be stored.
  *   abort   MUST_ABORT, and any other error of a batch or of a commit of offsets
- *   init    FENCED: the transaction was aborted. After a timeout or an operator, INIT with the old id
- *           and epoch succeeds, as does an abort in the new protocol. If that is FENCED too, close.
+ *   init    FENCED: the transaction was aborted. After a timeout or an operator, INIT with the old
+ *           id and epoch succeeds, as does an abort in the new protocol. If that is FENCED too,
+ *           close.
  *           UNKNOWN_PRODUCER: the id has expired, or the producer id is not that of this id.
  *   close   PERMISSION_DENIED, INVALID_ARGUMENT, UNSUPPORTED
  *
@@ -83,7 +84,8 @@ enum sti_transaction_operation {
      * ignored. NO_TRANSACTION also if the producer is unknown. Needs ALTER of the cluster. */
     STI_TRANSACTION_ABORT_PRODUCER = 9,
     /* Visit the producers that this node's replica of the only row remembers. `id` is ignored.
-     * Statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER (no replica). Needs READ of the topic. */
+     * Statuses: UNKNOWN_TOPIC, UNKNOWN_PARTITION, NOT_LEADER (no replica). Needs READ of the
+     * topic. */
     STI_TRANSACTION_PRODUCERS = 10
 };
 

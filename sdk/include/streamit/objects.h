@@ -94,7 +94,8 @@ struct sti_objects {
     /* Delete an object. It is no error if there is none. */
     int (*remove)(void *self, struct sti_objects_call *call, struct sti_err *err);
     /* End a call soon: `done` then runs with STI_E_CANCELLED, or with its result. The call may have
-     * ended already, so the plugin must find the address among its calls before it reads from it. */
+     * ended already, so the plugin must find the address among its calls before it reads from
+     * it. */
     void (*cancel)(void *self, const struct sti_objects_call *call);
     /* The address of the store for messages, such as "https://host/bucket/prefix". It holds no
      * secret, and is valid until destroy. */

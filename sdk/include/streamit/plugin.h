@@ -467,7 +467,8 @@ struct sti_host {
                 uint16_t minor_min, struct sti_binding *out, struct sti_err *err);
     /* Call `visit` with every instance that provides an interface, in the order of the
      * configuration file. Inside `create` it visits those that will be started, for their names and
-     * capabilities only: `self` is NULL then. Call an instance only during its visit, or bind it. */
+     * capabilities only: `self` is NULL then. Call an instance only during its visit, or bind
+     * it. */
     void (*each)(void *ctx, const char *iface,
                  void (*visit)(void *arg, const struct sti_binding *binding), void *arg);
 

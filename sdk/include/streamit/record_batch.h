@@ -125,9 +125,9 @@ STI_API int sti_batch_header_decode(const uint8_t *data, size_t len, struct sti_
  *
  * RECORDS: decompress and decode every record. Lengths and count must be right, with no byte left
  * over. Offset deltas must grow and must not exceed the last offset delta. With PRODUCER, encodings
- * that common consumers cannot read are refused too. A wrong max timestamp is accepted, because some
- * clients send one: `out` then has the largest timestamp of the records, and its `restamp` is 1 (see
- * sti_batch_restamp).
+ * that common consumers cannot read are refused too. A wrong max timestamp is accepted, because
+ * some clients send one: `out` then has the largest timestamp of the records, and its `restamp` is
+ * 1 (see sti_batch_restamp).
  *
  * KEYS, with RECORDS: each record has a key, as a compacted topic requires.
  *
@@ -198,8 +198,8 @@ STI_API void sti_batch_number(uint8_t rest[STI_BATCH_HEADER_LEN - STI_BATCH_PATC
 STI_API void sti_batch_set_transactional(uint8_t rest[STI_BATCH_HEADER_LEN - STI_BATCH_PATCH_LEN],
                                          uint64_t total_len, bool transactional);
 
-/* Write a marker in Kafka's layout, with base offset 0. Its base sequence repeats its type (0 abort,
- * 1 commit), so that the header alone has the outcome. */
+/* Write a marker in Kafka's layout, with base offset 0. Its base sequence repeats its type (0
+ * abort, 1 commit), so that the header alone has the outcome. */
 STI_API void sti_batch_marker(uint8_t out[STI_MARKER_LEN], int64_t producer_id, int32_t epoch,
                               bool commit, int32_t coordinator_epoch, int64_t timestamp_ms);
 
@@ -210,8 +210,8 @@ struct sti_aborted {
     int64_t last_offset;  /* of its marker */
 };
 
-/* True if a reader of committed records delivers this batch: it is no marker, and belongs to none of
- * the aborted transactions that came with it. With `count` 0, only markers are hidden. */
+/* True if a reader of committed records delivers this batch: it is no marker, and belongs to none
+ * of the aborted transactions that came with it. With `count` 0, only markers are hidden. */
 static inline bool sti_batch_is_visible(const struct sti_batch_header *header,
                                         const struct sti_aborted *aborted, size_t count)
 {
@@ -274,9 +274,10 @@ STI_API int sti_batch_iter_init(struct sti_batch_iter *iter, const uint8_t *data
 STI_API int sti_batch_iter_init_slices(struct sti_batch_iter *iter, const struct sti_slice *slices,
                                        size_t count, size_t inflated_max, struct sti_err *err);
 /* sti_batch_check_counted that keeps the records which STI_CHECK_RECORDS has decompressed. After
- * STI_OK, `iter` is at the first record. To read the records more than once, read copies of the struct,
- * one after the other. Since ABI 1.1.
- * @param iter  all zero. Call sti_batch_iter_fini for it, also after an error, and not for a copy */
+ * STI_OK, `iter` is at the first record. To read the records more than once, read copies of the
+ * struct, one after the other. Since ABI 1.1.
+ * @param iter  all zero. Call sti_batch_iter_fini for it, also after an error, and not for a
+ *              copy */
 STI_API int sti_batch_check_and_iter(const struct sti_slice *slices, size_t count, uint32_t checks,
                                      uint64_t max_len, struct sti_batch_header *out,
                                      uint64_t *inflated, struct sti_batch_iter *iter,
@@ -318,8 +319,8 @@ STI_API int sti_batch_builder_new(struct sti_batch_builder **out, int codec, int
 STI_API void sti_batch_builder_free(struct sti_batch_builder *builder);
 /* Forget the records, keep the buffers. */
 STI_API void sti_batch_builder_reset(struct sti_batch_builder *builder);
-/* Forget the records, and build all further batches in the caller's memory. A batch that outgrows it
- * moves to memory of the builder's own.
+/* Forget the records, and build all further batches in the caller's memory. A batch that outgrows
+ * it moves to memory of the builder's own.
  * @param memory    borrowed until the builder is freed, or gets other memory
  * @param capacity  its bytes; at least STI_BATCH_HEADER_LEN */
 STI_API void sti_batch_builder_lend(struct sti_batch_builder *builder, uint8_t *memory,

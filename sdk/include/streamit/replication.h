@@ -92,8 +92,9 @@ struct sti_replication_role {
 struct sti_replica_read {
     uint32_t struct_size;
     /* Set STI_REPLICA_MAY_WAIT for an ordinary fetch of a follower, which the broker may serve from
-     * memory. Do not set it for a repair, or if a failover waits for the read. This broker postpones
-     * no read. That of version 0.2.0 may return STI_E_THROTTLED: repeat the read after `wait_us`. */
+     * memory. Do not set it for a repair, or if a failover waits for the read. This broker
+     * postpones no read. That of version 0.2.0 may return STI_E_THROTTLED: repeat the read after
+     * `wait_us`. */
     uint32_t flags;       /* STI_REPLICA_* */
     int32_t leader_epoch; /* the leader epoch that the follower knows */
     int32_t last_epoch;   /* epoch of the follower's record before read->offset; -1: none */

@@ -5,8 +5,8 @@
  * broker, so it starts last. `start` returns when the transport accepts connections, and reports
  * each address with host->announce and the broker's `listener`. If the node has an auth plugin, it
  * also calls the broker's `offer`. A port that is taken gives STI_E_IN_USE, and is named. `drain`
- * stops accepting, answers waiting calls and lets calls in flight finish; no new request reaches the
- * broker afterwards. `stop` closes everything.
+ * stops accepting, answers waiting calls and lets calls in flight finish; no new request reaches
+ * the broker afterwards. `stop` closes everything.
  *
  * Reloads. A transport with STI_PLUGIN_LIVE gets its socket from host->listen. After a reload, the
  * broker takes the addresses from `endpoint`.

@@ -40,26 +40,28 @@ struct sti_validation {
     /* The index of the record that sti_validation_next has returned last; -1 before the first. A
      * refusal names this record. */
     int32_t record;
-    /* With STI_E_UNAVAILABLE the plugin may set this. The request then waits, and the batch is checked
-     * again after about this time, or after at most 100 ms. Later batches of the connection wait
-     * behind it. If this stays 0, or after half of the request's timeout, the producer must retry. */
+    /* With STI_E_UNAVAILABLE the plugin may set this. The request then waits, and the batch is
+     * checked again after about this time, or after at most 100 ms. Later batches of the connection
+     * wait behind it. If this stays 0, or after half of the request's timeout, the producer must
+     * retry. */
     uint32_t retry_after_ms;
 };
 
 struct sti_validator {
     struct sti_iface iface; /* id STI_VALIDATOR_ID */
 
-    /* Check a value of validator.config: up to 1,024 printable ASCII characters. It must be fast, and
-     * store nothing: `check` may get a text that only another node has seen. Any thread, from
+    /* Check a value of validator.config: up to 1,024 printable ASCII characters. It must be fast,
+     * and store nothing: `check` may get a text that only another node has seen. Any thread, from
      * `create` on. Optional; without it, only the empty text is valid.
      * @return STI_OK; STI_E_INVALID_ARGUMENT with the reason */
     int (*configure)(void *self, const char *config, struct sti_err *err);
 
     /* Check a batch. It must not wait for a disk or the network. Its time counts for the producer's
      * quota request_percentage. Executor threads; several batches at once.
-     * @return STI_OK; STI_E_INVALID_ARGUMENT: batch->record is refused. The producer and the log get
-     * the first 135 bytes of the reason, so it must not quote the record.
-     * STI_E_UNAVAILABLE: there is no result now. The broker treats all other errors like this one */
+     * @return STI_OK; STI_E_INVALID_ARGUMENT: batch->record is refused. The producer and the log
+     * get the first 135 bytes of the reason, so it must not quote the record.
+     * STI_E_UNAVAILABLE: there is no result now. The broker treats all other errors like this
+     * one */
     int (*check)(void *self, struct sti_validation *batch, struct sti_err *err);
 };
 

@@ -1,4 +1,5 @@
-// Refused.java SERVER BATCH... -- sends each list of values to the topic t as one batch, and prints the result of each record.
+// Refused.java SERVER BATCH... -- sends each list of values to the topic t as one batch, and prints the result of each
+// record.
 import java.util.Map;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;

@@ -116,7 +116,8 @@ static uint64_t parent_of(const char *full)
     return id;
 }
 
-/* The object ID of a descriptor, or 0 if it is not in the watched folder. @locks faultfs_lock held */
+/* The object ID of a descriptor, or 0 if it is not in the watched folder.
+ * @locks faultfs_lock held */
 static uint64_t object_of(int fd, struct stat *st)
 {
     if (root_len == 0 || fstat(fd, st) != 0 || st->st_dev != root_dev ||

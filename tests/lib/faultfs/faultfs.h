@@ -30,8 +30,8 @@ enum faultfs_op {
     FAULTFS_TRUNC = 9,     /* id, pos = new size */
     FAULTFS_FALLOC = 10,   /* id, pos, other = length */
     FAULTFS_SYNC = 11,     /* id; marks the start of a sync */
-    /* The end of a sync: id, other = number of its FAULTFS_SYNC record; result = 0, or a negative errno
-     * if the data was dropped. */
+    /* The end of a sync: id, other = number of its FAULTFS_SYNC record; result = 0, or a negative
+     * errno if the data was dropped. */
     FAULTFS_SYNCED = 12
 };
 

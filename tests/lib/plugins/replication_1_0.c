@@ -1,5 +1,5 @@
-/* replication_1_0.c -- a plugin that is built from the frozen headers of ABI 1.0. It has the slots of
- * replication_isr that these headers know. */
+/* replication_1_0.c -- a plugin that is built from the frozen headers of ABI 1.0. It has the slots
+ * of replication_isr that these headers know. */
 #include <dlfcn.h>
 
 #include "streamit/replication.h"

@@ -1,8 +1,9 @@
 /* admin.c -- starts the scenario --queues, and leads it through its stages.
  *
- * The administrator sets the group up. During the faults it tries to reset and delete the group, which
- * must fail because workers run. Then it waits until the queue has drained, and checks every committed
- * record. In some seeds it then dismisses the workers, resets the group, and checks a second pass.
+ * The administrator sets the group up. During the faults it tries to reset and delete the group,
+ * which must fail because workers run. Then it waits until the queue has drained, and checks every
+ * committed record. In some seeds it then dismisses the workers, resets the group, and checks a
+ * second pass.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -82,7 +83,8 @@ static int settings_send(struct simtxn_call *call, void *broker)
     return sim_broker->group_settings(broker, call->more, &call->err);
 }
 
-/* Change settings, until they apply on every node. @param config  "key", "value" and so on; static */
+/* Change settings, until they apply on every node.
+ * @param config "key", "value" and so on; static */
 static void alter(struct simtxn_link *link, const char *const *config)
 {
     for (unsigned node = 0; node < (unsigned)link->sim->node_count;) {
@@ -264,7 +266,8 @@ static void reset(struct simtxn_link *link)
 
 /* ---- after the last fault -------------------------------------------------------------------- */
 
-/* True if the stored state has finished every offset. @param dead  receives its count for each log */
+/* True if the stored state has finished every offset.
+ * @param dead receives its count for each log */
 static bool is_drained(struct simtxn_link *link, int64_t *dead)
 {
     const struct sim *sim = link->sim;
@@ -279,7 +282,8 @@ static bool is_drained(struct simtxn_link *link, int64_t *dead)
         dead[log] = row->dead;
 
         if (sim->queues->logs[log].assigned_ms == 0) {
-            return false; /* workers also fetch without an assignment, but the checks need its time */
+            /* workers also fetch without an assignment, but the checks need its time */
+            return false;
         }
 
         if (row->unfinished != 0 || row->offset != simtxn_replicas_end(sim, log)) {

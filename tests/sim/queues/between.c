@@ -1,7 +1,8 @@
-/* between.c -- observes and disturbs the calls of a leader: to the coordinator, and for dead letters.
+/* between.c -- observes and disturbs the calls of a leader: to the coordinator, and for dead
+ * letters.
  *
- * Some calls are late, and some lose their response. Some writes arrive once more, seconds later, as
- * one that has timed out would. The linker redirects both functions to this file (--wrap).
+ * Some calls are late, and some lose their response. Some writes arrive once more, seconds later,
+ * as one that has timed out would. The linker redirects both functions to this file (--wrap).
  */
 #include <stdlib.h>
 

@@ -1,7 +1,7 @@
 /* records.c -- follows each record through its deliveries, and finds contradictions.
  *
- * An offset and the leader epoch of its batch identify a record, also after a log has lost its tail.
- * Calls are observed on their node, so that the network does not blur their order.
+ * An offset and the leader epoch of its batch identify a record, also after a log has lost its
+ * tail. Calls are observed on their node, so that the network does not blur their order.
  *
  * Whatever is confirmed about a record is a count that must not fall. A record that waits for its
  * dead letter counts as DOOMED, and a finished one as FINISHED.

@@ -1,8 +1,8 @@
 /* between.c -- disturbs the calls between leaders and coordinators.
  *
- * The simulated network rarely lets one connection overtake another. Here the response to a question
- * is sometimes late, and markers sometimes arrive once more, as those of a call that has timed out
- * would. The linker redirects the two functions to this file (--wrap).
+ * The simulated network rarely lets one connection overtake another. Here the response to a
+ * question is sometimes late, and markers sometimes arrive once more, as those of a call that has
+ * timed out would. The linker redirects the two functions to this file (--wrap).
  *
  * In some seeds the nodes also get metadata late, so that deposed leaders and coordinators answer.
  */

@@ -59,7 +59,8 @@ struct simtxn_call {
     };
 };
 
-/* Begin the next call of a link. `send` runs on the node. If it returns STI_OK, simtxn_call_respond must
+/* Begin the next call of a link. `send` runs on the node. If it returns STI_OK, simtxn_call_respond
+ * must
  * follow. @param destination  a log, or SIMTXN_TO_* */
 struct simtxn_call *simtxn_call_new(struct simtxn_link *link, unsigned destination,
                                     int (*send)(struct simtxn_call *call, void *broker));

@@ -5,10 +5,11 @@
  *     readers   read committed records, and sometimes go back
  *     operator  deletes records, and aborts transactions
  *
- * With --queues there are fewer writers, and the clients of queues/ replace the copiers and readers.
+ * With --queues there are fewer writers, and the clients of queues/ replace the copiers and
+ * readers.
  *
- * A producer follows the rules of broker_transactions.h, in the old or the new protocol. It may also
- * give up after any error, stall for longer than its timeout, or crash.
+ * A producer follows the rules of broker_transactions.h, in the old or the new protocol. It may
+ * also give up after any error, stall for longer than its timeout, or crash.
  */
 #include <stdlib.h>
 #include <string.h>

@@ -11,7 +11,8 @@
 
 #define SIMTXN_GROUP "copy"
 
-/* The partitions. Each transaction begins in one that keeps all records, which so has its outcome. */
+/* The partitions. Each transaction begins in one that keeps all records, which so has its
+ * outcome. */
 enum simtxn_log {
     SIMTXN_ORDERS = 0, /* two partitions of SIM_TOPIC, which the group copies */
     SIMTXN_COPIES = 2, /* two partitions for the copies */
@@ -104,8 +105,8 @@ int simtxn_coordinate(struct simtxn_link *link, int operation, struct sti_transa
 int simtxn_produce(struct simtxn_link *link, const struct sti_transaction *producer,
                    enum simtxn_log log, int32_t sequence, const struct simtxn_value *values,
                    uint32_t count);
-/* Read committed records, and check them against the history. `out` is valid after STI_OK, until the
- * next call. */
+/* Read committed records, and check them against the history. `out` is valid after STI_OK, until
+ * the next call. */
 int simtxn_fetch(struct simtxn_link *link, enum simtxn_log log, struct simtxn_position at,
                  const struct simtxn_fetched **out);
 /* Delete all records of SIMTXN_RECENT that may be deleted. */

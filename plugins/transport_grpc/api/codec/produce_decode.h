@@ -11,7 +11,8 @@
 struct rpc_produce_partition {
     struct sti_produce_row data;
     char topic[STI_TOPIC_NAME_MAX + 1];
-    /* The fields of this partition, among which are the records that records_encode.h turns into a batch.
+    /* The fields of this partition, among which are the records that records_encode.h turns into a
+     * batch.
      */
     struct cursor body;
     uint32_t record_count;   /* 0: the row carries a batch */
@@ -47,7 +48,8 @@ struct rpc_produce {
 /* The type of the message. The two differ only in the fields before the partitions. */
 enum rpc_produce_kind { RPC_PRODUCE_UNARY, RPC_PRODUCE_STREAMED };
 
-/* Parsing takes time for each field, and a field can have two bytes. This many bytes take some ms. */
+/* Parsing takes time for each field, and a field can have two bytes. This many bytes take some
+ * ms. */
 enum { RPC_PARSE_INLINE_BYTES = 256 << 10 };
 
 /* True if a message has more than RPC_PARSE_INLINE_BYTES outside of its batches, so that a network

@@ -1,4 +1,5 @@
-/* records_decode.h -- decodes the records of fetched batches, for clients that ask for decoded records.
+/* records_decode.h -- decodes the records of fetched batches, for clients that ask for decoded
+ * records.
  *
  * The batches follow each other, and may be split over slices anywhere.
  */

@@ -3,9 +3,9 @@
  * A *delivery* is the result of one fetch for one partition. It is held until the client confirms
  * it. One without a message only moves the offset, for example past an aborted transaction.
  *
- * Flow control. A fetch asks for what the client has lately processed in half a second, and no fetch
- * begins while twice that is held. So a slow client can hand a partition over quickly, and repeats
- * little after a crash.
+ * Flow control. A fetch asks for what the client has lately processed in half a second, and no
+ * fetch begins while twice that is held. So a slow client can hand a partition over quickly, and
+ * repeats little after a crash.
  */
 #include "consume.h"
 

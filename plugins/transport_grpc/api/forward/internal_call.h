@@ -1,8 +1,9 @@
 /* internal_call.h -- unary calls that a job makes for its client, on this node or on another one.
  *
- * The node that serves a subcall runs it as a *nested call* (local_call.c): the usual handler, behind a
- * wire that has no socket. So it is authorized, limited and charged like a call of the client
- * itself. A nested call is never forwarded. peer_connections.c carries subcalls to other nodes.
+ * The node that serves a subcall runs it as a *nested call* (local_call.c): the usual handler,
+ * behind a wire that has no socket. So it is authorized, limited and charged like a call of the
+ * client itself. A nested call is never forwarded. peer_connections.c carries subcalls to other
+ * nodes.
  */
 #ifndef STREAMIT_GRPC_FORWARD_INTERNAL_CALL_H
 #define STREAMIT_GRPC_FORWARD_INTERNAL_CALL_H
@@ -17,7 +18,8 @@ struct rpc_outcome {
     uint32_t retry_after_ms;
 };
 
-/* A subcall, in the caller's memory until it is done. The caller zeroes it and sets the first part. */
+/* A subcall, in the caller's memory until it is done. The caller zeroes it and sets the first
+ * part. */
 struct rpc_subcall {
     struct rpc_job *job;
     const struct rpc_method *method;

@@ -1,4 +1,5 @@
-/* local_call.c -- the wire of nested calls, which have one request and one outcome; see internal_call.h. */
+/* local_call.c -- the wire of nested calls, which have one request and one outcome; see
+ * internal_call.h. */
 #include <stdlib.h>
 #include <string.h>
 

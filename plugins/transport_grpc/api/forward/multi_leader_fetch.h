@@ -1,7 +1,7 @@
 /* multi_leader_fetch.h -- keeps fetching partitions from all their leaders, for a job.
  *
- * A *round* is one fetch of the partitions that one node leads. The rounds of different nodes do not
- * wait for each other, so a node that fails stops only its own partitions.
+ * A *round* is one fetch of the partitions that one node leads. The rounds of different nodes do
+ * not wait for each other, so a node that fails stops only its own partitions.
  */
 #ifndef STREAMIT_GRPC_FORWARD_MULTI_LEADER_FETCH_H
 #define STREAMIT_GRPC_FORWARD_MULTI_LEADER_FETCH_H

@@ -1,4 +1,5 @@
-/* peer_connections.c -- carries subcalls between the listeners of the same name, over "streamit.peer".
+/* peer_connections.c -- carries subcalls between the listeners of the same name, over
+ * "streamit.peer".
  *
  * proto/streamit/peer/forward.proto has the format. The sending node has authenticated the client,
  * and the serving node trusts its principal.
@@ -178,8 +179,8 @@ static void health_check(struct rpc_links *links)
     }
 }
 
-/* A node that is cut off from the others still responds to pings, so a client that does not route would
- * stay with it. A new connection lets a load balancer choose a node that is ready. */
+/* A node that is cut off from the others still responds to pings, so a client that does not route
+ * would stay with it. A new connection lets a load balancer choose a node that is ready. */
 void rpc_links_dismiss_if_unready(struct rpc_call *rpc)
 {
     struct rpc_links *links = rpc->api->links;
@@ -208,7 +209,9 @@ static void on_watch(struct sti_task *task)
     sti_work_end(links->watching);
 }
 
-/* Find a link with room for a request, or open one. @return NULL on failure @locks links->mu held */
+/* Find a link with room for a request, or open one.
+ * @return NULL on failure
+ * @locks links->mu held */
 static struct rpc_link *link_get(struct rpc_links *links, const struct sti_location *at,
                                  uint64_t bytes)
 {

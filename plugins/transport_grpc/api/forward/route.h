@@ -1,8 +1,9 @@
 /* route.h -- takes a request to the nodes that serve it, and waits through a failover.
  *
- * A request is a list of *rows*: its partitions, or the nodes that must respond, or else the request
- * as a whole. The rows of one node form a *part*, which is one subcall. A row that meets the wrong
- * node, or none, is sent again after a pause. The results are joined in the order of the rows.
+ * A request is a list of *rows*: its partitions, or the nodes that must respond, or else the
+ * request as a whole. The rows of one node form a *part*, which is one subcall. A row that meets
+ * the wrong node, or none, is sent again after a pause. The results are joined in the order of the
+ * rows.
  */
 #ifndef STREAMIT_GRPC_FORWARD_ROUTE_H
 #define STREAMIT_GRPC_FORWARD_ROUTE_H

@@ -86,7 +86,8 @@ uint64_t rpc_route_key(const struct rpc_route_partition *row, int32_t partition)
     return siphash_slot(topic + (uint32_t)partition, row->name, strlen(row->name));
 }
 
-/* Let the rows of one partition point to the first of them. @param hold  each waits for the one before */
+/* Let the rows of one partition point to the first of them.
+ * @param hold each waits for the one before */
 static int rows_link(struct rpc_route *route, bool hold, struct sti_err *err)
 {
     struct rpc_route_partition **sorted = (struct rpc_route_partition **)net_arena_alloc(

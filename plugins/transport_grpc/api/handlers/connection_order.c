@@ -3,8 +3,8 @@
  * The transport delivers them one after another, so most are handled at once. A call that continues
  * on the executor, to encode records, becomes its connection's holder, and
  * later calls are queued. When it has reached the broker, the same thread handles the queued calls
- * in order, until one of them has to wait and stays the holder. After FAIR_SLICE_US the next one waits for
- * a new turn, because a client can keep the queue filled.
+ * in order, until one of them has to wait and stays the holder. After FAIR_SLICE_US the next one
+ * waits for a new turn, because a client can keep the queue filled.
  *
  * order_node links a call either among the holders of its shard, or in the queue of its holder.
  */

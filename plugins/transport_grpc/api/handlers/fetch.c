@@ -236,8 +236,8 @@ int rpc_fetch_charge_files(struct rpc_fetch *fetch, struct net_arena *arena, str
                                                : rc;
 }
 
-/* The most that `bytes` of batches need when they are decoded. Other responses may have been charged
- * since the fetch began, so this sets its limit again. */
+/* The most that `bytes` of batches need when they are decoded. Other responses may have been
+ * charged since the fetch began, so this sets its limit again. */
 static uint64_t decoded_max(struct rpc_fetch *fetch, uint64_t bytes)
 {
     const struct sti_fetch *call = &fetch->call;

@@ -8,8 +8,8 @@
 #include "rpc.h"
 #include "streamit/v1/streamit.pb-c.h"
 
-/* The defaults of a stream: the bytes of a message, and the longest time without one. After an empty
- * message, the next one follows no sooner than RPC_IDLE_MS_MIN. */
+/* The defaults of a stream: the bytes of a message, and the longest time without one. After an
+ * empty message, the next one follows no sooner than RPC_IDLE_MS_MIN. */
 enum { RPC_STREAM_BYTES = 1 << 20, RPC_STREAM_WAIT_MS = 30000, RPC_IDLE_MS_MIN = 500 };
 
 /* A fetch in progress. It is the state of its call, and lives in the call's arena. */
@@ -54,7 +54,8 @@ struct rpc_fetch_out {
     int32_t last_epoch;       /* epoch of the last returned batch; -1: none */
 };
 
-/* Check the number of partitions. @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED */
+/* Check the number of partitions.
+ * @return STI_OK, STI_E_INVALID_ARGUMENT, STI_E_RESOURCE_EXHAUSTED */
 int rpc_fetch_check_count(const struct rpc_call *rpc, const Streamit__V1__FetchRequest *request,
                           struct sti_err *err);
 /* Decode the request of a call.
@@ -70,16 +71,18 @@ void rpc_fetch_cancel(struct rpc_call *rpc);
 /* True if decoding the result is too much work for a network thread. That is always so for
  * compressed batches, which can grow to any size. */
 bool rpc_fetch_needs_executor(const struct rpc_fetch *fetch);
-/* Charge the files that the rows keep open, before they wait for a turn. If there are too many, copy
- * their small parts into `arena`. @return as rpc_client_charge */
+/* Charge the files that the rows keep open, before they wait for a turn. If there are too many,
+ * copy their small parts into `arena`.
+ * @return as rpc_client_charge */
 int rpc_fetch_charge_files(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_err *err);
 /* Run fetch->task in a turn of the client, to decode the rows or to continue at a large batch. The
  * task must begin with rpc_fetch_resume. */
 void rpc_fetch_post(struct rpc_fetch *fetch);
 /* Take the rows back after rpc_fetch_post, if it was called. @return false if the call is closed */
 bool rpc_fetch_resume(struct rpc_fetch *fetch);
-/* Charge the bytes of the response to the client's share. If it would keep too many files open, copy
- * their small parts into `arena`. @return as rpc_client_charge */
+/* Charge the bytes of the response to the client's share. If it would keep too many files open,
+ * copy their small parts into `arena`.
+ * @return as rpc_client_charge */
 int rpc_fetch_charge(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_err *err);
 
 /* Add the next completed row to the message, and decode it if the client asked for that. The first

@@ -5,17 +5,18 @@
  * The steps never overlap, so a client that does not read pins only one message. A row is sent if
  * it has records, an error, or a diverging offset. After max_wait_ms without such a row, an empty
  * message shows that the stream is alive. An error ends the fetching of its partition. After
- * THROTTLED the stream waits and retries by itself, unless the wait is longer than max_wait_ms; then
- * the client gets the error.
+ * THROTTLED the stream waits and retries by itself, unless the wait is longer than max_wait_ms;
+ * then the client gets the error.
  *
  * The rows are in a watch of the broker. So a round has only the rows with changes, and they take
  * turns: a partition with much data does not starve the others.
  *
  * An idle stream needs no input from its client, so it must not repeat quickly. After an empty
- * message, a stream with a short max_wait_ms waits RPC_IDLE_MS_MIN instead. That wait ends at the first
- * record, whatever min_bytes is, so it delays no record.
+ * message, a stream with a short max_wait_ms waits RPC_IDLE_MS_MIN instead. That wait ends at the
+ * first record, whatever min_bytes is, so it delays no record.
  *
- * A round after a pause, or after a round without a message, does not begin on a network thread. It waits in the fair queue.
+ * A round after a pause, or after a round without a message, does not begin on a network thread. It
+ * waits in the fair queue.
  *
  * `round` counts the calls to the broker, so that a late event of one round cannot cancel the next.
  */

@@ -3,8 +3,9 @@
  * The first pass finds the partition of each record, and the second one copies the records. A new
  * row is a complete ProducePartition, so it can be forwarded as it is.
  *
- * All new rows have the sequence of the old one. So a retry must be divided in exactly the same way,
- * or a partition would take other records for a repetition. Such a row names its partition count.
+ * All new rows have the sequence of the old one. So a retry must be divided in exactly the same
+ * way, or a partition would take other records for a repetition. Such a row names its partition
+ * count.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -214,7 +215,8 @@ static bool share_begin(struct share *share, struct net_arena *arena,
     return share->body != NULL;
 }
 
-/* Copy the records of a row to its shares, and write a row for each. @return false without memory */
+/* Copy the records of a row to its shares, and write a row for each.
+ * @return false without memory */
 static bool split_copy(const struct split *split, struct net_arena *arena,
                        const struct rpc_produce_partition *partition,
                        struct rpc_produce_partition *out)

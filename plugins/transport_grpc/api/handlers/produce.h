@@ -8,11 +8,14 @@
 #include "streamit/v1/streamit.pb-c.h"
 
 /* Decode the message of a call. If rpc_produce_is_long, call this on the executor.
- * @return as rpc_produce_decode and rpc_produce_split; STI_E_MESSAGE_TOO_LARGE if it exceeds max_message_bytes */
+ * @return as rpc_produce_decode and rpc_produce_split; STI_E_MESSAGE_TOO_LARGE if it exceeds
+ *         max_message_bytes */
 int rpc_produce_read(struct rpc_call *rpc, struct net_arena *arena, enum rpc_produce_kind kind,
                      struct rpc_payload *payload, struct rpc_produce **out, struct sti_err *err);
-/* partitioner.c: replace each row with `by_key` by the rows of its partitions. rpc_produce_read calls it.
- * @return STI_OK, STI_E_RESOURCE_EXHAUSTED (partitions_per_call_max), STI_E_THROTTLED, STI_E_NO_MEMORY */
+/* partitioner.c: replace each row with `by_key` by the rows of its partitions. rpc_produce_read
+ * calls it.
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED (partitions_per_call_max), STI_E_THROTTLED,
+ *         STI_E_NO_MEMORY */
 int rpc_produce_split(struct rpc_call *rpc, struct net_arena *arena, struct rpc_produce *produce,
                       struct sti_err *err);
 /* Check the ids of a stream's request against its last request and its last response.

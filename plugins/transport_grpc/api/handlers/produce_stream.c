@@ -33,7 +33,8 @@
 
 enum { QUEUED_MAX = 2, RESPONSE_BYTES_MAX = 1 << 20, FIRST_PAUSE_US = 5000, PAUSES_MAX = 10 };
 
-/* More than a client has in flight for one partition, so one that stalls does not stop the others. */
+/* More than a client has in flight for one partition, so one that stalls does not stop the
+ * others. */
 enum { WINDOW_BASE_BYTES = 8 << 20 };
 
 /* One request. */

@@ -1,7 +1,7 @@
 /* remote.c -- ListRemote, VerifyRemote and RestoreTopic: the calls that work on the object store.
  *
- * They can take minutes. The broker ends them when their request is cancelled. That happens when the
- * client leaves, and they are delayed so that it also happens when the node drains.
+ * They can take minutes. The broker ends them when their request is cancelled. That happens when
+ * the client leaves, and they are delayed so that it also happens when the node drains.
  */
 #include <string.h>
 

@@ -444,8 +444,8 @@ static void gather_summary(void *arg, const struct sti_topic_info *topic)
     g->topics[g->count++] = summary;
 }
 
-/* A call whose few bytes can ask for thousands of topics or partitions. One read of a connection can
- * bring many of them, so they run in the turns of their client. */
+/* A call whose few bytes can ask for thousands of topics or partitions. One read of a connection
+ * can bring many of them, so they run in the turns of their client. */
 struct query {
     struct sti_task task;
     void (*step)(struct query *query); /* runs in the next turn */

@@ -72,8 +72,8 @@ struct operation {
     struct sti_err err; /* why `found` is incomplete */
 };
 
-/* Count a new row. A short request can ask for a million ids, so stop as soon as the response is too
- * long, or the client has no memory left. */
+/* Count a new row. A short request can ask for a million ids, so stop as soon as the response is
+ * too long, or the client has no memory left. */
 static void count_row(struct operation *op, const ProtobufCMessage *row)
 {
     if (op->found.no_memory) {

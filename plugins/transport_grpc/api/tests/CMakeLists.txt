@@ -22,8 +22,8 @@ foreach(program calls streams shares groups copies main)
   set_target_properties(grpc_served_${program} PROPERTIES RUNTIME_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}")
 endforeach()
 
-# grpc_transport_tests(PLUGIN [BYTES]): what every transport over gRPC must do, seen by gRPC's C core and by its Python library.
-# BYTES is an argument of test_copies.c, which cannot count copies in a sanitizer build.
+# grpc_transport_tests(PLUGIN [BYTES]): what every transport over gRPC must do, seen by gRPC's C core and by its Python
+# library. BYTES is an argument of test_copies.c, which cannot count copies in a sanitizer build.
 function(grpc_transport_tests plugin)
   foreach(name calls streams shares groups)
     streamit_test(test_${plugin}_${name} LABELS integration conformance COMMAND grpc_served_${name} $<TARGET_FILE:${plugin}>)

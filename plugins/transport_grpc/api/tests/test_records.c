@@ -1,5 +1,6 @@
 /* Records in and out: what is encoded from a request is what a fetch decodes, for every codec and
- * every way in which memory is scattered; corruption is told, and what lies before it handed out. */
+ * every way in which memory is scattered; corruption is told, and what lies before it handed
+ * out. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

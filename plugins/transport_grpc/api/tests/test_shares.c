@@ -98,8 +98,9 @@ static void test_calls(void **state)
     test_stream_open(&s[0], f->channel, API "ProduceStream", LIMIT_MS);
     test_stream_open(&s[1], f->channel, API "ProduceStream", LIMIT_MS);
 
-    /* The youngest stream is idle from its start. A stream that got a response is not reliably idle:
-     * the server notes that progress when the response is sent, maybe after the client has read it.
+    /* The youngest stream is idle from its start. A stream that got a response is not reliably
+     * idle: the server notes that progress when the response is sent, maybe after the client has
+     * read it.
      */
     for (uint32_t round = 0; round < 2; round++) {
         await_calls(f, 3);

@@ -1,5 +1,5 @@
-# One plugin a bug, and the control, over storage_mmap; the control once more over storage_memory. They are for the tests
-# alone and are not installed.
+# One plugin a bug, and the control, over storage_mmap; the control once more over storage_memory. They are for the
+# tests alone and are not installed.
 
 # An engine of another kind, for each way to sync its files.
 foreach(sync fdatasync dsync msync stdio unseen elsewhere never)
@@ -12,7 +12,8 @@ foreach(sync fdatasync dsync msync stdio unseen elsewhere never)
     LIBRARY_OUTPUT_DIRECTORY "${STREAMIT_TEST_DIR}/mutants")
 endforeach()
 
-# The mutants prove the suites, which has nothing to do with memory or threads. conformance_tool needs only a journal engine.
+# The mutants prove the suites, which has nothing to do with memory or threads. conformance_tool needs only a journal
+# engine.
 if(STREAMIT_SANITIZED)
   return()
 endif()

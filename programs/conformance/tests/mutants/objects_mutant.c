@@ -13,7 +13,8 @@
 
 static const struct sti_objects *real;
 
-/* Stands in for a call whose result a bug changes. The cases that catch these bugs cancel nothing. */
+/* Stands in for a call whose result a bug changes. The cases that catch these bugs cancel
+ * nothing. */
 struct wrapped {
     struct sti_objects_call call; /* first */
     struct sti_objects_call *given;
