@@ -1,12 +1,16 @@
 #!/usr/bin/python3
-"""Many partitions under a load in the shape of applications: bench/applications.py BUILD [--rows ROW,...] [--beside BUILD] [--write]
+"""Many partitions under a load in the shape of applications: bench/applications.py BUILD [--rows ROW,...] [--beside
+BUILD] [--write]
 
-loads/application.go is the client of all systems. A row is NODESxPARTITIONS[-commit][@RATE], such as 3x100-commit or 3x1000@10000.
-StreamIt starts with an empty folder for each row. Kafka runs afterwards, and keeps running between rows so that its code stays compiled.
-A round is one second of a continuous load. After the rounds, perf counts system calls; that needs root.
-It counts for five seconds in BUILD, which includes one refresh of consumer lag, and for one second in the other systems.
+loads/application.go is the client of all systems. A row is NODESxPARTITIONS[-commit][@RATE], such as 3x100-commit or
+3x1000@10000. StreamIt starts with an empty folder for each row. Kafka runs afterwards, and keeps running between rows
+so that its code stays compiled. A round is one second of a continuous load. After the rounds, perf counts system calls;
+that needs root.
+It counts for five seconds in BUILD, which includes one refresh of consumer lag, and for one second in the other
+systems.
 
---lasting runs other loads instead, which are long enough for the disk to take part. Each is one round, on servers that were started for it.
+--lasting runs other loads instead, which are long enough for the disk to take part. Each is one round, on servers that
+were started for it.
 """
 
 import argparse
@@ -42,15 +46,28 @@ RATE, SIZE = 5000, 200
 ROWS = "1x1,1x100,1x1000,1x10000,1x100-commit,3x1,3x100,3x1000,3x10000,3x100-commit,3x1000@10000"
 WARM_UP_S, KAFKA_WARM_UP_S = 1, 15
 LAG_REFRESH_S = 5
-SETTINGS = (f"A row is NODESxPARTITIONS. franz-go sends {RATE:,} records/s (or the rate after @) of {SIZE} B with random keys, from four producers "
-            "with acks=all and a linger of 1 ms, to a group of four consumers. Every node has a replica of each partition. "
-            "`commit` is flush.policy=commit, and flush.messages=1 for Kafka. Latency runs from the scheduled send to the consumer.")
+SETTINGS = (
+    f"A row is NODESxPARTITIONS. franz-go sends {RATE:,} records/s (or the rate after @) of {SIZE} B with random keys, from four producers "
+    "with acks=all and a linger of 1 ms, to a group of four consumers. Every node has a replica of each partition. "
+    "`commit` is flush.policy=commit, and flush.messages=1 for Kafka. Latency runs from the scheduled send to the consumer."
+)
 SYSTEMS = {"streamit": "StreamIt", "other": "the other build", "kafka": "Kafka"}
-METRICS = {"p50": "p50, ms", "p99": "p99, ms", "cores": "servers, cores", "client_cores": "client, cores", "calls": "system calls / record",
-           "opens": "opens / record", "reads": "file reads / record", "create_s": "creation and first records, s",
-           "compiler_cores": "Kafka's compilers, cores"}
-EVENTS = {"raw_syscalls:sys_enter": "calls", "syscalls:sys_enter_openat": "opens",
-          **{f"syscalls:sys_enter_{name}": "reads" for name in ("pread64", "preadv", "preadv2", "sendfile64")}}
+METRICS = {
+    "p50": "p50, ms",
+    "p99": "p99, ms",
+    "cores": "servers, cores",
+    "client_cores": "client, cores",
+    "calls": "system calls / record",
+    "opens": "opens / record",
+    "reads": "file reads / record",
+    "create_s": "creation and first records, s",
+    "compiler_cores": "Kafka's compilers, cores",
+}
+EVENTS = {
+    "raw_syscalls:sys_enter": "calls",
+    "syscalls:sys_enter_openat": "opens",
+    **{f"syscalls:sys_enter_{name}": "reads" for name in ("pread64", "preadv", "preadv2", "sendfile64")},
+}
 ROW_RATIOS = (("1x1000", "1x100"), ("3x1000", "3x100"), ("1x100-commit", "1x100"), ("3x100-commit", "3x100"))
 BEGIN, END = "<!-- written by bench/applications.py -->", "<!-- end of applications.py -->"
 Row = collections.namedtuple("Row", "name nodes partitions commit rate")
@@ -58,19 +75,29 @@ Row = collections.namedtuple("Row", "name nodes partitions commit rate")
 LASTING_LOADS = ("steady", "tls", "catch-up")
 LASTING_PARTITIONS, LASTING_SIZE, LASTING_MB_PER_S = 12, 1000, 40
 CATCH_UP_S = 10
-LASTING_SETTINGS = (f"franz-go sends records of {LASTING_SIZE:,} B into {LASTING_PARTITIONS} partitions, with acks=all, to a group of four consumers. "
-                    "`tls` encrypts the connections of clients and replication. `catch-up` continues `steady`: the files are evicted from the "
-                    f"page cache, and another consumer reads them from the start, for at most {CATCH_UP_S} s. The latencies are those of the group.")
-LASTING_METRICS = {**page.LASTING_METRICS, "client_cores": "client, cores",
-                   "steal_pct": "steal, %", "late_max_ms": "longest stall of a CPU, ms", "read_mb": "disk reads, MB", "written_mb": "disk writes, MB"}
+LASTING_SETTINGS = (
+    f"franz-go sends records of {LASTING_SIZE:,} B into {LASTING_PARTITIONS} partitions, with acks=all, to a group of four consumers. "
+    "`tls` encrypts the connections of clients and replication. `catch-up` continues `steady`: the files are evicted from the "
+    f"page cache, and another consumer reads them from the start, for at most {CATCH_UP_S} s. The latencies are those of the group."
+)
+LASTING_METRICS = {
+    **page.LASTING_METRICS,
+    "client_cores": "client, cores",
+    "steal_pct": "steal, %",
+    "late_max_ms": "longest stall of a CPU, ms",
+    "read_mb": "disk reads, MB",
+    "written_mb": "disk writes, MB",
+}
 
 
 def list_of(*choices):
     """An argument type: some of the choices, with commas between them."""
+
     def parse(text):
         if not set(text.split(",")) <= set(choices):
             raise argparse.ArgumentTypeError(f"choose from {','.join(choices)}")
         return text.split(",")
+
     return parse
 
 
@@ -83,7 +110,13 @@ def row_list(text):
 
 def build_client():
     source = os.path.join(measure.HERE, "loads", "application.go")
-    folder = packages.install("application", ["go", "mod", "init", "application"], ["cp", source, "."], ["go", "get", CLIENT], ["go", "mod", "tidy"])
+    folder = packages.install(
+        "application",
+        ["go", "mod", "init", "application"],
+        ["cp", source, "."],
+        ["go", "get", CLIENT],
+        ["go", "mod", "tidy"],
+    )
     shutil.copy(source, folder)
     subprocess.run(["go", "build", "-buildvcs=false"], cwd=folder, env={**os.environ, "CGO_ENABLED": "0"}, check=True)
     return os.path.join(folder, "application")
@@ -117,7 +150,12 @@ def latencies(client, command=""):
 
 def one_round(servers, client, sleep_s=1, command=""):
     def cpu_s():
-        return {"cores": servers.cpu_s(), "compiler_cores": servers.compiler_s(), "client_cores": measure.cpu_s(client.pid)}
+        return {
+            "cores": servers.cpu_s(),
+            "compiler_cores": servers.compiler_s(),
+            "client_cores": measure.cpu_s(client.pid),
+        }
+
     before, begin = cpu_s(), time.monotonic()
     latencies(client)
     time.sleep(sleep_s)
@@ -128,14 +166,18 @@ def one_round(servers, client, sleep_s=1, command=""):
 
 def perf(servers, seconds, *args):
     """Run perf on all nodes."""
-    return measure.run(["perf", *args, "-p", ",".join(map(str, servers.pids().values())), "--", "sleep", str(seconds)]).decode()
+    return measure.run(
+        ["perf", *args, "-p", ",".join(map(str, servers.pids().values())), "--", "sleep", str(seconds)]
+    ).decode()
 
 
 def system_calls(servers, rate, seconds):
     """Of all nodes, for each record that was scheduled. Empty if perf cannot count them."""
     counts = collections.Counter()
     try:
-        for count, event in re.findall(r"^(\d+),,([\w:]+)", perf(servers, seconds, "stat", "-x,", "--log-fd", "1", "-e", ",".join(EVENTS)), re.M):
+        for count, event in re.findall(
+            r"^(\d+),,([\w:]+)", perf(servers, seconds, "stat", "-x,", "--log-fd", "1", "-e", ",".join(EVENTS)), re.M
+        ):
             counts[EVENTS[event]] += int(count) / (rate * seconds)
     except (Failure, FileNotFoundError) as why:
         print(f"bench: system calls are not counted: {why}", file=sys.stderr)
@@ -173,16 +215,23 @@ def measure_all(folder, options):
         for system, build in (("streamit", harness.BUILD), ("other", row in compared and options.beside)):
             if build:
                 harness.DAEMON = os.path.abspath(os.path.join(build, "bin", "streamitd"))
-                with attempt(errors, f"{row.name}, {SYSTEMS[system]}"), \
-                        contextlib.closing(peers.StreamIt(tempfile.mkdtemp(dir=folder), row.nodes, sets)) as servers:
+                with attempt(errors, f"{row.name}, {SYSTEMS[system]}"), contextlib.closing(
+                    peers.StreamIt(tempfile.mkdtemp(dir=folder), row.nodes, sets)
+                ) as servers:
                     own = {"count_s": LAG_REFRESH_S, "profile": options.profile} if system == "streamit" else {}
                     results[row.name][system] = measure_row(servers, row, options, **own)
     for nodes in () if options.no_kafka else sorted({row.nodes for row in compared}):
-        with attempt(errors, f"start of Kafka, {nodes} node(s)"), contextlib.closing(peers.Kafka(tempfile.mkdtemp(dir=folder), nodes)) as servers:
+        with attempt(errors, f"start of Kafka, {nodes} node(s)"), contextlib.closing(
+            peers.Kafka(tempfile.mkdtemp(dir=folder), nodes)
+        ) as servers:
             # The topics stay, because a deletion would disturb the next row. So the smallest goes first.
-            for i, row in enumerate(sorted((row for row in compared if row.nodes == nodes), key=lambda row: row.partitions)):
+            for i, row in enumerate(
+                sorted((row for row in compared if row.nodes == nodes), key=lambda row: row.partitions)
+            ):
                 with attempt(errors, f"{row.name}, Kafka"):
-                    results[row.name]["kafka"] = measure_row(servers, row, options, 2 * WARM_UP_S if i else KAFKA_WARM_UP_S)
+                    results[row.name]["kafka"] = measure_row(
+                        servers, row, options, 2 * WARM_UP_S if i else KAFKA_WARM_UP_S
+                    )
     return results, errors
 
 
@@ -244,13 +293,16 @@ def lasting_servers(folder, system, nodes, tls, options):
 def measure_lasting(folder, options):
     """Returns {load: {system: values}}, and the errors of the loads that failed."""
     results, errors = {}, []
-    systems = [system for system in options.systems if system != "kafka" or not options.no_kafka] + (["other"] if options.beside else [])
+    systems = [system for system in options.systems if system != "kafka" or not options.no_kafka] + (
+        ["other"] if options.beside else []
+    )
     tls_modes = sorted({load == "tls" for load in options.lasting})
 
     for nodes, tls, system in itertools.product(map(int, options.nodes), tls_modes, systems):
         where = "1 node" if nodes == 1 else f"{nodes} nodes"
-        with attempt(errors, f"{where}, {'TLS' if tls else 'plain'}, {SYSTEMS[system]}"), \
-                contextlib.closing(lasting_servers(tempfile.mkdtemp(dir=folder), system, nodes, tls, options)) as servers:
+        with attempt(errors, f"{where}, {'TLS' if tls else 'plain'}, {SYSTEMS[system]}"), contextlib.closing(
+            lasting_servers(tempfile.mkdtemp(dir=folder), system, nodes, tls, options)
+        ) as servers:
             for load, values in lasting_loads(servers, options):
                 results.setdefault(f"{where}, {load}", {})[SYSTEMS[system]] = values
     return results, errors
@@ -276,33 +328,61 @@ def report(results):
             lines.append((name, SYSTEMS[system], medians(rounds)))
             if system != "streamit" and "streamit" in systems:
                 lines.append((name, f"StreamIt / {SYSTEMS[system]}", ratios(systems["streamit"], rounds)))
-    lines += [(f"{a} / {b}", SYSTEMS[system], ratios(rounds, results[b][system]))
-              for a, b in ROW_RATIOS for system, rounds in results.get(a, {}).items() if system in results.get(b, {})]
-    return ([[name, system, *(table.number(values[metric]) if metric in values else "" for metric in METRICS)] for name, system, values in lines],
-            ["row", "system", *METRICS.values()])
+    lines += [
+        (f"{a} / {b}", SYSTEMS[system], ratios(rounds, results[b][system]))
+        for a, b in ROW_RATIOS
+        for system, rounds in results.get(a, {}).items()
+        if system in results.get(b, {})
+    ]
+    return (
+        [
+            [name, system, *(table.number(values[metric]) if metric in values else "" for metric in METRICS)]
+            for name, system, values in lines
+        ],
+        ["row", "system", *METRICS.values()],
+    )
 
 
 def store(entry, results, facts):
-    """Replace what was measured in an entry of results.json, and return all its loads. The other build is not stored."""
+    """Replace what was measured in an entry of results.json, and return all its loads. The other build is not
+    stored."""
     rows = json.loads(harness.read(run.RESULTS)).get(entry, {}).get("rows", {})
     for name, systems in results.items():
-        rows.setdefault(name, {}).update({system: rounds for system, rounds in systems.items() if system not in ("other", SYSTEMS["other"])})
+        rows.setdefault(name, {}).update(
+            {system: rounds for system, rounds in systems.items() if system not in ("other", SYSTEMS["other"])}
+        )
     run.write({entry: {"facts": facts, "rows": rows}})
     return rows
 
 
 def write_lasting(results, facts):
     rows = store(page.LASTING, results, facts)
-    parts = ["<!-- written by bench/applications.py, loads that last -->", "## Loads that last", LASTING_SETTINGS,
-             table.markdown(*page.lasting_table(rows, LASTING_METRICS)), "; ".join(f"{name}: {value}" for name, value in facts.items()),
-             "<!-- end of the loads that last -->"]
+    parts = [
+        "<!-- written by bench/applications.py, loads that last -->",
+        "## Loads that last",
+        LASTING_SETTINGS,
+        table.markdown(*page.lasting_table(rows, LASTING_METRICS)),
+        "; ".join(f"{name}: {value}" for name, value in facts.items()),
+        "<!-- end of the loads that last -->",
+    ]
     measure.write_section("\n\n".join(parts) + "\n")
 
 
 def write(results, facts):
     rows = store(page.APPLICATIONS, results, facts)
-    measure.write_section("\n\n".join([BEGIN, "## Applications with many partitions", SETTINGS, table.markdown(*report(rows)),
-                                       "; ".join(f"{name}: {value}" for name, value in facts.items()), END]) + "\n")
+    measure.write_section(
+        "\n\n".join(
+            [
+                BEGIN,
+                "## Applications with many partitions",
+                SETTINGS,
+                table.markdown(*report(rows)),
+                "; ".join(f"{name}: {value}" for name, value in facts.items()),
+                END,
+            ]
+        )
+        + "\n"
+    )
 
 
 def arguments():
@@ -311,20 +391,43 @@ def arguments():
     parser.add_argument("--rounds", type=int, default=3, help="seconds that are timed in each row (default: 3)")
     parser.add_argument("--beside", metavar="BUILD", help="compare with another build of StreamIt")
     parser.add_argument("--no-kafka", action="store_true", help="skip Apache Kafka")
-    parser.add_argument("--replicas-max", type=int, default=10000, metavar="N",
-                        help="Kafka and the other build skip rows with more replicas, which take minutes (default: 10000)")
-    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="an option for StreamIt's nodes")
+    parser.add_argument(
+        "--replicas-max",
+        type=int,
+        default=10000,
+        metavar="N",
+        help="Kafka and the other build skip rows with more replicas, which take minutes (default: 10000)",
+    )
+    parser.add_argument(
+        "--set", action="append", default=[], metavar="KEY=VALUE", help="an option for StreamIt's nodes"
+    )
     parser.add_argument("--dir", help="make the data folder here: which disk is measured")
-    parser.add_argument("--profile", metavar="FILE", help="record one more second of BUILD's nodes with perf, in FILE.ROW")
-    parser.add_argument("--write", action="store_true", help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md")
+    parser.add_argument(
+        "--profile", metavar="FILE", help="record one more second of BUILD's nodes with perf, in FILE.ROW"
+    )
+    parser.add_argument(
+        "--write",
+        action="store_true",
+        help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md",
+    )
 
     lasting = parser.add_argument_group("loads that last", LASTING_SETTINGS)
-    lasting.add_argument("--lasting", nargs="?", type=list_of(*LASTING_LOADS), const=LASTING_LOADS, metavar="LOAD,...",
-                         help=f"run these instead of the rows (default: {','.join(LASTING_LOADS)})")
-    lasting.add_argument("--systems", type=list_of("streamit", "kafka"), default="streamit,kafka", help="default: %(default)s")
+    lasting.add_argument(
+        "--lasting",
+        nargs="?",
+        type=list_of(*LASTING_LOADS),
+        const=LASTING_LOADS,
+        metavar="LOAD,...",
+        help=f"run these instead of the rows (default: {','.join(LASTING_LOADS)})",
+    )
+    lasting.add_argument(
+        "--systems", type=list_of("streamit", "kafka"), default="streamit,kafka", help="default: %(default)s"
+    )
     lasting.add_argument("--nodes", type=list_of("1", "3"), default="1,3", help="default: %(default)s")
     lasting.add_argument("--seconds", type=int, default=60, help="of steady and tls (default: %(default)s)")
-    lasting.add_argument("--mb-per-s", type=int, default=LASTING_MB_PER_S, help="the rate of the producers (default: %(default)s)")
+    lasting.add_argument(
+        "--mb-per-s", type=int, default=LASTING_MB_PER_S, help="the rate of the producers (default: %(default)s)"
+    )
 
     options = parser.parse_args()
     if options.write and options.mb_per_s != LASTING_MB_PER_S:

@@ -1,7 +1,9 @@
 #!/usr/bin/python3
-"""What a consumer that catches up from a slow disk costs a live topic: bench/catch_up.py BUILD [--dir FOLDER] [--mb-per-s N]
+"""What a consumer that catches up from a slow disk costs a live topic: bench/catch_up.py BUILD [--dir FOLDER]
+[--mb-per-s N]
 
-The consumer reads 16 partitions that are not in the page cache. Both topics use librdkafka and the same listener. Printed are
+The consumer reads 16 partitions that are not in the page cache. Both topics use librdkafka and the same listener.
+Printed are
   - the p99 of the live topic from produce to consume, with and without that consumer;
   - the rate of that consumer, from the slow disk and from the disk at its full speed.
 A control group limits the reads of the node, so this needs root, and a folder on a block device.
@@ -58,8 +60,15 @@ def evict(node):
 
 
 def new_consumer(server, topic, partitions):
-    consumer = confluent_kafka.Consumer({"bootstrap.servers": server, "group.id": "unused", "enable.auto.commit": False,
-                                         "queued.max.messages.kbytes": 1 << 20, "socket.nagle.disable": True})
+    consumer = confluent_kafka.Consumer(
+        {
+            "bootstrap.servers": server,
+            "group.id": "unused",
+            "enable.auto.commit": False,
+            "queued.max.messages.kbytes": 1 << 20,
+            "socket.nagle.disable": True,
+        }
+    )
     consumer.list_topics(topic)
     consumer.assign([confluent_kafka.TopicPartition(topic, partition, 0) for partition in range(partitions)])
     return consumer
@@ -91,11 +100,15 @@ def live_p99(producer, consumer, job):
 
 def compare(node, pool, bytes_per_s):
     for topic, partitions in (("history", PARTITIONS), ("live", 1)):
-        subprocess.run([harness.CLI, "--server", node.server, "create-topic", topic, "--partitions", str(partitions)],
-                       check=True, capture_output=True)
+        subprocess.run(
+            [harness.CLI, "--server", node.server, "create-topic", topic, "--partitions", str(partitions)],
+            check=True,
+            capture_output=True,
+        )
 
-    producer = confluent_kafka.Producer({"bootstrap.servers": node.kafka, "linger.ms": 0, "batch.size": 16384,
-                                         "socket.nagle.disable": True})
+    producer = confluent_kafka.Producer(
+        {"bootstrap.servers": node.kafka, "linger.ms": 0, "batch.size": 16384, "socket.nagle.disable": True}
+    )
     value = os.urandom(SIZE)
     for partition in range(PARTITIONS):
         for _ in range(RECORDS):
@@ -119,7 +132,13 @@ def compare(node, pool, bytes_per_s):
             rounds.append((alone, beside, beside / alone, job.get(), full_rate))
     producer.flush(WAIT_S)
 
-    names = ("p99 alone, ms", "p99 beside the consumer, ms", "ratio", "consumer, slow disk, MB/s", "consumer, full speed, MB/s")
+    names = (
+        "p99 alone, ms",
+        "p99 beside the consumer, ms",
+        "ratio",
+        "consumer, slow disk, MB/s",
+        "consumer, full speed, MB/s",
+    )
     for name, values in zip(names, zip(*rounds)):
         print(f"{name:30}{statistics.median(values):8.1f}  ({min(values):.1f} to {max(values):.1f})")
 

@@ -1,10 +1,11 @@
 #!/usr/bin/python3
 """How long clients of a cluster wait when a node fails: bench/failures.py [OPTIONS].
 
-Three brokers and their clients on this machine, a load of records of 1 KB with acks=quorum on six partitions, and in each round a second
-producer that sends a record to one partition every 2 ms. The figure is the longest time from the moment when a record was due to its
-acknowledgement, which contains the time from the last acknowledgement before the failure to the first one after it. A record that is
-refused ends the benchmark. STREAMIT_BUILD says which programs are used. With --write the table goes into bench/RESULTS.md, between its marks.
+Three brokers and their clients on this machine, a load of records of 1 KB with acks=quorum on six partitions, and in
+each round a second producer that sends a record to one partition every 2 ms. The figure is the longest time from the
+moment when a record was due to its acknowledgement, which contains the time from the last acknowledgement before the
+failure to the first one after it. A record that is refused ends the benchmark. STREAMIT_BUILD says which programs are
+used. With --write the table goes into bench/RESULTS.md, between its marks.
 """
 
 import argparse
@@ -51,21 +52,38 @@ class Failures:
         time.sleep(1)
 
     def client(self, *words, **kwargs):
-        return harness.spawn([harness.CLI, "--server", self.cluster.servers, "--json", *map(str, words)],
-                             **{"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **kwargs})
+        return harness.spawn(
+            [harness.CLI, "--server", self.cluster.servers, "--json", *map(str, words)],
+            **{"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **kwargs},
+        )
 
     def ready(self):
         """Preferred replicas lead, all are in sync."""
         self.cluster.wait_formed()
         self.cluster.wait_in_sync(TOPIC)
         self.cluster.ask("elect-leaders", "--topic", TOPIC)
-        return harness.until("preferred replicas lead", lambda: (rows := self.cluster.wait_in_sync(TOPIC)) and all(
-            row["leader"] == row["replicas"][0] for row in rows) and rows)
+        return harness.until(
+            "preferred replicas lead",
+            lambda: (rows := self.cluster.wait_in_sync(TOPIC))
+            and all(row["leader"] == row["replicas"][0] for row in rows)
+            and rows,
+        )
 
     def probed(self, partition, seconds, play):
         """The longest wait of a record of this partition, while play() runs."""
-        probe = self.client("produce", "--topic", TOPIC, "--partition", partition, "--size", 100, "--rate", 1000 // PROBE_MS,
-                            "--duration-s", seconds)
+        probe = self.client(
+            "produce",
+            "--topic",
+            TOPIC,
+            "--partition",
+            partition,
+            "--size",
+            100,
+            "--rate",
+            1000 // PROBE_MS,
+            "--duration-s",
+            seconds,
+        )
         time.sleep(0.5)
         play()
         return json.loads(measure.finish(probe, ["the probe"]).splitlines()[-1])["latency_ms"]["max"]
@@ -73,9 +91,15 @@ class Failures:
     def victim(self, is_controller, leads):
         """A node, and a partition that it leads or follows."""
         controller = self.cluster.wait_formed()["controller"]
-        row = next(row for row in self.ready() for i in row["replicas"]
-                   if (i == controller) == is_controller and (i == row["leader"]) == leads)
-        node_id = next(i for i in row["replicas"] if (i == controller) == is_controller and (i == row["leader"]) == leads)
+        row = next(
+            row
+            for row in self.ready()
+            for i in row["replicas"]
+            if (i == controller) == is_controller and (i == row["leader"]) == leads
+        )
+        node_id = next(
+            i for i in row["replicas"] if (i == controller) == is_controller and (i == row["leader"]) == leads
+        )
         return self.cluster[node_id], row["partition"]
 
     def killed(self, is_controller, leads):
@@ -114,6 +138,7 @@ class Failures:
             for node in self.cluster.nodes.values():
                 node.restart()
                 self.cluster.wait_in_sync(TOPIC)
+
         return self.probed(0, 20, restart)
 
     def end(self):
@@ -130,29 +155,63 @@ def percentile(values, share):
 
 
 def row_of(title, values):
-    return [title, str(len(values)), *(f"{ms:.0f} ms" for ms in (percentile(values, 0.5), percentile(values, 0.99), max(values)))]
+    return [
+        title,
+        str(len(values)),
+        *(f"{ms:.0f} ms" for ms in (percentile(values, 0.5), percentile(values, 0.99), max(values))),
+    ]
 
 
 def calm(folder, seconds):
     """At an unlimited rate without a failure. @return what came of it, as a sentence"""
     cluster = Cluster(folder, sets=["broker.retention_check_interval_ms=500"]).start()
     cluster.wait_formed()
-    cluster.ask("create-topic", "--name", TOPIC, "--partitions", PARTITIONS, "--replication", 3, "--config", "segment.bytes=67108864",
-                "--config", "retention.bytes=268435456")
+    cluster.ask(
+        "create-topic",
+        "--name",
+        TOPIC,
+        "--partitions",
+        PARTITIONS,
+        "--replication",
+        3,
+        "--config",
+        "segment.bytes=67108864",
+        "--config",
+        "retention.bytes=268435456",
+    )
     epochs = [row["leader_epoch"] for row in cluster.wait_in_sync(TOPIC)]
     seen = {node.id: len(node.logs()) for node in cluster.running}
-    args = [harness.CLI, "--server", cluster.servers, "--json", "produce", "--topic", TOPIC, "--size", 1000, "--duration-s", seconds]
+    args = [
+        harness.CLI,
+        "--server",
+        cluster.servers,
+        "--json",
+        "produce",
+        "--topic",
+        TOPIC,
+        "--size",
+        1000,
+        "--duration-s",
+        seconds,
+    ]
     rate = measure.run_json(args, seconds + 60)["records"] / 1000 / seconds
     elections = sum(row["leader_epoch"] for row in cluster.partitions(TOPIC)) - sum(epochs)
-    events = [line["event"] for node in cluster.running for line in node.logs()[seen[node.id]:]]
+    events = [line["event"] for node in cluster.running for line in node.logs()[seen[node.id] :]]
     cluster.close()
-    return (f"At an unlimited rate for {seconds} s without a failure, {rate:.0f} MB/s: {elections} elections of a partition's leader, "
-            f"{events.count('metadata_leader_lost')} of a controller, {events.count('node_fenced')} nodes fenced.")
+    return (
+        f"At an unlimited rate for {seconds} s without a failure, {rate:.0f} MB/s: {elections} elections of a partition's leader, "
+        f"{events.count('metadata_leader_lost')} of a controller, {events.count('node_fenced')} nodes fenced."
+    )
 
 
 def section(rows, facts, quiet):
-    parts = [BEGIN, "## When a node fails", "Written by `bench/failures.py --calm-s 300 --write`: three brokers and the clients share this machine.",
-             table.markdown([list(fact) for fact in facts], ["", ""]), table.markdown(rows, HEAD)]
+    parts = [
+        BEGIN,
+        "## When a node fails",
+        "Written by `bench/failures.py --calm-s 300 --write`: three brokers and the clients share this machine.",
+        table.markdown([list(fact) for fact in facts], ["", ""]),
+        table.markdown(rows, HEAD),
+    ]
     return "\n\n".join(parts + ([quiet] if quiet else []) + [END]) + "\n"
 
 
@@ -163,11 +222,15 @@ def play(options, folder):
         with open(options.values, encoding="ascii") as file:
             values = json.load(file)
     for proxied in (False, True):
-        chosen = [row for row in ROWS if (row[1] == "leader_cut") == proxied and (not options.only or row[1] in options.only)]
+        chosen = [
+            row for row in ROWS if (row[1] == "leader_cut") == proxied and (not options.only or row[1] in options.only)
+        ]
         if chosen:
             place = os.path.join(folder, f"cut{proxied}")
             os.mkdir(place)
-            failures = Failures(place, options.rate // 10 if proxied else options.rate, proxied)  # the proxy takes its share of the cores
+            failures = Failures(
+                place, options.rate // 10 if proxied else options.rate, proxied
+            )  # the proxy takes its share of the cores
             for _, name, share in chosen:
                 for _ in range(max(1, round(options.rounds * share))):
                     values.setdefault(name, []).append(getattr(failures, name)())
@@ -182,10 +245,20 @@ def play(options, folder):
 def main():
     parser = argparse.ArgumentParser(description="How long clients of a cluster wait when a node fails.")
     parser.add_argument("--rounds", type=int, default=20)
-    parser.add_argument("--rate", type=int, default=20000, help="records of 1 KB per second beside the probe (default: 20000)")
-    parser.add_argument("--only", action="append", metavar="NAME", help="one failure: " + ", ".join(row[1] for row in ROWS))
+    parser.add_argument(
+        "--rate", type=int, default=20000, help="records of 1 KB per second beside the probe (default: 20000)"
+    )
+    parser.add_argument(
+        "--only", action="append", metavar="NAME", help="one failure: " + ", ".join(row[1] for row in ROWS)
+    )
     parser.add_argument("--values", metavar="FILE", help="keeps what was measured; the next run adds to it")
-    parser.add_argument("--calm-s", type=int, default=0, metavar="N", help="afterwards, produce at an unlimited rate for N seconds without a failure")
+    parser.add_argument(
+        "--calm-s",
+        type=int,
+        default=0,
+        metavar="N",
+        help="afterwards, produce at an unlimited rate for N seconds without a failure",
+    )
     parser.add_argument("--dir", help="folder on the disk in question")
     parser.add_argument("--write", action="store_true", help="into bench/RESULTS.md")
     options = parser.parse_args()
@@ -202,8 +275,10 @@ def main():
         harness._kill_all()
         shutil.rmtree(folder, ignore_errors=True)
     others, stolen = measure.others_share(before, measure.own_s() - own, time.monotonic() - begin)
-    facts += [("load", f"{options.rate} records/s of 1 KB"),
-              ("noise", f"others used {others:.0f} % of the cores meanwhile, the hypervisor took {stolen:.0f} %")]
+    facts += [
+        ("load", f"{options.rate} records/s of 1 KB"),
+        ("noise", f"others used {others:.0f} % of the cores meanwhile, the hypervisor took {stolen:.0f} %"),
+    ]
     text = section(rows, facts, quiet)
     print(text)
     if options.write:

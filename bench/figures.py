@@ -1,7 +1,7 @@
 """The main figures: StreamIt beside Kafka, NATS, Redis and bare programs. `run.py --rows figures` measures all of them.
 
-Each function measures one round of a group. loads.py names the players. The groups of one node come first, so that each Kafka is
-started and warmed up only once.
+Each function measures one round of a group. loads.py names the players. The groups of one node come first, so that each
+Kafka is started and warmed up only once.
 """
 
 import contextlib
@@ -47,6 +47,7 @@ def start(bench):
             else:
                 with peers.SERVERS[player](bench.folder) as server:
                     idle(player, server.pid, server.ready_s)
+
     bench.in_turns(("native", "nats", "redis", "kafka"), play)
 
 
@@ -67,7 +68,18 @@ def append_probes():
     group = f"streamit_bench_{os.getpid()}"
     (plugin,) = glob.glob(os.path.join(harness.BUILD, "lib*", "streamit", "storage_mmap.so"))
     try:
-        measure.run(["perf", "probe", "-x", plugin, "-a", f"{group}:append=seglog_append", "-a", f"{group}:append=seglog_append%return"])
+        measure.run(
+            [
+                "perf",
+                "probe",
+                "-x",
+                plugin,
+                "-a",
+                f"{group}:append=seglog_append",
+                "-a",
+                f"{group}:append=seglog_append%return",
+            ]
+        )
     except Failure as why:
         raise Skipped(str(why)) from None
     try:
@@ -77,8 +89,8 @@ def append_probes():
 
 
 def outside_of_writes(trace):
-    """The seconds that appends spent in system calls other than pwritev, and the seconds from the first to the last event.
-    The slow probes at the start and the end of an append lie outside of these calls.
+    """The seconds that appends spent in system calls other than pwritev, and the seconds from the first to the last
+    event. The slow probes at the start and the end of an append lie outside of these calls.
 
     @param trace  lines of `perf script`: thread, time, event"""
     appending, writing, since, outside, times = set(), set(), {}, 0, []  # the first three are by thread
@@ -104,13 +116,33 @@ def outside_of_writes(trace):
 def appender(bench):
     """Tracing costs time, so this is a load of its own."""
     load, servers, path = Load(2 * bench.plan.large), bench.streamit(), os.path.join(bench.folder, "appends.data")
-    events = bench.keep("probes", append_probes) + ",raw_syscalls:sys_enter,raw_syscalls:sys_exit,syscalls:sys_enter_pwritev"
+    events = (
+        bench.keep("probes", append_probes) + ",raw_syscalls:sys_enter,raw_syscalls:sys_exit,syscalls:sys_enter_pwritev"
+    )
     with bench.place("native", load) as topic:
         bench.prepare(load.count * load.size)
         with bench.watch("native"):
-            measure.run(["perf", "record", "-q", "-B", "-N", "--no-bpf-event", "-o", path, "-e", events, "-p", servers.pids()[1], "--",
-                         *bench.command("native", servers, topic, load)])
-    outside, whole = outside_of_writes(measure.run(["perf", "script", "-i", path, "--ns", "-F", "tid,time,event"]).decode())
+            measure.run(
+                [
+                    "perf",
+                    "record",
+                    "-q",
+                    "-B",
+                    "-N",
+                    "--no-bpf-event",
+                    "-o",
+                    path,
+                    "-e",
+                    events,
+                    "-p",
+                    servers.pids()[1],
+                    "--",
+                    *bench.command("native", servers, topic, load),
+                ]
+            )
+    outside, whole = outside_of_writes(
+        measure.run(["perf", "script", "-i", path, "--ns", "-F", "tid,time,event"]).decode()
+    )
     bench.put("native", outside_ms=outside * 1e3, whole_ms=whole * 1e3)
 
 
@@ -131,17 +163,23 @@ def fetch(bench):
         bench.put(player, cached_pct=measure.cache(files))
         with bench.watch(player), bench.cpu(player, servers, load.count * load.size):
             if player == "bare":
-                bench.put(player, mb=raw("raw_tcp", "sendfile", load.count * load.size // 2, MIB, 4, files[0])["mb_per_s"])
+                bench.put(
+                    player, mb=raw("raw_tcp", "sendfile", load.count * load.size // 2, MIB, 4, files[0])["mb_per_s"]
+                )
                 return
             if player == "java":
                 result = bench.java.consume(servers, topic, load.count)
             else:
-                command = ([harness.CLI, "--server", servers.grpc, "--json", "bench", "consume", "--topic", topic] if player == "native"
-                           else [measure.program("raw_kafka"), "consume", servers.bootstrap, topic, 1, load.count])
+                command = (
+                    [harness.CLI, "--server", servers.grpc, "--json", "bench", "consume", "--topic", topic]
+                    if player == "native"
+                    else [measure.program("raw_kafka"), "consume", servers.bootstrap, topic, 1, load.count]
+                )
                 result = bench.run(player, command, servers.pids()[1])
         if result["records"] < load.count:
             raise Failure(f"{result['records']} of {load.count} records came back")
         bench.put(player, mb=result["records_per_s"] * load.size / 1e6)
+
     bench.in_turns((*LOGS, "java", "bare"), play)
 
 
@@ -159,15 +197,22 @@ def commit(bench):
         os.sync()
         with bench.watch(player):
             if player == "bare":
-                p50 = measure.percentile_ms(raw("raw_paced", "commit", bench.folder, load.rate, load.count)["ack_us"], 0.5)
+                p50 = measure.percentile_ms(
+                    raw("raw_paced", "commit", bench.folder, load.rate, load.count)["ack_us"], 0.5
+                )
             else:
                 p50 = raw("raw_ack", bench.folder, load.rate, load.count, "grpc", "thread", "app")["p50_us"] / 1e3
         bench.put(player, p50=p50)
+
     bench.in_turns(("native", "bare", "bare_grpc"), play)
 
 
 def one_at_a_time(bench):
-    load, bare_clients = Load(bench.plan.one, one=True), {"bare": "socket", "bare_grpc": "grpc", "bare_polled": "polled"}
+    load, bare_clients = Load(bench.plan.one, one=True), {
+        "bare": "socket",
+        "bare_grpc": "grpc",
+        "bare_polled": "polled",
+    }
 
     def play(player):
         if player not in bare_clients:
@@ -177,6 +222,7 @@ def one_at_a_time(bench):
         port = bench.streamit().grpc.rpartition(":")[2]
         with bench.watch(player):
             bench.put(player, p50=raw("raw_produce", bare_clients[player], port, topic, load.count)["p50_us"] / 1e3)
+
     bench.in_turns((*EVERYBODY, *bare_clients), play)
 
 
@@ -197,9 +243,17 @@ def cpu(bench):
             bench.steady(player, servers, topic, commands)
             if player == "native":
                 bench.put(player, requests=(appends() - before) / (bench.plan.paced_s + bench.plan.warm_ms / 1e3))
+
     bench.in_turns(LOGS, play)
     with bench.watch("bare"):
-        relay = raw("raw_paced", "relay", bench.folder, load.rate, load.count // 2, max(1, round(bench.values["native.requests"])))
+        relay = raw(
+            "raw_paced",
+            "relay",
+            bench.folder,
+            load.rate,
+            load.count // 2,
+            max(1, round(bench.values["native.requests"])),
+        )
     bench.put("bare", cpu_cores=relay["cpu_cores"], requests=relay["requests_per_s"])
 
 
@@ -210,13 +264,17 @@ def followed(bench):
 
     @contextlib.contextmanager
     def prepared():
-        with contextlib.closing(peers.StreamIt(os.path.join(bench.folder, "followed"), 1,
-                                               [f"broker.partitions_per_topic_max={plan.followed}"])) as servers:
+        with contextlib.closing(
+            peers.StreamIt(
+                os.path.join(bench.folder, "followed"), 1, [f"broker.partitions_per_topic_max={plan.followed}"]
+            )
+        ) as servers:
             for topic, width in widths.items():
                 servers.create(topic, width)
                 measure.run(bench.command("native", servers, topic, Load(10), "end-to-end"))  # opens the partitions
             os.sync()
             yield servers
+
     servers = bench.keep("servers", prepared)
     for topic in sorted(widths, reverse=bench.number % 2 == 1):
         bench.steady(topic, servers, topic, [bench.command("native", servers, topic, load, "end-to-end")])
@@ -226,7 +284,9 @@ def followed(bench):
 
 
 def three_paced(acks):
-    return lambda bench: bench.in_turns(LOGS, lambda player: bench.produce(player, paced(bench, nodes=3, partitions=6, acks=acks)))
+    return lambda bench: bench.in_turns(
+        LOGS, lambda player: bench.produce(player, paced(bench, nodes=3, partitions=6, acks=acks))
+    )
 
 
 def three_produce(bench):
@@ -250,7 +310,10 @@ def failover(bench):
             if player != "kafka":
                 servers.start(leader)
                 servers.partitions(topic, leader)
-        bench.put(player, wait_ms=results[0]["latency_ms"]["max"] if player == "native" else results[0]["ack_us"]["max"] / 1e3)
+        bench.put(
+            player, wait_ms=results[0]["latency_ms"]["max"] if player == "native" else results[0]["ack_us"]["max"] / 1e3
+        )
+
     bench.in_turns(LOGS if bench.number == 0 else ("native", "wire"), play)
     if bench.number == 0:
         bench.stop_servers()  # Kafka lacks a node now
@@ -272,8 +335,10 @@ def best(text, players, metric):
 
 def both(title, unit, metric, *limits):
     """Two rows: libstreamit beside `limits`, and librdkafka on StreamIt beside librdkafka on Kafka."""
-    return (Row(f"{title}; libstreamit", unit, f"native.{metric}", limits),
-            Row(f"{title}; same client", unit, f"wire.{metric}", (peer("kafka", metric),)))
+    return (
+        Row(f"{title}; libstreamit", unit, f"native.{metric}", limits),
+        Row(f"{title}; same client", unit, f"wire.{metric}", (peer("kafka", metric),)),
+    )
 
 
 def fastest():
@@ -281,57 +346,206 @@ def fastest():
 
 
 def tail(metric, title):
-    return both(f"20,000 records/s, onroll: {title}", "ms", metric, best("the best peer", ("kafka", "nats", "redis"), metric),
-                *(peer(player, metric) for player in ("kafka", "nats", "redis")))
+    return both(
+        f"20,000 records/s, onroll: {title}",
+        "ms",
+        metric,
+        best("the best peer", ("kafka", "nats", "redis"), metric),
+        *(peer(player, metric) for player in ("kafka", "nats", "redis")),
+    )
 
 
 def three_paced_group(acks):
-    return Group(f"three-{acks}", three_paced(acks), 5, f"6 partitions, 3 replicas, 20,000 records/s of 1 KB, acks={acks}; open loop",
-                 (*both(f"three nodes, acks={acks}: p95", "ms", "p95", peer("kafka", "p95")),
-                  *both(f"three nodes, acks={acks}: p99", "ms", "p99", peer("kafka", "p99"))))
+    return Group(
+        f"three-{acks}",
+        three_paced(acks),
+        5,
+        f"6 partitions, 3 replicas, 20,000 records/s of 1 KB, acks={acks}; open loop",
+        (
+            *both(f"three nodes, acks={acks}: p95", "ms", "p95", peer("kafka", "p95")),
+            *both(f"three nodes, acks={acks}: p99", "ms", "p99", peer("kafka", "p99")),
+        ),
+    )
 
 
 GROUPS = (
-    Group("start", start, 5, "an empty folder, until the server is ready; VmRSS 0.3 s later. Kafka starts only once, and formatting its folder is not counted", (
-        Row("empty node: start", "ms", "native.ready_ms",
-            (peer("nats", "ready_ms"), peer("redis", "ready_ms"), Limit("Kafka", "kafka.ready_ms"))),
-        Row("empty node: resident memory", "MB", "native.resident_mb",
-            (peer("nats", "resident_mb"), peer("redis", "resident_mb"), Limit("Kafka", "kafka.resident_mb"))))),
-    Group("produce", produce, 3, "500,000 records of 1 KB (NATS, Redis: 50,000), 1 partition, acks=leader, unlimited rate. The bare client "
-          "and node are baselines/replicas.c. Bare writes fill files of 128 MiB, and a second thread syncs each full file", (
-              *both("produce 1 KB", "MB/s", "mb", fastest(), peer("java", "mb"), peer("nats", "mb"), peer("redis", "mb"),
-                    Limit("bare client and node", "bare_log.mb"), Limit("bare writes", "bare.mb")),
-              *both("produce 1 KB: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb")))),
-    Group("appender", appender, 3, "1,000,000 such records, traced by perf: the time of all system calls in seglog_append except pwritev. "
-          "That includes waits for locks, but no time in user space", (
-        Row("produce 1 KB: appends in calls other than pwritev", "ms", "native.outside_ms", (Limit("the whole load", "native.whole_ms"),)),)),
-    Group("fetch", fetch, 3, "2 GB of one partition, every CRC checked. Before each load, mincore checks that the files are in the page cache", (
-        *both("warm fetch", "MB/s", "mb", fastest(), peer("java", "mb"), Limit("bare sendfile", "bare.mb")),
-        *both("warm fetch: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb")))),
-    Group("latency", latency, 11, "20,000 records/s of 1 KB for 1.5 s after 0.3 s of warm-up, acks=leader; open loop, from the scheduled time to the ack", (
-        *both("20,000 records/s, onroll: p50", "ms", "p50", best("the best peer", ("kafka", "nats", "redis"), "p50")),
-        *tail("p99", "p99"), *tail("p999", "p99.9"))),
-    Group("commit", commit, 3, "the same with flush.policy=commit. The bare file is baselines/paced.c. The bare client and node are `raw_ack grpc thread app`", (
-        Row("20,000 records/s, commit: p50", "ms", "native.p50",
-            (Limit("bare, recycled file", "bare.p50"), Limit("bare client and node", "bare_grpc.p50"))),
-        Row("the same: bare client and node", "ms", "bare_grpc.p50", (Limit("bare, recycled file", "bare.p50"),)))),
-    Group("cpu", cpu, 3, "20,000 records/s of 1 KB, and a consumer that waits for them. The bare server is baselines/paced.c", (
-        *both("20,000 records/s in and out: CPU of the node", "cores", "cpu_cores", Limit("bare server, as many requests", "bare.cpu_cores"),
-              peer("kafka", "cpu_cores")),
-        Row("20,000 records/s in and out: appends; libstreamit", "per s", "native.requests", (Limit("bare server", "bare.requests"),)))),
-    Group("one-at-a-time", one_at_a_time, 5, "2,000 records of 1 KB, each after the ack of the one before, acks=leader. The bare clients are baselines/produce.c", (
-        *both("one record at a time: p50", "ms", "p50", peer("nats", "p50"), peer("redis", "p50"), peer("kafka", "p50")),
-        Row("the same: a bare client on gRPC's C core, with a poll thread", "ms", "bare_polled.p50", (peer("nats", "p50"),)),
-        Row("the same: a bare client on gRPC's C core", "ms", "bare_grpc.p50", (peer("nats", "p50"),)),
-        Row("the same: a bare client on a socket", "ms", "bare.p50", (peer("nats", "p50"),)))),
-    Group("followed", followed, 3, "1,000 records/s to one partition, while one consumer of libstreamit follows all partitions of the topic", (
-        Row("3,000 followed partitions: CPU of the node", "cores", "native.cpu_cores", (Limit("one partition", "narrow.cpu_cores"),)),)),
+    Group(
+        "start",
+        start,
+        5,
+        "an empty folder, until the server is ready; VmRSS 0.3 s later. Kafka starts only once, and formatting its folder is not counted",
+        (
+            Row(
+                "empty node: start",
+                "ms",
+                "native.ready_ms",
+                (peer("nats", "ready_ms"), peer("redis", "ready_ms"), Limit("Kafka", "kafka.ready_ms")),
+            ),
+            Row(
+                "empty node: resident memory",
+                "MB",
+                "native.resident_mb",
+                (peer("nats", "resident_mb"), peer("redis", "resident_mb"), Limit("Kafka", "kafka.resident_mb")),
+            ),
+        ),
+    ),
+    Group(
+        "produce",
+        produce,
+        3,
+        "500,000 records of 1 KB (NATS, Redis: 50,000), 1 partition, acks=leader, unlimited rate. The bare client "
+        "and node are baselines/replicas.c. Bare writes fill files of 128 MiB, and a second thread syncs each full file",
+        (
+            *both(
+                "produce 1 KB",
+                "MB/s",
+                "mb",
+                fastest(),
+                peer("java", "mb"),
+                peer("nats", "mb"),
+                peer("redis", "mb"),
+                Limit("bare client and node", "bare_log.mb"),
+                Limit("bare writes", "bare.mb"),
+            ),
+            *both("produce 1 KB: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb")),
+        ),
+    ),
+    Group(
+        "appender",
+        appender,
+        3,
+        "1,000,000 such records, traced by perf: the time of all system calls in seglog_append except pwritev. "
+        "That includes waits for locks, but no time in user space",
+        (
+            Row(
+                "produce 1 KB: appends in calls other than pwritev",
+                "ms",
+                "native.outside_ms",
+                (Limit("the whole load", "native.whole_ms"),),
+            ),
+        ),
+    ),
+    Group(
+        "fetch",
+        fetch,
+        3,
+        "2 GB of one partition, every CRC checked. Before each load, mincore checks that the files are in the page cache",
+        (
+            *both("warm fetch", "MB/s", "mb", fastest(), peer("java", "mb"), Limit("bare sendfile", "bare.mb")),
+            *both("warm fetch: CPU of the node", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb")),
+        ),
+    ),
+    Group(
+        "latency",
+        latency,
+        11,
+        "20,000 records/s of 1 KB for 1.5 s after 0.3 s of warm-up, acks=leader; open loop, from the scheduled time to the ack",
+        (
+            *both(
+                "20,000 records/s, onroll: p50", "ms", "p50", best("the best peer", ("kafka", "nats", "redis"), "p50")
+            ),
+            *tail("p99", "p99"),
+            *tail("p999", "p99.9"),
+        ),
+    ),
+    Group(
+        "commit",
+        commit,
+        3,
+        "the same with flush.policy=commit. The bare file is baselines/paced.c. The bare client and node are `raw_ack grpc thread app`",
+        (
+            Row(
+                "20,000 records/s, commit: p50",
+                "ms",
+                "native.p50",
+                (Limit("bare, recycled file", "bare.p50"), Limit("bare client and node", "bare_grpc.p50")),
+            ),
+            Row("the same: bare client and node", "ms", "bare_grpc.p50", (Limit("bare, recycled file", "bare.p50"),)),
+        ),
+    ),
+    Group(
+        "cpu",
+        cpu,
+        3,
+        "20,000 records/s of 1 KB, and a consumer that waits for them. The bare server is baselines/paced.c",
+        (
+            *both(
+                "20,000 records/s in and out: CPU of the node",
+                "cores",
+                "cpu_cores",
+                Limit("bare server, as many requests", "bare.cpu_cores"),
+                peer("kafka", "cpu_cores"),
+            ),
+            Row(
+                "20,000 records/s in and out: appends; libstreamit",
+                "per s",
+                "native.requests",
+                (Limit("bare server", "bare.requests"),),
+            ),
+        ),
+    ),
+    Group(
+        "one-at-a-time",
+        one_at_a_time,
+        5,
+        "2,000 records of 1 KB, each after the ack of the one before, acks=leader. The bare clients are baselines/produce.c",
+        (
+            *both(
+                "one record at a time: p50",
+                "ms",
+                "p50",
+                peer("nats", "p50"),
+                peer("redis", "p50"),
+                peer("kafka", "p50"),
+            ),
+            Row(
+                "the same: a bare client on gRPC's C core, with a poll thread",
+                "ms",
+                "bare_polled.p50",
+                (peer("nats", "p50"),),
+            ),
+            Row("the same: a bare client on gRPC's C core", "ms", "bare_grpc.p50", (peer("nats", "p50"),)),
+            Row("the same: a bare client on a socket", "ms", "bare.p50", (peer("nats", "p50"),)),
+        ),
+    ),
+    Group(
+        "followed",
+        followed,
+        3,
+        "1,000 records/s to one partition, while one consumer of libstreamit follows all partitions of the topic",
+        (
+            Row(
+                "3,000 followed partitions: CPU of the node",
+                "cores",
+                "native.cpu_cores",
+                (Limit("one partition", "narrow.cpu_cores"),),
+            ),
+        ),
+    ),
     three_paced_group("leader"),
     three_paced_group("quorum"),
-    Group("three-produce", three_produce, 3, "200,000 records of 1 KB, 6 partitions, 3 replicas, acks=quorum, unlimited rate", (
-        *both("three nodes: produce 1 KB", "MB/s", "mb", fastest(), peer("java", "mb"),
-              Limit("bare client and nodes", "bare_log.mb")),
-        *both("three nodes: CPU of all nodes", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb")))),
-    Group("failover", failover, 3, "500 records/s, acks=quorum: the longest wait of a record. Kafka's leader is killed only once",
-          both("kill -9 of the leader", "ms", "wait_ms", peer("kafka", "wait_ms"))),
+    Group(
+        "three-produce",
+        three_produce,
+        3,
+        "200,000 records of 1 KB, 6 partitions, 3 replicas, acks=quorum, unlimited rate",
+        (
+            *both(
+                "three nodes: produce 1 KB",
+                "MB/s",
+                "mb",
+                fastest(),
+                peer("java", "mb"),
+                Limit("bare client and nodes", "bare_log.mb"),
+            ),
+            *both("three nodes: CPU of all nodes", "s/GB", "cpu_per_gb", peer("kafka", "cpu_per_gb")),
+        ),
+    ),
+    Group(
+        "failover",
+        failover,
+        3,
+        "500 records/s, acks=quorum: the longest wait of a record. Kafka's leader is killed only once",
+        both("kill -9 of the leader", "ms", "wait_ms", peer("kafka", "wait_ms")),
+    ),
 )

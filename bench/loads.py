@@ -1,6 +1,7 @@
 """One run of the benchmark: how much it does, the servers that it keeps, and the loads that the rows are made of.
 
-A player is a server with a client. The value "kafka.p99" is the p99 of the player "kafka" in the current round of a group.
+A player is a server with a client. The value "kafka.p99" is the p99 of the player "kafka" in the current round of a
+group.
 
     native   StreamIt, libstreamit        kafka   Kafka, librdkafka       nats    NATS JetStream, loads/redis_nats.c
     wire     StreamIt, librdkafka         java    Kafka, its Java client  redis   Redis streams, loads/redis_nats.c
@@ -36,12 +37,12 @@ class Plan:
 
     def __init__(self, quick):
         self.quick = quick
-        self.small = 20_000 if quick else 3_000_000     # records of 100 B
-        self.large = 4_000 if quick else 500_000        # records of 1 KB
-        self.read = 4_000 if quick else 2_000_000       # records of 1 KB in the page cache
-        self.replicated = 2_000 if quick else 200_000   # records of 1 KB with three replicas
-        self.behind = 2_000 if quick else 1_000_000     # records of 1 KB that a follower has missed
-        self.warm = 500 if quick else 20_000            # records before a measured run
+        self.small = 20_000 if quick else 3_000_000  # records of 100 B
+        self.large = 4_000 if quick else 500_000  # records of 1 KB
+        self.read = 4_000 if quick else 2_000_000  # records of 1 KB in the page cache
+        self.replicated = 2_000 if quick else 200_000  # records of 1 KB with three replicas
+        self.behind = 2_000 if quick else 1_000_000  # records of 1 KB that a follower has missed
+        self.warm = 500 if quick else 20_000  # records before a measured run
         self.rate = 1_000 if quick else 20_000
         self.paced_s = 0.2 if quick else 1.5
         self.warm_ms = 100 if quick else 300
@@ -54,7 +55,7 @@ class Plan:
         self.topics, self.partitions = (5, 4) if quick else (1000, 10)
         self.waiting = 10 if quick else 100
         self.connections = 100 if quick else 10_000
-        self.memory = 50_000 if quick else 10_000_000   # records of 1 KB: 10 GB
+        self.memory = 50_000 if quick else 10_000_000  # records of 1 KB: 10 GB
         self.memory_wait_s = 1 if quick else 5
         self.disk_bytes = 2_000_000 if quick else 128_000_000
 
@@ -62,6 +63,7 @@ class Plan:
 @dataclasses.dataclass(frozen=True)
 class Load:
     """Records for a topic that has a replica on each node. They go to its partitions in turn."""
+
     count: int
     size: int = 1024
     rate: int = 0  # records per second, in an open loop; 0: unlimited
@@ -143,8 +145,11 @@ class Bench:
         """Give Kafka and its Java client each kind of load, until its compilers rest or the time is over."""
         plan, nodes, begin = self.plan, len(kafka.addresses), time.monotonic()
         base = Load(plan.warm, nodes=nodes, partitions=6)
-        loads = [dataclasses.replace(base, acks=acks, **how) for acks in ("leader", "quorum")
-                 for how in ({"rate": plan.rate, "count": plan.rate // 4}, {"one": True, "count": plan.one // nodes}, {})]
+        loads = [
+            dataclasses.replace(base, acks=acks, **how)
+            for acks in ("leader", "quorum")
+            for how in ({"rate": plan.rate, "count": plan.rate // 4}, {"one": True, "count": plan.one // nodes}, {})
+        ]
         while kafka.warm_up is None:
             started, before = time.monotonic(), kafka.compiler_s()
             with kafka.topic(f"t{next(self._names)}", base.partitions) as topic:
@@ -169,7 +174,9 @@ class Bench:
     # ---- values
 
     def put(self, player=None, **values):
-        self.values.update({f"{player}.{name}" if player else name: float(f"{value:.5g}") for name, value in values.items()})
+        self.values.update(
+            {f"{player}.{name}" if player else name: float(f"{value:.5g}") for name, value in values.items()}
+        )
 
     @contextlib.contextmanager
     def watch(self, player):
@@ -183,7 +190,8 @@ class Bench:
         self.put(player, **seen)
 
     def in_turns(self, players, play):
-        """Call play(player) for each. The order is reversed in every other round. A peer that is missing or fails is skipped."""
+        """Call play(player) for each. The order is reversed in every other round. A peer that is missing or fails is
+        skipped."""
         for player in players[::-1] if self.number % 2 else players:
             if player in ("native", "wire"):
                 play(player)
@@ -195,7 +203,8 @@ class Bench:
                     print(f"skipped {player}: {self.skipped[player]}", file=sys.stderr, flush=True)
 
     def _let_compilers_finish(self):
-        """After a load, Kafka's compilers work on. Give them half a second, so that they take less from the next load."""
+        """After a load, Kafka's compilers work on. Give them half a second, so that they take less from the next
+        load."""
         kafka, step_s = self._systems.get(peers.Kafka), 0.05
         for _ in range(10 if kafka else 0):
             before = kafka.compiler_s()
@@ -204,8 +213,8 @@ class Bench:
                 break
 
     def prepare(self, size):
-        """The same start for every load that writes `size` bytes: nothing that others wrote waits for the disk, and the machine has as
-        much memory at hand as the page cache is about to take (README.md)."""
+        """The same start for every load that writes `size` bytes: nothing that others wrote waits for the disk, and the
+        machine has as much memory at hand as the page cache is about to take (README.md)."""
         os.sync()
         self._let_compilers_finish()
         raw("raw_write", self.folder, size)
@@ -216,11 +225,17 @@ class Bench:
         """Run a client to its end, and return its summary. With `perf`, profile it and the process `pid`."""
         if self.perf is None:
             return measure.summary(measure.run_json(command, limit_s))
-        perf = harness.spawn([*RECORD, os.path.join(self.perf, f"{name}.node.data"), "-p", pid], stdin=subprocess.DEVNULL,
-                             stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        perf = harness.spawn(
+            [*RECORD, os.path.join(self.perf, f"{name}.node.data"), "-p", pid],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
         try:
             time.sleep(0.3)
-            return measure.summary(measure.run_json([*RECORD, os.path.join(self.perf, f"{name}.client.data"), "--", *command], limit_s))
+            return measure.summary(
+                measure.run_json([*RECORD, os.path.join(self.perf, f"{name}.client.data"), "--", *command], limit_s)
+            )
         finally:
             perf.send_signal(signal.SIGINT)
             perf.wait(30)
@@ -229,12 +244,44 @@ class Bench:
         """The command line of a producer for Kafka or StreamIt."""
         if player != "native":
             how = ["one"] if load.one else [load.rate, self.plan.warm_ms] if load.rate else []
-            return [measure.program("raw_kafka"), "produce", servers.bootstrap, topic, load.partitions, load.count, load.size,
-                    {"leader": 1, "quorum": "all"}[load.acks], *how]
-        how = ["--one-at-a-time"] if load.one else ["--rate", load.rate, "--warm-up-ms", self.plan.warm_ms] if load.rate else []
+            return [
+                measure.program("raw_kafka"),
+                "produce",
+                servers.bootstrap,
+                topic,
+                load.partitions,
+                load.count,
+                load.size,
+                {"leader": 1, "quorum": "all"}[load.acks],
+                *how,
+            ]
+        how = (
+            ["--one-at-a-time"]
+            if load.one
+            else ["--rate", load.rate, "--warm-up-ms", self.plan.warm_ms]
+            if load.rate
+            else []
+        )
         count = load.count + load.rate * self.plan.warm_ms // 1000
-        return [harness.CLI, "--server", servers.grpc, "--json", "bench", kind or ("latency" if how else "produce"), "--topic", topic,
-                "--producers", load.partitions, "--count", count, "--size", load.size, "--acks", load.acks, *how]
+        return [
+            harness.CLI,
+            "--server",
+            servers.grpc,
+            "--json",
+            "bench",
+            kind or ("latency" if how else "produce"),
+            "--topic",
+            topic,
+            "--producers",
+            load.partitions,
+            "--count",
+            count,
+            "--size",
+            load.size,
+            "--acks",
+            load.acks,
+            *how,
+        ]
 
     def place(self, player, load, config=None):
         """A context that gives a new topic, or the port of a new server of NATS or Redis."""
@@ -253,14 +300,20 @@ class Bench:
                 result = self._produce_log(player, place, load)
         if "ack_us" in result:
             result["latency_ms"] = {name: measure.percentile_ms(result["ack_us"], q) for name, q in QUANTILES.items()}
-        self.put(player, records=result["records_per_s"], mb=result["records_per_s"] * load.size / 1e6,
-                 **{name: ms for name, ms in result.get("latency_ms", {}).items() if name in QUANTILES})
+        self.put(
+            player,
+            records=result["records_per_s"],
+            mb=result["records_per_s"] * load.size / 1e6,
+            **{name: ms for name, ms in result.get("latency_ms", {}).items() if name in QUANTILES},
+        )
 
     def produce_bare(self, player, load):
         """Measure the same load with raw_replicas."""
         self.prepare(load.count * load.size * load.nodes)
         with self.watch(player):
-            self.put(player, mb=raw("raw_replicas", self.folder, load.count * load.size, "keep", load.nodes)["mb_per_s"])
+            self.put(
+                player, mb=raw("raw_replicas", self.folder, load.count * load.size, "keep", load.nodes)["mb_per_s"]
+            )
 
     def _produce_raw(self, player, port, load):
         if load.rate or load.one:
@@ -288,10 +341,13 @@ class Bench:
         self.put(player, cpu_per_gb=(servers.cpu_s() - before) / size * 1e9)
 
     def steady(self, player, servers, topic, commands):
-        """Record the cores that a node uses in the middle of a paced load, which excludes the start and the end of its clients."""
+        """Record the cores that a node uses in the middle of a paced load, which excludes the start and the end of its
+        clients."""
         end = servers.end_offset(topic)
         with measure.background(commands):
-            harness.until("the load has started", lambda: servers.end_offset(topic) > end + 1)  # one record opens the connection
+            harness.until(
+                "the load has started", lambda: servers.end_offset(topic) > end + 1
+            )  # one record opens the connection
             time.sleep(self.plan.warm_ms / 1e3)
             with self.watch(player):
                 before, begin = servers.cpu_s(), time.monotonic()

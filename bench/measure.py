@@ -47,7 +47,9 @@ def finish(process, args, limit_s=RUN_S):
     finally:
         harness._running.pop(process.pid, None)
     if process.returncode != 0:
-        raise Failure(f"{' '.join(map(str, args))[:300]}: exit {process.returncode}: {err.decode(errors='replace').strip()}")
+        raise Failure(
+            f"{' '.join(map(str, args))[:300]}: exit {process.returncode}: {err.decode(errors='replace').strip()}"
+        )
     return out
 
 
@@ -72,10 +74,15 @@ def summary(result):
 @contextlib.contextmanager
 def background(commands):
     """Run clients during the block, then wait for their end. Gives a list that holds their summaries after that."""
-    processes, results = [harness.spawn(args, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE) for args in commands], []
+    processes, results = [
+        harness.spawn(args, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        for args in commands
+    ], []
     try:
         yield results
-        results += [summary(json.loads(finish(process, args).splitlines()[-1])) for process, args in zip(processes, commands)]
+        results += [
+            summary(json.loads(finish(process, args).splitlines()[-1])) for process, args in zip(processes, commands)
+        ]
     finally:
         for process in processes:
             end(process)
@@ -167,8 +174,10 @@ def need_disk(folder, wanted):
     """Refuse before anything is written, rather than fill the disk."""
     free = shutil.disk_usage(folder).free
     if free < wanted:
-        raise Failure(f"{folder} has {free / 1e9:.1f} GB free, and this needs {wanted / 1e9:.1f} GB: choose rows, or a folder "
-                      "with --dir")
+        raise Failure(
+            f"{folder} has {free / 1e9:.1f} GB free, and this needs {wanted / 1e9:.1f} GB: choose rows, or a folder "
+            "with --dir"
+        )
 
 
 def busy_s():
@@ -180,21 +189,32 @@ def busy_s():
 
 def disk_mb():
     """MB that all disks have read and written so far. Loop devices and the like have no `device`."""
-    stats = [harness.read(os.path.join(os.path.dirname(device), "stat")).split() for device in glob.glob("/sys/block/*/device")]
+    stats = [
+        harness.read(os.path.join(os.path.dirname(device), "stat")).split()
+        for device in glob.glob("/sys/block/*/device")
+    ]
     return [sum(int(fields[i]) for fields in stats) * 512 / 1e6 for i in (2, 6)]
 
 
 @contextlib.contextmanager
 def watch():
     """Gives a dict that holds, after the block, what the machine did meanwhile: see table.MACHINE."""
-    sleeper, seen = harness.spawn([program("raw_sleep")], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE), {}
+    sleeper, seen = (
+        harness.spawn([program("raw_sleep")], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE),
+        {},
+    )
     stolen, (read, written), begin = busy_s()[1], disk_mb(), time.monotonic()
     try:
         yield seen
     finally:
         late = json.loads(finish(sleeper, ["raw_sleep"]))
-    seen.update(steal_pct=(busy_s()[1] - stolen) / (time.monotonic() - begin) / CORES * 100, late_pct=late["late_pct"],
-                late_max_ms=late["late_max_ms"], read_mb=disk_mb()[0] - read, written_mb=disk_mb()[1] - written)
+    seen.update(
+        steal_pct=(busy_s()[1] - stolen) / (time.monotonic() - begin) / CORES * 100,
+        late_pct=late["late_pct"],
+        late_max_ms=late["late_max_ms"],
+        read_mb=disk_mb()[0] - read,
+        written_mb=disk_mb()[1] - written,
+    )
 
 
 def cache(files):
@@ -234,8 +254,15 @@ def go_first():
 
 def commit():
     def git(*args):
-        return subprocess.run(["git", "-C", ROOT, *args], capture_output=True, text=True, check=False).stdout.strip() if shutil.which("git") else ""
-    changed = git("status", "--porcelain", "-uno", "--", ":!*.md", ":!docs", ":!bench/results.json")  # not by a run before this one
+        return (
+            subprocess.run(["git", "-C", ROOT, *args], capture_output=True, text=True, check=False).stdout.strip()
+            if shutil.which("git")
+            else ""
+        )
+
+    changed = git(
+        "status", "--porcelain", "-uno", "--", ":!*.md", ":!docs", ":!bench/results.json"
+    )  # not by a run before this one
     return (git("rev-parse", "--short=12", "HEAD") or "unknown") + (", with local changes" if changed else "")
 
 
@@ -255,10 +282,17 @@ def file_system(folder):
 def machine(folder):
     memory_gb = int(field("/proc/meminfo", "MemTotal").split()[0]) * 1024 / 1e9
     virtual = "hypervisor" in field("/proc/cpuinfo", "flags").split()
-    return [("machine", f"{CORES} cores, {field('/proc/cpuinfo', 'model name')}, {memory_gb:.0f} GB, "
-                        f"{'virtual' if virtual else 'bare metal'}"),
-            ("kernel", f"{platform.system()} {platform.release()}"), ("file system", file_system(folder)),
-            ("commit", commit()), ("when", time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime()))]
+    return [
+        (
+            "machine",
+            f"{CORES} cores, {field('/proc/cpuinfo', 'model name')}, {memory_gb:.0f} GB, "
+            f"{'virtual' if virtual else 'bare metal'}",
+        ),
+        ("kernel", f"{platform.system()} {platform.release()}"),
+        ("file system", file_system(folder)),
+        ("commit", commit()),
+        ("when", time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime())),
+    ]
 
 
 def write_section(new):

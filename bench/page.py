@@ -6,8 +6,14 @@ import os
 import measure
 import table
 
-PLAYERS = {"native": "StreamIt, libstreamit", "wire": "StreamIt, librdkafka", "kafka": "Kafka, librdkafka", "java": "Kafka, Java",
-           "nats": "NATS", "redis": "Redis"}
+PLAYERS = {
+    "native": "StreamIt, libstreamit",
+    "wire": "StreamIt, librdkafka",
+    "kafka": "Kafka, librdkafka",
+    "java": "Kafka, Java",
+    "nats": "NATS",
+    "redis": "Redis",
+}
 WITHOUT_CLIENT = {"native": "StreamIt", "kafka": "Kafka"}
 # Title, unit, group, metric, and whether the chart shows it.
 LINES = (
@@ -118,8 +124,15 @@ A hypervisor that stops a CPU also raises the p99: [all results](../bench/RESULT
 `bench/applications.py build --lasting --write` repeats this. Measured on {when:.10}, at commit {commit}.
 
 """
-LASTING_METRICS = {"seconds": "seconds", "rate": "MB/s", "p50": "p50, ms", "p99": "p99, ms", "cores": "servers, cores", "catch_up": "catch-up, MB/s",
-                   "compiler_cores": "Kafka's compilers, cores"}
+LASTING_METRICS = {
+    "seconds": "seconds",
+    "rate": "MB/s",
+    "p50": "p50, ms",
+    "p99": "p99, ms",
+    "cores": "servers, cores",
+    "catch_up": "catch-up, MB/s",
+    "compiler_cores": "Kafka's compilers, cores",
+}
 QUEUES_TEXT = """## Queues
 
 [Queue groups](guides/queues.md) beside Kafka's share groups, with records of 100 B in one partition and the same client.
@@ -134,27 +147,37 @@ A star means that Kafka was still compiling its code. `bench/queues.py build --w
 def medians(results, group, metric):
     """{player: median}, for the players that were measured."""
     rounds = results.get(group, {}).get("rounds", [])
-    return {player: table.median(rounds, f"{player}.{metric}") for player in PLAYERS if any(f"{player}.{metric}" in r for r in rounds)}
+    return {
+        player: table.median(rounds, f"{player}.{metric}")
+        for player in PLAYERS
+        if any(f"{player}.{metric}" in r for r in rounds)
+    }
 
 
 def cells(results, group, metric):
     """{player: its median as a text}. A star marks a figure that has no undisturbed round."""
+
     def star(player):
         rounds = [r for r in results[group]["rounds"] if f"{player}.{metric}" in r]
         return "*" if all(table.disturbed(r, player) for r in rounds) else ""
+
     return {player: table.number(value) + star(player) for player, value in medians(results, group, metric).items()}
 
 
 def panel(title, unit, values, texts, names):
     """The elements of one bar chart. Its scale is linear and starts at zero."""
     better = "more" if unit == "MB/s" else "less"
-    out = [f'<text y="14" font-weight="bold">{html.escape(title)}, {unit} <tspan font-weight="normal">({better} is better)</tspan></text>']
+    out = [
+        f'<text y="14" font-weight="bold">{html.escape(title)}, {unit} <tspan font-weight="normal">({better} is better)</tspan></text>'
+    ]
     for i, (player, value) in enumerate(values.items()):
         y, width = 26 + i * LINE_HEIGHT, max(1, value / max(values.values()) * BAR_WIDTH)
         color = OURS if names[player].startswith("StreamIt") else THEIRS
-        out += [f'<text x="{LABEL_WIDTH - 8}" y="{y + 12}" text-anchor="end">{names[player]}</text>',
-                f'<rect x="{LABEL_WIDTH}" y="{y}" width="{width:.1f}" height="15" fill="{color}"/>',
-                f'<text x="{LABEL_WIDTH + width + 6:.1f}" y="{y + 12}">{texts[player]}</text>']
+        out += [
+            f'<text x="{LABEL_WIDTH - 8}" y="{y + 12}" text-anchor="end">{names[player]}</text>',
+            f'<rect x="{LABEL_WIDTH}" y="{y}" width="{width:.1f}" height="15" fill="{color}"/>',
+            f'<text x="{LABEL_WIDTH + width + 6:.1f}" y="{y + 12}">{texts[player]}</text>',
+        ]
     return out
 
 
@@ -167,15 +190,25 @@ def svg(title, panels, note):
         top += 44 + LINE_HEIGHT * max(len(one[2]) for one in pair)
     out.append(f'<text y="{top}">{note}</text>')
     top += 8
-    head = (f'<svg xmlns="http://www.w3.org/2000/svg" width="{2 * PANEL_WIDTH}" height="{top}" viewBox="0 0 {2 * PANEL_WIDTH} {top}" '
-            f'font-family="sans-serif" font-size="13" fill="{TEXT}">')
+    head = (
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{2 * PANEL_WIDTH}" height="{top}" viewBox="0 0 {2 * PANEL_WIDTH} {top}" '
+        f'font-family="sans-serif" font-size="13" fill="{TEXT}">'
+    )
     return "\n".join([head, f"<title>{title}</title>", *out, "</svg>"]) + "\n"
 
 
 def chart(results):
-    panels = [(title, unit, medians(results, group, metric), cells(results, group, metric),
-               {**PLAYERS, **(WITHOUT_CLIENT if group == "start" else {})})
-              for title, unit, group, metric, shown in LINES if shown]
+    panels = [
+        (
+            title,
+            unit,
+            medians(results, group, metric),
+            cells(results, group, metric),
+            {**PLAYERS, **(WITHOUT_CLIENT if group == "start" else {})},
+        )
+        for title, unit, group, metric, shown in LINES
+        if shown
+    ]
     return svg("StreamIt beside Kafka, NATS and Redis", panels, "* The machine disturbed every round of this figure.")
 
 
@@ -183,13 +216,24 @@ def applications_chart(rows):
     panels = []
     for nodes, where in ((1, "One node"), (3, "Three nodes")):
         for title, unit, metric in (("p50", "ms", "p50"), ("CPU", "cores", "cores")):
-            bars = {f"{name}, {count:,}": rounds for count in (1, 100, 1000, 10000) for name in ("StreamIt", "Kafka")
-                    if (rounds := rows.get(f"{nodes}x{count}", {}).get(name.lower()))}
+            bars = {
+                f"{name}, {count:,}": rounds
+                for count in (1, 100, 1000, 10000)
+                for name in ("StreamIt", "Kafka")
+                if (rounds := rows.get(f"{nodes}x{count}", {}).get(name.lower()))
+            }
             values = {bar: table.median(rounds, metric) for bar, rounds in bars.items()}
-            texts = {bar: table.number(values[bar]) + ("*" if table.median(rounds, "compiler_cores") > table.DISTURBED["compiler_cores"] else "")
-                     for bar, rounds in bars.items()}
+            texts = {
+                bar: table.number(values[bar])
+                + ("*" if table.median(rounds, "compiler_cores") > table.DISTURBED["compiler_cores"] else "")
+                for bar, rounds in bars.items()
+            }
             panels.append((f"{where}: {title}", unit, values, texts, {bar: bar for bar in bars}))
-    return svg("StreamIt beside Kafka with many partitions", panels, "Each label has the number of partitions. * Kafka was still compiling its code.")
+    return svg(
+        "StreamIt beside Kafka with many partitions",
+        panels,
+        "Each label has the number of partitions. * Kafka was still compiling its code.",
+    )
 
 
 def queues_text(rows, facts):
@@ -197,14 +241,18 @@ def queues_text(rows, facts):
         rounds = [r for r in rows.get(row, []) if f"{system}.{metric}" in r]
         star = "\\*" if any(table.disturbed(r, system) for r in rounds) else ""
         return table.number(table.median(rounds, f"{system}.{metric}")) + star if rounds else ""
+
     lines = [[title, cell(row, "streamit", metric), cell(row, "kafka", metric)] for title, row, metric in QUEUE_LINES]
     return QUEUES_TEXT.format(table=table.markdown(lines, ["", "StreamIt", "Kafka"]), **facts)
 
 
 def lasting_table(rows, metrics):
     """The lines and the head of a table, from {load: {system: values}}."""
-    lines = [[load, system, *(table.number(values[metric]) if metric in values else "" for metric in metrics)]
-             for load, systems in sorted(rows.items()) for system, values in systems.items()]
+    lines = [
+        [load, system, *(table.number(values[metric]) if metric in values else "" for metric in metrics)]
+        for load, systems in sorted(rows.items())
+        for system, values in systems.items()
+    ]
     return lines, ["load", "system", *metrics.values()]
 
 
@@ -221,11 +269,20 @@ def text(results):
 
     def all_of(name, length=None):
         return " and ".join(sorted({one[name][:length] for one in facts}))
-    where = f"Measured on {all_of('when', 10)}, at commit {all_of('commit')}. The machine: {all_of('machine')}." if facts else "Not measured yet."
-    return PAGE.format(table=table.markdown(lines, ["", *PLAYERS.values()]), facts=where, kafka=measure.kafka_java.VERSION,
-                       applications=APPLICATIONS_TEXT.format(**results[APPLICATIONS]["facts"]) if APPLICATIONS in results else "",
-                       lasting=lasting_text(**results[LASTING]) if LASTING in results else "",
-                       queues=queues_text(**results[QUEUES]) if QUEUES in results else "")
+
+    where = (
+        f"Measured on {all_of('when', 10)}, at commit {all_of('commit')}. The machine: {all_of('machine')}."
+        if facts
+        else "Not measured yet."
+    )
+    return PAGE.format(
+        table=table.markdown(lines, ["", *PLAYERS.values()]),
+        facts=where,
+        kafka=measure.kafka_java.VERSION,
+        applications=APPLICATIONS_TEXT.format(**results[APPLICATIONS]["facts"]) if APPLICATIONS in results else "",
+        lasting=lasting_text(**results[LASTING]) if LASTING in results else "",
+        queues=queues_text(**results[QUEUES]) if QUEUES in results else "",
+    )
 
 
 def write(results):

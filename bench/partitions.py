@@ -1,7 +1,9 @@
 #!/usr/bin/python3
-"""How long many partitions are without a leader after one of three brokers was killed, and what they cost while nothing happens.
+"""How long many partitions are without a leader after one of three brokers was killed, and what they cost while nothing
+happens.
 
-    STREAMIT_BUILD=build bench/partitions.py [--topics N] [--partitions N] [--rounds N] [--dir FOLDER] [--keep] [--write]
+    STREAMIT_BUILD=build bench/partitions.py [--topics N] [--partitions N] [--rounds N] [--dir FOLDER] [--keep]
+    [--write]
 
 Each partition has three replicas and a record. Columns:
 
@@ -48,7 +50,9 @@ def fill(cluster, args, *how):
     """Seconds that bench/fill.c needs."""
     program = os.path.join(harness.BUILD, "bench", "fill")
     begin = time.monotonic()
-    subprocess.run([program, cluster.servers, str(args.topics), str(args.partitions), *how], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        [program, cluster.servers, str(args.topics), str(args.partitions), *how], check=True, stdout=subprocess.DEVNULL
+    )
     return time.monotonic() - begin
 
 
@@ -58,8 +62,11 @@ def metric(node, name):
 
 
 def leaderless(node, before, begin):
-    """Seconds from `begin` until `node` knows a new leader for each partition of a killed node. `before`: elections until the kill."""
-    while metric(node, "streamit_cluster_elections_total") == before or metric(node, "streamit_cluster_partitions_leaderless"):
+    """Seconds from `begin` until `node` knows a new leader for each partition of a killed node. `before`: elections
+    until the kill."""
+    while metric(node, "streamit_cluster_elections_total") == before or metric(
+        node, "streamit_cluster_partitions_leaderless"
+    ):
         if time.monotonic() > begin + LIMIT_S:
             raise SystemExit("there are partitions without a leader")
         time.sleep(0.005)
@@ -68,8 +75,12 @@ def leaderless(node, before, begin):
 
 def in_sync(cluster):
     begin = time.monotonic()
-    harness.until("all replicas are in sync", lambda: (cluster.ask("cluster") or {"partitions": {"under_replicated": 1}})
-                 ["partitions"]["under_replicated"] == 0, LIMIT_S)
+    harness.until(
+        "all replicas are in sync",
+        lambda: (cluster.ask("cluster") or {"partitions": {"under_replicated": 1}})["partitions"]["under_replicated"]
+        == 0,
+        LIMIT_S,
+    )
     return time.monotonic() - begin
 
 
@@ -92,10 +103,20 @@ def play(cluster, args, victim):
 
 def section(rounds, args, folder):
     lines = [table.lines(table.Row(title, unit, name), rounds, {})[0][:3] for name, title, unit in ROWS]
-    return "\n\n".join([BEGIN, "## Many replicated partitions",
-                        f"Written by `bench/partitions.py --write`: {args.topics * args.partitions:,} partitions with 3 replicas. Three brokers and "
-                        "the client share this machine.", table.markdown([list(fact) for fact in measure.machine(folder)], ["", ""]),
-                        table.markdown(lines, table.HEAD[:3]), END]) + "\n"
+    return (
+        "\n\n".join(
+            [
+                BEGIN,
+                "## Many replicated partitions",
+                f"Written by `bench/partitions.py --write`: {args.topics * args.partitions:,} partitions with 3 replicas. Three brokers and "
+                "the client share this machine.",
+                table.markdown([list(fact) for fact in measure.machine(folder)], ["", ""]),
+                table.markdown(lines, table.HEAD[:3]),
+                END,
+            ]
+        )
+        + "\n"
+    )
 
 
 def main():

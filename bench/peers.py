@@ -1,7 +1,7 @@
 """The servers of the benchmark: Redis streams, NATS JetStream, Apache Kafka and StreamIt.
 
-What is not installed is Skipped, and the table prints the reason. tests/lib/kafka_java.py says where Kafka's jars come from. Each server
-runs on free ports of loopback, with its files in the benchmark's own folder.
+What is not installed is Skipped, and the table prints the reason. tests/lib/kafka_java.py says where Kafka's jars come
+from. Each server runs on free ports of loopback, with its files in the benchmark's own folder.
 """
 
 import collections
@@ -24,9 +24,17 @@ from measure import Skipped, harness, kafka_java
 import kafka_wire  # in the path since measure was imported
 from cluster import Cluster
 
-# The heap and the collector of kafka-server-start.sh. The last option keeps compiler threads alive, so that their time can be read.
-BROKER_JVM = ["java", "-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
-              "-XX:-UseDynamicNumberOfCompilerThreads"]
+# The heap and the collector of kafka-server-start.sh. The last option keeps compiler threads alive, so that their time
+# can be read.
+BROKER_JVM = [
+    "java",
+    "-Xms1g",
+    "-Xmx1g",
+    "-XX:+UseG1GC",
+    "-XX:MaxGCPauseMillis=20",
+    "-XX:InitiatingHeapOccupancyPercent=35",
+    "-XX:-UseDynamicNumberOfCompilerThreads",
+]
 TLS_HOSTS = "localhost,127.0.0.1"
 Running = collections.namedtuple("Running", "port pid ready_s")
 
@@ -65,8 +73,25 @@ def redis(folder):
     place = os.path.join(folder, "redis")
     os.mkdir(place)
     try:
-        args = [program, "--port", str(port), "--bind", "127.0.0.1", "--dir", place, "--save", "", "--appendonly", "yes",
-                "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0", "--daemonize", "no"]
+        args = [
+            program,
+            "--port",
+            str(port),
+            "--bind",
+            "127.0.0.1",
+            "--dir",
+            place,
+            "--save",
+            "",
+            "--appendonly",
+            "yes",
+            "--appendfsync",
+            "everysec",
+            "--auto-aof-rewrite-percentage",
+            "0",
+            "--daemonize",
+            "no",
+        ]
         with server(args, port) as running:
             yield running
     finally:
@@ -113,25 +138,43 @@ class Servers:
 
     def partitions(self, topic, node=1):
         """The partitions as a node sees them, once all their replicas are in sync."""
+
         def in_sync():
             with contextlib.suppress(ConnectionError):
-                rows = self.call("Metadata", 4, node, topics=[{"name": topic}], allow_auto_topic_creation=False)["topics"][0]["partitions"]
-                return all(row["leader_id"] > 0 and len(row["isr_nodes"]) == len(self.addresses) for row in rows) and rows
+                rows = self.call("Metadata", 4, node, topics=[{"name": topic}], allow_auto_topic_creation=False)[
+                    "topics"
+                ][0]["partitions"]
+                return (
+                    all(row["leader_id"] > 0 and len(row["isr_nodes"]) == len(self.addresses) for row in rows) and rows
+                )
+
         return harness.until(f"{self.name}: all replicas of {topic} are in sync", in_sync)
 
     def create(self, topic, partitions, config=None):
         """A topic with a replica on every node."""
         nodes = len(self.addresses)
         config = {"min.insync.replicas": min(nodes, 2), **self.TOPIC_CONFIG, **(config or {})}
-        row = {"name": topic, "num_partitions": min(partitions, self.CREATED_AT_ONCE), "replication_factor": nodes,
-               "configs": [{"name": name, "value": str(value)} for name, value in config.items()]}
+        row = {
+            "name": topic,
+            "num_partitions": min(partitions, self.CREATED_AT_ONCE),
+            "replication_factor": nodes,
+            "configs": [{"name": name, "value": str(value)} for name, value in config.items()],
+        }
         answer = self.call("CreateTopics", 4, topics=[row], timeout_ms=60000)["topics"][0]
         if partitions > self.CREATED_AT_ONCE and not answer["error_code"]:
-            answer = self.call("CreatePartitions", 1, topics=[{"name": topic, "count": partitions, "assignments": None}], timeout_ms=60000)["results"][0]
+            answer = self.call(
+                "CreatePartitions",
+                1,
+                topics=[{"name": topic, "count": partitions, "assignments": None}],
+                timeout_ms=60000,
+            )["results"][0]
         if answer["error_code"]:
             raise measure.Failure(f"{self.name}: {answer}")
         for node in self.addresses:
-            harness.until(f"{self.name}: all partitions of {topic} exist", lambda node=node: len(self.partitions(topic, node)) == partitions)
+            harness.until(
+                f"{self.name}: all partitions of {topic} exist",
+                lambda node=node: len(self.partitions(topic, node)) == partitions,
+            )
 
     @contextlib.contextmanager
     def topic(self, topic, partitions, config=None):
@@ -142,7 +185,13 @@ class Servers:
 
     def end_offset(self, topic, leader=1):
         """Of the first partition."""
-        answer = self.call("ListOffsets", 1, leader, replica_id=-1, topics=[{"name": topic, "partitions": [{"partition_index": 0, "timestamp": -1}]}])
+        answer = self.call(
+            "ListOffsets",
+            1,
+            leader,
+            replica_id=-1,
+            topics=[{"name": topic, "partitions": [{"partition_index": 0, "timestamp": -1}]}],
+        )
         return answer["topics"][0]["partitions"][0]["offset"]
 
     def segments(self, topic, partition=0):
@@ -215,14 +264,25 @@ class Kafka(Servers):
     def __init__(self, folder, count, more_settings=None, ca=None):
         self.folder, self.processes, self.ca = folder, {}, ca
         self.warm_up = None  # its seconds, once it is done
-        self.addresses, voters = ({i: f"127.0.0.1:{harness.reserve_port()}" for i in range(1, count + 1)} for _ in range(2))
+        self.addresses, voters = (
+            {i: f"127.0.0.1:{harness.reserve_port()}" for i in range(1, count + 1)} for _ in range(2)
+        )
         for i, address in self.addresses.items():
-            settings = {"process.roles": "broker,controller", "node.id": i, "log.dirs": f"{folder}/kafka{i}",
-                        "controller.quorum.voters": ",".join(f"{j}@{voter}" for j, voter in voters.items()),
-                        "listeners": f"PLAINTEXT://{address},CONTROLLER://{voters[i]}", "controller.listener.names": "CONTROLLER",
-                        "offsets.topic.replication.factor": count, "offsets.topic.num.partitions": 1,
-                        "transaction.state.log.replication.factor": count, "transaction.state.log.min.isr": min(count, 2),
-                        "transaction.state.log.num.partitions": 1, "group.initial.rebalance.delay.ms": 0, "log.segment.delete.delay.ms": 0}
+            settings = {
+                "process.roles": "broker,controller",
+                "node.id": i,
+                "log.dirs": f"{folder}/kafka{i}",
+                "controller.quorum.voters": ",".join(f"{j}@{voter}" for j, voter in voters.items()),
+                "listeners": f"PLAINTEXT://{address},CONTROLLER://{voters[i]}",
+                "controller.listener.names": "CONTROLLER",
+                "offsets.topic.replication.factor": count,
+                "offsets.topic.num.partitions": 1,
+                "transaction.state.log.replication.factor": count,
+                "transaction.state.log.min.isr": min(count, 2),
+                "transaction.state.log.num.partitions": 1,
+                "group.initial.rebalance.delay.ms": 0,
+                "log.segment.delete.delay.ms": 0,
+            }
             if ca:
                 settings.update(self.tls_settings(i), listeners=f"SSL://{address},CONTROLLER://{voters[i]}")
             with open(f"{folder}/kafka{i}.properties", "w", encoding="ascii") as file:
@@ -239,9 +299,14 @@ class Kafka(Servers):
         pair = self.ca.node(node, TLS_HOSTS)
         with open(f"{self.folder}/keystore{node}.pem", "wb") as keystore:
             keystore.write(harness.read(pair.key) + harness.read(pair.certificate))
-        return {"listener.security.protocol.map": "SSL:SSL,CONTROLLER:PLAINTEXT", "inter.broker.listener.name": "SSL",
-                "ssl.keystore.type": "PEM", "ssl.keystore.location": keystore.name,
-                "ssl.truststore.type": "PEM", "ssl.truststore.location": self.ca.file}
+        return {
+            "listener.security.protocol.map": "SSL:SSL,CONTROLLER:PLAINTEXT",
+            "inter.broker.listener.name": "SSL",
+            "ssl.keystore.type": "PEM",
+            "ssl.keystore.location": keystore.name,
+            "ssl.truststore.type": "PEM",
+            "ssl.truststore.location": self.ca.file,
+        }
 
     def knows_all(self, node):
         with contextlib.suppress(ConnectionError):
@@ -255,15 +320,24 @@ class Kafka(Servers):
         self.processes.pop(node).wait()
 
     def start(self, node):
-        command = [*BROKER_JVM, "-cp", os.path.join(kafka_java.libs(), "*"), "kafka.Kafka", f"{self.folder}/kafka{node}.properties"]
-        self.processes[node] = harness.spawn(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        command = [
+            *BROKER_JVM,
+            "-cp",
+            os.path.join(kafka_java.libs(), "*"),
+            "kafka.Kafka",
+            f"{self.folder}/kafka{node}.properties",
+        ]
+        self.processes[node] = harness.spawn(
+            command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+        )
 
 
 class Java:
     """Kafka's own load tools, in one JVM that stays warm: KafkaLoad.java."""
 
     def __init__(self, folder, client=None, source="KafkaLoad.java"):
-        """`client`: the Maven coordinates of another version of the client, which has no tools. `source`: another program for `ask`."""
+        """`client`: the Maven coordinates of another version of the client, which has no tools. `source`: another
+        program for `ask`."""
         try:
             libs = kafka_java.fetched(client) if client else kafka_java.libs()
         except unittest.SkipTest as why:
@@ -271,7 +345,9 @@ class Java:
         self.payload = os.path.join(folder, "payload")
         self.groups = itertools.count()
         command = ["java", "-Xms1g", "-Xmx1g", "-cp", os.path.join(libs, "*"), os.path.join(measure.HERE, source)]
-        self.process = harness.spawn(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        self.process = harness.spawn(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        )
 
     def ask(self, *words):
         """The output of a command."""
@@ -290,15 +366,41 @@ class Java:
     def produce(self, servers, topic, load):
         with open(self.payload, "w", encoding="ascii") as file:  # otherwise the tool spends its time on random bytes
             file.write("x" * load.size)
-        text = self.ask("org.apache.kafka.tools.ProducerPerformance", "--bootstrap-server", servers.bootstrap, "--topic", topic,
-                        "--num-records", load.count, "--payload-file", self.payload, "--throughput", -1, "--command-property",
-                        f"acks={'all' if load.acks == 'quorum' else 1}", "batch.size=1000000", "linger.ms=5", "send.buffer.bytes=-1")
+        text = self.ask(
+            "org.apache.kafka.tools.ProducerPerformance",
+            "--bootstrap-server",
+            servers.bootstrap,
+            "--topic",
+            topic,
+            "--num-records",
+            load.count,
+            "--payload-file",
+            self.payload,
+            "--throughput",
+            -1,
+            "--command-property",
+            f"acks={'all' if load.acks == 'quorum' else 1}",
+            "batch.size=1000000",
+            "linger.ms=5",
+            "send.buffer.bytes=-1",
+        )
         return {"records_per_s": found(rf"^{load.count} records sent, ([\d.]+) records/sec.*99th", text)}
 
     def consume(self, servers, topic, count):
         """The rate excludes the time to join the group."""
-        text = self.ask("org.apache.kafka.tools.ConsumerPerformance", "--bootstrap-server", servers.bootstrap, "--topic", topic,
-                        "--num-records", count, "--group", f"g{next(self.groups)}", "--timeout", 60000)
+        text = self.ask(
+            "org.apache.kafka.tools.ConsumerPerformance",
+            "--bootstrap-server",
+            servers.bootstrap,
+            "--topic",
+            topic,
+            "--num-records",
+            count,
+            "--group",
+            f"g{next(self.groups)}",
+            "--timeout",
+            60000,
+        )
         return {"records": found(r", (\d+)(?:, [\d.-]+){5}$", text), "records_per_s": found(r", ([\d.]+)$", text)}
 
     def transactions(self, servers, topic, ms, producers):

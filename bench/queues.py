@@ -29,14 +29,21 @@ import table  # noqa: E402
 from measure import Failure, Skipped, harness  # noqa: E402
 
 BEGIN, END = "<!-- written by bench/queues.py -->", "<!-- end of queues.py -->"
-SETTINGS = ("Records have 100 B, and wait in one partition. The client is Kafka's for Java; the 1,000 workers are bare connections with `record_limit`, "
-            "and their batches have 10 records. Both systems allow 10,000 locks (Kafka's default: 2,000). A single node of StreamIt syncs each accept to disk, "
-            "and Kafka does not. A synced append has flush.policy=commit, or flush.messages=1. A failover has three nodes; Kafka's coordinator is its share "
-            "coordinator, and Kafka is killed once in each role. Idle memory is the growth of StreamIt's anonymous memory with 10,000 partitions, and of "
-            "Kafka's live heap with 1,000; it includes the coordinator. A round is disturbed if Kafka was still compiling.")
+SETTINGS = (
+    "Records have 100 B, and wait in one partition. The client is Kafka's for Java; the 1,000 workers are bare connections with `record_limit`, "
+    "and their batches have 10 records. Both systems allow 10,000 locks (Kafka's default: 2,000). A single node of StreamIt syncs each accept to disk, "
+    "and Kafka does not. A synced append has flush.policy=commit, or flush.messages=1. A failover has three nodes; Kafka's coordinator is its share "
+    "coordinator, and Kafka is killed once in each role. Idle memory is the growth of StreamIt's anonymous memory with 10,000 partitions, and of "
+    "Kafka's live heap with 1,000; it includes the coordinator. A round is disturbed if Kafka was still compiling."
+)
 GROUP_RESOURCE = 32
-KAFKA = {"share.coordinator.state.topic.num.partitions": 1, "group.share.min.heartbeat.interval.ms": 500, "socket.listen.backlog.size": 1024,
-         "group.share.partition.max.record.locks": 10000, "group.share.max.partition.max.record.locks": 10000}
+KAFKA = {
+    "share.coordinator.state.topic.num.partitions": 1,
+    "group.share.min.heartbeat.interval.ms": 500,
+    "socket.listen.backlog.size": 1024,
+    "group.share.partition.max.record.locks": 10000,
+    "group.share.max.partition.max.record.locks": 10000,
+}
 
 
 def figure(title, unit, metric, *limits):
@@ -45,16 +52,34 @@ def figure(title, unit, metric, *limits):
 
 APPEND = table.Limit("StreamIt's synced append", "streamit.append_ms")
 ROWS = {  # by the methods of Bench
-    "rate": [figure("8 workers, 500 records at a time", "records/s", "per_s"), figure("CPU time for a million records", "s", "cpu_s")],
-    "single": [figure("one record, poll and commit: p50", "ms", "commit_ms", APPEND),
-               figure("one record, the next poll accepts it: p50", "ms", "poll_ms", APPEND), figure("one synced append: p50", "ms", "append_ms")],
-    "join": [figure("first record of a new group", "ms", "first_ms"), figure("first record of a further worker", "ms", "further_ms")],
-    "crowd": [figure("1,000 workers, 100 ms for a record", "records/s", "all_per_s"), figure("the same while one never answers", "records/s", "per_s"),
-              figure("largest distance of a worker from the mean", "%", "spread_pct")],
-    "idle": [figure("idle partition of a group without workers", "B", "left_bytes"), figure("the same with one worker", "B", "joined_bytes"),
-             table.Row("more timers, with all these groups", "timers", "streamit.timers")],
-    "failover": [figure("wait after kill -9 of the leader", "ms", "leader_ms"), figure("wait after kill -9 of the coordinator", "ms", "coordinator_ms"),
-                 table.Row("delivered again after a confirmed accept", "records", "streamit.repeated")],
+    "rate": [
+        figure("8 workers, 500 records at a time", "records/s", "per_s"),
+        figure("CPU time for a million records", "s", "cpu_s"),
+    ],
+    "single": [
+        figure("one record, poll and commit: p50", "ms", "commit_ms", APPEND),
+        figure("one record, the next poll accepts it: p50", "ms", "poll_ms", APPEND),
+        figure("one synced append: p50", "ms", "append_ms"),
+    ],
+    "join": [
+        figure("first record of a new group", "ms", "first_ms"),
+        figure("first record of a further worker", "ms", "further_ms"),
+    ],
+    "crowd": [
+        figure("1,000 workers, 100 ms for a record", "records/s", "all_per_s"),
+        figure("the same while one never answers", "records/s", "per_s"),
+        figure("largest distance of a worker from the mean", "%", "spread_pct"),
+    ],
+    "idle": [
+        figure("idle partition of a group without workers", "B", "left_bytes"),
+        figure("the same with one worker", "B", "joined_bytes"),
+        table.Row("more timers, with all these groups", "timers", "streamit.timers"),
+    ],
+    "failover": [
+        figure("wait after kill -9 of the leader", "ms", "leader_ms"),
+        figure("wait after kill -9 of the coordinator", "ms", "coordinator_ms"),
+        table.Row("delivered again after a confirmed accept", "records", "streamit.repeated"),
+    ],
 }
 
 
@@ -78,10 +103,19 @@ class Bench:
 
     def start(self, nodes):
         """Starts the systems one by one, as the caller needs them."""
-        yield peers.StreamIt(tempfile.mkdtemp(dir=self.folder), nodes, ["broker.partitions_per_topic_max=10000", *self.options.set])
+        yield peers.StreamIt(
+            tempfile.mkdtemp(dir=self.folder), nodes, ["broker.partitions_per_topic_max=10000", *self.options.set]
+        )
         if not self.options.no_kafka:
-            yield peers.Kafka(tempfile.mkdtemp(dir=self.folder), nodes, {**KAFKA, "share.coordinator.state.topic.replication.factor": nodes,
-                                                                         "share.coordinator.state.topic.min.isr": min(nodes, 2)})
+            yield peers.Kafka(
+                tempfile.mkdtemp(dir=self.folder),
+                nodes,
+                {
+                    **KAFKA,
+                    "share.coordinator.state.topic.replication.factor": nodes,
+                    "share.coordinator.state.topic.min.isr": min(nodes, 2),
+                },
+            )
 
     def systems(self):
         """One node of each system. They keep running between rows."""
@@ -100,10 +134,18 @@ class Bench:
 
     @contextlib.contextmanager
     def group(self, servers, topic, name=None, hurry=True):
-        """Gives a function that runs a method of the client in a new group. `hurry` shortens the time to join in Kafka."""
+        """Gives a function that runs a method of the client in a new group. `hurry` shortens the time to join in
+        Kafka."""
         name = name or f"g{next(self.numbers)}"
-        config = {"share.auto.offset.reset": "earliest", **({"share.heartbeat.interval.ms": "500"} if hurry and is_kafka(servers) else {})}
-        row = {"resource_type": GROUP_RESOURCE, "resource_name": name, "configs": [{"name": key, "value": value} for key, value in config.items()]}
+        config = {
+            "share.auto.offset.reset": "earliest",
+            **({"share.heartbeat.interval.ms": "500"} if hurry and is_kafka(servers) else {}),
+        }
+        row = {
+            "resource_type": GROUP_RESOURCE,
+            "resource_name": name,
+            "configs": [{"name": key, "value": value} for key, value in config.items()],
+        }
         answer = servers.call("IncrementalAlterConfigs", 1, resources=[row])["responses"][0]
         if answer["error_code"]:
             raise Failure(f"{servers.name}: {answer}")
@@ -112,6 +154,7 @@ class Bench:
 
     def rounds(self, load, warm_up_s, count):
         """Each system first gets the load once without a result, and Kafka for up to `warm_up_s`."""
+
         def once(servers):
             begin, before = time.monotonic(), servers.compiler_s()
             values = load(servers)
@@ -121,8 +164,10 @@ class Bench:
             end = time.monotonic() + warm_up_s * self.options.warm_up
             while once(servers)["compiler_cores"] > table.DISTURBED["compiler_cores"] / 2 and time.monotonic() < end:
                 pass
-        return [{name: value for servers in self.systems() for name, value in named(servers, once(servers)).items()}
-                for _ in range(1 if self.options.quick else count)]
+        return [
+            {name: value for servers in self.systems() for name, value in named(servers, once(servers)).items()}
+            for _ in range(1 if self.options.quick else count)
+        ]
 
     def rate(self):
         records = self.size(3000000)
@@ -133,8 +178,12 @@ class Bench:
                 client("join", 8, 500, "batch_optimized")
                 cpu_s, compiler_s = servers.cpu_s(), servers.compiler_s()
                 taken = client("take", records)
-                return {"per_s": taken["per_s"], "cpu_s": (servers.cpu_s() - cpu_s) / taken["records"] * 1e6,
-                        "compiler_cores": (servers.compiler_s() - compiler_s) * taken["per_s"] / taken["records"]}
+                return {
+                    "per_s": taken["per_s"],
+                    "cpu_s": (servers.cpu_s() - cpu_s) / taken["records"] * 1e6,
+                    "compiler_cores": (servers.compiler_s() - compiler_s) * taken["per_s"] / taken["records"],
+                }
+
         return self.rounds(load, 25, 3)
 
     def single(self):
@@ -146,8 +195,12 @@ class Bench:
         def load(servers):
             with self.group(servers, "single") as client:
                 client("join", 1, 1, "record_limit")
-                return {"commit_ms": client("take", records, "commit")["p50"], "poll_ms": client("take", 2 * records)["p50"],
-                        "append_ms": self.ask("append", servers, "synced", "-", records)["p50"]}
+                return {
+                    "commit_ms": client("take", records, "commit")["p50"],
+                    "poll_ms": client("take", 2 * records)["p50"],
+                    "append_ms": self.ask("append", servers, "synced", "-", records)["p50"],
+                }
+
         return self.rounds(load, 5, 3)
 
     def join(self):
@@ -158,7 +211,15 @@ class Bench:
                 client("join", 1, 1, "record_limit")
             for values in rounds[:1] if is_kafka(servers) else rounds:  # Kafka's time is its heartbeat interval
                 with self.group(servers, "join", hurry=False) as client:
-                    values.update(named(servers, {name: client("join", 1, 1, "record_limit")["first_ms"] for name in ("first_ms", "further_ms")}))
+                    values.update(
+                        named(
+                            servers,
+                            {
+                                name: client("join", 1, 1, "record_limit")["first_ms"]
+                                for name in ("first_ms", "further_ms")
+                            },
+                        )
+                    )
         return rounds
 
     def crowd(self):
@@ -171,6 +232,7 @@ class Bench:
                 client("join", 1, 1, "record_limit")  # this creates the group
                 client("leave")
                 return client("crowd", base64.urlsafe_b64encode(topic_id).decode().rstrip("="), workers, ms, *silent)
+
         (values,) = self.rounds(lambda servers: {"all_per_s": work(servers)["per_s"]}, 10, 1)
         for servers in self.systems():
             values.update(named(servers, work(servers, "silent")))
@@ -181,11 +243,19 @@ class Bench:
         with contextlib.closing(next(self.start(1))) as ours:
             values = self.idle_groups(ours, self.size(10000), lambda: measure.anonymous_mb(ours.pids()[1]) * 1e6)
         for kafka in filter(is_kafka, self.systems()):
-            values.update(self.idle_groups(kafka, self.size(1000), lambda: int(measure.run(["jcmd", kafka.pids()[1], "GC.class_histogram"]).split()[-1])))
+            values.update(
+                self.idle_groups(
+                    kafka,
+                    self.size(1000),
+                    lambda: int(measure.run(["jcmd", kafka.pids()[1], "GC.class_histogram"]).split()[-1]),
+                )
+            )
         return [values]
 
     def idle_groups(self, servers, partitions, memory_bytes):
-        """Each group accepts one record of each partition. The first groups are not counted, because they also fill buffers and caches."""
+        """Each group accepts one record of each partition. The first groups are not counted, because they also fill
+        buffers and caches."""
+
         def timers():
             return 0 if is_kafka(servers) else servers.nodes[1].metric("streamit_executor_timers")
 
@@ -211,12 +281,21 @@ class Bench:
             with contextlib.closing(servers):
                 for values in rounds[:1] if is_kafka(servers) else rounds:
                     leader, coordinator = self.kill(servers, "leader"), self.kill(servers, "coordinator")
-                    values.update(named(servers, {"leader_ms": leader["wait_ms"], "coordinator_ms": coordinator["wait_ms"],
-                                                  "repeated": leader["repeated"] + coordinator["repeated"]}))
+                    values.update(
+                        named(
+                            servers,
+                            {
+                                "leader_ms": leader["wait_ms"],
+                                "coordinator_ms": coordinator["wait_ms"],
+                                "repeated": leader["repeated"] + coordinator["repeated"],
+                            },
+                        )
+                    )
         return rounds
 
     def kill(self, servers, role):
-        """Kills the node with this role under a worker. It makes new queues until one has its leader and its coordinator on different nodes."""
+        """Kills the node with this role under a worker. It makes new queues until one has its leader and its
+        coordinator on different nodes."""
         for node in servers.addresses.keys() - servers.pids().keys():
             servers.start(node)
             servers.partitions("__consumer_offsets", node)
@@ -226,9 +305,12 @@ class Bench:
             with self.group(servers, name, name) as client:
                 client("join", 1, 1, "record_limit")
                 servers.partitions("__consumer_offsets")
-                nodes = {"leader": servers.partitions(name)[0]["leader_id"],
-                         "coordinator": servers.partitions("__share_group_state")[0]["leader_id"] if is_kafka(servers)
-                         else servers.call("FindCoordinator", 2, key=name)["node_id"]}
+                nodes = {
+                    "leader": servers.partitions(name)[0]["leader_id"],
+                    "coordinator": servers.partitions("__share_group_state")[0]["leader_id"]
+                    if is_kafka(servers)
+                    else servers.call("FindCoordinator", 2, key=name)["node_id"],
+                }
                 if nodes["leader"] != nodes["coordinator"]:
                     client("watch")
                     servers.kill(nodes[role])
@@ -236,27 +318,64 @@ class Bench:
 
 
 def report(results):
-    return [line for name, rows in ROWS.items() if name in results for row in rows for line in table.lines(row, results[name], {})]
+    return [
+        line
+        for name, rows in ROWS.items()
+        if name in results
+        for row in rows
+        for line in table.lines(row, results[name], {})
+    ]
 
 
 def write(results, facts):
     """Replace what was measured in results.json, and write the documents."""
     rows = {**json.loads(harness.read(run.RESULTS)).get(page.QUEUES, {}).get("rows", {}), **results}
     run.write({page.QUEUES: {"facts": facts, "rows": rows}})
-    measure.write_section("\n\n".join([BEGIN, "## Queues", SETTINGS, table.markdown(report(rows), table.HEAD),
-                                       "; ".join(f"{name}: {value}" for name, value in facts.items()), END]) + "\n")
+    measure.write_section(
+        "\n\n".join(
+            [
+                BEGIN,
+                "## Queues",
+                SETTINGS,
+                table.markdown(report(rows), table.HEAD),
+                "; ".join(f"{name}: {value}" for name, value in facts.items()),
+                END,
+            ]
+        )
+        + "\n"
+    )
 
 
 def arguments():
     parser = argparse.ArgumentParser(prog="bench/queues.py BUILD", description=SETTINGS)
-    parser.add_argument("--rows", type=lambda text: text.split(","), default=list(ROWS), metavar="ROW,...", help=f"default: {','.join(ROWS)}")
-    parser.add_argument("--kills", type=int, default=5, help="of StreamIt's leader, and of its coordinator (default: 5)")
-    parser.add_argument("--warm-up", type=float, default=1, metavar="FACTOR", help="multiplies the limits on Kafka's warm-up, 40 s in all")
+    parser.add_argument(
+        "--rows",
+        type=lambda text: text.split(","),
+        default=list(ROWS),
+        metavar="ROW,...",
+        help=f"default: {','.join(ROWS)}",
+    )
+    parser.add_argument(
+        "--kills", type=int, default=5, help="of StreamIt's leader, and of its coordinator (default: 5)"
+    )
+    parser.add_argument(
+        "--warm-up",
+        type=float,
+        default=1,
+        metavar="FACTOR",
+        help="multiplies the limits on Kafka's warm-up, 40 s in all",
+    )
     parser.add_argument("--quick", action="store_true", help="tiny loads without a warm-up: only check that it works")
     parser.add_argument("--no-kafka", action="store_true", help="skip Apache Kafka")
-    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="an option for StreamIt's nodes")
+    parser.add_argument(
+        "--set", action="append", default=[], metavar="KEY=VALUE", help="an option for StreamIt's nodes"
+    )
     parser.add_argument("--dir", help="make the data folder here: which disk is measured")
-    parser.add_argument("--write", action="store_true", help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md")
+    parser.add_argument(
+        "--write",
+        action="store_true",
+        help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md",
+    )
     options = parser.parse_args()
     if not set(options.rows) <= ROWS.keys():
         parser.error(f"--rows: there are {', '.join(ROWS)}")

@@ -1,15 +1,17 @@
 #!/usr/bin/python3
 """What a start after kill -9 costs, beside what the same machine needs to look at the same files.
 
-    STREAMIT_BUILD=build bench/recovery.py [--topics N] [--partitions N] [--gb N] [--segments N] [--rounds N] [--dir FOLDER]
+    STREAMIT_BUILD=build bench/recovery.py [--topics N] [--partitions N] [--gb N] [--segments N] [--rounds N] [--dir
+    FOLDER]
 
     many       kill -9 with every partition written to and none closed: start to ready, the end of recovery, the first
                touch of partitions that are not open yet, anonymous memory of each, open files
     long       kill -9 with N GB on one partition: start to ready, bytes read (only those past the recovery point)
     segments   an orderly stop with N segments in one partition: its opening, and bytes read (none)
 
-A figure is the median of the rounds. Its limit is measured in the same round: `raw_open` opens, lists and reads the same
-folders in one thread and checks nothing. First touches are compared with a null call, FindLeader, of the same client.
+A figure is the median of the rounds. Its limit is measured in the same round: `raw_open` opens, lists and reads the
+same folders in one thread and checks nothing. First touches are compared with a null call, FindLeader, of the same
+client.
 """
 
 import argparse
@@ -35,7 +37,9 @@ SETTLE_S = 120
 
 
 def raw_open(folder, *options):
-    out = subprocess.run([os.path.join(harness.BUILD, "bench", "raw_open"), folder, *options], check=True, capture_output=True)
+    out = subprocess.run(
+        [os.path.join(harness.BUILD, "bench", "raw_open"), folder, *options], check=True, capture_output=True
+    )
     return json.loads(out.stdout)
 
 
@@ -69,7 +73,9 @@ def anonymous(node):
 def descriptors(node):
     """Open files below the data folder."""
     folder = f"/proc/{node.process.pid}/fd"
-    links = [os.readlink(os.path.join(folder, fd)) for fd in os.listdir(folder) if os.path.exists(os.path.join(folder, fd))]
+    links = [
+        os.readlink(os.path.join(folder, fd)) for fd in os.listdir(folder) if os.path.exists(os.path.join(folder, fd))
+    ]
     return sum(1 for link in links if link.endswith((".log", ".index", ".timeindex")))
 
 
@@ -130,7 +136,9 @@ def many(args, folder):
         got["memory"].append((anonymous(node) - empty) / count)
         got["files"].append(descriptors(node))
         node.kill()
-    row(f"start to ready, {count:,} partitions after kill -9", got["ready"], "ms", got["limit"], "bare open, list, read")
+    row(
+        f"start to ready, {count:,} partitions after kill -9", got["ready"], "ms", got["limit"], "bare open, list, read"
+    )
     row("all of them open", got["over"], "ms", got["limit"], "bare open, list, read")
     row("first touch, median", got["p50"], "ms", got["null"], "null call")
     row("first touch, 99th percentile", got["p99"], "ms", got["null"], "null call")
@@ -146,8 +154,24 @@ def long(args, folder):
     node.start()
     with Client(node) as client:
         client.create("t")
-    subprocess.run([harness.CLI, "--server", node.server, "produce", "--topic", "t", "--size", "1024", "--acks", "leader",
-                    "--count", str(int(args.gb * 1e9 / 1024))], check=True, capture_output=True)
+    subprocess.run(
+        [
+            harness.CLI,
+            "--server",
+            node.server,
+            "produce",
+            "--topic",
+            "t",
+            "--size",
+            "1024",
+            "--acks",
+            "leader",
+            "--count",
+            str(int(args.gb * 1e9 / 1024)),
+        ],
+        check=True,
+        capture_output=True,
+    )
     node.kill()
     ready, over, limit, read = [], [], [], []
     for _ in range(args.rounds):
@@ -203,7 +227,9 @@ def main():
     parser.add_argument("--only", choices=["many", "long", "segments"])
     args = parser.parse_args()
     folder = tempfile.mkdtemp(prefix="streamit-bench-", dir=args.dir)
-    print("| figure | median | lowest .. highest | limit, same round | its median | ratio |\n| --- | --- | --- | --- | --- | --- |")
+    print(
+        "| figure | median | lowest .. highest | limit, same round | its median | ratio |\n| --- | --- | --- | --- | --- | --- |"
+    )
     try:
         for part in (many, long, segments):
             if args.only in (None, part.__name__):

@@ -3,11 +3,12 @@
 
     bench/run.py BUILD [--rows GROUP,...] [--rounds N] [--write] [--profile] [--dir FOLDER] [--quick] [--json FILE]
 
-A group of rows is measured in rounds. In each round a figure is measured right beside what it is compared with, so that both meet the
-machine in the same state. `--rows list` names the groups; figures.py, rows.py and transactions.py define them. README.md has the method.
+A group of rows is measured in rounds. In each round a figure is measured right beside what it is compared with, so that
+both meet the machine in the same state. `--rows list` names the groups; figures.py, rows.py and transactions.py define
+them. README.md has the method.
 
-With --write, each group replaces its own entry in results.json when it is done, and the documents are written from that file.
-Processes die with this one, and the folder is removed however it ends.
+With --write, each group replaces its own entry in results.json when it is done, and the documents are written from that
+file. Processes die with this one, and the folder is removed however it ends.
 """
 
 import argparse
@@ -52,7 +53,9 @@ def measure_rounds(bench, group, count):
         for number in range(count):
             print(f"{group.name}: round {number + 1} of {count}", file=sys.stderr, flush=True)
             # The other groups watch each of their loads.
-            with bench.round(number) as values, bench.watch("round") if group in rows.GROUPS else contextlib.nullcontext():
+            with bench.round(number) as values, bench.watch(
+                "round"
+            ) if group in rows.GROUPS else contextlib.nullcontext():
                 try:
                     group.measure(bench)
                 except Skipped as why:
@@ -63,8 +66,14 @@ def measure_rounds(bench, group, count):
 
 def top_symbols(path):
     """The symbols with the most samples of a recording, as "12.3% name"; [k] stands before those of the kernel."""
-    done = subprocess.run(["perf", "report", "-i", path, "--stdio", "--no-children", "-g", "none", "--sort", "symbol"],
-                          capture_output=True, text=True, errors="replace", check=False, timeout=120)
+    done = subprocess.run(
+        ["perf", "report", "-i", path, "--stdio", "--no-children", "-g", "none", "--sort", "symbol"],
+        capture_output=True,
+        text=True,
+        errors="replace",
+        check=False,
+        timeout=120,
+    )
     found = re.findall(r"^ *([\d.]+%) +(\[[k.]\]) (.*?)(?:  .*)?$", done.stdout, re.M)
     return [f"{percent} {'[k] ' if where == '[k]' else ''}{symbol}" for percent, where, symbol in found[:SYMBOLS]]
 
@@ -74,7 +83,10 @@ def profile(bench, group):
     with tempfile.TemporaryDirectory(dir=bench.folder) as bench.perf:
         try:
             measure_rounds(bench, group, 1)
-            return {", ".join(name.split(".")[:2]): ", ".join(top_symbols(os.path.join(bench.perf, name))) for name in sorted(os.listdir(bench.perf))}
+            return {
+                ", ".join(name.split(".")[:2]): ", ".join(top_symbols(os.path.join(bench.perf, name)))
+                for name in sorted(os.listdir(bench.perf))
+            }
         finally:
             bench.perf = None
 
@@ -83,8 +95,11 @@ def measure_group(bench, group, options):
     """The entry of a group in results.json."""
     begin = time.monotonic()
     rounds = measure_rounds(bench, group, options.rounds or group.rounds)
-    result = {"facts": {**dict(measure.machine(bench.folder)), "seconds": f"{time.monotonic() - begin:.0f}"}, "rounds": rounds,
-              "skipped": bench.skipped}
+    result = {
+        "facts": {**dict(measure.machine(bench.folder)), "seconds": f"{time.monotonic() - begin:.0f}"},
+        "rounds": rounds,
+        "skipped": bench.skipped,
+    }
     if options.profile and shutil.which("perf"):
         result["profiles"] = profile(bench, group)
     return result
@@ -94,28 +109,58 @@ def measure_group(bench, group, options):
 
 
 def figure_lines(results):
-    return [line for group in GROUPS if group.name in results for row in group.rows
-            for line in table.lines(row, results[group.name]["rounds"], results[group.name]["skipped"])]
+    return [
+        line
+        for group in GROUPS
+        if group.name in results
+        for row in group.rows
+        for line in table.lines(row, results[group.name]["rounds"], results[group.name]["skipped"])
+    ]
 
 
 def tables(results):
     """(title, lines, head) of each table that has lines."""
     found = [(group, results[group.name]) for group in GROUPS if group.name in results]
     facts = ["commit", "when", "seconds"]
-    machines = dict.fromkeys(tuple(result["facts"][name] for name in ("machine", "kernel", "file system")) for _, result in found)
-    every = [("Figures", figure_lines(results), table.HEAD),
-             ("Settings", [[group.name, str(len(result["rounds"])), *(result["facts"][name] for name in facts), group.settings]
-                           for group, result in found], ["group", "rounds", *facts, "settings"]),
-             ("The machine", [list(machine) for machine in machines], ["machine", "kernel", "file system"]),
-             ("The machine in each round", [line for group, result in found for line in table.machine_lines(group.name, result["rounds"])],
-              table.MACHINE_HEAD),
-             ("Profiles", [[group.name, load, symbols.replace("|", "/")] for group, result in found
-                           for load, symbols in result.get("profiles", {}).items()], ["group", "load", "symbols with the most samples"])]
+    machines = dict.fromkeys(
+        tuple(result["facts"][name] for name in ("machine", "kernel", "file system")) for _, result in found
+    )
+    every = [
+        ("Figures", figure_lines(results), table.HEAD),
+        (
+            "Settings",
+            [
+                [group.name, str(len(result["rounds"])), *(result["facts"][name] for name in facts), group.settings]
+                for group, result in found
+            ],
+            ["group", "rounds", *facts, "settings"],
+        ),
+        ("The machine", [list(machine) for machine in machines], ["machine", "kernel", "file system"]),
+        (
+            "The machine in each round",
+            [line for group, result in found for line in table.machine_lines(group.name, result["rounds"])],
+            table.MACHINE_HEAD,
+        ),
+        (
+            "Profiles",
+            [
+                [group.name, load, symbols.replace("|", "/")]
+                for group, result in found
+                for load, symbols in result.get("profiles", {}).items()
+            ],
+            ["group", "load", "symbols with the most samples"],
+        ),
+    ]
     return [one for one in every if one[1]]
 
 
 def section(results):
-    return "\n\n".join([BEGIN, *(f"## {title}\n\n{table.markdown(lines, head)}" for title, lines, head in tables(results)), END]) + "\n"
+    return (
+        "\n\n".join(
+            [BEGIN, *(f"## {title}\n\n{table.markdown(lines, head)}" for title, lines, head in tables(results)), END]
+        )
+        + "\n"
+    )
 
 
 def merge(path, new):
@@ -123,7 +168,9 @@ def merge(path, new):
     results = {**(json.loads(harness.read(path)) if os.path.exists(path) else {}), **new}
     names = [*(group.name for group in GROUPS), page.APPLICATIONS, page.LASTING, page.QUEUES]
     with open(path, "w", encoding="utf-8") as file:
-        file.write("{\n" + ",\n".join(f'"{name}": {json.dumps(results[name])}' for name in names if name in results) + "\n}\n")
+        file.write(
+            "{\n" + ",\n".join(f'"{name}": {json.dumps(results[name])}' for name in names if name in results) + "\n}\n"
+        )
     return results
 
 
@@ -150,17 +197,31 @@ def chosen(text):
 
 
 def arguments():
-    parser = argparse.ArgumentParser(prog="bench/run.py BUILD", description="StreamIt beside its peers and the limits of this machine.")
-    parser.add_argument("--rows", default=",".join(SETS), metavar="GROUP,...", help="only these groups; `list` names them")
-    parser.add_argument("--rounds", type=int, help="of each group (default: 5 or 11 for tail latencies, 3 for most others)")
+    parser = argparse.ArgumentParser(
+        prog="bench/run.py BUILD", description="StreamIt beside its peers and the limits of this machine."
+    )
+    parser.add_argument(
+        "--rows", default=",".join(SETS), metavar="GROUP,...", help="only these groups; `list` names them"
+    )
+    parser.add_argument(
+        "--rounds", type=int, help="of each group (default: 5 or 11 for tail latencies, 3 for most others)"
+    )
     parser.add_argument("--dir", help="make the data folder here: which disk is measured")
-    parser.add_argument("--write", action="store_true", help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md")
+    parser.add_argument(
+        "--write",
+        action="store_true",
+        help="merge into bench/results.json; write bench/RESULTS.md and docs/PERFORMANCE.md",
+    )
     parser.add_argument("--json", metavar="FILE", help="merge every value of every round into this file")
     parser.add_argument("--profile", action="store_true", help="measure each group once more under perf")
     parser.add_argument("--no-kafka", action="store_true", help="skip Apache Kafka")
     parser.add_argument("--priority", action="store_true", help="on a busy machine: go before others (root)")
-    parser.add_argument("--quick", action="store_true", default=os.environ.get("BENCH_QUICK") == "1",
-                        help="prove that it works (BENCH_QUICK=1); the figures mean nothing")
+    parser.add_argument(
+        "--quick",
+        action="store_true",
+        default=os.environ.get("BENCH_QUICK") == "1",
+        help="prove that it works (BENCH_QUICK=1); the figures mean nothing",
+    )
     options = parser.parse_args()
     if options.rounds is not None and options.rounds < 1:
         parser.error("--rounds: at least 1")

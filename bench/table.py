@@ -5,8 +5,17 @@ import statistics
 from typing import Callable, Optional, Tuple
 
 HEAD = ["figure", "median", "lowest .. highest", "beside", "its median", "ratio", "disturbed rounds"]
-MACHINE_HEAD = ["group", "load", "steal, %", "sleeper late, % of the time", "sleeper's longest delay, ms", "disk reads, MB", "disk writes, MB",
-                "Kafka's compilers, cores", "disturbed rounds"]
+MACHINE_HEAD = [
+    "group",
+    "load",
+    "steal, %",
+    "sleeper late, % of the time",
+    "sleeper's longest delay, ms",
+    "disk reads, MB",
+    "disk writes, MB",
+    "Kafka's compilers, cores",
+    "disturbed rounds",
+]
 MACHINE = ("steal_pct", "late_pct", "late_max_ms", "read_mb", "written_mb", "compiler_cores")
 DISTURBED = {"steal_pct": 3, "late_pct": 3, "compiler_cores": 0.25}  # above these
 WARM_PCT, WARM_READ_MB = 99, 20
@@ -15,6 +24,7 @@ WARM_PCT, WARM_READ_MB = 99, 20
 @dataclasses.dataclass(frozen=True)
 class Limit:
     """What a figure is compared with: a peer or a bare program."""
+
     text: str
     name: str  # in the values of a round
     choices: Optional[dict] = None  # {name: text}, instead of `name`: the one with the best median counts
@@ -31,6 +41,7 @@ class Row:
 @dataclasses.dataclass(frozen=True)
 class Group:
     """Rows that are measured together."""
+
     name: str
     measure: Callable  # one round; takes a loads.Bench
     rounds: int
@@ -77,11 +88,16 @@ def compare(row, limit, rounds, skipped):
         why = skipped.get(load_of(next(iter(limit.choices or [limit.name]))), "not measured")
         return [limit.text, f"skipped: {why}", "", ""]
     name = (max if row.unit == "MB/s" else min)(names, key=lambda one: median(rounds, one))
-    # Ratios are taken round by round, so that the state of the machine cancels out. What was measured once counts for all rounds.
+    # Ratios are taken round by round, so that the state of the machine cancels out. What was measured once counts for
+    # all rounds.
     ratios = [r[row.name] / (r.get(name) or median(rounds, name)) for r in rounds if row.name in r]
     ratio = statistics.median(ratios)
-    return [f"{limit.text}: {limit.choices[name]}" if limit.choices else limit.text, number(median(rounds, name)),
-            f"{number(ratio)} ({number(min(ratios))} .. {number(max(ratios))})", disturbed_cell(rounds, load_of(row.name), load_of(name))]
+    return [
+        f"{limit.text}: {limit.choices[name]}" if limit.choices else limit.text,
+        number(median(rounds, name)),
+        f"{number(ratio)} ({number(min(ratios))} .. {number(max(ratios))})",
+        disturbed_cell(rounds, load_of(row.name), load_of(name)),
+    ]
 
 
 def lines(row, rounds, skipped):
@@ -89,7 +105,9 @@ def lines(row, rounds, skipped):
     if not any(row.name in r for r in rounds):
         return [[row.title, "not measured", "", skipped.get(load_of(row.name), ""), "", "", ""]]
     own = [row.title, f"{number(median(rounds, row.name))} {row.unit}", spread(rounds, row.name)]
-    others = [compare(row, limit, rounds, skipped) for limit in row.limits] or [[""] * 3 + [disturbed_cell(rounds, load_of(row.name))]]
+    others = [compare(row, limit, rounds, skipped) for limit in row.limits] or [
+        [""] * 3 + [disturbed_cell(rounds, load_of(row.name))]
+    ]
     return [(own if i == 0 else [""] * 3) + cells for i, cells in enumerate(others)]
 
 
@@ -98,8 +116,15 @@ def machine_lines(group, rounds):
     loads = dict.fromkeys(load_of(name) for r in rounds for name in r if name.endswith(".steal_pct"))
 
     def cell(name):
-        return " ".join(f"{r[name]:.{2 if name.endswith('cores') else 0 if name.endswith('mb') else 1}f}" for r in rounds if name in r)
-    return [[group, load, *(cell(f"{load}.{name}") for name in MACHINE), disturbed_cell(rounds, load)] for load in loads]
+        return " ".join(
+            f"{r[name]:.{2 if name.endswith('cores') else 0 if name.endswith('mb') else 1}f}"
+            for r in rounds
+            if name in r
+        )
+
+    return [
+        [group, load, *(cell(f"{load}.{name}") for name in MACHINE), disturbed_cell(rounds, load)] for load in loads
+    ]
 
 
 def plain(rows, head=None):

@@ -72,7 +72,8 @@ class Stage(contextlib.ExitStack):
 
 
 class Delay(socketserver.ThreadingTCPServer):
-    """Delays each request without a body. Unlike http_proxy.Proxy it copies no response, so it leaves the cores to the others."""
+    """Delays each request without a body. Unlike http_proxy.Proxy it copies no response, so it leaves the cores to the
+    others."""
 
     daemon_threads, request_queue_size = True, 128
 
@@ -101,7 +102,9 @@ class Delay(socketserver.ThreadingTCPServer):
 
 
 def cli(node, *words):
-    return measure.run_json([harness.CLI, "--server", node.server, "--json", "--timeout-ms", LIMIT_S * 1000, *words], LIMIT_S)
+    return measure.run_json(
+        [harness.CLI, "--server", node.server, "--json", "--timeout-ms", LIMIT_S * 1000, *words], LIMIT_S
+    )
 
 
 def bench(node, kind, topic, *words):
@@ -144,17 +147,23 @@ def fetch(client, topic, offset):
 
 
 def bare(store, method, objects):
-    return measure.raw("raw_s3", method, *(word for key, size in objects.items() for word in (f"{store.endpoint}/{store.bucket}/{key}", size)))
+    return measure.raw(
+        "raw_s3",
+        method,
+        *(word for key, size in objects.items() for word in (f"{store.endpoint}/{store.bucket}/{key}", size)),
+    )
 
 
 @contextlib.contextmanager
 def reading(node, topic, end, mb_per_s):
     """Read the offsets below `end` again and again during the block. Gives a dict that has the rate afterwards."""
+
     def read():
         begin, count = time.monotonic(), 0
         while not stop.wait(begin + count * SIZE / 1e6 / mb_per_s - time.monotonic()):
             count += min(fetch(client, topic, count % end), end) - count % end
         return count * SIZE / 1e6 / (time.monotonic() - begin)
+
     stop, result = threading.Event(), {}
     with grpc_client.Client(node) as client, concurrent.futures.ThreadPoolExecutor() as pool:
         reader = pool.submit(read)
@@ -176,8 +185,21 @@ def paced(stage, node, topic, settings, beside):
     measure.raw("raw_write", stage.folder, 2 * segment)  # README.md: memory at hand
     before = node.metric(UPLOADED, 0)
     with measure.watch() as values, beside as reader:
-        result = bench(node, "latency", topic, "--rate", stage.args.rate, "--size", SIZE, "--count", segment // SIZE, "--warm-up-ms", 200,
-                       "--acks", "leader")
+        result = bench(
+            node,
+            "latency",
+            topic,
+            "--rate",
+            stage.args.rate,
+            "--size",
+            SIZE,
+            "--count",
+            segment // SIZE,
+            "--warm-up-ms",
+            200,
+            "--acks",
+            "leader",
+        )
         values["uploaded"] = (node.metric(UPLOADED, 0) - before) / 1e6
     return {**values, **reader, "p99": result["latency_ms"]["p99"], "produced": result["bytes"] / 1e6}
 
@@ -194,7 +216,13 @@ def latency(stage):
     store.run_when_idle()  # a real store has its own machine
     for i in range(args.latency_rounds):
         values = {}
-        for name, node, reads in ("plain", plain, False), ("tiered", tiered, False), ("down", down, False), ("local", plain, True), ("remote", tiered, True):
+        for name, node, reads in (
+            ("plain", plain, False),
+            ("tiered", tiered, False),
+            ("down", down, False),
+            ("local", plain, True),
+            ("remote", tiered, True),
+        ):
             beside = reading(node, "old", end, args.reader_mb_per_s) if reads else contextlib.nullcontext({})
             found = paced(stage, node, f"{name}{i}", [] if node is plain else [TIERED], beside)
             values.update({f"{name}.{key}": value for key, value in found.items()})
@@ -239,7 +267,10 @@ def read(stage):
             node.restart().wait_metric("streamit_remote_store_up", 1)  # with an empty cache
             before, busy_s = measure.cpu_s(node.process.pid), measure.busy_s()[0]
             seconds = bench(node, "consume", "t", "--count", end)["seconds"]
-            values[name], values[f"{name}_cores"] = limit["bytes"] / 1e6 / seconds, (measure.busy_s()[0] - busy_s) / seconds
+            values[name], values[f"{name}_cores"] = (
+                limit["bytes"] / 1e6 / seconds,
+                (measure.busy_s()[0] - busy_s) / seconds,
+            )
             values[f"{name}_cpu"] = (measure.cpu_s(node.process.pid) - before) / limit["bytes"] * 1e9
         yield values
 
@@ -251,6 +282,7 @@ def readers(stage):
             start.wait(harness.WAIT_S)
             while offset < end * (index + 1) // count:
                 offset = fetch(client, "t", offset)
+
     node, count = stage.node("node", stage.store()), stage.args.readers
     end, start = fill_remote(node, "t", stage.args.mb * 2e6), threading.Barrier(count)
     for _ in range(stage.args.rounds):
@@ -276,8 +308,12 @@ def bucket(stage):
 
 def replace(nodes, node):
     """Seconds from the start of a follower with an empty disk until it is in sync."""
+
     def is_in_sync():
-        return node.id in client.api.DescribeTopic(grpc_client.pb.DescribeTopicRequest(name="t")).topic.partitions[0].isr
+        return (
+            node.id in client.api.DescribeTopic(grpc_client.pb.DescribeTopicRequest(name="t")).topic.partitions[0].isr
+        )
+
     with grpc_client.Client(nodes.leader("t", 0)) as client:
         nodes.wait_voters()
         node.stop()
@@ -332,33 +368,70 @@ def idle(stage):
 
 # Function, settings, rows.
 FIGURES = (
-    (latency, "{latency_rounds} rounds; one node, {rate:,} records/s, acks=leader, segments of {segment_mib} MiB; "
-              "the reader asks for {reader_mb_per_s} MB/s; MinIO runs only on an idle core", (
-        Row("p99 with uploads", "ms", "tiered.p99", (Limit("without tiering", "plain.p99"),)),
-        Row("uploaded meanwhile", "MB", "tiered.uploaded", (Limit("produced", "tiered.produced"),)),
-        Row("p99 with uploads and a remote reader", "ms", "remote.p99",
-            (Limit("without tiering", "plain.p99"), Limit("without tiering, with a local reader", "local.p99"))),
-        Row("that reader", "MB/s", "remote.mb_per_s"),
-        Row("p99 while the store is down", "ms", "down.p99", (Limit("without tiering", "plain.p99"),)))),
-    (upload, "{mb:,} MB from the page cache, with CRC-32C", (
-        Row("CPU time of an upload", "s/GB", "cpu", (Limit("bare PUTs", "bare"),)),)),
-    (read, "2 x {mb:,} MB, one libstreamit consumer, an empty cache; the delay is {delay_ms} ms", (
-        Row("remote read", "MB/s", "near", (Limit("bare GETs", "bare"),)),
-        Row("its CPU time in the node", "s/GB", "near_cpu", (Limit("bare GETs", "bare_cpu"),)),
-        Row("busy meanwhile: the node, the consumer and MinIO", "cores", "near_cores"),
-        Row("remote read with the delay", "MB/s", "far", (Limit("without it", "near"),)))),
-    (readers, "{readers} connections read equal parts of 2 x {mb:,} MB at the same time, in fetches of up to 1 MiB", (
-        Row("fetched for many readers", "MB", "fetched", (Limit("delivered", "delivered"),)),
-        Row("all readers together", "MB/s", "rate"))),
-    (bucket, "{mb:,} MB in one partition, before the first sweep; one round", (
-        Row("in the bucket", "MB", "bucket", (Limit("the log", "log"),)),
-        Row("read by a restore", "kB", "restore", (Limit("the log", "log_kb"),)))),
-    (replica, "{replica_gb:g} GB in one partition with two replicas, on three nodes; only closed segments start uploads; one round without tiering", (
-        Row("a replaced replica is in sync", "s", "tiered", (Limit("without tiering", "plain"),)),
-        Row("copied to it", "MB", "copied"))),
-    (idle, "{partitions:,} partitions with one uploaded record each, objects_folder, before the first sweep, one round of {idle_s:g} s", (
-        Row("sent for idle partitions", "requests", "requests"),
-        Row("CPU time of the idle node", "% of a core", "tiered", (Limit("without tiering", "plain"),)))),
+    (
+        latency,
+        "{latency_rounds} rounds; one node, {rate:,} records/s, acks=leader, segments of {segment_mib} MiB; "
+        "the reader asks for {reader_mb_per_s} MB/s; MinIO runs only on an idle core",
+        (
+            Row("p99 with uploads", "ms", "tiered.p99", (Limit("without tiering", "plain.p99"),)),
+            Row("uploaded meanwhile", "MB", "tiered.uploaded", (Limit("produced", "tiered.produced"),)),
+            Row(
+                "p99 with uploads and a remote reader",
+                "ms",
+                "remote.p99",
+                (Limit("without tiering", "plain.p99"), Limit("without tiering, with a local reader", "local.p99")),
+            ),
+            Row("that reader", "MB/s", "remote.mb_per_s"),
+            Row("p99 while the store is down", "ms", "down.p99", (Limit("without tiering", "plain.p99"),)),
+        ),
+    ),
+    (
+        upload,
+        "{mb:,} MB from the page cache, with CRC-32C",
+        (Row("CPU time of an upload", "s/GB", "cpu", (Limit("bare PUTs", "bare"),)),),
+    ),
+    (
+        read,
+        "2 x {mb:,} MB, one libstreamit consumer, an empty cache; the delay is {delay_ms} ms",
+        (
+            Row("remote read", "MB/s", "near", (Limit("bare GETs", "bare"),)),
+            Row("its CPU time in the node", "s/GB", "near_cpu", (Limit("bare GETs", "bare_cpu"),)),
+            Row("busy meanwhile: the node, the consumer and MinIO", "cores", "near_cores"),
+            Row("remote read with the delay", "MB/s", "far", (Limit("without it", "near"),)),
+        ),
+    ),
+    (
+        readers,
+        "{readers} connections read equal parts of 2 x {mb:,} MB at the same time, in fetches of up to 1 MiB",
+        (
+            Row("fetched for many readers", "MB", "fetched", (Limit("delivered", "delivered"),)),
+            Row("all readers together", "MB/s", "rate"),
+        ),
+    ),
+    (
+        bucket,
+        "{mb:,} MB in one partition, before the first sweep; one round",
+        (
+            Row("in the bucket", "MB", "bucket", (Limit("the log", "log"),)),
+            Row("read by a restore", "kB", "restore", (Limit("the log", "log_kb"),)),
+        ),
+    ),
+    (
+        replica,
+        "{replica_gb:g} GB in one partition with two replicas, on three nodes; only closed segments start uploads; one round without tiering",
+        (
+            Row("a replaced replica is in sync", "s", "tiered", (Limit("without tiering", "plain"),)),
+            Row("copied to it", "MB", "copied"),
+        ),
+    ),
+    (
+        idle,
+        "{partitions:,} partitions with one uploaded record each, objects_folder, before the first sweep, one round of {idle_s:g} s",
+        (
+            Row("sent for idle partitions", "requests", "requests"),
+            Row("CPU time of the idle node", "% of a core", "tiered", (Limit("without tiering", "plain"),)),
+        ),
+    ),
 )
 
 
@@ -366,13 +439,19 @@ def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("figures", nargs="*", metavar="FIGURE", help="default: all")
     for name, default, text in (
-            ("rounds", 3, "rounds of upload, read, readers and replica"), ("latency-rounds", 5, "rounds of latency"),
-            ("mb", 500, "size of a topic; twice as much for read and readers"),
-            ("rate", 20000, "latency: records per second"), ("segment-mib", 64, "latency: size of a segment, and of a load"),
-            ("reader-mb-per-s", 50, "latency: rate of the reader"), ("delay-ms", 50, "read: delay of each request"),
-            ("readers", 100, "readers: their number"), ("replica-gb", 10.0, "replica: its size; the disk needs 3.2 times as much"),
-            ("partitions", 10000, "idle: their number, a multiple of 100"), ("idle-s", 10.0, "idle: seconds"),
-            ("store-dir", "/dev/shm", "folder for the store, except with replica; also for the nodes of idle")):
+        ("rounds", 3, "rounds of upload, read, readers and replica"),
+        ("latency-rounds", 5, "rounds of latency"),
+        ("mb", 500, "size of a topic; twice as much for read and readers"),
+        ("rate", 20000, "latency: records per second"),
+        ("segment-mib", 64, "latency: size of a segment, and of a load"),
+        ("reader-mb-per-s", 50, "latency: rate of the reader"),
+        ("delay-ms", 50, "read: delay of each request"),
+        ("readers", 100, "readers: their number"),
+        ("replica-gb", 10.0, "replica: its size; the disk needs 3.2 times as much"),
+        ("partitions", 10000, "idle: their number, a multiple of 100"),
+        ("idle-s", 10.0, "idle: seconds"),
+        ("store-dir", "/dev/shm", "folder for the store, except with replica; also for the nodes of idle"),
+    ):
         parser.add_argument(f"--{name}", type=type(default), default=default, help=f"{text} (default: {default})")
     parser.add_argument("--dir", default=tempfile.gettempdir(), help="folder for the data of the nodes")
     parser.add_argument("--write", action="store_true", help="into bench/RESULTS.md")
@@ -395,9 +474,23 @@ def main():
             print(f"{figure.__name__}, in {time.monotonic() - begin:.0f} s:\n{table.plain(found)}\n", file=sys.stderr)
             lines += found
             settings.append([f"`{figure.__name__}`", text.format(**vars(args))])
-    facts = [*map(list, measure.machine(args.dir)), ["all figures", f"values of 1 KB, MinIO without TLS on the same machine, {args.rounds} rounds unless stated"]]
-    section = "\n\n".join([BEGIN, "## Tiered storage", "Written by `bench/tiering.py --write`: the nodes, the clients and MinIO share this machine.",
-                           table.markdown(lines, table.HEAD), table.markdown(facts + settings, ["settings", ""]), END]) + "\n"
+    facts = [
+        *map(list, measure.machine(args.dir)),
+        ["all figures", f"values of 1 KB, MinIO without TLS on the same machine, {args.rounds} rounds unless stated"],
+    ]
+    section = (
+        "\n\n".join(
+            [
+                BEGIN,
+                "## Tiered storage",
+                "Written by `bench/tiering.py --write`: the nodes, the clients and MinIO share this machine.",
+                table.markdown(lines, table.HEAD),
+                table.markdown(facts + settings, ["settings", ""]),
+                END,
+            ]
+        )
+        + "\n"
+    )
     print(section)
     if args.write:
         measure.write_section(section)

@@ -1,6 +1,7 @@
 """The figures of transactions: `run.py --rows transactions`. Each function measures one round of a group.
 
-loads/transactions.c has the loads of libstreamit. Java's client 4 uses Kafka's new protocol for transactions, and 3.9 the old one.
+loads/transactions.c has the loads of libstreamit. Java's client 4 uses Kafka's new protocol for transactions, and 3.9
+the old one.
 """
 
 import contextlib
@@ -64,8 +65,11 @@ def read(bench):
     def filled():
         with topic_of(bench) as topic:
             yield topic, measure.run_json(command(servers, "fill", topic, ID, count))["count"]
+
     topic, committed = bench.keep("topic", filled)
-    for player, isolation, n in (("native", "committed", committed), ("plain", "uncommitted", count))[::-1 if bench.number % 2 else 1]:
+    for player, isolation, n in (("native", "committed", committed), ("plain", "uncommitted", count))[
+        :: -1 if bench.number % 2 else 1
+    ]:
         bench.put(player, cached_pct=measure.cache(servers.segments(topic)))
         run(bench, player, servers, "read", topic, isolation, n)
 
@@ -85,8 +89,12 @@ def failover(bench):
     servers = bench.streamit(3)
     with topic_of(bench, 3) as topic:
         leader = next(row["leader_id"] for row in servers.partitions(topic) if row["partition_index"] == 0)
-        with bench.watch("native"), measure.background([command(servers, "held", topic, ID, bench.plan.transactions_ms // 2)]) as results:
-            harness.until("the warm-up is over", lambda: servers.end_offset(topic, leader) > 20)  # 10 records and their markers
+        with bench.watch("native"), measure.background(
+            [command(servers, "held", topic, ID, bench.plan.transactions_ms // 2)]
+        ) as results:
+            harness.until(
+                "the warm-up is over", lambda: servers.end_offset(topic, leader) > 20
+            )  # 10 records and their markers
             coordinator = servers.call("FindCoordinator", 1, key=ID, key_type=1)["node_id"]
             servers.kill(coordinator)
         servers.start(coordinator)
@@ -95,14 +103,17 @@ def failover(bench):
 
 
 def java(bench, nodes):
-    """Both protocols on both servers. Kafka and the clients are warmed up with transactions, by several producers at once."""
+    """Both protocols on both servers. Kafka and the clients are warmed up with transactions, by several producers at
+    once."""
     plan = bench.plan
 
     @contextlib.contextmanager
     def prepared(protocol, owner):
         if bench.no_kafka:
             raise Skipped(bench.no_kafka)
-        client = bench.keep(protocol, lambda: contextlib.closing(peers.Java(bench.folder, OLD_CLIENT if protocol == "old" else None)))
+        client = bench.keep(
+            protocol, lambda: contextlib.closing(peers.Java(bench.folder, OLD_CLIENT if protocol == "old" else None))
+        )
         servers = bench.kafka(nodes, warm=False) if owner else bench.streamit(nodes)
         with servers.topic(f"java-{protocol}", nodes) as topic:
             client.transactions(servers, topic, plan.transactions_ms * (4 if owner else 1), WARMING_PRODUCERS)
@@ -110,13 +121,22 @@ def java(bench, nodes):
 
     def play(player):
         if player == "native":
-            run(bench, player, bench.streamit(nodes), "loop", bench.keep(player, lambda: topic_of(bench, nodes)), ID, plan.transactions_ms // 2)
+            run(
+                bench,
+                player,
+                bench.streamit(nodes),
+                "loop",
+                bench.keep(player, lambda: topic_of(bench, nodes)),
+                ID,
+                plan.transactions_ms // 2,
+            )
             return
         protocol, _, owner = player.partition("_")
         load = bench.keep((protocol, owner), lambda: prepared(protocol, owner))
         bench.prepare(measure.MIB)
         with bench.watch(player):
             bench.put(player, **load(), least=REQUESTS[protocol])
+
     bench.in_turns(("new", "new_kafka", "old", "old_kafka", "native"), play)
 
 
@@ -124,40 +144,125 @@ def java(bench, nodes):
 
 
 def java_group(name, title, nodes):
-    rows = [row for protocol in REQUESTS for row in (
-        Row(f"transactions, {title}: Java, {protocol} protocol", "per s", f"{protocol}.per_s", (Limit("Kafka", f"{protocol}_kafka.per_s"),)),
-        Row("the same: p50", "ms", f"{protocol}.p50_ms", (Limit("Kafka", f"{protocol}_kafka.p50_ms"),)),
-        Row("the same: requests", "each", f"{protocol}.requests",
-            (Limit("without CONCURRENT_TRANSACTIONS", f"{protocol}.least"), Limit("Kafka", f"{protocol}_kafka.requests"))))]
-    return Group(name, functools.partial(java, nodes=nodes), 3,
-                 "one producer, one record of 1 KB in each transaction, for 1 s; a partition for each node. Kafka syncs nothing. "
-                 "It still compiles after its 8 s of warm-up" + (", and three JVMs share the cores: do not quote these ratios" if nodes > 1 else ""),
-                 (*rows, Row(f"transactions, {title}: libstreamit", "per s", "native.per_s", (Limit("Kafka, Java, new protocol", "new_kafka.per_s"),))))
+    rows = [
+        row
+        for protocol in REQUESTS
+        for row in (
+            Row(
+                f"transactions, {title}: Java, {protocol} protocol",
+                "per s",
+                f"{protocol}.per_s",
+                (Limit("Kafka", f"{protocol}_kafka.per_s"),),
+            ),
+            Row("the same: p50", "ms", f"{protocol}.p50_ms", (Limit("Kafka", f"{protocol}_kafka.p50_ms"),)),
+            Row(
+                "the same: requests",
+                "each",
+                f"{protocol}.requests",
+                (
+                    Limit("without CONCURRENT_TRANSACTIONS", f"{protocol}.least"),
+                    Limit("Kafka", f"{protocol}_kafka.requests"),
+                ),
+            ),
+        )
+    ]
+    return Group(
+        name,
+        functools.partial(java, nodes=nodes),
+        3,
+        "one producer, one record of 1 KB in each transaction, for 1 s; a partition for each node. Kafka syncs nothing. "
+        "It still compiles after its 8 s of warm-up"
+        + (", and three JVMs share the cores: do not quote these ratios" if nodes > 1 else ""),
+        (
+            *rows,
+            Row(
+                f"transactions, {title}: libstreamit",
+                "per s",
+                "native.per_s",
+                (Limit("Kafka, Java, new protocol", "new_kafka.per_s"),),
+            ),
+        ),
+    )
 
 
 def visible_group(name, title, nodes):
-    return Group(name, functools.partial(visible, nodes=nodes), 5, "transactions of one record for 1 s, each after the consumer has the one before", (
-        Row(f"from a commit to a waiting consumer, {title}: p99", "ms", "native.p99_ms"),
-        Row("the same: p50", "ms", "native.p50_ms")))
+    return Group(
+        name,
+        functools.partial(visible, nodes=nodes),
+        5,
+        "transactions of one record for 1 s, each after the consumer has the one before",
+        (
+            Row(f"from a commit to a waiting consumer, {title}: p99", "ms", "native.p99_ms"),
+            Row("the same: p50", "ms", "native.p50_ms"),
+        ),
+    )
 
 
 GROUPS = (
-    Group("tx-loop", loop, 5, "one record of 1 KB at a time for 0.5 s, one node. The producer without transactions is idempotent", (
-        Row("a transaction of one record: p50", "ms", "native.p50_ms", (Limit("one record, flush.policy=commit", "plain.p50_ms"),)),
-        Row("the same with flush.policy=commit", "ms", "synced.p50_ms", (Limit("one record, flush.policy=commit", "plain.p50_ms"),)))),
-    Group("tx-bulk", bulk, 9, "500,000 records of 1 KB at an unlimited rate, one node, 1 partition", (
-        Row("a commit every 100 ms", "MB/s", "native.mb",
-            (Limit("idempotent, flush.policy=commit", "plain.mb"), Limit("the same with a flush every 100 ms", "flushing.mb"))),
-        Row("the same: a commit, p50", "ms", "native.p50_ms", (Limit("a flush", "flushing.p50_ms"),)))),
-    Group("tx-read", read, 9, "500,000 records of 1 KB in transactions of 250, from the page cache. Only delivered records count", (
-        Row("read_committed with 1 % aborts", "MB/s", "native.mb", (Limit("read_uncommitted", "plain.mb"),)),)),
+    Group(
+        "tx-loop",
+        loop,
+        5,
+        "one record of 1 KB at a time for 0.5 s, one node. The producer without transactions is idempotent",
+        (
+            Row(
+                "a transaction of one record: p50",
+                "ms",
+                "native.p50_ms",
+                (Limit("one record, flush.policy=commit", "plain.p50_ms"),),
+            ),
+            Row(
+                "the same with flush.policy=commit",
+                "ms",
+                "synced.p50_ms",
+                (Limit("one record, flush.policy=commit", "plain.p50_ms"),),
+            ),
+        ),
+    ),
+    Group(
+        "tx-bulk",
+        bulk,
+        9,
+        "500,000 records of 1 KB at an unlimited rate, one node, 1 partition",
+        (
+            Row(
+                "a commit every 100 ms",
+                "MB/s",
+                "native.mb",
+                (
+                    Limit("idempotent, flush.policy=commit", "plain.mb"),
+                    Limit("the same with a flush every 100 ms", "flushing.mb"),
+                ),
+            ),
+            Row("the same: a commit, p50", "ms", "native.p50_ms", (Limit("a flush", "flushing.p50_ms"),)),
+        ),
+    ),
+    Group(
+        "tx-read",
+        read,
+        9,
+        "500,000 records of 1 KB in transactions of 250, from the page cache. Only delivered records count",
+        (Row("read_committed with 1 % aborts", "MB/s", "native.mb", (Limit("read_uncommitted", "plain.mb"),)),),
+    ),
     visible_group("tx-visible", "one node", 1),
-    Group("tx-silent", silent, 3, "a timeout of 1 s; from the send of the record until a consumer has another producer's record behind it", (
-        Row("a silent producer holds the last stable offset", "ms", "native.max_ms"),)),
+    Group(
+        "tx-silent",
+        silent,
+        3,
+        "a timeout of 1 s; from the send of the record until a consumer has another producer's record behind it",
+        (Row("a silent producer holds the last stable offset", "ms", "native.max_ms"),),
+    ),
     java_group("tx-java", "one node", 1),
     java_group("tx-three-java", "three nodes", 3),
     visible_group("tx-three-visible", "three nodes", 3),
-    Group("tx-failover", failover, 10, "three nodes, 3 partitions; each transaction stays open for 10 ms. One kill in each round", (
-        Row("kill -9 of the coordinator: the longest transaction", "ms", "native.max_ms"),
-        Row("the same: committed", "transactions", "native.committed", (Limit("begun", "native.count"),)))),
+    Group(
+        "tx-failover",
+        failover,
+        10,
+        "three nodes, 3 partitions; each transaction stays open for 10 ms. One kill in each round",
+        (
+            Row("kill -9 of the coordinator: the longest transaction", "ms", "native.max_ms"),
+            Row("the same: committed", "transactions", "native.committed", (Limit("begun", "native.count"),)),
+        ),
+    ),
 )

@@ -1,9 +1,10 @@
 #!/usr/bin/python3
 """Slow jobs of queue groups beside Kafka's share groups: bench/workers.py BUILD [--job-ms N] [--lock-ms N] [--no-kafka]
 
-Each scenario has its own group and topic, with six partitions on three nodes. Its workers take one job at a time, and sleep for it.
-So all scenarios of a system run at once. An even load has the same number of jobs in each partition; an uneven one has all in the first.
-A job is dropped if no accept of it was confirmed. The exit status is 1 if StreamIt repeats or drops more, or takes over 1.1 times as long.
+Each scenario has its own group and topic, with six partitions on three nodes. Its workers take one job at a time, and
+sleep for it. So all scenarios of a system run at once. An even load has the same number of jobs in each partition; an
+uneven one has all in the first. A job is dropped if no accept of it was confirmed. The exit status is 1 if StreamIt
+repeats or drops more, or takes over 1.1 times as long.
 """
 
 import argparse
@@ -34,8 +35,12 @@ import packages  # noqa: E402
 NODES, PARTITIONS, RATIO_MAX = 3, 6, 1.1
 SETTLE_S = 3  # three heartbeats, so that each worker has its final partitions
 JAVA_MODES = {"java": "batch_optimized", "java-record_limit": "record_limit"}
-KAFKA = {"share.coordinator.state.topic.num.partitions": 1, "group.share.min.record.lock.duration.ms": 1000,
-         "group.share.min.heartbeat.interval.ms": 1000, "group.share.heartbeat.interval.ms": 1000}
+KAFKA = {
+    "share.coordinator.state.topic.num.partitions": 1,
+    "group.share.min.record.lock.duration.ms": 1000,
+    "group.share.min.heartbeat.interval.ms": 1000,
+    "group.share.heartbeat.interval.ms": 1000,
+}
 
 
 class Scenario(collections.namedtuple("Scenario", "client workers load")):
@@ -49,13 +54,16 @@ class Scenario(collections.namedtuple("Scenario", "client workers load")):
         return list(range(PARTITIONS)) * self.workers if self.load == "even" else [0] * max(self.workers, PARTITIONS)
 
 
-SCENARIOS = [Scenario(*values) for values in itertools.product([*JAVA_MODES, "librdkafka"], (2, 6, 20), ("even", "uneven"))]
+SCENARIOS = [
+    Scenario(*values) for values in itertools.product([*JAVA_MODES, "librdkafka"], (2, 6, 20), ("even", "uneven"))
+]
 Run = collections.namedtuple("Run", "job confirmed ended")
 Result = collections.namedtuple("Result", "repeats drops seconds")
 
 
 def start_workers(servers, job_ms, lines):
     """Returns one process for each library. Their output goes to the queue `lines`, and None when one ends."""
+
     def read(process):
         for line in process.stdout:
             group, job, confirmed = line.split()
@@ -63,11 +71,25 @@ def start_workers(servers, job_ms, lines):
         lines.put(None)
 
     workers = [scenario for scenario in SCENARIOS for _ in range(scenario.workers)]
-    library = packages.install("share-consumer", [sys.executable, "-m", "pip", "install", "--target", ".", "confluent-kafka==2.16.1"])
-    java = kafka_java.command(os.path.join(measure.HERE, "loads/SlowWorkers.java"), servers.bootstrap, job_ms,
-                              *(f"{each.name}:{JAVA_MODES[each.client]}" for each in workers if each.client in JAVA_MODES))
-    python = ["env", f"PYTHONPATH={library}", sys.executable, "-S", os.path.join(measure.HERE, "loads/slow_workers.py"), servers.bootstrap, str(job_ms),
-              *(each.name for each in workers if each.client not in JAVA_MODES)]
+    library = packages.install(
+        "share-consumer", [sys.executable, "-m", "pip", "install", "--target", ".", "confluent-kafka==2.16.1"]
+    )
+    java = kafka_java.command(
+        os.path.join(measure.HERE, "loads/SlowWorkers.java"),
+        servers.bootstrap,
+        job_ms,
+        *(f"{each.name}:{JAVA_MODES[each.client]}" for each in workers if each.client in JAVA_MODES),
+    )
+    python = [
+        "env",
+        f"PYTHONPATH={library}",
+        sys.executable,
+        "-S",
+        os.path.join(measure.HERE, "loads/slow_workers.py"),
+        servers.bootstrap,
+        str(job_ms),
+        *(each.name for each in workers if each.client not in JAVA_MODES),
+    ]
 
     processes = [harness.spawn(["nice", *command], stdout=subprocess.PIPE, text=True) for command in (java, python)]
     for process in processes:
@@ -87,8 +109,15 @@ def create_group(servers, scenario):
 def wait_assigned(servers, scenario):
     def assigned():
         time.sleep(0.1)
-        groups = [servers.call("ShareGroupDescribe", 1, node, group_ids=[scenario.name])["groups"][0] for node in servers.addresses]
-        return sum(bool(member["assignment"]["topic_partitions"]) for group in groups for member in group["members"]) == scenario.workers
+        groups = [
+            servers.call("ShareGroupDescribe", 1, node, group_ids=[scenario.name])["groups"][0]
+            for node in servers.addresses
+        ]
+        return (
+            sum(bool(member["assignment"]["topic_partitions"]) for group in groups for member in group["members"])
+            == scenario.workers
+        )
+
     harness.until(f"{servers.name}: the workers of {scenario.name} have partitions", assigned)
 
 
@@ -96,10 +125,17 @@ def produce(servers, scenario):
     """Each job is a batch. Returns when the first one was sent."""
     leaders = {each["partition_index"]: each["leader_id"] for each in servers.partitions(scenario.name)}
     with contextlib.ExitStack() as stack:
-        wires = {node: stack.enter_context(kafka_wire.Connection(address)) for node, address in servers.addresses.items()}
+        wires = {
+            node: stack.enter_context(kafka_wire.Connection(address)) for node, address in servers.addresses.items()
+        }
         began = time.monotonic()
         for job, partition in enumerate(scenario.jobs):
-            data = [{"name": scenario.name, "partition_data": [{"index": partition, "records": kafka_wire.batch([b"%d" % job])}]}]
+            data = [
+                {
+                    "name": scenario.name,
+                    "partition_data": [{"index": partition, "records": kafka_wire.batch([b"%d" % job])}],
+                }
+            ]
             wires[leaders[partition]].send("Produce", 9, acks=1, timeout_ms=30000, topic_data=data)
 
         for partition in scenario.jobs:
@@ -144,9 +180,11 @@ def measure_system(servers, options):
         own = runs[scenario.name]
         if not own:
             raise Failure(f"{servers.name}: no job of {scenario.name} has run")
-        results[scenario] = Result(repeats=len(own) - len({run.job for run in own}),
-                                   drops=len(scenario.jobs) - len({run.job for run in own if run.confirmed}),
-                                   seconds=own[-1].ended - began[scenario])
+        results[scenario] = Result(
+            repeats=len(own) - len({run.job for run in own}),
+            drops=len(scenario.jobs) - len({run.job for run in own if run.confirmed}),
+            seconds=own[-1].ended - began[scenario],
+        )
     return results
 
 

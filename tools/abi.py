@@ -5,9 +5,9 @@
     tools/abi.py --write     add the baseline of a new minor version
     tools/abi.py --rewrite   replace the baseline of the present version; only before that version is released
 
-A probe library has one function for each struct and each function of the stable headers. abidiff compares it with the newest
-baseline. abidiff sees no macros, and cannot tell an addition from a break. So the probe is also reduced to facts, such as "this
-field has this type and offset", and every fact of every baseline must still hold.
+A probe library has one function for each struct and each function of the stable headers. abidiff compares it with the
+newest baseline. abidiff sees no macros, and cannot tell an addition from a break. So the probe is also reduced to
+facts, such as "this field has this type and offset", and every fact of every baseline must still hold.
 """
 
 import argparse
@@ -48,8 +48,11 @@ def stable_headers(include):
 
 def structs(headers):
     """For each struct: whether its comment marks it as frozen, and its code without comments."""
-    return {name: (bool(re.search(r"\bFrozen\b", comment)), re.sub(r"/\*.*?\*/", "", body, flags=re.S))
-            for header in headers for comment, name, body in STRUCT.findall(header.read_text())}
+    return {
+        name: (bool(re.search(r"\bFrozen\b", comment)), re.sub(r"/\*.*?\*/", "", body, flags=re.S))
+        for header in headers
+        for comment, name, body in STRUCT.findall(header.read_text())
+    }
 
 
 def check_structs(include):
@@ -58,8 +61,11 @@ def check_structs(include):
     for name, (frozen, body) in found.items():
         if not frozen and not re.match(r"\s*(uint32_t (magic, )?struct_size|struct sti_iface iface);", body):
             errors.append(f'struct {name} must begin with struct_size, or its comment must say "Frozen"')
-        errors += [f"struct {name} contains struct {inner}, which may grow: use a pointer"
-                   for inner in re.findall(r"struct (sti_\w+) \w", body) if not found[inner][0]]
+        errors += [
+            f"struct {name} contains struct {inner}, which may grow: use a pointer"
+            for inner in re.findall(r"struct (sti_\w+) \w", body)
+            if not found[inner][0]
+        ]
     return errors
 
 
@@ -76,9 +82,18 @@ class Abi:
         self.probe = work / "probe.so"
         types = {name: f"struct {name}" for name in re.findall(r"\bstruct (sti_\w+)\s*\{", code)}
         types |= {f"call_{name}": f"__typeof__({name})" for name in re.findall(r"\b(sti_\w+)\s*\(", code)}
-        self.gcc("-g", "-shared", "-fPIC", "-nostdlib", "-o", self.probe,
-                 code="".join(f"void probe_{name}({kind} *p) {{}}\n" for name, kind in sorted(types.items())))
-        self.xml = run("abidw", "--no-corpus-path", "--no-comp-dir-path", "--no-show-locs", "--no-architecture", self.probe)
+        self.gcc(
+            "-g",
+            "-shared",
+            "-fPIC",
+            "-nostdlib",
+            "-o",
+            self.probe,
+            code="".join(f"void probe_{name}({kind} *p) {{}}\n" for name, kind in sorted(types.items())),
+        )
+        self.xml = run(
+            "abidw", "--no-corpus-path", "--no-comp-dir-path", "--no-show-locs", "--no-architecture", self.probe
+        )
         self.sizes, self.offsets = {}, {}  # in bytes, by "sti_x" and "sti_x.field"
         self.facts = self.read_constants(code, work / "constants")
         self.read_types()
@@ -94,11 +109,17 @@ class Abi:
         """The value of each macro without parameters, and of each enumerator."""
         names = set(re.findall(r"^#define (STI_\w+) ", self.gcc("-E", "-dM"), re.M)) - set(NOT_VALUES)
         names |= set(re.findall(r"\bSTI_\w+", code))  # after the preprocessor, only enumerators are left
-        self.gcc("-o", program, code=r'''
+        self.gcc(
+            "-o",
+            program,
+            code=r"""
             static void text(const char *name, const char *value) { printf("%s \"%s\"\n", name, value); }
             static void number(const char *name, long long value) { printf("%s %lld\n", name, value); }
             #define SHOW(name) _Generic((name), char *: text, default: number)(#name, name);
-            int main(void) {''' + "".join(f"SHOW({name})\n" for name in names) + "}")
+            int main(void) {"""
+            + "".join(f"SHOW({name})\n" for name in names)
+            + "}",
+        )
         return dict(line.split(" ", 1) for line in run(program).splitlines())
 
     def read_types(self):
@@ -116,7 +137,11 @@ class Abi:
             if node.tag == "function-type":
                 return f"{spell(node.find('return'))} ({', '.join(spell(p) if p.get('type-id') else '...' for p in node.iter('parameter'))})"
             if node.tag == "union-decl":
-                return "union {" + "; ".join(f"{spell(member)} {member.get('name')}" for member in node.iter("var-decl")) + "}"
+                return (
+                    "union {"
+                    + "; ".join(f"{spell(member)} {member.get('name')}" for member in node.iter("var-decl"))
+                    + "}"
+                )
             return node.get("name")
 
         for function in root.iter("function-decl"):
@@ -147,11 +172,17 @@ def compare(old, new):
         if struct in old.frozen:
             breaks.append(f"{name} was added to a frozen struct")
         elif name in new.offsets and new.offsets[name] < old.sizes.get(struct, 0):
-            breaks.append(f"{name} was added at byte {new.offsets[name]}, but struct_size reveals only fields from byte {old.sizes[struct]} on")
+            breaks.append(
+                f"{name} was added at byte {new.offsets[name]}, but struct_size reveals only fields from byte {old.sizes[struct]} on"
+            )
         else:
             additions.append(f"{name} was added")
     breaks += [f"struct {name} is no longer frozen" for name in sorted(old.frozen - new.frozen)]
-    breaks += [f"the frozen struct {name} has another size" for name in sorted(old.frozen & new.frozen) if old.sizes[name] != new.sizes[name]]
+    breaks += [
+        f"the frozen struct {name} has another size"
+        for name in sorted(old.frozen & new.frozen)
+        if old.sizes[name] != new.sizes[name]
+    ]
     return breaks, additions
 
 
@@ -170,7 +201,11 @@ def gate(sdk, work, write=False, rewrite=False):
         return f"sdk/abi/{new.name} exists: raise STI_ABI_MINOR first"
     if rewrite and (own / "RELEASED").exists():
         return f"ABI {new.name} is released, so its baseline never changes"
-    baselines = [Abi(path / "include", work / path.name) for path in sdk.glob("abi/*.*/") if path.is_dir() and not (rewrite and path == own)]
+    baselines = [
+        Abi(path / "include", work / path.name)
+        for path in sdk.glob("abi/*.*/")
+        if path.is_dir() and not (rewrite and path == own)
+    ]
     additions = []
     for old in sorted(baselines, key=lambda abi: abi.version):
         breaks, additions = compare(old, new)
@@ -186,9 +221,17 @@ def gate(sdk, work, write=False, rewrite=False):
         return report(additions, ADDITION.format(version=new.name))
 
     baseline = next(old for old in baselines if old.version == new.version)
-    diff = subprocess.run(["abidiff", "--no-default-suppression", "--no-architecture", baseline.probe, new.probe],
-                          capture_output=True, text=True, check=False)
-    return f"abidiff finds a difference from sdk/abi/{new.name}:\n{diff.stdout}{diff.stderr}" if diff.returncode != 0 else None
+    diff = subprocess.run(
+        ["abidiff", "--no-default-suppression", "--no-architecture", baseline.probe, new.probe],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    return (
+        f"abidiff finds a difference from sdk/abi/{new.name}:\n{diff.stdout}{diff.stderr}"
+        if diff.returncode != 0
+        else None
+    )
 
 
 def main():

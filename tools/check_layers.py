@@ -1,11 +1,11 @@
 #!/usr/bin/python3
 """The layer check: who may include whom.
 
-The rule is the table in docs/internals/ARCHITECTURE.md: includes point down only. Each folder has a row in LAYERS that names the folders
-whose headers it may include; everything else is an error that names file, line, both folders and the rule. Tests of a
-folder may use what the folder may, and the stand-in host of tests/lib. FOLDER_ORDER forbids cycles
-inside a layer. Two rules keep the fields of the broker's structs in one folder: a header named
-internal.h is for its folder and the subfolders only, and FIELD_OWNERS covers the structs that are embedded in another one.
+The rule is the table in docs/internals/ARCHITECTURE.md: includes point down only. Each folder has a row in LAYERS that
+names the folders whose headers it may include; everything else is an error that names file, line, both folders and the
+rule. Tests of a folder may use what the folder may, and the stand-in host of tests/lib. FOLDER_ORDER forbids cycles
+inside a layer. Two rules keep the fields of the broker's structs in one folder: a header named internal.h is for its
+folder and the subfolders only, and FIELD_OWNERS covers the structs that are embedded in another one.
 
     tools/check_layers.py             check the tree
     tools/check_layers.py --self-test prove that the check finds what it looks for
@@ -44,19 +44,49 @@ LAYERS = {
     "programs/mirror": {"sdk/include", "lib/base", "client", "programs/cli", "programs/mirror"},
     "bench": {"sdk/include", "lib/base", "proto", "client", "programs/cli", "bench"},
     "tools": {"sdk/include", "lib/base", "lib/limits", "kernel", "broker", "tools"},
-    "tests": {"sdk/include", "sdk", "lib/base", "lib/limits", "lib", "kernel", "broker", "proto", "proto/internal", "client", "programs/mirror", "tests"},
+    "tests": {
+        "sdk/include",
+        "sdk",
+        "lib/base",
+        "lib/limits",
+        "lib",
+        "kernel",
+        "broker",
+        "proto",
+        "proto/internal",
+        "client",
+        "programs/mirror",
+        "tests",
+    },
 }
 
 # The order of the folders inside a layer. A folder may include itself and the folders before it. Files that lie
 # directly in the layer come last.
 FOLDER_ORDER = {
-    "broker": ["common", "catalog", "limits", "partition", "recovery", "storage_moves", "cluster", "users", "compaction", "topics", "tiering", "requests", "coordinator", "transactions",
-               "groups", "queues"],
+    "broker": [
+        "common",
+        "catalog",
+        "limits",
+        "partition",
+        "recovery",
+        "storage_moves",
+        "cluster",
+        "users",
+        "compaction",
+        "topics",
+        "tiering",
+        "requests",
+        "coordinator",
+        "transactions",
+        "groups",
+        "queues",
+    ],
     "lib": ["base", "limits", "datadir", "tls", "net", "http2", "peer", "metadata_log", "console", "objects", "https"],
 }
 
-# Members of a shared struct whose fields only one folder may use. Each row has the folder that is searched, the member, and the
-# folder or file of its fields; then any fields that are public. Other files may take the member's address, or compare a pointer with NULL.
+# Members of a shared struct whose fields only one folder may use. Each row has the folder that is searched, the member,
+# and the folder or file of its fields; then any fields that are public. Other files may take the member's address, or
+# compare a pointer with NULL.
 FIELD_OWNERS = [
     ("broker", "part", "broker/partition", ("broker", "topic", "topic_id", "index")),
     ("broker", "broker_cleaner_of(part)", "broker/compaction"),
@@ -87,7 +117,10 @@ EXCEPTIONS = {
 # Libraries whose types must not appear outside the folders named.
 LIBRARIES = [
     (re.compile(r"^libconfig\.h"), ("kernel", "tools", "tests")),
-    (re.compile(r"^apr[_a-z]*\.h|^apr-1"), ("lib/base", "lib/limits", "lib", "kernel", "plugins/*", "client", "programs/cli", "programs/daemon", "tests")),
+    (
+        re.compile(r"^apr[_a-z]*\.h|^apr-1"),
+        ("lib/base", "lib/limits", "lib", "kernel", "plugins/*", "client", "programs/cli", "programs/daemon", "tests"),
+    ),
     (re.compile(r"^grpc/"), ("plugins/*", "client", "bench", "tests")),  # bench: a bare server, as a limit
     (re.compile(r"^microhttpd\.h"), ("plugins/*", "programs/mirror")),
     (re.compile(r"^cjose/"), ("plugins/*",)),
@@ -101,10 +134,35 @@ LIBRARIES = [
 ]
 
 C_STANDARD = {
-    "assert.h", "complex.h", "ctype.h", "errno.h", "fenv.h", "float.h", "inttypes.h", "iso646.h", "limits.h",
-    "locale.h", "math.h", "setjmp.h", "signal.h", "stdalign.h", "stdarg.h", "stdatomic.h", "stdbool.h", "stddef.h",
-    "stdint.h", "stdio.h", "stdlib.h", "stdnoreturn.h", "string.h", "tgmath.h", "threads.h", "time.h", "uchar.h",
-    "wchar.h", "wctype.h",
+    "assert.h",
+    "complex.h",
+    "ctype.h",
+    "errno.h",
+    "fenv.h",
+    "float.h",
+    "inttypes.h",
+    "iso646.h",
+    "limits.h",
+    "locale.h",
+    "math.h",
+    "setjmp.h",
+    "signal.h",
+    "stdalign.h",
+    "stdarg.h",
+    "stdatomic.h",
+    "stdbool.h",
+    "stddef.h",
+    "stdint.h",
+    "stdio.h",
+    "stdlib.h",
+    "stdnoreturn.h",
+    "string.h",
+    "tgmath.h",
+    "threads.h",
+    "time.h",
+    "uchar.h",
+    "wchar.h",
+    "wctype.h",
 }
 
 INCLUDE = re.compile(r'^\s*#\s*include\s*([<"])([^>"]+)[>"]')
@@ -117,15 +175,17 @@ SEARCH = ["", "sdk/include", "tests/lib", "client/include", "client"]
 def sources(root):
     """Tracked and new C files, without what .gitignore leaves out."""
     try:
-        out = subprocess.run(["git", "-C", root, "ls-files", "-co", "--exclude-standard"], capture_output=True,
-                             text=True, check=True).stdout.splitlines()
+        out = subprocess.run(
+            ["git", "-C", root, "ls-files", "-co", "--exclude-standard"], capture_output=True, text=True, check=True
+        ).stdout.splitlines()
     except (OSError, subprocess.CalledProcessError):
         out = []
         for folder, names, files in os.walk(root):
             names[:] = [n for n in names if not n.startswith((".", "build"))]
             out += [os.path.relpath(os.path.join(folder, f), root) for f in files]
-    return sorted(p for p in set(out) if p.endswith((".c", ".h", ".cc", ".cpp", ".hpp"))
-                  and os.path.exists(os.path.join(root, p)))
+    return sorted(
+        p for p in set(out) if p.endswith((".c", ".h", ".cc", ".cpp", ".hpp")) and os.path.exists(os.path.join(root, p))
+    )
 
 
 def layer_of(path):
@@ -210,7 +270,11 @@ def check_fields(root, scope, member, owner, public=()):
             for alias in set(PARTITION_POINTER.findall(text)) - {"part"}:
                 text = re.sub(rf"\b{alias}->", "part->", text)
             for number, line in enumerate(strip_comments(text).splitlines() if member in text else [], 1):
-                errors += [f"{path}:{number}: only {owner} may use {match.group(0)}" for match in use.finditer(line) if match[1] not in public]
+                errors += [
+                    f"{path}:{number}: only {owner} may use {match.group(0)}"
+                    for match in use.finditer(line)
+                    if match[1] not in public
+                ]
     return errors
 
 
@@ -254,12 +318,14 @@ def self_test():
         "broker/requests/alias.c": "struct broker_partition *old;\nint refs = old->log->refs;\n",
         "broker/common/whole.c": '#include "broker/b.h"\n',
     }
-    good = {"programs/conformance/host.c": '#include "kernel/k.h"\n',
-            "broker/requests/down.c": '#include "broker/topics/down.h"\n',
-            "broker/topics/sub/own.c": '#include "broker/topics/internal.h"\nint refs = part->log->refs;\n',
-            "broker/commands.c": '#include "streamit/internal/cluster.pb-c.h"\n',
-            "plugins/one/library.c": '#include "lib/http2/h.h"\n',
-            "plugins/one/plugin.c": '#include "one.h"\n#include "streamit/x.h"\n#include <stdio.h>\n'}
+    good = {
+        "programs/conformance/host.c": '#include "kernel/k.h"\n',
+        "broker/requests/down.c": '#include "broker/topics/down.h"\n',
+        "broker/topics/sub/own.c": '#include "broker/topics/internal.h"\nint refs = part->log->refs;\n',
+        "broker/commands.c": '#include "streamit/internal/cluster.pb-c.h"\n',
+        "plugins/one/library.c": '#include "lib/http2/h.h"\n',
+        "plugins/one/plugin.c": '#include "one.h"\n#include "streamit/x.h"\n#include <stdio.h>\n',
+    }
     with tempfile.TemporaryDirectory() as root:
         for path, text in {**bad, **good}.items():
             os.makedirs(os.path.join(root, os.path.dirname(path)), exist_ok=True)
@@ -268,7 +334,9 @@ def self_test():
         found = {line.split(":")[0] for line in check(root, [("broker", "part->log", "broker/topics")])}
     wanted = {path for path, text in bad.items() if text}
     if found != wanted:
-        print(f"check_layers: self test failed: missed {sorted(wanted - found)}, wrongly found {sorted(found - wanted)}")
+        print(
+            f"check_layers: self test failed: missed {sorted(wanted - found)}, wrongly found {sorted(found - wanted)}"
+        )
         return 1
     return 0
 

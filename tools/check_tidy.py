@@ -22,16 +22,25 @@ BANNED_BELOW = re.compile(r"(?<![\w.>])(time|rand|random|srand)\s*\(")
 PUBLIC_FUNCTION = re.compile(r"^(?!typedef)(?:template.*\n)?\w(?:[\w *]|\(\d, \d\))*[ *\n](sti_\w+)\(", re.M)
 LATER = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b(?!\s*\(#\d+\))")
 MACHINE = re.compile(r"(?<![\w.])/(home|work|root|Users)/[a-z]")
-HEADINGS = ["Purpose", "Not here", "Invariants", "Where to start", "Threads and locks", "Formats",
-            "Crash points and recovery", "How to test"]
+HEADINGS = [
+    "Purpose",
+    "Not here",
+    "Invariants",
+    "Where to start",
+    "Threads and locks",
+    "Formats",
+    "Crash points and recovery",
+    "How to test",
+]
 NEEDED = ["Purpose", "How to test"]
 SOURCE = (".c", ".h")
 TEXT = (".c", ".h", ".py", ".sh", ".md", ".txt", ".cmake", ".yml", ".cfg", ".proto")
 
 
 def tracked(root):
-    out = subprocess.run(["git", "-C", root, "ls-files", "-co", "--exclude-standard"], capture_output=True, text=True,
-                         check=True).stdout.splitlines()
+    out = subprocess.run(
+        ["git", "-C", root, "ls-files", "-co", "--exclude-standard"], capture_output=True, text=True, check=True
+    ).stdout.splitlines()
     return sorted(p for p in set(out) if os.path.isfile(os.path.join(root, p)))
 
 
@@ -52,13 +61,17 @@ def check_c(path, text):
         errors.append(f"{path}:{line_of(code, match.start())}: {match.group(1)} is banned")
     if path.startswith(("plugins/", "broker/", "sdk/", "lib/", "programs/conformance/")) and "/tests/" not in path:
         for match in BANNED_BELOW.finditer(code):
-            errors.append(f"{path}:{line_of(code, match.start())}: {match.group(1)}(): take time and randomness from the host")
+            errors.append(
+                f"{path}:{line_of(code, match.start())}: {match.group(1)}(): take time and randomness from the host"
+            )
     if not text.lstrip().startswith("/*"):
         errors.append(f"{path}:1: a file opens with its story, a comment that says what it is for")
     if "/include/" in path:
         for match in PUBLIC_FUNCTION.finditer(code):
-            if not text[:match.start()].endswith("*/\n"):
-                errors.append(f"{path}:{line_of(code, match.start())}: the public function {match.group(1)} has no comment")
+            if not text[: match.start()].endswith("*/\n"):
+                errors.append(
+                    f"{path}:{line_of(code, match.start())}: the public function {match.group(1)} has no comment"
+                )
     if os.path.basename(path).startswith("test_"):
         for match in re.finditer(r"static void (test_\w+)\s*\(void \*\*\w+\)\s*\{(.*?)\n\}", text, re.S):
             if not re.search(r"assert_|fail_msg|fail\(|expect_|check_|require_|verify_", match.group(2)):
@@ -70,7 +83,9 @@ def check_text(path, text):
     errors = []
     if not path.startswith("tools/check_"):
         for match in LATER.finditer(text):
-            errors.append(f"{path}:{line_of(text, match.start())}: {match.group(1)} without an issue number: {match.group(1)}(#12)")
+            errors.append(
+                f"{path}:{line_of(text, match.start())}: {match.group(1)} without an issue number: {match.group(1)}(#12)"
+            )
         for match in MACHINE.finditer(text):
             errors.append(f"{path}:{line_of(text, match.start())}: a path of somebody's machine")
     return errors
@@ -108,8 +123,9 @@ def check_symbols(build):
     folder = os.path.join(build, "lib", "streamit")
     names = sorted(n for n in os.listdir(folder) if n.endswith(".so")) if os.path.isdir(folder) else []
     for name in names:
-        out = subprocess.run(["nm", "-D", "--defined-only", os.path.join(folder, name)], capture_output=True, text=True,
-                             check=True).stdout
+        out = subprocess.run(
+            ["nm", "-D", "--defined-only", os.path.join(folder, name)], capture_output=True, text=True, check=True
+        ).stdout
         symbols = sorted(line.split()[-1] for line in out.splitlines() if line.strip())
         if symbols != ["sti_plugin"]:
             errors.append(f"{name}: exports {', '.join(symbols) or 'nothing'}; a plugin exports sti_plugin alone")
@@ -139,14 +155,19 @@ def self_test():
         (check_c("broker/a.c", story + "int f(void) { return atoi(x); }\n"), "atoi is banned"),
         (check_c("broker/a.c", story + "long f(void) { return time(0); }\n"), "from the host"),
         (check_c("broker/a.c", "int x;\n"), "story"),
-        (check_c("x/tests/test_a.c", story + "static void test_a(void **state)\n{\n    (void)state;\n}\n"), "asserts nothing"),
+        (
+            check_c("x/tests/test_a.c", story + "static void test_a(void **state)\n{\n    (void)state;\n}\n"),
+            "asserts nothing",
+        ),
         (check_c("sdk/include/a.h", story + "int sti_a(void);\nint sti_b(void);\n"), "sti_b has no comment"),
         (check_text("a.c", "/* TODO later */\n"), "without an issue number"),
         (check_text("a.md", "see /home/joe\n"), "machine"),
         (check_readme("x", "# x\n## How to test\n"), "no heading 'Purpose'"),
         (check_readme("x", "## How to test\n## Purpose\n"), "out of order"),
     ]
-    clean = check_c("broker/a.c", story + 'int f(void) { return my_time(1) + s->time(2); } /* atoi( */ char *s = "gets(";\n')
+    clean = check_c(
+        "broker/a.c", story + 'int f(void) { return my_time(1) + s->time(2); } /* atoi( */ char *s = "gets(";\n'
+    )
     clean += check_text("a.c", "TODO(#7)\n") + check_readme("x", "## Purpose\n## How to test\n")
     bad = [want for got, want in cases if not any(want in line for line in got)]
     if bad or clean:

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""Takes the README's picture of the web console: three real nodes under a small load, in headless Chromium. Takes about two minutes.
+"""Takes the README's picture of the web console: three real nodes under a small load, in headless Chromium. Takes about
+two minutes.
 
     tools/console_picture.py [FILE]      default: docs/console.png; STREAMIT_BUILD: the build folder
 """
@@ -29,8 +30,23 @@ def start_load(cluster):
     for topic, partitions, rate, group in TOPICS:
         assert cluster.ask("create-topic", "--name", topic, "--partitions", partitions), "create-topic failed"
         cluster.wait_in_sync(topic)
-        clients.append(harness.spawn([harness.CLI, "--server", cluster.servers, "produce", "--topic", topic, "--rate", str(rate),
-                                      "--size", "1000"], **quiet))
+        clients.append(
+            harness.spawn(
+                [
+                    harness.CLI,
+                    "--server",
+                    cluster.servers,
+                    "produce",
+                    "--topic",
+                    topic,
+                    "--rate",
+                    str(rate),
+                    "--size",
+                    "1000",
+                ],
+                **quiet,
+            )
+        )
         clients.append(harness.spawn(["kcat", "-q", "-b", cluster.kafka, "-G", group, topic], **quiet))
     return clients
 

@@ -1,11 +1,11 @@
 #!/usr/bin/python3
-"""Three nodes are one log, and four consumers read it as a group. A consumer and a leader are killed under load, and nothing is lost.
-Takes less than two minutes.
+"""Three nodes are one log, and four consumers read it as a group. A consumer and a leader are killed under load, and
+nothing is lost. Takes less than two minutes.
 
     tools/demo.py [--rate N] [--seconds N]      STREAMIT_BUILD: the build folder; default: build
 
-Uses a folder and addresses of its own, so it disturbs no other daemon; removes everything at the end. Exit status 0 with "demo: PASSED",
-or 1 with "demo: FAILED: why".
+Uses a folder and addresses of its own, so it disturbs no other daemon; removes everything at the end. Exit status 0
+with "demo: PASSED", or 1 with "demo: FAILED: why".
 """
 
 import argparse
@@ -35,8 +35,20 @@ class Consumer:
     def __init__(self, demo, name):
         self.name = name
         self.offsets = [array.array("q") for _ in range(PARTITIONS)]
-        self.process = demo.client("consume", "--topic", TOPIC, "--group", GROUP, "--from", "beginning", "--format", "%p %o %v",
-                                   stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, bufsize=1 << 20)
+        self.process = demo.client(
+            "consume",
+            "--topic",
+            TOPIC,
+            "--group",
+            GROUP,
+            "--from",
+            "beginning",
+            "--format",
+            "%p %o %v",
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            bufsize=1 << 20,
+        )
         self.thread = threading.Thread(target=self.follow, args=(demo.seen,), daemon=True)
         self.thread.start()
 
@@ -82,7 +94,9 @@ class Demo:
 
     def group(self):
         """committed offset and lag of each partition, as `streamit describe-group` shows them"""
-        rows = harness.until("describe-group answers", lambda: self.cluster.ask("describe-group", "--name", GROUP))["partitions"]
+        rows = harness.until("describe-group answers", lambda: self.cluster.ask("describe-group", "--name", GROUP))[
+            "partitions"
+        ]
         return [row["committed"] or 0 for row in rows], sum(row["lag"] or 0 for row in rows)
 
     def kill_a_consumer(self):
@@ -103,11 +117,25 @@ class Demo:
         return victim, committed
 
     def kill_a_leader(self):
-        """While a second producer sends a record to one of its partitions every 5 ms, and measures how long each takes."""
+        """While a second producer sends a record to one of its partitions every 5 ms, and measures how long each
+        takes."""
         victim = self.cluster.leader(TOPIC, 0)
         led = [row["partition"] for row in self.cluster.partitions(TOPIC) if row["leader"] == victim.id]
-        probe = self.client("--json", "produce", "--topic", TOPIC, "--partition", 0, "--rate", 200, "--file", "-",
-                            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+        probe = self.client(
+            "--json",
+            "produce",
+            "--topic",
+            TOPIC,
+            "--partition",
+            0,
+            "--rate",
+            200,
+            "--file",
+            "-",
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+        )
         probe.stdin.write((PROBE + b"\n") * 600)
         probe.stdin.close()
         time.sleep(1)
@@ -123,14 +151,32 @@ class Demo:
         cluster = self.cluster
         cluster.start(3, 1, 2)
         state = cluster.wait_formed()
-        self.say(f"nodes 3, 1 and 2 have formed cluster {state['cluster_id']}; the controller is node {state['controller']}")
-        assert cluster.ask("create-topic", "--name", TOPIC, "--partitions", PARTITIONS, "--replication", 3), "create-topic failed"
+        self.say(
+            f"nodes 3, 1 and 2 have formed cluster {state['cluster_id']}; the controller is node {state['controller']}"
+        )
+        assert cluster.ask(
+            "create-topic", "--name", TOPIC, "--partitions", PARTITIONS, "--replication", 3
+        ), "create-topic failed"
         cluster.wait_in_sync(TOPIC)
         self.say(f"created {TOPIC}: {PARTITIONS} partitions, 3 replicas of each")
         self.show()
         self.consumers = [Consumer(self, name) for name in "ABCDEFGH"[:CONSUMERS]]
-        producer = self.client("--json", "produce", "--topic", TOPIC, "--rate", self.rate, "--acks", "quorum", "--file", "-",
-                               stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=1 << 20)
+        producer = self.client(
+            "--json",
+            "produce",
+            "--topic",
+            TOPIC,
+            "--rate",
+            self.rate,
+            "--acks",
+            "quorum",
+            "--file",
+            "-",
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            bufsize=1 << 20,
+        )
         threading.Thread(target=self.feed, args=(producer.stdin,), daemon=True).start()
         self.say(f"{CONSUMERS} consumers as group {GROUP}, and a producer: {self.rate} records/s of 1 KB, acks=quorum")
         time.sleep(self.seconds / 4)
@@ -150,14 +196,19 @@ class Demo:
         assert producer.wait() == 0, f"the producer failed: {err.decode()}"
         summary = json.loads(out.splitlines()[-1])
         latency = summary["latency_ms"]
-        self.say(f"{summary['records']} records acknowledged; latency p50 {latency['p50']:.1f} ms, p99 {latency['p99']:.1f} ms")
+        self.say(
+            f"{summary['records']} records acknowledged; latency p50 {latency['p50']:.1f} ms, p99 {latency['p99']:.1f} ms"
+        )
         self.say(f"no record waited longer than {latency['max']:.0f} ms for its acknowledgement")
         assert summary["records"] == len(self.seen), "the producer has not sent everything"
-        harness.until("every record is processed, and the lag is 0", lambda: 0 not in self.seen and self.group()[1] == 0)
+        harness.until(
+            "every record is processed, and the lag is 0", lambda: 0 not in self.seen and self.group()[1] == 0
+        )
         self.say("the lag of the group is 0: every record was processed")
 
     def check(self, dead, committed):
-        """Nothing was processed twice but the end of what the dead consumer had read, after the offsets that it had committed."""
+        """Nothing was processed twice but the end of what the dead consumer had read, after the offsets that it had
+        committed."""
         again = 0
         for consumer in self.consumers[1:]:
             consumer.kill()
@@ -166,11 +217,17 @@ class Demo:
             assert set(offsets) == set(range(len(set(offsets)))), f"partition {partition}: an offset was left out"
             lost = {offset for offset in dead.offsets[partition] if offset >= committed[partition]}
             twice = len(offsets) - len(set(offsets))
-            assert twice <= len(lost), f"partition {partition}: {twice} records were processed twice, {len(lost)} were not committed"
+            assert twice <= len(
+                lost
+            ), f"partition {partition}: {twice} records were processed twice, {len(lost)} were not committed"
             others = [offset for consumer in self.consumers[1:] for offset in consumer.offsets[partition]]
-            assert len(others) == len(set(others)), f"partition {partition}: two living consumers processed the same record"
+            assert len(others) == len(
+                set(others)
+            ), f"partition {partition}: two living consumers processed the same record"
             again += twice
-        self.say(f"{again} records were processed twice: consumer {dead.name} had not committed them when it was killed")
+        self.say(
+            f"{again} records were processed twice: consumer {dead.name} had not committed them when it was killed"
+        )
 
 
 def main():

@@ -1,4 +1,5 @@
-"""The librdkafka workers of bench/workers.py. The arguments and the output are those of SlowWorkers.java, without an acquire mode."""
+"""The librdkafka workers of bench/workers.py. The arguments and the output are those of SlowWorkers.java, without an
+acquire mode."""
 
 import os
 import sys
@@ -11,8 +12,15 @@ from confluent_kafka import AcknowledgeType, ShareConsumer
 
 def work(servers, job_ms, group):
     try:
-        worker = ShareConsumer({"bootstrap.servers": servers, "group.id": group, "share.acknowledgement.mode": "explicit", "max.poll.records": 1,
-                                "log_level": 2})
+        worker = ShareConsumer(
+            {
+                "bootstrap.servers": servers,
+                "group.id": group,
+                "share.acknowledgement.mode": "explicit",
+                "max.poll.records": 1,
+                "log_level": 2,
+            }
+        )
         worker.subscribe([group])
         while True:
             for job in worker.poll(1):

@@ -20,9 +20,25 @@ class ClientGuide(harness.TestCase):
         with open(self.path("orders.c"), "w", encoding="utf-8") as file:
             file.write(program)
         lib = os.path.join(harness.BUILD, "lib")
-        subprocess.run(["cc", *STRICT, "-I", os.path.join(harness.ROOT, "client", "include"), "-I",
-                        os.path.join(harness.ROOT, "sdk", "include"), "-o", self.path("orders"), self.path("orders.c"), "-L", lib,
-                        "-lstreamit", "-lstreamit-batch", f"-Wl,-rpath,{lib}"], check=True)
+        subprocess.run(
+            [
+                "cc",
+                *STRICT,
+                "-I",
+                os.path.join(harness.ROOT, "client", "include"),
+                "-I",
+                os.path.join(harness.ROOT, "sdk", "include"),
+                "-o",
+                self.path("orders"),
+                self.path("orders.c"),
+                "-L",
+                lib,
+                "-lstreamit",
+                "-lstreamit-batch",
+                f"-Wl,-rpath,{lib}",
+            ],
+            check=True,
+        )
 
     def run_program(self, server):
         return subprocess.run([self.path("orders"), server], capture_output=True, text=True, timeout=60, check=False)

@@ -48,8 +48,21 @@ class Bench(harness.TestCase):
 
     def test_end_to_end_receives_what_was_acknowledged_behind_the_warm_up(self):
         kept = self.path("histogram.json")
-        both = self.bench("end-to-end", "--producers", "2", "--consumers", "2", "--rate", "2000", "--count", "800",
-                          "--warm-up-ms", "100", "--histogram", kept).json
+        both = self.bench(
+            "end-to-end",
+            "--producers",
+            "2",
+            "--consumers",
+            "2",
+            "--rate",
+            "2000",
+            "--count",
+            "800",
+            "--warm-up-ms",
+            "100",
+            "--histogram",
+            kept,
+        ).json
         self.assertEqual((both["records"], both["errors"]), (800, 0))
         self.assertEqual(self.stored(), 800 + 200)
         self.assertGreaterEqual(both["seconds"], 0.39)
@@ -67,10 +80,28 @@ class Bench(harness.TestCase):
         self.assertAlmostEqual(one["latency_ms"]["p50"] * 50 / 1000, one["seconds"], delta=one["seconds"])
 
     def test_a_stalled_node_shows_in_every_record_that_was_due(self):
-        """Coordinated omission: 1,000/s over a stall of a second must give hundreds of slow records, not one. The timeline says when."""
+        """Coordinated omission: 1,000/s over a stall of a second must give hundreds of slow records, not one. The
+        timeline says when."""
         kept, started = self.path("timeline.json"), time.monotonic()
-        process = harness.spawn([harness.CLI, "--server", self.server.server, "--json", "bench", "latency", "--topic", "t",
-                                 "--rate", "1000", "--duration-s", "600", "--timeline", kept], stdout=subprocess.PIPE)
+        process = harness.spawn(
+            [
+                harness.CLI,
+                "--server",
+                self.server.server,
+                "--json",
+                "bench",
+                "latency",
+                "--topic",
+                "t",
+                "--rate",
+                "1000",
+                "--duration-s",
+                "600",
+                "--timeline",
+                kept,
+            ],
+            stdout=subprocess.PIPE,
+        )
         harness.until("records are sent", self.stored)
         self.server.pause()
         stopped = time.time()
@@ -89,47 +120,84 @@ class Bench(harness.TestCase):
         self.assertLessEqual(len(lines), result["records"] / 10 + 1)
         self.assertEqual(lines, sorted(lines, key=lambda line: line["time"]))
         self.assertEqual(max(line["max_ms"] for line in lines), result["latency_ms"]["max"])
-        during = [line for line in lines if 0.1 < datetime.datetime.strptime(line["time"], "%Y-%m-%dT%H:%M:%S.%f%z").timestamp() - stopped < 0.6]
-        self.assertGreater(sum(line["records"] for line in during), 400)  # a closed loop would have a single slow record
+        during = [
+            line
+            for line in lines
+            if 0.1 < datetime.datetime.strptime(line["time"], "%Y-%m-%dT%H:%M:%S.%f%z").timestamp() - stopped < 0.6
+        ]
+        self.assertGreater(
+            sum(line["records"] for line in during), 400
+        )  # a closed loop would have a single slow record
         self.assertGreater(min(line["max_ms"] for line in during), 300)
 
     def test_what_makes_no_sense_is_refused(self):
-        for args, words in ((["produce", "--count", "1", "--consumers", "2"], "--consumers does not apply to this command"),
-                            (["consume", "--rate", "5"], "--rate does not apply to this command"),
-                            (["produce"], "--count or --duration-s is missing"),
-                            (["latency", "--count", "1"], "--rate or --one-at-a-time is missing"),
-                            (["latency", "--count", "1", "--one-at-a-time", "--rate", "1"], "without --rate"),
-                            (["latency", "--count", "1", "--rate", "1", "--timeline", "t"], "--timeline needs --duration-s"),
-                            (["consume", "--timeline", "t"], "--timeline does not apply to this command"),
-                            (["end-to-end", "--count", "1", "--size", "7"], "--size: at least 8 bytes"),
-                            (["produce", "--count", "0"], "--count: expected"), (["produce", "--acks", "some"], "--acks: ")):
+        for args, words in (
+            (["produce", "--count", "1", "--consumers", "2"], "--consumers does not apply to this command"),
+            (["consume", "--rate", "5"], "--rate does not apply to this command"),
+            (["produce"], "--count or --duration-s is missing"),
+            (["latency", "--count", "1"], "--rate or --one-at-a-time is missing"),
+            (["latency", "--count", "1", "--one-at-a-time", "--rate", "1"], "without --rate"),
+            (["latency", "--count", "1", "--rate", "1", "--timeline", "t"], "--timeline needs --duration-s"),
+            (["consume", "--timeline", "t"], "--timeline does not apply to this command"),
+            (["end-to-end", "--count", "1", "--size", "7"], "--size: at least 8 bytes"),
+            (["produce", "--count", "0"], "--count: expected"),
+            (["produce", "--acks", "some"], "--acks: "),
+        ):
             with self.subTest(args=args):
                 self.assertIn(words, self.bench(*args, status=2).err)
-        self.assertIn("needs a subcommand: produce, consume, latency, end-to-end", self.cli(None, "bench", status=2).err)
+        self.assertIn(
+            "needs a subcommand: produce, consume, latency, end-to-end", self.cli(None, "bench", status=2).err
+        )
         bad = self.bench("produce", "--count", "1", "--histogram", "/nowhere/at/all", status=1)
         self.assertIn("/nowhere/at/all", self.error(bad, "IO"))
         self.assertEqual((bad.out, self.stored()), ("", 0))
 
     def test_a_failed_setup_prints_no_result(self):
-        for code, *args in (("INVALID_ARGUMENT", "consume", "t"), ("INVALID_ARGUMENT", "end-to-end", "t", "--count", "1", "--consumers", "5"),
-                            ("UNKNOWN_TOPIC", "produce", "none", "--count", "1")):
+        for code, *args in (
+            ("INVALID_ARGUMENT", "consume", "t"),
+            ("INVALID_ARGUMENT", "end-to-end", "t", "--count", "1", "--consumers", "5"),
+            ("UNKNOWN_TOPIC", "produce", "none", "--count", "1"),
+        ):
             for form in ([], ["--json"]):
                 failed = self.cli(self.server, "bench", *args, *form, status=1)
                 self.error(failed, code)
                 self.assertEqual(failed.out, "")
 
     def test_the_help_is_true(self):
-        for kind, note in (("produce", "default: unlimited"), ("end-to-end", "default: unlimited"), ("latency", "required, or --one-at-a-time")):
+        for kind, note in (
+            ("produce", "default: unlimited"),
+            ("end-to-end", "default: unlimited"),
+            ("latency", "required, or --one-at-a-time"),
+        ):
             text = " ".join(self.cli(None, "bench", kind, "--help").out.split())
             self.assertIn(f"--rate N records per second, of all producers ({note})", text)
             self.assertIn("several share one if the topic has fewer than N", text)
         self.bench("produce", "--producers", "5", "--count", "5")
-        self.assertEqual([p["high_watermark"] for p in self.cli(self.server, "--json", "describe-topic", "t").json["partitions"]], [2, 1, 1, 1])
+        self.assertEqual(
+            [p["high_watermark"] for p in self.cli(self.server, "--json", "describe-topic", "t").json["partitions"]],
+            [2, 1, 1, 1],
+        )
 
     def test_a_node_that_dies_ends_it_with_an_error(self):
-        process = harness.spawn([harness.CLI, "--server", self.server.server, "--timeout-ms", harness.EXPIRY_MS, "bench", "end-to-end",
-                                 "--topic", "t", "--rate", "1000", "--duration-s", "600"], stdout=subprocess.PIPE,
-                                stderr=subprocess.PIPE)
+        process = harness.spawn(
+            [
+                harness.CLI,
+                "--server",
+                self.server.server,
+                "--timeout-ms",
+                harness.EXPIRY_MS,
+                "bench",
+                "end-to-end",
+                "--topic",
+                "t",
+                "--rate",
+                "1000",
+                "--duration-s",
+                "600",
+            ],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+        )
         harness.until("records are sent", self.stored)
         self.server.kill()
         _, err = process.communicate(timeout=30)
@@ -137,8 +205,23 @@ class Bench(harness.TestCase):
         self.assertIn(b"error: ", err)
 
     def test_an_interrupt_waits_for_what_was_sent_and_reports(self):
-        process = harness.spawn([harness.CLI, "--server", self.server.server, "--json", "bench", "produce", "--topic", "t",
-                                 "--rate", "1000", "--duration-s", "600"], stdout=subprocess.PIPE)
+        process = harness.spawn(
+            [
+                harness.CLI,
+                "--server",
+                self.server.server,
+                "--json",
+                "bench",
+                "produce",
+                "--topic",
+                "t",
+                "--rate",
+                "1000",
+                "--duration-s",
+                "600",
+            ],
+            stdout=subprocess.PIPE,
+        )
         harness.until("records are sent", self.stored)
         process.send_signal(signal.SIGINT)
         out, _ = process.communicate(timeout=30)

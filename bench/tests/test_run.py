@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""The benchmark's own test: its arithmetic, its limit programs with small numbers, and, with --round, one quick round."""
+"""The benchmark's own test: its arithmetic, its limit programs with small numbers, and, with --round, one quick
+round."""
 
 import json
 import os
@@ -36,24 +37,32 @@ RUN = [os.path.join(BENCH, "run.py"), measure.harness.BUILD]
 
 class Arithmetic(unittest.TestCase):
     def test_numbers_have_three_digits(self):
-        self.assertEqual([table.number(n) for n in (0.0125, 0.125, 12.34, 123.4, 1234567)],
-                         ["0.013", "0.12", "12.3", "123", "1,234,567"])
+        self.assertEqual(
+            [table.number(n) for n in (0.0125, 0.125, 12.34, 123.4, 1234567)],
+            ["0.013", "0.12", "12.3", "123", "1,234,567"],
+        )
 
     def test_ratios_are_taken_round_by_round(self):
         row = table.Row("rate", "MB/s", "native.mb", (figures.peer("kafka", "mb"),))
         rounds = [{"native.mb": ours, "kafka.mb": theirs} for ours, theirs in ((2, 1), (10, 5), (3, 6))]
-        self.assertEqual(table.lines(row, rounds, {}),
-                         [["rate", "3.00 MB/s", "2.00 .. 10.0", "Kafka, librdkafka", "5.00", "2.00 (0.50 .. 2.00)", ""]])
+        self.assertEqual(
+            table.lines(row, rounds, {}),
+            [["rate", "3.00 MB/s", "2.00 .. 10.0", "Kafka, librdkafka", "5.00", "2.00 (0.50 .. 2.00)", ""]],
+        )
 
     def test_the_best_peer_is_the_fastest_or_has_the_shortest_time(self):
         rounds = [{"native.x": 4, "nats.x": 2, "redis.x": 8}]
         for unit, name, ratio in (("ms", "NATS JetStream", "2.00"), ("MB/s", "Redis streams", "0.50")):
-            (line,) = table.lines(table.Row("", unit, "native.x", (figures.best("best", ("kafka", "nats", "redis"), "x"),)), rounds, {})
+            (line,) = table.lines(
+                table.Row("", unit, "native.x", (figures.best("best", ("kafka", "nats", "redis"), "x"),)), rounds, {}
+            )
             self.assertEqual((line[3], line[5].split()[0]), (f"best: {name}", ratio))
 
     def test_what_was_not_measured_has_no_ratio(self):
         row = table.Row("", "ms", "native.p99", (figures.peer("nats", "p99"),))
-        self.assertEqual(table.lines(row, [{"native.p99": 1}], {"nats": "none here"})[0][4:], ["skipped: none here", "", ""])
+        self.assertEqual(
+            table.lines(row, [{"native.p99": 1}], {"nats": "none here"})[0][4:], ["skipped: none here", "", ""]
+        )
         self.assertEqual(table.lines(row, [{}], {}), [["", "not measured", "", "", "", "", ""]])
 
     def test_a_figure_without_a_limit_has_all_columns(self):
@@ -62,19 +71,39 @@ class Arithmetic(unittest.TestCase):
 
     def test_disturbed_rounds_are_marked(self):
         row = table.Row("", "MB/s", "native.mb", (figures.peer("kafka", "mb"),))
-        seen = ({"native.steal_pct": 1, "native.read_mb": 500, "nats.steal_pct": 9}, {"native.steal_pct": 9}, {"kafka.late_pct": 9},
-                {"native.cached_pct": 75}, {"native.cached_pct": 100, "native.read_mb": 500}, {"native.cached_pct": 100})
-        self.assertEqual(table.lines(row, [{"native.mb": 1, "kafka.mb": 1, **one} for one in seen], {})[0][6], "2, 3, 4, 5")
+        seen = (
+            {"native.steal_pct": 1, "native.read_mb": 500, "nats.steal_pct": 9},
+            {"native.steal_pct": 9},
+            {"kafka.late_pct": 9},
+            {"native.cached_pct": 75},
+            {"native.cached_pct": 100, "native.read_mb": 500},
+            {"native.cached_pct": 100},
+        )
+        self.assertEqual(
+            table.lines(row, [{"native.mb": 1, "kafka.mb": 1, **one} for one in seen], {})[0][6], "2, 3, 4, 5"
+        )
 
     def test_only_appends_count_for_the_time_outside_of_writes(self):
         enter, leave, write = "raw_syscalls:sys_enter:", "raw_syscalls:sys_exit:", "syscalls:sys_enter_pwritev:"
-        events = ("1 1.0: b:append:", f"2 1.5: {enter}", f"2 1.75: {leave}", f"1 2.0: {enter}", f"1 2.0: {write}", f"1 5.0: {leave}",
-                  f"1 5.5: {enter}", f"1 7.0: {leave}", "1 7.5: b:append__return:", f"1 8.0: {enter}", f"1 9.0: {leave}")
+        events = (
+            "1 1.0: b:append:",
+            f"2 1.5: {enter}",
+            f"2 1.75: {leave}",
+            f"1 2.0: {enter}",
+            f"1 2.0: {write}",
+            f"1 5.0: {leave}",
+            f"1 5.5: {enter}",
+            f"1 7.0: {leave}",
+            "1 7.5: b:append__return:",
+            f"1 8.0: {enter}",
+            f"1 9.0: {leave}",
+        )
         self.assertEqual(figures.outside_of_writes("\n".join(events)), (1.5, 8))
 
     def test_a_repeated_group_replaces_only_itself_in_the_documents(self):
         def result(**values):
             return {"facts": {**dict(measure.machine(".")), "seconds": "1"}, "rounds": [values], "skipped": {}}
+
         with tempfile.TemporaryDirectory() as folder:
             path = os.path.join(folder, "results.json")
             run.merge(path, {"produce": result(**{"native.mb": 111}), "fetch": result(**{"native.mb": 222})})
@@ -84,13 +113,22 @@ class Arithmetic(unittest.TestCase):
         xml.dom.minidom.parseString(page.chart(results))
 
     def test_the_chart_of_partitions_marks_a_kafka_that_compiles(self):
-        chart = page.applications_chart({"3x100": {"streamit": [{"p50": 111, "cores": 333, "compiler_cores": 0}],
-                                                   "kafka": [{"p50": 222, "cores": 444, "compiler_cores": 0.5}]}})
+        chart = page.applications_chart(
+            {
+                "3x100": {
+                    "streamit": [{"p50": 111, "cores": 333, "compiler_cores": 0}],
+                    "kafka": [{"p50": 222, "cores": 444, "compiler_cores": 0.5}],
+                }
+            }
+        )
         xml.dom.minidom.parseString(chart)
         self.assertEqual(re.findall(r">(\d+\*?)<", chart), ["111", "222*", "333", "444*"])
 
     def test_the_page_marks_a_figure_without_an_undisturbed_round(self):
-        rounds = [{"native.mb": 111, "native.steal_pct": steal, "kafka.mb": 222, "kafka.compiler_cores": 1} for steal in (0, 50)]
+        rounds = [
+            {"native.mb": 111, "native.steal_pct": steal, "kafka.mb": 222, "kafka.compiler_cores": 1}
+            for steal in (0, 50)
+        ]
         results = {"produce": {"facts": dict(measure.machine(".")), "rounds": rounds}}
         self.assertIn(r"| 111 |  | 222\* |", page.text(results))
         self.assertEqual(re.findall(r">(\d+\*?)<", page.chart(results)), ["111", "222*"])
@@ -141,8 +179,12 @@ class Limits(unittest.TestCase):
             file.write(os.urandom(3 * MIB + 5))
 
     def test_the_wire_moves_every_byte_in_each_direction(self):
-        for args in (("sink", 5 * MIB + 1, MIB), ("sink", 5 * MIB + 1, MIB, 4), ("source", 5 * MIB + 1, MIB, 4),
-                     ("sendfile", 5 * MIB + 1, MIB, 4, self.file)):
+        for args in (
+            ("sink", 5 * MIB + 1, MIB),
+            ("sink", 5 * MIB + 1, MIB, 4),
+            ("source", 5 * MIB + 1, MIB, 4),
+            ("sendfile", 5 * MIB + 1, MIB, 4, self.file),
+        ):
             with self.subTest(args=args):
                 got = measure.raw("raw_tcp", *args)
                 self.assertEqual(got["bytes"], 6 * MIB)
@@ -156,7 +198,12 @@ class Limits(unittest.TestCase):
         self.assertEqual(measure.raw("raw_write", self.folder, 5 * MIB, 2 * MIB)["bytes"], 5 * MIB)
         self.assertEqual(measure.raw("raw_replicas", self.folder, 5 * MIB, "leader")["bytes"], 6 * MIB)
         self.assertEqual(measure.raw("raw_replicas", self.folder, 3 * MIB, "keep", 1)["bytes"], 4 * MIB)
-        self.assertEqual(measure.raw("raw_replicas", self.folder, 5 * MIB, "keep", 3, "lock", "records", "packed", "queue", "file")["bytes"], 6 * MIB)
+        self.assertEqual(
+            measure.raw("raw_replicas", self.folder, 5 * MIB, "keep", 3, "lock", "records", "packed", "queue", "file")[
+                "bytes"
+            ],
+            6 * MIB,
+        )
         for options in ((), ("grpc", "loop", "padded", "two", "app")):
             self.assertGreater(measure.raw("raw_ack", self.folder, 20000, 100, *options)["requests"], 0)
         sync = measure.raw("raw_disk", "sync", self.folder, 20, 1024)
@@ -172,20 +219,44 @@ class Limits(unittest.TestCase):
         self.assertEqual(measure.raw("raw_disk", "drop", self.file)["bytes"], 3 * MIB + 5)
 
     def test_zstd_of_a_log_that_is_none_is_refused(self):
-        ended = subprocess.run([os.path.join(measure.harness.BUILD, "bench", "raw_zstd"), self.file], capture_output=True, check=False)
+        ended = subprocess.run(
+            [os.path.join(measure.harness.BUILD, "bench", "raw_zstd"), self.file], capture_output=True, check=False
+        )
         self.assertEqual(ended.returncode, 1)
         self.assertIn(b"position 0: no whole batch", ended.stderr)
 
     def test_wrong_usage_is_refused(self):
-        for args in (["raw_tcp", "sink", "0", "1"], ["raw_tcp", "sink", "x", "1"], ["raw_tcp", "sink", "1"], ["raw_write", "."],
-                     ["raw_tcp", "sendfile", "1", "1", "1"], ["raw_tcp", "flood", "1", "1"], ["raw_cpu", "-1"],
-                     ["raw_call", "localhost:1", "t"], ["raw_disk", "read"], ["raw_disk", "sync", ".", "1"], ["raw_zstd"],
-                     ["raw_peer", "redis", "1", "2", "3"], ["raw_peer", "kafka", "1", "2", "3", "4"],
-                     ["raw_kafka", "produce"], ["raw_paced", "relay", ".", "1", "1"], ["raw_sleep", "1"],
-                     ["raw_ack", ".", "1", "1", "udp"], ["raw_s3", "get", "url"], ["raw_s3", "put", "url", "0"],
-                     ["raw_grpc", "1"], ["raw_produce", "udp", "1", "t", "1"], ["fill", "localhost:1", "1", "1", "remove"]):
-            ended = subprocess.run([os.path.join(measure.harness.BUILD, "bench", args[0]), *args[1:]], capture_output=True,
-                                   stdin=subprocess.DEVNULL, timeout=20, check=False)
+        for args in (
+            ["raw_tcp", "sink", "0", "1"],
+            ["raw_tcp", "sink", "x", "1"],
+            ["raw_tcp", "sink", "1"],
+            ["raw_write", "."],
+            ["raw_tcp", "sendfile", "1", "1", "1"],
+            ["raw_tcp", "flood", "1", "1"],
+            ["raw_cpu", "-1"],
+            ["raw_call", "localhost:1", "t"],
+            ["raw_disk", "read"],
+            ["raw_disk", "sync", ".", "1"],
+            ["raw_zstd"],
+            ["raw_peer", "redis", "1", "2", "3"],
+            ["raw_peer", "kafka", "1", "2", "3", "4"],
+            ["raw_kafka", "produce"],
+            ["raw_paced", "relay", ".", "1", "1"],
+            ["raw_sleep", "1"],
+            ["raw_ack", ".", "1", "1", "udp"],
+            ["raw_s3", "get", "url"],
+            ["raw_s3", "put", "url", "0"],
+            ["raw_grpc", "1"],
+            ["raw_produce", "udp", "1", "t", "1"],
+            ["fill", "localhost:1", "1", "1", "remove"],
+        ):
+            ended = subprocess.run(
+                [os.path.join(measure.harness.BUILD, "bench", args[0]), *args[1:]],
+                capture_output=True,
+                stdin=subprocess.DEVNULL,
+                timeout=20,
+                check=False,
+            )
             self.assertEqual(ended.returncode, 2, args)
             self.assertIn(b"usage: ", ended.stderr)
 
@@ -210,10 +281,14 @@ class Limits(unittest.TestCase):
 
 
 class Server(threading.Thread):
-    """Speaks as much of a peer's protocol as raw_peer needs, to one client. It stands still once, after `stall_after` records."""
+    """Speaks as much of a peer's protocol as raw_peer needs, to one client. It stands still once, after `stall_after`
+    records."""
 
     ACKS = {"redis": b"$15\r\n1526919030474-0\r\n", "nats": b'MSG _INBOX.raw 1 27\r\n{"stream":"bench","seq":12}\r\n'}
-    HEADS = {"redis": b"*5\r\n$4\r\nXADD\r\n$5\r\nbench\r\n$1\r\n*\r\n$1\r\nv\r\n$%d\r\n", "nats": b"PUB bench _INBOX.raw %d\r\n"}
+    HEADS = {
+        "redis": b"*5\r\n$4\r\nXADD\r\n$5\r\nbench\r\n$1\r\n*\r\n$1\r\nv\r\n$%d\r\n",
+        "nats": b"PUB bench _INBOX.raw %d\r\n",
+    }
 
     def __init__(self, kind, size, stall_after=0, stall_s=0, answer=None):
         super().__init__(daemon=True)
@@ -259,12 +334,19 @@ class Peers(unittest.TestCase):
                 server = Server(kind, 100, stall_after=600, stall_s=0.5)
                 got = self.load(server, 1000, loads.OPEN_LOOP, 1000, 100)
                 server.join(measure.harness.WAIT_S)
-                self.assertEqual((len(server.values), got["ack_us"]["count"], got["late_us"]["count"]), (1100, 1000, 1000))
+                self.assertEqual(
+                    (len(server.values), got["ack_us"]["count"], got["late_us"]["count"]), (1100, 1000, 1000)
+                )
                 self.assertGreaterEqual(got["ack_us"]["max"], 490_000)
-                self.assertGreater(measure.percentile_ms(got["ack_us"], 0.7), 100)  # a closed loop would have one slow record
+                self.assertGreater(
+                    measure.percentile_ms(got["ack_us"], 0.7), 100
+                )  # a closed loop would have one slow record
 
     def test_a_refused_record_ends_it_with_the_reason(self):
-        for kind, answer in (("redis", b"-OOM out of memory\r\n"), ("nats", b'MSG _INBOX.raw 1 25\r\n{"error":"out of memory"}\r\n')):
+        for kind, answer in (
+            ("redis", b"-OOM out of memory\r\n"),
+            ("nats", b'MSG _INBOX.raw 1 25\r\n{"error":"out of memory"}\r\n'),
+        ):
             with self.subTest(kind=kind), self.assertRaises(measure.Failure) as caught:
                 self.load(Server(kind, 100, answer=answer), 10, 1)
             self.assertIn("out of memory", str(caught.exception))
@@ -276,8 +358,12 @@ class Whole(unittest.TestCase):
         self.addCleanup(shutil.rmtree, self.folder)
 
     def start(self, *args):
-        return measure.harness.spawn([*RUN, "--quick", "--no-kafka", "--dir", self.folder, *args], stdout=subprocess.PIPE, stderr=subprocess.PIPE,
-                                     text=True)
+        return measure.harness.spawn(
+            [*RUN, "--quick", "--no-kafka", "--dir", self.folder, *args],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+        )
 
     def left(self):
         """Programs that work in our folder."""
@@ -294,8 +380,14 @@ class Whole(unittest.TestCase):
             found = json.load(file)
         for group in run.GROUPS:
             (first,), skipped = found[group.name]["rounds"], found[group.name]["skipped"]
-            names = [name for row in group.rows for name in (row.name, *(one for limit in row.limits for one in limit.choices or [limit.name]))]
-            self.assertEqual([name for name in names if name not in first and table.load_of(name) not in skipped], [], group.name)
+            names = [
+                name
+                for row in group.rows
+                for name in (row.name, *(one for limit in row.limits for one in limit.choices or [limit.name]))
+            ]
+            self.assertEqual(
+                [name for name in names if name not in first and table.load_of(name) not in skipped], [], group.name
+            )
             self.assertTrue(table.machine_lines(group.name, [first]) or "native" in skipped, group.name)
         self.assertEqual(os.listdir(self.folder), ["values.json"])
 

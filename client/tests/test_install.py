@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""What `make install` gives an application developer: library, headers, pkg-config file and manual page, enough by themselves."""
+"""What `make install` gives an application developer: library, headers, pkg-config file and manual page, enough by
+themselves."""
 
 import json
 import os
@@ -61,34 +62,63 @@ class Install(harness.TestCase):
             self.cli(node, "create-topic", "--name", topic)
         self.cli(node, "produce", "--topic", "numbers", "--key-separator", ":", data=b"a:3\nb:four\nc:5\n")
         for expected in ("8\n", "0\n"):  # the second one finds everything committed
-            adder = harness.spawn([out, node.server], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=self.env)
+            adder = harness.spawn(
+                [out, node.server], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=self.env
+            )
             self.wait_read(node)
             adder.terminate()
             self.assertEqual(adder.communicate(timeout=60), (expected, ""))
-        read = self.cli(node, "consume", "--topic", "failed", "--from", "beginning", "--until-end", "--format", "json").out
+        read = self.cli(
+            node, "consume", "--topic", "failed", "--from", "beginning", "--until-end", "--format", "json"
+        ).out
         letter = json.loads(read)
         self.assertEqual((letter["key"], letter["value"]), ("b", "four"))
         headers = {header["name"].removeprefix("__streamit.errors."): header["value"] for header in letter["headers"]}
         self.assertTrue(0 < int(headers.pop("timestamp")) <= letter["timestamp"])
-        self.assertEqual(headers, {"topic": "numbers", "partition": "0", "offset": "1", "group": "adders", "message": "not a number"})
+        self.assertEqual(
+            headers, {"topic": "numbers", "partition": "0", "offset": "1", "group": "adders", "message": "not a number"}
+        )
 
     def test_the_transactions_of_the_guide(self):
         out = self.path("capitals")
-        run("cc", "-std=c11", *STRICT, "-o", out, self.write("capitals.c", guides.block("transactions.md", "c")), *self.flags("--cflags", "--libs"))
+        run(
+            "cc",
+            "-std=c11",
+            *STRICT,
+            "-o",
+            out,
+            self.write("capitals.c", guides.block("transactions.md", "c")),
+            *self.flags("--cflags", "--libs"),
+        )
         node = self.node().start()
         guides.check_capitals(self, node, [out, node.server], env=self.env)
 
     def declared(self):
         """The functions of the library's headers."""
-        text = b"".join(harness.read(self.find(name)) for name in ("client.h", "access.h", "transactions.h", "remote.h", "reload.h", "move.h", "lag.h",
-                                                                   "appender.h", "offsets.h", "queues.h")).decode()
+        text = b"".join(
+            harness.read(self.find(name))
+            for name in (
+                "client.h",
+                "access.h",
+                "transactions.h",
+                "remote.h",
+                "reload.h",
+                "move.h",
+                "lag.h",
+                "appender.h",
+                "offsets.h",
+                "queues.h",
+            )
+        ).decode()
         return set(re.findall(r"^STI_CLIENT_API[^;(]*?\b(sti_\w+)\(", text, re.M))
 
     def wait_read(self, node):
         """Until the group has a member and has committed all three records."""
+
         def committed():
             out = self.cli(node, "describe-group", "adders", options=["--json"], status=None)
             return out.status == 0 and out.json["members"] and [p["committed"] for p in out.json["partitions"]] == [3]
+
         harness.until("three records are committed", committed)
 
     def test_each_header_stands_alone_in_c_and_cpp(self):
@@ -96,9 +126,16 @@ class Install(harness.TestCase):
         headers = sorted(os.listdir(folder))
         self.assertIn("record_batch.h", headers)
         for header in headers:
-            text = f'#include <streamit/{header}>\n#include <streamit/{header}>\nint main(void) {{ return 0; }}\n'
+            text = f"#include <streamit/{header}>\n#include <streamit/{header}>\nint main(void) {{ return 0; }}\n"
             for compiler, standard, name in (("cc", "c11", "one.c"), ("c++", "c++17", "one.cpp")):
-                run(compiler, f"-std={standard}", *STRICT, "-fsyntax-only", self.write(name, text), *self.flags("--cflags"))
+                run(
+                    compiler,
+                    f"-std={standard}",
+                    *STRICT,
+                    "-fsyntax-only",
+                    self.write(name, text),
+                    *self.flags("--cflags"),
+                )
 
     def test_a_cpp_program_links(self):
         text = """#include <streamit/client.h>
@@ -117,15 +154,23 @@ int main()
 
     def test_only_our_names_are_exported(self):
         for name in ("libstreamit.so", "libstreamit-batch.so"):
-            symbols = [line.split()[-1] for line in run("nm", "-D", "--defined-only", os.path.join(self.lib, name)).splitlines()]
+            symbols = [
+                line.split()[-1]
+                for line in run("nm", "-D", "--defined-only", os.path.join(self.lib, name)).splitlines()
+            ]
             self.assertTrue(symbols)
             self.assertEqual([s for s in symbols if not s.startswith("sti_")], [], name)
-        exported = {s.split()[-1] for s in run("nm", "-D", "--defined-only", os.path.join(self.lib, "libstreamit.so")).splitlines()}
+        exported = {
+            s.split()[-1]
+            for s in run("nm", "-D", "--defined-only", os.path.join(self.lib, "libstreamit.so")).splitlines()
+        }
         self.assertEqual(self.declared(), exported)
 
     def test_a_client_in_another_language_finds_the_proto(self):
         self.assertTrue(self.find("streamit.proto").endswith("share/streamit/proto/streamit/v1/streamit.proto"))
-        self.assertTrue(os.path.exists(os.path.join(self.prefix, "share/streamit/proto/grpc/reflection/v1/reflection.proto")))
+        self.assertTrue(
+            os.path.exists(os.path.join(self.prefix, "share/streamit/proto/grpc/reflection/v1/reflection.proto"))
+        )
         self.assertEqual(self.find("streamit.1").rpartition("/")[0].rpartition("/")[2], "man1")
         self.assertTrue(self.find("streamitd.8") and self.find("standalone.cfg"))
 
@@ -138,9 +183,15 @@ int main()
         page = self.find("libstreamit.3")
         with open(page, encoding="utf-8") as file:
             text = file.read()
-        rare = {"sti_murmur2", "sti_partition_of_key", "sti_consumer_topic_partitions",
-                "sti_producer_topic_partitions", "sti_producer_topic_message_bytes_max",
-                "sti_admin_topics_free", "sti_admin_description_free"}
+        rare = {
+            "sti_murmur2",
+            "sti_partition_of_key",
+            "sti_consumer_topic_partitions",
+            "sti_producer_topic_partitions",
+            "sti_producer_topic_message_bytes_max",
+            "sti_admin_topics_free",
+            "sti_admin_description_free",
+        }
         self.assertEqual({f for f in self.declared() - rare if f not in text}, set())
 
 

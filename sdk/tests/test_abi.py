@@ -23,25 +23,61 @@ NEW_SLOT = ("objects.h", LAST_SLOT, LAST_SLOT + "    int (*copy)(void *self);\n"
 # The header, a text in it, its replacement, and what the gate must say.
 BREAKS = [
     ("objects.h", LAST_SLOT, "", "sti_objects.location was removed"),
-    ("storage.h", "uint64_t open_files, maps;", "uint64_t maps, open_files;",
-     "sti_storage_usage.maps has changed from uint64_t at byte 40 to uint64_t at byte 32"),
-    ("storage.h", "int64_t segment_ms;", "uint64_t segment_ms;", "segment_ms has changed from int64_t at byte 16 to uint64_t at byte 16"),
-    ("plugin.h", "(*timer_arm)(void *ctx, struct sti_timer *timer, uint64_t", "(*timer_arm)(void *ctx, struct sti_timer *timer, uint32_t",
-     "sti_host.timer_arm has changed"),
+    (
+        "storage.h",
+        "uint64_t open_files, maps;",
+        "uint64_t maps, open_files;",
+        "sti_storage_usage.maps has changed from uint64_t at byte 40 to uint64_t at byte 32",
+    ),
+    (
+        "storage.h",
+        "int64_t segment_ms;",
+        "uint64_t segment_ms;",
+        "segment_ms has changed from int64_t at byte 16 to uint64_t at byte 16",
+    ),
+    (
+        "plugin.h",
+        "(*timer_arm)(void *ctx, struct sti_timer *timer, uint64_t",
+        "(*timer_arm)(void *ctx, struct sti_timer *timer, uint32_t",
+        "sti_host.timer_arm has changed",
+    ),
     ("metrics.h", "const char *text, size_t len)", "const char *text, int len)", "sti_metrics.export_now has changed"),
-    ("objects.h", LAST_SLOT, "    const char *(*location)(void *self, int how);\n    int (*copy)(void *self);\n", "sti_objects.location has changed"),
-    ("record_batch.h", "bool commit, int32_t coordinator_epoch", "bool commit, int64_t coordinator_epoch", "sti_batch_marker has changed"),
+    (
+        "objects.h",
+        LAST_SLOT,
+        "    const char *(*location)(void *self, int how);\n    int (*copy)(void *self);\n",
+        "sti_objects.location has changed",
+    ),
+    (
+        "record_batch.h",
+        "bool commit, int32_t coordinator_epoch",
+        "bool commit, int64_t coordinator_epoch",
+        "sti_batch_marker has changed",
+    ),
     ("storage.h", "STI_FLUSH_COMMIT = 2", "STI_FLUSH_COMMIT = 3", "STI_FLUSH_COMMIT has changed from 2 to 3"),
     ("status.h", "44, 0,", "144, 0,", "STI_E_END has changed from -44 to -144"),
     ("storage.h", "STI_READ_NO_WAIT 0x2u", "STI_READ_NO_WAIT 0x4u", "STI_READ_NO_WAIT has changed from 2 to 4"),
-    ("peer.h", '"streamit.peer"\n#define', '"streamit.peers"\n#define', 'STI_PEER_ID has changed from "streamit.peer" to "streamit.peers"'),
+    (
+        "peer.h",
+        '"streamit.peer"\n#define',
+        '"streamit.peers"\n#define',
+        'STI_PEER_ID has changed from "streamit.peer" to "streamit.peers"',
+    ),
     ("plugin.h", "uint64_t words[10];", "uint64_t words[10], more;", "sti_strand.more was added to a frozen struct"),
     ("plugin.h", "uint64_t words[10];", "uint64_t words[12];", "the frozen struct sti_strand has another size"),
-    ("metadata.h", "bool voter, leader;", "bool voter, leader, learner;", "sti_metadata_member.learner was added at byte 18"),  # in the padding
+    (
+        "metadata.h",
+        "bool voter, leader;",
+        "bool voter, leader, learner;",
+        "sti_metadata_member.learner was added at byte 18",
+    ),  # in the padding
 ]
 NEW_STRUCTS = [
     ("struct sti_new {\n    int a;\n};\n", "struct sti_new must begin with struct_size"),
-    ("struct sti_new {\n    uint32_t struct_size;\n    struct sti_request request;\n};\n", "contains struct sti_request, which may grow"),
+    (
+        "struct sti_new {\n    uint32_t struct_size;\n    struct sti_request request;\n};\n",
+        "contains struct sti_request, which may grow",
+    ),
 ]
 
 
@@ -55,7 +91,11 @@ class Gate(harness.TestCase):
     @classmethod
     def setUpClass(cls):
         """Compile equal headers only once, which saves two thirds of the time."""
-        compiled, real, folder = {}, abi.Abi, cls.enterClassContext(tempfile.TemporaryDirectory(prefix="streamit-test-"))
+        compiled, real, folder = (
+            {},
+            abi.Abi,
+            cls.enterClassContext(tempfile.TemporaryDirectory(prefix="streamit-test-")),
+        )
 
         def once(include, _):
             key = tuple(header.read_bytes() for header in abi.stable_headers(include))
@@ -101,7 +141,9 @@ class Gate(harness.TestCase):
 
     def test_an_addition_passes_with_a_version_a_history_and_a_baseline(self):
         sdk = self.sdk_with(NEW_SLOT)
-        self.assertRegex(self.gate(sdk), r"(?s)sti_objects.copy was added\nThese additions are compatible.*tools/abi.py --write")
+        self.assertRegex(
+            self.gate(sdk), r"(?s)sti_objects.copy was added\nThese additions are compatible.*tools/abi.py --write"
+        )
         self.assertIn("exists: raise STI_ABI_MINOR", self.gate(sdk, write=True))
         version = self.raise_minor(sdk)
         self.assertIn(f"ABI_HISTORY.md has no section for {version}", self.gate(sdk, write=True))
@@ -141,13 +183,39 @@ plugins: {{
 
 class FrozenHeaders(harness.TestCase):
     def gcc(self, *args):
-        done = subprocess.run(["gcc", "-std=gnu11", "-D_GNU_SOURCE", "-DSTREAMIT_FAULTS=0", "-DSTREAMIT_SANITIZED=0", "-fPIC", "-fvisibility=hidden",
-                               "-Wall", "-Werror", "-Iinclude", *args], cwd=self.folder, capture_output=True, text=True, check=False)
+        done = subprocess.run(
+            [
+                "gcc",
+                "-std=gnu11",
+                "-D_GNU_SOURCE",
+                "-DSTREAMIT_FAULTS=0",
+                "-DSTREAMIT_SANITIZED=0",
+                "-fPIC",
+                "-fvisibility=hidden",
+                "-Wall",
+                "-Werror",
+                "-Iinclude",
+                *args,
+            ],
+            cwd=self.folder,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
         self.assertEqual(done.returncode, 0, done.stderr)
 
     def build(self, name, *args):
-        self.gcc("-shared", "-pthread", "-Wl,-z,defs", "-o", f"{name}.so", *args, *Path(self.folder).glob("*.o"),
-                 f"-L{harness.BUILD}/lib", "-lstreamit-batch")
+        self.gcc(
+            "-shared",
+            "-pthread",
+            "-Wl,-z,defs",
+            "-o",
+            f"{name}.so",
+            *args,
+            *Path(self.folder).glob("*.o"),
+            f"-L{harness.BUILD}/lib",
+            "-lstreamit-batch",
+        )
         os.chmod(self.path(f"{name}.so"), 0o644)
 
     def test_plugins_from_the_headers_of_1_0_run_in_this_node(self):
@@ -162,7 +230,9 @@ class FrozenHeaders(harness.TestCase):
         self.build("memory", *ROOT.glob("plugins/storage_memory/*.c"))
         for name in ("storage", "metadata", "replication", "assignment", "metrics", "objects", "peer"):
             self.build(name, SDK / f"template/{name}.c")
-        self.build("transport", SDK / "template/transport.c", "-I", SDK / "include")  # for broker.h, which is not frozen
+        self.build(
+            "transport", SDK / "template/transport.c", "-I", SDK / "include"
+        )  # for broker.h, which is not frozen
         os.mkdir(self.path("store"))
         Path(self.path("node.cfg")).write_text(CONFIG.format(self.folder))
 

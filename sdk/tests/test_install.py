@@ -1,6 +1,7 @@
 #!/usr/bin/python3
-"""What `make install` gives a plugin author. Everything is done as an outsider would: the SDK is installed into a staging
-folder, and a plugin for each interface is made, built, checked and loaded into a node that passes a record on."""
+"""What `make install` gives a plugin author. Everything is done as an outsider would: the SDK is installed into a
+staging folder, and a plugin for each interface is made, built, checked and loaded into a node that passes a record
+on."""
 
 import json
 import os
@@ -12,15 +13,30 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import harness  # noqa: E402
 
-INTERFACES = ["storage", "transport", "metrics", "metadata", "assignment", "auth", "replication", "peer", "objects", "validator"]
+INTERFACES = [
+    "storage",
+    "transport",
+    "metrics",
+    "metadata",
+    "assignment",
+    "auth",
+    "replication",
+    "peer",
+    "objects",
+    "validator",
+]
 STRICT = "-Wall -Wextra -Wshadow -Wconversion -Werror"
 
 
 class Author(harness.TestCase):
     def setUp(self):
         super().setUp()
-        subprocess.run(["cmake", "--install", harness.BUILD, "--prefix", "/opt/streamit"], check=True, capture_output=True,
-                       env={**os.environ, "DESTDIR": self.path("stage")})
+        subprocess.run(
+            ["cmake", "--install", harness.BUILD, "--prefix", "/opt/streamit"],
+            check=True,
+            capture_output=True,
+            env={**os.environ, "DESTDIR": self.path("stage")},
+        )
         self.prefix = self.path("stage/opt/streamit")
         self.lib = self.one("libstreamit-engine.a").rpartition("/")[0]
 
@@ -30,8 +46,15 @@ class Author(harness.TestCase):
         return found[0]
 
     def run_in(self, folder, *args, status=0, **env):
-        done = subprocess.run(args, cwd=self.path(folder), capture_output=True, text=True, check=False, timeout=900,
-                              env={**os.environ, **env})
+        done = subprocess.run(
+            args,
+            cwd=self.path(folder),
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=900,
+            env={**os.environ, **env},
+        )
         self.assertEqual(done.returncode, status, f"{' '.join(args)}\n{done.stdout[-5000:]}\n{done.stderr[-5000:]}")
         return done.stdout + done.stderr
 
@@ -43,10 +66,24 @@ class Author(harness.TestCase):
         self.run_in(name, "sed", "-i", f"/^streamit-conform/s/$/ --seed {harness.seed()}/", "test.sh")
 
     def test_everything_that_the_guide_names(self):
-        for name in ("plugins.md", "CONFIGURATION.md", "METRICS.md", "ABI_HISTORY.md", "streamit.1", "streamitd.8",
-                     "streamit-conform.1", "libstreamit.3", "streamit-sdk.pc", "streamit-sdk-config.cmake", "engine.h"):
+        for name in (
+            "plugins.md",
+            "CONFIGURATION.md",
+            "METRICS.md",
+            "ABI_HISTORY.md",
+            "streamit.1",
+            "streamitd.8",
+            "streamit-conform.1",
+            "libstreamit.3",
+            "streamit-sdk.pc",
+            "streamit-sdk-config.cmake",
+            "engine.h",
+        ):
             self.one(name)
-        self.assertLessEqual({"broker1.cfg", "broker2.cfg", "broker3.cfg"}, set(os.listdir(os.path.join(self.prefix, "share/streamit/etc"))))
+        self.assertLessEqual(
+            {"broker1.cfg", "broker2.cfg", "broker3.cfg"},
+            set(os.listdir(os.path.join(self.prefix, "share/streamit/etc"))),
+        )
 
     def test_plugins_in_c(self):
         for interface in INTERFACES:
@@ -64,14 +101,18 @@ class Author(harness.TestCase):
                 folder = "cpp_" + interface
                 self.new(interface, folder, "--language", "c++")
                 self.run_in(folder, "make", CPPFLAGS="-Wall -Wextra -Wshadow -Werror")
-                self.run_in(folder, "sed", "-i", "/^streamit-conform/d", "test.sh")  # the same source has passed it in C
+                self.run_in(
+                    folder, "sed", "-i", "/^streamit-conform/d", "test.sh"
+                )  # the same source has passed it in C
                 self.assertIn("one record went through", self.run_in(folder, "make", "test"))
 
     def test_cmake(self):
         self.new("metrics", "figures")
         with open(self.path("figures/CMakeLists.txt"), "w", encoding="utf-8") as file:
-            file.write("cmake_minimum_required(VERSION 3.16)\nproject(figures C)\nfind_package(streamit-sdk 0.3 REQUIRED)\n"
-                       "streamit_add_plugin(figures figures.c)\n")
+            file.write(
+                "cmake_minimum_required(VERSION 3.16)\nproject(figures C)\nfind_package(streamit-sdk 0.3 REQUIRED)\n"
+                "streamit_add_plugin(figures figures.c)\n"
+            )
         self.run_in("figures", "cmake", "-B", "out", f"-DCMAKE_PREFIX_PATH={self.prefix}")
         self.run_in("figures", "cmake", "--build", "out")
         self.run_in("figures", "cmake", "--install", "out")
@@ -79,19 +120,30 @@ class Author(harness.TestCase):
 
     def test_wrong_names_and_folders_that_exist(self):
         for name in ("", "Big", "1st", "a-b", "../up", "a" * 65, "a b"):
-            self.assertIn("--name: expected", self.streamit("plugin", "new", "--interface", "auth", "--name", name, status=2))
-        self.assertIn("expected one of storage", self.streamit("plugin", "new", "--interface", "disk", "--name", "a", status=2))
+            self.assertIn(
+                "--name: expected", self.streamit("plugin", "new", "--interface", "auth", "--name", name, status=2)
+            )
+        self.assertIn(
+            "expected one of storage", self.streamit("plugin", "new", "--interface", "disk", "--name", "a", status=2)
+        )
         self.assertIn("--interface is missing", self.streamit("plugin", "new", "--name", "a", status=2))
         for name in ("broker", "node", "transport_grpc"):
-            self.assertIn("choose another", self.streamit("plugin", "new", "--interface", "auth", "--name", name, status=1))
+            self.assertIn(
+                "choose another", self.streamit("plugin", "new", "--interface", "auth", "--name", name, status=1)
+            )
         os.mkdir(self.path("there"))
-        self.assertIn("ALREADY_EXISTS: there exists", self.streamit("plugin", "new", "--interface", "auth", "--name", "there", status=1))
+        self.assertIn(
+            "ALREADY_EXISTS: there exists",
+            self.streamit("plugin", "new", "--interface", "auth", "--name", "there", status=1),
+        )
         self.assertEqual(os.listdir(self.path("there")), [])
 
     def test_transport_takes_datagrams(self):
         self.new("transport", "udp")
         self.run_in("udp", "make")
-        node = self.node(config=self.path("udp/node.cfg"), ports=False, sets=["plugins.transport_grpc.port=0", "plugins.udp.port=0"]).start()
+        node = self.node(
+            config=self.path("udp/node.cfg"), ports=False, sets=["plugins.transport_grpc.port=0", "plugins.udp.port=0"]
+        ).start()
         self.cli(node, "create-topic", "--name", "orders")
         host, _, port = node.listeners["udp"].rpartition(":")
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
@@ -104,7 +156,9 @@ class Author(harness.TestCase):
             self.assertIn(b"error UNKNOWN_TOPIC: ", client.recv(500))
             client.send(b"nonsense")
             self.assertIn(b"error INVALID_ARGUMENT: expected: TOPIC VALUE", client.recv(500))
-        self.assertEqual(self.cli(node, "consume", "--topic", "orders", "--from", "beginning", "--until-end").out, "one\ntwo\n")
+        self.assertEqual(
+            self.cli(node, "consume", "--topic", "orders", "--from", "beginning", "--until-end").out, "one\ntwo\n"
+        )
         self.assertEqual(node.stop(), 0)
 
 

@@ -61,8 +61,10 @@ class Partition:
     def _batch(self, rng):
         self.number += 1
         size = 40 if self.small else rng.choice([40, 200, 400, 400, 1500, 6000])
-        values = [b"%s %d %d " % (self.name.encode(), self.number, i) + b"x" * rng.randrange(size)
-                  for i in range(rng.randrange(1, 5))]
+        values = [
+            b"%s %d %d " % (self.name.encode(), self.number, i) + b"x" * rng.randrange(size)
+            for i in range(rng.randrange(1, 5))
+        ]
         batch = record_batch.encode(values, codec=record_batch.NONE)
         self.sent[batch[PATCHED:]] = self.burst
         return batch
@@ -148,7 +150,9 @@ class Partition:
             test.assertIsNotNone(self.retention_bytes, f"{self.name}: nobody asked for the start to move")
             self.lengths = [(b, n) for b, n in self.lengths if b >= start]
             left = sum(n for _, n in self.lengths)
-            test.assertTrue(left >= self.retention_bytes or self.was_cut, f"{self.name}: retention has left {left} bytes")
+            test.assertTrue(
+                left >= self.retention_bytes or self.was_cut, f"{self.name}: retention has left {left} bytes"
+            )
         self.start, self.end, self.acked = start, end, []
         # What is unknown and not stored now will not be stored any more.
         self.sent, self.was_cut = {}, False
@@ -179,14 +183,21 @@ class Topics:
             self.partitions.setdefault(name, Partition(name, 0, pb.ACKS_QUORUM, small=True))
 
     def step(self, client, rng):
-        """Create and fill, change or delete one topic. @return errors of rows; raises RpcError when the connection is gone."""
+        """Create and fill, change or delete one topic.
+        @return errors of rows; raises RpcError when the connection is gone."""
         if self.pending is not None:
-            self._resolve(client, {t.name for t in client.api.ListTopics(pb.ListTopicsRequest(), timeout=harness.WAIT_S).topics})
+            self._resolve(
+                client, {t.name for t in client.api.ListTopics(pb.ListTopicsRequest(), timeout=harness.WAIT_S).topics}
+            )
         kind = rng.choice(["create", "create", "alter", "grow", "delete"])
         names = sorted(self.there)
         if kind == "create" and len(names) < 12 or len(names) < 3:
             self.number += 1
-            name, settings = f"c{self.number}", {"segment.bytes": "16384", "retention.ms": "9000000", "retention.bytes": "-1"}
+            name, settings = f"c{self.number}", {
+                "segment.bytes": "16384",
+                "retention.ms": "9000000",
+                "retention.bytes": "-1",
+            }
             self._change(name, (1, "9000000"), lambda: client.create(name, 1, config=settings))
             return self.partitions[name].produce(client, rng, 2)
         name = rng.choice(names)
@@ -197,9 +208,13 @@ class Topics:
             self._change(name, (count, retention_ms), lambda: client.api.AlterTopic(request, timeout=harness.WAIT_S))
         elif kind == "grow" and count < 3:
             request = pb.AlterTopicRequest(name=name, partitions=count + 1)
-            self._change(name, (count + 1, retention_ms), lambda: client.api.AlterTopic(request, timeout=harness.WAIT_S))
+            self._change(
+                name, (count + 1, retention_ms), lambda: client.api.AlterTopic(request, timeout=harness.WAIT_S)
+            )
         else:
-            self._change(name, None, lambda: client.api.DeleteTopic(pb.DeleteTopicRequest(name=name), timeout=harness.WAIT_S))
+            self._change(
+                name, None, lambda: client.api.DeleteTopic(pb.DeleteTopicRequest(name=name), timeout=harness.WAIT_S)
+            )
         return []
 
     def _look(self, client, name):
@@ -216,7 +231,9 @@ class Topics:
 
     def check(self, test, client, also):
         """also: names of topics that are always there."""
-        listed = {t.name: t.partitions for t in client.api.ListTopics(pb.ListTopicsRequest(), timeout=harness.WAIT_S).topics}
+        listed = {
+            t.name: t.partitions for t in client.api.ListTopics(pb.ListTopicsRequest(), timeout=harness.WAIT_S).topics
+        }
         for name in also:
             test.assertIn(name, listed)
         if self.pending is not None:

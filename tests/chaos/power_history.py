@@ -1,7 +1,8 @@
 """What clients of a node have done and seen, with times, and the check of it after a loss of power.
 
 Times are CLOCK_MONOTONIC in ns, as in the journal of the fault layer. `History.cut(moment)` forgets what came after the
-power was cut: it never happened. What was answered before must hold afterwards, as far as each topic's flush policy says.
+power was cut: it never happened. What was answered before must hold afterwards, as far as each topic's flush policy
+says.
 """
 
 import os
@@ -72,8 +73,10 @@ class Partition:
     def batch(self, rng):
         """A batch that no other is like."""
         self.time_ms = max(self.time_ms, int(time.time() * 1000))
-        values = [b"%s %d %d " % (self.name().encode(), len(self.sent), i) + b"x" * rng.randrange(300)
-                  for i in range(rng.randrange(1, 5))]
+        values = [
+            b"%s %d %d " % (self.name().encode(), len(self.sent), i) + b"x" * rng.randrange(300)
+            for i in range(rng.randrange(1, 5))
+        ]
         batch = record_batch.encode([record_batch.Record(v, timestamp=self.time_ms) for v in values])
         self.sent[batch[PATCHED:]] = True
         return batch
@@ -84,7 +87,8 @@ class Partition:
 
 
 class History:
-    """All topics. `state` is what is known of each name, `ops` what was done since: [name, kind, begun, ended, config]."""
+    """All topics. `state` is what is known of each name, `ops` what was done since: [name, kind, begun, ended,
+    config]."""
 
     def __init__(self):
         self.lock = threading.Lock()
@@ -141,8 +145,12 @@ class Clients:
             return self.history.possible(name)[-1]
 
     def create(self, name, partitions, config):
-        topic = {"name": name, "id": None, "config": dict(config),
-                 "partitions": {i: Partition(name, i) for i in range(partitions)}}
+        topic = {
+            "name": name,
+            "id": None,
+            "config": dict(config),
+            "partitions": {i: Partition(name, i) for i in range(partitions)},
+        }
         for part in topic["partitions"].values():
             part.commit = config["flush.policy"] == "commit"
         op = self._op(name, "create", topic)
@@ -161,8 +169,9 @@ class Clients:
             part.commit = False
         op = self._op(name, "alter", {**old, "config": {**old["config"], **config}, "partitions": partitions})
         entries = [pb.ConfigEntry(key=k, value=v) for k, v in config.items()]
-        self.client.api.AlterTopic(pb.AlterTopicRequest(name=name, partitions=len(partitions) if more else 0, config=entries),
-                                   timeout=30)
+        self.client.api.AlterTopic(
+            pb.AlterTopicRequest(name=name, partitions=len(partitions) if more else 0, config=entries), timeout=30
+        )
         op["ended"] = now()
         for part in partitions.values():
             part.commit = policy == "commit"
@@ -231,8 +240,11 @@ class Clients:
                 name = f"d{rng.randrange(3)}"
                 topic = self.latest(name)
                 if topic is None:
-                    topic = self.create(name, rng.randrange(1, 3), {"flush.policy": rng.choice(["commit", "onroll"]),
-                                                                    "segment.bytes": "16384"})
+                    topic = self.create(
+                        name,
+                        rng.randrange(1, 3),
+                        {"flush.policy": rng.choice(["commit", "onroll"]), "segment.bytes": "16384"},
+                    )
                     part = topic["partitions"][0]
                     self.produce(part, part.batch(rng))
                 elif rng.random() < 0.5:
@@ -285,7 +297,9 @@ class Checker:
         for topic in reversed(options):
             if topic is None or topic["id"] not in (None, found.topic_id):
                 continue
-            if len(found.partitions) == len(topic["partitions"]) and all(config[k] == v for k, v in topic["config"].items()):
+            if len(found.partitions) == len(topic["partitions"]) and all(
+                config[k] == v for k, v in topic["config"].items()
+            ):
                 topic["id"] = found.topic_id
                 return topic
         raise AssertionError(f"topic {name} is none of those that may be there:\n{found}\n{options}")
@@ -325,8 +339,10 @@ class Checker:
         trims = "retention.bytes" in config
         if trims:
             kept = sum(len(b) for _, _, b in batches)
-            self.test.assertTrue(log_start <= self.trimmed_to(part) or kept >= int(config["retention.bytes"]),
-                                 f"{where}: the log starts at {log_start} and holds {kept} bytes")
+            self.test.assertTrue(
+                log_start <= self.trimmed_to(part) or kept >= int(config["retention.bytes"]),
+                f"{where}: the log starts at {log_start} and holds {kept} bytes",
+            )
         else:
             self.test.assertEqual(log_start, 0, f"{where}: the start of the log")
         for base, batch, commit, how in must:
@@ -336,7 +352,9 @@ class Checker:
                 self.lost += 1
                 continue
             self.test.assertTrue(base in at, f"{where} ({policy}): the batch {how} at {base} is gone; the end is {end}")
-            self.test.assertEqual(at[base][PATCHED:], batch[PATCHED:], f"{where} ({policy}): another batch than that {how} at {base}")
+            self.test.assertEqual(
+                at[base][PATCHED:], batch[PATCHED:], f"{where} ({policy}): another batch than that {how} at {base}"
+            )
         floor = self.floor_of(part, log_start)
         self.test.assertGreaterEqual(end, floor, f"{where} ({policy}): synced records are gone")
         self.check_loss_is_told(part, log_start, sum(len(b) for _, _, b in batches))
@@ -375,12 +393,17 @@ class Checker:
 
     def check_loss_is_told(self, part, log_start, served):
         """Bytes that stood in the folder and are not served any more were cut, logged and counted."""
-        stood = sum(len(self.image["crash"][path].rstrip(PADDING)) for base, path in self.segments(self.image["crash"], part)
-                    if base >= log_start)
+        stood = sum(
+            len(self.image["crash"][path].rstrip(PADDING))
+            for base, path in self.segments(self.image["crash"], part)
+            if base >= log_start
+        )
         if stood > served:
-            harness.until(f"{part.name()}: a log line about the {stood - served} bytes that were cut",
-                          lambda: self.node.events("tail_cut", partition=part.name()) or
-                          self.node.events("tail_cut", topic=part.topic, partition=part.index))
+            harness.until(
+                f"{part.name()}: a log line about the {stood - served} bytes that were cut",
+                lambda: self.node.events("tail_cut", partition=part.name())
+                or self.node.events("tail_cut", topic=part.topic, partition=part.index),
+            )
             self.cut_bytes += stood - served
 
     def check_lookups(self, part, batches, rng):

@@ -1,12 +1,14 @@
 #!/usr/bin/python3
-"""Three nodes under load, and faults from a seed; afterwards the history of all clients is checked, and the replicas are compared.
-Beside that load, transactions write to a tiered topic that moves between two storage instances, while the nodes reload.
+"""Three nodes under load, and faults from a seed; afterwards the history of all clients is checked, and the replicas
+are compared. Beside that load, transactions write to a tiered topic that moves between two storage instances, while the
+nodes reload.
 
     make chaos SEEDS=20 [FIRST_SEED=1] [CLIENTS=kafka]
 
-A seed decides which faults come, in which order, to which node and for how long. Real processes do not repeat exactly, but a seed that
-fails often fails again; how to run it again is printed. STREAMIT_KEEP=failed keeps logs and data of the seeds that failed.
-With STREAMIT_CLIENTS=kafka the clients are librdkafka's, and otherwise libstreamit's. The transactional producer is always libstreamit's.
+A seed decides which faults come, in which order, to which node and for how long. Real processes do not repeat exactly,
+but a seed that fails often fails again; how to run it again is printed. STREAMIT_KEEP=failed keeps logs and data of the
+seeds that failed. With STREAMIT_CLIENTS=kafka the clients are librdkafka's, and otherwise libstreamit's. The
+transactional producer is always libstreamit's.
 """
 
 import os
@@ -64,13 +66,19 @@ class Chaos(LoadCase):
             self.assertEqual(mixed.finish(), [])
             self.settle(cluster, load)
         except BaseException as error:
-            print(f"{story}: FAILED. Again: make chaos FIRST_SEED={self.seed} SEEDS=1 CLIENTS={CLIENTS}\n{error!r:.2000}",
-                  file=sys.stderr, flush=True)
+            print(
+                f"{story}: FAILED. Again: make chaos FIRST_SEED={self.seed} SEEDS=1 CLIENTS={CLIENTS}\n{error!r:.2000}",
+                file=sys.stderr,
+                flush=True,
+            )
             raise
         history = load.history
-        print(f"{story}: {len(history.acked)} records acknowledged, 0 lost, {len(history.unknown)} with an unknown outcome, "
-              f"{len(history.refused)} refused; longest time without an acknowledgement {gap:.1f} s; {mixed.summary()}",
-              file=sys.stderr, flush=True)
+        print(
+            f"{story}: {len(history.acked)} records acknowledged, 0 lost, {len(history.unknown)} with an unknown outcome, "
+            f"{len(history.refused)} refused; longest time without an acknowledgement {gap:.1f} s; {mixed.summary()}",
+            file=sys.stderr,
+            flush=True,
+        )
 
 
 def load_tests(*_):

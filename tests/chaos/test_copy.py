@@ -21,7 +21,14 @@ NAMED = ["--transactional-id", "first"]
 class Copy(ClusterCase):
     def start(self, *args):
         with open(self.path("clients.log"), "ab") as log:
-            command = [harness.CLI, "--server", self.brokers.servers, "--timeout-ms", str(harness.WAIT_S * 1000), *map(str, args)]
+            command = [
+                harness.CLI,
+                "--server",
+                self.brokers.servers,
+                "--timeout-ms",
+                str(harness.WAIT_S * 1000),
+                *map(str, args),
+            ]
             return harness.spawn(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def log(self):
@@ -36,19 +43,26 @@ class Copy(ClusterCase):
         """Start to send these records, within about a second."""
         with open(self.path("input"), "w", encoding="ascii") as file:
             file.writelines(f"{i % 97}:{i}\n" for i in numbers)
-        return self.start("produce", "from", "--file", self.path("input"), "--key-separator", ":", "--rate", len(numbers))
+        return self.start(
+            "produce", "from", "--file", self.path("input"), "--key-separator", ":", "--rate", len(numbers)
+        )
 
     def written(self):
         return sum(row["high_watermark"] for row in self.brokers.partitions("to"))
 
     def wait_written(self, count, copy):
-        harness.until(lambda: f"records are being copied:\n{self.log()}", lambda: self.written() > count or copy.poll() is not None)
+        harness.until(
+            lambda: f"records are being copied:\n{self.log()}",
+            lambda: self.written() > count or copy.poll() is not None,
+        )
         self.assertIsNone(copy.poll(), self.log())
 
     def read(self, topic, *args):
         """The values of each partition."""
         found = [[] for _ in range(PARTITIONS)]
-        out = self.cli(self.brokers.servers, "consume", topic, "--from", "beginning", "--until-end", "--format", "%p %v", *args).out
+        out = self.cli(
+            self.brokers.servers, "consume", topic, "--from", "beginning", "--until-end", "--format", "%p %v", *args
+        ).out
         for line in out.splitlines():
             partition, value = line.split()
             found[int(partition)].append(int(value))

@@ -1,13 +1,13 @@
 #!/usr/bin/python3
 """Damage to any file of a node, done while it is down: what is named, what is served all the same, and the way back.
 
-A log of several segments is made once, for an orderly end and for a kill. Each case copies it, harms one file, and starts a
-node over it. In every case
+A log of several segments is made once, for an orderly end and for a kill. Each case copies it, harms one file, and
+starts a node over it. In every case
 
     the node starts (or says in one sentence why not, for its own files), and the other topics are fully served,
     what is read of the harmed topic is what was written, at its offset, or is refused by name,
-    the first damage is named with file and position: in the log, to clients, in the body of /ready, by the command line,
-    the remedy that the documents name brings service back.
+    the first damage is named with file and position: in the log, to clients, in the body of /ready, by the command
+    line, the remedy that the documents name brings service back.
 
 The quick run takes a sample of the cases, the full one all.
 """
@@ -66,7 +66,10 @@ class Template:
                 if ending == "stopped":
                     case.assertEqual(node.stop(), 0)
                 else:
-                    harness.until("the closed segments are synced", lambda node=node: all(cls.synced(node, topic) for topic in TOPICS))
+                    harness.until(
+                        "the closed segments are synced",
+                        lambda node=node: all(cls.synced(node, topic) for topic in TOPICS),
+                    )
                     node.kill()
                 shutil.copytree(node.data_dir, os.path.join(cls.folder, ending))
         return cls.folder
@@ -148,7 +151,9 @@ class Case(harness.TestCase):
     def consumer_is_told(self, node, first, start=0):
         """The command line: all that lies before comes out, then DATA_LOSS with topic, partition, offset."""
         out = self.cli(node, "consume", "--topic", "victim", "--from", start or "beginning", "--until-end", status=1)
-        self.assertEqual(out.out_bytes, b"".join(v + b"\n" for v in values_of("victim", start, first)), "all before it came out")
+        self.assertEqual(
+            out.out_bytes, b"".join(v + b"\n" for v in values_of("victim", start, first)), "all before it came out"
+        )
         sentence = self.error(out, "DATA_LOSS")
         self.assertIn("victim-0", sentence)
         self.assertRegex(sentence, rf"\b{first}\b")
@@ -275,9 +280,14 @@ class Log(Case):
         self.consumer_is_told(node, 5 * RECORDS)
 
     def test_a_flip_that_nobody_has_read(self):
-        """In a closed segment, or after an orderly end: no byte is read at the start, and a consumer is told when it comes
-        there, wherever in the batch the flip is, and for every codec."""
-        places = [(s, w, at) for s in (0, 1, -1) for w in (0, 0.5, 1) for at in (0, 7, 8, 11, 16, 17, 21, 23, 26, 43, 57, 61, 120)]
+        """In a closed segment, or after an orderly end: no byte is read at the start, and a consumer is told when it
+        comes there, wherever in the batch the flip is, and for every codec."""
+        places = [
+            (s, w, at)
+            for s in (0, 1, -1)
+            for w in (0, 0.5, 1)
+            for at in (0, 7, 8, 11, 16, 17, 21, 23, 26, 43, 57, 61, 120)
+        ]
         for segment, where, at in self.sample(places, 8):
             ending = "stopped" if segment == -1 else self.rng.choice(["stopped", "killed"])
             node = self.fresh(ending)
@@ -292,7 +302,10 @@ class Log(Case):
                     self.consumer_is_told(node, batch.base_offset)
                     self.reads_around(node, client, batch.base_offset, batch.next_offset)
                     # POISONED: storage has found the damage, and has not reported it to the broker yet.
-                    answer = harness.until("a final answer", lambda: (row := client.produce("victim", 0, [b"more"])).error.code != pb.POISONED and row)
+                    answer = harness.until(
+                        "a final answer",
+                        lambda: (row := client.produce("victim", 0, [b"more"])).error.code != pb.POISONED and row,
+                    )
                     if answer.error.code:  # a flip outside the checksum: storage has seen it by then, and looked again
                         self.assertEqual(answer.error.code, pb.DATA_LOSS)
                         self.assertEqual(node.wait_log("log_damaged")["from_offset"], batch.base_offset)
@@ -392,7 +405,9 @@ class Beside(Case):
     def test_indexes_and_small_files(self):
         harms = ["gone", "empty", "cut", "flipped", "zeros", "noise"]
         files = [".index", ".timeindex", "recovery-point", "leader-epoch-checkpoint"]
-        for name, harm, ending in self.sample([(f, h, e) for f in files for h in harms for e in ("stopped", "killed")], 8):
+        for name, harm, ending in self.sample(
+            [(f, h, e) for f in files for h in harms for e in ("stopped", "killed")], 8
+        ):
             node = self.fresh(ending)
             folder = node.partition_dir("victim", 0)
             if name == "leader-epoch-checkpoint":  # the node writes it once there are two epochs
@@ -415,8 +430,13 @@ class Beside(Case):
         if harm == "flipped" and data:
             at = self.rng.randrange(len(data))
             data = data[:at] + bytes([data[at] ^ 1 << self.rng.randrange(8)]) + data[at + 1 :]
-        data = {"empty": b"", "cut": data[: len(data) // 2], "flipped": data, "zeros": bytes(len(data)),
-                "noise": self.rng.randbytes(96)}[harm]
+        data = {
+            "empty": b"",
+            "cut": data[: len(data) // 2],
+            "flipped": data,
+            "zeros": bytes(len(data)),
+            "noise": self.rng.randbytes(96),
+        }[harm]
         with open(path, "wb") as file:
             file.write(data)
 
@@ -431,7 +451,8 @@ class Beside(Case):
             self.done(node)
 
     def test_whose_folder_it_is(self):
-        """partition.metadata: gone or garbled it is written again; another topic's id is refused, and restoring it helps."""
+        """partition.metadata: gone or garbled it is written again; another topic's id is refused, and restoring it
+        helps."""
         for harm in self.sample(["gone", "garbled", "another id"], 2):
             node = self.fresh("stopped")
             path = os.path.join(node.partition_dir("victim", 0), "partition.metadata")
@@ -560,7 +581,8 @@ class NodeFiles(Case):
         self.is_whole(node)
 
     def add_command(self, node, command):
-        """Append one more frame to the metadata log, as docs/internals/FORMAT.md draws it. @return the index of the command"""
+        """Append one more frame to the metadata log, as docs/internals/FORMAT.md draws it.
+        @return the index of the command"""
         path = self.metadata(node, "log-")[-1]
         data, pos, index = harness.read(path), 512, 0
         while data[pos + 24 : pos + 28] == b"STIF":
@@ -576,14 +598,21 @@ class NodeFiles(Case):
 
     def test_a_command_of_a_newer_version(self):
         """It is not skipped: what follows would be applied to a state that lacks it."""
-        for command, *words in ((b"\x08\x02\x82\x01\x02\x08\x09", "level 9", "upgrade StreamIt"),  # FinalizeLevel
-                                (b"\x08\x02\xfa\x01\x00", "level 2", "upgrade StreamIt"),
-                                (b"\x08\x01", "by an earlier development build", "operators' guide")):
+        for command, *words in (
+            (b"\x08\x02\x82\x01\x02\x08\x09", "level 9", "upgrade StreamIt"),  # FinalizeLevel
+            (b"\x08\x02\xfa\x01\x00", "level 2", "upgrade StreamIt"),
+            (b"\x08\x01", "by an earlier development build", "operators' guide"),
+        ):
             node = self.fresh("stopped")
             with self.subTest(words=words):
                 index = self.add_command(node, command)
-                self.refused(node, f"log-{0:020}: command {index}: ", *words, code="UNSUPPORTED",
-                             failure="the metadata log has a command of a newer version")
+                self.refused(
+                    node,
+                    f"log-{0:020}: command {index}: ",
+                    *words,
+                    code="UNSUPPORTED",
+                    failure="the metadata log has a command of a newer version",
+                )
 
     def test_the_note_of_what_was_done(self):
         node = self.fresh("stopped")
@@ -640,7 +669,11 @@ class NodeFiles(Case):
                     with grpc_client.Client(node) as client:
                         self.assertEqual(client.end("victim", 0), 0)
                         self.assertEqual(client.produce("victim", 0, [b"new"]).base_offset, 0)
-                    aside = [e.path for e in os.scandir(os.path.dirname(node.partition_dir("victim", 0))) if e.name.endswith(".aside")]
+                    aside = [
+                        e.path
+                        for e in os.scandir(os.path.dirname(node.partition_dir("victim", 0)))
+                        if e.name.endswith(".aside")
+                    ]
                     self.assertEqual(len(aside), 1)
                     logs = sorted(name for name in os.listdir(aside[0]) if name.endswith(".log"))
                     self.assertEqual([harness.read(os.path.join(aside[0], name)) for name in logs], before)
@@ -660,7 +693,8 @@ class NodeFiles(Case):
         self.assertEqual(named, set(TOPICS[1:]))
 
     def test_snapshots(self):
-        """The newest snapshot is corrupt: the older one and its logs give the same; both: refused, and nothing is deleted."""
+        """The newest snapshot is corrupt: the older one and its logs give the same; both: refused, and nothing is
+        deleted."""
         node = self.node("snap", sets=["plugins.metadata_local.snapshot_log_commands=10"])
         node.start()
         with grpc_client.Client(node) as client:
@@ -680,7 +714,9 @@ class NodeFiles(Case):
                 node.start()
                 self.visible(node, "the newest metadata snapshot was damaged")
                 with grpc_client.Client(node) as client:
-                    self.assertEqual([r.value for r in client.read("victim", 0)], values_of("victim", 0, BATCHES * RECORDS))
+                    self.assertEqual(
+                        [r.value for r in client.read("victim", 0)], values_of("victim", 0, BATCHES * RECORDS)
+                    )
                     self.assertEqual(client.end("x29", 0), 0)
                 node.kill()
                 for path in self.metadata(node, ""):

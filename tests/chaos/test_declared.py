@@ -1,8 +1,9 @@
 #!/usr/bin/python3
-"""kill -9 at each step of a start that makes declared topics: the next start makes what is missing, once, and serves all.
+"""kill -9 at each step of a start that makes declared topics: the next start makes what is missing, once, and serves
+all.
 
-Each life begins with an empty data folder, or with what the deaths before have left of one. The points are those that the
-build lists and that such a start comes by; nothing here is random.
+Each life begins with an empty data folder, or with what the deaths before have left of one. The points are those that
+the build lists and that such a start comes by; nothing here is random.
 """
 
 import os
@@ -19,8 +20,15 @@ from grpc_client import pb  # noqa: E402
 
 TOPICS = {"first": 2, "second": 1}
 # Parts of the way: what is kept, that it was made, and the deaths in between.
-ON_THE_WAY = ("declared.", "topics.", "metadata.append.before_write", "metadata.append.before_sync",
-              "metadata.append.after_sync", "metadata.commit.", "partition.create.")
+ON_THE_WAY = (
+    "declared.",
+    "topics.",
+    "metadata.append.before_write",
+    "metadata.append.before_sync",
+    "metadata.append.after_sync",
+    "metadata.commit.",
+    "partition.create.",
+)
 
 
 class Declared(harness.TestCase):
@@ -28,8 +36,10 @@ class Declared(harness.TestCase):
         with open(harness.CONFIG, encoding="utf-8") as file:
             text = file.read()
         path = self.path("node.cfg")
-        groups = ", ".join(f'{{ name = "{name}"; partitions = {count}; config = [ "flush.policy=commit" ]; }}'
-                           for name, count in TOPICS.items())
+        groups = ", ".join(
+            f'{{ name = "{name}"; partitions = {count}; config = [ "flush.policy=commit" ]; }}'
+            for name, count in TOPICS.items()
+        )
         with open(path, "w", encoding="utf-8") as file:
             file.write(f"{text}\ntopics: ( {groups} );\n")
         return path

@@ -2,9 +2,9 @@
 """A disk that fills, on a small file system that the test mounts for itself.
 
 Several producers write at full rate until they are refused. What was acknowledged must be there byte for byte, nothing
-else may have changed, the refusal must have its name, and writing must go on by itself as soon as something frees space:
-a deletion, retention, or somebody else who removes a file. In between the node is killed and started again, with no
-byte free.
+else may have changed, the refusal must have its name, and writing must go on by itself as soon as something frees
+space: a deletion, retention, or somebody else who removes a file. In between the node is killed and started again, with
+no byte free.
 
 The whole program runs in a mount namespace of its own, so that no mount outlives it."""
 
@@ -24,7 +24,9 @@ ROUNDS_EXT4 = 100 if harness.FULL else 2
 MIB = 1 << 20
 LINE = 1000
 # Before the write, or by the file system itself, when what was measured went to others meanwhile.
-REFUSED = re.compile(r"(\d+) bytes are needed, (\d+) are free(?: on storage storage_mmap; writes resume at (\d+) free|: .*No space left)")
+REFUSED = re.compile(
+    r"(\d+) bytes are needed, (\d+) are free(?: on storage storage_mmap; writes resume at (\d+) free|: .*No space left)"
+)
 
 
 class DiskTest(harness.TestCase):
@@ -125,12 +127,17 @@ class DiskTest(harness.TestCase):
         return needed
 
     def fill_up(self, node, topics, source):
-        """All producers at once, each flat out from the same file, until each is refused. Returns what each was told."""
+        """All producers at once, each flat out from the same file, until each is refused. Returns what each was
+        told."""
         processes = []
         for topic in topics:
             command = [harness.CLI, "--server", node.server, "produce", "--topic", topic, "--file", source]
-            processes.append((command, harness.spawn(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-                                                     stderr=subprocess.PIPE)))
+            processes.append(
+                (
+                    command,
+                    harness.spawn(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE),
+                )
+            )
         acked = []
         for command, process in processes:
             out, err = process.communicate(timeout=harness.WAIT_S)
@@ -140,8 +147,8 @@ class DiskTest(harness.TestCase):
         return acked
 
     def top_up(self, node, topic):
-        """Fill the rest, until not even a topic can be created and /ready reports the full disk. A refused write gives its reserved
-        space back later, so the level can fall between any two steps. Then the filling continues."""
+        """Fill the rest, until not even a topic can be created and /ready reports the full disk. A refused write gives
+        its reserved space back later, so the level can fall between any two steps. Then the filling continues."""
         chunk = b"f" * 999 + b"\n"
 
         def refused():
@@ -215,8 +222,11 @@ class Rounds(DiskTest):
                 self.cli(node, "delete-topic", "--name", topic, status=None)
         self.assertEqual(self.consume(node, "keep"), kept)
         self.assertEqual(node.starts, 1 + count // 2, "writing resumed without a restart")
-        print(f"{kind}: {count} rounds; space back after {max(back):.3f} s at the most, median {sorted(back)[count // 2]:.3f} s; "
-              f"writing again {max(resumed):.3f} s later at the most", file=sys.stderr)
+        print(
+            f"{kind}: {count} rounds; space back after {max(back):.3f} s at the most, median {sorted(back)[count // 2]:.3f} s; "
+            f"writing again {max(resumed):.3f} s later at the most",
+            file=sys.stderr,
+        )
 
     def free_space(self, node, topics, i):
         """By a deletion, or by retention; returns how long it took until half of the space that was held is back."""
@@ -368,7 +378,11 @@ class OtherWriters(DiskTest):
         harness.until("room", lambda: self.level(node) == 0)
         self.produce(node, topics[13], b"more\n")
         self.assertEqual(self.consume(node, topics[13]), data + b"more\n")
-        poisoned = [line for line in node.logs() if line["event"] in ("partition_poisoned", "partition_offline", "metadata_broken")]
+        poisoned = [
+            line
+            for line in node.logs()
+            if line["event"] in ("partition_poisoned", "partition_offline", "metadata_broken")
+        ]
         self.assertEqual(poisoned, [])
 
     def test_no_byte_free_on_tmpfs(self):
@@ -389,8 +403,12 @@ class Groups(DiskTest):
         self.produce(node, "t", b"".join(lines))
 
         def read_next(group, offset):
-            self.assertEqual(self.cli(node, "consume", "--topic", "t", "--group", group, "--from", "beginning", "--count", 1).out_bytes,
-                             lines[offset])
+            self.assertEqual(
+                self.cli(
+                    node, "consume", "--topic", "t", "--group", group, "--from", "beginning", "--count", 1
+                ).out_bytes,
+                lines[offset],
+            )
 
         if first_commit_before:
             read_next("early", 0)

@@ -47,9 +47,14 @@ class FaultPoints(harness.TestCase):
         self.assertEqual({p: places for p, places in source.items() if len(places) > 1}, {}, "a name stands once")
 
     def test_a_rule_that_is_no_rule_ends_the_daemon(self):
-        done = subprocess.run([harness.FAULT_DAEMON, "--config", harness.CONFIG, "--set", f"node.data_dir={self.path('data')}"],
-                              capture_output=True, text=True, env=dict(os.environ, STREAMIT_FAULT="nonsense"), check=False,
-                              timeout=60)
+        done = subprocess.run(
+            [harness.FAULT_DAEMON, "--config", harness.CONFIG, "--set", f"node.data_dir={self.path('data')}"],
+            capture_output=True,
+            text=True,
+            env=dict(os.environ, STREAMIT_FAULT="nonsense"),
+            check=False,
+            timeout=60,
+        )
         self.assertEqual(done.returncode, 2)
         self.assertIn('STREAMIT_FAULT: "nonsense"', done.stderr)
 
@@ -59,7 +64,9 @@ class Release(harness.TestCase):
         names = [name.encode() for name in in_source()[0]]
         self.assertGreater(len(names), 10)
         paths = fault_points.files(harness.BUILD) + [harness.CLI]
-        paths += [os.path.join(harness.BUILD, "lib", n) for n in os.listdir(os.path.join(harness.BUILD, "lib")) if ".so" in n]
+        paths += [
+            os.path.join(harness.BUILD, "lib", n) for n in os.listdir(os.path.join(harness.BUILD, "lib")) if ".so" in n
+        ]
         self.assertEqual(fault_points.points(harness.BUILD), {})
         for path in paths:
             data = harness.read(path)

@@ -1,6 +1,6 @@
 #!/usr/bin/python3
-"""A consumer group on three nodes, while its members and the nodes fail as a seed says; then what the group processed is compared with
-what was produced.
+"""A consumer group on three nodes, while its members and the nodes fail as a seed says; then what the group processed
+is compared with what was produced.
 
     STREAMIT_SEEDS=20 STREAMIT_FIRST_SEED=1 tests/chaos/test_groups.py
 
@@ -90,7 +90,15 @@ class Chaos(ClusterCase):
         while not self.stopping.wait(0.05):
             lines = b"".join(b"%d\n" % i for i in range(self.produced, self.produced + 100))
             try:
-                self.cli(cluster.servers, "produce", "--topic", "t", "--partition", self.produced // 100 % PARTITIONS, data=lines)
+                self.cli(
+                    cluster.servers,
+                    "produce",
+                    "--topic",
+                    "t",
+                    "--partition",
+                    self.produced // 100 % PARTITIONS,
+                    data=lines,
+                )
             except AssertionError as error:
                 self.errors.append(error)
                 return
@@ -101,7 +109,9 @@ class Chaos(ClusterCase):
         try:
             with worker:
                 while not self.stopping.wait(0.02):
-                    accepted += [(delivery.partition, int(delivery.value)) for delivery in worker.acknowledge(worker.poll())]
+                    accepted += [
+                        (delivery.partition, int(delivery.value)) for delivery in worker.acknowledge(worker.poll())
+                    ]
         except Exception as error:  # pylint: disable=broad-except
             self.errors.append(error)
 
@@ -110,13 +120,20 @@ class Chaos(ClusterCase):
         first = self.produced
 
         def stalled():
-            seen = [[(partition, int(value)) for _, partition, _, value in list(member.seen)] for member in members if member.rows]
+            seen = [
+                [(partition, int(value)) for _, partition, _, value in list(member.seen)]
+                for member in members
+                if member.rows
+            ]
             names = []
             for group, clients in ("group", seen), ("queue", accepted):
                 moving = [{partition for partition, number in list(records) if number >= first} for records in clients]
                 names += [f"client {index} of the {group}" for index, partitions in enumerate(moving) if not partitions]
-                names += [f"partition {partition} of the {group}" for partition in set(range(PARTITIONS)).difference(*moving)]
+                names += [
+                    f"partition {partition} of the {group}" for partition in set(range(PARTITIONS)).difference(*moving)
+                ]
             return names
+
         harness.until(lambda: f"progress of {stalled()}", lambda: self.errors or not stalled())
 
     def one_seed(self, seed):
@@ -152,8 +169,10 @@ class Chaos(ClusterCase):
 
     def check(self, cluster):
         self.assertEqual(self.errors, [])
+
         def values():
             return [int(value) for worker in self.workers for *_, value in list(worker.seen)]
+
         expected = set(range(self.produced))
         try:
             harness.until("everything is processed", lambda: set(values()) == expected)
@@ -161,7 +180,11 @@ class Chaos(ClusterCase):
             missing = sorted(expected - set(values()))
             self.fail(f"{len(missing)} of {len(expected)} records were not processed: {missing[:10]}")
         self.assertEqual(wrong(self.workers), [])
-        print(f"{self.produced} records, {len(values()) - self.produced} processed again after a failure", file=sys.stderr, flush=True)
+        print(
+            f"{self.produced} records, {len(values()) - self.produced} processed again after a failure",
+            file=sys.stderr,
+            flush=True,
+        )
 
     def test_seeds(self):
         for seed in range(FIRST, FIRST + SEEDS):
@@ -178,7 +201,12 @@ class KafkaChaos(Chaos):
         producer = kafka_load.idempotent_producer(cluster)
         while not self.stopping.wait(0.05):
             for i in range(self.produced, self.produced + 20):
-                producer.produce("t", b"%d" % i, partition=i % PARTITIONS, on_delivery=lambda error, _: error and self.errors.append(error))
+                producer.produce(
+                    "t",
+                    b"%d" % i,
+                    partition=i % PARTITIONS,
+                    on_delivery=lambda error, _: error and self.errors.append(error),
+                )
             self.produced += 20
             producer.poll(0)
         producer.flush()

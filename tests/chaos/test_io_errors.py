@@ -1,11 +1,11 @@
 #!/usr/bin/python3
-"""Disks and machines that fail under a running node: errors on the n-th call, exhaustion, a file system that turns read-only,
-a disk that is slow.
+"""Disks and machines that fail under a running node: errors on the n-th call, exhaustion, a file system that turns
+read-only, a disk that is slow.
 
-Whatever fails, and whenever: the error that a client gets is typed and comes in time, the other partitions go on, a failed
-write or sync takes its partition out of service instead of being tried again and called success, nothing that was
-acknowledged is lost, and with the fault gone everything serves again. The quick run takes a few n of each call, the long one
-(STREAMIT_TEST_FULL=1) every n until the call is not reached any more.
+Whatever fails, and whenever: the error that a client gets is typed and comes in time, the other partitions go on, a
+failed write or sync takes its partition out of service instead of being tried again and called success, nothing that
+was acknowledged is lost, and with the fault gone everything serves again. The quick run takes a few n of each call, the
+long one (STREAMIT_TEST_FULL=1) every n until the call is not reached any more.
 """
 
 import ctypes
@@ -57,7 +57,9 @@ class Case(harness.TestCase):
         self.numbers = dict.fromkeys(TOPICS, 0)
         with grpc_client.Client(node) as client:
             for name, policy in TOPICS.items():
-                client.create(name, config={"flush.policy": policy, "segment.bytes": "16384", "index.interval.bytes": "1024"})
+                client.create(
+                    name, config={"flush.policy": policy, "segment.bytes": "16384", "index.interval.bytes": "1024"}
+                )
                 for _ in range(30):
                     self.assertIsNone(self.produce(client, name))
         node.kill()
@@ -114,13 +116,32 @@ class Case(harness.TestCase):
 
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
 class NthCall(Case):
-    """One call fails, at every n, from the start of a node that has to recover over appends, rolls and reads to its stop."""
+    """One call fails, at every n, from the start of a node that has to recover over appends, rolls and reads to its
+    stop."""
 
-    CALLS = [("open", errno.EIO), ("open", errno.EMFILE), ("open", errno.ENOMEM), ("read", errno.EIO), ("write", errno.EIO),
-             ("write", errno.EROFS), ("sync", errno.EIO), ("mmap", errno.ENOMEM), ("advise", errno.EFAULT), ("rename", errno.EIO),
-             ("fallocate", errno.EIO), ("truncate", errno.EIO), ("unlink", errno.EIO), ("close", errno.EIO)]
-    HARMLESS = [("read", errno.EINTR), ("write", errno.EINTR), ("read", faultfs.SHORT), ("write", faultfs.SHORT),
-                ("fallocate", errno.EOPNOTSUPP)]
+    CALLS = [
+        ("open", errno.EIO),
+        ("open", errno.EMFILE),
+        ("open", errno.ENOMEM),
+        ("read", errno.EIO),
+        ("write", errno.EIO),
+        ("write", errno.EROFS),
+        ("sync", errno.EIO),
+        ("mmap", errno.ENOMEM),
+        ("advise", errno.EFAULT),
+        ("rename", errno.EIO),
+        ("fallocate", errno.EIO),
+        ("truncate", errno.EIO),
+        ("unlink", errno.EIO),
+        ("close", errno.EIO),
+    ]
+    HARMLESS = [
+        ("read", errno.EINTR),
+        ("write", errno.EINTR),
+        ("read", faultfs.SHORT),
+        ("write", faultfs.SHORT),
+        ("fallocate", errno.EOPNOTSUPP),
+    ]
     PLACES = ["storage_mmap/t-0/*", "metadata_local/*"]
 
     def once(self, base, call, error, place, n):
@@ -166,7 +187,9 @@ class NthCall(Case):
                 for offset in (0, 12, 29):
                     try:
                         row = client.fetch(name, 0, offset)
-                    except grpc_client.grpc.RpcError as error:  # a response that was begun cannot be turned into an error
+                    except (
+                        grpc_client.grpc.RpcError
+                    ) as error:  # a response that was begun cannot be turned into an error
                         self.assertEqual(error.code(), grpc_client.grpc.StatusCode.UNAVAILABLE)
                         errors[name].append(pb.Error(code=pb.UNAVAILABLE, message=error.details()))
                         continue
@@ -192,14 +215,18 @@ class NthCall(Case):
     def counts(self, base, call, error, place):
         if harness.FULL:
             return range(1, 1000)
-        return sorted(self.rng.sample(range(1, 13), SAMPLE)) if place.startswith("storage") else [self.rng.randrange(1, 6)]
+        return (
+            sorted(self.rng.sample(range(1, 13), SAMPLE)) if place.startswith("storage") else [self.rng.randrange(1, 6)]
+        )
 
     def test_a_failed_call_costs_its_partition_only(self):
         def check(call, place, errors):
             if call == "advise":  # has no path: any one reader may be hit
                 self.assertLessEqual(sum(map(len, errors.values())), 1)
                 return
-            if place.startswith("metadata") and all("the leader epochs could not be raised" in error.message for error in errors["other"]):
+            if place.startswith("metadata") and all(
+                "the leader epochs could not be raised" in error.message for error in errors["other"]
+            ):
                 return  # after an unclean end nothing is appended before they are
             for name in ("other", "r"):
                 self.assertEqual(errors[name], [], f"{name} is not concerned")
@@ -260,8 +287,10 @@ class Poison(Case):
         node.start()
         with grpc_client.Client(node) as client:
             self.assertIsNone(self.produce(client, "t"))
-            rules = [layer.rule("write", "sync", path="storage_mmap/t-0/*.log", error=errno.EIO),
-                     layer.rule("read", path="storage_mmap/t-0/*", error=errno.EIO)]
+            rules = [
+                layer.rule("write", "sync", path="storage_mmap/t-0/*.log", error=errno.EIO),
+                layer.rule("read", path="storage_mmap/t-0/*", error=errno.EIO),
+            ]
             self.assertEqual(self.produce(client, "t").code, pb.IO)
             node.wait_log("partition_offline")  # an attempt that failed
             self.assertIn(self.produce(client, "t").code, TYPED)
@@ -302,7 +331,9 @@ class Exhaustion(Case):
             resource.prlimit(pid, resource.RLIMIT_NOFILE, (soft, hard))
             self.visible(node, "no descriptors are left")
             rows = client.produce_rows([("many", p, record_batch.encode([b"y"])) for p in range(40)])
-            self.assertEqual([row.error for row in rows if row.HasField("error")], [], "all serve again, without a restart")
+            self.assertEqual(
+                [row.error for row in rows if row.HasField("error")], [], "all serve again, without a restart"
+            )
             for partition in range(40):
                 self.assertEqual(client.read("many", partition)[-1].value, b"y")
 
@@ -321,7 +352,9 @@ class Exhaustion(Case):
             self.assertEqual((kept, row.error.code), (3, pb.DISK_FULL), row.error.message)
             self.assertIsNone(node.process.poll())
             resource.prlimit(pid, resource.RLIMIT_FSIZE, (soft, hard))
-            row = harness.until("appends resume", lambda: not (row := client.produce("t", 0, [b"y"])).HasField("error") and row)
+            row = harness.until(
+                "appends resume", lambda: not (row := client.produce("t", 0, [b"y"])).HasField("error") and row
+            )
             self.assertEqual(row.base_offset, kept)
             self.assertEqual([record.value[:1] for record in client.read("t", 0)], [b"x"] * kept + [b"y"])
 
@@ -396,7 +429,9 @@ class Exhaustion(Case):
                 slow.headers(stream, http2.request("/streamit.v1.StreamIt/Fetch"))
                 slow.data(stream, http2.message(request.SerializeToString()), end=True)
 
-            harness.until("the reader holds 8 segments", lambda: node.metric("streamit_storage_held_segments") >= 8 or ask())
+            harness.until(
+                "the reader holds 8 segments", lambda: node.metric("streamit_storage_held_segments") >= 8 or ask()
+            )
             errors = [client.fetch("small", 0, offset, max_bytes=1).error for offset in range(38)]
             self.assertEqual([error for error in errors if error.message], [], "others are served with copies")
             self.assertFalse(client.produce("small", 0, [b"v"]).HasField("error"), "appends go on")
@@ -474,7 +509,9 @@ class ReadOnly(Case):
                 self.assertIsNone(self.produce(client, name))
         self.verify_all(node)
 
-    @unittest.skipUnless(harness.can_mount(), "this machine does not let us mount: it needs root, and a mount namespace")
+    @unittest.skipUnless(
+        harness.can_mount(), "this machine does not let us mount: it needs root, and a mount namespace"
+    )
     def test_a_start_on_a_read_only_folder_says_so(self):
         base = self.base()
         libc = ctypes.CDLL(None, use_errno=True)
@@ -522,8 +559,10 @@ class SlowDisk(Case):
         with grpc_client.Client(node) as client:
             client.create("slow", config={"flush.policy": "commit"})
             client.create("quick", config={"storage": "storage_memory"})
-            rules = [layer.rule("sync", path="storage_mmap/slow-0/*", delay_us=300000),
-                     layer.rule("write", path="storage_mmap/slow-0/*", delay_us=100000)]
+            rules = [
+                layer.rule("sync", path="storage_mmap/slow-0/*", delay_us=300000),
+                layer.rule("write", path="storage_mmap/slow-0/*", delay_us=100000),
+            ]
             threads = [threading.Thread(target=self.flood, args=(node, stop, codes)) for _ in range(80)]
             for thread in threads:
                 thread.start()
@@ -536,8 +575,10 @@ class SlowDisk(Case):
                         with open(f"/proc/{node.process.pid}/status", encoding="ascii") as file:
                             rss = max(rss, next(int(line.split()[1]) for line in file if line.startswith("VmRSS:")))
                         time.sleep(0.1)
-                harness.until("a request is slow, and one is throttled",
-                              lambda: node.events("slow_request") and node.metric("streamit_produce_throttled_total"))
+                harness.until(
+                    "a request is slow, and one is throttled",
+                    lambda: node.events("slow_request") and node.metric("streamit_produce_throttled_total"),
+                )
                 for rule in rules:
                     rule.clear()
                 harness.until("a batch is acknowledged", lambda: pb.OK in codes)

@@ -57,16 +57,26 @@ FAILS_BEFORE = {
 }
 TYPED = {"DISK_FULL", "THROTTLED"}  # what these failures may be called
 # Met once in the life of a data folder.
-FRESH = ("identity.after_mkdir", "identity.before_write", "identity.before_rename", "identity.after_rename",
-         "metadata.open.after_mkdir")
+FRESH = (
+    "identity.after_mkdir",
+    "identity.before_write",
+    "identity.before_rename",
+    "identity.after_rename",
+    "metadata.open.after_mkdir",
+)
 # ... and once in each of its lives.
 AT_BOOT = ("recover.", "metadata.tail.", "metadata.open.", "store.", "identity.")
 STOPPING = ("partition.close.",)
-SETS = ["broker.retention_check_interval_ms=10", "plugins.metadata_local.snapshot_log_commands=4",
-        "plugins.storage_mmap.idle_close_ms=10", "plugins.storage_mmap.max_open_files=8",
-        "plugins.storage_mmap.reserve_bytes_max=8192",  # less than a segment, so that spare segments are used
-        "plugins.storage_mmap.journal_min_partitions=0",
-        "plugins.storage_mmap.scrub_delay_ms=1", "plugins.storage_mmap.scrub_interval_ms=20"]
+SETS = [
+    "broker.retention_check_interval_ms=10",
+    "plugins.metadata_local.snapshot_log_commands=4",
+    "plugins.storage_mmap.idle_close_ms=10",
+    "plugins.storage_mmap.max_open_files=8",
+    "plugins.storage_mmap.reserve_bytes_max=8192",  # less than a segment, so that spare segments are used
+    "plugins.storage_mmap.journal_min_partitions=0",
+    "plugins.storage_mmap.scrub_delay_ms=1",
+    "plugins.storage_mmap.scrub_interval_ms=20",
+]
 COMMON = {"segment.bytes": "16384", "index.interval.bytes": "64", "flush.interval.ms": "5", "retention.ms": "-1"}
 
 
@@ -80,9 +90,15 @@ class KillPoints(harness.TestCase):
             "interval": {**COMMON, "flush.policy": "interval", "retention.bytes": "16384"},
             "commit": {**COMMON, "flush.policy": "commit", "retention.bytes": "65536"},
         }
-        self.partitions = [Partition(name, index, acks, int(self.settings[name]["retention.bytes"]))
-                           for name, index, acks in (("onroll", 0, pb.ACKS_LEADER), ("onroll", 1, pb.ACKS_QUORUM),
-                                                     ("interval", 0, pb.ACKS_QUORUM), ("commit", 0, pb.ACKS_QUORUM))]
+        self.partitions = [
+            Partition(name, index, acks, int(self.settings[name]["retention.bytes"]))
+            for name, index, acks in (
+                ("onroll", 0, pb.ACKS_LEADER),
+                ("onroll", 1, pb.ACKS_QUORUM),
+                ("interval", 0, pb.ACKS_QUORUM),
+                ("commit", 0, pb.ACKS_QUORUM),
+            )
+        ]
         self.deaths, self.armed_deaths, self.cuts = 0, collections.Counter(), 0
         self.fault_log = self.path("faults.log")
 
@@ -114,9 +130,15 @@ class KillPoints(harness.TestCase):
         def reader(rng):
             def read():
                 part = rng.choice(self.partitions)
-                client.fetch(part.topic, part.index, rng.randrange(part.start, max(part.end, part.start + 1)), max_bytes=4096,
-                             decode=rng.random() < 0.5)  # which needs a map
+                client.fetch(
+                    part.topic,
+                    part.index,
+                    rng.randrange(part.start, max(part.end, part.start + 1)),
+                    max_bytes=4096,
+                    decode=rng.random() < 0.5,
+                )  # which needs a map
                 time.sleep(0.005)
+
             return read
 
         for part in self.partitions:
@@ -134,6 +156,7 @@ class KillPoints(harness.TestCase):
                 self.assertFalse(thread.is_alive(), "a call has no end")
             if errors:
                 raise errors[0]
+
         return end
 
     # ---- deaths -------------------------------------------------------------------------------
@@ -151,8 +174,12 @@ class KillPoints(harness.TestCase):
         if point in FAILS_BEFORE:
             rules.insert(0, FAILS_BEFORE[point])
         node.daemon = harness.FAULT_DAEMON
-        node.prefix = ["env", "STREAMIT_FAULT=" + ";".join(rules), f"STREAMIT_FAULT_LOG={self.fault_log}",
-                       f"STREAMIT_FAULT_SEED={self.rng.randrange(1 << 30)}"]
+        node.prefix = [
+            "env",
+            "STREAMIT_FAULT=" + ";".join(rules),
+            f"STREAMIT_FAULT_LOG={self.fault_log}",
+            f"STREAMIT_FAULT_SEED={self.rng.randrange(1 << 30)}",
+        ]
         if os.path.exists(self.fault_log):
             os.unlink(self.fault_log)
 
@@ -173,7 +200,9 @@ class KillPoints(harness.TestCase):
         node.start(wait=False)
         if node.wait_started():
             with grpc_client.Client(node) as client:
-                end = self._load(client, TYPED if point in FAILS_BEFORE else {"UNAVAILABLE"} if point.startswith(STOPPING) else set())
+                end = self._load(
+                    client, TYPED if point in FAILS_BEFORE else {"UNAVAILABLE"} if point.startswith(STOPPING) else set()
+                )
                 if point.startswith(STOPPING):
                     time.sleep(0.05 + self.rng.random() * 0.1)
                     node.process.terminate()
@@ -200,7 +229,11 @@ class KillPoints(harness.TestCase):
         part = self.rng.choice(stored)
         if "_cut" in point or self.rng.random() < 0.2:
             with open(node.segments(part.topic, part.index)[-1], "ab") as file:
-                file.write(self.rng.choice([bytes(self.rng.randrange(1, 5000)), self.rng.randbytes(self.rng.randrange(1, 300))]))
+                file.write(
+                    self.rng.choice(
+                        [bytes(self.rng.randrange(1, 5000)), self.rng.randbytes(self.rng.randrange(1, 300))]
+                    )
+                )
         elif self.rng.random() < 0.3:
             self._cut_tail(node, part)
         if point.startswith("index.") or self.rng.random() < 0.1:
@@ -230,7 +263,8 @@ class KillPoints(harness.TestCase):
                 file.truncate(pos)
             else:
                 file.truncate(at)
-        # The copies in the journal must go too. Otherwise they follow a hole of synced bytes, which is corruption and no unfinished write.
+        # The copies in the journal must go too. Otherwise they follow a hole of synced bytes, which is corruption and
+        # no unfinished write.
         for marker in glob.glob(os.path.join(os.path.dirname(path), "*.journal")):
             os.unlink(marker)
         kept = [p for p in places if p[1] <= at]
@@ -310,8 +344,11 @@ class KillPoints(harness.TestCase):
         self._finish(node)
         self.assertEqual([p for p in wanted if not self.armed_deaths[p]], [])
         self.assertGreater(self.cuts, 3)
-        print(f"{self.deaths} deaths, {self.cuts} cut tails, {sum(self.armed_deaths.values())} at {len(self.armed_deaths)} points; acknowledged batches: "
-              f"{sum(p.acked_count for p in self.partitions)}; topics made: {self.topics.number}", file=sys.stderr)
+        print(
+            f"{self.deaths} deaths, {self.cuts} cut tails, {sum(self.armed_deaths.values())} at {len(self.armed_deaths)} points; acknowledged batches: "
+            f"{sum(p.acked_count for p in self.partitions)}; topics made: {self.topics.number}",
+            file=sys.stderr,
+        )
 
     def _finish(self, node):
         """Once more all that retention has left, an orderly end, and no folder that belongs to nobody."""
@@ -324,7 +361,10 @@ class KillPoints(harness.TestCase):
 
         def folders():
             return {entry.name for entry in os.scandir(storage) if entry.is_dir()}
-        harness.until(lambda: f"no folder is missing or left over: {folders() ^ expected}", lambda: folders() == expected)
+
+        harness.until(
+            lambda: f"no folder is missing or left over: {folders() ^ expected}", lambda: folders() == expected
+        )
         self.assertEqual(node.stop(), 0)
 
 

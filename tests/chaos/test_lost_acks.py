@@ -1,9 +1,9 @@
 #!/usr/bin/python3
 """Idempotent producers whose answers get lost, over connections that break, to a node that is killed.
 
-Producers write through a proxy. It passes requests on, but again and again swallows the answers for a moment and then cuts the
-connection, so that batches are stored without an acknowledgement. Meanwhile the node dies by kill -9. In the end every record
-must be in its partition once, in the order of the sends, at the offset of its report.
+Producers write through a proxy. It passes requests on, but again and again swallows the answers for a moment and then
+cuts the connection, so that batches are stored without an acknowledgement. Meanwhile the node dies by kill -9. In the
+end every record must be in its partition once, in the order of the sends, at the offset of its report.
 """
 
 import os
@@ -94,8 +94,9 @@ class LostAcknowledgements(harness.TestCase):
         port = harness.reserve_port()
         self.proxy = Proxy(port, self.rng)
         self.addCleanup(self.proxy.close)
-        self.host = self.node(sets=[f"plugins.transport_grpc.port={port}",
-                                    f"plugins.transport_grpc.advertised_port={self.proxy.port}"]).start()
+        self.host = self.node(
+            sets=[f"plugins.transport_grpc.port={port}", f"plugins.transport_grpc.advertised_port={self.proxy.port}"]
+        ).start()
 
     def driver(self):
         driver = Driver(f"127.0.0.1:{self.proxy.port}", backoff_min_ms=1, backoff_max_ms=20, timeout_ms=60000)
@@ -106,8 +107,14 @@ class LostAcknowledgements(harness.TestCase):
         self.proxy.honest = True
         driver = self.driver()
         driver.ok("create", topic, PARTITIONS)
-        driver.ok("producer", acks=0, idempotence=1, batch_bytes=self.rng.choice([300, 1000, 3000]),
-                  max_in_flight=self.rng.randint(1, 5), delivery_timeout_ms=100000)
+        driver.ok(
+            "producer",
+            acks=0,
+            idempotence=1,
+            batch_bytes=self.rng.choice([300, 1000, 3000]),
+            max_in_flight=self.rng.randint(1, 5),
+            delivery_timeout_ms=100000,
+        )
         driver.ok("topic", topic)
         self.proxy.honest = False
         for loop in range(LOOPS):

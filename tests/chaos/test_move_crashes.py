@@ -1,6 +1,6 @@
 #!/usr/bin/python3
-"""A topic moves between two storage instances under load. At each step the node is killed, loses power, or has an I/O error.
-Afterwards each acknowledged record is there once, the move ends, and one copy is left."""
+"""A topic moves between two storage instances under load. At each step the node is killed, loses power, or has an I/O
+error. Afterwards each acknowledged record is there once, the move ends, and one copy is left."""
 
 import os
 import random
@@ -19,14 +19,21 @@ from machine import Machine  # noqa: E402
 START = 25  # the log starts in the middle of a batch
 # A move writes its note three times, and syncs its copy at least twice: the last time with the log held.
 ALSO = [f"metadata.snapshot.{step}_rename:kill@{time}" for step in ("before", "after") for time in (1, 2, 3)]
-ALSO += ["move.after_sync:kill@2", "move.after_append:kill@2", "partition.create.after_mkdir:kill", "reset.before_start:kill",
-         "remove.after_rename:kill"]
+ALSO += [
+    "move.after_sync:kill@2",
+    "move.after_append:kill@2",
+    "partition.create.after_mkdir:kill",
+    "reset.before_start:kill",
+    "remove.after_rename:kill",
+]
 
 
 class Crashes(moves.MoveCase):
     def setUp(self):
         super().setUp()
-        self.server = moves.add_disk(self.node(sets=["broker.reopen_min_ms=20", "plugins.storage_mmap.journal_min_partitions=0"]))
+        self.server = moves.add_disk(
+            self.node(sets=["broker.reopen_min_ms=20", "plugins.storage_mmap.journal_min_partitions=0"])
+        )
         self.server.sets += ["plugins.disk2.journal_min_partitions=0"]
         self.server.id, self.machine, self.storage = 1, None, "storage_mmap"
 
@@ -42,7 +49,9 @@ class Crashes(moves.MoveCase):
 
     def start(self, fault=None):
         self.server.daemon = harness.FAULT_DAEMON if fault else harness.DAEMON
-        self.server.prefix = (self.machine.layer.prefix() if self.machine else ["env"]) + ([f"STREAMIT_FAULT={fault}"] if fault else [])
+        self.server.prefix = (self.machine.layer.prefix() if self.machine else ["env"]) + (
+            [f"STREAMIT_FAULT={fault}"] if fault else []
+        )
         if self.machine:
             self.machine.starts()
         self.server.start()
@@ -53,7 +62,14 @@ class Crashes(moves.MoveCase):
         self.start(fault)
         self.stream.start()
         self.storage = "disk2" if self.storage == "storage_mmap" else "storage_mmap"
-        self.cli(self.server, "alter-topic", "t", f"--config=storage={self.storage}", status=None, options=["--timeout-ms=300"])
+        self.cli(
+            self.server,
+            "alter-topic",
+            "t",
+            f"--config=storage={self.storage}",
+            status=None,
+            options=["--timeout-ms=300"],
+        )
 
     def check(self):
         self.wait_moved(self.storage)
@@ -61,7 +77,14 @@ class Crashes(moves.MoveCase):
         self.assertEqual(self.server.events("partition_offline"), [])
 
     def crash_at_each_step(self, after=lambda: None):
-        points = sorted({point for listed in fault_points.points(harness.FAULT_BUILD).values() for point in listed if point.startswith("move.")})
+        points = sorted(
+            {
+                point
+                for listed in fault_points.points(harness.FAULT_BUILD).values()
+                for point in listed
+                if point.startswith("move.")
+            }
+        )
         self.assertIn("move.after_switch", points)
         for fault in [f"{point}:kill" for point in points] + ALSO:
             print(fault, file=sys.stderr)
@@ -97,8 +120,11 @@ class Crashes(moves.MoveCase):
 
     def test_a_move_that_fails_is_repeated_and_clients_notice_nothing(self):
         self.prepare("onroll")
-        for fault, event in (("move.after_append:EIO", "move_blocked"), ("move.after_switch:EIO", "move_undecided"),
-                             ("remove.before_rename:EIO", "move_blocked")):
+        for fault, event in (
+            ("move.after_append:EIO", "move_blocked"),
+            ("move.after_switch:EIO", "move_undecided"),
+            ("remove.before_rename:EIO", "move_blocked"),
+        ):
             since = len(self.server.logs())
             self.begin(fault)
             self.server.wait_log(event, since)
@@ -122,7 +148,12 @@ class Crashes(moves.MoveCase):
                     stream.send(client)
             self.assertEqual(self.server.metric(frames) > 0, level == 5)
             self.server.kill()
-            dumped = subprocess.run([harness.CLI, "dump", self.server.data_dir], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=True)
+            dumped = subprocess.run(
+                [harness.CLI, "dump", self.server.data_dir],
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                check=True,
+            )
             self.assertEqual(b"../journal" in dumped.stdout, level == 5)
 
     def test_a_move_needs_its_feature_level(self):
@@ -135,7 +166,9 @@ class Crashes(moves.MoveCase):
         self.server.prefix = ["env", "STREAMIT_FEATURE_LEVEL=4"]
         self.server.start()
         self.ask("cluster", "finalize-upgrade")
-        refused = self.cli(self.server, "alter-topic", "t", "--config=storage=storage_memory", "--allow-data-loss", status=1)
+        refused = self.cli(
+            self.server, "alter-topic", "t", "--config=storage=storage_memory", "--allow-data-loss", status=1
+        )
         self.assertIn("moves to storage that is not durable", self.error(refused, "UNSUPPORTED"))
 
 

@@ -1,18 +1,19 @@
 #!/usr/bin/python3
 """Loss of power, over and over: nothing that was promised is lost, and the node comes back by itself.
 
-A node runs under the fault layer, which notes every change of its folder and every sync. Clients produce, consume, create,
-alter and delete. Then the power goes at some record of the journal: the model of the disk (`powerloss.py`) makes one of the
-folders that may be left then, a daemon with another boot id starts on it, and the history is held against what it serves:
+A node runs under the fault layer, which notes every change of its folder and every sync. Clients produce, consume,
+create, alter and delete. Then the power goes at some record of the journal: the model of the disk (`powerloss.py`)
+makes one of the folders that may be left then, a daemon with another boot id starts on it, and the history is held
+against what it serves:
 
     commit    nothing acknowledged, and nothing that a consumer was given, is gone
     interval, onroll    what is gone was not synced yet, and lay at the end; never a hole
-    always    offsets are dense, every byte served was sent, what was cut is logged, topics that were acknowledged are there
-              and deleted ones are not, every partition takes appends, and no hand was needed
+    always    offsets are dense, every byte served was sent, what was cut is logged, topics that were acknowledged are
+              there and deleted ones are not, every partition takes appends, and no hand was needed
 
-Then the clients go on, and the next cut comes: during recovery, in the middle of the load, after an orderly stop, or as a
-kill of the process, after which nothing at all may be gone. STREAMIT_SEED=N repeats the choices (not the timing); the folder
-of a failed life is kept with STREAMIT_KEEP=1, as `crash`.
+Then the clients go on, and the next cut comes: during recovery, in the middle of the load, after an orderly stop, or as
+a kill of the process, after which nothing at all may be gone. STREAMIT_SEED=N repeats the choices (not the timing); the
+folder of a failed life is kept with STREAMIT_KEEP=1, as `crash`.
 """
 
 import copy
@@ -32,9 +33,14 @@ from power_history import Checker, Clients, History, load, now, split  # noqa: E
 
 SEEDS = int(os.environ.get("STREAMIT_SEEDS") or (200 if harness.FULL else 15))
 LIVES = 3
-TOPICS = {"c": {"flush.policy": "commit"}, "q": {"flush.policy": "commit"},
-          "i": {"flush.policy": "interval", "flush.interval.ms": "30"}, "r": {"flush.policy": "onroll"},
-          "x": {"flush.policy": "onroll", "retention.bytes": "40000"}, "f": {"flush.policy": "onroll"}}
+TOPICS = {
+    "c": {"flush.policy": "commit"},
+    "q": {"flush.policy": "commit"},
+    "i": {"flush.policy": "interval", "flush.interval.ms": "30"},
+    "r": {"flush.policy": "onroll"},
+    "x": {"flush.policy": "onroll", "retention.bytes": "40000"},
+    "f": {"flush.policy": "onroll"},
+}
 
 
 class Life:
@@ -46,8 +52,14 @@ class Life:
 
     def start(self):
         chain, rng = self.chain, self.rng
-        chain.layer = faultfs.Layer(chain.test.folder, chain.node.data_dir, journal=True, boot_id=chain.boot_id,
-                                    real_sync=False, journal_bytes=256 << 20)
+        chain.layer = faultfs.Layer(
+            chain.test.folder,
+            chain.node.data_dir,
+            journal=True,
+            boot_id=chain.boot_id,
+            real_sync=False,
+            journal_bytes=256 << 20,
+        )
         if rng.random() < 0.8:
             chain.layer.rule("sync", delay_us=rng.choice([300, 1000, 4000]))
         chain.node.prefix = chain.layer.prefix()
@@ -104,11 +116,16 @@ class Chain:
     def __init__(self, test, seed):
         self.test, self.seed, self.rng = test, seed, random.Random(seed)
         rng = self.rng
-        sets = ["plugins.metadata_local.snapshot_log_bytes=4096", f"plugins.metadata_local.snapshot_log_commands={rng.choice([3, 8, 1000])}",
-                "broker.retention_check_interval_ms=20", f"plugins.storage_mmap.reserve_bytes_max={rng.choice([0, 4096, 4096, 65536, 1048576])}",
-                f"plugins.storage_mmap.max_open_files={rng.choice([8, 1024])}", f"plugins.storage_mmap.idle_close_ms={rng.choice([20, 30000])}",
-                f"plugins.storage_mmap.journal_min_partitions={rng.choice([0, 0, 2, 4])}",
-                f"plugins.storage_mmap.journal_bytes_max={rng.choice([8192, 1048576])}"]
+        sets = [
+            "plugins.metadata_local.snapshot_log_bytes=4096",
+            f"plugins.metadata_local.snapshot_log_commands={rng.choice([3, 8, 1000])}",
+            "broker.retention_check_interval_ms=20",
+            f"plugins.storage_mmap.reserve_bytes_max={rng.choice([0, 4096, 4096, 65536, 1048576])}",
+            f"plugins.storage_mmap.max_open_files={rng.choice([8, 1024])}",
+            f"plugins.storage_mmap.idle_close_ms={rng.choice([20, 30000])}",
+            f"plugins.storage_mmap.journal_min_partitions={rng.choice([0, 0, 2, 4])}",
+            f"plugins.storage_mmap.journal_bytes_max={rng.choice([8192, 1048576])}",
+        ]
         self.node = test.node(f"node{seed.rpartition('-')[2]}", sets)
         self.history = History()
         self.tree, self.image, self.floor = {}, {"now": {}, "crash": {}}, {}
@@ -136,7 +153,9 @@ class Chain:
         before = copy.deepcopy({"state": self.history.state, "ops": self.history.ops})
         how, records = life.run()
         disk, wrong = powerloss.settle(records, self.tree, self.node.data_dir)
-        self.test.assertFalse(wrong, "the journal differs from the folder: does the node use a call that the layer does not know?")
+        self.test.assertFalse(
+            wrong, "the journal differs from the folder: does the node use a call that the layer does not know?"
+        )
         if how == "kill":
             at, self.power = len(records), False
             self.tree = disk.now()
@@ -180,23 +199,43 @@ class Chain:
 
 def record(number, op, **fields):
     made = powerloss.Record()
-    for name, value in {"number": number, "op": op, "done": True, "id": 2, "other": 1, "pos": 0, "result": 0, "name": "note",
-                        "name2": "", "data": b"", **fields}.items():
+    for name, value in {
+        "number": number,
+        "op": op,
+        "done": True,
+        "id": 2,
+        "other": 1,
+        "pos": 0,
+        "result": 0,
+        "name": "note",
+        "name2": "",
+        "data": b"",
+        **fields,
+    }.items():
         setattr(made, name, value)
     return made
 
 
 class Model(harness.TestCase):
     def test_space_that_an_earlier_process_has_reserved_holds_no_stale_bytes(self):
-        records = [record(0, powerloss.INIT_DIR, id=1, other=0), record(1, powerloss.INIT_FILE, pos=4096), record(2, powerloss.WRITE, data=b"x" * 512)]
+        records = [
+            record(0, powerloss.INIT_DIR, id=1, other=0),
+            record(1, powerloss.INIT_FILE, pos=4096),
+            record(2, powerloss.WRITE, data=b"x" * 512),
+        ]
         disk = powerloss.Disk.of({"note": b""})
         disk.replay(records, 0, len(records))
-        self.assertEqual({disk.crash(random.Random(seed))["note"] for seed in range(300)}, {b"", bytes(512), b"x" * 512})
+        self.assertEqual(
+            {disk.crash(random.Random(seed))["note"] for seed in range(300)}, {b"", bytes(512), b"x" * 512}
+        )
 
     def test_a_write_that_was_killed_before_it_began_leaves_no_hole(self):
         powerloss.write_tree({"note": b""}, self.path("data"))
-        records = [record(0, powerloss.INIT_DIR, id=1, other=0), record(1, powerloss.CREATE),
-                   record(2, powerloss.WRITE, done=False, pos=64, data=b"payload")]
+        records = [
+            record(0, powerloss.INIT_DIR, id=1, other=0),
+            record(1, powerloss.CREATE),
+            record(2, powerloss.WRITE, done=False, pos=64, data=b"payload"),
+        ]
         self.assertEqual(powerloss.settle(records, {}, self.path("data"))[1], [])
 
 
@@ -209,11 +248,14 @@ class Power(harness.TestCase):
             chain = Chain(self, f"{seed}-{index}")
             chain.run()
             lost, cut = lost + chain.lost, cut + chain.cut_bytes
-        print(f"{SEEDS} chains of {LIVES} losses: {lost} batches without a promise lost, {cut} bytes cut", file=sys.stderr)
+        print(
+            f"{SEEDS} chains of {LIVES} losses: {lost} batches without a promise lost, {cut} bytes cut", file=sys.stderr
+        )
         self.assertGreater(lost + cut, 0, "the losses were losses")
 
     def synced(self, layer, part):
-        """The end of what of a partition would outlast a loss of power now, and the folder that would be left at the least."""
+        """The end of what of a partition would outlast a loss of power now, and the folder that would be left at the
+        least."""
         records = powerloss.read_journal(layer.journal)
         disk = powerloss.Disk.of({})
         disk.replay(records, 0, len(records))
@@ -244,8 +286,9 @@ class Power(harness.TestCase):
         node.start()
         clients = Clients(node, history)
         row = clients.client.fetch("i", 0, 0, max_bytes=1 << 20)
-        self.assertEqual([(base, batch[16:]) for base, _, batch in split(row.batches)],
-                         [(base, batch[16:]) for base, batch in acked])
+        self.assertEqual(
+            [(base, batch[16:]) for base, _, batch in split(row.batches)], [(base, batch[16:]) for base, batch in acked]
+        )
         clients.close()
 
 

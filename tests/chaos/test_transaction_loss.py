@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""Transactions when the power fails, the disk is full, a topic is in memory, a replica is away, and during an upgrade."""
+"""Transactions when the power fails, the disk is full, a topic is in memory, a replica is away, and during an
+upgrade."""
 
 import os
 import random
@@ -26,6 +27,7 @@ class Refused(Exception):
 
 def call(nodes, method, request):
     """Try the running nodes until one gives a final answer. A request has at most one partition."""
+
     def attempt(node):
         try:
             with Client(node, OWN_CONNECTION) as client:
@@ -36,11 +38,13 @@ def call(nodes, method, request):
         if error is not None and (not error.retriable or error.code == pb.DISK_FULL):
             raise Refused(f"{pb.ErrorCode.Name(error.code)}: {error.message}")
         return error is None and [response]
+
     return harness.until(method, lambda: next(filter(None, (attempt(node) for node in nodes if node.process)), None))[0]
 
 
 def read(nodes, topic, partition=0):
     """The committed values, once no transaction is open."""
+
     def fetch(offset):
         rows = [pb.FetchPartition(topic=topic, partition=partition, offset=offset)]
         return call(nodes, "Fetch", pb.FetchRequest(read_committed=True, decode=True, partitions=rows)).partitions[0]
@@ -48,6 +52,7 @@ def read(nodes, topic, partition=0):
     def stable():
         row = fetch(0)
         return row.last_stable == row.high_watermark >= 0 and row
+
     row = harness.until(f"no transaction is open in {topic}-{partition}", stable)
     values = [record.value for record in row.records]
     while row.next_offset < row.last_stable:
@@ -67,20 +72,32 @@ class Producer:
 
     def send(self, topic, value, partition=0, key=None):
         sequence = self.sequences.get((topic, partition), 0)
-        row = pb.ProducePartition(topic=topic, partition=partition, sequence=sequence, records=[pb.Record(key=key, value=value)])
+        row = pb.ProducePartition(
+            topic=topic, partition=partition, sequence=sequence, records=[pb.Record(key=key, value=value)]
+        )
         call(self.nodes, "Produce", pb.ProduceRequest(transaction=self.transaction, partitions=[row]))
         self.sequences[topic, partition] = sequence + 1
 
     def send_offset(self, offset):
         rows = [pb.GroupPartition(topic="t", partition=0, offset=offset)]
-        call(self.nodes, "CommitOffsets", pb.CommitOffsetsRequest(group="g", transaction=self.transaction, partitions=rows))
+        call(
+            self.nodes,
+            "CommitOffsets",
+            pb.CommitOffsetsRequest(group="g", transaction=self.transaction, partitions=rows),
+        )
 
     def end(self, commit):
-        self.begin(call(self.nodes, "EndTransaction", pb.EndTransactionRequest(transaction=self.transaction, commit=commit)))
+        self.begin(
+            call(self.nodes, "EndTransaction", pb.EndTransactionRequest(transaction=self.transaction, commit=commit))
+        )
 
 
 def committed_offset(nodes):
-    return call(nodes, "FetchOffsets", pb.FetchOffsetsRequest(group="g", partitions=[pb.GroupPartition(topic="t")])).partitions[0].offset
+    return (
+        call(nodes, "FetchOffsets", pb.FetchOffsetsRequest(group="g", partitions=[pb.GroupPartition(topic="t")]))
+        .partitions[0]
+        .offset
+    )
 
 
 @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
@@ -131,7 +148,9 @@ class Power(harness.TestCase):
 class FullDisk(test_disk_full.DiskTest):
     def test_an_abort_lets_retention_free_the_disk(self):
         self.make_disk("tmpfs", 64)
-        node = self.node_on_disk(["broker.disk_slowdown_ms=0", "broker.retention_check_interval_ms=50", "broker.disk_check_interval_ms=50"]).start()
+        node = self.node_on_disk(
+            ["broker.disk_slowdown_ms=0", "broker.retention_check_interval_ms=50", "broker.disk_check_interval_ms=50"]
+        ).start()
         self.create(node, "t")
         self.create(node, "big", "segment.bytes=2097152", "retention.bytes=1")
         small, big = Producer([node], "small"), Producer([node], "big")
@@ -178,7 +197,11 @@ class Memory(harness.TestCase):
 class Nodes(ClusterCase):
     def begin(self, cluster, *settings):
         cluster.start().wait_formed()
-        self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--replication", 3, *[w for s in settings for w in ("--config", s)]))
+        self.assertIsNotNone(
+            cluster.ask(
+                "create-topic", "--name", "t", "--replication", 3, *[w for s in settings for w in ("--config", s)]
+            )
+        )
         cluster.wait_in_sync("t")
 
     def test_an_upgrade(self):
@@ -191,10 +214,15 @@ class Nodes(ClusterCase):
             node.prefix = []
             node.start()
             cluster.wait_in_sync("t")
-            with self.assertRaisesRegex(Refused, "^UNSUPPORTED: transactions need feature level 3: .*streamit cluster finalize-upgrade"):
+            with self.assertRaisesRegex(
+                Refused, "^UNSUPPORTED: transactions need feature level 3: .*streamit cluster finalize-upgrade"
+            ):
                 Producer([node])
         self.cli(cluster.servers, "cluster", "finalize-upgrade")
-        harness.until("every node has the level", lambda: all(cluster.ask("cluster", server=node.server)["feature_level"] >= 3 for node in self.nodes))
+        harness.until(
+            "every node has the level",
+            lambda: all(cluster.ask("cluster", server=node.server)["feature_level"] >= 3 for node in self.nodes),
+        )
         producer = Producer(self.nodes)
         for node in self.nodes:  # the transaction stays open during the next upgrade
             producer.send("t", b"x")
@@ -224,7 +252,9 @@ class Nodes(ClusterCase):
         with self.subTest("before the election"), self.assertRaisesRegex(Refused, "^MUST_ABORT"):
             early.end(True)
 
-        harness.until("the loss is accepted", lambda: cluster.ask("elect-leaders", "--topic", "single", "--allow-data-loss"))
+        harness.until(
+            "the loss is accepted", lambda: cluster.ask("elect-leaders", "--topic", "single", "--allow-data-loss")
+        )
         cluster.leader("single", 0)
         with self.assertRaisesRegex(Refused, "^MUST_ABORT"):
             late.end(True)
@@ -233,11 +263,19 @@ class Nodes(ClusterCase):
     def outcomes(self, node):
         """What `streamit dump` finds in a replica: each transaction's outcome, and whether it has records."""
         lines = self.cli(None, "dump", node.partition_dir("t", 0), options=["--json"], status=None).json_lines
-        return [(line["outcome"], line["first_offset"] is not None) for line in lines if line.get("type") == "transaction"]
+        return [
+            (line["outcome"], line["first_offset"] is not None) for line in lines if line.get("type") == "transaction"
+        ]
 
     def test_markers_wait_for_a_replica(self):
         cluster = self.cluster(sets=["broker.compaction_interval_ms=50"])
-        self.begin(cluster, "cleanup.policy=compact", "max.compaction.lag.ms=1", "delete.retention.ms=1", "min.cleanable.dirty.ratio=0")
+        self.begin(
+            cluster,
+            "cleanup.policy=compact",
+            "max.compaction.lag.ms=1",
+            "delete.retention.ms=1",
+            "min.cleanable.dirty.ratio=0",
+        )
         good, bad = Producer(self.nodes, "good"), Producer(self.nodes, "bad")
         good.send("t", b"committed", key=b"k")
         bad.send("t", b"aborted", key=b"k")
@@ -252,7 +290,9 @@ class Nodes(ClusterCase):
         good.send("t", b"later", key=b"other")
         good.end(True)
         harness.until("another run has ended", lambda: len(leader.events("compacted", topic="t")) > runs + 1)
-        harness.until("the markers are kept", lambda: markers <= set(self.outcomes(leader)))  # a run can replace what dump reads
+        harness.until(
+            "the markers are kept", lambda: markers <= set(self.outcomes(leader))
+        )  # a run can replace what dump reads
         self.assertEqual(self.outcomes(away), [("open", True)] * 2)
         away.start()
         harness.until("the replica has both outcomes", lambda: not any(records for _, records in self.outcomes(away)))

@@ -1,8 +1,8 @@
 #!/usr/bin/python3
 """gRPC for Go, which shares no code with gRPC's C core, on both transport plugins: a program of ours, and grpcurl.
 
-The program is built from Debian's packages, with the command of docs/guides/applications.md. Debian has no grpcurl: one on the PATH is
-used, or else the `go` on the PATH builds it. Without either, its test is skipped.
+The program is built from Debian's packages, with the command of docs/guides/applications.md. Debian has no grpcurl: one
+on the PATH is used, or else the `go` on the PATH builds it. Without either, its test is skipped.
 """
 
 import json
@@ -24,7 +24,9 @@ GRPCURL = "github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.8.9"
 
 class Go(Case):
     def output(self, *command, cwd=None, **env):
-        run = subprocess.run(command, cwd=cwd, env={**os.environ, **env}, capture_output=True, text=True, timeout=600, check=False)
+        run = subprocess.run(
+            command, cwd=cwd, env={**os.environ, **env}, capture_output=True, text=True, timeout=600, check=False
+        )
         self.assertEqual(run.returncode, 0, run)
         return run.stdout
 
@@ -32,7 +34,10 @@ class Go(Case):
         """Each plugin in turn, open and secured: the node, and its CA file or ""."""
         for plugin in PLUGINS:
             file = f"plugins.transport_grpc.file={plugin}"
-            for node, ca in (self.node(sets=[file]), ""), (self.secured(file, "plugins.transport_grpc.tls=require"), self.ca.file):
+            for node, ca in (self.node(sets=[file]), ""), (
+                self.secured(file, "plugins.transport_grpc.tls=require"),
+                self.ca.file,
+            ):
                 yield node.start(), ca
                 self.assertEqual(node.stop(), 0)
                 shutil.rmtree(node.data_dir)
@@ -42,12 +47,26 @@ class Go(Case):
         folder = self.path("go", "src", name)
         os.makedirs(folder)
         guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "applications.md")).decode()
-        self.output("sh", "-ec", re.search(r"```\n(M=.*?)```", guide, re.S)[1], cwd=folder, PROTO=os.path.join(harness.ROOT, "proto"))
+        self.output(
+            "sh",
+            "-ec",
+            re.search(r"```\n(M=.*?)```", guide, re.S)[1],
+            cwd=folder,
+            PROTO=os.path.join(harness.ROOT, "proto"),
+        )
         return folder
 
     def build(self, folder):
-        self.output("/usr/bin/go", "build", cwd=folder, GO111MODULE="off", GOROOT="", GOFLAGS="", GOCACHE=self.path("cache"),
-                    GOPATH=f"{self.path('go')}:/usr/share/gocode")
+        self.output(
+            "/usr/bin/go",
+            "build",
+            cwd=folder,
+            GO111MODULE="off",
+            GOROOT="",
+            GOFLAGS="",
+            GOCACHE=self.path("cache"),
+            GOPATH=f"{self.path('go')}:/usr/share/gocode",
+        )
 
     def test_the_programs_of_the_guide(self):
         app, commands = self.generate("app"), []
@@ -63,14 +82,22 @@ class Go(Case):
         shutil.copy(os.path.join(os.path.dirname(os.path.abspath(__file__)), "roundtrip.go"), folder)
         self.build(folder)
         for node, ca in self.variants():
-            self.assertEqual(self.output(os.path.join(folder, "roundtrip"), node.server, ca, PASSWORD).split(),
-                             ["SERVING", "Unauthenticated" if ca else "NotFound", "300", "300"])
+            self.assertEqual(
+                self.output(os.path.join(folder, "roundtrip"), node.server, ca, PASSWORD).split(),
+                ["SERVING", "Unauthenticated" if ca else "NotFound", "300", "300"],
+            )
 
     def grpcurl(self):
         if shutil.which("grpcurl"):
             return "grpcurl"
-        got = subprocess.run(["go", "install", GRPCURL], env={**os.environ, "GOBIN": self.folder}, capture_output=True, text=True,
-                             timeout=600, check=False)
+        got = subprocess.run(
+            ["go", "install", GRPCURL],
+            env={**os.environ, "GOBIN": self.folder},
+            capture_output=True,
+            text=True,
+            timeout=600,
+            check=False,
+        )
         if got.returncode != 0:
             self.skipTest(f"there is no grpcurl, and go cannot build it: {got.stderr[-300:]}")
         return self.path("grpcurl")

@@ -40,8 +40,10 @@ class Segments(harness.TestCase):
                     for record in batch:
                         expected = records[partition][offset]
                         self.assertEqual(record.offset, offset)
-                        self.assertEqual((record.key, record.value, record.timestamp),
-                                         (expected.key, expected.value, expected.timestamp))
+                        self.assertEqual(
+                            (record.key, record.value, record.timestamp),
+                            (expected.key, expected.value, expected.timestamp),
+                        )
                         self.assertEqual([(name.encode(), value) for name, value in record.headers], expected.headers)
                         offset += 1
             self.assertEqual(offset, len(records[partition]))

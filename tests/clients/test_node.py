@@ -19,8 +19,14 @@ class Node(harness.TestCase):
         for index, name in enumerate(("api.js", "producer.js", "member.js")):
             with open(self.path(name), "w", encoding="utf-8") as file:
                 file.write(guides.block("applications.md", "js", index))
-        env = {**os.environ, "NODE_PATH": os.path.join(folder, "node_modules"), "PROTO": os.path.join(harness.ROOT, "proto")}
-        guides.check_producer_and_members(self, ["node", "producer.js"], ["node", "member.js"], ("kill", "kill", "hang"), cwd=self.folder, env=env)
+        env = {
+            **os.environ,
+            "NODE_PATH": os.path.join(folder, "node_modules"),
+            "PROTO": os.path.join(harness.ROOT, "proto"),
+        }
+        guides.check_producer_and_members(
+            self, ["node", "producer.js"], ["node", "member.js"], ("kill", "kill", "hang"), cwd=self.folder, env=env
+        )
 
 
 if __name__ == "__main__":

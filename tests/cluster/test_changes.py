@@ -29,6 +29,7 @@ class Changes(ClusterCase):
         layer.rule("sync", path="metadata_raft/log-*", delay_us=150000)
 
         with Client(cluster[1]) as writer, Client(fourth) as reader:
+
             def topics():
                 return {topic.name: topic.partitions for topic in reader.api.ListTopics(pb.ListTopicsRequest()).topics}
 

@@ -16,7 +16,9 @@ from grpc_client import pb  # noqa: E402
 
 def log_of(node, partition):
     folder = node.partition_dir("t", partition, "disk2")
-    return b"".join(harness.read(os.path.join(folder, name)) for name in sorted(os.listdir(folder)) if name.endswith(".log"))
+    return b"".join(
+        harness.read(os.path.join(folder, name)) for name in sorted(os.listdir(folder)) if name.endswith(".log")
+    )
 
 
 class Moves(LoadCase, moves.MoveCase):
@@ -32,7 +34,10 @@ class Moves(LoadCase, moves.MoveCase):
         self.assertIn("no such storage instance", cluster[3].wait_log("move_blocked", code="NOT_FOUND")["message"])
         load.wait_acked()
         self.assertEqual([(row["leader_epoch"], row["isr"]) for row in cluster.partitions("t")], roles)
-        self.assertEqual([(r["storage"], r["bytes_to_move"] > 0) for r in self.replicas() if r["node"] == 3], [("storage_mmap", True)] * 3)
+        self.assertEqual(
+            [(r["storage"], r["bytes_to_move"] > 0) for r in self.replicas() if r["node"] == 3],
+            [("storage_mmap", True)] * 3,
+        )
         cluster[3].restart()  # it finds its replicas, although the topic names an instance that it lacks
         cluster.wait_in_sync("t")
         self.cli(moves.add_disk(cluster[3]), "reload")
@@ -44,7 +49,15 @@ class Moves(LoadCase, moves.MoveCase):
             self.assertEqual(node.stop(), 0)
         for partition in range(3):
             self.assertEqual(len({log_of(node, partition) for node in self.nodes}), 1)
-        self.assertEqual([line for node in self.nodes for event in ("partition_offline", "replica_replaced") for line in node.events(event)], [])
+        self.assertEqual(
+            [
+                line
+                for node in self.nodes
+                for event in ("partition_offline", "replica_replaced")
+                for line in node.events(event)
+            ],
+            [],
+        )
 
     def test_a_truncation_below_the_copy_begins_it_again(self):
         cluster = self.cluster(patient=False)
@@ -59,7 +72,10 @@ class Moves(LoadCase, moves.MoveCase):
         def write(node, value):
             with grpc_client.Client(node) as client:
                 harness.until(f"node {node.id} leads", lambda: client.list_offset("t", 0, -1).error.code == pb.OK)
-                self.assertEqual([client.produce("t", 0, [value], pb.ACKS_QUORUM).base_offset for _ in range(3)], [0, 1, 2])
+                self.assertEqual(
+                    [client.produce("t", 0, [value], pb.ACKS_QUORUM).base_offset for _ in range(3)], [0, 1, 2]
+                )
+
         self.assertEqual(second.stop(), 0)
         write(first, b"lost")
         self.begin_slowly(first, "disk2")
@@ -95,7 +111,9 @@ class Moves(LoadCase, moves.MoveCase):
         cluster.start(leader.id, *(node.id for node in others))
         cluster.wait_in_sync("t")
         self.cli(self.server, "produce", "t", data=b"last\n")
-        self.assertEqual(self.cli(self.server, "consume", "t", "--from", "beginning", "--until-end").out, "old\nnew\nlast\n")
+        self.assertEqual(
+            self.cli(self.server, "consume", "t", "--from", "beginning", "--until-end").out, "old\nnew\nlast\n"
+        )
         self.assertEqual([log_of(node, 0).count(b"new") for node in self.nodes], [1] * 3)
 
 

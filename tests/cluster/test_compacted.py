@@ -38,6 +38,7 @@ class Compacted(ClusterCase):
                         return False
                     del left[0]
             return True
+
         harness.until("the batches are written", written)
 
     def fill(self, cluster):
@@ -57,7 +58,11 @@ class Compacted(ClusterCase):
         out = []
         for _, data in files:
             pos = 0
-            while pos + 12 <= len(data) and pos + 12 + int.from_bytes(data[pos + 8:pos + 12], "big") <= len(data) and data[pos + 16]:
+            while (
+                pos + 12 <= len(data)
+                and pos + 12 + int.from_bytes(data[pos + 8 : pos + 12], "big") <= len(data)
+                and data[pos + 16]
+            ):
                 batch = record_batch.decode_one(data, pos, sparse=True)
                 out += batch.records
                 pos += batch.length
@@ -72,8 +77,8 @@ class Compacted(ClusterCase):
         return {key for key, value in state.items() if value is not None}
 
     def test_a_replica_that_was_away(self):
-        """It has keys that were deleted meanwhile. The others keep the tombstones until it has seen them and was compacted. Its
-        log ends where they have nothing left."""
+        """It has keys that were deleted meanwhile. The others keep the tombstones until it has seen them and was
+        compacted. Its log ends where they have nothing left."""
         cluster = self.begin()
         self.write(cluster, [(key, b"x" * 300) for key in KEYS[:20]])
         away = next(node for node in cluster.running if node is not cluster.leader("t", 0))
@@ -83,11 +88,16 @@ class Compacted(ClusterCase):
         self.write(cluster, [(key, None) for key in GONE])
         self.fill(cluster)
         leader = cluster.leader("t", 0)
-        harness.until("the leader has removed the records of the deleted keys",
-                     lambda: not [r for r in self.stored(leader) if r.key in GONE and r.value])
+        harness.until(
+            "the leader has removed the records of the deleted keys",
+            lambda: not [r for r in self.stored(leader) if r.key in GONE and r.value],
+        )
         for _ in range(3):  # delete.retention.ms is over for each of these compactions
             runs = leader.metric("streamit_compaction_seconds_count")
-            harness.until("another compaction", lambda runs=runs: self.fill(cluster) or leader.metric("streamit_compaction_seconds_count") > runs)
+            harness.until(
+                "another compaction",
+                lambda runs=runs: self.fill(cluster) or leader.metric("streamit_compaction_seconds_count") > runs,
+            )
         self.assertEqual(self.tombstones(leader), len(GONE))
         away.start()
         cluster.wait_in_sync("t")
@@ -95,6 +105,7 @@ class Compacted(ClusterCase):
         def clean():
             self.fill(cluster)
             return all(self.tombstones(node) == 0 for node in cluster.running)
+
         harness.until("all replicas have removed the tombstones", clean)
         for node in cluster.running:
             self.assertEqual({r.key for r in self.stored(node)} & GONE, set())
@@ -112,8 +123,11 @@ class Compacted(ClusterCase):
         node.back_up()
         node.start()
         self.write(cluster, [(key, None) for key in GONE])
-        harness.until("all replicas have removed the keys", lambda: self.fill(cluster) or not any(
-            r.key in GONE for other in cluster.running for r in self.stored(other)))
+        harness.until(
+            "all replicas have removed the keys",
+            lambda: self.fill(cluster)
+            or not any(r.key in GONE for other in cluster.running for r in self.stored(other)),
+        )
         node.kill()
         node.restore()
         self.visible(node.start(), "a replica from a backup is older than removed tombstones")
@@ -135,7 +149,9 @@ class Compacted(ClusterCase):
         node.start()
         cluster.wait_in_sync("t")
         self.fill(cluster)
-        harness.until("it has compacted its copy", lambda: not [r for r in self.stored(node) if r.key in GONE and r.value])
+        harness.until(
+            "it has compacted its copy", lambda: not [r for r in self.stored(node) if r.key in GONE and r.value]
+        )
         for other in cluster.running:
             if other is not node:
                 other.stop()

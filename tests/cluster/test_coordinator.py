@@ -31,7 +31,9 @@ class Owner(ClusterCase):
         super().setUp()
         self.servers = self.cluster().start()
         self.servers.wait_formed()
-        self.assertIsNotNone(self.servers.ask("create-topic", "--name", "t", "--partitions", PARTITIONS, "--replication", 3))
+        self.assertIsNotNone(
+            self.servers.ask("create-topic", "--name", "t", "--partitions", PARTITIONS, "--replication", 3)
+        )
         self.servers.wait_in_sync("t")
         self.call = Caller(self.servers)
         self.addCleanup(self.call.close)
@@ -45,6 +47,7 @@ class Owner(ClusterCase):
 
     def owner(self):
         """The node that answers for the group."""
+
         def find():
             for node in self.servers.running:
                 with grpc_client.Client(node, grpc_client.OWN_CONNECTION) as client:
@@ -54,6 +57,7 @@ class Owner(ClusterCase):
                     except grpc_client.grpc.RpcError:
                         pass
             return None
+
         return harness.until("a node owns the group", find)
 
     def offsets(self):
@@ -76,7 +80,10 @@ class Owner(ClusterCase):
             owner.kill()
             begin = time.monotonic()
             self.assertEqual(self.offsets(), [round_ * 10 + 5] * PARTITIONS)
-            print(f"kill -9 of the owner: offsets are there after {(time.monotonic() - begin) * 1000:.0f} ms", file=sys.stderr)
+            print(
+                f"kill -9 of the owner: offsets are there after {(time.monotonic() - begin) * 1000:.0f} ms",
+                file=sys.stderr,
+            )
             for member in members:
                 self.assertEqual(set(member.commit({key: round_ * 10 + 6 for key in member.rows})), {"OK"})
             owner.start()
@@ -105,8 +112,10 @@ class Owner(ClusterCase):
 
     def test_owner_killed_while_members_come_and_go(self):
         """kill -9 of the owner during rebalances and commits: every record is processed, and no offset moves back."""
+
         def worker():  # who joins while the owner dies may be a member twice until a session has ended
             return self.member(Worker, session_ms=5000)
+
         workers = [worker() for _ in range(3)]
         wait_settled(workers, PARTITIONS)
         for round_ in range(ROUNDS):
@@ -127,19 +136,26 @@ class Owner(ClusterCase):
 
 class OffsetsTopic(ClusterCase):
     def test_it_is_as_safe_as_other_topics(self):
-        """The replicas follow the brokers, also those that are down, and the flush policy follows the cluster's default."""
+        """The replicas follow the brokers, also those that are down, and the flush policy follows the cluster's
+        default."""
         cluster = self.cluster()
         cluster[3].sets += ["broker.controller_only=true"]
         cluster.start().wait_formed()
 
         def state():
             found = cluster.ask("describe-topic", "__consumer_offsets")
-            return found and (found["replication"], *(found["config"][key]["value"] for key in ("min.insync.replicas", "flush.policy")))
+            return found and (
+                found["replication"],
+                *(found["config"][key]["value"] for key in ("min.insync.replicas", "flush.policy")),
+            )
 
         away = cluster[2]
         harness.until("all nodes vote", lambda: all(node["voter"] for node in cluster.wait_formed()["nodes"]))
         away.kill()
-        harness.until("it is fenced", lambda: "fenced" in [node["state"] for node in (cluster.ask("cluster") or {"nodes": []})["nodes"]])
+        harness.until(
+            "it is fenced",
+            lambda: "fenced" in [node["state"] for node in (cluster.ask("cluster") or {"nodes": []})["nodes"]],
+        )
         self.assertEqual(cluster.ask("create-topic", "t")["replication"], 2)
         self.cli(cluster.servers, "reset-offsets", "--group", "g", "--topic", "t", "--to", "end")
         self.assertEqual(state(), (2, "1", "onroll"))
@@ -166,10 +182,16 @@ class Overview(ClusterCase):
 
         def wait_lag():
             """@return the coordinator, when its row is the only one"""
+
             def shown():
                 node = cluster.leader("__consumer_offsets", index)
-                series = f'streamit_cluster_group_lag_records{{coordinator="{node.id}",group={json.dumps(group)},topic="t"}}'
-                return {name: value for name, value in controller.metrics().items() if "group_lag_records" in name} == {series: 7} and node
+                series = (
+                    f'streamit_cluster_group_lag_records{{coordinator="{node.id}",group={json.dumps(group)},topic="t"}}'
+                )
+                return {name: value for name, value in controller.metrics().items() if "group_lag_records" in name} == {
+                    series: 7
+                } and node
+
             return harness.until("the node has the lag", shown)
 
         first = wait_lag()
@@ -177,7 +199,9 @@ class Overview(ClusterCase):
         self.assertEqual(first.metric("streamit_cluster_group_lag_records", "none"), "none", "a broker asks nobody")
         cluster.wait_in_sync("t")
         first.kill()
-        harness.until("another node leads", lambda: controller.metric(f'streamit_cluster_leaders{{node="{first.id}"}}') == 0)
+        harness.until(
+            "another node leads", lambda: controller.metric(f'streamit_cluster_leaders{{node="{first.id}"}}') == 0
+        )
         self.assertNotEqual(wait_lag(), first)
         self.assertEqual(controller.metric("streamit_cluster_leaders"), 3 + len(rows))
         self.assertEqual(controller.stop(), 0)
@@ -185,7 +209,8 @@ class Overview(ClusterCase):
 
 class TooFewReplicas(ClusterCase):
     def test_commits_are_refused_and_go_on(self):
-        """Offsets that wait for a replica which hangs end with an error that says why. Other groups go on, and so does this one."""
+        """Offsets that wait for a replica which hangs end with an error that says why. Other groups go on, and so does
+        this one."""
         cluster = self.cluster(brokers=5, patient=False).start()  # 4 and 5 are no controllers
         cluster.wait_formed()
         self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--replication", 3))
@@ -206,7 +231,11 @@ class TooFewReplicas(ClusterCase):
         cluster.wait_in_sync("__consumer_offsets")
         rows = cluster.partitions("__consumer_offsets")
         few = next(r for r in rows if {4, 5} < set(r["replicas"]) and r["leader"] < 4)
-        well = next(r for r in rows if not {4, 5} & set(r["replicas"]) or (len({4, 5} & set(r["replicas"])) == 1 and r["leader"] < 4))
+        well = next(
+            r
+            for r in rows
+            if not {4, 5} & set(r["replicas"]) or (len({4, 5} & set(r["replicas"])) == 1 and r["leader"] < 4)
+        )
         names = [f"g{i}" for i in range(1000)]
         stuck, neighbor, *_ = (name for name in names if partition_of(name, len(rows)) == few["partition"])
         other = next(name for name in names if partition_of(name, len(rows)) == well["partition"])

@@ -38,8 +38,16 @@ class Disks(ClusterCase):
         self.write("quiet")
 
     def create(self, topic, partitions, storage):
-        self.cli(self.brokers.servers, "create-topic", topic, "--partitions", partitions, "--replication=3",
-                 f"--config=storage={storage}", "--config=flush.policy=commit")
+        self.cli(
+            self.brokers.servers,
+            "create-topic",
+            topic,
+            "--partitions",
+            partitions,
+            "--replication=3",
+            f"--config=storage={storage}",
+            "--config=flush.policy=commit",
+        )
         self.brokers.wait_in_sync(topic)
 
     def write(self, topic):
@@ -47,8 +55,20 @@ class Disks(ClusterCase):
             self.cli(self.brokers[1], "produce", topic, "--partition", partition, data=b"x\n")
 
     def write_in_background(self, topic, partition):
-        client = subprocess.Popen([harness.CLI, "--server", self.brokers[1].server, "produce", topic, f"--partition={partition}",
-                                   "--size=10", "--count=1"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        client = subprocess.Popen(
+            [
+                harness.CLI,
+                "--server",
+                self.brokers[1].server,
+                "produce",
+                topic,
+                f"--partition={partition}",
+                "--size=10",
+                "--count=1",
+            ],
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
         self.addCleanup(client.wait)
         self.addCleanup(client.kill)
 
@@ -59,6 +79,7 @@ class Disks(ClusterCase):
         def given_up():
             partitions = self.brokers.partitions(topic)
             return partitions and all(sorted(p["isr"]) == [1, 2] and p["leader"] in (1, 2) for p in partitions)
+
         harness.until(f"node 3 has given up {topic}", given_up)
 
     def only_the_second_disk_is_given_up(self):
@@ -131,7 +152,10 @@ class Disks(ClusterCase):
 
     def test_a_leader_cannot_read_its_log(self):
         self.begin("plugins.disk2.idle_close_ms=10")
-        harness.until("the segments are closed", lambda: self.victim.metric('streamit_storage_open_segments{storage="disk2"}') == 0)
+        harness.until(
+            "the segments are closed",
+            lambda: self.victim.metric('streamit_storage_open_segments{storage="disk2"}') == 0,
+        )
         rule = self.layer.rule("open", "read", path="*.log", error=errno.EIO)
         self.assertEqual(self.count("quiet"), 3)
         self.assertGreater(rule.hits, 0)

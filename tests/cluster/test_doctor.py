@@ -11,7 +11,14 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(
 import harness  # noqa: E402
 from cluster import ClusterCase  # noqa: E402
 
-HERE = {"memory", "memory_maps", "disk_small", "data_in_memory", "data_in_container", "swapped"}  # true of some machines that run tests
+HERE = {
+    "memory",
+    "memory_maps",
+    "disk_small",
+    "data_in_memory",
+    "data_in_container",
+    "swapped",
+}  # true of some machines that run tests
 
 
 class Doctor(ClusterCase):
@@ -29,7 +36,9 @@ class Doctor(ClusterCase):
 
     def test_offsets_in_memory(self):
         """The offsets topic is created while the node has no other storage."""
-        with open(harness.CONFIG, encoding="utf-8") as full, open(self.path("memory.cfg"), "w", encoding="utf-8") as file:
+        with open(harness.CONFIG, encoding="utf-8") as full, open(
+            self.path("memory.cfg"), "w", encoding="utf-8"
+        ) as file:
             file.writelines(line for line in full if "storage_mmap:" not in line)
         node = self.node(config=self.path("memory.cfg"), sets=["broker.storage=storage_memory"]).start()
         self.cli(node, "create-topic", "t")
@@ -58,22 +67,34 @@ class Doctor(ClusterCase):
     def test_advertised_kafka_addresses(self):
         node = self.node(sets=["plugins.transport_kafka.host=0.0.0.0"]).start()
         self.assertNotIn("advertised_address", self.doctor(node))
-        self.assertEqual(self.report["kafka"], [{"node": 1, "listener": "transport_kafka", "address": node.kafka, "named": False}], "as it was dialed")
+        self.assertEqual(
+            self.report["kafka"],
+            [{"node": 1, "listener": "transport_kafka", "address": node.kafka, "named": False}],
+            "as it was dialed",
+        )
         self.assertNotIn("holds", self.cli(node, "doctor", status=None).out)
         closed = harness.reserve_port()
-        for options, name, text in (({"advertised_host": "x" * 64}, "advertised_address", "cannot be resolved"),  # too long to send to DNS
-                                    ({"advertised_host": "127.0.0.1", "advertised_port": closed}, "advertised_address", "Connection refused"),
-                                    ({"advertised_port": closed}, "kafka_unreachable", f"transport_kafka advertises 127.0.0.1:{closed},")):
+        for options, name, text in (
+            ({"advertised_host": "x" * 64}, "advertised_address", "cannot be resolved"),  # too long to send to DNS
+            ({"advertised_host": "127.0.0.1", "advertised_port": closed}, "advertised_address", "Connection refused"),
+            ({"advertised_port": closed}, "kafka_unreachable", f"transport_kafka advertises 127.0.0.1:{closed},"),
+        ):
             node.stop()
             node.kafka_options = {"port": 0, **options}
             self.assertIn(text, self.doctor(node.start())[name]["what"])
         grpc = harness.reserve_port()
-        confused = self.node("confused", sets=[f"plugins.transport_grpc.port={grpc}", f"plugins.transport_kafka.advertised_port={grpc}"])
+        confused = self.node(
+            "confused", sets=[f"plugins.transport_grpc.port={grpc}", f"plugins.transport_kafka.advertised_port={grpc}"]
+        )
         self.assertIn("does not speak Kafka's protocol", self.doctor(confused.start())["advertised_address"]["what"])
         node.stop()
         node.config = self.path("two.cfg")
         with open(node.config, "w", encoding="utf-8") as file:
-            file.write(harness.read(harness.CONFIG).decode().replace("plugins: {", 'plugins: { other: { file = "transport_kafka.so"; port = 0; };', 1))
+            file.write(
+                harness.read(harness.CONFIG)
+                .decode()
+                .replace("plugins: {", 'plugins: { other: { file = "transport_kafka.so"; port = 0; };', 1)
+            )
         self.assertNotIn("kafka_unreachable", self.doctor(node.start()), "one listener works")
         self.assertEqual(["error" in row for row in self.report["kafka"]], [False, True])
         node.kafka_options["advertised_host"] = "x" * 64
@@ -85,25 +106,60 @@ class Doctor(ClusterCase):
         cluster.start().wait_formed()
         self.cli(cluster.servers, "create-topic", "t", "--partitions", 3)  # one on each node
         self.cli(cluster.servers, "reset-offsets", "--group", "ledger", "--topic", "t", "--to", "beginning")
-        producer = harness.spawn([harness.CLI, "--server", cluster.servers, "produce", "t", "--key-separator", ":", "--transactional-id", "pay",
-                                  "--transaction-timeout", "1h"], stdin=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=0)
+        producer = harness.spawn(
+            [
+                harness.CLI,
+                "--server",
+                cluster.servers,
+                "produce",
+                "t",
+                "--key-separator",
+                ":",
+                "--transactional-id",
+                "pay",
+                "--transaction-timeout",
+                "1h",
+            ],
+            stdin=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            bufsize=0,
+        )
         producer.stdin.write(b"".join(b"%d:x\n" % key for key in range(30)))
 
         def causes(group):
             return self.cli(cluster.servers, "describe-group", group, options=["--json"]).json.get("causes", [])
 
-        harness.until("the group waits", lambda: [(c["transaction"], c["partitions"]) for c in causes("ledger")] == [("pay", 3)])
-        self.assertRegex(self.cli(cluster.servers, "describe-group", "ledger").out,
-                         r"\ngroup ledger waits for the open transaction pay, .* blocks t-0 from offset 0, and 2 more partitions\n$")
+        harness.until(
+            "the group waits", lambda: [(c["transaction"], c["partitions"]) for c in causes("ledger")] == [("pay", 3)]
+        )
+        self.assertRegex(
+            self.cli(cluster.servers, "describe-group", "ledger").out,
+            r"\ngroup ledger waits for the open transaction pay, .* blocks t-0 from offset 0, and 2 more partitions\n$",
+        )
         found = self.doctor(cluster.servers)
         self.assertIn("group ledger waits for the open transaction pay", found["open_transaction"]["what"])
-        self.assertEqual(found["wrong_address"]["what"], f"transport_kafka advertises {cluster[1].kafka}, as node 1 does")
+        self.assertEqual(
+            found["wrong_address"]["what"], f"transport_kafka advertises {cluster[1].kafka}, as node 1 does"
+        )
         producer.communicate(timeout=harness.WAIT_S)
         harness.until("the transaction has ended", lambda: not causes("ledger"))
         for _ in range(5):
-            self.cli(cluster.servers, "consume", "t", "--group", "loop", "--from", "beginning", "--until-end", options=["--client-id", "crashy"])
+            self.cli(
+                cluster.servers,
+                "consume",
+                "t",
+                "--group",
+                "loop",
+                "--from",
+                "beginning",
+                "--until-end",
+                options=["--client-id", "crashy"],
+            )
         self.assertEqual([c["cause"] for c in causes("loop")], ["repeated_rebalances"])
-        self.assertRegex(self.doctor(cluster.servers)["repeated_rebalances"]["what"], r'^group loop rebalances .* client "crashy" at .* left$')
+        self.assertRegex(
+            self.doctor(cluster.servers)["repeated_rebalances"]["what"],
+            r'^group loop rebalances .* client "crashy" at .* left$',
+        )
 
     def test_low_limits(self):
         node = self.node(sets=["plugins.transport_grpc.host=0.0.0.0"])
@@ -139,7 +195,9 @@ class Doctor(ClusterCase):
             file.write(bytes(61 << 20))
         with open(self.path("node.cfg"), "w", encoding="ascii") as file:
             file.write(f'node: {{ data_dir = "{node.data_dir}"; }};\n')
-        self.assertLessEqual({"data_in_memory", "disk_small", "disk_full"}, set(self.doctor(None, "--config", self.path("node.cfg"))))
+        self.assertLessEqual(
+            {"data_in_memory", "disk_small", "disk_full"}, set(self.doctor(None, "--config", self.path("node.cfg")))
+        )
 
     def test_a_node_that_does_not_run(self):
         with open(self.path("node.cfg"), "w", encoding="ascii") as file:
@@ -155,9 +213,13 @@ class Doctor(ClusterCase):
             cluster[3].prefix = ["env", f"LD_PRELOAD={library[0]}", "FAKETIME=-3s", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
         cluster.start()
         cluster.wait_formed()
-        for name, replication, config in (("good", 3, "min.insync.replicas=2"), ("one", 1, "min.insync.replicas=1"),
-                                          ("unclean", 2, "unclean.leader.election.enable=true"), ("weak", 3, "min.insync.replicas=1"),
-                                          ("stops", 3, "min.insync.replicas=3")):
+        for name, replication, config in (
+            ("good", 3, "min.insync.replicas=2"),
+            ("one", 1, "min.insync.replicas=1"),
+            ("unclean", 2, "unclean.leader.election.enable=true"),
+            ("weak", 3, "min.insync.replicas=1"),
+            ("stops", 3, "min.insync.replicas=3"),
+        ):
             self.cli(cluster.servers, "create-topic", name, "--replication", replication, "--config", config)
             cluster.wait_in_sync(name)
         found = self.doctor(cluster.servers)
@@ -171,14 +233,20 @@ class Doctor(ClusterCase):
         self.assertEqual(set(clocks), {1, 2, 3})
         if faked:
             self.assertEqual(found["clock"]["node"], 3)
-            self.assertAlmostEqual(clocks[3]["ahead_ms"], -3000, delta=clocks[3]["uncertainty_ms"] + clocks[1]["uncertainty_ms"] + 50)
+            self.assertAlmostEqual(
+                clocks[3]["ahead_ms"], -3000, delta=clocks[3]["uncertainty_ms"] + clocks[1]["uncertainty_ms"] + 50
+            )
         cluster[2].kill()
         # Node 3 must know it, before it is the only one left to ask.
-        found = harness.until("the node is down", lambda: (lambda f: "node_down" in f and f)(self.doctor(cluster[3].server)))
+        found = harness.until(
+            "the node is down", lambda: (lambda f: "node_down" in f and f)(self.doctor(cluster[3].server))
+        )
         self.assertEqual(found["node_down"]["node"], 2)
         self.assertLessEqual({"under_replicated", "below_min_insync"}, set(found))
         cluster[1].kill()
-        found = harness.until("there is no controller", lambda: (lambda f: "no_controller" in f and f)(self.doctor(cluster.servers)))
+        found = harness.until(
+            "there is no controller", lambda: (lambda f: "no_controller" in f and f)(self.doctor(cluster.servers))
+        )
         self.assertEqual(found["node_unreachable"]["node"], 1)
 
     def test_the_loss_of_a_rack(self):
@@ -193,12 +261,18 @@ class Doctor(ClusterCase):
 
         def findings_when(expected):
             """`expected` has each loss that the cluster does not survive, and whether enough voters remain."""
+
             def look():
                 found = self.doctor(cluster.servers)
                 if self.report["losses"] is None:
                     return None
-                fatal = {loss.get("rack") or loss["node"]: loss["voters_survive"] for loss in self.report["losses"] if not loss["survives"]}
+                fatal = {
+                    loss.get("rack") or loss["node"]: loss["voters_survive"]
+                    for loss in self.report["losses"]
+                    if not loss["survives"]
+                }
                 return fatal == expected and [found]
+
             return harness.until(f"the fatal losses are {expected}", look)[0]
 
         found = findings_when({"a": False})
@@ -222,7 +296,9 @@ class Doctor(ClusterCase):
     def test_the_only_replica_of_a_partition(self):
         """Its node is drained, then down, then replaced."""
         cluster = self.cluster().start()
-        harness.until("all nodes vote", lambda: [node["voter"] for node in cluster.wait_formed()["nodes"]] == [True] * 3)
+        harness.until(
+            "all nodes vote", lambda: [node["voter"] for node in cluster.wait_formed()["nodes"]] == [True] * 3
+        )
         self.cli(cluster.servers, "create-topic", "one", "--replication", 1)
         node = cluster[cluster.wait_in_sync("one")[0]["leader"]]
         other = cluster[node.id % 3 + 1].server
@@ -231,20 +307,26 @@ class Doctor(ClusterCase):
             return harness.until(f"doctor finds {name}", lambda: self.doctor(other).get(name))
 
         def warns(text):
-            harness.until(f"elect-leaders says {text}", lambda: text in self.cli(other, "elect-leaders", status=None).err)
+            harness.until(
+                f"elect-leaders says {text}", lambda: text in self.cli(other, "elect-leaders", status=None).err
+            )
 
         self.assertIn("keeps leading 1 partition of topic one:", self.cli(node, "drain", node.id, status=1).err)
         self.assertEqual(finding("node_drained")["node"], node.id)
         self.cli(node, "undrain", node.id)
         node.kill()
-        harness.until("doctor names the topic", lambda: self.doctor(other).get("no_leader", {}).get("topics") == ["one"])
+        harness.until(
+            "doctor names the topic", lambda: self.doctor(other).get("no_leader", {}).get("topics") == ["one"]
+        )
         warns("topic one has 1 partition without a leader, with replicas on nodes that are down")
         node.wipe()
         node.start()
         remedy = "`streamit elect-leaders --topic one --allow-data-loss`"
         self.assertIn(remedy, finding("no_complete_replica")["remedy"])
         warns(remedy)
-        harness.until("the loss is accepted", lambda: self.cli(other, *remedy.strip("`").split()[1:], status=None).status == 0)
+        harness.until(
+            "the loss is accepted", lambda: self.cli(other, *remedy.strip("`").split()[1:], status=None).status == 0
+        )
         cluster.wait_in_sync("one")
 
 

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""Three nodes under load, while one of them is killed, paused or cut off: no acknowledged record is lost, and how long clients wait."""
+"""Three nodes under load, while one of them is killed, paused or cut off: no acknowledged record is lost, and how long
+clients wait."""
 
 import os
 import sys
@@ -44,8 +45,17 @@ class Failover(LoadCase):
         follower.kill()
         servers = ",".join(node.server for node in cluster.running)
         harness.until("the follower has left", lambda: len(cluster.partitions("t")[0]["isr"]) == 1)
-        refused = self.cli(servers, "produce", "--topic", "t", "--partition", 0, data=b"no\n", status=1,
-                           options=["--timeout-ms", str(harness.EXPIRY_MS)])
+        refused = self.cli(
+            servers,
+            "produce",
+            "--topic",
+            "t",
+            "--partition",
+            0,
+            data=b"no\n",
+            status=1,
+            options=["--timeout-ms", str(harness.EXPIRY_MS)],
+        )
         self.error(refused, "NOT_ENOUGH_REPLICAS")
         self.visible(cluster.leader("t", 0), "replicas are missing or lag")
         few = [row["partition"] for row in cluster.partitions("t") if len(row["isr"]) < 2]

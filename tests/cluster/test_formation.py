@@ -26,7 +26,9 @@ class Formation(ClusterCase):
             for node in cluster.running:
                 self.assertEqual(node.stop(), 0)
             cluster.start(*reversed(order))
-            self.assertEqual(cluster.wait_formed()["cluster_id"], state["cluster_id"], "it is the same cluster after a restart")
+            self.assertEqual(
+                cluster.wait_formed()["cluster_id"], state["cluster_id"], "it is the same cluster after a restart"
+            )
             for node in cluster.running:
                 node.kill()
                 node.wipe()

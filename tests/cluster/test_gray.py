@@ -21,7 +21,10 @@ class Gray(ClusterCase):
 
         def leads():
             cluster.ask("elect-leaders")
-            return [(row["leader"], sorted(row["isr"])) for row in cluster.partitions("t")] == [(replicas[0], sorted(replicas))]
+            return [(row["leader"], sorted(row["isr"])) for row in cluster.partitions("t")] == [
+                (replicas[0], sorted(replicas))
+            ]
+
         harness.until(f"node {replicas[0]} leads", leads)
         self.cli(cluster.servers, "produce", "t", data=b"before\n")
 
@@ -40,8 +43,13 @@ class Gray(ClusterCase):
 
         def reported_once():
             result = self.cli(asked, "doctor", options=["--json"], status=None)
-            found = [f["what"] for f in result.json["findings"] if (f["name"], f.get("node")) == (finding, node_id)] if result.out else []
+            found = (
+                [f["what"] for f in result.json["findings"] if (f["name"], f.get("node")) == (finding, node_id)]
+                if result.out
+                else []
+            )
             return len(found) == 1 and what in found[0]
+
         harness.until(f"doctor reports {finding}", reported_once)
 
     @unittest.skipUnless(faultfs.available(), "no fault layer in this build")
@@ -82,19 +90,27 @@ class Gray(ClusterCase):
 
         follower = cluster[followers[0]]
         self.visible(cluster[4], "the followers of a leader cannot reach it", unless=fenced)
-        harness.until("node 4 is impaired", lambda: fenced() or self.impairment(cluster, follower, 4) == "followers_lost")
+        harness.until(
+            "node 4 is impaired", lambda: fenced() or self.impairment(cluster, follower, 4) == "followers_lost"
+        )
         harness.until("doctor reports followers_lost", lambda: fenced() or reported())
 
     def test_a_node_that_is_cut_off_stops_cleanly(self):
         """Calls wait at the node for acknowledgements and for the metadata, which never come."""
-        cluster = self.cluster(patient=False, proxied=True, sets=["plugins.metadata_raft.proposal_timeout_ms=10m"]).start()
+        cluster = self.cluster(
+            patient=False, proxied=True, sets=["plugins.metadata_raft.proposal_timeout_ms=10m"]
+        ).start()
         cluster.wait_formed()
         self.led_by(cluster, [3, 1, 2])
         node = cluster[3]
         cluster.cut(3)
         for words in ["produce", "t", "--size", "10", "--count", "1"], ["drain", "2"]:
-            client = subprocess.Popen([harness.CLI, "--server", node.server, "--timeout-ms", "600000", *words],
-                                      stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+            client = subprocess.Popen(
+                [harness.CLI, "--server", node.server, "--timeout-ms", "600000", *words],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+            )
             self.addCleanup(client.wait)
             self.addCleanup(client.kill)
         node.wait_log("contact_lost")

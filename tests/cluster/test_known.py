@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""Histories in which other systems have lost acknowledged records, played with three nodes under load. docs/reference/DURABILITY.md lists them."""
+"""Histories in which other systems have lost acknowledged records, played with three nodes under load.
+docs/reference/DURABILITY.md lists them."""
 
 import os
 import random
@@ -150,7 +151,8 @@ class Known(LoadCase):
         self.end(cluster, load)
 
     def test_a_snapshot_during_an_election(self):
-        """A node that comes back needs a snapshot of the metadata, and the controller that sends it dies. There is no other traffic."""
+        """A node that comes back needs a snapshot of the metadata, and the controller that sends it dies. There is no
+        other traffic."""
         cluster = self.cluster(sets=["plugins.metadata_raft.snapshot_log_entries=16"]).start()
         controller = cluster.wait_formed()["controller"]
         late = next(node for node in cluster.running if node.id != controller)
@@ -164,8 +166,14 @@ class Known(LoadCase):
             node.kill()
             node.start(wait=False)
             cluster.wait_formed()
-            harness.until("the node that was late has every topic", lambda: names <= {  # pylint: disable=cell-var-from-loop
-                topic["name"] for topic in (cluster.ask("list-topics", server=late.server) or {"topics": []})["topics"]})
+            harness.until(
+                "the node that was late has every topic",
+                lambda: names
+                <= {  # pylint: disable=cell-var-from-loop
+                    topic["name"]
+                    for topic in (cluster.ask("list-topics", server=late.server) or {"topics": []})["topics"]
+                },
+            )
 
     def test_leaders_die_in_a_row(self):
         cluster, load, player = self.begin()

@@ -1,6 +1,6 @@
 #!/usr/bin/python3
-"""What a consumer group loses, and what the application and the operator are told: committed offsets that a log does not have any more, and the
-rows of docs/reference/OPERATIONS.md."""
+"""What a consumer group loses, and what the application and the operator are told: committed offsets that a log does
+not have any more, and the rows of docs/reference/OPERATIONS.md."""
 
 import os
 import sys
@@ -99,7 +99,8 @@ class Offsets(harness.TestCase):
         self.assertEqual(self.come_back(10), ("40", [["30", "40", "skipped"]]))
 
     def test_the_log_was_truncated(self):
-        """The epoch of the last record tells where the group has to go on, though the log has grown beyond its offset again."""
+        """The epoch of the last record tells where the group has to go on, though the log has grown beyond its offset
+        again."""
         self.commit(30, last_epoch=0)
         self.cut(20)
         self.produce(100, 130)

@@ -45,7 +45,10 @@ class Maintenance(LoadCase):
         cluster.add(4).start()
         cluster.wait_formed()
         self.cli(cluster.servers, "remove-broker", 1)
-        harness.until("node 1 has left", lambda: 1 not in [n["id"] for n in cluster.ask("cluster", server=cluster[2].server)["nodes"]])
+        harness.until(
+            "node 1 has left",
+            lambda: 1 not in [n["id"] for n in cluster.ask("cluster", server=cluster[2].server)["nodes"]],
+        )
         self.assertEqual({i for row in cluster.wait_in_sync("t") for i in row["replicas"]}, {2, 3, 4})
         self.assertEqual(cluster[1].stop(), 0)
         self.cli(cluster.servers, "drain", 2)
@@ -61,7 +64,9 @@ class Maintenance(LoadCase):
         self.cli(cluster.servers, "produce", "d", "--size", 10, "--count", 100)
         self.cli(cluster.servers, "delete-records", "d", "--before", 40)
         cluster.leader("d", 0).kill()
-        read = self.cli(cluster.servers, "consume", "d", "--from", "beginning", "--until-end", "--format", "%o").out.split()
+        read = self.cli(
+            cluster.servers, "consume", "d", "--from", "beginning", "--until-end", "--format", "%o"
+        ).out.split()
         self.assertEqual(read, [str(offset) for offset in range(40, 100)])
 
     def test_a_new_replica_begins_within_a_batch(self):
@@ -75,7 +80,9 @@ class Maintenance(LoadCase):
         new = old % 3 + 1
         self.cli(cluster.servers, "reassign", "--topic", "d", "--replicas", new)
         harness.until("the replica has moved", lambda: [row["replicas"] for row in cluster.partitions("d")] == [[new]])
-        read = self.cli(cluster.servers, "consume", "d", "--from", "beginning", "--until-end", "--format", "%o").out.split()
+        read = self.cli(
+            cluster.servers, "consume", "d", "--from", "beginning", "--until-end", "--format", "%o"
+        ).out.split()
         self.assertEqual(read, [str(offset) for offset in range(40, 100)])
 
     def suspend(self, begin, end, **kwargs):
@@ -84,8 +91,14 @@ class Maintenance(LoadCase):
         leader = cluster.leader("t", 0)
         since = time.monotonic()
         begin(cluster, leader)
-        harness.until("another node takes over", lambda: [at for at, partition in load.acked() if partition == 0 and at > since + 1])
-        print(f"longest time without an acknowledgement: {load.longest_gap(since, partition=0) * 1000:.0f} ms", file=sys.stderr)
+        harness.until(
+            "another node takes over",
+            lambda: [at for at, partition in load.acked() if partition == 0 and at > since + 1],
+        )
+        print(
+            f"longest time without an acknowledgement: {load.longest_gap(since, partition=0) * 1000:.0f} ms",
+            file=sys.stderr,
+        )
         end(cluster, leader)
         self.settle(cluster, load)
 
@@ -97,10 +110,14 @@ class Maintenance(LoadCase):
 
     def test_leader_not_heard(self):
         """It hears the others, which do not hear it."""
-        self.suspend(lambda cluster, leader: cluster.cut(leader.id, "out"), lambda cluster, _: cluster.heal(), proxied=True)
+        self.suspend(
+            lambda cluster, leader: cluster.cut(leader.id, "out"), lambda cluster, _: cluster.heal(), proxied=True
+        )
 
     def test_leader_hears_nobody(self):
-        self.suspend(lambda cluster, leader: cluster.cut(leader.id, "in"), lambda cluster, _: cluster.heal(), proxied=True)
+        self.suspend(
+            lambda cluster, leader: cluster.cut(leader.id, "in"), lambda cluster, _: cluster.heal(), proxied=True
+        )
 
 
 if __name__ == "__main__":

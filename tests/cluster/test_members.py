@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""Consumer groups of one node: who reads what when members come, go, crash and hang, and what their commits are worth."""
+"""Consumer groups of one node: who reads what when members come, go, crash and hang, and what their commits are
+worth."""
 
 import os
 import sys
@@ -107,7 +108,10 @@ class Members(GroupCase):
         old = {"member_id": hung.id, "member_epoch": hung.epoch}
         hung.hang()
         seconds = wait_settled(members, 12)
-        print(f"a member hangs: reassigned after {seconds * 1000:.0f} ms, with a session of {harness.EXPIRY_MS} ms", file=sys.stderr)
+        print(
+            f"a member hangs: reassigned after {seconds * 1000:.0f} ms, with a session of {harness.EXPIRY_MS} ms",
+            file=sys.stderr,
+        )
         if harness.FULL:
             self.assertLess(seconds, 12.5)
         owner = next(m for m in members if key in m.rows)
@@ -144,7 +148,8 @@ class Members(GroupCase):
         self.settled([first, second])
 
     def test_static_members(self):
-        """Within its session a static member can restart, and nothing moves. A second one with its id takes its place."""
+        """Within its session a static member can restart, and nothing moves. A second one with its id takes its
+        place."""
         self.api.create("t", 12)
         members = [self.member("g", ["t"], instance=f"i{i}") for i in range(3)]
         wait_settled(members, 12)
@@ -154,7 +159,10 @@ class Members(GroupCase):
         epoch = self.describe().epoch
         old.crash()
         witness.crash()
-        harness.until("a member that is not static, and crashed later, is removed", lambda: self.describe("other").state == pb.GROUP_EMPTY)
+        harness.until(
+            "a member that is not static, and crashed later, is removed",
+            lambda: self.describe("other").state == pb.GROUP_EMPTY,
+        )
         self.assertEqual(self.describe().epoch, epoch)
         new = self.member("g", ["t"], instance="i2")
         new.wait_assigned(4)
@@ -174,7 +182,10 @@ class Members(GroupCase):
         begin = time.monotonic()
         members = [self.member("g", ["t"]) for _ in range(100)]
         wait_settled(members, 1000)
-        print(f"100 members, 1,000 partitions: all assigned after {(time.monotonic() - begin) * 1000:.0f} ms", file=sys.stderr)
+        print(
+            f"100 members, 1,000 partitions: all assigned after {(time.monotonic() - begin) * 1000:.0f} ms",
+            file=sys.stderr,
+        )
         before = self.reading(members)
         members.pop(50).leave()
         wait_settled(members, 1000)
@@ -307,6 +318,7 @@ class Offsets(GroupCase):
 
         def row():
             return self.describe().partitions[0]
+
         harness.until("the end is seen", lambda: row().end == 3 and row().lag_ms > 0)
         self.assertEqual((row().committed.offset, row().member_id), (0, member.id))
         member.read()
@@ -322,11 +334,20 @@ class Offsets(GroupCase):
         self.api.create("t", 6)
         workers = [self.member("g", ["t"], kind=Worker, session_ms=1500) for _ in range(3)]
         for step in range(12):
-            self.cli(self.server, "produce", "--topic", "t", data=b"".join(b"%d\n" % i for i in range(step * 500, step * 500 + 500)))
+            self.cli(
+                self.server,
+                "produce",
+                "--topic",
+                "t",
+                data=b"".join(b"%d\n" % i for i in range(step * 500, step * 500 + 500)),
+            )
             worker = workers.pop(0)
             if step % 4 == 3:
                 worker.hang()
-                harness.until("it is removed", lambda w=worker: w.id not in [member.member_id for member in self.describe().members])
+                harness.until(
+                    "it is removed",
+                    lambda w=worker: w.id not in [member.member_id for member in self.describe().members],
+                )
                 worker.resume()
                 workers.append(worker)
                 continue

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""Segments that are damaged on one node of three: that node gets back what it has lost, and no more. And replicas that differ."""
+"""Segments that are damaged on one node of three: that node gets back what it has lost, and no more. And replicas that
+differ."""
 
 import os
 import shutil
@@ -14,7 +15,11 @@ import record_batch  # noqa: E402
 from cluster_load import LoadCase  # noqa: E402
 
 SEGMENT_BYTES = 128 * 1024
-SETS = ("plugins.storage_mmap.scrub_delay_ms=0", "plugins.storage_mmap.scrub_interval_ms=200", "broker.replica_compare_interval_ms=500")
+SETS = (
+    "plugins.storage_mmap.scrub_delay_ms=0",
+    "plugins.storage_mmap.scrub_interval_ms=200",
+    "broker.replica_compare_interval_ms=500",
+)
 
 
 def used(path):
@@ -38,13 +43,16 @@ def cut(path):
 class Repair(LoadCase):
     def closed(self, cluster, node):
         """A closed segment of each partition of a node, below the high watermark, with others before and behind it."""
+
         def enough():
             return all(len(node.segments("t", partition)) >= 4 for partition in range(3))
+
         harness.until("there are closed segments", enough)
         return [node.segments("t", partition)[1] for partition in range(3)]
 
     def damage(self, spoil):
-        """All partitions of a node are damaged while it runs: it leads one of them, at least, and follows in the others."""
+        """All partitions of a node are damaged while it runs: it leads one of them, at least, and follows in the
+        others."""
         cluster, load = self.loaded("--config", f"segment.bytes={SEGMENT_BYTES}", sets=SETS)
         node = cluster.leader("t", 0)
         paths = self.closed(cluster, node)
@@ -76,7 +84,9 @@ class Repair(LoadCase):
         self.closed(cluster, node)
         gone = self.path("gone")
         os.rename(node.partition_dir("t", 0), gone)  # the node creates and removes files in it until it is deleted
-        harness.until("the folder is deleted", lambda: shutil.rmtree(gone, ignore_errors=True) or not os.path.exists(gone))
+        harness.until(
+            "the folder is deleted", lambda: shutil.rmtree(gone, ignore_errors=True) or not os.path.exists(gone)
+        )
         self.visible(node, "the files of a replica are gone")
         self.settle(cluster, load)
 
@@ -89,10 +99,12 @@ class Repair(LoadCase):
         node.stop()
         with open(path, "r+b") as file:
             log = bytearray(file.read())
-            start = 12 + struct.unpack_from(">i", log, 8)[0]  # the second batch; the list of segments has the first and the last
+            start = (
+                12 + struct.unpack_from(">i", log, 8)[0]
+            )  # the second batch; the list of segments has the first and the last
             length = 12 + struct.unpack_from(">i", log, start + 8)[0]
             log[start + length - 2] ^= 1  # in the value of its last record
-            struct.pack_into(">I", log, start + 17, record_batch.crc32c(bytes(log[start + 21:start + length])))
+            struct.pack_into(">I", log, start + 17, record_batch.crc32c(bytes(log[start + 21 : start + length])))
             file.seek(0)
             file.write(log)
         node.start()
@@ -105,7 +117,8 @@ class Repair(LoadCase):
 
 class Metadata(LoadCase):
     def damage(self, prefix):
-        """The largest log or snapshot of a node's metadata is corrupt. The node finds its way back alone, with what it has of the partitions."""
+        """The largest log or snapshot of a node's metadata is corrupt. The node finds its way back alone, with what it
+        has of the partitions."""
         cluster, load = self.loaded(sets=("plugins.metadata_raft.snapshot_log_entries=16",))
         for i in range(20):
             self.assertIsNotNone(cluster.ask("create-topic", "--name", f"other{i}", "--replication", 3))

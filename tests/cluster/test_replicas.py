@@ -16,11 +16,19 @@ class Replicas(LoadCase):
     def move(self, cluster, *nodes):
         """All partitions go to these nodes. Others have no files of them afterwards."""
         self.assertIsNotNone(cluster.ask("reassign", "--topic", "t", "--replicas", ",".join(map(str, nodes))))
-        harness.until(f"partitions are on {nodes}", lambda: all(
-            row["replicas"] == list(nodes) and len(row["isr"]) == len(nodes) for row in cluster.partitions("t")))
+        harness.until(
+            f"partitions are on {nodes}",
+            lambda: all(
+                row["replicas"] == list(nodes) and len(row["isr"]) == len(nodes) for row in cluster.partitions("t")
+            ),
+        )
         for node in cluster.running:
-            harness.until(f"node {node.id} has files of its replicas only", lambda node=node: all(
-                os.path.isdir(node.partition_dir("t", p)) == (node.id in nodes) for p in range(3)))
+            harness.until(
+                f"node {node.id} has files of its replicas only",
+                lambda node=node: all(
+                    os.path.isdir(node.partition_dir("t", p)) == (node.id in nodes) for p in range(3)
+                ),
+            )
 
     def test_moved(self):
         """No error reaches the application, and nothing is lost."""
@@ -33,19 +41,25 @@ class Replicas(LoadCase):
         self.assertEqual((load.history.refused, load.history.unknown), ({}, {}))
 
     def test_rate(self):
-        """A move keeps to the rate of the cluster, and to a new one at once. Defaults of all topics come from there too."""
+        """A move keeps to the rate of the cluster, and to a new one at once. Defaults of all topics come from there
+        too."""
         cluster = self.cluster().start()
         cluster.wait_formed()
         self.cli(cluster.servers, "create-topic", "--name", "old", "--replication", 1)
         self.cli(cluster.servers, "produce", "--topic", "old", "--size", 1000, "--count", 30000)
         self.cli(cluster[2].server, "alter-topic", "--defaults", "--config", "max.message.bytes=1500000")
-        self.assertEqual(cluster.ask("describe-topic", "--name", "old")["config"]["max.message.bytes"], {"value": "1500000", "source": "cluster"})
+        self.assertEqual(
+            cluster.ask("describe-topic", "--name", "old")["config"]["max.message.bytes"],
+            {"value": "1500000", "source": "cluster"},
+        )
         target = cluster.leader("old", 0).id % 3 + 1
         self.cli(cluster.servers, "reassign", "--topic", "old", "--replicas", target, "--rate", 1000)
         time.sleep(3)
         self.assertEqual(len(cluster.partitions("old")[0]["replicas"]), 2)
         self.cli(cluster.servers, "reassign", "--rate", 0)
-        harness.until("the replica has moved", lambda: [row["replicas"] for row in cluster.partitions("old")] == [[target]])
+        harness.until(
+            "the replica has moved", lambda: [row["replicas"] for row in cluster.partitions("old")] == [[target]]
+        )
 
     def test_the_rate_of_moves_does_not_slow_a_restart(self):
         cluster = self.cluster().start()
@@ -130,6 +144,7 @@ class Replicas(LoadCase):
                 data = file.read(100)
                 file.seek(-len(data), os.SEEK_CUR)
                 file.write(bytes(byte ^ 0xFF for byte in data))
+
         self.spoil(flip, "the newest segment of a replica was damaged")
 
     def test_missing(self):

@@ -1,7 +1,8 @@
 #!/usr/bin/python3
 """A tiered topic on three nodes under load, while nodes and the object store fail; then a restore into a new cluster.
 
-`Folder`, `FullDisks` and `Memory` use objects_folder. `Radosgw` uses a real S3 server, behind a proxy that delays, cuts, changes and refuses requests.
+`Folder`, `FullDisks` and `Memory` use objects_folder. `Radosgw` uses a real S3 server, behind a proxy that delays,
+cuts, changes and refuses requests.
 """
 
 import os
@@ -39,8 +40,10 @@ class Tiered(LoadCase):
     def wait_trimmed(self):
         """Until all that is stored now is only in the object store."""
         ends = [row["log_end"] for row in self.all.partitions("t")]
-        harness.until(lambda: f"the local logs begin above {ends}: {self.all.partitions('t')}",
-                      lambda: all(row["local_start"] > end for row, end in zip(self.all.partitions("t"), ends)))
+        harness.until(
+            lambda: f"the local logs begin above {ends}: {self.all.partitions('t')}",
+            lambda: all(row["local_start"] > end for row, end in zip(self.all.partitions("t"), ends)),
+        )
 
     def kill_leader(self):
         leader = self.all.leader("t", 0)
@@ -70,15 +73,24 @@ class Tiered(LoadCase):
         self.all.wait_voters()
 
     def read(self):
-        out = self.cli(self.all.servers, "consume", "t", "--from", "beginning", "--until-end", "--format", "%p %o %v").out
-        return sorted((int(partition), int(offset), value) for partition, offset, value in map(str.split, out.splitlines()))
+        out = self.cli(
+            self.all.servers, "consume", "t", "--from", "beginning", "--until-end", "--format", "%p %o %v"
+        ).out
+        return sorted(
+            (int(partition), int(offset), value) for partition, offset, value in map(str.split, out.splitlines())
+        )
 
     def check_swept(self):
         def state():
-            objects = sum(row["objects"] for row in self.cli(self.all.servers, "--json", "verify-remote", "t").json["partitions"])
+            objects = sum(
+                row["objects"] for row in self.cli(self.all.servers, "--json", "verify-remote", "t").json["partitions"]
+            )
             keys = self.keys()
             return [sum(key.startswith(folder) for key in keys) for folder in ("manifests/", "logs/")], [3, 2 * objects]
-        harness.until(lambda: f"the store has only what the manifests name: {state()}", lambda: (found := state())[0] == found[1])
+
+        harness.until(
+            lambda: f"the store has only what the manifests name: {state()}", lambda: (found := state())[0] == found[1]
+        )
 
     def finish(self):
         """Check the history and the store. Then lose all data folders, and restore the topic."""
@@ -98,7 +110,9 @@ class Tiered(LoadCase):
         self.assertEqual(self.read(), [*records, (2, records[-1][1] + 1, "new")])
         self.all.wait_in_sync("t")
         self.cli(self.all.servers, "delete-topic", "t")
-        harness.until("the store is empty", lambda: not [key for key in self.keys() if key.startswith(("manifests/", "logs/"))])
+        harness.until(
+            "the store is empty", lambda: not [key for key in self.keys() if key.startswith(("manifests/", "logs/"))]
+        )
 
 
 class InFolder(Tiered):
@@ -106,8 +120,12 @@ class InFolder(Tiered):
         return harness.with_store(self.folder, config)
 
     def keys(self):
-        return [os.path.relpath(os.path.join(here, name), self.path("store")) for here, _, names in os.walk(self.path("store")) for name in names
-                if not name.startswith("~")]
+        return [
+            os.path.relpath(os.path.join(here, name), self.path("store"))
+            for here, _, names in os.walk(self.path("store"))
+            for name in names
+            if not name.startswith("~")
+        ]
 
     def store_down(self):
         os.rename(self.path("store"), self.path("away"))
@@ -120,8 +138,11 @@ class Folder(InFolder):
     def test_followers_take_a_remote_log_that_was_rebuilt(self):
         def run(*args, **kwargs):
             return self.cli(self.all.servers, *args, **kwargs)
+
         self.start("broker.retention_check_interval_ms=100")
-        run("create-topic", "t", "--replication", 3, "--config=remote.storage.enable=true", "--config=segment.bytes=16k")
+        run(
+            "create-topic", "t", "--replication", 3, "--config=remote.storage.enable=true", "--config=segment.bytes=16k"
+        )
         for _ in range(2):
             run("produce", "t", data=b"x" * 10000)
         run("upload", "t")
@@ -131,7 +152,9 @@ class Folder(InFolder):
         self.all.leader("t", 0).wait_log("remote_log_rebuilt")
         records = self.read()
         run("alter-topic", "t", "--config=local.retention.bytes=1")
-        harness.until("each replica trims below its new base", lambda: all(len(node.segments("t", 0)) == 1 for node in self.nodes))
+        harness.until(
+            "each replica trims below its new base", lambda: all(len(node.segments("t", 0)) == 1 for node in self.nodes)
+        )
         self.all.leader("t", 0).kill()
         run("produce", "t", data=b"new")
         run("upload", "t")
@@ -160,8 +183,12 @@ class FullDisks(InFolder):
         self.store_down()
         producer, errors = idempotent_producer(self.all), []
         for i in range(6000):
-            producer.produce("t", str(i).encode().ljust(10000), on_delivery=lambda error, _: error and errors.append(error))
-        harness.until("a leader has found its disk full", lambda: any(node.events("replica_reported") for node in self.nodes))
+            producer.produce(
+                "t", str(i).encode().ljust(10000), on_delivery=lambda error, _: error and errors.append(error)
+            )
+        harness.until(
+            "a leader has found its disk full", lambda: any(node.events("replica_reported") for node in self.nodes)
+        )
         since = time.monotonic()
         producer.flush(3)
         self.assertLessEqual(self.all.partitions("t")[0]["leader_epoch"], 3 + 3 * (time.monotonic() - since) // 10)
@@ -173,8 +200,14 @@ class FullDisks(InFolder):
         """The leader has more records above the high watermark than the followers can store."""
         if not harness.own_mounts():
             self.skipTest("this machine does not let us mount")
-        self.all = self.cluster(sets=["broker.disk_slowdown_ms=0", "broker.disk_check_interval_ms=100", "broker.retention_check_interval_ms=200",
-                                      "plugins.replication_isr.replica_lag_max_ms=3000"])
+        self.all = self.cluster(
+            sets=[
+                "broker.disk_slowdown_ms=0",
+                "broker.disk_check_interval_ms=100",
+                "broker.retention_check_interval_ms=200",
+                "plugins.replication_isr.replica_lag_max_ms=3000",
+            ]
+        )
         for node in self.nodes:
             node.config = self.configured(node.config)
             os.mkdir(node.data_dir)
@@ -218,10 +251,12 @@ class Radosgw(Tiered):
         self.addCleanup(self.proxy.down)
 
     def configured(self, config):
-        return harness.with_store(self.folder, config, self.server.config(endpoint=self.proxy.endpoint, prefix=self.prefix))
+        return harness.with_store(
+            self.folder, config, self.server.config(endpoint=self.proxy.endpoint, prefix=self.prefix)
+        )
 
     def keys(self):
-        return [key[len(self.prefix) + 1:] for key in self.server.objects(self.prefix + "/")]
+        return [key[len(self.prefix) + 1 :] for key in self.server.objects(self.prefix + "/")]
 
     def store_down(self):
         self.server.kill()
@@ -231,15 +266,22 @@ class Radosgw(Tiered):
 
     def test_a_kill_after_each_step_and_bad_requests(self):
         self.begin()
-        faults = [self.proxy.fault(kind, "PUT", r"\.log", times=2) for kind in ("status", "cut_request", "cut_response", "flip_request")]
+        faults = [
+            self.proxy.fault(kind, "PUT", r"\.log", times=2)
+            for kind in ("status", "cut_request", "cut_response", "flip_request")
+        ]
         faults.append(self.proxy.fault("delay", "PUT", "manifests/", times=2, seconds=1))
         for step in STEPS:
             node = self.all[1]
             node.stop()
             node.daemon, node.prefix = harness.FAULT_DAEMON, ["env", f"STREAMIT_FAULT=tiering.after_{step}:kill"]
             node.start()
-            harness.until(f"node 1 leads, and dies after the step {step}",
-                          lambda node=node: self.all.ask("elect-leaders", timeout_ms=1000) and False or node.process.poll() is not None)
+            harness.until(
+                f"node 1 leads, and dies after the step {step}",
+                lambda node=node: self.all.ask("elect-leaders", timeout_ms=1000)
+                and False
+                or node.process.poll() is not None,
+            )
             self.assertEqual(node.kill(), -9)
             node.daemon, node.prefix = harness.DAEMON, []
             node.start()
@@ -266,10 +308,20 @@ class Radosgw(Tiered):
 
     def test_an_unclean_election_keeps_what_was_uploaded(self):
         self.start()
-        self.cli(self.all.servers, "create-topic", "t", "--replication", 2, "--config=min.insync.replicas=1",
-                 "--config=unclean.leader.election.enable=true", *(f"--config={each}" for each in SETTINGS))
+        self.cli(
+            self.all.servers,
+            "create-topic",
+            "t",
+            "--replication",
+            2,
+            "--config=min.insync.replicas=1",
+            "--config=unclean.leader.election.enable=true",
+            *(f"--config={each}" for each in SETTINGS),
+        )
         [row] = self.all.wait_in_sync("t")
-        leader, [follower] = self.all[row["leader"]], [self.all[each] for each in row["replicas"] if each != row["leader"]]
+        leader, [follower] = self.all[row["leader"]], [
+            self.all[each] for each in row["replicas"] if each != row["leader"]
+        ]
         self.cli(self.all.servers, "produce", "t", data=b"both")
         follower.stop()
         self.cli(self.all.servers, "produce", "t", data=b"uploaded")

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""A validator is added to three running nodes, and then replaced again and again, while producers send good and bad records."""
+"""A validator is added to three running nodes, and then replaced again and again, while producers send good and bad
+records."""
 
 import itertools
 import os
@@ -33,7 +34,9 @@ class Reload(cluster.ClusterCase):
                 values = [b"%d" % number if number % 3 else b"bad" for number in itertools.islice(numbers, IN_FLIGHT)]
                 for value in values:
                     rows = [{"index": partition, "records": kafka_wire.batch([value])}]
-                    wire.send("Produce", 9, acks=-1, timeout_ms=60000, topic_data=[{"name": "t", "partition_data": rows}])
+                    wire.send(
+                        "Produce", 9, acks=-1, timeout_ms=60000, topic_data=[{"name": "t", "partition_data": rows}]
+                    )
                 for value in values:
                     row = wire.receive()["responses"][0]["partition_responses"][0]
                     self.assertEqual(row["error_code"], INVALID_RECORD if value == b"bad" else 0, row)
@@ -46,7 +49,9 @@ class Reload(cluster.ClusterCase):
         nodes.start().wait_formed()
         for node in self.nodes:
             self.install(node, 0)
-        self.cli(nodes.servers, "create-topic", "t", "--partitions", 3, "--replication", 3, "--config", "validator=rules")
+        self.cli(
+            nodes.servers, "create-topic", "t", "--partitions", 3, "--replication", 3, "--config", "validator=rules"
+        )
         for partition in range(3):
             self.cli(nodes.servers, "produce", "t", "--partition", partition, data=b"0")
         leaders = [nodes[row["leader"]] for row in nodes.wait_in_sync("t")]
@@ -58,7 +63,9 @@ class Reload(cluster.ClusterCase):
                 for version, p in itertools.product(range(1, ROUNDS + 1), range(3)):
                     self.install(leaders[p], version)
                     count = len(acknowledged[p])
-                    harness.until("the load continues", lambda p=p, count=count: len(acknowledged[p]) > count or loads[p].done())
+                    harness.until(
+                        "the load continues", lambda p=p, count=count: len(acknowledged[p]) > count or loads[p].done()
+                    )
             finally:
                 stop.set()
         for p, leader in enumerate(leaders):
@@ -80,16 +87,30 @@ class Setting(cluster.ClusterCase):
                 return wire.call(api, version, **request)
 
         def create():
-            topic = {"name": "t", "num_partitions": -1, "replication_factor": -1, "assignments": [{"partition_index": 0, "broker_ids": [3]}]}
-            return call(nodes[1], "CreateTopics", 4, topics=[topic], timeout_ms=60000)["topics"][0]["error_code"] in (0, TOPIC_ALREADY_EXISTS)
+            topic = {
+                "name": "t",
+                "num_partitions": -1,
+                "replication_factor": -1,
+                "assignments": [{"partition_index": 0, "broker_ids": [3]}],
+            }
+            return call(nodes[1], "CreateTopics", 4, topics=[topic], timeout_ms=60000)["topics"][0]["error_code"] in (
+                0,
+                TOPIC_ALREADY_EXISTS,
+            )
 
         def alter():
-            resource = {"resource_type": 2, "resource_name": "t", "configs": [{"name": "validator", "config_operation": 0, "value": "rules"}]}
+            resource = {
+                "resource_type": 2,
+                "resource_name": "t",
+                "configs": [{"name": "validator", "config_operation": 0, "value": "rules"}],
+            }
             return call(nodes[1], "IncrementalAlterConfigs", 1, resources=[resource])["responses"][0]
 
         def produce():
             topic = {"name": "t", "partition_data": [{"index": 0, "records": kafka_wire.batch([b"bad"])}]}
-            return call(nodes[3], "Produce", 9, acks=-1, timeout_ms=60000, topic_data=[topic])["responses"][0]["partition_responses"][0]["error_code"]
+            return call(nodes[3], "Produce", 9, acks=-1, timeout_ms=60000, topic_data=[topic])["responses"][0][
+                "partition_responses"
+            ][0]["error_code"]
 
         def is_fenced():
             state = nodes.ask("cluster", server=nodes[1].server, timeout_ms=2000)

@@ -31,7 +31,10 @@ class Visible(ClusterCase):
         controller = cluster.wait_formed()["controller"]
         node = next(node for node in cluster.running if node.id != controller)
         cluster.cut(node.id)
-        fencer = harness.until("the node is fenced", lambda: [other for other in cluster.running if other.events("node_fenced", node_id=node.id)])[0]
+        fencer = harness.until(
+            "the node is fenced",
+            lambda: [other for other in cluster.running if other.events("node_fenced", node_id=node.id)],
+        )[0]
         self.visible(fencer, "a node does not respond")
         self.visible(node, "this node is cut off from the others")
         cluster.heal()
@@ -109,13 +112,19 @@ class Visible(ClusterCase):
         complete = cluster[cluster.wait_formed()["controller"]]
         restored, behind = (node for node in cluster.running if node is not complete)
         folder = os.path.normpath(os.path.join(restored.data_dir, folder))
-        harness.until("the start is stored", lambda: os.path.exists(os.path.join(restored.data_dir, "metadata_raft", "note-starts")))
+        harness.until(
+            "the start is stored",
+            lambda: os.path.exists(os.path.join(restored.data_dir, "metadata_raft", "note-starts")),
+        )
         restored.pause()
         shutil.copytree(folder, self.path("copy"))
         restored.resume()
         behind.kill()
         self.assertIsNotNone(cluster.ask("create-topic", "--name", "t", "--replication", 1))
-        harness.until("the complete node has committed the topic", lambda: cluster.ask("describe-topic", "t", server=complete.server))
+        harness.until(
+            "the complete node has committed the topic",
+            lambda: cluster.ask("describe-topic", "t", server=complete.server),
+        )
         complete.pause()
         restored.kill()
         shutil.rmtree(folder)

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""Alerts and dashboard: promtool's tests of each alert, and a real Prometheus that asks a cluster everything that they ask."""
+"""Alerts and dashboard: promtool's tests of each alert, and a real Prometheus that asks a cluster everything that they
+ask."""
 
 import json
 import os
@@ -44,11 +45,19 @@ class Dashboard(unittest.TestCase):
         for tile in tiles:
             self.assertEqual([(target["instant"], target["range"]) for target in tile["targets"]], [(True, False)])
             missing = tile["fieldConfig"]["defaults"]["mappings"][0]["options"]
-            self.assertEqual((missing["match"], missing["result"]["text"], missing["result"]["color"]), ("null+nan", "no data", "red"))
+            self.assertEqual(
+                (missing["match"], missing["result"]["text"], missing["result"]["color"]),
+                ("null+nan", "no data", "red"),
+            )
 
     def test_panels_fill_the_grid_without_overlap(self):
         places = [panel["gridPos"] for panel in panels()]
-        cells = [(y, x) for at in places for y in range(at["y"], at["y"] + at["h"]) for x in range(at["x"], at["x"] + at["w"])]
+        cells = [
+            (y, x)
+            for at in places
+            for y in range(at["y"], at["y"] + at["h"])
+            for x in range(at["x"], at["x"] + at["w"])
+        ]
         self.assertEqual(sorted(cells), [(y, x) for y in range(max(cells)[0] + 1) for x in range(24)])
         self.assertEqual(len({panel["id"] for panel in panels()}), len(places))
 
@@ -61,14 +70,20 @@ class Rules(unittest.TestCase):
 
     def test_the_files_are_valid(self):
         self.promtool("check", "config", os.path.join(os.path.dirname(RULES), "prometheus.yml"))
-        self.assertIn(os.path.basename(RULES), load(os.path.join(os.path.dirname(RULES), "prometheus.yml"))["rule_files"])
+        self.assertIn(
+            os.path.basename(RULES), load(os.path.join(os.path.dirname(RULES), "prometheus.yml"))["rule_files"]
+        )
 
     def test_each_fires_in_its_failure_and_not_in_a_rolling_restart(self):
         self.promtool("test", "rules", TESTS)
         restart, *failures = load(TESTS)["tests"]
         shown = {name for series in restart["input_series"] for name in re.findall(r"^\w+", series["series"])}
         for alert in alerts():
-            self.assertLessEqual(set(re.findall(r"\b(?:up|streamit_\w+)\b", alert["expr"])), shown, "the restart lacks a metric of the alert")
+            self.assertLessEqual(
+                set(re.findall(r"\b(?:up|streamit_\w+)\b", alert["expr"])),
+                shown,
+                "the restart lacks a metric of the alert",
+            )
         fired = [test["name"] for test in failures if any(row["exp_alerts"] for row in test["alert_rule_test"])]
         self.assertEqual(fired, [alert["alert"] for alert in alerts()])
 
@@ -79,7 +94,9 @@ class Rules(unittest.TestCase):
         for alert in alerts():
             self.assertIn(alert["labels"]["severity"], ("critical", "warning"))
             self.assertRegex(alert["for"], r"^[1-9]\d*m$")
-            self.assertEqual(alert["annotations"]["runbook_url"], "{{ $externalURL }}/user/OPERATIONS.md#" + alert["alert"].lower())
+            self.assertEqual(
+                alert["annotations"]["runbook_url"], "{{ $externalURL }}/user/OPERATIONS.md#" + alert["alert"].lower()
+            )
 
 
 @unittest.skipUnless(prometheus.INSTALLED, prometheus.MISSING)
@@ -99,15 +116,30 @@ class Live(cluster.ClusterCase):
             alert["for"] = "1s"
         with open(self.path("alerts.yml"), "w", encoding="utf-8") as file:
             yaml.safe_dump(rules, file)
-        self.server = prometheus.Prometheus(self.folder, [node.http for node in self.brokers.running], rule_files=["alerts.yml"])
+        self.server = prometheus.Prometheus(
+            self.folder, [node.http for node in self.brokers.running], rule_files=["alerts.yml"]
+        )
         self.addCleanup(self.server.close)
         harness.until("all nodes are scraped", lambda: len(self.server.query("up == 1")) == 3)
         self.cli(self.brokers.servers, "create-topic", "--name", "orders", "--partitions", "6", "--replication", "3")
-        queue_states.half_done(self, self.brokers.servers, self.brokers.kafka, "q", "orders", f"{queue_states.DEAD_LETTER_TOPIC}=absent")
+        queue_states.half_done(
+            self, self.brokers.servers, self.brokers.kafka, "q", "orders", f"{queue_states.DEAD_LETTER_TOPIC}=absent"
+        )
 
     def traffic(self):
         self.cli(self.brokers.servers, "produce", "--topic", "orders", "--size", "100", "--count", "1000")
-        self.cli(self.brokers.servers, "consume", "--topic", "orders", "--group", "g", "--from", "beginning", "--until-end", "--quiet")
+        self.cli(
+            self.brokers.servers,
+            "consume",
+            "--topic",
+            "orders",
+            "--group",
+            "g",
+            "--from",
+            "beginning",
+            "--until-end",
+            "--quiet",
+        )
         self.cli(self.brokers.servers, "describe-topic", "--name", "absent", status=1)
         with grpc_client.Client(self.brokers[1]) as client:
             client.produce("absent", 0, [b"x"])
@@ -123,7 +155,9 @@ class Live(cluster.ClusterCase):
                 continue
             for selector in re.findall(r"\b(?:up|streamit_\w+)\b(?:{.*?})?", alert["expr"]):
                 harness.until(f"{alert['alert']}: {selector}", lambda text=selector: self.server.query(text))
-        harness.until("the missing dead-letter topic is reported", lambda: "StreamItDeadLettersFailing" in self.firing())
+        harness.until(
+            "the missing dead-letter topic is reported", lambda: "StreamItDeadLettersFailing" in self.firing()
+        )
         down = {"StreamItNodeDown", "StreamItPartitionsUnderReplicated"}
         harness.until("no alert fires", lambda: not self.firing() & down)
         self.brokers[2].kill()
@@ -135,9 +169,15 @@ class Live(cluster.ClusterCase):
         for node in self.brokers.running:
             node.kill()
         queries = {title: query for title, query, _ in prometheus.dashboard()}
-        tiles = [queries[title] for title in ("Nodes down", "Controller", "Partitions offline", "Under-replicated", "Least free disk")]
-        harness.until("without nodes, no tile looks healthy",
-                      lambda: [[row["value"][1] for row in self.server.query(query)] for query in tiles] == [["3"], [], [], [], []])
+        tiles = [
+            queries[title]
+            for title in ("Nodes down", "Controller", "Partitions offline", "Under-replicated", "Least free disk")
+        ]
+        harness.until(
+            "without nodes, no tile looks healthy",
+            lambda: [[row["value"][1] for row in self.server.query(query)] for query in tiles]
+            == [["3"], [], [], [], []],
+        )
 
 
 if __name__ == "__main__":

@@ -37,7 +37,7 @@ bin/streamit consume --topic t --from beginning --until-end | sort -n | cmp - <(
 
 def make_archive(folder):
     containers.sh(os.path.join(harness.ROOT, "tools/dist.sh"), harness.BUILD, folder)
-    archive, = glob.glob(f"{folder}/*.tar.gz")
+    (archive,) = glob.glob(f"{folder}/*.tar.gz")
     return archive
 
 
@@ -49,10 +49,14 @@ class Unpacked(harness.TestCase):
         plugins = glob.glob(f"{top}/lib/streamit/*.so")
         self.assertCountEqual(map(os.path.basename, plugins), os.listdir(f"{harness.BUILD}/lib/streamit"))
 
-        needed = subprocess.check_output(["ldd", *plugins, *(f"{top}/bin/streamit{end}" for end in ("", "d", "-conform", "-mirror"))], text=True)
+        needed = subprocess.check_output(
+            ["ldd", *plugins, *(f"{top}/bin/streamit{end}" for end in ("", "d", "-conform", "-mirror"))], text=True
+        )
         paths = {name: path for name, path in re.findall(r"(\S+) => (.*)", needed) if not GLIBC.match(name)}
         self.assertEqual([path for path in paths.values() if not path.startswith(top)], [])
-        packages = dict(line.split("\t")[:2] for line in harness.read(f"{top}/licenses/libraries.tsv").decode().splitlines())
+        packages = dict(
+            line.split("\t")[:2] for line in harness.read(f"{top}/licenses/libraries.tsv").decode().splitlines()
+        )
         self.assertCountEqual(packages, [name for name in paths if not name.startswith("libstreamit")])
         for package in packages.values():
             self.assertRegex(harness.read(f"{top}/licenses/{package}.txt"), rb"(?i)copyright|license")
@@ -72,7 +76,7 @@ class BareDebian(harness.TestCase):
         make_archive(root)
         readme = harness.read(os.path.join(harness.ROOT, "deploy/archive/README.md.in")).decode()
         node, cluster = re.findall(r"^```sh\n(.*)\n```", readme, re.M)
-        show, = re.findall(r"`(.*?)` shows it", readme)
+        (show,) = re.findall(r"`(.*?)` shows it", readme)
         containers.run_inside(root, STEPS.format(show=show, node=node, cluster=cluster), user="1234", network=False)
 
 

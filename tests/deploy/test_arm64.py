@@ -1,8 +1,9 @@
 #!/usr/bin/python3
 """The code compiles for arm64 without a warning. Its unit tests and a round trip pass under qemu-user.
 
-Debian's arm64 libraries are unpacked into BUILD-arm64/sysroot, and are not installed. That folder and the build stay for the next run.
-The emulator does not reorder memory accesses as an Arm processor does, so this cannot find a missing barrier.
+Debian's arm64 libraries are unpacked into BUILD-arm64/sysroot, and are not installed. That folder and the build stay
+for the next run. The emulator does not reorder memory accesses as an Arm processor does, so this cannot find a missing
+barrier.
 """
 
 import glob
@@ -25,15 +26,29 @@ QEMU = ["qemu-aarch64", "-cpu", "neoverse-n1", "-L", SYSROOT]
 
 
 def make_sysroot():
-    wanted = subprocess.check_output([os.path.join(harness.ROOT, "tools/install-deps.sh"), "--print", "build"], text=True).split()
+    wanted = subprocess.check_output(
+        [os.path.join(harness.ROOT, "tools/install-deps.sh"), "--print", "build"], text=True
+    ).split()
     libraries = [package for package in wanted if "-dev" in package]
     release, mirror = containers.debian_source()
     suites = {release} | {package.partition("/")[2] for package in libraries if "/" in package}
     new = SYSROOT + ".new"
     shutil.rmtree(new, ignore_errors=True)
     os.makedirs(new)
-    done = subprocess.run(["mmdebstrap", "--quiet", "--variant=extract", "--architectures=arm64", "--skip=check/qemu",
-                           "--include=" + ",".join(libraries), release, new, *(f"deb {mirror} {suite} main" for suite in suites)], check=False)
+    done = subprocess.run(
+        [
+            "mmdebstrap",
+            "--quiet",
+            "--variant=extract",
+            "--architectures=arm64",
+            "--skip=check/qemu",
+            "--include=" + ",".join(libraries),
+            release,
+            new,
+            *(f"deb {mirror} {suite} main" for suite in suites),
+        ],
+        check=False,
+    )
     if done.returncode != 0:
         raise unittest.SkipTest("arm64 is untested: Debian's libraries for it could not be downloaded")
     shutil.rmtree(f"{new}/dev", ignore_errors=True)  # the emulator would open these in place of the real devices
@@ -46,19 +61,45 @@ def make_sysroot():
     os.rename(new, SYSROOT)
 
 
-@unittest.skipUnless(all(map(shutil.which, TOOLS)), f"arm64 is untested: this needs {', '.join(TOOLS)} (tools/install-deps.sh arm64)")
+@unittest.skipUnless(
+    all(map(shutil.which, TOOLS)), f"arm64 is untested: this needs {', '.join(TOOLS)} (tools/install-deps.sh arm64)"
+)
 class Arm64(harness.TestCase):
     @classmethod
     def setUpClass(cls):
         if not os.path.exists(SYSROOT):
             make_sysroot()
-        containers.sh("cmake", "-S", harness.ROOT, "-B", BUILD, "-G", "Ninja", "--log-level=WARNING", "--toolchain", "cmake/arm64.cmake",
-                      f"-DCMAKE_SYSROOT={SYSROOT}", "-DSTREAMIT_STRICT=ON")
+        containers.sh(
+            "cmake",
+            "-S",
+            harness.ROOT,
+            "-B",
+            BUILD,
+            "-G",
+            "Ninja",
+            "--log-level=WARNING",
+            "--toolchain",
+            "cmake/arm64.cmake",
+            f"-DCMAKE_SYSROOT={SYSROOT}",
+            "-DSTREAMIT_STRICT=ON",
+        )
         containers.sh("ninja", "--quiet", "-C", BUILD, "programs")
 
     def test_unit_tests(self):
         # test_storage_mmap_crash forks for each of its many crashes, which takes too long in the emulator.
-        ctest = ["ctest", "--test-dir", BUILD, "-L", "^unit$", "-LE", "^slow$", "-R", "^test_", "-E", "^test_storage_mmap_crash$"]
+        ctest = [
+            "ctest",
+            "--test-dir",
+            BUILD,
+            "-L",
+            "^unit$",
+            "-LE",
+            "^slow$",
+            "-R",
+            "^test_",
+            "-E",
+            "^test_storage_mmap_crash$",
+        ]
         names = [test["name"] for test in json.loads(subprocess.check_output([*ctest, "--show-only=json-v1"]))["tests"]]
         self.assertGreater(len(names), 100)
         containers.sh("ninja", "--quiet", "-C", BUILD, *names)
@@ -73,14 +114,21 @@ class Arm64(harness.TestCase):
         consume = ["consume", "--topic", "t", "--from", "beginning", "--until-end"]
 
         def emulated(*args, data=b""):
-            return subprocess.check_output([*QEMU, f"{BUILD}/bin/streamit", "--server", node.server, *args], input=data, timeout=harness.WAIT_S)
+            return subprocess.check_output(
+                [*QEMU, f"{BUILD}/bin/streamit", "--server", node.server, *args], input=data, timeout=harness.WAIT_S
+            )
 
         emulated("create-topic", "--name", "t")
         emulated("produce", "--topic", "t", data=text)
         node.kill()
         node.start()
         self.assertEqual(emulated(*consume), text)
-        self.assertEqual(subprocess.check_output(["kcat", "-b", node.kafka, "-t", "t", "-Ceq", "-X", "check.crcs=true"], timeout=harness.WAIT_S), text)
+        self.assertEqual(
+            subprocess.check_output(
+                ["kcat", "-b", node.kafka, "-t", "t", "-Ceq", "-X", "check.crcs=true"], timeout=harness.WAIT_S
+            ),
+            text,
+        )
         self.assertEqual(node.stop(), 0)
         node.prefix, node.daemon = [], harness.DAEMON
         self.assertEqual(self.cli(node.start(), *consume).out_bytes, text)

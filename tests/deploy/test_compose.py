@@ -1,6 +1,6 @@
 #!/usr/bin/python3
-"""docker-compose.yml without an engine: each service runs with its own command, and the steps of docs/guides/deploy.md work from outside. The
-pods of the example for Kubernetes and a single container too."""
+"""docker-compose.yml without an engine: each service runs with its own command, and the steps of docs/guides/deploy.md
+work from outside. The pods of the example for Kubernetes and a single container too."""
 
 import contextlib
 import json
@@ -44,22 +44,41 @@ def curl(url):
 
 
 def metrics(port):
-    rows = (line.rpartition(" ") for line in curl(f"http://localhost:{port}/metrics").splitlines() if not line.startswith("#"))
+    rows = (
+        line.rpartition(" ")
+        for line in curl(f"http://localhost:{port}/metrics").splitlines()
+        if not line.startswith("#")
+    )
     return {series: float(value) for series, _, value in rows}
 
 
 class File(unittest.TestCase):
     @unittest.skipUnless(shutil.which("docker-compose"), "no docker-compose: tools/install-deps.sh slow")
     def test_compose_accepts_it(self):
-        done = subprocess.run(["docker-compose", "-f", FILE, "config", "--quiet"], capture_output=True, text=True, check=False)
+        done = subprocess.run(
+            ["docker-compose", "-f", FILE, "config", "--quiet"], capture_output=True, text=True, check=False
+        )
         self.assertEqual((done.returncode, done.stderr), (0, ""))
 
     def test_names_and_ports(self):
         found = services()
-        self.assertEqual({name: service["container_name"] for name, service in found.items()}, {name: f"streamit-{name}" for name in found})
+        self.assertEqual(
+            {name: service["container_name"] for name, service in found.items()},
+            {name: f"streamit-{name}" for name in found},
+        )
         ports = {name: [port.split(":")[1] for port in service["ports"]] for name, service in found.items()}
-        self.assertEqual(ports, {"broker1": ["8080", "9092", "9101"], "broker2": ["8081", "9192", "9102"], "broker3": ["8082", "9292", "9103"],
-                                 "controller1": ["8083", "9090"], "registry": ["8085"], "prometheus": ["9091"], "grafana": ["3000"]})
+        self.assertEqual(
+            ports,
+            {
+                "broker1": ["8080", "9092", "9101"],
+                "broker2": ["8081", "9192", "9102"],
+                "broker3": ["8082", "9292", "9103"],
+                "controller1": ["8083", "9090"],
+                "registry": ["8085"],
+                "prometheus": ["9091"],
+                "grafana": ["3000"],
+            },
+        )
         self.assertEqual({port.split(":")[0] for service in found.values() for port in service["ports"]}, {"127.0.0.1"})
 
 
@@ -79,8 +98,16 @@ class Case(harness.TestCase):
 
 class Single(Case):
     def docker_run(self, *volumes, **more):
-        self.start_project({"kafka": {"hostname": "4c01db0b339c", "ports": ["8080:8080", "9090:9090", "9092:9092"],
-                                      "volumes": ["streamit:/var/lib/streamit", *volumes], **more}})
+        self.start_project(
+            {
+                "kafka": {
+                    "hostname": "4c01db0b339c",
+                    "ports": ["8080:8080", "9090:9090", "9092:9092"],
+                    "volumes": ["streamit:/var/lib/streamit", *volumes],
+                    **more,
+                }
+            }
+        )
         node = self.project["kafka"].start()
         harness.until("the node is healthy", node.is_healthy)
         return node
@@ -102,7 +129,9 @@ class Single(Case):
             self.assertEqual(kafka_brokers(server), {server})
             self.produce(server)
         self.assertIn("hello", curl("http://localhost:9090/console/records?topic=t"))
-        self.assertIn("UNKNOWN_TOPIC", node.run("streamit", "produce", "--topic", "mistyped", "--size", "1", "--count", "1")[1])
+        self.assertIn(
+            "UNKNOWN_TOPIC", node.run("streamit", "produce", "--topic", "mistyped", "--size", "1", "--count", "1")[1]
+        )
         self.assertEqual(self.replace_and_read(node), "hello\n" * 2)
 
     def test_a_volume_of_streamit_cfg_needs_no_argument(self):
@@ -112,22 +141,35 @@ class Single(Case):
         self.assertEqual(self.replace_and_read(node), "hello\n")
 
     def test_in_place_of_kafka(self):
-        node = self.docker_run("old:/var/lib/kafka/data", environment={
-            "KAFKA_NODE_ID": 1, "KAFKA_PROCESS_ROLES": "broker,controller", "KAFKA_CONTROLLER_QUORUM_VOTERS": "1@kafka:29093",
-            "KAFKA_LISTENERS": "INSIDE://kafka:29092,CONTROLLER://kafka:29093,HOST://0.0.0.0:9092",
-            "KAFKA_ADVERTISED_LISTENERS": "INSIDE://kafka:29092,HOST://localhost:9092", "KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS": 0,
-            "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "CONTROLLER:PLAINTEXT,INSIDE:PLAINTEXT,HOST:PLAINTEXT"})
+        node = self.docker_run(
+            "old:/var/lib/kafka/data",
+            environment={
+                "KAFKA_NODE_ID": 1,
+                "KAFKA_PROCESS_ROLES": "broker,controller",
+                "KAFKA_CONTROLLER_QUORUM_VOTERS": "1@kafka:29093",
+                "KAFKA_LISTENERS": "INSIDE://kafka:29092,CONTROLLER://kafka:29093,HOST://0.0.0.0:9092",
+                "KAFKA_ADVERTISED_LISTENERS": "INSIDE://kafka:29092,HOST://localhost:9092",
+                "KAFKA_GROUP_INITIAL_REBALANCE_DELAY_MS": 0,
+                "KAFKA_LISTENER_SECURITY_PROTOCOL_MAP": "CONTROLLER:PLAINTEXT,INSIDE:PLAINTEXT,HOST:PLAINTEXT",
+            },
+        )
         self.produce("localhost:9092")
         self.assertEqual(kafka_brokers(f"{containers.NETWORK}2:29092"), {"kafka:29092"})
         self.assertIn("the volume in /var/lib/kafka is not used", node.log_text())
 
     def test_a_mounted_file_with_mutual_tls_is_used_and_healthy(self):
         folder = self.path("tls")
-        subprocess.run([os.path.join(harness.ROOT, "programs/cli/streamit-certificates"), "--dir", folder, "node", "1=localhost"], check=True, capture_output=True)
-        tls = '''tls = "require"; tls_client_certificate = "require";
-                 tls_certificate = "/tls/node-1.pem"; tls_key = "/tls/node-1.key"; tls_ca = "/tls/ca.pem";'''
+        subprocess.run(
+            [os.path.join(harness.ROOT, "programs/cli/streamit-certificates"), "--dir", folder, "node", "1=localhost"],
+            check=True,
+            capture_output=True,
+        )
+        tls = """tls = "require"; tls_client_certificate = "require";
+                 tls_certificate = "/tls/node-1.pem"; tls_key = "/tls/node-1.key"; tls_ca = "/tls/ca.pem";"""
         with open(f"{folder}/own.cfg", "w", encoding="utf-8") as file:
-            file.write(harness.read(os.path.join(harness.ROOT, "deploy/docker/dev.cfg")).decode().replace("port = 9090;", tls))
+            file.write(
+                harness.read(os.path.join(harness.ROOT, "deploy/docker/dev.cfg")).decode().replace("port = 9090;", tls)
+            )
         containers.sh("chown", "-R", "10001", folder)
         node = self.docker_run(f"{folder}:/tls", f"{folder}/own.cfg:/etc/streamit/streamit.cfg")
         self.assertRaises(subprocess.CalledProcessError, curl, "http://localhost:9090/version")
@@ -143,18 +185,32 @@ class Kubernetes(Case):
     def test_the_pods_form_a_cluster(self):
         with open(os.path.join(harness.ROOT, "deploy/kubernetes/streamit.yaml"), encoding="utf-8") as file:
             pods = next(part["spec"] for part in yaml.safe_load_all(file) if part["kind"] == "StatefulSet")
-        container, = pods["template"]["spec"]["containers"]
+        (container,) = pods["template"]["spec"]["containers"]
         names = [f"streamit-{i}.streamit.shop.svc.cluster.local" for i in range(pods["replicas"])]
-        self.start_project({f"streamit-{i}.{pods['serviceName']}": {
-            "hostname": f"streamit-{i}", "entrypoint": container["command"], "ports": [], "alias": names[i],
-            "environment": {row["name"]: row.get("value", "shop") for row in container["env"]},
-            "volumes": [f"data{i}:{container['volumeMounts'][0]['mountPath']}"]} for i in range(pods["replicas"])})
+        self.start_project(
+            {
+                f"streamit-{i}.{pods['serviceName']}": {
+                    "hostname": f"streamit-{i}",
+                    "entrypoint": container["command"],
+                    "ports": [],
+                    "alias": names[i],
+                    "environment": {row["name"]: row.get("value", "shop") for row in container["env"]},
+                    "volumes": [f"data{i}:{container['volumeMounts'][0]['mountPath']}"],
+                }
+                for i in range(pods["replicas"])
+            }
+        )
         for pod in self.project.containers.values():
             pod.start()
         harness.until("a pod is healthy", pod.is_healthy)
-        self.assertEqual(pod.run("streamit", "create-topic", "--name", "t", "--partitions", "6", "--replication", "3")[0], 0)
+        self.assertEqual(
+            pod.run("streamit", "create-topic", "--name", "t", "--partitions", "6", "--replication", "3")[0], 0
+        )
         self.assertEqual(pod.run("streamit", "produce", "--topic", "t", "--size", "100", "--count", "1000")[0], 0)
-        harness.until("full names are advertised", lambda: kafka_brokers(f"{containers.NETWORK}2:9092") == {f"{name}:9092" for name in names})
+        harness.until(
+            "full names are advertised",
+            lambda: kafka_brokers(f"{containers.NETWORK}2:9092") == {f"{name}:9092" for name in names},
+        )
 
 
 class Compose(Case):
@@ -165,7 +221,9 @@ class Compose(Case):
     def start_client(self, name, *words):
         """As from a shell in the project's root. What it prints is in the file `name`."""
         with open(self.path(name), "wb") as out:
-            return harness.spawn([os.path.join(harness.BUILD, "streamit_cli"), *words], stdin=subprocess.DEVNULL, stdout=out, stderr=out)
+            return harness.spawn(
+                [os.path.join(harness.BUILD, "streamit_cli"), *words], stdin=subprocess.DEVNULL, stdout=out, stderr=out
+            )
 
     def end(self, process):
         status = process.wait(harness.WAIT_S)
@@ -182,15 +240,21 @@ class Compose(Case):
 
     def wait_produced(self):
         """Wait until each partition has 1,000 more records."""
+
         def ends():
             found = [row["high_watermark"] for row in self.ask("describe-topic", "orders").get("partitions", [])]
             return found if min(found, default=-1) >= 0 else []
+
         before = harness.until("each partition has a leader", ends)
         harness.until("records are produced", lambda: sum(end >= old + 1000 for end, old in zip(ends(), before)) == 6)
 
     def query(self, text):
-        out = subprocess.run(["curl", "-sS", "http://localhost:9091/api/v1/query?" + urllib.parse.urlencode({"query": text})],
-                             capture_output=True, text=True, check=False)
+        out = subprocess.run(
+            ["curl", "-sS", "http://localhost:9091/api/v1/query?" + urllib.parse.urlencode({"query": text})],
+            capture_output=True,
+            text=True,
+            check=False,
+        )
         return json.loads(out.stdout)["data"]["result"] if out.returncode == 0 else []
 
     def start_all(self):
@@ -200,43 +264,73 @@ class Compose(Case):
         order += rng.sample([name for name in NODES if name not in order], len(NODES) - 1)
         first = self.project[order[0]].start()
         harness.until(f"{first.name} is healthy alone", first.is_healthy)
-        creation = self.start_client("create", "create-topic", "--name", "orders", "--partitions", "6", "--replication", "3")
+        creation = self.start_client(
+            "create", "create-topic", "--name", "orders", "--partitions", "6", "--replication", "3"
+        )
         for name in order[1:]:
             self.project[name].start()
         self.assertEqual(self.end(creation), 0, harness.read(self.path("create")))
 
     def come_back(self, container):
         container.start()
-        harness.until(f"{container.name} is in sync", lambda: self.ask("cluster").get("partitions", {}).get("under_replicated") == 0)
+        harness.until(
+            f"{container.name} is in sync",
+            lambda: self.ask("cluster").get("partitions", {}).get("under_replicated") == 0,
+        )
 
     def panel(self, title):
         """What the first query of a panel shows, by the text of its legend."""
         query, legend = next(row[1:] for row in prometheus.dashboard() if row[0] == title)
-        return {legend.replace("{{", "{").replace("}}", "}").format(**row["metric"]): float(row["value"][1]) for row in self.query(query)}
+        return {
+            legend.replace("{{", "{").replace("}}", "}").format(**row["metric"]): float(row["value"][1])
+            for row in self.query(query)
+        }
 
     def failover_is_visible(self):
         """Broker 1 is dead, and the group has read everything."""
-        harness.until("port 9090 has a lag", lambda: any(
-            name.startswith("streamit_cluster_group_lag_records{") and 'group="g1",topic="orders"' in name and 'coordinator="1"' not in name
-            for name in metrics(9090)))
+        harness.until(
+            "port 9090 has a lag",
+            lambda: any(
+                name.startswith("streamit_cluster_group_lag_records{")
+                and 'group="g1",topic="orders"' in name
+                and 'coordinator="1"' not in name
+                for name in metrics(9090)
+            ),
+        )
         found = metrics(9090)
-        self.assertEqual([found['streamit_cluster_nodes{state="fenced"}'], found['streamit_cluster_leaders{node="1"}']], [1, 0])
+        self.assertEqual(
+            [found['streamit_cluster_nodes{state="fenced"}'], found['streamit_cluster_leaders{node="1"}']], [1, 0]
+        )
         self.assertGreaterEqual(found["streamit_cluster_elections_total"], 2)
         self.assertGreater(found["streamit_cluster_partitions_under_replicated"], 0)
         for port in (9102, 9103):
             self.assertGreater(metrics(port)["streamit_produce_records_total"], 0)
         without = {name: value for name, value in os.environ.items() if name != "STREAMIT_SERVER"}
-        self.assertIn("\nhint: localhost:8080 is the default server. In a cluster, name several nodes, so that one can be down: export STREAMIT_SERVER=",
-                      self.cli(None, "describe-group", "--name", "g1", env=without, status=1).err)
+        self.assertIn(
+            "\nhint: localhost:8080 is the default server. In a cluster, name several nodes, so that one can be down: export STREAMIT_SERVER=",
+            self.cli(None, "describe-group", "--name", "g1", env=without, status=1).err,
+        )
         if self.project["prometheus"].process:
-            harness.until("the dashboard has the failover", lambda: self.panel("Nodes down") == {"": 1} and
-                          {node for node, count in self.panel("Leaders by node").items() if count > 0} == {"node 2", "node 3"})
-            harness.until("the dashboard has the lag", lambda: "g1: orders" in self.panel("Consumer groups: lag in records"))
+            harness.until(
+                "the dashboard has the failover",
+                lambda: self.panel("Nodes down") == {"": 1}
+                and {node for node, count in self.panel("Leaders by node").items() if count > 0}
+                == {"node 2", "node 3"},
+            )
+            harness.until(
+                "the dashboard has the lag", lambda: "g1: orders" in self.panel("Consumer groups: lag in records")
+            )
 
     def only_docker_is_needed(self):
-        """The commands of the guide work in the controller's container, and the console works from the host. Broker 1 is dead."""
-        for words in ("create-topic --name inside --replication 2", "produce --topic inside --size 10 --count 5",
-                      "consume --topic inside --group g2 --from beginning --count 5 --quiet", "describe-group --name g1", "cluster"):
+        """The commands of the guide work in the controller's container, and the console works from the host. Broker 1
+        is dead."""
+        for words in (
+            "create-topic --name inside --replication 2",
+            "produce --topic inside --size 10 --count 5",
+            "consume --topic inside --group g2 --from beginning --count 5 --quiet",
+            "describe-group --name g1",
+            "cluster",
+        ):
             status, output = self.project["controller1"].run("streamit", *words.split())
             self.assertEqual(status, 0, output)
         self.assertEqual(len(json.loads(curl("http://localhost:9090/console/records?topic=inside"))["records"]), 5)
@@ -246,12 +340,39 @@ class Compose(Case):
     def test_the_guide(self):
         self.start_project({name: service for name, service in services().items() if "profiles" not in service})
         self.start_all()
-        harness.until("Kafka clients are told the published ports", lambda: kafka_brokers() == {f"localhost:{port}" for port in (9092, 9192, 9292)})
+        harness.until(
+            "Kafka clients are told the published ports",
+            lambda: kafka_brokers() == {f"localhost:{port}" for port in (9092, 9192, 9292)},
+        )
         if shutil.which("prometheus"):
             self.project["prometheus"].start()
-        producer = self.start_client("produce", "produce", "--topic", "orders", "--rate", "20000", "--size", "1024", "--acks", "quorum",
-                                     "--duration-s", "3600")
-        consumer = self.start_client("consume", "consume", "--topic", "orders", "--group", "g1", "--parallel", "4", "--from", "beginning", "--quiet")
+        producer = self.start_client(
+            "produce",
+            "produce",
+            "--topic",
+            "orders",
+            "--rate",
+            "20000",
+            "--size",
+            "1024",
+            "--acks",
+            "quorum",
+            "--duration-s",
+            "3600",
+        )
+        consumer = self.start_client(
+            "consume",
+            "consume",
+            "--topic",
+            "orders",
+            "--group",
+            "g1",
+            "--parallel",
+            "4",
+            "--from",
+            "beginning",
+            "--quiet",
+        )
         self.wait_produced()
         killed = self.project["broker1"]
         killed.signal(signal.SIGKILL)
@@ -282,11 +403,20 @@ class Compose(Case):
 
     def dashboard(self):
         """Prometheus has data for every panel."""
-        harness.until("four nodes are scraped", lambda: [row["value"][1] for row in self.query('sum(up{job="streamit"})')] == ["4"])
+        harness.until(
+            "four nodes are scraped",
+            lambda: [row["value"][1] for row in self.query('sum(up{job="streamit"})')] == ["4"],
+        )
         for title, query, _ in prometheus.dashboard():
-            if title != "Failed requests by code" and not title.startswith(("Object store", "Queue groups")):  # test_alerts.py has these
+            if title != "Failed requests by code" and not title.startswith(
+                ("Object store", "Queue groups")
+            ):  # test_alerts.py has these
                 harness.until(f"data for {title}: {query}", lambda text=query: self.query(text))
-        self.assertEqual({row["metric"]["cluster"] for row in self.query("streamit_build_info")}, {"compose"}, "the values of the variable")
+        self.assertEqual(
+            {row["metric"]["cluster"] for row in self.query("streamit_build_info")},
+            {"compose"},
+            "the values of the variable",
+        )
         self.assertIn("\n### StreamItNodeDown\n", curl("http://localhost:9091/user/OPERATIONS.md"))
 
 

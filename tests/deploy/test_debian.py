@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""An ordinary user with the umask 002 runs the two commands of the README on a bare Debian 13, with the files of the last commit.
+"""An ordinary user with the umask 002 runs the two commands of the README on a bare Debian 13, with the files of the
+last commit.
 
 `make run` listens on the ports of etc/standalone.cfg, so they must be free on this machine.
 """
@@ -40,7 +41,9 @@ class Debian13(harness.TestCase):
         root = self.path("machine")
         containers.bare_debian(root, "trixie")
         shutil.copy("/etc/resolv.conf", f"{root}/etc/resolv.conf")
-        containers.sh("git", "-C", harness.ROOT, "archive", "--prefix=streamit/", "--output", f"{root}/source.tar", "HEAD")
+        containers.sh(
+            "git", "-C", harness.ROOT, "archive", "--prefix=streamit/", "--output", f"{root}/source.tar", "HEAD"
+        )
         containers.run_inside(root, PREPARE)
         self.assertIn("100% tests passed", containers.run_inside(root, STEPS, user="1234"))
 

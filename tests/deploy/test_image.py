@@ -19,12 +19,20 @@ BASE = "docker.io/library/debian:trixie-slim"
 
 
 @unittest.skipIf(containers.missing(), f"this needs {containers.missing()}")
-@unittest.skipUnless(shutil.which("buildah") and shutil.which("debootstrap"), "no buildah or debootstrap: tools/install-deps.sh extra")
+@unittest.skipUnless(
+    shutil.which("buildah") and shutil.which("debootstrap"), "no buildah or debootstrap: tools/install-deps.sh extra"
+)
 class Image(harness.TestCase):
     def buildah(self, *words):
         store = ["--root", self.path("store"), "--runroot", self.path("run")]
-        done = subprocess.run(["buildah", *store, *words], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, check=True,
-                              env={**os.environ, "BUILDAH_ISOLATION": "chroot"})
+        done = subprocess.run(
+            ["buildah", *store, *words],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            text=True,
+            check=True,
+            env={**os.environ, "BUILDAH_ISOLATION": "chroot"},
+        )
         return done.stdout.strip()
 
     def make_base(self):
@@ -55,13 +63,15 @@ class Image(harness.TestCase):
         self.make_base()
         self.addCleanup(self.buildah, "umount", "--all")
         self.buildah("build", "--layers", "--pull=never", "--format=docker", "--tag=streamit", harness.ROOT)
-        size = sum(self.layers("streamit")[len(self.layers(BASE)):]) / 1e6
+        size = sum(self.layers("streamit")[len(self.layers(BASE)) :]) / 1e6
         print(f"image without its base: {size:.1f} MB", file=sys.stderr)
         self.assertLessEqual(size, SIZE_MAX_MB)
         root = self.buildah("mount", self.buildah("from", "--pull=never", "streamit"))
 
         # An older librdkafka cannot log in to Kafka 4 with SCRAM.
-        version = subprocess.check_output(["dpkg-query", f"--admindir={root}/var/lib/dpkg", "-Wf", "${Version}", "librdkafka1"], text=True)
+        version = subprocess.check_output(
+            ["dpkg-query", f"--admindir={root}/var/lib/dpkg", "-Wf", "${Version}", "librdkafka1"], text=True
+        )
         subprocess.run(["dpkg", "--compare-versions", version, "ge", "2.6.1"], check=True)
 
         compose = os.path.join(os.path.dirname(os.path.abspath(__file__)), "test_compose.py")

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""The Debian packages on a bare Debian: installed as docs/guides/deploy.md says, run by a real systemd, upgraded, removed and purged."""
+"""The Debian packages on a bare Debian: installed as docs/guides/deploy.md says, run by a real systemd, upgraded,
+removed and purged."""
 
 import glob
 import os
@@ -82,7 +83,8 @@ def commands():
 @unittest.skipUnless(all(map(shutil.which, TOOLS)), f"this needs {', '.join(TOOLS)}: tools/install-deps.sh deb extra")
 class Packages(harness.TestCase):
     def make_packages(self):
-        """Into /packages of the new machine, and into /packages/new the same with a higher version and another configuration."""
+        """Into /packages of the new machine, and into /packages/new the same with a higher version and another
+        configuration."""
         containers.sh(os.path.join(harness.ROOT, "tools/deb.sh"), harness.BUILD)
         os.makedirs(f"{self.root}/packages/new")
         for path in glob.glob(f"{harness.BUILD}/deb/*.deb"):
@@ -90,7 +92,9 @@ class Packages(harness.TestCase):
                 shutil.copy(path, f"{self.root}/packages")
                 tree = self.path(os.path.basename(path))
                 containers.sh("dpkg-deb", "-R", path, tree)
-                containers.sh("sed", "-i", r"/^Version:/s/-1$/-2/; s/\((= [0-9.]*\)-1)/\1-2)/g", f"{tree}/DEBIAN/control")
+                containers.sh(
+                    "sed", "-i", r"/^Version:/s/-1$/-2/; s/\((= [0-9.]*\)-1)/\1-2)/g", f"{tree}/DEBIAN/control"
+                )
                 for config in glob.glob(f"{tree}/**/streamit.cfg", recursive=True):
                     with open(config, "a", encoding="ascii") as file:
                         file.write("# changed by the new version\n")
@@ -106,15 +110,42 @@ class Packages(harness.TestCase):
         shutil.copy("/etc/resolv.conf", f"{self.root}/etc/resolv.conf")
         self.make_packages()
         containers.run_inside(self.root, f"apt-get update; cd /packages; {commands()}")
-        containers.run_inside(self.root, "apt-get install -y --no-install-recommends systemd-sysv /packages/streamit-s3_*.deb /packages/streamit-oidc_*.deb /packages/streamit-schema-id_*.deb "
-                                         "/packages/streamit-mirror_*.deb")
+        containers.run_inside(
+            self.root,
+            "apt-get install -y --no-install-recommends systemd-sysv /packages/streamit-s3_*.deb /packages/streamit-oidc_*.deb /packages/streamit-schema-id_*.deb "
+            "/packages/streamit-mirror_*.deb",
+        )
         self.write("steps", STEPS)
         self.write("etc/hosts", "127.0.0.1 localhost\n")
         self.write("etc/systemd/system/steps.service", SERVICE)
-        boot = ["systemd-nspawn", "--register=no", "--keep-unit", "--private-network", "--console=pipe", "--boot", "-D", self.root,
-                "systemd.unit=steps.service", "systemd.mask=systemd-networkd-wait-online.service"]
-        process = harness.spawn(["unshare", "--mount", "--propagation", "private", "sh", "-c", 'mount -t tmpfs tmpfs /run && exec "$@"', "sh", *boot],
-                                stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        boot = [
+            "systemd-nspawn",
+            "--register=no",
+            "--keep-unit",
+            "--private-network",
+            "--console=pipe",
+            "--boot",
+            "-D",
+            self.root,
+            "systemd.unit=steps.service",
+            "systemd.mask=systemd-networkd-wait-online.service",
+        ]
+        process = harness.spawn(
+            [
+                "unshare",
+                "--mount",
+                "--propagation",
+                "private",
+                "sh",
+                "-c",
+                'mount -t tmpfs tmpfs /run && exec "$@"',
+                "sh",
+                *boot,
+            ],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
         began = time.monotonic()
         try:
             process.wait(BOOT_S)
@@ -128,12 +159,16 @@ class Packages(harness.TestCase):
 
 @unittest.skipUnless(shutil.which("systemd-analyze") and shutil.which("nm"), "this needs systemd-analyze and nm")
 class SystemCalls(harness.TestCase):
-    """The unit allows every system call that the daemon and its plugins import. Some are made only in a cluster, or after hours."""
+    """The unit allows every system call that the daemon and its plugins import. Some are made only in a cluster, or
+    after hours."""
+
     NOT_CALLS = {"gethostname", "syscall"}  # in glibc: uname; any call
 
     def test_allowed(self):
         groups, group = {}, None
-        for line in subprocess.check_output(["systemd-analyze", "syscall-filter"], text=True, stderr=subprocess.DEVNULL).splitlines():
+        for line in subprocess.check_output(
+            ["systemd-analyze", "syscall-filter"], text=True, stderr=subprocess.DEVNULL
+        ).splitlines():
             if line.startswith("@"):
                 group = groups.setdefault(line, [])
             elif line.strip() and not line.strip().startswith("#"):
@@ -143,9 +178,13 @@ class SystemCalls(harness.TestCase):
             return set().union(*map(calls, groups[name])) if name in groups else {name}
 
         with open(os.path.join(harness.ROOT, "deploy/debian/streamit.service"), encoding="utf-8") as file:
-            allowed = set().union(*map(calls, re.search(r"^SystemCallFilter=(.*)", file.read(), re.M)[1].split()), calls("@default"))
+            allowed = set().union(
+                *map(calls, re.search(r"^SystemCallFilter=(.*)", file.read(), re.M)[1].split()), calls("@default")
+            )
         programs = [f"{harness.BUILD}/bin/streamitd", *glob.glob(f"{harness.BUILD}/lib/streamit/*.so")]
-        imported = subprocess.check_output(["nm", "--dynamic", "--undefined-only", "--format=just-symbols", *programs], text=True)
+        imported = subprocess.check_output(
+            ["nm", "--dynamic", "--undefined-only", "--format=just-symbols", *programs], text=True
+        )
         names = {re.sub("(64)?(@.*)?$", "", line) for line in imported.splitlines()}
         self.assertIn("mmap", names)
         self.assertEqual((names & calls("@known")) - allowed - self.NOT_CALLS, set())

@@ -26,13 +26,32 @@ import record_batch  # noqa: E402
 pb = grpc_client.pb
 
 # In the order of `names` in fuzz_storage.c and fuzz_metadata.c.
-STORAGE = ["00000000000000000000.log", "00000000000000000000.index", "00000000000000000000.timeindex",
-           "00000000000000000010.log", "00000000000000000010.index", "00000000000000000010.timeindex",
-           "00000000000000000020.log", "00000000000000000000.log.swap", "00000000000000000010.log.swap", "recovery-point",
-           "log-start-offset", "00000000000000000020.log.swap", "partition.metadata", "leader-epoch-checkpoint", "damage"]
-METADATA = ["log-00000000000000000000", "log-00000000000000000001", "log-00000000000000000002",
-            "log-00000000000000000003", "snapshot-00000000000000000001", "snapshot-00000000000000000002",
-            "snapshot-00000000000000000003"]
+STORAGE = [
+    "00000000000000000000.log",
+    "00000000000000000000.index",
+    "00000000000000000000.timeindex",
+    "00000000000000000010.log",
+    "00000000000000000010.index",
+    "00000000000000000010.timeindex",
+    "00000000000000000020.log",
+    "00000000000000000000.log.swap",
+    "00000000000000000010.log.swap",
+    "recovery-point",
+    "log-start-offset",
+    "00000000000000000020.log.swap",
+    "partition.metadata",
+    "leader-epoch-checkpoint",
+    "damage",
+]
+METADATA = [
+    "log-00000000000000000000",
+    "log-00000000000000000001",
+    "log-00000000000000000002",
+    "log-00000000000000000003",
+    "snapshot-00000000000000000001",
+    "snapshot-00000000000000000002",
+    "snapshot-00000000000000000003",
+]
 
 
 def seed(corpus, name, data):
@@ -54,28 +73,62 @@ def summed(lines):
 def batches():
     for codec in range(5):
         for count in (1, 3):
-            records = [record_batch.Record(b"value %d" % i * 5, None if i == 1 else b"key", [(b"h", b"v"), (b"n", None)], 1000 + i)
-                       for i in range(count)]
-            seed("batch", f"{record_batch.CODEC_NAMES[codec]}-{count}",
-                 bytes([0b1101, 40]) + record_batch.encode(records, codec=codec))
-    seed("batch", "producer", bytes([0b0111, 70]) + record_batch.encode([b"x"], producer_id=7, producer_epoch=1, base_sequence=3))
+            records = [
+                record_batch.Record(
+                    b"value %d" % i * 5, None if i == 1 else b"key", [(b"h", b"v"), (b"n", None)], 1000 + i
+                )
+                for i in range(count)
+            ]
+            seed(
+                "batch",
+                f"{record_batch.CODEC_NAMES[codec]}-{count}",
+                bytes([0b1101, 40]) + record_batch.encode(records, codec=codec),
+            )
+    seed(
+        "batch",
+        "producer",
+        bytes([0b0111, 70]) + record_batch.encode([b"x"], producer_id=7, producer_epoch=1, base_sequence=3),
+    )
 
 
 def kafka():
     """Requests with a value in every field. Together they have every type of the tables."""
+
     def example(field):
         if field.kind == "ARRAY":
             return [example(field.inner)] * 2
         if field.kind in ("STRUCT", "POINTER"):
             return {member.name: example(member) for member in field.inner}
-        return {"UUID": bytes(range(16)), "STRING": "a\0b", "TEXT": "text", "BYTES": b"bytes", "RECORDS": b"batch"}.get(field.kind, 1)
+        return {"UUID": bytes(range(16)), "STRING": "a\0b", "TEXT": "text", "BYTES": b"bytes", "RECORDS": b"batch"}.get(
+            field.kind, 1
+        )
 
-    for name, version in (("Produce", 7), ("Produce", 13), ("Fetch", 4), ("Fetch", 17), ("Metadata", 12), ("JoinGroup", 5),
-                          ("OffsetCommit", 9), ("ConsumerGroupHeartbeat", 1), ("CreateTopics", 7), ("AlterClientQuotas", 1),
-                          ("ListTransactions", 2), ("ApiVersions", 5), ("DescribeQuorum", 2), ("DescribeTopicPartitions", 0),
-                          ("ListConfigResources", 1), ("AlterReplicaLogDirs", 2), ("CreateDelegationToken", 3), ("ShareGroupHeartbeat", 1),
-                          ("ShareGroupDescribe", 1), ("ShareFetch", 2), ("ShareAcknowledge", 1), ("DescribeShareGroupOffsets", 1),
-                          ("AlterShareGroupOffsets", 0), ("DeleteShareGroupOffsets", 0)):
+    for name, version in (
+        ("Produce", 7),
+        ("Produce", 13),
+        ("Fetch", 4),
+        ("Fetch", 17),
+        ("Metadata", 12),
+        ("JoinGroup", 5),
+        ("OffsetCommit", 9),
+        ("ConsumerGroupHeartbeat", 1),
+        ("CreateTopics", 7),
+        ("AlterClientQuotas", 1),
+        ("ListTransactions", 2),
+        ("ApiVersions", 5),
+        ("DescribeQuorum", 2),
+        ("DescribeTopicPartitions", 0),
+        ("ListConfigResources", 1),
+        ("AlterReplicaLogDirs", 2),
+        ("CreateDelegationToken", 3),
+        ("ShareGroupHeartbeat", 1),
+        ("ShareGroupDescribe", 1),
+        ("ShareFetch", 2),
+        ("ShareAcknowledge", 1),
+        ("DescribeShareGroupOffsets", 1),
+        ("AlterShareGroupOffsets", 0),
+        ("DeleteShareGroupOffsets", 0),
+    ):
         fields = {field.name: example(field) for field in kafka_wire.APIS[name].request}
         seed("kafka", f"{name}-{version}", b"\0" + kafka_wire.encode_request(name, version, fields)[4:])
 
@@ -86,8 +139,12 @@ def made_log(base, end, epoch, codecs=range(5)):
     for i, offset in enumerate(range(base, end, 2)):
         index += struct.pack(">II", offset + 1 - base, len(log)) if i % 2 else b""
         times += struct.pack(">qI", 1000 + offset, offset + 1 - base) if i % 2 else b""
-        log += record_batch.encode([record_batch.Record(b"v%d" % k * 9, timestamp=1000 + offset) for k in range(2)],
-                                   codec=list(codecs)[i % len(list(codecs))], base_offset=offset, leader_epoch=epoch)
+        log += record_batch.encode(
+            [record_batch.Record(b"v%d" % k * 9, timestamp=1000 + offset) for k in range(2)],
+            codec=list(codecs)[i % len(list(codecs))],
+            base_offset=offset,
+            leader_epoch=epoch,
+        )
     return log, index, times
 
 
@@ -104,8 +161,18 @@ def folders():
     seed("storage", "no-indexes", pack(2, [(0, first[0]), (3, second[0]), (12, meta)]))
     seed("storage", "tail", pack(0, [(0, first[0][:-20]), (1, first[1]), (12, meta), (9, summed(b"1\n0 -\ndirty\n"))]))
     seed("storage", "hole", pack(0, [(0, first[0][:130] + bytes(60) + first[0][190:]), (12, meta)]))
-    seed("storage", "rebooted", pack(4, [(0, first[0][:130] + bytes(60) + first[0][190:]), (12, meta),
-                                         (9, summed(b"1\n0 00000000-0000-0000-0000-000000000000\ndirty\n"))]))
+    seed(
+        "storage",
+        "rebooted",
+        pack(
+            4,
+            [
+                (0, first[0][:130] + bytes(60) + first[0][190:]),
+                (12, meta),
+                (9, summed(b"1\n0 00000000-0000-0000-0000-000000000000\ndirty\n")),
+            ],
+        ),
+    )
     seed("storage", "trimmed", pack(8, whole[3:] + [(10, b"0\n13\n"), (9, dirty)]))
     seed("storage", "swap-alone", pack(0, whole + [(8, second[0][:100])]))
     seed("storage", "damage", pack(4, whole + [(9, clean), (14, summed(b"0\n0 0 %d 0 2 0\n" % 80))]))
@@ -114,11 +181,21 @@ def folders():
 
 def replica():
     """A follower with each combination of flags is validated, and then follows a log that grows."""
+
     def request(how, end, flags):
-        data = struct.pack("<HHIQQ", 3, 0, 1, 1, 0) + struct.pack("<16xiiiIqqIi", 0, 0, 0, 1 + end, end, end, flags, 0) + bytes(16)
+        data = (
+            struct.pack("<HHIQQ", 3, 0, 1, 1, 0)
+            + struct.pack("<16xiiiIqqIi", 0, 0, 0, 1 + end, end, end, flags, 0)
+            + bytes(16)
+        )
         return bytes([how, len(data)]) + data
+
     for flags in (0, 2, 4, 6):
-        seed("replica", f"flags-{flags}", b"\0" + request(0, 0, 1) + request(0, 0, flags) + request(3, 1, flags) + request(2, 2, flags))
+        seed(
+            "replica",
+            f"flags-{flags}",
+            b"\0" + request(0, 0, 1) + request(0, 0, flags) + request(3, 1, flags) + request(2, 2, flags),
+        )
 
 
 def config():
@@ -127,19 +204,43 @@ def config():
     seed("offset_header", "zeros", b"0089")
     seed("offset_header", "suffix", b"1k")
     seed("offset_header", "null", b"0streamit-expected-offset\x01")
-    seed("group_settings", "all", b"agTrue\nbgdead\ncgby_duration:P1DT2H3M4.5S\ndg3\neg1s\nfgread_committed\ngg10\nhg2m\nigfalse\njg5\nkg9s\nbg\neg9s")
-    seed("group_settings", "one-page", b"cqearliest\nc\xb1latest\nc1by_duration:7d\ncq\nb1__consumer_offsets\nf1read_uncommitted")
-    seed("group_settings", "message", b"\x0a\x01g\x12\x26\x0a\x21errors.deadletterqueue.topic.name\x12\x01d\x1a\x01o\x22\x01p")
+    seed(
+        "group_settings",
+        "all",
+        b"agTrue\nbgdead\ncgby_duration:P1DT2H3M4.5S\ndg3\neg1s\nfgread_committed\ngg10\nhg2m\nigfalse\njg5\nkg9s\nbg\neg9s",
+    )
+    seed(
+        "group_settings",
+        "one-page",
+        b"cqearliest\nc\xb1latest\nc1by_duration:7d\ncq\nb1__consumer_offsets\nf1read_uncommitted",
+    )
+    seed(
+        "group_settings",
+        "message",
+        b"\x0a\x01g\x12\x26\x0a\x21errors.deadletterqueue.topic.name\x12\x01d\x1a\x01o\x22\x01p",
+    )
     seed("properties", "line", b" sasl.password = a=b#c\n")
     seed("properties", "comment", b"# a=b\n")
     with open(harness.CONFIG, "rb") as file:
         seed("config", "standalone", pack(None, [(0, file.read())]))
     with open(os.path.join(harness.ROOT, "etc", "reference.cfg"), "rb") as file:
         seed("config", "reference", pack(None, [(0, file.read())]))
-    text = b'@include "more.cfg"\nplugins: { x: { port = 0x10; bytes = 4294967296; tls = true; topics = ( { name = "t"; ' \
-           b'partitions = 3; } ); tags = [ "a", "b" ]; password = "s\\x41"; }; };\n'
-    seed("config", "include", pack(None, [(0, text), (1, b"node: { node_id = 1; };\n"),
-                                          (2, b"plugins.x.port=1\nplugins.x.tags=[\"q\"]\nplugins.y.file=y.so\n")]))
+    text = (
+        b'@include "more.cfg"\nplugins: { x: { port = 0x10; bytes = 4294967296; tls = true; topics = ( { name = "t"; '
+        b'partitions = 3; } ); tags = [ "a", "b" ]; password = "s\\x41"; }; };\n'
+    )
+    seed(
+        "config",
+        "include",
+        pack(
+            None,
+            [
+                (0, text),
+                (1, b"node: { node_id = 1; };\n"),
+                (2, b'plugins.x.port=1\nplugins.x.tags=["q"]\nplugins.y.file=y.so\n'),
+            ],
+        ),
+    )
     seed("config", "twice", pack(None, [(0, b"node = 1;\nnode = 2;\n/* open"), (1, b"x")]))
 
 
@@ -154,7 +255,12 @@ def files(folder, commands):
             seed("files", name, bytes([6, 1]) + data)
         else:
             seed("files", name, bytes([1 if "epoch" in name else 0, 0]) + data)
-    for name in ("00000000000000000042.log", "00000000000000000042.timeindex", "recovery-point", "log-00000000000000000000"):
+    for name in (
+        "00000000000000000042.log",
+        "00000000000000000042.timeindex",
+        "recovery-point",
+        "log-00000000000000000000",
+    ):
         seed("files", f"name-{name}", bytes([2, 0]) + name.encode())
     seed("files", "damage", bytes([1, 0]) + summed(b"0\n0 10 20 3 5 77\n10 0 99 12 19 0\n"))
     seed("files", "offset", bytes([0, 0]) + b"0\n42\n")
@@ -168,24 +274,36 @@ def files(folder, commands):
 def requests():
     """In the order of `types` in fuzz_wire.c; then the two of Produce."""
     batch = record_batch.encode([b"v"])
-    keys = [pb.FetchPartition(topic="t", partition=3, offset=70, leader_epoch=1, last_epoch=0),
-            pb.FetchPartition(topic_id=bytes(16))]
+    keys = [
+        pb.FetchPartition(topic="t", partition=3, offset=70, leader_epoch=1, last_epoch=0),
+        pb.FetchPartition(topic_id=bytes(16)),
+    ]
     config = [pb.ConfigEntry(key="retention.ms", value="1000"), pb.ConfigEntry(key="segment.bytes", reset=True)]
-    records = [pb.Record(key=b"k", value=b"value", timestamp_ms=1000, headers=[pb.Header(key="h", value=b"x"), pb.Header(key="n")]),
-               pb.Record(value=b"")]
-    rows = [pb.ProducePartition(topic="orders", partition=2, batch=batch, expected_offset=7, keep_offsets=True),
-            pb.ProducePartition(topic="o", compression=2, records=records)]
+    records = [
+        pb.Record(
+            key=b"k", value=b"value", timestamp_ms=1000, headers=[pb.Header(key="h", value=b"x"), pb.Header(key="n")]
+        ),
+        pb.Record(value=b""),
+    ]
+    rows = [
+        pb.ProducePartition(topic="orders", partition=2, batch=batch, expected_offset=7, keep_offsets=True),
+        pb.ProducePartition(topic="o", compression=2, records=records),
+    ]
     messages = [
         pb.FetchRequest(max_wait_ms=5, min_bytes=1, max_bytes=100, read_committed=True, partitions=keys, decode=True),
         pb.ListOffsetsRequest(partitions=[pb.ListOffsetsPartition(topic="t", partition=1)]),
         pb.CreateTopicRequest(name="t", partitions=3, replication=1, config=config, timeout_ms=9, validate_only=True),
         pb.AlterTopicRequest(name="t", partitions=4, config=config),
-        pb.DeleteTopicRequest(name="t"), pb.ListTopicsRequest(), pb.DescribeTopicRequest(name="t"),
-        pb.FindLeaderRequest(topic="t", partition=1), pb.InitProducerRequest(),
+        pb.DeleteTopicRequest(name="t"),
+        pb.ListTopicsRequest(),
+        pb.DescribeTopicRequest(name="t"),
+        pb.FindLeaderRequest(topic="t", partition=1),
+        pb.InitProducerRequest(),
         grpc_client.health.HealthCheckRequest(service="streamit.v1.StreamIt"),
         grpc_client.reflection.ServerReflectionRequest(file_containing_symbol="streamit.v1.StreamIt"),
         pb.ProduceRequest(acks=1, timeout_ms=100, replicas_min=1, partitions=rows),
-        pb.ProduceStreamRequest(id=7, acks=1, timeout_ms=100, answered=6, partitions=rows)]
+        pb.ProduceStreamRequest(id=7, acks=1, timeout_ms=100, answered=6, partitions=rows),
+    ]
     for i, message in enumerate(messages):
         seed("wire", type(message).__name__, bytes([i, 3]) + message.SerializeToString())
 
@@ -193,17 +311,29 @@ def requests():
 def answers():
     """In the order of the cases in fuzz_answer.c."""
     error = pb.Error(code=3, message="a sentence", retry_after_ms=10)
-    described = pb.DescribeTopicResponse(topic=pb.TopicDescription(
-        name="t", topic_id=bytes(range(16)), replication=1,
-        partitions=[pb.PartitionDescription(partition=0, leader=1, leader_epoch=2, replicas=[1, 2], isr=[1], error=error)],
-        config=[pb.TopicConfig(key="a", value="b", source=pb.CONFIG_TOPIC, help="c")]))
+    described = pb.DescribeTopicResponse(
+        topic=pb.TopicDescription(
+            name="t",
+            topic_id=bytes(range(16)),
+            replication=1,
+            partitions=[
+                pb.PartitionDescription(partition=0, leader=1, leader_epoch=2, replicas=[1, 2], isr=[1], error=error)
+            ],
+            config=[pb.TopicConfig(key="a", value="b", source=pb.CONFIG_TOPIC, help="c")],
+        )
+    )
     messages = [
-        pb.FetchResponse(partitions=[pb.FetchResult(topic="t", high_watermark=9, batches=record_batch.encode([b"v"]),
-                                                    error=error)]),
+        pb.FetchResponse(
+            partitions=[pb.FetchResult(topic="t", high_watermark=9, batches=record_batch.encode([b"v"]), error=error)]
+        ),
         pb.CreateTopicResponse(topic_id=bytes(range(16)), partitions=3, replication=1),
-        pb.ListTopicsResponse(topics=[pb.TopicSummary(name="a", topic_id=bytes(16), partitions=1), pb.TopicSummary(name="b")]),
-        described, pb.FindLeaderResponse(node_id=1, host="h", port=8080),
-        pb.ListOffsetsResponse(partitions=[pb.ListOffsetsResult(topic="t", offset=5)])]
+        pb.ListTopicsResponse(
+            topics=[pb.TopicSummary(name="a", topic_id=bytes(16), partitions=1), pb.TopicSummary(name="b")]
+        ),
+        described,
+        pb.FindLeaderResponse(node_id=1, host="h", port=8080),
+        pb.ListOffsetsResponse(partitions=[pb.ListOffsetsResult(topic="t", offset=5)]),
+    ]
     for i, message in enumerate(messages):
         seed("answer", type(message).__name__, bytes([i]) + message.SerializeToString())
     seed("answer", "Error", bytes([6, 14]) + error.SerializeToString())
@@ -219,6 +349,7 @@ def block(data):
 
 def groups():
     """Records of __consumer_offsets: broker/groups/state/records.h."""
+
     def record(key, value):
         return struct.pack(">BHH", value is None, len(key), len(value or b"")) + key + (value or b"")
 
@@ -226,32 +357,89 @@ def groups():
         key = struct.pack(">h", 1) + text(b"g") + text(b"t") + struct.pack(">i", partition)
         if version < 4:
             return record(key, struct.pack(">hqi", 3, 7, 2) + text(b"note") + struct.pack(">q", 1000))
-        return record(key, struct.pack(">hqi", 4, 7, 2) + b"\x05note" + struct.pack(">q", 1000) + b"\x01\x00\x10" + bytes(range(16)))
+        return record(
+            key,
+            struct.pack(">hqi", 4, 7, 2) + b"\x05note" + struct.pack(">q", 1000) + b"\x01\x00\x10" + bytes(range(16)),
+        )
 
     def member(number, partitions):
         subscription = struct.pack(">hi", 0, 1) + text(b"t*") + struct.pack(">i", -1)
-        data = struct.pack(">hi", 1, 5) + bytes(range(16)) + b"".join(struct.pack(">ii", 4, i % 2 * 5) for i in partitions)
-        assignment = struct.pack(">hi", 0, 1) + text(b"t") + struct.pack(f">i{len(partitions)}i", len(partitions), *partitions) + block(data)
-        return (text(b"member%d" % number) + text(b"instance" if number == 1 else None) + text(b"client") + text(b"host") +
-                struct.pack(">ii", 60000, 10000) + block(subscription) + block(assignment))
+        data = (
+            struct.pack(">hi", 1, 5) + bytes(range(16)) + b"".join(struct.pack(">ii", 4, i % 2 * 5) for i in partitions)
+        )
+        assignment = (
+            struct.pack(">hi", 0, 1)
+            + text(b"t")
+            + struct.pack(f">i{len(partitions)}i", len(partitions), *partitions)
+            + block(data)
+        )
+        return (
+            text(b"member%d" % number)
+            + text(b"instance" if number == 1 else None)
+            + text(b"client")
+            + text(b"host")
+            + struct.pack(">ii", 60000, 10000)
+            + block(subscription)
+            + block(assignment)
+        )
 
     key = struct.pack(">h", 2) + text(b"g")
-    group = record(key, struct.pack(">h", 3) + text(b"streamit") + struct.pack(">ihhqi", 5, -1, -1, 1000, 2) + member(1, (0, 2)) + member(2, (1,)))
+    group = record(
+        key,
+        struct.pack(">h", 3)
+        + text(b"streamit")
+        + struct.pack(">ihhqi", 5, -1, -1, 1000, 2)
+        + member(1, (0, 2))
+        + member(2, (1,)),
+    )
     seed("groups", "offsets", offset(0, 3) + offset(1, 4))
     seed("groups", "group", group + offset(0, 4))
     who = text(b"g") + text(b"") + text(b"member")
     subscription = block(struct.pack(">hi", 0, 1) + text(b"t") + block(struct.pack(">q", 1) + text(b"User:a")))
-    assignment = block(struct.pack(">hi", 0, 1) + text(b"t") + struct.pack(">ii", 1, 0) + block(struct.pack(">hi16xii", 1, 5, 4, 0)))
-    split = record(key, struct.pack(">h", 3) + text(b"streamit") + struct.pack(">ihhqii", 5, -1, -1, 1000, 0, 0) + text(b"User:a") + b"\1")
-    split += record(struct.pack(">h", 1000) + who, b"\0\0" + text(b"member") + text(b"client") + text(b"host") + subscription)
+    assignment = block(
+        struct.pack(">hi", 0, 1) + text(b"t") + struct.pack(">ii", 1, 0) + block(struct.pack(">hi16xii", 1, 5, 4, 0))
+    )
+    split = record(
+        key,
+        struct.pack(">h", 3)
+        + text(b"streamit")
+        + struct.pack(">ihhqii", 5, -1, -1, 1000, 0, 0)
+        + text(b"User:a")
+        + b"\1",
+    )
+    split += record(
+        struct.pack(">h", 1000) + who, b"\0\0" + text(b"member") + text(b"client") + text(b"host") + subscription
+    )
     split += record(struct.pack(">h", 1001) + who, struct.pack(">hii", 0, 60000, 10000) + assignment)
     split += record(struct.pack(">h", 1002) + text(b"g"), struct.pack(">hi", 0, 1) + subscription)
     seed("groups", "split", group + split)
-    members = b"".join(text(b"member%d" % i) + text(b"instance" if i else None) + text(b"client") + text(b"host") + struct.pack(">ii", 60000, 10000) +
-                       block(b"metadata") + block(b"assignment" * i) for i in range(2))
-    classic = struct.pack(">h", 3) + text(b"consumer") + struct.pack(">i", 7) + text(b"range") + text(b"member1") + struct.pack(">qi", 1000, 2) + members
+    members = b"".join(
+        text(b"member%d" % i)
+        + text(b"instance" if i else None)
+        + text(b"client")
+        + text(b"host")
+        + struct.pack(">ii", 60000, 10000)
+        + block(b"metadata")
+        + block(b"assignment" * i)
+        for i in range(2)
+    )
+    classic = (
+        struct.pack(">h", 3)
+        + text(b"consumer")
+        + struct.pack(">i", 7)
+        + text(b"range")
+        + text(b"member1")
+        + struct.pack(">qi", 1000, 2)
+        + members
+    )
     seed("groups", "classic", record(key, classic) + offset(0, 4))
-    seed("groups", "kinds", split + record(key, classic + struct.pack(">i?", 9, True) + text(b"User:a") * 4) + record(struct.pack(">h", 1000) + who, None))
+    seed(
+        "groups",
+        "kinds",
+        split
+        + record(key, classic + struct.pack(">i?", 9, True) + text(b"User:a") * 4)
+        + record(struct.pack(">h", 1000) + who, None),
+    )
     seed("groups", "gone", offset(0, 4) + group + record(key, None))
 
 
@@ -261,27 +449,55 @@ def tokens():
         token = oidc.token("i", key, algorithm, nbf=0, aud=["other", oidc.AUDIENCE])
         *parts, signature = token.encode().split(b".")
         seed("oidc", algorithm, keys + b"\n" + token.encode())
-        seed("oidc", f"{algorithm}-plain", b"\n".join([keys, *(base64.urlsafe_b64decode(part + b"==") for part in parts), signature]))
+        seed(
+            "oidc",
+            f"{algorithm}-plain",
+            b"\n".join([keys, *(base64.urlsafe_b64decode(part + b"==") for part in parts), signature]),
+        )
     seed("oidc", "sasl", oidc.sasl_message(oidc.token("i") + "\1key=value", "a=2Cb"))
 
 
 def validators():
     seed("validators", "json", b'fields=a,b headers=h\n{"a":[1e3,null],"b":"\\u00e9"}')
-    seed("validators", "id", b'key=topic value=none\n\x00\x00\x00\x00\x01x')
+    seed("validators", "id", b"key=topic value=none\n\x00\x00\x00\x00\x01x")
     seed("validators", "versions", b'\n[{"subject":"t-value","version":1}]')
     seed("validators", "unknown", b'\n{"error_code":40403}')
 
 
 def auth():
     user, key = b"\1\0\0a|password|", b"0" * 64
-    seed("auth", "tokens", user + b"\10\0\0a|password|\10\3\1a|password|\10\0\0a|a~9~" + key + b"|\2\0\0a|password2|\4\0\0||\12\0\0app||")
-    seed("auth", "rules", user + b"\5\10\2User:a|*|\5\1\202User:*|s*|\5\1\3Cert:c|g|\5\5\1Cert:*||\11\1\2User:a|se|\11\6\2User:a|__t|"
-         b"\11\1\4User:a|t|\11\6\1Cert:c||\7\0\0||\6\1\3Cert:c|g|\3\0\0a||")
+    seed(
+        "auth",
+        "tokens",
+        user + b"\10\0\0a|password|\10\3\1a|password|\10\0\0a|a~9~" + key + b"|\2\0\0a|password2|\4\0\0||\12\0\0app||",
+    )
+    seed(
+        "auth",
+        "rules",
+        user + b"\5\10\2User:a|*|\5\1\202User:*|s*|\5\1\3Cert:c|g|\5\5\1Cert:*||\11\1\2User:a|se|\11\6\2User:a|__t|"
+        b"\11\1\4User:a|t|\11\6\1Cert:c||\7\0\0||\6\1\3Cert:c|g|\3\0\0a||",
+    )
     seed("auth", "user-entry", b"\13\0\0user\ta\t4096" + (b"\t" + key) * 4)
     final = b"c=biws,r=$,p=" + b"A" * 43 + b"="
-    seed("auth", "scram", b"\1\0\40a|password|\14\0\0n,,n=a,r=x|" + final + b"|\15\1\0b|" + b"s" * 512 + b"|\14\1\0y,a=b,n=b,r=" + b"x" * 688 +
-         b"|c=eSxhPWIs,r=$,p=" + b"A" * 86 + b"==|\15\0\0b|salt|\15\1\200b||\15\0\200b||\14\0\0n,,n=b,r=x,e=1|" + final)
-    seed("auth", "operations", b"\5\3\41Cert:*||\5\12\42Cert:c|t|\5\13\41Cert:c||\11\3\2Cert:c|u|\11\11\2Cert:c|t|\11\5\2Cert:c|t|\11\6\1Cert:c||")
+    seed(
+        "auth",
+        "scram",
+        b"\1\0\40a|password|\14\0\0n,,n=a,r=x|"
+        + final
+        + b"|\15\1\0b|"
+        + b"s" * 512
+        + b"|\14\1\0y,a=b,n=b,r="
+        + b"x" * 688
+        + b"|c=eSxhPWIs,r=$,p="
+        + b"A" * 86
+        + b"==|\15\0\0b|salt|\15\1\200b||\15\0\200b||\14\0\0n,,n=b,r=x,e=1|"
+        + final,
+    )
+    seed(
+        "auth",
+        "operations",
+        b"\5\3\41Cert:*||\5\12\42Cert:c|t|\5\13\41Cert:c||\11\3\2Cert:c|u|\11\11\2Cert:c|t|\11\5\2Cert:c|t|\11\6\1Cert:c||",
+    )
     seed("auth", "verifier-entry", b"\13\0\0user\ta\t" + key + b"\tSCRAM-SHA-512:4096:00" + (b":" + key * 2) * 2)
     seed("auth", "rule-entry", b"\13\0\0rule\tUser:a\ttopic\tt*\twrite\tallow")
 
@@ -301,7 +517,12 @@ class Seeds(harness.TestCase):
                 self.cli(node, "upload", "t")
         manifests = sorted(glob.glob(self.path("store/manifests/*/0/*")))
         page, index, log = (min(glob.glob(self.path(f"store/logs/*/0/*.{kind}"))) for kind in ("page", "index", "log"))
-        for name, kind, path in ("first", 0, manifests[0]), ("manifest", 0, manifests[-1]), ("page", 1, page), ("index", 2, index):
+        for name, kind, path in (
+            ("first", 0, manifests[0]),
+            ("manifest", 0, manifests[-1]),
+            ("page", 1, page),
+            ("index", 2, index),
+        ):
             seed("tiering", name, bytes([8 | kind]) + harness.read(path))
         seed("tiering", "blocks", bytes([8 | 3, len(harness.read(index))]) + harness.read(index) + harness.read(log))
         for name, path in ("manifest", manifests[0]), ("log", log):
@@ -323,7 +544,10 @@ class Seeds(harness.TestCase):
         node.stop()
         folder = os.path.join(node.data_dir, "metadata_local")
         log = harness.read(os.path.join(folder, METADATA[0]))
-        files(node.partition_dir("t0", 0), {n: os.path.join(folder, n) for n in os.listdir(folder) if n[:3] in ("log", "sna")})
+        files(
+            node.partition_dir("t0", 0),
+            {n: os.path.join(folder, n) for n in os.listdir(folder) if n[:3] in ("log", "sna")},
+        )
         head = log[:512]
         frames = [log[p : p + 512] for p in range(512, len(log), 512)]
         for how in (0, 1):

@@ -101,7 +101,10 @@ class WithoutServer(harness.TestCase):
             file.truncate(1 << 42)
         mute = socket.create_server(("127.0.0.1", 0))
         self.addCleanup(mute.close)
-        for args in (["dump", "--verify", self.path("t-0")], ["--server", "127.0.0.1:%d" % mute.getsockname()[1], "list-topics"]):
+        for args in (
+            ["dump", "--verify", self.path("t-0")],
+            ["--server", "127.0.0.1:%d" % mute.getsockname()[1], "list-topics"],
+        ):
             process = harness.spawn([harness.CLI, *args], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
             with process.stderr:
                 harness.until("it handles the signal", lambda process=process: self.catches(process, signal.SIGINT))
@@ -112,8 +115,13 @@ class WithoutServer(harness.TestCase):
     def test_what_cannot_be_written_is_a_failure(self):
         open(self.path("00000000000000000000.log"), "wb").close()
         with open("/dev/full", "wb") as full:
-            result = subprocess.run([harness.CLI, "dump", self.path("00000000000000000000.log")], stdout=full,
-                                    stderr=subprocess.PIPE, check=False, timeout=harness.WAIT_S)
+            result = subprocess.run(
+                [harness.CLI, "dump", self.path("00000000000000000000.log")],
+                stdout=full,
+                stderr=subprocess.PIPE,
+                check=False,
+                timeout=harness.WAIT_S,
+            )
         self.assertEqual(result.returncode, 1, result)
         self.assertIn(b"error: IO: standard output", result.stderr)
 
@@ -131,14 +139,26 @@ class WithoutServer(harness.TestCase):
         with socket.socket() as probe:
             probe.bind(("127.0.0.1", 0))
             address = "127.0.0.1:%d" % probe.getsockname()[1]
-            for command in (["list-topics"], ["produce", "--topic", "t"], ["consume", "--topic", "t"], ["consume", "--topic", "t", "--group", "g"],
-                            ["describe-group", "--name", "g"], ["cluster"], ["bench", "produce", "--topic", "t", "--size", "10", "--count", "1"]):
+            for command in (
+                ["list-topics"],
+                ["produce", "--topic", "t"],
+                ["consume", "--topic", "t"],
+                ["consume", "--topic", "t", "--group", "g"],
+                ["describe-group", "--name", "g"],
+                ["cluster"],
+                ["bench", "produce", "--topic", "t", "--size", "10", "--count", "1"],
+            ):
                 out = self.cli(address, *command, options=["--timeout-ms", "1h"], status=1)
                 self.assertIn(f"error: UNAVAILABLE: {address}: connection refused", out.err)
                 self.assertNotIn("STREAMIT_SERVER", out.err, "that hint is for the default server")
             probe.listen()
-            err = self.cli(address, "list-topics", options=["--timeout-ms", str(harness.EXPIRY_MS)], status=1).err.splitlines()
-            self.assertEqual(err[0], f"warning: {address}: connected, but the server does not respond; trying for {harness.EXPIRY_MS / 1000} s in all")
+            err = self.cli(
+                address, "list-topics", options=["--timeout-ms", str(harness.EXPIRY_MS)], status=1
+            ).err.splitlines()
+            self.assertEqual(
+                err[0],
+                f"warning: {address}: connected, but the server does not respond; trying for {harness.EXPIRY_MS / 1000} s in all",
+            )
             self.assertTrue(err[1].startswith("error: UNAVAILABLE: "), err)
 
     def test_missing_file_is_named(self):
@@ -187,7 +207,9 @@ class WithServer(harness.TestCase):
         self.cli(self.host, "produce", "--topic", "t", data=b"new\n")
         self.host.kill()
         self.host.start()
-        self.assertEqual(self.cli(self.host, "consume", "--topic", "t", "--from", "beginning", "--until-end").out, "new\n")
+        self.assertEqual(
+            self.cli(self.host, "consume", "--topic", "t", "--from", "beginning", "--until-end").out, "new\n"
+        )
 
     def test_names_are_checked(self):
         for name in ("", "a b", "ä", "x" * 250, ".", "..", "a/b"):
@@ -202,7 +224,10 @@ class WithServer(harness.TestCase):
         self.cli(self.host, "create-topic", "--name", "t")
         self.error(self.cli(self.host, "produce", "--topic", "nope", data=b"x\n", status=1), "UNKNOWN_TOPIC")
         self.error(self.cli(self.host, "consume", "--topic", "nope", "--until-end", status=1), "UNKNOWN_TOPIC")
-        self.error(self.cli(self.host, "produce", "--topic", "t", "--partition", "7", data=b"x\n", status=1), "UNKNOWN_PARTITION")
+        self.error(
+            self.cli(self.host, "produce", "--topic", "t", "--partition", "7", data=b"x\n", status=1),
+            "UNKNOWN_PARTITION",
+        )
 
     def test_a_record_that_is_too_large_ends_with_its_code(self):
         self.cli(self.host, "create-topic", "--name", "t", "--config", "max.message.bytes=10000")
@@ -217,7 +242,9 @@ class WithServer(harness.TestCase):
             self.assertLessEqual(SUMMARY, set(summary))
             self.assertEqual((summary["records"], summary["bytes"], summary["errors"]), (5000, 500000, 0))
             self.assertEqual(set(summary["latency_ms"]), {"p50", "p95", "p99", "p999", "max"})
-            self.assertAlmostEqual(summary["records_per_s"], 5000 / summary["seconds"], delta=0.05 * summary["records_per_s"] + 1)
+            self.assertAlmostEqual(
+                summary["records_per_s"], 5000 / summary["seconds"], delta=0.05 * summary["records_per_s"] + 1
+            )
         done = self.cli(self.host, "consume", "--topic", "t", "--from", "beginning", "--until-end", "--quiet")
         self.assertEqual(done.out, "")
         self.assertEqual(done.summary()["records"], 10000)
@@ -225,31 +252,48 @@ class WithServer(harness.TestCase):
 
     def test_rate_and_duration(self):
         self.cli(self.host, "create-topic", "--name", "t")
-        summary = self.cli(self.host, "produce", "--topic", "t", "--size", "10", "--rate", "500", "--duration-s", "1").summary()
+        summary = self.cli(
+            self.host, "produce", "--topic", "t", "--size", "10", "--rate", "500", "--duration-s", "1"
+        ).summary()
         self.assertLessEqual(summary["records"], 500)
         self.assertGreater(summary["records"], 350 if harness.FULL else 0)
 
     def test_count_from_and_formats(self):
         self.cli(self.host, "create-topic", "--name", "t")
-        self.cli(self.host, "produce", "--topic", "t", "--key-separator", ":", data=b"".join(b"k%d:v%d\n" % (i, i) for i in range(10)))
+        self.cli(
+            self.host,
+            "produce",
+            "--topic",
+            "t",
+            "--key-separator",
+            ":",
+            data=b"".join(b"k%d:v%d\n" % (i, i) for i in range(10)),
+        )
         read = lambda *a, **k: self.cli(self.host, "consume", "--topic", "t", *a, **k).out  # noqa: E731
         self.assertEqual(read("--from", "beginning", "--count", "2"), "v0\nv1\n")
         self.assertEqual(read("--from", "8", "--until-end"), "v8\nv9\n")
         self.assertEqual(read("--from", "8", "--count", "1", "--format", "%t %p %o %k %v"), "t 0 8 k8 v8\n")
         row = json.loads(read("--from", "3", "--count", "1", "--format", "json"))
-        self.assertEqual((row["topic"], row["partition"], row["offset"], row["key"], row["value"]), ("t", 0, 3, "k3", "v3"))
+        self.assertEqual(
+            (row["topic"], row["partition"], row["offset"], row["key"], row["value"]), ("t", 0, 3, "k3", "v3")
+        )
         self.assertEqual(read("--from", "@0", "--count", "1"), "v0\n")
         seconds = self.cli(self.host, "consume", "--topic", "t", "--from", f"@{int(time.time())}", "--count", "1")
         self.assertIn("milliseconds, not seconds", seconds.err)
         self.assertEqual(read("--from", "end", "--until-end"), "")
-        self.error(self.cli(self.host, "consume", "--topic", "t", "--from", "99", "--until-end", status=1), "OFFSET_OUT_OF_RANGE")
+        self.error(
+            self.cli(self.host, "consume", "--topic", "t", "--from", "99", "--until-end", status=1),
+            "OFFSET_OUT_OF_RANGE",
+        )
 
     def test_the_topic_is_an_option_with_two_names_or_the_first_argument(self):
         self.cli(self.host, "create-topic", "a", "--partitions", "2")
         self.cli(self.host, "create-topic", "--topic", "b")
         self.cli(self.host, "produce", "a", "--partition", "1", data=b"x\n")
         for args in (["a"], ["--topic", "a"], ["--name=a"], ["--partition", "1", "a"]):
-            self.assertEqual(self.cli(self.host, "consume", "--from", "beginning", "--until-end", *args).out, "x\n", args)
+            self.assertEqual(
+                self.cli(self.host, "consume", "--from", "beginning", "--until-end", *args).out, "x\n", args
+            )
         self.cli(self.host, "alter-topic", "--topic", "a", "--config", "retention.ms=2h")
         self.assertIn("7200000 (2h)", self.cli(self.host, "describe-topic", "a").out)
         self.assertIn('unexpected argument "c"', self.cli(self.host, "describe-topic", "a", "c", status=2).err)
@@ -258,7 +302,14 @@ class WithServer(harness.TestCase):
     def test_the_last_records_and_delimiters(self):
         self.cli(self.host, "create-topic", "t", "--partitions", "2")
         for partition in (0, 1):
-            self.cli(self.host, "produce", "t", "--partition", partition, data=b"".join(b"%d%d\n" % (partition, i) for i in range(5)))
+            self.cli(
+                self.host,
+                "produce",
+                "t",
+                "--partition",
+                partition,
+                data=b"".join(b"%d%d\n" % (partition, i) for i in range(5)),
+            )
         read = lambda *a: self.cli(self.host, "consume", "t", "--until-end", *a).out  # noqa: E731
         self.assertEqual(sorted(read("--last", "2").split()), ["03", "04", "13", "14"])
         self.assertEqual(len(read("--last", "99").split()), 10)
@@ -278,7 +329,10 @@ class WithServer(harness.TestCase):
         out = self.cli(self.host, "delete-records", "t", "--partition", "0", "--before", "2", options=["--json"]).json
         self.assertEqual(out, {"topic": "t", "partitions": [{"partition": 0, "log_start": 2}]})
         self.assertEqual(read(), "2\n3\n")
-        self.error(self.cli(self.host, "delete-records", "t", "--partition", "0", "--before", "5", status=1), "OFFSET_OUT_OF_RANGE")
+        self.error(
+            self.cli(self.host, "delete-records", "t", "--partition", "0", "--before", "5", status=1),
+            "OFFSET_OUT_OF_RANGE",
+        )
         refused = self.cli(self.host, "delete-records", "t", "--before", "3", status=1)
         self.error(refused, "OFFSET_OUT_OF_RANGE")
         self.assertEqual(read(), "2\n3\n", "partition 1 is too short, so partition 0 keeps its records")
@@ -295,8 +349,12 @@ class WithServer(harness.TestCase):
 
     def test_consume_waits_for_new_records_and_an_interrupt_is_130(self):
         self.cli(self.host, "create-topic", "--name", "t")
-        reader = harness.spawn([harness.CLI, "--server", self.host.server, "consume", "--topic", "t", "--from", "beginning"],
-                               stdout=subprocess.PIPE, stderr=subprocess.PIPE, stdin=subprocess.DEVNULL)
+        reader = harness.spawn(
+            [harness.CLI, "--server", self.host.server, "consume", "--topic", "t", "--from", "beginning"],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            stdin=subprocess.DEVNULL,
+        )
         self.cli(self.host, "produce", "--topic", "t", data=b"live\n")
         self.assertEqual(reader.stdout.readline(), b"live\n")
         reader.send_signal(signal.SIGINT)
@@ -312,18 +370,40 @@ class WithServer(harness.TestCase):
     def test_watch_tells_rates_and_the_busiest_first(self):
         self.cli(self.host, "create-topic", "--name", "a-idle", "--partitions", "2")
         self.cli(self.host, "create-topic", "--name", "busy")
-        producer = harness.spawn([harness.CLI, "--server", self.host.server, "produce", "--topic", "busy", "--size", "100",
-                                  "--rate", "2000", "--duration-s", "600"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        producer = harness.spawn(
+            [
+                harness.CLI,
+                "--server",
+                self.host.server,
+                "produce",
+                "--topic",
+                "busy",
+                "--size",
+                "100",
+                "--rate",
+                "2000",
+                "--duration-s",
+                "600",
+            ],
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
         try:
+
             def flowing():
-                ticks = self.cli(self.host, "watch", "--interval-ms", "300", "--count", "2", options=["--json"]).json_lines
+                ticks = self.cli(
+                    self.host, "watch", "--interval-ms", "300", "--count", "2", options=["--json"]
+                ).json_lines
                 return all(tick["total"]["records_per_s"] > 0 for tick in ticks) and ticks
+
             ticks = harness.until("the records flow", flowing)
             self.assertEqual(len(ticks), 2)
             self.assertEqual([row["name"] for row in ticks[1]["topics"]], ["busy", "a-idle"])
             busy, idle = ticks[1]["topics"]
             self.assertGreater(busy["records_per_s"], 0)
-            self.assertEqual((idle["records_per_s"], idle["bytes_per_s"], idle["partitions"], idle["offline"]), (0, 0, 2, 0))
+            self.assertEqual(
+                (idle["records_per_s"], idle["bytes_per_s"], idle["partitions"], idle["offline"]), (0, 0, 2, 0)
+            )
             self.assertEqual(ticks[1]["total"]["partitions"], 3)
             text = self.cli(self.host, "watch", "--topic", "a-idle", "--interval-ms", "10", "--count", "1").out
             self.assertRegex(text, r"(?m)^TOPIC +PARTITIONS")
@@ -337,8 +417,12 @@ class WithServer(harness.TestCase):
     def test_watch_on_a_terminal_replaces_its_table_and_ends_at_an_interrupt(self):
         self.cli(self.host, "create-topic", "--name", "t")
         leader, follower = harness.terminal()
-        watch = harness.spawn([harness.CLI, "--server", self.host.server, "watch", "--interval-ms", "50"], stdin=subprocess.DEVNULL,
-                              stdout=follower, stderr=subprocess.DEVNULL)
+        watch = harness.spawn(
+            [harness.CLI, "--server", self.host.server, "watch", "--interval-ms", "50"],
+            stdin=subprocess.DEVNULL,
+            stdout=follower,
+            stderr=subprocess.DEVNULL,
+        )
         os.close(follower)
         seen = b""
         while seen.count(b"\033[H\033[J") < 3:
@@ -355,7 +439,9 @@ class WithServer(harness.TestCase):
         if out.status == 2:
             self.skipTest("find-leader is not offered yet")
         self.assertIn(self.host.server.rpartition(":")[2], out.out)
-        self.error(self.cli(self.host, "find-leader", "--topic", "t", "--partition", "9", status=1), "UNKNOWN_PARTITION")
+        self.error(
+            self.cli(self.host, "find-leader", "--topic", "t", "--partition", "9", status=1), "UNKNOWN_PARTITION"
+        )
 
     def test_a_trace_id_appears_in_the_daemons_log_of_a_refusal_or_not_at_all(self):
         """--trace-id is accepted by every command; what the daemon logs about it carries the id."""
@@ -370,7 +456,10 @@ class PluginCheck(harness.TestCase):
         folder = os.path.join(harness.BUILD, "lib", "streamit")
         for name in sorted(os.listdir(folder)):
             if name.endswith(".so"):
-                self.assertIn(name[:-3].replace("http2", "grpc"), self.cli(None, "plugin", "check", os.path.join(folder, name)).out)
+                self.assertIn(
+                    name[:-3].replace("http2", "grpc"),
+                    self.cli(None, "plugin", "check", os.path.join(folder, name)).out,
+                )
         with open(self.path("no.so"), "wb") as file:
             file.write(b"no shared object")
         out = self.cli(None, "plugin", "check", self.path("no.so"), status=1)
@@ -421,11 +510,16 @@ class Cluster(harness.TestCase):
         self.assertEqual([node["state"] for node in document["nodes"]], ["up", "fenced", "draining"])
         node = {key: document["nodes"][1][key] for key in ("id", "address", "rack", "version")}
         self.assertEqual(node, {"id": 2, "address": self.server, "rack": "r2", "version": "0.1.0"})
-        self.assertEqual(document["partitions"], {"total": 3, "offline": 0, "under_replicated": 1, "below_min_insync": 0, "moving": 1})
+        self.assertEqual(
+            document["partitions"],
+            {"total": 3, "offline": 0, "under_replicated": 1, "below_min_insync": 0, "moving": 1},
+        )
         text = self.cli(self.server, "cluster").out
         self.assertRegex(text, rf"(?m)^ +2 +fenced +{self.server} ")
         self.assertIn("3 partitions: 0 offline, 1 under-replicated", text)
-        self.assertEqual((document["feature_level"], [node["feature_level"] for node in document["nodes"]]), (6, [7, 7, 7]))
+        self.assertEqual(
+            (document["feature_level"], [node["feature_level"] for node in document["nodes"]]), (6, [7, 7, 7])
+        )
         self.assertIn("controller 1, feature level 6\n", text)
         self.assertIn("Every node supports feature level 7: `streamit cluster finalize-upgrade` enables", text)
 
@@ -437,27 +531,46 @@ class Cluster(harness.TestCase):
             (["undrain", "2"], ask(operation=pb.CLUSTER_UNDRAIN, node_id=2)),
             (["remove-broker", "3", "--dry-run"], ask(operation=pb.CLUSTER_REMOVE, node_id=3, validate_only=True)),
             (["elect-leaders"], ask(operation=pb.CLUSTER_ELECT)),
-            (["elect-leaders", "--topic", "t", "--allow-data-loss"], ask(operation=pb.CLUSTER_ELECT, topic="t", accept_loss=True)),
-            (["reassign", "--topic", "t", "--replication", "3"], ask(operation=pb.CLUSTER_MOVE, topic="t", replication=3)),
-            (["reassign", "--topic", "t", "--replicas", "3,1"], ask(operation=pb.CLUSTER_MOVE, topic="t", replicas=[3, 1])),
-            (["reassign", "--topic", "t", "--replicas", "3", "--partition", "0"],
-             ask(operation=pb.CLUSTER_MOVE, topic="t", replicas=[3], partition=0)),
+            (
+                ["elect-leaders", "--topic", "t", "--allow-data-loss"],
+                ask(operation=pb.CLUSTER_ELECT, topic="t", accept_loss=True),
+            ),
+            (
+                ["reassign", "--topic", "t", "--replication", "3"],
+                ask(operation=pb.CLUSTER_MOVE, topic="t", replication=3),
+            ),
+            (
+                ["reassign", "--topic", "t", "--replicas", "3,1"],
+                ask(operation=pb.CLUSTER_MOVE, topic="t", replicas=[3, 1]),
+            ),
+            (
+                ["reassign", "--topic", "t", "--replicas", "3", "--partition", "0"],
+                ask(operation=pb.CLUSTER_MOVE, topic="t", replicas=[3], partition=0),
+            ),
             (["reassign", "--balance", "--dry-run"], ask(operation=pb.CLUSTER_MOVE, validate_only=True)),
             (["reassign", "--cancel", "--topic", "t"], ask(operation=pb.CLUSTER_CANCEL, topic="t")),
         ]
         for args, expected in cases:
             with self.subTest(args=args):
-                out = "^node 2 may lead partitions again\n$" if args[0] == "undrain" else "^partitions that (would )?[a-z ]+: 7\n$"
+                out = (
+                    "^node 2 may lead partitions again\n$"
+                    if args[0] == "undrain"
+                    else "^partitions that (would )?[a-z ]+: 7\n$"
+                )
                 self.assertRegex(self.cli(self.server, *args).out, out)
                 request = self.fake.nodes[2].changes.pop()
                 request.timeout_ms = 0
                 self.assertEqual(request, expected)
-        self.assertEqual(self.cli(self.server, "cluster", "finalize-upgrade", options=["--json"]).json, {"feature_level": 7})
+        self.assertEqual(
+            self.cli(self.server, "cluster", "finalize-upgrade", options=["--json"]).json, {"feature_level": 7}
+        )
         self.assertEqual(self.fake.nodes[2].changes.pop().operation, pb.CLUSTER_FINALIZE)
         out = self.cli(self.server, "drain", "2", "--dry-run", options=["--json"]).json
         self.assertEqual(out, {"changed": 7, "dry_run": True})
         rows = [{"topic": "t", "partition": 1, "replicas": [1, 2, 3], "target": [1, 3], "isr": [1, 2, 3], "bytes": 0}]
-        self.assertEqual(self.cli(self.server, "reassign", "--status", options=["--json"]).json, {"moving": 1, "partitions": rows})
+        self.assertEqual(
+            self.cli(self.server, "reassign", "--status", options=["--json"]).json, {"moving": 1, "partitions": rows}
+        )
         self.assertRegex(self.cli(self.server, "reassign", "--status").out, r"(?m)^t +1 +1,3 +1,2,3 +0$")
 
     def test_any_server_describes_all_partitions(self):

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""The command line at awkward moments: closed streams, readers that leave, interrupts, terminals; its examples, completion, manual."""
+"""The command line at awkward moments: closed streams, readers that leave, interrupts, terminals; its examples,
+completion, manual."""
 
 import fcntl
 import json
@@ -33,8 +34,16 @@ class Edge(harness.TestCase):
     def shell(self, script, server="", status=0):
         """Run a line of bash with `streamit` on the path; returns standard output and error."""
         env = {**os.environ, "PATH": f"{os.path.dirname(harness.CLI)}:{os.environ['PATH']}", "STREAMIT_SERVER": server}
-        done = subprocess.run(["bash", "-c", script], cwd=self.folder, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True,
-                              timeout=harness.WAIT_S, check=False)
+        done = subprocess.run(
+            ["bash", "-c", script],
+            cwd=self.folder,
+            env=env,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=harness.WAIT_S,
+            check=False,
+        )
         self.assertEqual(done.returncode, status, f"{script}\n{done.stdout}{done.stderr}")
         return done.stdout, done.stderr
 
@@ -75,7 +84,10 @@ class Streams(Edge):
     def test_closed_streams_are_errors_and_never_files_of_somebody_else(self):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "t")
-        self.assertIn("error: IO: standard input: Bad file descriptor", self.shell("streamit produce --topic t <&-", node.server, 1)[1])
+        self.assertIn(
+            "error: IO: standard input: Bad file descriptor",
+            self.shell("streamit produce --topic t <&-", node.server, 1)[1],
+        )
         self.assertIn("error: IO: standard output", self.shell("streamit list-topics >&-", node.server, 1)[1])
         self.cli(node, "produce", "--topic", "t", data=b"a\n")
         read = "consume --topic t --from beginning --until-end"
@@ -85,7 +97,12 @@ class Streams(Edge):
     def test_a_daemon_without_streams_writes_its_log_into_no_file(self):
         data = self.path("data")
         args = [harness.DAEMON, "--config", harness.CONFIG]
-        for setting in (f"node.data_dir={data}", "plugins.transport_grpc.port=0", "plugins.transport_kafka.port=0", "plugins.metrics_prom.port=0"):
+        for setting in (
+            f"node.data_dir={data}",
+            "plugins.transport_grpc.port=0",
+            "plugins.transport_kafka.port=0",
+            "plugins.metrics_prom.port=0",
+        ):
             args += ["--set", setting]
         process = harness.spawn(["bash", "-c", f"exec {shlex.join(args)} <&- >&- 2>&-"])
         marker = os.path.join(data, "metadata_local", "engine")  # written once the daemon is ready
@@ -102,8 +119,12 @@ class Streams(Edge):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "t")
         self.shell("seq 1 200000 | streamit produce --topic t", node.server)
-        for line in ("consume --topic t --from beginning --until-end | head -1", "--json consume --topic t --from beginning | head -1",
-                     "list-topics | true", "--json watch --interval-ms 10 | head -1"):
+        for line in (
+            "consume --topic t --from beginning --until-end | head -1",
+            "--json consume --topic t --from beginning | head -1",
+            "list-topics | true",
+            "--json watch --interval-ms 10 | head -1",
+        ):
             _, err = self.shell(f"set -o pipefail; streamit {line}", node.server)
             self.assertNotIn("error", err.replace('"errors":0', ""), line)
         self.cli(node, "create-topic", "--name", "few")
@@ -115,7 +136,9 @@ class Moments(Edge):
     def test_a_record_without_answer_ends_the_command_though_no_line_follows(self):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "t")
-        producer = self.start(node.server, "--timeout-ms", harness.EXPIRY_MS, "produce", "--topic", "t", stdin=subprocess.PIPE)
+        producer = self.start(
+            node.server, "--timeout-ms", harness.EXPIRY_MS, "produce", "--topic", "t", stdin=subprocess.PIPE
+        )
         producer.stdin.write(b"one\n")
         producer.stdin.flush()
         self.wait_records(node, 1)
@@ -130,14 +153,21 @@ class Moments(Edge):
         self.assertRegex(err, rb"error: TIMED_OUT: t-0: ")
         summary = json.loads(err.splitlines()[-1])
         # The node may have stopped between storing the first and saying so.
-        self.assertIn((summary["records"], summary["bytes"], summary["errors"]), [(1, 3, 1), (0, 0, 2)], "what was acknowledged, exactly")
+        self.assertIn(
+            (summary["records"], summary["bytes"], summary["errors"]),
+            [(1, 3, 1), (0, 0, 2)],
+            "what was acknowledged, exactly",
+        )
 
     def wait_records(self, node, count):
         harness.until(f"{count} records are stored", lambda: node.metric("streamit_produce_records_total") >= count)
 
     def test_an_interrupt_before_anything_was_done_ends_at_once_with_a_summary(self):
-        cases = [[*options, *args] for args in (["produce", "--topic", "t", "--size", "1"], ["consume", "--topic", "t"])
-                 for options in ([], ["--json"])]
+        cases = [
+            [*options, *args]
+            for args in (["produce", "--topic", "t", "--size", "1"], ["consume", "--topic", "t"])
+            for options in ([], ["--json"])
+        ]
         for case in cases:
             with socket.create_server(("127.0.0.1", 0)) as mute:
                 mute.settimeout(harness.WAIT_S)
@@ -160,16 +190,23 @@ class Moments(Edge):
         summary = json.loads(out)
         self.assertEqual(summary["bytes"], 1000 * summary["records"])
         read = self.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end", "--quiet").summary()
-        self.assertEqual((read["records"], summary["errors"]), (summary["records"], 0), "no more and no less than was said")
+        self.assertEqual(
+            (read["records"], summary["errors"]), (summary["records"], 0), "no more and no less than was said"
+        )
 
     def test_a_second_interrupt_ends_at_once(self):
         server = FakeServer()
         self.addCleanup(server.stop)
         server.on_row = lambda row: "drop"
-        producer = self.start(server.address, "--timeout-ms", "1h", "produce", "--topic", "t", "--size", "1000", "--count", "1")
+        producer = self.start(
+            server.address, "--timeout-ms", "1h", "produce", "--topic", "t", "--size", "1000", "--count", "1"
+        )
         harness.until("the record is under way", lambda: server.requests)
         producer.send_signal(signal.SIGINT)
-        harness.until("the signal is delivered", lambda: re.search(rb"^ShdPnd:\s+0+$", harness.read(f"/proc/{producer.pid}/status"), re.M))
+        harness.until(
+            "the signal is delivered",
+            lambda: re.search(rb"^ShdPnd:\s+0+$", harness.read(f"/proc/{producer.pid}/status"), re.M),
+        )
         self.assertIsNone(producer.poll(), "it waits")
         # Two threads may handle two signals at the same moment, and both take theirs for the first.
         harness.until("it ends", lambda: producer.send_signal(signal.SIGINT) or producer.poll() is not None)
@@ -179,21 +216,33 @@ class Moments(Edge):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "t")
         done = self.cli(node, "produce", "--topic", "t", "--size", "10", "--rate", "2", "--duration-s", "1")
-        self.assertIn(done.summary()["records"], [2] if harness.FULL else [1, 2])  # a starved process is too late for the second
+        self.assertIn(
+            done.summary()["records"], [2] if harness.FULL else [1, 2]
+        )  # a starved process is too late for the second
 
 
 class Bytes(Edge):
     def test_any_bytes_and_keys_with_long_separators(self):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "t")
-        lines = [b"k1=>v=>1", b"=>no key but an empty one", b"k2=>", b"=>", b"\0\xff\r=>\xfe\0", b"x" * 1000000 + b"=>", b"=>end"]
+        lines = [
+            b"k1=>v=>1",
+            b"=>no key but an empty one",
+            b"k2=>",
+            b"=>",
+            b"\0\xff\r=>\xfe\0",
+            b"x" * 1000000 + b"=>",
+            b"=>end",
+        ]
         data = b"\n".join(lines)  # no newline behind the last
         done = self.cli(node, "produce", "--topic", "t", "--key-separator", "=>", data=data)
         self.assertEqual(done.summary()["records"], len(lines))
         rows = self.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end", options=["--json"])
         rows = rows.json_lines[:-1]
-        self.assertEqual([(row.get("key"), row.get("value")) for row in rows[:4]],
-                         [("k1", "v=>1"), ("", "no key but an empty one"), ("k2", ""), ("", "")])
+        self.assertEqual(
+            [(row.get("key"), row.get("value")) for row in rows[:4]],
+            [("k1", "v=>1"), ("", "no key but an empty one"), ("k2", ""), ("", "")],
+        )
         self.assertEqual((rows[4]["key_base64"], rows[4]["value_base64"]), ("AP8N", "/gA="))
         out = self.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end", "--format", "%%%k\\t%v")
         expected = [b"%" + b"\t".join(line.split(b"=>", 1)) for line in lines]
@@ -205,15 +254,29 @@ class Bytes(Edge):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "t")
         for data, count in ((b"", 0), (b"\n", 1), (b"\n\n", 2)):
-            self.assertEqual(self.cli(node, "produce", "--topic", "t", "--no-idempotence", data=data).summary()["records"], count)
+            self.assertEqual(
+                self.cli(node, "produce", "--topic", "t", "--no-idempotence", data=data).summary()["records"], count
+            )
 
 
 class Terminal(Edge):
     def test_progress_of_produce_is_one_line_and_gone_at_the_end(self):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "t")
-        seen = self.on_terminal("--server", node.server, "produce", "--topic", "t", "--size", "100", "--rate", "1000", "--count", "1000",
-                                columns=30)
+        seen = self.on_terminal(
+            "--server",
+            node.server,
+            "produce",
+            "--topic",
+            "t",
+            "--size",
+            "100",
+            "--rate",
+            "1000",
+            "--count",
+            "1000",
+            columns=30,
+        )
         self.assertGreaterEqual(seen.count(b"\r\033[Kacknowledged "), 1)
         before, _, summary = seen.rpartition(b"\r\033[K")
         self.assertRegex(summary.decode(), r"^1000 records sent \(100\.0 kB")
@@ -225,9 +288,13 @@ class Terminal(Edge):
         self.cli(node, "create-topic", "t")
         seen = self.on_terminal("--server", node.server, "produce", "t", "--size", "5", "--count", "1").decode()
         self.assertEqual(seen.rpartition("\033[K")[2], "1 record sent (5 bytes)\r\n")
-        seen = self.on_terminal("--server", node.server, "consume", "t", "--from", "beginning", "--until-end", "--quiet").decode()
+        seen = self.on_terminal(
+            "--server", node.server, "consume", "t", "--from", "beginning", "--until-end", "--quiet"
+        ).decode()
         self.assertEqual(seen.rpartition("\033[K")[2], "1 record read (5 bytes)\r\n")
-        seen = self.on_terminal("--server", node.server, "--json", "produce", "t", "--size", "5", "--count", "1").decode()
+        seen = self.on_terminal(
+            "--server", node.server, "--json", "produce", "t", "--size", "5", "--count", "1"
+        ).decode()
         self.assertEqual(json.loads(seen.rpartition("\033[K")[2])["records"], 1)
 
     def test_text_of_others_is_escaped(self):
@@ -240,7 +307,9 @@ class Terminal(Edge):
         for args in (read, [*read, "--format", "%k%v"], [*read, "--format", "json"]):
             self.assertIn(rb"\u0007\u009b\u202e", self.on_terminal("--server", node.server, *args))
         for args in ([], ["--json"]):
-            self.assertIn(r"\u0007\u009b\u202e", self.cli(node, "dump", "--records", node.segments("t", 0)[0], *args).out)
+            self.assertIn(
+                r"\u0007\u009b\u202e", self.cli(node, "dump", "--records", node.segments("t", 0)[0], *args).out
+            )
         self.assertIn(r"\u001b]0;x\u0007\u009b", self.cli(node, "create-topic", value, status=1).err)
 
     def test_the_rate_is_shown_below_the_records(self):
@@ -248,7 +317,9 @@ class Terminal(Edge):
         self.cli(node, "create-topic", "t")
         self.cli(node, "produce", "t", data=b"one\n")
         read = ["--server", node.server, "consume", "t", "--from", "beginning"]
-        seen = self.on_terminal(*read, enough=lambda seen: re.search(rb"\033\[Kread 1 records, .* records/s", seen.partition(b"one")[2]))
+        seen = self.on_terminal(
+            *read, enough=lambda seen: re.search(rb"\033\[Kread 1 records, .* records/s", seen.partition(b"one")[2])
+        )
         self.assertIn(b"\r\033[Kone\r\n\r\033[K", seen, "the records replace the line, which returns below them")
         seen = self.on_terminal(*read, "--until-end", "--delimiter", ",")
         self.assertNotIn(b"\033[K", seen.split(b"one,")[1], "a line of records that has not ended is not erased")
@@ -262,18 +333,30 @@ class Terminal(Edge):
     def test_tables_fit_and_names_can_be_told_apart(self):
         node = self.node().start()
         long = "the-orders-of-the-shop-in-a-region-with-a-name-that-is-rather-long"
-        names = [f"{long}-{end}" for end in ("a", "b", "bb")] + [f"{start}-{long}" for start in ("a", "b")] + \
-                [f"{long}-{middle}-{long}" for middle in ("eu", "us")] + ["short"]
+        names = (
+            [f"{long}-{end}" for end in ("a", "b", "bb")]
+            + [f"{start}-{long}" for start in ("a", "b")]
+            + [f"{long}-{middle}-{long}" for middle in ("eu", "us")]
+            + ["short"]
+        )
         for name in names:
             self.cli(node, "create-topic", name)
         self.cli(node, "consume", names[0], "--group", "g" * 100, "--from", "beginning", "--until-end")
         for columns in (80, 50):
-            for args in (["list-topics"], ["describe-topic", "short"], ["list-groups"], ["describe-group", "g" * 100], ["cluster"]):
+            for args in (
+                ["list-topics"],
+                ["describe-topic", "short"],
+                ["list-groups"],
+                ["describe-group", "g" * 100],
+                ["cluster"],
+            ):
                 rows = self.on_terminal("--server", node.server, *args, columns=columns).decode().splitlines()
                 wide = [row for row in rows if len(row) > columns and not row.startswith(("group ", "cluster "))]
                 self.assertEqual(wide, [], args)
                 if args == ["list-topics"]:
-                    self.assertEqual(len({row.split()[0] for row in rows}), len(names) + 2, rows)  # the heading and __consumer_offsets
+                    self.assertEqual(
+                        len({row.split()[0] for row in rows}), len(names) + 2, rows
+                    )  # the heading and __consumer_offsets
         listed = self.cli(node, "list-topics").out
         for name in names:
             self.assertIn(f"{name} ", listed, "nothing is cut in a pipe")
@@ -283,8 +366,16 @@ class Terminal(Edge):
         for i in range(10):
             self.cli(node, "create-topic", "--name", "topic-with-quite-a-long-name-%d" % i)
         for columns, rows in ((80, 24), (20, 7), (40, 3)):
-            seen = self.on_terminal("--server", node.server, "watch", "--interval-ms", "20", columns=columns, rows=rows,
-                                    enough=lambda seen: seen.count(b"\033[H\033[J") > 2)
+            seen = self.on_terminal(
+                "--server",
+                node.server,
+                "watch",
+                "--interval-ms",
+                "20",
+                columns=columns,
+                rows=rows,
+                enough=lambda seen: seen.count(b"\033[H\033[J") > 2,
+            )
             table = seen.split(b"\033[H\033[J")[1].decode().splitlines()
             self.assertLessEqual(max(map(len, table)), columns)
             self.assertLessEqual(len(table), max(rows, 3))
@@ -294,7 +385,9 @@ class Terminal(Edge):
         node = self.node(sets=[harness.fixed_port()]).start()
         self.cli(node, "create-topic", "--name", "t")
         self.cli(node, "produce", "--topic", "t", "--size", "10", "--count", "1000")
-        watch = self.start(node.server, "--json", "--timeout-ms", harness.EXPIRY_MS, "watch", "--topic", "t", "--interval-ms", "50")
+        watch = self.start(
+            node.server, "--json", "--timeout-ms", harness.EXPIRY_MS, "watch", "--topic", "t", "--interval-ms", "50"
+        )
         try:
             self.assertEqual(json.loads(watch.stdout.readline())["total"]["records"], 1000)
             node.kill()
@@ -325,7 +418,16 @@ class Manual(Edge):
         self.cli(node, "create-topic", "--name", "t", "--partitions", "4")  # the topic of the examples of bench
         last = {}
         # These need other nodes, or a stopped one; `doctor` may find something wrong with this machine.
-        alone = ("drain", "undrain", "remove-broker", "elect-leaders", "reassign", "cluster init", "cluster recover", "doctor")
+        alone = (
+            "drain",
+            "undrain",
+            "remove-broker",
+            "elect-leaders",
+            "reassign",
+            "cluster init",
+            "cluster recover",
+            "doctor",
+        )
         secured = ("login", "user ", "acl ")  # tests/security/test_client.py runs these
         tiered = ("upload", "list-remote", "verify-remote", "restore-topic")  # test_cli_remote.py runs these
         for name, text in help_of.items():
@@ -335,17 +437,39 @@ class Manual(Edge):
             self.assertIsNotNone(example, text)
             for line in example.group(1).splitlines():
                 # What takes long, has no end or belongs to an installed node is cut short in that alone.
-                line = re.sub(r"--duration-s \d+", "--count 2000", line.strip()).replace("--count 5000000", "--count 5000")
-                line = line.replace("/var/lib/streamit", node.data_dir).replace("--interval-ms 2000", "--interval-ms 20 --count 1")
+                line = re.sub(r"--duration-s \d+", "--count 2000", line.strip()).replace(
+                    "--count 5000000", "--count 5000"
+                )
+                line = line.replace("/var/lib/streamit", node.data_dir).replace(
+                    "--interval-ms 2000", "--interval-ms 20 --count 1"
+                )
                 if name in alone + tiered or name.startswith(secured):
                     continue
                 if name == "describe-group":  # the group of the examples
-                    self.cli(node, "consume", "--topic", "orders", "--group", "billing", "--from", "beginning", "--until-end")
+                    self.cli(
+                        node, "consume", "--topic", "orders", "--group", "billing", "--from", "beginning", "--until-end"
+                    )
                 if name == "copy":
                     self.cli(node, "create-topic", "archive")
                 if name == "describe-transaction":  # it stays open until the example of abort-transaction
-                    payer = harness.spawn([harness.CLI, "--server", node.server, "produce", "archive", "--transactional-id", "payments-1",
-                                           "--transaction-timeout", "1h", "--size", "1", "--rate", "1"], stderr=subprocess.DEVNULL)
+                    payer = harness.spawn(
+                        [
+                            harness.CLI,
+                            "--server",
+                            node.server,
+                            "produce",
+                            "archive",
+                            "--transactional-id",
+                            "payments-1",
+                            "--transaction-timeout",
+                            "1h",
+                            "--size",
+                            "1",
+                            "--rate",
+                            "1",
+                        ],
+                        stderr=subprocess.DEVNULL,
+                    )
                     harness.until("it is open", lambda: "payments-1" in self.cli(node, "list-transactions").out)
                 if name == "abort-transaction":
                     self.shell(line, node.server)
@@ -385,7 +509,9 @@ printf '%s\\n' "${{COMPREPLY[@]}}"
             offered = self.complete(f"streamit {name} --")
             self.assertEqual(set(re.findall(r"(?<![\w-])--[a-z][a-z-]+", text)) - set(offered), set(), name)
         self.assertEqual(self.complete("streamit bench pro"), ["produce"])
-        self.assertEqual(self.complete("streamit produce --topic watch --interval"), [], "a topic may be called like a command")
+        self.assertEqual(
+            self.complete("streamit produce --topic watch --interval"), [], "a topic may be called like a command"
+        )
 
     def test_completion_of_values(self):
         self.assertEqual(self.complete("streamit produce --acks "), ["none", "leader", "quorum"])
@@ -394,7 +520,9 @@ printf '%s\\n' "${{COMPREPLY[@]}}"
         self.assertEqual(self.complete("streamit consume --from b"), ["beginning"])
         self.assertEqual(self.complete("streamit consume --topic "), [], "nobody to ask: silently nothing")
         self.assertEqual(self.complete("streamit consume --count "), [])
-        self.assertEqual(self.complete("streamit create-topic --config flush.policy="), ["commit", "interval", "onroll"])
+        self.assertEqual(
+            self.complete("streamit create-topic --config flush.policy="), ["commit", "interval", "onroll"]
+        )
         self.assertEqual(self.complete("streamit create-topic --config message.timestamp.type=L"), ["LogAppendTime"])
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "orders")
@@ -411,12 +539,18 @@ printf '%s\\n' "${{COMPREPLY[@]}}"
     def test_the_manual_pages_are_the_help(self):
         for program, section in ((harness.CLI, 1), (harness.DAEMON, 8)):
             page = os.path.join(harness.BUILD, "cli", f"{os.path.basename(program)}.{section}")
-            texts = commands(self) if section == 1 else {"": subprocess.run([program, "--help"], capture_output=True, text=True, check=True).stdout}
+            texts = (
+                commands(self)
+                if section == 1
+                else {"": subprocess.run([program, "--help"], capture_output=True, text=True, check=True).stdout}
+            )
             written = harness.read(page).decode().replace("\\-", "-").replace("\\e", "\\").replace("\\&", "")
             for text in texts.values():
                 self.assertIn(text.partition("\nOptions of every command:")[0].strip(), written)
             if shutil.which("groff"):
-                done = subprocess.run(["groff", "-man", "-Tutf8", "-ww", page], capture_output=True, text=True, check=False)
+                done = subprocess.run(
+                    ["groff", "-man", "-Tutf8", "-ww", page], capture_output=True, text=True, check=False
+                )
                 self.assertEqual((done.returncode, done.stderr), (0, ""))
 
 

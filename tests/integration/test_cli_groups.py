@@ -51,8 +51,13 @@ class Groups(harness.TestCase):
         self.assertEqual(self.read("--parallel", 2), [])
         self.produce(4000, 4400)
         state = self.describe()
-        self.assertEqual([(p["topic"], p["partition"], p["committed"], p["end"], p["lag"], p["member"])
-                          for p in state["partitions"]], [("t", p, 1000, 1100, 100, None) for p in range(4)])
+        self.assertEqual(
+            [
+                (p["topic"], p["partition"], p["committed"], p["end"], p["lag"], p["member"])
+                for p in state["partitions"]
+            ],
+            [("t", p, 1000, 1100, 100, None) for p in range(4)],
+        )
         self.assertTrue(all(0 < p["lag_s"] < 3600 for p in state["partitions"]), state)
         self.assertEqual((state["group"], state["state"], state["members"]), ("g", "empty", []))
         self.assertEqual(self.read(), list(range(4000, 4400)))
@@ -73,7 +78,9 @@ class Groups(harness.TestCase):
         self.cli(self.server, "create-topic", "t", "--partitions", 4)
         self.produce(8, 16)
         member.send_signal(signal.SIGCONT)
-        harness.until("the new topic is read", lambda: member.poll() is not None or len(harness.read(out).split()) == 16)
+        harness.until(
+            "the new topic is read", lambda: member.poll() is not None or len(harness.read(out).split()) == 16
+        )
         member.terminate()
         self.assertNotIn(b"error:", member.communicate()[1])
         self.assertEqual(sorted(map(int, harness.read(out).split())), list(range(16)))
@@ -82,17 +89,23 @@ class Groups(harness.TestCase):
         self.produce(0, 8)
         member, out = self.start("--from", "beginning", "--parallel", "2")
         harness.until("all is read", lambda: len(harness.read(out).split()) == 8)
-        harness.until("it is committed while nothing comes", lambda: all(p["lag"] == 0 for p in self.describe()["partitions"]))
+        harness.until(
+            "it is committed while nothing comes", lambda: all(p["lag"] == 0 for p in self.describe()["partitions"])
+        )
 
         def shared():
             state = self.describe()
             return state["state"] == "stable" and [len(m["partitions"]) for m in state["members"]] == [2, 2] and state
+
         state = harness.until("both members have their share", shared)
         self.assertEqual(sorted(p["partition"] for m in state["members"] for p in m["partitions"]), [0, 1, 2, 3])
         self.assertEqual({p["member"] for p in state["partitions"]}, {m["id"] for m in state["members"]})
         groups = self.cli(self.server, "list-groups", options=["--json"]).json
         self.assertEqual(groups, {"groups": [{"group": "g", "state": "stable", "members": 2}]})
-        for command in (["reset-offsets", "--group", "g", "--topic", "t", "--to", "end"], ["delete-group", "--name", "g"]):
+        for command in (
+            ["reset-offsets", "--group", "g", "--topic", "t", "--to", "end"],
+            ["delete-group", "--name", "g"],
+        ):
             self.error(self.cli(self.server, *command, status=1), "PRECONDITION")
         member.send_signal(signal.SIGTERM)
         _, err = member.communicate(timeout=60)
@@ -109,19 +122,38 @@ class Groups(harness.TestCase):
             member.kill()
             member.communicate()
             self.printed = getattr(self, "printed", b"") + harness.read(out)
-        whole = {int(line) for line in self.printed[:self.printed.rfind(b"\n")].split()}
+        whole = {int(line) for line in self.printed[: self.printed.rfind(b"\n")].split()}
         self.assertEqual(set(range(100000)) - whole - set(self.read()), set())
 
     def test_until_end_leaves_partitions_that_are_added(self):
         """The command is held by a full pipe while the topic grows."""
         self.cli(self.server, "produce", "--topic", "t", "--partition", 0, data=(b"0" * 999 + b"\n") * 2000)
-        member = harness.spawn([harness.CLI, "--server", self.server.server, "consume", "t", "--group", "g", "--from", "beginning",
-                                "--until-end"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, stdin=subprocess.DEVNULL, bufsize=0)
+        member = harness.spawn(
+            [
+                harness.CLI,
+                "--server",
+                self.server.server,
+                "consume",
+                "t",
+                "--group",
+                "g",
+                "--from",
+                "beginning",
+                "--until-end",
+            ],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            stdin=subprocess.DEVNULL,
+            bufsize=0,
+        )
         self.addCleanup(member.kill)
         first = member.stdout.read(1)
         self.cli(self.server, "alter-topic", "t", "--partitions", 6)
         self.cli(self.server, "produce", "--topic", "t", "--partition", 5, data=b"5\n")
-        harness.until("the member has the new partitions", lambda: [len(m["partitions"]) for m in self.describe()["members"]] == [6])
+        harness.until(
+            "the member has the new partitions",
+            lambda: [len(m["partitions"]) for m in self.describe()["members"]] == [6],
+        )
         out, err = member.communicate(timeout=harness.WAIT_S)
         self.assertEqual((member.returncode, [int(line) for line in (first + out).split()]), (0, [0] * 2000), err)
         self.assertEqual(self.read(), [5])
@@ -137,16 +169,31 @@ class Groups(harness.TestCase):
         self.read()
         reset = ["reset-offsets", "--group", "g", "--topic", "t"]
         dry = self.cli(self.server, *reset, "--to", 3, "--dry-run", options=["--json"]).json
-        self.assertEqual(dry, {"group": "g", "dry_run": True,
-                               "partitions": [{"topic": "t", "partition": p, "offset": 3} for p in range(4)]})
+        self.assertEqual(
+            dry,
+            {
+                "group": "g",
+                "dry_run": True,
+                "partitions": [{"topic": "t", "partition": p, "offset": 3} for p in range(4)],
+            },
+        )
         self.assertEqual(self.read(), [])
         self.cli(self.server, *reset, "--to", 8, "--partition", 1)
         self.assertEqual(self.read(), [33, 37])
-        for to, count in (("beginning", 40), ("-1h", 40), ("@1000000000000", 40), ("2020-02-29T12:00:00+01:00", 40), ("end", 0)):
+        for to, count in (
+            ("beginning", 40),
+            ("-1h", 40),
+            ("@1000000000000", 40),
+            ("2020-02-29T12:00:00+01:00", 40),
+            ("end", 0),
+        ):
             self.cli(self.server, *reset, "--to", to)
             self.assertEqual(len(self.read()), count, to)
         self.assertIn("--to: expected", self.cli(self.server, *reset, "--to", "yesterday", status=2).err)
-        self.error(self.cli(self.server, "reset-offsets", "--group", "g", "--topic", "no", "--to", "end", status=1), "UNKNOWN_TOPIC")
+        self.error(
+            self.cli(self.server, "reset-offsets", "--group", "g", "--topic", "no", "--to", "end", status=1),
+            "UNKNOWN_TOPIC",
+        )
         self.assertEqual(self.cli(self.server, *reset, "--to", "end").err, "")
         misspelt = self.cli(self.server, "reset-offsets", "--group", "gg", "--topic", "t", "--to", "end", "--dry-run")
         self.assertIn("warning: group gg did not exist", misspelt.err)
@@ -155,16 +202,32 @@ class Groups(harness.TestCase):
         self.assertEqual(len(self.read()), 40, "a deleted group begins anew")
 
     def test_records_that_were_deleted_before_they_were_read(self):
-        self.cli(self.server, "create-topic", "--name", "short", "--config", "segment.bytes=16384", "--config", "retention.bytes=16384")
+        self.cli(
+            self.server,
+            "create-topic",
+            "--name",
+            "short",
+            "--config",
+            "segment.bytes=16384",
+            "--config",
+            "retention.bytes=16384",
+        )
         self.cli(self.server, "produce", "--topic", "short", data=b"first\n")
         read = ["consume", "--topic", "short", "--group", "s", "--from", "beginning", "--until-end"]
         self.assertEqual(self.cli(self.server, *read).out, "first\n")
         for _ in range(60):
             self.cli(self.server, "produce", "--topic", "short", "--compression", "none", data=b"x" * 1000 + b"\n")
-        harness.until("retention has deleted something",
-                      lambda: self.cli(self.server, "describe-topic", "--name", "short", options=["--json"]).json["partitions"][0]["log_start"] > 1)
+        harness.until(
+            "retention has deleted something",
+            lambda: self.cli(self.server, "describe-topic", "--name", "short", options=["--json"]).json["partitions"][
+                0
+            ]["log_start"]
+            > 1,
+        )
         out = self.cli(self.server, *read)
-        self.assertRegex(out.err, r"warning: short-0: the group has not read records 1 to \d+, which were deleted meanwhile")
+        self.assertRegex(
+            out.err, r"warning: short-0: the group has not read records 1 to \d+, which were deleted meanwhile"
+        )
         self.assertLess(len(out.out.split()), 60)
         self.assertEqual(self.cli(self.server, *read).out, "")
 
@@ -181,27 +244,63 @@ class Groups(harness.TestCase):
         self.error(self.cli(self.server, "delete-group", "g", "--topic", "t", status=1), "NOT_FOUND")
 
     def test_tombstones(self):
-        self.cli(self.server, "produce", "--topic", "t", "--partition", 0, "--key-separator", ":", "--null-value", "NULL",
-                 data=b"a:1\na:NULL\nb:\nc:NULLS\n")
-        out = self.cli(self.server, "consume", "--topic", "t", "--from", "beginning", "--until-end", "--format", "json").out
-        self.assertEqual([(r["key"], r["value"]) for r in map(json.loads, out.splitlines())],
-                         [("a", "1"), ("a", None), ("b", ""), ("c", "NULLS")])
+        self.cli(
+            self.server,
+            "produce",
+            "--topic",
+            "t",
+            "--partition",
+            0,
+            "--key-separator",
+            ":",
+            "--null-value",
+            "NULL",
+            data=b"a:1\na:NULL\nb:\nc:NULLS\n",
+        )
+        out = self.cli(
+            self.server, "consume", "--topic", "t", "--from", "beginning", "--until-end", "--format", "json"
+        ).out
+        self.assertEqual(
+            [(r["key"], r["value"]) for r in map(json.loads, out.splitlines())],
+            [("a", "1"), ("a", None), ("b", ""), ("c", "NULLS")],
+        )
 
 
 class KilledOwner(ClusterCase):
     def test_the_group_goes_on(self):
-        """The node that owns the group is killed twice while its members read: they read everything, and nothing twice."""
+        """The node that owns the group is killed twice while its members read: they read everything, and nothing
+        twice."""
         cluster = self.cluster().start()
         cluster.wait_formed()
         self.cli(cluster[1], "create-topic", "--name", "t", "--partitions", 6, "--replication", 3)
         with open(self.path("out"), "w+b") as out:
-            members = harness.spawn([harness.CLI, "--server", cluster.servers, "consume", "--topic", "t", "--group", "g", "--from",
-                                     "beginning", "--parallel", "3"], stdout=out, stderr=subprocess.PIPE, stdin=subprocess.DEVNULL)
+            members = harness.spawn(
+                [
+                    harness.CLI,
+                    "--server",
+                    cluster.servers,
+                    "consume",
+                    "--topic",
+                    "t",
+                    "--group",
+                    "g",
+                    "--from",
+                    "beginning",
+                    "--parallel",
+                    "3",
+                ],
+                stdout=out,
+                stderr=subprocess.PIPE,
+                stdin=subprocess.DEVNULL,
+            )
         self.addCleanup(members.kill)
         for round_ in range(3):
             lines = numbers(round_ * 1000, round_ * 1000 + 1000)
             self.cli(cluster.servers, "produce", "--topic", "t", data=lines.encode())
-            harness.until("the new records are read", lambda n=round_: len(harness.read(self.path("out")).split()) >= 1000 * n + 1000)
+            harness.until(
+                "the new records are read",
+                lambda n=round_: len(harness.read(self.path("out")).split()) >= 1000 * n + 1000,
+            )
             if round_ < 2:
                 owner = cluster.leader("__consumer_offsets", ord("g") % 16)
                 owner.kill()

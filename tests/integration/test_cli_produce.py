@@ -36,13 +36,27 @@ class Produce(harness.TestCase):
 class Copies(Produce):
     def test_json_is_a_lossless_copy(self):
         """Every kind of key, value and header, from four partitions into four."""
-        texts = [None, b"", b"text", b"two\nlines\r\n", "\u20ac \U0001f600 \\ \"".encode(), b"\0", bytes(range(256)), b"\xff", b" "]
+        texts = [
+            None,
+            b"",
+            b"text",
+            b"two\nlines\r\n",
+            '\u20ac \U0001f600 \\ "'.encode(),
+            b"\0",
+            bytes(range(256)),
+            b"\xff",
+            b" ",
+        ]
         for topic in ("from", "kept", "spread"):
             self.cli(self.host, "create-topic", "--name", topic, "--partitions", "4")
         with Client(self.host) as client:
             for i, value in enumerate(texts):
                 headers = [(b"h", value), (b"h", None), (b"", b"")]
-                client.produce("from", i % 4, [Record(key, value, headers[: n % 4], 1700000000000 + i) for n, key in enumerate(texts)])
+                client.produce(
+                    "from",
+                    i % 4,
+                    [Record(key, value, headers[: n % 4], 1700000000000 + i) for n, key in enumerate(texts)],
+                )
 
             def content(topic):
                 return [[(r.key, r.value, r.headers, r.timestamp) for r in client.read(topic, i)] for i in range(4)]
@@ -62,13 +76,38 @@ class Copies(Produce):
             self.cli(self.host, "produce", "--topic", "t", "--whole-file", data=data)
             out = self.read("t", "--format", "json").json_lines
             self.assertEqual(len(out), before + 2)
-            self.assertEqual(self.cli(self.host, "consume", "--topic", "t", "--from", before, "--until-end").out_bytes, 2 * (data + b"\n"))
+            self.assertEqual(
+                self.cli(self.host, "consume", "--topic", "t", "--from", before, "--until-end").out_bytes,
+                2 * (data + b"\n"),
+            )
 
     def test_headers_go_to_every_record(self):
-        self.cli(self.host, "produce", "--topic", "t", "--header", "a=1", "--header", "b=x=y", "--header", "c=", data=b"v\nw\n")
+        self.cli(
+            self.host,
+            "produce",
+            "--topic",
+            "t",
+            "--header",
+            "a=1",
+            "--header",
+            "b=x=y",
+            "--header",
+            "c=",
+            data=b"v\nw\n",
+        )
         expected = [{"name": "a", "value": "1"}, {"name": "b", "value": "x=y"}, {"name": "c", "value": ""}]
         self.assertEqual([row["headers"] for row in self.rows()], [expected] * 2)
-        self.cli(self.host, "produce", "--topic", "t", "--format", "json", "--header", "a=1", data=b'{"value":null,"headers":[{"name":"z","value":null}]}')
+        self.cli(
+            self.host,
+            "produce",
+            "--topic",
+            "t",
+            "--format",
+            "json",
+            "--header",
+            "a=1",
+            data=b'{"value":null,"headers":[{"name":"z","value":null}]}',
+        )
         self.assertEqual(self.rows()[2]["headers"], [{"name": "z", "value": None}, {"name": "a", "value": "1"}])
 
     def test_words_that_kafka_has(self):
@@ -78,16 +117,36 @@ class Copies(Produce):
 
     def test_separators(self):
         for text, separator in ((r"\t", b"\t"), (r"\x01", b"\1"), (r"\\", b"\\"), ("=>", b"=>"), (r"\0", b"\0")):
-            self.cli(self.host, "produce", "--topic", "t", "--key-separator", text, data=b"k" + separator + b"v" + separator + b"w\r\n")
+            self.cli(
+                self.host,
+                "produce",
+                "--topic",
+                "t",
+                "--key-separator",
+                text,
+                data=b"k" + separator + b"v" + separator + b"w\r\n",
+            )
             row = self.rows()[-1]
             self.assertEqual((row["key"], row["value"]), ("k", f"v{separator.decode()}w\r"))
 
     def test_a_long_line_that_compresses_well(self):
         self.cli(self.host, "create-topic", "--name", "small", "--config", "max.message.bytes=100000")
         self.cli(self.host, "produce", "--topic", "small", "--compression", "zstd", data=b"x" * 3000000)
-        result = self.cli(self.host, "produce", "--topic", "small", "--file", "-", data=b"v\n" + b"x" * 3000000, status=1)
+        result = self.cli(
+            self.host, "produce", "--topic", "small", "--file", "-", data=b"v\n" + b"x" * 3000000, status=1
+        )
         self.assertIn("line 2: longer than the largest message, 100000 bytes", self.error(result, "MESSAGE_TOO_LARGE"))
-        result = self.cli(self.host, "produce", "--topic", "small", "--compression", "zstd", "--whole-file", data=os.urandom(300000), status=1)
+        result = self.cli(
+            self.host,
+            "produce",
+            "--topic",
+            "small",
+            "--compression",
+            "zstd",
+            "--whole-file",
+            data=os.urandom(300000),
+            status=1,
+        )
         self.error(result, "MESSAGE_TOO_LARGE")
 
 
@@ -109,7 +168,9 @@ class Mistakes(Produce):
             (["--format", "json"], b'{"value":"v"}\n{"value":\n', "line 2: expected a JSON object"),
             (["--format", "json", "--keep-partitions"], b'{"value":"v","partition":0}\n{"value":"v"}\n', "line 2: "),
         ]
-        unknown = self.refused("UNKNOWN_PARTITION", "--format", "json", "--keep-partitions", data=b'{"value":"v","partition":1}\n')
+        unknown = self.refused(
+            "UNKNOWN_PARTITION", "--format", "json", "--keep-partitions", data=b'{"value":"v","partition":1}\n'
+        )
         self.assertIn("standard input: line 1: topic t has 1 partitions", unknown)
         for stored, (options, data, expected) in enumerate(cases, 1):
             self.assertIn(f"standard input: {expected}", self.refused("INVALID_ARGUMENT", *options, data=data))
@@ -129,7 +190,10 @@ class Mistakes(Produce):
         _, err = process.communicate(timeout=harness.WAIT_S)
         self.assertEqual((process.returncode, json.loads(err)["records"]), (0, 2))
         process = harness.spawn(command, stderr=subprocess.PIPE)
-        harness.until("it waits for a writer", lambda: harness.read(f"/proc/{process.pid}/wchan") in (b"wait_for_partner", b"fifo_open"))
+        harness.until(
+            "it waits for a writer",
+            lambda: harness.read(f"/proc/{process.pid}/wchan") in (b"wait_for_partner", b"fifo_open"),
+        )
         process.send_signal(signal.SIGINT)
         _, err = process.communicate(timeout=harness.WAIT_S)
         self.assertEqual(process.returncode, 130)
@@ -137,7 +201,11 @@ class Mistakes(Produce):
 
     def test_an_interrupt_ends_the_wait_for_the_next_line(self):
         """Somebody types a line, and then Ctrl-C."""
-        process = harness.spawn([harness.CLI, "--server", self.host.server, "produce", "--topic", "t"], stdin=subprocess.PIPE, stderr=subprocess.PIPE)
+        process = harness.spawn(
+            [harness.CLI, "--server", self.host.server, "produce", "--topic", "t"],
+            stdin=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+        )
         process.stdin.write(b"a\n")
         process.stdin.flush()
         harness.until("the line is stored", self.rows)
@@ -148,16 +216,17 @@ class Mistakes(Produce):
 
     def test_contradictions_are_usage(self):
         for options, expected in (
-                (["--format", "json", "--whole-file"], "--format json"),
-                (["--format", "json", "--key-separator", ":"], "--format json"),
-                (["--format", "xml"], "one of lines, json"),
-                (["--keep-partitions"], "--keep-partitions"),
-                (["--keep-partitions", "--format", "json", "--partition", "0"], "--keep-partitions"),
-                (["--size", "1", "--whole-file"], "--size"),
-                (["--header", "novalue"], "NAME=VALUE"),
-                (["--header", "=v"], "NAME=VALUE"),
-                (["--key-separator", r"\q"], r"--key-separator: expected \t"),
-                (["--key-separator", ""], "--key-separator")):
+            (["--format", "json", "--whole-file"], "--format json"),
+            (["--format", "json", "--key-separator", ":"], "--format json"),
+            (["--format", "xml"], "one of lines, json"),
+            (["--keep-partitions"], "--keep-partitions"),
+            (["--keep-partitions", "--format", "json", "--partition", "0"], "--keep-partitions"),
+            (["--size", "1", "--whole-file"], "--size"),
+            (["--header", "novalue"], "NAME=VALUE"),
+            (["--header", "=v"], "NAME=VALUE"),
+            (["--key-separator", r"\q"], r"--key-separator: expected \t"),
+            (["--key-separator", ""], "--key-separator"),
+        ):
             result = self.cli(self.host, "produce", "--topic", "t", *options, status=2)
             self.assertIn(expected, result.err)
 
@@ -165,8 +234,20 @@ class Mistakes(Produce):
 class Time(Produce):
     def test_a_server_that_hangs_or_dies_is_the_reason(self):
         for harm, expected in ((self.host.pause, "does not respond"), (self.host.kill, "connection refused")):
-            process = harness.spawn([harness.CLI, "--server", self.host.server, "--timeout-ms", harness.EXPIRY_MS, "produce", "--topic", "t"],
-                                    stdin=subprocess.PIPE, stderr=subprocess.PIPE)
+            process = harness.spawn(
+                [
+                    harness.CLI,
+                    "--server",
+                    self.host.server,
+                    "--timeout-ms",
+                    harness.EXPIRY_MS,
+                    "produce",
+                    "--topic",
+                    "t",
+                ],
+                stdin=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+            )
             process.stdin.write(f"{expected}\n".encode())
             process.stdin.flush()
             harness.until("the line is stored", lambda value=expected: value in [row["value"] for row in self.rows()])

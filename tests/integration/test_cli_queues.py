@@ -30,19 +30,28 @@ class OneNode(harness.TestCase):
         return self.error(self.cli(self.server, *words, status=1), code)
 
     def findings(self):
-        return {row["name"]: row["what"] for row in self.cli(self.server, "doctor", "--json", status=None).json["findings"]}
+        return {
+            row["name"]: row["what"] for row in self.cli(self.server, "doctor", "--json", status=None).json["findings"]
+        }
 
     def test_settings_before_the_group_exists(self):
         self.assertEqual(self.ask("alter-group", "--name", "q", "--config", f"{LOCK}=2m"), {"name": "q"})
         for wrong in "colour=red", "share.delivery.count.limit=0", "share.isolation.level=read_uncommitted":
-            self.assertIn(wrong.split("=")[0], self.refused("INVALID_ARGUMENT", "alter-group", "q", "--config", f"{LOCK}=1s", "--config", wrong))
+            self.assertIn(
+                wrong.split("=")[0],
+                self.refused("INVALID_ARGUMENT", "alter-group", "q", "--config", f"{LOCK}=1s", "--config", wrong),
+            )
         for words in ["q"], ["q", "--config", LOCK], ["--config", f"{LOCK}=1s"]:
             self.cli(self.server, "alter-group", *words, status=2)
         group = self.ask("describe-group", "q")
         self.assertEqual((group["type"], group["state"], group["partitions"]), ("queue", "empty", []))
-        self.assertEqual([group["config"][key] for key in (LOCK, "share.delivery.count.limit")],
-                         [{"value": "120000", "source": "group"}, {"value": "5", "source": "default"}])
-        self.assertRegex(self.cli(self.server, "describe-group", "q").out, rf"(?s)has only settings.*{LOCK} +120000 \(2m\) +group")
+        self.assertEqual(
+            [group["config"][key] for key in (LOCK, "share.delivery.count.limit")],
+            [{"value": "120000", "source": "group"}, {"value": "5", "source": "default"}],
+        )
+        self.assertRegex(
+            self.cli(self.server, "describe-group", "q").out, rf"(?s)has only settings.*{LOCK} +120000 \(2m\) +group"
+        )
         self.ask("alter-group", "q", "--config", f"{LOCK}=")
         self.refused("NOT_FOUND", "describe-group", "q")
 
@@ -56,9 +65,15 @@ class OneNode(harness.TestCase):
     def test_describe_reset_and_delete(self):
         half_done(self, self.server, self.server.kafka, "q", "t")
         wait_for(self, self.server, "q", committed=1, end=10, unfinished=2, dead=1, lag=6)
-        self.assertRegex(self.cli(self.server, "describe-group", "q").out, r"UNFINISHED +DEAD\nt +0 +1 +10 +6 +\S+ +2 +1\n")
-        self.assertEqual(self.ask("list-groups")["groups"], [{"group": "q", "state": "empty", "members": 0, "type": "queue"}])
-        self.assertIn("queue group q has no dead-letter topic, and has given up 1 record", self.findings()["records_dropped"])
+        self.assertRegex(
+            self.cli(self.server, "describe-group", "q").out, r"UNFINISHED +DEAD\nt +0 +1 +10 +6 +\S+ +2 +1\n"
+        )
+        self.assertEqual(
+            self.ask("list-groups")["groups"], [{"group": "q", "state": "empty", "members": 0, "type": "queue"}]
+        )
+        self.assertIn(
+            "queue group q has no dead-letter topic, and has given up 1 record", self.findings()["records_dropped"]
+        )
         reset = "reset-offsets", "--group", "q", "--topic", "t", "--to", 3
         self.ask(*reset)
         wait_for(self, self.server, "q", committed=3, unfinished=0, lag=7)
@@ -76,24 +91,35 @@ class OneNode(harness.TestCase):
     def test_consumers_are_refused_and_change_nothing(self):
         half_done(self, self.server, self.server.kafka, "q", "t")
         self.cli(self.server, "create-topic", "other")
-        for words in ["consume", "t"], ["consume", "other", "--until-end"], ["copy", "t", "--to-topic", "other", "--until-end"]:
+        for words in (
+            ["consume", "t"],
+            ["consume", "other", "--until-end"],
+            ["copy", "t", "--to-topic", "other", "--until-end"],
+        ):
             self.assertIn("queue group", self.refused("PRECONDITION", *words, "--group", "q"))
         wait_for(self, self.server, "q", committed=1, unfinished=2, lag=6)
 
     def test_the_log_says_why_a_worker_cannot_join_a_consumer_group(self):
         self.ask("reset-offsets", "--group", "c", "--topic", "t", "--to", "end")
         with kafka_wire.Connection(self.server.kafka) as wire:
-            answer = wire.call("ShareGroupHeartbeat", 1, group_id="c", member_id="w", member_epoch=0, subscribed_topic_names=["t"])
+            answer = wire.call(
+                "ShareGroupHeartbeat", 1, group_id="c", member_id="w", member_epoch=0, subscribed_topic_names=["t"]
+            )
         self.assertIn("is a consumer group", answer["error_message"])
         self.server.wait_log("group_type_mismatch", group="c")
 
     def test_alter_group_warns_of_likely_mistakes(self):
         half_done(self, self.server, self.server.kafka, "q", "t")
         self.ask("reset-offsets", "--group", "c", "--topic", "t", "--to", "end")
-        for group, setting, warning in [("c", f"{LOCK}=1s", "is a consumer group"), ("c", f"{LOCK}=", "^$"),
-                                        ("q", f"{DEAD_LETTER_TOPIC}=typo", "typo does not exist"), ("q", f"{DEAD_LETTER_TOPIC}=t", "no more records of t"),
-                                        ("q", "share.auto.offset.reset=earliest", "reset-offsets"),
-                                        ("new", "share.auto.offset.reset=earliest", "^$"), ("new", f"{DEAD_LETTER_TOPIC}=t", "^$")]:
+        for group, setting, warning in [
+            ("c", f"{LOCK}=1s", "is a consumer group"),
+            ("c", f"{LOCK}=", "^$"),
+            ("q", f"{DEAD_LETTER_TOPIC}=typo", "typo does not exist"),
+            ("q", f"{DEAD_LETTER_TOPIC}=t", "no more records of t"),
+            ("q", "share.auto.offset.reset=earliest", "reset-offsets"),
+            ("new", "share.auto.offset.reset=earliest", "^$"),
+            ("new", f"{DEAD_LETTER_TOPIC}=t", "^$"),
+        ]:
             self.assertRegex(self.cli(self.server, "alter-group", group, "--config", setting).err, warning)
 
     def test_doctor_reports_records_that_were_deleted_while_no_worker_ran(self):
@@ -132,14 +158,30 @@ class Cluster(ClusterCase):
         wait_for(self, nodes.servers, "q", dead=1, lag=6)
         for number, node in nodes.nodes.items():
             with grpc_client.Client(node) as client:
+
                 def describe():
                     group = client.api.DescribeGroup(pb.DescribeGroupRequest(group="q"))
-                    return any((row.key, row.value, row.source) == (LOCK, f"{number}000", pb.CONFIG_GROUP) for row in group.config) and group
+                    return (
+                        any(
+                            (row.key, row.value, row.source) == (LOCK, f"{number}000", pb.CONFIG_GROUP)
+                            for row in group.config
+                        )
+                        and group
+                    )
+
                 client.api.AlterGroup(pb.AlterGroupRequest(group="q", config=[{"key": LOCK, "value": f"{number}s"}]))
-                client.api.AlterGroup(pb.AlterGroupRequest(group="q", config=[{"key": LOCK, "reset": True}], validate_only=True))
+                client.api.AlterGroup(
+                    pb.AlterGroupRequest(group="q", config=[{"key": LOCK, "reset": True}], validate_only=True)
+                )
                 group = harness.until("the coordinator has the setting", describe)
-                self.assertEqual(group.partitions[0].queue, pb.QueueProgress(delivered_end=6, unfinished=2, dead=1, lag=6, lag_known=True))
-                self.assertEqual([(row.group, row.type) for row in client.api.ListGroups(pb.ListGroupsRequest()).groups], [("q", pb.GROUP_QUEUE)])
+                self.assertEqual(
+                    group.partitions[0].queue,
+                    pb.QueueProgress(delivered_end=6, unfinished=2, dead=1, lag=6, lag_known=True),
+                )
+                self.assertEqual(
+                    [(row.group, row.type) for row in client.api.ListGroups(pb.ListGroupsRequest()).groups],
+                    [("q", pb.GROUP_QUEUE)],
+                )
 
 
 if __name__ == "__main__":

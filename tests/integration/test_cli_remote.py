@@ -34,7 +34,13 @@ class Remote(harness.TestCase):
 
     def fill(self, *settings):
         """The tiered topic `orders`, with LINES in the first of its two partitions."""
-        self.run_cli("create-topic", "orders", "--partitions", 2, *(f"--config={s}" for s in ("remote.storage.enable=true", *settings)))
+        self.run_cli(
+            "create-topic",
+            "orders",
+            "--partitions",
+            2,
+            *(f"--config={s}" for s in ("remote.storage.enable=true", *settings)),
+        )
         self.run_cli("produce", "orders", "--partition", 0, "--batch-bytes", "16k", data="\n".join(LINES).encode())
 
     def read(self, topic):
@@ -48,23 +54,45 @@ class Remote(harness.TestCase):
         self.assertEqual(self.ask("list-remote"), {"topics": []})
         self.fill("segment.bytes=64k", "local.retention.bytes=1")
         began_ms = time.time() * 1000
-        self.assertEqual(self.ask("upload", "orders"),
-                         {"topic": "orders", "partitions": [{"partition": 0, "remote_end": 200}, {"partition": 1, "remote_end": 0}]})
-        self.assertEqual(self.run_cli("upload", "--topic", "orders").out, "orders-0 is uploaded up to offset 200\norders-1 is uploaded up to offset 0\n")
+        self.assertEqual(
+            self.ask("upload", "orders"),
+            {"topic": "orders", "partitions": [{"partition": 0, "remote_end": 200}, {"partition": 1, "remote_end": 0}]},
+        )
+        self.assertEqual(
+            self.run_cli("upload", "--topic", "orders").out,
+            "orders-0 is uploaded up to offset 200\norders-1 is uploaded up to offset 0\n",
+        )
 
-        harness.until("local records are trimmed", lambda: self.ask("describe-topic", "orders")["partitions"][0]["local_start"] > 0)
+        harness.until(
+            "local records are trimmed",
+            lambda: self.ask("describe-topic", "orders")["partitions"][0]["local_start"] > 0,
+        )
         topic = self.ask("describe-topic", "orders")
         size = sum(map(os.path.getsize, self.objects()))
-        self.assertEqual([(p["log_start"], p["remote_end"], p["remote_bytes"]) for p in topic["partitions"]], [(0, 200, size), (0, 0, 0)])
-        self.assertRegex(self.run_cli("describe-topic", "orders").out, rf"LOCAL-START +REMOTE-END +REMOTE-BYTES\n *0 +[1-9]\d* +200 +{size}\n")
+        self.assertEqual(
+            [(p["log_start"], p["remote_end"], p["remote_bytes"]) for p in topic["partitions"]],
+            [(0, 200, size), (0, 0, 0)],
+        )
+        self.assertRegex(
+            self.run_cli("describe-topic", "orders").out,
+            rf"LOCAL-START +REMOTE-END +REMOTE-BYTES\n *0 +[1-9]\d* +200 +{size}\n",
+        )
 
         [log] = self.ask("list-remote", "--topic", "orders")["topics"]
-        self.assertEqual([log[key] for key in ("name", "id", "partitions", "bytes", "state")], ["orders", topic["topic_id"], 2, size, "in_use"])
+        self.assertEqual(
+            [log[key] for key in ("name", "id", "partitions", "bytes", "state")],
+            ["orders", topic["topic_id"], 2, size, "in_use"],
+        )
         self.assertAlmostEqual(log["last_upload_ms"], began_ms, delta=harness.WAIT_S * 1000)
-        self.assertEqual(self.run_cli("list-remote").out.splitlines()[1].split(), ["orders", log["id"], "2", str(size), log["last_upload"], "in_use"])
+        self.assertEqual(
+            self.run_cli("list-remote").out.splitlines()[1].split(),
+            ["orders", log["id"], "2", str(size), log["last_upload"], "in_use"],
+        )
         self.assertEqual(self.ask("list-remote", "order"), {"topics": []})
 
-        self.assertEqual(json.loads(self.server.get("/console/topic?name=orders")[1])["partitions"][0]["tiers"][1:], [200, size])
+        self.assertEqual(
+            json.loads(self.server.get("/console/topic?name=orders")[1])["partitions"][0]["tiers"][1:], [200, size]
+        )
         found = json.loads(self.server.get("/console/records?topic=orders&from=0&text=record%201%20")[1])
         self.assertEqual([row[0] for row in found["records"]], [1])
         self.assertEqual(self.read("orders"), LINES)
@@ -74,7 +102,9 @@ class Remote(harness.TestCase):
         self.fill("retention.ms=86400000", "retention.bytes=1000000")
         self.run_cli("upload", "orders")
         for name in COMMANDS:  # the examples of the help
-            self.run_cli(*shlex.split(re.search(r"\nExample:\n  streamit (.*)", self.run_cli(name, "--help").out).group(1)))
+            self.run_cli(
+                *shlex.split(re.search(r"\nExample:\n  streamit (.*)", self.run_cli(name, "--help").out).group(1))
+            )
         self.fails("ALREADY_EXISTS", "restore-topic", "orders")
         self.fails("PRECONDITION", "restore-topic", "orders", "--as", "copy", "--take-over")
         self.assertEqual(self.server.stop(), 0)
@@ -85,12 +115,20 @@ class Remote(harness.TestCase):
         self.fails("NOT_FOUND", "restore-topic", "missing")
         self.fails("NOT_FOUND", "restore-topic", "orders", "--id", "1" * 32)
         planned = self.ask("restore-topic", "orders", "--id", log["id"], "--dry-run")
-        self.assertEqual([planned["topic_id"], planned["source"]["id"], planned["old_settings"]["retention.ms"]], [None, log["id"], "86400000"])
-        self.assertEqual([(p["log_start"], p["remote_end"], p["status"]) for p in planned["partitions"]], [(0, 200, "OK"), (0, 0, "OK")])
+        self.assertEqual(
+            [planned["topic_id"], planned["source"]["id"], planned["old_settings"]["retention.ms"]],
+            [None, log["id"], "86400000"],
+        )
+        self.assertEqual(
+            [(p["log_start"], p["remote_end"], p["status"]) for p in planned["partitions"]],
+            [(0, 200, "OK"), (0, 0, "OK")],
+        )
         self.assertEqual(self.ask("list-topics"), {"topics": []})
 
         out = self.run_cli("restore-topic", "--name", "orders", "--as", "back", "--replication", 1).out
-        self.assertRegex(out, r"(?s)^restored topic back .*\n *0 +0 +200 .*\n  retention.ms=86400000\n.*Retention is switched off")
+        self.assertRegex(
+            out, r"(?s)^restored topic back .*\n *0 +0 +200 .*\n  retention.ms=86400000\n.*Retention is switched off"
+        )
         self.assertEqual(self.read("back"), LINES)
         self.assertEqual(self.ask("describe-topic", "back")["config"]["retention.ms"]["value"], "-1")
         self.run_cli(*shlex.split(out.splitlines()[-1])[1:])
@@ -98,24 +136,47 @@ class Remote(harness.TestCase):
         self.assertEqual([config["retention.ms"]["value"], config["retention.bytes"]["value"]], ["86400000", "1000000"])
         self.fails("PRECONDITION", "restore-topic", "orders", "--take-over")  # the copy reads these objects
         self.run_cli("delete-topic", "back")
-        self.assertEqual(self.ask("restore-topic", "orders", "--take-over")["topic_id"], self.ask("describe-topic", "orders")["topic_id"])
+        self.assertEqual(
+            self.ask("restore-topic", "orders", "--take-over")["topic_id"],
+            self.ask("describe-topic", "orders")["topic_id"],
+        )
 
     def test_damage_and_a_store_that_is_down(self):
         self.start()
         self.fill()
         self.run_cli("upload", "orders")
         [path] = self.objects()
-        self.assertEqual(self.ask("verify-remote", "orders", "--partition", 0, "--records"), {"topic": "orders", "partitions": [
-            {"partition": 0, "log_start": 0, "remote_end": 200, "objects": 1, "bytes": os.path.getsize(path), "status": "OK"}]})
+        self.assertEqual(
+            self.ask("verify-remote", "orders", "--partition", 0, "--records"),
+            {
+                "topic": "orders",
+                "partitions": [
+                    {
+                        "partition": 0,
+                        "log_start": 0,
+                        "remote_end": 200,
+                        "objects": 1,
+                        "bytes": os.path.getsize(path),
+                        "status": "OK",
+                    }
+                ],
+            },
+        )
         with open(path, "r+b") as file:
             file.seek(500)
             file.write(b"damage")
         self.run_cli("verify-remote", "orders")
-        self.assertRegex(self.fails("DATA_LOSS", "verify-remote", "orders", "--records"), r"orders-0.*\b0\b.*\b(199|200)\b")
+        self.assertRegex(
+            self.fails("DATA_LOSS", "verify-remote", "orders", "--records"), r"orders-0.*\b0\b.*\b(199|200)\b"
+        )
         os.remove(path)
-        self.assertEqual([p["status"] for p in self.ask("verify-remote", "orders", status=1)["partitions"]], ["DATA_LOSS", "OK"])
+        self.assertEqual(
+            [p["status"] for p in self.ask("verify-remote", "orders", status=1)["partitions"]], ["DATA_LOSS", "OK"]
+        )
         self.fails("DATA_LOSS", "restore-topic", "orders", "--as", "rest", "--dry-run")
-        self.assertRegex(self.run_cli("restore-topic", "orders", "--as", "rest").err, r"warning: DATA_LOSS: .*\b(199|200)\b")
+        self.assertRegex(
+            self.run_cli("restore-topic", "orders", "--as", "rest").err, r"warning: DATA_LOSS: .*\b(199|200)\b"
+        )
         self.fails("DATA_LOSS", "consume", "rest", "--from", "beginning", "--until-end")
 
         os.rename(self.path("store"), self.path("away"))
@@ -125,7 +186,10 @@ class Remote(harness.TestCase):
         self.assertEqual(self.server.get("/console/records?topic=rest&from=0")[0], 503)
         self.run_cli("alter-topic", "orders", "--config", "remote.upload.ms=0")  # an upload stays due
         advised = [self.path("store"), "docs/guides/tiered-storage.md", "streamit verify-remote", "streamit upload"]
-        harness.until("doctor has advice", lambda: all(map(" ".join(self.run_cli("doctor", status=None).out.split()).count, advised)))
+        harness.until(
+            "doctor has advice",
+            lambda: all(map(" ".join(self.run_cli("doctor", status=None).out.split()).count, advised)),
+        )
 
     def test_wrong_use(self):
         self.start()
@@ -136,8 +200,13 @@ class Remote(harness.TestCase):
         for name in ("upload", "verify-remote"):
             self.fails("PRECONDITION", name, "plain")
             self.fails("UNKNOWN_TOPIC", name, "missing")
-        for args in (["upload"], ["verify-remote"], ["restore-topic"], ["restore-topic", "t", "--as="],
-                     *(["restore-topic", "t", "--id", text] for text in ("1" * 31, "1" * 33, "g" * 32))):
+        for args in (
+            ["upload"],
+            ["verify-remote"],
+            ["restore-topic"],
+            ["restore-topic", "t", "--as="],
+            *(["restore-topic", "t", "--id", text] for text in ("1" * 31, "1" * 33, "g" * 32)),
+        ):
             self.run_cli(*args, status=2)
         self.server = self.node("without").start()
         self.assertIn("objects", self.fails("UNSUPPORTED", "list-remote"))
@@ -149,8 +218,14 @@ class SlowServer(FakeServer):
     def UploadRecords(self, request, context):
         self.changes.append([row.partition for row in request.partitions])
         late = len(self.changes) <= 2
-        error = pb.Error(code=pb.TIMED_OUT, outcome_unknown=True)  # not retriable, so that the library returns it at once
-        return pb.ListOffsetsResponse(partitions=[{"error": error} if late and row.partition == 1 else {"offset": 7} for row in request.partitions])
+        error = pb.Error(
+            code=pb.TIMED_OUT, outcome_unknown=True
+        )  # not retriable, so that the library returns it at once
+        return pb.ListOffsetsResponse(
+            partitions=[
+                {"error": error} if late and row.partition == 1 else {"offset": 7} for row in request.partitions
+            ]
+        )
 
     def VerifyRemote(self, request, context):
         self.changes.append(context.time_remaining())
@@ -177,7 +252,9 @@ class Waits(harness.TestCase):
         self.assertEqual([row["partition"] for row in result.json["partitions"]], [0, 2])
 
     def test_a_call_has_only_a_given_deadline(self):
-        servers = f"{self.server.address},localhost:{self.server.port}"  # with several, first attempts are usually short
+        servers = (
+            f"{self.server.address},localhost:{self.server.port}"  # with several, first attempts are usually short
+        )
         for options in ([], ["--timeout-ms", "1h"]):
             rows = self.cli(servers, "verify-remote", "t", "--json", *options).json["partitions"]
             self.assertEqual([row["partition"] for row in rows], [0, 1])

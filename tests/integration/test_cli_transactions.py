@@ -38,12 +38,29 @@ class Transactions(harness.TestCase):
 
     def begin(self, line):
         """A producer whose transaction stays open, with one record in partition 0."""
+
         def end():
             return self.ask("describe-topic", "t")["partitions"][0]["high_watermark"]
 
         before = end()
-        producer = harness.spawn([harness.CLI, "--server", self.server.server, "produce", "t", "--partition", "0", "--transactional-id", "pay",
-                                  "--transaction-timeout", "1h"], stdin=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=0)
+        producer = harness.spawn(
+            [
+                harness.CLI,
+                "--server",
+                self.server.server,
+                "produce",
+                "t",
+                "--partition",
+                "0",
+                "--transactional-id",
+                "pay",
+                "--transaction-timeout",
+                "1h",
+            ],
+            stdin=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            bufsize=0,
+        )
         producer.stdin.write(line)
         harness.until("the record is stored", lambda: end() > before)
         return producer
@@ -58,22 +75,40 @@ class Transactions(harness.TestCase):
 
         jump("+0")
         if not harness.SANITIZED:
-            node.prefix = ["env", f"LD_PRELOAD={glob.glob('/usr/lib/*/faketime/libfaketimeMT.so.1')[0]}", f"FAKETIME_TIMESTAMP_FILE={clock}",
-                           "FAKETIME_NO_CACHE=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
+            node.prefix = [
+                "env",
+                f"LD_PRELOAD={glob.glob('/usr/lib/*/faketime/libfaketimeMT.so.1')[0]}",
+                f"FAKETIME_TIMESTAMP_FILE={clock}",
+                "FAKETIME_NO_CACHE=1",
+                "FAKETIME_DONT_FAKE_MONOTONIC=1",
+            ]
         self.start(node)
-        self.assertEqual(self.cli(node, "produce", "t", "--transactional-id", "pay", data=b"a\nb\n").summary()["records"], 2)
+        self.assertEqual(
+            self.cli(node, "produce", "t", "--transactional-id", "pay", data=b"a\nb\n").summary()["records"], 2
+        )
         producer = self.begin(b"open\n")
         self.cli(node, "produce", "t", data=b"later\n")
-        self.assertEqual((self.read(), self.read("--isolation", "uncommitted")), (["a", "b"], ["a", "b", "open", "later"]))
-        self.assertEqual((self.ask("describe-topic", "t")["partitions"][0]["last_stable"], self.read("--from", 4)), (3, []))
-        self.assertIn("t-0: --until-end stops before an open transaction", self.cli(node, "consume", "t", "--until-end").err)
+        self.assertEqual(
+            (self.read(), self.read("--isolation", "uncommitted")), (["a", "b"], ["a", "b", "open", "later"])
+        )
+        self.assertEqual(
+            (self.ask("describe-topic", "t")["partitions"][0]["last_stable"], self.read("--from", 4)), (3, [])
+        )
+        self.assertIn(
+            "t-0: --until-end stops before an open transaction", self.cli(node, "consume", "t", "--until-end").err
+        )
         found = self.ask("describe-transaction", "--id", "pay")
         self.assertEqual(list(found), ["id", "state", "producer_id", "epoch", "age_s", "timeout_s", "partitions"])
-        self.assertEqual((found["state"], found["timeout_s"], found["partitions"]),
-                         ("open", 3600, [{"topic": "t", "partition": 0, "first_offset": 3}]))
+        self.assertEqual(
+            (found["state"], found["timeout_s"], found["partitions"]),
+            ("open", 3600, [{"topic": "t", "partition": 0, "first_offset": 3}]),
+        )
         self.assertRegex(self.cli(node, "list-transactions", "--topic", "t").out, r"\npay +open ")
         self.assertEqual(self.ask("list-transactions", "--older-than", "1h"), {"transactions": []})
-        self.assertEqual((self.in_console(node), self.in_console(node, "text=open"), self.in_console(node, "offset=3", "record")), ([0, 1], [], []))
+        self.assertEqual(
+            (self.in_console(node), self.in_console(node, "text=open"), self.in_console(node, "offset=3", "record")),
+            ([0, 1], [], []),
+        )
 
         jump("+10m")
         node.wait_metric("streamit_transactions_open", 1)
@@ -86,19 +121,32 @@ class Transactions(harness.TestCase):
         self.cli(node, "abort-transaction", "--id", "pay")
         self.assertEqual(self.read(), ["a", "b", "later"])
         self.assertNotIn("warning", self.cli(node, "consume", "t", "--until-end").err)
-        self.assertEqual((self.in_console(node), self.in_console(node, "text=open"), self.in_console(node, "offset=3", "record")), ([0, 1, 4], [], []))
+        self.assertEqual(
+            (self.in_console(node), self.in_console(node, "text=open"), self.in_console(node, "offset=3", "record")),
+            ([0, 1, 4], [], []),
+        )
         self.assertIn(b"error: MUST_ABORT", producer.communicate(timeout=harness.WAIT_S)[1])
         self.assertEqual(producer.returncode, 1)
-        self.assertEqual([(t["state"], t["age_s"]) for t in self.ask("list-transactions", "--all")["transactions"]], [("idle", None)])
+        self.assertEqual(
+            [(t["state"], t["age_s"]) for t in self.ask("list-transactions", "--all")["transactions"]], [("idle", None)]
+        )
         self.error(self.cli(node, "abort-transaction", "pay", status=1), "NO_TRANSACTION")
         self.error(self.cli(node, "describe-transaction", "nobody", status=1), "NOT_FOUND")
-        self.assertEqual([node.metric(f'streamit_transactions_total{{outcome="{word}"}}') for word in ("commit", "abort")], [1, 1])
+        self.assertEqual(
+            [node.metric(f'streamit_transactions_total{{outcome="{word}"}}') for word in ("commit", "abort")], [1, 1]
+        )
 
     def test_a_copy_has_exactly_the_committed_records(self):
         self.start(self.node(), partitions=2)
-        records = [{"partition": 0, "timestamp": 1700000000000, "key": "k", "value": "two\nlines"},
-                   {"partition": 0, "key": "k", "value": None},
-                   {"partition": 1, "value_base64": "/wA=", "headers": [{"name": "h", "value": "1"}, {"name": "n", "value": None}]}]
+        records = [
+            {"partition": 0, "timestamp": 1700000000000, "key": "k", "value": "two\nlines"},
+            {"partition": 0, "key": "k", "value": None},
+            {
+                "partition": 1,
+                "value_base64": "/wA=",
+                "headers": [{"name": "h", "value": "1"}, {"name": "n", "value": None}],
+            },
+        ]
         lines = "".join(json.dumps(record) + "\n" for record in records).encode()
         send = ["produce", "t", "--format", "json", "--keep-partitions", "--transactional-id", "pay"]
         self.cli(self.server, *send, data=lines)
@@ -124,10 +172,13 @@ class Transactions(harness.TestCase):
         self.assertEqual(content("u"), content("t"))
 
     def test_wrong_usage(self):
-        for args, text in (("copy t --group g", "--to-topic is missing"), ("copy t --to-topic t --group g", "must differ"),
-                           ("produce t --transaction-timeout 1s", "needs --transactional-id"),
-                           ("produce t --transactional-id a --acks leader", "needs --acks quorum"),
-                           ("acl add --principal a --allow read --transactional-id a", "applies to --transactional-id")):
+        for args, text in (
+            ("copy t --group g", "--to-topic is missing"),
+            ("copy t --to-topic t --group g", "must differ"),
+            ("produce t --transaction-timeout 1s", "needs --transactional-id"),
+            ("produce t --transactional-id a --acks leader", "needs --acks quorum"),
+            ("acl add --principal a --allow read --transactional-id a", "applies to --transactional-id"),
+        ):
             self.assertIn(text, self.cli(None, *args.split(), status=2).err)
 
 

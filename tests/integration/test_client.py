@@ -72,7 +72,9 @@ class Producing(Case):
             server = self.server()
             rows = []
             server.answer_delay = 0.002
-            server.on_row = lambda row, rows=rows, refusal=refusal: rows.append(row) or (refusal if len(rows) == 20 else None)
+            server.on_row = lambda row, rows=rows, refusal=refusal: rows.append(row) or (
+                refusal if len(rows) == 20 else None
+            )
             driver = self.producer(server, {"backoff_min_ms": 1, "backoff_max_ms": 4}, batch_bytes=220, flags=1)
             name = pb.ErrorCode.Name(refusal[0])
             self.assertIn(driver("send", 500, 0, "v"), ("ok", name))
@@ -259,7 +261,10 @@ class Producing(Case):
         self.assertEqual({(r[0], r[1] & INDEFINITE) for r in driver.reports().values()}, {("CANCELLED", 0)})
         driver.ok("purge", 2)
         driver.ok("flush", 30000)
-        self.assertEqual({(r[0], r[1] & INDEFINITE) for r in driver.reports().values()}, {("CANCELLED", 0), ("CANCELLED", INDEFINITE)})
+        self.assertEqual(
+            {(r[0], r[1] & INDEFINITE) for r in driver.reports().values()},
+            {("CANCELLED", 0), ("CANCELLED", INDEFINITE)},
+        )
         server.on_row = None
         driver.ok("send", 3, 0, "w")
         driver.ok("flush", 30000)
@@ -333,6 +338,7 @@ class Producing(Case):
             driver.ok("send", 10, -1, "v", 1000)
             sent.append(10)
             return sum(sent) >= 400 and len(driver.lines) > 0.75 * sum(sent)
+
         harness.until("more than two thirds of the records are reported", avoided)
         driver.kill()
 
@@ -364,7 +370,8 @@ class Producing(Case):
         driver.end()
 
     def test_the_end_of_a_steady_stream_needs_no_flush(self):
-        """Each record begins a batch while a request is in flight. Unless the machine is busy, the last ones are held."""
+        """Each record begins a batch while a request is in flight. Unless the machine is busy, the last ones are
+        held."""
         server = self.server(partitions=64)
         driver = self.producer(server)
         driver.ok("send", 1, 0, "connect")
@@ -423,7 +430,11 @@ class Idempotence(Case):
         for verdict in ("lost", "late"):
             server = self.server(partitions=2)
             seen = set()
-            server.on_row = lambda row, seen=seen, verdict=verdict: None if row.values[0] in seen else seen.add(row.values[0]) or verdict
+            server.on_row = (
+                lambda row, seen=seen, verdict=verdict: None
+                if row.values[0] in seen
+                else seen.add(row.values[0]) or verdict
+            )
             driver = self.producer(server)
             for _ in range(3):
                 driver.ok("send", 100, 0, "a")
@@ -439,7 +450,8 @@ class Idempotence(Case):
             driver.end()
 
     def test_order_survives_all_kinds_of_failures(self):
-        """A record is stored at most once, in order; one that is not reported as stored may be only if the report says so."""
+        """A record is stored at most once, in order; one that is not reported as stored may be only if the report says
+        so."""
         rng = random.Random(harness.seed())
         server = self.server(partitions=2)
         verdicts = [THROTTLED, DISK_FULL, NOT_LEADER, TIMED_OUT, "lost", "late"] + [None] * 12
@@ -451,7 +463,9 @@ class Idempotence(Case):
         driver.ok("flush", 60000)
         reports = driver.reports()
         self.assertEqual(len(reports), 2000)
-        self.assertLessEqual({r[0] for r in reports.values()}, {"OK", "DISK_FULL", "OUT_OF_ORDER_SEQUENCE", "UNKNOWN_PRODUCER"})
+        self.assertLessEqual(
+            {r[0] for r in reports.values()}, {"OK", "DISK_FULL", "OUT_OF_ORDER_SEQUENCE", "UNKNOWN_PRODUCER"}
+        )
         for partition in (0, 1):
             sent = [n for n in range(2000) if n // 200 % 2 == partition]
             values = server.values(partition)
@@ -543,7 +557,7 @@ class Idempotence(Case):
                 log.producers.clear()
             self.assertEqual(self.send(driver, 40, "b"), ["OK"] * 40)
             self.assertEqual(driver.of("gone")[round_number:], [["t", "0", str(end)]])
-            self.assertEqual(log.values[cut + others:], [f"b{i}" for i in range(40)])
+            self.assertEqual(log.values[cut + others :], [f"b{i}" for i in range(40)])
         driver.end()
 
     def test_two_producers_with_one_id(self):
@@ -765,7 +779,8 @@ class Consuming(Case):
         driver.end()
 
     def test_the_window_is_bounded(self):
-        """What a server may send ahead of a program that does not poll: prefetch and window, a message on top of each."""
+        """What a server may send ahead of a program that does not poll: prefetch and window, a message on top of
+        each."""
         sent = []
         batch = self.fake.logs[0].batches[0][2]
 
@@ -956,7 +971,9 @@ class Real(harness.TestCase):
 
     def test_names_count_in_a_message(self):
         """Many small batches of a topic with a long name are not gathered into more than a server takes."""
-        host = self.node("narrow", sets=["broker.max_message_bytes=65536", "plugins.transport_grpc.max_message_bytes=65536"]).start()
+        host = self.node(
+            "narrow", sets=["broker.max_message_bytes=65536", "plugins.transport_grpc.max_message_bytes=65536"]
+        ).start()
         driver = Driver(host.server, timeout_ms=600000)
         self.addCleanup(driver.kill)
         driver.ok("create", "n" * 249, 500)
@@ -976,7 +993,9 @@ class Asking(Case):
         self.addCleanup(release.set)
         ask = server.DescribeTopic
         server.DescribeTopic = None
-        FakeServer.DescribeTopic, kept = (lambda self, request, context: release.wait() and ask(request, context)), FakeServer.DescribeTopic
+        FakeServer.DescribeTopic, kept = (
+            lambda self, request, context: release.wait() and ask(request, context)
+        ), FakeServer.DescribeTopic
         self.addCleanup(setattr, FakeServer, "DescribeTopic", kept)
         server = self.server()
         driver = self.driver(server, timeout_ms=3600000)

@@ -101,7 +101,9 @@ class Groups(unittest.TestCase):
         first.poll_until(lambda d: len(self.reads(d)) == 2, "two partitions are given up")
         second.poll_until(lambda d: len(self.reads(d)) == 2, "two partitions come")
         self.assertEqual(self.reads(first) | self.reads(second), {0, 1, 2, 3})
-        self.assertEqual({p: cluster.groups.offsets[p] for p in self.reads(second)}, {p: (5, 1) for p in self.reads(second)})
+        self.assertEqual(
+            {p: cluster.groups.offsets[p] for p in self.reads(second)}, {p: (5, 1) for p in self.reads(second)}
+        )
         self.assertEqual(second("poll", 300), "WOULD_BLOCK")
         self.assertEqual(second.values(), [])
         second.end()
@@ -154,8 +156,10 @@ class Groups(unittest.TestCase):
         harness.until("it joins again", lambda: len(cluster.groups.members) == 1)
         self.assertEqual(driver("commit", "t", 0, 1), "UNKNOWN_MEMBER")
         driver.poll_until(lambda d: len(d.values()) == 6, "the last two records again")
-        self.assertEqual([line[0] for line in driver.lines if line[0] in ("assigned", "removed")],
-                         ["assigned", "removed", "assigned"])
+        self.assertEqual(
+            [line[0] for line in driver.lines if line[0] in ("assigned", "removed")],
+            ["assigned", "removed", "assigned"],
+        )
         self.assertEqual(cluster.groups.commits, [])
         driver.end()
 
@@ -167,6 +171,7 @@ class Groups(unittest.TestCase):
         def polls():
             with cluster.groups.lock:
                 return cluster.groups.waiting, len(cluster.groups.polls)
+
         harness.until("it has cancelled its heartbeat", lambda: polls() == (0, 2))
         self.produce(cluster, 1)
         self.assertEqual(polls(), (0, 2), "it does not come back by itself")
@@ -191,7 +196,10 @@ class Groups(unittest.TestCase):
         driver = self.member(cluster, timeout_ms=HOUR_MS, session_timeout_ms=harness.EXPIRY_MS)
         driver.poll_until(self.reads, "it has joined")
         refused, members = [], set(cluster.groups.members)
-        cluster.groups.on_poll = lambda request: refused.append(request) or (pb.PERMISSION_DENIED, {"message": "not for you"})
+        cluster.groups.on_poll = lambda request: refused.append(request) or (
+            pb.PERMISSION_DENIED,
+            {"message": "not for you"},
+        )
         self.assertEqual(driver("poll", 60000), "PERMISSION_DENIED")
         self.assertEqual(self.reads(driver), set())
         driver.poll_until(lambda _: len(refused) >= 3, "more calls, and no more errors")
@@ -216,7 +224,9 @@ class Groups(unittest.TestCase):
         self.produce(cluster, 9)
         driver = self.member(cluster, commit_interval_ms=0)
         driver.poll_until(lambda d: len(d.values()) == 9, "the records")
-        fails = iter([(pb.UNAVAILABLE, {"retriable": True}), (pb.TIMED_OUT, {"retriable": True, "outcome_unknown": True})])
+        fails = iter(
+            [(pb.UNAVAILABLE, {"retriable": True}), (pb.TIMED_OUT, {"retriable": True, "outcome_unknown": True})]
+        )
         cluster.groups.on_commit = lambda request: next(fails, None)
         for offset in range(1, 8):
             driver.ok("commitstart", "t", 0, offset)

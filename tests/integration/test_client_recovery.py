@@ -19,9 +19,13 @@ from grpc_client import pb  # noqa: E402
 
 def refuse(code, **fields):
     """An `on_fetch` that fails every row."""
+
     def on_fetch(_server, request, _context):
         error = pb.Error(code=code, message="not now", **fields)
-        yield pb.FetchResponse(partitions=[pb.FetchResult(topic=r.topic, partition=r.partition, error=error) for r in request.partitions])
+        yield pb.FetchResponse(
+            partitions=[pb.FetchResult(topic=r.topic, partition=r.partition, error=error) for r in request.partitions]
+        )
+
     return on_fetch
 
 
@@ -105,8 +109,11 @@ class Consuming(Case):
         driver.end()
 
     def test_what_an_operator_can_repair_is_reported_at_once_and_retried(self):
-        for member, code, fields in ((False, pb.PERMISSION_DENIED, {}), (True, pb.DATA_LOSS, {}),
-                                     (False, pb.THROTTLED, {"retriable": True, "retry_after_ms": 7200000})):
+        for member, code, fields in (
+            (False, pb.PERMISSION_DENIED, {}),
+            (True, pb.DATA_LOSS, {}),
+            (False, pb.THROTTLED, {"retriable": True, "retry_after_ms": 7200000}),
+        ):
             cluster = self.cluster(2)
             driver = self.reader(cluster, member, timeout_ms=3600000)
             self.refuse_fetches(cluster, refuse(code, **fields))
@@ -140,6 +147,7 @@ class Consuming(Case):
             while context.is_active():
                 time.sleep(0.01)
             yield from ()
+
         cluster.nodes[1].on_fetch = hang
         driver = self.driver(cluster.addresses)
         driver.ok("consumer", max_wait_ms=100, timeout_ms=harness.EXPIRY_MS)
@@ -154,13 +162,28 @@ class Consuming(Case):
         commands = {}
         for name, *args in ("alone",), ("member", "--group", "g"), ("count", "--count", "1"), ("end", "--until-end"):
             with open(self.path(name), "wb") as out:
-                commands[name] = harness.spawn([harness.CLI, "--server", cluster.addresses, "--timeout-ms", harness.EXPIRY_MS,
-                                                "consume", "t", "--from", "0", *args], stdout=out, stderr=out)
+                commands[name] = harness.spawn(
+                    [
+                        harness.CLI,
+                        "--server",
+                        cluster.addresses,
+                        "--timeout-ms",
+                        harness.EXPIRY_MS,
+                        "consume",
+                        "t",
+                        "--from",
+                        "0",
+                        *args,
+                    ],
+                    stdout=out,
+                    stderr=out,
+                )
             self.addCleanup(commands[name].wait)
             self.addCleanup(commands[name].kill)
 
         def both_print(text):
             return all(text in harness.read(self.path(name)) for name in ("alone", "member"))
+
         self.assertEqual([commands[name].wait(harness.WAIT_S) for name in ("count", "end")], [1, 1])
         harness.until("the warnings", lambda: both_print(b"warning: t-0: still waiting: not now"))
         cluster.nodes[1].on_fetch = None
@@ -171,8 +194,23 @@ class Consuming(Case):
         self.send(self.producer(cluster.addresses))
         cluster.nodes[1].on_fetch = refuse(pb.THROTTLED, retriable=True, retry_after_ms=100)
         with open(self.path("out"), "wb") as out:
-            command = harness.spawn([harness.CLI, "--server", cluster.addresses, "--timeout-ms", harness.EXPIRY_MS,
-                                     "consume", "t", "--from", "0", "--count", "1"], stdout=out, stderr=out)
+            command = harness.spawn(
+                [
+                    harness.CLI,
+                    "--server",
+                    cluster.addresses,
+                    "--timeout-ms",
+                    harness.EXPIRY_MS,
+                    "consume",
+                    "t",
+                    "--from",
+                    "0",
+                    "--count",
+                    "1",
+                ],
+                stdout=out,
+                stderr=out,
+            )
         harness.until("the warning", lambda: b"warning: t-0: still waiting: not now" in harness.read(self.path("out")))
         cluster.nodes[1].on_fetch = None
         self.assertEqual(command.wait(harness.WAIT_S), 0)
@@ -185,10 +223,14 @@ class Wide(Case):
         def on_fetch(server, request, context):
             calls.append(len(request.partitions))
             yield from refuse(pb.UNAVAILABLE, retriable=True)(server, request, context)
+
         cluster.nodes[1].on_fetch = on_fetch
         with open(self.path("out"), "wb") as out:
-            command = harness.spawn([harness.CLI, "--server", cluster.addresses, "--timeout-ms", "1h", "consume", "t", "--from", "0"],
-                                    stdout=out, stderr=out)
+            command = harness.spawn(
+                [harness.CLI, "--server", cluster.addresses, "--timeout-ms", "1h", "consume", "t", "--from", "0"],
+                stdout=out,
+                stderr=out,
+            )
         self.addCleanup(command.wait)
         self.addCleanup(command.kill)
         harness.until("each partition was fetched eight times", lambda: sum(calls) >= 800)
@@ -202,7 +244,10 @@ class Wide(Case):
         driver.ok("subscribe", "t", "start=1", "session_timeout_ms=3000")
 
         def most_errors():
-            return max((sum(row.HasField("error") for row in poll.owned) for poll in cluster.groups.polls[:]), default=0)
+            return max(
+                (sum(row.HasField("error") for row in poll.owned) for poll in cluster.groups.polls[:]), default=0
+            )
+
         driver.poll_until(lambda _: most_errors() >= 1024, "a heartbeat with errors", also="UNAVAILABLE")
         self.assertEqual(most_errors(), 1024)
 
@@ -226,7 +271,16 @@ class Wide(Case):
     def test_a_wide_commit_is_split(self):
         node = self.node().start()
         for name in ("t", "t2", "t3"):
-            self.cli(node, "create-topic", name, "--partitions", 700, "--config", "storage=storage_memory", options=["--timeout-ms", "10m"])
+            self.cli(
+                node,
+                "create-topic",
+                name,
+                "--partitions",
+                700,
+                "--config",
+                "storage=storage_memory",
+                options=["--timeout-ms", "10m"],
+            )
             self.cli(node, "produce", name, "--partition", 699, data=b"v\n")
         self.cli(node, "consume", "t*", "--group", "g", "--from", "beginning", "--count", 3)
         rows = self.cli(node, "--json", "describe-group", "g").json["partitions"]
@@ -260,10 +314,17 @@ class Stalled(Case):
         def shows(state, errors):
             driver("poll", 50)
             out = self.cli(node, "--json", "describe-group", "g", status=None)
-            return out.status == 0 and (out.json["state"], [p.get("error") for p in out.json["partitions"]]) == (state, errors)
+            return out.status == 0 and (out.json["state"], [p.get("error") for p in out.json["partitions"]]) == (
+                state,
+                errors,
+            )
+
         harness.until("the group is stalled", lambda: shows("stalled", [None, "DATA_LOSS"]))
-        harness.until("the text says why", lambda: shows("stalled", [None, "DATA_LOSS"]) and
-                      "the member cannot read t-1: DATA_LOSS" in self.cli(node, "describe-group", "g").out)
+        harness.until(
+            "the text says why",
+            lambda: shows("stalled", [None, "DATA_LOSS"])
+            and "the member cannot read t-1: DATA_LOSS" in self.cli(node, "describe-group", "g").out,
+        )
         self.cli(node, "delete-records", "t", "--partition", 1, "--before", "end")
         harness.until("the group is stable", lambda: shows("stable", [None, None]))
         driver.end()
@@ -309,8 +370,25 @@ class Topics(Case):
         self.cli(node, "create-topic", "t", "--partitions", 3)
         self.cli(node, "produce", "t", "--partition", 0, data=b"v\n")
         with open(self.path("out"), "wb") as out:
-            command = harness.spawn([harness.CLI, "--server", node.server, "consume", "t", "--from", "beginning", "--parallel", "2",
-                                     "--count", "4", "--format", "%p"], stdout=out, stderr=subprocess.DEVNULL)
+            command = harness.spawn(
+                [
+                    harness.CLI,
+                    "--server",
+                    node.server,
+                    "consume",
+                    "t",
+                    "--from",
+                    "beginning",
+                    "--parallel",
+                    "2",
+                    "--count",
+                    "4",
+                    "--format",
+                    "%p",
+                ],
+                stdout=out,
+                stderr=subprocess.DEVNULL,
+            )
         harness.until("the first record", lambda: harness.read(self.path("out")))
         self.cli(node, "alter-topic", "t", "--partitions", 6)
         for partition in (3, 4, 5):
@@ -349,7 +427,9 @@ class Clusters(Case):
             node = self.node(sets=[f"plugins.transport_grpc.{item}" for item in sets]).start()
             if driver is None:
                 self.cli(f"pod.test:{port}", "create-topic", "t")
-                driver = self.producer(f"pod.test:{port}", acks=0, delivery_timeout_ms=25000)  # gRPC would wait for 30 s
+                driver = self.producer(
+                    f"pod.test:{port}", acks=0, delivery_timeout_ms=25000
+                )  # gRPC would wait for 30 s
             self.assertEqual(self.send(driver), {"OK"})
             node.stop()
         driver.end()

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""Transactions over gRPC: the calls of both transports, and libstreamit with a real node and with a coordinator that fails on purpose."""
+"""Transactions over gRPC: the calls of both transports, and libstreamit with a real node and with a coordinator that
+fails on purpose."""
 
 import os
 import sys
@@ -21,14 +22,18 @@ class Wire(harness.TestCase):
 
     def call(self, method, **fields):
         """The first answer that is not retriable: the coordinator may be loading, or a sync may be slow."""
+
         def attempt():
             try:
-                response = getattr(self.client.api, method)(getattr(pb, method + "Request")(**fields), timeout=harness.WAIT_S)
+                response = getattr(self.client.api, method)(
+                    getattr(pb, method + "Request")(**fields), timeout=harness.WAIT_S
+                )
             except grpc.RpcError as error:
                 if not (grpc_client.status_error(error)[2] or pb.Error()).retriable:
                     raise
                 return None
             return not any(row.error.retriable for row in getattr(response, "partitions", ())) and [response]
+
         return harness.until(f"{method} is served", attempt)[0]
 
     def code(self, method, **fields):
@@ -40,14 +45,20 @@ class Wire(harness.TestCase):
 
     def produce(self, transaction, sequence, *values):
         rows = [{"topic": "t", "sequence": sequence, "records": [{"value": value} for value in values]}]
-        return pb.ErrorCode.Name(self.call("Produce", transaction=transaction, partitions=rows).partitions[0].error.code)
+        return pb.ErrorCode.Name(
+            self.call("Produce", transaction=transaction, partitions=rows).partitions[0].error.code
+        )
 
     def end(self, transaction, commit):
         after = self.call("EndTransaction", transaction=transaction, commit=commit)
         return {"id": "a", "producer_id": after.producer_id, "epoch": after.producer_epoch}
 
     def stable(self):
-        return self.call("ListOffsets", read_committed=True, partitions=[{"topic": "t", "timestamp_ms": -1}]).partitions[0].offset
+        return (
+            self.call("ListOffsets", read_committed=True, partitions=[{"topic": "t", "timestamp_ms": -1}])
+            .partitions[0]
+            .offset
+        )
 
     def test_commit_and_abort(self):
         self.client = grpc_client.Client(self.node(sets=self.sets).start())
@@ -56,13 +67,19 @@ class Wire(harness.TestCase):
         first = self.call("InitProducer", transactional_id="a", timeout_ms=HOUR_MS)
         first = {"id": "a", "producer_id": first.producer_id, "epoch": first.producer_epoch}
         self.assertEqual(self.code("EndTransaction", transaction=first, commit=True), "NO_TRANSACTION")
-        self.assertEqual([self.produce(first, 0, b"x", b"y"), self.produce(first, 0, b"x", b"y"), self.produce(first, 2, b"z")],
-                         ["OK", "IDEMPOTENT_REPLAY", "OK"])
+        self.assertEqual(
+            [self.produce(first, 0, b"x", b"y"), self.produce(first, 0, b"x", b"y"), self.produce(first, 2, b"z")],
+            ["OK", "IDEMPOTENT_REPLAY", "OK"],
+        )
         self.assertEqual((self.stable(), self.client.end("t", 0)), (0, 3))
-        self.assertEqual(self.call("DescribeTopic", name="t").topic.partitions[0].WhichOneof("known_last_stable"), "last_stable")
+        self.assertEqual(
+            self.call("DescribeTopic", name="t").topic.partitions[0].WhichOneof("known_last_stable"), "last_stable"
+        )
         one = self.call("DescribeTransaction", id="a").transaction
-        self.assertEqual((one.transaction, one.state, one.timeout_ms, [p.topic for p in one.partitions]),
-                         (pb.Transaction(**first), pb.TRANSACTION_OPEN, HOUR_MS, ["t"]))
+        self.assertEqual(
+            (one.transaction, one.state, one.timeout_ms, [p.topic for p in one.partitions]),
+            (pb.Transaction(**first), pb.TRANSACTION_OPEN, HOUR_MS, ["t"]),
+        )
         second = self.end(first, False)
         self.assertEqual(self.produce(second, 0, b"kept"), "OK")
         self.assertEqual(self.produce(first, 3, b"late"), "FENCED")
@@ -71,14 +88,31 @@ class Wire(harness.TestCase):
         for decode in (False, True):
             request = pb.FetchRequest(read_committed=True, decode=decode, partitions=[{"topic": "t"}])
             stream = self.client.api.FetchStream(request, timeout=harness.WAIT_S)
-            for row in (self.client.api.Fetch(request, timeout=harness.WAIT_S).partitions[0], next(stream).partitions[0]):
-                self.assertEqual(([(a.producer_id, a.first_offset, a.last_offset) for a in row.aborted], [r.value for r in row.records]),
-                                 ([], [b"kept"]) if decode else ([(first["producer_id"], 0, 3)], []))
+            for row in (
+                self.client.api.Fetch(request, timeout=harness.WAIT_S).partitions[0],
+                next(stream).partitions[0],
+            ):
+                self.assertEqual(
+                    (
+                        [(a.producer_id, a.first_offset, a.last_offset) for a in row.aborted],
+                        [r.value for r in row.records],
+                    ),
+                    ([], [b"kept"]) if decode else ([(first["producer_id"], 0, 3)], []),
+                )
                 self.assertEqual(row.next_offset, row.last_stable)
             stream.cancel()
-        self.assertEqual([r.value for r in self.client.fetch("t", 0, 0, decode=True).records], [b"x", b"y", b"z", b"kept"])
-        self.assertEqual([self.code("EndTransaction"), self.code("InitProducer", previous=first), self.code("DescribeProducers"),
-                          self.code("Produce", transaction={"id": "i" * 256}, partitions=[{"topic": "t"}])], ["INVALID_ARGUMENT"] * 4)
+        self.assertEqual(
+            [r.value for r in self.client.fetch("t", 0, 0, decode=True).records], [b"x", b"y", b"z", b"kept"]
+        )
+        self.assertEqual(
+            [
+                self.code("EndTransaction"),
+                self.code("InitProducer", previous=first),
+                self.code("DescribeProducers"),
+                self.code("Produce", transaction={"id": "i" * 256}, partitions=[{"topic": "t"}]),
+            ],
+            ["INVALID_ARGUMENT"] * 4,
+        )
 
 
 class WireOnGrpcCore(Wire):
@@ -149,8 +183,11 @@ class Library(Case):
         first = a.of("report")[-1][2]
         self.assertEqual((a.of("position"), a.of("transaction")), ([[first]], [["a", "open", f"t-0@{first}"]]))
         a.ok("close", 60000)
-        harness.until("the close has aborted",
-                      lambda: self.client.api.DescribeTopic(pb.DescribeTopicRequest(name="t")).topic.partitions[0].last_stable > int(first))
+        harness.until(
+            "the close has aborted",
+            lambda: self.client.api.DescribeTopic(pb.DescribeTopicRequest(name="t")).topic.partitions[0].last_stable
+            > int(first),
+        )
         a.end()
 
     def test_errors_say_what_to_do(self):

@@ -24,7 +24,9 @@ class Time(Case):
         """Each batch waits longer than that for its turn."""
         server = self.server(partitions=2)
         server.answer_delay = 0.075 * EXPIRY_S
-        driver = self.producer(server, delivery_timeout_ms=harness.EXPIRY_MS, batch_bytes=220, max_in_flight=1, window_records=1000)
+        driver = self.producer(
+            server, delivery_timeout_ms=harness.EXPIRY_MS, batch_bytes=220, max_in_flight=1, window_records=1000
+        )
         began = time.monotonic()
         for _ in range(10):
             driver.ok("send", 20, 0, "a")
@@ -39,16 +41,23 @@ class Time(Case):
         for verdict, codes in ((NOT_LEADER, {"NOT_LEADER"}), ("drop", {"TIMED_OUT"})):
             server = self.server(partitions=2)
             server.on_row = lambda row, verdict=verdict: verdict if row.partition == 1 else None
-            driver = self.producer(server, {"backoff_min_ms": 1, "backoff_max_ms": 4}, delivery_timeout_ms=harness.EXPIRY_MS)
+            driver = self.producer(
+                server, {"backoff_min_ms": 1, "backoff_max_ms": 4}, delivery_timeout_ms=harness.EXPIRY_MS
+            )
             driver.ok("send", 1, 1, "stuck")
-            harness.until("the stuck record fails", lambda driver=driver: 0 in driver.reports() or driver.ok("send", 1, 0, "v"))
+            harness.until(
+                "the stuck record fails", lambda driver=driver: 0 in driver.reports() or driver.ok("send", 1, 0, "v")
+            )
             self.assertLessEqual({driver.reports()[0][0]}, codes)
             driver.kill()
 
     def test_a_quota_delays_the_lookup_and_the_producer_id_beyond_the_timeout(self):
         def throttle():
-            pauses = iter([(pb.THROTTLED, {"retriable": True, "over_quota": True, "retry_after_ms": harness.EXPIRY_MS // 4})] * 5)
+            pauses = iter(
+                [(pb.THROTTLED, {"retriable": True, "over_quota": True, "retry_after_ms": harness.EXPIRY_MS // 4})] * 5
+            )
             return lambda request: next(pauses, None)
+
         server = self.server()
         server.on_describe, server.on_init = throttle(), throttle()
         driver = self.producer(server, acks=0, idempotence=1, delivery_timeout_ms=harness.EXPIRY_MS)
@@ -59,7 +68,10 @@ class Time(Case):
 
     def test_an_upload_that_meets_a_limit_each_time(self):
         """It takes longer than the timeout, and ends only if it never gets its turn."""
-        pause = (pb.THROTTLED, {"retriable": True, "retry_after_ms": harness.EXPIRY_MS // 5, "message": "the pool is full"})
+        pause = (
+            pb.THROTTLED,
+            {"retriable": True, "retry_after_ms": harness.EXPIRY_MS // 5, "message": "the pool is full"},
+        )
         server = self.server()
         seen = []
         server.on_row = lambda row: seen.append(row.values) or (pause if len(seen) % 2 else None)
@@ -102,17 +114,24 @@ class Nobody(Case):
     def test_a_wrong_address_is_told_at_once(self):
         port = harness.reserve_port()
         for servers, expected in (
-                (f"127.0.0.1:{port}", f"UNAVAILABLE 127.0.0.1:{port}: connection refused"),
-                (f"[::1]:{port}", f"UNAVAILABLE [::1]:{port}: "),
-                ("no..such:8080", "UNAVAILABLE no..such:8080: no such host"),
-                (f"127.0.0.1:{port},no..such:8080", f"UNAVAILABLE 127.0.0.1:{port}: connection refused; no..such:8080: no such host")):
+            (f"127.0.0.1:{port}", f"UNAVAILABLE 127.0.0.1:{port}: connection refused"),
+            (f"[::1]:{port}", f"UNAVAILABLE [::1]:{port}: "),
+            ("no..such:8080", "UNAVAILABLE no..such:8080: no such host"),
+            (
+                f"127.0.0.1:{port},no..such:8080",
+                f"UNAVAILABLE 127.0.0.1:{port}: connection refused; no..such:8080: no such host",
+            ),
+        ):
             answer, _ = self.said(servers)
             self.assertTrue(answer.startswith(expected), answer)
 
     def test_a_port_that_speaks_another_protocol(self):
-        """One that only closes connections may be Docker's, for a container that does not listen yet: it is waited for."""
-        for greeting, expected, timeout_ms in ((b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak gRPC", 3600000),
-                                               (b"", "closed the connection", harness.EXPIRY_MS)):
+        """One that only closes connections may be Docker's, for a container that does not listen yet: it is waited
+        for."""
+        for greeting, expected, timeout_ms in (
+            (b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak gRPC", 3600000),
+            (b"", "closed the connection", harness.EXPIRY_MS),
+        ):
             with socket.create_server(("127.0.0.1", 0)) as other:
 
                 def serve(other=other, greeting=greeting):

@@ -1,6 +1,6 @@
 #!/usr/bin/python3
-"""A compacted topic keeps the last record of each key: while it is written, after a kill, and with all that a log promises
-besides."""
+"""A compacted topic keeps the last record of each key: while it is written, after a kill, and with all that a log
+promises besides."""
 
 import os
 import random
@@ -59,8 +59,8 @@ class Producer:
 
 
 class Reader:
-    """Reads the topic from its start again and again. Keys called live are never deleted: each pass has to find them, with a
-    value that is not older than when it began."""
+    """Reads the topic from its start again and again. Keys called live are never deleted: each pass has to find them,
+    with a value that is not older than when it began."""
 
     def __init__(self, node, known):
         self.known, self.wrong, self.stopping = known, [], threading.Event()
@@ -96,7 +96,10 @@ class Compaction(harness.TestCase):
 
     def settle(self, client, keys):
         """Wait until at most `keys` records are left, beside those of the newest segments."""
-        return harness.until(f"at most {keys} records are left", lambda: len(records := client.read("t", 0, sparse=True)) <= keys and records)
+        return harness.until(
+            f"at most {keys} records are left",
+            lambda: len(records := client.read("t", 0, sparse=True)) <= keys and records,
+        )
 
     def test_the_last_value_of_each_key_stays(self):
         node, client = self.begin()
@@ -132,7 +135,9 @@ class Compaction(harness.TestCase):
         row = client.produce("t", 0, batch([(b"k", b"v"), (None, b"v")]))
         self.assertEqual(row.error.code, pb.INVALID_ARGUMENT)
         self.assertIn("cleanup.policy=compact", row.error.message)
-        client.api.AlterTopic(pb.AlterTopicRequest(name="t", config=[pb.ConfigEntry(key="cleanup.policy", value="delete")]))
+        client.api.AlterTopic(
+            pb.AlterTopicRequest(name="t", config=[pb.ConfigEntry(key="cleanup.policy", value="delete")])
+        )
         self.assertEqual(self.write(client, [(None, b"v")]), 0)
 
     def test_damage_stops_only_its_own_partition(self):
@@ -158,7 +163,8 @@ class Compaction(harness.TestCase):
             self.assertFalse(again.produce("t", 0, batch([(b"k", b"v")])).HasField("error"))
 
     def test_kills(self):
-        """The node is killed again and again while it compacts. Producers go on where they were, and readers see each key."""
+        """The node is killed again and again while it compacts. Producers go on where they were, and readers see each
+        key."""
         rng = random.Random(harness.seed())
         # A run takes a second or so at this rate: most kills meet one.
         node, client = self.begin("broker.compaction_bytes_per_s=1M", delete_retention_ms="1")
@@ -170,8 +176,10 @@ class Compaction(harness.TestCase):
                     producer.again(client, self)
                 reader = Reader(node, known)
                 for _ in range(80):
-                    pairs = [(b"%d" % rng.randrange(100), None if rng.randrange(4) == 0 else b"x" * rng.randrange(300))
-                             for _ in range(rng.randint(1, 10))]
+                    pairs = [
+                        (b"%d" % rng.randrange(100), None if rng.randrange(4) == 0 else b"x" * rng.randrange(300))
+                        for _ in range(rng.randint(1, 10))
+                    ]
                     pairs.append((b"live-%d" % rng.randrange(20), b"%09d" % client.end("t", 0)))
                     rng.choice(producers).send(client, pairs)
                     known.update(pairs)
@@ -203,7 +211,10 @@ class Compaction(harness.TestCase):
             while batches.has_next():
                 found += batches.next_batch()
         offsets = {r.offset for r in found}
-        self.assertEqual([(r.offset, r.key, r.value) for r in found], [(r.offset, r.key, r.value) for r in records if r.offset in offsets])
+        self.assertEqual(
+            [(r.offset, r.key, r.value) for r in found],
+            [(r.offset, r.key, r.value) for r in records if r.offset in offsets],
+        )
         self.assertEqual(last_of(found), last_of(records))
 
     def test_clients(self):

@@ -33,7 +33,9 @@ TEXT_LIMIT, PAGE_LIMIT, PAINT_LIMIT_MS = 256, 150_000, 1000
 
 def rows(selector):
     """An expression for the texts of the cells of a table."""
-    return f"Array.from(document.querySelectorAll('{selector} tr'), row => Array.from(row.cells, cell => cell.innerText))"
+    return (
+        f"Array.from(document.querySelectorAll('{selector} tr'), row => Array.from(row.cells, cell => cell.innerText))"
+    )
 
 
 RECORDS = "Array.from(document.querySelectorAll('#records summary'), row => Array.from(row.children, cell => cell.textContent))"
@@ -63,18 +65,36 @@ class Data(harness.TestCase):
     def test_answers(self):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "orders", "--partitions", "2")
-        self.cli(node, "produce", "--topic", "orders", "--partition", "1", "--key-separator", ":", data=b"a:1\nb:\xff\x00\n:3\n")
+        self.cli(
+            node,
+            "produce",
+            "--topic",
+            "orders",
+            "--partition",
+            "1",
+            "--key-separator",
+            ":",
+            data=b"a:1\nb:\xff\x00\n:3\n",
+        )
         self.cli(node, "consume", "--topic", "orders", "--group", "g", "--from", "beginning", "--until-end")
         self.cli(node, "produce", "--topic", "orders", "--partition", "1", data=b"4\n")
         status, cluster = self.get(node, "cluster")
         self.assertEqual((status, cluster["node"], cluster["leaderless"], cluster["records"]), (200, 1, 0, True))
-        self.assertEqual([(n["id"], n["state"], str(n["port"])) for n in cluster["nodes"]], [(1, "up", node.server.split(":")[-1])])
+        self.assertEqual(
+            [(n["id"], n["state"], str(n["port"])) for n in cluster["nodes"]], [(1, "up", node.server.split(":")[-1])]
+        )
         self.assertIn(["orders", 2, 1, 0, 0], self.get(node, "topics")[1]["topics"])
-        self.assertEqual(self.get(node, "topics", find="ORD", limit=5)[1], {"count": 2, "found": 1, "topics": [["orders", 2, 1, 0, 0]]})
+        self.assertEqual(
+            self.get(node, "topics", find="ORD", limit=5)[1],
+            {"count": 2, "found": 1, "topics": [["orders", 2, 1, 0, 0]]},
+        )
         (row,) = self.get(node, "topics", internal=0, sizes=1)[1]["topics"]
         self.assertEqual((row[0], row[5], row[6], row[7] > 0, row[8]), ("orders", 2, 4, True, 4))
         partitions = self.get(node, "topic", name="orders")[1]["partitions"]
-        self.assertEqual([(p["id"], p["leader"], p["isr"], p["start"], p["end"]) for p in partitions], [(0, 1, [1], 0, 0), (1, 1, [1], 0, 4)])
+        self.assertEqual(
+            [(p["id"], p["leader"], p["isr"], p["start"], p["end"]) for p in partitions],
+            [(0, 1, [1], 0, 0), (1, 1, [1], 0, 4)],
+        )
         answer = self.get(node, "node")[1]
         self.assertTrue(any(name.startswith("streamit_disk_free_bytes") for name in answer["metrics"]))
         self.assertIn("ready", [line["event"] for _, line in answer["events"]])
@@ -84,16 +104,40 @@ class Data(harness.TestCase):
         self.assertIn(["orders", 1, 3, 4], [row[:4] for row in self.get(node, "group", name="g")[1]["partitions"]])
         steps = self.search(node, topic="orders", partition=1)
         self.assertEqual((steps[0]["start"], steps[0]["end"]), (0, 4))
-        self.assertEqual([(offset, key, value) for step in steps for offset, _, key, value in step["records"]],
-                         [(0, [1, "a"], [1, "1"]), (1, [1, "b"], [2, None, "ff00"]), (2, [0, ""], [1, "3"]), (3, None, [1, "4"])])
-        self.assertEqual([row[0] for row in self.get(node, "records", topic="orders", partition=1, to=2)[1]["records"]], [0, 1])
+        self.assertEqual(
+            [(offset, key, value) for step in steps for offset, _, key, value in step["records"]],
+            [(0, [1, "a"], [1, "1"]), (1, [1, "b"], [2, None, "ff00"]), (2, [0, ""], [1, "3"]), (3, None, [1, "4"])],
+        )
+        self.assertEqual(
+            [row[0] for row in self.get(node, "records", topic="orders", partition=1, to=2)[1]["records"]], [0, 1]
+        )
         for number in (-1 << 63, -1, 0, (1 << 63) - 1, 1 << 64, "x", ""):  # out of range, or no number at all
-            for what, name in (*(("records", name) for name in ("from", "to", "time", "limit", "partition")), ("record", "offset"), ("record", "pos"),
-                               ("topic", "from"), ("topics", "limit"), ("node", "after"), ("node", "since")):
-                self.assertIn(self.get(node, what, **{"topic": "orders", "name": "orders", "partition": 1, "offset": 1, name: number})[0], (200, 404), (what, name, number))
-        for what, args, expected in (("nothing", {}, 404), ("topic", {"name": "none"}, 404), ("topic", {}, 400), ("group", {"name": "none"}, 404),
-                                     ("records", {"topic": "orders", "partition": 2}, 404), ("node", {"node": 7}, 404), ("users", {}, 501),
-                                     ("records", {"topic": "orders", "text": "x" * 257}, 400)):
+            for what, name in (
+                *(("records", name) for name in ("from", "to", "time", "limit", "partition")),
+                ("record", "offset"),
+                ("record", "pos"),
+                ("topic", "from"),
+                ("topics", "limit"),
+                ("node", "after"),
+                ("node", "since"),
+            ):
+                self.assertIn(
+                    self.get(
+                        node, what, **{"topic": "orders", "name": "orders", "partition": 1, "offset": 1, name: number}
+                    )[0],
+                    (200, 404),
+                    (what, name, number),
+                )
+        for what, args, expected in (
+            ("nothing", {}, 404),
+            ("topic", {"name": "none"}, 404),
+            ("topic", {}, 400),
+            ("group", {"name": "none"}, 404),
+            ("records", {"topic": "orders", "partition": 2}, 404),
+            ("node", {"node": 7}, 404),
+            ("users", {}, 501),
+            ("records", {"topic": "orders", "text": "x" * 257}, 400),
+        ):
             with self.subTest(what=what, args=args):
                 status, answer = self.get(node, what, **args)
                 self.assertEqual(status, expected, answer)
@@ -108,7 +152,11 @@ class Data(harness.TestCase):
         self.cli(node, "create-topic", "--name", "t")
         self.cli(node, "produce", "--topic", "t", data=b"secret\n")
         self.assertEqual(self.get(node, "records", topic="t")[0], 200)
-        for headers in ({"Host": "evil.example"}, {"Host": "127.0.0.1.evil.example:9090"}, {"X-Forwarded-For": "10.0.0.1"}):
+        for headers in (
+            {"Host": "evil.example"},
+            {"Host": "127.0.0.1.evil.example:9090"},
+            {"X-Forwarded-For": "10.0.0.1"},
+        ):
             with self.subTest(headers=headers):
                 self.assertEqual(self.get(node, "record", headers, topic="t", offset=0)[0], 403)
                 status, answer = self.get(node, "records", headers, topic="t")
@@ -121,11 +169,26 @@ class Data(harness.TestCase):
         node = self.node(sets=["plugins.metrics_prom.host=0.0.0.0", "plugins.metrics_prom.remote_records=true"]).start()
         self.cli(node, "create-topic", "--name", "t")
         for host, status in ("localhost:9090", 200), ("192.0.2.1", 200), ("page.example", 403), ("page.local", 403):
-            self.assertEqual(self.get(node, "records", {"Host": host, "X-Forwarded-For": "192.0.2.2"}, topic="t")[0], status, host)
+            self.assertEqual(
+                self.get(node, "records", {"Host": host, "X-Forwarded-For": "192.0.2.2"}, topic="t")[0], status, host
+            )
 
     def test_a_foreign_web_page_reads_nothing(self):
         node = self.node(sets=["plugins.metrics_prom.host_names=ops.example"]).start()
-        for what in ("cluster", "topics", "topic", "node", "groups", "group", "records", "record", "transactions", "plugins", "users", "acls"):
+        for what in (
+            "cluster",
+            "topics",
+            "topic",
+            "node",
+            "groups",
+            "group",
+            "records",
+            "record",
+            "transactions",
+            "plugins",
+            "users",
+            "acls",
+        ):
             status, answer = self.get(node, what, {"Host": "page.example"})
             self.assertEqual(status, 403, what)
             self.assertIn("host_names", answer["error"])
@@ -133,7 +196,9 @@ class Data(harness.TestCase):
 
     def test_other_sites_can_only_link_to_the_console(self):
         def status(path, site, mode):
-            request = urllib.request.Request(f"http://{node.http}{path}", headers={"Sec-Fetch-Site": site, "Sec-Fetch-Mode": mode})
+            request = urllib.request.Request(
+                f"http://{node.http}{path}", headers={"Sec-Fetch-Site": site, "Sec-Fetch-Mode": mode}
+            )
             try:
                 with urllib.request.urlopen(request, timeout=harness.WAIT_S) as answer:
                     return answer.status
@@ -142,10 +207,16 @@ class Data(harness.TestCase):
                     return error.code
 
         node = self.node().start()
-        for site, mode, expected in (("same-origin", "cors", [200, 200, 200]), ("none", "navigate", [200, 200, 200]),
-                                     ("cross-site", "navigate", [200, 200, 403]), ("cross-site", "no-cors", [200, 403, 403]),
-                                     ("same-site", "no-cors", [200, 403, 403])):
-            self.assertEqual([status(path, site, mode) for path in ("/", "/metrics", "/console/topics")], expected, (site, mode))
+        for site, mode, expected in (
+            ("same-origin", "cors", [200, 200, 200]),
+            ("none", "navigate", [200, 200, 200]),
+            ("cross-site", "navigate", [200, 200, 403]),
+            ("cross-site", "no-cors", [200, 403, 403]),
+            ("same-site", "no-cors", [200, 403, 403]),
+        ):
+            self.assertEqual(
+                [status(path, site, mode) for path in ("/", "/metrics", "/console/topics")], expected, (site, mode)
+            )
 
     def search(self, node, **args):
         """The steps of a search in the topic t, from its start to its end."""
@@ -162,13 +233,24 @@ class Data(harness.TestCase):
     def test_filters(self):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "t")
-        records = [pb.Record(key=b"k%d" % i, value=b"\xff value %d." % i, timestamp_ms=10**12 + i) for i in range(300)]
+        records = [
+            pb.Record(key=b"k%d" % i, value=b"\xff value %d." % i, timestamp_ms=10**12 + i) for i in range(300)
+        ]
         records[7].headers.add(key="origin", value=b"shop")
         produce(node, "t", 0, records[:100])
         produce(node, "t", 0, records[100:200], records[200:], compression=pb.COMPRESSION_LZ4)
-        for args, expected in (({}, range(300)), ({"key": "k12"}, [12]), ({"text": "k12"}, [12, *range(120, 130)]), ({"text": "e 250."}, [250]),
-                               ({"text": "shop"}, [7]), ({"key": "k12", "text": "shop"}, []), ({"key": "K12"}, []),
-                               ({"time": 10**12 + 295}, range(295, 300)), ({"time": 10**13}, []), ({"from": 298, "limit": 1}, [298, 299])):
+        for args, expected in (
+            ({}, range(300)),
+            ({"key": "k12"}, [12]),
+            ({"text": "k12"}, [12, *range(120, 130)]),
+            ({"text": "e 250."}, [250]),
+            ({"text": "shop"}, [7]),
+            ({"key": "k12", "text": "shop"}, []),
+            ({"key": "K12"}, []),
+            ({"time": 10**12 + 295}, range(295, 300)),
+            ({"time": 10**13}, []),
+            ({"from": 298, "limit": 1}, [298, 299]),
+        ):
             self.assertEqual(self.found(node, **args), list(expected), args)
         self.assertEqual(len(self.search(node)[0]["records"]), 50)
         last = self.get(node, "records", **{"topic": "t", "from": 100, "to": 190, "last": 1, "limit": 3})[1]
@@ -180,17 +262,30 @@ class Data(harness.TestCase):
         produce(node, "t", 0, *[[pb.Record(value=b"x" * (1 << 20))]] * 10, [pb.Record(value=b"x" * 1000 + b"needle")])
         steps = self.search(node, text="needle")
         self.assertLessEqual(max(step["next"] - step["from"] for step in steps), 8)
-        self.assertEqual([(row[0], row[3]) for step in steps for row in step["records"]], [(10, [1006, "x" * TEXT_LIMIT])])
+        self.assertEqual(
+            [(row[0], row[3]) for step in steps for row in step["records"]], [(10, [1006, "x" * TEXT_LIMIT])]
+        )
 
     def test_a_huge_compressed_batch_is_not_decompressed(self):
         node = self.node(sets=["broker.max_message_bytes=20M", "plugins.transport_grpc.max_message_bytes=20M"]).start()
         self.cli(node, "create-topic", "--name", "t")
-        produce(node, "t", 0, *([pb.Record(value=value)] for value in (os.urandom(17 << 20), bytes(17 << 20), b"small")), compression=pb.COMPRESSION_LZ4)
+        produce(
+            node,
+            "t",
+            0,
+            *([pb.Record(value=value)] for value in (os.urandom(17 << 20), bytes(17 << 20), b"small")),
+            compression=pb.COMPRESSION_LZ4,
+        )
         self.assertEqual(sum(step["skipped"] for step in self.search(node)), 2)
         self.assertEqual(self.found(node), [2])
 
     def test_rights(self):
-        text = harness.read(harness.CONFIG).decode().replace("plugins: {", LIST % AUTH, 1).replace("broker: {", 'broker: { auth = "auth_list";', 1)
+        text = (
+            harness.read(harness.CONFIG)
+            .decode()
+            .replace("plugins: {", LIST % AUTH, 1)
+            .replace("broker: {", 'broker: { auth = "auth_list";', 1)
+        )
         config = self.path("node.cfg")
         with open(config, "w", encoding="utf-8") as file:
             file.write(text + '\ntopics: ( { name = "open"; }, { name = "closed"; } );\n')
@@ -206,13 +301,20 @@ class Data(harness.TestCase):
             headers = {"Authorization": credentials, "Host": "streamit.example"}
             self.assertEqual({row[0] for row in self.get(node, "topics", headers)[1]["topics"]}, {"open", "closed"})
             self.assertEqual(self.get(node, "records", headers, topic="closed")[0], 200)
-        for credentials in ("Bearer wrong", "Basic " + base64.b64encode(b"anybody:wrong").decode(), "Basic", "Digest x"):
+        for credentials in (
+            "Bearer wrong",
+            "Basic " + base64.b64encode(b"anybody:wrong").decode(),
+            "Basic",
+            "Digest x",
+        ):
             status, answer = self.get(node, "topics", {"Authorization": credentials})
             self.assertEqual((status, answer["login"], answer["asks"]), (401, True, None), credentials)
         # Only who wants to log in is asked for a password.
         status, answer = self.get(node, "login")
         self.assertEqual((status, answer["asks"][:5]), (401, "Basic"))
-        request = urllib.request.Request(f"http://{node.http}/console/login", headers={"Authorization": "Bearer secret"})
+        request = urllib.request.Request(
+            f"http://{node.http}/console/login", headers={"Authorization": "Bearer secret"}
+        )
         with urllib.request.urlopen(request, timeout=30) as answer:
             self.assertEqual(answer.url, f"http://{node.http}/")
 
@@ -262,8 +364,14 @@ class InBrowser:
         find = f"[...document.querySelectorAll('.command')].find(row => row.firstChild.innerText.startsWith({json.dumps(label)}))"
         page.wait(find)
         env = {**os.environ, "PATH": f"{os.path.dirname(harness.CLI)}:{os.environ['PATH']}"}
-        done = subprocess.run(["bash", "-c", page.run(f"{find}.children[1].textContent")], env=env, cwd=self.folder, capture_output=True,
-                              timeout=harness.WAIT_S, check=False)
+        done = subprocess.run(
+            ["bash", "-c", page.run(f"{find}.children[1].textContent")],
+            env=env,
+            cwd=self.folder,
+            capture_output=True,
+            timeout=harness.WAIT_S,
+            check=False,
+        )
         self.assertEqual(done.returncode, 0, done)
         return done.stdout
 
@@ -277,7 +385,9 @@ class Page(InBrowser, harness.TestCase):
         self.cli(node, "upload", "old")
         self.cli(node, "restore-topic", "old", "--as", "t")  # its records are only in the store
         page = self.page(node, "topic=t&tab=partitions")
-        page.wait(f"{rows('#tiers')}[0].slice(0, 3).join() === '0,2,2' && $('tiers').offsetParent && $('page').innerText.includes('in the object store')")
+        page.wait(
+            f"{rows('#tiers')}[0].slice(0, 3).join() === '0,2,2' && $('tiers').offsetParent && $('page').innerText.includes('in the object store')"
+        )
         self.go(page, topic="t", text="tw")
         self.assertEqual(self.shown(page, "Searched"), ["two"])
 
@@ -289,7 +399,9 @@ class Page(InBrowser, harness.TestCase):
         page.wait(f"{rows('#groups')}[0][0] === 'q queue'")
         self.go(page, group="q")
         page.wait(f"{rows('#partitions')}.some(row => row.filter((_, i) => i !== 5).join() === 't,0,1,10,6,2,1')")
-        self.assertIn(["share.auto.offset.reset", "earliest", "group"], [row[:3] for row in page.run(rows("#settings"))])
+        self.assertIn(
+            ["share.auto.offset.reset", "earliest", "group"], [row[:3] for row in page.run(rows("#settings"))]
+        )
         self.assertEqual(page.complaints(), [])
 
     def test_hostile_texts_are_texts(self):
@@ -297,7 +409,9 @@ class Page(InBrowser, harness.TestCase):
         names = ["constructor", "__proto__", "..."]
         for name in names:
             self.cli(node, "create-topic", "--name", name)
-        self.cli(node, "produce", "--topic", "__proto__", "--key-separator", "|", data=f"{HOSTILE}|{HOSTILE}\n".encode())
+        self.cli(
+            node, "produce", "--topic", "__proto__", "--key-separator", "|", data=f"{HOSTILE}|{HOSTILE}\n".encode()
+        )
         self.cli(node, "consume", "--topic", "__proto__", "--group", HOSTILE, "--from", "beginning", "--until-end")
         page = self.page(node)
         page.wait(f"{rows('#groups')}.some(row => row[0] === {json.dumps(SHOWN)}) && {rows('#topics')}.length === 3")
@@ -314,17 +428,29 @@ class Page(InBrowser, harness.TestCase):
         self.assertEqual(page.run("document.querySelectorAll('img, main script').length"), 0)
         self.assertIn("StreamIt", page.run("document.title"))
         # Names that are not UTF-8 can have the same key. Their rows must not pile up.
-        self.assertEqual(page.run("""(body => [1, 2, 3].map(() => (fill(body, [['a?', ['1']], ['a?', ['2']]], ''), body.rows.length)))
-                                     (document.createElement('tbody'))"""), [2, 2, 2])
+        self.assertEqual(
+            page.run(
+                """(body => [1, 2, 3].map(() => (fill(body, [['a?', ['1']], ['a?', ['2']]], ''), body.rows.length)))
+                                     (document.createElement('tbody'))"""
+            ),
+            [2, 2, 2],
+        )
         # What an injected script could do is forbidden anyhow.
-        page.run("document.body.append(Object.assign(document.createElement('script'), {textContent: 'document.title = 1'}))")
+        page.run(
+            "document.body.append(Object.assign(document.createElement('script'), {textContent: 'document.title = 1'}))"
+        )
         self.assertIn("StreamIt", page.run("document.title"))
-        self.assertEqual(len([c for c in page.complaints() if "console/group?" not in c.get("url", "")]), 1, page.complaints())
+        self.assertEqual(
+            len([c for c in page.complaints() if "console/group?" not in c.get("url", "")]), 1, page.complaints()
+        )
 
     def test_a_thousand_topics(self):
         node = self.node().start()
         with Client(node) as client:  # together, so that they share the writes to the disk
-            calls = [client.api.CreateTopic.future(pb.CreateTopicRequest(name=f"topic-{i:04}", partitions=1), timeout=120) for i in range(1000)]
+            calls = [
+                client.api.CreateTopic.future(pb.CreateTopicRequest(name=f"topic-{i:04}", partitions=1), timeout=120)
+                for i in range(1000)
+            ]
             for call in calls:
                 call.result()
         page = self.page(node)
@@ -364,7 +490,12 @@ class Page(InBrowser, harness.TestCase):
         node = self.node().start()
         self.cli(node, "create-topic", "--name", "t", "--partitions", "4")
         for partition, numbers in enumerate((range(0, 400, 2), range(1, 100, 2), range(101, 400, 2))):
-            produce(node, "t", partition, [pb.Record(key=b"k%d" % (i % 100), value=b"%d" % i, timestamp_ms=10**12 + 1000 * i) for i in numbers])
+            produce(
+                node,
+                "t",
+                partition,
+                [pb.Record(key=b"k%d" % (i % 100), value=b"%d" % i, timestamp_ms=10**12 + 1000 * i) for i in numbers],
+            )
         page = self.page(node, "topic=t")
 
         def check(status, numbers):
@@ -382,11 +513,15 @@ class Page(InBrowser, harness.TestCase):
         check("50 records, oldest first", range(50))
         self.go(page, topic="t", partition=1, offset=47)
         check("3 records", [95, 97, 99])
-        page.run(f"$('start').value = 'time'; $('start').onchange(); $('time').value = localTime({10**12 + 396_000}); $('partition').value = ''; $('search').click()")
+        page.run(
+            f"$('start').value = 'time'; $('start').onchange(); $('time').value = localTime({10**12 + 396_000}); $('partition').value = ''; $('search').click()"
+        )
         check("4 records", range(396, 400))
         # The search starts and is cancelled before an answer can arrive.
-        page.run("""new MutationObserver((_, observer) => $('cancel').hidden || (observer.disconnect(), $('cancel').click()))
-                    .observe($('page'), {subtree: true, attributes: true}); go({topic: 't', text: '33'})""")
+        page.run(
+            """new MutationObserver((_, observer) => $('cancel').hidden || (observer.disconnect(), $('cancel').click()))
+                    .observe($('page'), {subtree: true, attributes: true}); go({topic: 't', text: '33'})"""
+        )
         check("Stopped. 0 records found. Searched 0 of 400", [])
         page.run("$('more').click()")
         check("Searched 400 of 400", [i for i in range(399, -1, -1) if "33" in str(i)])
@@ -401,7 +536,10 @@ class Page(InBrowser, harness.TestCase):
         for topic in "a", "t":
             self.cli(node, "create-topic", "--name", topic)
         long = "\u20ac" * 100_000 + "end"
-        records = [pb.Record(key=b"\xff\x00", value=b'{"id":12345678901234567890,"tags":["a,b",{}]}'), pb.Record(value=long.encode())]
+        records = [
+            pb.Record(key=b"\xff\x00", value=b'{"id":12345678901234567890,"tags":["a,b",{}]}'),
+            pb.Record(value=long.encode()),
+        ]
         records[0].headers.add(key="origin", value=b"x" * 300)
         produce(node, "t", 0, records)
         self.cli(node, "consume", "--topic", "t", "--group", "g", "--from", "beginning", "--until-end")
@@ -415,13 +553,17 @@ class Page(InBrowser, harness.TestCase):
         page.wait(f"{BLOCKS}[0] === {json.dumps(long)}")
         self.command(page, "Send a record")
         self.go(page, topic="t", tab="settings")
-        page.wait(f"{rows('#settings')}.some(row => row[0] === 'retention.ms' && row[1].includes('days') && row[2] === 'default')")
+        page.wait(
+            f"{rows('#settings')}.some(row => row[0] === 'retention.ms' && row[1].includes('days') && row[2] === 'default')"
+        )
         self.go(page, topic="t", tab="groups")
         page.wait(f"{rows('#groups')}.some(row => row[0] === 'g')")
         self.go(page)
         page.wait(f"{rows('#topics')}.length === 2")
         page.run("[...document.querySelectorAll('th button')].find(button => button.innerText === 'Size').click()")
-        self.assertEqual([(row[0], row[2], row[3]) for row in page.run(rows("#topics"))], [("t", "3", "301 kB"), ("a", "0", "0 B")])
+        self.assertEqual(
+            [(row[0], row[2], row[3]) for row in page.run(rows("#topics"))], [("t", "3", "301 kB"), ("a", "0", "0 B")]
+        )
         self.assertEqual(page.complaints(), [])
 
     def secured(self):
@@ -431,13 +573,21 @@ class Page(InBrowser, harness.TestCase):
             file.write("a long password\n")
         plugin = f'plugins: {{ auth_acl: {{ superusers = [ "admin" ]; superuser_password_file = "{password}"; allow_plaintext = true; }};'
         with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
-            file.write(harness.read(harness.CONFIG).decode().replace("plugins: {", plugin, 1).replace("broker: {", 'broker: { auth = "auth_acl";', 1))
+            file.write(
+                harness.read(harness.CONFIG)
+                .decode()
+                .replace("plugins: {", plugin, 1)
+                .replace("broker: {", 'broker: { auth = "auth_acl";', 1)
+            )
         return self.node(config=self.path("node.cfg")).start(), password
 
     def test_causes_of_lag_respect_rights(self):
         node, password = self.secured()
         login = ["--password-file", password, "--allow-plaintext", "--user"]
-        admin, eve = ({"Authorization": "Basic " + base64.b64encode(b"%s:a long password" % name).decode()} for name in (b"admin", b"eve"))
+        admin, eve = (
+            {"Authorization": "Basic " + base64.b64encode(b"%s:a long password" % name).decode()}
+            for name in (b"admin", b"eve")
+        )
 
         def run(*words, user="admin"):
             return self.cli(node, *words, data=b"first\n", options=[*login, user]).out
@@ -446,8 +596,24 @@ class Page(InBrowser, harness.TestCase):
         run("acl", "add", "--principal", "eve", "--allow", "describe", "--group", "g")
         run("create-topic", "t")
         run("produce", "t")
-        producer = harness.spawn([harness.CLI, "--server", node.server, *login, "admin", "produce", "t", "--transactional-id", "<b>pay",
-                                  "--transaction-timeout", "1h"], stdin=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=0)
+        producer = harness.spawn(
+            [
+                harness.CLI,
+                "--server",
+                node.server,
+                *login,
+                "admin",
+                "produce",
+                "t",
+                "--transactional-id",
+                "<b>pay",
+                "--transaction-timeout",
+                "1h",
+            ],
+            stdin=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            bufsize=0,
+        )
         producer.stdin.write(b"open\n")
         page = self.page(node, "", admin)
         for _ in range(5):
@@ -475,10 +641,23 @@ class Page(InBrowser, harness.TestCase):
 
     def test_users_and_rules(self):
         node, password = self.secured()
-        for words in (["user", "create", "eve", "--new-password-file", password], ["create-topic", "own"], ["create-topic", "secret"], ["produce", "own"],
-                      ["acl", "add", "--principal", "eve", "--allow", "read", "--topic", "own"]):
-            self.cli(node, *words, data=b"hello\n", options=["--user", "admin", "--password-file", password, "--allow-plaintext"])
-        admin, eve = ({"Authorization": "Basic " + base64.b64encode(b"%s:a long password" % name).decode()} for name in (b"admin", b"eve"))
+        for words in (
+            ["user", "create", "eve", "--new-password-file", password],
+            ["create-topic", "own"],
+            ["create-topic", "secret"],
+            ["produce", "own"],
+            ["acl", "add", "--principal", "eve", "--allow", "read", "--topic", "own"],
+        ):
+            self.cli(
+                node,
+                *words,
+                data=b"hello\n",
+                options=["--user", "admin", "--password-file", password, "--allow-plaintext"],
+            )
+        admin, eve = (
+            {"Authorization": "Basic " + base64.b64encode(b"%s:a long password" % name).decode()}
+            for name in (b"admin", b"eve")
+        )
         page = self.page(node, "users", admin)
         page.wait(f"{rows('#users')}.length === 2")
         self.assertEqual(page.run(rows("#users")), [["admin", "superuser"], ["eve", "user"]])
@@ -500,9 +679,13 @@ class OfACluster(InBrowser, ClusterCase):
         self.cli(cluster.servers, "create-topic", "--name", "orders", "--partitions", "6", "--replication", "3")
         self.cli(cluster.servers, "create-topic", "--name", "single", "--partitions", "6", "--replication", "1")
         for partition in range(6):
-            self.cli(cluster.servers, "produce", "--topic", "orders", "--partition", partition, data=b"p%d\n" % partition)
+            self.cli(
+                cluster.servers, "produce", "--topic", "orders", "--partition", partition, data=b"p%d\n" % partition
+            )
         for group in ("a", "b", "c", "d"):
-            self.cli(cluster.servers, "consume", "--topic", "orders", "--group", group, "--from", "beginning", "--until-end")
+            self.cli(
+                cluster.servers, "consume", "--topic", "orders", "--group", group, "--from", "beginning", "--until-end"
+            )
         page = self.page(cluster[1])
         page.wait(f"{rows('#groups')}.length === 4 && {rows('#nodes')}.filter(row => row[1] === 'up').length === 3")
         page.wait("document.querySelector('#state').innerText === 'healthy'")
@@ -527,22 +710,36 @@ class OfACluster(InBrowser, ClusterCase):
         cluster[3].kill()
         page.wait("document.querySelector('#problems').innerText.includes('Node 3 is down.')")
         page.wait(f"{rows('#nodes')}.some(row => row[0] === 'Node 3' && row[1] === 'down')")
-        page.wait("document.querySelector('#topics a').innerText === 'single'")  # without a leader: the worst comes first
+        page.wait(
+            "document.querySelector('#topics a').innerText === 'single'"
+        )  # without a leader: the worst comes first
         page.wait(f"{EVENTS}.some(line => line.startsWith('Node 3 went down'))")
         events = page.run(EVENTS)
         (incident,) = [line for line in events if "went down" in line]
         self.assertRegex(incident, rf"got a new leader: orders-{led[0]}\s→\s[12].* 2 partitions had no leader: single-")
         self.assertLessEqual(len(events), 10)
         self.assertEqual([line for line in events if "connect" in line], [])
-        self.assertLessEqual({"#node=3", "#topic=single&tab=partitions"}, set(page.run("Array.from(document.querySelectorAll('#problems a'), a => a.hash)")))
+        self.assertLessEqual(
+            {"#node=3", "#topic=single&tab=partitions"},
+            set(page.run("Array.from(document.querySelectorAll('#problems a'), a => a.hash)")),
+        )
         self.go(page, topic="single", key="k")
         page.wait("$('gaps').innerText.includes('could not be read: no leader')")
         self.go(page, node=3)
-        page.wait(f"document.querySelector('h1').innerText === 'Node 3' && {EVENTS}.some(line => line.startsWith('Node 3 went down'))")
+        page.wait(
+            f"document.querySelector('h1').innerText === 'Node 3' && {EVENTS}.some(line => line.startsWith('Node 3 went down'))"
+        )
         cluster[3].start()
         page.wait("document.querySelector('#state').innerText === 'healthy'")
         # The page may ask for the dead node before the cluster has noticed.
-        self.assertEqual([c for c in page.complaints() if not ("status of 503" in c.get("text", "") and "node=3" in c.get("url", ""))], [])
+        self.assertEqual(
+            [
+                c
+                for c in page.complaints()
+                if not ("status of 503" in c.get("text", "") and "node=3" in c.get("url", ""))
+            ],
+            [],
+        )
 
 
 if __name__ == "__main__":

@@ -18,8 +18,17 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 import grpc_client  # noqa: E402
 import harness  # noqa: E402
 
-PLUGINS = ["coordinator_range", "coordinator_sticky", "metadata_local", "metrics_prom", "replication_none", "storage_memory", "storage_mmap",
-           "transport_grpc", "transport_kafka"]
+PLUGINS = [
+    "coordinator_range",
+    "coordinator_sticky",
+    "metadata_local",
+    "metrics_prom",
+    "replication_none",
+    "storage_memory",
+    "storage_mmap",
+    "transport_grpc",
+    "transport_kafka",
+]
 
 
 class Options(harness.TestCase):
@@ -36,8 +45,13 @@ class Options(harness.TestCase):
             self.assertIn("--help", out.err)
 
     def test_every_example_configuration(self):
-        paths = [path for folder in ("etc", "deploy/*") for path in glob.glob(os.path.join(harness.ROOT, folder, "*.cfg"))]
-        self.assertLessEqual({"broker1.cfg", "broker2.cfg", "broker3.cfg", "controller1.cfg", "streamit.cfg"}, set(map(os.path.basename, paths)))
+        paths = [
+            path for folder in ("etc", "deploy/*") for path in glob.glob(os.path.join(harness.ROOT, folder, "*.cfg"))
+        ]
+        self.assertLessEqual(
+            {"broker1.cfg", "broker2.cfg", "broker3.cfg", "controller1.cfg", "streamit.cfg"},
+            set(map(os.path.basename, paths)),
+        )
         for path in paths:
             out = self.daemon("--config", path, "--set", f"node.data_dir={self.path('data')}", "--check")
             harness.skip_if_left_out(out.err)
@@ -87,8 +101,9 @@ class Options(harness.TestCase):
 
         folder = os.path.join(harness.BUILD, "lib", "streamit")
         for name in sorted(n for n in os.listdir(folder) if n.endswith(".so")):
-            out = subprocess.run(["nm", "-D", "--defined-only", os.path.join(folder, name)], capture_output=True,
-                                 text=True, check=True).stdout
+            out = subprocess.run(
+                ["nm", "-D", "--defined-only", os.path.join(folder, name)], capture_output=True, text=True, check=True
+            ).stdout
             symbols = [line.split()[-1] for line in out.splitlines()]
             if not harness.SANITIZED:
                 self.assertEqual(symbols, ["sti_plugin"], name)
@@ -151,7 +166,10 @@ class Refusals(harness.TestCase):
         node = self.node(config=path)
         out = self.daemon(*node.args()[1:])
         self.assertNotEqual(out.status, 0)
-        self.assertIn("both 'coordinator_sticky' and 'coordinator_range' provide streamit.assignment: set broker.assignment to one of", out.err)
+        self.assertIn(
+            "both 'coordinator_sticky' and 'coordinator_range' provide streamit.assignment: set broker.assignment to one of",
+            out.err,
+        )
         node.sets.append("broker.assignment=coordinator_range")
         self.assertEqual(node.start().stop(), 0)
 
@@ -213,7 +231,10 @@ class Running(harness.TestCase):
                 node = self.node(f"node{address[0] == '@'}")
                 node.prefix = ["env", f"NOTIFY_SOCKET={address}"]
                 node.start(wait=False)
-                self.assertEqual([manager.recv(100), manager.recv(100), manager.recv(100)], [b"READY=1", b"WATCHDOG=1", b"WATCHDOG=1"])
+                self.assertEqual(
+                    [manager.recv(100), manager.recv(100), manager.recv(100)],
+                    [b"READY=1", b"WATCHDOG=1", b"WATCHDOG=1"],
+                )
                 self.assertEqual(node.stop(), 0)
                 manager.settimeout(0)
                 self.assertEqual(set(iter(lambda: manager.recv(100), b"STOPPING=1")) - {b"WATCHDOG=1"}, set())
@@ -223,8 +244,12 @@ class Running(harness.TestCase):
         self.cli(node, "create-topic", "--name", "t")
         import subprocess
 
-        reader = harness.spawn([harness.CLI, "--server", node.server, "consume", "--topic", "t"], stdin=subprocess.DEVNULL,
-                               stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        reader = harness.spawn(
+            [harness.CLI, "--server", node.server, "consume", "--topic", "t"],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
         node.wait_metric("streamit_fetch_parked", 1)
         self.assertEqual(node.stop(), 0, node.log_text())
         reader.kill()
@@ -280,13 +305,19 @@ class Running(harness.TestCase):
         self.assertIn("change plugins.transport_grpc.port", node.log_text())
 
     def test_all_options_of_the_last_release_are_accepted(self):
-        node = self.node(config=os.path.join(harness.ROOT, "tests/upgrade/reference-0.2.0.cfg"), sets=["plugins.metrics_prom.address=127.0.0.2"]).start()
+        node = self.node(
+            config=os.path.join(harness.ROOT, "tests/upgrade/reference-0.2.0.cfg"),
+            sets=["plugins.metrics_prom.address=127.0.0.2"],
+        ).start()
         self.assertRegex(node.http, r"^127\.0\.0\.2:", "a renamed option keeps its effect")
         warnings = "\n".join(line["message"] for line in node.events("option_retired"))
         self.assertIn("--set plugins.metrics_prom.address has a new name: write host", warnings)
         self.assertRegex(warnings, r"cfg:\d+: broker.pause_heavy_owners has no effect: remove it, and see the quotas")
         self.cli(node, "reload")
-        self.assertIn("unknown option", self.daemon("--config", harness.CONFIG, "--check", "--set=node.pause_heavy_owners=true").err)
+        self.assertIn(
+            "unknown option",
+            self.daemon("--config", harness.CONFIG, "--check", "--set=node.pause_heavy_owners=true").err,
+        )
 
     def test_only_the_engine_without_limits_warns(self):
         for name, warns in ("transport_grpc", False), ("transport_grpc_core", True):
@@ -295,7 +326,9 @@ class Running(harness.TestCase):
 
     def test_two_listeners_on_one_port(self):
         port = harness.reserve_port()
-        node = self.node(sets=[f"plugins.{name}.port={port}" for name in ("transport_kafka", "metrics_prom")]).start(wait=False)
+        node = self.node(sets=[f"plugins.{name}.port={port}" for name in ("transport_kafka", "metrics_prom")]).start(
+            wait=False
+        )
         self.assertFalse(node.wait_started())
         self.assertEqual(node._ended(), 2)
         self.assertIn(f"plugins.transport_kafka and plugins.metrics_prom both listen on port {port}", node.log_text())
@@ -351,13 +384,17 @@ class Running(harness.TestCase):
             text = file.read()
         path = self.path("node.cfg")
         with open(path, "w", encoding="utf-8") as file:
-            file.write(text + '\ntopics: ( { name = "declared"; partitions = 2; config = [ "segment.bytes=2097152" ]; } );\n')
+            file.write(
+                text + '\ntopics: ( { name = "declared"; partitions = 2; config = [ "segment.bytes=2097152" ]; } );\n'
+            )
         node = self.node(config=path).start()
         described = self.cli(node, "describe-topic", "--name", "declared", options=["--json"]).out
         self.assertIn("2097152", described)
         self.cli(node, "produce", "--topic", "declared", "--partition", "1", data=b"x\n")
         node.restart()
-        self.assertEqual(self.cli(node, "consume", "--topic", "declared", "--from", "beginning", "--until-end").out, "x\n")
+        self.assertEqual(
+            self.cli(node, "consume", "--topic", "declared", "--from", "beginning", "--until-end").out, "x\n"
+        )
 
     def test_a_closed_standard_error_stops_nothing(self):
         import subprocess
@@ -366,7 +403,9 @@ class Running(harness.TestCase):
         node.start()
         # The same, with a reader that goes away: writes to the log then fail.
         reader = self.node("quiet")
-        process = harness.spawn(reader.args(), stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
+        process = harness.spawn(
+            reader.args(), stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
+        )
         listeners = None
         for line in process.stderr:
             found = json.loads(line)
@@ -404,7 +443,11 @@ class Unreachable(harness.TestCase):
         node = self.node().start()
         with grpc_client.Client(node) as client:
             client.create("t")
-            for noise in (b"GET / HTTP/1.1\r\n\r\n", rng.randbytes(4096), b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + rng.randbytes(500)):
+            for noise in (
+                b"GET / HTTP/1.1\r\n\r\n",
+                rng.randbytes(4096),
+                b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + rng.randbytes(500),
+            ):
                 with socket.create_connection(node.server.rsplit(":", 1), 5) as raw:
                     raw.sendall(noise)
                     raw.settimeout(5)

@@ -33,7 +33,11 @@ def tests_of(path):
         text = file.read()
     if path.endswith(".c"):
         bodies = re.findall(r"^static void (\w+)\(void \*\*\w+\)$", text, re.M)
-        return {name for name in bodies if len(re.findall(rf"\b{name}\b", text)) > 1 or f"({name.removeprefix('test_')})" in text}
+        return {
+            name
+            for name in bodies
+            if len(re.findall(rf"\b{name}\b", text)) > 1 or f"({name.removeprefix('test_')})" in text
+        }
     classes = {node.name: node for node in ast.parse(text).body if isinstance(node, ast.ClassDef)}
 
     def methods(node):
@@ -92,7 +96,7 @@ class Operations(unittest.TestCase):
         known = files()
         for row in rows:
             self.assertEqual(len(row), 5, row)
-            (file, test), = NAMED.findall(row[4])
+            ((file, test),) = NAMED.findall(row[4])
             self.assertEqual(len(known.get(file, [])), 1, file)
             self.assertIn(test, tests_of(known[file][0]), row)
             with open(known[file][0], encoding="utf-8") as source:
@@ -106,15 +110,24 @@ def read(name):
 
 def pages():
     """The documents for users."""
-    return ["README.md", "docs/reference/OPERATIONS.md", "docs/reference/DURABILITY.md",
-            *(f"docs/guides/{name}" for name in sorted(os.listdir(os.path.join(ROOT, "docs", "guides"))))]
+    return [
+        "README.md",
+        "docs/reference/OPERATIONS.md",
+        "docs/reference/DURABILITY.md",
+        *(f"docs/guides/{name}" for name in sorted(os.listdir(os.path.join(ROOT, "docs", "guides")))),
+    ]
 
 
 def sources(*suffixes):
     """The files of the project with these suffixes, also outside of a clone. Frozen copies of headers are left out."""
     tops = (*FOLDERS, ".github", "bench", "cmake", "deploy", "docs", "etc", "proto", "tools")
     paths = [os.path.join(ROOT, name) for name in os.listdir(ROOT)]
-    paths += [os.path.join(folder, name) for top in tops for folder, _, names in os.walk(os.path.join(ROOT, top)) for name in names]
+    paths += [
+        os.path.join(folder, name)
+        for top in tops
+        for folder, _, names in os.walk(os.path.join(ROOT, top))
+        for name in names
+    ]
     names = (os.path.relpath(path, ROOT) for path in paths if path.endswith(suffixes))
     return sorted(name for name in names if not re.match(r"sdk/abi/\d", name))
 
@@ -124,18 +137,27 @@ class Names(unittest.TestCase):
 
     def test_options_settings_and_metrics(self):
         configuration, metrics = read("docs/reference/CONFIGURATION.md"), read("docs/reference/METRICS.md")
-        sections = {title: text for title, text in re.findall(r"^## `([\w.]+)`$(.*?)(?=^## |\Z)", configuration, re.M | re.S)}
+        sections = {
+            title: text for title, text in re.findall(r"^## `([\w.]+)`$(.*?)(?=^## |\Z)", configuration, re.M | re.S)
+        }
         wrong, count = [], 0
         for page in pages():
             text = re.sub(r"^```.*?^```", "", read(page), flags=re.M | re.S)
-            text = re.sub(r"^\| .*? \|", "|", text, flags=re.M) if page.endswith("kafka.md") else text  # without Kafka's own names
+            text = (
+                re.sub(r"^\| .*? \|", "|", text, flags=re.M) if page.endswith("kafka.md") else text
+            )  # without Kafka's own names
             for word in re.findall(r"`([^`\n]+)`", text):
                 name = re.split("[={ ]", word)[0]
                 section, _, option = name.rpartition(".")
                 if re.fullmatch(r"(streamit|process)_[a-z_]+", name):
                     exists = f"| `{name}` |" in metrics
-                elif re.fullmatch(r"node|broker|plugins\.\w+", section) and name not in ("broker.id", "broker.h"):  # Kafka's, a header
-                    exists = f"| `{option}` |" in sections.get(section, sections["plugins.transport_grpc"])  # other names: listeners
+                elif re.fullmatch(r"node|broker|plugins\.\w+", section) and name not in (
+                    "broker.id",
+                    "broker.h",
+                ):  # Kafka's, a header
+                    exists = f"| `{option}` |" in sections.get(
+                        section, sections["plugins.transport_grpc"]
+                    )  # other names: listeners
                 elif re.match(r"(retention|segment|flush|cleanup|min|message|delete|unclean)\.", name):
                     exists = f"| `{name}` |" in configuration
                 else:
@@ -176,14 +198,20 @@ class Links(unittest.TestCase):
 
     def test_each_page_that_a_text_names_exists(self):
         """Comments, error messages and configuration files name pages by their path."""
-        named = {(name, page) for name in sources(".md", ".c", ".h", ".py", ".sh", ".txt", ".cmake", ".cfg", ".proto", ".yml", ".json")
-                 for page in re.findall(r"(?<![\w/.-])docs/[\w/.-]+\.md", read(name))}
+        named = {
+            (name, page)
+            for name in sources(".md", ".c", ".h", ".py", ".sh", ".txt", ".cmake", ".cfg", ".proto", ".yml", ".json")
+            for page in re.findall(r"(?<![\w/.-])docs/[\w/.-]+\.md", read(name))
+        }
         self.assertGreater(len(named), 50)
         self.assertEqual(sorted(row for row in named if not os.path.exists(os.path.join(ROOT, row[1]))), [])
 
     def test_each_cited_decision_exists(self):
-        cited = {(name, page, anchor) for name in sources(".md", ".c", ".h", ".py", ".txt", ".cmake", ".proto")
-                 for page, anchor in re.findall(r"(decisions/[\w-]+\.md)#([\w-]+)", read(name))}
+        cited = {
+            (name, page, anchor)
+            for name in sources(".md", ".c", ".h", ".py", ".txt", ".cmake", ".proto")
+            for page, anchor in re.findall(r"(decisions/[\w-]+\.md)#([\w-]+)", read(name))
+        }
         self.assertGreater(len(cited), 20)
 
         for name, page, anchor in sorted(cited):
@@ -191,8 +219,11 @@ class Links(unittest.TestCase):
 
     def test_each_page_is_in_an_index(self):
         indexes = ("docs/README.md", "docs/internals/decisions/README.md")
-        listed = {os.path.normpath(os.path.join(os.path.dirname(index), link)) for index in indexes
-                  for link in re.findall(r"\]\(([^)#\s]+)", read(index))}
+        listed = {
+            os.path.normpath(os.path.join(os.path.dirname(index), link))
+            for index in indexes
+            for link in re.findall(r"\]\(([^)#\s]+)", read(index))
+        }
         self.assertEqual({name for name in sources(".md") if name.startswith("docs/")} - listed, {"docs/README.md"})
 
 
@@ -203,7 +234,9 @@ class Commands(unittest.TestCase):
     @functools.lru_cache(None)
     def help(*words):
         build = os.environ.get("STREAMIT_BUILD", os.path.join(ROOT, "build"))
-        run = subprocess.run([os.path.join(build, "bin", "streamit"), *words, "--help"], capture_output=True, text=True, check=False)
+        run = subprocess.run(
+            [os.path.join(build, "bin", "streamit"), *words, "--help"], capture_output=True, text=True, check=False
+        )
         return run.stdout if run.returncode == 0 else ""
 
     def test_commands_and_options(self):
@@ -211,10 +244,14 @@ class Commands(unittest.TestCase):
         for page in pages():
             text = read(page)
             code = re.findall(r"`([^`\n]+)`", re.sub(r"^```.*?^```", "", text, flags=re.M | re.S))
-            code += [line for block in re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S) for line in block.splitlines()]
+            code += [
+                line for block in re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S) for line in block.splitlines()
+            ]
             code += re.findall(r"^    (.*)$", text, re.M)
             for line in code:
-                for options, command, rest in re.findall(r"\bstreamit((?: --[\w-]+ [\w:,.]+)*) ([a-z][a-z-]+)((?: [^|\n]*)?)", line):
+                for options, command, rest in re.findall(
+                    r"\bstreamit((?: --[\w-]+ [\w:,.]+)*) ([a-z][a-z-]+)((?: [^|\n]*)?)", line
+                ):
                     words = [command]
                     second = re.match(r" ([a-z][a-z-]+)", rest)
                     if second and self.help(command, second.group(1)):

@@ -100,11 +100,40 @@ class Real(Dumping):
                 for batch in record_batch.decode_all(harness.read(path)):
                     oracle.append((path, pos, batch))
                     pos += batch.length
-            self.assertEqual([(b["file"], b["position"], b["length"], b["base_offset"], b["last_offset"], b["epoch"], b["codec"],
-                               b["count"], b["base_timestamp"], b["max_timestamp"], b["crc_ok"]) for b in batches],
-                             [(path, pos, b.length, b.base_offset, b.next_offset - 1, b.leader_epoch,
-                               record_batch.CODEC_NAMES[b.codec], len(b.records), b.base_timestamp, b.max_timestamp, True)
-                              for path, pos, b in oracle])
+            self.assertEqual(
+                [
+                    (
+                        b["file"],
+                        b["position"],
+                        b["length"],
+                        b["base_offset"],
+                        b["last_offset"],
+                        b["epoch"],
+                        b["codec"],
+                        b["count"],
+                        b["base_timestamp"],
+                        b["max_timestamp"],
+                        b["crc_ok"],
+                    )
+                    for b in batches
+                ],
+                [
+                    (
+                        path,
+                        pos,
+                        b.length,
+                        b.base_offset,
+                        b.next_offset - 1,
+                        b.leader_epoch,
+                        record_batch.CODEC_NAMES[b.codec],
+                        len(b.records),
+                        b.base_timestamp,
+                        b.max_timestamp,
+                        True,
+                    )
+                    for path, pos, b in oracle
+                ],
+            )
             records = [line for line in lines if line["type"] == "record"]
             self.assertEqual([r["offset"] for r in records], list(range(len(values[partition]))))
             got = [base64.b64decode(r["value_base64"]) if "value_base64" in r else r["value"].encode() for r in records]
@@ -129,8 +158,9 @@ class Real(Dumping):
         self.assertEqual(self.warned, [])
         lines = self.lines(node.data_dir)
         self.assertEqual(lines[-1]["type"], "summary")
-        self.assertEqual((lines[-1]["partitions"], lines[-1]["records"], lines[-1]["damaged_files"]),
-                         (2, sum(map(len, values)), 0))
+        self.assertEqual(
+            (lines[-1]["partitions"], lines[-1]["records"], lines[-1]["damaged_files"]), (2, sum(map(len, values)), 0)
+        )
         kinds = {os.path.basename(line["file"]): line["kind"] for line in lines if line["type"] == "file"}
         self.assertEqual(kinds["log-00000000000000000000"], "metadata log")
         self.assertEqual(kinds["identity"], "text")
@@ -189,8 +219,12 @@ class Real(Dumping):
         self.assertGreaterEqual(len(frames), 5)
         self.assertEqual(self.damaged(log), {})
         saved = harness.read(log)
-        for pos, sentence in [(3, "command log"), (62, "checksum"), (512 + 34, "sound ones behind"),
-                              (frames[-1]["position"] + 40, "checksum")]:
+        for pos, sentence in [
+            (3, "command log"),
+            (62, "checksum"),
+            (512 + 34, "sound ones behind"),
+            (frames[-1]["position"] + 40, "checksum"),
+        ]:
             flip(log, pos)
             found = self.damaged(node.data_dir)
             self.assertEqual(list(found), [log])
@@ -225,8 +259,12 @@ class Made(Dumping):
             stem = f"{base:020d}"
             self.starts[segment] = []
             for i in range(10):
-                batch = record_batch.encode([record_batch.Record(b"r%d" % k * 20, timestamp=1000 + 10 * segment + i)
-                                             for k in range(1 + i % 3)], codec=i % 5, base_offset=offset, leader_epoch=segment)
+                batch = record_batch.encode(
+                    [record_batch.Record(b"r%d" % k * 20, timestamp=1000 + 10 * segment + i) for k in range(1 + i % 3)],
+                    codec=i % 5,
+                    base_offset=offset,
+                    leader_epoch=segment,
+                )
                 decoded = record_batch.decode_one(batch)
                 offset = decoded.next_offset
                 index += struct.pack(">II", offset - 1 - base, len(log)) if i > 0 else b""
@@ -288,7 +326,8 @@ class Made(Dumping):
         self.assertEqual(len(bad), 6, "without --verify the listing says it, and the status is 0")
 
     def test_tails(self):
-        """Cut, zeros or noise at the end: a warning if a write left it, and damage if the bytes were known to be safe."""
+        """Cut, zeros or noise at the end: a warning if a write left it, and damage if the bytes were known to be
+        safe."""
         path = self.at(f"{self.names[1]}.log")
         sound = harness.read(path)
         last = self.starts[1][-2]
@@ -350,8 +389,10 @@ class Made(Dumping):
         first, second = (self.at(f"{name}.log") for name in self.names)
         sound = harness.read(first)
         crcs = [int.from_bytes(batch[17:21], "big") for batch in (sound, harness.read(second))]
-        rows = "".join(f"segment {base} {end} {os.path.getsize(path)} 1019 1 {crc} 0 {crc}\n"
-                       for base, end, path, crc in ((0, self.second, first, crcs[0]), (self.second, self.end, second, crcs[1])))
+        rows = "".join(
+            f"segment {base} {end} {os.path.getsize(path)} 1019 1 {crc} 0 {crc}\n"
+            for base, end, path, crc in ((0, self.second, first, crcs[0]), (self.second, self.end, second, crcs[1]))
+        )
         log = "log 3 00112233445566778899aabbccddeeff 0\n"
         self.small("recovery-point", sealed(f"1\n{self.end} -\nclean\n{log}{rows}"))
         self.assertEqual(self.damaged(self.dir), {})
@@ -374,7 +415,9 @@ class Made(Dumping):
             write(first, bytes(data))
 
         patched(3, base=100)
-        self.assertEqual(self.damaged(self.dir)[first], (self.starts[0][3], "the batch begins with offset 100, expected 6"))
+        self.assertEqual(
+            self.damaged(self.dir)[first], (self.starts[0][3], "the batch begins with offset 100, expected 6")
+        )
         patched(0, base=1)
         self.assertIn("as the file's name says", self.damaged(self.dir)[first][1])
         patched(3, epoch=1)
@@ -407,7 +450,9 @@ class Made(Dumping):
                 for target in (self.dir, path):
                     found = self.damaged(target, "--quiet")
                     self.assertEqual(list(found), [path], f"{suffix} byte {pos} of {target}")
-                    self.assertLessEqual(abs(found[path][0] // size - pos // size), 1, "the entry, or the one behind it")
+                    self.assertLessEqual(
+                        abs(found[path][0] // size - pos // size), 1, "the entry, or the one behind it"
+                    )
                 write(path, sound)
             write(path, sound[:-3])
             self.assertEqual(self.damaged(self.dir)[path][0], len(sound) - size)
@@ -490,8 +535,16 @@ class Made(Dumping):
             file.truncate(1 << 28)
             file.seek(len(sound))
             file.write(struct.pack(">qiib", self.end, (1 << 28) - len(sound) - 12, 1, 2))
-        result = self.cli(None, "dump", "--verify", "--quiet", "--records", path, status=1,
-                          env={**os.environ, "MALLOC_ARENA_MAX": "1"})
+        result = self.cli(
+            None,
+            "dump",
+            "--verify",
+            "--quiet",
+            "--records",
+            path,
+            status=1,
+            env={**os.environ, "MALLOC_ARENA_MAX": "1"},
+        )
         self.assertIn("CRC", self.error(result, "DATA_LOSS"))
         write(path, sound)
         # Records that would be 4 GB when decompressed, and a batch whose count is a lie.
@@ -535,10 +588,25 @@ class Document(Dumping):
             write(os.path.join(self.dir, name), data)
 
     def test_every_kind_of_file_has_an_example(self):
-        self.assertEqual(sorted(self.examples), sorted([
-            "00000000000000000042.log", "00000000000000000042.index", "00000000000000000042.timeindex", "partition.metadata",
-            "recovery-point", "log-start-offset", "leader-epoch-checkpoint", "identity", "engine",
-            "log-00000000000000000000", "snapshot-00000000000000000009", "damage"]))
+        self.assertEqual(
+            sorted(self.examples),
+            sorted(
+                [
+                    "00000000000000000042.log",
+                    "00000000000000000042.index",
+                    "00000000000000000042.timeindex",
+                    "partition.metadata",
+                    "recovery-point",
+                    "log-start-offset",
+                    "leader-epoch-checkpoint",
+                    "identity",
+                    "engine",
+                    "log-00000000000000000000",
+                    "snapshot-00000000000000000009",
+                    "damage",
+                ]
+            ),
+        )
 
     def test_they_hold(self):
         self.assertEqual(self.damaged(self.dir), {})
@@ -546,23 +614,66 @@ class Document(Dumping):
         for name in self.examples:
             self.assertEqual(self.damaged(os.path.join(self.dir, name)), {}, name)
         lines = self.lines(self.dir, "--records")
-        batch, = [line for line in lines if line["type"] == "batch"]
-        told = {key: batch[key] for key in ("base_offset", "last_offset", "position", "length", "epoch", "codec", "producer_id",
-                                            "count", "base_timestamp", "max_timestamp", "crc_ok")}
-        self.assertEqual(told, {"base_offset": 42, "last_offset": 43, "position": 0, "length": 93, "epoch": 3, "codec": "none",
-                                "producer_id": -1, "count": 2, "base_timestamp": 1700000000000,
-                                "max_timestamp": 1700000000005, "crc_ok": True})
-        self.assertEqual([(r["offset"], r["timestamp"], r["key"], r["value"], r["headers"])
-                          for r in lines if r["type"] == "record"],
-                         [(42, 1700000000000, "k1", "hello", [{"name": "h1", "value": "v1"}]),
-                          (43, 1700000000005, None, "world", [])])
+        (batch,) = [line for line in lines if line["type"] == "batch"]
+        told = {
+            key: batch[key]
+            for key in (
+                "base_offset",
+                "last_offset",
+                "position",
+                "length",
+                "epoch",
+                "codec",
+                "producer_id",
+                "count",
+                "base_timestamp",
+                "max_timestamp",
+                "crc_ok",
+            )
+        }
+        self.assertEqual(
+            told,
+            {
+                "base_offset": 42,
+                "last_offset": 43,
+                "position": 0,
+                "length": 93,
+                "epoch": 3,
+                "codec": "none",
+                "producer_id": -1,
+                "count": 2,
+                "base_timestamp": 1700000000000,
+                "max_timestamp": 1700000000005,
+                "crc_ok": True,
+            },
+        )
+        self.assertEqual(
+            [(r["offset"], r["timestamp"], r["key"], r["value"], r["headers"]) for r in lines if r["type"] == "record"],
+            [
+                (42, 1700000000000, "k1", "hello", [{"name": "h1", "value": "v1"}]),
+                (43, 1700000000005, None, "world", []),
+            ],
+        )
         entries = [line for line in lines if line["type"] == "entry"]
-        self.assertEqual([(e["offset"], e.get("position"), e.get("timestamp")) for e in entries],
-                         [(43, 0, None), (43, None, 1700000000005)])
-        bad, = [line for line in lines if line["type"] == "range"]
-        self.assertEqual((bad["segment"], bad["from_position"], bad["to_position"], bad["from_offset"], bad["to_offset"], bad["crc"]),
-                         (42, 93, 200, 44, 47, 305419896))
-        frame, = [line for line in self.lines(os.path.join(self.dir, "log-00000000000000000000")) if line["type"] == "frame"]
+        self.assertEqual(
+            [(e["offset"], e.get("position"), e.get("timestamp")) for e in entries],
+            [(43, 0, None), (43, None, 1700000000005)],
+        )
+        (bad,) = [line for line in lines if line["type"] == "range"]
+        self.assertEqual(
+            (
+                bad["segment"],
+                bad["from_position"],
+                bad["to_position"],
+                bad["from_offset"],
+                bad["to_offset"],
+                bad["crc"],
+            ),
+            (42, 93, 200, 44, 47, 305419896),
+        )
+        (frame,) = [
+            line for line in self.lines(os.path.join(self.dir, "log-00000000000000000000")) if line["type"] == "frame"
+        ]
         self.assertEqual((frame["position"], frame["length"], frame["first_index"], frame["commands"]), (512, 55, 1, 1))
 
     def test_the_table_names_every_byte_of_the_batch(self):

@@ -1,7 +1,8 @@
 #!/usr/bin/python3
 """Who has read records that a node then loses sees every record that takes their offsets.
 
-A power failure takes what was not synced. Here a node is killed, and the end of the log is cut off as such a failure would.
+A power failure takes what was not synced. Here a node is killed, and the end of the log is cut off as such a failure
+would.
 """
 
 import os
@@ -44,9 +45,22 @@ class Epochs(harness.TestCase):
         harness.until(f"leader epoch {epoch}", lambda: self.epoch() == epoch)
 
     def reader(self, *args):
-        return harness.spawn([harness.CLI, "--server", self.server.server, "consume", "--topic", "t", "--from", "beginning",
-                              *map(str, args)],
-                             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        return harness.spawn(
+            [
+                harness.CLI,
+                "--server",
+                self.server.server,
+                "consume",
+                "--topic",
+                "t",
+                "--from",
+                "beginning",
+                *map(str, args),
+            ],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+        )
 
     def ended(self, reader):
         """Its exit status, the lines that were not read yet, and standard error."""
@@ -81,9 +95,13 @@ class Loss(Epochs):
         status, lines, err = self.ended(reader)
         self.assertEqual(lines, NEW)
         self.assertEqual(status, 0, err)
-        self.assertEqual([line for line in err.splitlines() if "warning" in line],
-                         ["warning: t-0: the server has lost records 400 to 499 after they were read; new records with these "
-                          "offsets follow"])
+        self.assertEqual(
+            [line for line in err.splitlines() if "warning" in line],
+            [
+                "warning: t-0: the server has lost records 400 to 499 after they were read; new records with these "
+                "offsets follow"
+            ],
+        )
 
     def test_fetch(self):
         self.lose()
@@ -94,7 +112,7 @@ class Loss(Epochs):
                 for decode in (False, True):
                     request = pb.FetchRequest(max_wait_ms=300000, decode=decode)
                     request.partitions.add(topic="t", offset=READ, last_epoch=0)
-                    row, = client.api.Fetch.future(request).result(harness.WAIT_S).partitions  # without a wait
+                    (row,) = client.api.Fetch.future(request).result(harness.WAIT_S).partitions  # without a wait
                     self.assertFalse(row.HasField("error"), row)
                     self.assertTrue(row.HasField("diverging_epoch"))
                     self.assertEqual((row.next_offset, row.diverging_epoch), (KEPT, 0))
@@ -148,7 +166,7 @@ class Loss(Epochs):
             request = pb.FetchRequest(max_wait_ms=300)
             request.partitions.add(topic="t", offset=READ, last_epoch=-1)
             stream = client.api.FetchStream(request, timeout=60)
-            row, = next(stream).partitions
+            (row,) = next(stream).partitions
             self.assertEqual((row.leader_epoch, row.next_offset, row.high_watermark), (0, READ, READ))
             self.assertEqual(len(next(stream).partitions), 0, "once")
             stream.cancel()
@@ -380,12 +398,17 @@ class Recreated(Epochs):
         self.recreate()
         driver.ok("send", 1, 0, "b")
         driver.ok("flush", 60000)
-        self.assertEqual([report[0] for report in driver.reports().values()], ["OK", "UNKNOWN_TOPIC"], "it was meant for the old topic")
+        self.assertEqual(
+            [report[0] for report in driver.reports().values()],
+            ["OK", "UNKNOWN_TOPIC"],
+            "it was meant for the old topic",
+        )
 
         def stored():
             driver.ok("send", 1, 0, "c")
             driver.ok("flush", 60000)
             return driver.of("report")[-1][3] == "OK"
+
         harness.until("the new topic is used", stored)
 
 

@@ -53,7 +53,10 @@ class Rights(Flow):
         broker = 'auth = "auth_list";'
         node = self.node(config=self.config(broker, LIST % (AUTH, "")))
         node.start()
-        root, bob = [("authorization", "Bearer root-token")], [("authorization", "Bearer bob-token"), ("x-client-id", "b")]
+        root, bob = [("authorization", "Bearer root-token")], [
+            ("authorization", "Bearer bob-token"),
+            ("x-client-id", "b"),
+        ]
         with Client(node) as client:
             for name in ("in", "out"):
                 client.api.CreateTopic(pb.CreateTopicRequest(name=name, partitions=1), timeout=30, metadata=root)
@@ -70,21 +73,29 @@ class Rights(Flow):
             self.assertEqual((name, sentence), ("PERMISSION_DENIED", "User:bob may not describe topic in"))
             self.assertEqual(list(client.api.ListTopics(pb.ListTopicsRequest(), timeout=30, metadata=bob).topics), [])
             self.assertEqual(len(client.api.ListTopics(pb.ListTopicsRequest(), timeout=30, metadata=root).topics), 2)
-            name, sentence, _ = self.refused(client.api.DeleteTopic, pb.DeleteTopicRequest(name="in"),
-                                             metadata=bob + [("x-trace-id", "trace-of-bob")])
+            name, sentence, _ = self.refused(
+                client.api.DeleteTopic,
+                pb.DeleteTopicRequest(name="in"),
+                metadata=bob + [("x-trace-id", "trace-of-bob")],
+            )
             self.assertEqual((name, sentence), ("PERMISSION_DENIED", "User:bob may not delete topic in"))
-            name, _, _ = self.refused(client.api.ListTopics, pb.ListTopicsRequest(), metadata=[("authorization", "Bearer nobody")])
+            name, _, _ = self.refused(
+                client.api.ListTopics, pb.ListTopicsRequest(), metadata=[("authorization", "Bearer nobody")]
+            )
             self.assertEqual(name, "UNAUTHENTICATED")
-            stream = client.api.ProduceStream(iter([pb.ProduceStreamRequest(id=1)]), timeout=30,
-                                              metadata=[("authorization", "Bearer nobody")])
+            stream = client.api.ProduceStream(
+                iter([pb.ProduceStreamRequest(id=1)]), timeout=30, metadata=[("authorization", "Bearer nobody")]
+            )
             with self.assertRaises(grpc.RpcError) as caught:
                 list(stream)
             self.assertEqual(caught.exception.code(), grpc.StatusCode.UNAUTHENTICATED)
             row = client.fetch("in", 0, 0)  # nobody has no rights, but is somebody
             self.assertEqual(row.error.message, "User:anonymous may not read topic in")
         line = node.wait_log("topic_change_refused")
-        self.assertEqual((line["principal"], line["client_id"], line["trace_id"], line["operation"], line["topic"], line["code"]),
-                         ("User:bob", "b", "trace-of-bob", "delete", "in", "PERMISSION_DENIED"))
+        self.assertEqual(
+            (line["principal"], line["client_id"], line["trace_id"], line["operation"], line["topic"], line["code"]),
+            ("User:bob", "b", "trace-of-bob", "delete", "in", "PERMISSION_DENIED"),
+        )
         self.assertTrue(line["peer"].startswith("127.0.0.1:"))
         self.assertEqual([e["topic"] for e in node.logs() if e.get("event") == "topic_created"], ["in", "out"])
         # A right that is given later holds from the next call on.
@@ -92,7 +103,9 @@ class Rights(Flow):
         node.process.send_signal(signal.SIGHUP)
         node.wait_log("reloaded")
         with Client(node) as client:
-            fetched = client.api.Fetch(pb.FetchRequest(partitions=[pb.FetchPartition(topic="in")]), timeout=30, metadata=bob)
+            fetched = client.api.Fetch(
+                pb.FetchRequest(partitions=[pb.FetchPartition(topic="in")]), timeout=30, metadata=bob
+            )
             self.assertFalse(fetched.partitions[0].HasField("error"))
 
     def test_plugin_that_is_not_named(self):
@@ -172,7 +185,9 @@ class Quotas(Flow):
                     failure = caught
                     break
             name, sentence, error = status_error(failure)
-            self.assertEqual((name, sentence), ("THROTTLED", 'client id "busy" is over its quota of requests_per_s = 1'))
+            self.assertEqual(
+                (name, sentence), ("THROTTLED", 'client id "busy" is over its quota of requests_per_s = 1')
+            )
             self.assertEqual(failure.code(), grpc.StatusCode.RESOURCE_EXHAUSTED)
             self.assertGreater(error.retry_after_ms, 0)
             client.api.ListTopics(pb.ListTopicsRequest(), timeout=30, metadata=[("x-client-id", "calm")])
@@ -184,8 +199,12 @@ class Quotas(Flow):
         node.start()
         with Client(node) as client:
             for begin in range(0, 3000, 500):
-                calls = [client.api.ListTopics.future(pb.ListTopicsRequest(), timeout=60, metadata=[("x-client-id", f"c{i}")])
-                         for i in range(begin, begin + 500)]
+                calls = [
+                    client.api.ListTopics.future(
+                        pb.ListTopicsRequest(), timeout=60, metadata=[("x-client-id", f"c{i}")]
+                    )
+                    for i in range(begin, begin + 500)
+                ]
                 for call in calls:
                     call.result()
         scraped = node.metrics()
@@ -319,7 +338,9 @@ class Memory(Flow):
             call("FetchOffsets", pb.FetchOffsetsRequest(group="g", partitions=[{"topic": "t"}]))  # queued behind them
             if not harness.SANITIZED:
                 with open(f"/proc/{node.process.pid}/status", encoding="ascii") as file:
-                    self.assertLess(next(int(line.split()[1]) << 10 for line in file if line.startswith("VmHWM")), 400 << 20)
+                    self.assertLess(
+                        next(int(line.split()[1]) << 10 for line in file if line.startswith("VmHWM")), 400 << 20
+                    )
         node.wait_metric("streamit_grpc_calls_in_flight", 0)  # with a sanitizer, they take longer than a stop waits
 
 

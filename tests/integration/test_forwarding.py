@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""Any node answers any call: forwarding, records by key, retries of plain records, and Consume (decisions/requests.md#forwarding)."""
+"""Any node answers any call: forwarding, records by key, retries of plain records, and Consume
+(decisions/requests.md#forwarding)."""
 
 import os
 import queue
@@ -39,13 +40,20 @@ class Client(grpc_client.Client):
         self.metadata = list(metadata)
 
     def __call__(self, method, metadata=(), timeout=WAIT_S, **fields):
-        return getattr(self.api, method)(getattr(pb, f"{method}Request")(**fields), timeout=timeout, metadata=[*self.metadata, *metadata])
+        return getattr(self.api, method)(
+            getattr(pb, f"{method}Request")(**fields), timeout=timeout, metadata=[*self.metadata, *metadata]
+        )
 
     def send(self, *rows, **fields):
         return self("Produce", partitions=rows, **fields).partitions
 
     def values(self, topic, partition):
-        return [r.value for r in self("Fetch", decode=True, partitions=[{"topic": topic, "partition": partition}]).partitions[0].records]
+        return [
+            r.value
+            for r in self("Fetch", decode=True, partitions=[{"topic": topic, "partition": partition}])
+            .partitions[0]
+            .records
+        ]
 
     def committed(self, group):
         return {row.committed.partition: row.committed.offset for row in self("DescribeGroup", group=group).partitions}
@@ -55,7 +63,11 @@ class Stream:
     """A call with a stream of requests. Its responses arrive in a queue, and then None or the error."""
 
     def __init__(self, client, method, **first):
-        self.type, self.requests, self.responses = getattr(pb, f"{method}Request"), queue.SimpleQueue(), queue.SimpleQueue()
+        self.type, self.requests, self.responses = (
+            getattr(pb, f"{method}Request"),
+            queue.SimpleQueue(),
+            queue.SimpleQueue(),
+        )
         self.put(**first)
         self.call = getattr(client.api, method)(iter(self.requests.get, None), metadata=client.metadata)
         threading.Thread(target=self._read, daemon=True).start()
@@ -113,7 +125,10 @@ class Case(harness.TestCase):
         """Create a topic of three partitions. Returns the partition that each node leads."""
         client("CreateTopic", name=topic, partitions=3, replication=replication)
         for node in nodes.running:
-            harness.until("every node knows the topic", lambda node=node: nodes.ask("describe-topic", "--name", topic, server=node.server))
+            harness.until(
+                "every node knows the topic",
+                lambda node=node: nodes.ask("describe-topic", "--name", topic, server=node.server),
+            )
         led = {row["leader"]: row["partition"] for row in nodes.partitions(topic)}
         self.assertEqual(sorted(led), [1, 2, 3])
         return led
@@ -135,11 +150,22 @@ class OneNode(Case):
         client = self.start()
         keys = [b"", *(b"k" * i for i in range(1, 40)), b"long" * 50000]
         rows = client.send(plain("t", 5, b"first"), keyed("t", keys, compression=pb.COMPRESSION_ZSTD))
-        self.assertEqual((codes(rows), rows[0].partition, sorted(row.partition for row in rows[1:])), (["OK"] * 7, 5, [0, 1, 2, 3, 4, 5]))
-        self.cli(self.server, "produce", "--topic", "t", "--key-separator", ":", data=b"".join(b"%s:%s\n" % (k, k) for k in keys))
+        self.assertEqual(
+            (codes(rows), rows[0].partition, sorted(row.partition for row in rows[1:])),
+            (["OK"] * 7, 5, [0, 1, 2, 3, 4, 5]),
+        )
+        self.cli(
+            self.server,
+            "produce",
+            "--topic",
+            "t",
+            "--key-separator",
+            ":",
+            data=b"".join(b"%s:%s\n" % (k, k) for k in keys),
+        )
         for partition in range(6):
-            values = client.values("t", partition)[partition == 5:]
-            self.assertEqual(values[:len(values) // 2], values[len(values) // 2:])
+            values = client.values("t", partition)[partition == 5 :]
+            self.assertEqual(values[: len(values) // 2], values[len(values) // 2 :])
         keyless = [client.send({**plain("t", 0, b"a", b"b"), "by_key": True}) for _ in range(6)]
         self.assertEqual(sorted(row.partition for (row,) in keyless), [0, 1, 2, 3, 4, 5])
         stream = Stream(client, "ProduceStream", id=1, partitions=[keyed("t", keys)])
@@ -152,28 +178,42 @@ class OneNode(Case):
         self.assertEqual((codes([row]), row.partition), (["UNKNOWN_TOPIC"], -1))
         (row,) = client.send(keyed("t", [b"%d" % i for i in range(50)], partition_count=7))
         self.assertEqual((codes([row]), row.partition), (["UNKNOWN_PARTITION"], -1))
-        for row, code, text in ((keyed("t", [b"%d" % i for i in range(50)]), "RESOURCE_EXHAUSTED", "partitions_per_call_max"),
-                                ({"topic": "t", "by_key": True, "batch": record_batch.encode([b"x"])}, "INVALID_ARGUMENT", "by_key"),
-                                (plain("t", 0, b"x", producer={"producer_id": -1}), "INVALID_ARGUMENT", "its id"),
-                                (plain("t", 0, b"x", producer={"producer_epoch": 1 << 15}), "INVALID_ARGUMENT", "its epoch"),
-                                (plain("t", 0, b"x", producer={}, sequence=-1), "INVALID_ARGUMENT", "sequence"),
-                                (keyed("t", [b"a"], producer={}), "INVALID_ARGUMENT", "partition_count"),
-                                (keyed("t", [b"a"], partition_count=-1), "INVALID_ARGUMENT", "partition_count")):
+        for row, code, text in (
+            (keyed("t", [b"%d" % i for i in range(50)]), "RESOURCE_EXHAUSTED", "partitions_per_call_max"),
+            ({"topic": "t", "by_key": True, "batch": record_batch.encode([b"x"])}, "INVALID_ARGUMENT", "by_key"),
+            (plain("t", 0, b"x", producer={"producer_id": -1}), "INVALID_ARGUMENT", "its id"),
+            (plain("t", 0, b"x", producer={"producer_epoch": 1 << 15}), "INVALID_ARGUMENT", "its epoch"),
+            (plain("t", 0, b"x", producer={}, sequence=-1), "INVALID_ARGUMENT", "sequence"),
+            (keyed("t", [b"a"], producer={}), "INVALID_ARGUMENT", "partition_count"),
+            (keyed("t", [b"a"], partition_count=-1), "INVALID_ARGUMENT", "partition_count"),
+        ):
             name, sentence, _ = self.refused(client.send, row)
             self.assertEqual(name, code)
             self.assertIn(text, sentence)
-        self.assertIn("two rows", self.refused(client.send, *[keyed("t", [b"a"], producer={}, partition_count=6)] * 2)[1])
+        self.assertIn(
+            "two rows", self.refused(client.send, *[keyed("t", [b"a"], producer={}, partition_count=6)] * 2)[1]
+        )
 
     def test_a_retry_of_plain_records_is_stored_once(self):
         client = self.start()
         producer = client("InitProducer")
         first = plain("t", 0, b"a", b"b", producer=producer)
-        self.assertEqual([(codes(rows), rows[0].base_offset) for rows in (client.send(first), client.send(first))], [(["OK"], 0)] * 2)
-        self.assertEqual(codes(client.send(plain("t", 0, b"gap", producer=producer, sequence=3))), ["OUT_OF_ORDER_SEQUENCE"])
+        self.assertEqual(
+            [(codes(rows), rows[0].base_offset) for rows in (client.send(first), client.send(first))], [(["OK"], 0)] * 2
+        )
+        self.assertEqual(
+            codes(client.send(plain("t", 0, b"gap", producer=producer, sequence=3))), ["OUT_OF_ORDER_SEQUENCE"]
+        )
         client.create("u", 6)
         sequence, sent = (1 << 31) - 20, []
         for number in range(12):
-            row = keyed("u", [b"%d-%d" % (number, i) for i in range(4)], producer=producer, sequence=sequence, partition_count=6 + number)
+            row = keyed(
+                "u",
+                [b"%d-%d" % (number, i) for i in range(4)],
+                producer=producer,
+                sequence=sequence,
+                partition_count=6 + number,
+            )
             row["records"].append({"value": b"keyless %d" % number})
             answers = [[(r.partition, r.base_offset, r.error.code) for r in client.send(row)]]
             client("AlterTopic", name="u", partitions=7 + number)
@@ -181,7 +221,10 @@ class OneNode(Case):
             self.assertEqual(answers[0], answers[1])
             sent, sequence = [*sent, row], (sequence + 5) % (1 << 31)
         self.assertIn("OUT_OF_ORDER_SEQUENCE", codes(client.send(sent[0])), "a late copy of an old request")
-        self.assertEqual(sorted(v for p in range(18) for v in client.values("u", p)), sorted(r["value"] for row in sent for r in row["records"]))
+        self.assertEqual(
+            sorted(v for p in range(18) for v in client.values("u", p)),
+            sorted(r["value"] for row in sent for r in row["records"]),
+        )
 
     def test_consume_commits_only_what_is_confirmed(self):
         for sets in (), (CORE,):
@@ -206,7 +249,10 @@ class OneNode(Case):
         client = self.start()
         client.send(*(plain("t", p, *[b"x" * 1000] * 300) for p in range(6)))
         silent = Stream(client, "Consume", group="g", topics=["t"], max_poll_interval_ms=300)
-        self.assertEqual(harness.until("the stream ends", lambda: silent.call.done() and silent.call.code()), grpc.StatusCode.DEADLINE_EXCEEDED)
+        self.assertEqual(
+            harness.until("the stream ends", lambda: silent.call.done() and silent.call.code()),
+            grpc.StatusCode.DEADLINE_EXCEEDED,
+        )
         got = 0
         while isinstance(response := silent.get(), pb.ConsumeResponse):
             got += len(response.records)
@@ -240,9 +286,14 @@ class OneNode(Case):
     def test_consume_passes_deleted_records_and_aborted_transactions(self):
         client = self.start()
         client.send(plain("t", 0, b"a", b"b", b"c"))
-        harness.until("the coordinator is loaded", lambda: self.attempt(client, "CommitOffsets", group="g", partitions=[{"topic": "t", "offset": 0}]))
+        harness.until(
+            "the coordinator is loaded",
+            lambda: self.attempt(client, "CommitOffsets", group="g", partitions=[{"topic": "t", "offset": 0}]),
+        )
         client("DeleteRecords", partitions=[{"topic": "t", "before_offset": 2}])
-        given = harness.until("the coordinator is loaded", lambda: self.attempt(client, "InitProducer", transactional_id="x"))
+        given = harness.until(
+            "the coordinator is loaded", lambda: self.attempt(client, "InitProducer", transactional_id="x")
+        )
         transaction = {"id": "x", "producer_id": given.producer_id, "epoch": given.producer_epoch}
         self.assertEqual(codes(client.send(plain("t", 0, b"aborted"), transaction=transaction)), ["OK"])
         client("EndTransaction", transaction=transaction, commit=False)
@@ -280,7 +331,10 @@ class ThreeNodes(Case):
         led = self.spread(nodes, clients[0], "t")
         for i in range(6):  # another node may not know a new topic yet
             clients[i % 3]("CreateTopic", name=f"new{i}", partitions=1, replication=1)
-            self.assertEqual(codes(clients[(i + 1) % 3].send(plain(f"new{i}", 0, b"x") if i % 2 else keyed(f"new{i}", [b"x"]))), ["OK"])
+            self.assertEqual(
+                codes(clients[(i + 1) % 3].send(plain(f"new{i}", 0, b"x") if i % 2 else keyed(f"new{i}", [b"x"]))),
+                ["OK"],
+            )
         self.check_records(clients, led)
         self.check_waiting_fetches(nodes, clients[0], led)
         self.check_streams(clients[2])
@@ -292,15 +346,23 @@ class ThreeNodes(Case):
         every = [{"topic": "t", "partition": p} for p in (2, 0, 1)]
         large = record_batch.encode([os.urandom(900000)])
         for i, client in enumerate(clients):
-            rows = client.send(plain("t", 2, b"a"), plain("missing", 0, b"x"), plain("t", 0, b"a"), plain("t", 2, b"b"), plain("t", 9, b"x"),
-                               {"topic": "t", "partition": 1, "batch": large})
+            rows = client.send(
+                plain("t", 2, b"a"),
+                plain("missing", 0, b"x"),
+                plain("t", 0, b"a"),
+                plain("t", 2, b"b"),
+                plain("t", 9, b"x"),
+                {"topic": "t", "partition": 1, "batch": large},
+            )
             self.assertEqual(codes(rows), ["OK", "UNKNOWN_TOPIC", "OK", "OK", "UNKNOWN_PARTITION", "OK"])
             self.assertEqual([row.base_offset for row in rows], [2 * i, -1, i, 2 * i + 1, -1, i])
             ends = client("ListOffsets", partitions=[{**row, "timestamp_ms": -1} for row in every]).partitions
             self.assertEqual([row.offset for row in ends], [2 * i + 2, i + 1, i + 1])
             fetched = client("Fetch", max_wait_ms=60000, partitions=every).partitions
-            self.assertEqual([(row.partition, len(row.batches) > 0) for row in fetched], [(2, True), (0, True), (1, True)])
-            self.assertEqual(fetched[2].batches[61:len(large)], large[61:])
+            self.assertEqual(
+                [(row.partition, len(row.batches) > 0) for row in fetched], [(2, True), (0, True), (1, True)]
+            )
+            self.assertEqual(fetched[2].batches[61 : len(large)], large[61:])
             self.assertEqual(self.refused(client, "Fetch", partitions=[every[0]] * 2)[0], "INVALID_ARGUMENT")
             self.assertEqual(self.refused(client, "Fetch")[0], "INVALID_ARGUMENT")
         self.check_fetch_limit(clients[0], large)
@@ -312,15 +374,31 @@ class ThreeNodes(Case):
     def check_fetch_limit(self, client, large):
         """Each leader returns its first batch whole, but only one of them may exceed max_bytes."""
         client("CreateTopic", name="wide", partitions=3, replication=1)
-        self.assertEqual(codes(client.send(*({"topic": "wide", "partition": p, "batch": large} for p in range(3)))), ["OK"] * 3)
-        rows = client("Fetch", max_bytes=1000000, partitions=[{"topic": "wide", "partition": p} for p in range(3)]).partitions
-        self.assertEqual([(len(row.batches), row.next_offset, row.high_watermark) for row in rows], [(len(large), 1, 1), (0, 0, 1), (0, 0, 1)])
+        self.assertEqual(
+            codes(client.send(*({"topic": "wide", "partition": p, "batch": large} for p in range(3)))), ["OK"] * 3
+        )
+        rows = client(
+            "Fetch", max_bytes=1000000, partitions=[{"topic": "wide", "partition": p} for p in range(3)]
+        ).partitions
+        self.assertEqual(
+            [(len(row.batches), row.next_offset, row.high_watermark) for row in rows],
+            [(len(large), 1, 1), (0, 0, 1), (0, 0, 1)],
+        )
 
     def check_waiting_fetches(self, nodes, client, led):
         """A fetch waits at all leaders. A record at one of them ends it at the others, and so does a cancellation."""
+
         def parked(count):
-            harness.until(f"{count} fetches wait", lambda: sum(node.metric("streamit_fetch_parked") for node in nodes.running) == count)
-        request = pb.FetchRequest(max_wait_ms=600000, decode=True, partitions=[{"topic": "t", "partition": p, "offset": (3, 3, 6)[p]} for p in range(3)])
+            harness.until(
+                f"{count} fetches wait",
+                lambda: sum(node.metric("streamit_fetch_parked") for node in nodes.running) == count,
+            )
+
+        request = pb.FetchRequest(
+            max_wait_ms=600000,
+            decode=True,
+            partitions=[{"topic": "t", "partition": p, "offset": (3, 3, 6)[p]} for p in range(3)],
+        )
         cancelled = client.api.Fetch.future(request)
         parked(3)
         cancelled.cancel()
@@ -329,17 +407,32 @@ class ThreeNodes(Case):
         parked(3)
         client.send(plain("t", led[3], b"news"))
         rows = waiting.result(WAIT_S).partitions
-        self.assertEqual([(codes([row]), len(row.records)) for row in rows], [(["OK"], int(p == led[3])) for p in range(3)])
+        self.assertEqual(
+            [(codes([row]), len(row.records)) for row in rows], [(["OK"], int(p == led[3])) for p in range(3)]
+        )
         parked(0)
 
     def check_streams(self, client):
         client("CreateTopic", name="s", partitions=3, replication=1)
-        reading = client.api.FetchStream(pb.FetchRequest(decode=True, partitions=[{"topic": "s", "partition": p} for p in range(4)]), timeout=WAIT_S)
-        stream = Stream(client, "ProduceStream", id=1, partitions=[{"topic": "s", "partition": 0, "batch": b"junk"}, plain("s", 1, b"0"),
-                                                                   plain("s", 0, b"1"), plain("s", 1, b"1")])
+        reading = client.api.FetchStream(
+            pb.FetchRequest(decode=True, partitions=[{"topic": "s", "partition": p} for p in range(4)]), timeout=WAIT_S
+        )
+        stream = Stream(
+            client,
+            "ProduceStream",
+            id=1,
+            partitions=[
+                {"topic": "s", "partition": 0, "batch": b"junk"},
+                plain("s", 1, b"0"),
+                plain("s", 0, b"1"),
+                plain("s", 1, b"1"),
+            ],
+        )
         stream.put(id=2, partitions=[plain("s", p, b"2") for p in range(3)])
-        self.assertEqual([codes(stream.get().results[0].partitions) for _ in range(2)],
-                         [["CORRUPT_BATCH", "OK", "PRECONDITION", "OK"], ["PRECONDITION", "OK", "OK"]])
+        self.assertEqual(
+            [codes(stream.get().results[0].partitions) for _ in range(2)],
+            [["CORRUPT_BATCH", "OK", "PRECONDITION", "OK"], ["PRECONDITION", "OK", "OK"]],
+        )
         for number in range(3, 30):
             stream.put(id=number, answered=2, partitions=[plain("s", p, b"%d" % number) for p in range(3)])
         self.assertEqual(stream.close(), "OK")
@@ -349,8 +442,12 @@ class ThreeNodes(Case):
                 got[row.partition] += [int(record.value) for record in row.records]
                 errors += codes([row]) if row.HasField("error") else []
         reading.cancel()
-        self.assertEqual((got, errors), ({0: [*range(3, 30)], 1: [*range(30)], 2: [*range(2, 30)], 3: []}, ["UNKNOWN_PARTITION"]))
-        idle = client.api.FetchStream(pb.FetchRequest(max_wait_ms=20, partitions=[{"topic": "s", "offset": 27}]), timeout=WAIT_S)
+        self.assertEqual(
+            (got, errors), ({0: [*range(3, 30)], 1: [*range(30)], 2: [*range(2, 30)], 3: []}, ["UNKNOWN_PARTITION"])
+        )
+        idle = client.api.FetchStream(
+            pb.FetchRequest(max_wait_ms=20, partitions=[{"topic": "s", "offset": 27}]), timeout=WAIT_S
+        )
         self.assertEqual(len(next(idle).partitions), 0)
         idle.cancel()
 
@@ -368,7 +465,9 @@ class ThreeNodes(Case):
         groups = [f"g{i}" for i in range(9)]
         for i, group in enumerate(groups):
             one, two, three = (clients[(i + n) % 3] for n in range(3))
-            self.assertEqual(codes(one("CommitOffsets", group=group, partitions=[{"topic": "s", "offset": i}]).partitions), ["OK"])
+            self.assertEqual(
+                codes(one("CommitOffsets", group=group, partitions=[{"topic": "s", "offset": i}]).partitions), ["OK"]
+            )
             self.assertEqual(two("FetchOffsets", group=group, partitions=[{"topic": "s"}]).partitions[0].offset, i)
             self.assertEqual(three.committed(group), {0: i})
         for client in clients:
@@ -390,7 +489,9 @@ class ThreeNodes(Case):
         for i, client in enumerate(clients):
             given = client("InitProducer", transactional_id="x")
             transaction = {"id": "x", "producer_id": given.producer_id, "epoch": given.producer_epoch}
-            rows = client.send(keyed("s", [b"%d" % key for key in range(20)], partition_count=3), transaction=transaction)
+            rows = client.send(
+                keyed("s", [b"%d" % key for key in range(20)], partition_count=3), transaction=transaction
+            )
             self.assertEqual(codes(rows), ["OK"] * 3)
             self.assertEqual(len(client("DescribeTransaction", id="x").transaction.partitions), 3)
             self.assertEqual([row.transaction.id for row in client("ListTransactions").transactions], ["x"])
@@ -407,7 +508,11 @@ class ThreeNodes(Case):
         self.assertEqual(codes(client.send(plain("t", led[2], b"before"))), ["OK"])
         self.assertEqual(consumer.take(1), [b"before"])
         nodes[2].pause()
-        rows = client.send(plain("t", led[2], b"once", producer=producer), plain("t", led[2], b"in doubt"), plain("t", led[3], b"elsewhere"))
+        rows = client.send(
+            plain("t", led[2], b"once", producer=producer),
+            plain("t", led[2], b"in doubt"),
+            plain("t", led[3], b"elsewhere"),
+        )
         self.assertEqual(codes(rows), ["OK", "TIMED_OUT", "OK"])
         self.assertTrue(rows[1].error.outcome_unknown)
         self.assertEqual(sorted(consumer.take(2)), [b"elsewhere", b"once"])
@@ -430,7 +535,9 @@ class ThreeNodes(Case):
         harness.until("the partition is offline", lambda: client("DescribeCluster").partitions.offline > 0)
         rows = client.send(plain("t", led[2], b"x"), plain("t", led[3], b"x"), timeout_ms=100)
         self.assertEqual((codes(rows), rows[0].error.outcome_unknown), (["UNAVAILABLE", "OK"], False))
-        waiting = client.api.Produce.future(pb.ProduceRequest(partitions=[plain("t", led[2], b"waits")], timeout_ms=1000 * WAIT_S))
+        waiting = client.api.Produce.future(
+            pb.ProduceRequest(partitions=[plain("t", led[2], b"waits")], timeout_ms=1000 * WAIT_S)
+        )
         nodes[2].start()
         self.assertEqual(codes(waiting.result(WAIT_S).partitions), ["OK"])
 
@@ -461,8 +568,11 @@ class ThreeNodes(Case):
         led = self.spread(nodes, client, "t")
         nodes.cut(1)
         balancer.servers = [(nodes[2].host, cluster.CLIENTS)]
-        harness.until("a call reaches another node", lambda: OneNode.attempt(client, "ListOffsets", timeout=1, partitions=[{"topic": "t", "partition": led[3]}])
-                      and nodes[2].metric('streamit_grpc_requests_total{method="ListOffsets"}', 0) > 0)
+        harness.until(
+            "a call reaches another node",
+            lambda: OneNode.attempt(client, "ListOffsets", timeout=1, partitions=[{"topic": "t", "partition": led[3]}])
+            and nodes[2].metric('streamit_grpc_requests_total{method="ListOffsets"}', 0) > 0,
+        )
         self.assertEqual(codes(client.send(plain("t", led[3], b"x"))), ["OK"])
 
     def test_libstreamit_falls_back_to_forwarding(self):
@@ -472,9 +582,25 @@ class ThreeNodes(Case):
         self.cli(server, "create-topic", "--name", "t", "--partitions", 3, "--replication", 1)
         produced = self.cli(server, "produce", "--topic", "t", "--key-separator", ":", data=b"\n".join(lines))
         self.assertEqual(produced.err.count("forwards its calls"), 1, produced)
-        read = self.cli(server, "consume", "--topic", "t", "--group", "g", "--from", "beginning", "--count", len(lines), "--format", "%k:%v")
+        read = self.cli(
+            server,
+            "consume",
+            "--topic",
+            "t",
+            "--group",
+            "g",
+            "--from",
+            "beginning",
+            "--count",
+            len(lines),
+            "--format",
+            "%k:%v",
+        )
         self.assertEqual(sorted(read.out.encode().split()), sorted(lines))
-        self.assertEqual(sum(row["high_watermark"] for row in self.cli(server, "describe-topic", "t", "--json").json["partitions"]), 300)
+        self.assertEqual(
+            sum(row["high_watermark"] for row in self.cli(server, "describe-topic", "t", "--json").json["partitions"]),
+            300,
+        )
         self.assertEqual(self.cli(server, "list-groups").out.count("\ng "), 1)
 
 

@@ -30,8 +30,12 @@ class Api(harness.TestCase):
     def test_produce_and_fetch_every_codec(self):
         offset = 0
         for codec in range(5):
-            records = [record_batch.Record(b"value %d" % i, None if i % 3 else b"key", [(b"h", None), (b"", b"x")],
-                                           1700000000000 + i) for i in range(20)]
+            records = [
+                record_batch.Record(
+                    b"value %d" % i, None if i % 3 else b"key", [(b"h", None), (b"", b"x")], 1700000000000 + i
+                )
+                for i in range(20)
+            ]
             row = self.client.produce("t", 0, record_batch.encode(records, codec=codec), acks=pb.ACKS_QUORUM)
             self.assertFalse(row.HasField("error"), row)
             self.assertEqual((row.topic, row.partition, row.base_offset), ("t", 0, offset))
@@ -66,13 +70,17 @@ class Api(harness.TestCase):
     def test_limits_of_a_fetch(self):
         for i in range(10):
             self.client.produce("t", 0, [b"%d" % i + b"x" * 1000])
-        self.assertEqual(len(record_batch.decode_all(self.client.fetch("t", 0, 0, max_bytes=1).batches)), 1, "the first whole")
+        self.assertEqual(
+            len(record_batch.decode_all(self.client.fetch("t", 0, 0, max_bytes=1).batches)), 1, "the first whole"
+        )
         self.assertLess(len(record_batch.decode_all(self.client.fetch("t", 0, 0, max_bytes=5000).batches)), 5)
         self.assertEqual(len(record_batch.decode_all(self.client.fetch("t", 0, 0).batches)), 10)
 
     def test_rows_answer_each_by_itself(self):
         good = record_batch.encode([b"x"])
-        rows = self.client.produce_rows([("t", 0, good), ("nope", 0, good), ("t", 5, good), ("t", 0, good[:-1]), ("t", 0, good)])
+        rows = self.client.produce_rows(
+            [("t", 0, good), ("nope", 0, good), ("t", 5, good), ("t", 0, good[:-1]), ("t", 0, good)]
+        )
         codes = [pb.ErrorCode.Name(r.error.code) if r.HasField("error") else "OK" for r in rows]
         self.assertEqual(codes, ["OK", "UNKNOWN_TOPIC", "UNKNOWN_PARTITION", "CORRUPT_BATCH", "OK"])
         self.assertEqual([rows[0].base_offset, rows[4].base_offset], [0, 1])
@@ -142,7 +150,9 @@ class Api(harness.TestCase):
     def parked_fetch(self):
         """A fetch that waits for a record for longer than a test does."""
         self.host.wait_metric("streamit_fetch_parked", 0)
-        call = self.client.api.Fetch.future(pb.FetchRequest(max_wait_ms=300000, min_bytes=1, partitions=[{"topic": "t"}]))
+        call = self.client.api.Fetch.future(
+            pb.FetchRequest(max_wait_ms=300000, min_bytes=1, partitions=[{"topic": "t"}])
+        )
         self.host.wait_metric("streamit_fetch_parked", 1)
         return call
 
@@ -155,7 +165,9 @@ class Api(harness.TestCase):
         call = self.parked_fetch()
         self.host.wait_metric('streamit_resource_largest_holder{resource="waiting_fetches",owner="127.0.0.1"}', 1)
         self.client.produce("t", 0, [b"wake up"])
-        self.assertEqual(record_batch.decode_one(call.result(harness.WAIT_S).partitions[0].batches).records[0].value, b"wake up")
+        self.assertEqual(
+            record_batch.decode_one(call.result(harness.WAIT_S).partitions[0].batches).records[0].value, b"wake up"
+        )
 
     def test_min_bytes(self):
         self.client.produce("t", 0, [b"small"])
@@ -173,9 +185,14 @@ class Api(harness.TestCase):
 
     def test_fetch_errors(self):
         self.client.produce("t", 0, [b"x"])
-        for topic, partition, offset, code in [("nope", 0, 0, "UNKNOWN_TOPIC"), ("t", 3, 0, "UNKNOWN_PARTITION"),
-                                               ("t", -1, 0, None), ("t", 0, 2, "OFFSET_OUT_OF_RANGE"),
-                                               ("t", 0, -1, None), ("t", 0, 1 << 62, "OFFSET_OUT_OF_RANGE")]:
+        for topic, partition, offset, code in [
+            ("nope", 0, 0, "UNKNOWN_TOPIC"),
+            ("t", 3, 0, "UNKNOWN_PARTITION"),
+            ("t", -1, 0, None),
+            ("t", 0, 2, "OFFSET_OUT_OF_RANGE"),
+            ("t", 0, -1, None),
+            ("t", 0, 1 << 62, "OFFSET_OUT_OF_RANGE"),
+        ]:
             with self.subTest(topic=topic, partition=partition, offset=offset):
                 row = self.client.fetch(topic, partition, offset, max_wait_ms=10)
                 self.assertTrue(row.HasField("error"), row)
@@ -201,8 +218,10 @@ class Api(harness.TestCase):
         topic = self.client.api.DescribeTopic(pb.DescribeTopicRequest(name="b")).topic
         self.assertEqual(topic.topic_id, made.topic_id)
         self.assertEqual([p.partition for p in topic.partitions], [0, 1, 2])
-        self.assertEqual([(list(p.replicas), list(p.isr)) for p in topic.partitions],
-                         [([p.leader], [p.leader]) for p in topic.partitions])
+        self.assertEqual(
+            [(list(p.replicas), list(p.isr)) for p in topic.partitions],
+            [([p.leader], [p.leader]) for p in topic.partitions],
+        )
         self.client.api.DeleteTopic(pb.DeleteTopicRequest(name="b"))
         with self.assertRaises(grpc.RpcError) as caught:
             self.client.api.DescribeTopic(pb.DescribeTopicRequest(name="b"))
@@ -213,10 +232,12 @@ class Api(harness.TestCase):
         self.assertEqual(caught.exception.code(), grpc.StatusCode.NOT_FOUND)
 
     def test_call_errors_carry_code_and_trailer(self):
-        for request, code in [(pb.CreateTopicRequest(name="t", partitions=1), "ALREADY_EXISTS"),
-                              (pb.CreateTopicRequest(name="a b", partitions=1), "INVALID_ARGUMENT"),
-                              (pb.CreateTopicRequest(name="x", partitions=-4), "INVALID_ARGUMENT"),
-                              (pb.CreateTopicRequest(name="x", partitions=1, replication=3), "UNSUPPORTED")]:
+        for request, code in [
+            (pb.CreateTopicRequest(name="t", partitions=1), "ALREADY_EXISTS"),
+            (pb.CreateTopicRequest(name="a b", partitions=1), "INVALID_ARGUMENT"),
+            (pb.CreateTopicRequest(name="x", partitions=-4), "INVALID_ARGUMENT"),
+            (pb.CreateTopicRequest(name="x", partitions=1, replication=3), "UNSUPPORTED"),
+        ]:
             with self.subTest(code=code), self.assertRaises(grpc.RpcError) as caught:
                 self.client.api.CreateTopic(request)
             name, sentence, error = status_error(caught.exception)
@@ -280,16 +301,28 @@ class Api(harness.TestCase):
 
     def test_health(self):
         for service in ("", "streamit.v1.StreamIt"):
-            self.assertEqual(self.client.health.Check(health.HealthCheckRequest(service=service), timeout=harness.WAIT_S).status, 1)
+            self.assertEqual(
+                self.client.health.Check(health.HealthCheckRequest(service=service), timeout=harness.WAIT_S).status, 1
+            )
         with self.assertRaises(grpc.RpcError) as caught:
             self.client.health.Check(health.HealthCheckRequest(service="no.such"), timeout=harness.WAIT_S)
         self.assertEqual(caught.exception.code(), grpc.StatusCode.NOT_FOUND)
 
     def test_reflection(self):
         ask = reflection.ServerReflectionRequest
-        answers = list(self.client.reflection.ServerReflectionInfo(iter([
-            ask(list_services="*"), ask(file_containing_symbol="streamit.v1.StreamIt"),
-            ask(file_by_filename="streamit/v1/streamit.proto"), ask(file_containing_symbol="no.such")]), timeout=harness.WAIT_S))
+        answers = list(
+            self.client.reflection.ServerReflectionInfo(
+                iter(
+                    [
+                        ask(list_services="*"),
+                        ask(file_containing_symbol="streamit.v1.StreamIt"),
+                        ask(file_by_filename="streamit/v1/streamit.proto"),
+                        ask(file_containing_symbol="no.such"),
+                    ]
+                ),
+                timeout=harness.WAIT_S,
+            )
+        )
         self.assertEqual(len(answers), 4)
         self.assertIn("streamit.v1.StreamIt", [s.name for s in answers[0].list_services_response.service])
         for answer in answers[1:3]:

@@ -68,8 +68,12 @@ def code(row):
 
 
 def fact(record):
-    return (record.key if record.HasField("key") else None, record.value if record.HasField("value") else None,
-            [(h.key, h.value if h.HasField("value") else None) for h in record.headers], record.timestamp_ms)
+    return (
+        record.key if record.HasField("key") else None,
+        record.value if record.HasField("value") else None,
+        [(h.key, h.value if h.HasField("value") else None) for h in record.headers],
+        record.timestamp_ms,
+    )
 
 
 class Streams(harness.TestCase):
@@ -90,8 +94,9 @@ class Streams(harness.TestCase):
         """Decoded records by unary fetches until the high watermark."""
         out = []
         while True:
-            row = self.client.api.Fetch(fetch_request([(topic, partition, offset)], decode=True, **kwargs),
-                                        timeout=harness.WAIT_S).partitions[0]
+            row = self.client.api.Fetch(
+                fetch_request([(topic, partition, offset)], decode=True, **kwargs), timeout=harness.WAIT_S
+            ).partitions[0]
             self.assertFalse(row.HasField("error"), row)
             self.assertEqual(row.batches, b"")
             out += row.records
@@ -102,9 +107,16 @@ class Streams(harness.TestCase):
 
 
 class Decoded(Streams):
-    RECORDS = [pb.Record(), pb.Record(key=b"", value=b""), pb.Record(key=b"k", timestamp_ms=1700000000123),
-               pb.Record(value=b"v" * 3000, timestamp_ms=1700000000122,
-                         headers=[pb.Header(key="a"), pb.Header(key="", value=b""), pb.Header(key="ä", value=b"\0\xff")])]
+    RECORDS = [
+        pb.Record(),
+        pb.Record(key=b"", value=b""),
+        pb.Record(key=b"k", timestamp_ms=1700000000123),
+        pb.Record(
+            value=b"v" * 3000,
+            timestamp_ms=1700000000122,
+            headers=[pb.Header(key="a"), pb.Header(key="", value=b""), pb.Header(key="ä", value=b"\0\xff")],
+        ),
+    ]
 
     def produce(self, topic, records, **kwargs):
         request = pb.ProduceRequest(acks=pb.ACKS_QUORUM)
@@ -132,9 +144,17 @@ class Decoded(Streams):
     def test_what_others_encoded(self):
         self.client.create("t")
         for codec in range(5):
-            self.client.produce("t", 0, record_batch.encode(
-                [record_batch.Record(b"%d" % i, b"k" if i % 2 else None, [(b"h", None)], 1700000000000 + i)
-                 for i in range(500)], codec=codec))
+            self.client.produce(
+                "t",
+                0,
+                record_batch.encode(
+                    [
+                        record_batch.Record(b"%d" % i, b"k" if i % 2 else None, [(b"h", None)], 1700000000000 + i)
+                        for i in range(500)
+                    ],
+                    codec=codec,
+                ),
+            )
         got = self.read_all("t", 0)
         self.assertEqual([r.offset for r in got], list(range(2500)))
         self.assertEqual([r.value for r in got], [b"%d" % (i % 500) for i in range(2500)])
@@ -145,10 +165,13 @@ class Decoded(Streams):
         self.client.create("t", partitions=2)
         for partition in range(2):
             self.produce("t", [pb.Record(value=b"%03d" % i + b"x" * 1000) for i in range(300)], partition=partition)
-        row = self.client.api.Fetch(fetch_request([("t", 0, 7)], decode=True, max_bytes=1), timeout=harness.WAIT_S).partitions[0]
+        row = self.client.api.Fetch(
+            fetch_request([("t", 0, 7)], decode=True, max_bytes=1), timeout=harness.WAIT_S
+        ).partitions[0]
         self.assertEqual(([r.offset for r in row.records], row.next_offset), ([7], 8), "one at least")
-        response = self.client.api.Fetch(fetch_request([("t", 0, 5), ("t", 1, 0)], decode=True, max_bytes=50000),
-                                         timeout=harness.WAIT_S)
+        response = self.client.api.Fetch(
+            fetch_request([("t", 0, 5), ("t", 1, 0)], decode=True, max_bytes=50000), timeout=harness.WAIT_S
+        )
         self.assertLess(response.ByteSize(), 51000)
         self.assertGreater(response.ByteSize(), 48000)
         self.assertEqual(response.partitions[0].next_offset, 5 + len(response.partitions[0].records))
@@ -165,7 +188,9 @@ class Decoded(Streams):
         with grpc.insecure_channel(self.host.server) as channel:  # takes 4 MiB
             api = type(self.client.api)(channel)
             for decode in (False, True):
-                response = api.Fetch(fetch_request([("t", p, 0) for p in range(3)], decode=decode), timeout=harness.WAIT_S)
+                response = api.Fetch(
+                    fetch_request([("t", p, 0) for p in range(3)], decode=decode), timeout=harness.WAIT_S
+                )
                 self.assertLess(response.ByteSize(), (3 << 20) + 1)
 
     def test_refusals(self):
@@ -183,11 +208,19 @@ class Decoded(Streams):
         row = self.produce("t", [pb.Record(value=bytes(150000))])
         self.assertEqual(code(row), "MESSAGE_TOO_LARGE")
         self.assertIn("max.message.bytes", row.error.message)
-        self.assertEqual(code(self.produce("t", [pb.Record(value=bytes(150000))], compression=pb.COMPRESSION_ZSTD)), "OK")
-        rows = self.client.api.Produce(pb.ProduceRequest(partitions=[
-            pb.ProducePartition(topic="t", records=[pb.Record(value=b"1")]),
-            pb.ProducePartition(topic="none", records=[pb.Record(value=b"2")]),
-            pb.ProducePartition(topic="t", batch=record_batch.encode([b"3"]))]), timeout=harness.WAIT_S).partitions
+        self.assertEqual(
+            code(self.produce("t", [pb.Record(value=bytes(150000))], compression=pb.COMPRESSION_ZSTD)), "OK"
+        )
+        rows = self.client.api.Produce(
+            pb.ProduceRequest(
+                partitions=[
+                    pb.ProducePartition(topic="t", records=[pb.Record(value=b"1")]),
+                    pb.ProducePartition(topic="none", records=[pb.Record(value=b"2")]),
+                    pb.ProducePartition(topic="t", batch=record_batch.encode([b"3"])),
+                ]
+            ),
+            timeout=harness.WAIT_S,
+        ).partitions
         self.assertEqual([code(r) for r in rows], ["OK", "UNKNOWN_TOPIC", "OK"])
         self.assertEqual([len(r.value) for r in self.read_all("t", 0)], [150000, 1, 1])
 
@@ -213,7 +246,7 @@ class Decoded(Streams):
         with open(self.host.segments("t", 0)[0], "r+b") as file:
             data = file.read(4096)
             begin = record_batch.decode_one(data).length
-            bad = bytearray(data[begin:begin + record_batch.decode_one(data, begin).length])
+            bad = bytearray(data[begin : begin + record_batch.decode_one(data, begin).length])
             bad[61:] = b"\xff" * (len(bad) - 61)
             bad[17:21] = record_batch.crc32c(bytes(bad[21:])).to_bytes(4, "big")
             file.seek(begin)
@@ -221,14 +254,23 @@ class Decoded(Streams):
         self.host.start()
         self.client = Client(self.host)
         self.addCleanup(self.client.close)
-        ask = lambda offset: self.client.api.Fetch(fetch_request([("t", 0, offset)], decode=True), timeout=harness.WAIT_S).partitions[0]  # noqa: E731
+        ask = lambda offset: self.client.api.Fetch(
+            fetch_request([("t", 0, offset)], decode=True), timeout=harness.WAIT_S
+        ).partitions[
+            0
+        ]  # noqa: E731
         row = ask(0)
         self.assertEqual(([r.value for r in row.records], row.next_offset), ([b"before"], 1))
         row = ask(1)
         self.assertEqual((code(row), row.next_offset), ("CORRUPT_BATCH", 2))
         self.assertEqual([r.value for r in ask(2).records], [b"behind"])
-        rows = [r for response in self.client.api.FetchStream(fetch_request([("t", 0, 0)], decode=True), timeout=harness.WAIT_S)
-                for r in response.partitions]
+        rows = [
+            r
+            for response in self.client.api.FetchStream(
+                fetch_request([("t", 0, 0)], decode=True), timeout=harness.WAIT_S
+            )
+            for r in response.partitions
+        ]
         self.assertEqual([(code(r), len(r.records)) for r in rows], [("OK", 1), ("CORRUPT_BATCH", 0)])
 
 
@@ -311,11 +353,16 @@ class Produce(Streams):
     def test_a_client_that_never_reads(self):
         """It is not read from either, and costs nobody else anything."""
         self.client.create("t")
-        with grpc.insecure_channel(self.host.server, options=[("grpc.http2.lookahead_bytes", 65535),
-                                                              ("grpc.use_local_subchannel_pool", 1)]) as channel:
+        with grpc.insecure_channel(
+            self.host.server, options=[("grpc.http2.lookahead_bytes", 65535), ("grpc.use_local_subchannel_pool", 1)]
+        ) as channel:
             silent = threading.Event()
-            call = channel.stream_stream("/streamit.v1.StreamIt/ProduceStream")(self._endless(silent), timeout=harness.WAIT_S)
-            harness.until("the stream is full", lambda: self.host.metric("streamit_grpc_stream_requests_in_flight") >= 64)
+            call = channel.stream_stream("/streamit.v1.StreamIt/ProduceStream")(
+                self._endless(silent), timeout=harness.WAIT_S
+            )
+            harness.until(
+                "the stream is full", lambda: self.host.metric("streamit_grpc_stream_requests_in_flight") >= 64
+            )
             self.assertLessEqual(self.host.metric("streamit_grpc_stream_requests_in_flight"), 64)
             self.assertEqual(code(self.client.produce("t", 0, [b"others go on"])), "OK")
             silent.set()
@@ -329,7 +376,9 @@ class Produce(Streams):
             number += 1
             request = pb.ProduceStreamRequest(id=number, acks=pb.ACKS_LEADER)
             for _ in range(200):  # a long answer
-                request.partitions.add(topic="no such topic, of a name that makes the answer long", partition=1, batch=b"x")
+                request.partitions.add(
+                    topic="no such topic, of a name that makes the answer long", partition=1, batch=b"x"
+                )
             yield request.SerializeToString()
 
     def test_many_streams(self):
@@ -375,11 +424,12 @@ class Produce(Streams):
 
     def test_the_client_dies(self):
         self.client.create("t")
-        program = ("import sys; sys.path[:0] = %r; from test_grpc_streams import *; c = Client(sys.argv[1]); s = Sender(c);\n"
-                   "f = c.api.FetchStream(fetch_request([('t', 0, 0)]), timeout=harness.WAIT_S)\n"
-                   "s.send([('t', 0, [b'x' * 1000])] * 50); next(s.answers); next(f); print('up', flush=True)\n"
-                   "while True: s.send([('t', 0, [b'x' * 1000])] * 50)\n") % (
-                       [os.path.dirname(os.path.abspath(__file__)), os.path.join(harness.ROOT, "tests", "lib")],)
+        program = (
+            "import sys; sys.path[:0] = %r; from test_grpc_streams import *; c = Client(sys.argv[1]); s = Sender(c);\n"
+            "f = c.api.FetchStream(fetch_request([('t', 0, 0)]), timeout=harness.WAIT_S)\n"
+            "s.send([('t', 0, [b'x' * 1000])] * 50); next(s.answers); next(f); print('up', flush=True)\n"
+            "while True: s.send([('t', 0, [b'x' * 1000])] * 50)\n"
+        ) % ([os.path.dirname(os.path.abspath(__file__)), os.path.join(harness.ROOT, "tests", "lib")],)
         child = subprocess.Popen([sys.executable, "-c", program, self.host.server], stdout=subprocess.PIPE)
         self.assertEqual(child.stdout.readline(), b"up\n")
         child.send_signal(signal.SIGKILL)
@@ -396,7 +446,8 @@ class Fetch(Streams):
         for decode in (False, True):
             first = self.client.end("t", 1)
             stream = self.client.api.FetchStream(
-                fetch_request([("t", p, first) for p in range(3)], decode=decode), timeout=harness.WAIT_S)
+                fetch_request([("t", p, first) for p in range(3)], decode=decode), timeout=harness.WAIT_S
+            )
             want = {p: [b"%d %d" % (p, i) for i in range(30)] for p in range(3)}
             got = {p: [] for p in range(3)}
 
@@ -411,8 +462,11 @@ class Fetch(Streams):
                 self.assertTrue(response.partitions, "only news")
                 for row in response.partitions:
                     self.assertFalse(row.HasField("error"), row)
-                    values = [r.value for r in row.records] if decode else [
-                        r.value for b in record_batch.decode_all(row.batches) for r in b.records]
+                    values = (
+                        [r.value for r in row.records]
+                        if decode
+                        else [r.value for b in record_batch.decode_all(row.batches) for r in b.records]
+                    )
                     self.assertTrue(values)
                     got[row.partition] += values
                     self.assertEqual(row.next_offset, first + len(got[row.partition]))
@@ -428,8 +482,9 @@ class Fetch(Streams):
         for partition in range(2):
             self.produce_large("t", 20, partition, 100000)
         seen, order = [0, 0], []
-        for response in self.client.api.FetchStream(fetch_request([("t", 0, 0), ("t", 1, 0)], max_bytes=250000),
-                                                    timeout=harness.WAIT_S):
+        for response in self.client.api.FetchStream(
+            fetch_request([("t", 0, 0), ("t", 1, 0)], max_bytes=250000), timeout=harness.WAIT_S
+        ):
             self.assertLess(response.ByteSize(), 350000)
             for row in response.partitions:
                 seen[row.partition] = row.next_offset
@@ -453,14 +508,17 @@ class Fetch(Streams):
         self.client.create("t")
         self.client.produce("t", 0, [b"x"])
         stream = self.client.api.FetchStream(
-            fetch_request([("none", 0, 0), ("t", 0, 0), ("t", 7, 0)]), timeout=harness.WAIT_S)
+            fetch_request([("none", 0, 0), ("t", 0, 0), ("t", 7, 0)]), timeout=harness.WAIT_S
+        )
         rows = []
         while len(rows) < 3:
             rows += next(stream).partitions
-        self.assertEqual(sorted((r.topic, r.partition, code(r)) for r in rows),
-                         [("none", 0, "UNKNOWN_TOPIC"), ("t", 0, "OK"), ("t", 7, "UNKNOWN_PARTITION")])
+        self.assertEqual(
+            sorted((r.topic, r.partition, code(r)) for r in rows),
+            [("none", 0, "UNKNOWN_TOPIC"), ("t", 0, "OK"), ("t", 7, "UNKNOWN_PARTITION")],
+        )
         self.client.api.DeleteTopic(pb.DeleteTopicRequest(name="t"), timeout=harness.WAIT_S)
-        row, = next(stream).partitions
+        (row,) = next(stream).partitions
         self.assertTrue(row.HasField("error"))
         with self.assertRaises(StopIteration):
             next(stream)
@@ -472,11 +530,17 @@ class Fetch(Streams):
         """It pins one message and what gRPC has buffered, not what is written meanwhile."""
         self.client.create("t")
         self.produce_large("t", 40)
-        with grpc.insecure_channel(self.host.server, options=[("grpc.http2.lookahead_bytes", 65535),
-                                                              ("grpc.http2.bdp_probe", 0),
-                                                              ("grpc.use_local_subchannel_pool", 1)]) as channel:
+        with grpc.insecure_channel(
+            self.host.server,
+            options=[
+                ("grpc.http2.lookahead_bytes", 65535),
+                ("grpc.http2.bdp_probe", 0),
+                ("grpc.use_local_subchannel_pool", 1),
+            ],
+        ) as channel:
             stream = channel.unary_stream("/streamit.v1.StreamIt/FetchStream")(
-                fetch_request([("t", 0, 0)]).SerializeToString(), timeout=harness.WAIT_S)
+                fetch_request([("t", 0, 0)]).SerializeToString(), timeout=harness.WAIT_S
+            )
             stream.initial_metadata()
             self.assertEqual(len(self.read_all("t", 0)), 40, "a client that began later gets everything")
             self.assertLess(self.host.metric('streamit_grpc_sent_messages_total{method="FetchStream"}'), 20)
@@ -515,10 +579,15 @@ class End(Streams):
         self.addCleanup(self.client.close)
         self.client.create("t")
         self.produce_large("t", 20)
-        options = [("grpc.http2.lookahead_bytes", 65535), ("grpc.http2.bdp_probe", 0), ("grpc.use_local_subchannel_pool", 1)]
+        options = [
+            ("grpc.http2.lookahead_bytes", 65535),
+            ("grpc.http2.bdp_probe", 0),
+            ("grpc.use_local_subchannel_pool", 1),
+        ]
         with grpc.insecure_channel(self.host.server, options=options) as channel:
             stream = channel.unary_stream(f"/streamit.v1.StreamIt/{method}")(
-                fetch_request([("t", 0, 0)]).SerializeToString(), timeout=harness.WAIT_S)
+                fetch_request([("t", 0, 0)]).SerializeToString(), timeout=harness.WAIT_S
+            )
             stream.initial_metadata()
             self.assertEqual(self.host.stop(), 0)
             with self.assertRaises(grpc.RpcError):
@@ -543,14 +612,20 @@ class Attacks(Streams):
         record = pb.Record(key=b"k", value=b"v" * 50, headers=[pb.Header(key="h", value=b"1")])
         produce = pb.ProduceStreamRequest(id=1, acks=1, partitions=[pb.ProducePartition(topic="t", records=[record])])
         fetch = fetch_request([("t", 0, 0)], decode=True, max_wait_ms=1)
-        streams = ((self.client.channel.stream_stream("/streamit.v1.StreamIt/ProduceStream"), produce.SerializeToString(), True),
-                   (self.client.channel.unary_stream("/streamit.v1.StreamIt/FetchStream"), fetch.SerializeToString(), False))
+        streams = (
+            (
+                self.client.channel.stream_stream("/streamit.v1.StreamIt/ProduceStream"),
+                produce.SerializeToString(),
+                True,
+            ),
+            (self.client.channel.unary_stream("/streamit.v1.StreamIt/FetchStream"), fetch.SerializeToString(), False),
+        )
         for _ in range(200):
             for call, good, many in streams:
                 bad = bytearray(good)
                 for _ in range(rng.randrange(4)):
                     bad[rng.randrange(len(bad))] = rng.randrange(256)
-                bad = bytes(bad[:rng.randrange(len(bad) + 1)])
+                bad = bytes(bad[: rng.randrange(len(bad) + 1)])
                 stream = call(iter([bad]) if many else bad, timeout=harness.WAIT_S)
                 try:
                     for _ in stream:
@@ -558,7 +633,9 @@ class Attacks(Streams):
                             stream.cancel()
                 except grpc.RpcError:
                     pass
-                self.assertIn(stream.code(), (grpc.StatusCode.OK, grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.CANCELLED))
+                self.assertIn(
+                    stream.code(), (grpc.StatusCode.OK, grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.CANCELLED)
+                )
         self.assertEqual(code(self.client.produce("t", 0, [b"others go on"])), "OK")
         self.host.wait_metric("streamit_grpc_stream_requests_in_flight", 0)
         self.host.wait_metric("streamit_grpc_streams_open", 0)
@@ -595,8 +672,10 @@ class Listeners(harness.TestCase):
         """A node with these listeners; returns the port of each."""
         with open(harness.CONFIG, encoding="utf-8") as file:
             text = file.read()
-        rows = "".join(f'\n  {name}: {{ file = "transport_grpc_core.so"; port = 0; {options} }};'
-                       for name, options in instances.items())
+        rows = "".join(
+            f'\n  {name}: {{ file = "transport_grpc_core.so"; port = 0; {options} }};'
+            for name, options in instances.items()
+        )
         text, count = re.subn(r"^(plugins\s*[:=]\s*\{)", lambda m: m.group(1) + rows, text, flags=re.M)
         self.assertEqual(count, 1)
         with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
@@ -607,14 +686,19 @@ class Listeners(harness.TestCase):
 
     def leader(self, target, options=()):
         with grpc.insecure_channel(target, options=list(options)) as channel:
-            call = channel.unary_unary("/streamit.v1.StreamIt/FindLeader", pb.FindLeaderRequest.SerializeToString,
-                                       pb.FindLeaderResponse.FromString)
+            call = channel.unary_unary(
+                "/streamit.v1.StreamIt/FindLeader",
+                pb.FindLeaderRequest.SerializeToString,
+                pb.FindLeaderResponse.FromString,
+            )
             response = call(pb.FindLeaderRequest(topic="t"), timeout=harness.WAIT_S)
             return response.host, response.port
 
     def test_several(self):
-        ports = self.listen(inside='host = "127.0.0.1"; advertised_host = "broker.example"; advertised_port = 18080;',
-                            six='host = "::1";')
+        ports = self.listen(
+            inside='host = "127.0.0.1"; advertised_host = "broker.example"; advertised_port = 18080;',
+            six='host = "::1";',
+        )
         Client(f"127.0.0.1:{ports['inside']}").create("t")
         for target in (f"127.0.0.1:{ports['transport_grpc']}", f"[::1]:{ports['six']}"):
             client = Client(target)
@@ -626,9 +710,13 @@ class Listeners(harness.TestCase):
         every = ports["transport_grpc"]
         self.assertEqual(self.leader(f"127.0.0.1:{every}"), ("127.0.0.1", every))
         self.assertEqual(self.leader(f"localhost:{every}"), ("localhost", every))
-        for authority, expected in (("elsewhere.example:18080", ("elsewhere.example", 18080)),
-                                    ("elsewhere.example", ("elsewhere.example", every)),
-                                    ("[::1]:99", ("::1", 99)), ("[::1]", ("::1", every)), ("a:99999", ("a:99999", every))):
+        for authority, expected in (
+            ("elsewhere.example:18080", ("elsewhere.example", 18080)),
+            ("elsewhere.example", ("elsewhere.example", every)),
+            ("[::1]:99", ("::1", 99)),
+            ("[::1]", ("::1", every)),
+            ("a:99999", ("a:99999", every)),
+        ):
             self.assertEqual(self.leader(f"127.0.0.1:{every}", [("grpc.default_authority", authority)]), expected)
 
     def test_trace_ids(self):
@@ -640,7 +728,9 @@ class Listeners(harness.TestCase):
             with grpc.insecure_channel(node.server) as channel:
                 ids = []
                 for name in ("ListTopics", "Nothing", "DeleteTopic"):  # answers, is unknown, fails
-                    call = channel.unary_unary(f"/streamit.v1.StreamIt/{name}").future(b"", metadata=metadata, timeout=harness.WAIT_S)
+                    call = channel.unary_unary(f"/streamit.v1.StreamIt/{name}").future(
+                        b"", metadata=metadata, timeout=harness.WAIT_S
+                    )
                     ids.append(dict(call.trailing_metadata())["x-trace-id"])
                 self.assertEqual(len(set(ids)), 1 if metadata else 3)
                 return ids[0]
@@ -650,11 +740,20 @@ class Listeners(harness.TestCase):
         self.assertEqual(out(("traceparent", parent), ("x-trace-id", "mine")), "mine")
         self.assertEqual(out(("traceparent", parent.replace("00-", "cc-", 1) + "-later")), trace)
         made = {out()}
-        for bad in (parent + "-x", "ff" + parent[2:], parent.upper(), parent[:-1], parent.replace(trace, "0" * 32),
-                    parent.replace("00f067aa0ba902b7", "0" * 16), parent.replace("-", "_"), ""):
+        for bad in (
+            parent + "-x",
+            "ff" + parent[2:],
+            parent.upper(),
+            parent[:-1],
+            parent.replace(trace, "0" * 32),
+            parent.replace("00f067aa0ba902b7", "0" * 16),
+            parent.replace("-", "_"),
+            "",
+        ):
             with grpc.insecure_channel(node.server) as channel:
                 call = channel.unary_unary("/streamit.v1.StreamIt/ListTopics").future(
-                    b"", metadata=(("traceparent", bad),), timeout=harness.WAIT_S)
+                    b"", metadata=(("traceparent", bad),), timeout=harness.WAIT_S
+                )
                 made.add(dict(call.trailing_metadata())["x-trace-id"])
         self.assertEqual(len(made), 9, "each its own")
         self.assertTrue(all(re.fullmatch("[0-9a-f]{32}", m) for m in made), made)

@@ -25,8 +25,9 @@ class Guides(harness.TestCase):
         """One program of the page, with those that continue it."""
         with open(self.path("app.py"), "w", encoding="utf-8") as file:
             file.write("".join(block("applications.md", "python", i) for i in (index, *also)))
-        out = subprocess.run([sys.executable, "app.py", server], cwd=self.folder, capture_output=True, text=True,
-                             timeout=60, check=False)
+        out = subprocess.run(
+            [sys.executable, "app.py", server], cwd=self.folder, capture_output=True, text=True, timeout=60, check=False
+        )
         self.assertEqual(out.returncode, 0, out.stderr)
         return out.stdout
 
@@ -34,20 +35,26 @@ class Guides(harness.TestCase):
         node = self.node().start()
         self.run_commands(0)
         for offset in (0, 2):
-            self.assertEqual(self.run_block(0, node.server),
-                             f"appended at offset {offset}\n{offset} b'en' b'hello'\n{offset + 1} b'' b'world'\n")
+            self.assertEqual(
+                self.run_block(0, node.server),
+                f"appended at offset {offset}\n{offset} b'en' b'hello'\n{offset + 1} b'' b'world'\n",
+            )
         out = self.run_block(0, node.server, also=[1])
         self.assertEqual(sorted(out.splitlines()[3:]), ["b'berlin' b'18.5'", "b'berlin' b'18.7'", "b'paris' b'21.0'"])
         # The command line chooses the same partitions.
         self.cli(node, "produce", "--topic", "weather", "--key-separator", ":", data=b"berlin:-\nparis:-\n")
-        read = self.cli(node, "consume", "--topic", "weather", "--from", "beginning", "--until-end", "--format", "%k %p").out
+        read = self.cli(
+            node, "consume", "--topic", "weather", "--from", "beginning", "--until-end", "--format", "%k %p"
+        ).out
         self.assertEqual(len(set(read.splitlines())), 2, read)
         self.run_commands(1)
         self.assertEqual(self.run_block(4, node.server), "appended at offset 6\n[b'from afar']\n")
         read = self.cli(node, "consume", "--topic", "greetings", "--from", "beginning", "--until-end").out
         self.assertEqual(read, "hello\nworld\n" * 3 + "from afar\n")
-        self.assertEqual(self.run_block(5, node.server, also=[6]), "100 requests answered, the last record is at offset 106\n"
-                         "100 records read\nall read below offset 107\n")
+        self.assertEqual(
+            self.run_block(5, node.server, also=[6]),
+            "100 requests answered, the last record is at offset 106\n" "100 records read\nall read below offset 107\n",
+        )
 
     def test_transactions_in_python(self):
         node = self.node().start()
@@ -62,30 +69,71 @@ class Guides(harness.TestCase):
 
     def test_the_first_validator(self):
         """It uses only an installation. The node gets a free port, and ends with the shell."""
-        subprocess.run(["cmake", "--install", harness.BUILD, "--prefix", self.path("usr")], check=True, capture_output=True)
+        subprocess.run(
+            ["cmake", "--install", harness.BUILD, "--prefix", self.path("usr")], check=True, capture_output=True
+        )
         source, port = block("plugins.md", "c"), harness.reserve_port()
         self.assertLessEqual(source.count("\n"), 40)
         create, run, replace = (block("plugins.md", "sh", index) for index in range(3))
         run = run.replace("streamitd", "setpriv --pdeathsig KILL streamitd")
         script = f"{create}cat > order_rules.c << 'END'\n{source}END\nsed -i 's/= 8080/= {port}/' node.cfg\n{run}{replace}wait $!\n"
-        env = {**os.environ, "PATH": f"{self.path('usr/bin')}:{os.environ['PATH']}", "STREAMIT_SERVER": f"127.0.0.1:{port}", "CPPFLAGS": "-Werror"}
-        done = subprocess.run(["sh", "-c", script], cwd=self.folder, env=env, capture_output=True, text=True, timeout=harness.WAIT_S, check=False)
-        self.assertEqual((done.returncode, re.findall(r"^error: .*\n", done.stderr, re.M)), (0, [block("plugins.md", "text")]), done.stderr)
+        env = {
+            **os.environ,
+            "PATH": f"{self.path('usr/bin')}:{os.environ['PATH']}",
+            "STREAMIT_SERVER": f"127.0.0.1:{port}",
+            "CPPFLAGS": "-Werror",
+        }
+        done = subprocess.run(
+            ["sh", "-c", script],
+            cwd=self.folder,
+            env=env,
+            capture_output=True,
+            text=True,
+            timeout=harness.WAIT_S,
+            check=False,
+        )
+        self.assertEqual(
+            (done.returncode, re.findall(r"^error: .*\n", done.stderr, re.M)),
+            (0, [block("plugins.md", "text")]),
+            done.stderr,
+        )
         self.assertRegex(done.stdout, r"(?s) 0 failed.*one record went through.*order_rules +replaced.*\ntea\nmilk\n")
 
     def test_the_smallest_plugin(self):
         with open(self.path("hello.c"), "w", encoding="utf-8") as file:
             file.write(block("plugins.md", "c", 1))
         so = self.path("hello.so")
-        subprocess.run(["gcc", "-std=gnu11", "-Wall", "-Wextra", "-Wconversion", "-Wshadow", "-Werror", "-shared", "-fPIC",
-                        "-fvisibility=hidden", "-Wl,-z,defs", "-I", os.path.join(harness.ROOT, "sdk", "include"), "-o", so,
-                        self.path("hello.c")], check=True)
+        subprocess.run(
+            [
+                "gcc",
+                "-std=gnu11",
+                "-Wall",
+                "-Wextra",
+                "-Wconversion",
+                "-Wshadow",
+                "-Werror",
+                "-shared",
+                "-fPIC",
+                "-fvisibility=hidden",
+                "-Wl,-z,defs",
+                "-I",
+                os.path.join(harness.ROOT, "sdk", "include"),
+                "-o",
+                so,
+                self.path("hello.c"),
+            ],
+            check=True,
+        )
         os.chmod(so, 0o755)
         self.assertIn("hello", self.cli(None, "plugin", "check", so).out)
         with open(harness.CONFIG, encoding="utf-8") as file:
             text = file.read()
-        text, count = re.subn(r"^(plugins\s*[:=]\s*\{)", lambda m: m.group(1) + f'\n  hello: {{ file = "{so}"; times = 3; }};',
-                              text, flags=re.M)
+        text, count = re.subn(
+            r"^(plugins\s*[:=]\s*\{)",
+            lambda m: m.group(1) + f'\n  hello: {{ file = "{so}"; times = 3; }};',
+            text,
+            flags=re.M,
+        )
         self.assertEqual(count, 1)
         with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
             file.write(text)

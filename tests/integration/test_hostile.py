@@ -101,13 +101,18 @@ class Hostile(harness.TestCase):
             thread.join()
         self.assertEqual(failures, [])
         self.assertIsNone(self.host.process.poll(), "the node is gone")
-        print(f"{self.rounds - before} rounds beside, the slowest {max(slowest):.3f} s, {(max(seen) - memory) >> 20} MB more at "
-              "the most", file=sys.stderr)
+        print(
+            f"{self.rounds - before} rounds beside, the slowest {max(slowest):.3f} s, {(max(seen) - memory) >> 20} MB more at "
+            "the most",
+            file=sys.stderr,
+        )
         if not harness.SANITIZED:  # a sanitizer keeps what is freed, and shadows the rest
             self.assertLess(max(seen), memory + memory_most, "memory of the node")
         harness.until(lambda: f"{files} files became {self.files()}", lambda: self.files() <= files + FILES_SLACK)
         if not harness.SANITIZED:
-            harness.until(lambda: f"{memory} bytes became {self.memory()}", lambda: self.memory() <= memory + memory_slack)
+            harness.until(
+                lambda: f"{memory} bytes became {self.memory()}", lambda: self.memory() <= memory + memory_slack
+            )
         self.round()
 
     def hold(self):
@@ -133,8 +138,15 @@ class Bytes(Hostile):
 
     def no_http2(self):
         rng = random.Random(harness.seed())
-        greetings = [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"\x16\x03\x01\x02\0\x01\0\x01\xfc\x03\x03" + bytes(500), b"\0" * 4096,
-                     http2.PREFACE[:10], http2.PREFACE + b"\xff" * 100, http2.PREFACE + http2.PREFACE, b"*1\r\n$4\r\nPING\r\n"]
+        greetings = [
+            b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
+            b"\x16\x03\x01\x02\0\x01\0\x01\xfc\x03\x03" + bytes(500),
+            b"\0" * 4096,
+            http2.PREFACE[:10],
+            http2.PREFACE + b"\xff" * 100,
+            http2.PREFACE + http2.PREFACE,
+            b"*1\r\n$4\r\nPING\r\n",
+        ]
         with self.attack():
             stack, wires = self.wires(70)
             with stack:
@@ -180,17 +192,23 @@ class Bytes(Hostile):
     def bombs(self):
         """Headers without end, headers that grow when they are read, and frames that cost more to take than to send."""
         name = b"\x40" + http2.number(5, 7) + b"bombs" + http2.number(3000, 7) + b"x" * 3000  # into the table, index 62
-        ping, rows = http2.frame(http2.PING, 0, 0, b"12345678"), http2.frame(http2.SETTINGS, 0, 0, struct.pack(">HI", 4, 65535))
+        ping, rows = http2.frame(http2.PING, 0, 0, b"12345678"), http2.frame(
+            http2.SETTINGS, 0, 0, struct.pack(">HI", 4, 65535)
+        )
         headers = http2.request(SERVICE + "ListTopics")
         bombs = [
-            http2.frame(http2.HEADERS, 0, 1, http2.request(SERVICE + "Fetch")) +
-            http2.frame(http2.CONTINUATION, 0, 1, http2.field("x" * 10, "y" * 8000)) * 500,
+            http2.frame(http2.HEADERS, 0, 1, http2.request(SERVICE + "Fetch"))
+            + http2.frame(http2.CONTINUATION, 0, 1, http2.field("x" * 10, "y" * 8000)) * 500,
             http2.frame(http2.HEADERS, 4, 1, name + b"\xbe" * 13000),
             http2.frame(http2.HEADERS, 4, 1, http2.request(SERVICE + "Fetch", [(f"h{i}", "") for i in range(1500)])),
-            ping * 20000, rows * 5000,
+            ping * 20000,
+            rows * 5000,
             b"".join(http2.frame(http2.PRIORITY, 0, 2 * i + 1, struct.pack(">IB", 0, 1)) for i in range(10000)),
-            b"".join(http2.frame(http2.HEADERS, 4, 2 * i + 1, headers) + http2.frame(http2.RST_STREAM, 0, 2 * i + 1, b"\0\0\0\x08")
-                     for i in range(3000)),
+            b"".join(
+                http2.frame(http2.HEADERS, 4, 2 * i + 1, headers)
+                + http2.frame(http2.RST_STREAM, 0, 2 * i + 1, b"\0\0\0\x08")
+                for i in range(3000)
+            ),
             b"".join(http2.frame(http2.HEADERS, 4, 2 * i + 1, http2.request("/no.such/Method")) for i in range(2000)),
         ]
         with self.attack():
@@ -208,7 +226,11 @@ class Bytes(Hostile):
         with self.attack():
             stack, wires = self.wires(60)
             with stack:
-                texts = [start, start + headers, start + headers + http2.frame(http2.DATA, 0, 1, http2.message(b"x" * 50, 100))]
+                texts = [
+                    start,
+                    start + headers,
+                    start + headers + http2.frame(http2.DATA, 0, 1, http2.message(b"x" * 50, 100)),
+                ]
                 for wire, skip in zip(wires, [0, len(start), len(start + headers)] * 20):
                     wire.send(texts[2][:skip])
                 for i in range(10):
@@ -221,9 +243,15 @@ class Bytes(Hostile):
         with self.attack(), contextlib.ExitStack() as stack:
             for i in range(30):
                 wire = stack.enter_context(http2.Wire(self.host.http))
-                wire.send([b"GET /metrics HT", b"\0" * 100, b"GET /" + b"a" * 100000,
-                           b"POST /metrics HTTP/1.1\r\nContent-Length: 99999999\r\n\r\nx",
-                           b"GET / HTTP/1.1\r\n" + b"H: v\r\n" * 20000][i % 5])
+                wire.send(
+                    [
+                        b"GET /metrics HT",
+                        b"\0" * 100,
+                        b"GET /" + b"a" * 100000,
+                        b"POST /metrics HTTP/1.1\r\nContent-Length: 99999999\r\n\r\nx",
+                        b"GET / HTTP/1.1\r\n" + b"H: v\r\n" * 20000,
+                    ][i % 5]
+                )
             self.hold()
 
 
@@ -231,8 +259,13 @@ class Calls(Hostile):
     """Calls that a library would let one make, but nobody should."""
 
     def test_calls(self):
-        self.parts(self.answers_that_nobody_reads, self.messages_that_never_end, self.too_large, self.cancelled,
-                   self.garbage_in_messages)
+        self.parts(
+            self.answers_that_nobody_reads,
+            self.messages_that_never_end,
+            self.too_large,
+            self.cancelled,
+            self.garbage_in_messages,
+        )
 
     def fill(self, batches):
         for _ in range(batches):
@@ -308,7 +341,15 @@ class Calls(Hostile):
     def garbage_in_messages(self):
         rng = random.Random(harness.seed())
         with self.attack(), Client(self.host) as client:
-            for method in ("Produce", "Fetch", "ListOffsets", "CreateTopic", "AlterTopic", "DescribeTopic", "FindLeader"):
+            for method in (
+                "Produce",
+                "Fetch",
+                "ListOffsets",
+                "CreateTopic",
+                "AlterTopic",
+                "DescribeTopic",
+                "FindLeader",
+            ):
                 call = client.channel.unary_unary(SERVICE + method)
                 for _ in range(20):
                     try:
@@ -346,7 +387,9 @@ class Waits(Hostile):
             began = time.monotonic()
             self.round()
             slowest = max(slowest, time.monotonic() - began)
-        self.assertLess(cpu_s(self.pid) - used, 20 if harness.SANITIZED else 2, "seconds of CPU: the lookups were abandoned")
+        self.assertLess(
+            cpu_s(self.pid) - used, 20 if harness.SANITIZED else 2, "seconds of CPU: the lookups were abandoned"
+        )
         if harness.FULL:
             self.assertLess(slowest, 1)
 

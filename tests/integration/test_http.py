@@ -12,7 +12,9 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 
 import harness  # noqa: E402
 
-LINE = re.compile(r'^[a-zA-Z_:][a-zA-Z0-9_:]*(\{([a-zA-Z_]\w*="(?:[^"\\]|\\.)*",?)*\})? (\+Inf|-Inf|NaN|-?[0-9.]+(e[+-]?\d+)?)$')
+LINE = re.compile(
+    r'^[a-zA-Z_:][a-zA-Z0-9_:]*(\{([a-zA-Z_]\w*="(?:[^"\\]|\\.)*",?)*\})? (\+Inf|-Inf|NaN|-?[0-9.]+(e[+-]?\d+)?)$'
+)
 
 
 class Http(harness.TestCase):

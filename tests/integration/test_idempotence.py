@@ -73,8 +73,9 @@ class Retries(harness.TestCase):
                     producer.again(client, self)
         with grpc_client.Client(node) as client:
             for partition in range(partitions):
-                sent = sorted((offset, records) for p in producers if p.partition == partition
-                              for _, offset, records in p.sent)
+                sent = sorted(
+                    (offset, records) for p in producers if p.partition == partition for _, offset, records in p.sent
+                )
                 expected = [record for _, records in sent for record in records]
                 self.assertEqual([record.value for record in client.read("t", partition)], expected)
 

@@ -44,8 +44,12 @@ class Large(harness.TestCase):
         self.digest, self.size = digest.hexdigest(), size
 
     def consumed(self, node, topic):
-        process = harness.spawn([harness.CLI, "--server", node.server, "consume", "--topic", topic, "--from", "beginning",
-                                 "--until-end"], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, stdin=subprocess.DEVNULL)
+        process = harness.spawn(
+            [harness.CLI, "--server", node.server, "consume", "--topic", topic, "--from", "beginning", "--until-end"],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            stdin=subprocess.DEVNULL,
+        )
         digest, size = hashlib.sha256(), 0
         while chunk := process.stdout.read(1 << 20):
             digest.update(chunk)

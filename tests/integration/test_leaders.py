@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""libstreamit follows leaders from node to node: no error, no duplicate, and no time lost with a server that is gone."""
+"""libstreamit follows leaders from node to node: no error, no duplicate, and no time lost with a server that is
+gone."""
 
 import os
 import random
@@ -79,7 +80,9 @@ class Producing(Case):
         self.cluster.elect(2)
         self.send(driver, 0.1)
         self.check(driver)
-        self.assertLessEqual(self.describes() - looked, time.monotonic() - start, "only a second of silence causes a lookup")
+        self.assertLessEqual(
+            self.describes() - looked, time.monotonic() - start, "only a second of silence causes a lookup"
+        )
         self.assertEqual(self.cluster.nodes[3].requests, [])
 
     def test_the_leader_dies(self):

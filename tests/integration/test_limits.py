@@ -35,13 +35,22 @@ class Settings(harness.TestCase):
     def test_defaults(self):
         self.client.create("t")
         config = config_of(self.client, "t")
-        for key, value in {"max.message.bytes": "2097152", "flush.policy": "onroll", "min.insync.replicas": "1"}.items():
+        for key, value in {
+            "max.message.bytes": "2097152",
+            "flush.policy": "onroll",
+            "min.insync.replicas": "1",
+        }.items():
             self.assertEqual(config[key][0], value)
             self.assertIn(config[key][1], (pb.CONFIG_DEFAULT, pb.CONFIG_NODE))
 
     def test_given_settings_are_stored_and_survive(self):
-        given = {"segment.bytes": "1048576", "retention.ms": "3600000", "flush.policy": "interval", "flush.interval.ms": "50",
-                 "max.message.bytes": "5000"}
+        given = {
+            "segment.bytes": "1048576",
+            "retention.ms": "3600000",
+            "flush.policy": "interval",
+            "flush.interval.ms": "50",
+            "max.message.bytes": "5000",
+        }
         self.client.create("t", config=given)
         for _ in range(2):
             config = config_of(self.client, "t")
@@ -53,8 +62,14 @@ class Settings(harness.TestCase):
             self.client = Client(self.host)
 
     def test_wrong_settings_are_refused_by_name(self):
-        for key, value in [("segment.bytes", "many"), ("segment.bytes", "-1"), ("flush.policy", "sometimes"),
-                           ("cleanup.policy", "burn"), ("no.such.setting", "1"), ("max.message.bytes", "0")]:
+        for key, value in [
+            ("segment.bytes", "many"),
+            ("segment.bytes", "-1"),
+            ("flush.policy", "sometimes"),
+            ("cleanup.policy", "burn"),
+            ("no.such.setting", "1"),
+            ("max.message.bytes", "0"),
+        ]:
             with self.subTest(key=key, value=value):
                 sentence = self.refused("INVALID_ARGUMENT", self.client.create, "t", config={key: value})
                 self.assertIn(key, sentence)
@@ -63,7 +78,8 @@ class Settings(harness.TestCase):
     def test_alteration(self):
         self.client.create("t", config={"max.message.bytes": "2000"})
         alter = lambda **entry: self.client.api.AlterTopic(  # noqa: E731
-            pb.AlterTopicRequest(name="t", config=[pb.ConfigEntry(key="max.message.bytes", **entry)]))
+            pb.AlterTopicRequest(name="t", config=[pb.ConfigEntry(key="max.message.bytes", **entry)])
+        )
         self.assertTrue(self.client.produce("t", 0, [b"x" * 3000]).HasField("error"))
         alter(value="5000")
         self.assertEqual(self.client.produce("t", 0, [b"x" * 3000]).base_offset, 0)
@@ -71,7 +87,9 @@ class Settings(harness.TestCase):
         self.host.start()
         with Client(self.host) as client:
             self.assertEqual(config_of(client, "t")["max.message.bytes"], ("5000", pb.CONFIG_TOPIC))
-            client.api.AlterTopic(pb.AlterTopicRequest(name="t", config=[pb.ConfigEntry(key="max.message.bytes", reset=True)]))
+            client.api.AlterTopic(
+                pb.AlterTopicRequest(name="t", config=[pb.ConfigEntry(key="max.message.bytes", reset=True)])
+            )
             self.assertEqual(config_of(client, "t")["max.message.bytes"][0], "2097152")
 
     def test_more_partitions_but_never_fewer(self):
@@ -104,7 +122,8 @@ class Admission(harness.TestCase):
     OPTION = "broker.inflight_bytes_max"
 
     def produce_patiently(self, client, data):
-        """As a client does: come back when told. The room of an answered call may be given back just after the answer."""
+        """As a client does: come back when told. The room of an answered call may be given back just after the
+        answer."""
         for _ in range(100):
             row = client.produce("t", 0, data)
             if not row.HasField("error") or row.error.code != pb.THROTTLED:
@@ -139,7 +158,9 @@ class Admission(harness.TestCase):
                 self.assertFalse(row.error.outcome_unknown)
                 self.assertGreater(row.error.retry_after_ms, 0)
             self.assertEqual(client.end("t", 0), len(appended), "what was throttled was not appended")
-            self.assertEqual(self.produce_patiently(client, batch).base_offset, len(appended), "and it goes on by itself")
+            self.assertEqual(
+                self.produce_patiently(client, batch).base_offset, len(appended), "and it goes on by itself"
+            )
             self.assertTrue(throttled, "16 producers of 900 kB never met a bound of 1 MB")
             print(f"{len(throttled)} throttled, {len(appended)} appended", file=sys.stderr)
 
@@ -149,7 +170,9 @@ class Admission(harness.TestCase):
             client.create("t")
             row = client.produce("t", 0, [b"x" * 1500000])
             if row.HasField("error"):
-                self.assertIn(pb.ErrorCode.Name(row.error.code), ["THROTTLED", "MESSAGE_TOO_LARGE", "RESOURCE_EXHAUSTED"])
+                self.assertIn(
+                    pb.ErrorCode.Name(row.error.code), ["THROTTLED", "MESSAGE_TOO_LARGE", "RESOURCE_EXHAUSTED"]
+                )
             self.assertFalse(self.produce_patiently(client, [b"x"]).HasField("error"))
 
     def test_the_command_line_waits_and_loses_nothing(self):
@@ -168,7 +191,8 @@ class Memory(harness.TestCase):
         path = self.path("node.cfg")
         if "storage_memory" not in text:
             text = text.replace("plugins: {", "plugins: {\n  storage_memory: { };", 1).replace(
-                "plugins = {", "plugins = {\n  storage_memory: { };", 1)
+                "plugins = {", "plugins = {\n  storage_memory: { };", 1
+            )
         with open(path, "w", encoding="utf-8") as file:
             file.write(text)
         node = self.node(config=path).start()

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""What a node tells of itself: the list of metrics, slow requests, levels of logs, metrics_log, and scrapes under pressure.
+"""What a node tells of itself: the list of metrics, slow requests, levels of logs, metrics_log, and scrapes under
+pressure.
 
     tests/integration/test_metrics.py --write      rewrites the table of docs/reference/METRICS.md
 """
@@ -29,8 +30,16 @@ from group_member import Caller  # noqa: E402
 DOC = os.path.join(harness.ROOT, "docs", "reference", "METRICS.md")
 BEGIN, END = "<!-- table of metrics: begin -->\n", "<!-- table of metrics: end -->\n"
 # A metric that none of these files names, nor the text of DOC, is listed as internal.
-OPERATOR_FILES = ("README.md", "programs/cli/advice.c", "deploy/grafana/dashboards/*.json", "deploy/prometheus/*.yml",
-                  "docs/guides/*.md", "docs/reference/*.md", "lib/console/*.c", "lib/console/*.js")
+OPERATOR_FILES = (
+    "README.md",
+    "programs/cli/advice.c",
+    "deploy/grafana/dashboards/*.json",
+    "deploy/prometheus/*.yml",
+    "docs/guides/*.md",
+    "docs/reference/*.md",
+    "lib/console/*.c",
+    "lib/console/*.js",
+)
 INTERNAL = """
 ## Internal, may change
 
@@ -104,13 +113,24 @@ class Case(harness.TestCase):
 
 
 def live_families(case):
-    config = case.config("  metrics_log: { };\n  peer_sim: { };\n  metadata_raft: { };\n  replication_isr: { };\n"
-                         '  validator_schema_id: { url = "http://127.0.0.1:1"; };\n'
-                         '  auth_acl: { superusers = [ "Cert:admin" ]; anonymous = "allow"; };\n'
-                         f'  auth_oidc: {{ issuer = "http://127.0.0.1:{harness.reserve_port()}"; audience = "a"; }};\n')
-    tls = certificates.Authority(case.path("ca")).sets("transport_grpc", tls="accept", client_certificate="accept") + ["broker.auth=auth_oidc"]
-    node = case.node(sets=["broker.replication=replication_none", "broker.metadata=metadata_local", *tls,
-                           "plugins.transport_kafka.connections_per_address_max=1"], config=harness.with_store(case.folder, config)).start()
+    config = case.config(
+        "  metrics_log: { };\n  peer_sim: { };\n  metadata_raft: { };\n  replication_isr: { };\n"
+        '  validator_schema_id: { url = "http://127.0.0.1:1"; };\n'
+        '  auth_acl: { superusers = [ "Cert:admin" ]; anonymous = "allow"; };\n'
+        f'  auth_oidc: {{ issuer = "http://127.0.0.1:{harness.reserve_port()}"; audience = "a"; }};\n'
+    )
+    tls = certificates.Authority(case.path("ca")).sets("transport_grpc", tls="accept", client_certificate="accept") + [
+        "broker.auth=auth_oidc"
+    ]
+    node = case.node(
+        sets=[
+            "broker.replication=replication_none",
+            "broker.metadata=metadata_local",
+            *tls,
+            "plugins.transport_kafka.connections_per_address_max=1",
+        ],
+        config=harness.with_store(case.folder, config),
+    ).start()
     case.cli(node, "create-topic", "--name", "t")
     case.cli(node, "produce", "--topic", "t", data=b"x\n")
     case.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end")
@@ -125,8 +145,11 @@ class Doc(Case):
         with open(DOC, encoding="utf-8") as file:
             listed = file.read().partition(BEGIN)[2].partition(END)[0]
         self.maxDiff = None
-        self.assertEqual(tables(live_families(self)), listed,
-                         "docs/reference/METRICS.md: build, then run tests/integration/test_metrics.py --write")
+        self.assertEqual(
+            tables(live_families(self)),
+            listed,
+            "docs/reference/METRICS.md: build, then run tests/integration/test_metrics.py --write",
+        )
 
     def test_names_follow_the_conventions(self):
         for name, (kind, labels, text) in live_families(self).items():
@@ -139,9 +162,16 @@ class Doc(Case):
     def test_what_the_guides_name_exists(self):
         """A metric that the documents tell an operator to watch is one of the list."""
         with open(DOC, encoding="utf-8") as file:
-            listed = set(re.findall(r"^\| `(\w+)` \|", file.read().partition("### On a node without partitions")[2], re.M))
+            listed = set(
+                re.findall(r"^\| `(\w+)` \|", file.read().partition("### On a node without partitions")[2], re.M)
+            )
         listed |= {f"{name}_{part}" for name in listed for part in ("sum", "count", "bucket")}
-        for path in ("reference/METRICS.md", "reference/OPERATIONS.md", "reference/DURABILITY.md", "guides/operators.md"):
+        for path in (
+            "reference/METRICS.md",
+            "reference/OPERATIONS.md",
+            "reference/DURABILITY.md",
+            "guides/operators.md",
+        ):
             with open(os.path.join(harness.ROOT, "docs", path), encoding="utf-8") as file:
                 for name in re.findall(r"\bstreamit_[a-z0-9_]+\b", file.read()):
                     if not name.endswith("_"):
@@ -206,7 +236,11 @@ class SlowRequests(Case):
         self.assertTrue(line["peer"] and line["listener"] and line["principal"], line)
         self.assertGreaterEqual(line["sync_ms"] + line["append_ms"], 390, line)
         self.assertAlmostEqual(sum(line[s] for s in self.STAGES), line["total_ms"], delta=5)
-        self.assertIn(node.metric('streamit_slow_requests_total{call="produce"}'), (1, 2), "the first one is slow on a busy machine")
+        self.assertIn(
+            node.metric('streamit_slow_requests_total{call="produce"}'),
+            (1, 2),
+            "the first one is slow on a busy machine",
+        )
 
     def test_a_slow_read(self):
         node = self.slow_node()
@@ -225,7 +259,9 @@ class SlowRequests(Case):
         node = self.slow_node(harness.EXPIRY_MS)
         with grpc_client.Client(node) as client:
             client.create("t")
-            stream = client.api.FetchStream(grpc_client.pb.FetchRequest(partitions=[{"topic": "t"}]), timeout=harness.WAIT_S)
+            stream = client.api.FetchStream(
+                grpc_client.pb.FetchRequest(partitions=[{"topic": "t"}]), timeout=harness.WAIT_S
+            )
             node.wait_metric("streamit_fetch_parked", 1)
             client.fetch("t", 0, 0, max_wait_ms=harness.EXPIRY_MS + 100)
             for value in (b"a", b"b", b"c"):  # nor is a message of a stream that is older than the limit
@@ -239,16 +275,16 @@ class SlowRequests(Case):
 class Logs(Case):
     def test_levels_of_components_and_their_reload(self):
         path = self.config("")
-        node = self.node(config=path, sets=["node.log_levels=[\"kernel=error\"]"])
+        node = self.node(config=path, sets=['node.log_levels=["kernel=error"]'])
         node.start(wait=False)  # nobody hears of ready
         harness.until("the node has started", lambda: os.path.exists(os.path.join(node.data_dir, "identity")))
         node.stop()
         self.assertEqual([line for line in node.logs() if line["component"] == "kernel"], [])
-        wrong = self.daemon("--config", path, "--set", "node.log_levels=[\"nobody=info\"]", "--check")
+        wrong = self.daemon("--config", path, "--set", 'node.log_levels=["nobody=info"]', "--check")
         self.assertEqual(wrong.status, 2)
-        self.assertIn("node.log_levels: there is no component \"nobody\"", wrong.err)
-        wrong = self.daemon("--config", path, "--set", "node.log_levels=[\"broker=loud\"]", "--check")
-        self.assertIn("expected debug, info, warn or error, found \"loud\"", wrong.err)
+        self.assertIn('node.log_levels: there is no component "nobody"', wrong.err)
+        wrong = self.daemon("--config", path, "--set", 'node.log_levels=["broker=loud"]', "--check")
+        self.assertIn('expected debug, info, warn or error, found "loud"', wrong.err)
 
     def test_a_reload_changes_levels(self):
         path = self.config("")
@@ -256,14 +292,23 @@ class Logs(Case):
         with open(path, encoding="utf-8") as file:
             text = file.read()
         with open(path, "w", encoding="utf-8") as file:
-            file.write(text.replace("node: {\n", 'node: {\n  log_levels = [ "kernel=warn" ];\n') + 'topics: ( { name = "t"; } );\n')
+            file.write(
+                text.replace("node: {\n", 'node: {\n  log_levels = [ "kernel=warn" ];\n')
+                + 'topics: ( { name = "t"; } );\n'
+            )
         node.process.send_signal(signal.SIGHUP)
         node.wait_log("reload_waits")  # a warning about the topics
         self.assertEqual(node.stop(), 0)
-        self.assertEqual(node.events("reloaded") + node.events("stopped"), [], "lines of the kernel below the level that it was given")
+        self.assertEqual(
+            node.events("reloaded") + node.events("stopped"),
+            [],
+            "lines of the kernel below the level that it was given",
+        )
 
     def test_metrics_as_log_lines(self):
-        node = self.node(config=self.config("  metrics_log: { interval_ms = 100; match = [ \"streamit_produce_*\" ]; };\n"))
+        node = self.node(
+            config=self.config('  metrics_log: { interval_ms = 100; match = [ "streamit_produce_*" ]; };\n')
+        )
         node.start()
         self.cli(node, "create-topic", "--name", "t")
         self.cli(node, "produce", "--topic", "t", "--size", "10", "--count", "100")
@@ -273,7 +318,15 @@ class Logs(Case):
         self.assertTrue(all(line["component"] == "metrics_log" for line in lines))
         grown = [line["streamit_produce_records_total"] for line in lines if "streamit_produce_records_total" in line]
         self.assertEqual(sum(grown), 123, "what the lines say adds up")
-        names = {key for line in lines for key in line} - {"time", "level", "component", "event", "message", "interval_s", "part"}
+        names = {key for line in lines for key in line} - {
+            "time",
+            "level",
+            "component",
+            "event",
+            "message",
+            "interval_s",
+            "part",
+        }
         self.assertTrue(all(name.startswith(("streamit_produce_", "suppressed")) for name in names), names)
 
     def test_a_log_that_cannot_be_written_stops_nothing(self):
@@ -281,9 +334,19 @@ class Logs(Case):
         for target in ("/dev/full", "pipe"):
             with self.subTest(target):
                 data = self.path(f"data-{target.strip('/').replace('/', '-')}")
-                args = [harness.DAEMON, "--config", harness.CONFIG, "--set", f"node.data_dir={data}", "--set",
-                        "plugins.transport_grpc.port=0", "--set", "plugins.transport_kafka.port=0",
-                        "--set", f"plugins.metrics_prom.port={harness.reserve_port()}"]
+                args = [
+                    harness.DAEMON,
+                    "--config",
+                    harness.CONFIG,
+                    "--set",
+                    f"node.data_dir={data}",
+                    "--set",
+                    "plugins.transport_grpc.port=0",
+                    "--set",
+                    "plugins.transport_kafka.port=0",
+                    "--set",
+                    f"plugins.metrics_prom.port={harness.reserve_port()}",
+                ]
                 if target == "pipe":
                     process = harness.spawn(args, stderr=subprocess.PIPE, stdin=subprocess.DEVNULL)
                     process.stderr.close()
@@ -296,8 +359,11 @@ class Logs(Case):
                 def ready(silent=silent):
                     with contextlib.suppress(OSError):
                         return silent.get("/ready")[0] == 200
+
                 harness.until("the node is ready", ready)
-                harness.until("lines are dropped", lambda silent=silent: silent.metric("streamit_log_lines_dropped_total"))
+                harness.until(
+                    "lines are dropped", lambda silent=silent: silent.metric("streamit_log_lines_dropped_total")
+                )
                 process.terminate()
                 self.assertEqual(process.wait(30), 0)
                 harness._running.pop(process.pid, None)
@@ -305,14 +371,35 @@ class Logs(Case):
 
 class Pressure(Case):
     def test_scrapes_beside_each_other_under_load_and_at_the_stop(self):
-        node = self.node(sets=["plugins.metrics_prom.connections_max=200", "plugins.metrics_prom.connections_per_address_max=200",
-                               "plugins.metrics_prom.timeout_ms=10m",
-                               "plugins.metrics_prom.response_bytes_max=192M"])  # 100 pages exceed the default share
+        node = self.node(
+            sets=[
+                "plugins.metrics_prom.connections_max=200",
+                "plugins.metrics_prom.connections_per_address_max=200",
+                "plugins.metrics_prom.timeout_ms=10m",
+                "plugins.metrics_prom.response_bytes_max=192M",
+            ]
+        )  # 100 pages exceed the default share
         node.start()
         self.cli(node, "create-topic", "--name", "t", "--partitions", "8")
-        loader = harness.spawn([harness.CLI, "--server", node.server, "produce", "--topic", "t", "--size", "100",
-                                "--duration-s", "60", "--rate", "20000"], stdin=subprocess.DEVNULL,
-                               stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        loader = harness.spawn(
+            [
+                harness.CLI,
+                "--server",
+                node.server,
+                "produce",
+                "--topic",
+                "t",
+                "--size",
+                "100",
+                "--duration-s",
+                "60",
+                "--rate",
+                "20000",
+            ],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+        )
         good, bad, stop = [], [], threading.Event()
         address = node.http
 
@@ -367,9 +454,16 @@ class Pressure(Case):
 
     def test_head_unknown_paths_and_methods(self):
         node = self.node().start()
-        for method, path, status in (("HEAD", "/metrics", 200), ("HEAD", "/ready", 200), ("GET", "/nothing", 404),
-                                     ("HEAD", "/nothing", 404), ("POST", "/metrics", 405), ("PUT", "/live", 405),
-                                     ("GET", "/metrics/", 404), ("GET", "/version", 200)):
+        for method, path, status in (
+            ("HEAD", "/metrics", 200),
+            ("HEAD", "/ready", 200),
+            ("GET", "/nothing", 404),
+            ("HEAD", "/nothing", 404),
+            ("POST", "/metrics", 405),
+            ("PUT", "/live", 405),
+            ("GET", "/metrics/", 404),
+            ("GET", "/version", 200),
+        ):
             connection = http.client.HTTPConnection(node.http, timeout=harness.WAIT_S)
             connection.request(method, path)
             answer = connection.getresponse()

@@ -1,8 +1,8 @@
 #!/usr/bin/python3
 """The examples of README.md, run as they are written.
 
-"First five minutes" and its continuation, docs/guides/first_steps.md, run in one shell, in a folder that looks like the root of a
-built tree, so that they leave no files in the tree itself.
+"First five minutes" and its continuation, docs/guides/first_steps.md, run in one shell, in a folder that looks like the
+root of a built tree, so that they leave no files in the tree itself.
 """
 
 import itertools
@@ -34,7 +34,9 @@ def examples(heading, language, page="README.md"):
 
 
 def commands():
-    return examples("First five minutes", "sh") + examples("First steps with `streamit`", "sh", "docs/guides/first_steps.md")
+    return examples("First five minutes", "sh") + examples(
+        "First steps with `streamit`", "sh", "docs/guides/first_steps.md"
+    )
 
 
 class Examples(harness.TestCase):
@@ -43,13 +45,24 @@ class Examples(harness.TestCase):
     def test_kafka_clients(self):
         node = self.node().start()
         (script,), (program,) = examples("Use any Kafka client", "sh"), examples("Use any Kafka client", "python")
-        out = subprocess.run(["sh", "-e", "-c", script.replace("localhost:9092", node.kafka)], cwd=self.folder, capture_output=True,
-                             text=True, timeout=120, check=False)
+        out = subprocess.run(
+            ["sh", "-e", "-c", script.replace("localhost:9092", node.kafka)],
+            cwd=self.folder,
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
+        )
         self.assertEqual(out.returncode, 0, out.stderr)
         self.assertEqual(out.stdout.splitlines()[-1], "from kcat")
         with open(self.path("out"), "wb") as file:
-            python = harness.spawn([sys.executable, "-u", "-c", PATIENT + program.replace("localhost:9092", node.kafka)], stdout=file)
-        harness.until("the program prints its record", lambda: python.poll() is not None or b"world'\n" in harness.read(self.path("out")))
+            python = harness.spawn(
+                [sys.executable, "-u", "-c", PATIENT + program.replace("localhost:9092", node.kafka)], stdout=file
+            )
+        harness.until(
+            "the program prints its record",
+            lambda: python.poll() is not None or b"world'\n" in harness.read(self.path("out")),
+        )
         python.kill()
         python.wait()
         self.assertEqual(harness.read(self.path("out")), b"0 b'from kcat'\n1 b'hello world'\n")
@@ -67,7 +80,10 @@ class Examples(harness.TestCase):
         with open(node.config, "w", encoding="utf-8") as file:
             file.write(text.replace(old, new))
         node.start()
-        self.assertEqual(self.cli(node, "consume", "--topic", "t", "--group", "g", "--from", "beginning", "--until-end").out, "kept\n")
+        self.assertEqual(
+            self.cli(node, "consume", "--topic", "t", "--group", "g", "--from", "beginning", "--until-end").out,
+            "kept\n",
+        )
 
 
 class FirstFiveMinutes(harness.TestCase):
@@ -86,8 +102,15 @@ class FirstFiveMinutes(harness.TestCase):
         script = "".join(blocks).replace("make build\n", "")
         # Into a file, not a pipe: a node that is left running would hold the pipe open.
         with open(self.path("out"), "wb") as out:
-            process = harness.spawn(["bash", *options, "-c", script], cwd=place, stdin=subprocess.DEVNULL, stdout=out,
-                                    stderr=subprocess.STDOUT, start_new_session=True, env={**os.environ, **environment})
+            process = harness.spawn(
+                ["bash", *options, "-c", script],
+                cwd=place,
+                stdin=subprocess.DEVNULL,
+                stdout=out,
+                stderr=subprocess.STDOUT,
+                start_new_session=True,
+                env={**os.environ, **environment},
+            )
         try:
             process.wait(timeout=120)
         finally:
@@ -118,15 +141,23 @@ class FirstFiveMinutes(harness.TestCase):
 
     def test_first_steps(self):
         """`make run` prints commands to try: they work, also if the node has another port."""
-        sets = [f"--set=node.data_dir={self.path('data')}",
-                *(f"--set=plugins.{name}.port=0" for name in ("transport_grpc", "transport_kafka", "metrics_prom"))]
-        node = harness.spawn([os.path.join(harness.BUILD, "bin", "streamitd"), "--config", harness.CONFIG, "--first-steps", *sets],
-                             stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
+        sets = [
+            f"--set=node.data_dir={self.path('data')}",
+            *(f"--set=plugins.{name}.port=0" for name in ("transport_grpc", "transport_kafka", "metrics_prom")),
+        ]
+        node = harness.spawn(
+            [os.path.join(harness.BUILD, "bin", "streamitd"), "--config", harness.CONFIG, "--first-steps", *sets],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            text=True,
+        )
         lines = list(itertools.takewhile(lambda line: "Web console" not in line, node.stdout))
         steps = [line for line in lines if line.startswith("  ")]
         self.assertRegex(lines[-1], r"^Kafka clients: bootstrap.servers=localhost:[1-9]\d*$")
         self.assertEqual(len(steps), 4, steps)
-        out = subprocess.run(["sh", "-e", "-c", "".join(steps)], capture_output=True, text=True, timeout=60, check=False)
+        out = subprocess.run(
+            ["sh", "-e", "-c", "".join(steps)], capture_output=True, text=True, timeout=60, check=False
+        )
         self.assertEqual(out.returncode, 0, out.stderr)
         self.assertEqual(out.stdout.splitlines()[-1], "hello")
         node.terminate()
@@ -137,7 +168,9 @@ class FirstFiveMinutes(harness.TestCase):
         """The reader's node ends, and another one answers: the commands must not report that a crash was survived."""
         other = self.node().start()
         crash = next(i for i, block in enumerate(commands()) if "kill -9" in block)
-        _, out = self.run_commands(commands()[:crash + 1], port=other.server.rpartition(":")[2], STREAMIT_SERVER=other.server)
+        _, out = self.run_commands(
+            commands()[: crash + 1], port=other.server.rpartition(":")[2], STREAMIT_SERVER=other.server
+        )
         self.assertNotIn("still the same bytes", out)
         self.assertIn("the node had not started", out)
         self.assertEqual(other.stop(), 0)

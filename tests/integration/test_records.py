@@ -33,6 +33,7 @@ def record(index=0, key=b"\x01", value=b"\x02v", headers=b"\0"):
 
 def zstd_zeros(head, zeros):
     """A zstd frame by hand: `head`, then blocks that repeat a zero. 128 KiB of them take four bytes."""
+
     def block(size, kind, last):
         return (size << 3 | kind << 1 | last).to_bytes(3, "little")
 
@@ -59,8 +60,9 @@ class Case(harness.TestCase):
         self.addCleanup(self.client.close)
 
     def cli(self, *args, **kwargs):
-        return subprocess.run([harness.CLI, "--server", self.host.server, *args], stdout=subprocess.PIPE, check=True, timeout=60,
-                              **kwargs).stdout
+        return subprocess.run(
+            [harness.CLI, "--server", self.host.server, *args], stdout=subprocess.PIPE, check=True, timeout=60, **kwargs
+        ).stdout
 
 
 class Refusals(Case):
@@ -85,7 +87,10 @@ class Refusals(Case):
             "key length": (record(key=put_varint(-2)), 1),
             "key longer than the record": (record(key=put_varint(100) + b"k"), 1),
             "value length": (record(value=put_varint(-2)), 1),
-            "value longer than the record": (b"".join(good[:150] + [record(150, value=put_varint(5) + b"v")] + good[151:]), 200),
+            "value longer than the record": (
+                b"".join(good[:150] + [record(150, value=put_varint(5) + b"v")] + good[151:]),
+                200,
+            ),
             "fewer headers than counted": (record(headers=put_varint(2) + b"\x02h\x02v"), 1),
             "negative header count": (record(headers=put_varint(-1)), 1),
             "null header name": (record(headers=put_varint(1) + b"\x01\x02v"), 1),
@@ -105,14 +110,21 @@ class Refusals(Case):
                     self.assertEqual(rows[1].base_offset, -1)
         self.assertEqual(self.client.end("t", 0), 0, "nothing of them is there")
         self.assertEqual(self.client.produce("t", 0, good).base_offset, 0)
-        self.assertEqual(self.cli("consume", "--topic", "t", "--partition", "0", "--from", "beginning", "--until-end"), b"good\n")
+        self.assertEqual(
+            self.cli("consume", "--topic", "t", "--partition", "0", "--from", "beginning", "--until-end"), b"good\n"
+        )
 
     def test_compressed_data_that_are_damaged(self):
         self.client.create("t")
         for codec in CODECS[1:]:
-            whole = record_batch.encode([b"%d" % i * 20 for i in range(100)], codec)[record_batch.HEADER_LEN:]
-            for name, payload in {"cut": whole[:-3], "halved": whole[:len(whole) // 2], "empty": b"", "left over": whole + b"\x01",
-                                  "noise": b"\xff" * 100}.items():
+            whole = record_batch.encode([b"%d" % i * 20 for i in range(100)], codec)[record_batch.HEADER_LEN :]
+            for name, payload in {
+                "cut": whole[:-3],
+                "halved": whole[: len(whole) // 2],
+                "empty": b"",
+                "left over": whole + b"\x01",
+                "noise": b"\xff" * 100,
+            }.items():
                 with self.subTest(codec=codec, name=name):
                     bad = record_batch.encode([b""] * 100, codec, payload=payload)
                     self.assertEqual(code(self.client.produce("t", 0, bad)), "CORRUPT_BATCH")
@@ -136,27 +148,40 @@ class Refusals(Case):
             with self.subTest(codec=codec):
                 row = self.client.produce("t", 0, bad or record_batch.encode([value] * 130, codec))
                 self.assertEqual(code(row), "MESSAGE_TOO_LARGE")
-                self.assertEqual(row.error.message, "t-0: the records decompress to more than the limit of 134217728 bytes")
+                self.assertEqual(
+                    row.error.message, "t-0: the records decompress to more than the limit of 134217728 bytes"
+                )
         self.assertEqual(self.client.end("t", 0), 0)
         # Far more than max.message.bytes is accepted, and can be read.
         self.assertEqual(code(self.client.produce("t", 0, zstd_bomb(30 << 20))), "OK")
-        self.assertEqual(self.cli("consume", "--topic", "t", "--from", "beginning", "--until-end"), bytes(30 << 20) + b"\n")
+        self.assertEqual(
+            self.cli("consume", "--topic", "t", "--from", "beginning", "--until-end"), bytes(30 << 20) + b"\n"
+        )
 
     def test_a_response_has_a_limit_on_what_is_decompressed(self):
-        """A batch is decompressed even if its record does not fit. After 128 MiB the remaining partitions stay empty."""
+        """A batch is decompressed even if its record does not fit. After 128 MiB the remaining partitions stay
+        empty."""
         self.client.create("t", partitions=6)
         for partition in range(6):
-            self.assertEqual(code(self.client.produce("t", partition, [b"x"] if partition in (0, 5) else zstd_bomb(33 << 20))), "OK")
+            self.assertEqual(
+                code(self.client.produce("t", partition, [b"x"] if partition in (0, 5) else zstd_bomb(33 << 20))), "OK"
+            )
 
         def fetch(*partitions):
-            request = pb.FetchRequest(decode=True, partitions=[pb.FetchPartition(topic="t", partition=p) for p in partitions])
-            return [(code(row), len(row.records), row.next_offset) for row in self.client.api.Fetch(request, timeout=60).partitions]
+            request = pb.FetchRequest(
+                decode=True, partitions=[pb.FetchPartition(topic="t", partition=p) for p in partitions]
+            )
+            return [
+                (code(row), len(row.records), row.next_offset)
+                for row in self.client.api.Fetch(request, timeout=60).partitions
+            ]
 
         self.assertEqual(fetch(0, 1, 2, 3, 4, 5), [("OK", 1, 1)] + [("OK", 0, 0)] * 5)
         self.assertEqual(fetch(0, 1, 5), [("OK", 1, 1), ("OK", 0, 0), ("OK", 1, 1)])
 
     def test_others_do_not_wait_for_what_is_decompressed(self):
-        """A few kilobytes may take as long to check as megabytes of others: neither threads nor memory are used up by them."""
+        """A few kilobytes may take as long to check as megabytes of others: neither threads nor memory are used up by
+        them."""
         self.client.create("t")
         self.client.create("bombs", partitions=16)
         bomb, over, slowest, peak = zstd_bomb(40 << 20), threading.Event(), [], 0
@@ -181,8 +206,11 @@ class Refusals(Case):
         for thread in threads:
             thread.join()
         slowest.sort()
-        print(f"beside 16 attackers: median {slowest[len(slowest) // 2] * 1000:.1f} ms, slowest {slowest[-1] * 1000:.1f} ms, "
-              f"{peak} MB", file=sys.stderr)
+        print(
+            f"beside 16 attackers: median {slowest[len(slowest) // 2] * 1000:.1f} ms, slowest {slowest[-1] * 1000:.1f} ms, "
+            f"{peak} MB",
+            file=sys.stderr,
+        )
         if harness.FULL:
             self.assertLess(slowest[len(slowest) // 2], 0.3)
         if not harness.SANITIZED:
@@ -216,17 +244,27 @@ class Order(Case):
     """Compressed batches are checked on another thread. Nothing overtakes them."""
 
     def batch(self, i):
-        return record_batch.encode([Record(b"%d" % i, timestamp=NOW_MS)], CODECS[i % 5]) if i % 7 else zstd_bomb(1 << 20)
+        return (
+            record_batch.encode([Record(b"%d" % i, timestamp=NOW_MS)], CODECS[i % 5]) if i % 7 else zstd_bomb(1 << 20)
+        )
 
     def check(self, count):
         values = [record.value for record in self.client.read("t", 0)]
-        self.assertEqual([v if len(v) < 1000 else b"0" for v in values], [b"%d" % i if i % 7 else b"0" for i in range(count)])
+        self.assertEqual(
+            [v if len(v) < 1000 else b"0" for v in values], [b"%d" % i if i % 7 else b"0" for i in range(count)]
+        )
 
     def test_calls_of_a_connection(self):
         self.client.create("t")
-        calls = [self.client.api.Produce.future(
-            pb.ProduceRequest(acks=pb.ACKS_LEADER, partitions=[pb.ProducePartition(topic="t", batch=self.batch(i))]), timeout=60)
-            for i in range(60)]
+        calls = [
+            self.client.api.Produce.future(
+                pb.ProduceRequest(
+                    acks=pb.ACKS_LEADER, partitions=[pb.ProducePartition(topic="t", batch=self.batch(i))]
+                ),
+                timeout=60,
+            )
+            for i in range(60)
+        ]
         self.assertEqual([code(call.result().partitions[0]) for call in calls], ["OK"] * 60)
         self.check(60)
 
@@ -265,7 +303,9 @@ class Times(Case):
         self.client.create("t")
         for codec in CODECS:
             begin = NOW_MS + 10000 * codec
-            self.client.produce("t", 0, record_batch.encode([Record(b"%d" % i, timestamp=begin + 1000 * i) for i in range(10)], codec))
+            self.client.produce(
+                "t", 0, record_batch.encode([Record(b"%d" % i, timestamp=begin + 1000 * i) for i in range(10)], codec)
+            )
         for codec in CODECS:
             for i in range(10):
                 at = NOW_MS + 10000 * codec + 1000 * i
@@ -286,7 +326,9 @@ class Times(Case):
         self.client.create("t", config={"message.timestamp.type": "LogAppendTime"})
         times = []
         for codec in CODECS:
-            times.append(self.client.produce("t", 0, record_batch.encode([Record(b"x", timestamp=5)] * 3, codec)).append_time_ms)
+            times.append(
+                self.client.produce("t", 0, record_batch.encode([Record(b"x", timestamp=5)] * 3, codec)).append_time_ms
+            )
             time.sleep(0.005)
         self.assertEqual([self.seek(t) for t in times], [(3 * i, t) for i, t in enumerate(times)])
         self.assertEqual(self.seek(times[0] + 1), (3, times[1]))

@@ -26,11 +26,13 @@ class Recover(cluster.ClusterCase):
         return out.out + out.err
 
     def rejoin(self, nodes, *ids):
-        """Start nodes, and wait until they have registered. `wait_formed` is not enough: recovered metadata can list their former
-        processes as up."""
+        """Start nodes, and wait until they have registered. `wait_formed` is not enough: recovered metadata can list
+        their former processes as up."""
         before = {i: len(nodes[i].events("node_joined")) for i in ids}
         nodes.start(*ids)
-        harness.until(f"nodes {ids} have joined", lambda: all(len(nodes[i].events("node_joined")) > before[i] for i in ids))
+        harness.until(
+            f"nodes {ids} have joined", lambda: all(len(nodes[i].events("node_joined")) > before[i] for i in ids)
+        )
         nodes.wait_formed()
 
     def test_a_standalone_node_becomes_a_cluster(self):
@@ -54,7 +56,10 @@ class Recover(cluster.ClusterCase):
         alone = self.node().start()
         self.assertEqual(alone.stop(), 0)
         os.chmod(self.folder, 0o711)
-        for path in [alone.data_dir, *(os.path.join(at, name) for at, folders, files in os.walk(alone.data_dir) for name in folders + files)]:
+        for path in [
+            alone.data_dir,
+            *(os.path.join(at, name) for at, folders, files in os.walk(alone.data_dir) for name in folders + files),
+        ]:
             os.chown(path, 65534, 65534)
         self.offline(alone, "init", "--from-standalone")
         made = os.stat(os.path.join(alone.data_dir, "metadata_raft"))
@@ -72,7 +77,9 @@ class Recover(cluster.ClusterCase):
         self.offline(nodes[1], "recover")
         self.offline(nodes[1], "recover")  # again: the same cluster
         nodes.start(1)
-        harness.until("t waits for its other replicas", lambda: [row["leader"] for row in nodes.partitions("t")] == [-1] * 3)
+        harness.until(
+            "t waits for its other replicas", lambda: [row["leader"] for row in nodes.partitions("t")] == [-1] * 3
+        )
         self.offline(nodes[2], "recover", "--join", nodes[1].server)
         nodes.start(2, 3)  # one with its old partitions, one with a new disk
         nodes.wait_formed()
@@ -86,7 +93,17 @@ class Recover(cluster.ClusterCase):
         self.cli(nodes[1], "create-topic", "--name", "t", "--partitions", "3", "--replication", "3")
         self.assertEqual({row["replicas"][0] for row in nodes.wait_in_sync("t")}, {1, 2, 3})
         for partition in range(3):
-            self.cli(nodes[1], "produce", "--topic", "t", "--partition", partition, "--acks", "quorum", data=b"%d\n" % partition)
+            self.cli(
+                nodes[1],
+                "produce",
+                "--topic",
+                "t",
+                "--partition",
+                partition,
+                "--acks",
+                "quorum",
+                data=b"%d\n" % partition,
+            )
         harness.until("all nodes vote", lambda: all(node["voter"] for node in nodes.wait_formed()["nodes"]))
         self.assertEqual(nodes[1].stop(), 0)  # it is no longer in sync
         for node in list(nodes.running):
@@ -116,7 +133,9 @@ class Recover(cluster.ClusterCase):
         self.cli(ahead, "produce", "t", data=b"b\nc\n")
         ahead.kill()
         behind.start()
-        harness.until("the other replica leads", lambda: [row["leader"] for row in nodes.partitions("t")] == [behind.id])
+        harness.until(
+            "the other replica leads", lambda: [row["leader"] for row in nodes.partitions("t")] == [behind.id]
+        )
         line = ahead.start().wait_log("records_discarded")
         self.assertEqual([line[key] for key in ("topic", "partition", "offset", "end_offset")], ["t", 0, 1, 3])
         nodes.wait_in_sync("t")
@@ -165,8 +184,11 @@ class Recover(cluster.ClusterCase):
         for topic in topics:
             self.cli(nodes[1], "create-topic", topic, "--replication", "2")
             self.cli(nodes[1], "reassign", topic, "--replicas", "3,2")
-            harness.until("the replicas have moved", lambda topic=topic: [
-                (row["replicas"], len(row["isr"])) for row in nodes.partitions(topic)] == [([3, 2], 2)])
+            harness.until(
+                "the replicas have moved",
+                lambda topic=topic: [(row["replicas"], len(row["isr"])) for row in nodes.partitions(topic)]
+                == [([3, 2], 2)],
+            )
             self.cli(nodes.servers, "produce", topic, data=b"a\n")
         self.assertEqual(nodes[3].stop(), 0)  # so the next records have another epoch
         shutil.copytree(nodes[3].partition_dir("older", 0), self.path("older"))
@@ -175,7 +197,9 @@ class Recover(cluster.ClusterCase):
             nodes.wait_in_sync(topic)
             self.cli(nodes.servers, "produce", topic, data=b"b\n")
         self.assertEqual(nodes[2].stop(), 0)
-        harness.until("node 3 is alone", lambda: all([row["isr"] for row in nodes.partitions(topic)] == [[3]] for topic in topics))
+        harness.until(
+            "node 3 is alone", lambda: all([row["isr"] for row in nodes.partitions(topic)] == [[3]] for topic in topics)
+        )
         self.cli(nodes[3], "produce", "alone", data=b"c\n")
         self.assertEqual(nodes[3].stop(), 0)
 

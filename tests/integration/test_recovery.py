@@ -1,6 +1,6 @@
 #!/usr/bin/python3
-"""kill -9 over thousands of partitions that were all written to: the node is ready before they are open, whoever asks for
-one is served at once, and what is wrong with one partition stays its own."""
+"""kill -9 over thousands of partitions that were all written to: the node is ready before they are open, whoever asks
+for one is served at once, and what is wrong with one partition stays its own."""
 
 import concurrent.futures
 import json
@@ -51,8 +51,12 @@ class ManyPartitions(harness.TestCase):
 
     def test_partitions(self):
         """One set of partitions, since making it takes longest; each part begins with a death."""
-        for part in (self.killed_while_they_are_opened, self.served_at_first_touch, self.stopped_before_all_are_open,
-                     self.wrong_with_one):
+        for part in (
+            self.killed_while_they_are_opened,
+            self.served_at_first_touch,
+            self.stopped_before_all_are_open,
+            self.wrong_with_one,
+        ):
             with self.subTest(part.__name__):
                 part()
 
@@ -60,11 +64,17 @@ class ManyPartitions(harness.TestCase):
         self.done()
         for first in range(0, TOPICS, 50):
             topics = [name(i) for i in range(first, min(first + 50, TOPICS))]
-            for (topic, partition), row in ends_of(client, [t for t in topics if os.path.exists(self.host.partition_dir(t, 0))]).items():
-                self.assertEqual((row.HasField("error"), row.offset), (False, self.ends.get((topic, partition), RECORDS)), row)
+            for (topic, partition), row in ends_of(
+                client, [t for t in topics if os.path.exists(self.host.partition_dir(t, 0))]
+            ).items():
+                self.assertEqual(
+                    (row.HasField("error"), row.offset), (False, self.ends.get((topic, partition), RECORDS)), row
+                )
 
     def fill(self, client, topic):
-        rows = [(topic, p, record_batch.encode([value(topic, p, i) for i in range(RECORDS)])) for p in range(PARTITIONS)]
+        rows = [
+            (topic, p, record_batch.encode([value(topic, p, i) for i in range(RECORDS)])) for p in range(PARTITIONS)
+        ]
         for row in client.produce_rows(rows):
             self.assertFalse(row.HasField("error"), row)
 
@@ -110,7 +120,9 @@ class ManyPartitions(harness.TestCase):
             self.check_all(client)
         done = self.done()
         self.assertEqual((done["partitions"], done["offline"]), (TOPICS * PARTITIONS, 0))
-        harness.until("/ready lists no opening partitions", lambda: "opening_partitions" not in self.host.get("/ready")[1])
+        harness.until(
+            "/ready lists no opening partitions", lambda: "opening_partitions" not in self.host.get("/ready")[1]
+        )
 
     def stopped_before_all_are_open(self):
         for _ in range(2):

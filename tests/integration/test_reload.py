@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""`streamit reload`: plugin instances are added, removed and replaced while applications go on. A reload that fails changes nothing."""
+"""`streamit reload`: plugin instances are added, removed and replaced while applications go on. A reload that fails
+changes nothing."""
 
 import contextlib
 import json
@@ -27,10 +28,21 @@ MOODY = f'file = "{os.path.join(harness.BUILD, "tests", "plugins", "moody.so")}"
 GRPC = 'file = "transport_grpc.so"; host = "127.0.0.1"; port = 0;'
 KAFKA = 'file = "transport_kafka.so"; host = "127.0.0.1"; port = 0;'
 HTTP = 'host = "127.0.0.1"; port = 0;'
-BASE = {"storage_mmap": "", "metadata_local": "", "replication_none": "", "coordinator_sticky": "",
-        "transport_grpc": GRPC, "transport_kafka": KAFKA, "metrics_prom": HTTP}
+BASE = {
+    "storage_mmap": "",
+    "metadata_local": "",
+    "replication_none": "",
+    "coordinator_sticky": "",
+    "transport_grpc": GRPC,
+    "transport_kafka": KAFKA,
+    "metrics_prom": HTTP,
+}
 # Options that only a new instance can use.
-OTHER = {"transport_grpc": GRPC + "gather_us = 1;", "transport_kafka": KAFKA + "gather_us = 1;", "metrics_prom": HTTP + "queries_max = 99;"}
+OTHER = {
+    "transport_grpc": GRPC + "gather_us = 1;",
+    "transport_kafka": KAFKA + "gather_us = 1;",
+    "metrics_prom": HTTP + "queries_max = 99;",
+}
 RANGE = {"coordinator_sticky": None, "coordinator_range": ""}
 
 
@@ -96,7 +108,10 @@ class Listeners(Case):
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the thread has ended since the listing
                 names.append(harness.read(f"{folder}/task/{task}/comm"))
 
-        return {"descriptors": len(os.listdir(f"{folder}/fd")), "threads": sum(name.startswith((b"grpc", b"kafka", b"MHD", b"http")) for name in names)}
+        return {
+            "descriptors": len(os.listdir(f"{folder}/fd")),
+            "threads": sum(name.startswith((b"grpc", b"kafka", b"MHD", b"http")) for name in names),
+        }
 
     def memory(self):
         self.settle()
@@ -110,7 +125,9 @@ class Listeners(Case):
         for number in range(rounds):
             changes = {} if number % 2 else {**OTHER, **RANGE}
             gone, come = reversed(RANGE) if number % 2 else RANGE
-            self.assertEqual(self.reload(**changes), {**dict.fromkeys(OTHER, "replaced"), gone: "removed", come: "added"})
+            self.assertEqual(
+                self.reload(**changes), {**dict.fromkeys(OTHER, "replaced"), gone: "removed", come: "added"}
+            )
             if number % 5 == 4:
                 applications.wait_progress()
             if number + 1 == warm:
@@ -125,28 +142,39 @@ class Listeners(Case):
 
     def test_clients_come_and_go_on_all_ports(self):
         """The check of each reload has a copy of every socket for a moment, also of those that the node closes then."""
+
         def come_and_go(instance, request):
             host, port = node.listeners[instance].split(":")
             while not ended.wait(0.01):
                 with contextlib.ExitStack() as clients, contextlib.suppress(ConnectionResetError, BrokenPipeError):
                     for _ in range(8):
                         client = clients.enter_context(socket.create_connection((host, int(port)), harness.WAIT_S))
-                        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close sends a reset
+                        client.setsockopt(
+                            socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
+                        )  # close sends a reset
                         client.sendall(request)
                     client.recv(1)
                 served.add(instance)
+
         core = {"core": GRPC.replace("grpc", "grpc_core")}
         node, ended, served = self.start(**core), threading.Event(), set()
         preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-        requests = {"transport_grpc": preface, "core": preface, "transport_kafka": kafka_wire.encode_request("ApiVersions", 0, {}),
-                    "metrics_prom": b"GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n"}
+        requests = {
+            "transport_grpc": preface,
+            "core": preface,
+            "transport_kafka": kafka_wire.encode_request("ApiVersions", 0, {}),
+            "metrics_prom": b"GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n",
+        }
         with ThreadPoolExecutor(len(requests)) as pool:
             threads = [pool.submit(come_and_go, *each) for each in requests.items()]
             try:
                 for number in range(100 if FULL else 8):
                     self.write(**core, **(OTHER if number % 4 == 3 else {}))
                     node.process.send_signal(signal.SIGHUP)
-                    harness.until(f"reload {number} has ended", lambda n=number: len(node.events("reloaded")) > n or node.process.poll())
+                    harness.until(
+                        f"reload {number} has ended",
+                        lambda n=number: len(node.events("reloaded")) > n or node.process.poll(),
+                    )
             finally:
                 ended.set()
         self.assertEqual(([thread.exception() for thread in threads], served), ([None] * len(requests), set(requests)))
@@ -174,25 +202,34 @@ class Listeners(Case):
             self.ask("reset-offsets", "--group", "g", "--topic", "t", "--to", "end")  # then the coordinator is ready
             request = pb.PollAssignmentRequest(group="g", topics=["t"], session_timeout_ms=300000)
             joined = client.api.PollAssignment(request)
-            request.MergeFrom(pb.PollAssignmentRequest(member_id=joined.member_id, member_epoch=joined.member_epoch, owned=joined.assigned))
+            request.MergeFrom(
+                pb.PollAssignmentRequest(
+                    member_id=joined.member_id, member_epoch=joined.member_epoch, owned=joined.assigned
+                )
+            )
             self.assertEqual(len(joined.assigned), 1)
             in_flight = 'streamit_grpc_calls_in_flight{listener="transport_grpc"}'
             harness.until("the join has ended", lambda: node.metric(in_flight) == 0)
             waiting = client.api.PollAssignment.future(request)
             harness.until("the poll waits", lambda: node.metric(in_flight) == 1)
             self.reload(**OTHER)
-            self.assertEqual(waiting.result(harness.WAIT_S),
-                             pb.PollAssignmentResponse(member_id=joined.member_id, member_epoch=joined.member_epoch, unchanged=True))
+            self.assertEqual(
+                waiting.result(harness.WAIT_S),
+                pb.PollAssignmentResponse(member_id=joined.member_id, member_epoch=joined.member_epoch, unchanged=True),
+            )
 
     def test_replacements_leave_no_descriptor_and_no_thread(self):
         node = self.start()
         node.get("/metrics")
         before = self.usage()
-        calls = node.metric('streamit_http_requests_total')
+        calls = node.metric("streamit_http_requests_total")
         for changes in OTHER, {}, OTHER:
             self.reload(**changes)
-        harness.until(lambda: f"{self.usage()} is at most {before}", lambda: all(count <= before[key] for key, count in self.usage().items()))
-        self.assertGreater(node.metric('streamit_http_requests_total'), calls, "counters go on")
+        harness.until(
+            lambda: f"{self.usage()} is at most {before}",
+            lambda: all(count <= before[key] for key, count in self.usage().items()),
+        )
+        self.assertGreater(node.metric("streamit_http_requests_total"), calls, "counters go on")
 
     def test_a_listener_is_added_moved_renamed_and_removed(self):
         node = self.start()
@@ -204,6 +241,7 @@ class Listeners(Case):
             self.settle()
             with kafka_wire.Connection(address) as wire:
                 return [(row["host"], row["port"]) for row in wire.call("Metadata", 9, topics=[])["brokers"]]
+
         self.assertEqual(advertised(), [("127.0.0.1", int(port))])
         self.assertFalse(accepts(f"127.0.0.2:{port}"))
         wide = f'file = "transport_kafka.so"; host = "0.0.0.0"; port = {port}; advertised_host = "kafka.example";'
@@ -216,15 +254,20 @@ class Listeners(Case):
         self.assertEqual(self.reload(), {"renamed": "removed"})
         self.settle()
         self.assertFalse(accepts(address))
-        self.assertEqual([name for name in node.metrics() if name.startswith("streamit_kafka_connections{")],
-                         ['streamit_kafka_connections{listener="transport_kafka"}'], "the gauges of a removed instance end")
+        self.assertEqual(
+            [name for name in node.metrics() if name.startswith("streamit_kafka_connections{")],
+            ['streamit_kafka_connections{listener="transport_kafka"}'],
+            "the gauges of a removed instance end",
+        )
         self.assertTrue(accepts(node.kafka))
 
     def test_a_dry_run_changes_nothing(self):
         self.start()
         before = self.plugins()
-        self.assertEqual(self.reload("--dry-run", outside=KAFKA, node='log_level = "debug";', **OTHER),
-                         {"node": "reloaded", "outside": "added", **dict.fromkeys(OTHER, "replaced")})
+        self.assertEqual(
+            self.reload("--dry-run", outside=KAFKA, node='log_level = "debug";', **OTHER),
+            {"node": "reloaded", "outside": "added", **dict.fromkeys(OTHER, "replaced")},
+        )
         self.assertEqual((self.result.json["node"], self.result.json["applied"]), (1, False))
         self.write(outside="typo = 1;" + KAFKA)
         self.assertIn("typo", self.error(self.ask("reload", "--dry-run", status=1), "CONFIG"))
@@ -235,19 +278,26 @@ class Listeners(Case):
 
     def test_new_code_needs_a_new_file_name(self):
         os.mkdir(self.path("plugins"), 0o755)
-        first, second = (shutil.copy(os.path.join(PLUGINS, "coordinator_sticky.so"), self.path("plugins", name)) for name in ("1.so", "2.so"))
+        first, second = (
+            shutil.copy(os.path.join(PLUGINS, "coordinator_sticky.so"), self.path("plugins", name))
+            for name in ("1.so", "2.so")
+        )
         self.start(coordinator_sticky=f'file = "{first}";')
         self.assertEqual(self.reload(coordinator_sticky=f'file = "{second}";'), {"coordinator_sticky": "replaced"})
         os.replace(shutil.copy(second, first + ".new"), first)  # the first file is still mapped
-        self.assertEqual(self.reload(coordinator_sticky=f'file = "{first}";', status=1), {"coordinator_sticky": "restart"})
+        self.assertEqual(
+            self.reload(coordinator_sticky=f'file = "{first}";', status=1), {"coordinator_sticky": "restart"}
+        )
         row = self.plugins()["coordinator_sticky"]
         self.assertEqual((row["file"], row["generation"]), ("2.so", 2))
         self.assertIn("new file name", row["restart"])
 
     def test_a_plugin_that_binds_by_itself_needs_a_restart(self):
         self.start()
-        self.assertEqual(self.reload(transport_grpc=GRPC.replace("grpc", "grpc_core"), metrics_log="", status=1),
-                         {"transport_grpc": "restart", "metrics_log": "added"})
+        self.assertEqual(
+            self.reload(transport_grpc=GRPC.replace("grpc", "grpc_core"), metrics_log="", status=1),
+            {"transport_grpc": "restart", "metrics_log": "added"},
+        )
         self.assertIn("transport_grpc_core.so does not support", self.reasons["transport_grpc"])
 
 
@@ -258,18 +308,37 @@ class Failures(Case):
         free = harness.reserve_port()
         with socket.create_server(("127.0.0.1", 0)) as taken:
             port = taken.getsockname()[1]
-            self.refused(f":{port}: another process", **kept, transport_kafka=KAFKA.replace("= 0;", f"= {port};"), transport_grpc=OTHER["transport_grpc"])
-        self.refused("not today", **kept, **OTHER, outside=KAFKA.replace("= 0;", f"= {free};"), second=MOODY + 'fails = "start";')
+            self.refused(
+                f":{port}: another process",
+                **kept,
+                transport_kafka=KAFKA.replace("= 0;", f"= {port};"),
+                transport_grpc=OTHER["transport_grpc"],
+            )
+        self.refused(
+            "not today", **kept, **OTHER, outside=KAFKA.replace("= 0;", f"= {free};"), second=MOODY + 'fails = "start";'
+        )
         self.assertFalse(accepts(f"127.0.0.1:{free}"))
         self.refused("has crashed", **kept, second=MOODY + 'fails = "create";')
         shared = node.kafka.split(":")[1]
-        self.refused("another process", **kept, transport_kafka=KAFKA.replace("= 0;", f"= {shared};"),
-                     second=KAFKA.replace("= 0;", f"= {shared};").replace("127.0.0.1", "127.1"))
+        self.refused(
+            "another process",
+            **kept,
+            transport_kafka=KAFKA.replace("= 0;", f"= {shared};"),
+            second=KAFKA.replace("= 0;", f"= {shared};").replace("127.0.0.1", "127.1"),
+        )
         self.refused("no listener", **kept, transport_grpc=None, transport_kafka=None)
-        self.refused("not today", moody=kept["moody"] + "level = 1;", broker='quotas = ({ client_id = "*"; requests_per_s = 1; });', **OTHER)
+        self.refused(
+            "not today",
+            moody=kept["moody"] + "level = 1;",
+            broker='quotas = ({ client_id = "*"; requests_per_s = 1; });',
+            **OTHER,
+        )
         with kafka_wire.Connection(node.kafka) as wire:
             answers = [wire.call("Metadata", 9, topics=[]) for _ in range(5)]
-        self.assertEqual({(each["brokers"][0]["port"], each["throttle_time_ms"]) for each in answers}, {(int(node.kafka.split(":")[1]), 0)})
+        self.assertEqual(
+            {(each["brokers"][0]["port"], each["throttle_time_ms"]) for each in answers},
+            {(int(node.kafka.split(":")[1]), 0)},
+        )
         self.assertEqual(self.conditions(), {"reload_failed"})
         self.assertEqual(node.stop(), 0)
 
@@ -283,9 +352,15 @@ class Failures(Case):
         self.start()
         for name in "first", "second":
             os.mkdir(self.path(name))
-        self.refused("not today", disk2=f'file = "storage_mmap.so"; folder = "{self.path("first")}";', moody=MOODY + 'fails = "start";')
+        self.refused(
+            "not today",
+            disk2=f'file = "storage_mmap.so"; folder = "{self.path("first")}";',
+            moody=MOODY + 'fails = "start";',
+        )
         self.assertEqual(os.listdir(self.path("first")), ["folder-id"], "the instance had started")
-        self.assertEqual(self.reload(disk2=f'file = "storage_mmap.so"; folder = "{self.path("second")}";'), {"disk2": "added"})
+        self.assertEqual(
+            self.reload(disk2=f'file = "storage_mmap.so"; folder = "{self.path("second")}";'), {"disk2": "added"}
+        )
 
     def test_an_instance_that_does_not_stop_is_reported(self):
         deadline = "drain_timeout_ms = 1000;"
@@ -293,9 +368,14 @@ class Failures(Case):
         self.assertEqual(self.conditions(), {"will_hang"})
         self.assertEqual(self.reload(moody=MOODY, node=deadline), {"moody": "replaced"})
         self.visible(node, "an instance that a reload has dropped does not stop")
-        self.assertGreaterEqual(node.wait_log("reloaded")["time"], node.wait_log("plugin_not_stopped")["time"],
-                                "the log reports the end of a reload only after the old instances have had their time to stop")
-        self.assertEqual((self.conditions(), node.get("/metrics")[1].count("\nmoody_running ")), ({"plugin_not_stopped"}, 1))
+        self.assertGreaterEqual(
+            node.wait_log("reloaded")["time"],
+            node.wait_log("plugin_not_stopped")["time"],
+            "the log reports the end of a reload only after the old instances have had their time to stop",
+        )
+        self.assertEqual(
+            (self.conditions(), node.get("/metrics")[1].count("\nmoody_running ")), ({"plugin_not_stopped"}, 1)
+        )
         self.assertEqual(self.reload(), {"moody": "removed", "node": "reloaded"})
         self.assertEqual(node.stop(), 1)
         self.assertIn("moody has not stopped", node.wait_log("stop_incomplete")["message"])
@@ -304,18 +384,27 @@ class Failures(Case):
 class InUse(Case):
     def test_storage_is_removed_only_without_topics(self):
         node = self.start()
-        self.assertEqual(self.reload(storage_memory="", broker='storage = "storage_memory";'), {"storage_memory": "added", "broker": "reloaded"})
+        self.assertEqual(
+            self.reload(storage_memory="", broker='storage = "storage_memory";'),
+            {"storage_memory": "added", "broker": "reloaded"},
+        )
         self.ask("create-topic", "t")
         self.cli(node, "produce", "t", data=b"record")
         self.assertGreater(node.metric('streamit_disk_total_bytes{storage="storage_memory"}'), 0)
         self.assertFalse(os.path.exists(node.partition_dir("t", 0)))
         self.refused("plugins.storage_memory cannot be removed")
-        self.assertEqual(self.reload(storage_memory="bytes_max = 12345678;", status=1), {"storage_memory": "restart", "broker": "reloaded"})
+        self.assertEqual(
+            self.reload(storage_memory="bytes_max = 12345678;", status=1),
+            {"storage_memory": "restart", "broker": "reloaded"},
+        )
         self.assertEqual(self.cli(node, "consume", "t", "--from", "beginning", "--until-end").out, "record\n")
         self.ask("delete-topic", "t")
         self.write()
         harness.until("it is removed", lambda: self.ask("reload", status=None).status == 0)
-        self.assertIn("storage_memory", self.error(self.ask("create-topic", "t", "--config", "storage=storage_memory", status=1), "NOT_FOUND"))
+        self.assertIn(
+            "storage_memory",
+            self.error(self.ask("create-topic", "t", "--config", "storage=storage_memory", status=1), "NOT_FOUND"),
+        )
         self.assertEqual(self.reload(storage_memory=""), {"storage_memory": "added"})
         self.ask("create-topic", "t", "--config", "storage=storage_memory")
         self.assertEqual(node.stop(), 0)
@@ -324,7 +413,11 @@ class InUse(Case):
         node = self.start()
         os.mkdir(self.path("store"))
         store = f'path = "{self.path("store")}";'
-        for changes, action in ({"objects_folder": store}, "added"), ({}, "removed"), ({"objects_folder": store}, "added"):
+        for changes, action in (
+            ({"objects_folder": store}, "added"),
+            ({}, "removed"),
+            ({"objects_folder": store}, "added"),
+        ):
             self.assertEqual(self.reload(**changes), {"objects_folder": action})
         self.ask("create-topic", "t", "--config", "remote.storage.enable=true")
         self.cli(node, "produce", "t", data=b"record")
@@ -343,24 +436,43 @@ class InUse(Case):
         self.cli(node, *read)
         self.refused("plugins.coordinator_sticky cannot be removed", coordinator_sticky=None)
         with kafka_wire.Connection(node.kafka) as wire:
-            join = {"member_id": "m", "rebalance_timeout_ms": 30000, "subscribed_topic_names": ["t"], "topic_partitions": []}
-            self.assertEqual(wire.call("ConsumerGroupHeartbeat", 1, group_id="g", server_assignor="range", **join)["error_code"], 112)
-        self.assertEqual(self.reload(coordinator_range="", broker='assignment = "coordinator_range";'), {"coordinator_range": "added", "broker": "reloaded"})
+            join = {
+                "member_id": "m",
+                "rebalance_timeout_ms": 30000,
+                "subscribed_topic_names": ["t"],
+                "topic_partitions": [],
+            }
+            self.assertEqual(
+                wire.call("ConsumerGroupHeartbeat", 1, group_id="g", server_assignor="range", **join)["error_code"], 112
+            )
+        self.assertEqual(
+            self.reload(coordinator_range="", broker='assignment = "coordinator_range";'),
+            {"coordinator_range": "added", "broker": "reloaded"},
+        )
         with kafka_wire.Connection(node.kafka) as wire:
-            self.assertEqual([row["assignor_name"] for row in wire.call("ConsumerGroupDescribe", 0, group_ids=["g"])["groups"]], ["range"])
+            self.assertEqual(
+                [row["assignor_name"] for row in wire.call("ConsumerGroupDescribe", 0, group_ids=["g"])["groups"]],
+                ["range"],
+            )
 
 
 class Security(Case):
     def auth(self, plaintext="true"):
         with open(self.path("password"), "w", encoding="ascii") as file:
             file.write("a long enough password")
-        return {"auth_acl": f'superusers = ["admin"]; superuser_password_file = "{self.path("password")}"; allow_plaintext = {plaintext};',
-                "broker": 'auth = "auth_acl";'}
+        return {
+            "auth_acl": f'superusers = ["admin"]; superuser_password_file = "{self.path("password")}"; allow_plaintext = {plaintext};',
+            "broker": 'auth = "auth_acl";',
+        }
 
     def test_listeners_wait_for_the_restart_that_adds_authentication(self):
         node = self.start()
-        self.assertEqual(self.reload(**self.auth(), transport_kafka=KAFKA.replace("127.0.0.1", "0.0.0.0"), storage_memory="", status=1),
-                         {"auth_acl": "restart", "broker": "restart", "transport_kafka": "restart", "storage_memory": "added"})
+        self.assertEqual(
+            self.reload(
+                **self.auth(), transport_kafka=KAFKA.replace("127.0.0.1", "0.0.0.0"), storage_memory="", status=1
+            ),
+            {"auth_acl": "restart", "broker": "restart", "transport_kafka": "restart", "storage_memory": "added"},
+        )
         self.assertFalse(accepts(node.kafka.replace("127.0.0.1", "127.0.0.2")))
         self.assertEqual(self.plugins()["auth_acl"]["generation"], 0)
         self.assertEqual(self.conditions(), {"restart_needed"})
@@ -405,6 +517,7 @@ class InCluster(ClusterCase):
         def brokers():
             with kafka_wire.Connection(f"{cluster[1].host}:19999") as wire:
                 return [(row["node_id"], row["port"]) for row in wire.call("Metadata", 9, topics=[])["brokers"]]
+
         harness.until(lambda: f"all are listed: {brokers()}", lambda: brokers() == [(1, 19999), (2, 19999), (3, 19999)])
         self.edit(cluster[3], outside.format(cluster[3].host), "plugins: {")
         self.cli(cluster[3], "reload")

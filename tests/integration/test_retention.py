@@ -38,7 +38,9 @@ class Retention(harness.TestCase):
         return part.log_start, part.high_watermark
 
     def wait_start(self, client, start):
-        harness.until(lambda: f"the log starts at {start}: {self.bounds(client)}", lambda: self.bounds(client)[0] == start)
+        harness.until(
+            lambda: f"the log starts at {start}: {self.bounds(client)}", lambda: self.bounds(client)[0] == start
+        )
 
     def test_an_idle_topic_is_emptied(self):
         node, client = self.start()
@@ -58,7 +60,10 @@ class Retention(harness.TestCase):
         """A record now and then keeps the newest segment young: it has to be closed for the first ones to go."""
         _, client = self.start()
         client.create("t", config={"retention.ms": "1000"})
-        harness.until("the first records are deleted", lambda: client.produce("t", 0, batch(now_ms())) and self.bounds(client)[0] > 0)
+        harness.until(
+            "the first records are deleted",
+            lambda: client.produce("t", 0, batch(now_ms())) and self.bounds(client)[0] > 0,
+        )
 
     def test_it_begins_with_the_start(self):
         node, client = self.start("broker.retention_check_interval_ms=86400000")
@@ -117,8 +122,13 @@ class Retention(harness.TestCase):
 
         jump("+0")
         node = self.node(sets=["broker.retention_check_interval_ms=100", "broker.retention_clock_settle_ms=1h"])
-        node.prefix = ["env", f"LD_PRELOAD={library[0]}", f"FAKETIME_TIMESTAMP_FILE={clock}", "FAKETIME_NO_CACHE=1",
-                       "FAKETIME_DONT_FAKE_MONOTONIC=1"]
+        node.prefix = [
+            "env",
+            f"LD_PRELOAD={library[0]}",
+            f"FAKETIME_TIMESTAMP_FILE={clock}",
+            "FAKETIME_NO_CACHE=1",
+            "FAKETIME_DONT_FAKE_MONOTONIC=1",
+        ]
         node.start()
         with Client(node) as client:
             client.create("t")

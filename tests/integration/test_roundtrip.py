@@ -79,8 +79,15 @@ class Roundtrip(harness.TestCase):
         self.create("t")
         pairs = [(b"k%d" % self.rng.randrange(100), line.replace(b"=", b"_")) for line in self.lines[:2000]]
         pairs += [(b"", b"empty key"), (b"a", b"b=c=d")]
-        self.cli(self.host, "produce", "--topic", "t", "--key-separator", "=",
-                 data=b"".join(k + b"=" + v + b"\n" for k, v in pairs))
+        self.cli(
+            self.host,
+            "produce",
+            "--topic",
+            "t",
+            "--key-separator",
+            "=",
+            data=b"".join(k + b"=" + v + b"\n" for k, v in pairs),
+        )
         self.assertEqual(self.consume("t", "--format", "%k=%v"), b"".join(k + b"=" + v + b"\n" for k, v in pairs))
         data = b"".join(harness.read(s) for s in self.host.segments("t", 0))
         self.assertEqual([(r.key, r.value) for b in record_batch.decode_all(data) for r in b.records], pairs)
@@ -88,8 +95,15 @@ class Roundtrip(harness.TestCase):
     def test_six_partitions_keep_the_order_of_each(self):
         self.create("t", "--partitions", "6")
         keyed = [(b"key-%d" % self.rng.randrange(500), b"%d" % n) for n in range(LINES)]
-        self.cli(self.host, "produce", "--topic", "t", "--key-separator", ":",
-                 data=b"".join(k + b":" + v + b"\n" for k, v in keyed))
+        self.cli(
+            self.host,
+            "produce",
+            "--topic",
+            "t",
+            "--key-separator",
+            ":",
+            data=b"".join(k + b":" + v + b"\n" for k, v in keyed),
+        )
         partition_of, by_partition, seen = {}, collections.defaultdict(list), []
         for line in self.consume("t", "--format", "%p %o %k %v").splitlines():
             partition, offset, key, value = line.split(b" ")
@@ -103,10 +117,13 @@ class Roundtrip(harness.TestCase):
             self.assertEqual([value for _, value in rows], sorted(value for _, value in rows), "order is kept")
 
     def test_keys_go_where_kafka_clients_put_them(self):
-        """murmur2 of the key, sign bit off, modulo partitions: as Kafka's clients do (values from their documentation)."""
+        """murmur2 of the key, sign bit off, modulo partitions: as Kafka's clients do (values from their
+        documentation)."""
         self.create("t", "--partitions", "1000")
         known = {b"21": -973932308, b"foobar": -790332482, b"a-little-bit-long-string": -985981536}
-        self.cli(self.host, "produce", "--topic", "t", "--key-separator", ":", data=b"".join(k + b":v\n" for k in known))
+        self.cli(
+            self.host, "produce", "--topic", "t", "--key-separator", ":", data=b"".join(k + b":v\n" for k in known)
+        )
         got = dict(line.split(b" ") for line in self.consume("t", "--format", "%k %p").splitlines())
         self.assertEqual(got, {k: b"%d" % ((h & 0x7FFFFFFF) % 1000) for k, h in known.items()})
 

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""Metrics and the console are read without a pause while topics are created, moved and deleted. ThreadSanitizer runs this too."""
+"""Metrics and the console are read without a pause while topics are created, moved and deleted. ThreadSanitizer runs
+this too."""
 
 import json
 import os
@@ -39,7 +40,9 @@ class Scrapes(harness.TestCase):
             readers = [pool.submit(read, node, ended) for read in (self.scrape, self.browse)]
             try:
                 for _ in range(ROUNDS):
-                    self.cli(node, "create-topic", "t", "--partitions", PARTITIONS, "--config", "storage=storage_memory")
+                    self.cli(
+                        node, "create-topic", "t", "--partitions", PARTITIONS, "--config", "storage=storage_memory"
+                    )
                     self.cli(node, "produce", "t", data=b"record")
                     self.cli(node, "alter-topic", "t", "--config", "storage=storage_mmap")
                     harness.until("the move is under way", lambda: os.path.isdir(node.partition_dir("t", 1)))

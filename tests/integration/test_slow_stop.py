@@ -27,7 +27,9 @@ class SlowStop(harness.TestCase):
 
         self.cli(node, "create-topic", "--name", "t", "--partitions", PARTITIONS)
         with Client(node) as client:
-            rows = [pb.ProducePartition(topic="t", partition=i, records=[pb.Record(value=b"x")]) for i in range(PARTITIONS)]
+            rows = [
+                pb.ProducePartition(topic="t", partition=i, records=[pb.Record(value=b"x")]) for i in range(PARTITIONS)
+            ]
             client.api.Produce(pb.ProduceRequest(partitions=rows))
         return node, layer
 

@@ -16,8 +16,10 @@ def config(case, name, plugins, broker=""):
     """A configuration with these lines as its plugins, beside what every node needs."""
     path = case.path(name)
     with open(path, "w", encoding="utf-8") as file:
-        file.write("node: { node_id = 1; };\nbroker: { %s };\nplugins: {\n%s\n  replication_none: { };\n"
-                   "  transport_grpc: { };\n  metrics_prom: { };\n};\n" % (broker, plugins))
+        file.write(
+            "node: { node_id = 1; };\nbroker: { %s };\nplugins: {\n%s\n  replication_none: { };\n"
+            "  transport_grpc: { };\n  metrics_prom: { };\n};\n" % (broker, plugins)
+        )
     return path
 
 
@@ -36,7 +38,9 @@ class Memory(harness.TestCase):
         self.server.start()
 
     def create(self, *args, status=0):
-        return self.cli(self.server, "create-topic", "--name", "m", "--config", "storage=storage_memory", *args, status=status)
+        return self.cli(
+            self.server, "create-topic", "--name", "m", "--config", "storage=storage_memory", *args, status=status
+        )
 
     def test_policies_that_promise_more_are_refused_by_name(self):
         for policy in ("commit", "interval"):
@@ -68,7 +72,9 @@ class Memory(harness.TestCase):
                 row = client.produce("m", 0, [b"x" * 100000])
             self.assertEqual(row.error.code, pb.RESOURCE_EXHAUSTED)
             self.assertIn("bytes_max = 4194304 of storage storage_memory is reached", row.error.message)
-            self.assertEqual([r.offset for r in client.read("m", 0)], list(range(count)), "what is there stays readable")
+            self.assertEqual(
+                [r.offset for r in client.read("m", 0)], list(range(count)), "what is there stays readable"
+            )
             out = self.cli(self.server, "produce", "--topic", "m", "--size", "100000", "--count", "100", status=1)
             self.assertIn("bytes_max = 4194304", self.error(out, "RESOURCE_EXHAUSTED"))
             self.visible(self.server, "a topic in memory is full")
@@ -94,7 +100,9 @@ class Memory(harness.TestCase):
             self.restart(how)
             epoch += 1
             kills += 1 if how == "kill" else 0
-            harness.until("the epochs are raised", lambda epoch=epoch: len(self.server.events("epochs_raised")) == epoch)
+            harness.until(
+                "the epochs are raised", lambda epoch=epoch: len(self.server.events("epochs_raised")) == epoch
+            )
             described = self.cli(self.server, "describe-topic", "--name", "m", options=["--json"]).json
             self.assertEqual([p["leader_epoch"] for p in described["partitions"]], [epoch, epoch])
             raised = [line["topics"] for line in self.server.logs() if line["event"] == "epochs_raised"]
@@ -123,8 +131,23 @@ class Memory(harness.TestCase):
         self.create()
         with grpc_client.Client(self.server) as client:
             client.produce("m", 0, [b"old %d" % i for i in range(50)])
-        reader = harness.spawn([harness.CLI, "--server", self.server.server, "consume", "--topic", "m", "--from", "beginning",
-                                "--count", "130"], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+        reader = harness.spawn(
+            [
+                harness.CLI,
+                "--server",
+                self.server.server,
+                "consume",
+                "--topic",
+                "m",
+                "--from",
+                "beginning",
+                "--count",
+                "130",
+            ],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+        )
         try:
             seen = [reader.stdout.readline() for _ in range(50)]
             self.assertEqual(seen, [b"old %d\n" % i for i in range(50)])
@@ -151,9 +174,11 @@ class Memory(harness.TestCase):
 
 
 class Instances(harness.TestCase):
-    LINES = ("  storage_mmap: { };\n  cold: { file = \"storage_mmap.so\"; };\n  metadata_local: { };\n"
-             "  cache: { file = \"storage_memory.so\"; bytes_max = \"1M\"; };\n"
-             "  scratch: { file = \"storage_memory.so\"; };\n")
+    LINES = (
+        '  storage_mmap: { };\n  cold: { file = "storage_mmap.so"; };\n  metadata_local: { };\n'
+        '  cache: { file = "storage_memory.so"; bytes_max = "1M"; };\n'
+        '  scratch: { file = "storage_memory.so"; };\n'
+    )
 
     def test_two_instances_of_one_engine_keep_their_own(self):
         node = self.node(config=config(self, "two.cfg", self.LINES)).start()
@@ -212,7 +237,8 @@ class Shared(harness.TestCase):
 
 class Stop(harness.TestCase):
     def test_everything_is_there_after_an_orderly_stop(self):
-        """Each flush policy, each ack that promises something: the same bytes, and no byte of the log is read to start."""
+        """Each flush policy, each ack that promises something: the same bytes, and no byte of the log is read to
+        start."""
         node = self.node().start()
         sent = {}
         with grpc_client.Client(node) as client:
@@ -256,9 +282,13 @@ class Engine(harness.TestCase):
         self.first.config = config(self, "second.cfg", plugins, **kwargs)
         out = self.daemon(*self.first.args()[1:])
         self.assertEqual(out.status, status, repr(out))
-        refusals = [line for line in out.err.splitlines() if '"event":"refused"' in line or '"event":"start_failed"' in line]
+        refusals = [
+            line for line in out.err.splitlines() if '"event":"refused"' in line or '"event":"start_failed"' in line
+        ]
         self.assertEqual(len(refusals), 1, repr(out))
-        metrics, events, _, _ = harness.failures()["another engine was configured" if status == 2 else "an engine's label was damaged"]
+        metrics, events, _, _ = harness.failures()[
+            "another engine was configured" if status == 2 else "an engine's label was damaged"
+        ]
         self.assertIn(f"exit {out.status}", metrics)
         self.assertIn('"event":"%s"' % events.strip("`"), refusals[0])
         self.first.config = self.path("first.cfg")
@@ -285,7 +315,9 @@ class Engine(harness.TestCase):
 
     def test_another_metadata_engine(self):
         sentence = self.refused(self.MMAP + '  metadata_new: { file = "metadata_local.so"; };\n')
-        self.assertIn("metadata_local holds data of metadata_local, and plugins has no instance metadata_local", sentence)
+        self.assertIn(
+            "metadata_local holds data of metadata_local, and plugins has no instance metadata_local", sentence
+        )
         self.serves()
 
     def test_a_label_that_is_damaged(self):
@@ -310,8 +342,9 @@ class Engine(harness.TestCase):
         self.cli(self.first, "produce", "--topic", "t2", data=copy.out_bytes)
         self.cli(self.first, "delete-topic", "--name", "t")
         self.assertEqual(self.first.stop(), 0)
-        self.first.config = config(self, "last.cfg", self.METADATA + '  other: { file = "storage_mmap.so"; };\n',
-                                   broker='storage = "other";')
+        self.first.config = config(
+            self, "last.cfg", self.METADATA + '  other: { file = "storage_mmap.so"; };\n', broker='storage = "other";'
+        )
         self.first.start()
         with grpc_client.Client(self.first) as client:
             self.assertEqual([r.value for r in client.read("t2", 0)], [b"precious"])

@@ -96,8 +96,13 @@ class Moves(Case):
         stream = self.fill()
         self.begin_slowly(self.server, "disk2")
         left = self.row()["bytes"] - len(stream.batch(0))
-        harness.until("one batch is counted", lambda: self.replicas() == [{"node": 1, "storage": "storage_mmap", "bytes_to_move": left}])
-        self.assertRegex(self.cli(self.server, "describe-topic", "t").out, r"STILL-IN-STORAGE +BYTES-TO-MOVE\n *0 +1 +storage_mmap ")
+        harness.until(
+            "one batch is counted",
+            lambda: self.replicas() == [{"node": 1, "storage": "storage_mmap", "bytes_to_move": left}],
+        )
+        self.assertRegex(
+            self.cli(self.server, "describe-topic", "t").out, r"STILL-IN-STORAGE +BYTES-TO-MOVE\n *0 +1 +storage_mmap "
+        )
         self.assertEqual(copies(self.server), {"storage_mmap", "disk2"})
         self.move("storage_mmap")
         self.wait_moved("storage_mmap")
@@ -150,8 +155,13 @@ class Moves(Case):
 
     def test_compaction_waits_for_the_move(self):
         self.start()
-        self.create("cleanup.policy=compact", "segment.bytes=16k", "delete.retention.ms=0", "min.cleanable.dirty.ratio=0",
-                    "min.compaction.lag.ms=1d")
+        self.create(
+            "cleanup.policy=compact",
+            "segment.bytes=16k",
+            "delete.retention.ms=0",
+            "min.cleanable.dirty.ratio=0",
+            "min.compaction.lag.ms=1d",
+        )
         self.ask("create-topic", "other", "--config=cleanup.policy=compact", "--config=segment.bytes=16k")
 
         def bury(topic):
@@ -160,6 +170,7 @@ class Moves(Case):
 
         def keys():
             return {record.key for record in self.client.read("t", 0, sparse=True)}
+
         self.client.produce("t", 0, [Record(b"old", key=b"gone")])
         self.client.produce("t", 0, [Record(None, key=b"gone")])
         bury("t")
@@ -195,9 +206,14 @@ class Moves(Case):
         self.restart()
         wire = self.enterContext(kafka_wire.Connection(self.server.kafka))
         topics = [{"topic": "t", "partitions": [{"fetch_offset": 0, "partition_max_bytes": 1 << 20}]}]
-        answer = kafka_transactions.settled(wire, "Fetch", 12, isolation_level=1, session_epoch=-1, max_wait_ms=60000, min_bytes=1, topics=topics)
+        answer = kafka_transactions.settled(
+            wire, "Fetch", 12, isolation_level=1, session_epoch=-1, max_wait_ms=60000, min_bytes=1, topics=topics
+        )
         self.assertEqual(kafka_transactions.visible(answer["responses"][0]["partitions"][0]), [b"good 1", b"good 2"])
-        self.assertIn("not durable", self.refused("UNSUPPORTED", "__transaction_state", "--config=storage=storage_memory", "--allow-data-loss"))
+        self.assertIn(
+            "not durable",
+            self.refused("UNSUPPORTED", "__transaction_state", "--config=storage=storage_memory", "--allow-data-loss"),
+        )
 
     def test_a_tiered_topic_keeps_its_remote_records(self):
         self.start(config=harness.with_store(self.folder))
@@ -251,6 +267,7 @@ class Moves(Case):
         def alter(storage):
             resource = {"resource_type": 2, "resource_name": "t", "configs": [{"name": "storage", "value": storage}]}
             return wire.call("IncrementalAlterConfigs", 1, resources=[resource])["responses"][0]
+
         self.assertIn("--allow-data-loss", alter("storage_memory")["error_message"])
         self.assertEqual(alter("disk2")["error_code"], 0)
         self.wait_moved("disk2")
@@ -262,8 +279,13 @@ class Obstacles(Case):
         self.start()
         self.create("flush.policy=commit")
         self.assertIn('no storage instance "disk3"', self.refused("NOT_FOUND", "t", "--config=storage=disk3"))
-        self.assertIn("never syncs", self.refused("UNSUPPORTED", "t", "--config=storage=storage_memory", "--allow-data-loss"))
-        self.assertIn("--allow-data-loss", self.refused("PRECONDITION", "t", "--config=storage=storage_memory", "--config=flush.policy=onroll"))
+        self.assertIn(
+            "never syncs", self.refused("UNSUPPORTED", "t", "--config=storage=storage_memory", "--allow-data-loss")
+        )
+        self.assertIn(
+            "--allow-data-loss",
+            self.refused("PRECONDITION", "t", "--config=storage=storage_memory", "--config=flush.policy=onroll"),
+        )
         self.assertIn("name an instance", self.refused("UNSUPPORTED", "t", "--config=storage="))
         self.assertIn("name an instance", self.refused("UNSUPPORTED", "--defaults", "--config=storage=disk2"))
         self.assertEqual(self.ask("describe-topic", "t")["config"]["storage"]["value"], "storage_mmap")
@@ -275,7 +297,9 @@ class Obstacles(Case):
             self.client.produce("t", 0, [bytes(150000)])
         self.move("storage_memory", "--allow-data-loss")
         self.visible(self.server, "a topic cannot move to its new storage")
-        self.assertIn("t-0 to storage storage_memory", self.server.events("move_blocked", code="DISK_FULL")[0]["message"])
+        self.assertIn(
+            "t-0 to storage storage_memory", self.server.events("move_blocked", code="DISK_FULL")[0]["message"]
+        )
         self.assertIn("move_blocked", self.cli(self.server, "doctor", options=["--json"], status=1).out)
         self.assertEqual(self.client.produce("t", 0, [b"more"]).base_offset, 8)
         self.ask("delete-records", "t", "--before=8")
@@ -327,7 +351,10 @@ class Obstacles(Case):
         self.begin_slowly(self.server, "disk2")
         self.server.kill()
         os.unlink(os.path.join(self.server.data_dir, "metadata_local", "note-places"))
-        self.assertIn("which copy is current is missing", self.server.start().wait_log("partition_offline", code="DATA_LOSS")["message"])
+        self.assertIn(
+            "which copy is current is missing",
+            self.server.start().wait_log("partition_offline", code="DATA_LOSS")["message"],
+        )
         self.assertEqual(self.server.stop(), 0)
         self.assertEqual(copies(self.server), {"storage_mmap", "disk2"})
         shutil.rmtree(self.server.partition_dir("t", 0, "disk2"))
@@ -367,10 +394,14 @@ class Folder(Case):
         self.assertEqual(os.listdir(self.disk), [])
         with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
             file.write(f'node: {{ node_id = 1; data_dir = "{self.server.data_dir}"; }};')
-        self.assertIn("storage_folder", self.cli(None, "doctor", "--config", file.name, options=["--json"], status=1).out)
+        self.assertIn(
+            "storage_folder", self.cli(None, "doctor", "--config", file.name, options=["--json"], status=1).out
+        )
         self.server.sets.pop()
         self.assertIn(f"are in {self.disk}: set plugins.disk2.folder", self.refusal(self.server))
-        self.server.sets.append(f"plugins.disk2.folder={self.path('unmounted')}")  # the disk may get another mount point
+        self.server.sets.append(
+            f"plugins.disk2.folder={self.path('unmounted')}"
+        )  # the disk may get another mount point
         self.server.start()
         self.stream.check()
 
@@ -383,8 +414,12 @@ class Folder(Case):
         self.assertEqual(self.server.stop(), 0)
         os.makedirs(self.path("mine", "backup-1"))
         os.symlink(self.server.data_dir, self.path("link"))
-        for folder, words in ((os.path.join(self.disk, "t-0"), "is inside"), (self.server.data_dir, "is inside"),
-                              (self.path("link", "metadata_local"), "is inside"), (self.path("mine"), "choose an empty folder")):
+        for folder, words in (
+            (os.path.join(self.disk, "t-0"), "is inside"),
+            (self.server.data_dir, "is inside"),
+            (self.path("link", "metadata_local"), "is inside"),
+            (self.path("mine"), "choose an empty folder"),
+        ):
             self.server.sets.append(f"plugins.storage_mmap.folder={folder}")
             self.assertIn(words, self.refusal(self.server))
             self.server.sets.pop()
@@ -395,8 +430,15 @@ class Folder(Case):
         os.symlink(self.path("new"), self.path("link"))
 
         def node(*folders):
-            return add_disk(self.node("other", [f"plugins.{instance}.folder={self.path(folder)}"
-                                                for instance, folder in zip(("disk2", "storage_mmap"), folders)]))
+            return add_disk(
+                self.node(
+                    "other",
+                    [
+                        f"plugins.{instance}.folder={self.path(folder)}"
+                        for instance, folder in zip(("disk2", "storage_mmap"), folders)
+                    ],
+                )
+            )
 
         for folders in ("new", "new"), ("new", "link"), ("new", "new/inner"), ("new/inner", "new"):
             self.assertIn("overlaps the folder of", self.refusal(node(*folders)))
@@ -407,7 +449,13 @@ class Folder(Case):
         os.mkdir(self.path("new"), 0o555)
         node = add_disk(self.node("other", [f"plugins.disk2.folder={self.path('new')}"]))
         os.makedirs(node.data_dir, exist_ok=True)
-        checked = subprocess.run([*harness.OBEY_MODES, *node.args(), "--check"], capture_output=True, text=True, timeout=harness.WAIT_S, check=False)
+        checked = subprocess.run(
+            [*harness.OBEY_MODES, *node.args(), "--check"],
+            capture_output=True,
+            text=True,
+            timeout=harness.WAIT_S,
+            check=False,
+        )
         self.assertEqual(checked.returncode, 2, checked)
         self.assertIn(f"cannot write to {self.path('new')}: Permission denied", checked.stderr)
 
@@ -426,7 +474,9 @@ class Folder(Case):
         self.server.stop()
         self.assertIn("no instance disk2", self.refusal(harness.Node(self.folder)))
         text = harness.read(self.server.config).decode()
-        with open(self.server.config, "w", encoding="utf-8") as file:  # a reload could not drop an instance that --set names
+        with open(
+            self.server.config, "w", encoding="utf-8"
+        ) as file:  # a reload could not drop an instance that --set names
             file.write(text.replace('file = "storage_mmap.so";', f'file = "storage_mmap.so"; folder = "{self.disk}";'))
         self.server.sets.pop()
         self.begin_slowly(self.server.start(), "storage_mmap")
@@ -447,7 +497,9 @@ class Folder(Case):
         text = harness.read(self.server.config).decode()
         with open(self.server.config, "w", encoding="utf-8") as file:
             file.write(text.replace("storage_memory: { };", ""))
-        self.assertIn("storage_memory cannot be removed", self.error(self.cli(self.server, "reload", status=1), "CONFIG"))
+        self.assertIn(
+            "storage_memory cannot be removed", self.error(self.cli(self.server, "reload", status=1), "CONFIG")
+        )
         self.rate("")
         self.server.wait_metric("streamit_replicas_to_move", 0)
         self.assertIn("removed", self.cli(self.server, "reload").out)

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""Swapping plugins: `--check` and a reload agree with a start, and each set of plugins that passes gives a working node."""
+"""Swapping plugins: `--check` and a reload agree with a start, and each set of plugins that passes gives a working
+node."""
 
 import itertools
 import json
@@ -26,7 +27,13 @@ CHOICES = [
     ["replication_none: { };", "replication_isr: { };"],
     ["", PEER],
     ["coordinator_sticky: { };", "coordinator_range: { };"],
-    [*(f'transport_grpc: {{ file = "transport_{name}.so"; host = "127.0.0.1"; port = 0; }};' for name in ("grpc", "grpc_core")), KAFKA],
+    [
+        *(
+            f'transport_grpc: {{ file = "transport_{name}.so"; host = "127.0.0.1"; port = 0; }};'
+            for name in ("grpc", "grpc_core")
+        ),
+        KAFKA,
+    ],
     ["", "metrics_log: { };", 'metrics_prom: { host = "127.0.0.1"; port = 0; };'],
     ["", 'objects_folder: { path = "STORE"; };'],
 ]
@@ -37,11 +44,13 @@ def needs_peer(choice):
 
 
 def pairwise():
-    """A few sets that contain each pair of choices. A set that lacks the peer plugin is taken only for the pairs that no other one has."""
+    """A few sets that contain each pair of choices. A set that lacks the peer plugin is taken only for the pairs that
+    no other one has."""
     sets, taken, seen = list(itertools.product(*CHOICES)), [], set()
 
     def new(choice):
         return set(itertools.combinations(enumerate(choice), 2)) - seen
+
     for candidates in [each for each in sets if not needs_peer(each)], sets:
         while new(best := max(candidates, key=lambda choice: len(new(choice)))):
             seen |= new(best)
@@ -70,21 +79,35 @@ class Check(Swaps):
         self.assertEqual(self.check(node).status, 0, "it runs beside the node")
         self.assertEqual(node.stop(), 0)
         port = harness.reserve_port()
-        auth = 'plugins: { auth_acl: { superusers = ["admin"]; superuser_password_file = "%s"; allow_plaintext = true; };' % self.path("password")
+        auth = (
+            'plugins: { auth_acl: { superusers = ["admin"]; superuser_password_file = "%s"; allow_plaintext = true; };'
+            % self.path("password")
+        )
         with open(self.path("password"), "w", encoding="ascii") as file:
             file.write("a long enough password")
         for old, new, sets, words in [
-                ('assignment = "coordinator_sticky";', "", [], "set broker.assignment"),
-                ("plugins: {", f"plugins: {{ metadata_raft: {{ }}; {PEER}", [], "set broker.metadata"),
-                ("replication_none: { };", f"replication_isr: {{ }}; {PEER}", ["plugins.peer_grpc.message_bytes_max=64k"], "message_bytes_max"),
-                ("storage_mmap: { };", "", [], "holds data of storage_mmap"),
-                ("storage_mmap: { };", 'storage_mmap: { file = "storage_memory.so"; };', [], "holds data of storage_mmap"),
-                ("storage_mmap: { };", 'disk: { file = "storage_mmap.so"; };', [], "set broker.storage to one of disk, storage_memory"),
-                ("node_id = 1;", "node_id = 2;", [], "belongs to node_id 1"),
-                ("node_id = 1;", 'cluster = ["localhost:1"];', [], "a cluster needs a plugin such as metadata_raft"),
-                ("plugins: {", auth, ["broker.auth=auth_acl", "node.audit_log=missing/audit.log"], "node.audit_log"),
-                ("", "", [f"node.data_dir={self.path('password')}"], self.path("password")),
-                ("", "", [f"plugins.transport_{name}.port={port}" for name in ("grpc", "kafka")], str(port))]:
+            ('assignment = "coordinator_sticky";', "", [], "set broker.assignment"),
+            ("plugins: {", f"plugins: {{ metadata_raft: {{ }}; {PEER}", [], "set broker.metadata"),
+            (
+                "replication_none: { };",
+                f"replication_isr: {{ }}; {PEER}",
+                ["plugins.peer_grpc.message_bytes_max=64k"],
+                "message_bytes_max",
+            ),
+            ("storage_mmap: { };", "", [], "holds data of storage_mmap"),
+            ("storage_mmap: { };", 'storage_mmap: { file = "storage_memory.so"; };', [], "holds data of storage_mmap"),
+            (
+                "storage_mmap: { };",
+                'disk: { file = "storage_mmap.so"; };',
+                [],
+                "set broker.storage to one of disk, storage_memory",
+            ),
+            ("node_id = 1;", "node_id = 2;", [], "belongs to node_id 1"),
+            ("node_id = 1;", 'cluster = ["localhost:1"];', [], "a cluster needs a plugin such as metadata_raft"),
+            ("plugins: {", auth, ["broker.auth=auth_acl", "node.audit_log=missing/audit.log"], "node.audit_log"),
+            ("", "", [f"node.data_dir={self.path('password')}"], self.path("password")),
+            ("", "", [f"plugins.transport_{name}.port={port}" for name in ("grpc", "kafka")], str(port)),
+        ]:
             with self.subTest(words):
                 node.config, node.sets = self.change(old, new), sets
                 for result in self.check(node), self.daemon(*node.args()[1:]):
@@ -98,7 +121,9 @@ class Check(Swaps):
         for path in node.data_dir, os.path.join(node.data_dir, "lock"):
             os.chmod(path, 0o500)
             for more in ["--check"], []:
-                result = subprocess.run([*node.args(), *more], capture_output=True, text=True, timeout=harness.WAIT_S, check=False)
+                result = subprocess.run(
+                    [*node.args(), *more], capture_output=True, text=True, timeout=harness.WAIT_S, check=False
+                )
                 self.assertEqual(result.returncode, 1, result)
                 self.assertIn("cannot open its lock file: Permission denied", result.stderr)
             os.chmod(path, 0o700)
@@ -114,21 +139,30 @@ class Check(Swaps):
     def use_kafka(self, node):
         wire = self.enterContext(kafka_wire.Connection(node.kafka))
         topics = [{"name": "t", "num_partitions": 1, "replication_factor": 1}]
-        harness.until("the node has joined", lambda: codes(wire.call("CreateTopics", 4, timeout_ms=60000, topics=topics)) == [0])
+        harness.until(
+            "the node has joined", lambda: codes(wire.call("CreateTopics", 4, timeout_ms=60000, topics=topics)) == [0]
+        )
         data = [{"name": "t", "partition_data": [{"index": 0, "records": kafka_wire.batch([b"record"])}]}]
-        harness.until("the record is stored", lambda: codes(wire.call("Produce", 7, acks=-1, timeout_ms=60000, topic_data=data)) == [0])
+        harness.until(
+            "the record is stored",
+            lambda: codes(wire.call("Produce", 7, acks=-1, timeout_ms=60000, topic_data=data)) == [0],
+        )
         topics = [{"topic": "t", "partitions": [{"partition_max_bytes": 1 << 20}]}]
         [row] = settled(wire, "Fetch", 12, session_epoch=-1, topics=topics)["responses"][0]["partitions"]
         self.assertEqual([record.value for record in kafka_wire.records_of(row["records"])], [b"record"])
         settled(wire, "FindCoordinator", 3, key="g")
         topics = [{"name": "t", "partitions": [{"partition_index": 0, "committed_offset": 1}]}]
-        self.assertEqual(codes(settled(wire, "OffsetCommit", 7, group_id="g", generation_id_or_member_epoch=-1, topics=topics)), [0])
+        self.assertEqual(
+            codes(settled(wire, "OffsetCommit", 7, group_id="g", generation_id_or_member_epoch=-1, topics=topics)), [0]
+        )
 
     def use_grpc(self, node, tiered):
         self.cli(node, "create-topic", "t", f"--config=remote.storage.enable={str(tiered).lower()}")
         self.cli(node, "produce", "t", data=b"record")
         for expected in "record\n", "":
-            self.assertEqual(self.cli(node, "consume", "t", "--group", "g", "--from", "beginning", "--until-end").out, expected)
+            self.assertEqual(
+                self.cli(node, "consume", "t", "--group", "g", "--from", "beginning", "--until-end").out, expected
+            )
         if tiered:
             self.cli(node, "upload", "t")
 
@@ -164,9 +198,13 @@ class Reload(Swaps):
         os.mkdir(self.path("plugins"), 0o755)
         own = shutil.copy(os.path.join(PLUGINS, "coordinator_sticky.so"), self.path("plugins"))
         os.symlink(own, self.path("plugins", "link.so"))
-        node = self.node(config=self.write(STANDALONE), sets=[f"plugins.coordinator_sticky.file={self.path('plugins', 'link.so')}"]).start()
+        node = self.node(
+            config=self.write(STANDALONE), sets=[f"plugins.coordinator_sticky.file={self.path('plugins', 'link.so')}"]
+        ).start()
         self.reload(node, "reloaded")
-        self.write(STANDALONE.replace("storage_memory: { };", PEER).replace("broker: {", "broker: { default_partitions = 3;"))
+        self.write(
+            STANDALONE.replace("storage_memory: { };", PEER).replace("broker: {", "broker: { default_partitions = 3;")
+        )
         self.reload(node, "reloaded_in_part")
         self.visible(node, "a reload has found changes that need a restart")
         self.assertRegex(self.conditions(node)["restart_needed"], "of plugins.peer_grpc, broker.default_partitions$")
@@ -181,10 +219,12 @@ class Reload(Swaps):
     def test_it_refuses_what_a_start_would_refuse(self):
         node = self.node(config=self.write(STANDALONE)).start()
         self.cli(node, "create-topic", "t")
-        for old, new, words in [("plugins: {", "plugins: { metrics_log: { typo = 1; };", "typo"),
-                                ("plugins: {", "plugins: { no_such_plugin: { };", "no_such_plugin.so"),
-                                ('assignment = "coordinator_sticky";', "", "broker.assignment"),
-                                ("node_id = 1;", "node_id = 2;", "node_id 1")]:
+        for old, new, words in [
+            ("plugins: {", "plugins: { metrics_log: { typo = 1; };", "typo"),
+            ("plugins: {", "plugins: { no_such_plugin: { };", "no_such_plugin.so"),
+            ('assignment = "coordinator_sticky";', "", "broker.assignment"),
+            ("node_id = 1;", "node_id = 2;", "node_id 1"),
+        ]:
             self.change(old, new)
             self.assertIn(words, self.reload(node, "reload_failed")["error"])
         self.visible(node, "a reload was refused")
@@ -200,7 +240,11 @@ class Reload(Swaps):
 class Listeners(ClusterCase):
     def test_doctor_names_a_listener_that_a_node_lacks(self):
         cluster = self.cluster()
-        text = harness.read(cluster[3].config).decode().replace("transport_kafka: {", 'kafka: { file = "transport_kafka.so";')
+        text = (
+            harness.read(cluster[3].config)
+            .decode()
+            .replace("transport_kafka: {", 'kafka: { file = "transport_kafka.so";')
+        )
         cluster[3].config = self.path("renamed.cfg")
         with open(cluster[3].config, "w", encoding="utf-8") as file:
             file.write(text)
@@ -210,8 +254,12 @@ class Listeners(ClusterCase):
         def found():
             findings = self.cli(cluster.servers, "doctor", "--json", status=None).json["findings"]
             return sorted((each["node"], each["what"]) for each in findings if each["name"] == "listeners_differ")
-        expected = [(1, "node 3 has no listener named transport_kafka"), (2, "node 3 has no listener named transport_kafka"),
-                    (3, "node 1 has no listener named kafka")]
+
+        expected = [
+            (1, "node 3 has no listener named transport_kafka"),
+            (2, "node 3 has no listener named transport_kafka"),
+            (3, "node 1 has no listener named kafka"),
+        ]
         harness.until(lambda: f"doctor finds it: {found()}", lambda: found() == expected)
 
 

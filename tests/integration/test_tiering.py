@@ -24,7 +24,10 @@ from record_batch import Record  # noqa: E402
 
 BATCH = 10  # records
 SMALL = ("segment.bytes=64k", "local.retention.bytes=1")
-SOON = ("broker.remote_delete_delay_ms=200", "broker.retention_check_interval_ms=100")  # a segment may close after its upload
+SOON = (
+    "broker.remote_delete_delay_ms=200",
+    "broker.retention_check_interval_ms=100",
+)  # a segment may close after its upload
 
 
 def value_of(offset, size=1000):
@@ -92,8 +95,13 @@ class Tiered(harness.TestCase):
         return sorted(glob.glob(os.path.join(self.store, kind, "*", "*", pattern)))
 
     def fetch_error(self, offset):
-        row = harness.until("the fetch ends", lambda: (row := self.client.fetch("t", 0, offset, max_wait_ms=1000)).batches and row
-                            or row.HasField("error") and row)
+        row = harness.until(
+            "the fetch ends",
+            lambda: (row := self.client.fetch("t", 0, offset, max_wait_ms=1000)).batches
+            and row
+            or row.HasField("error")
+            and row,
+        )
         return pb.ErrorCode.Name(row.error.code), row.error.message
 
     def conditions(self):
@@ -101,9 +109,15 @@ class Tiered(harness.TestCase):
 
     def wait_swept(self):
         """Until the store has only what the newest manifest names."""
+
         def state():
             [row] = self.ask("verify-remote", "t")["partitions"]
-            return [len(self.files("*", "manifests")), len(self.files()), len(self.files("*.index"))], [1, row["objects"], row["objects"]]
+            return [len(self.files("*", "manifests")), len(self.files()), len(self.files("*.index"))], [
+                1,
+                row["objects"],
+                row["objects"],
+            ]
+
         harness.until(lambda: f"the store is swept: {state()}", lambda: (found := state())[0] == found[1])
 
 
@@ -117,7 +131,10 @@ class Reads(Tiered):
         self.restart()
         self.check_records()
         self.assertLessEqual(self.row()["remote_end"], 1000, "the active segment waits for remote.upload.ms")
-        self.assertEqual([self.client.list_offset("t", 0, ms).offset for ms in (-2, 1, self.first_ms + 15, self.first_ms + 995)], [0, 0, 15, 995])
+        self.assertEqual(
+            [self.client.list_offset("t", 0, ms).offset for ms in (-2, 1, self.first_ms + 15, self.first_ms + 995)],
+            [0, 0, 15, 995],
+        )
         self.assertIn('"0 ', self.cli(self.server, "dump", "--records", self.files()[0], "--json").out)
         self.alter("remote.upload.ms=1s")
         self.wait_row("the active segment is uploaded", lambda row: row["remote_end"] == 1010)
@@ -131,8 +148,11 @@ class Reads(Tiered):
         offset = 0
         while offset < 200:
             offset = self.client.fetch("t", 0, offset, max_wait_ms=1000).next_offset
-        harness.until("twice as much is fetched as was read",
-                      lambda: self.server.metric("streamit_remote_downloaded_bytes_total") > 2 * self.server.metric("streamit_remote_read_bytes_total"))
+        harness.until(
+            "twice as much is fetched as was read",
+            lambda: self.server.metric("streamit_remote_downloaded_bytes_total")
+            > 2 * self.server.metric("streamit_remote_read_bytes_total"),
+        )
 
     def test_a_restart_does_not_put_off_an_upload(self):
         self.start()
@@ -146,13 +166,30 @@ class Reads(Tiered):
         self.create("segment.bytes=4M", "local.retention.bytes=1")
         self.produce(2500, 5000)
         self.upload(2000)
-        readers = [harness.spawn([harness.CLI, "--server", self.server.server, "--json", "consume", "t", "--from", 200 * i, "--until-end", "--quiet"],
-                                 stdout=subprocess.PIPE) for i in range(8)]
+        readers = [
+            harness.spawn(
+                [
+                    harness.CLI,
+                    "--server",
+                    self.server.server,
+                    "--json",
+                    "consume",
+                    "t",
+                    "--from",
+                    200 * i,
+                    "--until-end",
+                    "--quiet",
+                ],
+                stdout=subprocess.PIPE,
+            )
+            for i in range(8)
+        ]
         cached, ended = [0], threading.Event()
 
         def watch():
             while not ended.wait(0.02):
                 cached.append(self.server.metric("streamit_remote_cache_bytes"))
+
         watcher = threading.Thread(target=watch)
         watcher.start()
         counts = [json.loads(reader.communicate(timeout=harness.WAIT_S)[0])["records"] for reader in readers]
@@ -165,7 +202,9 @@ class Reads(Tiered):
         self.start()
         self.create("segment.bytes=16k", "local.retention.bytes=1")
         wire = self.enterContext(kafka_wire.Connection(self.server.kafka))
-        short, long, late = (kafka_transactions.Producer(wire, name, True).start() for name in ("short", "long", "late"))
+        short, long, late = (
+            kafka_transactions.Producer(wire, name, True).start() for name in ("short", "long", "late")
+        )
         for i in range(20):  # one aborted transaction spans many objects
             long.write("t", 0, value_of(-1, 3000))
             short.write("t", 0, value_of(i, 3000))
@@ -176,12 +215,16 @@ class Reads(Tiered):
         short.wait_ended()
         stable = self.row()["log_end"]
         late.write("t", 0, value_of(-2, 20000))
-        self.wait_row("the ended transactions are remote", lambda row: row["local_start"] == row["remote_end"] == stable)
+        self.wait_row(
+            "the ended transactions are remote", lambda row: row["local_start"] == row["remote_end"] == stable
+        )
         self.restart()
         wire, values, offset = self.enterContext(kafka_wire.Connection(self.server.kafka)), [], 0
         while offset < stable:
             topics = [{"topic": "t", "partitions": [{"fetch_offset": offset, "partition_max_bytes": 1}]}]
-            answer = kafka_transactions.settled(wire, "Fetch", 12, isolation_level=1, session_epoch=-1, max_wait_ms=1000, min_bytes=1, topics=topics)
+            answer = kafka_transactions.settled(
+                wire, "Fetch", 12, isolation_level=1, session_epoch=-1, max_wait_ms=1000, min_bytes=1, topics=topics
+            )
             row = answer["responses"][0]["partitions"][0]
             self.assertEqual((row["error_code"], row["log_start_offset"]), (0, 0))
             values += kafka_transactions.visible(row)
@@ -193,13 +236,23 @@ class Reads(Tiered):
         self.start()
         self.create("storage=storage_memory")
         wire = self.enterContext(kafka_wire.Connection(self.server.kafka))
-        producer = kafka_transactions.settled(wire, "InitProducerId", 4, transactional_id=None, producer_id=-1, producer_epoch=-1)["producer_id"]
-        batches = [record_batch.encode([Record(value_of(i), timestamp=self.first_ms)], producer_id=producer, producer_epoch=0, base_sequence=i)
-                   for i in range(3)]
+        producer = kafka_transactions.settled(
+            wire, "InitProducerId", 4, transactional_id=None, producer_id=-1, producer_epoch=-1
+        )["producer_id"]
+        batches = [
+            record_batch.encode(
+                [Record(value_of(i), timestamp=self.first_ms)], producer_id=producer, producer_epoch=0, base_sequence=i
+            )
+            for i in range(3)
+        ]
 
         def offset_of(batch):
-            row = harness.until("it is decided", lambda: (row := self.client.produce("t", 0, batch)).error.code != pb.UNAVAILABLE and row)
+            row = harness.until(
+                "it is decided",
+                lambda: (row := self.client.produce("t", 0, batch)).error.code != pb.UNAVAILABLE and row,
+            )
             return pb.ErrorCode.Name(row.error.code), row.base_offset
+
         self.assertEqual(list(map(offset_of, batches[:2])), [("OK", 0), ("OK", 1)])
         self.upload()
         self.restart()
@@ -256,12 +309,24 @@ class Deletion(Tiered):
 
     def test_turning_tiering_off_and_on(self):
         self.start()
-        self.assertIn("compact", self.fails("INVALID_ARGUMENT", "create-topic", "t", "--config=remote.storage.enable=true", "--config=cleanup.policy=compact"))
+        self.assertIn(
+            "compact",
+            self.fails(
+                "INVALID_ARGUMENT",
+                "create-topic",
+                "t",
+                "--config=remote.storage.enable=true",
+                "--config=cleanup.policy=compact",
+            ),
+        )
         self.create(*SMALL)
         self.fails("INVALID_ARGUMENT", "alter-topic", "t", "--config=cleanup.policy=compact")
         self.produce(200)
         self.upload(150)
-        self.assertIn("remote.log.delete.on.disable", self.fails("INVALID_ARGUMENT", "alter-topic", "t", "--config=remote.storage.enable=false"))
+        self.assertIn(
+            "remote.log.delete.on.disable",
+            self.fails("INVALID_ARGUMENT", "alter-topic", "t", "--config=remote.storage.enable=false"),
+        )
         start, old = self.row()["local_start"], self.files()
         self.alter("remote.storage.enable=false", "remote.log.delete.on.disable=true")
         self.check_records(start)
@@ -328,6 +393,7 @@ class Memory(Tiered):
     def test_large_manifests_take_turns_and_are_not_decoded_whole(self):
         def peak_mib():
             return int(re.search(rb"VmHWM:\s+(\d+)", harness.read(f"/proc/{self.server.process.pid}/status"))[1]) >> 10
+
         self.start()
         self.create()
         self.produce(10)
@@ -455,7 +521,10 @@ class OnlyCopy(Tiered):
     def test_doctor_tells_records_that_were_set_aside_from_damage(self):
         def advice(condition):
             harness.until(f"/ready shows {condition}", lambda: condition in self.conditions())
-            return re.findall("verify-remote|delete-records|restore-topic", self.cli(self.server, "doctor", status=1).out)
+            return re.findall(
+                "verify-remote|delete-records|restore-topic", self.cli(self.server, "doctor", status=1).out
+            )
+
         self.start("broker.remote_delete_delay_ms=1h")
         self.create(*SMALL)
         self.produce(100)
@@ -490,11 +559,15 @@ class OnlyCopy(Tiered):
         self.start()
         self.ask("restore-topic", "t", "--take-over")
         os.rename(self.path("away"), late)
-        harness.until("the store is swept", lambda: self.server.events("remote_objects_kept") or self.files() != objects)
+        harness.until(
+            "the store is swept", lambda: self.server.events("remote_objects_kept") or self.files() != objects
+        )
         self.assertEqual((self.files(), os.path.exists(late)), (objects, True))
 
     def stray_manifest(self, version):
-        with open(os.path.join(os.path.dirname(self.files("*", "manifests")[0]), f"{version:010}-0-{0:016x}"), "wb") as file:
+        with open(
+            os.path.join(os.path.dirname(self.files("*", "manifests")[0]), f"{version:010}-0-{0:016x}"), "wb"
+        ) as file:
             file.write(b"stray")
 
     def test_a_stray_manifest_does_not_use_up_the_versions(self):
@@ -566,14 +639,18 @@ class OnlyCopy(Tiered):
         self.create()
         self.produce(10)
         self.upload()
-        self.assertIn("finalize-upgrade", self.fails("UNSUPPORTED", "alter-topic", "t", "--config=remote.log.copy.disable=true"))
+        self.assertIn(
+            "finalize-upgrade", self.fails("UNSUPPORTED", "alter-topic", "t", "--config=remote.log.copy.disable=true")
+        )
         self.alter("remote.log.copy.disable=false")
         self.server.prefix = []
         self.restart(lambda: self.stray_manifest(5))
         self.produce(10)
         self.assertIn("finalize-upgrade", self.fails("PRECONDITION", "upload", "t"))
         self.cli(self.server, "cluster", "finalize-upgrade")
-        harness.until("the old error has expired", lambda: self.cli(self.server, "upload", "t", status=None).status == 0)
+        harness.until(
+            "the old error has expired", lambda: self.cli(self.server, "upload", "t", status=None).status == 0
+        )
         self.server.wait_log("remote_log_set_aside")
 
     def test_stopped_uploads_keep_the_uploaded_records_and_retention(self):
@@ -627,11 +704,16 @@ class Faults(Tiered):
         logs, indexes = self.files(), self.files("*.index")
 
         def damage():
-            for path, position in ((logs[0], 20000), (logs[1], 7), (indexes[2], 10)):  # a value, a base offset, an index
+            for path, position in (
+                (logs[0], 20000),
+                (logs[1], 7),
+                (indexes[2], 10),
+            ):  # a value, a base offset, an index
                 with open(path, "r+b") as file:
                     file.seek(position)
                     file.write(b"\xa5")
             os.remove(logs[3])
+
         self.restart(damage)
         starts = [int(os.path.basename(path).split("-")[0]) for path in logs]
         for start, end in zip(starts[:4], starts[1:]):
@@ -696,9 +778,13 @@ class Faults(Tiered):
             with open(self.server.segments("t", 0)[0], "r+b") as file:
                 file.seek(15)
                 file.write(b"\x01")
+
         self.restart(damage)
         self.server.wait_log("log_damaged")
-        self.assertEqual(([record.offset for record in self.client.read("t", 0, 20)], self.server.events("log_renewed")), (list(range(20, 30)), []))
+        self.assertEqual(
+            ([record.offset for record in self.client.read("t", 0, 20)], self.server.events("log_renewed")),
+            (list(range(20, 30)), []),
+        )
 
     def test_an_old_cluster_state_takes_the_newest_manifest(self):
         self.start()
@@ -726,7 +812,10 @@ class Faults(Tiered):
         os.remove(*self.files("*", "manifests"))
         self.produce(10)
         self.assertIn("manifest", self.fails("DATA_LOSS", "upload", "t"))
-        harness.until("the deletion is accepted", lambda: self.cli(self.server, "delete-records", "t", "--before", 60, status=None).status == 0)
+        harness.until(
+            "the deletion is accepted",
+            lambda: self.cli(self.server, "delete-records", "t", "--before", 60, status=None).status == 0,
+        )
         harness.until("the upload works", lambda: self.cli(self.server, "upload", "t", status=None).status == 0)
         self.server.wait_log("remote_objects_kept")
         self.assertLess(set(objects), set(self.files("*")))
@@ -745,6 +834,7 @@ class Faults(Tiered):
         def lose():
             for path in self.files("*", "manifests"):
                 os.remove(path)
+
         for meanwhile in lose, lambda: self.restart(lose):
             meanwhile()
             self.produce(10)
@@ -777,7 +867,9 @@ class Faults(Tiered):
             codes.add(restored.status)
             if restored.status == 0:
                 self.client.fetch(f"copy{i}", 0, 100, max_wait_ms=100)
-                self.assertIn(self.cli(self.server, "verify-remote", f"copy{i}", "--records", status=None).status, (0, 1))
+                self.assertIn(
+                    self.cli(self.server, "verify-remote", f"copy{i}", "--records", status=None).status, (0, 1)
+                )
         self.assertEqual(codes, {0, 1})
         self.assertEqual(self.server.stop(), 0)
 

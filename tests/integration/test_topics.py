@@ -44,16 +44,24 @@ class TestCase(harness.TestCase):
 
 class Declared(TestCase):
     def test_made_when_missing_and_never_altered(self):
-        path, _ = self.config('topics: ( { name = "a"; partitions = 6; config = [ "segment.bytes=1048576" ]; }, { name = "b"; } );\n')
+        path, _ = self.config(
+            'topics: ( { name = "a"; partitions = 6; config = [ "segment.bytes=1048576" ]; }, { name = "b"; } );\n'
+        )
         node = self.node(config=path).start()
         with Client(node) as client:  # ready only after
-            self.assertEqual({t.name: t.partitions for t in client.api.ListTopics(pb.ListTopicsRequest()).topics}, {"a": 6, "b": 1})
+            self.assertEqual(
+                {t.name: t.partitions for t in client.api.ListTopics(pb.ListTopicsRequest()).topics}, {"a": 6, "b": 1}
+            )
             self.assertEqual(settings(client, "a")["segment.bytes"], ("1048576", pb.CONFIG_TOPIC))
             self.assertEqual(client.produce("a", 5, [b"x"]).base_offset, 0)
-        self.config('topics: ( { name = "a"; partitions = 8; replication = 1; config = [ "segment.bytes=2097152" ]; } );\n')
+        self.config(
+            'topics: ( { name = "a"; partitions = 8; replication = 1; config = [ "segment.bytes=2097152" ]; } );\n'
+        )
         node.kill()
         node.start()
-        warned = {line["setting"]: (line["is"], line["declared"]) for line in node.logs() if line["event"] == "topic_differs"}
+        warned = {
+            line["setting"]: (line["is"], line["declared"]) for line in node.logs() if line["event"] == "topic_differs"
+        }
         self.assertEqual(warned, {"partitions": ("6", "8"), "segment.bytes": ("1048576", "2097152")})
         with Client(node) as client:
             self.assertEqual(len(client.api.DescribeTopic(pb.DescribeTopicRequest(name="a")).topic.partitions), 6)
@@ -79,15 +87,17 @@ class Declared(TestCase):
         self.assertNotIn("b", self.cli(node, "list-topics").out.split())
 
     def test_refused_with_file_and_line(self):
-        for group, *words in (('name = "a/b";', "topics[0].name", "character 2"),
-                              ('name = "a"; config = [ "segment.bytes=1" ];', "topics[0]", "segment.bytes", "from 16k"),
-                              ('name = "a"; config = [ "no.such=1" ];', "no.such"),
-                              ('name = "a"; config = [ "segment.bytes" ];', "KEY=VALUE"),
-                              ('name = "a"; partitions = 20001;', "broker.partitions_per_topic_max = 20000"),
-                              ('name = "a"; config = [ "storage=tape" ];', "no storage instance", "this node has storage_mmap"),
-                              ('name = "a"; partitions = -1;', "topics[0].partitions", "-1"),
-                              ('name = "a"; partitoins = 1;', "partitoins", "did you mean"),
-                              ('partitions = 1;', "missing option 'name'")):
+        for group, *words in (
+            ('name = "a/b";', "topics[0].name", "character 2"),
+            ('name = "a"; config = [ "segment.bytes=1" ];', "topics[0]", "segment.bytes", "from 16k"),
+            ('name = "a"; config = [ "no.such=1" ];', "no.such"),
+            ('name = "a"; config = [ "segment.bytes" ];', "KEY=VALUE"),
+            ('name = "a"; partitions = 20001;', "broker.partitions_per_topic_max = 20000"),
+            ('name = "a"; config = [ "storage=tape" ];', "no storage instance", "this node has storage_mmap"),
+            ('name = "a"; partitions = -1;', "topics[0].partitions", "-1"),
+            ('name = "a"; partitoins = 1;', "partitoins", "did you mean"),
+            ("partitions = 1;", "missing option 'name'"),
+        ):
             path, line = self.config(f"topics: ( {{ {group} }} );\n")
             with self.subTest(group=group):
                 for mode in (["--check"], []):
@@ -117,7 +127,15 @@ class Instances(TestCase):
         path, line = self.config("")
         for option in ("storage", "metadata", "replication", "auth"):
             for mode in (["--check"], []):
-                out = self.daemon("--config", path, "--set", f"node.data_dir={self.path('data')}", "--set", f"broker.{option}=nope", *mode)
+                out = self.daemon(
+                    "--config",
+                    path,
+                    "--set",
+                    f"node.data_dir={self.path('data')}",
+                    "--set",
+                    f"broker.{option}=nope",
+                    *mode,
+                )
                 self.assertEqual(out.status, 2, repr(out))
                 self.assertIn(f"--set broker.{option}: no instance 'nope'", out.err)
         out = self.daemon("--config", path, "--set", "broker.storage=metadata_local", "--check")
@@ -135,7 +153,9 @@ class Altered(TestCase):
 
     def alter(self, topic="t", partitions=0, validate_only=False, **config):
         entries = [pb.ConfigEntry(key=k.replace("_", "."), value=v or "", reset=v is None) for k, v in config.items()]
-        return self.client.api.AlterTopic(pb.AlterTopicRequest(name=topic, partitions=partitions, config=entries, validate_only=validate_only))
+        return self.client.api.AlterTopic(
+            pb.AlterTopicRequest(name=topic, partitions=partitions, config=entries, validate_only=validate_only)
+        )
 
     def test_open_partitions_follow(self):
         self.client.create("t", config={"retention.ms": "-1"})
@@ -154,7 +174,9 @@ class Altered(TestCase):
         self.assertEqual(self.client.produce("t", 0, [b"x" * 2000]).error.code, pb.MESSAGE_TOO_LARGE)
         self.alter(max_message_bytes=None, flush_policy="commit")
         self.assertEqual(self.client.produce("t", 0, [b"x" * 2000]).replicas_synced, 1)
-        self.assertIn("replication of the topic, 1", self.refused("INVALID_ARGUMENT", self.alter, min_insync_replicas="2"))
+        self.assertIn(
+            "replication of the topic, 1", self.refused("INVALID_ARGUMENT", self.alter, min_insync_replicas="2")
+        )
 
     def test_refusals_and_trials(self):
         self.client.create("t", partitions=2)
@@ -186,8 +208,12 @@ class Altered(TestCase):
         for thread in threads:
             thread.start()
         for i in range(15):
-            self.alter(segment_bytes=str(16384 << i % 5), flush_policy=["onroll", "interval", "commit"][i % 3],
-                       message_timestamp_type=["CreateTime", "LogAppendTime"][i % 2], partitions=2 + i)
+            self.alter(
+                segment_bytes=str(16384 << i % 5),
+                flush_policy=["onroll", "interval", "commit"][i % 3],
+                message_timestamp_type=["CreateTime", "LogAppendTime"][i % 2],
+                partitions=2 + i,
+            )
             before = list(ends)
             harness.until("both producers append", lambda before=before: errors or all(map(int.__gt__, ends, before)))
         stop.set()
@@ -212,7 +238,9 @@ class Clocks(TestCase):
             self.assertEqual(client.list_offset("t", 0, before).offset, 0)  # the index goes by it
             self.assertEqual(client.list_offset("t", 0, row.append_time_ms + 1).offset, -1)
             client.produce("t", 0, batch(1000, b"c"))
-        times = self.cli(node, "consume", "--topic", "t", "--from", "beginning", "--until-end", "--format", "json").json_lines
+        times = self.cli(
+            node, "consume", "--topic", "t", "--from", "beginning", "--until-end", "--format", "json"
+        ).json_lines
         self.assertEqual(len(times), 3)
         node.kill()
         node.start()  # recovery proves the checksums
@@ -248,7 +276,12 @@ class OnDemand(TestCase):
 
     def test_the_shipped_file_reports_a_mistyped_name(self):
         node = self.node().start()
-        for command in ["produce"], ["consume"], ["consume", "--group", "g", "--until-end"], ["find-leader", "--partition", 0]:
+        for command in (
+            ["produce"],
+            ["consume"],
+            ["consume", "--group", "g", "--until-end"],
+            ["find-leader", "--partition", 0],
+        ):
             self.error(self.cli(node, *command, "--topic", "t", data=b"a\n", status=1), "UNKNOWN_TOPIC")
 
     def test_once_for_many(self):
@@ -280,11 +313,19 @@ class OnDemand(TestCase):
 
 class Limits(TestCase):
     def test_each_by_its_name_and_counted(self):
-        node = self.node(sets=["broker.topics_max=2", "broker.partitions_max=12", "broker.partitions_per_topic_max=10"]).start()
+        node = self.node(
+            sets=["broker.topics_max=2", "broker.partitions_max=12", "broker.partitions_per_topic_max=10"]
+        ).start()
         with Client(node) as client:
-            self.assertIn("broker.partitions_per_topic_max = 10", self.refused("RESOURCE_EXHAUSTED", client.create, "a", partitions=11))
+            self.assertIn(
+                "broker.partitions_per_topic_max = 10",
+                self.refused("RESOURCE_EXHAUSTED", client.create, "a", partitions=11),
+            )
             client.create("a", partitions=10)
-            self.assertIn("broker.partitions_max = 12 (10 exist)", self.refused("RESOURCE_EXHAUSTED", client.create, "b", partitions=3))
+            self.assertIn(
+                "broker.partitions_max = 12 (10 exist)",
+                self.refused("RESOURCE_EXHAUSTED", client.create, "b", partitions=3),
+            )
             client.create("b", partitions=1)
             self.assertIn("broker.topics_max = 2", self.refused("RESOURCE_EXHAUSTED", client.create, "c"))
             self.assertEqual(client.produce("a", 0, [b"x" * (3 << 20)]).error.code, pb.MESSAGE_TOO_LARGE)
@@ -322,8 +363,23 @@ class Names(TestCase):
         with Client(node) as client:
             client.create(longest, partitions=3)
             self.assertEqual(client.produce(longest, 2, [b"x"]).base_offset, 0)
-            for name in ("n" * 250, "", ".", "..", "a/b", "a b", "größe", "日本", "a\n", "a\0b", "%s%n", "__consumer_offsets",
-                         "__transaction_state", "../../etc", "x" * 100000):
+            for name in (
+                "n" * 250,
+                "",
+                ".",
+                "..",
+                "a/b",
+                "a b",
+                "größe",
+                "日本",
+                "a\n",
+                "a\0b",
+                "%s%n",
+                "__consumer_offsets",
+                "__transaction_state",
+                "../../etc",
+                "x" * 100000,
+            ):
                 with self.subTest(name=name[:20]):
                     self.refused("INVALID_ARGUMENT", client.create, name)
             for name in ("-", "_", "...", "a.b", "__mine", "-1", "0", "CON"):
@@ -376,18 +432,28 @@ class Storm(TestCase):
     refusal has its name, what is listed is what lies on disk, and a crash changes none of it."""
 
     TOPICS, PARTITIONS = 4, 30
-    TYPED = {"OK", "ALREADY_EXISTS", "UNKNOWN_TOPIC", "UNKNOWN_PARTITION", "UNAVAILABLE", "RESOURCE_EXHAUSTED", "INVALID_ARGUMENT",
-             "PRECONDITION"}
+    TYPED = {
+        "OK",
+        "ALREADY_EXISTS",
+        "UNKNOWN_TOPIC",
+        "UNKNOWN_PARTITION",
+        "UNAVAILABLE",
+        "RESOURCE_EXHAUSTED",
+        "INVALID_ARGUMENT",
+        "PRECONDITION",
+    }
 
     def step(self, client, rng):
         """One call. @return codes"""
         name, what = f"n{rng.randrange(6)}", rng.randrange(6)
         clock = pb.ConfigEntry(key="message.timestamp.type", value=rng.choice(["CreateTime", "LogAppendTime"]))
-        calls = [lambda: client.create(name, partitions=rng.randrange(1, 9)),
-                 lambda: client.api.DeleteTopic(pb.DeleteTopicRequest(name=name)),
-                 lambda: client.api.AlterTopic(pb.AlterTopicRequest(name=name, partitions=rng.randrange(1, 12))),
-                 lambda: client.api.AlterTopic(pb.AlterTopicRequest(name=name, config=[clock])),
-                 lambda: client.api.FindLeader(pb.FindLeaderRequest(topic=name, partition=0))]
+        calls = [
+            lambda: client.create(name, partitions=rng.randrange(1, 9)),
+            lambda: client.api.DeleteTopic(pb.DeleteTopicRequest(name=name)),
+            lambda: client.api.AlterTopic(pb.AlterTopicRequest(name=name, partitions=rng.randrange(1, 12))),
+            lambda: client.api.AlterTopic(pb.AlterTopicRequest(name=name, config=[clock])),
+            lambda: client.api.FindLeader(pb.FindLeaderRequest(topic=name, partition=0)),
+        ]
         if what == len(calls):
             rows = [client.produce(name, rng.randrange(3), [b"x" * 100]) for _ in range(5)]
             return {pb.ErrorCode.Name(row.error.code) if row.HasField("error") else "OK" for row in rows}
@@ -401,8 +467,13 @@ class Storm(TestCase):
         return {t.name: t.partitions for t in client.api.ListTopics(pb.ListTopicsRequest()).topics}
 
     def test_it(self):
-        node = self.node(sets=["broker.auto_create_kafka_only=false", f"broker.topics_max={self.TOPICS}",
-                               f"broker.partitions_max={self.PARTITIONS}"]).start()
+        node = self.node(
+            sets=[
+                "broker.auto_create_kafka_only=false",
+                f"broker.topics_max={self.TOPICS}",
+                f"broker.partitions_max={self.PARTITIONS}",
+            ]
+        ).start()
         seed, codes, wrong = harness.seed(), set(), []
         end = time.monotonic() + (30 if harness.FULL else 1.5)
 
@@ -428,7 +499,10 @@ class Storm(TestCase):
         self.assertLessEqual(sum(topics.values()), self.PARTITIONS)
         folders = sorted(f"{name}-{i}" for name, count in topics.items() for i in range(count))
         storage = os.path.join(node.data_dir, "storage_mmap")
-        harness.until("the folders are those of the topics", lambda: sorted(f for f in os.listdir(storage) if f.startswith("n")) == folders)
+        harness.until(
+            "the folders are those of the topics",
+            lambda: sorted(f for f in os.listdir(storage) if f.startswith("n")) == folders,
+        )
         node.kill()
         node.start()
         with Client(node) as client:

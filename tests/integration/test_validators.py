@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""Validators on one node: settings, reloads, both wires, validator_json and validator_schema_id (decisions/plugins.md#validators)."""
+"""Validators on one node: settings, reloads, both wires, validator_json and validator_schema_id
+(decisions/plugins.md#validators)."""
 
 import base64
 import os
@@ -38,7 +39,13 @@ class Case(harness.TestCase):
         self.client = self.enterContext(grpc_client.Client(self.host))
 
     def alter(self, *settings, status=0):
-        return self.cli(self.host, "alter-topic", "t", *(word for setting in settings for word in ("--config", setting)), status=status)
+        return self.cli(
+            self.host,
+            "alter-topic",
+            "t",
+            *(word for setting in settings for word in ("--config", setting)),
+            status=status,
+        )
 
     def send(self, *values, timeout_ms=60000, **options):
         rows = [{"index": 0, "records": kafka_wire.batch(values, **options)}]
@@ -59,18 +66,27 @@ class Case(harness.TestCase):
     def refused(self, reason, *values, **options):
         """The last record is refused."""
         row = self.produce(*values, **options)
-        self.assertEqual((row["error_code"], [error["batch_index"] for error in row["record_errors"]]), (INVALID_RECORD, [len(values) - 1]), row)
+        self.assertEqual(
+            (row["error_code"], [error["batch_index"] for error in row["record_errors"]]),
+            (INVALID_RECORD, [len(values) - 1]),
+            row,
+        )
         self.assertIn(reason, row["record_errors"][0]["batch_index_error_message"])
 
     def grpc(self, *values, **fields):
-        request = pb.ProduceRequest(partitions=[{"topic": "t", "records": [{"value": value} for value in values], **fields}])
+        request = pb.ProduceRequest(
+            partitions=[{"topic": "t", "records": [{"value": value} for value in values], **fields}]
+        )
         return self.client.api.Produce(request, timeout=harness.WAIT_S).partitions[0]
 
     def stored(self):
         return [record.value for record in self.client.read("t", 0)]
 
     def wait_doctor(self, text, shown):
-        harness.until(f"doctor shows {text}: {shown}", lambda: (text in self.cli(self.host, "doctor", options=["--json"], status=None).out) == shown)
+        harness.until(
+            f"doctor shows {text}: {shown}",
+            lambda: (text in self.cli(self.host, "doctor", options=["--json"], status=None).out) == shown,
+        )
 
 
 class Broker(Case):
@@ -81,16 +97,33 @@ class Broker(Case):
         self.assertEqual((row.error.code, row.error.retriable, row.refused_record), (pb.INVALID_ARGUMENT, False, 1))
         self.assertEqual(self.accepted(b"3"), 0)
         self.assertEqual(self.host.metric('streamit_topic_refused_batches_total{topic="t"}'), 2)
-        self.assertIn("is not JSON", self.host.wait_log("record_refused", topic="t", client="127.0.0.1", client_id="test")["reason"])
+        self.assertIn(
+            "is not JSON",
+            self.host.wait_log("record_refused", topic="t", client="127.0.0.1", client_id="test")["reason"],
+        )
         self.assertNotIn("s3cr3t", self.host.log_text())
 
     def test_settings(self):
         self.begin(JSON, "fields=id")
         self.assertIn("has no such instance", self.error(self.alter("validator=storage_mmap", status=1), "NOT_FOUND"))
-        for text in "field=a", "fields=", "fields=a,", "fields=a fields=b", "fields=é", "fields=" + "a" * 256, "fields=" + "a," * 600 + "a":
+        for text in (
+            "field=a",
+            "fields=",
+            "fields=a,",
+            "fields=a fields=b",
+            "fields=é",
+            "fields=" + "a" * 256,
+            "fields=" + "a," * 600 + "a",
+        ):
             self.error(self.alter(f"validator.config={text}", status=1), "INVALID_ARGUMENT")
-        self.assertIn("needs the setting validator", self.cli(self.host, "create-topic", "u", "--config", "validator.config=a", status=1).err)
-        self.assertIn("for a single topic", self.cli(self.host, "alter-topic", "--defaults", "--config", "validator=v", status=1).err)
+        self.assertIn(
+            "needs the setting validator",
+            self.cli(self.host, "create-topic", "u", "--config", "validator.config=a", status=1).err,
+        )
+        self.assertIn(
+            "for a single topic",
+            self.cli(self.host, "alter-topic", "--defaults", "--config", "validator=v", status=1).err,
+        )
         self.assertIn("fields=id", self.cli(self.host, "describe-topic", "t").out)
         self.refused("no field", b"{}")
         self.alter("validator=")
@@ -104,7 +137,10 @@ class Broker(Case):
 
     def test_an_instance_that_a_topic_needs(self):
         self.begin(JSON, "fields=id")
-        for options, reason in ('file = "validator_schema_id.so"; url = "http://a";', "does not fit the topic t"), (None, "the topic t uses it"):
+        for options, reason in ('file = "validator_schema_id.so"; url = "http://a";', "does not fit the topic t"), (
+            None,
+            "the topic t uses it",
+        ):
             self.configure(options)
             self.assertIn(reason, self.cli(self.host, "reload", status=1).err)
             self.refused("no field", b"{}")
@@ -113,7 +149,9 @@ class Broker(Case):
         self.connect()
         self.wait_doctor("topic t needs the validator v", True)
         error = self.grpc(b'{"id":1}').error
-        self.assertEqual((error.code, error.retriable, "no such instance" in error.message), (pb.UNAVAILABLE, True, True))
+        self.assertEqual(
+            (error.code, error.retriable, "no such instance" in error.message), (pb.UNAVAILABLE, True, True)
+        )
         self.configure(JSON)
         self.cli(self.host, "reload")
         self.assertEqual(self.accepted(b'{"id":1}'), 0)
@@ -126,7 +164,9 @@ class Broker(Case):
         gate = Path(self.path("gate"))
         gate.touch()
         self.begin(GATE, gate)
-        wires = [self.enterContext(kafka_wire.Connection(self.host.kafka)) for _ in os.sched_getaffinity(0)]  # all turns of a client
+        wires = [
+            self.enterContext(kafka_wire.Connection(self.host.kafka)) for _ in os.sched_getaffinity(0)
+        ]  # all turns of a client
         for self.wire in wires:
             self.send(b"1", codec=ZSTD)
         self.host.wait_log("gate_closed")
@@ -155,14 +195,19 @@ class Broker(Case):
         lines = [b"%d" % number if number % 7 else b"bad" for number in range(1, 101)]
         for more in [], ["--no-idempotence", "--compression", "zstd", "--linger-ms", 100]:
             done = self.cli(self.host, "produce", "t", "--skip-refused", *more, data=b"\n".join(lines))
-            self.assertEqual((done.summary()["errors"], done.err.count("is not JSON"), "input record 98: " in done.err), (14, 14, True))
+            self.assertEqual(
+                (done.summary()["errors"], done.err.count("is not JSON"), "input record 98: " in done.err),
+                (14, 14, True),
+            )
         self.assertEqual(self.stored(), [line for line in lines if line != b"bad"] * 2)
 
 
 class Json(Case):
     def test_values(self):
         self.begin(JSON)
-        self.accepted(b"null", b' {"a": [1.5e3, "\\u0000\xc3\xa9"]}\n', b"1" * 30, b"[" * 2048 + b"]" * 2048, Record(None))
+        self.accepted(
+            b"null", b' {"a": [1.5e3, "\\u0000\xc3\xa9"]}\n', b"1" * 30, b"[" * 2048 + b"]" * 2048, Record(None)
+        )
         for value in b"", b"{", b"{}x", b"1 2", b"[1,]", b"NaN", b"01", b'"\xc0\x80"', b'"\n"', b"1\0", b"{'a':1}":
             self.refused("is not JSON", value)
         self.refused("nested too deeply", b"[" * 99999)
@@ -210,8 +255,11 @@ class SchemaIds(Case):
     def test_ids_and_subjects_with_tls_and_a_password(self):
         authority = certificates.Authority(self.path("ca"))
         Path(self.path("password")).write_text("me:secret\n")
-        value = self.with_registry(f'ca_file = "{authority.file}"; credentials = "file:{self.path("password")}";', pair=authority.node(),
-                                   authorization="Basic " + base64.b64encode(b"me:secret").decode())
+        value = self.with_registry(
+            f'ca_file = "{authority.file}"; credentials = "file:{self.path("password")}";',
+            pair=authority.node(),
+            authorization="Basic " + base64.b64encode(b"me:secret").decode(),
+        )
         key = framed(self.registry.register("t-key"))
         self.accepted(value, Record(None), Record(value, key=b"any"))
         for wrong in b"", value[:4], b"\1" + value[1:], framed(1 << 31):
@@ -227,9 +275,15 @@ class SchemaIds(Case):
     def test_the_image_loads_libcurl_only_on_request(self):
         for name, enabled in ("dev.cfg", False), ("streamit.cfg", False), ("streamit.cfg", True):
             text = Path(harness.ROOT, "deploy", "docker", name).read_text()
-            Path(self.path(name)).write_text(text.replace("# validator_schema_id:", "validator_schema_id:") if enabled else text)
-            done = subprocess.run([harness.DAEMON, "--config", self.path(name), "--check", f"--set=node.data_dir={self.path('data')}"],
-                                  env={**os.environ, "LD_DEBUG": "files"}, capture_output=True, check=True)
+            Path(self.path(name)).write_text(
+                text.replace("# validator_schema_id:", "validator_schema_id:") if enabled else text
+            )
+            done = subprocess.run(
+                [harness.DAEMON, "--config", self.path(name), "--check", f"--set=node.data_dir={self.path('data')}"],
+                env={**os.environ, "LD_DEBUG": "files"},
+                capture_output=True,
+                check=True,
+            )
             self.assertEqual(b"libcurl" in done.stderr, enabled, name)
 
     def test_register_and_produce_at_once(self):
@@ -259,18 +313,28 @@ class SchemaIds(Case):
     def test_the_limit_on_lookups_does_not_hide_an_outage(self):
         value = self.with_registry("unknown_ids_per_s = 1;")
         self.registry.outage = 503
-        harness.until("the limit is reached", lambda: "registry have failed or found nothing" in self.produce(value, timeout_ms=100)["error_message"])
+        harness.until(
+            "the limit is reached",
+            lambda: "registry have failed or found nothing" in self.produce(value, timeout_ms=100)["error_message"],
+        )
 
     def test_a_registry_that_is_loading_refuses_nothing(self):
         known = self.with_registry("refresh_ms = 1; loading_ms = 3600000; unknown_ids_per_s = 1000;")
         self.accepted(known)
 
         # The first restart is not noticed. The second begins with a failure.
-        for self.registry.loading in (200, []), (503, ""), (404, {"error_code": 40403}), (200, [{"subject": "another"}]):
+        for self.registry.loading in (
+            (200, []),
+            (503, ""),
+            (404, {"error_code": 40403}),
+            (200, [{"subject": "another"}]),
+        ):
             new = framed(self.registry.register("t-value"))
             self.assertEqual(self.grpc(new).error.code, pb.UNAVAILABLE)
             refreshes = self.registry.lookups.count(1)
-            harness.until("a refresh has ended", lambda: self.accepted(known) and self.registry.lookups.count(1) > refreshes + 1)
+            harness.until(
+                "a refresh has ended", lambda: self.accepted(known) and self.registry.lookups.count(1) > refreshes + 1
+            )
 
         self.registry.loading = None
         self.accepted(known, new)

@@ -44,12 +44,26 @@ def judged(client, what, version=kafka_java.VERSION):
 def classes():
     """The folder with the compiled programs."""
     sources = sorted(glob.glob(os.path.join(HERE, "java", "*.java")))
-    folder = os.path.join(harness.BUILD, "java-" + hashlib.sha256(b"".join(map(harness.read, sources))).hexdigest()[:12])
+    folder = os.path.join(
+        harness.BUILD, "java-" + hashlib.sha256(b"".join(map(harness.read, sources))).hexdigest()[:12]
+    )
     if shutil.which("javac") is None:
         raise unittest.SkipTest("there is no javac")
     if not os.path.isdir(folder):
         path, work = os.path.join(kafka_java.libs(), "*"), tempfile.mkdtemp(dir=harness.BUILD)
-        subprocess.run(["javac", *(f"-J{option}" for option in kafka_java.JAVA[1:]), "-proc:none", "-cp", path, "-d", work, *sources], check=True)
+        subprocess.run(
+            [
+                "javac",
+                *(f"-J{option}" for option in kafka_java.JAVA[1:]),
+                "-proc:none",
+                "-cp",
+                path,
+                "-d",
+                work,
+                *sources,
+            ],
+            check=True,
+        )
         with contextlib.suppress(OSError):  # another test may have been faster
             os.rename(work, folder)
     return folder
@@ -61,7 +75,9 @@ class Program:
     def __init__(self, command, path):
         self.out, self.log = path + ".out", path + ".log"
         with open(self.out, "wb") as out, open(self.log, "ab") as log:
-            self.process = harness.spawn(command, stdin=subprocess.PIPE, stdout=out, stderr=log, cwd=os.path.dirname(path))
+            self.process = harness.spawn(
+                command, stdin=subprocess.PIPE, stdout=out, stderr=log, cwd=os.path.dirname(path)
+            )
 
     def tail(self):
         return f"{self.log}:\n{harness.read(self.log)[-3000:].decode(errors='replace')}"
@@ -106,8 +122,12 @@ class Case(cluster.ClusterCase):
             plugin = f'auth_acl: {{ superusers = [ "admin" ]; superuser_password_file = "{password}"; password_iterations = 4096; }};'
             for node in self.nodes:
                 text = harness.read(node.config).decode().replace("plugins: {", f"plugins: {{ {plugin}", 1)
-                node.config = self.write(f"{node.name}.cfg", text.replace("broker: {", 'broker: { auth = "auth_acl";', 1))
-                node.sets += self.ca.sets("transport_grpc", "transport_kafka", "peer_grpc", pair=self.ca.node(node.id, node.host))
+                node.config = self.write(
+                    f"{node.name}.cfg", text.replace("broker: {", 'broker: { auth = "auth_acl";', 1)
+                )
+                node.sets += self.ca.sets(
+                    "transport_grpc", "transport_kafka", "peer_grpc", pair=self.ca.node(node.id, node.host)
+                )
             self.brokers.options = ["--tls-ca", self.ca.file, "--user", "admin", "--password-file", password]
         self.brokers.start().wait_formed()
         return self.brokers
@@ -117,8 +137,13 @@ class Case(cluster.ClusterCase):
 
     def scram(self, user, mechanism="SCRAM-SHA-512"):
         """The properties with which a Java client logs in."""
-        return {"security.protocol": "SASL_SSL", "ssl.truststore.type": "PEM", "ssl.truststore.location": self.ca.file, "sasl.mechanism": mechanism,
-                "sasl.jaas.config": f'org.apache.kafka.common.security.scram.ScramLoginModule required username="{user}" password="{PASSWORD}";'}
+        return {
+            "security.protocol": "SASL_SSL",
+            "ssl.truststore.type": "PEM",
+            "ssl.truststore.location": self.ca.file,
+            "sasl.mechanism": mechanism,
+            "sasl.jaas.config": f'org.apache.kafka.common.security.scram.ScramLoginModule required username="{user}" password="{PASSWORD}";',
+        }
 
     def program(self, name, command):
         program = Program(command, self.path(name))
@@ -129,8 +154,16 @@ class Case(cluster.ClusterCase):
         """The command line for a class of Kafka or of java/. It logs warnings."""
         folders = [libs or kafka_java.libs(), kafka_java.fetched("org.slf4j:slf4j-simple:1.7.36")]
         path = [classes(), self.path("classpath"), *(os.path.join(folder, "*") for folder in folders)]
-        return [*kafka_java.JAVA, f"-Djava.io.tmpdir={self.folder}", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
-                f"-Dorg.slf4j.simpleLogger.logFile={log}", "-cp", ":".join(path), main_class, *args]
+        return [
+            *kafka_java.JAVA,
+            f"-Djava.io.tmpdir={self.folder}",
+            "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+            f"-Dorg.slf4j.simpleLogger.logFile={log}",
+            "-cp",
+            ":".join(path),
+            main_class,
+            *args,
+        ]
 
     def java(self, name, main_class, *args, **options):
         return self.program(name, self.java_command(main_class, *args, **options))
@@ -138,8 +171,13 @@ class Case(cluster.ClusterCase):
     def main(self, main_class, *args, data="", status=0):
         """Runs a main method in the test's shared JVM, and returns what it printed. status=None accepts any."""
         if self.tools is None:
-            self.tools = harness.spawn(self.java_command("Tools", log=self.path("tools.log")), stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-                                       cwd=self.folder, text=True)
+            self.tools = harness.spawn(
+                self.java_command("Tools", log=self.path("tools.log")),
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                cwd=self.folder,
+                text=True,
+            )
             self.addCleanup(self.tools.communicate)
             self.addCleanup(self.tools.kill)
         print(base64.b64encode(data.encode()).decode(), main_class, *args, sep="\t", file=self.tools.stdin, flush=True)
@@ -157,14 +195,25 @@ class ToolCase(Case):
     """Runs Kafka's tools with the properties in the file `self.client`."""
 
     def tool(self, name, line, *more, **options):
-        return self.main(f"org.apache.kafka.tools.{name}", "--bootstrap-server", self.brokers.kafka, "--command-config", self.client,
-                         *line.split(), *more, **options)
+        return self.main(
+            f"org.apache.kafka.tools.{name}",
+            "--bootstrap-server",
+            self.brokers.kafka,
+            "--command-config",
+            self.client,
+            *line.split(),
+            *more,
+            **options,
+        )
 
     def shows(self, name, line, pattern):
         """Waits until the output matches: the tool may ask a node that does not have a change yet."""
         text = []
-        harness.until(lambda: f"{name} {line} shows {pattern}:\n{text[-1]}",
-                      lambda: text.append(self.tool(name, line, status=None)) or re.search(pattern, text[-1], re.S), timeout=30)
+        harness.until(
+            lambda: f"{name} {line} shows {pattern}:\n{text[-1]}",
+            lambda: text.append(self.tool(name, line, status=None)) or re.search(pattern, text[-1], re.S),
+            timeout=30,
+        )
 
     def judge(self, *checks):
         for check in checks:

@@ -24,16 +24,26 @@ class Applications(java_case.Case):
             self.streamit("acl", "add", "--principal", "shop", "--allow", "read,write", "--topic", topic)
         self.streamit("acl", "add", "--principal", "shop", "--allow", "all", "--topic", "word-count-*")
         self.streamit("acl", "add", "--principal", "shop", "--allow", "read", "--group", "*")
-        self.judge("TLS and SCRAM", self.scram("shop"),
-                   {"security.protocol": "SASL_SSL", "ssl.ca.location": self.ca.file, "sasl.mechanism": "SCRAM-SHA-256",
-                    "sasl.username": "shop", "sasl.password": java_case.PASSWORD})
+        self.judge(
+            "TLS and SCRAM",
+            self.scram("shop"),
+            {
+                "security.protocol": "SASL_SSL",
+                "ssl.ca.location": self.ca.file,
+                "sasl.mechanism": "SCRAM-SHA-256",
+                "sasl.username": "shop",
+                "sasl.password": java_case.PASSWORD,
+            },
+        )
 
     def judge(self, security, java, python):
         what = f"through a kill of each of three nodes, {security}"
         servers = {"bootstrap.servers": self.brokers.kafka}
-        with (java_case.judged("kafka-clients (Java)", f"producer and both group protocols {what}"),
-              java_case.judged("confluent-kafka", f"producer and group {what}", confluent_kafka.version()[0]),
-              java_case.judged("Kafka Streams", f"word count {what}")):
+        with (
+            java_case.judged("kafka-clients (Java)", f"producer and both group protocols {what}"),
+            java_case.judged("confluent-kafka", f"producer and group {what}", confluent_kafka.version()[0]),
+            java_case.judged("Kafka Streams", f"word count {what}"),
+        ):
             self.trial(self.properties("client.properties", {**servers, **java}), json.dumps({**servers, **python}))
 
     def trial(self, java_properties, python_properties):
@@ -42,7 +52,9 @@ class Applications(java_case.Case):
             self.streamit("create-topic", topic, "--partitions", 3, "--replication", 3)
         java = self.java("java", "Application", java_properties)
         streams = self.java("streams", "WordCount", java_properties, self.path("state"))
-        python = self.program("python", [sys.executable, os.path.join(java_case.HERE, "application.py"), python_properties])
+        python = self.program(
+            "python", [sys.executable, os.path.join(java_case.HERE, "application.py"), python_properties]
+        )
         readers = {java: ("classic", "consumer"), python: ("read",)}
 
         def all_arrive(more):
@@ -61,7 +73,12 @@ class Applications(java_case.Case):
             all_arrive(40)
             node.start()
             self.brokers.wait_formed()
-            for topic in (*topics, "word-count-counts-repartition", "word-count-counts-changelog", "__consumer_offsets"):
+            for topic in (
+                *topics,
+                "word-count-counts-repartition",
+                "word-count-counts-changelog",
+                "__consumer_offsets",
+            ):
                 self.brokers.wait_in_sync(topic)
         for program in readers:
             os.write(program.process.stdin.fileno(), b"\n")

@@ -40,21 +40,38 @@ class Classic:
         self.id, self.generation, self.protocol = "", -1, None
 
     def fields(self, **changes):
-        return {"group_id": self.group, "member_id": self.id, "group_instance_id": self.instance, "generation_id": self.generation,
-                "protocol_type": "consumer", "protocol_name": self.protocol, "session_timeout_ms": LONG_MS, "rebalance_timeout_ms": LONG_MS,
-                "protocols": [{"name": name, "metadata": SUBSCRIPTION} for name in self.protocols], **changes}
+        return {
+            "group_id": self.group,
+            "member_id": self.id,
+            "group_instance_id": self.instance,
+            "generation_id": self.generation,
+            "protocol_type": "consumer",
+            "protocol_name": self.protocol,
+            "session_timeout_ms": LONG_MS,
+            "rebalance_timeout_ms": LONG_MS,
+            "protocols": [{"name": name, "metadata": SUBSCRIPTION} for name in self.protocols],
+            **changes,
+        }
 
     def send(self, api, newest, names, changes):
         fields = self.fields(**changes)
-        self.wire.send(api, min(self.version, newest), **{name: fields[name] for name in ["group_id", "member_id", *names.split()]})
+        self.wire.send(
+            api, min(self.version, newest), **{name: fields[name] for name in ["group_id", "member_id", *names.split()]}
+        )
 
     def send_join(self, **changes):
-        self.send("JoinGroup", 9, "group_instance_id protocol_type protocols session_timeout_ms rebalance_timeout_ms", changes)
+        self.send(
+            "JoinGroup", 9, "group_instance_id protocol_type protocols session_timeout_ms rebalance_timeout_ms", changes
+        )
 
     def joined(self):
         answer = self.wire.receive()
         if answer["error_code"] in (0, 79):
-            self.id, self.generation, self.protocol = answer["member_id"], answer["generation_id"], answer["protocol_name"]
+            self.id, self.generation, self.protocol = (
+                answer["member_id"],
+                answer["generation_id"],
+                answer["protocol_name"],
+            )
         return answer
 
     def join(self, **changes):
@@ -62,7 +79,12 @@ class Classic:
 
     def send_sync(self, assignments=(), **changes):
         rows = [{"member_id": member.id, "assignment": data} for member, data in assignments]
-        self.send("SyncGroup", 5, "group_instance_id generation_id protocol_type protocol_name assignments", {"assignments": rows, **changes})
+        self.send(
+            "SyncGroup",
+            5,
+            "group_instance_id generation_id protocol_type protocol_name assignments",
+            {"assignments": rows, **changes},
+        )
 
     def sync(self, *assignments, **changes):
         self.send_sync(assignments, **changes)
@@ -94,10 +116,15 @@ class OneNode(Case):
         return Classic(self, self.host.kafka, *args, **kwargs)
 
     def groups(self, version=5, **filters):
-        return {row.pop("group_id"): row for row in settled(lambda: self.wire.call("ListGroups", version, **filters))["groups"]}
+        return {
+            row.pop("group_id"): row
+            for row in settled(lambda: self.wire.call("ListGroups", version, **filters))["groups"]
+        }
 
     def remove(self, *names, version=2):
-        return [row["error_code"] for row in self.wire.call("DeleteGroups", version, groups_names=list(names))["results"]]
+        return [
+            row["error_code"] for row in self.wire.call("DeleteGroups", version, groups_names=list(names))["results"]
+        ]
 
     def test_every_version_and_the_refusals(self):
         self.start(NO_DELAY, t=2)
@@ -106,13 +133,23 @@ class OneNode(Case):
             member = self.member(group, version)
             answer = member.lead()
             self.assertRegex(member.id, r"^test-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")
-            self.assertEqual((answer["generation_id"], answer["leader"], answer["protocol_name"]), (1, member.id, "range"))
-            self.assertEqual([(row["member_id"], row["metadata"]) for row in answer["members"]], [(member.id, SUBSCRIPTION)])
-            self.assertEqual([member.heartbeat(), member.heartbeat(generation_id=2), member.heartbeat(member_id="x")], [0, 22, 25])
+            self.assertEqual(
+                (answer["generation_id"], answer["leader"], answer["protocol_name"]), (1, member.id, "range")
+            )
+            self.assertEqual(
+                [(row["member_id"], row["metadata"]) for row in answer["members"]], [(member.id, SUBSCRIPTION)]
+            )
+            self.assertEqual(
+                [member.heartbeat(), member.heartbeat(generation_id=2), member.heartbeat(member_id="x")], [0, 22, 25]
+            )
             info = describe(self.wire, group, min(version, 5))
-            self.assertEqual((info["group_state"], info["protocol_type"], info["protocol_data"]), ("Stable", "consumer", "range"))
-            self.assertEqual([(row["client_host"], row["member_metadata"], row["member_assignment"]) for row in info["members"]],
-                             [("/127.0.0.1", SUBSCRIPTION, assignment(1))])
+            self.assertEqual(
+                (info["group_state"], info["protocol_type"], info["protocol_data"]), ("Stable", "consumer", "range")
+            )
+            self.assertEqual(
+                [(row["client_host"], row["member_metadata"], row["member_assignment"]) for row in info["members"]],
+                [("/127.0.0.1", SUBSCRIPTION, assignment(1))],
+            )
             self.assertEqual(self.groups(min(version, 5))[group]["protocol_type"], "consumer")
             self.assertEqual(self.remove(group, version=min(version, 2)), [68])
             self.assertEqual([member.leave(), member.leave()], [0, 25])
@@ -121,13 +158,27 @@ class OneNode(Case):
             self.assertEqual(describe(self.wire, group)["group_state"], "Dead")
         leader, other = self.member(), self.member()
         leader.lead()
-        for code, changes in [(24, {"group_id": ""}), (26, {"session_timeout_ms": 1}), (26, {"session_timeout_ms": 2**31 - 1}), (25, {"member_id": "x"}),
-                              (25, {"group_id": "new", "member_id": "x"}), (23, {"protocol_type": "connect"}), (23, {"protocols": []}),
-                              (23, {"group_id": "new", "protocol_type": "streamit"}), (23, {"protocols": [{"name": "x", "metadata": b""}]}),
-                              (81, {"protocols": [{"name": "range", "metadata": bytes(8 << 20)}]})]:
+        for code, changes in [
+            (24, {"group_id": ""}),
+            (26, {"session_timeout_ms": 1}),
+            (26, {"session_timeout_ms": 2**31 - 1}),
+            (25, {"member_id": "x"}),
+            (25, {"group_id": "new", "member_id": "x"}),
+            (23, {"protocol_type": "connect"}),
+            (23, {"protocols": []}),
+            (23, {"group_id": "new", "protocol_type": "streamit"}),
+            (23, {"protocols": [{"name": "x", "metadata": b""}]}),
+            (81, {"protocols": [{"name": "range", "metadata": bytes(8 << 20)}]}),
+        ]:
             answer = other.join(**changes)
             self.assertEqual((answer["error_code"], answer["generation_id"], answer["protocol_name"]), (code, -1, None))
-        self.assertEqual([leader.sync(**changes)["error_code"] for changes in ({"generation_id": 0}, {"protocol_name": "x"}, {"group_id": "new"})], [22, 23, 25])
+        self.assertEqual(
+            [
+                leader.sync(**changes)["error_code"]
+                for changes in ({"generation_id": 0}, {"protocol_name": "x"}, {"group_id": "new"})
+            ],
+            [22, 23, 25],
+        )
 
     def test_a_rebalance_a_static_member_and_what_tools_show(self):
         self.start(NO_DELAY, t=2)
@@ -136,7 +187,10 @@ class OneNode(Case):
         self.assertEqual((a.id[:2], b.join()["error_code"]), ("a-", 79))
         b.send_join()
         harness.until("the rebalance", lambda: a.heartbeat() == 27)
-        self.assertEqual(self.groups(states_filter=["preparingrebalance"], types_filter=["Classic"])["g"]["group_state"], "PreparingRebalance")
+        self.assertEqual(
+            self.groups(states_filter=["preparingrebalance"], types_filter=["Classic"])["g"]["group_state"],
+            "PreparingRebalance",
+        )
         self.assertEqual(self.commit(("t", 0, 0), member=a.id, epoch=1), [0])
         self.assertEqual((len(a.join()["members"]), b.joined()["members"], b.protocol), (2, [], "range"))
         self.assertEqual(describe(self.wire)["group_state"], "CompletingRebalance")
@@ -148,8 +202,13 @@ class OneNode(Case):
         for version in (8, 9):
             again = self.member(version=version, instance="a")
             answer = again.join()
-            self.assertEqual((answer["generation_id"], answer["leader"], answer.get("skip_assignment")), (2, a.id, None) if version == 8 else (2, again.id, True))
-            self.assertEqual((again.sync()["assignment"], a.heartbeat(), a.leave(), b.heartbeat()), (assignment(0), 82, 82, 0))
+            self.assertEqual(
+                (answer["generation_id"], answer["leader"], answer.get("skip_assignment")),
+                (2, a.id, None) if version == 8 else (2, again.id, True),
+            )
+            self.assertEqual(
+                (again.sync()["assignment"], a.heartbeat(), a.leave(), b.heartbeat()), (assignment(0), 82, 82, 0)
+            )
             a = again
         shown = self.cli(self.host, "--json", "describe-group", "g").out
         self.assertEqual((shown.count(a.id) >= 2, shown.count(b.id) >= 2), (True, True), shown)
@@ -161,7 +220,10 @@ class OneNode(Case):
         polling = Member(self.host, "g", ["t"], session_ms=LONG_MS)
         self.addCleanup(polling.crash)
         polling.wait_assigned(2)
-        self.assertEqual([(row["member_metadata"], row["member_assignment"]) for row in describe(self.wire)["members"]], [(SUBSCRIPTION, assignment(0, 1))])
+        self.assertEqual(
+            [(row["member_metadata"], row["member_assignment"]) for row in describe(self.wire)["members"]],
+            [(SUBSCRIPTION, assignment(0, 1))],
+        )
         self.assertEqual((self.groups()["g"]["group_type"], self.groups(types_filter=["classic"])), ("consumer", {}))
         member = self.member()
         self.assertEqual(member.join()["error_code"], 23)
@@ -179,9 +241,19 @@ class OneNode(Case):
         self.start_secured(("read", "group", "g"))
         allowed, denied = self.member(), self.member("secret")
         allowed.lead()
-        self.assertEqual([denied.join()["error_code"], denied.sync(protocol_name="range")["error_code"], denied.heartbeat(), denied.leave()], [30] * 4)
+        self.assertEqual(
+            [
+                denied.join()["error_code"],
+                denied.sync(protocol_name="range")["error_code"],
+                denied.heartbeat(),
+                denied.leave(),
+            ],
+            [30] * 4,
+        )
         self.assertEqual((describe(self.wire, "secret")["error_code"], self.remove("g")), (30, [30]))
-        self.assertEqual(describe(self.wire, include_authorized_operations=True)["authorized_operations"] & (1 << 3 | 1 << 6), 1 << 3)
+        self.assertEqual(
+            describe(self.wire, include_authorized_operations=True)["authorized_operations"] & (1 << 3 | 1 << 6), 1 << 3
+        )
 
     def test_a_subscription_does_not_reveal_that_a_topic_exists(self):
         self.start_secured(("read", "group", "g"), t=2)
@@ -202,10 +274,21 @@ class OneNode(Case):
                 for consumer in consumers:
                     consumer.poll(0.02)
                 return [len(consumer.assignment()) for consumer in consumers]
+
             for expected in ([2], [1, 1]):
-                consumers.append(confluent_kafka.Consumer({"bootstrap.servers": self.host.kafka, "group.id": strategy, "heartbeat.interval.ms": 50,
-                                                           "partition.assignment.strategy": strategy, "session.timeout.ms": LONG_MS,
-                                                           "max.poll.interval.ms": LONG_MS, "fetch.wait.max.ms": 20}))
+                consumers.append(
+                    confluent_kafka.Consumer(
+                        {
+                            "bootstrap.servers": self.host.kafka,
+                            "group.id": strategy,
+                            "heartbeat.interval.ms": 50,
+                            "partition.assignment.strategy": strategy,
+                            "session.timeout.ms": LONG_MS,
+                            "max.poll.interval.ms": LONG_MS,
+                            "fetch.wait.max.ms": 20,
+                        }
+                    )
+                )
                 consumers[-1].subscribe(["t"])
                 harness.until("the assignment", lambda expected=expected: shares() == expected)
             consumers.pop().close()
@@ -219,8 +302,17 @@ class RollingDeployment(Case):
 
     def beat(self, name, epoch=0, group="g", **fields):
         """The error code of a heartbeat of KIP-848."""
-        return self.wire.call("ConsumerGroupHeartbeat", 1, group_id=group, member_id=name, member_epoch=epoch, rebalance_timeout_ms=LONG_MS,
-                              subscribed_topic_names=["t"], topic_partitions=[], **fields)["error_code"]
+        return self.wire.call(
+            "ConsumerGroupHeartbeat",
+            1,
+            group_id=group,
+            member_id=name,
+            member_epoch=epoch,
+            rebalance_timeout_ms=LONG_MS,
+            subscribed_topic_names=["t"],
+            topic_partitions=[],
+            **fields,
+        )["error_code"]
 
     def assert_waits(self, member):
         member.send_join()
@@ -230,7 +322,9 @@ class RollingDeployment(Case):
         self.start(NO_DELAY, t=2)
         old, back = self.member(), self.member()
         old.lead()
-        self.assertEqual((self.beat("new"), old.heartbeat(), self.commit(("t", 1, 7), member=old.id, epoch=1)), (14, 0, [0]))
+        self.assertEqual(
+            (self.beat("new"), old.heartbeat(), self.commit(("t", 1, 7), member=old.id, epoch=1)), (14, 0, [0])
+        )
         self.assertIn("127.0.0.1", self.host.wait_log("group_member_waits")["peer"])
         self.assertEqual({self.beat("new") for _ in range(20)}, {14})
         self.assertIn("another group.protocol", self.cli(self.host, "describe-group", "g").out)
@@ -241,7 +335,9 @@ class RollingDeployment(Case):
         self.assertEqual((back.join(protocol_type="connect")["error_code"], self.beat("new", -1)), (23, 0))
         back.lead()
         self.assertEqual(self.beat("new", 3), 25, "a member that was removed joins again")
-        self.assertEqual((self.member("c", 3).join(protocol_type="connect")["error_code"], self.beat("new", group="c")), (0, 69))
+        self.assertEqual(
+            (self.member("c", 3).join(protocol_type="connect")["error_code"], self.beat("new", group="c")), (0, 69)
+        )
         self.restart()
         self.assertEqual(self.offsets(), {("t", 1): 7})
 
@@ -260,10 +356,18 @@ class RollingDeployment(Case):
 
     def test_a_static_member_starts_a_rebalance_only_with_other_topics_or_another_assignor(self):
         self.start(NO_DELAY)
-        for generation, protocols in ((1, offer("t")), (2, offer("tu")), (2, offer("ut", b"state")), (3, offer("tv")), (4, offer("v")),
-                                      (5, offer("v", protocols=["sticky"]))):
+        for generation, protocols in (
+            (1, offer("t")),
+            (2, offer("tu")),
+            (2, offer("ut", b"state")),
+            (3, offer("tv")),
+            (4, offer("v")),
+            (5, offer("v", protocols=["sticky"])),
+        ):
             member = self.member(instance="a")
-            self.assertEqual((member.join(protocols=protocols)["generation_id"], member.sync()["error_code"]), (generation, 0))
+            self.assertEqual(
+                (member.join(protocols=protocols)["generation_id"], member.sync()["error_code"]), (generation, 0)
+            )
 
     def test_a_new_coordinator_asks_the_members_for_their_other_assignors(self):
         self.start(NO_DELAY)
@@ -289,7 +393,10 @@ class RollingDeployment(Case):
             member.send_join(protocols=large)
         (leader,) = [member for member in members if member.joined()["members"]]
         self.assertEqual(self.member().join(protocols=large)["error_code"], 81)
-        self.assertEqual([leader.sync(*((member, bytes(size)) for member in members))["error_code"] for size in (600000, 500000)], [-1, 0])
+        self.assertEqual(
+            [leader.sync(*((member, bytes(size)) for member in members))["error_code"] for size in (600000, 500000)],
+            [-1, 0],
+        )
         self.restart()
         self.assertEqual([len(row["member_assignment"]) for row in describe(self.wire)["members"]], [500000] * 8)
 
@@ -305,6 +412,7 @@ class Failover(ClusterCase):
                     if wire.call("DescribeGroups", 5, groups=["g"])["groups"][0]["error_code"] == 0:
                         return node
             return None
+
         harness.until("the offsets topic", coordinator)
         cluster.wait_in_sync("__consumer_offsets")
         first = harness.until("the coordinator", coordinator)
@@ -313,7 +421,10 @@ class Failover(ClusterCase):
         first.kill()
         member.wire = kafka_wire.Connection(harness.until("the next coordinator", coordinator).kafka)
         self.addCleanup(member.wire.close)
-        self.assertEqual((member.heartbeat(), member.sync()["assignment"], describe(member.wire)["group_state"]), (0, assignment(1), "Stable"))
+        self.assertEqual(
+            (member.heartbeat(), member.sync()["assignment"], describe(member.wire)["group_state"]),
+            (0, assignment(1), "Stable"),
+        )
 
 
 if __name__ == "__main__":

@@ -25,12 +25,21 @@ def header(key, version, correlation_id=7):
 
 
 def produce(values, acks=1, topic="t"):
-    return {"acks": acks, "timeout_ms": 600000, "topic_data": [{"name": topic, "partition_data": [{"index": 0, "records": kafka_wire.batch(values)}]}]}
+    return {
+        "acks": acks,
+        "timeout_ms": 600000,
+        "topic_data": [{"name": topic, "partition_data": [{"index": 0, "records": kafka_wire.batch(values)}]}],
+    }
 
 
 def fetch(offset=0, wait_ms=3600000):
     partition = {"partition": 0, "fetch_offset": offset, "partition_max_bytes": 64 * MB}
-    return {"max_wait_ms": wait_ms, "min_bytes": 1, "max_bytes": 64 * MB, "topics": [{"topic": "t", "partitions": [partition]}]}
+    return {
+        "max_wait_ms": wait_ms,
+        "min_bytes": 1,
+        "max_bytes": 64 * MB,
+        "topics": [{"topic": "t", "partitions": [partition]}],
+    }
 
 
 def offset_of(response):
@@ -43,7 +52,9 @@ def values_of(response):
 
 class Case(harness.TestCase):
     def start(self, *sets, config=harness.CONFIG, **options):
-        self.host = self.node(sets=[*sets, *(f"plugins.transport_kafka.{key}={value}" for key, value in options.items())], config=config).start()
+        self.host = self.node(
+            sets=[*sets, *(f"plugins.transport_kafka.{key}={value}" for key, value in options.items())], config=config
+        ).start()
 
     def connect(self, **options):
         return self.enterContext(kafka_wire.Connection(self.host.kafka, **options))
@@ -67,10 +78,16 @@ class Frames(Case):
             response = connection.call("ApiVersions", version, **(SOFTWARE if version >= 3 else {}))
             self.assertEqual(response["error_code"], 0)
             self.assertIn({"api_key": 18, "min_version": 0, "max_version": 5}, response["api_keys"])
-        self.assertEqual(connection.call("ApiVersions", 3, client_software_name="a b", client_software_version="1")["error_code"], 42)
+        self.assertEqual(
+            connection.call("ApiVersions", 3, client_software_name="a b", client_software_version="1")["error_code"], 42
+        )
         own = connection.call("DescribeCluster", 0)["cluster_id"]
         for cluster, node, code in (own, 1, 0), (own, 2, 129), ("other", 1, 129), (own, -1, 42), (None, 1, 42):
-            self.assertEqual(connection.call("ApiVersions", 5, cluster_id=cluster, node_id=node, **SOFTWARE)["error_code"], code, (cluster, node))
+            self.assertEqual(
+                connection.call("ApiVersions", 5, cluster_id=cluster, node_id=node, **SOFTWARE)["error_code"],
+                code,
+                (cluster, node),
+            )
 
     def test_api_versions_that_is_too_new(self):
         self.start()
@@ -99,7 +116,15 @@ class Frames(Case):
         rng = random.Random(harness.seed())
         self.start()
         good = self.connect()
-        for frame in b"", b"\x00", header(18, 3), header(999, 0), header(-1, 0), header(1, 99), header(18, 0)[:-2] + b"\x7f\xff":
+        for frame in (
+            b"",
+            b"\x00",
+            header(18, 3),
+            header(999, 0),
+            header(-1, 0),
+            header(1, 99),
+            header(18, 0)[:-2] + b"\x7f\xff",
+        ):
             bad = self.connect()
             bad.socket.sendall(bad.frame("ApiVersions", 0) + struct.pack(">i", len(frame)) + frame)
             self.assertEqual(bad.receive()["error_code"], 0, "the request before it is answered")
@@ -115,7 +140,13 @@ class Frames(Case):
 
     def test_oversized_frames(self):
         self.start(max_message_bytes=MB)
-        for start in struct.pack(">i", MB + 1), struct.pack(">i", -1), b"GET / HTTP/1.1\r\n\r\n", b"PRI * HTTP/2.0\r\n", b"\x16\x03\x01\x02\0":
+        for start in (
+            struct.pack(">i", MB + 1),
+            struct.pack(">i", -1),
+            b"GET / HTTP/1.1\r\n\r\n",
+            b"PRI * HTTP/2.0\r\n",
+            b"\x16\x03\x01\x02\0",
+        ):
             connection = self.connect()
             connection.socket.sendall(start)
             self.assertTrue(connection.is_closed())
@@ -168,8 +199,13 @@ class Limits(Case):
         self.start("node.client_share_percent=1", memory_bytes_max="400M", stall_timeout_ms=0)
         holder, waiter = self.connect(), self.connect()
         holder.socket.sendall(struct.pack(">i", 5 * MB))
-        harness.until("the frame is charged",
-                      lambda: self.host.metric('streamit_resource_largest_holder{transport_kafka,resource="call_bytes",owner="127.0.0.1"}', 0) > 5 * MB)
+        harness.until(
+            "the frame is charged",
+            lambda: self.host.metric(
+                'streamit_resource_largest_holder{transport_kafka,resource="call_bytes",owner="127.0.0.1"}', 0
+            )
+            > 5 * MB,
+        )
         waiter.send("ApiVersions", 0)
         self.assertTrue(self.serves(self.connect(source_address=("127.0.0.2", 0))))
         self.assertEqual(self.host.metric('streamit_kafka_requests_total{api="ApiVersions"}'), 1)
@@ -185,12 +221,21 @@ class Limits(Case):
 
     def test_requests_far_over_a_quota_wait_and_get_no_error(self):
         with open(self.path("node.cfg"), "wb") as file:
-            file.write(harness.read(harness.CONFIG).replace(b"broker: {", b'broker: { quotas: ( { client_id = "test"; requests_per_s = 100; } );', 1))
+            file.write(
+                harness.read(harness.CONFIG).replace(
+                    b"broker: {", b'broker: { quotas: ( { client_id = "test"; requests_per_s = 100; } );', 1
+                )
+            )
         self.start("broker.quota_window_ms=100", config=self.path("node.cfg"))
         self.cli(self.host, "create-topic", "t", "--partitions", 1)
-        calls = [("Produce", 9, produce([b"x"])), ("Fetch", 12, fetch(wait_ms=0)), ("InitProducerId", 1, {"transactional_id": None}),
-                 ("ListOffsets", 5, {"topics": [{"name": "t", "partitions": [{"timestamp": -1}]}]}),
-                 ("DescribeClientQuotas", 0, {}), ("ElectLeaders", 1, {"topic_partitions": []})] * 25
+        calls = [
+            ("Produce", 9, produce([b"x"])),
+            ("Fetch", 12, fetch(wait_ms=0)),
+            ("InitProducerId", 1, {"transactional_id": None}),
+            ("ListOffsets", 5, {"topics": [{"name": "t", "partitions": [{"timestamp": -1}]}]}),
+            ("DescribeClientQuotas", 0, {}),
+            ("ElectLeaders", 1, {"topic_partitions": []}),
+        ] * 25
         connections = [self.connect() for _ in calls]
         for connection, (api, version, fields) in zip(connections, calls):
             connection.send(api, version, **fields)
@@ -199,18 +244,28 @@ class Limits(Case):
 
     def test_a_produce_without_acks_that_waits_for_a_quota_survives_a_reset(self):
         with open(self.path("node.cfg"), "wb") as file:
-            file.write(harness.read(harness.CONFIG).replace(b"broker: {", b'broker: { quotas: ( { client_id = "test"; requests_per_s = 100; } );', 1))
+            file.write(
+                harness.read(harness.CONFIG).replace(
+                    b"broker: {", b'broker: { quotas: ( { client_id = "test"; requests_per_s = 100; } );', 1
+                )
+            )
         self.start("broker.quota_window_ms=100", config=self.path("node.cfg"))
         self.cli(self.host, "create-topic", "t", "--partitions", 1)
         connections = [self.connect() for _ in range(160)]
         for connection in connections:
             connection.send("Produce", 9, **{**produce([b"x"]), "acks": 0})
-        harness.until("all requests have begun", lambda: self.host.metric('streamit_kafka_requests_total{api="Produce"}') == len(connections))
+        harness.until(
+            "all requests have begun",
+            lambda: self.host.metric('streamit_kafka_requests_total{api="Produce"}') == len(connections),
+        )
         for connection in connections:
             connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             connection.socket.close()
         reader = self.connect()
-        harness.until("all records are stored", lambda: len(values_of(reader.call("Fetch", 12, **fetch(wait_ms=0)))) == len(connections))
+        harness.until(
+            "all records are stored",
+            lambda: len(values_of(reader.call("Fetch", 12, **fetch(wait_ms=0)))) == len(connections),
+        )
 
     def test_the_node_limits_the_wait_of_a_fetch(self):
         self.start("broker.fetch_wait_max_ms=1")
@@ -218,22 +273,47 @@ class Limits(Case):
         self.assertEqual(values_of(self.connect().call("Fetch", 12, **fetch(wait_ms=2**31 - 1))), [])
 
     def test_a_long_response_needs_room_in_the_share(self):
-        self.start("broker.group_initial_rebalance_delay_ms=0", "broker.group_bytes_max=0", "node.client_share_percent=1",
-                   memory_bytes_max="400M", stall_timeout_ms=0)
+        self.start(
+            "broker.group_initial_rebalance_delay_ms=0",
+            "broker.group_bytes_max=0",
+            "node.client_share_percent=1",
+            memory_bytes_max="400M",
+            stall_timeout_ms=0,
+        )
         member, holder = self.connect(), self.connect()
 
         def join():
             member.call("FindCoordinator", 1, key="g")
-            response = member.call("JoinGroup", 3, group_id="g", session_timeout_ms=600000, rebalance_timeout_ms=600000, member_id="",
-                                   protocol_type="x", protocols=[{"name": "p", "metadata": b""}])
-            return response["error_code"] == 0 and {"group_id": "g", "generation_id": response["generation_id"], "member_id": response["member_id"]}
+            response = member.call(
+                "JoinGroup",
+                3,
+                group_id="g",
+                session_timeout_ms=600000,
+                rebalance_timeout_ms=600000,
+                member_id="",
+                protocol_type="x",
+                protocols=[{"name": "p", "metadata": b""}],
+            )
+            return response["error_code"] == 0 and {
+                "group_id": "g",
+                "generation_id": response["generation_id"],
+                "member_id": response["member_id"],
+            }
 
         ids = harness.until("the member has joined", join)
         assignment = b"x" * (3 * MB)
-        self.assertEqual(member.call("SyncGroup", 2, **ids, assignments=[{"member_id": ids["member_id"], "assignment": assignment}])["error_code"], 0)
+        self.assertEqual(
+            member.call("SyncGroup", 2, **ids, assignments=[{"member_id": ids["member_id"], "assignment": assignment}])[
+                "error_code"
+            ],
+            0,
+        )
         self.holds_nothing()
         holder.socket.sendall(struct.pack(">i", 3 * MB // 2))
-        harness.until("the frame is charged", lambda: self.host.metric('streamit_resource_used{transport_kafka,resource="call_bytes"}') > MB)
+        harness.until(
+            "the frame is charged",
+            lambda: self.host.metric('streamit_resource_used{transport_kafka,resource="call_bytes"}') > MB,
+        )
         self.assertEqual(member.call("Heartbeat", 2, **ids)["error_code"], 0)
         with self.assertRaises(kafka_wire.Closed):
             member.call("SyncGroup", 2, **ids)
@@ -245,7 +325,9 @@ class Limits(Case):
     def test_a_small_request_cannot_ask_for_gigabytes(self):
         self.start(memory_bytes_max="32M")
         connection, count = self.connect(), 90000
-        connection.send_frame(header(10, 4) + b"\x00\x00" + kafka_wire.uvarint(count + 1) + b"\x01" * count + b"\x00")  # FindCoordinator
+        connection.send_frame(
+            header(10, 4) + b"\x00\x00" + kafka_wire.uvarint(count + 1) + b"\x01" * count + b"\x00"
+        )  # FindCoordinator
         self.assertTrue(connection.is_closed())
         self.holds_nothing()
 
@@ -253,10 +335,15 @@ class Limits(Case):
         self.start(stall_timeout_ms=0)
         deaf, count = self.connect(), 90000
         deaf.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
-        deaf.send_frame(header(10, 4) + b"\x00\x01" + kafka_wire.uvarint(count + 1) + b"\x01" * count + b"\x00")  # 1 KiB for each key
+        deaf.send_frame(
+            header(10, 4) + b"\x00\x01" + kafka_wire.uvarint(count + 1) + b"\x01" * count + b"\x00"
+        )  # 1 KiB for each key
         deaf.socket.recv(1)
         self.host.wait_metric('streamit_kafka_requests_total{api="FindCoordinator"}', 1)
-        harness.until("the rest is given back", lambda: self.host.metric('streamit_resource_used{transport_kafka,resource="call_bytes"}') < 60 * MB)
+        harness.until(
+            "the rest is given back",
+            lambda: self.host.metric('streamit_resource_used{transport_kafka,resource="call_bytes"}') < 60 * MB,
+        )
 
 
 class Order(Case):
@@ -267,7 +354,10 @@ class Order(Case):
 
     def test_overlapping_requests_keep_their_order(self):
         connection = self.connect()
-        frames = [connection.frame("Produce", 9, **produce([b"x" * (200000 if i % 100 == 7 else 10)], acks=(1, -1, 0)[i % 3])) for i in range(999)]
+        frames = [
+            connection.frame("Produce", 9, **produce([b"x" * (200000 if i % 100 == 7 else 10)], acks=(1, -1, 0)[i % 3]))
+            for i in range(999)
+        ]
         connection.socket.sendall(b"".join(frames) + connection.frame("Fetch", 12, **fetch(998, wait_ms=0)))
         self.assertEqual([offset_of(connection.receive()) for _ in range(666)], [i for i in range(999) if i % 3 != 2])
         self.assertEqual(len(values_of(connection.receive())), 1, "the Fetch has waited for the appends")
@@ -276,14 +366,21 @@ class Order(Case):
         wide = produce([b"x"], acks=0)
         wide["topic_data"][0]["partition_data"] *= 1100
         with kafka_wire.Connection(self.host.kafka) as gone:
-            gone.socket.sendall((gone.frame("Produce", 9, **wide) + gone.frame("Produce", 9, **produce([b"last"], acks=0))) * 8)
+            gone.socket.sendall(
+                (gone.frame("Produce", 9, **wide) + gone.frame("Produce", 9, **produce([b"last"], acks=0))) * 8
+            )
         self.host.wait_metric('streamit_topic_produced_records_total{topic="t"}', 8 * 1101)
-        harness.until("the last record can be read", lambda: values_of(self.connect().call("Fetch", 12, **fetch(8 * 1101 - 1))) == [b"last"])
+        harness.until(
+            "the last record can be read",
+            lambda: values_of(self.connect().call("Fetch", 12, **fetch(8 * 1101 - 1))) == [b"last"],
+        )
         self.holds_nothing()
 
     def test_a_producer_may_close_after_its_last_request(self):
         with kafka_wire.Connection(self.host.kafka) as connection:
-            connection.socket.sendall(b"".join(connection.frame("Produce", 9, **produce([b"x"], acks=0)) for _ in range(500)))
+            connection.socket.sendall(
+                b"".join(connection.frame("Produce", 9, **produce([b"x"], acks=0)) for _ in range(500))
+            )
         self.host.wait_metric('streamit_topic_produced_records_total{topic="t"}', 500)
 
     def test_a_waiting_fetch_ends_with_its_connection_or_the_node(self):
@@ -304,16 +401,25 @@ class Unread(Case):
     def test_unread_records_shrink_only_the_responses_of_their_client(self):
         self.start(unread_bytes_per_client_max="32M", stall_timeout_ms=0)
         self.cli(self.host, "create-topic", "t", "--partitions", 1)
-        self.cli(self.host, "produce", "t", "--size", 500000, "--count", 48, "--batch-bytes", 600000)  # a batch begins at each offset
+        self.cli(
+            self.host, "produce", "t", "--size", 500000, "--count", 48, "--batch-bytes", 600000
+        )  # a batch begins at each offset
         deaf, waiter = self.connect(), self.connect()
         deaf.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
         deaf.send("Fetch", 12, **fetch())
-        harness.until("the response is charged",
-                      lambda: self.host.metric('streamit_resource_largest_holder{transport_kafka,resource="unread_bytes"}', 0) > 14 * MB)
+        harness.until(
+            "the response is charged",
+            lambda: self.host.metric('streamit_resource_largest_holder{transport_kafka,resource="unread_bytes"}', 0)
+            > 14 * MB,
+        )
         self.assertIn(len(values_of(waiter.call("Fetch", 12, **fetch(40)))), (1, 2, 3))
-        self.assertEqual(len(values_of(self.connect(source_address=("127.0.0.2", 0)).call("Fetch", 12, **fetch(40)))), 8)
+        self.assertEqual(
+            len(values_of(self.connect(source_address=("127.0.0.2", 0)).call("Fetch", 12, **fetch(40)))), 8
+        )
         deaf.close()
-        harness.until("the client gets all records again", lambda: len(values_of(waiter.call("Fetch", 12, **fetch(40)))) == 8)
+        harness.until(
+            "the client gets all records again", lambda: len(values_of(waiter.call("Fetch", 12, **fetch(40)))) == 8
+        )
         self.holds_nothing()
 
     def test_an_unread_response_keeps_few_files_open(self):
@@ -329,12 +435,21 @@ class Unread(Case):
         both["topics"].append(small)
         deaf.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
         deaf.send("Fetch", 12, **both)
-        harness.until("the response is charged",
-                      lambda: self.host.metric('streamit_resource_largest_holder{transport_kafka,resource="unread_bytes"}', 0) > 10 * MB)
+        harness.until(
+            "the response is charged",
+            lambda: self.host.metric('streamit_resource_largest_holder{transport_kafka,resource="unread_bytes"}', 0)
+            > 10 * MB,
+        )
         answer = reader.call("Fetch", 12, topics=[small])
-        self.assertEqual([kafka_wire.records_of(row["records"])[0].value for row in answer["responses"][0]["partitions"]], [b"x"] * 260)
+        self.assertEqual(
+            [kafka_wire.records_of(row["records"])[0].value for row in answer["responses"][0]["partitions"]],
+            [b"x"] * 260,
+        )
         self.assertEqual(reader.call("DeleteTopics", 4, topic_names=["small"])["responses"][0]["error_code"], 0)
-        harness.until("the unread response keeps no file of the topic open", lambda: len(os.listdir(f"/proc/{self.host.process.pid}/fd")) < 260)
+        harness.until(
+            "the unread response keeps no file of the topic open",
+            lambda: len(os.listdir(f"/proc/{self.host.process.pid}/fd")) < 260,
+        )
 
 
 class Secured(Case):
@@ -360,13 +475,24 @@ class Secured(Case):
 
     def test_a_user_cannot_take_all_connections_of_its_address(self):
         with open(self.path("node.cfg"), "wb") as file:
-            file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:eve" ]; };'))
-        self.start("broker.auth=auth_acl", *self.ca.sets("transport_kafka", client_certificate="accept"), config=self.path("node.cfg"),
-                   connections_max=8, poller_threads=1)
+            file.write(
+                harness.read(harness.CONFIG).replace(
+                    b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:eve" ]; };'
+                )
+            )
+        self.start(
+            "broker.auth=auth_acl",
+            *self.ca.sets("transport_kafka", client_certificate="accept"),
+            config=self.path("node.cfg"),
+            connections_max=8,
+            poller_threads=1,
+        )
         eve, bob = (self.ca.context(self.ca.client(name)) for name in ("eve", "bob"))
         idle, first = self.connect(tls=bob), self.connect(tls=eve)
         self.assertTrue(self.serves(idle))
-        first.call("CreateTopics", 7, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000)
+        first.call(
+            "CreateTopics", 7, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000
+        )
         for connection in [first] + [self.connect(tls=eve) for _ in range(6)]:
             connection.socket.sendall(connection.frame("ApiVersions", 0) + connection.frame("Fetch", 12, **fetch()))
             connection.receive()
@@ -374,31 +500,53 @@ class Secured(Case):
 
     def test_a_request_that_waits_for_the_audit_log_is_logged(self):
         with open(self.path("node.cfg"), "wb") as file:
-            file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'))
-        self.start("broker.auth=auth_acl", "node.audit_bytes_per_client_max=256K",
-                   *self.ca.sets("transport_kafka", client_certificate="accept"), config=self.path("node.cfg"))
+            file.write(
+                harness.read(harness.CONFIG).replace(
+                    b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'
+                )
+            )
+        self.start(
+            "broker.auth=auth_acl",
+            "node.audit_bytes_per_client_max=256K",
+            *self.ca.sets("transport_kafka", client_certificate="accept"),
+            config=self.path("node.cfg"),
+        )
         root = self.connect(tls=self.ca.context(self.ca.client("root")))
         root.send("DeleteGroups", 0, groups_names=[f"{i:0200}" for i in range(5000)])
         self.host.wait_log("request_delayed", api="DeleteGroups", principal="Cert:root")
 
     def test_connections_without_credentials_take_no_memory_of_users(self):
         with open(self.path("node.cfg"), "wb") as file:  # anonymous clients may also read the metrics
-            file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; anonymous = "allow"; };'))
-        self.start("broker.auth=auth_acl", *self.ca.sets("transport_kafka", client_certificate="accept"), config=self.path("node.cfg"),
-                   memory_bytes_max="4M", stall_timeout_ms=0)
+            file.write(
+                harness.read(harness.CONFIG).replace(
+                    b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; anonymous = "allow"; };'
+                )
+            )
+        self.start(
+            "broker.auth=auth_acl",
+            *self.ca.sets("transport_kafka", client_certificate="accept"),
+            config=self.path("node.cfg"),
+            memory_bytes_max="4M",
+            stall_timeout_ms=0,
+        )
         context = self.ca.context()
         for size in [65536] * 32 + [16384] * 130:  # together more than memory_bytes_max
             stranger = self.connect(tls=context)
             self.assertEqual(stranger.call("SaslHandshake", 1, mechanism="PLAIN")["error_code"], 0)
             stranger.socket.sendall(struct.pack(">i", size))
-        harness.until("their share is used up",
-                      lambda: self.host.metric('streamit_resource_used{transport_kafka,resource="unauthenticated_call_bytes"}') > 4 * MB - 17000)
+        harness.until(
+            "their share is used up",
+            lambda: self.host.metric('streamit_resource_used{transport_kafka,resource="unauthenticated_call_bytes"}')
+            > 4 * MB - 17000,
+        )
         self.holds_nothing()
         self.assertTrue(self.serves(self.connect(tls=context)))
         for size in 1300, 16500:  # the sizes of a usual and of the longest token
             login = self.connect(tls=context)
             login.call("SaslHandshake", 1, mechanism="PLAIN")
-            self.assertEqual(login.call("SaslAuthenticate", 1, auth_bytes=b"x" * size)["error_code"], 58)  # SASL_AUTHENTICATION_FAILED
+            self.assertEqual(
+                login.call("SaslAuthenticate", 1, auth_bytes=b"x" * size)["error_code"], 58
+            )  # SASL_AUTHENTICATION_FAILED
         anonymous, root = self.connect(tls=context), self.connect(tls=self.ca.context(self.ca.client("root")))
         for connection, size in ((anonymous, 30000), (root, 3 * MB)):
             connection.send_frame(header(18, 0).ljust(size, b"\x00"))
@@ -406,8 +554,16 @@ class Secured(Case):
 
     def test_without_credentials_a_client_gets_nothing(self):
         with open(self.path("node.cfg"), "wb") as file:
-            file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'))
-        self.start("broker.auth=auth_acl", *self.ca.sets("transport_kafka", client_certificate="accept"), config=self.path("node.cfg"))
+            file.write(
+                harness.read(harness.CONFIG).replace(
+                    b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'
+                )
+            )
+        self.start(
+            "broker.auth=auth_acl",
+            *self.ca.sets("transport_kafka", client_certificate="accept"),
+            config=self.path("node.cfg"),
+        )
         root = self.connect(tls=self.ca.context(self.ca.client("root")))
         self.assertEqual(len(root.call("Metadata", 1, topics=[])["brokers"]), 1)
         context = self.ca.context()

@@ -30,17 +30,26 @@ class Member:
         return [number for topic in self.assigned for number in topic["partitions"]]
 
     def wait(self, count, acknowledge=True):
-        harness.until(f"{count} partitions", lambda: self.case.assertEqual(self.beat(), 0) or len(self.partitions()) == count)
+        harness.until(
+            f"{count} partitions", lambda: self.case.assertEqual(self.beat(), 0) or len(self.partitions()) == count
+        )
         if acknowledge:
             self.case.assertEqual(self.beat(topic_partitions=self.assigned), 0)
 
 
 class ConsumerGroups(Case):
     def describe(self, group="g", version=1):
-        return settled(lambda: self.wire.call("ConsumerGroupDescribe", version, group_ids=[group], include_authorized_operations=True)["groups"][0])
+        return settled(
+            lambda: self.wire.call(
+                "ConsumerGroupDescribe", version, group_ids=[group], include_authorized_operations=True
+            )["groups"][0]
+        )
 
     def owners(self, field="assignment"):
-        return {m["member_id"]: {t["topic_name"]: t["partitions"] for t in m[field]["topic_partitions"]} for m in self.describe()["members"]}
+        return {
+            m["member_id"]: {t["topic_name"]: t["partitions"] for t in m[field]["topic_partitions"]}
+            for m in self.describe()["members"]
+        }
 
     def test_a_partition_moves_only_when_it_was_released(self):
         self.start(t=4, u=1)
@@ -53,24 +62,46 @@ class ConsumerGroups(Case):
         self.assertEqual(b.join("t"), 0)
         a.wait(2, acknowledge=False)
         self.assertEqual((a.beat(), a.beat(topic_partitions=everything), b.beat()), (0, 0, 0))
-        self.assertEqual((b.partitions(), b.answer["heartbeat_interval_ms"], self.describe()["group_state"]), ([], 100, "Reconciling"))
+        self.assertEqual(
+            (b.partitions(), b.answer["heartbeat_interval_ms"], self.describe()["group_state"]),
+            ([], 100, "Reconciling"),
+        )
         self.assertEqual([len(self.owners(field)[a.id]["t"]) for field in ("assignment", "target_assignment")], [4, 2])
         a.wait(2)
         b.wait(2)
         mine, theirs = ("t", a.partitions()[0], 1), ("t", b.partitions()[0], 1)
         self.assertEqual(self.commit(mine, theirs, ("u", 0, 1), member=a.id, epoch=a.epoch), [0, 0, 0])
         self.assertEqual(self.commit(mine, theirs, member=a.id, epoch=old), [0, 113])
-        self.assertEqual(self.commit(mine, member=a.id, epoch=a.epoch + 1) + self.commit(mine) + self.commit(mine, member="x", epoch=1), [113, 25, 25])
-        self.assertEqual([self.fetch(member_id=m, member_epoch=e)["error_code"] for m, e in ((a.id, a.epoch), (a.id, old), ("x", 1))], [0, 113, 25])
+        self.assertEqual(
+            self.commit(mine, member=a.id, epoch=a.epoch + 1)
+            + self.commit(mine)
+            + self.commit(mine, member="x", epoch=1),
+            [113, 25, 25],
+        )
+        self.assertEqual(
+            [
+                self.fetch(member_id=m, member_epoch=e)["error_code"]
+                for m, e in ((a.id, a.epoch), (a.id, old), ("x", 1))
+            ],
+            [0, 113, 25],
+        )
         self.assertEqual(self.delete(t=[0], u=[0]), [86, 0])
 
         self.restart()
         self.assertEqual((a.beat(), a.answer["assignment"], b.beat(), b.answer["assignment"]), (0, None, 0, None))
         for version in kafka_wire.versions("ConsumerGroupDescribe"):
             group = self.describe(version=version)
-            self.assertEqual((group["group_state"], group["assignor_name"], group["authorized_operations"]), ("Stable", "uniform", 3400))
-            self.assertEqual({(m["member_id"], m["member_epoch"], m["rack_id"], m["client_host"], *m["subscribed_topic_names"]) for m in group["members"]},
-                             {(a.id, a.epoch, "r1", "/127.0.0.1", "t"), ("b", b.epoch, None, "/127.0.0.1", "t")})
+            self.assertEqual(
+                (group["group_state"], group["assignor_name"], group["authorized_operations"]),
+                ("Stable", "uniform", 3400),
+            )
+            self.assertEqual(
+                {
+                    (m["member_id"], m["member_epoch"], m["rack_id"], m["client_host"], *m["subscribed_topic_names"])
+                    for m in group["members"]
+                },
+                {(a.id, a.epoch, "r1", "/127.0.0.1", "t"), ("b", b.epoch, None, "/127.0.0.1", "t")},
+            )
         self.assertEqual((b.beat(member_epoch=b.epoch + 1), b.join("t"), len(b.partitions())), (110, 0, 2))
         self.assertEqual((b.beat(member_epoch=-1), b.epoch, b.beat(member_epoch=1)), (0, -1, 25))
         a.wait(4)
@@ -107,7 +138,10 @@ class ConsumerGroups(Case):
         self.start(t=3)
         static, other, last = Member(self, "static", instance_id="i"), Member(self, "other"), Member(self, "last")
         self.assertEqual([member.join("t") for member in (static, other, last)], [0, 0, 0])
-        rows = [{"member_id": m, "group_instance_id": i} for m, i in (("wrong", "i"), ("", "i"), ("", "i"), ("other", None), ("", None))]
+        rows = [
+            {"member_id": m, "group_instance_id": i}
+            for m, i in (("wrong", "i"), ("", "i"), ("", "i"), ("other", None), ("", None))
+        ]
         answer = self.wire.call("LeaveGroup", 5, group_id="g", members=rows)
         self.assertEqual([row["error_code"] for row in answer["members"]], [82, 0, 25, 0, 25])
         self.assertEqual((static.beat(), other.beat()), (25, 25))
@@ -115,19 +149,36 @@ class ConsumerGroups(Case):
 
     def test_static_members_assignors_and_refusals(self):
         self.start(t=3, u=3)
-        old, new, other = Member(self, "old", instance_id="i"), Member(self, "new", instance_id="i"), Member(self, "other")
-        self.assertEqual((old.join("t", "u", server_assignor="range"), other.join("t", "u"), new.join("t", "u")), (0, 0, 111))
+        old, new, other = (
+            Member(self, "old", instance_id="i"),
+            Member(self, "new", instance_id="i"),
+            Member(self, "other"),
+        )
+        self.assertEqual(
+            (old.join("t", "u", server_assignor="range"), other.join("t", "u"), new.join("t", "u")), (0, 0, 111)
+        )
         old.wait(4)
         other.wait(2)
         self.assertEqual((old.beat(member_epoch=-2), old.epoch, old.beat(member_epoch=1)), (0, -2, 110))
         self.restart()
-        self.assertEqual((new.join("t", "u", server_assignor="range"), new.assigned, old.beat(member_epoch=1)), (0, old.assigned, 82))
+        self.assertEqual(
+            (new.join("t", "u", server_assignor="range"), new.assigned, old.beat(member_epoch=1)), (0, old.assigned, 82)
+        )
         self.assertEqual((self.describe()["assignor_name"], self.owners()["other"]), ("range", {"t": [2], "u": [2]}))
 
         m = Member(self, "m")
         self.assertEqual(m.join("t", server_assignor="other"), 112)
-        for wrong in ({"member_id": ""}, {"group_id": ""}, {"instance_id": ""}, {"rebalance_timeout_ms": -1}, {"topic_partitions": None},
-                      {"subscribed_topic_names": None}, {"member_epoch": -2}, {"member_epoch": -3}, {"member_id": "x" * 256}):
+        for wrong in (
+            {"member_id": ""},
+            {"group_id": ""},
+            {"instance_id": ""},
+            {"rebalance_timeout_ms": -1},
+            {"topic_partitions": None},
+            {"subscribed_topic_names": None},
+            {"member_epoch": -2},
+            {"member_epoch": -3},
+            {"member_id": "x" * 256},
+        ):
             self.assertEqual(m.join("t", **wrong), 42, wrong)
         self.assertEqual((m.beat(member_epoch=1), m.beat(member_epoch=1, group_id="missing")), (25, 69))
         self.assertEqual(self.commit(("t", 0, 1), group="offsets"), [0])
@@ -186,7 +237,10 @@ class ConsumerGroups(Case):
         self.restart()
         self.create("z7", 1)
         m.wait(3)
-        self.assertEqual((set(self.owners()["m"]), self.describe()["members"][0]["subscribed_topic_regex"]), ({"a1", "b", "z7"}, regex))
+        self.assertEqual(
+            (set(self.owners()["m"]), self.describe()["members"][0]["subscribed_topic_regex"]),
+            ({"a1", "b", "z7"}, regex),
+        )
         self.assertEqual(m.beat(subscribed_topic_regex=""), 0)
         m.wait(1)
         self.assertEqual(set(self.owners()["m"]), {"b"})
@@ -209,7 +263,9 @@ class ConsumerGroups(Case):
     def test_rights(self):
         self.start_secured(("read", "group", "g"), ("describe", "topic", "t"), t=1, secret=1)
         m = Member(self, "m")
-        self.assertEqual((m.join("t", group_id="theirs"), m.join("t", "secret"), m.join("t", server_assignor="other")), (30, 29, 112))
+        self.assertEqual(
+            (m.join("t", group_id="theirs"), m.join("t", "secret"), m.join("t", server_assignor="other")), (30, 29, 112)
+        )
         self.assertEqual(m.join(subscribed_topic_regex=".*"), 0)
         m.wait(1)
         self.assertEqual((self.describe()["authorized_operations"], self.describe("theirs")["error_code"]), (1288, 30))
@@ -219,11 +275,13 @@ class ConsumerGroups(Case):
         self.cli_admin("acl", "add", "--principal", "User:anonymous", "--deny", "describe", "--topic", "secret")
 
         def is_removed():
-            """The coordinator removes the member at its next check of the rules. Until then, no description names the topic."""
+            """The coordinator removes the member at its next check of the rules. Until then, no description names the
+            topic."""
             self.assertNotIn("secret", repr(self.wire.call("DescribeGroups", 5, groups=["g"])))
             names = [member["subscribed_topic_names"] for member in self.describe()["members"]]
             self.assertIn(names, ([["t"]], []))
             return not names
+
         harness.until("the member is removed", is_removed)
 
 
@@ -248,7 +306,9 @@ class ThreeNodes(Case, cluster.ClusterCase):
         m.wait(2)
         self.assertEqual(self.commit(("t", 1, 5), member="m", epoch=m.epoch), [0])
         with kafka_wire.Connection(other.kafka) as wire:
-            harness.until("NOT_COORDINATOR", lambda: wire.call("OffsetFetch", 7, group_id="g", topics=None)["error_code"] == 16)
+            harness.until(
+                "NOT_COORDINATOR", lambda: wire.call("OffsetFetch", 7, group_id="g", topics=None)["error_code"] == 16
+            )
         self.host.kill()
         harness.until("a new coordinator", lambda: self.coordinator(other)["node_id"] != found["node_id"])
         self.host = nodes[self.coordinator(other)["node_id"]]

@@ -16,7 +16,9 @@ class ExactlyOnce(java_case.Case):
         self.streamit("produce", "--topic", topic, data="".join(f"{value}\n" for value in values).encode())
 
     def read(self, topic, isolation="committed"):
-        return self.streamit("consume", "--topic", topic, "--from", "beginning", "--until-end", "--isolation", isolation).out.splitlines()
+        return self.streamit(
+            "consume", "--topic", topic, "--from", "beginning", "--until-end", "--isolation", isolation
+        ).out.splitlines()
 
     def end(self, topic):
         """The number of offsets, with those of aborted records and markers."""
@@ -32,15 +34,26 @@ class ExactlyOnce(java_case.Case):
         rows = (self.brokers.ask("describe-group", group) or {}).get("partitions")
         return rows and all(row["lag"] == 0 for row in rows)
 
-    @java_case.judged("Kafka Streams", "exactly_once_v2 with a state store: a million records through kills of the application and of each of three nodes")
+    @java_case.judged(
+        "Kafka Streams",
+        "exactly_once_v2 with a state store: a million records through kills of the application and of each of three nodes",
+    )
     def test_streams(self):
         total, words, portion = 1000000, 1000, 125000
         self.three_nodes()
         for topic in ("words", "counts"):
             self.streamit("create-topic", topic, "--partitions", 3, "--replication", 3)
-        # Without a cache each record has its own output. A static member need not wait for the session of the killed one.
-        properties = self.properties("streams.properties", {"bootstrap.servers": self.brokers.kafka, "processing.guarantee": "exactly_once_v2",
-                                                            "statestore.cache.max.bytes": 0, "group.instance.id": "one"})
+        # Without a cache each record has its own output. A static member need not wait for the session of the killed
+        # one.
+        properties = self.properties(
+            "streams.properties",
+            {
+                "bootstrap.servers": self.brokers.kafka,
+                "processing.guarantee": "exactly_once_v2",
+                "statestore.cache.max.bytes": 0,
+                "group.instance.id": "one",
+            },
+        )
         portions = (range(first, first + portion) for first in range(0, total, portion))
 
         def work(app):
@@ -60,7 +73,10 @@ class ExactlyOnce(java_case.Case):
             self.revive(node, "words", "counts", "exact-counts-repartition", "exact-counts-changelog")
         work(app)
         work(app)
-        app.until("all is counted", lambda: self.end("counts") >= total and self.is_done("exact") and len(self.read("counts")) >= total)
+        app.until(
+            "all is counted",
+            lambda: self.end("counts") >= total and self.is_done("exact") and len(self.read("counts")) >= total,
+        )
         counted = collections.Counter()
         for word, count in map(str.split, self.read("counts")):
             counted[word] += 1
@@ -77,11 +93,31 @@ class ExactlyOnce(java_case.Case):
         self.feed("in", values)
 
         def start(*options):
-            """It waits up to a minute for stable offsets before it fences the killed copier. So the timeout must be shorter."""
-            return self.java("copier", "org.apache.kafka.tools.TransactionalMessageCopier", "--broker-list", self.brokers.kafka,
-                             "--input-topic", "in", "--input-partition", "0", "--output-topic", "out", "--consumer-group", "copier",
-                             "--transactional-id", "copier", "--transaction-size", "100", "--transaction-timeout", "15000",
-                             "--enable-random-aborts", *options, libs=libs)
+            """It waits up to a minute for stable offsets before it fences the killed copier. So the timeout must be
+            shorter."""
+            return self.java(
+                "copier",
+                "org.apache.kafka.tools.TransactionalMessageCopier",
+                "--broker-list",
+                self.brokers.kafka,
+                "--input-topic",
+                "in",
+                "--input-partition",
+                "0",
+                "--output-topic",
+                "out",
+                "--consumer-group",
+                "copier",
+                "--transactional-id",
+                "copier",
+                "--transaction-size",
+                "100",
+                "--transaction-timeout",
+                "15000",
+                "--enable-random-aborts",
+                *options,
+                libs=libs,
+            )
 
         def work(copier):
             goal = self.end("out") + 1000

@@ -26,31 +26,68 @@ from record_batch import Record
 SOURCES = os.path.join(os.path.dirname(os.path.abspath(__file__)), "clients")
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]  # by their numbers
 PARTITIONS = {0, 1, 2, 3}
-VERSIONS = {"confluent-kafka": "2.16.1", "kafka-python": "3.0.12", "aiokafka": "0.14.0", "KafkaJS": "2.2.4", "kafka-go": "0.4.51",
-            "franz-go": "1.22.4", "sarama": "1.62.0"}
-GO_MODULES = [f"github.com/segmentio/kafka-go@v{VERSIONS['kafka-go']}", f"github.com/twmb/franz-go@v{VERSIONS['franz-go']}",
-              "github.com/twmb/franz-go/pkg/kadm@v1.20.1", f"github.com/IBM/sarama@v{VERSIONS['sarama']}"]
+VERSIONS = {
+    "confluent-kafka": "2.16.1",
+    "kafka-python": "3.0.12",
+    "aiokafka": "0.14.0",
+    "KafkaJS": "2.2.4",
+    "kafka-go": "0.4.51",
+    "franz-go": "1.22.4",
+    "sarama": "1.62.0",
+}
+GO_MODULES = [
+    f"github.com/segmentio/kafka-go@v{VERSIONS['kafka-go']}",
+    f"github.com/twmb/franz-go@v{VERSIONS['franz-go']}",
+    "github.com/twmb/franz-go/pkg/kadm@v1.20.1",
+    f"github.com/IBM/sarama@v{VERSIONS['sarama']}",
+]
 
 
 def python_program():
     packages = [f"{name}=={VERSIONS[name]}" for name in ("confluent-kafka", "kafka-python", "aiokafka")]
-    folder = install("pypi", [sys.executable, "-m", "pip", "install", "--target", ".", *packages, "cramjam", "lz4", "python-snappy",
-                              "zstandard"])
-    return ["env", f"PYTHONPATH={folder}", sys.executable, "-S", os.path.join(SOURCES, "application.py")]  # -S: not Debian's versions
+    folder = install(
+        "pypi",
+        [
+            sys.executable,
+            "-m",
+            "pip",
+            "install",
+            "--target",
+            ".",
+            *packages,
+            "cramjam",
+            "lz4",
+            "python-snappy",
+            "zstandard",
+        ],
+    )
+    return [
+        "env",
+        f"PYTHONPATH={folder}",
+        sys.executable,
+        "-S",
+        os.path.join(SOURCES, "application.py"),
+    ]  # -S: not Debian's versions
 
 
 def node_program():
-    folder = install("npm", ["npm", "install", "--prefix", ".", "--no-audit", "--ignore-scripts", f"kafkajs@{VERSIONS['KafkaJS']}"])
+    folder = install(
+        "npm", ["npm", "install", "--prefix", ".", "--no-audit", "--ignore-scripts", f"kafkajs@{VERSIONS['KafkaJS']}"]
+    )
     return ["env", f"NODE_PATH={folder}/node_modules", "node", os.path.join(SOURCES, "application.js")]
 
 
 @functools.cache
 def go_program():
     sources = sorted(glob.glob(os.path.join(SOURCES, "*.go")))
-    folder = install("go", ["go", "mod", "init", "clients"], ["cp", *sources, "."], ["go", "get", *GO_MODULES], ["go", "mod", "tidy"])
+    folder = install(
+        "go", ["go", "mod", "init", "clients"], ["cp", *sources, "."], ["go", "get", *GO_MODULES], ["go", "mod", "tidy"]
+    )
     for source in sources:
         shutil.copy(source, folder)
-    subprocess.run(["go", "build", "-gcflags=all=-N -l"], cwd=folder, env={**os.environ, "CGO_ENABLED": "0"}, check=True)
+    subprocess.run(
+        ["go", "build", "-gcflags=all=-N -l"], cwd=folder, env={**os.environ, "CGO_ENABLED": "0"}, check=True
+    )
     return [os.path.join(folder, "clients")]
 
 
@@ -66,7 +103,9 @@ class Member:
     def __init__(self, case, mode, name):
         self.case, self.output = case, case.path(f"member-{next(self.numbers)}")
         with open(self.output, "wb") as file:
-            self.process = harness.spawn(case.command("member", case.topic, mode, name), stdin=subprocess.PIPE, stdout=file)
+            self.process = harness.spawn(
+                case.command("member", case.topic, mode, name), stdin=subprocess.PIPE, stdout=file
+            )
         case.addCleanup(self.process.communicate)
         case.addCleanup(self.process.kill)
 
@@ -82,7 +121,8 @@ class Member:
 
 
 class Library:
-    """The tests of one library, which has the `name`, the `program`, the `codecs` and the group `modes` of the subclass."""
+    """The tests of one library, which has the `name`, the `program`, the `codecs` and the group `modes` of the
+    subclass."""
 
     codecs, modes = CODECS, ["eager"]
 
@@ -94,8 +134,15 @@ class Library:
         return [*self.program(), self.name, self.host.kafka, *map(str, args)]
 
     def call(self, *args, data="", **env):
-        return subprocess.run(self.command(*args), input=data, stdout=subprocess.PIPE, text=True, env={**os.environ, **env},
-                              timeout=harness.WAIT_S, check=True).stdout.splitlines()
+        return subprocess.run(
+            self.command(*args),
+            input=data,
+            stdout=subprocess.PIPE,
+            text=True,
+            env={**os.environ, **env},
+            timeout=harness.WAIT_S,
+            check=True,
+        ).stdout.splitlines()
 
     def judge(self, what, check):
         self.program()  # a skipped test leaves no row
@@ -127,20 +174,32 @@ class Library:
         for codec in self.codecs:
             sent, start = [(f"key-{i}", f"{codec}-{i}-" + "x" * 2000) for i in range(200)], self.client.end("t", 0)
             self.call("write", "t", codec, data="".join(f"{key} {value}\n" for key, value in sent))
-            self.assertEqual({batch.codec for batch in kafka_wire.batches_of(self.client.fetch("t", 0, start).batches)},
-                             {CODECS.index(codec)})
-            self.assertEqual([(record.key.decode(), record.value.decode(), record.headers) for record in self.client.read("t", 0, start)],
-                             [(key, value, [(b"name", b"value")]) for key, value in sent])
+            self.assertEqual(
+                {batch.codec for batch in kafka_wire.batches_of(self.client.fetch("t", 0, start).batches)},
+                {CODECS.index(codec)},
+            )
+            self.assertEqual(
+                [
+                    (record.key.decode(), record.value.decode(), record.headers)
+                    for record in self.client.read("t", 0, start)
+                ],
+                [(key, value, [(b"name", b"value")]) for key, value in sent],
+            )
         stored = self.client.read("t", 0)
         self.assertEqual(self.call("read", "t", len(stored)), lines(stored))
 
     def check_compacted(self):
-        """The log gets gaps, batches that have lost their first and last record, and emptied batches of producers in a row."""
+        """The log gets gaps, batches that have lost their first and last record, and emptied batches of producers in a
+        row."""
         self.begin("broker.compaction_interval_ms=20")
-        self.client.create("t", config={"cleanup.policy": "compact", "segment.bytes": "16384", "min.cleanable.dirty.ratio": "0.01"})
+        self.client.create(
+            "t", config={"cleanup.policy": "compact", "segment.bytes": "16384", "min.cleanable.dirty.ratio": "0.01"}
+        )
         for i in range(100):
-            records = [Record(os.urandom(300).hex().encode(), key, timestamp=1700000000000)
-                       for key in (b"old", b"live-%d" % i if i % 7 == 6 else b"old", b"old")]
+            records = [
+                Record(os.urandom(300).hex().encode(), key, timestamp=1700000000000)
+                for key in (b"old", b"live-%d" % i if i % 7 == 6 else b"old", b"old")
+            ]
             producer = {"producer_id": i, "producer_epoch": 0, "base_sequence": 0} if i % 3 else {}
             self.client.produce("t", 0, record_batch.encode(records, codec=i % len(self.codecs), **producer))
         harness.until("the log is compacted", lambda: len(self.client.read("t", 0, sparse=True)) < 70)
@@ -156,10 +215,13 @@ class Library:
         return self.client.end(self.topic, 0) - 1
 
     def shares(self, offset, *members):
-        """Wait until the records at this offset have been read. Returns the partitions that each member read them from."""
+        """Wait until the records at this offset have been read. Returns the partitions that each member read them
+        from."""
+
         def look():
             found = [{partition for partition, at in member.seen() if at == offset} for member in members]
             return set().union(*found) == PARTITIONS and found
+
         return harness.until(f"{self.topic}: offset {offset} is read", look)
 
     def check_groups(self):
@@ -174,21 +236,30 @@ class Library:
             def halves(members=(first, second)):
                 found = self.shares(self.feed(), *members)
                 return [len(share) for share in found] == [2, 2] and found
+
             before = harness.until(f"{mode}: each member reads two partitions", halves)
             second.close()
             members, offset = [first, second], self.feed()
             if "static" in mode:  # its partitions wait for it
-                harness.until("the first member reads on", lambda: {(partition, offset) for partition in before[0]} <= members[0].seen())
+                harness.until(
+                    "the first member reads on",
+                    lambda: {(partition, offset) for partition in before[0]} <= members[0].seen(),
+                )
                 members.append(Member(self, mode, "b"))
                 self.assertEqual(self.shares(offset, first, members[2]), before)
                 members[2].close()
             else:
                 self.shares(offset, first)
             first.close()
-            self.assertEqual(set().union(*(member.seen() for member in members)), set(itertools.product(PARTITIONS, range(offset + 1))))
+            self.assertEqual(
+                set().union(*(member.seen() for member in members)),
+                set(itertools.product(PARTITIONS, range(offset + 1))),
+            )
             with kafka_wire.Connection(self.host.kafka) as wire:
                 (topic,) = wire.call("OffsetFetch", 7, group_id=self.topic, topics=None)["topics"]
-            self.assertEqual([row["committed_offset"] for row in topic["partitions"]], [offset + 1] * len(PARTITIONS), mode)
+            self.assertEqual(
+                [row["committed_offset"] for row in topic["partitions"]], [offset + 1] * len(PARTITIONS), mode
+            )
 
     def check_admin(self):
         self.begin()
@@ -196,19 +267,33 @@ class Library:
         self.client.create("kept")
         with kafka_wire.Connection(self.host.kafka) as wire:
             offsets = [{"name": "kept", "partitions": [{"partition_index": 0, "committed_offset": 0}]}]
-            harness.until("the group has a coordinator", lambda: wire.call("FindCoordinator", 2, key="g")["error_code"] == 0)
-            harness.until("the group exists", lambda: wire.call("OffsetCommit", 7, group_id="g", topics=offsets)
-                          ["topics"][0]["partitions"][0]["error_code"] == 0)
+            harness.until(
+                "the group has a coordinator", lambda: wire.call("FindCoordinator", 2, key="g")["error_code"] == 0
+            )
+            harness.until(
+                "the group exists",
+                lambda: wire.call("OffsetCommit", 7, group_id="g", topics=offsets)["topics"][0]["partitions"][0][
+                    "error_code"
+                ]
+                == 0,
+            )
             harness.until("all groups are loaded", lambda: wire.call("ListGroups", 2)["error_code"] == 0)
             self.assertEqual(self.call("admin", "new"), ["2000000", "g"])
             topics = wire.call("Metadata", 1, topics=None)["topics"]
-        self.assertEqual({topic["name"]: len(topic["partitions"]) for topic in topics if not topic["is_internal"]}, {"kept": 1, "new": 3})
+        self.assertEqual(
+            {topic["name"]: len(topic["partitions"]) for topic in topics if not topic["is_internal"]},
+            {"kept": 1, "new": 3},
+        )
 
     def check_sasl(self):
         self.start()
         with test_security.Wire(self.host.kafka) as wire:
-            wire.login("admin").call("CreateTopics", 4, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}],
-                                     timeout_ms=600000)
+            wire.login("admin").call(
+                "CreateTopics",
+                4,
+                topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}],
+                timeout_ms=600000,
+            )
         expected = []
         for offset, mechanism in enumerate(test_security.MECHANISMS):
             login = {"MECHANISM": mechanism, "PASSWORD": test_security.PASSWORD}
@@ -219,7 +304,9 @@ class Library:
 
 class Transactional(Library):
     def test_transactions(self):
-        self.judge("transactions with offsets; commits and aborts of gRPC are read, and the reverse", self.check_transactions)
+        self.judge(
+            "transactions with offsets; commits and aborts of gRPC are read, and the reverse", self.check_transactions
+        )
 
     def check_transactions(self):
         self.begin()
@@ -227,8 +314,12 @@ class Transactional(Library):
         self.client.create("copy")
         produce = ["produce", "t", "--key-separator", " ", "--transactional-id", "grpc"]
         kept = [f"key-{i} value-{i}" for i in range(10)]
-        for number, line in enumerate(kept):  # two records and two markers each: the second producer aborts what the killed one left open
-            with harness.spawn([harness.CLI, "--server", self.host.server, *produce], stdin=subprocess.PIPE, bufsize=0) as killed:
+        for number, line in enumerate(
+            kept
+        ):  # two records and two markers each: the second producer aborts what the killed one left open
+            with harness.spawn(
+                [harness.CLI, "--server", self.host.server, *produce], stdin=subprocess.PIPE, bufsize=0
+            ) as killed:
                 killed.stdin.write(b"key aborted\n")
                 harness.until("its record is stored", lambda: self.client.end("t", 0) > 4 * number)
                 killed.kill()
@@ -236,12 +327,26 @@ class Transactional(Library):
         self.call("copy", "t", len(kept))
 
         def read(isolation):
-            return self.cli(self.host, "consume", "copy", "--from", "beginning", "--until-end", "--format", "%k %v",
-                            "--isolation", isolation).out.splitlines()
+            return self.cli(
+                self.host,
+                "consume",
+                "copy",
+                "--from",
+                "beginning",
+                "--until-end",
+                "--format",
+                "%k %v",
+                "--isolation",
+                isolation,
+            ).out.splitlines()
+
         harness.until("the last commit is complete", lambda: len(read("committed")) >= len(kept))
         self.assertEqual(read("committed"), kept)
         self.assertEqual(read("uncommitted"), sorted(2 * kept))
-        harness.until("the group has no lag", lambda: self.cli(self.host, "--json", "describe-group", "t").json["partitions"][0]["lag"] == 0)
+        harness.until(
+            "the group has no lag",
+            lambda: self.cli(self.host, "--json", "describe-group", "t").json["partitions"][0]["lag"] == 0,
+        )
 
 
 class Confluent(Transactional, test_security.Case):

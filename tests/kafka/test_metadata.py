@@ -15,7 +15,9 @@ import kafka_wire
 from cluster import ClusterCase
 
 NOT_ASKED = -1 << 31
-READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = (1 << i for i in range(3, 13))
+READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = (
+    1 << i for i in range(3, 13)
+)
 ON_BOTH = CREATE | ALTER | DESCRIBE | DESCRIBE_CONFIGS | ALTER_CONFIGS
 NO_CREATION = "broker.auto_create_topics=false"
 QUORUM = [{"topic_name": "__cluster_metadata", "partitions": [{"partition_index": 0}]}]
@@ -56,7 +58,13 @@ def move_to_disk(wire, topic, version=2):
 
 def pages(wire, *names, limit=2000, cursor=None):
     """For each response to DescribeTopicPartitions: {topic: its error code, or its partitions}."""
-    answer = wire.call("DescribeTopicPartitions", 0, topics=[{"name": name} for name in names], response_partition_limit=limit, cursor=cursor)
+    answer = wire.call(
+        "DescribeTopicPartitions",
+        0,
+        topics=[{"name": name} for name in names],
+        response_partition_limit=limit,
+        cursor=cursor,
+    )
     page = {t["name"]: t["error_code"] or [p["partition_index"] for p in t["partitions"]] for t in answer["topics"]}
     return [page, *(pages(wire, *names, limit=limit, cursor=answer["next_cursor"]) if answer["next_cursor"] else [])]
 
@@ -69,8 +77,13 @@ def quorum(wire, version=2):
 
 def log_dirs(wire, version=4, only=None):
     """{directory: {(topic, partition): size}} of the directories that have replicas."""
-    return {row["log_dir"]: {(t["name"], p["partition_index"]): p["partition_size"] for t in row["topics"] for p in t["partitions"]}
-            for row in wire.call("DescribeLogDirs", version, topics=only)["results"] if row["topics"]}
+    return {
+        row["log_dir"]: {
+            (t["name"], p["partition_index"]): p["partition_size"] for t in row["topics"] for p in t["partitions"]
+        }
+        for row in wire.call("DescribeLogDirs", version, topics=only)["results"]
+        if row["topics"]
+    }
 
 
 class OneNode(harness.TestCase):
@@ -89,16 +102,36 @@ class OneNode(harness.TestCase):
         me, topic_id = newest["controller_id"], newest["topics"][0]["topic_id"]
         self.assertEqual(newest["topics"][0]["topic_authorized_operations"], ON_BOTH | READ | WRITE | DELETE)
         for version in range(14):
-            answer = wire.call("Metadata", version, topics=[{"name": name} for name in ("t", "missing", "t", "a b", "")])
-            self.assertEqual([(b["node_id"], f"{b['host']}:{b['port']}", b.get("rack")) for b in answer["brokers"]], [(me, self.host.kafka, None)])
-            self.assertEqual([(t["name"], t["error_code"]) for t in answer["topics"]], [("t", 0), ("missing", 3), ("a b", 17), ("", 17)])
+            answer = wire.call(
+                "Metadata", version, topics=[{"name": name} for name in ("t", "missing", "t", "a b", "")]
+            )
+            self.assertEqual(
+                [(b["node_id"], f"{b['host']}:{b['port']}", b.get("rack")) for b in answer["brokers"]],
+                [(me, self.host.kafka, None)],
+            )
+            self.assertEqual(
+                [(t["name"], t["error_code"]) for t in answer["topics"]],
+                [("t", 0), ("missing", 3), ("a b", 17), ("", 17)],
+            )
             self.assertEqual(answer["topics"][0].get("topic_authorized_operations", NOT_ASKED), NOT_ASKED)
-            self.assertEqual([(p["partition_index"], p["error_code"], p["leader_id"], p["replica_nodes"], p["isr_nodes"])
-                              for p in answer["topics"][0]["partitions"]], [(i, 0, me, [me], [me]) for i in range(2)])
-            self.assertIn("t", [t["name"] for t in wire.call("Metadata", version, topics=None if version else [])["topics"]])
+            self.assertEqual(
+                [
+                    (p["partition_index"], p["error_code"], p["leader_id"], p["replica_nodes"], p["isr_nodes"])
+                    for p in answer["topics"][0]["partitions"]
+                ],
+                [(i, 0, me, [me], [me]) for i in range(2)],
+            )
+            self.assertIn(
+                "t", [t["name"] for t in wire.call("Metadata", version, topics=None if version else [])["topics"]]
+            )
             self.assertTrue(version == 0 or topics(wire, version=version) == [])
-        self.assertEqual([(t["name"], t["topic_id"], t["error_code"]) for t in topics(wire, topic_id, STRANGE_ID, "ignored", topic_id)],
-                         [("t", topic_id, 0), (None, STRANGE_ID, 100)])
+        self.assertEqual(
+            [
+                (t["name"], t["topic_id"], t["error_code"])
+                for t in topics(wire, topic_id, STRANGE_ID, "ignored", topic_id)
+            ],
+            [("t", topic_id, 0), (None, STRANGE_ID, 100)],
+        )
         self.assertEqual(errors(topics(wire, topic_id, "t", version=11)), [42, 42])
         self.assertEqual(errors(topics(wire, kafka_wire.NO_UUID)), [42])
         self.assertEqual([t["is_internal"] for t in topics(wire, "__consumer_offsets", "__other")], [True, False])
@@ -119,10 +152,16 @@ class OneNode(harness.TestCase):
         for version in range(3):
             self.assertEqual(elect(wire, "t", [0, 2, -1], version), [84, 3, 3])
         self.assertEqual([elect(wire, "t", [0], election_type=kind) for kind in (1, 2)], [[84], [42]])
-        self.assertEqual(reassign(wire, "t", (0, [me]), (0, [me + 1]), (0, []), (1, None), (2, [me])), [0, 39, 39, 85, 3])
+        self.assertEqual(
+            reassign(wire, "t", (0, [me]), (0, [me + 1]), (0, []), (1, None), (2, [me])), [0, 39, 39, 85, 3]
+        )
         self.assertEqual(wire.call("ListPartitionReassignments", 0)["topics"], [])
 
-        listed = json.loads(subprocess.run(["kcat", "-LJ", "-m", "240", "-b", self.host.kafka, "-t", "t"], capture_output=True, check=True).stdout)
+        listed = json.loads(
+            subprocess.run(
+                ["kcat", "-LJ", "-m", "240", "-b", self.host.kafka, "-t", "t"], capture_output=True, check=True
+            ).stdout
+        )
         self.assertEqual([p["leader"] for p in listed["topics"][0]["partitions"]], [me, me])
 
     def test_pages_of_partitions(self):
@@ -132,8 +171,15 @@ class OneNode(harness.TestCase):
         for name, count in ("b", 3), ("a", 2), ("c", 1):
             self.cli(self.host, "create-topic", name, "--partitions", count)
         self.assertEqual(pages(wire, limit=2), [{"a": [0, 1]}, {"b": [0, 1]}, {"b": [2], "c": [0]}])
-        self.assertEqual(pages(wire, "c", "missing", "a", "c", "a b", limit=-1), [{"a": [0]}, {"a": [1]}, {"a b": 17, "c": [0]}, {"missing": 3}])
-        for name, index, page in ("a", 2**31 - 1, {"a": [], "c": [0]}), ("a", -1, {"a": 42, "c": 42}), ("b", 0, {"a": 42, "c": 42}):
+        self.assertEqual(
+            pages(wire, "c", "missing", "a", "c", "a b", limit=-1),
+            [{"a": [0]}, {"a": [1]}, {"a b": 17, "c": [0]}, {"missing": 3}],
+        )
+        for name, index, page in (
+            ("a", 2**31 - 1, {"a": [], "c": [0]}),
+            ("a", -1, {"a": 42, "c": 42}),
+            ("b", 0, {"a": 42, "c": 42}),
+        ):
             self.assertEqual(pages(wire, "a", "c", cursor={"topic_name": name, "partition_index": index}), [page])
 
     def test_small_admin_requests(self):
@@ -141,11 +187,21 @@ class OneNode(harness.TestCase):
         self.cli(self.host, "create-topic", "t")
         wire = self.connect()
         self.assertEqual([quorum(wire, version) for version in range(3)], [(1, [1], [])] * 3)
-        self.assertEqual(wire.call("DescribeQuorum", 2, topics=[{"topic_name": "t", "partitions": [{}]}])["error_code"], 3)
-        for version, types, code, listed in ((0, [], 0, []), (1, [], 0, [(4, "1"), (2, "t")]), (1, [2, 2, 32], 0, [(2, "t")]),
-                                             (1, [4], 0, [(4, "1")]), (1, [2, 3], 35, [])):
+        self.assertEqual(
+            wire.call("DescribeQuorum", 2, topics=[{"topic_name": "t", "partitions": [{}]}])["error_code"], 3
+        )
+        for version, types, code, listed in (
+            (0, [], 0, []),
+            (1, [], 0, [(4, "1"), (2, "t")]),
+            (1, [2, 2, 32], 0, [(2, "t")]),
+            (1, [4], 0, [(4, "1")]),
+            (1, [2, 3], 35, []),
+        ):
             answer = wire.call("ListConfigResources", version, resource_types=types)
-            self.assertEqual((answer["error_code"], [(r["resource_type"], r["resource_name"]) for r in answer["config_resources"]]), (code, listed))
+            self.assertEqual(
+                (answer["error_code"], [(r["resource_type"], r["resource_name"]) for r in answer["config_resources"]]),
+                (code, listed),
+            )
         self.assertEqual([move_to_disk(wire, "t", version) for version in (1, 2)], [[42], [42]])
         self.assertIn("alter-topic", self.host.wait_log("replica_move_refused")["message"])
         for api in (f"{verb}DelegationToken" for verb in ("Create", "Renew", "Expire", "Describe")):
@@ -162,13 +218,25 @@ class OneNode(harness.TestCase):
 
     def test_doctor_shows_the_topics_that_clients_wait_for(self):
         ca = certificates.Authority(self.path("ca"))
-        self.start(NO_CREATION, "broker.auth=auth_acl", *ca.sets("transport_kafka", "transport_grpc", client_certificate="accept"),
-                   config=harness.with_plugins(self.folder, 'auth_acl: { superusers = [ "Cert:root" ]; };'))
+        self.start(
+            NO_CREATION,
+            "broker.auth=auth_acl",
+            *ca.sets("transport_kafka", "transport_grpc", client_certificate="accept"),
+            config=harness.with_plugins(self.folder, 'auth_acl: { superusers = [ "Cert:root" ]; };'),
+        )
         pairs = {user: ca.client(user) for user in ("root", "app")}
         wire = self.connect(tls=ca.context(pairs["root"]))
 
         def run(user, *words, **more):
-            options = ["--json", "--tls-ca", ca.file, "--tls-certificate", pairs[user].certificate, "--tls-key", pairs[user].key]
+            options = [
+                "--json",
+                "--tls-ca",
+                ca.file,
+                "--tls-certificate",
+                pairs[user].certificate,
+                "--tls-key",
+                pairs[user].key,
+            ]
             return self.cli(self.host, *words, options=options, **more).out
 
         def finding(user):
@@ -219,31 +287,64 @@ class OneNode(harness.TestCase):
         with open(self.path("node.cfg"), "wb") as file:
             plugin = b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'
             file.write(harness.read(harness.CONFIG).replace(b"plugins: {", plugin))
-        self.start("broker.auth=auth_acl", "broker.auto_create_topics=true",
-                   "node.client_share_percent=1", "plugins.transport_kafka.memory_bytes_max=400M", "plugins.transport_kafka.stall_timeout_ms=0",
-                   *ca.sets("transport_kafka", "transport_grpc", client_certificate="accept"), config=self.path("node.cfg"))
+        self.start(
+            "broker.auth=auth_acl",
+            "broker.auto_create_topics=true",
+            "node.client_share_percent=1",
+            "plugins.transport_kafka.memory_bytes_max=400M",
+            "plugins.transport_kafka.stall_timeout_ms=0",
+            *ca.sets("transport_kafka", "transport_grpc", client_certificate="accept"),
+            config=self.path("node.cfg"),
+        )
         pair = ca.client("root")
         options = ["--tls-ca", ca.file, "--tls-certificate", pair.certificate, "--tls-key", pair.key]
         for name in ("open", "secret"):
             self.cli(self.host, "create-topic", "--name", name, options=options)
-        self.cli(self.host, "acl", "add", "--principal", "Cert:app", "--allow", "read", "--topic", "open*", options=options)
+        self.cli(
+            self.host, "acl", "add", "--principal", "Cert:app", "--allow", "read", "--topic", "open*", options=options
+        )
         root, app = self.connect(tls=ca.context(pair)), self.connect(tls=ca.context(ca.client("app")))
         secret_id = topics(root, "secret")[0]["topic_id"]
 
-        answer = app.call("Metadata", 10, topics=None, include_cluster_authorized_operations=True, include_topic_authorized_operations=True)
+        answer = app.call(
+            "Metadata",
+            10,
+            topics=None,
+            include_cluster_authorized_operations=True,
+            include_topic_authorized_operations=True,
+        )
         self.assertEqual((len(answer["brokers"]), answer["cluster_authorized_operations"]), (1, 0))
-        self.assertEqual([(t["name"], t["topic_authorized_operations"] & ~DESCRIBE_CONFIGS) for t in answer["topics"]], [("open", READ | DESCRIBE)])
-        self.assertEqual([(t["error_code"], t["topic_id"], t["partitions"]) for t in topics(app, "secret", "missing", "open-new")],
-                         [(29, kafka_wire.NO_UUID, [])] * 3)
+        self.assertEqual(
+            [(t["name"], t["topic_authorized_operations"] & ~DESCRIBE_CONFIGS) for t in answer["topics"]],
+            [("open", READ | DESCRIBE)],
+        )
+        self.assertEqual(
+            [(t["error_code"], t["topic_id"], t["partitions"]) for t in topics(app, "secret", "missing", "open-new")],
+            [(29, kafka_wire.NO_UUID, [])] * 3,
+        )
         self.assertEqual(errors(topics(app, "open-new", allow_auto_topic_creation=False)), [3])
         self.assertEqual([(t["error_code"], t["name"]) for t in topics(app, secret_id)], [(29, None)])
         self.assertEqual(app.call("DescribeCluster", 1)["error_code"], 0)
-        refused = [app.call("DescribeLogDirs", 4, topics=None), app.call("ListPartitionReassignments", 0),
-                   app.call("ElectLeaders", 2, topic_partitions=None), app.call("DescribeQuorum", 2, topics=QUORUM), app.call("ListConfigResources", 1)]
-        self.assertEqual(errors(refused) + elect(app, "open", [0]) + reassign(app, "open", (0, None)) + move_to_disk(app, "open"), [31] * 8)
-        self.assertEqual(pages(app, limit=1) + pages(app, "secret", "missing"), [{"open": [0]}, {"missing": 29, "secret": 29}])
-        self.cli(self.host, "acl", "add", "--principal", "Cert:app", "--allow", "describe", "--cluster", options=options)
-        self.assertEqual([row["resource_name"] for row in app.call("ListConfigResources", 1)["config_resources"]], ["1", "open"])
+        refused = [
+            app.call("DescribeLogDirs", 4, topics=None),
+            app.call("ListPartitionReassignments", 0),
+            app.call("ElectLeaders", 2, topic_partitions=None),
+            app.call("DescribeQuorum", 2, topics=QUORUM),
+            app.call("ListConfigResources", 1),
+        ]
+        self.assertEqual(
+            errors(refused) + elect(app, "open", [0]) + reassign(app, "open", (0, None)) + move_to_disk(app, "open"),
+            [31] * 8,
+        )
+        self.assertEqual(
+            pages(app, limit=1) + pages(app, "secret", "missing"), [{"open": [0]}, {"missing": 29, "secret": 29}]
+        )
+        self.cli(
+            self.host, "acl", "add", "--principal", "Cert:app", "--allow", "describe", "--cluster", options=options
+        )
+        self.assertEqual(
+            [row["resource_name"] for row in app.call("ListConfigResources", 1)["config_resources"]], ["1", "open"]
+        )
 
         # With a nearly full share, waiting for memory would reveal a hidden topic.
         self.cli(self.host, "create-topic", "--name", "wide", "--partitions", 200, options=options)
@@ -255,12 +356,14 @@ class OneNode(harness.TestCase):
 class Cluster(ClusterCase):
     def ask(self, node, function, *args, **fields):
         """Repeat a request until the node answers: one without contact to the cluster closes the connection."""
+
         def attempt():
             try:
                 with kafka_wire.Connection(node.kafka) as wire:
                     return [function(wire, *args, **fields)]
             except kafka_wire.Closed:
                 return None
+
         return harness.until(f"{node.name} answers", attempt)[0]
 
     def call(self, node, *args, **fields):
@@ -269,6 +372,7 @@ class Cluster(ClusterCase):
     def wait_partition(self, node, version=12, **wanted):
         def state():
             return next(iter(self.ask(node, topics, "t", version=version)[0]["partitions"]), {})
+
         harness.until(lambda: f"t-0 has {wanted}, not {state()}", lambda: wanted.items() <= state().items())
 
     def wait_brokers(self, node, brokers):
@@ -276,6 +380,7 @@ class Cluster(ClusterCase):
             answer = self.call(node, "Metadata", 12, topics=[])
             self.assertIn(answer["controller_id"], [b["node_id"] for b in answer["brokers"]])
             return [(b["node_id"], f"{b['host']}:{b['port']}") for b in answer["brokers"]]
+
         harness.until(lambda: f"other brokers than {listed()}", lambda: listed() == [(b.id, b.kafka) for b in brokers])
 
     def wait_moved(self, node):
@@ -283,13 +388,19 @@ class Cluster(ClusterCase):
 
     def change(self, node, function, *args, expected, **fields):
         """A change times out if the partition has changed meanwhile."""
-        result = harness.until("the change is decided", lambda: (found := self.ask(node, function, *args, **fields)) and 7 not in found and found)
+        result = harness.until(
+            "the change is decided",
+            lambda: (found := self.ask(node, function, *args, **fields)) and 7 not in found and found,
+        )
         self.assertIn(result, expected)
 
     def wait_producers(self, node, code, count):
         def found():
-            row = self.call(node, "DescribeProducers", 0, topics=[{"name": "t", "partition_indexes": [0]}])["topics"][0]["partitions"][0]
+            row = self.call(node, "DescribeProducers", 0, topics=[{"name": "t", "partition_indexes": [0]}])["topics"][
+                0
+            ]["partitions"][0]
             return row["error_code"], len(row["active_producers"])
+
         harness.until(lambda: f"other producers than {found()}", lambda: found() == (code, count))
 
     def test_moves_and_elections(self):
@@ -311,8 +422,19 @@ class Cluster(ClusterCase):
         self.wait_moved(one)
         self.change(one, elect, "t", [0], expected=[[0], [84]])
         self.wait_partition(one, leader_id=1)
-        self.assertEqual(list(self.ask(one, log_dirs, only=[{"topic": "t", "partitions": [0]}])["storage_mmap"]), [("t", 0)])
-        self.change(one, reassign, "t", (0, [1]), (0, [2, 1]), version=1, allow_replication_factor_change=False, expected=[[38, 0]])
+        self.assertEqual(
+            list(self.ask(one, log_dirs, only=[{"topic": "t", "partitions": [0]}])["storage_mmap"]), [("t", 0)]
+        )
+        self.change(
+            one,
+            reassign,
+            "t",
+            (0, [1]),
+            (0, [2, 1]),
+            version=1,
+            allow_replication_factor_change=False,
+            expected=[[38, 0]],
+        )
         self.wait_moved(one)
         self.change(one, elect_all, expected=[[0], [0, 0]])
         self.wait_partition(one, leader_id=2)
@@ -322,7 +444,9 @@ class Cluster(ClusterCase):
         self.wait_brokers(one, [one])
         for fenced, brokers in (False, [(1, False)]), (True, [(1, False), (2, True)]):
             answer = self.call(one, "DescribeCluster", 2, include_fenced_brokers=fenced)
-            self.assertEqual(([(b["broker_id"], b["is_fenced"]) for b in answer["brokers"]], answer["controller_id"]), (brokers, 1))
+            self.assertEqual(
+                ([(b["broker_id"], b["is_fenced"]) for b in answer["brokers"]], answer["controller_id"]), (brokers, 1)
+            )
         self.wait_partition(one, error_code=0, leader_id=1, replica_nodes=[2, 1], isr_nodes=[1], offline_replicas=[2])
         self.wait_partition(one, version=0, error_code=9, replica_nodes=[1])
         self.change(one, elect, "t", [0], expected=[[80]])
@@ -332,8 +456,13 @@ class Cluster(ClusterCase):
         self.wait_partition(one, replica_nodes=[1])
         self.change(one, reassign, "t", (0, [2]), expected=[[0]])  # it cannot end while node 2 is down
         moving = {"partition_index": 0, "replicas": [2, 1], "adding_replicas": [2], "removing_replicas": [1]}
-        self.assertEqual(self.call(one, "ListPartitionReassignments", 0)["topics"], [{"name": "t", "partitions": [moving]}])
-        self.assertEqual(self.call(one, "ListPartitionReassignments", 0, topics=[{"name": "t", "partition_indexes": [1]}])["topics"], [])
+        self.assertEqual(
+            self.call(one, "ListPartitionReassignments", 0)["topics"], [{"name": "t", "partitions": [moving]}]
+        )
+        self.assertEqual(
+            self.call(one, "ListPartitionReassignments", 0, topics=[{"name": "t", "partition_indexes": [1]}])["topics"],
+            [],
+        )
         self.change(one, reassign, "t", (0, None), expected=[[0], [85]])
         self.assertEqual(self.call(one, "ListPartitionReassignments", 0)["topics"], [])
 
@@ -342,7 +471,10 @@ class Cluster(ClusterCase):
         cluster.wait_voters()
         cluster.add(4).start()
         for node in cluster.running:
-            harness.until(f"{node.name} has all members", lambda: self.ask(node, quorum) == (cluster.ask("cluster")["controller"], [1, 2, 3], [4]))
+            harness.until(
+                f"{node.name} has all members",
+                lambda: self.ask(node, quorum) == (cluster.ask("cluster")["controller"], [1, 2, 3], [4]),
+            )
         answer = self.call(cluster[4], "DescribeQuorum", 2, topics=QUORUM)
         self.assertEqual(["{host}:{port}".format(**row["listeners"][0]) for row in answer["nodes"]], cluster.listed)
         (row,) = answer["topics"][0]["partitions"]
@@ -358,6 +490,7 @@ class Cluster(ClusterCase):
             with kafka_wire.Connection(cluster[1].kafka) as wire:
                 wire.send("Metadata", 12, topics=[])
                 return wire.is_closed()
+
         harness.until("node 1 closes the connection", closes)
         self.wait_brokers(cluster[2], [cluster[2], cluster[3]])
         cluster.heal()

@@ -31,14 +31,23 @@ class Case(mirrors.Case):
         return node.start()
 
     def start(self, *sets):
-        self.source, self.target = self.one_node("source", "broker.retention_ms=400d", *sets), self.one_node("target", *sets)
+        self.source, self.target = self.one_node("source", "broker.retention_ms=400d", *sets), self.one_node(
+            "target", *sets
+        )
         self.old, self.new = self.source.kafka, self.target.kafka
 
     def mirror(self, *args):
-        return self.mirror_with("--from", self.old, "--server", self.target.server, "--topics", "t|t-.*", "--groups", "g.*", *args)
+        return self.mirror_with(
+            "--from", self.old, "--server", self.target.server, "--topics", "t|t-.*", "--groups", "g.*", *args
+        )
 
     def settings(self, topic):
-        answer = mirrors.call(self.new, "DescribeConfigs", 1, resources=[{"resource_type": 2, "resource_name": topic, "configuration_keys": None}])
+        answer = mirrors.call(
+            self.new,
+            "DescribeConfigs",
+            1,
+            resources=[{"resource_type": 2, "resource_name": topic, "configuration_keys": None}],
+        )
         return {row["name"]: row["value"] for row in answer["results"][0]["configs"]}
 
 
@@ -55,12 +64,18 @@ class Move(Case):
         self.assertIn("t: local.retention.ms=5000 is left out", result.err)
         self.assert_same(self.old, self.new, "t", 2)
         self.assertEqual((offset(self.new, "t", 0, -2), offset(self.new, "t")), (2, 23))
-        self.assertEqual([committed(self.new, group, "t") for group in ("g-end", "g-middle", "other")],
-                         [(23, -1, "AgAAAZ=="), (7, -1, ""), (-1, -1, "")])
+        self.assertEqual(
+            [committed(self.new, group, "t") for group in ("g-end", "g-middle", "other")],
+            [(23, -1, "AgAAAZ=="), (7, -1, ""), (-1, -1, "")],
+        )
         self.assertIn("group g-middle: the metadata of t-0 is left out", result.err)
-        self.assertLessEqual({"retention.ms": str(400 * 86400000), "segment.ms": "123456"}.items(), self.settings("t").items())
+        self.assertLessEqual(
+            {"retention.ms": str(400 * 86400000), "segment.ms": "123456"}.items(), self.settings("t").items()
+        )
         self.assertNotIn("other-t", self.cli(self.target, "list-topics").out)
-        self.assertIn("--finish", self.error(self.cli(self.target, "produce", "t", data=b"early", status=1), "INVALID_ARGUMENT"))
+        self.assertIn(
+            "--finish", self.error(self.cli(self.target, "produce", "t", data=b"early", status=1), "INVALID_ARGUMENT")
+        )
 
         produce(self.old, "t", [b"last"])
         commit(self.old, "g-end", "t", 23, "später")
@@ -83,9 +98,13 @@ class Move(Case):
         self.assertIn("--exclude-groups", self.error(result, "PRECONDITION"))
         self.assertEqual(self.settings("t")["append.mode"], "mirror")
 
-        self.assertNotIn("not copied", self.mirror("--finish", "--idle-ms", 1, "--exclude-groups", "g-(source|target)").end().err)
+        self.assertNotIn(
+            "not copied", self.mirror("--finish", "--idle-ms", 1, "--exclude-groups", "g-(source|target)").end().err
+        )
         self.assertNotIn("g-source", self.cli(self.target, "list-groups").out)
-        self.assertEqual(len(queue_states.wait_for(self, self.target, "g-target", topic="jobs", lag=6)["partitions"]), 1)
+        self.assertEqual(
+            len(queue_states.wait_for(self, self.target, "g-target", topic="jobs", lag=6)["partitions"]), 1
+        )
 
 
 class Follow(Case):
@@ -106,7 +125,10 @@ class Follow(Case):
         self.assert_same(self.old, self.new, "t", 2)
         self.assert_same(self.old, self.new, "t-new")
 
-        mirror.until("the groups", lambda: all(committed(self.new, group, "t")[0] == 1 for group in ("g-classic", "g-grpc", "g-stays")))
+        mirror.until(
+            "the groups",
+            lambda: all(committed(self.new, group, "t")[0] == 1 for group in ("g-classic", "g-grpc", "g-stays")),
+        )
         self.assertEqual(self.cli(self.target, "consume", "t", "--group", "g-grpc", "--count", 2).out, "b\nc\n")
         consumer = confluent_kafka.Consumer({"bootstrap.servers": self.new, "group.id": "g-classic"})
         consumer.subscribe(["t"])
@@ -116,16 +138,35 @@ class Follow(Case):
         self.target.restart()
         commit(self.old, "g-stays", "t", 2)
         self.assertIn("group g-classic keeps its higher offsets", self.mirror("--until-end").end().err)
-        self.assertEqual([committed(self.new, group, "t")[0] for group in ("g-classic", "g-grpc", "g-stays")], [3, 3, 2])
+        self.assertEqual(
+            [committed(self.new, group, "t")[0] for group in ("g-classic", "g-grpc", "g-stays")], [3, 3, 2]
+        )
 
     def test_high_offsets_and_compaction(self):
         self.start("broker.compaction_interval_ms=100")
         start, now = 3 << 31, int(time.time() * 1000)
         with grpc_client.Client(self.source) as client:
             for topic, policy in ("t", "delete"), ("t-keys", "compact"):
-                create(self.old, topic, 1, {"append.mode": "mirror", "cleanup.policy": policy, "segment.bytes": 16384, "min.cleanable.dirty.ratio": 0})
-                gaps = [{"topic": topic, "batch": record_batch.encode([], last_offset_delta=2**31 - 1, max_timestamp=now), "keep_offsets": True,
-                         "expected_offset": at} for at in range(0, start, 2**31)]
+                create(
+                    self.old,
+                    topic,
+                    1,
+                    {
+                        "append.mode": "mirror",
+                        "cleanup.policy": policy,
+                        "segment.bytes": 16384,
+                        "min.cleanable.dirty.ratio": 0,
+                    },
+                )
+                gaps = [
+                    {
+                        "topic": topic,
+                        "batch": record_batch.encode([], last_offset_delta=2**31 - 1, max_timestamp=now),
+                        "keep_offsets": True,
+                        "expected_offset": at,
+                    }
+                    for at in range(0, start, 2**31)
+                ]
                 client.api.Produce(grpc_client.pb.ProduceRequest(partitions=gaps))
                 self.cli(self.source, "alter-topic", topic, "--config", "append.mode=any")
         mirrors.delete_records(self.old, "t", start)
@@ -136,6 +177,7 @@ class Follow(Case):
 
         def offsets(server):
             return [row[0] - start for row in read(server, "t-keys")[:-1]]
+
         write(b"a", b"b", b"a", b"c", b"a")
         write(b"d", b"e")
         harness.until("the source is compacted", lambda: offsets(self.old) == [1, 3, 4, 5, 6])
@@ -156,11 +198,23 @@ class Follow(Case):
     def test_librdkafka_tails_a_copy_that_often_ends_with_a_gap(self):
         node = self.one_node("target")
         create(node.kafka, "t", 1, {"append.mode": "mirror"})
-        consumer = confluent_kafka.Consumer({"bootstrap.servers": node.kafka, "group.id": "g", "enable.auto.commit": False,
-                                             "enable.partition.eof": True, "check.crcs": True, "fetch.wait.max.ms": 10})
+        consumer = confluent_kafka.Consumer(
+            {
+                "bootstrap.servers": node.kafka,
+                "group.id": "g",
+                "enable.auto.commit": False,
+                "enable.partition.eof": True,
+                "check.crcs": True,
+                "fetch.wait.max.ms": 10,
+            }
+        )
         self.addCleanup(consumer.close)
         consumer.assign([confluent_kafka.TopicPartition("t", 0, 0)])
-        gap = {"topic": "t", "batch": record_batch.encode([], last_offset_delta=2, max_timestamp=-1), "keep_offsets": True}
+        gap = {
+            "topic": "t",
+            "batch": record_batch.encode([], last_offset_delta=2, max_timestamp=-1),
+            "keep_offsets": True,
+        }
         with grpc_client.Client(node) as client:
             for end in range(0, 45, 3):
                 event = consumer.poll(harness.WAIT_S)
@@ -181,11 +235,22 @@ class Follow(Case):
         self.assert_same(self.old, self.new, "t")
 
     def test_tls_and_logins_on_both_sides(self):
-        ca, password, config, properties = certificates.Authority(self.path("ca")), self.path("password"), self.path("node.cfg"), self.path("from")
+        ca, password, config, properties = (
+            certificates.Authority(self.path("ca")),
+            self.path("password"),
+            self.path("node.cfg"),
+            self.path("from"),
+        )
         plugin = f'auth_acl: {{ superusers = [ "admin" ]; superuser_password_file = "{password}"; password_iterations = 4096; }};'
-        for path, text in ((password, "a-long-secret"), (config, harness.read(harness.CONFIG).decode().replace("plugins: {", "plugins: { " + plugin, 1)),
-                           (properties, f"# the source\n\nsecurity.protocol = sasl_ssl\r\nssl.ca.location={ca.file}\nsasl.mechanism=PLAIN\n"
-                                        "ssl.endpoint.identification.algorithm=none\nsasl.username=admin\nsasl.password=a-long-secret")):
+        for path, text in (
+            (password, "a-long-secret"),
+            (config, harness.read(harness.CONFIG).decode().replace("plugins: {", "plugins: { " + plugin, 1)),
+            (
+                properties,
+                f"# the source\n\nsecurity.protocol = sasl_ssl\r\nssl.ca.location={ca.file}\nsasl.mechanism=PLAIN\n"
+                "ssl.endpoint.identification.algorithm=none\nsasl.username=admin\nsasl.password=a-long-secret",
+            ),
+        ):
             with open(path, "w", encoding="utf-8") as file:
                 file.write(text)
         sets = ["broker.auth=auth_acl", *ca.sets("transport_grpc", "transport_kafka")]
@@ -194,7 +259,9 @@ class Follow(Case):
         self.cli(source, "create-topic", "t", options=login)
         self.cli(source, "produce", "t", data=b"secret", options=login)
         self.mirror("--until-end", "--from-config", properties, *login).end()
-        self.assertEqual(self.cli(self.target, "consume", "t", "--from", "beginning", "--until-end", options=login).out, "secret\n")
+        self.assertEqual(
+            self.cli(self.target, "consume", "t", "--from", "beginning", "--until-end", options=login).out, "secret\n"
+        )
 
 
 class Stops(Case):
@@ -269,7 +336,15 @@ class Stops(Case):
         self.stops("UNSUPPORTED", "--replication 3", "--replication", 3)
         create(self.new, "t")
         self.stops("ALREADY_EXISTS", "does not have append.mode=mirror")
-        for args in ["--topics", "("], ["--compression", "zip"], ["--idle-ms", "soon"], ["--password", "x"], ["--metrics", "9091"], ["--nothing"], ["extra"]:
+        for args in (
+            ["--topics", "("],
+            ["--compression", "zip"],
+            ["--idle-ms", "soon"],
+            ["--password", "x"],
+            ["--metrics", "9091"],
+            ["--nothing"],
+            ["extra"],
+        ):
             self.assertIn("try: streamit-mirror --help", self.mirror(*args).end(2).err)
 
 
@@ -294,8 +369,13 @@ class Unattended(Case):
         mirror.says("topic t-taken is stopped")
         produce(self.old, "t", [b"b"])
         mirror.shows(records=1, stopped=1, partitions=2)
-        self.assertEqual([metric(name, topic) for topic in ("t", "t-taken") for name in ("topic_stopped", "lag_records")], [0, 0, 1, 1])
-        mirror.until("only the stopped topic ages", lambda: metric("lag_seconds", "t-taken") > metric("lag_seconds", "t") + 1)
+        self.assertEqual(
+            [metric(name, topic) for topic in ("t", "t-taken") for name in ("topic_stopped", "lag_records")],
+            [0, 0, 1, 1],
+        )
+        mirror.until(
+            "only the stopped topic ages", lambda: metric("lag_seconds", "t-taken") > metric("lag_seconds", "t") + 1
+        )
 
         self.cli(self.target, "delete-topic", "t-taken")
         mirror.shows(records=2, stopped=0, lag=0)
@@ -374,7 +454,9 @@ class Unattended(Case):
             produce(old, "t", [b"a"], partition)
         mirror = self.mirror_with("--from", old, "--server", target.servers, "--topics", "t", "--timeout-ms", "1h")
         mirror.shows(records=3, waiting=0)
-        mirror.until("the highest limit that fits", lambda: 16 << 20 < int(self.settings("t")["max.message.bytes"]) <= 32 << 20)
+        mirror.until(
+            "the highest limit that fits", lambda: 16 << 20 < int(self.settings("t")["max.message.bytes"]) <= 32 << 20
+        )
         mirror.says("raise message_bytes_max")
 
         partitions = mirrors.call(self.new, "Metadata", 4, topics=[{"name": "t"}])["topics"][0]["partitions"]
@@ -478,7 +560,11 @@ class Crashes(Case):
             for partition in range(3):
                 end = offset(old, "t", partition)
                 for mirror in both:
-                    mirror.until("newer records arrive", lambda: offset(",".join(node.kafka for node in target.running), "t", partition) > end)
+                    mirror.until(
+                        "newer records arrive",
+                        lambda: offset(",".join(node.kafka for node in target.running), "t", partition) > end,
+                    )
+
         writer = threading.Thread(target=load)
         writer.start()
         self.addCleanup(writer.join)

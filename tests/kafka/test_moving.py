@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""streamit-mirror from Kafka itself: the steps of docs/guides/moving-from-kafka.md, and a Flink job that moves with its savepoint."""
+"""streamit-mirror from Kafka itself: the steps of docs/guides/moving-from-kafka.md, and a Flink job that moves with its
+savepoint."""
 
 import glob
 import hashlib
@@ -26,8 +27,13 @@ from record_batch import Record
 
 FLINK = "2.2.0"
 LIBRDKAFKA = "2.8.0"  # as in the image
-SETTINGS = {"log.retention.hours": 9600, "log.cleaner.backoff.ms": 200, "transaction.state.log.num.partitions": 1,
-            "broker.session.timeout.ms": 6000, "broker.heartbeat.interval.ms": 500}
+SETTINGS = {
+    "log.retention.hours": 9600,
+    "log.cleaner.backoff.ms": 200,
+    "transaction.state.log.num.partitions": 1,
+    "broker.session.timeout.ms": 6000,
+    "broker.heartbeat.interval.ms": 500,
+}
 
 
 class Moving(mirrors.Case, java_case.Case):
@@ -45,10 +51,17 @@ class Moving(mirrors.Case, java_case.Case):
 
     def test_the_guide_with_a_crash_of_kafka(self):
         create(self.old, "orders", 2, {"segment.bytes": 2**31 - 1, "compression.type": "producer"})
-        create(self.old, "orders-state", 1, {"cleanup.policy": "compact", "segment.bytes": 2**20, "min.cleanable.dirty.ratio": 0.01})
+        create(
+            self.old,
+            "orders-state",
+            1,
+            {"cleanup.policy": "compact", "segment.bytes": 2**20, "min.cleanable.dirty.ratio": 0.01},
+        )
         mirrors.fill(self.old, "orders")
         self.write_keys(b"a", b"b", b"b", b"c", b"d")
-        harness.until("Kafka has compacted", lambda: [row[0] for row in read(self.old, "orders-state")[:-1]] == [0, 2, 3, 4])
+        harness.until(
+            "Kafka has compacted", lambda: [row[0] for row in read(self.old, "orders-state")[:-1]] == [0, 2, 3, 4]
+        )
         mirror = self.mirror_with(*self.copy)
         mirror.shows(records=19, lag=0)
         self.assertIn("orders: segment.bytes=2147483647 is left out", mirror.result().err)
@@ -66,12 +79,24 @@ class Moving(mirrors.Case, java_case.Case):
         self.assert_same(self.old, self.new, "orders-state")
         self.assertIn(str(9600 * 3600000), self.streamit("describe-topic", "orders", "--json").out)
         produce(self.new, "orders", [b"new"])
-        printed = self.main("org.apache.kafka.tools.consumer.ConsoleConsumer", "--bootstrap-server", self.new, "--topic", "orders", "--group", "shop",
-                            "--max-messages", 2, "--formatter-property", "print.offset=true")
+        printed = self.main(
+            "org.apache.kafka.tools.consumer.ConsoleConsumer",
+            "--bootstrap-server",
+            self.new,
+            "--topic",
+            "orders",
+            "--group",
+            "shop",
+            "--max-messages",
+            2,
+            "--formatter-property",
+            "print.offset=true",
+        )
         self.assertEqual(re.findall(r"Offset:(\d+)\t(\w+)", printed), [("19", "committed"), ("23", "new")])
 
     def write_numbers(self, numbers):
-        """Each number has its own transaction, and an aborted one follows it. So offsets grow faster than the count of records."""
+        """Each number has its own transaction, and an aborted one follows it. So offsets grow faster than the count of
+        records."""
         with kafka_wire.Connection(self.old) as wire:
             producer = kafka_transactions.Producer(wire, "numbers", new=False).start()
             for number in numbers:
@@ -80,11 +105,22 @@ class Moving(mirrors.Case, java_case.Case):
                     producer.end(value != b"-1")
                     producer.wait_ended()
 
-    @java_case.judged("Flink", "a job takes a savepoint on Kafka 4.4, and continues on the copy of streamit-mirror", FLINK)
+    @java_case.judged(
+        "Flink", "a job takes a savepoint on Kafka 4.4, and continues on the copy of streamit-mirror", FLINK
+    )
     def test_flink_continues_from_its_savepoint(self):
-        libs = kafka_java.fetched(f"org.apache.flink:flink-clients:{FLINK}", f"org.apache.flink:flink-connector-base:{FLINK}",
-                                  "org.apache.flink:flink-connector-kafka:5.0.0-2.2")
-        job = self.java("flink", os.path.join(java_case.HERE, "java", "flink", "Savepoint.java"), "orders", self.path("savepoints"), libs=libs)
+        libs = kafka_java.fetched(
+            f"org.apache.flink:flink-clients:{FLINK}",
+            f"org.apache.flink:flink-connector-base:{FLINK}",
+            "org.apache.flink:flink-connector-kafka:5.0.0-2.2",
+        )
+        job = self.java(
+            "flink",
+            os.path.join(java_case.HERE, "java", "flink", "Savepoint.java"),
+            "orders",
+            self.path("savepoints"),
+            libs=libs,
+        )
 
         def numbers():
             return sorted(map(int, job.printed("read").get("value>", [])))
@@ -95,6 +131,7 @@ class Moving(mirrors.Case, java_case.Case):
             job.until("the last record of both partitions", lambda: {last - 1, last} <= set(numbers()))
             os.write(job.process.stdin.fileno(), b"stop\n")
             job.until("a savepoint", lambda: job.printed("savepoint") != before)
+
         create(self.old, "orders", 2)
         self.write_numbers(range(10))
         run(self.old, 9)
@@ -112,30 +149,75 @@ class CurrentKafka(mirrors.Case, java_case.Case):
 
     def new_librdkafka(self):
         """Programs that start in this context load the library from Confluent's package for Python."""
-        folder = install("librdkafka", [sys.executable, "-m", "pip", "install", "--only-binary=:all:", "--target", ".", f"confluent-kafka=={LIBRDKAFKA}"])
-        library, = glob.glob(os.path.join(folder, "confluent_kafka.libs", "librdkafka*"))
+        folder = install(
+            "librdkafka",
+            [
+                sys.executable,
+                "-m",
+                "pip",
+                "install",
+                "--only-binary=:all:",
+                "--target",
+                ".",
+                f"confluent-kafka=={LIBRDKAFKA}",
+            ],
+        )
+        (library,) = glob.glob(os.path.join(folder, "confluent_kafka.libs", "librdkafka*"))
         os.symlink(library, self.path("librdkafka.so.1"))
         return mock.patch.dict(os.environ, LD_LIBRARY_PATH=f"{self.folder}:{os.path.dirname(library)}")
 
     def test_login_with_scram_and_tls(self):
         ca, secure = certificates.Authority(self.path("ca")), f"localhost:{harness.reserve_port()}"
         pair = ca.node()
-        source = kafka_java.Kafka(self.folder, {
-            "ssl.keystore.type": "PEM", "ssl.keystore.location": self.write("kafka.pem", (harness.read(pair.key) + harness.read(pair.certificate)).decode()),
-            "sasl.enabled.mechanisms": "SCRAM-SHA-512", "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_SSL:SASL_SSL",
-            "listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config": "org.apache.kafka.common.security.scram.ScramLoginModule required;"})
-        self.write("kafka.properties", harness.read(source.config).decode().replace("\nlisteners=", f"\nlisteners=SASL_SSL://{secure},"))
+        source = kafka_java.Kafka(
+            self.folder,
+            {
+                "ssl.keystore.type": "PEM",
+                "ssl.keystore.location": self.write(
+                    "kafka.pem", (harness.read(pair.key) + harness.read(pair.certificate)).decode()
+                ),
+                "sasl.enabled.mechanisms": "SCRAM-SHA-512",
+                "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_SSL:SASL_SSL",
+                "listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config": "org.apache.kafka.common.security.scram.ScramLoginModule required;",
+            },
+        )
+        self.write(
+            "kafka.properties",
+            harness.read(source.config).decode().replace("\nlisteners=", f"\nlisteners=SASL_SSL://{secure},"),
+        )
         old, target = self.enterContext(source).kafka, self.node().start()
 
-        user = {"name": "mirror", "mechanism": 2, "iterations": 4096, "salt": b"salt", "salted_password": hashlib.pbkdf2_hmac("sha512", b"secret", b"salt", 4096)}
+        user = {
+            "name": "mirror",
+            "mechanism": 2,
+            "iterations": 4096,
+            "salt": b"salt",
+            "salted_password": hashlib.pbkdf2_hmac("sha512", b"secret", b"salt", 4096),
+        }
         mirrors.call(old, "AlterUserScramCredentials", 0, upsertions=[user])
         create(old, "orders")
         produce(old, "orders", [b"a", b"b"])
         mirrors.commit(old, "shop", "orders", 1)
 
         guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "moving-from-kafka.md")).decode()
-        login = self.write("login", re.search(r"```properties\n(security[^`]*)", guide)[1] + f"ssl.ca.location={ca.file}\n")
-        args = "--from", secure, "--from-config", login, "--server", target.server, "--topics", "orders", "--groups", "shop", "--finish", "--idle-ms", 1
+        login = self.write(
+            "login", re.search(r"```properties\n(security[^`]*)", guide)[1] + f"ssl.ca.location={ca.file}\n"
+        )
+        args = (
+            "--from",
+            secure,
+            "--from-config",
+            login,
+            "--server",
+            target.server,
+            "--topics",
+            "orders",
+            "--groups",
+            "shop",
+            "--finish",
+            "--idle-ms",
+            1,
+        )
         if confluent_kafka.libversion()[1] < 0x02060100:
             refused = self.mirror_with(*args)
             harness.until("the advice", lambda: "needs librdkafka 2.6.1" in refused.result().err)
@@ -158,12 +240,25 @@ class CurrentKafka(mirrors.Case, java_case.Case):
         def kinds():
             worker.poll()
             return {group["group_id"]: group["group_type"] for group in mirrors.call(old, "ListGroups", 5)["groups"]}
+
         with kafka_queue.Worker(old, "workers", ["java"]) as worker:
             harness.until("both groups exist", lambda: kinds() == {"word-count": "streams", "workers": "share"})
 
         def move(name):
             target = self.node(name).start()
-            args = "--from", old, "--server", target.server, "--topics", "java", "--groups", ".*", "--finish", "--idle-ms", 1
+            args = (
+                "--from",
+                old,
+                "--server",
+                target.server,
+                "--topics",
+                "java",
+                "--groups",
+                ".*",
+                "--finish",
+                "--idle-ms",
+                1,
+            )
             self.assertIn("group workers is not copied: it is a queue group", self.mirror_with(*args).end(1).err)
             self.mirror_with(*args, "--exclude-groups", "workers").end()
             self.assertEqual(mirrors.committed(target.kafka, "word-count", "java")[0], 2)

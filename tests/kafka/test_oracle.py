@@ -33,8 +33,8 @@ def new_kafka(folder):
 
 
 def differences(theirs, ours):
-    """Yield the path and both values of each difference, except those that follow from another one: inside an item that one
-    side lacks, or beside different error codes."""
+    """Yield the path and both values of each difference, except those that follow from another one: inside an item that
+    one side lacks, or beside different error codes."""
     if ("connection" in theirs) != ("connection" in ours):
         yield "connection", theirs.get("connection", "open"), ours.get("connection", "open")
         return
@@ -76,12 +76,23 @@ class Oracle(harness.TestCase):
             file.write(text.replace("broker: {", 'broker: { auth = "auth_acl";', 1))
         node = self.node("secured", sets, config=self.path("secured.cfg")).start()
         alice = security.credential("alice", password=PASSWORDS["alice"])
-        run(lambda peer, _: peer.call("AlterUserScramCredentials", 0, upsertions=[alice]), node.kafka, True, "setup", None, None)
+        run(
+            lambda peer, _: peer.call("AlterUserScramCredentials", 0, upsertions=[alice]),
+            node.kafka,
+            True,
+            "setup",
+            None,
+            None,
+        )
         return node.kafka
 
     def compare(self, secured, kafka):
         """@return the versions in which each difference occurs"""
-        scenarios = [row for row in SCENARIOS if row[1] == secured and (not ONLY or {row[0], row[2].__name__} & set(ONLY.split(",")))]
+        scenarios = [
+            row
+            for row in SCENARIOS
+            if row[1] == secured and (not ONLY or {row[0], row[2].__name__} & set(ONLY.split(",")))
+        ]
         addresses = kafka, scenarios and self.streamit(secured)
         found = collections.defaultdict(list)
         for api, _, function in scenarios:
@@ -97,7 +108,10 @@ class Oracle(harness.TestCase):
     def test_the_answers_are_the_same(self):
         plain, sasl = self.kafka()
         unused, lines = set(ACCEPTED), []
-        for (api, case, path, theirs, ours), versions in {**self.compare(False, plain), **self.compare(True, sasl)}.items():
+        for (api, case, path, theirs, ours), versions in {
+            **self.compare(False, plain),
+            **self.compare(True, sasl),
+        }.items():
             text = f"{case}: {path}: Kafka {theirs}, StreamIt {ours}"
             entries = {entry for entry in ACCEPTED if entry[0] == api and re.match(entry[1], text)}
             unused -= entries
@@ -113,8 +127,14 @@ class Oracle(harness.TestCase):
     def test_accepted_differences_are_documented(self):
         text = harness.read(os.path.join(harness.ROOT, "docs", "reference", "KAFKA_DIFFERENCES.md")).decode()
         rows = re.findall(r"^\| (.*?) \| (.*?) \| .+ \|$", text, re.M)
-        self.assertEqual([(api, words) for api, _, words in ACCEPTED
-                          if not any(re.search(rf"\b({api}|all)\b", apis) and words in difference for apis, difference in rows)], [])
+        self.assertEqual(
+            [
+                (api, words)
+                for api, _, words in ACCEPTED
+                if not any(re.search(rf"\b({api}|all)\b", apis) and words in difference for apis, difference in rows)
+            ],
+            [],
+        )
 
 
 def serve():

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""Queue groups with unmodified share consumers for Java, Go and Python, with Kafka's tools, and with the programs of the guide."""
+"""Queue groups with unmodified share consumers for Java, Go and Python, with Kafka's tools, and with the programs of
+the guide."""
 
 import collections
 import contextlib
@@ -24,8 +25,13 @@ import test_libraries
 from kafka_load import QUIET
 
 JAVA = "kafka-clients (Java)"
-VERSIONS = {JAVA: kafka_java.VERSION, **{name: test_libraries.VERSIONS[name] for name in ("franz-go", "confluent-kafka")}}
-Event = collections.namedtuple("Event", "value partition count ms")  # a line of the command `worker` of clients/README.md
+VERSIONS = {
+    JAVA: kafka_java.VERSION,
+    **{name: test_libraries.VERSIONS[name] for name in ("franz-go", "confluent-kafka")},
+}
+Event = collections.namedtuple(
+    "Event", "value partition count ms"
+)  # a line of the command `worker` of clients/README.md
 
 
 def events(worker, kind):
@@ -37,10 +43,20 @@ class Case(java_case.Case):
         """A topic and a group of this name, and the dead-letter topic NAME-dead."""
         for topic in name, f"{name}-dead":
             self.streamit("create-topic", topic, "--partitions", partitions, "--replication", 3)
-        settings = ["share.auto.offset.reset=earliest", f"errors.deadletterqueue.topic.name={name}-dead",
-                    "errors.deadletterqueue.copy.record.enable=true", *settings]
+        settings = [
+            "share.auto.offset.reset=earliest",
+            f"errors.deadletterqueue.topic.name={name}-dead",
+            "errors.deadletterqueue.copy.record.enable=true",
+            *settings,
+        ]
         for node in self.nodes:  # each answers when it has the settings
-            self.cli(node, "alter-group", name, *(word for setting in settings for word in ("--config", setting)), options=self.brokers.options)
+            self.cli(
+                node,
+                "alter-group",
+                name,
+                *(word for setting in settings for word in ("--config", setting)),
+                options=self.brokers.options,
+            )
 
     def ten_jobs(self, name, *settings):
         self.queue(name, *settings)
@@ -51,8 +67,10 @@ class Case(java_case.Case):
 
     def drained(self, name):
         """Waits until every record is finished, and returns the dead letters."""
+
         def rows():
             return (self.brokers.ask("describe-group", name) or {}).get("partitions", [])
+
         harness.until(lambda: f"{name} is drained: {rows()}", lambda: {row["lag"] for row in rows()} == {0})
         return sorted(self.read(f"{name}-dead"))
 
@@ -62,19 +80,36 @@ class Guide(java_case.Case):
         node = self.node().start()
 
         def shell(index):
-            env = {**os.environ, "PATH": f"{os.path.dirname(harness.CLI)}:{os.environ['PATH']}", "STREAMIT_SERVER": node.server}
-            done = subprocess.run(["sh", "-ec", guides.block("queues.md", "sh", index)], env=env, capture_output=True, text=True,
-                                  timeout=harness.WAIT_S, check=False)
+            env = {
+                **os.environ,
+                "PATH": f"{os.path.dirname(harness.CLI)}:{os.environ['PATH']}",
+                "STREAMIT_SERVER": node.server,
+            }
+            done = subprocess.run(
+                ["sh", "-ec", guides.block("queues.md", "sh", index)],
+                env=env,
+                capture_output=True,
+                text=True,
+                timeout=harness.WAIT_S,
+                check=False,
+            )
             self.assertEqual(done.returncode, 0, done.stderr)
             return done.stdout
 
         shell(0)
-        worker = self.program("worker", command(lambda language: guides.block("queues.md", language).replace("localhost:9092", node.kafka)))
+        worker = self.program(
+            "worker",
+            command(lambda language: guides.block("queues.md", language).replace("localhost:9092", node.kafka)),
+        )
         letter = worker.until("there is a dead letter", lambda: shell(1))
         self.assertEqual(json.loads(letter)["value"], "four")
         for header in "topic", "partition", "offset", "group", "delivery.count", "message":
             self.assertIn(f'"__dlq.errors.{header}"', letter)
-        worker.until("there is no lag", lambda: {row["lag"] for row in self.cli(node, "--json", "describe-group", "workers").json["partitions"]} == {0})
+        worker.until(
+            "there is no lag",
+            lambda: {row["lag"] for row in self.cli(node, "--json", "describe-group", "workers").json["partitions"]}
+            == {0},
+        )
         self.assertEqual(sorted(map(int, harness.read(worker.out).split())), [6, 10])
         self.assertIn("jobs-dead", shell(2))
         self.assertNotIn(b"delivered again", harness.read(worker.log))
@@ -91,10 +126,11 @@ class Java(Case):
         """The checks are in java/Queues.java."""
         self.three_nodes()
         for check, what, dead, *settings in (
-                ("implicit", "implicit acknowledgement", []),
-                ("explicit", "accept, release, reject, and a close with locked records", ["job2", "job5", "job8"]),
-                ("recordLimit", "record_limit", []),
-                ("renew", "renewed and expired locks", [], f"share.record.lock.duration.ms={2 * harness.EXPIRY_MS}")):
+            ("implicit", "implicit acknowledgement", []),
+            ("explicit", "accept, release, reject, and a close with locked records", ["job2", "job5", "job8"]),
+            ("recordLimit", "record_limit", []),
+            ("renew", "renewed and expired locks", [], f"share.record.lock.duration.ms={2 * harness.EXPIRY_MS}"),
+        ):
             with self.subTest(check), java_case.judged(JAVA, f"share consumer: {what}"):
                 self.ten_jobs(check, *settings)
                 self.main("Queues", self.brokers.kafka, check, check)
@@ -116,16 +152,34 @@ class Tools(Case, java_case.ToolCase):
         self.assertEqual(self.take("c", 8), list(range(2, 10)))
         self.assertEqual(self.drained("c"), ["job0", "job1"])
         for mode in "auto", "sync", "async":
-            text = self.tool("VerifiableShareConsumer", f"--topic c --group-id {mode} --acknowledgement-mode {mode} --max-messages 10 "
-                                                        "--offset-reset-strategy earliest")
+            text = self.tool(
+                "VerifiableShareConsumer",
+                f"--topic c --group-id {mode} --acknowledgement-mode {mode} --max-messages 10 "
+                "--offset-reset-strategy earliest",
+            )
             lines = [json.loads(line) for line in text.splitlines()]
-            self.assertEqual([(line["count"], line["success"]) for line in lines if line["name"] == "offsets_acknowledged"], [(10, True)], text)
+            self.assertEqual(
+                [(line["count"], line["success"]) for line in lines if line["name"] == "offsets_acknowledged"],
+                [(10, True)],
+                text,
+            )
 
     def groups(self):
-        """ShareGroupCommand: list, describe, members, state, reset, delete offsets, delete; GroupsCommand with a share group"""
+        """ShareGroupCommand: list, describe, members, state, reset, delete offsets, delete; GroupsCommand with a share
+        group"""
         self.ten_jobs("g")
-        worker = self.java("worker", f"org.apache.kafka.tools.{self.CONSOLE}", "--bootstrap-server", self.brokers.kafka,
-                           "--command-config", self.client, "--topic", "g", "--group", "g")
+        worker = self.java(
+            "worker",
+            f"org.apache.kafka.tools.{self.CONSOLE}",
+            "--bootstrap-server",
+            self.brokers.kafka,
+            "--command-config",
+            self.client,
+            "--topic",
+            "g",
+            "--group",
+            "g",
+        )
         self.drained("g")
         self.shows("GroupsCommand", "--list --share", r"\ng +Share +share")
         self.shows("consumer.group.ConsumerGroupCommand", "--list", r"\A\s*\Z")
@@ -134,7 +188,9 @@ class Tools(Case, java_case.ToolCase):
         self.shows(self.GROUPS, "--describe --group g --members --verbose", r"console-share-consumer .* g:0")
         self.shows(self.GROUPS, "--describe --group g", r"\ng +g +0 +10 +0\b")
         for change in "--delete", "--delete-offsets --topic g", "--reset-offsets --topic g --to-earliest --execute":
-            self.assertRegex(self.tool(self.GROUPS, f"--group g {change}", status=None), "(?i)not ?empty|stop all workers")
+            self.assertRegex(
+                self.tool(self.GROUPS, f"--group g {change}", status=None), "(?i)not ?empty|stop all workers"
+            )
         worker.process.terminate()
         worker.process.wait(harness.WAIT_S)
         self.shows(self.GROUPS, "--describe --group g --state", r"Empty +0\b")
@@ -151,12 +207,19 @@ class Tools(Case, java_case.ToolCase):
     def configs(self):
         """ConfigCommand: groups"""
         group = "--entity-type groups --entity-name new"
-        self.tool("ConfigCommand", f"{group} --alter --add-config share.delivery.count.limit=3,share.retry.backoff.ms=1000")
+        self.tool(
+            "ConfigCommand", f"{group} --alter --add-config share.delivery.count.limit=3,share.retry.backoff.ms=1000"
+        )
         self.shows("ConfigCommand", f"{group} --describe", r"DYNAMIC_GROUP_CONFIG:share.delivery.count.limit=3")
         self.shows("ConfigCommand", "--entity-type groups --describe", r"group new .*share.retry.backoff.ms=1000")
         self.tool("ConfigCommand", f"{group} --alter --delete-config share.delivery.count.limit")
         self.shows("ConfigCommand", f"{group} --describe --all", r"  share.delivery.count.limit=5")
-        self.assertIn("InvalidConfiguration", self.tool("ConfigCommand", f"{group} --alter --add-config share.isolation.level=read_uncommitted", status=1))
+        self.assertIn(
+            "InvalidConfiguration",
+            self.tool(
+                "ConfigCommand", f"{group} --alter --add-config share.isolation.level=read_uncommitted", status=1
+            ),
+        )
 
     def rights(self):
         """ConsoleShareConsumer and ConfigCommand with the least rights"""
@@ -165,8 +228,10 @@ class Tools(Case, java_case.ToolCase):
             self.streamit("user", "create", user, "--new-password-file", self.path("password"))
         for line in guides.block("queues.md", "sh", 3).splitlines():
             self.streamit(*shlex.split(line)[1:])
-        alter = ("--entity-type groups --entity-name workers --alter --add-config share.auto.offset.reset=earliest,"
-                 "errors.deadletterqueue.topic.name=jobs-dead,errors.deadletterqueue.copy.record.enable=true")
+        alter = (
+            "--entity-type groups --entity-name workers --alter --add-config share.auto.offset.reset=earliest,"
+            "errors.deadletterqueue.topic.name=jobs-dead,errors.deadletterqueue.copy.record.enable=true"
+        )
         for user, answer in ("owner", "Completed"), ("worker", "GroupAuthorizationException"):
             self.client = self.properties("user.properties", self.scram(user))
             self.shows("ConfigCommand", alter, answer)
@@ -180,14 +245,26 @@ class Tools(Case, java_case.ToolCase):
 
 
 class Workers(Case):
-    COUNTS = {"accept": [1], "retry": [1, 2], "release": [1, 2, 3, 4, 5], "reject": [1]}  # the deliveries of each kind, without a fault
+    COUNTS = {
+        "accept": [1],
+        "retry": [1, 2],
+        "release": [1, 2, 3, 4, 5],
+        "reject": [1],
+    }  # the deliveries of each kind, without a fault
 
     def setUp(self):
         super().setUp()
         self.programs = {"franz-go": test_libraries.go_program(), "confluent-kafka": test_libraries.python_program()}
         self.three_nodes(sets=["broker.leader_rebalance_interval_ms=1h", "broker.compaction_interval_ms=200"])
-        self.producer = confluent_kafka.Producer({"bootstrap.servers": self.brokers.kafka, "transactional.id": "jobs", "batch.num.messages": 7,
-                                                  "compression.type": "lz4", **QUIET})
+        self.producer = confluent_kafka.Producer(
+            {
+                "bootstrap.servers": self.brokers.kafka,
+                "transactional.id": "jobs",
+                "batch.num.messages": 7,
+                "compression.type": "lz4",
+                **QUIET,
+            }
+        )
         self.addCleanup(delattr, self, "producer")
         self.producer.init_transactions(harness.WAIT_S)
         self.numbers, self.changes = itertools.count(), []
@@ -199,7 +276,10 @@ class Workers(Case):
 
     def feed(self, topic, rounds):
         """Aborts one transaction and commits another. Returns the committed values."""
-        for kinds, end in (["aborted"] * 5, self.producer.abort_transaction), (["accept"] * 16 + list(self.COUNTS), self.producer.commit_transaction):
+        for kinds, end in (["aborted"] * 5, self.producer.abort_transaction), (
+            ["accept"] * 16 + list(self.COUNTS),
+            self.producer.commit_transaction,
+        ):
             values = [f"{kind}-{next(self.numbers)}" for kind in kinds * rounds]
             self.producer.begin_transaction()
             for i, value in enumerate(values):
@@ -210,8 +290,10 @@ class Workers(Case):
 
     def finish(self, topic, committed, *workers):
         """Waits until all is done, and returns the dead letters."""
+
         def missing():
             return committed.difference(*(worker.printed("delivered") for worker in workers))
+
         harness.until(lambda: f"{sorted(missing())} are delivered", lambda: not missing())
         return self.drained(topic)
 
@@ -219,19 +301,25 @@ class Workers(Case):
         for worker in workers:
             os.write(worker.process.stdin.fileno(), b"\n")
             self.assertEqual(worker.process.wait(harness.WAIT_S), 0, worker.tail())
-        harness.until("the workers have left", lambda: self.streamit("--json", "describe-group", topic).json["members"] == [])
+        harness.until(
+            "the workers have left", lambda: self.streamit("--json", "describe-group", topic).json["members"] == []
+        )
 
     def test_each_client_alone(self):
         for number, (client, version) in enumerate(VERSIONS.items()):
-            with self.subTest(client), java_case.judged(client, "share consumer: delivery counts, backoff, dead letters, aborted transactions", version):
+            with self.subTest(client), java_case.judged(
+                client, "share consumer: delivery counts, backoff, dead letters, aborted transactions", version
+            ):
                 topic = f"jobs{number}"
                 self.queue(topic, "share.retry.backoff.ms=20", partitions=3)
                 worker = self.worker(client, topic)
                 committed = self.feed(topic, 2) | self.feed(topic, 1)
                 bad = {value for value in committed if value.startswith(("release", "reject"))}
                 self.assertEqual(self.finish(topic, committed, worker), sorted(bad))
-                self.assertEqual(sorted((event.value, event.count) for event in events(worker, "delivered")),
-                                 sorted((value, count) for value in committed for count in self.COUNTS[value.split("-")[0]]))
+                self.assertEqual(
+                    sorted((event.value, event.count) for event in events(worker, "delivered")),
+                    sorted((value, count) for value in committed for count in self.COUNTS[value.split("-")[0]]),
+                )
                 worker.until("all accepts are confirmed", lambda: worker.printed("confirmed").keys() == committed - bad)
                 self.stop(topic, worker)
 
@@ -241,13 +329,29 @@ class Workers(Case):
             with self.subTest(client), java_case.judged(client, "share consumer: a compacted topic", version):
                 topic = f"jobs{number}"
                 self.queue(topic)
-                self.streamit("alter-topic", topic, "--config", "cleanup.policy=compact", "--config", "segment.bytes=16384",
-                              "--config", "min.cleanable.dirty.ratio=0.01")
+                self.streamit(
+                    "alter-topic",
+                    topic,
+                    "--config",
+                    "cleanup.policy=compact",
+                    "--config",
+                    "segment.bytes=16384",
+                    "--config",
+                    "min.cleanable.dirty.ratio=0.01",
+                )
                 with grpc_client.Client(self.brokers.leader(topic, 0)) as writer:
                     for i in range(50):
                         keys = "old", f"live{i}" if i % 3 else "old", "old"
-                        writer.produce(topic, 0, record_batch.encode([record_batch.Record(f"accept-{i}-{k}".encode(), key.encode().ljust(1000))
-                                                                      for k, key in enumerate(keys)]))
+                        writer.produce(
+                            topic,
+                            0,
+                            record_batch.encode(
+                                [
+                                    record_batch.Record(f"accept-{i}-{k}".encode(), key.encode().ljust(1000))
+                                    for k, key in enumerate(keys)
+                                ]
+                            ),
+                        )
                 harness.until("the log is compacted", lambda: len(self.read(topic)) < 60)
                 worker = self.worker(client, topic)
                 self.assertEqual(self.drained(topic), [])
@@ -264,20 +368,29 @@ class Workers(Case):
     def elect_preferred_leaders(self):
         def knows(node):
             with kafka_wire.Connection(node.kafka) as wire:
-                return all(row["leader_id"] == row["replica_nodes"][0] for topic in wire.call("Metadata", 1, topics=None)["topics"]
-                           for row in topic["partitions"])
-        harness.until("the preferred replicas lead", lambda: self.brokers.ask("elect-leaders") and all(map(knows, self.nodes)))
+                return all(
+                    row["leader_id"] == row["replica_nodes"][0]
+                    for topic in wire.call("Metadata", 1, topics=None)["topics"]
+                    for row in topic["partitions"]
+                )
+
+        harness.until(
+            "the preferred replicas lead", lambda: self.brokers.ask("elect-leaders") and all(map(knows, self.nodes))
+        )
 
     def late_deliveries(self, worker, accepts):
         """The records that a node delivered to this worker after their accept was confirmed.
 
-        A client fetches ahead, by less than two polls of a partition. So it can return a record whose lock it has lost meanwhile, and which
-        another worker has accepted. Then that worker had a higher delivery count, or the leader changed between the fetch and the accept."""
+        A client fetches ahead, by less than two polls of a partition. So it can return a record whose lock it has lost
+        meanwhile, and which another worker has accepted. Then that worker had a higher delivery count, or the leader
+        changed between the fetch and the accept."""
         deliveries = events(worker, "delivered")
         for event in deliveries:
             for accept in accepts[event.value]:
                 if accept.ms < event.ms and accept.count <= event.count:
-                    polls = sorted({other.ms for other in deliveries if other.partition == event.partition and other.ms < event.ms})
+                    polls = sorted(
+                        {other.ms for other in deliveries if other.partition == event.partition and other.ms < event.ms}
+                    )
                     fetched_after = [0, 0, *polls][-2]
                     if not any(fetched_after <= end and begin <= accept.ms for begin, end in self.changes):
                         yield event, accept
@@ -285,7 +398,13 @@ class Workers(Case):
     def test_each_node_is_killed(self):
         with contextlib.ExitStack() as stack:
             for client, version in VERSIONS.items():
-                stack.enter_context(java_case.judged(client, "share consumer: one group with other clients, through a kill of each of three nodes", version))
+                stack.enter_context(
+                    java_case.judged(
+                        client,
+                        "share consumer: one group with other clients, through a kill of each of three nodes",
+                        version,
+                    )
+                )
             self.kill_each_node()
 
     def kill_each_node(self):
@@ -299,7 +418,12 @@ class Workers(Case):
             def stalled():
                 if len(committed.difference(*(worker.printed("delivered") for worker in workers))) < 400:
                     committed.update(self.feed("jobs", 20))
-                return [worker.tail() for worker in workers if len({event.partition for event in events(worker, "confirmed") if event.ms > since}) < 3]
+                return [
+                    worker.tail()
+                    for worker in workers
+                    if len({event.partition for event in events(worker, "confirmed") if event.ms > since}) < 3
+                ]
+
             harness.until(lambda: "all workers make progress:\n" + "\n".join(stalled()), lambda: not stalled())
 
         self.brokers.wait_voters()
@@ -320,13 +444,24 @@ class Workers(Case):
         for event in (event for worker in workers for event in events(worker, "confirmed")):
             accepts[event.value].append(event)
         # An accept can be stored although its answer is lost.
-        accepted = {event.value for event in deliveries if event.value.startswith("accept") or event.value.startswith("retry") and event.count > 1}
-        print(f"{len(committed)} records, {len(deliveries)} deliveries, {len(dead)} dead letters, "
-              f"{len(accepted - accepts.keys())} accepts without a confirmation", file=sys.stderr)
+        accepted = {
+            event.value
+            for event in deliveries
+            if event.value.startswith("accept") or event.value.startswith("retry") and event.count > 1
+        }
+        print(
+            f"{len(committed)} records, {len(deliveries)} deliveries, {len(dead)} dead letters, "
+            f"{len(accepted - accepts.keys())} accepts without a confirmation",
+            file=sys.stderr,
+        )
         self.assertEqual({event.value for event in deliveries} - committed, set(), "aborted records were delivered")
         self.assertEqual(accepted | dead, committed)
-        self.assertEqual({value for value in dead if value.startswith("accept")}, set(), "good records have used up their deliveries")
-        self.assertEqual([late for worker in workers for late in self.late_deliveries(worker, accepts)], [], self.changes)
+        self.assertEqual(
+            {value for value in dead if value.startswith("accept")}, set(), "good records have used up their deliveries"
+        )
+        self.assertEqual(
+            [late for worker in workers for late in self.late_deliveries(worker, accepts)], [], self.changes
+        )
         self.stop("jobs", *workers)
 
 

@@ -29,7 +29,12 @@ class Failover(cluster.ClusterCase):
     def produce(self, producer):
         errors = []
         while not self.produced.wait(0.01):
-            producer.produce("t", str(self.sent), partition=self.sent % PARTITIONS, on_delivery=lambda error, _: error and errors.append(error))
+            producer.produce(
+                "t",
+                str(self.sent),
+                partition=self.sent % PARTITIONS,
+                on_delivery=lambda error, _: error and errors.append(error),
+            )
             producer.poll(0)
             self.sent += 1
         self.assertEqual((producer.flush(harness.WAIT_S), errors), (0, []))
@@ -39,7 +44,9 @@ class Failover(cluster.ClusterCase):
             asked_at, verdicts = time.monotonic(), collections.defaultdict(list)
             for delivery in worker.poll(10):
                 number = int(delivery.value)
-                self.assertLessEqual(asked_at, self.confirmed_at.get(number, asked_at), f"{delivery} after its accept was confirmed")
+                self.assertLessEqual(
+                    asked_at, self.confirmed_at.get(number, asked_at), f"{delivery} after its accept was confirmed"
+                )
                 verdicts[verdict(number, delivery.count)].append(delivery)
             self.accepted.update([int(delivery.value) for delivery in verdicts[ACCEPT]])
             for kind, deliveries in verdicts.items():
@@ -53,7 +60,10 @@ class Failover(cluster.ClusterCase):
 
     def wait_progress(self):
         mark = self.sent
-        self.wait("new records of each partition are accepted", lambda: len({n % PARTITIONS for n in list(self.confirmed_at) if n > mark + 20}) == PARTITIONS)
+        self.wait(
+            "new records of each partition are accepted",
+            lambda: len({n % PARTITIONS for n in list(self.confirmed_at) if n > mark + 20}) == PARTITIONS,
+        )
 
     def check_leader_hint(self, brokers):
         leader = brokers.leader("t", 0)
@@ -62,8 +72,13 @@ class Failover(cluster.ClusterCase):
             key, session = (topic["topic_id"], 0), Session(wire, "g")
             for answer in session.fetch({key: []}), session.acknowledge({key: [(0, 0, ACCEPT)]}):
                 row = kafka_queue.rows_of(answer)[key]
-                self.assertEqual((row["error_code"], row["current_leader"]), (6, {"leader_id": leader.id, "leader_epoch": topic["partitions"][0]["leader_epoch"]}))
-                self.assertEqual([f"{node['host']}:{node['port']}" for node in answer["node_endpoints"]], [leader.kafka])
+                self.assertEqual(
+                    (row["error_code"], row["current_leader"]),
+                    (6, {"leader_id": leader.id, "leader_epoch": topic["partitions"][0]["leader_epoch"]}),
+                )
+                self.assertEqual(
+                    [f"{node['host']}:{node['port']}" for node in answer["node_endpoints"]], [leader.kafka]
+                )
 
     def test_new_settings_apply_on_all_nodes_at_once(self):
         """Otherwise the coordinator could start a new group at `latest`, right after it was set to `earliest`."""
@@ -75,7 +90,10 @@ class Failover(cluster.ClusterCase):
         wires = [self.enterContext(kafka_wire.Connection(node.kafka)) for node in brokers.running]
         for value, node in enumerate(3 * list(brokers.running), 1):
             self.assertEqual(kafka_queue.set_settings(node.kafka, "g", {key: value}), 0)
-            seen = [wire.call("DescribeConfigs", 4, resources=resources)["results"][0]["configs"][0]["value"] for wire in wires]
+            seen = [
+                wire.call("DescribeConfigs", 4, resources=resources)["results"][0]["configs"][0]["value"]
+                for wire in wires
+            ]
             self.assertEqual(seen, 3 * [str(value)])
 
     def test_after_a_crash_no_poll_gets_the_last_deliveries_of_two_leaders(self):
@@ -83,7 +101,11 @@ class Failover(cluster.ClusterCase):
         brokers.start()
         brokers.wait_voters()
         self.cli(brokers.servers, "create-topic", "t", "--partitions", PARTITIONS, "--replication", 1)
-        settings = {"share.auto.offset.reset": "earliest", "share.delivery.count.limit": 2, "share.record.lock.duration.ms": 600000}
+        settings = {
+            "share.auto.offset.reset": "earliest",
+            "share.delivery.count.limit": 2,
+            "share.record.lock.duration.ms": 600000,
+        }
         self.assertEqual(kafka_queue.set_settings(brokers.kafka, "g", settings), 0)
         producer = kafka_load.idempotent_producer(brokers)
         for partition in range(PARTITIONS):
@@ -109,7 +131,9 @@ class Failover(cluster.ClusterCase):
             self.assertGreater(next_at - asked_at, 0.5)
 
     def wait_divided(self, brokers, workers, leader_counts):
-        """Until the workers have all partitions of so many leaders each, none is left out, and the description agrees."""
+        """Until the workers have all partitions of so many leaders each, none is left out, and the description
+        agrees."""
+
         def divided():
             for worker in workers:
                 worker.heartbeat_at, worker.stale = 0, True
@@ -124,9 +148,14 @@ class Failover(cluster.ClusterCase):
             for node in brokers.running:
                 with kafka_wire.Connection(node.kafka) as wire:
                     (group,) = wire.call("ShareGroupDescribe", 1, group_ids=["g"])["groups"]
-                described.update({member["member_id"]: kafka_queue.keys_of(member["assignment"]) for member in group["members"]})
-            return all(worker.assigned == described.get(worker.member) == {key for key in leaders if leaders[key] in nodes}
-                       for worker, nodes in zip(workers, own))
+                described.update(
+                    {member["member_id"]: kafka_queue.keys_of(member["assignment"]) for member in group["members"]}
+                )
+            return all(
+                worker.assigned == described.get(worker.member) == {key for key in leaders if leaders[key] in nodes}
+                for worker, nodes in zip(workers, own)
+            )
+
         harness.until(f"the workers have {leader_counts} leaders", divided)
 
     def test_workers_divide_the_leaders(self):
@@ -136,7 +165,12 @@ class Failover(cluster.ClusterCase):
         for topic in "t", "u":
             self.cli(brokers.servers, "create-topic", topic, "--partitions", 3, "--replication", 3)
             brokers.wait_in_sync(topic)
-        self.assertEqual(kafka_queue.set_settings(brokers.kafka, "g", {"share.heartbeat.interval.ms": 500, "share.session.timeout.ms": 1800000}), 0)
+        self.assertEqual(
+            kafka_queue.set_settings(
+                brokers.kafka, "g", {"share.heartbeat.interval.ms": 500, "share.session.timeout.ms": 1800000}
+            ),
+            0,
+        )
 
         def join(*topics):
             worker = Worker(brokers.kafka, "g", topics)
@@ -160,13 +194,17 @@ class Failover(cluster.ClusterCase):
         self.wait_divided(brokers, workers, 6 * [1])
 
     def test_every_record_is_accepted_or_a_dead_letter(self):
-        brokers = self.cluster(sets=["broker.offsets_partitions=1", "broker.leader_rebalance_interval_ms=0"])  # a deposed leader may deliver again
+        brokers = self.cluster(
+            sets=["broker.offsets_partitions=1", "broker.leader_rebalance_interval_ms=0"]
+        )  # a deposed leader may deliver again
         brokers.start()
         brokers.wait_voters()
         for topic, partitions in ("t", PARTITIONS), ("dead", 1):
             self.cli(brokers.servers, "create-topic", topic, "--partitions", partitions, "--replication", 3)
             brokers.wait_in_sync(topic)
-        self.assertEqual(kafka_queue.set_settings(brokers.kafka, "g", {**DEAD_LETTERS, "share.delivery.count.limit": 100}), 0)
+        self.assertEqual(
+            kafka_queue.set_settings(brokers.kafka, "g", {**DEAD_LETTERS, "share.delivery.count.limit": 100}), 0
+        )
         workers = [self.enterContext(Worker(brokers.kafka, "g", ["t"])) for _ in range(WORKERS)]
         self.check_leader_hint(brokers)
 
@@ -175,7 +213,10 @@ class Failover(cluster.ClusterCase):
         pool = self.enterContext(ThreadPoolExecutor(WORKERS + 1))
         self.addCleanup(self.produced.set)
         self.addCleanup(self.drained.set)
-        self.jobs = [pool.submit(self.produce, kafka_load.idempotent_producer(brokers)), *(pool.submit(self.work, worker) for worker in workers)]
+        self.jobs = [
+            pool.submit(self.produce, kafka_load.idempotent_producer(brokers)),
+            *(pool.submit(self.work, worker) for worker in workers),
+        ]
         for node_id in 1, 2, 3:
             for topic in "t", "dead", "__consumer_offsets":
                 brokers.wait_in_sync(topic)
@@ -185,14 +226,23 @@ class Failover(cluster.ClusterCase):
             brokers.start(node_id)
         self.produced.set()
         self.jobs[0].result()
-        self.wait("the queue is empty", lambda: sum(row["committed"] for row in (brokers.ask("describe-group", "g") or {}).get("partitions", [])) == self.sent)
+        self.wait(
+            "the queue is empty",
+            lambda: sum(row["committed"] for row in (brokers.ask("describe-group", "g") or {}).get("partitions", []))
+            == self.sent,
+        )
         self.drained.set()
         for job in self.jobs:
             job.result()
 
         rejected = {number for number in range(self.sent) if verdict(number, 1) == REJECT}
         self.assertEqual(self.accepted, set(range(self.sent)) - rejected)
-        self.assertEqual(set(map(int, self.cli(brokers.servers, "consume", "dead", "--from", "beginning", "--until-end").out.split())), rejected)
+        self.assertEqual(
+            set(
+                map(int, self.cli(brokers.servers, "consume", "dead", "--from", "beginning", "--until-end").out.split())
+            ),
+            rejected,
+        )
 
 
 if __name__ == "__main__":

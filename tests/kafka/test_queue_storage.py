@@ -9,7 +9,12 @@ from kafka_queue import REJECT, RELEASE, Worker, set_settings
 class Storage(Case):
     def produce(self, values):
         data = [{"name": "t", "partition_data": [{"records": kafka_wire.batch(values)}]}]
-        self.assertEqual(self.wire.call("Produce", 9, acks=-1, topic_data=data)["responses"][0]["partition_responses"][0]["error_code"], 0)
+        self.assertEqual(
+            self.wire.call("Produce", 9, acks=-1, topic_data=data)["responses"][0]["partition_responses"][0][
+                "error_code"
+            ],
+            0,
+        )
 
     def worker(self, group="g"):
         return Worker(self.host.kafka, group, ["t"])
@@ -49,12 +54,16 @@ class Storage(Case):
                 self.assertTrue(worker.acknowledge([delivery], *([RELEASE] if delivery.offset in (3, 11) else [])))
         self.cli_admin("alter-topic", "--defaults", "--config", "max.compaction.lag.ms=50")
         self.host.wait_log("compacted", topic="__consumer_offsets")
-        answer = self.wire.call("Fetch", 12, topics=[{"topic": "__consumer_offsets", "partitions": [{"partition_max_bytes": 1 << 20}]}])
+        answer = self.wire.call(
+            "Fetch", 12, topics=[{"topic": "__consumer_offsets", "partitions": [{"partition_max_bytes": 1 << 20}]}]
+        )
         self.assertIn(len(kafka_wire.records_of(answer["responses"][0]["partitions"][0]["records"])), range(3, 6))
         self.restart()
         self.produce([b"v"])
         with self.worker() as worker:
-            self.assertEqual([(delivery.offset, delivery.count) for delivery in worker.take(3)], [(3, 2), (11, 2), (20, 1)])
+            self.assertEqual(
+                [(delivery.offset, delivery.count) for delivery in worker.take(3)], [(3, 2), (11, 2), (20, 1)]
+            )
 
     def test_a_dead_letter_that_a_validator_refuses_waits(self):
         def letters():

@@ -39,10 +39,19 @@ class QueueCase(Case):
 
     def produce(self, count, value=b"v", partition=0):
         data = [{"name": "t", "partition_data": [{"index": partition, "records": kafka_wire.batch([value] * count)}]}]
-        self.assertEqual(self.wire.call("Produce", 9, acks=-1, topic_data=data)["responses"][0]["partition_responses"][0]["error_code"], 0)
+        self.assertEqual(
+            self.wire.call("Produce", 9, acks=-1, topic_data=data)["responses"][0]["partition_responses"][0][
+                "error_code"
+            ],
+            0,
+        )
 
     def session(self, group="g", version=2, **options):
-        return Session(self.enterContext(kafka_wire.Connection(self.host.kafka, timeout=harness.WAIT_S, **options)), group, version=version)
+        return Session(
+            self.enterContext(kafka_wire.Connection(self.host.kafka, timeout=harness.WAIT_S, **options)),
+            group,
+            version=version,
+        )
 
     def take(self, session, *acks, **fields):
         """Wait for records. Returns their delivery counts."""
@@ -57,13 +66,24 @@ class QueueCase(Case):
 
     def progress(self, group="g", **topics):
         """{(topic, partition): (offset, lag) or an error}, or the error of the group."""
-        asked = {"group_id": group, "topics": [{"topic_name": name, "partitions": numbers} for name, numbers in topics.items()] or None}
+        asked = {
+            "group_id": group,
+            "topics": [{"topic_name": name, "partitions": numbers} for name, numbers in topics.items()] or None,
+        }
         answer = settled(lambda: self.wire.call("DescribeShareGroupOffsets", 1, groups=[asked])["groups"][0])
-        return answer["error_code"] or {(topic["topic_name"], row["partition_index"]): row["error_code"] or (row["start_offset"], row["lag"])
-                                        for topic in answer["topics"] for row in topic["partitions"]}
+        return answer["error_code"] or {
+            (topic["topic_name"], row["partition_index"]): row["error_code"] or (row["start_offset"], row["lag"])
+            for topic in answer["topics"]
+            for row in topic["partitions"]
+        }
 
     def reset(self, offset, group="g", topic="t"):
-        answer = self.wire.call("AlterShareGroupOffsets", 0, group_id=group, topics=[{"topic_name": topic, "partitions": [{"start_offset": offset}]}])
+        answer = self.wire.call(
+            "AlterShareGroupOffsets",
+            0,
+            group_id=group,
+            topics=[{"topic_name": topic, "partitions": [{"start_offset": offset}]}],
+        )
         return answer["error_code"] or answer["responses"][0]["partitions"][0]["error_code"]
 
     def forget(self, group="g", topic="t"):
@@ -74,8 +94,12 @@ class QueueCase(Case):
         return self.wire.call(api, 1, group_ids=[group])["groups"][0]
 
     def overrides(self, group="g"):
-        (result,) = self.wire.call("DescribeConfigs", 4, resources=[{"resource_type": GROUP, "resource_name": group}], include_synonyms=True)["results"]
-        return result["error_code"] or {row["name"]: row["value"] for row in result["configs"] if row["config_source"] == 8}
+        (result,) = self.wire.call(
+            "DescribeConfigs", 4, resources=[{"resource_type": GROUP, "resource_name": group}], include_synonyms=True
+        )["results"]
+        return result["error_code"] or {
+            row["name"]: row["value"] for row in result["configs"] if row["config_source"] == 8
+        }
 
 
 class Sessions(QueueCase):
@@ -89,7 +113,9 @@ class Sessions(QueueCase):
         self.assertEqual(self.ack(second, (9, 12, ACCEPT)), 121)
         answer = second.fetch({self.key: [(10, 12, RENEW)]}, is_renew_ack=True, min_bytes=0, max_bytes=0, max_records=0)
         row = rows_of(answer)[self.key]
-        self.assertEqual((answer["acquisition_lock_timeout_ms"], row["acknowledge_error_code"], row["records"]), (LONG_MS, 0, b""))
+        self.assertEqual(
+            (answer["acquisition_lock_timeout_ms"], row["acknowledge_error_code"], row["records"]), (LONG_MS, 0, b"")
+        )
         self.assertEqual(self.take(second, (10, 12, ACCEPT)), counted(range(13, 20), 1))
         self.assertEqual(self.ack(first, (0, 4, ACCEPT, GAP, RELEASE, RELEASE, REJECT), (5, 9, ACCEPT)), 0)
         self.assertEqual(self.take(second, (13, 19, ACCEPT)), {2: 2, 3: 2})
@@ -97,23 +123,53 @@ class Sessions(QueueCase):
         self.restart()
         self.assertEqual(self.beat(member_epoch=1)["error_code"], 25)
         with Worker(self.host.kafka, "g", ["t"]) as worker:
-            self.assertEqual([(each.offset, each.count) for each in worker.acknowledge(worker.take(2))], [(2, 2), (3, 2)])
+            self.assertEqual(
+                [(each.offset, each.count) for each in worker.acknowledge(worker.take(2))], [(2, 2), (3, 2)]
+            )
         self.assertEqual(self.progress(), {("t", 0): (20, 0)})
 
     def test_invalid_requests_change_nothing(self):
         self.begin()
         self.produce(5)
         session, thief = self.session(), self.session()
-        self.assertEqual([session.fetch({self.key: [(0, 0, ACCEPT)]})["error_code"], self.ack(session), self.ack(session, share_session_epoch=1)], [42, 123, 122])
+        self.assertEqual(
+            [
+                session.fetch({self.key: [(0, 0, ACCEPT)]})["error_code"],
+                self.ack(session),
+                self.ack(session, share_session_epoch=1),
+            ],
+            [42, 123, 122],
+        )
         self.take(session)
-        for code, fields in ((42, {"group_id": None}), (42, {"member_id": None}), (42, {"member_id": "m" * 37}), (42, {"is_renew_ack": True}),
-                             (42, {"share_acquire_mode": 2}), (122, {"member_id": "other"}), (122, {"group_id": "other"}), (123, {"share_session_epoch": 9})):
+        for code, fields in (
+            (42, {"group_id": None}),
+            (42, {"member_id": None}),
+            (42, {"member_id": "m" * 37}),
+            (42, {"is_renew_ack": True}),
+            (42, {"share_acquire_mode": 2}),
+            (122, {"member_id": "other"}),
+            (122, {"group_id": "other"}),
+            (123, {"share_session_epoch": 9}),
+        ):
             self.assertEqual(session.fetch(**fields)["error_code"], code, fields)
-        self.assertEqual(self.ack(thief, (0, 4, ACCEPT), member_id=session.member, share_session_epoch=session.epoch), 122)
-        for ack in (1, 1), (1, 3, ACCEPT, ACCEPT), (1, 1, 5), (1, 1, -1), (2, 1, ACCEPT), (0, 1, ACCEPT), (1, 1, RENEW), (-2**63, 2**63 - 1, ACCEPT, GAP):
+        self.assertEqual(
+            self.ack(thief, (0, 4, ACCEPT), member_id=session.member, share_session_epoch=session.epoch), 122
+        )
+        for ack in (
+            (1, 1),
+            (1, 3, ACCEPT, ACCEPT),
+            (1, 1, 5),
+            (1, 1, -1),
+            (2, 1, ACCEPT),
+            (0, 1, ACCEPT),
+            (1, 1, RENEW),
+            (-(2**63), 2**63 - 1, ACCEPT, GAP),
+        ):
             self.assertEqual(self.ack(session, (0, 0, ACCEPT), ack), 42, ack)
         self.assertIn(self.ack(session, (0, 2**63 - 1, ACCEPT)), (42, 121))
-        twice = [{"topic_id": self.key[0], "partitions": [{"acknowledgement_batches": [{"acknowledge_types": [ACCEPT]}]}]}] * 2
+        twice = [
+            {"topic_id": self.key[0], "partitions": [{"acknowledgement_batches": [{"acknowledge_types": [ACCEPT]}]}]}
+        ] * 2
         self.assertEqual(self.ack(session, topics=twice), 42)
         unknown = {(b"?" * 16, 0): 100, (kafka_wire.NO_UUID, 0): 100, (self.key[0], 1): 3, (self.key[0], -1): 3}
         rows = rows_of(session.fetch(dict.fromkeys(unknown, [(0, 0, ACCEPT)])))
@@ -141,8 +197,12 @@ class Sessions(QueueCase):
     def test_locks_end_with_their_session(self):
         self.begin()
         self.produce(1)
-        ends = (lambda session: session.acknowledge(share_session_epoch=-1), lambda session: session.fetch(share_session_epoch=-1),
-                lambda session: session.fetch(share_session_epoch=0), lambda session: session.send("ShareFetch", max_wait_ms=LONG_MS) or session.wire.close())
+        ends = (
+            lambda session: session.acknowledge(share_session_epoch=-1),
+            lambda session: session.fetch(share_session_epoch=-1),
+            lambda session: session.fetch(share_session_epoch=0),
+            lambda session: session.send("ShareFetch", max_wait_ms=LONG_MS) or session.wire.close(),
+        )
         for count, end in enumerate(ends, 1):
             session = self.session()
             self.assertEqual(self.take(session), {0: count})
@@ -161,8 +221,17 @@ class Sessions(QueueCase):
         self.assertEqual({key: locks_of(row) for key, row in rows_of(session.receive()).items()}, {other: {0: 1}})
         for partition in 1, 0:
             self.produce(1, partition=partition)
-        rows = rows_of(session.fetch({other: [(0, 0, ACCEPT)]}, forgotten_topics_data=[{"topic_id": other[0], "partitions": [1]}], max_wait_ms=LONG_MS))
-        self.assertEqual({key: (row["acknowledge_error_code"], locks_of(row)) for key, row in rows.items()}, {self.key: (0, {0: 1}), other: (0, {})})
+        rows = rows_of(
+            session.fetch(
+                {other: [(0, 0, ACCEPT)]},
+                forgotten_topics_data=[{"topic_id": other[0], "partitions": [1]}],
+                max_wait_ms=LONG_MS,
+            )
+        )
+        self.assertEqual(
+            {key: (row["acknowledge_error_code"], locks_of(row)) for key, row in rows.items()},
+            {self.key: (0, {0: 1}), other: (0, {})},
+        )
         session.send("ShareFetch", max_wait_ms=LONG_MS)
         self.cli_admin("delete-topic", "t")
         self.assertIn(rows_of(session.receive())[self.key]["error_code"], kafka_queue.FETCH_AGAIN)
@@ -203,7 +272,10 @@ class Limits(QueueCase):
     def test_the_fetch_quota_applies(self):
         self.begin()
         self.produce(1, bytes(9000))
-        entry = {"entity": [{"entity_type": "client-id", "entity_name": "slow"}], "ops": [{"key": "consumer_byte_rate", "value": 1}]}
+        entry = {
+            "entity": [{"entity_type": "client-id", "entity_name": "slow"}],
+            "ops": [{"key": "consumer_byte_rate", "value": 1}],
+        }
         self.assertEqual(self.wire.call("AlterClientQuotas", 1, entries=[entry])["entries"][0]["error_code"], 0)
         answer = self.session(client_id="slow").fetch({self.key: []}, max_wait_ms=LONG_MS)
         self.assertEqual(locks_of(rows_of(answer)[self.key]), {0: 1})
@@ -219,10 +291,28 @@ class Limits(QueueCase):
         self.start_secured(("write", "topic", "t"), t=1, secret=1)
         self.key = self.wire.call("Metadata", 12, topics=[{"name": "t"}])["topics"][0]["topic_id"], 0
         session = self.session()
-        self.assertEqual([self.beat()["error_code"], session.fetch()["error_code"], self.describe()["error_code"], self.progress(), self.reset(0),
-                          self.forget(), self.set({LIMIT: 2}), self.overrides()], [30] * 8)
+        self.assertEqual(
+            [
+                self.beat()["error_code"],
+                session.fetch()["error_code"],
+                self.describe()["error_code"],
+                self.progress(),
+                self.reset(0),
+                self.forget(),
+                self.set({LIMIT: 2}),
+                self.overrides(),
+            ],
+            [30] * 8,
+        )
         self.allow(("read", "group", "g"))
-        self.assertEqual([self.beat()["error_code"], rows_of(session.fetch({self.key: []}))[self.key]["error_code"], self.set({LIMIT: 2})], [29, 29, 30])
+        self.assertEqual(
+            [
+                self.beat()["error_code"],
+                rows_of(session.fetch({self.key: []}))[self.key]["error_code"],
+                self.set({LIMIT: 2}),
+            ],
+            [29, 29, 30],
+        )
         self.allow(("read", "topic", "t"))
         self.join()
         self.produce(2)
@@ -237,18 +327,43 @@ class Groups(QueueCase):
     def test_members_and_kinds(self):
         self.begin(partitions=2)
         self.create("a", 1)
-        for fields in {"member_id": ""}, {"group_id": ""}, {"rack_id": ""}, {"member_epoch": -2}, {"subscribed_topic_names": []}:
+        for fields in (
+            {"member_id": ""},
+            {"group_id": ""},
+            {"rack_id": ""},
+            {"member_epoch": -2},
+            {"subscribed_topic_names": []},
+        ):
             self.assertEqual(self.beat(**fields)["error_code"], 42, fields)
         self.beat(member_id="n", subscribed_topic_names=["t", "a", "none"], rack_id="r")
-        members = {row["member_id"]: (row["rack_id"], {topic["topic_name"]: topic["partitions"] for topic in row["assignment"]["topic_partitions"]})
-                   for row in self.describe()["members"]}
+        members = {
+            row["member_id"]: (
+                row["rack_id"],
+                {topic["topic_name"]: topic["partitions"] for topic in row["assignment"]["topic_partitions"]},
+            )
+            for row in self.describe()["members"]
+        }
         self.assertEqual(members, {"m": (None, {"t": [0, 1]}), "n": ("r", {"t": [0, 1], "a": [0]})})
         self.assertEqual(self.commit(("t", 0, 0), group="c"), [0])
-        self.assertEqual(self.wire.call("ListGroups", 5, types_filter=["Share"])["groups"],
-                         [{"group_id": "g", "protocol_type": "share", "group_state": "Stable", "group_type": "share"}])
-        self.assertEqual([self.beat(group_id="c")["error_code"], self.describe("c")["error_code"], self.progress("c"), self.reset(0, "c"), self.forget("c"),
-                          rows_of(self.session("c").fetch({self.key: []}, max_wait_ms=LONG_MS))[self.key]["error_code"]], [69] * 6)
-        self.assertEqual([*self.commit(("t", 0, 0)), self.delete(t=[0]), self.describe(api="ConsumerGroupDescribe")["error_code"]], [69] * 3)
+        self.assertEqual(
+            self.wire.call("ListGroups", 5, types_filter=["Share"])["groups"],
+            [{"group_id": "g", "protocol_type": "share", "group_state": "Stable", "group_type": "share"}],
+        )
+        self.assertEqual(
+            [
+                self.beat(group_id="c")["error_code"],
+                self.describe("c")["error_code"],
+                self.progress("c"),
+                self.reset(0, "c"),
+                self.forget("c"),
+                rows_of(self.session("c").fetch({self.key: []}, max_wait_ms=LONG_MS))[self.key]["error_code"],
+            ],
+            [69] * 6,
+        )
+        self.assertEqual(
+            [*self.commit(("t", 0, 0)), self.delete(t=[0]), self.describe(api="ConsumerGroupDescribe")["error_code"]],
+            [69] * 3,
+        )
         self.assertEqual([self.offsets(), self.offsets({"t": [0]})], [{}, {("t", 0): -1}])
         self.assertEqual(self.wire.call("LeaveGroup", 0, group_id="g", member_id="m")["error_code"], 25)
         self.assertEqual(self.wire.call("DescribeGroups", 5, groups=["g"])["groups"][0]["group_state"], "Dead")
@@ -259,10 +374,15 @@ class Groups(QueueCase):
         self.produce(5)
         session = self.session()
         self.take(session)
-        self.assertEqual([self.ack(session, (0, 4, ACCEPT)), self.reset(3), self.forget(), delete()["results"][0]["error_code"]], [0, 68, 68, 68])
+        self.assertEqual(
+            [self.ack(session, (0, 4, ACCEPT)), self.reset(3), self.forget(), delete()["results"][0]["error_code"]],
+            [0, 68, 68, 68],
+        )
         self.beat(member_epoch=-1)
         self.assertEqual([self.reset(3), self.reset(3, topic="none"), self.reset(1, "new")], [0, 3, 0])
-        self.assertEqual(self.progress(t=[1, 0], none=[0]), {("t", 0): (3, 2), ("t", 1): (-1, -1), ("none", 0): (-1, -1)})
+        self.assertEqual(
+            self.progress(t=[1, 0], none=[0]), {("t", 0): (3, 2), ("t", 1): (-1, -1), ("none", 0): (-1, -1)}
+        )
         self.assertEqual(self.take(session), {3: 1, 4: 1})
         self.assertEqual([self.forget("new", "none"), self.forget("new"), self.progress("new")], [3, 0, {}])
         self.assertEqual([delete()["results"][0]["error_code"], self.describe()["error_code"]], [0, 69])
@@ -271,16 +391,29 @@ class Groups(QueueCase):
         self.start()
 
         def alter(api, row, **fields):
-            return self.wire.call(api, 1, resources=[{"resource_type": GROUP, "resource_name": "g", "configs": [row]}], **fields)["responses"][0]["error_code"]
+            return self.wire.call(
+                api, 1, resources=[{"resource_type": GROUP, "resource_name": "g", "configs": [row]}], **fields
+            )["responses"][0]["error_code"]
 
         settings = {LIMIT: "2", "share.auto.offset.reset": "earliest", "share.retry.backoff.ms": "7"}
-        self.assertEqual([self.set(settings), self.set({LIMIT: 3, "x": 1}), self.set({"share.isolation.level": "read_uncommitted"}), self.set({}, ""),
-                          alter("IncrementalAlterConfigs", {"name": LIMIT, "value": "3", "config_operation": 2}),
-                          alter("AlterConfigs", {"name": LIMIT, "value": "3"}, validate_only=True)], [0, 40, 40, 42, 40, 0])
+        self.assertEqual(
+            [
+                self.set(settings),
+                self.set({LIMIT: 3, "x": 1}),
+                self.set({"share.isolation.level": "read_uncommitted"}),
+                self.set({}, ""),
+                alter("IncrementalAlterConfigs", {"name": LIMIT, "value": "3", "config_operation": 2}),
+                alter("AlterConfigs", {"name": LIMIT, "value": "3"}, validate_only=True),
+            ],
+            [0, 40, 40, 42, 40, 0],
+        )
         self.assertEqual([self.overrides(), self.overrides("other"), self.overrides("")], [settings, {}, 42])
         listed = self.wire.call("ListConfigResources", 1)["config_resources"]
         self.assertEqual([(row["resource_type"], row["resource_name"]) for row in listed], [(4, "1"), (GROUP, "g")])
-        self.assertEqual([alter("AlterConfigs", {"name": LIMIT, "value": "3"}), self.overrides()], [0, {LIMIT: "3", "share.retry.backoff.ms": "7"}])
+        self.assertEqual(
+            [alter("AlterConfigs", {"name": LIMIT, "value": "3"}), self.overrides()],
+            [0, {LIMIT: "3", "share.retry.backoff.ms": "7"}],
+        )
         self.assertEqual([self.set(dict.fromkeys(settings)), self.overrides()], [0, {}])
 
 

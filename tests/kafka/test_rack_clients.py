@@ -18,7 +18,8 @@ WHAT = "client.rack: read from a follower, and from the leader when the follower
 
 class RackClients(java_case.Case):
     def check(self, command):
-        """command(server, rack) is a consumer of "t" that prints one line for each record, with the value at its end."""
+        """command(server, rack) is a consumer of "t" that prints one line for each record, with the value at its
+        end."""
         brokers = self.cluster(proxied=True, sets=["plugins.replication_isr.replica_lag_max_ms=2000"])
         leader, *followers = racks.start(brokers)
         controller = brokers.wait_formed()["controller"]
@@ -32,7 +33,10 @@ class RackClients(java_case.Case):
             self.assertEqual(producer.flush(harness.WAIT_S), 0)
             for each in consumers:
                 each.until(f"record {number} is read", lambda out=each.out: b"value-%d\n" % number in harness.read(out))
-        harness.until("both followers serve", lambda: relay() or all(node.metric(racks.FOLLOWER_BYTES) for node in followers))
+
+        harness.until(
+            "both followers serve", lambda: relay() or all(node.metric(racks.FOLLOWER_BYTES) for node in followers)
+        )
         brokers.cut(followers[0].id)
         relay()
         brokers.heal()
@@ -41,7 +45,9 @@ class RackClients(java_case.Case):
         relay()
         values = [f"value-{number}" for number in range(next(numbers))]
         for consumer in consumers:
-            self.assertEqual([word for word in harness.read(consumer.out).decode().split() if word.startswith("value-")], values)
+            self.assertEqual(
+                [word for word in harness.read(consumer.out).decode().split() if word.startswith("value-")], values
+            )
 
     def library(self, name, program):
         with java_case.judged(name, WHAT, test_libraries.VERSIONS[name]):
@@ -49,9 +55,21 @@ class RackClients(java_case.Case):
 
     @java_case.judged("kafka-clients (Java)", WHAT)
     def test_java(self):
-        self.check(lambda server, rack: kafka_java.command(
-            "org.apache.kafka.tools.consumer.ConsoleConsumer", "--bootstrap-server", server, "--topic", "t", "--partition", 0, "--offset", 0,
-            "--command-property", f"client.rack={rack}"))
+        self.check(
+            lambda server, rack: kafka_java.command(
+                "org.apache.kafka.tools.consumer.ConsoleConsumer",
+                "--bootstrap-server",
+                server,
+                "--topic",
+                "t",
+                "--partition",
+                0,
+                "--offset",
+                0,
+                "--command-property",
+                f"client.rack={rack}",
+            )
+        )
 
     def test_confluent_kafka(self):
         self.library("confluent-kafka", test_libraries.python_program())

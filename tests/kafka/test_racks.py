@@ -29,7 +29,9 @@ class Racks(cluster.ClusterCase):
         leader, *followers = racks.start(brokers)
         follower = next(node for node in followers if node.id != brokers.wait_formed()["controller"])
         producer, consumer = racks.producer(leader), self.consumer(brokers, follower)
-        harness.until("the follower serves", lambda: self.relay(producer, consumer) or follower.metric(racks.FOLLOWER_BYTES))
+        harness.until(
+            "the follower serves", lambda: self.relay(producer, consumer) or follower.metric(racks.FOLLOWER_BYTES)
+        )
         self.assertGreater(leader.metric(racks.REDIRECTS), 0)
 
         aborter = racks.producer(leader, **{"transactional.id": "a"})
@@ -67,7 +69,9 @@ class Racks(cluster.ClusterCase):
         self.relay(producer, second)
 
     def test_a_plugin_for_1_0_never_redirects(self):
-        brokers = self.cluster(sets=[f"plugins.replication_isr.file={os.path.abspath(harness.BUILD)}/tests/plugins/replication_1_0.so"])
+        brokers = self.cluster(
+            sets=[f"plugins.replication_isr.file={os.path.abspath(harness.BUILD)}/tests/plugins/replication_1_0.so"]
+        )
         leader, follower, _ = racks.start(brokers)
         producer, consumer = racks.producer(leader), self.consumer(brokers, follower)
         for _ in range(5):

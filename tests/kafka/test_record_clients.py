@@ -1,6 +1,6 @@
 #!/usr/bin/python3
-"""Debian's kcat, confluent_kafka and kafka-python write and read records: with every codec, from compacted topics, and while a
-leader is killed."""
+"""Debian's kcat, confluent_kafka and kafka-python write and read records: with every codec, from compacted topics, and
+while a leader is killed."""
 
 import os
 import shutil
@@ -23,7 +23,9 @@ try:
 except ImportError:
     confluent_kafka = kafka = None
 
-NEEDS_CLIENTS = unittest.skipIf(kafka is None or not shutil.which("kcat"), "needs kcat, python3-confluent-kafka and python3-kafka")
+NEEDS_CLIENTS = unittest.skipIf(
+    kafka is None or not shutil.which("kcat"), "needs kcat, python3-confluent-kafka and python3-kafka"
+)
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]  # by their numbers
 NOW = 1700000000000
 WAIT_MS = int(harness.WAIT_S * 1000)
@@ -31,8 +33,15 @@ WAIT_MS = int(harness.WAIT_S * 1000)
 
 def sample(writer, codec):
     """Records that compress well, so that no client sends them uncompressed."""
-    return [Record(b"%s %s %d " % (writer.encode(), codec.encode(), i) + b"x" * 2000, b"key-%d" % i, [(b"name", b"value")], NOW + i)
-            for i in range(5)]
+    return [
+        Record(
+            b"%s %s %d " % (writer.encode(), codec.encode(), i) + b"x" * 2000,
+            b"key-%d" % i,
+            [(b"name", b"value")],
+            NOW + i,
+        )
+        for i in range(5)
+    ]
 
 
 def contents(records):
@@ -40,13 +49,27 @@ def contents(records):
 
 
 def kcat(node, *args, data=None):
-    return subprocess.run(["kcat", "-b", node.kafka, "-t", "t", "-p", "0", *args], input=data, stdout=subprocess.PIPE,
-                          timeout=harness.WAIT_S, check=True).stdout
+    return subprocess.run(
+        ["kcat", "-b", node.kafka, "-t", "t", "-p", "0", *args],
+        input=data,
+        stdout=subprocess.PIPE,
+        timeout=harness.WAIT_S,
+        check=True,
+    ).stdout
 
 
 def write_kcat(node, codec, records):
-    kcat(node, "-P", "-X", f"compression.codec={codec}", "-K", "|", "-H", "name=value",
-         data=b"".join(b"%s|%s\n" % (record.key, record.value) for record in records))
+    kcat(
+        node,
+        "-P",
+        "-X",
+        f"compression.codec={codec}",
+        "-K",
+        "|",
+        "-H",
+        "name=value",
+        data=b"".join(b"%s|%s\n" % (record.key, record.value) for record in records),
+    )
 
 
 def write_confluent(node, codec, records):
@@ -54,16 +77,30 @@ def write_confluent(node, codec, records):
     producer.list_topics("t", harness.WAIT_S)
     errors = []
     for record in records:
-        producer.produce("t", record.value, record.key, 0, lambda error, _: errors.append(error), timestamp=record.timestamp,
-                         headers=[("name", b"value")])
+        producer.produce(
+            "t",
+            record.value,
+            record.key,
+            0,
+            lambda error, _: errors.append(error),
+            timestamp=record.timestamp,
+            headers=[("name", b"value")],
+        )
     producer.flush(harness.WAIT_S)
     assert errors == [None] * len(records), errors
 
 
 def write_python(node, codec, records):
-    producer = kafka.KafkaProducer(bootstrap_servers=node.kafka, compression_type=None if codec == "none" else codec, api_version=(2, 4),
-                                   request_timeout_ms=WAIT_MS, max_block_ms=WAIT_MS)
-    for sent in [producer.send("t", record.value, record.key, [("name", b"value")], 0, record.timestamp) for record in records]:
+    producer = kafka.KafkaProducer(
+        bootstrap_servers=node.kafka,
+        compression_type=None if codec == "none" else codec,
+        api_version=(2, 4),
+        request_timeout_ms=WAIT_MS,
+        max_block_ms=WAIT_MS,
+    )
+    for sent in [
+        producer.send("t", record.value, record.key, [("name", b"value")], 0, record.timestamp) for record in records
+    ]:
         sent.get(harness.WAIT_S)
     producer.close()
 
@@ -74,29 +111,56 @@ def write_grpc(node, codec, records):
 
 
 def read_kcat(node, count):
-    lines = kcat(node, "-C", "-o", "0", "-c", str(count), "-X", "check.crcs=true", "-f", "%o|%k|%s|%h|%T\n").splitlines()
-    return [(int(offset), key, value, [tuple(headers.split(b"="))] if headers else [], int(time))
-            for offset, key, value, headers, time in (line.split(b"|") for line in lines)]
+    lines = kcat(
+        node, "-C", "-o", "0", "-c", str(count), "-X", "check.crcs=true", "-f", "%o|%k|%s|%h|%T\n"
+    ).splitlines()
+    return [
+        (int(offset), key, value, [tuple(headers.split(b"="))] if headers else [], int(time))
+        for offset, key, value, headers, time in (line.split(b"|") for line in lines)
+    ]
 
 
 def read_confluent(node, count):
-    consumer = confluent_kafka.Consumer({"bootstrap.servers": node.kafka, "group.id": "g", "enable.auto.commit": False, "check.crcs": True,
-                                         "fetch.wait.max.ms": 10})
+    consumer = confluent_kafka.Consumer(
+        {
+            "bootstrap.servers": node.kafka,
+            "group.id": "g",
+            "enable.auto.commit": False,
+            "check.crcs": True,
+            "fetch.wait.max.ms": 10,
+        }
+    )
     consumer.assign([confluent_kafka.TopicPartition("t", 0, confluent_kafka.OFFSET_BEGINNING)])
     messages = consumer.consume(count, harness.WAIT_S)
     consumer.close()
-    return [(each.offset(), each.key(), each.value(), [(name.encode(), value) for name, value in each.headers() or []], each.timestamp()[1])
-            for each in messages]
+    return [
+        (
+            each.offset(),
+            each.key(),
+            each.value(),
+            [(name.encode(), value) for name, value in each.headers() or []],
+            each.timestamp()[1],
+        )
+        for each in messages
+    ]
 
 
 def read_python(node, count):
     """Fetches one batch at a time, so that each batch begins a response."""
-    consumer = kafka.KafkaConsumer(bootstrap_servers=node.kafka, auto_offset_reset="earliest", max_partition_fetch_bytes=1,
-                                   api_version=(2, 4), consumer_timeout_ms=WAIT_MS)
+    consumer = kafka.KafkaConsumer(
+        bootstrap_servers=node.kafka,
+        auto_offset_reset="earliest",
+        max_partition_fetch_bytes=1,
+        api_version=(2, 4),
+        consumer_timeout_ms=WAIT_MS,
+    )
     consumer.assign([kafka.TopicPartition("t", 0)])
     messages = [next(consumer) for _ in range(count)]
     consumer.close()
-    return [(each.offset, each.key, each.value, [(name.encode(), value) for name, value in each.headers], each.timestamp) for each in messages]
+    return [
+        (each.offset, each.key, each.value, [(name.encode(), value) for name, value in each.headers], each.timestamp)
+        for each in messages
+    ]
 
 
 @NEEDS_CLIENTS
@@ -121,14 +185,18 @@ class OneNode(harness.TestCase):
                 batches = kafka_wire.batches_of(client.fetch("t", 0, start).batches)
                 self.assertEqual({batch.codec for batch in batches}, {number}, write.__name__)
                 fields = slice(1, 4 if write is write_kcat else 5)  # kcat sets the time itself
-                self.assertEqual([row[fields] for batch in batches for row in contents(batch.records)],
-                                 [row[fields] for row in contents(records)])
+                self.assertEqual(
+                    [row[fields] for batch in batches for row in contents(batch.records)],
+                    [row[fields] for row in contents(records)],
+                )
         self.check_readers(node, client.read("t", 0))
         self.assertEqual(node.stop(), 0)
 
     def test_a_compacted_topic(self):
-        node, client = self.begin("broker.compaction_interval_ms=20",
-                                  config={"cleanup.policy": "compact", "segment.bytes": "16384", "min.cleanable.dirty.ratio": "0.01"})
+        node, client = self.begin(
+            "broker.compaction_interval_ms=20",
+            config={"cleanup.policy": "compact", "segment.bytes": "16384", "min.cleanable.dirty.ratio": "0.01"},
+        )
         for i in range(60):  # the emptied batch of a producer stays, between gaps
             record = Record(os.urandom(1000).hex().encode(), b"live-%d" % i if i % 7 == 6 else b"old", timestamp=NOW)
             producer = {"producer_id": i, "producer_epoch": 0, "base_sequence": 0} if i % 3 else {}
@@ -150,14 +218,23 @@ class Failover(cluster.ClusterCase):
         nodes.wait_in_sync("t")
         leader = nodes.leader("t", 0)
         self.check_hints(nodes, leader)
-        producer = confluent_kafka.Producer({"bootstrap.servers": nodes.kafka, "enable.idempotence": True, "batch.num.messages": 10,
-                                             "linger.ms": 0, "message.timeout.ms": 0, "log_level": 0})
+        producer = confluent_kafka.Producer(
+            {
+                "bootstrap.servers": nodes.kafka,
+                "enable.idempotence": True,
+                "batch.num.messages": 10,
+                "linger.ms": 0,
+                "message.timeout.ms": 0,
+                "log_level": 0,
+            }
+        )
         values, reports = [b"%d" % i for i in range(3000)], []
 
         def report(error, message):
             reports.append((error, message.offset(), message.value()))
             if len(reports) == 100:
                 leader.kill()
+
         for value in values[:2000]:
             producer.produce("t", value, partition=0, on_delivery=report)
         while len(reports) < 100:
@@ -176,9 +253,11 @@ class Failover(cluster.ClusterCase):
         follower = next(node for node in nodes.running if node is not leader)
         topics = [{"name": "t", "partition_data": [{"records": kafka_wire.batch([b"refused"])}]}]
         with kafka_wire.Connection(follower.kafka) as wire:
+
             def refusal():
                 answer = wire.call("Produce", 10, acks=1, topic_data=topics)
                 return answer if answer.get("node_endpoints") else None
+
             answer = harness.until("the follower knows the leader", refusal)
         row, (endpoint,) = answer["responses"][0]["partition_responses"][0], answer["node_endpoints"]
         self.assertEqual((row["error_code"], row["current_leader"]["leader_id"]), (6, leader.id))

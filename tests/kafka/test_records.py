@@ -47,18 +47,28 @@ class Case(harness.TestCase):
         self.wire = self.enterContext(kafka_wire.Connection(self.server.kafka))
 
     def produce_fields(self, records, partition=0, acks=-1, topic="t", topic_id=None, **fields):
-        data = [{"name": topic, "topic_id": topic_id or self.topic_id, "partition_data": [{"index": partition, "records": records}]}]
+        data = [
+            {
+                "name": topic,
+                "topic_id": topic_id or self.topic_id,
+                "partition_data": [{"index": partition, "records": records}],
+            }
+        ]
         return {"acks": acks, "timeout_ms": HOUR_MS, "topic_data": data, **fields}
 
     def produce(self, records, version=9, **fields):
-        return self.wire.call("Produce", version, **self.produce_fields(records, **fields))["responses"][0]["partition_responses"][0]
+        return self.wire.call("Produce", version, **self.produce_fields(records, **fields))["responses"][0][
+            "partition_responses"
+        ][0]
 
     def fetch_fields(self, *partitions, topic="t", topic_id=None, **fields):
         rows = [{"partition_max_bytes": 1 << 20, **row} for row in partitions]
         return {"topics": [{"topic": topic, "topic_id": topic_id or self.topic_id, "partitions": rows}], **fields}
 
     def fetch_rows(self, *partitions, version=12, **fields):
-        return self.wire.call("Fetch", version, **self.fetch_fields(*partitions, **fields))["responses"][0]["partitions"]
+        return self.wire.call("Fetch", version, **self.fetch_fields(*partitions, **fields))["responses"][0][
+            "partitions"
+        ]
 
     def fetch(self, offset, row=(), **fields):
         return self.fetch_rows({"fetch_offset": offset, **dict(row)}, **fields)[0]
@@ -95,8 +105,10 @@ class OpenFiles(Case):
             for stream, method in (1, "Fetch"), (3, "FetchStream"):
                 wire.headers(stream, http2.request("/streamit.v1.StreamIt/" + method))
                 wire.data(stream, http2.message(request.SerializeToString()), end=True)
-            harness.until("both are charged only for their copies",
-                          lambda: 2 * 40 * len(batch([b"x"])) <= self.server.metric("streamit_grpc_unread_bytes") < 64 << 10)
+            harness.until(
+                "both are charged only for their copies",
+                lambda: 2 * 40 * len(batch([b"x"])) <= self.server.metric("streamit_grpc_unread_bytes") < 64 << 10,
+            )
             self.assertEqual([row.next_offset for row in self.grpc.api.Fetch(request).partitions], [1] * 40)
             self.cli(self.server, "delete-topic", "t")
             harness.until("the files are closed", lambda: len(os.listdir(f"/proc/{self.server.process.pid}/fd")) < 80)
@@ -107,31 +119,65 @@ class Produce(Case):
         self.begin()
         for version in range(3):
             self.assertEqual(pick(self.produce(batch([b"old"]), version), "error_code", "base_offset"), (35, -1))
-        sent = [batch([Record(b"v%d" % version, b"k", [(b"h", None)], NOW)], codec=version % 4) for version in range(3, 14)]
+        sent = [
+            batch([Record(b"v%d" % version, b"k", [(b"h", None)], NOW)], codec=version % 4) for version in range(3, 14)
+        ]
         for offset, data in enumerate(sent):
-            self.assertEqual(pick(self.produce(data, offset + 3), "error_code", "base_offset", "log_append_time_ms"), (0, offset, -1))
+            self.assertEqual(
+                pick(self.produce(data, offset + 3), "error_code", "base_offset", "log_append_time_ms"), (0, offset, -1)
+            )
         sent.append(batch([b"grpc" * 50000], codec=record_batch.NONE))
         self.grpc.produce("t", 0, sent[-1])
         stored = self.grpc.fetch("t", 0, 0).batches
-        self.assertEqual([stored[sum(map(len, sent[:i])):][16:len(data)] for i, data in enumerate(sent)], [data[16:] for data in sent])
+        self.assertEqual(
+            [stored[sum(map(len, sent[:i])) :][16 : len(data)] for i, data in enumerate(sent)],
+            [data[16:] for data in sent],
+        )
         for version in range(4, 18):
             row = self.fetch(0, version=version)
-            self.assertEqual(pick(row, "error_code", "high_watermark", "last_stable_offset", "aborted_transactions"), (0, 12, 12, None))
+            self.assertEqual(
+                pick(row, "error_code", "high_watermark", "last_stable_offset", "aborted_transactions"),
+                (0, 12, 12, None),
+            )
             self.assertEqual(row["records"], stored)
-            self.assertEqual(pick(self.fetch(12, version=version, isolation_level=1), "records", "aborted_transactions"), (b"", []))
+            self.assertEqual(
+                pick(self.fetch(12, version=version, isolation_level=1), "records", "aborted_transactions"), (b"", [])
+            )
 
     def test_errors(self):
         self.begin("broker.auto_create_kafka_only=false", settings={"max.message.bytes": "1024"})
         good = batch([b"x"])
         for code, records, fields in [
-                (87, None, {}), (87, b"", {}), (87, good + good, {}), (87, batch([b"x"], base_offset=5), {}), (87, good[:-1], {}),
-                (87, good[:30], {}), (87, batch([]), {}), (2, batch([b"x"], crc=1), {}), (43, batch([b"x"], magic=1), {}), (76, batch([b"x"], attributes=5), {}),
-                (76, batch([b"x"], codec=record_batch.ZSTD), {"version": 6}), (10, batch([bytes(1000)]), {}), (21, good, {"acks": 2}),
-                (87, batch([b"x"], attributes=0x10, producer_id=1, producer_epoch=0, base_sequence=0), {"transactional_id": "a"}),
-                (3, good, {"topic": "missing"}), (3, good, {"topic": ""}), (3, good, {"partition": 2}), (3, good, {"partition": -1}),
-                (100, good, {"version": 13, "topic_id": OTHER_ID}), (100, good, {"version": 13, "topic_id": bytes(16)})]:
+            (87, None, {}),
+            (87, b"", {}),
+            (87, good + good, {}),
+            (87, batch([b"x"], base_offset=5), {}),
+            (87, good[:-1], {}),
+            (87, good[:30], {}),
+            (87, batch([]), {}),
+            (2, batch([b"x"], crc=1), {}),
+            (43, batch([b"x"], magic=1), {}),
+            (76, batch([b"x"], attributes=5), {}),
+            (76, batch([b"x"], codec=record_batch.ZSTD), {"version": 6}),
+            (10, batch([bytes(1000)]), {}),
+            (21, good, {"acks": 2}),
+            (
+                87,
+                batch([b"x"], attributes=0x10, producer_id=1, producer_epoch=0, base_sequence=0),
+                {"transactional_id": "a"},
+            ),
+            (3, good, {"topic": "missing"}),
+            (3, good, {"topic": ""}),
+            (3, good, {"partition": 2}),
+            (3, good, {"partition": -1}),
+            (100, good, {"version": 13, "topic_id": OTHER_ID}),
+            (100, good, {"version": 13, "topic_id": bytes(16)}),
+        ]:
             with self.subTest(code=code, fields=fields):
-                self.assertEqual(pick(self.produce(records, **fields), "error_code", "base_offset", "log_start_offset"), (code, -1, -1))
+                self.assertEqual(
+                    pick(self.produce(records, **fields), "error_code", "base_offset", "log_start_offset"),
+                    (code, -1, -1),
+                )
         self.assertEqual(self.wire.call("Produce", 9, acks=1)["responses"], [])
         self.assertEqual(self.server.events("topic_auto_create"), [])
         for epoch, sequence in (0, 0), (-1, 0):  # what some clients send without a producer id
@@ -139,12 +185,18 @@ class Produce(Case):
 
     def test_acks_0_and_pipelining(self):
         self.begin("broker.inflight_bytes_max=8k")  # requests behind a compressed one have to wait
-        frames = [self.wire.frame("Produce", 9, **self.produce_fields(batch([b"%d" % i], codec=i % 7 == 0), acks=i % 3 - 1))
-                  for i in range(300)]
+        frames = [
+            self.wire.frame("Produce", 9, **self.produce_fields(batch([b"%d" % i], codec=i % 7 == 0), acks=i % 3 - 1))
+            for i in range(300)
+        ]
         self.wire.socket.sendall(b"".join(frames))
-        self.assertEqual([self.wire.receive()["responses"][0]["partition_responses"][0]["base_offset"] for _ in range(200)],
-                         [i for i in range(300) if i % 3 != 1])
-        self.assertEqual([record.value for record in records_of(self.fetch(0)["records"])], [b"%d" % i for i in range(300)])
+        self.assertEqual(
+            [self.wire.receive()["responses"][0]["partition_responses"][0]["base_offset"] for _ in range(200)],
+            [i for i in range(300) if i % 3 != 1],
+        )
+        self.assertEqual(
+            [record.value for record in records_of(self.fetch(0)["records"])], [b"%d" % i for i in range(300)]
+        )
         self.wire.send("Produce", 9, **self.produce_fields(batch([b"x"]), acks=0, topic="missing"))
         self.assertTrue(self.wire.is_closed())
 
@@ -154,32 +206,60 @@ class Produce(Case):
         self.assertEqual({pick(answer, "error_code", "producer_epoch") for answer in answers}, {(0, 0)})
         first, second, third, _, _ = {answer["producer_id"] for answer in answers}
         for code, fields in (42, {"transactional_id": ""}), (42, {"transactional_id": None, "producer_id": 1}):
-            self.assertEqual(pick(self.wire.call("InitProducerId", 4, **fields), "error_code", "producer_id", "producer_epoch"), (code, -1, -1))
+            self.assertEqual(
+                pick(self.wire.call("InitProducerId", 4, **fields), "error_code", "producer_id", "producer_epoch"),
+                (code, -1, -1),
+            )
         too_large = batch([bytes(1000)], producer_id=third, producer_epoch=0, base_sequence=10)
         for data, expected in [
-                (numbered(first, 0), (0, 0)), (numbered(first, 2), (0, 2)), (numbered(first, 0), (0, 0)), (numbered(first, 6), (45, -1)),
-                (numbered(first, 0, 1), (0, 4)), (numbered(first, 4), (47, -1)),
-                (numbered(second, 70), (0, 6)),  # an unknown producer continues
-                (too_large, (10, -1)), (numbered(third, 11), (59, -1)), (numbered(third, 10), (0, 8))]:  # but skips no refused batch
+            (numbered(first, 0), (0, 0)),
+            (numbered(first, 2), (0, 2)),
+            (numbered(first, 0), (0, 0)),
+            (numbered(first, 6), (45, -1)),
+            (numbered(first, 0, 1), (0, 4)),
+            (numbered(first, 4), (47, -1)),
+            (numbered(second, 70), (0, 6)),  # an unknown producer continues
+            (too_large, (10, -1)),
+            (numbered(third, 11), (59, -1)),
+            (numbered(third, 10), (0, 8)),
+        ]:  # but skips no refused batch
             self.assertEqual(pick(self.produce(data), "error_code", "base_offset"), expected)
 
     def test_another_client_cannot_erase_a_refusal(self):
         self.begin(settings={"max.message.bytes": "1024"})
-        self.assertEqual(self.produce(batch([bytes(1000)], producer_id=1, producer_epoch=0, base_sequence=0))["error_code"], 10)
+        self.assertEqual(
+            self.produce(batch([bytes(1000)], producer_id=1, producer_epoch=0, base_sequence=0))["error_code"], 10
+        )
         with kafka_wire.Connection(self.server.kafka, source_address=("127.0.0.2", 0)) as other:
             data = numbered(2, 0)
-            other.call("Produce", 7, acks=1, topic_data=[{"name": "missing", "partition_data": [{"index": i, "records": data} for i in range(8000)]}])
+            other.call(
+                "Produce",
+                7,
+                acks=1,
+                topic_data=[
+                    {"name": "missing", "partition_data": [{"index": i, "records": data} for i in range(8000)]}
+                ],
+            )
         self.assertEqual([self.produce(numbered(1, sequence))["error_code"] for sequence in (1, 0)], [59, 0])
 
     def test_a_quota_delays_also_new_connections(self):
         config = self.path("quota.cfg")
         with open(config, "w", encoding="utf-8") as file:
-            file.write(harness.read(harness.CONFIG).decode().replace(
-                "broker: {", 'broker: { quotas: ( { client_id = "test"; produce_bytes_per_s = 1; fetch_bytes_per_s = 1; } );', 1))
+            file.write(
+                harness.read(harness.CONFIG)
+                .decode()
+                .replace(
+                    "broker: {",
+                    'broker: { quotas: ( { client_id = "test"; produce_bytes_per_s = 1; fetch_bytes_per_s = 1; } );',
+                    1,
+                )
+            )
         self.begin(config=config)
         with kafka_wire.Connection(self.server.kafka) as wire:
             answer = wire.call("Produce", 9, **self.produce_fields(batch([bytes(9000)])))
-            self.assertEqual(pick(answer["responses"][0]["partition_responses"][0], "error_code", "base_offset"), (0, 0))
+            self.assertEqual(
+                pick(answer["responses"][0]["partition_responses"][0], "error_code", "base_offset"), (0, 0)
+            )
             self.assertGreater(answer["throttle_time_ms"], HOUR_MS)
         answer = self.wire.call("Fetch", 12, **self.fetch_fields({}))
         self.assertEqual(len(records_of(answer["responses"][0]["partitions"][0]["records"])), 1)
@@ -189,8 +269,13 @@ class Produce(Case):
             writer.send("Produce", 9, **self.produce_fields(batch([b"waits"])))
             reader.send("Fetch", 12, **self.fetch_fields({}))
             for quota in ("produce", "fetch"):
-                harness.until("the request is tried again", lambda quota=quota: self.server.metric(
-                    f'streamit_quota_throttled_total{{quota="{quota}_bytes_per_s"}}') > 3)
+                harness.until(
+                    "the request is tried again",
+                    lambda quota=quota: self.server.metric(
+                        f'streamit_quota_throttled_total{{quota="{quota}_bytes_per_s"}}'
+                    )
+                    > 3,
+                )
             self.assertEqual(self.server.stop(), 0)
             self.assertEqual([writer.is_closed(), reader.is_closed()], [True, True])
 
@@ -202,21 +287,33 @@ class Fetch(Case):
             self.produce(timed(1, 2), partition=partition)
             self.produce(timed(3), partition=partition)
         for code, offset, row, fields in [
-                (1, 4, {}, {}), (1, -1, {}, {}), (3, 0, {"partition": 2}, {}), (3, 0, {}, {"topic": "missing"}),
-                (100, 0, {}, {"version": 13, "topic_id": OTHER_ID}), (75, 0, {"current_leader_epoch": 9}, {})]:
+            (1, 4, {}, {}),
+            (1, -1, {}, {}),
+            (3, 0, {"partition": 2}, {}),
+            (3, 0, {}, {"topic": "missing"}),
+            (100, 0, {}, {"version": 13, "topic_id": OTHER_ID}),
+            (75, 0, {"current_leader_epoch": 9}, {}),
+        ]:
             answer = self.fetch(offset, row, min_bytes=1, max_wait_ms=HOUR_MS, **fields)
-            self.assertEqual(pick(answer, "error_code", "high_watermark", "log_start_offset", "records"), (code, -1, -1, b""))
+            self.assertEqual(
+                pick(answer, "error_code", "high_watermark", "log_start_offset", "records"), (code, -1, -1, b"")
+            )
         self.assertEqual(batches_of(self.fetch(1)["records"])[0].base_offset, 0)
         rows = self.fetch_rows({"partition": 1}, {"partition": 0}, {"partition": 1, "fetch_offset": 2})
         self.assertEqual([(row["partition_index"], len(records_of(row["records"]))) for row in rows], [(1, 1), (0, 3)])
         for limit, fields in (1, {}), (1 << 20, {"max_bytes": 0}):
-            rows = self.fetch_rows(*({"partition": partition, "partition_max_bytes": limit} for partition in (1, 0)), **fields)
+            rows = self.fetch_rows(
+                *({"partition": partition, "partition_max_bytes": limit} for partition in (1, 0)), **fields
+            )
             self.assertEqual([len(row["records"]) for row in rows], [len(timed(1, 2)), 0])
 
     def test_waiting_and_sessions(self):
         self.begin(f"broker.fetch_wait_max_ms={HOUR_MS}")
         wait = {"min_bytes": 1, "max_wait_ms": HOUR_MS}
-        self.assertEqual(pick(self.wire.call("Fetch", 12, session_epoch=0, **wait), "error_code", "session_id", "responses"), (0, 0, []))
+        self.assertEqual(
+            pick(self.wire.call("Fetch", 12, session_epoch=0, **wait), "error_code", "session_id", "responses"),
+            (0, 0, []),
+        )
         answer = self.wire.call("Fetch", 12, **self.fetch_fields({}, session_id=5, session_epoch=1, **wait))
         self.assertEqual(pick(answer, "error_code", "responses"), (70, []))
         self.assertEqual(self.fetch(0, min_bytes=0, max_wait_ms=HOUR_MS)["records"], b"")
@@ -232,27 +329,47 @@ class Fetch(Case):
         self.assertEqual(self.server.stop(), 0)
 
     def open_session(self, *partitions, version=12):
-        """Returns the first response, and a function for the next ones. That waits for news, and returns the rows by partition."""
-        first, epochs = self.wire.call("Fetch", version, **self.fetch_fields(*partitions, session_epoch=0)), itertools.count(1)
+        """Returns the first response, and a function for the next ones. That waits for news, and returns the rows by
+        partition."""
+        first, epochs = self.wire.call(
+            "Fetch", version, **self.fetch_fields(*partitions, session_epoch=0)
+        ), itertools.count(1)
 
         def fetch(*changed, forget=(), max_wait_ms=HOUR_MS):
             gone = [{"topic": "t", "topic_id": self.topic_id, "partitions": list(forget)}]
-            answer = self.wire.call("Fetch", version, **self.fetch_fields(*changed, session_id=first["session_id"], session_epoch=next(epochs),
-                                                                          forgotten_topics_data=gone, min_bytes=1, max_wait_ms=max_wait_ms))
-            return answer["error_code"] or {row["partition_index"]: row for topic in answer["responses"] for row in topic["partitions"]}
+            answer = self.wire.call(
+                "Fetch",
+                version,
+                **self.fetch_fields(
+                    *changed,
+                    session_id=first["session_id"],
+                    session_epoch=next(epochs),
+                    forgotten_topics_data=gone,
+                    min_bytes=1,
+                    max_wait_ms=max_wait_ms,
+                ),
+            )
+            return answer["error_code"] or {
+                row["partition_index"]: row for topic in answer["responses"] for row in topic["partitions"]
+            }
+
         return first, fetch
 
     def test_a_session_reports_only_changes_in_every_version(self):
         self.begin(f"broker.fetch_wait_max_ms={HOUR_MS}", partitions=8)
         for end, version in enumerate(version for version in kafka_wire.versions("Fetch") if version >= 7):
-            first, fetch = self.open_session(*({"partition": i, "fetch_offset": end if i < 2 else 0} for i in range(7)), version=version)
+            first, fetch = self.open_session(
+                *({"partition": i, "fetch_offset": end if i < 2 else 0} for i in range(7)), version=version
+            )
             self.assertEqual([row["partition_index"] for row in first["responses"][0]["partitions"]], list(range(7)))
             self.assertEqual(fetch(max_wait_ms=0), {})
             self.assertEqual(list(fetch({"partition": 7}, forget=[0], max_wait_ms=0)), [7])
             for partition in 0, 1:
                 self.produce(batch([b"news"]), partition=partition)
             rows = fetch()
-            self.assertEqual((list(rows), rows[1]["high_watermark"], len(records_of(rows[1]["records"]))), ([1], end + 1, 1))
+            self.assertEqual(
+                (list(rows), rows[1]["high_watermark"], len(records_of(rows[1]["records"]))), ([1], end + 1, 1)
+            )
             self.assertEqual(fetch({"partition": 1, "fetch_offset": end + 1}, max_wait_ms=0), {})
 
     def test_a_session_notices_a_new_log_start_and_a_deleted_topic(self):
@@ -273,7 +390,9 @@ class Fetch(Case):
         first, fetch = self.open_session({})
         ids = {"session_id": first["session_id"]}
         with kafka_wire.Connection(self.server.kafka) as other:
-            self.assertEqual([other.call("Fetch", 12, session_epoch=epoch, **ids)["error_code"] for epoch in (1, -1)], [70, 0])
+            self.assertEqual(
+                [other.call("Fetch", 12, session_epoch=epoch, **ids)["error_code"] for epoch in (1, -1)], [70, 0]
+            )
         self.assertEqual(self.wire.call("Fetch", 12, session_epoch=2, **ids)["error_code"], 71)
         self.assertEqual(self.wire.call("Fetch", 13, session_epoch=1, **ids)["error_code"], 106)
         self.assertEqual([fetch(max_wait_ms=0), fetch(*many)], [{}, 70])
@@ -286,14 +405,19 @@ class Fetch(Case):
 
     def test_a_refusal_names_the_first_record_at_fault(self):
         year_ms, now = 365 * 24 * HOUR_MS, time_ns() // 1000000
-        self.begin(settings={**COMPACT, **{f"message.timestamp.{side}.max.ms": str(year_ms) for side in ("before", "after")}})
+        self.begin(
+            settings={**COMPACT, **{f"message.timestamp.{side}.max.ms": str(year_ms) for side in ("before", "after")}}
+        )
         good = Record(b"v", b"k", timestamp=now)
         for code, key, years in (87, None, 0), (32, b"k", 2), (32, b"k", -2):
             bad = Record(b"v", key, timestamp=now + years * year_ms)
             for codec, index in (0, 0), (0, 2), (1, 70):
                 with self.subTest(key=key, years=years, index=index):
                     result = self.produce(batch([good] * index + [bad, good, bad], codec=codec))
-                    self.assertEqual((result["error_code"], [error["batch_index"] for error in result["record_errors"]]), (code, [index]))
+                    self.assertEqual(
+                        (result["error_code"], [error["batch_index"] for error in result["record_errors"]]),
+                        (code, [index]),
+                    )
         self.assertEqual(pick(self.produce(batch([good])), "error_code", "base_offset"), (0, 0))
 
     def test_batches_without_records_are_left_out(self):
@@ -301,7 +425,11 @@ class Fetch(Case):
         self.assertEqual(self.produce(batch([b"no key"]))["error_code"], 87)
         for i in range(40):
             records = [Record(os.urandom(2000), b"live-%d" % i if i % 4 == 3 else b"old", timestamp=NOW)]
-            self.produce(batch(records, codec=i % 2, producer_id=i, producer_epoch=0, base_sequence=0) if i % 3 else batch(records))
+            self.produce(
+                batch(records, codec=i % 2, producer_id=i, producer_epoch=0, base_sequence=0)
+                if i % 3
+                else batch(records)
+            )
         harness.until("the log is compacted", lambda: len(self.grpc.read("t", 0, sparse=True)) < 20)
         self.assertEqual(self.server.stop(), 0)
         self.server.sets.append(f"broker.compaction_interval_ms={HOUR_MS}")
@@ -315,12 +443,21 @@ class Fetch(Case):
             self.assertEqual(batches_of(self.fetch(offset, max_bytes=1)["records"]), expected[:1])
 
     def compact(self, **settings):
-        configs = [{"name": key.replace("_", "."), "value": value} for key, value in {"cleanup_policy": "compact", **settings}.items()]
-        response = self.wire.call("IncrementalAlterConfigs", 1, resources=[{"resource_type": 2, "resource_name": "t", "configs": configs}])
+        configs = [
+            {"name": key.replace("_", "."), "value": value}
+            for key, value in {"cleanup_policy": "compact", **settings}.items()
+        ]
+        response = self.wire.call(
+            "IncrementalAlterConfigs", 1, resources=[{"resource_type": 2, "resource_name": "t", "configs": configs}]
+        )
         self.assertEqual(response["responses"][0]["error_code"], 0)
 
     def test_compacted_partitions_fill_a_fetch(self):
-        self.begin("broker.compaction_interval_ms=20", partitions=3, settings={**KEEP, "segment.bytes": "1048576", "flush.policy": "commit"})
+        self.begin(
+            "broker.compaction_interval_ms=20",
+            partitions=3,
+            settings={**KEEP, "segment.bytes": "1048576", "flush.policy": "commit"},
+        )
         for key in b"a", b"a", b"b", b"c", b"d", b"e", b"f":
             records = batch([Record(bytes(400000), key, timestamp=NOW)])
             for partition in range(3):
@@ -329,12 +466,18 @@ class Fetch(Case):
         self.server.wait_metric("streamit_compaction_removed_records_total", 3)
 
         for limit, batches in (1 << 20, 2), (1700000, 4):
-            partitions = self.fetch_rows(*({"partition": i, "fetch_offset": 1, "partition_max_bytes": limit} for i in range(3)))
+            partitions = self.fetch_rows(
+                *({"partition": i, "fetch_offset": 1, "partition_max_bytes": limit} for i in range(3))
+            )
             self.assertEqual([len(each["records"]) // len(records) for each in partitions], [batches] * 3)
 
     def merge(self, apart_ms, **settings):
         """Compact 12 closed segments that have nothing to remove. Returns how many are left."""
-        self.begin("broker.compaction_interval_ms=20", partitions=1, settings={**KEEP, "segment.bytes": "16384", "flush.policy": "commit"})
+        self.begin(
+            "broker.compaction_interval_ms=20",
+            partitions=1,
+            settings={**KEEP, "segment.bytes": "16384", "flush.policy": "commit"},
+        )
         for i in range(13):
             self.produce(batch([Record(bytes(9000), b"%d" % i, timestamp=NOW - (12 - i) * apart_ms)]))
         before = self.grpc.read("t", 0)
@@ -358,31 +501,50 @@ class Fetch(Case):
             self.produce(batch([Record(os.urandom(2000), b"key", timestamp=NOW)]))
         harness.until("the log is compacted", lambda: batches_of(self.fetch(0)["records"])[0].base_offset >= 300)
         for version in 4, 12:  # with this limit, each batch is one read
-            self.assertEqual([len(each.records) for each in batches_of(self.fetch(0, version=version, max_bytes=1)["records"])], [1])
+            self.assertEqual(
+                [len(each.records) for each in batches_of(self.fetch(0, version=version, max_bytes=1)["records"])], [1]
+            )
 
     def test_a_log_that_ends_with_empty_batches(self):
-        self.begin("broker.compaction_interval_ms=20", "broker.retention_check_interval_ms=20",
-                   settings=COMPACT | {"segment.ms": "50", "delete.retention.ms": "0"})
+        self.begin(
+            "broker.compaction_interval_ms=20",
+            "broker.retention_check_interval_ms=20",
+            settings=COMPACT | {"segment.ms": "50", "delete.retention.ms": "0"},
+        )
         self.produce(batch([Record(b"1", b"stays", timestamp=NOW)]))
         self.produce(batch([Record(b"2", b"goes", timestamp=NOW)], producer_id=1, producer_epoch=0, base_sequence=0))
         self.produce(batch([Record(None, b"goes", timestamp=NOW)]))
 
         def read(offset, version):
-            return [(each.base_offset, len(each.records)) for each in batches_of(self.fetch(offset, version=version)["records"])]
+            return [
+                (each.base_offset, len(each.records))
+                for each in batches_of(self.fetch(offset, version=version)["records"])
+            ]
 
-        harness.until("the tombstone is removed", lambda: read(1, 12) == [(2, 0)])  # librdkafka finds the end by this batch
-        self.assertEqual([read(offset, 4) for offset in range(4)], [[(0, 1)], [], [], []])  # kafka-python 2.0.2 cannot read it
+        harness.until(
+            "the tombstone is removed", lambda: read(1, 12) == [(2, 0)]
+        )  # librdkafka finds the end by this batch
+        self.assertEqual(
+            [read(offset, 4) for offset in range(4)], [[(0, 1)], [], [], []]
+        )  # kafka-python 2.0.2 cannot read it
         self.wire.send("Fetch", 4, **self.fetch_fields({"fetch_offset": 1}, min_bytes=1, max_wait_ms=HOUR_MS))
         self.server.wait_metric("streamit_fetch_parked", 1)
         self.grpc.produce("t", 0, batch([Record(b"3", b"new", timestamp=NOW)]))
-        self.assertEqual([each.base_offset for each in batches_of(self.wire.receive()["responses"][0]["partitions"][0]["records"])], [3])
+        self.assertEqual(
+            [each.base_offset for each in batches_of(self.wire.receive()["responses"][0]["partitions"][0]["records"])],
+            [3],
+        )
 
 
 class Offsets(Case):
     def test_rights(self):
         ca = certificates.Authority(self.path("ca"))
         with open(self.path("node.cfg"), "wb") as file:
-            file.write(harness.read(harness.CONFIG).replace(b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'))
+            file.write(
+                harness.read(harness.CONFIG).replace(
+                    b"plugins: {", b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'
+                )
+            )
         sets = ["broker.auth=auth_acl", *ca.sets("transport_kafka", "transport_grpc", client_certificate="accept")]
         node, root = self.node(sets=sets, config=self.path("node.cfg")).start(), ca.client("root")
         options = ["--tls-ca", ca.file, "--tls-certificate", root.certificate, "--tls-key", root.key]
@@ -390,10 +552,23 @@ class Offsets(Case):
         with kafka_wire.Connection(node.kafka, tls=ca.context(root)) as wire:
             self.topic_id = wire.call("Metadata", 12, topics=[{"name": "t"}])["topics"][0]["topic_id"]
         self.wire = self.enterContext(kafka_wire.Connection(node.kafka, tls=ca.context(ca.client("app"))))
-        for right, expected in (None, [29] * 7), ("write", [0, 0, 29, 29, 0, 0, 29]), ("read", [0] * 6 + [29]), ("delete", [0] * 7):
+        for right, expected in (
+            (None, [29] * 7),
+            ("write", [0, 0, 29, 29, 0, 0, 29]),
+            ("read", [0] * 6 + [29]),
+            ("delete", [0] * 7),
+        ):
             if right:
-                self.cli(node, "acl", "add", "--principal", "Cert:app", "--allow", right, "--topic", "t", options=options)
-            rows = [self.produce(timed(1)), self.produce(timed(1), 13), self.fetch(0), self.fetch(0, version=13), self.offset(-1)]
+                self.cli(
+                    node, "acl", "add", "--principal", "Cert:app", "--allow", right, "--topic", "t", options=options
+                )
+            rows = [
+                self.produce(timed(1)),
+                self.produce(timed(1), 13),
+                self.fetch(0),
+                self.fetch(0, version=13),
+                self.offset(-1),
+            ]
             self.assertEqual([row["error_code"] for row in rows] + [self.epoch_end(0)[0], self.delete(0)[0]], expected)
         self.assertEqual(len(records_of(self.fetch(0)["records"])), 6)
         self.assertEqual(self.fetch(0, topic="missing")["error_code"], 29)
@@ -405,7 +580,9 @@ class Offsets(Case):
 
     def delete(self, offset, version=2, topic="t"):
         topics = [{"name": topic, "partitions": [{"offset": offset}]}]
-        answer = self.wire.call("DeleteRecords", version, topics=topics, timeout_ms=HOUR_MS)["topics"][0]["partitions"][0]
+        answer = self.wire.call("DeleteRecords", version, topics=topics, timeout_ms=HOUR_MS)["topics"][0]["partitions"][
+            0
+        ]
         return pick(answer, "error_code", "low_watermark")
 
     def next_epoch(self):
@@ -421,12 +598,23 @@ class Offsets(Case):
             self.produce(data)
         for version in range(1, 8):
             for timestamp, expected in (-1, (7, -1)), (-2, (0, -1)), (NOW + 11, (1, NOW + 20)), (NOW + 91, (-1, -1)):
-                self.assertEqual(pick(self.offset(timestamp, version), "error_code", "offset", "timestamp"), (0, *expected))
+                self.assertEqual(
+                    pick(self.offset(timestamp, version), "error_code", "offset", "timestamp"), (0, *expected)
+                )
         self.assertEqual(pick(self.offset(-3), "offset", "timestamp"), (3, NOW + 90))
-        for code, answer in (35, self.offset(-3, 6)), (35, self.offset(-(1 << 63))), (3, self.offset(-1, topic="missing")):
+        for code, answer in (
+            (35, self.offset(-3, 6)),
+            (35, self.offset(-(1 << 63))),
+            (3, self.offset(-1, topic="missing")),
+        ):
             self.assertEqual(pick(answer, "error_code", "offset", "leader_epoch"), (code, -1, -1))
-        topics = [{"name": "t", "partitions": [{"partition_index": partition, "timestamp": -1} for partition in (0, 1, 0)]}]
-        self.assertEqual([row["error_code"] for row in self.wire.call("ListOffsets", 7, topics=topics)["topics"][0]["partitions"]], [42, 0, 42])
+        topics = [
+            {"name": "t", "partitions": [{"partition_index": partition, "timestamp": -1} for partition in (0, 1, 0)]}
+        ]
+        self.assertEqual(
+            [row["error_code"] for row in self.wire.call("ListOffsets", 7, topics=topics)["topics"][0]["partitions"]],
+            [42, 0, 42],
+        )
 
     def test_epochs_and_deletion(self):
         self.begin(settings={**KEEP, "flush.policy": "onroll"})
@@ -435,20 +623,33 @@ class Offsets(Case):
         self.produce(timed(3, 4))
         last = self.next_epoch()
         self.assertTrue(0 < middle < last)
-        self.assertEqual([self.offset(time)["leader_epoch"] for time in (-2, NOW + 2, NOW + 3, -3, NOW + 5)], [0, 0, middle, middle, -1])
-        self.assertEqual([self.offset(-1, current_leader_epoch=epoch)["error_code"] for epoch in (middle, last, last + 1)], [74, 0, 75])
+        self.assertEqual(
+            [self.offset(time)["leader_epoch"] for time in (-2, NOW + 2, NOW + 3, -3, NOW + 5)],
+            [0, 0, middle, middle, -1],
+        )
+        self.assertEqual(
+            [self.offset(-1, current_leader_epoch=epoch)["error_code"] for epoch in (middle, last, last + 1)],
+            [74, 0, 75],
+        )
         for version in range(2, 5):
-            self.assertEqual([self.epoch_end(epoch, version) for epoch in (-1, 0, middle, last, last + 1)],
-                             [(0, -1, -1), (0, 0, 2), (0, middle, 4), (0, last, 4), (0, -1, -1)])
+            self.assertEqual(
+                [self.epoch_end(epoch, version) for epoch in (-1, 0, middle, last, last + 1)],
+                [(0, -1, -1), (0, 0, 2), (0, middle, 4), (0, last, 4), (0, -1, -1)],
+            )
         self.assertEqual(self.epoch_end(0, current_leader_epoch=0), (74, -1, -1))
         self.assertEqual(self.fetch(3, {"last_fetched_epoch": 0})["diverging_epoch"], {"epoch": 0, "end_offset": 2})
         answer = self.wire.call("Fetch", 16, **self.fetch_fields({"current_leader_epoch": 0}))
         row, (node,) = answer["responses"][0]["partitions"][0], answer["node_endpoints"]
-        self.assertEqual((row["error_code"], row["current_leader"]), (74, {"leader_id": node["node_id"], "leader_epoch": last}))
+        self.assertEqual(
+            (row["error_code"], row["current_leader"]), (74, {"leader_id": node["node_id"], "leader_epoch": last})
+        )
         self.assertEqual(f"{node['host']}:{node['port']}", self.server.kafka)
 
         self.assertEqual([self.delete(version + 1, version) for version in range(3)], [(0, 1), (0, 2), (0, 3)])
-        self.assertEqual([self.delete(1), self.delete(5), self.delete(-2), self.delete(0, topic="missing")], [(0, 3), (1, -1), (1, -1), (3, -1)])
+        self.assertEqual(
+            [self.delete(1), self.delete(5), self.delete(-2), self.delete(0, topic="missing")],
+            [(0, 3), (1, -1), (1, -1), (3, -1)],
+        )
         self.assertEqual(pick(self.offset(-2), "offset", "leader_epoch"), (3, middle))
         self.assertEqual((self.epoch_end(0), self.fetch(2)["error_code"], self.delete(-1)), ((0, 0, 3), 1, (0, 4)))
         self.grpc.create("compacted", config=COMPACT)

@@ -39,10 +39,13 @@ class Rsyslog(harness.TestCase):
         def stored():
             text = self.cli(node, "consume", "syslog", "--from", "beginning", "--until-end", status=None).out
             return [line.partition("app: ")[2] for line in text.splitlines() if line]
+
         harness.until("all lines have arrived", lambda: len(stored()) >= len(lines))
         self.assertCountEqual(stored(), lines)
         version = subprocess.check_output([RSYSLOGD, "-v"], text=True).split()[1]
-        compatibility.record([("rsyslog", version, "omkafka with only an address, to a topic that is created on first use", "passed")])
+        compatibility.record(
+            [("rsyslog", version, "omkafka with only an address, to a topic that is created on first use", "passed")]
+        )
 
 
 if __name__ == "__main__":

@@ -28,7 +28,19 @@ MECHANISMS = ["PLAIN", SHA_256, SHA_512]
 HASHES = {SHA_256: "sha256", SHA_512: "sha512", 1: "sha256", 2: "sha512"}
 ANY, TOPIC, GROUP, CLUSTER, TRANSACTIONAL_ID = 1, 2, 3, 4, 5
 MATCH, LITERAL, PREFIXED = 2, 3, 4
-ALL, READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, CLUSTER_ACTION, DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = range(2, 13)
+(
+    ALL,
+    READ,
+    WRITE,
+    CREATE,
+    DELETE,
+    ALTER,
+    DESCRIBE,
+    CLUSTER_ACTION,
+    DESCRIBE_CONFIGS,
+    ALTER_CONFIGS,
+    IDEMPOTENT_WRITE,
+) = range(2, 13)
 DENY, ALLOW = 2, 3
 PRODUCE_RATE, FETCH_RATE = "producer_byte_rate", "consumer_byte_rate"
 
@@ -83,42 +95,67 @@ class Wire(kafka_wire.Connection):
         return self.alter_users(upsertions=[credential(name, mechanism, password, salt, iterations)])[name]
 
     def alter_users(self, **fields):
-        return {row["user"]: row["error_code"] for row in self.call("AlterUserScramCredentials", 0, **fields)["results"]}
+        return {
+            row["user"]: row["error_code"] for row in self.call("AlterUserScramCredentials", 0, **fields)["results"]
+        }
 
     def users(self, names=None):
         answer = self.call("DescribeUserScramCredentials", 0, users=names and [{"name": name} for name in names])
-        return answer["error_code"] or {row["user"]: row["error_code"] or sorted(tuple(info.values()) for info in row["credential_infos"])
-                                        for row in answer["results"]}
+        return answer["error_code"] or {
+            row["user"]: row["error_code"] or sorted(tuple(info.values()) for info in row["credential_infos"])
+            for row in answer["results"]
+        }
 
     def create(self, *rules, version=1):
-        keys = ("resource_type", "resource_name", "resource_pattern_type", "principal", "host", "operation", "permission_type")
-        return [row["error_code"] for row in self.call("CreateAcls", version, creations=[dict(zip(keys, row)) for row in rules])["results"]]
+        keys = (
+            "resource_type",
+            "resource_name",
+            "resource_pattern_type",
+            "principal",
+            "host",
+            "operation",
+            "permission_type",
+        )
+        return [
+            row["error_code"]
+            for row in self.call("CreateAcls", version, creations=[dict(zip(keys, row)) for row in rules])["results"]
+        ]
 
     def rules(self, version=1, **fields):
         answer = self.call("DescribeAcls", version, **acl_filter(**fields))
-        return answer["error_code"] or sorted((*list(row.values())[:3], *acl.values()) for row in answer["resources"] for acl in row["acls"])
+        return answer["error_code"] or sorted(
+            (*list(row.values())[:3], *acl.values()) for row in answer["resources"] for acl in row["acls"]
+        )
 
     def delete(self, *filters, version=1):
-        return [row["error_code"] or sorted(tuple(acl.values())[2:] for acl in row["matching_acls"])
-                for row in self.call("DeleteAcls", version, filters=list(filters))["filter_results"]]
+        return [
+            row["error_code"] or sorted(tuple(acl.values())[2:] for acl in row["matching_acls"])
+            for row in self.call("DeleteAcls", version, filters=list(filters))["filter_results"]
+        ]
 
     def set_quota(self, entity, version=0, validate_only=False, **rates):
         entity = [{"entity_type": kind, "entity_name": name} for kind, name in entity.items()]
         ops = [{"key": key, "value": value or 0, "remove": value is None} for key, value in rates.items()]
-        row, = self.call("AlterClientQuotas", version, entries=[{"entity": entity, "ops": ops}], validate_only=validate_only)["entries"]
+        (row,) = self.call(
+            "AlterClientQuotas", version, entries=[{"entity": entity, "ops": ops}], validate_only=validate_only
+        )["entries"]
         assert row["entity"] == entity
         return row["error_code"]
 
     def quotas(self, *components, version=0, strict=False):
         components = [dict(zip(("entity_type", "match_type", "match"), part)) for part in components]
         answer = self.call("DescribeClientQuotas", version, components=components, strict=strict)
-        return answer["error_code"] or {tuple(row["entity"][0].values()): {value["key"]: value["value"] for value in row["values"]}
-                                        for row in answer["entries"]}
+        return answer["error_code"] or {
+            tuple(row["entity"][0].values()): {value["key"]: value["value"] for value in row["values"]}
+            for row in answer["entries"]
+        }
 
     def produce(self, topic="t", size=1):
         """The error code and the throttle time."""
         partition = {"index": 0, "records": kafka_wire.batch([bytes(size)])}
-        answer = self.call("Produce", 9, acks=1, timeout_ms=600000, topic_data=[{"name": topic, "partition_data": [partition]}])
+        answer = self.call(
+            "Produce", 9, acks=1, timeout_ms=600000, topic_data=[{"name": topic, "partition_data": [partition]}]
+        )
         return answer["responses"][0]["partition_responses"][0]["error_code"], answer["throttle_time_ms"]
 
 
@@ -132,16 +169,25 @@ def rule(resource, name, operation, pattern=LITERAL, principal="User:eve", host=
 
 
 def acl_filter(resource=ANY, name=None, pattern=ANY, principal=None, host=None, operation=ANY, permission=ANY):
-    return {"resource_type_filter": resource, "resource_name_filter": name, "pattern_type_filter": pattern, "principal_filter": principal,
-            "host_filter": host, "operation": operation, "permission_type": permission}
+    return {
+        "resource_type_filter": resource,
+        "resource_name_filter": name,
+        "pattern_type_filter": pattern,
+        "principal_filter": principal,
+        "host_filter": host,
+        "operation": operation,
+        "permission_type": permission,
+    }
 
 
 class Case(harness.TestCase):
     def config(self, base=harness.CONFIG, plaintext="true", options="", plugins=""):
         with open(self.path("password"), "w", encoding="ascii") as file:
             file.write(PASSWORD)
-        plugin = (f'auth_acl: {{ superusers = [ "admin" ]; superuser_password_file = "{self.path("password")}"; '
-                  f"allow_plaintext = {plaintext}; password_iterations = 4096; {options} }}; {plugins}")
+        plugin = (
+            f'auth_acl: {{ superusers = [ "admin" ]; superuser_password_file = "{self.path("password")}"; '
+            f"allow_plaintext = {plaintext}; password_iterations = 4096; {options} }}; {plugins}"
+        )
         text = harness.read(base).decode().replace("plugins: {", f"plugins: {{ {plugin}", 1)
         with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
             file.write(text.replace("broker: {", 'broker: { auth = "auth_acl";', 1))
@@ -160,7 +206,12 @@ class Case(harness.TestCase):
         return self.connect().login("admin")
 
     def own(self, *args, **options):
-        return self.cli(self.host, *args, options=["--allow-plaintext", "--user", "admin", "--password-file", self.path("password")], **options)
+        return self.cli(
+            self.host,
+            *args,
+            options=["--allow-plaintext", "--user", "admin", "--password-file", self.path("password")],
+            **options,
+        )
 
     def refusal(self, run):
         """The code and the message of a failed login, which also closes the connection."""
@@ -188,18 +239,33 @@ class Sasl(Case):
         self.start()
         self.assertFalse(self.connect().is_served())
         wire = self.connect()
-        self.assertEqual(wire.call("SaslHandshake", 1, mechanism="GSSAPI"), {"error_code": 33, "mechanisms": MECHANISMS})
+        self.assertEqual(
+            wire.call("SaslHandshake", 1, mechanism="GSSAPI"), {"error_code": 33, "mechanisms": MECHANISMS}
+        )
         self.assertTrue(wire.is_closed())
         self.assertEqual(self.refusal(lambda wire: wire.token(b"\0admin\0" + PASSWORD.encode()))[0], 34)
         for mechanism in MECHANISMS:
             for user, password in [("admin", "wrong"), ("nobody", PASSWORD)]:
-                self.assertEqual(self.refusal(lambda wire: wire.login(user, password, mechanism)), (58, "wrong user name or password"))
+                self.assertEqual(
+                    self.refusal(lambda wire: wire.login(user, password, mechanism)),
+                    (58, "wrong user name or password"),
+                )
             with self.assertRaises(kafka_wire.Closed):
                 self.connect().login("admin", "wrong", mechanism, handshake=0)
-            for message in [b"", b"admin", b"n,,", b"n,a=eve,n=admin,r=x", b"p=tls-unique,,n=admin,r=x", b"n,,n=admin,r=" + b"x" * 5000,
-                            b"eve\0admin\0" + PASSWORD.encode(), b"\0admin\0" + PASSWORD.encode() + b"\0"]:
+            for message in [
+                b"",
+                b"admin",
+                b"n,,",
+                b"n,a=eve,n=admin,r=x",
+                b"p=tls-unique,,n=admin,r=x",
+                b"n,,n=admin,r=" + b"x" * 5000,
+                b"eve\0admin\0" + PASSWORD.encode(),
+                b"\0admin\0" + PASSWORD.encode() + b"\0",
+            ]:
                 self.assertEqual(self.refusal(lambda wire: wire.handshake(mechanism) or wire.token(message))[0], 58)
-        self.assertEqual(self.refusal(lambda wire: wire.login("admin", mechanism=SHA_256, nonce=lambda both: both + "x"))[0], 58)
+        self.assertEqual(
+            self.refusal(lambda wire: wire.login("admin", mechanism=SHA_256, nonce=lambda both: both + "x"))[0], 58
+        )
         wire = self.connect()
         wire.handshake(SHA_512)
         wire.token(b"n,,n=admin,r=x")
@@ -210,12 +276,18 @@ class Sasl(Case):
 
     def test_anonymous_listeners(self):
         def reload(names, anonymous="rules", status=0):
-            self.config(options=f'anonymous = "{anonymous}"; anonymous_listeners = {json.dumps(names)};',
-                        plugins=f'inner: {{ file = "transport_kafka.so"; host = "127.0.0.1"; port = {port}; }};')
+            self.config(
+                options=f'anonymous = "{anonymous}"; anonymous_listeners = {json.dumps(names)};',
+                plugins=f'inner: {{ file = "transport_kafka.so"; host = "127.0.0.1"; port = {port}; }};',
+            )
             return self.own("reload", status=status)
 
         def admitted():
-            return [self.enterContext(Wire(f"127.0.0.1:{port}")).is_served(), self.connect().is_served(), self.host.get("/metrics")[0]]
+            return [
+                self.enterContext(Wire(f"127.0.0.1:{port}")).is_served(),
+                self.connect().is_served(),
+                self.host.get("/metrics")[0],
+            ]
 
         port = harness.reserve_port()
         self.start()
@@ -224,7 +296,7 @@ class Sasl(Case):
             reload(["inner"], anonymous)
             self.assertEqual(admitted(), [True, False, 401])
             self.assertIn("UNAUTHENTICATED", self.cli(self.host, "cluster", status=1).err)
-        self.assertRegex(reload(["missing"], status=1).err, 'anonymous_listeners: .*missing.* is not a listener')
+        self.assertRegex(reload(["missing"], status=1).err, "anonymous_listeners: .*missing.* is not a listener")
         inner = self.enterContext(Wire(f"127.0.0.1:{port}"))
         self.assertTrue(inner.is_served() and self.admin().is_served())
         reload(["transport_grpc", "metrics_prom"])
@@ -276,12 +348,35 @@ class Sasl(Case):
         self.assertEqual(admin.create(rule(CLUSTER, "kafka-cluster", DESCRIBE, principal="Cert:app")), [0])
         self.assertEqual(len(self.connect(tls=ca.context(ca.client("app"))).rules()), 1)
         for mechanism in MECHANISMS:
-            options = {"security.protocol": "sasl_ssl", "ssl.ca.location": ca.file, "sasl.mechanism": mechanism, "sasl.username": "admin",
-                       "sasl.password": PASSWORD}
-            subprocess.run(["kcat", "-b", self.host.kafka, "-L", "-m", str(int(harness.WAIT_S)), *(f"-X{key}={value}" for key, value in options.items())],
-                           check=True, stdout=subprocess.DEVNULL)
-        consumer = kafka.KafkaConsumer(bootstrap_servers=self.host.kafka, api_version=(2, 4), security_protocol="SASL_SSL", ssl_cafile=ca.file,
-                                       sasl_mechanism=SHA_512, sasl_plain_username="admin", sasl_plain_password=PASSWORD)
+            options = {
+                "security.protocol": "sasl_ssl",
+                "ssl.ca.location": ca.file,
+                "sasl.mechanism": mechanism,
+                "sasl.username": "admin",
+                "sasl.password": PASSWORD,
+            }
+            subprocess.run(
+                [
+                    "kcat",
+                    "-b",
+                    self.host.kafka,
+                    "-L",
+                    "-m",
+                    str(int(harness.WAIT_S)),
+                    *(f"-X{key}={value}" for key, value in options.items()),
+                ],
+                check=True,
+                stdout=subprocess.DEVNULL,
+            )
+        consumer = kafka.KafkaConsumer(
+            bootstrap_servers=self.host.kafka,
+            api_version=(2, 4),
+            security_protocol="SASL_SSL",
+            ssl_cafile=ca.file,
+            sasl_mechanism=SHA_512,
+            sasl_plain_username="admin",
+            sasl_plain_password=PASSWORD,
+        )
         self.addCleanup(consumer.close)
         self.assertIsInstance(consumer.topics(), set)
 
@@ -298,23 +393,41 @@ class Credentials(Case):
         self.assertEqual(admin.set_user("eve", 1, "new password"), 0)
         self.assertEqual([wire.is_served() for wire in wires], [False, False])
         self.assertEqual(admin.users(), {"admin": [(1, 4096), (2, 4096)], "eve": [(1, 4096), (2, 8192)]})
-        self.assertEqual(admin.users(["eve", "admin", "nobody", "eve"]), {"admin": [(1, 4096), (2, 4096)], "eve": 92, "nobody": 91})
+        self.assertEqual(
+            admin.users(["eve", "admin", "nobody", "eve"]), {"admin": [(1, 4096), (2, 4096)], "eve": 92, "nobody": 91}
+        )
         self.assertTrue(self.connect().login("eve", "new password").is_served())
-        self.assertEqual([admin.alter_users(deletions=[{"name": "eve", "mechanism": 1}])["eve"] for _ in range(2)], [0, 91])
+        self.assertEqual(
+            [admin.alter_users(deletions=[{"name": "eve", "mechanism": 1}])["eve"] for _ in range(2)], [0, 91]
+        )
         wire = self.connect().login("eve", mechanism=SHA_512)
         self.assertEqual(admin.alter_users(deletions=[{"name": "eve", "mechanism": 2}]), {"eve": 0})
-        self.assertEqual((wire.is_served(), list(admin.users()), admin.rules()), (False, ["admin"], [rule(TOPIC, "t", READ)]))
-        wrong = [credential("a", 3), credential("b", iterations=4095), credential("c", iterations=16385), credential("d", salt=b""), credential(""),
-                 {**credential("e"), "mechanism": 2}, credential("f"), credential("g")]
-        self.assertEqual(admin.alter_users(upsertions=wrong, deletions=[{"name": "f", "mechanism": 2}]),
-                         {"a": 33, "b": 93, "c": 93, "d": 93, "": 93, "e": 93, "f": 92, "g": 0})
+        self.assertEqual(
+            (wire.is_served(), list(admin.users()), admin.rules()), (False, ["admin"], [rule(TOPIC, "t", READ)])
+        )
+        wrong = [
+            credential("a", 3),
+            credential("b", iterations=4095),
+            credential("c", iterations=16385),
+            credential("d", salt=b""),
+            credential(""),
+            {**credential("e"), "mechanism": 2},
+            credential("f"),
+            credential("g"),
+        ]
+        self.assertEqual(
+            admin.alter_users(upsertions=wrong, deletions=[{"name": "f", "mechanism": 2}]),
+            {"a": 33, "b": 93, "c": 93, "d": 93, "": 93, "e": 93, "f": 92, "g": 0},
+        )
         self.assertEqual(admin.alter_users(deletions=[{"name": "admin", "mechanism": 1}]), {"admin": 0})
         self.assertEqual(self.admin().alter_users(deletions=[{"name": "admin", "mechanism": 2}]), {"admin": 42})
 
     def test_a_change_ends_what_the_old_password_has_begun(self):
         self.start("plugins.transport_kafka.stall_timeout_ms=0")
         admin = self.admin()
-        admin.call("CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000)
+        admin.call(
+            "CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000
+        )
         self.assertEqual([admin.set_user("eve"), *admin.create(rule(TOPIC, "t", READ))], [0, 0])
         sending, fetching, idle = [self.connect().login("eve") for _ in range(3)]
         sending.socket.sendall((1 << 20).to_bytes(4, "big"))
@@ -331,8 +444,17 @@ class Credentials(Case):
         self.assertEqual(admin.set_user("eve", 2), 0)
         eve = self.connect().login("eve", mechanism=SHA_512)
         for _ in range(2):
-            self.assertEqual([admin.set_user("eve", 2), *admin.create(rule(TOPIC, "t", READ)), admin.set_quota({"user": "eve"}, producer_byte_rate=9)], [0] * 3)
-            self.own("user", "create", "eve", "--replace", "--new-password-file", self.path("password"))  # the first one adds SHA-256
+            self.assertEqual(
+                [
+                    admin.set_user("eve", 2),
+                    *admin.create(rule(TOPIC, "t", READ)),
+                    admin.set_quota({"user": "eve"}, producer_byte_rate=9),
+                ],
+                [0] * 3,
+            )
+            self.own(
+                "user", "create", "eve", "--replace", "--new-password-file", self.path("password")
+            )  # the first one adds SHA-256
             self.assertTrue(eve.is_served())
         self.assertTrue(self.connect().login("eve", mechanism=SHA_256).is_served())
 
@@ -355,33 +477,49 @@ class Credentials(Case):
         self.own("user", "create", "admin", "--replace", "--new-password-file", self.path("password"))
         self.assertEqual(admin.users(), {"admin": [(1, 4096)]})
         self.assertEqual(admin.create(rule(TOPIC, "t", ALL)) + admin.create(rule(TOPIC, "t", ALTER_CONFIGS)), [0, 35])
-        self.assertEqual(admin.create(rule(TOPIC, "__t", ALL)) + admin.create(rule(TOPIC, "__t", ALL, PREFIXED)), [0, 35])
+        self.assertEqual(
+            admin.create(rule(TOPIC, "__t", ALL)) + admin.create(rule(TOPIC, "__t", ALL, PREFIXED)), [0, 35]
+        )
         self.assertEqual((admin.set_user("eve"), admin.set_quota({"user": "eve"}, producer_byte_rate=1)), (35, 35))
         self.host.stop()
         self.host.prefix = []
         self.host.start()
         admin = self.admin()
-        self.cli(self.host, "cluster", "finalize-upgrade", options=["--allow-plaintext", "--user", "admin", "--password-file", self.path("password")])
+        self.cli(
+            self.host,
+            "cluster",
+            "finalize-upgrade",
+            options=["--allow-plaintext", "--user", "admin", "--password-file", self.path("password")],
+        )
         harness.until("the superuser's second verifier", lambda: admin.users() == {"admin": [(1, 4096), (2, 4096)]})
         self.assertTrue(self.connect().login("admin", mechanism=SHA_512).is_served())
 
 
 class Acls(Case):
-    RULES = [rule(TOPIC, "orders", READ), rule(TOPIC, "orders", DESCRIBE_CONFIGS), rule(TOPIC, "ord", WRITE, PREFIXED),
-             rule(TOPIC, "*", ALTER_CONFIGS, principal="User:*", permission=DENY), rule(GROUP, "orders", ALL),
-             *(rule(CLUSTER, "kafka-cluster", operation) for operation in [CREATE, CLUSTER_ACTION, IDEMPOTENT_WRITE])]
+    RULES = [
+        rule(TOPIC, "orders", READ),
+        rule(TOPIC, "orders", DESCRIBE_CONFIGS),
+        rule(TOPIC, "ord", WRITE, PREFIXED),
+        rule(TOPIC, "*", ALTER_CONFIGS, principal="User:*", permission=DENY),
+        rule(GROUP, "orders", ALL),
+        *(rule(CLUSTER, "kafka-cluster", operation) for operation in [CREATE, CLUSTER_ACTION, IDEMPOTENT_WRITE]),
+    ]
 
     def test_a_fetch_session_notices_a_deleted_rule(self):
         self.start()
         admin = self.admin()
-        admin.call("CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000)
+        admin.call(
+            "CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000
+        )
         self.assertEqual([admin.set_user("eve"), *admin.create(rule(TOPIC, "t", READ, principal="User:eve"))], [0, 0])
         eve, epochs = self.connect().login("eve", mechanism=SHA_256), itertools.count(1)
         first = eve.call("Fetch", 12, session_epoch=0, topics=[{"topic": "t", "partitions": [{}]}])
         self.assertEqual(first["responses"][0]["partitions"][0]["error_code"], 0)
         admin.delete(acl_filter())
-        topics = harness.until("the row is reported", lambda: eve.call("Fetch", 12, session_id=first["session_id"],
-                                                                       session_epoch=next(epochs))["responses"])
+        topics = harness.until(
+            "the row is reported",
+            lambda: eve.call("Fetch", 12, session_id=first["session_id"], session_epoch=next(epochs))["responses"],
+        )
         self.assertEqual(topics[0]["partitions"][0]["error_code"], 29)
 
     def test_rules_are_listed_as_they_were_created(self):
@@ -390,16 +528,41 @@ class Acls(Case):
         for version in kafka_wire.versions("CreateAcls"):
             self.assertEqual(admin.create(*self.RULES, version=version), [0] * len(self.RULES))
             self.assertEqual(admin.rules(version), sorted(self.RULES))
-            self.assertEqual(admin.delete(acl_filter(GROUP), acl_filter(pattern=0), acl_filter(), version=version), [[self.RULES[4]], 42, sorted(self.RULES)])
+            self.assertEqual(
+                admin.delete(acl_filter(GROUP), acl_filter(pattern=0), acl_filter(), version=version),
+                [[self.RULES[4]], 42, sorted(self.RULES)],
+            )
             self.assertEqual(admin.rules(version), [])
-        wrong = [rule(TOPIC, "t", READ, host="10.0.0.1"), rule(TOPIC, "t*", READ), rule(TOPIC, "", READ, PREFIXED), rule(TOPIC, "*", READ, PREFIXED),
-                 rule(CLUSTER, "other", ALL), rule(6, "t", DESCRIBE), rule(TRANSACTIONAL_ID, "t", READ), rule(TOPIC, "t", ANY), rule(TOPIC, "t", -1), rule(TOPIC, "t", READ, MATCH),
-                 rule(TOPIC, "t", READ, principal="eve"), rule(GROUP, "g", WRITE)]
+        wrong = [
+            rule(TOPIC, "t", READ, host="10.0.0.1"),
+            rule(TOPIC, "t*", READ),
+            rule(TOPIC, "", READ, PREFIXED),
+            rule(TOPIC, "*", READ, PREFIXED),
+            rule(CLUSTER, "other", ALL),
+            rule(6, "t", DESCRIBE),
+            rule(TRANSACTIONAL_ID, "t", READ),
+            rule(TOPIC, "t", ANY),
+            rule(TOPIC, "t", -1),
+            rule(TOPIC, "t", READ, MATCH),
+            rule(TOPIC, "t", READ, principal="eve"),
+            rule(GROUP, "g", WRITE),
+        ]
         self.assertEqual(admin.create(*wrong, *self.RULES), [42] * len(wrong) + [0] * len(self.RULES))
-        for fields, rows in [({"name": "orders"}, [0, 1, 4]), ({"name": "ord"}, [2]), ({"name": "ord*"}, []), ({"name": "*", "pattern": LITERAL}, [3]),
-                             ({"resource": TOPIC, "name": "orders", "pattern": MATCH}, [0, 1, 2, 3]), ({"name": "or", "pattern": MATCH}, [3]),
-                             ({"pattern": PREFIXED}, [2]), ({"name": "kafka-cluster", "pattern": LITERAL}, [5, 6, 7]), ({"operation": ALL}, [4]),
-                             ({"permission": DENY}, [3]), ({"principal": "User:*", "host": "*"}, [3]), ({"host": "a"}, []), ({"resource": 5}, [])]:
+        for fields, rows in [
+            ({"name": "orders"}, [0, 1, 4]),
+            ({"name": "ord"}, [2]),
+            ({"name": "ord*"}, []),
+            ({"name": "*", "pattern": LITERAL}, [3]),
+            ({"resource": TOPIC, "name": "orders", "pattern": MATCH}, [0, 1, 2, 3]),
+            ({"name": "or", "pattern": MATCH}, [3]),
+            ({"pattern": PREFIXED}, [2]),
+            ({"name": "kafka-cluster", "pattern": LITERAL}, [5, 6, 7]),
+            ({"operation": ALL}, [4]),
+            ({"permission": DENY}, [3]),
+            ({"principal": "User:*", "host": "*"}, [3]),
+            ({"host": "a"}, []),
+            ({"resource": 5}, []),
+        ]:
             self.assertEqual(admin.rules(**fields), sorted(self.RULES[row] for row in rows), fields)
         many = [rule(TOPIC, f"t{i}", READ, principal="User:many") for i in range(1100)]
         self.assertEqual(admin.create(*many), [0] * len(many))
@@ -413,7 +576,9 @@ class Acls(Case):
         eve = self.connect().login("eve")
         self.assertEqual((eve.rules(), eve.quotas(), eve.produce("other")[0]), (31, 31, 29))
         admin.create(rule(CLUSTER, "kafka-cluster", DESCRIBE_CONFIGS))
-        self.assertEqual((eve.rules(), eve.quotas(), eve.set_quota({"user": "eve"}, producer_byte_rate=None)), (31, {}, 31))
+        self.assertEqual(
+            (eve.rules(), eve.quotas(), eve.set_quota({"user": "eve"}, producer_byte_rate=None)), (31, {}, 31)
+        )
         admin.create(rule(CLUSTER, "kafka-cluster", ALL))
         self.assertEqual((eve.rules(), eve.set_quota({"user": "eve"}, producer_byte_rate=None)), (admin.rules(), 0))
         self.assertEqual((eve.create(rule(TOPIC, "*", ALL)), eve.delete(acl_filter())), ([31], [31]))
@@ -421,20 +586,42 @@ class Acls(Case):
     def test_rights_of_transactions(self):
         self.start()
         admin, pay = self.admin(), rule(TRANSACTIONAL_ID, "pay", WRITE, PREFIXED)
-        admin.call("CreateTopics", 5, topics=[{"name": name, "num_partitions": 1, "replication_factor": 1} for name in ("t", "secret")])
-        self.assertEqual(admin.create(rule(TOPIC, "t", ALL), rule(GROUP, "g", READ)) + [admin.set_user("eve")], [0, 0, 0])
-        theirs, producer = Producer(admin, "theirs", True).start(), Producer(self.connect().login("eve"), "pay-1", False)
+        admin.call(
+            "CreateTopics",
+            5,
+            topics=[{"name": name, "num_partitions": 1, "replication_factor": 1} for name in ("t", "secret")],
+        )
+        self.assertEqual(
+            admin.create(rule(TOPIC, "t", ALL), rule(GROUP, "g", READ)) + [admin.set_user("eve")], [0, 0, 0]
+        )
+        theirs, producer = Producer(admin, "theirs", True).start(), Producer(
+            self.connect().login("eve"), "pay-1", False
+        )
         self.assertEqual(producer.find() + producer.init() + producer.add(("t", 0)) + producer.end(True), [53] * 4)
         self.assertEqual((admin.create(pay), admin.rules(resource=TRANSACTIONAL_ID)), ([0], [pay]))
         producer.start()
         self.assertEqual(producer.add(("t", 0), ("secret", 0)) + producer.produce("secret", 0, b"x"), [55, 29, 29])
         self.assertEqual(producer.add_group("theirs") + producer.commit_offsets("theirs", ("t", 0, 1)), [30, 30])
-        self.assertEqual(producer.add_group("g") + producer.commit_offsets("g", ("t", 0, 1), ("secret", 0, 1)), [0, 29, 29])
-        self.assertEqual((producer.call("ListTransactions"), [row["transactional_id"] for row in producer.answer["transaction_states"]]), ([0], ["pay-1"]))
+        self.assertEqual(
+            producer.add_group("g") + producer.commit_offsets("g", ("t", 0, 1), ("secret", 0, 1)), [0, 29, 29]
+        )
+        self.assertEqual(
+            (
+                producer.call("ListTransactions"),
+                [row["transactional_id"] for row in producer.answer["transaction_states"]],
+            ),
+            ([0], ["pay-1"]),
+        )
         topics = [{"name": "secret", "partition_indexes": [0]}]
-        self.assertEqual(producer.call("DescribeProducers", topics=topics) + producer.call("WriteTxnMarkers", markers=[{"topics": topics}]), [29, 31])
+        self.assertEqual(
+            producer.call("DescribeProducers", topics=topics)
+            + producer.call("WriteTxnMarkers", markers=[{"topics": topics}]),
+            [29, 31],
+        )
         theirs.wire = producer.wire
-        self.assertEqual(theirs.produce("t", 0, b"x") + theirs.commit_offsets("g", ("t", 0, 1)) + codes(theirs.state()), [53] * 3)
+        self.assertEqual(
+            theirs.produce("t", 0, b"x") + theirs.commit_offsets("g", ("t", 0, 1)) + codes(theirs.state()), [53] * 3
+        )
         theirs.id = producer.id  # their producer id under eve's name
         self.assertEqual(theirs.produce("t", 0, b"x"), [49])
 
@@ -454,21 +641,40 @@ class KafkasMeaning(Case):
 
     @staticmethod
     def operations(wire, topic):
-        row, = wire.call("Metadata", 9, topics=[{"name": topic}], allow_auto_topic_creation=False, include_topic_authorized_operations=True)["topics"]
-        return {bit for bit in range(13) if row["topic_authorized_operations"] >> bit & 1} if row["error_code"] != 29 else set()
+        (row,) = wire.call(
+            "Metadata",
+            9,
+            topics=[{"name": topic}],
+            allow_auto_topic_creation=False,
+            include_topic_authorized_operations=True,
+        )["topics"]
+        return (
+            {bit for bit in range(13) if row["topic_authorized_operations"] >> bit & 1}
+            if row["error_code"] != 29
+            else set()
+        )
 
     @staticmethod
     def settings(wire, kind, name):
         """The errors of reading and of changing the settings of a topic (2), or those of the cluster (4)."""
         resource = {"resource_type": kind, "resource_name": name}
-        change = {**resource, "configs": [{"name": "retention.ms" if name else "log.retention.ms", "config_operation": 0, "value": "86400000"}]}
-        return [wire.call("DescribeConfigs", 4, resources=[resource])["results"][0]["error_code"],
-                wire.call("IncrementalAlterConfigs", 1, resources=[change])["responses"][0]["error_code"]]
+        change = {
+            **resource,
+            "configs": [
+                {"name": "retention.ms" if name else "log.retention.ms", "config_operation": 0, "value": "86400000"}
+            ],
+        }
+        return [
+            wire.call("DescribeConfigs", 4, resources=[resource])["results"][0]["error_code"],
+            wire.call("IncrementalAlterConfigs", 1, resources=[change])["responses"][0]["error_code"],
+        ]
 
     def test_each_operation(self):
         self.start()
         admin = self.admin()
-        admin.call("CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000)
+        admin.call(
+            "CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000
+        )
         self.assertEqual(admin.set_user("eve"), 0)
         eve = self.connect().login("eve")
 
@@ -476,17 +682,34 @@ class KafkasMeaning(Case):
             admin.delete(acl_filter())
             self.assertEqual(admin.create(rule(*fields)), [0])
 
-        for operation, settings in [(READ, [29, 29]), (WRITE, [29, 29]), (CREATE, [29, 29]), (DELETE, [29, 29]), (DESCRIBE, [29, 29]),
-                                    (DESCRIBE_CONFIGS, [0, 29]), (ALTER_CONFIGS, [0, 0]), (ALTER, [29, 29])]:
+        for operation, settings in [
+            (READ, [29, 29]),
+            (WRITE, [29, 29]),
+            (CREATE, [29, 29]),
+            (DELETE, [29, 29]),
+            (DESCRIBE, [29, 29]),
+            (DESCRIBE_CONFIGS, [0, 29]),
+            (ALTER_CONFIGS, [0, 0]),
+            (ALTER, [29, 29]),
+        ]:
             only(TOPIC, "t", operation)
             visible = set() if operation in (CREATE, DESCRIBE_CONFIGS, ALTER_CONFIGS) else {operation, DESCRIBE}
             self.assertEqual((self.operations(eve, "t"), self.settings(eve, 2, "t")), (visible, settings), operation)
-        grown = eve.call("CreatePartitions", 3, topics=[{"name": "t", "count": 2, "assignments": None}], timeout_ms=600000)
+        grown = eve.call(
+            "CreatePartitions", 3, topics=[{"name": "t", "count": 2, "assignments": None}], timeout_ms=600000
+        )
         self.assertEqual(grown["results"][0]["error_code"], 0)
         only(TOPIC, "new", CREATE)
-        created, = eve.call("CreateTopics", 5, topics=[{"name": "new", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000)["topics"]
+        (created,) = eve.call(
+            "CreateTopics", 5, topics=[{"name": "new", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000
+        )["topics"]
         self.assertEqual((created["error_code"], created["topic_config_error_code"]), (0, 29))
-        for operation, settings in [(DESCRIBE, [31, 31]), (ALTER, [31, 31]), (DESCRIBE_CONFIGS, [0, 31]), (ALTER_CONFIGS, [0, 0])]:
+        for operation, settings in [
+            (DESCRIBE, [31, 31]),
+            (ALTER, [31, 31]),
+            (DESCRIBE_CONFIGS, [0, 31]),
+            (ALTER_CONFIGS, [0, 0]),
+        ]:
             only(CLUSTER, "kafka-cluster", operation)
             self.assertEqual(self.settings(eve, 4, ""), settings, operation)
         for operation in (DESCRIBE_CONFIGS, ALTER_CONFIGS):
@@ -500,8 +723,15 @@ class KafkasMeaning(Case):
         admin, stored, new = self.admin(), rule(TOPIC, "stored", ALTER), rule(TOPIC, "new", ALTER)
         self.assertEqual(admin.set_user("eve"), 0)
         self.own("acl", "add", "--principal", "eve", "--allow", "alter", "--topic", "stored")
-        rules = [stored, rule(GROUP, "g", ALL), rule(TOPIC, "x", READ, permission=DENY), new, rule(GROUP, "g", READ, principal="User:CN=app"),
-                 rule(TOPIC, "x", READ, principal="User:*", permission=DENY), rule(GROUP, "g", READ, principal="Oidc:app")]
+        rules = [
+            stored,
+            rule(GROUP, "g", ALL),
+            rule(TOPIC, "x", READ, permission=DENY),
+            new,
+            rule(GROUP, "g", READ, principal="User:CN=app"),
+            rule(TOPIC, "x", READ, principal="User:*", permission=DENY),
+            rule(GROUP, "g", READ, principal="Oidc:app"),
+        ]
         self.assertEqual([admin.create(each)[0] for each in rules], [0, 0, 0, 35, 35, 35, 35])
         self.host.stop()
         self.host.prefix = []
@@ -518,13 +748,23 @@ class KafkasMeaning(Case):
 
     def test_a_denial_for_all_users_covers_every_client(self):
         ca = certificates.Authority(self.path("ca"))
-        self.start(*ca.sets("transport_kafka", tls="accept", client_certificate="accept"), "plugins.auth_acl.anonymous=rules")
+        self.start(
+            *ca.sets("transport_kafka", tls="accept", client_certificate="accept"), "plugins.auth_acl.anonymous=rules"
+        )
         admin, clients = self.admin(), [self.connect(tls=ca.context(ca.client("app"))), self.connect()]
-        self.assertEqual(admin.create(*(rule(TOPIC, "*", DESCRIBE, principal=name) for name in ("Cert:app", "User:anonymous")),
-                                      rule(TOPIC, "all", ALL, principal="User:*", permission=DENY),
-                                      rule(TOPIC, "anonymous", ALL, principal="User:ANONYMOUS", permission=DENY)), [0] * 4)
+        self.assertEqual(
+            admin.create(
+                *(rule(TOPIC, "*", DESCRIBE, principal=name) for name in ("Cert:app", "User:anonymous")),
+                rule(TOPIC, "all", ALL, principal="User:*", permission=DENY),
+                rule(TOPIC, "anonymous", ALL, principal="User:ANONYMOUS", permission=DENY),
+            ),
+            [0] * 4,
+        )
         self.own("acl", "add", "--principal", "User:*", "--deny", "all", "--topic", "own")
-        self.assertEqual([[name for name in ("all", "anonymous", "own") if self.operations(wire, name)] for wire in clients], [["anonymous", "own"], ["own"]])
+        self.assertEqual(
+            [[name for name in ("all", "anonymous", "own") if self.operations(wire, name)] for wire in clients],
+            [["anonymous", "own"], ["own"]],
+        )
 
     def test_a_rule_names_the_subject_of_a_certificate(self):
         self.check_subjects()
@@ -537,30 +777,68 @@ class KafkasMeaning(Case):
             """Whether the Kafka, gRPC and HTTP ports let it describe the cluster."""
             options = ["--tls-ca", ca.file, "--tls-certificate", pair.certificate, "--tls-key", pair.key]
             try:
-                with urllib.request.urlopen(f"https://localhost:{self.host.http.rsplit(':', 1)[1]}/version", context=ca.context(pair)):
+                with urllib.request.urlopen(
+                    f"https://localhost:{self.host.http.rsplit(':', 1)[1]}/version", context=ca.context(pair)
+                ):
                     http = True
             except urllib.error.HTTPError as error:
                 http = error.close()
-            return [self.connect(tls=ca.context(pair)).rules() != 31, self.cli(self.host, "cluster", options=options, status=None).status == 0, bool(http)]
+            return [
+                self.connect(tls=ca.context(pair)).rules() != 31,
+                self.cli(self.host, "cluster", options=options, status=None).status == 0,
+                bool(http),
+            ]
 
         ca = certificates.Authority(self.path("ca"))
-        self.start(*ca.sets("transport_kafka", "transport_grpc", tls="accept", client_certificate="accept"),
-                   *ca.sets("metrics_prom", client_certificate="accept"), *sets)
-        ours, theirs = (ca.custom(file, subject) for file, subject in [("ours", "/C=DE/O=Shop, Inc./CN=app/emailAddress=a@b"), ("theirs", "/O=Other/CN=app")])
+        self.start(
+            *ca.sets("transport_kafka", "transport_grpc", tls="accept", client_certificate="accept"),
+            *ca.sets("metrics_prom", client_certificate="accept"),
+            *sets,
+        )
+        ours, theirs = (
+            ca.custom(file, subject)
+            for file, subject in [("ours", "/C=DE/O=Shop, Inc./CN=app/emailAddress=a@b"), ("theirs", "/O=Other/CN=app")]
+        )
         subject = r"User:1.2.840.113549.1.9.1=#1603614062,CN=app,O=Shop\, Inc.,C=DE"
         admin, before = self.admin(), self.connect(tls=ca.context(ours))
-        admin.call("CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000)
-        self.assertEqual(admin.create(rule(TOPIC, "t", WRITE, principal="Cert:app")) + [admin.set_quota({"user": "Cert:app"}, producer_byte_rate=1000)], [0, 0])
-        producer_id = harness.until("an ID", lambda: max(before.call("InitProducerId", 4, transactional_id=None)["producer_id"], 0))
-        self.assertEqual(admin.create(*(rule(CLUSTER, "kafka-cluster", DESCRIBE, principal=name) for name in (subject, "User:CN=app", "User:CN=*", "User:O=\u00e4"))),
-                         [0, 0, 42, 42])
+        admin.call(
+            "CreateTopics", 5, topics=[{"name": "t", "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000
+        )
+        self.assertEqual(
+            admin.create(rule(TOPIC, "t", WRITE, principal="Cert:app"))
+            + [admin.set_quota({"user": "Cert:app"}, producer_byte_rate=1000)],
+            [0, 0],
+        )
+        producer_id = harness.until(
+            "an ID", lambda: max(before.call("InitProducerId", 4, transactional_id=None)["producer_id"], 0)
+        )
+        self.assertEqual(
+            admin.create(
+                *(
+                    rule(CLUSTER, "kafka-cluster", DESCRIBE, principal=name)
+                    for name in (subject, "User:CN=app", "User:CN=*", "User:O=\u00e4")
+                )
+            ),
+            [0, 0, 42, 42],
+        )
         self.assertEqual((statuses(ours), statuses(theirs), before.is_served()), ([True] * 3, [False] * 3, False))
-        partition = {"index": 0, "records": kafka_wire.batch([bytes(100000)], producer_id=producer_id, producer_epoch=0, base_sequence=0)}
-        answer = self.connect(tls=ca.context(ours)).call("Produce", 9, acks=-1, timeout_ms=600000, topic_data=[{"name": "t", "partition_data": [partition]}])
-        self.assertEqual((answer["responses"][0]["partition_responses"][0]["error_code"], answer["throttle_time_ms"] > 0), (0, True),
-                         "it keeps the rules, producer IDs and quota of Cert:app")
+        partition = {
+            "index": 0,
+            "records": kafka_wire.batch([bytes(100000)], producer_id=producer_id, producer_epoch=0, base_sequence=0),
+        }
+        answer = self.connect(tls=ca.context(ours)).call(
+            "Produce", 9, acks=-1, timeout_ms=600000, topic_data=[{"name": "t", "partition_data": [partition]}]
+        )
+        self.assertEqual(
+            (answer["responses"][0]["partition_responses"][0]["error_code"], answer["throttle_time_ms"] > 0),
+            (0, True),
+            "it keeps the rules, producer IDs and quota of Cert:app",
+        )
         self.assertEqual(admin.create(rule(TOPIC, "t", ALL, principal=subject, permission=DENY)), [0])
-        self.assertEqual([self.operations(self.connect(tls=ca.context(pair)), "t") for pair in (ours, theirs)], [set(), {WRITE, DESCRIBE}])
+        self.assertEqual(
+            [self.operations(self.connect(tls=ca.context(pair)), "t") for pair in (ours, theirs)],
+            [set(), {WRITE, DESCRIBE}],
+        )
 
 
 class Cluster(Case, cluster.ClusterCase):
@@ -584,7 +862,10 @@ class Cluster(Case, cluster.ClusterCase):
         harness.until("the quota is stored", lambda: admins[1].set_quota({"user": "eve"}, consumer_byte_rate=5) == 0)
         harness.until("another node has the quota", lambda: admins[2].quotas() == {("user", "eve"): {FETCH_RATE: 5}})
         eve = self.enterContext(Wire(nodes[3].kafka)).login("eve", mechanism=SHA_512)
-        harness.until("the user is deleted", lambda: admins[1].alter_users(deletions=[{"name": "eve", "mechanism": 2}])["eve"] in (0, 91))
+        harness.until(
+            "the user is deleted",
+            lambda: admins[1].alter_users(deletions=[{"name": "eve", "mechanism": 2}])["eve"] in (0, 91),
+        )
         harness.until("another node closes the connection", lambda: not eve.is_served())
 
 
@@ -595,24 +876,39 @@ class OpenNode(Case):
 
     def test_security_is_disabled(self):
         wire = self.connect()
-        self.assertEqual((wire.handshake("PLAIN"), wire.rules(), wire.create(rule(TOPIC, "t", READ)), wire.delete(acl_filter())), (34, 54, [54], [54]))
+        self.assertEqual(
+            (wire.handshake("PLAIN"), wire.rules(), wire.create(rule(TOPIC, "t", READ)), wire.delete(acl_filter())),
+            (34, 54, [54], [54]),
+        )
         self.assertEqual((wire.users(), wire.users(["eve"]), wire.set_user("eve")), ({}, {"eve": 91}, 54))
         self.host.wait_log("sasl_refused")
 
     def test_quotas_of_time_and_of_topic_changes(self):
         wire = self.connect()
-        self.assertEqual(wire.set_quota({"client-id": "busy"}, request_percentage=0.5, controller_mutation_rate=None), 0)
+        self.assertEqual(
+            wire.set_quota({"client-id": "busy"}, request_percentage=0.5, controller_mutation_rate=None), 0
+        )
         self.assertEqual(wire.set_quota({"client-id": "maker"}, controller_mutation_rate=0.001), 0)
         self.assertEqual(wire.set_quota({"client-id": "maker"}, producer_byte_rate=7), 0)
-        self.assertEqual(wire.quotas(), {("client-id", "busy"): {"request_percentage": 0.5},
-                                         ("client-id", "maker"): {"controller_mutation_rate": 0.001, PRODUCE_RATE: 7}})
+        self.assertEqual(
+            wire.quotas(),
+            {
+                ("client-id", "busy"): {"request_percentage": 0.5},
+                ("client-id", "maker"): {"controller_mutation_rate": 0.001, PRODUCE_RATE: 7},
+            },
+        )
         for name, code in [("a", 0), ("b", 89)]:
-            answer = self.connect(client_id="maker").call("CreateTopics", 6, topics=[{"name": name, "num_partitions": 1, "replication_factor": 1}])
+            answer = self.connect(client_id="maker").call(
+                "CreateTopics", 6, topics=[{"name": name, "num_partitions": 1, "replication_factor": 1}]
+            )
             self.assertEqual((answer["topics"][0]["error_code"], answer["throttle_time_ms"] > 0), (code, True))
         busy = self.connect(client_id="busy")
         self.assertTrue(any(busy.call("Metadata", 4, topics=[])["throttle_time_ms"] > 0 for _ in range(100000)))
-        harness.until("the log", lambda: {(line["client_id"], line["quota"]) for line in self.host.events("quota_exceeded")}
-                      == {("maker", "controller_mutation_rate"), ("busy", "request_percentage")})
+        harness.until(
+            "the log",
+            lambda: {(line["client_id"], line["quota"]) for line in self.host.events("quota_exceeded")}
+            == {("maker", "controller_mutation_rate"), ("busy", "request_percentage")},
+        )
 
     def test_quotas_are_stored_and_applied(self):
         wire = self.connect()
@@ -622,9 +918,20 @@ class OpenNode(Case):
         self.assertEqual(wire.set_quota({"user": "eve"}, producer_byte_rate=None), 0)
         self.assertEqual(wire.set_quota({"client-id": "slow"}, producer_byte_rate=1), 0)
         self.assertEqual(wire.set_quota({"client-id": None}, validate_only=True, producer_byte_rate=1), 0)
-        for entity in [{}, {"user": "a", "client-id": "b"}, {"ip": "127.0.0.1"}, {"user": ""}, {"client-id": "*"}, {"client-id": "a\tb"}]:
+        for entity in [
+            {},
+            {"user": "a", "client-id": "b"},
+            {"ip": "127.0.0.1"},
+            {"user": ""},
+            {"client-id": "*"},
+            {"client-id": "a\tb"},
+        ]:
             self.assertEqual(wire.set_quota(entity, producer_byte_rate=1), 42, entity)
-        for rates in [{"connection_creation_rate": 1}, {"request_percentage": -1}, *({PRODUCE_RATE: value} for value in [0, -1, 1.5, 1e30, float("nan")])]:
+        for rates in [
+            {"connection_creation_rate": 1},
+            {"request_percentage": -1},
+            *({PRODUCE_RATE: value} for value in [0, -1, 1.5, 1e30, float("nan")]),
+        ]:
             self.assertEqual(wire.set_quota({"user": "a"}, **rates), 42, rates)
         self.host.stop()
         self.host.start()
@@ -632,8 +939,18 @@ class OpenNode(Case):
         eve, slow = {("user", "eve"): {FETCH_RATE: 1e9}}, {("client-id", "slow"): {PRODUCE_RATE: 1}}
         default = {("user", None): {PRODUCE_RATE: 2.0**63, FETCH_RATE: 1e9}}
         self.assertEqual(wire.quotas(version=1), {**eve, **slow, **default})
-        self.assertEqual([wire.quotas(("user", *match)) for match in [(0, "eve"), (1, None), (2, None), (0, None)]], [eve, default, {**eve, **default}, 42])
-        self.assertEqual([wire.quotas(strict=True), wire.quotas(("user", 2, None), ("client-id", 2, None)), wire.quotas(("x", 2, None))], [{}, {}, 35])
+        self.assertEqual(
+            [wire.quotas(("user", *match)) for match in [(0, "eve"), (1, None), (2, None), (0, None)]],
+            [eve, default, {**eve, **default}, 42],
+        )
+        self.assertEqual(
+            [
+                wire.quotas(strict=True),
+                wire.quotas(("user", 2, None), ("client-id", 2, None)),
+                wire.quotas(("x", 2, None)),
+            ],
+            [{}, {}, 35],
+        )
         harness.until("the partition", lambda: wire.produce() == (0, 0))
         code, delay_ms = self.connect(client_id="slow").produce(size=100000)
         self.assertEqual((code, delay_ms > 0), (0, True))

@@ -17,14 +17,23 @@ from mirrors import commit, committed, create, offset, produce
 class Case(test_mirror.Case):
     def member(self, node, group, topic):
         """A consumer with the default auto.offset.reset, which skips all records if its group has no offset."""
-        consumer = confluent_kafka.Consumer({"bootstrap.servers": node.kafka, "group.id": group, "enable.auto.commit": False,
-                                             "fetch.wait.max.ms": 10, "log_level": 0})
+        consumer = confluent_kafka.Consumer(
+            {
+                "bootstrap.servers": node.kafka,
+                "group.id": group,
+                "enable.auto.commit": False,
+                "fetch.wait.max.ms": 10,
+                "log_level": 0,
+            }
+        )
         self.addCleanup(consumer.close)
         consumer.subscribe([topic])
         return consumer
 
     def wait_empty(self, node, group):
-        harness.until(f"{group} has no members", lambda: not self.cli(node, "describe-group", group, "--json").json["members"])
+        harness.until(
+            f"{group} has no members", lambda: not self.cli(node, "describe-group", group, "--json").json["members"]
+        )
 
 
 class Guide(Case):
@@ -105,7 +114,9 @@ class Groups(Case):
         consumer = self.member(self.target, "g", "t")
         self.assertEqual(consumer.poll(harness.WAIT_S).offset(), 1)
         commit(self.old, "g", "t", 2)
-        self.assertIn("group g is not copied: it has members in the target", self.mirror("--finish", "--idle-ms", 1).end(1).err)
+        self.assertIn(
+            "group g is not copied: it has members in the target", self.mirror("--finish", "--idle-ms", 1).end(1).err
+        )
 
         consumer.close()
         self.wait_empty(self.target, "g")

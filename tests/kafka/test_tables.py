@@ -26,7 +26,11 @@ def default_of(field):
         return None
     if kind.startswith(("int", "uint", "float")):
         return int(text or "0", 0)
-    return [] if kind.startswith("[]") else {"bool": text == "true", "string": text, "bytes": b"", "uuid": bytes(16)}.get(kind)
+    return (
+        []
+        if kind.startswith("[]")
+        else {"bool": text == "true", "string": text, "bytes": b"", "uuid": bytes(16)}.get(kind)
+    )
 
 
 def defined(fields, common, version):
@@ -37,10 +41,16 @@ def defined(fields, common, version):
             assert "flexibleVersions" not in field, "the codec cannot express this"
             base = field["type"].removeprefix("[]")
             inner = defined(field.get("fields") or common[base], common, version) if base[0].isupper() else None
-            rows.append((re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", field["name"]).lower(),
-                         field["type"] if inner is None else field["type"].replace(base, "struct"),
-                         has(field.get("nullableVersions", "none"), version),
-                         field["tag"] if has(field.get("taggedVersions", "none"), version) else None, default_of(field), inner))
+            rows.append(
+                (
+                    re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", field["name"]).lower(),
+                    field["type"] if inner is None else field["type"].replace(base, "struct"),
+                    has(field.get("nullableVersions", "none"), version),
+                    field["tag"] if has(field.get("taggedVersions", "none"), version) else None,
+                    default_of(field),
+                    inner,
+                )
+            )
     return rows
 
 
@@ -51,8 +61,16 @@ def tabled(fields, version):
         if version in field.versions:
             item = field.inner if field.kind == "ARRAY" else field
             kind = {"TEXT": "string", "POINTER": "struct"}.get(item.kind, item.kind.lower())
-            rows.append((field.name, kind if item is field else "[]" + kind, version >= field.nullable_from, field.tag,
-                         None if field.kind == "STRUCT" else field.default, tabled(item.inner, version) if kind == "struct" else None))
+            rows.append(
+                (
+                    field.name,
+                    kind if item is field else "[]" + kind,
+                    version >= field.nullable_from,
+                    field.tag,
+                    None if field.kind == "STRUCT" else field.default,
+                    tabled(item.inner, version) if kind == "struct" else None,
+                )
+            )
     return rows
 
 

@@ -18,20 +18,59 @@ SET, DELETE, APPEND, SUBTRACT = range(4)
 OWN, CLUSTER, NODE, DEFAULT = 1, 3, 4, 5
 UNLIMITED = str(2**63 - 1)
 
-# Every topic setting of Kafka 4, with values that Kafka accepts, by what a single node without an object store does with them.
-APPLIED = {"cleanup.policy": ["compact", "compact,delete"], "compression.type": ["producer"], "delete.retention.ms": ["0"], "flush.messages": ["1"],
-           "flush.ms": ["0", "500"], "index.interval.bytes": ["64"], "local.retention.bytes": ["5"], "local.retention.ms": ["5"],
-           "max.compaction.lag.ms": ["1"], "max.decompressed.message.bytes": ["2147483639"], "max.message.bytes": ["1024"],
-           "message.timestamp.after.max.ms": ["0"], "message.timestamp.before.max.ms": ["0"], "message.timestamp.type": ["LogAppendTime"],
-           "min.cleanable.dirty.ratio": ["0.25"], "min.compaction.lag.ms": ["5"], "min.insync.replicas": ["1"], "remote.log.copy.disable": ["false"],
-           "remote.log.delete.on.disable": ["false"], "remote.storage.enable": ["false"], "retention.bytes": ["0"], "retention.ms": ["-1"],
-           "segment.bytes": ["1073741824"], "segment.ms": ["1"], "unclean.leader.election.enable": ["true"]}
-REPORTED = {"compression.gzip.level": ["9"], "compression.lz4.level": ["1"], "compression.type": ["zstd", "uncompressed"], "compression.zstd.level": ["1"],
-            "errors.deadletterqueue.group.enable": ["true"],
-            "file.delete.delay.ms": ["0"], "follower.replication.throttled.replicas": ["*"], "leader.replication.throttled.replicas": ["0:1"],
-            "preallocate": ["true"], "remote.copy.lag.bytes": ["5"], "remote.copy.lag.ms": ["5"], "segment.index.bytes": ["1024"], "segment.jitter.ms": ["5"]}
-REFUSED = {"cleanup.policy": [""], "index.interval.bytes": ["0", "2147483647"], "max.decompressed.message.bytes": ["5000"],
-           "max.message.bytes": ["1000", "2147483647"], "min.insync.replicas": ["2"], "remote.storage.enable": ["true"], "segment.bytes": ["2147483647"]}
+# Every topic setting of Kafka 4, with values that Kafka accepts, by what a single node without an object store does
+# with them.
+APPLIED = {
+    "cleanup.policy": ["compact", "compact,delete"],
+    "compression.type": ["producer"],
+    "delete.retention.ms": ["0"],
+    "flush.messages": ["1"],
+    "flush.ms": ["0", "500"],
+    "index.interval.bytes": ["64"],
+    "local.retention.bytes": ["5"],
+    "local.retention.ms": ["5"],
+    "max.compaction.lag.ms": ["1"],
+    "max.decompressed.message.bytes": ["2147483639"],
+    "max.message.bytes": ["1024"],
+    "message.timestamp.after.max.ms": ["0"],
+    "message.timestamp.before.max.ms": ["0"],
+    "message.timestamp.type": ["LogAppendTime"],
+    "min.cleanable.dirty.ratio": ["0.25"],
+    "min.compaction.lag.ms": ["5"],
+    "min.insync.replicas": ["1"],
+    "remote.log.copy.disable": ["false"],
+    "remote.log.delete.on.disable": ["false"],
+    "remote.storage.enable": ["false"],
+    "retention.bytes": ["0"],
+    "retention.ms": ["-1"],
+    "segment.bytes": ["1073741824"],
+    "segment.ms": ["1"],
+    "unclean.leader.election.enable": ["true"],
+}
+REPORTED = {
+    "compression.gzip.level": ["9"],
+    "compression.lz4.level": ["1"],
+    "compression.type": ["zstd", "uncompressed"],
+    "compression.zstd.level": ["1"],
+    "errors.deadletterqueue.group.enable": ["true"],
+    "file.delete.delay.ms": ["0"],
+    "follower.replication.throttled.replicas": ["*"],
+    "leader.replication.throttled.replicas": ["0:1"],
+    "preallocate": ["true"],
+    "remote.copy.lag.bytes": ["5"],
+    "remote.copy.lag.ms": ["5"],
+    "segment.index.bytes": ["1024"],
+    "segment.jitter.ms": ["5"],
+}
+REFUSED = {
+    "cleanup.policy": [""],
+    "index.interval.bytes": ["0", "2147483647"],
+    "max.decompressed.message.bytes": ["5000"],
+    "max.message.bytes": ["1000", "2147483647"],
+    "min.insync.replicas": ["2"],
+    "remote.storage.enable": ["true"],
+    "segment.bytes": ["2147483647"],
+}
 
 
 def entries(settings):
@@ -40,19 +79,31 @@ def entries(settings):
 
 def topic(name, settings=None, partitions=-1, replication=-1, lists=None):
     assignments = [{"partition_index": index, "broker_ids": nodes} for index, nodes in lists or []]
-    return {"name": name, "num_partitions": partitions, "replication_factor": replication, "assignments": assignments, "configs": entries(settings or {})}
+    return {
+        "name": name,
+        "num_partitions": partitions,
+        "replication_factor": replication,
+        "assignments": assignments,
+        "configs": entries(settings or {}),
+    }
 
 
 class Admin(kafka_wire.Connection):
     def create(self, *args, version=7, validate_only=False, **options):
-        return self.call("CreateTopics", version, topics=[topic(*args, **options)], validate_only=validate_only)["topics"][0]
+        return self.call("CreateTopics", version, topics=[topic(*args, **options)], validate_only=validate_only)[
+            "topics"
+        ][0]
 
     def delete(self, name=None, topic_id=NO_UUID, version=6):
-        return self.call("DeleteTopics", version, topic_names=[name], topics=[{"name": name, "topic_id": topic_id}])["responses"][0]
+        return self.call("DeleteTopics", version, topic_names=[name], topics=[{"name": name, "topic_id": topic_id}])[
+            "responses"
+        ][0]
 
     def grow(self, name, count, lists=None, version=3, **options):
         assignments = None if lists is None else [{"broker_ids": nodes} for nodes in lists]
-        return self.call("CreatePartitions", version, topics=[{"name": name, "count": count, "assignments": assignments}], **options)["results"][0]["error_code"]
+        return self.call(
+            "CreatePartitions", version, topics=[{"name": name, "count": count, "assignments": assignments}], **options
+        )["results"][0]["error_code"]
 
     def describe(self, name, kind=TOPIC, keys=None, version=4, **options):
         resource = {"resource_type": kind, "resource_name": name, "configuration_keys": keys}
@@ -60,7 +111,11 @@ class Admin(kafka_wire.Connection):
         return result["error_code"] or {row["name"]: row for row in result["configs"]}
 
     def values(self, name, kind=TOPIC, source=OWN):
-        return {key: row["value"] for key, row in self.describe(name, kind).items() if source in (None, row["config_source"])}
+        return {
+            key: row["value"]
+            for key, row in self.describe(name, kind).items()
+            if source in (None, row["config_source"])
+        }
 
     def replace(self, name, settings, kind=TOPIC, version=2, **options):
         resource = {"resource_type": kind, "resource_name": name, "configs": entries(settings)}
@@ -69,7 +124,9 @@ class Admin(kafka_wire.Connection):
     def update(self, name, *changes, kind=TOPIC, version=1, **options):
         configs = [{"name": key, "config_operation": operation, "value": value} for operation, key, value in changes]
         resource = {"resource_type": kind, "resource_name": name, "configs": configs}
-        return self.call("IncrementalAlterConfigs", version, resources=[resource], **options)["responses"][0]["error_code"]
+        return self.call("IncrementalAlterConfigs", version, resources=[resource], **options)["responses"][0][
+            "error_code"
+        ]
 
 
 class OneNode(harness.TestCase):
@@ -85,7 +142,10 @@ class OneNode(harness.TestCase):
             self.assertEqual((row["error_code"], row["error_message"]), (0, None))
             if version >= 5:
                 self.assertEqual((row["num_partitions"], row["replication_factor"]), (2, 1))
-                self.assertEqual([(c["name"], c["value"]) for c in row["configs"] if c["config_source"] == OWN], [("retention.ms", "70000")])
+                self.assertEqual(
+                    [(c["name"], c["value"]) for c in row["configs"] if c["config_source"] == OWN],
+                    [("retention.ms", "70000")],
+                )
                 self.assertEqual({c["name"] for c in row["configs"]}, set(wire.describe("t1")))
         for version in versions("CreatePartitions"):
             self.assertEqual(wire.grow("t1", 3 + version, version=version), 0)
@@ -96,10 +156,14 @@ class OneNode(harness.TestCase):
             self.assertEqual(wire.update("t1", (SET, "retention.ms", f"2{version}"), version=version), 0)
             self.assertEqual(wire.values("t1"), {"segment.ms": "12", "retention.ms": f"2{version}"})
         for version in versions("DescribeConfigs"):
-            rows = wire.describe("t1", keys=["segment.ms", "other"], version=version, include_synonyms=True, include_documentation=True)
+            rows = wire.describe(
+                "t1", keys=["segment.ms", "other"], version=version, include_synonyms=True, include_documentation=True
+            )
             self.assertEqual(list(rows), ["segment.ms"])
-            self.assertEqual([tuple(s.values()) for s in rows["segment.ms"]["synonyms"]],
-                             [("segment.ms", "12", OWN), ("log.roll.ms", "7200000", NODE), ("log.roll.ms", "604800000", DEFAULT)])
+            self.assertEqual(
+                [tuple(s.values()) for s in rows["segment.ms"]["synonyms"]],
+                [("segment.ms", "12", OWN), ("log.roll.ms", "7200000", NODE), ("log.roll.ms", "604800000", DEFAULT)],
+            )
             if version >= 3:
                 self.assertEqual(rows["segment.ms"]["config_type"], 5)
                 self.assertIn("segment", rows["segment.ms"]["documentation"])
@@ -109,17 +173,41 @@ class OneNode(harness.TestCase):
     def test_topics(self):
         wire = self.wire
         row = wire.create("t", partitions=3, validate_only=True)
-        self.assertEqual((row["error_code"], row["num_partitions"], row["topic_id"], wire.describe("t")), (0, 3, NO_UUID, 3))
+        self.assertEqual(
+            (row["error_code"], row["num_partitions"], row["topic_id"], wire.describe("t")), (0, 3, NO_UUID, 3)
+        )
         created = wire.create("t", lists=[(1, [1]), (0, [1])])
         self.assertEqual((created["error_code"], created["num_partitions"]), (0, 2))
-        for code, request in [(36, topic("t", replication=3)), (17, topic("a b")), (17, topic("")), (17, topic("__transaction_state")),
-                              (37, topic("u", partitions=0)), (38, topic("u", replication=0)), (38, topic("u", replication=2)),
-                              (44, topic("u", partitions=2**31 - 1)), (42, topic("u", partitions=1, lists=[(0, [1])])),
-                              (40, topic("u", {"other": "1"})), (40, topic("u", {"retention.ms": None})), (40, topic("u", {"retention.ms": "x"})),
-                              (40, topic("u", {"remote.storage.enable": "true"})), (40, topic("u", {"retention.ms": "1" * 5000})),
-                              (40, topic("u", {"leader.replication.throttled.rate": "1"})), (40, topic("u", {str(i): "" for i in range(70)})),
-                              *((39, topic("u", lists=lists)) for lists in ([(0, [2])], [(0, [1, 1])], [(0, [])], [(1, [1])], [(-1, [1])],
-                                                                            [(0, [1]), (0, [1])], [(0, [1]), (1, [1, 2])]))]:
+        for code, request in [
+            (36, topic("t", replication=3)),
+            (17, topic("a b")),
+            (17, topic("")),
+            (17, topic("__transaction_state")),
+            (37, topic("u", partitions=0)),
+            (38, topic("u", replication=0)),
+            (38, topic("u", replication=2)),
+            (44, topic("u", partitions=2**31 - 1)),
+            (42, topic("u", partitions=1, lists=[(0, [1])])),
+            (40, topic("u", {"other": "1"})),
+            (40, topic("u", {"retention.ms": None})),
+            (40, topic("u", {"retention.ms": "x"})),
+            (40, topic("u", {"remote.storage.enable": "true"})),
+            (40, topic("u", {"retention.ms": "1" * 5000})),
+            (40, topic("u", {"leader.replication.throttled.rate": "1"})),
+            (40, topic("u", {str(i): "" for i in range(70)})),
+            *(
+                (39, topic("u", lists=lists))
+                for lists in (
+                    [(0, [2])],
+                    [(0, [1, 1])],
+                    [(0, [])],
+                    [(1, [1])],
+                    [(-1, [1])],
+                    [(0, [1]), (0, [1])],
+                    [(0, [1]), (1, [1, 2])],
+                )
+            ),
+        ]:
             with self.subTest(request=request):
                 row = wire.call("CreateTopics", 7, topics=[request])["topics"][0]
                 self.assertEqual(row["error_code"], code, row["error_message"])
@@ -128,7 +216,15 @@ class OneNode(harness.TestCase):
 
         self.assertEqual([wire.grow("t", count) for count in (-1, 1, 2)], [37] * 3)
         self.assertEqual([wire.grow("t", 4, lists) for lists in ([], [[1]], [[1], [2]], [[1, 1], [1, 1]])], [39] * 4)
-        self.assertEqual([wire.grow("missing", 4), wire.grow("t", 4, validate_only=True), wire.grow("t", 4, [[1], [1]]), wire.grow("t", 4)], [3, 0, 0, 37])
+        self.assertEqual(
+            [
+                wire.grow("missing", 4),
+                wire.grow("t", 4, validate_only=True),
+                wire.grow("t", 4, [[1], [1]]),
+                wire.grow("t", 4),
+            ],
+            [3, 0, 0, 37],
+        )
 
         self.assertEqual([wire.delete()["error_code"], wire.delete("t", created["topic_id"])["error_code"]], [42, 42])
         row = wire.delete(topic_id=created["topic_id"])
@@ -140,15 +236,21 @@ class OneNode(harness.TestCase):
 
     def test_the_items_of_a_request_share_commits(self):
         names = [f"t{i}" if i % 10 else f"bad name {i}" for i in range(80)]
-        resources = [{"resource_type": TOPIC, "resource_name": name, "configs": entries({"retention.ms": "5"})} for name in names]
+        resources = [
+            {"resource_type": TOPIC, "resource_name": name, "configs": entries({"retention.ms": "5"})} for name in names
+        ]
         topics = [topic(name, {"storage": "storage_memory"}) for name in names]
 
         before = self.host.metric("streamit_metadata_syncs_total")
-        for results in (self.wire.call("CreateTopics", 7, topics=topics)["topics"],
-                        self.wire.call("IncrementalAlterConfigs", 1, resources=resources)["responses"],
-                        self.wire.call("DeleteTopics", 5, topic_names=names)["responses"]):
-            self.assertEqual([(each.get("name") or each["resource_name"], each["error_code"] != 0) for each in results],
-                             [(name, "bad" in name) for name in names])
+        for results in (
+            self.wire.call("CreateTopics", 7, topics=topics)["topics"],
+            self.wire.call("IncrementalAlterConfigs", 1, resources=resources)["responses"],
+            self.wire.call("DeleteTopics", 5, topic_names=names)["responses"],
+        ):
+            self.assertEqual(
+                [(each.get("name") or each["resource_name"], each["error_code"] != 0) for each in results],
+                [(name, "bad" in name) for name in names],
+            )
         self.assertLess(self.host.metric("streamit_metadata_syncs_total") - before, 3 * 72)
 
     def test_throttled_items_of_an_old_client_are_retried(self):
@@ -158,16 +260,28 @@ class OneNode(harness.TestCase):
 
         names = [f"t{i}" for i in range(12)]
         with Admin(self.host.kafka) as wire:
-            created = wire.call("CreateTopics", 5, topics=[topic(name, {"storage": "storage_memory"}, 6) for name in names])["topics"]
+            created = wire.call(
+                "CreateTopics", 5, topics=[topic(name, {"storage": "storage_memory"}, 6) for name in names]
+            )["topics"]
         self.assertEqual([(each["name"], each["error_code"]) for each in created], [(name, 0) for name in names])
 
     def test_settings(self):
         wire = self.wire
-        kept = {"compression.type": "zstd", "segment.index.bytes": "52428800", "message.format.version": "2.8-IV1", "remote.storage.enable": "false",
-                "flush.ms": "500"}
-        changed = {"cleanup.policy": (" compact, delete", "compact,delete"), "preallocate": ("False", "false"), "retention.bytes": ("-5", "-1"),
-                   "min.cleanable.dirty.ratio": ("1.0E-4", "0.0001"), "leader.replication.throttled.replicas": ("0:1, 1:1", "0:1,1:1"),
-                   "follower.replication.throttled.replicas": (",".join(f"{i}:1" for i in range(1000)), "*")}
+        kept = {
+            "compression.type": "zstd",
+            "segment.index.bytes": "52428800",
+            "message.format.version": "2.8-IV1",
+            "remote.storage.enable": "false",
+            "flush.ms": "500",
+        }
+        changed = {
+            "cleanup.policy": (" compact, delete", "compact,delete"),
+            "preallocate": ("False", "false"),
+            "retention.bytes": ("-5", "-1"),
+            "min.cleanable.dirty.ratio": ("1.0E-4", "0.0001"),
+            "leader.replication.throttled.replicas": ("0:1, 1:1", "0:1,1:1"),
+            "follower.replication.throttled.replicas": (",".join(f"{i}:1" for i in range(1000)), "*"),
+        }
         self.assertEqual(wire.create("t", kept | {key: pair[0] for key, pair in changed.items()})["error_code"], 0)
         self.host.restart()
         wire = self.enterContext(Admin(self.host.kafka))
@@ -181,21 +295,39 @@ class OneNode(harness.TestCase):
 
         self.assertEqual(wire.replace("t", wire.values("t", source=None)), 0)  # a tool sends back all that it has read
         self.assertEqual(wire.replace("t", {"retention.ms": "5"}), 0)
-        self.assertEqual({key for key, row in wire.describe("t").items() if row["config_source"] == OWN and not row["read_only"]}, {"retention.ms"})
+        self.assertEqual(
+            {key for key, row in wire.describe("t").items() if row["config_source"] == OWN and not row["read_only"]},
+            {"retention.ms"},
+        )
         self.assertEqual(wire.values("t")["flush.policy"], "interval")
         self.assertEqual(wire.update("t", (SET, "flush.messages", "1"), (DELETE, "other", None)), 0)
         self.assertEqual(wire.values("t")["flush.policy"], "commit")
 
-        for operation, value, result in [(APPEND, "compact", "delete,compact"), (APPEND, "delete", "delete,compact"), (SUBTRACT, "delete", "compact")]:
-            self.assertEqual((wire.update("t", (operation, "cleanup.policy", value)), wire.values("t")["cleanup.policy"]), (0, result))
-        for code, *changes in [(40, (APPEND, "retention.ms", "1")), (40, (SET, "other", "1")), (40, (SET, "storage", "other")), (42, (SET, "retention.ms", None)),
-                               (42, (9, "retention.ms", "1")), (42, (SET, "retention.ms", "1"), (DELETE, "retention.ms", None)),
-                               (40, (SET, "retention.ms", "1"), (SUBTRACT, "cleanup.policy", "compact"))]:
+        for operation, value, result in [
+            (APPEND, "compact", "delete,compact"),
+            (APPEND, "delete", "delete,compact"),
+            (SUBTRACT, "delete", "compact"),
+        ]:
+            self.assertEqual(
+                (wire.update("t", (operation, "cleanup.policy", value)), wire.values("t")["cleanup.policy"]),
+                (0, result),
+            )
+        for code, *changes in [
+            (40, (APPEND, "retention.ms", "1")),
+            (40, (SET, "other", "1")),
+            (40, (SET, "storage", "other")),
+            (42, (SET, "retention.ms", None)),
+            (42, (9, "retention.ms", "1")),
+            (42, (SET, "retention.ms", "1"), (DELETE, "retention.ms", None)),
+            (40, (SET, "retention.ms", "1"), (SUBTRACT, "cleanup.policy", "compact")),
+        ]:
             self.assertEqual(wire.update("t", *changes), code, changes)
         self.assertEqual(wire.update("t", (SET, "retention.ms", "1"), validate_only=True), 0)
         self.assertEqual(wire.values("t")["retention.ms"], "5")
         self.assertEqual([wire.update("missing"), wire.update(""), wire.update("t", kind=16)], [3, 42, 42])
-        self.assertEqual([wire.describe("missing"), wire.describe(""), wire.describe("a b"), wire.describe("t", 16)], [3, 17, 17, 42])
+        self.assertEqual(
+            [wire.describe("missing"), wire.describe(""), wire.describe("a b"), wire.describe("t", 16)], [3, 17, 17, 42]
+        )
 
     def without_effect(self, name):
         config = self.cli(self.host, "describe-topic", name, options=["--json"]).json["config"]
@@ -204,45 +336,81 @@ class OneNode(harness.TestCase):
     def doctor(self):
         """The topics that have a setting without effect."""
         findings = self.cli(self.host, "doctor", options=["--json"], status=None).json["findings"]
-        return {name for finding in findings if finding["name"] == "setting_without_effect" for name in finding["topics"]}
+        return {
+            name for finding in findings if finding["name"] == "setting_without_effect" for name in finding["topics"]
+        }
 
     def test_every_setting_applies_or_is_refused_or_reported(self):
         wire = self.wire
         wire.create("t")
-        self.assertEqual({key for key, row in wire.describe("t").items() if not row["read_only"]}, {*APPLIED, *REPORTED})
+        self.assertEqual(
+            {key for key, row in wire.describe("t").items() if not row["read_only"]}, {*APPLIED, *REPORTED}
+        )
         for table in APPLIED, REPORTED, REFUSED:
             for key, value in ((key, value) for key, values in table.items() for value in values):
                 with self.subTest(key=key, value=value):
                     created = wire.create("new", {key: value}, validate_only=True)
-                    codes = [created["error_code"], wire.update("t", (SET, key, value), validate_only=True), wire.replace("t", {key: value})]
+                    codes = [
+                        created["error_code"],
+                        wire.update("t", (SET, key, value), validate_only=True),
+                        wire.replace("t", {key: value}),
+                    ]
                     self.assertEqual(codes, [40 if table is REFUSED else 0] * 3)
                     if table is REFUSED:
                         self.assertIn(key, created["error_message"])
                     else:
                         row = wire.describe("t", include_documentation=True)[key]
                         shown = {row["value"], *(c["value"] for c in created["configs"] if c["name"] == key)}
-                        self.assertEqual((shown, row["documentation"].startswith("No effect")), ({value}, table is REPORTED))
-        self.assertEqual(wire.replace("t", {key: values[0] for key, values in APPLIED.items() if key != "min.compaction.lag.ms"}), 0)
+                        self.assertEqual(
+                            (shown, row["documentation"].startswith("No effect")), ({value}, table is REPORTED)
+                        )
+        self.assertEqual(
+            wire.replace("t", {key: values[0] for key, values in APPLIED.items() if key != "min.compaction.lag.ms"}), 0
+        )
         self.assertEqual(wire.create("tuned", {key: values[0] for key, values in REPORTED.items()})["error_code"], 0)
-        self.assertEqual((self.without_effect("t"), self.without_effect("tuned"), self.doctor()), (set(), set(REPORTED), {"tuned"}))
-        self.assertIn("\npreallocate: the value that was set has no effect. ", self.cli(self.host, "describe-topic", "tuned").out)
+        self.assertEqual(
+            (self.without_effect("t"), self.without_effect("tuned"), self.doctor()), (set(), set(REPORTED), {"tuned"})
+        )
+        self.assertIn(
+            "\npreallocate: the value that was set has no effect. ", self.cli(self.host, "describe-topic", "tuned").out
+        )
 
     def test_a_value_that_another_overrides_is_reported(self):
         wire = self.wire
-        for name, settings in {"policy": {"flush.policy": "onroll", "flush.messages": "1"}, "lag": {"max.compaction.lag.ms": "5"}, "plain": {},
-                               "interval": {"flush.policy": "interval", "flush.interval.ms": "9", "flush.ms": "5"}}.items():
+        for name, settings in {
+            "policy": {"flush.policy": "onroll", "flush.messages": "1"},
+            "lag": {"max.compaction.lag.ms": "5"},
+            "plain": {},
+            "interval": {"flush.policy": "interval", "flush.interval.ms": "9", "flush.ms": "5"},
+        }.items():
             self.assertEqual(wire.create(name, settings)["error_code"], 0)
-        self.assertEqual((self.without_effect("policy"), self.without_effect("interval")), ({"flush.policy"}, {"flush.interval.ms"}))
+        self.assertEqual(
+            (self.without_effect("policy"), self.without_effect("interval")), ({"flush.policy"}, {"flush.interval.ms"})
+        )
         self.assertEqual(self.doctor(), {"policy", "interval"})
-        self.assertEqual([wire.update("", (SET, key, "2147483647"), kind=BROKER) for key in ("log.segment.bytes", "message.max.bytes")], [40, 40])
-        self.assertEqual(wire.update("", (SET, "min.insync.replicas", "2"), (SET, "log.cleaner.min.compaction.lag.ms", "9"), kind=BROKER), 0)
+        self.assertEqual(
+            [
+                wire.update("", (SET, key, "2147483647"), kind=BROKER)
+                for key in ("log.segment.bytes", "message.max.bytes")
+            ],
+            [40, 40],
+        )
+        self.assertEqual(
+            wire.update(
+                "", (SET, "min.insync.replicas", "2"), (SET, "log.cleaner.min.compaction.lag.ms", "9"), kind=BROKER
+            ),
+            0,
+        )
         self.assertEqual(self.without_effect("plain"), {"min.insync.replicas"})
         self.assertEqual(self.without_effect("lag"), {"min.insync.replicas", "max.compaction.lag.ms"})
 
     def test_a_repeated_list_is_refused_before_it_is_rewritten(self):
         configs = [{"name": "cleanup.policy", "value": "nonsense"}] * 40
         topics = [{"name": "t", "num_partitions": 1, "replication_factor": 1, "configs": configs}]
-        self.assertEqual(self.wire.call("CreateTopics", 5, topics=topics)["topics"][0]["error_message"], "cleanup.policy is given twice")
+        self.assertEqual(
+            self.wire.call("CreateTopics", 5, topics=topics)["topics"][0]["error_message"],
+            "cleanup.policy is given twice",
+        )
 
     def test_concurrent_changes_of_a_list_are_all_kept(self):
         key, items = "leader.replication.throttled.replicas", [f"{i}:1" for i in range(8)]
@@ -251,7 +419,11 @@ class OneNode(harness.TestCase):
         for operation, expected in [(APPEND, items), (SUBTRACT, [""])]:
             for wire, item in zip(wires, items):
                 configs = [{"name": key, "config_operation": operation, "value": item}]
-                wire.send("IncrementalAlterConfigs", 1, resources=[{"resource_type": TOPIC, "resource_name": "t", "configs": configs}])
+                wire.send(
+                    "IncrementalAlterConfigs",
+                    1,
+                    resources=[{"resource_type": TOPIC, "resource_name": "t", "configs": configs}],
+                )
             self.assertEqual([wire.receive()["responses"][0]["error_code"] for wire in wires], [0] * len(items))
             self.assertEqual(sorted(self.wire.values("t")[key].split(",")), expected)
 
@@ -268,17 +440,35 @@ class OneNode(harness.TestCase):
     def test_brokers(self):
         wire = self.wire
         wire.create("t")
-        self.assertEqual([wire.describe("", BROKER), wire.describe("2", BROKER), wire.describe("x", BROKER)], [{}, 42, 42])
+        self.assertEqual(
+            [wire.describe("", BROKER), wire.describe("2", BROKER), wire.describe("x", BROKER)], [{}, 42, 42]
+        )
         self.assertTrue(all(row["read_only"] for row in wire.describe("1", BROKER).values()))
-        expected = {"node.id": "1", "default.replication.factor": "1", "log.roll.hours": "2", "message.max.bytes": "2097152", "min.insync.replicas": "1",
-                    "auto.create.topics.enable": "true", "log.flush.interval.messages": UNLIMITED}
+        expected = {
+            "node.id": "1",
+            "default.replication.factor": "1",
+            "log.roll.hours": "2",
+            "message.max.bytes": "2097152",
+            "min.insync.replicas": "1",
+            "auto.create.topics.enable": "true",
+            "log.flush.interval.messages": UNLIMITED,
+        }
         self.assertLessEqual(expected.items(), wire.values("1", BROKER, None).items())
         self.assertEqual(wire.update("1", (SET, "log.retention.ms", "9"), kind=BROKER), 42)
-        self.assertEqual(wire.update("", (SET, "log.retention.ms", "9"), (SET, "min.insync.replicas", "2"), kind=BROKER), 0)
+        self.assertEqual(
+            wire.update("", (SET, "log.retention.ms", "9"), (SET, "min.insync.replicas", "2"), kind=BROKER), 0
+        )
         self.assertEqual(wire.values("t", source=CLUSTER), {"retention.ms": "9", "min.insync.replicas": "1"})
-        rates = ["leader.replication.throttled.rate", "follower.replication.throttled.rate", "replica.alter.log.dirs.io.max.bytes.per.second"]
+        rates = [
+            "leader.replication.throttled.rate",
+            "follower.replication.throttled.rate",
+            "replica.alter.log.dirs.io.max.bytes.per.second",
+        ]
         self.assertEqual(wire.update("1", *((SET, rate, "1000") for rate in rates), kind=BROKER), 0)
-        self.assertEqual(wire.values("", BROKER, CLUSTER), {"log.retention.ms": "9", "min.insync.replicas": "2"} | dict.fromkeys(rates, "1000"))
+        self.assertEqual(
+            wire.values("", BROKER, CLUSTER),
+            {"log.retention.ms": "9", "min.insync.replicas": "2"} | dict.fromkeys(rates, "1000"),
+        )
         self.assertEqual(wire.update("1", *((DELETE, rate, None) for rate in rates), kind=BROKER), 0)
         self.assertEqual(wire.replace("", {"log.cleanup.policy": "compact"}, BROKER), 0)
         self.assertEqual(wire.values("", BROKER, None), {"log.cleanup.policy": "compact"})
@@ -306,26 +496,53 @@ class Rights(harness.TestCase):
         with open(self.path("node.cfg"), "wb") as file:
             plugin = b'plugins: { auth_acl: { superusers = [ "Cert:root" ]; };'
             file.write(harness.read(harness.CONFIG).replace(b"plugins: {", plugin))
-        sets = ["node.node_id=1", "broker.auth=auth_acl", *ca.sets("transport_kafka", "transport_grpc", client_certificate="accept")]
+        sets = [
+            "node.node_id=1",
+            "broker.auth=auth_acl",
+            *ca.sets("transport_kafka", "transport_grpc", client_certificate="accept"),
+        ]
         root = ca.client("root")
         options = ["--tls-ca", ca.file, "--tls-certificate", root.certificate, "--tls-key", root.key]
         host = self.node(sets=sets, config=self.path("node.cfg")).start()
-        for user, effect, operation, name in [("app", "--allow", "all", "app-*"), ("maker", "--allow", "create", "secret"), ("maker", "--deny", "describe", "secret")]:
-            self.cli(host, "acl", "add", "--principal", f"Cert:{user}", effect, operation, "--topic", name, options=options)
-        app, maker = (self.enterContext(Admin(host.kafka, tls=ca.context(ca.client(name)))) for name in ("app", "maker"))
+        for user, effect, operation, name in [
+            ("app", "--allow", "all", "app-*"),
+            ("maker", "--allow", "create", "secret"),
+            ("maker", "--deny", "describe", "secret"),
+        ]:
+            self.cli(
+                host, "acl", "add", "--principal", f"Cert:{user}", effect, operation, "--topic", name, options=options
+            )
+        app, maker = (
+            self.enterContext(Admin(host.kafka, tls=ca.context(ca.client(name)))) for name in ("app", "maker")
+        )
 
-        streams = {"repartition": {"cleanup.policy": "delete", "segment.bytes": "52428800", "retention.ms": "-1"},
-                   "old-repartition": {"segment.ms": "600000", "segment.index.bytes": "52428800", "retention.ms": UNLIMITED},
-                   "changelog": {"cleanup.policy": "compact", "min.compaction.lag.ms": "86400000"},
-                   "window-changelog": {"cleanup.policy": "compact,delete", "retention.ms": "86400001"}}
+        streams = {
+            "repartition": {"cleanup.policy": "delete", "segment.bytes": "52428800", "retention.ms": "-1"},
+            "old-repartition": {"segment.ms": "600000", "segment.index.bytes": "52428800", "retention.ms": UNLIMITED},
+            "changelog": {"cleanup.policy": "compact", "min.compaction.lag.ms": "86400000"},
+            "window-changelog": {"cleanup.policy": "compact,delete", "retention.ms": "86400001"},
+        }
         for name, settings in streams.items():
-            self.assertEqual(app.create(f"app-{name}", settings | {"message.timestamp.type": "CreateTime"})["error_code"], 0)
-        self.assertEqual([app.create("app-small", {"segment.ms": "1"})["error_code"], app.create("other")["error_code"]], [44, 29])
+            self.assertEqual(
+                app.create(f"app-{name}", settings | {"message.timestamp.type": "CreateTime"})["error_code"], 0
+            )
+        self.assertEqual(
+            [app.create("app-small", {"segment.ms": "1"})["error_code"], app.create("other")["error_code"]], [44, 29]
+        )
 
         secret = maker.create("secret")
         self.assertEqual((secret["error_code"], secret["topic_config_error_code"], secret["configs"]), (0, 29, []))
         for name in ("secret", "missing"):
-            self.assertEqual([app.describe(name), app.update(name), app.replace(name, {}), app.grow(name, 2), app.delete(name)["error_code"]], [29] * 5)
+            self.assertEqual(
+                [
+                    app.describe(name),
+                    app.update(name),
+                    app.replace(name, {}),
+                    app.grow(name, 2),
+                    app.delete(name)["error_code"],
+                ],
+                [29] * 5,
+            )
         row = app.delete(topic_id=secret["topic_id"])
         self.assertEqual((row["error_code"], row["name"]), (29, None))
         self.assertEqual([app.describe("1", BROKER), app.describe("", BROKER), app.update("", kind=BROKER)], [31] * 3)
@@ -338,7 +555,9 @@ class Cluster(ClusterCase):
         names = [f"t{i}" for i in range(12)]
 
         with Admin(cluster.running[0].kafka) as wire:
-            harness.until("this node knows all brokers", lambda: len(wire.call("Metadata", 12, topics=[])["brokers"]) == 3)
+            harness.until(
+                "this node knows all brokers", lambda: len(wire.call("Metadata", 12, topics=[])["brokers"]) == 3
+            )
             created = wire.call("CreateTopics", 7, topics=[topic(name, replication=1) for name in names])["topics"]
             self.assertEqual({each["error_code"] for each in created}, {0})
             topics = wire.call("Metadata", 12, topics=[{"name": name} for name in names])["topics"]
@@ -358,9 +577,20 @@ class Cluster(ClusterCase):
                 return None
 
         def replicas(wire):
-            return [row["replica_nodes"] for row in wire.call("Metadata", 12, topics=[{"name": "t"}])["topics"][0]["partitions"]]
+            return [
+                row["replica_nodes"]
+                for row in wire.call("Metadata", 12, topics=[{"name": "t"}])["topics"][0]["partitions"]
+            ]
 
-        harness.until("t exists", lambda: ask(lambda wire: wire.create("t", {"min.insync.replicas": "2"}, lists=[(1, [3, 1]), (0, [2, 3])])["error_code"] == 36))
+        harness.until(
+            "t exists",
+            lambda: ask(
+                lambda wire: wire.create("t", {"min.insync.replicas": "2"}, lists=[(1, [3, 1]), (0, [2, 3])])[
+                    "error_code"
+                ]
+                == 36
+            ),
+        )
         harness.until("t has grown", lambda: ask(lambda wire: wire.grow("t", 3, [[1, 2]]) == 37))
         harness.until("t has these replicas", lambda: ask(replicas) == [[2, 3], [3, 1], [1, 2]])
         with Admin(cluster.running[0].kafka) as wire:
@@ -370,8 +600,13 @@ class Cluster(ClusterCase):
             self.assertEqual(wire.create("u", replication=4)["error_code"], 38)
             self.assertEqual(wire.update("t", (DELETE, "min.insync.replicas", None)), 0)
             move = [{"name": "t", "partitions": [{"partition_index": 0, "replicas": [2]}]}]
-            self.assertEqual(wire.call("AlterPartitionReassignments", 0, topics=move)["responses"][0]["partitions"][0]["error_code"], 0)
-            self.assertEqual(wire.update("t", (SET, "min.insync.replicas", "2")), 40, "partition 0 could take no records")
+            self.assertEqual(
+                wire.call("AlterPartitionReassignments", 0, topics=move)["responses"][0]["partitions"][0]["error_code"],
+                0,
+            )
+            self.assertEqual(
+                wire.update("t", (SET, "min.insync.replicas", "2")), 40, "partition 0 could take no records"
+            )
 
 
 if __name__ == "__main__":

@@ -28,20 +28,38 @@ class Case(offsets_case.Case):
         return self.wire.call("Metadata", 12, topics=[{"name": "t"}])["topics"][0]["topic_id"]
 
     def read(self, partition=0, version=12, level=1):
-        topics = [{"topic": "t", "topic_id": self.topic_id(), "partitions": [{"partition": partition, "partition_max_bytes": 1 << 20}]}]
+        topics = [
+            {
+                "topic": "t",
+                "topic_id": self.topic_id(),
+                "partitions": [{"partition": partition, "partition_max_bytes": 1 << 20}],
+            }
+        ]
 
         def known():
-            row = self.wire.call("Fetch", version, isolation_level=level, topics=topics)["responses"][0]["partitions"][0]
+            row = self.wire.call("Fetch", version, isolation_level=level, topics=topics)["responses"][0]["partitions"][
+                0
+            ]
             return row["last_stable_offset"] >= 0 and row
+
         return harness.until("the last stable offset is known", known)
 
     def end_offset(self, level, version=7):
         topics = [{"name": "t", "partitions": [{"timestamp": LATEST}]}]
-        return self.wire.call("ListOffsets", version, isolation_level=level, topics=topics)["topics"][0]["partitions"][0]["offset"]
+        return self.wire.call("ListOffsets", version, isolation_level=level, topics=topics)["topics"][0]["partitions"][
+            0
+        ]["offset"]
 
     def pending(self):
         """The offset of partition 0 and its error code, with require_stable."""
-        answer = settled(self.wire, "OffsetFetch", 7, group_id="g", require_stable=True, topics=[{"name": "t", "partition_indexes": [0]}])
+        answer = settled(
+            self.wire,
+            "OffsetFetch",
+            7,
+            group_id="g",
+            require_stable=True,
+            topics=[{"name": "t", "partition_indexes": [0]}],
+        )
         return answer["topics"][0]["partitions"][0]["committed_offset"], codes(answer)[0]
 
     def wait_offset(self, offset):
@@ -63,12 +81,28 @@ class Wire(Case):
         self.assertEqual(visible(self.read()), expected)
 
     def check_feature(self):
-        features = [("metadata.version", 25, 25), ("group.version", 0, 1), ("transaction.version", 0, 2), ("share.version", 0, 2)]
+        features = [
+            ("metadata.version", 25, 25),
+            ("group.version", 0, 1),
+            ("transaction.version", 0, 2),
+            ("share.version", 0, 2),
+        ]
         for version, supported in (3, features[:1]), (4, features):
             answer = self.wire.call("ApiVersions", version, client_software_name="test", client_software_version="1")
-            self.assertEqual([(row["name"], row["min_version"], row["max_version"]) for row in answer["supported_features"]], supported)
-            self.assertEqual((answer["finalized_features"], answer["finalized_features_epoch"]),
-                             ([{"name": name, "max_version_level": level, "min_version_level": level} for name, _, level in features], 1))
+            self.assertEqual(
+                [(row["name"], row["min_version"], row["max_version"]) for row in answer["supported_features"]],
+                supported,
+            )
+            self.assertEqual(
+                (answer["finalized_features"], answer["finalized_features_epoch"]),
+                (
+                    [
+                        {"name": name, "max_version_level": level, "min_version_level": level}
+                        for name, _, level in features
+                    ],
+                    1,
+                ),
+            )
 
     def check_every_version(self):
         """The transactions with an even version of Produce are committed."""
@@ -78,7 +112,9 @@ class Wire(Case):
             old = min(version - 3, 4)
             self.assertEqual(producer.find(1 + version % 6) + producer.init(version=version % 6), [0, 0])
             if not producer.new:
-                self.assertEqual(producer.add(("t", 0), version=version % 4) + producer.add_group("g", version=old), [0, 0])
+                self.assertEqual(
+                    producer.add(("t", 0), version=version % 4) + producer.add_group("g", version=old), [0, 0]
+                )
             epoch, start = producer.epoch, self.end_offset(0)
             self.assertEqual(producer.produce("t", 0, b"%d" % version, topic_id, version=version), [0])
             self.assertEqual(producer.commit_offsets("g", ("t", 0, version), version=5 if producer.new else old), [0])
@@ -96,43 +132,71 @@ class Wire(Case):
         producer = self.producer(False)
         self.assertEqual([zombie.init(version=version, **zombie.names()) for version in (3, 4)], [[47], [90]])
         for version, code in (1, 47), (2, 90):
-            self.assertEqual(zombie.add(("t", 0), version=version) + zombie.add_group("g", version=version) + zombie.end(True, version=version),
-                             [code] * 3)
+            self.assertEqual(
+                zombie.add(("t", 0), version=version)
+                + zombie.add_group("g", version=version)
+                + zombie.end(True, version=version),
+                [code] * 3,
+            )
         self.assertEqual(zombie.produce("t", 0, b"x") + zombie.commit_offsets("g", ("t", 0, 1)), [47, 47])
         zombie.id = "unknown"
-        self.assertEqual(zombie.produce("t", 0, b"x") + zombie.commit_offsets("g", ("t", 0, 1)) + zombie.end(True), [49] * 3)
+        self.assertEqual(
+            zombie.produce("t", 0, b"x") + zombie.commit_offsets("g", ("t", 0, 1)) + zombie.end(True), [49] * 3
+        )
         self.assertEqual([producer.produce("t", 0, b"x", version=version) for version in (10, 11)], [[48], [120]])
-        self.assertEqual([producer.commit_offsets("g", ("t", 0, 1), version=version) for version in (3, 4)], [[48], [120]])
-        self.assertEqual(producer.produce("t", 0, b"x", acks=1) + producer.produce("t", 0, b"x", transactional_id=None), [21, 53])
+        self.assertEqual(
+            [producer.commit_offsets("g", ("t", 0, 1), version=version) for version in (3, 4)], [[48], [120]]
+        )
+        self.assertEqual(
+            producer.produce("t", 0, b"x", acks=1) + producer.produce("t", 0, b"x", transactional_id=None), [21, 53]
+        )
         self.assertEqual(producer.add(("t", 0), ("t", 2), ("missing", 0), ("__consumer_offsets", 0)), [55, 3, 3, 17])
         self.assertEqual(producer.add_group("") + producer.end(True), [24, 48])
         self.assertEqual([producer.init(transaction_timeout_ms=ms) for ms in (0, -1, 3600001)], [[50]] * 3)
         self.assertEqual(producer.init(transactional_id="x" * 256), [42])
         self.host.wait_log("transaction_refused")
         self.assertEqual(producer.add_group("g") + producer.commit_offsets("g", ("t", 0, 1), ("t", 2, 1)), [0, 3, 3])
-        self.assertEqual(producer.commit_offsets("missing", ("t", 0, 1), member_id="m", generation_id_or_member_epoch=1), [22])
-        self.assertEqual(producer.end(False) + [producer.end(True, version=version)[0] for version in (3, 4, 5)], [0, 59, 59, 59])
+        self.assertEqual(
+            producer.commit_offsets("missing", ("t", 0, 1), member_id="m", generation_id_or_member_epoch=1), [22]
+        )
+        self.assertEqual(
+            producer.end(False) + [producer.end(True, version=version)[0] for version in (3, 4, 5)], [0, 59, 59, 59]
+        )
         plain = [{"name": "t", "partition_data": [{"index": 1, "records": kafka_wire.batch([b"plain"])}]}]
         self.assertEqual(codes(self.wire.call("Produce", 9, transactional_id="", acks=1, topic_data=plain)), [0])
 
     def check_a_session(self):
         producer, offset = self.producer(True), self.end_offset(0)
         producer.write("t", 0, b"aborted")
-        reader, topics = self.connection(), [{"topic": "t", "partitions": [{"fetch_offset": offset, "partition_max_bytes": 1 << 20}]}]
+        reader, topics = self.connection(), [
+            {"topic": "t", "partitions": [{"fetch_offset": offset, "partition_max_bytes": 1 << 20}]}
+        ]
         answer = reader.call("Fetch", 12, isolation_level=1, session_epoch=0, topics=topics)
         self.assertEqual(answer["responses"][0]["partitions"][0]["records"], b"")
-        reader.send("Fetch", 12, isolation_level=1, session_id=answer["session_id"], session_epoch=1, min_bytes=1, max_wait_ms=300000)
+        reader.send(
+            "Fetch",
+            12,
+            isolation_level=1,
+            session_id=answer["session_id"],
+            session_epoch=1,
+            min_bytes=1,
+            max_wait_ms=300000,
+        )
         producer.end(False)
         row = reader.receive()["responses"][0]["partitions"][0]
-        self.assertEqual((row["aborted_transactions"], row["last_stable_offset"], len(kafka_wire.batches_of(row["records"]))),
-                         ([{"producer_id": producer.producer_id, "first_offset": offset}], offset + 2, 2))
+        self.assertEqual(
+            (row["aborted_transactions"], row["last_stable_offset"], len(kafka_wire.batches_of(row["records"]))),
+            ([{"producer_id": producer.producer_id, "first_offset": offset}], offset + 2, 2),
+        )
 
     def check_delayed_requests(self):
         """Requests on an abandoned connection arrive in the next transaction, even twice."""
         for new in (False, True):
             producer, abandoned = self.producer(new), self.connection()
             producer.write("t", 1, b"committed")
-            delayed = b"".join(abandoned.frame("EndTxn", 5 if new else 1, committed=True, **producer.names()) for _ in range(2))
+            delayed = b"".join(
+                abandoned.frame("EndTxn", 5 if new else 1, committed=True, **producer.names()) for _ in range(2)
+            )
             self.assertEqual(producer.end(True), [0])
             producer.write("t", 1, b"aborted")
             abandoned.socket.sendall(delayed)
@@ -142,7 +206,9 @@ class Wire(Case):
         self.assertEqual(visible(self.read(1)), [b"plain", b"committed", b"committed"])
 
     def check_tools(self):
-        offset, producers = self.end_offset(0), [self.producer(True, f"tool-{i}") for i in range(6)]  # more than a first visit takes
+        offset, producers = self.end_offset(0), [
+            self.producer(True, f"tool-{i}") for i in range(6)
+        ]  # more than a first visit takes
         for producer in producers:
             producer.write("t", 0, b"open")
         first = producers[0]
@@ -151,30 +217,61 @@ class Wire(Case):
         def listed(**fields):
             answer = settled(self.wire, "ListTransactions", 2, **fields)
             return answer["error_code"] or sorted(row["transactional_id"] for row in answer["transaction_states"])
-        names = [producer.id for producer in producers]
-        self.assertEqual((listed(), listed(duration_filter=0), listed(duration_filter=3600000)), (["id", *names], names, []))
-        self.assertEqual((listed(state_filters=["CompleteAbort", "other"]), listed(state_filters=["other"])), (["id"], []))
-        self.assertEqual(listed(producer_id_filters=[first.producer_id, 1, 2]), [first.id])
-        self.assertEqual([listed(transactional_id_pattern=text) for text in ("tool-[01]", "tool", "(", "(.*.*.*.*.*.*.*.*.*.*.*.*)*[xy]")],
-                         [names[:2], [], 128, []])
-        state = first.state()
-        self.assertEqual((state["producer_id"], state["transaction_timeout_ms"], state["topics"]),
-                         (first.producer_id, 600000, [{"topic": "t", "partitions": [0, 1]}]))
-        self.assertEqual(codes(settled(self.wire, "DescribeTransactions", 0, transactional_ids=["missing", "", "id"])), [105, 42, 0])
-        answer = self.wire.call("DescribeProducers", 0, topics=[{"name": "t", "partition_indexes": [2, 0]}])
-        starts = {row["producer_id"]: row["current_txn_start_offset"] for row in answer["topics"][0]["partitions"][1]["active_producers"]}
-        self.assertEqual((codes(answer), [starts[producer.producer_id] - offset for producer in producers]), ([3, 0], list(range(6))))
 
-        marker = {"producer_id": first.producer_id, "producer_epoch": first.epoch, "topics": [{"name": "t", "partition_indexes": [0]}]}
-        self.assertEqual(codes(self.wire.call("WriteTxnMarkers", 1, markers=[{**marker, "transaction_result": True}, marker, marker])), [42, 0, 48])
+        names = [producer.id for producer in producers]
+        self.assertEqual(
+            (listed(), listed(duration_filter=0), listed(duration_filter=3600000)), (["id", *names], names, [])
+        )
+        self.assertEqual(
+            (listed(state_filters=["CompleteAbort", "other"]), listed(state_filters=["other"])), (["id"], [])
+        )
+        self.assertEqual(listed(producer_id_filters=[first.producer_id, 1, 2]), [first.id])
+        self.assertEqual(
+            [
+                listed(transactional_id_pattern=text)
+                for text in ("tool-[01]", "tool", "(", "(.*.*.*.*.*.*.*.*.*.*.*.*)*[xy]")
+            ],
+            [names[:2], [], 128, []],
+        )
+        state = first.state()
+        self.assertEqual(
+            (state["producer_id"], state["transaction_timeout_ms"], state["topics"]),
+            (first.producer_id, 600000, [{"topic": "t", "partitions": [0, 1]}]),
+        )
+        self.assertEqual(
+            codes(settled(self.wire, "DescribeTransactions", 0, transactional_ids=["missing", "", "id"])), [105, 42, 0]
+        )
+        answer = self.wire.call("DescribeProducers", 0, topics=[{"name": "t", "partition_indexes": [2, 0]}])
+        starts = {
+            row["producer_id"]: row["current_txn_start_offset"]
+            for row in answer["topics"][0]["partitions"][1]["active_producers"]
+        }
+        self.assertEqual(
+            (codes(answer), [starts[producer.producer_id] - offset for producer in producers]), ([3, 0], list(range(6)))
+        )
+
+        marker = {
+            "producer_id": first.producer_id,
+            "producer_epoch": first.epoch,
+            "topics": [{"name": "t", "partition_indexes": [0]}],
+        }
+        self.assertEqual(
+            codes(
+                self.wire.call("WriteTxnMarkers", 1, markers=[{**marker, "transaction_result": True}, marker, marker])
+            ),
+            [42, 0, 48],
+        )
         first.wait_ended()
         self.assertEqual(self.end_offset(1), offset + 1)
-        self.assertEqual(copy.copy(first).end(True) + first.end(False), [90, 0])  # as after a timeout, an abort lets it continue
+        self.assertEqual(
+            copy.copy(first).end(True) + first.end(False), [90, 0]
+        )  # as after a timeout, an abort lets it continue
         first.write("t", 0, b"open")
 
 
 class Proxy:
-    """Passes the connections of a client on. It can hold back the next EndTxn, and cut the client off from that connection."""
+    """Passes the connections of a client on. It can hold back the next EndTxn, and cut the client off from that
+    connection."""
 
     END_TXN = struct.pack(">h", kafka_wire.APIS["EndTxn"].key)
 
@@ -227,7 +324,9 @@ class Librdkafka(Case):
     def test_a_reused_sequence_fails_one_transaction(self):
         self.start(t=1)
         config = {"bootstrap.servers": self.host.kafka, "log_level": 0}
-        producer = confluent_kafka.Producer({**config, "transactional.id": "id", "transaction.timeout.ms": 600000, "retry.backoff.ms": 1})
+        producer = confluent_kafka.Producer(
+            {**config, "transactional.id": "id", "transaction.timeout.ms": 600000, "retry.backoff.ms": 1}
+        )
         producer.list_topics("t", harness.WAIT_S)
         producer.init_transactions(harness.WAIT_S)
 
@@ -239,7 +338,11 @@ class Librdkafka(Case):
         write(b"aborted")
         abandoned = Producer(self.wire, "id", False)  # a batch that was stored without the client's knowledge
         state = abandoned.state()
-        abandoned.producer_id, abandoned.epoch, abandoned.sequences["t", 0] = state["producer_id"], state["producer_epoch"], 1
+        abandoned.producer_id, abandoned.epoch, abandoned.sequences["t", 0] = (
+            state["producer_id"],
+            state["producer_epoch"],
+            1,
+        )
         self.assertEqual(abandoned.produce("t", 0, b"abandoned"), [0])
         producer.abort_transaction(harness.WAIT_S)
         write(b"refused")
@@ -250,7 +353,9 @@ class Librdkafka(Case):
         write(b"committed")
         producer.commit_transaction(harness.WAIT_S)
         self.assertGreater(abandoned.state()["producer_epoch"], abandoned.epoch)
-        consumer = confluent_kafka.Consumer({**config, "group.id": "g", "enable.auto.commit": False, "fetch.wait.max.ms": 10})
+        consumer = confluent_kafka.Consumer(
+            {**config, "group.id": "g", "enable.auto.commit": False, "fetch.wait.max.ms": 10}
+        )
         self.addCleanup(consumer.close)
         consumer.assign([confluent_kafka.TopicPartition("t", 0, 0)])
         self.assertEqual(consumer.poll(harness.WAIT_S).value(), b"committed")
@@ -258,19 +363,29 @@ class Librdkafka(Case):
     def test_a_delayed_commit_does_not_end_the_next_transaction(self):
         proxy = Proxy()
         self.addCleanup(proxy.close)
-        self.start(f"plugins.transport_kafka.advertised_port={proxy.port}", "plugins.transport_kafka.advertised_host=127.0.0.1", t=1)
+        self.start(
+            f"plugins.transport_kafka.advertised_port={proxy.port}",
+            "plugins.transport_kafka.advertised_host=127.0.0.1",
+            t=1,
+        )
         proxy.target = self.host.kafka
         config = {"bootstrap.servers": f"127.0.0.1:{proxy.port}", "log_level": 0, "reconnect.backoff.ms": 1}
-        consumer = confluent_kafka.Consumer({**config, "group.id": "g", "enable.auto.commit": False, "fetch.wait.max.ms": 10})
+        consumer = confluent_kafka.Consumer(
+            {**config, "group.id": "g", "enable.auto.commit": False, "fetch.wait.max.ms": 10}
+        )
         self.addCleanup(consumer.close)
-        producer = confluent_kafka.Producer({**config, "transactional.id": "id", "transaction.timeout.ms": 600000, "retry.backoff.ms": 1})
+        producer = confluent_kafka.Producer(
+            {**config, "transactional.id": "id", "transaction.timeout.ms": 600000, "retry.backoff.ms": 1}
+        )
         producer.list_topics("t", harness.WAIT_S)
         producer.init_transactions(harness.WAIT_S)
 
         def write(value, offset):
             producer.begin_transaction()
             producer.produce("t", value, partition=0)
-            producer.send_offsets_to_transaction([confluent_kafka.TopicPartition("t", 0, offset)], consumer.consumer_group_metadata(), harness.WAIT_S)
+            producer.send_offsets_to_transaction(
+                [confluent_kafka.TopicPartition("t", 0, offset)], consumer.consumer_group_metadata(), harness.WAIT_S
+            )
             self.assertEqual(producer.flush(harness.WAIT_S), 0)
 
         write(b"first", 1)

@@ -15,7 +15,9 @@ from schema_registry import Registry
 
 class Clients(harness.TestCase):
     def begin(self, plugin, *sets):
-        self.host = self.node(sets=sets, config=harness.with_plugins(self.folder, f'v: {{ file = "{plugin}.so"; }};')).start()
+        self.host = self.node(
+            sets=sets, config=harness.with_plugins(self.folder, f'v: {{ file = "{plugin}.so"; }};')
+        ).start()
         self.cli(self.host, "create-topic", "t", "--config", "validator=v")
         return self.host.kafka
 
@@ -23,21 +25,37 @@ class Clients(harness.TestCase):
         return self.cli(self.host, "consume", "t", "--from", "beginning", "--until-end").out.split()
 
     def test_java(self):
-        out = kafka_java.run(os.path.join(test_libraries.SOURCES, "..", "java", "Refused.java"), self.begin("validator_json"), "1", "2,bad,3", "4")
-        self.assertRegex(out, r"2 -> \S+KafkaException.*\nbad -> \S+InvalidRecordException: t-0: record 1: the value is not JSON.*\n3 -> \S+KafkaException")
+        out = kafka_java.run(
+            os.path.join(test_libraries.SOURCES, "..", "java", "Refused.java"),
+            self.begin("validator_json"),
+            "1",
+            "2,bad,3",
+            "4",
+        )
+        self.assertRegex(
+            out,
+            r"2 -> \S+KafkaException.*\nbad -> \S+InvalidRecordException: t-0: record 1: the value is not JSON.*\n3 -> \S+KafkaException",
+        )
         self.assertEqual(self.stored(), ["1", "4"])
 
     def test_franz_go(self):
         command = [*test_libraries.go_program(), "franz-go", self.begin("validator_json"), "each", "t", "1", "bad", "2"]
-        self.assertRegex(subprocess.check_output(command, text=True, timeout=harness.WAIT_S), r"^<nil>\n.*INVALID_RECORD.*\n<nil>\n$")
+        self.assertRegex(
+            subprocess.check_output(command, text=True, timeout=harness.WAIT_S), r"^<nil>\n.*INVALID_RECORD.*\n<nil>\n$"
+        )
         self.assertEqual(self.stored(), ["1", "2"])
 
     def test_librdkafka_with_the_avro_serializer(self):
         package = f"confluent-kafka[avro]=={test_libraries.VERSIONS['confluent-kafka']}"
         folder = install("avro", [sys.executable, "-m", "pip", "install", "--no-compile", "--target", ".", package])
         registry = self.enterContext(Registry())
-        command = [sys.executable, "-S", os.path.join(test_libraries.SOURCES, "validated.py"),
-                   self.begin("validator_schema_id", f"plugins.v.url={registry.url}"), registry.url]
+        command = [
+            sys.executable,
+            "-S",
+            os.path.join(test_libraries.SOURCES, "validated.py"),
+            self.begin("validator_schema_id", f"plugins.v.url={registry.url}"),
+            registry.url,
+        ]
         out = subprocess.check_output(command, text=True, timeout=harness.WAIT_S, env={"PYTHONPATH": folder})
         self.assertEqual((out.split(), registry.lookups), (["0", "INVALID_RECORD", "1"], [1, 2]))
 

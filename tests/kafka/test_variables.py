@@ -20,7 +20,7 @@ def environment(variables, prefix="KAFKA_"):
 
 def advertised(port):
     with kafka_wire.Connection(f"127.0.0.1:{port}") as connection:
-        broker, = connection.call("Metadata", 1, topics=[])["brokers"]
+        (broker,) = connection.call("Metadata", 1, topics=[])["brokers"]
     return broker["host"], broker["port"]
 
 
@@ -40,22 +40,43 @@ class Variables(harness.TestCase):
 
     def test_listeners_replace_those_of_the_file_and_stay_after_a_reload(self):
         a, b, c = (harness.reserve_port() for _ in range(3))
-        node = self.start(LISTENERS=f"PLAINTEXT://:{a}, RAFT://:1,\n Host://0.0.0.0:{b},V6://127.0.0.1:{c}", CONTROLLER_LISTENER_NAMES="RAFT",
-                          ADVERTISED_LISTENERS="HOST://localhost:19092,PLAINTEXT://broker:29092,V6://[::1]:7",
-                          LISTENER_SECURITY_PROTOCOL_MAP="RAFT:SSL,SSL:SSL,HOST:PLAINTEXT,V6:plaintext", PROCESS_ROLES="broker,controller",
-                          CONTROLLER_QUORUM_VOTERS="1@broker:1", OFFSETS_TOPIC_REPLICATION_FACTOR="1")
-        self.assertEqual({name: address for name, address in node.listeners.items() if "kafka" in name},
-                         {"transport_kafka": f"0.0.0.0:{a}", "transport_kafka_host": f"0.0.0.0:{b}", "transport_kafka_v6": f"127.0.0.1:{c}"})
+        node = self.start(
+            LISTENERS=f"PLAINTEXT://:{a}, RAFT://:1,\n Host://0.0.0.0:{b},V6://127.0.0.1:{c}",
+            CONTROLLER_LISTENER_NAMES="RAFT",
+            ADVERTISED_LISTENERS="HOST://localhost:19092,PLAINTEXT://broker:29092,V6://[::1]:7",
+            LISTENER_SECURITY_PROTOCOL_MAP="RAFT:SSL,SSL:SSL,HOST:PLAINTEXT,V6:plaintext",
+            PROCESS_ROLES="broker,controller",
+            CONTROLLER_QUORUM_VOTERS="1@broker:1",
+            OFFSETS_TOPIC_REPLICATION_FACTOR="1",
+        )
+        self.assertEqual(
+            {name: address for name, address in node.listeners.items() if "kafka" in name},
+            {
+                "transport_kafka": f"0.0.0.0:{a}",
+                "transport_kafka_host": f"0.0.0.0:{b}",
+                "transport_kafka_v6": f"127.0.0.1:{c}",
+            },
+        )
         for _ in range(2):
-            self.assertEqual([advertised(port) for port in (a, b, c)], [("broker", 29092), ("localhost", 19092), ("::1", 7)])
+            self.assertEqual(
+                [advertised(port) for port in (a, b, c)], [("broker", 29092), ("localhost", 19092), ("::1", 7)]
+            )
             self.cli(node, "reload")
 
     def test_no_port_has_an_address_that_the_listeners_lack(self):
-        for first, second, sets, grpc, http in (("127.0.0.1", "127.0.0.1", [], "127.0.0.1", "127.0.0.1"),
-                                                ("127.0.0.2", "127.0.0.1", ["plugins.metrics_prom.host=127.0.0.3"], "127.0.0.2", "127.0.0.3"),
-                                                ("127.0.0.1", "", [], "0.0.0.0", "0.0.0.0")):
-            node = self.start(*sets, LISTENERS=f"A://{first}:0,B://{second}:0", LISTENER_SECURITY_PROTOCOL_MAP="A:PLAINTEXT,B:PLAINTEXT")
-            self.assertEqual([node.listeners[name].rpartition(":")[0] for name in ("transport_grpc", "metrics_prom")], [grpc, http])
+        for first, second, sets, grpc, http in (
+            ("127.0.0.1", "127.0.0.1", [], "127.0.0.1", "127.0.0.1"),
+            ("127.0.0.2", "127.0.0.1", ["plugins.metrics_prom.host=127.0.0.3"], "127.0.0.2", "127.0.0.3"),
+            ("127.0.0.1", "", [], "0.0.0.0", "0.0.0.0"),
+        ):
+            node = self.start(
+                *sets,
+                LISTENERS=f"A://{first}:0,B://{second}:0",
+                LISTENER_SECURITY_PROTOCOL_MAP="A:PLAINTEXT,B:PLAINTEXT",
+            )
+            self.assertEqual(
+                [node.listeners[name].rpartition(":")[0] for name in ("transport_grpc", "metrics_prom")], [grpc, http]
+            )
             self.assertEqual(node.listeners["transport_kafka_b"].rpartition(":")[0], second or "0.0.0.0")
             self.assertEqual(node.stop(), 0)
 
@@ -71,54 +92,119 @@ class Variables(harness.TestCase):
 
     def test_settings_with_the_prefix_of_bitnami(self):
         port = harness.reserve_port()
-        node = self.start("broker.max_message_bytes=7777", prefix="KAFKA_CFG_", LISTENERS=f"PLAINTEXT://:{port},CONTROLLER://:9093", NODE_ID="0",
-                          NUM_PARTITIONS="3", AUTO_CREATE_TOPICS_ENABLE="False", LOG_RETENTION_MINUTES="2", LOG_RETENTION_HOURS="-1",
-                          MESSAGE_MAX_BYTES="5555", LOG_SEGMENT_BYTES="")
+        node = self.start(
+            "broker.max_message_bytes=7777",
+            prefix="KAFKA_CFG_",
+            LISTENERS=f"PLAINTEXT://:{port},CONTROLLER://:9093",
+            NODE_ID="0",
+            NUM_PARTITIONS="3",
+            AUTO_CREATE_TOPICS_ENABLE="False",
+            LOG_RETENTION_MINUTES="2",
+            LOG_RETENTION_HOURS="-1",
+            MESSAGE_MAX_BYTES="5555",
+            LOG_SEGMENT_BYTES="",
+        )
         self.assertEqual(advertised(port), ("127.0.0.1", port))
         with kafka_wire.Connection(node.kafka) as connection:
             self.assertEqual(connection.call("Metadata", 1, topics=[{"name": "t"}])["topics"][0]["error_code"], 3)
-            connection.call("CreateTopics", 4, topics=[{"name": "t", "num_partitions": -1, "replication_factor": -1}], timeout_ms=60000)
-            result, = connection.call("DescribeConfigs", 1, resources=[{"resource_type": 2, "resource_name": "t", "configuration_keys": [
-                "retention.ms", "max.message.bytes"]}])["results"]
-        self.assertEqual({row["name"]: row["value"] for row in result["configs"]}, {"retention.ms": "120000", "max.message.bytes": "7777"})
+            connection.call(
+                "CreateTopics",
+                4,
+                topics=[{"name": "t", "num_partitions": -1, "replication_factor": -1}],
+                timeout_ms=60000,
+            )
+            (result,) = connection.call(
+                "DescribeConfigs",
+                1,
+                resources=[
+                    {
+                        "resource_type": 2,
+                        "resource_name": "t",
+                        "configuration_keys": ["retention.ms", "max.message.bytes"],
+                    }
+                ],
+            )["results"]
+        self.assertEqual(
+            {row["name"]: row["value"] for row in result["configs"]},
+            {"retention.ms": "120000", "max.message.bytes": "7777"},
+        )
         self.assertEqual(len(self.cli(node, "--json", "describe-topic", "t").json["partitions"]), 3)
-        self.assertEqual([(line["variable"], line["use"]) for line in node.events("variable_ignored")], [("KAFKA_CFG_NODE_ID", "node.node_id")])
+        self.assertEqual(
+            [(line["variable"], line["use"]) for line in node.events("variable_ignored")],
+            [("KAFKA_CFG_NODE_ID", "node.node_id")],
+        )
 
     def test_the_largest_message_size_of_kafka(self):
         log = self.check(0, MESSAGE_MAX_BYTES="2147483647", SOCKET_REQUEST_MAX_BYTES="2147483647")
         self.assertIn('"use":"plugins.transport_kafka.max_message_bytes"', log)
 
     def test_security_is_never_dropped(self):
-        for variables in ({"LISTENERS": "PLAINTEXT://:9092,SSL://:9093"}, {"CFG_ADVERTISED_LISTENERS": "sasl_plaintext://a:9092"},
-                          {"LISTENER_SECURITY_PROTOCOL_MAP": "XA:PLAINTEXT,A:SASL_PLAINTEXT", "LISTENERS": "A://:9092"},
-                          {"LISTENER_SECURITY_PROTOCOL_MAP": "PLAINTEXT:PLAINTEXT,PLAINTEXT:SSL", "LISTENERS": "PLAINTEXT://:9092"},
-                          {"LISTENER_SECURITY_PROTOCOL_MAP": "PLAINTEXT:SSL"}, {"SSL_KEYSTORE_PASSWORD": SECRET}, {"CLIENT_USERS": "a"},
-                          {"LISTENER_NAME_A_PLAIN_SASL_JAAS_CONFIG": SECRET}, {"OPTS": "-Djava.security.auth.login.config=/jaas"},
-                          {"AUTHORIZER_CLASS_NAME": "Standard", "LISTENERS": "PLAINTEXT://:9092"}):
+        for variables in (
+            {"LISTENERS": "PLAINTEXT://:9092,SSL://:9093"},
+            {"CFG_ADVERTISED_LISTENERS": "sasl_plaintext://a:9092"},
+            {"LISTENER_SECURITY_PROTOCOL_MAP": "XA:PLAINTEXT,A:SASL_PLAINTEXT", "LISTENERS": "A://:9092"},
+            {"LISTENER_SECURITY_PROTOCOL_MAP": "PLAINTEXT:PLAINTEXT,PLAINTEXT:SSL", "LISTENERS": "PLAINTEXT://:9092"},
+            {"LISTENER_SECURITY_PROTOCOL_MAP": "PLAINTEXT:SSL"},
+            {"SSL_KEYSTORE_PASSWORD": SECRET},
+            {"CLIENT_USERS": "a"},
+            {"LISTENER_NAME_A_PLAIN_SASL_JAAS_CONFIG": SECRET},
+            {"OPTS": "-Djava.security.auth.login.config=/jaas"},
+            {"AUTHORIZER_CLASS_NAME": "Standard", "LISTENERS": "PLAINTEXT://:9092"},
+        ):
             for config in DEV, CLUSTER:
-                self.assertIn(f"KAFKA_{next(iter(variables))} asks for TLS, SASL or ACLs", self.check(2, config, **variables))
+                self.assertIn(
+                    f"KAFKA_{next(iter(variables))} asks for TLS, SASL or ACLs", self.check(2, config, **variables)
+                )
 
     def test_what_protects_nothing_in_kafka_is_logged(self):
-        log = self.check(0, LISTENERS="PLAINTEXT://:9092", SSL_KEY_PASSWORD=SECRET, AUTHORIZER_CLASS_NAME="A", ALLOW_EVERYONE_IF_NO_ACL_FOUND="true")
+        log = self.check(
+            0,
+            LISTENERS="PLAINTEXT://:9092",
+            SSL_KEY_PASSWORD=SECRET,
+            AUTHORIZER_CLASS_NAME="A",
+            ALLOW_EVERYONE_IF_NO_ACL_FOUND="true",
+        )
         self.assertEqual(log.count("variable_ignored"), 3)
 
     def test_mistakes_and_clusters_are_refused_by_name(self):
         many = range(17)
-        for variables, why in (({"CONTROLLER_QUORUM_VOTERS": "1@a:1,2@b:1"}, "several nodes"), ({"PROCESS_ROLES": "broker"}, "several nodes"),
-                               ({"DEFAULT_REPLICATION_FACTOR": "3"}, "several nodes"), ({"NUM_PARTITIONS": "many"}, "found 'many'"),
-                               ({"LISTENERS": "localhost:9092"}, "NAME://HOST:PORT"), ({"LISTENERS": "PLAINTEXT://a"}, "NAME://HOST:PORT"),
-                               ({"LISTENERS": "PLAINTEXT://:70000"}, "out of range"), ({"LISTENERS": ","}, "a listener for clients"),
-                               ({"LISTENERS": "A://:1"}, "no protocol"), ({"LISTENERS": "PLAINTEXT://:1,plaintext://:2"}, "different names"),
-                               ({"ADVERTISED_LISTENERS": "PLAINTEXT://a:1", "LISTENERS": "A://:1", "LISTENER_SECURITY_PROTOCOL_MAP": "A:PLAINTEXT"},
-                                "no listener PLAINTEXT"),
-                               ({"LISTENERS": ",".join(f"L{i}://:1" for i in many),
-                                 "LISTENER_SECURITY_PROTOCOL_MAP": ",".join(f"L{i}:PLAINTEXT" for i in many)}, "at most 16")):
+        for variables, why in (
+            ({"CONTROLLER_QUORUM_VOTERS": "1@a:1,2@b:1"}, "several nodes"),
+            ({"PROCESS_ROLES": "broker"}, "several nodes"),
+            ({"DEFAULT_REPLICATION_FACTOR": "3"}, "several nodes"),
+            ({"NUM_PARTITIONS": "many"}, "found 'many'"),
+            ({"LISTENERS": "localhost:9092"}, "NAME://HOST:PORT"),
+            ({"LISTENERS": "PLAINTEXT://a"}, "NAME://HOST:PORT"),
+            ({"LISTENERS": "PLAINTEXT://:70000"}, "out of range"),
+            ({"LISTENERS": ","}, "a listener for clients"),
+            ({"LISTENERS": "A://:1"}, "no protocol"),
+            ({"LISTENERS": "PLAINTEXT://:1,plaintext://:2"}, "different names"),
+            (
+                {
+                    "ADVERTISED_LISTENERS": "PLAINTEXT://a:1",
+                    "LISTENERS": "A://:1",
+                    "LISTENER_SECURITY_PROTOCOL_MAP": "A:PLAINTEXT",
+                },
+                "no listener PLAINTEXT",
+            ),
+            (
+                {
+                    "LISTENERS": ",".join(f"L{i}://:1" for i in many),
+                    "LISTENER_SECURITY_PROTOCOL_MAP": ",".join(f"L{i}:PLAINTEXT" for i in many),
+                },
+                "at most 16",
+            ),
+        ):
             self.assertRegex(self.check(2, **variables), f"streamitd: KAFKA_{next(iter(variables))}.*{why}")
 
     def test_where_variables_do_not_apply(self):
         self.assertIn('"use":"broker.default_partitions"', self.check(0, CLUSTER, NUM_PARTITIONS="many"))
         self.assertNotIn("KAFKA_", self.check(0, harness.CONFIG, LISTENERS="SSL://:1"))
-        self.assertNotIn("KAFKA_", self.check(0, SSL_SERVICE_HOST="10.0.0.1", SSL_PORT="tcp://10.0.0.1:1", SSL_PORT_1_TCP_PROTO="tcp"), "of Kubernetes")
+        self.assertNotIn(
+            "KAFKA_",
+            self.check(0, SSL_SERVICE_HOST="10.0.0.1", SSL_PORT="tcp://10.0.0.1:1", SSL_PORT_1_TCP_PROTO="tcp"),
+            "of Kubernetes",
+        )
 
 
 if __name__ == "__main__":

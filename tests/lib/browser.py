@@ -28,12 +28,29 @@ class Browser:
         self.source, writes = os.pipe()
         ends = [fcntl.fcntl(fd, fcntl.F_DUPFD, 10) for fd in (reads, writes)]  # not 3 or 4, where they have to go
         self.log = open(os.path.join(folder, "chromium.log"), "wb")
-        args = [PROGRAM, "--headless", "--no-sandbox", "--remote-debugging-pipe", "--disable-gpu", "--disable-dev-shm-usage",
-                "--disable-extensions", "--disable-background-networking", "--disable-component-update", "--no-first-run",
-                "--hide-scrollbars", "--force-color-profile=srgb", f"--user-data-dir={os.path.join(folder, 'chromium')}"]
-        self.process = harness.spawn(["bash", "-c", f'exec "$@" 3<&{ends[0]} 4>&{ends[1]} {ends[0]}<&- {ends[1]}>&-', "-", *args],
-                                     pass_fds=ends, stdin=subprocess.DEVNULL, stdout=self.log, stderr=self.log,
-                                     env={**os.environ, "HOME": folder})
+        args = [
+            PROGRAM,
+            "--headless",
+            "--no-sandbox",
+            "--remote-debugging-pipe",
+            "--disable-gpu",
+            "--disable-dev-shm-usage",
+            "--disable-extensions",
+            "--disable-background-networking",
+            "--disable-component-update",
+            "--no-first-run",
+            "--hide-scrollbars",
+            "--force-color-profile=srgb",
+            f"--user-data-dir={os.path.join(folder, 'chromium')}",
+        ]
+        self.process = harness.spawn(
+            ["bash", "-c", f'exec "$@" 3<&{ends[0]} 4>&{ends[1]} {ends[0]}<&- {ends[1]}>&-', "-", *args],
+            pass_fds=ends,
+            stdin=subprocess.DEVNULL,
+            stdout=self.log,
+            stderr=self.log,
+            env={**os.environ, "HOME": folder},
+        )
         for fd in (reads, writes, *ends):
             os.close(fd)
         self.changed = threading.Condition()
@@ -64,7 +81,7 @@ class Browser:
         message = {"id": number, "method": method, "params": params, **({"sessionId": session} if session else {})}
         data = json.dumps(message).encode() + b"\0"
         while data:
-            data = data[os.write(self.to, data):]
+            data = data[os.write(self.to, data) :]
         with self.changed:
             if not self.changed.wait_for(lambda: number in self.answers or self.over, harness.WAIT_S) or self.over:
                 raise AssertionError(f"Chromium does not answer {method}")
@@ -92,8 +109,13 @@ class Page:
         self.session = browser.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         for domain in ("Page", "Runtime", "Log", "Network"):
             self.call(f"{domain}.enable")
-        self.call("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600)
-        self.call("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": "dark" if dark else "light"}])
+        self.call(
+            "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600
+        )
+        self.call(
+            "Emulation.setEmulatedMedia",
+            features=[{"name": "prefers-color-scheme", "value": "dark" if dark else "light"}],
+        )
 
     def call(self, method, **params):
         return self.browser.call(method, self.session, **params)
@@ -111,28 +133,46 @@ class Page:
 
     def wait(self, script):
         """Wait until an expression is true."""
-        harness.until(lambda: f"{script}\n{self.run('document.body.innerText')}\n{self.complaints()}", lambda: self.run(f"!!({script})"))
+        harness.until(
+            lambda: f"{script}\n{self.run('document.body.innerText')}\n{self.complaints()}",
+            lambda: self.run(f"!!({script})"),
+        )
 
     def press(self, key, **more):
         """Press a key, as "Tab" or "Enter"."""
         codes = {"Tab": 9, "Enter": 13, "Escape": 27}
         text = {"text": "\r"} if key == "Enter" else {}
-        self.call("Input.dispatchKeyEvent", type="keyDown", key=key, code=key, windowsVirtualKeyCode=codes[key], **text, **more)
+        self.call(
+            "Input.dispatchKeyEvent",
+            type="keyDown",
+            key=key,
+            code=key,
+            windowsVirtualKeyCode=codes[key],
+            **text,
+            **more,
+        )
         self.call("Input.dispatchKeyEvent", type="keyUp", key=key, code=key, windowsVirtualKeyCode=codes[key], **more)
 
     def events(self, method):
         with self.browser.changed:
-            return [event["params"] for event in self.browser.events
-                    if event["method"] == method and event.get("sessionId") == self.session]
+            return [
+                event["params"]
+                for event in self.browser.events
+                if event["method"] == method and event.get("sessionId") == self.session
+            ]
 
     def complaints(self):
         """What went wrong in the page: exceptions, errors in the console, violations of the policy."""
-        return ([event["exceptionDetails"] for event in self.events("Runtime.exceptionThrown")]
-                + [event["entry"] for event in self.events("Log.entryAdded") if event["entry"]["level"] == "error"])
+        return [event["exceptionDetails"] for event in self.events("Runtime.exceptionThrown")] + [
+            event["entry"] for event in self.events("Log.entryAdded") if event["entry"]["level"] == "error"
+        ]
 
     def received(self):
         """Bytes of the largest answer for each path. So it does not depend on how often the page has polled."""
-        paths = {event["requestId"]: event["request"]["url"].split("?")[0] for event in self.events("Network.requestWillBeSent")}
+        paths = {
+            event["requestId"]: event["request"]["url"].split("?")[0]
+            for event in self.events("Network.requestWillBeSent")
+        }
         largest = {}
         for event in self.events("Network.loadingFinished"):
             path = paths.get(event["requestId"])

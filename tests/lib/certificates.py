@@ -28,7 +28,8 @@ atexit.register(shutil.rmtree, _templates, True)
 class Authority:
     """A CA in a folder of its own; `file` is the path of its certificate. expires_in_s may be negative.
 
-    openssl is slow to start. So within one program, authorities whose folders have the same last name begin as copies of each other."""
+    openssl is slow to start. So within one program, authorities whose folders have the same last name begin as copies
+    of each other."""
 
     def __init__(self, folder):
         self.folder, self.file = folder, os.path.join(folder, "ca.pem")
@@ -46,8 +47,12 @@ class Authority:
         env = dict(os.environ)
         if expires_in_s is not None:
             args = [*args, "--days", "1"]
-            env.update(LD_PRELOAD=glob.glob("/usr/lib/*/faketime/libfaketime.so.1")[0], FAKETIME=f"{expires_in_s - DAY_S:+d}")
-        subprocess.run([SCRIPT, "--dir", self.folder, *args], env=env, stdout=subprocess.DEVNULL, check=True, timeout=60)
+            env.update(
+                LD_PRELOAD=glob.glob("/usr/lib/*/faketime/libfaketime.so.1")[0], FAKETIME=f"{expires_in_s - DAY_S:+d}"
+            )
+        subprocess.run(
+            [SCRIPT, "--dir", self.folder, *args], env=env, stdout=subprocess.DEVNULL, check=True, timeout=60
+        )
         return self._pair(name)
 
     def node(self, node_id=1, hosts=HOSTS, expires_in_s=None):
@@ -66,10 +71,38 @@ class Authority:
         """A certificate that the script would not make. The certificate of `issuer` is appended to it."""
         pair, signer = self._pair(file), issuer or self._pair("ca")
         curve = ["-pkeyopt", "ec_paramgen_curve:P-256"] if key == "ec" else []
-        subprocess.run(["openssl", "req", "-x509", "-config", "/dev/null", "-utf8", "-newkey", key, *curve, "-noenc", "-subj", subject,
-                        "-CA", signer.certificate, "-CAkey", signer.key, "-out", pair.certificate, "-keyout", pair.key,
-                        *(word for text in (f"basicConstraints=CA:{str(is_ca).upper()}", *extensions) for word in ("-addext", text))],
-                       capture_output=True, check=True, timeout=60)
+        subprocess.run(
+            [
+                "openssl",
+                "req",
+                "-x509",
+                "-config",
+                "/dev/null",
+                "-utf8",
+                "-newkey",
+                key,
+                *curve,
+                "-noenc",
+                "-subj",
+                subject,
+                "-CA",
+                signer.certificate,
+                "-CAkey",
+                signer.key,
+                "-out",
+                pair.certificate,
+                "-keyout",
+                pair.key,
+                *(
+                    word
+                    for text in (f"basicConstraints=CA:{str(is_ca).upper()}", *extensions)
+                    for word in ("-addext", text)
+                ),
+            ],
+            capture_output=True,
+            check=True,
+            timeout=60,
+        )
         if issuer:
             with open(pair.certificate, "ab") as chain:
                 chain.write(harness.read(issuer.certificate))
@@ -78,9 +111,17 @@ class Authority:
     def patched(self, pair, old, new):
         """The certificate with some bytes replaced, and signed again."""
         der = ssl.PEM_cert_to_DER_cert(harness.read(pair.certificate).decode()).replace(old, new)
-        for signer in (["-clrext", "-key", pair.key], ["-CA", self.file, "-CAkey", self._pair("ca").key]):  # a CA signs only what is self-signed
-            der = subprocess.run(["openssl", "x509", "-inform", "DER", "-outform", "DER", *signer], input=der, capture_output=True,
-                                 check=True, timeout=60).stdout
+        for signer in (
+            ["-clrext", "-key", pair.key],
+            ["-CA", self.file, "-CAkey", self._pair("ca").key],
+        ):  # a CA signs only what is self-signed
+            der = subprocess.run(
+                ["openssl", "x509", "-inform", "DER", "-outform", "DER", *signer],
+                input=der,
+                capture_output=True,
+                check=True,
+                timeout=60,
+            ).stdout
         with open(pair.certificate, "w", encoding="ascii") as file:
             file.write(ssl.DER_cert_to_PEM_cert(der))
         return pair
@@ -92,8 +133,11 @@ class Authority:
             self.node(node_id)
         options = {"tls": tls, "tls_certificate": pair.certificate, "tls_key": pair.key, "tls_ca": self.file}
         out = [f"plugins.{name}.{key}={value}" for name in instances for key, value in options.items()]
-        return out + [f"plugins.{name}.tls_client_certificate={client_certificate}" for name in instances
-                      if client_certificate and name != "peer_grpc"]
+        return out + [
+            f"plugins.{name}.tls_client_certificate={client_certificate}"
+            for name in instances
+            if client_certificate and name != "peer_grpc"
+        ]
 
     def context(self, pair=None):
         """An ssl.SSLContext for a client that trusts this CA, and presents `pair`."""

@@ -13,8 +13,8 @@ DRIVER = os.path.join(harness.BUILD, "tests", "client_driver")
 class Driver:
     def __init__(self, servers, **options):
         self.process = harness.spawn([DRIVER], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=None, text=True)
-        self.lines = []      # all that is no answer: reports, records ...
-        self.times = []      # when each of them came
+        self.lines = []  # all that is no answer: reports, records ...
+        self.times = []  # when each of them came
         self.answers = []
         self.changed = threading.Condition()
         self.reader = threading.Thread(target=self._read, daemon=True)
@@ -25,8 +25,23 @@ class Driver:
         for line in self.process.stdout:
             with self.changed:
                 words = line.rstrip("\n").split(" ")
-                if words[0] in ("report", "record", "callback", "position", "topic", "lost", "epoch", "gone", "assigned", "revoked",
-                                "removed", "refused", "committed", "group", "transaction"):
+                if words[0] in (
+                    "report",
+                    "record",
+                    "callback",
+                    "position",
+                    "topic",
+                    "lost",
+                    "epoch",
+                    "gone",
+                    "assigned",
+                    "revoked",
+                    "removed",
+                    "refused",
+                    "committed",
+                    "group",
+                    "transaction",
+                ):
                     self.lines.append(words)
                     self.times.append(time.monotonic())
                 else:
@@ -73,7 +88,9 @@ class Driver:
 
     def wait(self, condition, what):
         with self.changed:
-            assert self.changed.wait_for(lambda: condition(self), harness.WAIT_S), f"not within {harness.WAIT_S} s: {what}; {self.lines[-5:]}"
+            assert self.changed.wait_for(
+                lambda: condition(self), harness.WAIT_S
+            ), f"not within {harness.WAIT_S} s: {what}; {self.lines[-5:]}"
 
     def poll_until(self, condition, what, also=None):
         """Have the application poll until something is seen. `also`: an error that may come meanwhile"""

@@ -5,8 +5,8 @@
     cluster.wait_formed()
     cluster.leader("orders", 0).kill()     every node is a harness.Node
 
-Each node has a loopback address of its own (127.x.y.N), so that the ports are fixed and several runs fit beside each other.
-With proxied=True nodes reach each other through a proxy that can cut any direction between two of them.
+Each node has a loopback address of its own (127.x.y.N), so that the ports are fixed and several runs fit beside each
+other. With proxied=True nodes reach each other through a proxy that can cut any direction between two of them.
 """
 
 import itertools
@@ -24,7 +24,11 @@ import harness
 CLIENTS, PEERS, DIRECT, HTTP, KAFKA = 7080, 7081, 7082, 7090, 7092
 PATIENT_VOTERS = "plugins.metadata_raft.election_timeout_ms=1500"
 # A starved node is not taken for a failed one. The end of a process is detected at once all the same.
-PATIENT = [f"broker.session_timeout_ms={2 * harness.EXPIRY_MS}", "plugins.replication_isr.replica_lag_max_ms=30s", PATIENT_VOTERS]
+PATIENT = [
+    f"broker.session_timeout_ms={2 * harness.EXPIRY_MS}",
+    "plugins.replication_isr.replica_lag_max_ms=30s",
+    PATIENT_VOTERS,
+]
 PIECE = 1 << 18
 _hosts = itertools.cycle(range(1, 255))
 
@@ -44,8 +48,8 @@ def _config(name):
 
 
 class Network:
-    """Who reaches whom. A cut holds data back instead of closing connections, as lost packets do: what was sent arrives after
-    the cut has healed, unless one side has given up."""
+    """Who reaches whom. A cut holds data back instead of closing connections, as lost packets do: what was sent arrives
+    after the cut has healed, unless one side has given up."""
 
     def __init__(self):
         self.changed = threading.Condition()
@@ -168,12 +172,20 @@ class ClusterNode(harness.Node):
 
     def configure(self, cluster, sets):
         listen = DIRECT if self.proxy else PEERS
-        self.sets = [f"node.node_id={self.id}", f"node.cluster={','.join(cluster.listed)}",
-                     f"plugins.peer_grpc.host={self.host}", f"plugins.peer_grpc.port={listen}",
-                     f"plugins.peer_grpc.advertised_host={self.host}", f"plugins.peer_grpc.advertised_port={PEERS}",
-                     f"plugins.transport_grpc.host={self.host}", f"plugins.transport_grpc.port={CLIENTS}",
-                     f"plugins.transport_grpc.advertised_host={self.host}",
-                     f"plugins.metrics_prom.{self.HTTP_HOST_OPTION}={self.host}", f"plugins.metrics_prom.port={HTTP}", *sets]
+        self.sets = [
+            f"node.node_id={self.id}",
+            f"node.cluster={','.join(cluster.listed)}",
+            f"plugins.peer_grpc.host={self.host}",
+            f"plugins.peer_grpc.port={listen}",
+            f"plugins.peer_grpc.advertised_host={self.host}",
+            f"plugins.peer_grpc.advertised_port={PEERS}",
+            f"plugins.transport_grpc.host={self.host}",
+            f"plugins.transport_grpc.port={CLIENTS}",
+            f"plugins.transport_grpc.advertised_host={self.host}",
+            f"plugins.metrics_prom.{self.HTTP_HOST_OPTION}={self.host}",
+            f"plugins.metrics_prom.port={HTTP}",
+            *sets,
+        ]
 
     @property
     def server(self):
@@ -296,17 +308,33 @@ class Cluster:
 
     def ask(self, *words, server=None, timeout_ms=60000):
         """The JSON answer of a command of the command line; None: it failed."""
-        command = [harness.CLI, *self.options, "--server", server or self.servers, "--timeout-ms", str(timeout_ms), "--json", *map(str, words)]
+        command = [
+            harness.CLI,
+            *self.options,
+            "--server",
+            server or self.servers,
+            "--timeout-ms",
+            str(timeout_ms),
+            "--json",
+            *map(str, words),
+        ]
         result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
         return json.loads(result.stdout) if result.returncode == 0 else None
 
     def wait_formed(self):
-        """Until the cluster says that every running node is up, and each has learned that it has joined. @return that description"""
+        """Until the cluster says that every running node is up, and each has learned that it has joined.
+        @return that description"""
         ids = {node.id for node in self.running}
 
         def formed():
             state = self.ask("cluster", timeout_ms=2000)
-            return state and state["controller"] > 0 and ids <= {n["id"] for n in state["nodes"] if n["state"] == "up"} and state
+            return (
+                state
+                and state["controller"] > 0
+                and ids <= {n["id"] for n in state["nodes"] if n["state"] == "up"}
+                and state
+            )
+
         state = harness.until(f"nodes {sorted(ids)} are up", formed)
         for node_id in ids:
             self.nodes[node_id].wait_log("node_joined")
@@ -318,24 +346,31 @@ class Cluster:
 
     def partitions(self, topic):
         """Rows of describe-topic; waits until a node answers."""
-        return harness.until(f"a node describes {topic}", lambda: self.ask("describe-topic", "--name", topic, timeout_ms=2000))["partitions"]
+        return harness.until(
+            f"a node describes {topic}", lambda: self.ask("describe-topic", "--name", topic, timeout_ms=2000)
+        )["partitions"]
 
     def leader(self, topic, partition):
         """The node that leads a partition; waits for one that runs."""
+
         def lead():
             node = self.nodes.get(self.partitions(topic)[partition]["leader"])
             return node if node and node.process else None
+
         return harness.until(f"{topic}-{partition} has a leader", lead)
 
     def wait_in_sync(self, topic):
         """Until every partition has a leader and all its replicas are in sync."""
+
         def in_sync():
             rows = self.partitions(topic)
             return all(row["leader"] > 0 and set(row["isr"]) == set(row["replicas"]) for row in rows) and rows
+
         return harness.until(f"all replicas of {topic} are in sync", in_sync)
 
     def different_replicas(self, topic, partitions):
-        """Partitions whose stored batches are not the same bytes on every node that has them. All nodes must have stopped."""
+        """Partitions whose stored batches are not the same bytes on every node that has them. All nodes must have
+        stopped."""
         different = []
         for partition in range(partitions):
             logs = {}
@@ -355,7 +390,8 @@ class Cluster:
 
 class ClusterCase(harness.TestCase):
     def cluster(self, sets=(), patient=True, **kwargs):
-        """A cluster that is not started yet. patient=False: with the default timeouts, for tests that pause nodes or cut them off."""
+        """A cluster that is not started yet. patient=False: with the default timeouts, for tests that pause nodes or
+        cut them off."""
         cluster = Cluster(self.folder, sets=[*(PATIENT if patient else []), *sets], **kwargs)
         self.nodes = cluster.nodes.values()  # a view: nodes that are added later are in it
         self.addCleanup(cluster.network.close)

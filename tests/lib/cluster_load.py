@@ -92,7 +92,9 @@ class Load:
                     if not row.HasField("error"):
                         self.history.marks[row.partition].append((asked, answered, row.leader_epoch, row.offset))
                 self.history.described |= {(row.partition, row.leader_epoch) for row in described}
-                self.history.few |= {(row.partition, row.leader_epoch) for row in described if len(row.isr) < self.min_insync}
+                self.history.few |= {
+                    (row.partition, row.leader_epoch) for row in described if len(row.isr) < self.min_insync
+                }
         for client in clients.values():
             client.close()
 
@@ -109,7 +111,11 @@ class Load:
         rows = []
         for driver in self.producers.values():
             first = bisect.bisect(driver.times, since)
-            rows += [(at, int(line[2])) for at, line in zip(driver.times[first:], driver.lines[first:]) if line[0] == "report" and line[4] == "OK"]
+            rows += [
+                (at, int(line[2]))
+                for at, line in zip(driver.times[first:], driver.lines[first:])
+                if line[0] == "report" and line[4] == "OK"
+            ]
         return sorted(rows)
 
     def wait_acked(self, count=300):
@@ -119,6 +125,7 @@ class Load:
         def fewest():
             partitions = [partition for _, partition in self.acked(since)]
             return min(partitions.count(partition) for partition in range(self.partitions))
+
         harness.until(lambda: f"{count} more records are acknowledged; {self.errors}", lambda: fewest() >= count)
 
     def wait_progress(self):
@@ -137,13 +144,20 @@ class Load:
                     if sequence >= sent[name] and code == "OK" and offset <= read.get(partition, -1):
                         moving.add((name, partition))
             return sorted(everything - moving)
-        harness.until(lambda: f"new records of {stalled()} (producer, partition) are acknowledged and read; {self.errors}", lambda: not stalled())
+
+        harness.until(
+            lambda: f"new records of {stalled()} (producer, partition) are acknowledged and read; {self.errors}",
+            lambda: not stalled(),
+        )
 
     def longest_gap(self, since, partition=None):
-        """Seconds without an acknowledgement after `since`, at the longest, and up to now. Times when nobody looked do not count."""
+        """Seconds without an acknowledgement after `since`, at the longest, and up to now. Times when nobody looked do
+        not count."""
         times = [at for at, p in self.acked(since) if partition is None or p == partition]
-        return max(b - a - sum(max(0, min(b, end) - max(a, begin)) for begin, end in self.stalls)
-                   for a, b in zip([since, *times], [*times, time.monotonic()]))
+        return max(
+            b - a - sum(max(0, min(b, end) - max(a, begin)) for begin, end in self.stalls)
+            for a, b in zip([since, *times], [*times, time.monotonic()])
+        )
 
     def finish(self):
         """Send no more, read everything again, and check the history. The cluster must be able to serve.
@@ -173,7 +187,11 @@ class Load:
     def _committed(self):
         """The number of records in the topic; 0 while a leader is missing or has records above its high watermark."""
         rows = self.cluster.partitions(self.topic)
-        return sum(row["log_end"] for row in rows) if all(0 <= row["high_watermark"] == row["log_end"] for row in rows) else 0
+        return (
+            sum(row["log_end"] for row in rows)
+            if all(0 <= row["high_watermark"] == row["log_end"] for row in rows)
+            else 0
+        )
 
     def _records(self, driver):
         """partition -> [(offset, value)] of what a reader got."""
@@ -216,12 +234,18 @@ class LoadCase(ClusterCase):
         self.assertEqual(cluster.different_replicas("t", 3), [])
 
     def lose(self, cluster, load, node):
-        """Kill a node, go on without it, and start it again. Others notice that the process has ended; they do not wait for a session."""
+        """Kill a node, go on without it, and start it again. Others notice that the process has ended; they do not wait
+        for a session."""
         since = time.monotonic()
         node.kill()
-        harness.until("others take over at once", lambda: any(
-            line["event"] == "node_fenced" and line["node_id"] == node.id and "has ended" in line["message"]
-            for other in cluster.running for line in other.logs()))
+        harness.until(
+            "others take over at once",
+            lambda: any(
+                line["event"] == "node_fenced" and line["node_id"] == node.id and "has ended" in line["message"]
+                for other in cluster.running
+                for line in other.logs()
+            ),
+        )
         load.wait_acked()
         gap = load.longest_gap(since)
         print(f"longest time without an acknowledgement: {gap * 1000:.0f} ms", file=sys.stderr)

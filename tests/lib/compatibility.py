@@ -8,7 +8,9 @@ A row replaces the one with the same client and the same "what was run". So a ru
 import fcntl
 import os
 
-PATH = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "docs", "reference", "KAFKA_COMPATIBILITY.md")
+PATH = os.path.join(
+    os.path.dirname(os.path.abspath(__file__)), "..", "..", "docs", "reference", "KAFKA_COMPATIBILITY.md"
+)
 HEAD = """# Kafka clients and tools that were tested
 
 `make test-extra` writes this table. Each row is the result of a real run of an unmodified client.

@@ -1,12 +1,14 @@
 """Containers without an engine: services of a compose file, each with namespaces and a root file system of its own.
 
-    containers.enter()                               once, before the tests: this process becomes the machine that runs them
+    containers.enter()                               once, before the tests: this process becomes the machine that runs
+                                                     them
     project = containers.Project(folder, services)   from the compose file, as parsed
     broker = project["broker1"].start()
     broker.is_healthy(), broker.signal(SIGKILL), broker.wait()
 
-The services are on one bridge and find each other by name. Their published ports are ports of localhost, as with Docker. The image is
-what the Dockerfile copies, over the file system of this machine, or the folder $STREAMIT_IMAGE if a real image is mounted there.
+The services are on one bridge and find each other by name. Their published ports are ports of localhost, as with
+Docker. The image is what the Dockerfile copies, over the file system of this machine, or the folder $STREAMIT_IMAGE if
+a real image is mounted there.
 """
 
 import glob
@@ -52,16 +54,43 @@ def missing():
     tools = [tool for tool in ("ip", "nft", "unshare", "nsenter") if not shutil.which(tool)]
     if tools:
         return f"{', '.join(tools)} (tools/install-deps.sh slow)"
-    probe = ["unshare", "--net", "--mount", "--pid", "--fork", "sh", "-c", "mount -t tmpfs tmpfs /mnt && ip link add test type bridge"]
-    return None if subprocess.run(probe, capture_output=True, check=False).returncode == 0 else "the right to make namespaces and mounts"
+    probe = [
+        "unshare",
+        "--net",
+        "--mount",
+        "--pid",
+        "--fork",
+        "sh",
+        "-c",
+        "mount -t tmpfs tmpfs /mnt && ip link add test type bridge",
+    ]
+    return (
+        None
+        if subprocess.run(probe, capture_output=True, check=False).returncode == 0
+        else "the right to make namespaces and mounts"
+    )
 
 
 def enter():
     """Go on in namespaces of our own. Networks, mounts and processes end with this program, whatever happens."""
     if os.environ.get("STREAMIT_TEST_NET") != "own":
         os.environ["STREAMIT_TEST_NET"] = "own"
-        os.execvp("unshare", ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "--propagation", "private",
-                              sys.executable, *sys.argv])
+        os.execvp(
+            "unshare",
+            [
+                "unshare",
+                "--net",
+                "--mount",
+                "--pid",
+                "--fork",
+                "--kill-child",
+                "--mount-proc",
+                "--propagation",
+                "private",
+                sys.executable,
+                *sys.argv,
+            ],
+        )
     sh("mount", "-t", "tmpfs", "tmpfs", "/run")
     os.mkdir(RUN)
     sh("ip", "link", "set", "lo", "up")
@@ -70,20 +99,26 @@ def enter():
     sh("ip", "link", "set", "br0", "up")
     with open("/proc/sys/net/ipv4/conf/all/route_localnet", "w", encoding="ascii") as file:
         file.write("1")
-    sh("nft", "add table ip ports; add chain ip ports out { type nat hook output priority -100; };"
-              "add chain ip ports back { type nat hook postrouting priority 100; }; add rule ip ports back ip saddr 127.0.0.0/8 masquerade")
+    sh(
+        "nft",
+        "add table ip ports; add chain ip ports out { type nat hook output priority -100; };"
+        "add chain ip ports back { type nat hook postrouting priority 100; }; add rule ip ports back ip saddr 127.0.0.0/8 masquerade",
+    )
 
 
 def debian_source():
     """The code name of this machine's Debian, and the mirror that its packages come from."""
     release = platform.freedesktop_os_release().get("VERSION_CODENAME")
-    mirrors = subprocess.check_output(["apt-get", "indextargets", "--format", "$(REPO_URI)", f"Codename: {release}", "Label: Debian"], text=True).split()
+    mirrors = subprocess.check_output(
+        ["apt-get", "indextargets", "--format", "$(REPO_URI)", f"Codename: {release}", "Label: Debian"], text=True
+    ).split()
     assert mirrors, f"apt has no package lists of Debian {release}: run apt-get update"
     return release, mirrors[0]
 
 
 def bare_debian(folder, release="bookworm"):
-    """A new Debian with as few packages as possible. If the folder $STREAMIT_BARE_DEBIAN/RELEASE has one, it is copied: this saves minutes."""
+    """A new Debian with as few packages as possible. If the folder $STREAMIT_BARE_DEBIAN/RELEASE has one, it is copied:
+    this saves minutes."""
     made = os.path.join(os.environ.get("STREAMIT_BARE_DEBIAN", "/nonexistent"), release)
     _, mirror = debian_source()
     if os.path.isdir(made):
@@ -98,13 +133,36 @@ def bare_debian(folder, release="bookworm"):
 
 
 def run_inside(root, script, user="0", network=True):
-    """Run a bash script in the file system `root`, and fail with its output unless all its commands succeed. Its processes end with it.
-    Without `network` it has only a loopback interface of its own."""
-    start = ('mount --bind "$0" "$0"; mount -t proc proc "$0/proc"; mount --rbind /dev "$0/dev"; mount --rbind /sys "$0/sys"; '
-             + ("" if network else "ip link set lo up; ") + 'chroot --userspec="$1:$1" --groups= "$0" bash -exc "$2"')
-    done = subprocess.run(["unshare", "--mount", "--pid", "--fork", "--kill-child", *([] if network else ["--net"]), "sh", "-ec", start, root, user, script],
-                          stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace",
-                          env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND": "noninteractive"}, check=False)
+    """Run a bash script in the file system `root`, and fail with its output unless all its commands succeed. Its
+    processes end with it. Without `network` it has only a loopback interface of its own."""
+    start = (
+        'mount --bind "$0" "$0"; mount -t proc proc "$0/proc"; mount --rbind /dev "$0/dev"; mount --rbind /sys "$0/sys"; '
+        + ("" if network else "ip link set lo up; ")
+        + 'chroot --userspec="$1:$1" --groups= "$0" bash -exc "$2"'
+    )
+    done = subprocess.run(
+        [
+            "unshare",
+            "--mount",
+            "--pid",
+            "--fork",
+            "--kill-child",
+            *([] if network else ["--net"]),
+            "sh",
+            "-ec",
+            start,
+            root,
+            user,
+            script,
+        ],
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        errors="replace",
+        env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND": "noninteractive"},
+        check=False,
+    )
     assert done.returncode == 0, done.stdout[-20000:]
     return done.stdout
 
@@ -134,7 +192,10 @@ class Container:
         sh("ip", "-n", name, "link", "set", "lo", "up")
         for port in service["ports"]:
             outside, inside = port.split(":")[-2:]
-            sh("nft", f"add rule ip ports out ip daddr 127.0.0.1 tcp dport {outside} dnat to {NETWORK}{number}:{inside}")
+            sh(
+                "nft",
+                f"add rule ip ports out ip daddr 127.0.0.1 tcp dport {outside} dnat to {NETWORK}{number}:{inside}",
+            )
 
     def _volumes(self):
         """Files and folders of the host, and named volumes, which stay when the container starts again."""
@@ -157,16 +218,50 @@ class Container:
             if os.path.isdir(source):  # a file is mounted over one of the image
                 os.makedirs(upper + target, exist_ok=True)
         with open(f"{upper}/etc/hosts", "w", encoding="ascii") as file:
-            file.write("127.0.0.1 localhost\n" + "".join(f"{NETWORK}{c.number} {c.name} {c.service.get('alias', '')}\n"
-                                                         for c in self.project.containers.values()))
-        environment = {**os.environ, "LOWER": "/" if "image" in self.service else self.project.root, "UPPER": upper, "ROOT": root, "OWNER": self.owner,
-                       "NAME": self.service.get("hostname", self.name), "VOLUMES": " ".join(":".join(pair) for pair in volumes)}
+            file.write(
+                "127.0.0.1 localhost\n"
+                + "".join(
+                    f"{NETWORK}{c.number} {c.name} {c.service.get('alias', '')}\n"
+                    for c in self.project.containers.values()
+                )
+            )
+        environment = {
+            **os.environ,
+            "LOWER": "/" if "image" in self.service else self.project.root,
+            "UPPER": upper,
+            "ROOT": root,
+            "OWNER": self.owner,
+            "NAME": self.service.get("hostname", self.name),
+            "VOLUMES": " ".join(":".join(pair) for pair in volumes),
+        }
         own = [f"{key}={value}" for key, value in self.service.get("environment", {}).items()]
         with open(self.log, "ab") as log:
             self.process = harness.spawn(
-                ["ip", "netns", "exec", self.name, "unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child", "sh", "-c", START, "sh",
-                 self.project.image["ENV"], *own, *self.command, *self.service.get("command", [])],
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment)
+                [
+                    "ip",
+                    "netns",
+                    "exec",
+                    self.name,
+                    "unshare",
+                    "--mount",
+                    "--uts",
+                    "--pid",
+                    "--fork",
+                    "--kill-child",
+                    "sh",
+                    "-c",
+                    START,
+                    "sh",
+                    self.project.image["ENV"],
+                    *own,
+                    *self.command,
+                    *self.service.get("command", []),
+                ],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                env=environment,
+            )
         return self
 
     def _pid(self):
@@ -179,9 +274,24 @@ class Container:
     def run(self, *words):
         """Run a command in the container, like `docker exec`. @return its exit status and output"""
         user, group = self.owner.split(":")
-        enter = ["nsenter", "--target", str(self._pid()), "--net", "--mount", "--pid", "--root", "--setuid", user, "--setgid", group, "--"]
+        enter = [
+            "nsenter",
+            "--target",
+            str(self._pid()),
+            "--net",
+            "--mount",
+            "--pid",
+            "--root",
+            "--setuid",
+            user,
+            "--setgid",
+            group,
+            "--",
+        ]
         enter += ["env", "-i", "PATH=/usr/bin:/bin", self.project.image["ENV"]]
-        done = subprocess.run([*enter, *words], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=120)
+        done = subprocess.run(
+            [*enter, *words], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=120
+        )
         return done.returncode, done.stdout + done.stderr
 
     def is_healthy(self):
@@ -209,8 +319,12 @@ class Project:
         self.root = os.environ.get("STREAMIT_IMAGE")
         if not self.root:
             made = os.path.join(RUN, f"image-{len(os.listdir(RUN))}")
-            subprocess.run(["cmake", "--install", harness.BUILD, "--prefix", "/usr"], env={**os.environ, "DESTDIR": made}, check=True,
-                           stdout=subprocess.DEVNULL)
+            subprocess.run(
+                ["cmake", "--install", harness.BUILD, "--prefix", "/usr"],
+                env={**os.environ, "DESTDIR": made},
+                check=True,
+                stdout=subprocess.DEVNULL,
+            )
             for sources, target in re.findall(r"^COPY (deploy/.*) (\S+)$", harness.read(DOCKERFILE).decode(), re.M):
                 os.makedirs(made + target, exist_ok=True)
                 for source in sources.split():

@@ -1,4 +1,5 @@
-"""Consumer groups for fake servers: an owner that gives partitions out, takes them back one by one, and fails as a test says."""
+"""Consumer groups for fake servers: an owner that gives partitions out, takes them back one by one, and fails as a test
+says."""
 
 import threading
 import time
@@ -17,18 +18,18 @@ class Groups:
     def __init__(self, partitions, topic="t"):
         self.lock = threading.Condition()
         self.topic, self.partitions = topic, partitions
-        self.owner = 1          # node id
+        self.owner = 1  # node id
         self.epoch = 0
         self.members = {}
-        self.readers = {}       # partition: id of the member that reads it
-        self.offsets = {}       # partition: (offset, last epoch)
-        self.commits = []       # (partition, offset, last epoch) as they were stored
-        self.polls = []         # requests
-        self.waiting = 0        # polls that wait for a change
-        self.left = []          # ids of members that have said so
-        self.on_poll = None     # (request) -> None: as usual; (code, {fields of Error})
-        self.on_commit = None   # the same
-        self.lose_answers = 0   # so many answers to polls are never sent
+        self.readers = {}  # partition: id of the member that reads it
+        self.offsets = {}  # partition: (offset, last epoch)
+        self.commits = []  # (partition, offset, last epoch) as they were stored
+        self.polls = []  # requests
+        self.waiting = 0  # polls that wait for a change
+        self.left = []  # ids of members that have said so
+        self.on_poll = None  # (request) -> None: as usual; (code, {fields of Error})
+        self.on_commit = None  # the same
+        self.lose_answers = 0  # so many answers to polls are never sent
 
     def remove(self, member):
         with self.lock:
@@ -96,8 +97,11 @@ class Groups:
                     self.commits.append((row.partition, *self.offsets[row.partition]))
                     out.partitions.add(topic=row.topic, partition=row.partition)
                 else:
-                    out.partitions.add(topic=row.topic, partition=row.partition,
-                                       error=pb.Error(code=pb.FENCED, message="it is another member's"))
+                    out.partitions.add(
+                        topic=row.topic,
+                        partition=row.partition,
+                        error=pb.Error(code=pb.FENCED, message="it is another member's"),
+                    )
             return out
 
 
@@ -111,8 +115,15 @@ class GroupCalls:
         self._pause(context)
         groups = self.groups
         if groups.owner != self.node_id:
-            verdict = (pb.COORDINATOR_MOVED, {"retriable": True, "refresh": True, "message": f"node {groups.owner} owns it",
-                                              "leader_hint": f"127.0.0.1:{self.ports[groups.owner]}"})
+            verdict = (
+                pb.COORDINATOR_MOVED,
+                {
+                    "retriable": True,
+                    "refresh": True,
+                    "message": f"node {groups.owner} owns it",
+                    "leader_hint": f"127.0.0.1:{self.ports[groups.owner]}",
+                },
+            )
         else:
             verdict = (hook() if hook else None) or answer()
         if isinstance(verdict, tuple):
@@ -123,12 +134,15 @@ class GroupCalls:
 
     def PollAssignment(self, request, context):
         groups = self.groups
-        return self._group(context, groups.on_poll and (lambda: groups.on_poll(request)), lambda: groups.poll(request, context))
+        return self._group(
+            context, groups.on_poll and (lambda: groups.on_poll(request)), lambda: groups.poll(request, context)
+        )
 
     def CommitOffsets(self, request, context):
         groups = self.groups
-        return self._group(context, groups.on_commit and (lambda: groups.on_commit(request)),
-                           lambda: groups.commit(request, context))
+        return self._group(
+            context, groups.on_commit and (lambda: groups.on_commit(request)), lambda: groups.commit(request, context)
+        )
 
     def FetchOffsets(self, request, context):
         def answer():
@@ -138,6 +152,7 @@ class GroupCalls:
                 if row.partition in self.groups.offsets:
                     found.offset = self.groups.offsets[row.partition][0]
             return out
+
         return self._group(context, None, answer)
 
     def LeaveGroup(self, request, context):
@@ -145,6 +160,7 @@ class GroupCalls:
             self.groups.left.append(request.member_id)
             self.groups.remove(request.member_id)
             return pb.LeaveGroupResponse()
+
         return self._group(context, None, answer)
 
     def ListGroups(self, request, context):

@@ -1,7 +1,8 @@
 """A server that answers as a test says: one topic, whose rows fail, wait or vanish on request.
 
-It stores like a broker does: a row that fails is not stored, and the stream then refuses later rows of the partition until
-their sender has read of it. With a producer id the sequence numbers decide instead, see Sequences. What is stored stands in `logs`, by partition, as (value, ...) in the order of the offsets.
+It stores like a broker does: a row that fails is not stored, and the stream then refuses later rows of the partition
+until their sender has read of it. With a producer id the sequence numbers decide instead, see Sequences. What is stored
+stands in `logs`, by partition, as (value, ...) in the order of the offsets.
 """
 
 import struct
@@ -46,34 +47,38 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
     def __init__(self, partitions=1, port=0, leader=None):
         self.count = partitions
         self.logs = {}
-        self.on_row = None     # (Row) -> None: store; (code, {fields of Error}): fail; "drop": never answer; "lost": store, end
-                               # the stream; "late": store, and answer with an unknown outcome
-        self.on_fetch = None   # (request, context, log) -> iterator of responses, instead of ours
+        self.on_row = (
+            None  # (Row) -> None: store; (code, {fields of Error}): fail; "drop": never answer; "lost": store, end
+        )
+        # the stream; "late": store, and answer with an unknown outcome
+        self.on_fetch = None  # (request, context, log) -> iterator of responses, instead of ours
         self.on_describe = None  # (request) -> None: answer; (code, {fields of Error}): fail
-        self.on_init = None    # likewise, for InitProducer
+        self.on_init = None  # likewise, for InitProducer
         self.on_list_offsets = None  # () -> ignored; may block
-        self.on_time = None    # (time in ms) -> the first offset since then, instead of the end
-        self.leader = leader   # (host, port, node id), if it is another server
+        self.on_time = None  # (time in ms) -> the first offset since then, instead of the end
+        self.leader = leader  # (host, port, node id), if it is another server
         self.node_id = 1
         self.describes = 0
         self.finds = 0
-        self.requests = []     # (stream number, id, answered, partitions) as they came
+        self.requests = []  # (stream number, id, answered, partitions) as they came
         self.streams = 0
         self.under_way_most = 0
         self.answer_delay = 0.0
-        self.shift = 0         # added to the ids of answers
-        self.ids = 0           # that were given to producers
+        self.shift = 0  # added to the ids of answers
+        self.ids = 0  # that were given to producers
         self.producer_id = None  # the one for all, if not None
         self.producer_epoch = 0
-        self.view = None       # of a node of a cluster: (leader, leader epoch) by partition, as far as it has heard
-        self.ports = {}        # of all nodes, by id
-        self.epochs = []       # the latest leader epochs: an older leader can commit nothing
-        self.unknown = False   # it knows no topic
-        self.paused = False    # it keeps its connections and answers nothing
-        self.fetches = []      # requests of consumers
-        self.changes = []      # requests of operators
+        self.view = None  # of a node of a cluster: (leader, leader epoch) by partition, as far as it has heard
+        self.ports = {}  # of all nodes, by id
+        self.epochs = []  # the latest leader epochs: an older leader can commit nothing
+        self.unknown = False  # it knows no topic
+        self.paused = False  # it keeps its connections and answers nothing
+        self.fetches = []  # requests of consumers
+        self.changes = []  # requests of operators
         self.lock = threading.Condition()
-        self.server = grpc.server(futures.ThreadPoolExecutor(max_workers=64), options=[*UNLIMITED, ("grpc.so_reuseport", 0)])
+        self.server = grpc.server(
+            futures.ThreadPoolExecutor(max_workers=64), options=[*UNLIMITED, ("grpc.so_reuseport", 0)]
+        )
         streamit_pb2_grpc.add_StreamItServicer_to_server(self, self.server)
         self.port = self.server.add_insecure_port(f"127.0.0.1:{port or harness.reserve_port()}")
         assert self.port, f"port {port} is taken"
@@ -100,12 +105,19 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
             return None
         leader = self.view[partition][0]
         hint = f"127.0.0.1:{self.ports[leader]}" if leader in self.ports else ""
-        return pb.NOT_LEADER, {"retriable": True, "refresh": True, "leader_hint": hint, "message": f"node {leader} leads"}
+        return pb.NOT_LEADER, {
+            "retriable": True,
+            "refresh": True,
+            "leader_hint": hint,
+            "message": f"node {leader} leads",
+        }
 
     @staticmethod
     def _refuse(context, refusal):
         if refusal:
-            context.set_trailing_metadata((("streamit-error-bin", pb.Error(code=refusal[0], **refusal[1]).SerializeToString()),))
+            context.set_trailing_metadata(
+                (("streamit-error-bin", pb.Error(code=refusal[0], **refusal[1]).SerializeToString()),)
+            )
             context.abort(grpc.StatusCode.UNAVAILABLE, "refused")
 
     def DescribeTopic(self, request, context):
@@ -121,8 +133,17 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
             for i, (leader, epoch) in enumerate(self.view):
                 end = len(self.values(i)) if leader == self.node_id else -1
                 target = [1, 3] if i == 1 else []
-                topic.partitions.add(partition=i, leader=leader, leader_epoch=epoch, replicas=list(self.ports), isr=list(self.ports), target=target,
-                                     log_start=min(end, 0), high_watermark=end, log_end=end)
+                topic.partitions.add(
+                    partition=i,
+                    leader=leader,
+                    leader_epoch=epoch,
+                    replicas=list(self.ports),
+                    isr=list(self.ports),
+                    target=target,
+                    log_start=min(end, 0),
+                    high_watermark=end,
+                    log_end=end,
+                )
             nodes = [pb.NodeAddress(node_id=node, host="127.0.0.1", port=port) for node, port in self.ports.items()]
             return pb.DescribeTopicResponse(topic=topic, nodes=nodes, node_id=self.node_id)
         host, port, node = self.leader or ("127.0.0.1", self.port, self.node_id)
@@ -130,7 +151,9 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
         for i in range(self.count):
             topic.partitions.add(partition=i, leader=node, replicas=[node], isr=[node])
         topic.config.add(key="max.message.bytes", value="2097152")
-        return pb.DescribeTopicResponse(topic=topic, nodes=[pb.NodeAddress(node_id=node, host=host, port=port)], node_id=node)
+        return pb.DescribeTopicResponse(
+            topic=topic, nodes=[pb.NodeAddress(node_id=node, host=host, port=port)], node_id=node
+        )
 
     def FindLeader(self, request, context):
         self.finds += 1
@@ -138,11 +161,23 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
         return pb.FindLeaderResponse(node_id=node, host=host, port=port)
 
     def DescribeCluster(self, request, context):
-        out = pb.DescribeClusterResponse(cluster_id="c1", controller=1, feature_level=6,
-                                         partitions=pb.PartitionCounts(total=len(self.view), under_replicated=1, moving=1))
+        out = pb.DescribeClusterResponse(
+            cluster_id="c1",
+            controller=1,
+            feature_level=6,
+            partitions=pb.PartitionCounts(total=len(self.view), under_replicated=1, moving=1),
+        )
         for node, port in self.ports.items():
-            out.nodes.add(address=pb.NodeAddress(node_id=node, host="127.0.0.1", port=port), state=node - 1, rack=f"r{node}", version="0.1.0",
-                          feature_level=7, voter=True, leaders=sum(leader == node for leader, _ in self.view), replicas=len(self.view))
+            out.nodes.add(
+                address=pb.NodeAddress(node_id=node, host="127.0.0.1", port=port),
+                state=node - 1,
+                rack=f"r{node}",
+                version="0.1.0",
+                feature_level=7,
+                voter=True,
+                leaders=sum(leader == node for leader, _ in self.view),
+                replicas=len(self.view),
+            )
         return out
 
     def ChangeCluster(self, request, context):
@@ -150,7 +185,9 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
         return pb.ChangeClusterResponse(changed=7)
 
     def ListTopics(self, request, context):
-        return pb.ListTopicsResponse(topics=[pb.TopicSummary(name="t", partitions=self.count, replication=len(self.ports))])
+        return pb.ListTopicsResponse(
+            topics=[pb.TopicSummary(name="t", partitions=self.count, replication=len(self.ports))]
+        )
 
     def ListOffsets(self, request, context):
         if self.on_list_offsets is not None:
@@ -166,7 +203,10 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
 
     def DeleteRecords(self, request, context):
         self.changes.append(request)
-        rows = [pb.ListOffsetsResult(topic=row.topic, partition=row.partition, offset=row.before_offset) for row in request.partitions]
+        rows = [
+            pb.ListOffsetsResult(topic=row.topic, partition=row.partition, offset=row.before_offset)
+            for row in request.partitions
+        ]
         return pb.ListOffsetsResponse(partitions=rows)
 
     def InitProducer(self, request, context):
@@ -174,11 +214,13 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
         with self.lock:
             self.ids += 1
             mine = self.ids + 1000 * (self.node_id - 1)
-            return pb.InitProducerResponse(producer_id=mine if self.producer_id is None else self.producer_id,
-                                           producer_epoch=self.producer_epoch)
+            return pb.InitProducerResponse(
+                producer_id=mine if self.producer_id is None else self.producer_id, producer_epoch=self.producer_epoch
+            )
 
     def _refused(self, row):
-        """How a batch with a producer id is answered if it is not to be stored; and where it is, if it was stored before."""
+        """How a batch with a producer id is answered if it is not to be stored; and where it is, if it was stored
+        before."""
         batch = record_batch.decode_one(row.batch)
         producers = self.logs.setdefault(row.partition, Partition()).producers
         known = producers.get(batch.producer_id)
@@ -208,7 +250,9 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
         values = [r.value.decode() for r in record_batch.decode_one(row.batch).records]
         log.values += values
         epoch = row.batch[12:16] if self.view is None else struct.pack(">i", self.view[row.partition][1])
-        log.batches.append((base, base + len(values) - 1, struct.pack(">q", base) + row.batch[8:12] + epoch + row.batch[16:]))
+        log.batches.append(
+            (base, base + len(values) - 1, struct.pack(">q", base) + row.batch[8:12] + epoch + row.batch[16:])
+        )
         self.lock.notify_all()
         return base
 
@@ -231,20 +275,29 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
                         state["read"] += 1
                         self.under_way_most = max(self.under_way_most, state["read"] - state["done"])
                     with self.lock:
-                        self.requests.append((stream, request.id, request.answered, [r.partition for r in request.partitions]))
+                        self.requests.append(
+                            (stream, request.id, request.answered, [r.partition for r in request.partitions])
+                        )
                     for row in request.partitions:
                         batch = record_batch.decode_one(row.batch)
                         values, numbered = [r.value.decode() for r in batch.records], batch.producer_id >= 0
                         result = pb.ProduceResult(topic=row.topic, partition=row.partition, base_offset=-1)
                         mark = failed.get(row.partition, 0)
-                        while self.view is not None and self.view[row.partition][1] < self.epochs[row.partition] and context.is_active():
+                        while (
+                            self.view is not None
+                            and self.view[row.partition][1] < self.epochs[row.partition]
+                            and context.is_active()
+                        ):
                             time.sleep(0.002)  # it can commit nothing until it hears of the new leader
                         verdict = self._not_leader(row.partition)
                         result.leader_epoch = 0 if self.view is None else self.view[row.partition][1]
                         if verdict is not None:
                             pass
                         elif mark and mark < request.id and request.answered < mark:
-                            verdict = (pb.PRECONDITION, {"retriable": True, "message": "an earlier batch was not appended"})
+                            verdict = (
+                                pb.PRECONDITION,
+                                {"retriable": True, "message": "an earlier batch was not appended"},
+                            )
                         elif self.on_row is not None:
                             verdict = self.on_row(Row(stream, request, row, values))
                             if isinstance(verdict, tuple) and not numbered:
@@ -257,7 +310,10 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
                                 elif verdict is None:
                                     verdict = refused
                         if verdict == "late":
-                            verdict = (pb.REPLICAS_LOST, {"retriable": True, "outcome_unknown": True, "message": "stored, no acks"})
+                            verdict = (
+                                pb.REPLICAS_LOST,
+                                {"retriable": True, "outcome_unknown": True, "message": "stored, no acks"},
+                            )
                         if isinstance(verdict, tuple):
                             result.error.CopyFrom(pb.Error(code=verdict[0], **verdict[1]))
                         elif verdict == "drop":
@@ -311,8 +367,13 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
                 refusal = self._not_leader(partition)
                 if refusal is not None:
                     del at[topic, partition]
-                    response.partitions.add(topic=topic, partition=partition, high_watermark=-1, leader_epoch=self.view[partition][1],
-                                            error=pb.Error(code=refusal[0], **refusal[1]))
+                    response.partitions.add(
+                        topic=topic,
+                        partition=partition,
+                        high_watermark=-1,
+                        leader_epoch=self.view[partition][1],
+                        error=pb.Error(code=refusal[0], **refusal[1]),
+                    )
             if response.partitions:
                 yield response
                 continue
@@ -322,8 +383,13 @@ class FakeServer(GroupCalls, streamit_pb2_grpc.StreamItServicer):
                     data = b"".join(b for base, last, b in log.batches if last >= offset)
                     if data:
                         at[topic, partition] = len(log.values)
-                        response.partitions.add(topic=topic, partition=partition, high_watermark=len(log.values),
-                                                next_offset=len(log.values), batches=data)
+                        response.partitions.add(
+                            topic=topic,
+                            partition=partition,
+                            high_watermark=len(log.values),
+                            next_offset=len(log.values),
+                            batches=data,
+                        )
                 if not response.partitions and time.monotonic() < sent + request.max_wait_ms / 2000:  # then a heartbeat
                     self.lock.wait(0.1)
                     continue

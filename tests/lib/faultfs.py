@@ -15,8 +15,20 @@ import struct
 import harness
 
 LIBRARY = os.path.join(harness.BUILD, "tests", "libfaultfs.so")
-CALLS = {"open": 1, "read": 2, "write": 4, "sync": 8, "mmap": 16, "rename": 32, "unlink": 64, "fallocate": 128,
-         "truncate": 256, "mkdir": 512, "close": 1024, "advise": 2048}
+CALLS = {
+    "open": 1,
+    "read": 2,
+    "write": 4,
+    "sync": 8,
+    "mmap": 16,
+    "rename": 32,
+    "unlink": 64,
+    "fallocate": 128,
+    "truncate": 256,
+    "mkdir": 512,
+    "close": 1024,
+    "advise": 2048,
+}
 SHORT = -1
 
 _HEADER = struct.Struct("=QQ")
@@ -52,7 +64,9 @@ class Rule:
 class Layer:
     """The files that a layer works with, and the environment that puts a daemon under it."""
 
-    def __init__(self, folder, root, journal=False, journal_bytes=512 << 20, boot_id=None, real_sync=True, name="layer"):
+    def __init__(
+        self, folder, root, journal=False, journal_bytes=512 << 20, boot_id=None, real_sync=True, name="layer"
+    ):
         self.root = os.path.realpath(root)
         self.control = os.path.join(folder, f"{name}.control")
         self.journal = os.path.join(folder, f"{name}.journal") if journal else None
@@ -72,7 +86,9 @@ class Layer:
     def prefix(self):
         """What stands before the daemon's own command line."""
         sets = [f"LD_PRELOAD={LIBRARY}", f"FAULTFS_ROOT={self.root}", f"FAULTFS_CONTROL={self.control}"]
-        sets += [f"ASAN_OPTIONS={os.environ.get('ASAN_OPTIONS', '')}:verify_asan_link_order=0"] if harness.SANITIZED else []
+        sets += (
+            [f"ASAN_OPTIONS={os.environ.get('ASAN_OPTIONS', '')}:verify_asan_link_order=0"] if harness.SANITIZED else []
+        )
         sets += [f"FAULTFS_JOURNAL={self.journal}"] if self.journal else []
         sets += [f"FAULTFS_BOOT_ID={self.boot_id}"] if self.boot_id else []
         sets += [] if self.real_sync else ["FAULTFS_NOSYNC=1"]
@@ -84,8 +100,22 @@ class Layer:
             at = _HEADER.size + index * _RULE.size
             if struct.unpack_from("=I", self.map, at)[0] == 0:
                 bits = sum(CALLS[c] for c in calls)
-                _RULE.pack_into(self.map, at, 0, bits, error, delay_us, per_million, int(kill), after, times, 0, 0, seed,
-                                path.encode())
+                _RULE.pack_into(
+                    self.map,
+                    at,
+                    0,
+                    bits,
+                    error,
+                    delay_us,
+                    per_million,
+                    int(kill),
+                    after,
+                    times,
+                    0,
+                    0,
+                    seed,
+                    path.encode(),
+                )
                 struct.pack_into("=I", self.map, at, 1)
                 return Rule(self, index)
         raise AssertionError("all rules are in use")

@@ -1,4 +1,5 @@
-"""What can go wrong with a cluster under load on the topic `t`, and how each fault ends. Where, when and for how long is drawn from `rng`.
+"""What can go wrong with a cluster under load on the topic `t`, and how each fault ends. Where, when and for how long
+is drawn from `rng`.
 
     cluster = test.cluster(proxied=True, sets=faults.SETS)
     kinds = faults.machines(test, cluster)             before the nodes start: machines that can be harmed
@@ -13,7 +14,8 @@ from machine import Machine
 
 
 class Faults:
-    """Each method does its harm and ends it. Returning does not mean that the cluster has recovered: faults may meet."""
+    """Each method does its harm and ends it. Returning does not mean that the cluster has recovered: faults may
+    meet."""
 
     def __init__(self, cluster, policy, rng, topics=("t",)):
         """`topics` must all survive the faults."""
@@ -25,11 +27,14 @@ class Faults:
 
     def _nodes(self):
         """(id, state, has a vote) of every node, as the cluster sees them."""
-        return [(node["id"], node["state"], node["voter"]) for node in (self.cluster.ask("cluster") or {"nodes": []})["nodes"]]
+        return [
+            (node["id"], node["state"], node["voter"])
+            for node in (self.cluster.ask("cluster") or {"nodes": []})["nodes"]
+        ]
 
     def whole(self):
-        """Wait until all replicas are in sync and all nodes have a vote: only then can the cluster bear the loss of what a node has stored,
-        or of two nodes."""
+        """Wait until all replicas are in sync and all nodes have a vote: only then can the cluster bear the loss of
+        what a node has stored, or of two nodes."""
         members = [(node.id, "up", True) for node in self.cluster.running]
         self._in_sync()
         harness.until(f"{members} are up and have votes", lambda: sorted(self._nodes()) == members)
@@ -85,8 +90,17 @@ class Faults:
         self.whole()
         first = self.cluster.leader("t", 0)
         first.kill()
-        second = harness.until("another leader", lambda: next(
-            (self.cluster[row["leader"]] for row in self.cluster.partitions("t")[:1] if row["leader"] not in (-1, first.id)), None))
+        second = harness.until(
+            "another leader",
+            lambda: next(
+                (
+                    self.cluster[row["leader"]]
+                    for row in self.cluster.partitions("t")[:1]
+                    if row["leader"] not in (-1, first.id)
+                ),
+                None,
+            ),
+        )
         second.kill()
         self._wait(1)
         self._start(first, second)
@@ -142,21 +156,27 @@ class Faults:
 
     def fail_disk(self):
         """Errors of writes and syncs. A node whose metadata they meet ends, and is started again."""
-        rule = self._any().machine.layer.rule(*self.rng.choice([["write"], ["sync"], ["write", "sync"]]), error=errno.EIO,
-                                              path=self.rng.choice(["", "storage_mmap/*"]), after=self.rng.randrange(50),
-                                              times=self.rng.choice([1, 5, 0]))
+        rule = self._any().machine.layer.rule(
+            *self.rng.choice([["write"], ["sync"], ["write", "sync"]]),
+            error=errno.EIO,
+            path=self.rng.choice(["", "storage_mmap/*"]),
+            after=self.rng.randrange(50),
+            times=self.rng.choice([1, 5, 0]),
+        )
         self._wait(3)
         rule.clear()
         self._restart_ended()
 
     def _restart_ended(self):
         """A start that has met the fault may fail only after its end, so wait until each start has succeeded."""
+
         def started():
             for node in self.cluster.running:
                 if node.process.poll() is not None:
                     node._ended()
                     self._start(node)
             return all(node.listeners for node in self.cluster.running)
+
         harness.until("all nodes have started", started)
 
     def lose_power(self):
@@ -182,7 +202,8 @@ class Faults:
         self._start(node)
 
     def restore_disk(self):
-        """A node is copied while it runs or is stopped, and later starts from that copy; perhaps after all nodes have died."""
+        """A node is copied while it runs or is stopped, and later starts from that copy; perhaps after all nodes have
+        died."""
         self.whole()
         node = self._any()
         if self.rng.random() < 0.3:
@@ -211,8 +232,10 @@ class Faults:
             file.write(data)
         before = len(node.logs())
         self._start(node)
-        harness.until(f"node {node.id} has found the damage in {path}", lambda: any(
-            line["event"] in ("log_damaged", "tail_cut") for line in node.logs()[before:]))
+        harness.until(
+            f"node {node.id} has found the damage in {path}",
+            lambda: any(line["event"] in ("log_damaged", "tail_cut") for line in node.logs()[before:]),
+        )
 
     # ---- maintenance
 
@@ -241,13 +264,18 @@ class Faults:
 KINDS = [name for name in vars(Faults) if not name.startswith("_") and name != "whole"]
 
 
-# Nodes look for damage soon, and often. What they say to each other passes a proxy in this process, which is late on a busy machine: leaders
-# of the metadata must not lose their majority by that, again and again.
-SETS = ["plugins.storage_mmap.scrub_delay_ms=500", "plugins.storage_mmap.scrub_interval_ms=1000", "plugins.metadata_raft.election_timeout_ms=1500"]
+# Nodes look for damage soon, and often. What they say to each other passes a proxy in this process, which is late on a
+# busy machine: leaders of the metadata must not lose their majority by that, again and again.
+SETS = [
+    "plugins.storage_mmap.scrub_delay_ms=500",
+    "plugins.storage_mmap.scrub_interval_ms=1000",
+    "plugins.metadata_raft.election_timeout_ms=1500",
+]
 
 
 def machines(test, cluster):
-    """Give each node a machine that can be harmed, and the cluster a spare node. @return the kinds of faults that can be played here"""
+    """Give each node a machine that can be harmed, and the cluster a spare node.
+    @return the kinds of faults that can be played here"""
     cluster.add(4)
     missing = set()
     for node in cluster.nodes.values():

@@ -49,8 +49,8 @@ def paths(descriptor, above=()):
 class Requests:
     """Encodes requests in which one field is grown.
 
-    value(field, row, path) returns the value of a field in row number `row`, or None to omit it. For a field that is a message, any
-    other value means one row. `path` begins with the grown field if that is in the same message.
+    value(field, row, path) returns the value of a field in row number `row`, or None to omit it. For a field that is a
+    message, any other value means one row. `path` begins with the grown field if that is in the same message.
     """
 
     def __init__(self, value):
@@ -84,7 +84,8 @@ class Requests:
 
 
 def largest(most, is_legal):
-    """The largest legal size up to `most`, within an eighth; a power of two is found exactly. Returns 0 if none is legal."""
+    """The largest legal size up to `most`, within an eighth; a power of two is found exactly. Returns 0 if none is
+    legal."""
     size = most = 1 << most.bit_length() >> 1
     while size and not is_legal(size):
         size //= 2
@@ -96,10 +97,10 @@ def largest(most, is_legal):
 class Connection:
     """Sends calls as fast as flow control allows, and drops what it receives. It decodes no header, and never blocks.
 
-    calls: an iterator that several connections can share. Each call is its header block and a list of bytes. If the list
-    ends with None, the client does not close its side of the stream.
-    reading: "read"; "unread" keeps the window of every stream at 0, so that no response can be sent; "deaf" opens the windows, but
-    stops reading the socket when the server has opened its own.
+    calls: an iterator that several connections can share. Each call is its header block and a list of bytes. If the
+    list ends with None, the client does not close its side of the stream.
+    reading: "read"; "unread" keeps the window of every stream at 0, so that no response can be sent; "deaf" opens the
+    windows, but stops reading the socket when the server has opened its own.
     """
 
     def __init__(self, address, tls, calls, reading, timeout):
@@ -145,7 +146,9 @@ class Connection:
             piece = pieces.popleft()
             if size < len(piece):
                 pieces.appendleft(piece[size:])
-            self.output += http2.frame(http2.DATA, 0 if pieces or stream in self.endless else http2.END_STREAM, stream, length=size)
+            self.output += http2.frame(
+                http2.DATA, 0 if pieces or stream in self.endless else http2.END_STREAM, stream, length=size
+            )
             self.output += piece[:size]
             self.window -= size
             self.sent[stream] += size
@@ -212,4 +215,6 @@ class Connection:
 
 def wait(connections, timeout):
     """Wait until one of the connections can go on."""
-    select.select([c.socket for c in connections if c.listens], [c.socket for c in connections if c.output], [], timeout)
+    select.select(
+        [c.socket for c in connections if c.listens], [c.socket for c in connections if c.output], [], timeout
+    )

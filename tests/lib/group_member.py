@@ -4,8 +4,9 @@
     for topic, partition, offset, value in member.read(): ...
     member.commit()
 
-Worker reads and commits by itself. crash() closes the connection without a word, hang() lets the member stand still with its connection
-open. Members remember when they might read which partition, and what they committed; wrong() checks that of all members together.
+Worker reads and commits by itself. crash() closes the connection without a word, hang() lets the member stand still
+with its connection open. Members remember when they might read which partition, and what they committed; wrong() checks
+that of all members together.
 """
 
 import itertools
@@ -86,7 +87,8 @@ class Once(Caller):
 
 
 class Span:
-    """A time in which a member might read a partition: from the answer that gave it to the request that gave it back."""
+    """A time in which a member might read a partition: from the answer that gave it to the request that gave it
+    back."""
 
     def __init__(self, member, key, offset, begin):
         self.member, self.key, self.offset = member, key, offset
@@ -105,8 +107,14 @@ class Member:
 
     def __init__(self, target, group, topics, instance="", start=0, session_ms=0, rebalance_ms=0, auto=True):
         self.call = Caller(target)
-        self.request = pb.PollAssignmentRequest(group=group, topics=topics, instance_id=instance, start_timestamp_ms=start,
-                                                session_timeout_ms=session_ms, rebalance_timeout_ms=rebalance_ms)
+        self.request = pb.PollAssignmentRequest(
+            group=group,
+            topics=topics,
+            instance_id=instance,
+            start_timestamp_ms=start,
+            session_timeout_ms=session_ms,
+            rebalance_timeout_ms=rebalance_ms,
+        )
         self.auto = auto  # commit and give back what is taken away, at once
         self.changed = threading.Condition(threading.RLock())
         self.assigned, self.rows = {}, {}
@@ -172,7 +180,8 @@ class Member:
                 span.end, span.lost = time.monotonic(), lost
 
     def _take(self, rows, answered):
-        """All that may be read from now on. How far the rest was read is committed before the next call gives it back."""
+        """All that may be read from now on. How far the rest was read is committed before the next call gives it
+        back."""
         gone = {key: row for key, row in self.rows.items() if key not in rows}
         for key, row in rows.items():
             if key not in self.rows:
@@ -197,7 +206,9 @@ class Member:
 
     def _commit(self, offsets, **fields):
         """@return a status for each partition"""
-        request = pb.CommitOffsetsRequest(**{"group": self.request.group, "member_id": self.id, "member_epoch": self.epoch, **fields})
+        request = pb.CommitOffsetsRequest(
+            **{"group": self.request.group, "member_id": self.id, "member_epoch": self.epoch, **fields}
+        )
         sent = []
         for (topic, partition), offset in offsets.items():
             request.partitions.add(topic=topic, partition=partition, offset=offset)
@@ -229,7 +240,9 @@ class Member:
         for key, offset in list(self.assigned.items()):
             row = self._fetch(*key, offset, most)
             with self.changed:
-                if row and not self.halted and self.assigned.get(key) == offset:  # it may have been taken away meanwhile
+                if (
+                    row and not self.halted and self.assigned.get(key) == offset
+                ):  # it may have been taken away meanwhile
                     out += [(*key, record.offset, record.value) for record in row.records]
                     self.assigned[key] = row.next_offset
         return out
@@ -295,7 +308,9 @@ class Member:
     def wait(self, what, condition, timeout=harness.WAIT_S):
         with self.changed:
             done = self.changed.wait_for(lambda: self.error or condition(self), timeout)
-            assert done and not self.error, f"{what}: {self.error or f'not within {timeout} s'}; it has {sorted(self.rows)}"
+            assert (
+                done and not self.error
+            ), f"{what}: {self.error or f'not within {timeout} s'}; it has {sorted(self.rows)}"
         return self
 
     def wait_assigned(self, count, timeout=harness.WAIT_S):
@@ -343,15 +358,21 @@ def wait_settled(members, partitions, timeout=harness.WAIT_S):
         assert not errors, errors[0]
         keys = [key for member in members for key in list(member.rows)]
         sizes = sorted(len(member.rows) for member in members)
-        return len(keys) == len(set(keys)) == partitions and sizes[-1] - sizes[0] <= 1 and not any(m.kept for m in members)
-    harness.until(lambda: f"{partitions} partitions are shared equally: {[len(m.rows) for m in members]}", settled, timeout)
+        return (
+            len(keys) == len(set(keys)) == partitions and sizes[-1] - sizes[0] <= 1 and not any(m.kept for m in members)
+        )
+
+    harness.until(
+        lambda: f"{partitions} partitions are shared equally: {[len(m.rows) for m in members]}", settled, timeout
+    )
     return time.monotonic() - begin
 
 
 def wrong(members):
     """What all members of a group have seen breaks these rules:
     - No two members may read a partition at the same time, unless one of them was lost: then the server decides.
-    - A member begins at the last committed offset: not before one whose commit was confirmed, nor behind all that were sent.
+    - A member begins at the last committed offset: not before one whose commit was confirmed, nor behind all that were
+      sent.
     @return sentences"""
     out = []
     spans = sorted((span for member in members for span in member.spans), key=lambda span: (span.key, span.begin))

@@ -16,9 +16,23 @@ _HERE = os.path.join(harness.ROOT, "tests", "integration", "proto")
 def _generate():
     out = tempfile.mkdtemp(prefix="streamit-pb-")
     atexit.register(shutil.rmtree, out, True)
-    subprocess.run([sys.executable, "-m", "grpc_tools.protoc", "-I", os.path.join(harness.ROOT, "proto"), "-I", _HERE,
-                    f"--python_out={out}", f"--grpc_python_out={out}", "streamit/v1/streamit.proto", "health.proto",
-                    "reflection.proto"], check=True)
+    subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "grpc_tools.protoc",
+            "-I",
+            os.path.join(harness.ROOT, "proto"),
+            "-I",
+            _HERE,
+            f"--python_out={out}",
+            f"--grpc_python_out={out}",
+            "streamit/v1/streamit.proto",
+            "health.proto",
+            "reflection.proto",
+        ],
+        check=True,
+    )
     sys.path.insert(0, out)
 
 
@@ -45,7 +59,11 @@ class Client:
     def __init__(self, node, options=(), credentials=None):
         """credentials: for TLS, from certificates.Authority.grpc()."""
         address, options = node if isinstance(node, str) else node.server, [*UNLIMITED, *options]
-        self.channel = grpc.secure_channel(address, credentials, options) if credentials else grpc.insecure_channel(address, options)
+        self.channel = (
+            grpc.secure_channel(address, credentials, options)
+            if credentials
+            else grpc.insecure_channel(address, options)
+        )
         self.api = streamit_pb2_grpc.StreamItStub(self.channel)
         self.health = health_pb2_grpc.HealthStub(self.channel)
         self.reflection = reflection_pb2_grpc.ServerReflectionStub(self.channel)
@@ -61,8 +79,10 @@ class Client:
 
     def create(self, name, partitions=1, replication=1, config=None, **kwargs):
         entries = [pb.ConfigEntry(key=k, value=v) for k, v in (config or {}).items()]
-        return self.api.CreateTopic(pb.CreateTopicRequest(name=name, partitions=partitions, replication=replication,
-                                                          config=entries, **kwargs), timeout=harness.WAIT_S)
+        return self.api.CreateTopic(
+            pb.CreateTopicRequest(name=name, partitions=partitions, replication=replication, config=entries, **kwargs),
+            timeout=harness.WAIT_S,
+        )
 
     def produce_rows(self, rows, acks=pb.ACKS_LEADER, timeout=harness.WAIT_S, **kwargs):
         """rows: (topic, partition, batch bytes). Returns the results of the rows."""
@@ -76,15 +96,25 @@ class Client:
         batch = records if isinstance(records, bytes) else record_batch.encode(records)
         return self.produce_rows([(topic, partition, batch)], acks, **kwargs)[0]
 
-    def fetch(self, topic, partition, offset, max_wait_ms=0, max_bytes=1 << 20, min_bytes=1, timeout=harness.WAIT_S, decode=False,
-              **kwargs):
+    def fetch(
+        self,
+        topic,
+        partition,
+        offset,
+        max_wait_ms=0,
+        max_bytes=1 << 20,
+        min_bytes=1,
+        timeout=harness.WAIT_S,
+        decode=False,
+        **kwargs,
+    ):
         request = pb.FetchRequest(max_wait_ms=max_wait_ms, min_bytes=min_bytes, max_bytes=max_bytes, decode=decode)
         request.partitions.add(topic=topic, partition=partition, offset=offset, **kwargs)
         return self.api.Fetch(request, timeout=timeout).partitions[0]
 
     def read(self, topic, partition, offset=0, end=None, sparse=False):
-        """All records from `offset` to the high watermark (or `end`), each batch checked by the oracle. sparse: the topic is
-        compacted."""
+        """All records from `offset` to the high watermark (or `end`), each batch checked by the oracle. sparse: the
+        topic is compacted."""
         out = []
         while end is None or offset < end:
             row = self.fetch(topic, partition, offset)

@@ -21,21 +21,34 @@ def check_capitals(test, node, command, **options):
         test.cli(node, "create-topic", "--name", topic, "--partitions", 2)
 
     def copies():
-        return sorted(test.cli(node, "consume", "--topic", "capitals", "--from", "beginning", "--until-end").out.split())
+        return sorted(
+            test.cli(node, "consume", "--topic", "capitals", "--from", "beginning", "--until-end").out.split()
+        )
 
     for run in "ab":
         more = [f"{run}{i}" for i in range(20)]
-        test.cli(node, "produce", "--topic", "words", "--key-separator", ":", data="".join(f"{w}:{w}\n" for w in more).encode())
+        test.cli(
+            node,
+            "produce",
+            "--topic",
+            "words",
+            "--key-separator",
+            ":",
+            data="".join(f"{w}:{w}\n" for w in more).encode(),
+        )
         words += more
         program = harness.spawn([*command, "capitals-1"], **options)
-        harness.until("the words are copied", lambda: program.poll() is not None or {w.upper() for w in words} <= set(copies()))
+        harness.until(
+            "the words are copied", lambda: program.poll() is not None or {w.upper() for w in words} <= set(copies())
+        )
         program.terminate()
         test.assertEqual(program.wait(harness.WAIT_S), 0)
     test.assertEqual(copies(), sorted(word.upper() for word in words))
 
 
 def check_producer_and_members(test, producer, member, faults=("kill",), **options):
-    """The programs of applications.md have the address of a load balancer, while the nodes behind it fail one after the other.
+    """The programs of applications.md have the address of a load balancer, while the nodes behind it fail one after the
+    other.
 
     A hung node is not behind the balancer, because a client needs 20 s to notice that its own node hangs."""
     nodes = cluster.Cluster(test.folder, sets=["broker.group_session_timeout_ms=3000"])
@@ -64,6 +77,7 @@ def check_producer_and_members(test, producer, member, faults=("kill",), **optio
         def printed():
             test.assertEqual([program.poll() for program in (writer, *members)], [None] * 3, "a program has ended")
             return {line for name in "ab" for line in harness.read(test.path(name)).split(b"\n")[:-1]}
+
         harness.until(lambda: f"{count} records are printed, not {len(printed())}", lambda: len(printed()) >= count)
 
     for number, fault in enumerate(faults):

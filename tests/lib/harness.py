@@ -11,9 +11,9 @@
 Every daemon gets a data folder and ports of its own, so tests run in parallel and beside a daemon of the user. A daemon
 dies with the test, even when the test itself is killed; teardown checks that no process or file has stayed.
 
-Environment: STREAMIT_BUILD (the build folder), STREAMIT_KEEP=1 (keep data folders and logs of every test; "failed": of those that failed),
-STREAMIT_SEED (repeat the random choices of a run), STREAMIT_TEST_FULL=1 (the long versions), STREAMIT_SANITIZED (1 or 0; default: from
-the CMake cache of the build).
+Environment: STREAMIT_BUILD (the build folder), STREAMIT_KEEP=1 (keep data folders and logs of every test; "failed": of
+those that failed), STREAMIT_SEED (repeat the random choices of a run), STREAMIT_TEST_FULL=1 (the long versions),
+STREAMIT_SANITIZED (1 or 0; default: from the CMake cache of the build).
 """
 
 import atexit
@@ -39,12 +39,15 @@ ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)
 BUILD = os.path.abspath(os.environ.get("STREAMIT_BUILD") or os.path.join(ROOT, "build"))
 DAEMON = os.path.join(BUILD, "bin", "streamitd")
 CLI = os.path.join(BUILD, "bin", "streamit")
-# The build with fault points: this one if it was configured so, else the folder beside it that `make build-faults` builds.
+# The build with fault points: this one if it was configured so, else the folder beside it that `make build-faults`
+# builds.
 FAULT_BUILD = os.path.abspath(os.environ.get("STREAMIT_FAULT_BUILD") or BUILD + "-faults")
 FAULT_DAEMON = os.path.join(FAULT_BUILD, "bin", "streamitd")
 CONFIG = os.path.join(ROOT, "etc", "standalone.cfg")
 FULL = os.environ.get("STREAMIT_TEST_FULL") == "1"
-OBEY_MODES = ["setpriv", "--bounding-set=-dac_override"] if os.geteuid() == 0 else []  # a prefix: root then cannot write everywhere
+OBEY_MODES = (
+    ["setpriv", "--bounding-set=-dac_override"] if os.geteuid() == 0 else []
+)  # a prefix: root then cannot write everywhere
 COMPLAINT = re.compile(rb"Sanitizer|runtime error:|assertion failed|STI_ASSERT")
 
 
@@ -86,9 +89,11 @@ def seed():
 
 
 def until(what, condition, timeout=WAIT_S):
-    """Poll until condition() is true, and return its value. `what` is the text for a failure, or a function that returns the text.
+    """Poll until condition() is true, and return its value. `what` is the text for a failure, or a function that
+    returns the text.
 
-    A poll may start a program. So the pause grows up to twice the time of a poll, and a test that waits leaves the cores to others."""
+    A poll may start a program. So the pause grows up to twice the time of a poll, and a test that waits leaves the
+    cores to others."""
     begin = polled = time.monotonic()
     while not (value := condition()):
         now = time.monotonic()
@@ -100,7 +105,8 @@ def until(what, condition, timeout=WAIT_S):
 
 
 def reserve_port():
-    """A port that no other test gets while this program runs. Connections to it are refused until a server with SO_REUSEADDR listens."""
+    """A port that no other test gets while this program runs. Connections to it are refused until a server with
+    SO_REUSEADDR listens."""
     both = socket.has_dualstack_ipv6()
     holder = socket.socket(socket.AF_INET6 if both else socket.AF_INET)
     holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -116,13 +122,17 @@ def fixed_port():
 
 
 def has_kafka(config):
-    """Does a configuration file, or one that it includes, have a Kafka listener? An option for it would otherwise add one."""
+    """Does a configuration file, or one that it includes, have a Kafka listener? An option for it would otherwise add
+    one."""
     text = read(config).decode(errors="replace") if os.path.isfile(config) else ""
-    return bool(re.search(r"^[^#\n]*\btransport_kafka\s*[:=]", text, re.M)) or any(map(has_kafka, re.findall(r'^@include "(.*)"', text, re.M)))
+    return bool(re.search(r"^[^#\n]*\btransport_kafka\s*[:=]", text, re.M)) or any(
+        map(has_kafka, re.findall(r'^@include "(.*)"', text, re.M))
+    )
 
 
 def with_store(folder, config=CONFIG, plugin=None):
-    """A copy of a configuration, in `folder`. Its object store is the group `plugin`, or else the folder `store` there."""
+    """A copy of a configuration, in `folder`. Its object store is the group `plugin`, or else the folder `store`
+    there."""
     store, path = os.path.join(folder, "store"), os.path.join(folder, f"store-{os.path.basename(config)}")
     os.makedirs(store, exist_ok=True)
     plugin = plugin or f'objects_folder: {{ path = "{store}"; }};'
@@ -157,7 +167,8 @@ def read(path):
 
 
 def skip_if_left_out(log):
-    """Skip the test if the daemon's log names a missing plugin that the build has left out. The gates leave none out."""
+    """Skip the test if the daemon's log names a missing plugin that the build has left out. The gates leave none
+    out."""
     names = re.findall(r"/(\w+)\.so: No such file", log)
     for line in read(os.path.join(BUILD, "left-out.txt")).decode().splitlines() if names else []:
         if line.split()[0] in names:
@@ -230,13 +241,18 @@ class Node:
 
     def wait_started(self):
         """Wait until the daemon is ready or has ended. Returns True if it became ready."""
-        until(lambda: f"{self.name} is ready:\n{self.log_text()}", lambda: self._ready.wait(0.2) or not self._reader.is_alive())
+        until(
+            lambda: f"{self.name} is ready:\n{self.log_text()}",
+            lambda: self._ready.wait(0.2) or not self._reader.is_alive(),
+        )
         return self._ready.is_set()
 
     def wait_ready(self):
         if not self.wait_started():
             skip_if_left_out(self.log_text())
-            raise AssertionError(f"{self.name} ended with {self.process.wait(WAIT_S)} before it was ready:\n{self.log_text()}")
+            raise AssertionError(
+                f"{self.name} ended with {self.process.wait(WAIT_S)} before it was ready:\n{self.log_text()}"
+            )
 
     @property
     def server(self):
@@ -264,15 +280,15 @@ class Node:
         return 0 if self._leak_check_died() else status
 
     def _leak_check_died(self):
-        """Did the leak check itself crash, behind an orderly end? Its tracer may, where it meets a thread of a library that is
-        just ending; that says nothing of the daemon, so its lines leave the log."""
+        """Did the leak check itself crash, behind an orderly end? Its tracer may, where it meets a thread of a library
+        that is just ending; that says nothing of the daemon, so its lines leave the log."""
         last = [i for i, line in enumerate(self._lines) if b'"event":"stopped"' in line][-1:]
-        rest = self._lines[last[0] + 1:] if last else []
+        rest = self._lines[last[0] + 1 :] if last else []
         if not any(b"LeakSanitizer has encountered a fatal error" in line for line in rest):
             return False
         if not all(line.startswith((b"Tracer caught", b"==")) or not line.strip() for line in rest):
             return False
-        del self._lines[last[0] + 1:]
+        del self._lines[last[0] + 1 :]
         return True
 
     def kill(self):
@@ -294,7 +310,9 @@ class Node:
     def pause(self):
         """The process stands still, and its connections stay open."""
         self.process.send_signal(signal.SIGSTOP)
-        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)  # threads run on until each has got the signal
+        os.waitid(
+            os.P_PID, self.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT
+        )  # threads run on until each has got the signal
 
     def resume(self):
         self.process.send_signal(signal.SIGCONT)
@@ -311,7 +329,8 @@ class Node:
         return [line.decode(errors="replace") for line in self._lines if COMPLAINT.search(line)]
 
     def first_complaint(self):
-        """The first complaint with the lines after it, which hold the stacks; "" if there is none. The end of a log may lack them."""
+        """The first complaint with the lines after it, which hold the stacks; "" if there is none. The end of a log may
+        lack them."""
         lines = itertools.dropwhile(lambda line: not COMPLAINT.search(line), self._lines)
         return b"".join(itertools.islice(lines, 30)).decode(errors="replace")
 
@@ -326,14 +345,18 @@ class Node:
 
     def wait_log(self, event, since=0, **fields):
         """Wait for such a log line, and return the first one."""
-        return until(lambda: f"event {event} {fields or ''}:\n{self.log_text()}", lambda: self.events(event, since, **fields))[0]
+        return until(
+            lambda: f"event {event} {fields or ''}:\n{self.log_text()}", lambda: self.events(event, since, **fields)
+        )[0]
 
     https = None  # an ssl.SSLContext, if the HTTP port requires TLS
 
     def get(self, path):
         """Status and body of an HTTP request, whatever the status."""
         try:
-            with urllib.request.urlopen(f"{'https' if self.https else 'http'}://{self.http}{path}", timeout=WAIT_S, context=self.https) as answer:
+            with urllib.request.urlopen(
+                f"{'https' if self.https else 'http'}://{self.http}{path}", timeout=WAIT_S, context=self.https
+            ) as answer:
                 return answer.status, answer.read().decode()
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()
@@ -346,10 +369,14 @@ class Node:
         return {series: float(value) for series, _, value in rows}
 
     def metric(self, series, absent=None):
-        """The sum of the series that match `name` or `name{label="value"}`. If none matches, returns `absent`, or fails without it."""
+        """The sum of the series that match `name` or `name{label="value"}`. If none matches, returns `absent`, or fails
+        without it."""
         name, _, labels = series.rstrip("}").partition("{")
-        values = [value for found, value in self.metrics().items()
-                  if found.partition("{")[0] == name and all(label in found for label in labels.split(","))]
+        values = [
+            value
+            for found, value in self.metrics().items()
+            if found.partition("{")[0] == name and all(label in found for label in labels.split(","))
+        ]
         assert values or absent is not None, f"no metric {series}"
         return sum(values) if values else absent
 
@@ -397,7 +424,9 @@ class Result:
         raise AssertionError(f"no summary in:\n{self.err}")
 
     def __repr__(self):
-        return f"{' '.join(map(str, self.args))}: exit {self.status}\nstdout: {self.out[:2000]}\nstderr: {self.err[:4000]}"
+        return (
+            f"{' '.join(map(str, self.args))}: exit {self.status}\nstdout: {self.out[:2000]}\nstderr: {self.err[:4000]}"
+        )
 
 
 def terminal():
@@ -448,8 +477,11 @@ class TestCase(unittest.TestCase):
     def _reports(self):
         """The tracebacks of this test's failures so far."""
         result = getattr(getattr(self, "_outcome", None), "result", None)
-        return [text for test, text in getattr(result, "failures", []) + getattr(result, "errors", [])
-                if getattr(test, "test_case", test) is self]
+        return [
+            text
+            for test, text in getattr(result, "failures", []) + getattr(result, "errors", [])
+            if getattr(test, "test_case", test) is self
+        ]
 
     def _failed(self):
         outcome = getattr(self, "_outcome", None)
@@ -481,8 +513,13 @@ class TestCase(unittest.TestCase):
         """Run the command line against a node (or HOST:PORT, or None for no --server) and check its exit status."""
         address = server.server if isinstance(server, Node) else server
         command = [CLI] + (["--server", address] if address else []) + list(options) + [str(a) for a in args]
-        process = spawn(command, stdin=subprocess.PIPE if data is not None else subprocess.DEVNULL,
-                        stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=env)
+        process = spawn(
+            command,
+            stdin=subprocess.PIPE if data is not None else subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            env=env,
+        )
         try:
             out, err = process.communicate(data, timeout=timeout)
         except subprocess.TimeoutExpired:
@@ -497,23 +534,31 @@ class TestCase(unittest.TestCase):
         return result
 
     def visible(self, node, failure, unless=lambda: False):
-        """The failure shows in metrics, log and /ready as its row of docs/reference/OPERATIONS.md says. The wait also ends when unless() is true."""
+        """The failure shows in metrics, log and /ready as its row of docs/reference/OPERATIONS.md says. The wait also
+        ends when unless() is true."""
         metrics, events, ready, _ = failures()[failure]
         for event in re.findall(r"`(\w+)`", events):
-            until(lambda event=event: f"event {event}:\n{node.log_text()}", lambda event=event: node.events(event) or unless())
+            until(
+                lambda event=event: f"event {event}:\n{node.log_text()}",
+                lambda event=event: node.events(event) or unless(),
+            )
         if ready == "none":
             return
         status, condition = ready.partition(", ")[::2]
         expected = set() if condition == "nothing" else {condition.strip("`")}
 
         def wrong():
-            found = [f"{name} is {value}" for name, zero in re.findall(r"`([^`]+)`( = 0)?", metrics)
-                     if ((value := node.metric(name, 0)) > 0) == bool(zero)]
+            found = [
+                f"{name} is {value}"
+                for name, zero in re.findall(r"`([^`]+)`( = 0)?", metrics)
+                if ((value := node.metric(name, 0)) > 0) == bool(zero)
+            ]
             code, body = node.get("/ready")
             listed = {c["condition"] for c in json.loads(body)["conditions"]}
             if code != int(status) or not expected <= listed or (listed and not expected):
                 found.append(f"/ready is {code}, {body}")
             return found
+
         until(lambda: f"{failure}: {wrong()}", lambda: not wrong() or unless())
 
     def error(self, result, code):
@@ -552,8 +597,8 @@ def text_lines(rng, count, width=120):
 
 
 def main(mounts=False):
-    """Run the tests of this program; with mounts=True in a mount namespace of its own, so that no mount outlives it, where the machine
-    allows that."""
+    """Run the tests of this program; with mounts=True in a mount namespace of its own, so that no mount outlives it,
+    where the machine allows that."""
     if not os.access(DAEMON, os.X_OK) or not os.access(CLI, os.X_OK):
         sys.exit(f"no programs in {BUILD}/bin: make build")
     if mounts and not own_mounts() and can_mount():

@@ -48,8 +48,15 @@ def field(name, value):
 
 def request(path, more=()):
     """The headers of a gRPC call."""
-    rows = [(":method", "POST"), (":scheme", "http"), (":path", path), (":authority", "localhost"), ("te", "trailers"),
-            ("content-type", "application/grpc"), *more]
+    rows = [
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":path", path),
+        (":authority", "localhost"),
+        ("te", "trailers"),
+        ("content-type", "application/grpc"),
+        *more,
+    ]
     return b"".join(field(n, v) for n, v in rows)
 
 
@@ -94,7 +101,9 @@ class Wire:
             return False
 
     def begin(self, **kwargs):
-        return self.send(PREFACE + settings(**kwargs) + frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", WINDOW_MOST - 65535)))
+        return self.send(
+            PREFACE + settings(**kwargs) + frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", WINDOW_MOST - 65535))
+        )
 
     def headers(self, stream, block, end=False):
         return self.send(frame(HEADERS, END_HEADERS | (END_STREAM if end else 0), stream, block))
@@ -102,11 +111,15 @@ class Wire:
     def data(self, stream, payload, end=False):
         """In frames of the size that every peer takes; the server's windows are not minded."""
         rows = [payload[i : i + 16384] for i in range(0, len(payload), 16384)] or [b""]
-        return self.send(b"".join(frame(DATA, END_STREAM if end and i == len(rows) - 1 else 0, stream, row)
-                                  for i, row in enumerate(rows)))
+        return self.send(
+            b"".join(
+                frame(DATA, END_STREAM if end and i == len(rows) - 1 else 0, stream, row) for i, row in enumerate(rows)
+            )
+        )
 
     def ping(self):
-        """Wait until the server has read everything that was sent so far. Returns False if it closes the connection instead."""
+        """Wait until the server has read everything that was sent so far. Returns False if it closes the connection
+        instead."""
         self.send(frame(PING, 0, 0, b"still up"))
         seen = b""
         while b"still up" not in seen and (piece := self.socket.recv(65536)):

@@ -43,12 +43,14 @@ class Fault:
 def response(status, body=b"", headers=()):
     """The bytes of a response. `headers` is a dict, or a list of pairs."""
     fields = {**dict(headers), "Content-Length": len(body)}
-    return (f"HTTP/1.1 {status} Status\r\n" + "".join(f"{name}: {value}\r\n" for name, value in fields.items()) + "\r\n").encode("latin-1") + body
+    return (
+        f"HTTP/1.1 {status} Status\r\n" + "".join(f"{name}: {value}\r\n" for name, value in fields.items()) + "\r\n"
+    ).encode("latin-1") + body
 
 
 def _flip(data):
     middle = len(data) // 2
-    return data and data[:middle] + bytes([data[middle] ^ 1]) + data[middle + 1:]
+    return data and data[:middle] + bytes([data[middle] ^ 1]) + data[middle + 1 :]
 
 
 class _Handler(http.server.BaseHTTPRequestHandler):
@@ -113,11 +115,13 @@ class Proxy:
             server.server_close()
 
     def fault(self, kind, method=None, path="", times=1, seconds=None, status=503):
-        """Spoil the next `times` requests (None: all) that have this method, and whose path and query match the regular expression.
+        """Spoil the next `times` requests (None: all) that have this method, and whose path and query match the regular
+        expression.
 
         delay: wait for `seconds` (None: until clear()), then pass the request on, even if the client has given up.
-        status: answer with `status`. cut_request, cut_response: close the connection in the middle of the body; the server has done
-        the work of a cut response. flip_request, flip_response: change one bit in the middle of the body.
+        status: answer with `status`. cut_request, cut_response: close the connection in the middle of the body; the
+        server has done the work of a cut response. flip_request, flip_response: change one bit in the middle of the
+        body.
 
         Returns the fault; its `hits` counts the requests.
         """
@@ -137,8 +141,13 @@ class Proxy:
         with self._lock:
             self.requests[request.method] += 1
             self.bytes_up += len(request.body)
-            faults = {fault.kind: fault for fault in reversed(self._faults)
-                      if fault.hits != fault.times and fault.method in (None, request.method) and re.search(fault.path, request.path)}
+            faults = {
+                fault.kind: fault
+                for fault in reversed(self._faults)
+                if fault.hits != fault.times
+                and fault.method in (None, request.method)
+                and re.search(fault.path, request.path)
+            }
             for fault in faults.values():
                 fault.hits += 1
         if "delay" in faults:
@@ -147,18 +156,29 @@ class Proxy:
             send(response(faults["status"].status, SLOW_DOWN))
             return True
         sent = _flip(request.body) if "flip_request" in faults else request.body
-        with contextlib.closing(http.client.HTTPConnection(urllib.parse.urlsplit(self.target).netloc, timeout=harness.WAIT_S)) as server:
+        with contextlib.closing(
+            http.client.HTTPConnection(urllib.parse.urlsplit(self.target).netloc, timeout=harness.WAIT_S)
+        ) as server:
             headers = {name: value for name, value in request.headers.items() if name != "Expect"}
-            server.request(request.method, request.path, (sent[:len(sent) // 2] if "cut_request" in faults else sent) or None, headers)
+            server.request(
+                request.method,
+                request.path,
+                (sent[: len(sent) // 2] if "cut_request" in faults else sent) or None,
+                headers,
+            )
             if "cut_request" in faults:
                 return False
             answer = server.getresponse()
             body = answer.read()
         with self._lock:
             self.bytes_down += len(body)
-        headers = [pair for pair in answer.getheaders() if pair[0].lower() not in ("content-length", "transfer-encoding", "connection")]
+        headers = [
+            pair
+            for pair in answer.getheaders()
+            if pair[0].lower() not in ("content-length", "transfer-encoding", "connection")
+        ]
         data = response(answer.status, _flip(body) if "flip_response" in faults else body, headers)
         if "cut_response" in faults:
-            data = data[:-((len(body) + 1) // 2)] if body else b""
+            data = data[: -((len(body) + 1) // 2)] if body else b""
         send(data)
         return "cut_response" not in faults

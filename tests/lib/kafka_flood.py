@@ -1,4 +1,5 @@
-"""Kafka requests of extreme shapes, made from the tables of the codec, and a cheap client that floods a node with them."""
+"""Kafka requests of extreme shapes, made from the tables of the codec, and a cheap client that floods a node with
+them."""
 
 import collections
 import socket
@@ -10,7 +11,8 @@ TEXTS = ("STRING", "TEXT", "BYTES", "RECORDS")
 STRING_BYTES_MAX = 32767
 PADDING = 1000  # a tag that no request has
 SERIAL = "%serial%"  # a place for the number of the request
-# The first rows of an array are encoded one by one. The others are copies of the row TEMPLATE, in which its number is replaced.
+# The first rows of an array are encoded one by one. The others are copies of the row TEMPLATE, in which its number is
+# replaced.
 ROWS_ENCODED, TEMPLATE = 8, 0x7A7B7C7D
 Rows = collections.namedtuple("Rows", "count data")
 
@@ -47,7 +49,9 @@ class Requests(kafka_wire.Writer):
         return self.length(field, value.count) + value.data if isinstance(value, Rows) else super().value(field, value)
 
     def _lookup(self, parent, field, row, default):
-        keys = [key for key in (f"{parent}.{field.name}", f"{self.api.name}.{field.name}", field.name) if key in self.values]
+        keys = [
+            key for key in (f"{parent}.{field.name}", f"{self.api.name}.{field.name}", field.name) if key in self.values
+        ]
         value = self.values[keys[0]] if keys else default
         return value(row) if callable(value) else value
 
@@ -61,7 +65,10 @@ class Requests(kafka_wire.Writer):
         out = [self.value(field.inner, self._item(parent, field, row)) for row in range(min(count, ROWS_ENCODED))]
         template = self.value(field.inner, self._item(parent, field, TEMPLATE))
         number, text = TEMPLATE.to_bytes(4, "big"), text_of(TEMPLATE).encode()
-        out += [template.replace(text, b"%08x" % row).replace(number, row.to_bytes(4, "big")) for row in range(ROWS_ENCODED, count)]
+        out += [
+            template.replace(text, b"%08x" % row).replace(number, row.to_bytes(4, "big"))
+            for row in range(ROWS_ENCODED, count)
+        ]
         return Rows(count, b"".join(out))
 
     def _struct(self, parent, fields, row, path, size):
@@ -82,12 +89,18 @@ class Requests(kafka_wire.Writer):
         return out
 
     def frame(self, path, size):
-        """The field at `path` gets `size` rows or bytes. With the path (), `size` bytes follow in an unknown tag or after the request."""
+        """The field at `path` gets `size` rows or bytes. With the path (), `size` bytes follow in an unknown tag or
+        after the request."""
         fields = self._struct(self.api.name, self.api.request, 0, path, size)
         padding = bytes(size if path == () else 0)
         if padding and self.flexible:
             fields["_tags"], padding = {PADDING: padding}, b""
-        data = struct.pack(">hhih", self.api.key, self.version, 0, -1) + b"\0" * self.flexible + self.struct(self.api.request, fields) + padding
+        data = (
+            struct.pack(">hhih", self.api.key, self.version, 0, -1)
+            + b"\0" * self.flexible
+            + self.struct(self.api.request, fields)
+            + padding
+        )
         return struct.pack(">i", len(data)) + data
 
     def largest(self, path, rows_max, frame_bytes):
@@ -98,14 +111,18 @@ class Requests(kafka_wire.Writer):
             room = frame_bytes - len(self.frame(path, 0)) - 16
             return min(room, STRING_BYTES_MAX) if path and path[-1].kind in kafka_wire.STRINGS else room
         base = len(self.frame(path, ROWS_ENCODED))
-        return min(rows_max, ROWS_ENCODED + (frame_bytes - base - 16) // (len(self.frame(path, ROWS_ENCODED + 1)) - base))
+        return min(
+            rows_max, ROWS_ENCODED + (frame_bytes - base - 16) // (len(self.frame(path, ROWS_ENCODED + 1)) - base)
+        )
 
 
 class Connection:
-    """Sends frames as fast as the socket takes them, and drops what it receives. It has the interface of flood.Connection.
+    """Sends frames as fast as the socket takes them, and drops what it receives. It has the interface of
+    flood.Connection.
 
     connect: returns a kafka_wire.Connection. frames: an iterator that several connections can share.
-    reading: "read", or "unread": the socket is never read. A connection is not done while it is open, because requests may still wait.
+    reading: "read", or "unread": the socket is never read. A connection is not done while it is open, because requests
+    may still wait.
     """
 
     def __init__(self, connect, frames, reading, reconnects):

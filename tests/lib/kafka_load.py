@@ -16,8 +16,14 @@ QUIET = {"log_level": 2, "reconnect.backoff.max.ms": 1000}
 
 
 def idempotent_producer(cluster):
-    return confluent_kafka.Producer({"bootstrap.servers": cluster.kafka, "enable.idempotence": True,
-                                     "message.timeout.ms": int(harness.WAIT_S * 1000), **QUIET})
+    return confluent_kafka.Producer(
+        {
+            "bootstrap.servers": cluster.kafka,
+            "enable.idempotence": True,
+            "message.timeout.ms": int(harness.WAIT_S * 1000),
+            **QUIET,
+        }
+    )
 
 
 class Client:
@@ -33,8 +39,12 @@ class Producer(Client):
 
     def send(self, count, partition, prefix, size):
         for i in range(count):
-            self.client.produce(self.topic, f"{prefix}{i}".ljust(size), partition=partition,
-                                on_delivery=lambda error, message, sequence=self.sent: self._report(sequence, error, message))
+            self.client.produce(
+                self.topic,
+                f"{prefix}{i}".ljust(size),
+                partition=partition,
+                on_delivery=lambda error, message, sequence=self.sent: self._report(sequence, error, message),
+            )
             self.sent += 1
         self.client.poll(0)
 
@@ -56,11 +66,20 @@ class Producer(Client):
 
 
 class Reader(Client):
-    """Reads from the start until it is killed. An offset out of range is an error, so a reader cannot skip or repeat records unnoticed."""
+    """Reads from the start until it is killed. An offset out of range is an error, so a reader cannot skip or repeat
+    records unnoticed."""
 
     def __init__(self, cluster, topic, partitions, errors):
-        self.client = confluent_kafka.Consumer({"bootstrap.servers": cluster.kafka, "group.id": "unused", "enable.auto.commit": False,
-                                                "auto.offset.reset": "error", "check.crcs": True, **QUIET})
+        self.client = confluent_kafka.Consumer(
+            {
+                "bootstrap.servers": cluster.kafka,
+                "group.id": "unused",
+                "enable.auto.commit": False,
+                "auto.offset.reset": "error",
+                "check.crcs": True,
+                **QUIET,
+            }
+        )
         self.client.assign([confluent_kafka.TopicPartition(topic, partition, 0) for partition in range(partitions)])
         self.records, self.errors, self.ended = [], errors, False
         self.thread = threading.Thread(target=self._read, daemon=True)
@@ -72,7 +91,9 @@ class Reader(Client):
                 if message.error():
                     self.errors.append(f"a reader got {message.error()}")
                 else:
-                    self.records.append(("record", message.partition(), message.offset(), message.value().decode().rstrip()))
+                    self.records.append(
+                        ("record", message.partition(), message.offset(), message.value().decode().rstrip())
+                    )
         self.client.close()
 
     def start(self, *_):

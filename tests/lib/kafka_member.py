@@ -1,7 +1,7 @@
 """A member of a classic group: librdkafka in a process of its own, so that it can be killed and paused.
 
-Worker has the interface of group_member.Worker. A Kafka consumer learns late that it was removed from its group. So a span here is the
-time in which it certainly owned a partition: from the assignment to its last commit that succeeded.
+Worker has the interface of group_member.Worker. A Kafka consumer learns late that it was removed from its group. So a
+span here is the time in which it certainly owned a partition: from the assignment to its last commit that succeeded.
 """
 
 import json
@@ -29,7 +29,9 @@ def consume(topics, config):
         if rows:
             tell("commit", rows)
             try:
-                answers = consumer.commit(offsets=[confluent_kafka.TopicPartition(*row) for row in rows], asynchronous=False)
+                answers = consumer.commit(
+                    offsets=[confluent_kafka.TopicPartition(*row) for row in rows], asynchronous=False
+                )
             except confluent_kafka.KafkaException:
                 return
             tell("committed", [(row.topic, row.partition) for row in answers if not row.error])
@@ -43,8 +45,12 @@ def consume(topics, config):
         commit()
         lose(_, rows)
 
-    consumer.subscribe(topics, on_assign=lambda _, rows: tell("assigned", [(row.topic, row.partition) for row in rows]),
-                       on_revoke=revoke, on_lost=lose)
+    consumer.subscribe(
+        topics,
+        on_assign=lambda _, rows: tell("assigned", [(row.topic, row.partition) for row in rows]),
+        on_revoke=revoke,
+        on_lost=lose,
+    )
     due = 0
     while not leaving:
         message = consumer.poll(0.05)  # `consume` can return records of a partition that it has just revoked
@@ -63,10 +69,20 @@ class Worker:
     kept = ()
 
     def __init__(self, cluster, group, topics, session_ms, strategy):
-        config = {"bootstrap.servers": cluster.kafka, "group.id": group, "session.timeout.ms": session_ms, "heartbeat.interval.ms": 300,
-                  "partition.assignment.strategy": strategy, "enable.auto.commit": False, "auto.offset.reset": "earliest",
-                  "reconnect.backoff.max.ms": 1000, "log_level": 2}
-        self.process = subprocess.Popen([sys.executable, "-B", __file__, json.dumps([topics, config])], stdout=subprocess.PIPE)
+        config = {
+            "bootstrap.servers": cluster.kafka,
+            "group.id": group,
+            "session.timeout.ms": session_ms,
+            "heartbeat.interval.ms": 300,
+            "partition.assignment.strategy": strategy,
+            "enable.auto.commit": False,
+            "auto.offset.reset": "earliest",
+            "reconnect.backoff.max.ms": 1000,
+            "log_level": 2,
+        }
+        self.process = subprocess.Popen(
+            [sys.executable, "-B", __file__, json.dumps([topics, config])], stdout=subprocess.PIPE
+        )
         self.id = f"process {self.process.pid}"
         self.rows, self.sent = {}, {}  # by (topic, partition): its span; its last commit
         self.seen, self.spans, self.commits, self.error = [], [], [], None
@@ -74,7 +90,10 @@ class Worker:
         self.thread.start()
 
     def _listen(self):
-        from group_member import Commit, Span  # pylint: disable=import-outside-toplevel; the member's process does not need gRPC
+        from group_member import (
+            Commit,
+            Span,
+        )  # pylint: disable=import-outside-toplevel; the member's process does not need gRPC
 
         for line in self.process.stdout:
             event, at, rows = json.loads(line)
@@ -85,7 +104,9 @@ class Worker:
                 span = self.rows[tuple(rows[:2])]
                 span.offset = rows[2] if span.offset is None else span.offset
             elif event == "commit":
-                self.sent = {(topic, partition): Commit((topic, partition), offset) for topic, partition, offset in rows}
+                self.sent = {
+                    (topic, partition): Commit((topic, partition), offset) for topic, partition, offset in rows
+                }
                 for commit in self.sent.values():
                     commit.sent = at
                 self.commits += self.sent.values()

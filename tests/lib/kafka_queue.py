@@ -1,6 +1,7 @@
 """Workers of queue groups on the raw wire.
 
-`addresses` is HOST:PORT, or several with commas. `connect` makes a kafka_wire.Connection from an address, and may log in.
+`addresses` is HOST:PORT, or several with commas. `connect` makes a kafka_wire.Connection from an address, and may log
+in.
 """
 
 import collections
@@ -34,41 +35,66 @@ def ask_any(addresses, connect, api, version, /, **fields):
 
 def set_settings(addresses, group, settings, connect=kafka_wire.Connection):
     """The value None restores a default. Returns Kafka's error code."""
-    configs = [{"name": key, "config_operation": int(value is None), "value": None if value is None else str(value)} for key, value in settings.items()]
+    configs = [
+        {"name": key, "config_operation": int(value is None), "value": None if value is None else str(value)}
+        for key, value in settings.items()
+    ]
     resources = [{"resource_type": GROUP, "resource_name": group, "configs": configs}]
     return ask_any(addresses, connect, "IncrementalAlterConfigs", 1, resources=resources)["responses"][0]["error_code"]
 
 
 def rows_of(answer):
     """The partitions of an answer, by (topic id, partition)."""
-    rows = [((topic["topic_id"], row["partition_index"]), row) for topic in answer["responses"] for row in topic["partitions"]]
+    rows = [
+        ((topic["topic_id"], row["partition_index"]), row)
+        for topic in answer["responses"]
+        for row in topic["partitions"]
+    ]
     assert len(dict(rows)) == len(rows), f"a partition is listed twice: {answer}"
     return dict(rows)
 
 
 def keys_of(assignment):
     """{(topic id, partition), ...}"""
-    return {(topic["topic_id"], partition) for topic in assignment["topic_partitions"] for partition in topic["partitions"]}
+    return {
+        (topic["topic_id"], partition) for topic in assignment["topic_partitions"] for partition in topic["partitions"]
+    }
 
 
 def locks_of(row):
     """{offset: delivery count}"""
-    return {offset: lock["delivery_count"] for lock in row["acquired_records"] for offset in range(lock["first_offset"], lock["last_offset"] + 1)}
+    return {
+        offset: lock["delivery_count"]
+        for lock in row["acquired_records"]
+        for offset in range(lock["first_offset"], lock["last_offset"] + 1)
+    }
 
 
 class Session:
     """One share session. `rows` is {(topic id, partition): [(first offset, last offset, type, ...), ...]}."""
 
     def __init__(self, wire, group, member=None, version=2):
-        self.wire, self.group, self.member, self.version, self.epoch = wire, group, member or str(uuid.uuid4()), version, 0
+        self.wire, self.group, self.member, self.version, self.epoch = (
+            wire,
+            group,
+            member or str(uuid.uuid4()),
+            version,
+            0,
+        )
 
     def send(self, api, rows=None, **fields):
         topics = collections.defaultdict(list)
         for (topic_id, partition), acks in (rows or {}).items():
-            batches = [{"first_offset": first, "last_offset": last, "acknowledge_types": types} for first, last, *types in acks]
+            batches = [
+                {"first_offset": first, "last_offset": last, "acknowledge_types": types} for first, last, *types in acks
+            ]
             topics[topic_id].append({"partition_index": partition, "acknowledgement_batches": batches})
-        defaults = {"group_id": self.group, "member_id": self.member, "share_session_epoch": self.epoch,
-                    "topics": [{"topic_id": topic_id, "partitions": partitions} for topic_id, partitions in topics.items()]}
+        defaults = {
+            "group_id": self.group,
+            "member_id": self.member,
+            "share_session_epoch": self.epoch,
+            "topics": [{"topic_id": topic_id, "partitions": partitions} for topic_id, partitions in topics.items()],
+        }
         if api == "ShareFetch":
             defaults.update(min_bytes=1, max_records=500, batch_size=500)
         self.wire.send(api, self.version, **{**defaults, **fields})
@@ -88,13 +114,18 @@ class Session:
 
 
 class Worker:
-    """A member with a session at each leader. It fails on any error that Kafka's clients would raise to their application."""
+    """A member with a session at each leader. It fails on any error that Kafka's clients would raise to their
+    application."""
 
     def __init__(self, addresses, group, topics, connect=kafka_wire.Connection):
         self.addresses, self.group, self.topics, self.connect = addresses, group, list(topics), connect
         self.member, self.epoch, self.coordinator, self.heartbeat_at = str(uuid.uuid4()), 0, None, 0
         self.ids, self.leaders, self.stale = {}, {}, True  # by topic; addresses by (topic id, partition)
-        self.sessions, self.sources, self.turn = {}, {}, 0  # by address; the address that has delivered a partition last
+        self.sessions, self.sources, self.turn = (
+            {},
+            {},
+            0,
+        )  # by address; the address that has delivered a partition last
         self.assigned = set()  # (topic id, partition); it also fetches the others, which leaders allow
         harness.until(f"a worker has joined {group}", self._heartbeat)
 
@@ -113,8 +144,14 @@ class Worker:
                     return False
                 assert found["error_code"] == 0, found
                 self.coordinator = self.connect(f"{found['host']}:{found['port']}")
-            answer = self.coordinator.call("ShareGroupHeartbeat", 1, group_id=self.group, member_id=self.member, member_epoch=self.epoch,
-                                           subscribed_topic_names=None if self.epoch else self.topics)
+            answer = self.coordinator.call(
+                "ShareGroupHeartbeat",
+                1,
+                group_id=self.group,
+                member_id=self.member,
+                member_epoch=self.epoch,
+                subscribed_topic_names=None if self.epoch else self.topics,
+            )
         except OSError:
             answer = {"error_code": NO_COORDINATOR[0]}
         if answer["error_code"] in NO_COORDINATOR:
@@ -123,7 +160,10 @@ class Worker:
             self.epoch = 0
         else:
             assert answer["error_code"] == 0, answer
-            self.epoch, self.heartbeat_at = answer["member_epoch"], time.monotonic() + answer["heartbeat_interval_ms"] / 1000
+            self.epoch, self.heartbeat_at = (
+                answer["member_epoch"],
+                time.monotonic() + answer["heartbeat_interval_ms"] / 1000,
+            )
             if answer["assignment"] is not None:
                 self.assigned = keys_of(answer["assignment"])
                 self.stale = True
@@ -135,12 +175,22 @@ class Worker:
             self.coordinator = None
 
     def _refresh(self):
-        answer = ask_any(self.addresses, self.connect, "Metadata", 12, topics=[{"name": name} for name in self.topics], allow_auto_topic_creation=False)
+        answer = ask_any(
+            self.addresses,
+            self.connect,
+            "Metadata",
+            12,
+            topics=[{"name": name} for name in self.topics],
+            allow_auto_topic_creation=False,
+        )
         if answer is not None:
             nodes = {node["node_id"]: f"{node['host']}:{node['port']}" for node in answer["brokers"]}
             self.ids = {topic["name"]: topic["topic_id"] for topic in answer["topics"]}
-            self.leaders = {(topic["topic_id"], row["partition_index"]): nodes.get(row["leader_id"])
-                            for topic in answer["topics"] for row in topic["partitions"]}
+            self.leaders = {
+                (topic["topic_id"], row["partition_index"]): nodes.get(row["leader_id"])
+                for topic in answer["topics"]
+                for row in topic["partitions"]
+            }
             self.stale = None in self.leaders.values() or any(topic["error_code"] for topic in answer["topics"])
 
     def _call(self, address, method, rows, **fields):
@@ -161,8 +211,15 @@ class Worker:
         own = {key: [] for key, leader in self.leaders.items() if leader == address}
         others = [{"topic_id": key[0], "partitions": [key[1]]} for key in self.leaders if key not in own]
         names, out = {topic_id: name for name, topic_id in self.ids.items()}, []
-        for key, row in self._call(address, Session.fetch, own, forgotten_topics_data=others, max_records=max_records, max_wait_ms=wait_ms,
-                                   share_acquire_mode=1).items():
+        for key, row in self._call(
+            address,
+            Session.fetch,
+            own,
+            forgotten_topics_data=others,
+            max_records=max_records,
+            max_wait_ms=wait_ms,
+            share_acquire_mode=1,
+        ).items():
             assert row["error_code"] in (0, *FETCH_AGAIN), row
             self.stale |= row["error_code"] != 0
             records = {record.offset: record for record in kafka_wire.records_of(row["records"])}
@@ -190,7 +247,10 @@ class Worker:
     def take(self, count):
         """Poll until exactly `count` records are delivered."""
         out = []
-        harness.until(lambda: f"{count} deliveries, not {len(out)}", lambda: out.extend(self.poll(count - len(out))) or len(out) == count)
+        harness.until(
+            lambda: f"{count} deliveries, not {len(out)}",
+            lambda: out.extend(self.poll(count - len(out))) or len(out) == count,
+        )
         return out
 
     def acknowledge(self, deliveries, kind=ACCEPT):
@@ -199,7 +259,9 @@ class Worker:
         for delivery in deliveries:
             partitions[self.ids[delivery.topic], delivery.partition].append((delivery.offset, delivery.offset, kind))
         for key, acks in partitions.items():
-            for row in self._call(self.sources[key], Session.acknowledge, {key: sorted(set(acks))}, is_renew_ack=kind == RENEW).values():
+            for row in self._call(
+                self.sources[key], Session.acknowledge, {key: sorted(set(acks))}, is_renew_ack=kind == RENEW
+            ).values():
                 if row["error_code"] not in NOT_ACKNOWLEDGED:
                     assert row["error_code"] == 0, row
                     confirmed.add(key)

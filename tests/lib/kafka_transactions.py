@@ -1,4 +1,5 @@
-"""A transactional producer on the Kafka wire, in the old or the new protocol, and a reader that filters like Kafka's clients."""
+"""A transactional producer on the Kafka wire, in the old or the new protocol, and a reader that filters like Kafka's
+clients."""
 
 import collections
 import time
@@ -16,12 +17,15 @@ OLD = {"Produce": 11, "TxnOffsetCommit": 4, "EndTxn": 4}  # the last versions of
 def codes(answer):
     """All error codes of an answer, in their order."""
     if isinstance(answer, dict):
-        return [code for key, value in answer.items() for code in ([value] if key.endswith("error_code") else codes(value))]
+        return [
+            code for key, value in answer.items() for code in ([value] if key.endswith("error_code") else codes(value))
+        ]
     return [code for item in answer for code in codes(item)] if isinstance(answer, list) else []
 
 
 def settled(wire, api, version, /, **fields):
     """The first answer that is not "try again"."""
+
     def attempt():
         answer = wire.call(api, version, **fields)
         return not TRY_AGAIN & set(codes(answer)) and answer
@@ -44,8 +48,8 @@ def visible(row):
 
 
 class Producer:
-    """Each method sends one request, repeats it while the answer is "try again", and returns the error codes. `answer` keeps the rest.
-    `version` and other fields of the request may be given."""
+    """Each method sends one request, repeats it while the answer is "try again", and returns the error codes. `answer`
+    keeps the rest. `version` and other fields of the request may be given."""
 
     def __init__(self, wire, transactional_id, new):
         self.wire, self.id, self.new = wire, transactional_id, new
@@ -57,7 +61,9 @@ class Producer:
 
     def call(self, api, version=None, **fields):
         if version is None:
-            version = OLD[api] if api in OLD and not self.new else 12 if api == "Produce" else kafka_wire.versions(api)[-1]
+            version = (
+                OLD[api] if api in OLD and not self.new else 12 if api == "Produce" else kafka_wire.versions(api)[-1]
+            )
         self.answer = settled(self.wire, api, version, **fields)
         if self.answer.get("producer_id", -1) >= 0:
             self.producer_id, self.epoch = self.answer["producer_id"], self.answer["producer_epoch"]
@@ -68,7 +74,9 @@ class Producer:
         return self.call("FindCoordinator", version, key=self.id, coordinator_keys=[self.id], key_type=1)
 
     def init(self, **fields):
-        return self.call("InitProducerId", **{"transactional_id": self.id, "transaction_timeout_ms": HOUR_MS // 6, **fields})
+        return self.call(
+            "InitProducerId", **{"transactional_id": self.id, "transaction_timeout_ms": HOUR_MS // 6, **fields}
+        )
 
     def start(self, **fields):
         assert self.find() + self.init(**fields) == [0, 0], self.answer
@@ -76,17 +84,28 @@ class Producer:
 
     def add(self, *rows, version=None):
         """`rows` are (topic, partition)."""
-        return self.call("AddPartitionsToTxn", version, **{f"v3_and_below_{key}": value for key, value in self.names().items()},
-                         v3_and_below_topics=[{"name": topic, "partitions": [partition]} for topic, partition in rows])
+        return self.call(
+            "AddPartitionsToTxn",
+            version,
+            **{f"v3_and_below_{key}": value for key, value in self.names().items()},
+            v3_and_below_topics=[{"name": topic, "partitions": [partition]} for topic, partition in rows],
+        )
 
     def add_group(self, group, **fields):
         return self.call("AddOffsetsToTxn", **self.names(), group_id=group, **fields)
 
     def produce(self, topic, partition, value, topic_id=kafka_wire.NO_UUID, **fields):
-        records = kafka_wire.batch([Record(value, timestamp=int(time.time() * 1000))], attributes=TRANSACTIONAL, producer_id=self.producer_id,
-                                   producer_epoch=self.epoch, base_sequence=self.sequences[topic, partition])
+        records = kafka_wire.batch(
+            [Record(value, timestamp=int(time.time() * 1000))],
+            attributes=TRANSACTIONAL,
+            producer_id=self.producer_id,
+            producer_epoch=self.epoch,
+            base_sequence=self.sequences[topic, partition],
+        )
         data = [{"name": topic, "topic_id": topic_id, "partition_data": [{"index": partition, "records": records}]}]
-        result = self.call("Produce", **{"transactional_id": self.id, "acks": -1, "timeout_ms": HOUR_MS, "topic_data": data, **fields})
+        result = self.call(
+            "Produce", **{"transactional_id": self.id, "acks": -1, "timeout_ms": HOUR_MS, "topic_data": data, **fields}
+        )
         self.sequences[topic, partition] += result == [0]
         return result
 
@@ -97,8 +116,13 @@ class Producer:
 
     def commit_offsets(self, group, *rows, **fields):
         """`rows` are (topic, partition, offset)."""
-        topics = [{"name": topic, "partitions": [{"partition_index": partition, "committed_offset": offset, "committed_metadata": "m"}]}
-                  for topic, partition, offset in rows]
+        topics = [
+            {
+                "name": topic,
+                "partitions": [{"partition_index": partition, "committed_offset": offset, "committed_metadata": "m"}],
+            }
+            for topic, partition, offset in rows
+        ]
         return self.call("TxnOffsetCommit", **self.names(), group_id=group, topics=topics, **fields)
 
     def end(self, commit, **fields):
@@ -108,4 +132,6 @@ class Producer:
         return settled(self.wire, "DescribeTransactions", 0, transactional_ids=[self.id])["transaction_states"][0]
 
     def wait_ended(self):
-        harness.until("the markers are written", lambda: self.state()["transaction_state"].startswith(("Complete", "Empty")))
+        harness.until(
+            "the markers are written", lambda: self.state()["transaction_state"].startswith(("Complete", "Empty"))
+        )

@@ -22,7 +22,9 @@ from dataclasses import dataclass
 
 import record_batch
 
-TABLES = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "plugins", "transport_kafka", "codec", "tables")
+TABLES = os.path.join(
+    os.path.dirname(os.path.abspath(__file__)), "..", "..", "plugins", "transport_kafka", "codec", "tables"
+)
 TIMEOUT_S = 240  # against hangs
 NO_UUID = bytes(16)
 NUMBERS = {"BOOL": ">?", "INT8": ">b", "INT16": ">h", "UINT16": ">H", "INT32": ">i", "INT64": ">q", "FLOAT64": ">d"}
@@ -57,9 +59,15 @@ class Api:
 
 def _parse_row(row, structs):
     name, span, first, last, kind, inner, rest = re.fullmatch(
-        r"(\w+),\s+(\w+)(?:\((\d+)(?:, (\d+))?\))?,\s+(\w+)(?:\((\w+)\))?(.*)", row, re.S).groups()
+        r"(\w+),\s+(\w+)(?:\((\d+)(?:, (\d+))?\))?,\s+(\w+)(?:\((\w+)\))?(.*)", row, re.S
+    ).groups()
     first, last = int(first or 0), int(last or 0)
-    versions = {"ALL": range(NEVER), "FROM": range(first, NEVER), "UP_TO": range(first + 1), "RANGE": range(first, last + 1)}
+    versions = {
+        "ALL": range(NEVER),
+        "FROM": range(first, NEVER),
+        "UP_TO": range(first + 1),
+        "RANGE": range(first, last + 1),
+    }
     field = Field(name, kind, versions[span], structs.get(inner))
     if kind == "ARRAY":
         field.inner = Field(name, "STRUCT", inner=field.inner)
@@ -70,7 +78,7 @@ def _parse_row(row, structs):
     field.tag = int(options["TAG"]) if "TAG" in options else None
     if kind in NUMBERS:
         text = options.get("DEFAULT", "0")
-        number = int({"INT32_MAX": 2**31 - 1, "INT32_MIN": -2**31, "true": 1}.get(text, text))
+        number = int({"INT32_MAX": 2**31 - 1, "INT32_MIN": -(2**31), "true": 1}.get(text, text))
         field.default = {"BOOL": bool, "FLOAT64": float}.get(kind, int)(number)
     elif kind == "STRUCT":
         field.default = {member.name: member.default for member in field.inner}
@@ -87,9 +95,16 @@ def _read_tables():
         for name, rows in re.findall(r"^KAFKA_STRUCT\((\w+),\n    \((.*?)\)\)\n(?=\S)", text, re.M | re.S):
             structs[name] = [_parse_row(row, structs) for row in rows.split("),\n    (")]
         for title, name, key, first, last, flexible in re.findall(
-                r"^KAFKA_API\((\w+), (\w+),\s+KEY\((\d+)\), VERSIONS\((\d+), (\d+)\), \w+(?:\((\d+))?", text, re.M):
-            apis[title] = Api(title, int(key), range(int(first), int(last) + 1), int(flexible or NEVER),
-                              structs[name + "_request"], structs[name + "_response"])
+            r"^KAFKA_API\((\w+), (\w+),\s+KEY\((\d+)\), VERSIONS\((\d+), (\d+)\), \w+(?:\((\d+))?", text, re.M
+        ):
+            apis[title] = Api(
+                title,
+                int(key),
+                range(int(first), int(last) + 1),
+                int(flexible or NEVER),
+                structs[name + "_request"],
+                structs[name + "_response"],
+            )
     return apis
 
 
@@ -140,7 +155,9 @@ class Writer:
             elif self.version in field.versions and value != field.default:
                 tags[field.tag] = self.value(field, value)
         if self.flexible:
-            out += [uvarint(len(tags))] + [uvarint(tag) + uvarint(len(data)) + data for tag, data in sorted(tags.items())]
+            out += [uvarint(len(tags))] + [
+                uvarint(tag) + uvarint(len(data)) + data for tag, data in sorted(tags.items())
+            ]
         return b"".join(out)
 
 
@@ -197,7 +214,9 @@ def encode_request(api_name, version, fields, correlation_id=0, client_id="test"
     """A whole frame, with its size."""
     api = APIS[api_name]
     flexible = version >= api.flexible_from
-    frame = struct.pack(">hhi", api.key, version, correlation_id) + Writer(0, False).value(Field("", "STRING"), client_id)
+    frame = struct.pack(">hhi", api.key, version, correlation_id) + Writer(0, False).value(
+        Field("", "STRING"), client_id
+    )
     frame += (b"\0" if flexible else b"") + Writer(version, flexible).struct(api.request, fields)
     return struct.pack(">i", len(frame)) + frame
 
@@ -244,7 +263,9 @@ def tls_context(ca_file, cert_file=None, key_file=None):
 class Connection:
     """One connection to HOST:PORT. `tls` is an ssl.SSLContext, such as that of tls_context."""
 
-    def __init__(self, address, client_id="test", tls=None, server_hostname=None, timeout=TIMEOUT_S, source_address=None):
+    def __init__(
+        self, address, client_id="test", tls=None, server_hostname=None, timeout=TIMEOUT_S, source_address=None
+    ):
         host, port = address.rsplit(":", 1)
         self.socket = socket.create_connection((host.strip("[]"), int(port)), timeout, source_address)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

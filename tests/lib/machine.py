@@ -5,8 +5,9 @@
     rule = machine.layer.rule("write", error=errno.EIO) ... rule.clear()
     node.kill(); machine.lose_power(rng)   what its disk had not synced may be gone
 
-The disk is a small file system of its own where the machine allows mounts (`harness.own_mounts`), and the fault layer stands between the
-node and its files where there is one (`faultfs.available`). Without them the node runs as always, and the faults that need them cannot be had.
+The disk is a small file system of its own where the machine allows mounts (`harness.own_mounts`), and the fault layer
+stands between the node and its files where there is one (`faultfs.available`). Without them the node runs as always,
+and the faults that need them cannot be had.
 """
 
 import os
@@ -17,7 +18,7 @@ import faultfs
 import harness
 import powerloss
 
-DISK_MIB = 2048        # memory is taken for what is stored only
+DISK_MIB = 2048  # memory is taken for what is stored only
 JOURNAL_BYTES = 1 << 30  # a file with holes
 
 
@@ -33,8 +34,14 @@ class Machine:
             subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "streamit-test", self.disk], check=True)
         node.data_dir = os.path.join(self.disk, "data")
         if faultfs.available():
-            self.layer = faultfs.Layer(folder, node.data_dir, journal=True, journal_bytes=JOURNAL_BYTES, boot_id=str(uuid.uuid4()),
-                                       name=f"layer{node.id}")
+            self.layer = faultfs.Layer(
+                folder,
+                node.data_dir,
+                journal=True,
+                journal_bytes=JOURNAL_BYTES,
+                boot_id=str(uuid.uuid4()),
+                name=f"layer{node.id}",
+            )
             node.prefix = self.layer.prefix()
         node.machine = self
 
@@ -60,7 +67,8 @@ class Machine:
         assert self._resize(f"{DISK_MIB}m")
 
     def lose_power(self, rng):
-        """What an earlier process had written counts as synced; of what this one wrote, any part that was not may be gone."""
+        """What an earlier process had written counts as synced; of what this one wrote, any part that was not may be
+        gone."""
         records = powerloss.read_journal(self.layer.journal)
         disk, wrong = powerloss.settle(records, self.before, self.node.data_dir)
         assert not wrong, f"the journal differs from the folder: {wrong}"

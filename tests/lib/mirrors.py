@@ -1,4 +1,5 @@
-"""What the tests of streamit-mirror share. The source is used only through Kafka's protocol, so it can be Kafka or StreamIt."""
+"""What the tests of streamit-mirror share. The source is used only through Kafka's protocol, so it can be Kafka or
+StreamIt."""
 
 import json
 import os
@@ -30,6 +31,7 @@ def call(servers, api, version, /, **fields):
             if not any(codes(answers[-1])):
                 return answers[-1]
         return None
+
     return harness.until(lambda: f"{api}: {answers[-1]}", attempt)
 
 
@@ -49,33 +51,64 @@ def create(servers, topic, partitions=1, config=None, replication=1):
 
 def produce(servers, topic, records, partition=0, codec=0):
     """`records` are values, or of the class Record."""
-    records = [record if isinstance(record, Record) else Record(record, timestamp=int(time.time() * 1000)) for record in records]
+    records = [
+        record if isinstance(record, Record) else Record(record, timestamp=int(time.time() * 1000))
+        for record in records
+    ]
     rows = [{"name": topic, "partition_data": [{"index": partition, "records": record_batch.encode(records, codec)}]}]
     call(servers, "Produce", 9, acks=-1, timeout_ms=60000, topic_data=rows)
 
 
 def delete_records(servers, topic, before):
-    call(servers, "DeleteRecords", 1, timeout_ms=60000, topics=[{"name": topic, "partitions": [{"partition_index": 0, "offset": before}]}])
+    call(
+        servers,
+        "DeleteRecords",
+        1,
+        timeout_ms=60000,
+        topics=[{"name": topic, "partitions": [{"partition_index": 0, "offset": before}]}],
+    )
 
 
 def commit(servers, group, topic, at, metadata=""):
     call(servers, "FindCoordinator", 2, key=group)
-    rows = [{"name": topic, "partitions": [{"partition_index": 0, "committed_offset": at, "committed_leader_epoch": FOREIGN_EPOCH,
-                                            "committed_metadata": metadata}]}]
+    rows = [
+        {
+            "name": topic,
+            "partitions": [
+                {
+                    "partition_index": 0,
+                    "committed_offset": at,
+                    "committed_leader_epoch": FOREIGN_EPOCH,
+                    "committed_metadata": metadata,
+                }
+            ],
+        }
+    ]
     call(servers, "OffsetCommit", 7, group_id=group, generation_id_or_member_epoch=-1, topics=rows)
 
 
 def committed(servers, group, topic):
     """The offset, the leader epoch and the metadata of partition 0."""
     call(servers, "FindCoordinator", 2, key=group)
-    row = call(servers, "OffsetFetch", 5, group_id=group, topics=[{"name": topic, "partition_indexes": [0]}])["topics"][0]["partitions"][0]
+    row = call(servers, "OffsetFetch", 5, group_id=group, topics=[{"name": topic, "partition_indexes": [0]}])["topics"][
+        0
+    ]["partitions"][0]
     return row["committed_offset"], row["committed_leader_epoch"], row["metadata"]
 
 
 def read(servers, topic, partition=0):
     """All committed records as librdkafka delivers them, and then the offset of the end."""
-    consumer = confluent_kafka.Consumer({"bootstrap.servers": servers, "group.id": "reader", "enable.auto.commit": False, "check.crcs": True,
-                                         "enable.partition.eof": True, "fetch.wait.max.ms": 10, "log_level": 0})
+    consumer = confluent_kafka.Consumer(
+        {
+            "bootstrap.servers": servers,
+            "group.id": "reader",
+            "enable.auto.commit": False,
+            "check.crcs": True,
+            "enable.partition.eof": True,
+            "fetch.wait.max.ms": 10,
+            "log_level": 0,
+        }
+    )
     consumer.assign([confluent_kafka.TopicPartition(topic, partition, offset(servers, topic, partition, -2))])
     records = []
     while not (message := consumer.poll(harness.WAIT_S)).error():
@@ -89,8 +122,16 @@ def fill(server, topic):
     """Write every kind of record to partition 0, and delete the first two. The log ends with an aborted transaction."""
     now = int(time.time() * 1000)
     for codec in range(5):
-        produce(server, topic, [Record(b"v" * 500, b"k", [(b"h", b"1"), (b"h", None), (b"", b"")], now), Record(None, b"", timestamp=now - 5),
-                                Record(b"", None, timestamp=now + codec)], codec=codec)
+        produce(
+            server,
+            topic,
+            [
+                Record(b"v" * 500, b"k", [(b"h", b"1"), (b"h", None), (b"", b"")], now),
+                Record(None, b"", timestamp=now - 5),
+                Record(b"", None, timestamp=now + codec),
+            ],
+            codec=codec,
+        )
     with kafka_wire.Connection(server) as wire:
         producer = kafka_transactions.Producer(wire, topic, new=False).start()
         for commits in True, False, True, False:
@@ -109,17 +150,23 @@ class Mirror:
             self.process = harness.spawn([PROGRAM, "--json", *args], stdin=subprocess.DEVNULL, stdout=out, stderr=err)
 
     def result(self):
-        return harness.Result(self.process.args, self.process.poll(), harness.read(f"{self.path}.out"), harness.read(f"{self.path}.err"))
+        return harness.Result(
+            self.process.args, self.process.poll(), harness.read(f"{self.path}.out"), harness.read(f"{self.path}.err")
+        )
 
     def until(self, what, condition):
         def check():
             assert self.process.poll() is None, self.result()
             return condition()
+
         return harness.until(lambda: f"{what}: {self.result()}", check)
 
     def shows(self, **fields):
         """Wait until the latest progress has these fields."""
-        self.until(fields, lambda: any(fields.items() <= json.loads(line).items() for line in self.result().out.split("\n")[-2:-1]))
+        self.until(
+            fields,
+            lambda: any(fields.items() <= json.loads(line).items() for line in self.result().out.split("\n")[-2:-1]),
+        )
 
     def says(self, text):
         self.until(text, lambda: text in self.result().err)

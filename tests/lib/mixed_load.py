@@ -1,4 +1,5 @@
-"""Transactions in a tiered topic that moves between two storage instances, while the nodes reload. It runs beside a Load.
+"""Transactions in a tiered topic that moves between two storage instances, while the nodes reload. It runs beside a
+Load.
 
     cluster = test.cluster(sets=mixed_load.SETS)
     mixed_load.configure(cluster)          before the nodes start
@@ -41,10 +42,14 @@ class MixedLoad:
         self.stopping = threading.Event()
         self.clients = []
         self.producer = self.reader = None
-        self.threads = [threading.Thread(target=self._guard, args=(run,), daemon=True) for run in (self._produce, self._operate)]
+        self.threads = [
+            threading.Thread(target=self._guard, args=(run,), daemon=True) for run in (self._produce, self._operate)
+        ]
 
     def start(self):
-        assert self.cluster.ask("create-topic", TOPIC, "--partitions", self.load.partitions, "--replication", 3, *self.settings)
+        assert self.cluster.ask(
+            "create-topic", TOPIC, "--partitions", self.load.partitions, "--replication", 3, *self.settings
+        )
         self.cluster.wait_in_sync(TOPIC)
         self.reader = self._reader()
         self._commit_one()
@@ -61,7 +66,8 @@ class MixedLoad:
     # ---- transactions
 
     def _call(self, command):
-        """Repeat a command while that is its remedy. @return "ok", "abort" or "close", and whether a failed attempt may have had its effect"""
+        """Repeat a command while that is its remedy.
+        @return "ok", "abort" or "close", and whether a failed attempt may have had its effect"""
         indefinite = False
         while True:
             self.producer.start(command)
@@ -81,13 +87,20 @@ class MixedLoad:
             self.producer.ok("topic", TOPIC)
         outcome, (remedy, _) = None, self._call("begin")
         if remedy == "ok":
-            prefixes = {partition: f"{len(self.history.transactions)}.{partition}:" for partition in range(self.load.partitions)}
-            sent = all(self.producer("send", RECORDS, partition, prefix, SIZE) == "ok" for partition, prefix in prefixes.items())
+            prefixes = {
+                partition: f"{len(self.history.transactions)}.{partition}:" for partition in range(self.load.partitions)
+            }
+            sent = all(
+                self.producer("send", RECORDS, partition, prefix, SIZE) == "ok"
+                for partition, prefix in prefixes.items()
+            )
             sent = sent and self.producer("flush", harness.WAIT_S * 500) == "ok"  # an abort drops what is not sent yet
             self.stopping.wait(self.rng.uniform(0, 0.4))  # most faults meet an open transaction
             remedy, indefinite = self._call("decide") if commits and sent else ("abort", False)
             outcome = "committed" if remedy == "ok" else "unknown" if indefinite or remedy == "close" else "aborted"
-            self.history.transactions.append((outcome, [(p, f"{prefix}{i}") for p, prefix in prefixes.items() for i in range(RECORDS)]))
+            self.history.transactions.append(
+                (outcome, [(p, f"{prefix}{i}") for p, prefix in prefixes.items() for i in range(RECORDS)])
+            )
         if remedy == "abort":
             remedy, _ = self._call("abort")
         if remedy != "ok":
@@ -110,13 +123,23 @@ class MixedLoad:
 
     def _read_to_end(self, reader):
         """partition -> [(offset, value)], when the reader has the last transaction."""
+
         def records():
-            return [(int(partition), int(offset), value.rstrip("\0")) for _, partition, offset, value in list(reader.of("record"))]
+            return [
+                (int(partition), int(offset), value.rstrip("\0"))
+                for _, partition, offset, value in list(reader.of("record"))
+            ]
+
         last = set(self.history.transactions[-1][1])
-        harness.until(lambda: f"a reader has {last}, after {records()[-3:]}: {getattr(reader, 'answers', self.load.errors)}",
-                      lambda: last <= {(partition, value) for partition, _, value in records()})
+        harness.until(
+            lambda: f"a reader has {last}, after {records()[-3:]}: {getattr(reader, 'answers', self.load.errors)}",
+            lambda: last <= {(partition, value) for partition, _, value in records()},
+        )
         reader.kill()
-        return {wanted: [(offset, value) for partition, offset, value in records() if partition == wanted] for wanted in range(self.load.partitions)}
+        return {
+            wanted: [(offset, value) for partition, offset, value in records() if partition == wanted]
+            for wanted in range(self.load.partitions)
+        }
 
     # ---- moves and reloads
 
@@ -147,14 +170,22 @@ class MixedLoad:
 
     def _wait_moved(self, storage):
         def replicas():
-            return {(each["storage"], each["bytes_to_move"]) for row in self.cluster.partitions(TOPIC) for each in row["replica_storage"]}
+            return {
+                (each["storage"], each["bytes_to_move"])
+                for row in self.cluster.partitions(TOPIC)
+                for each in row["replica_storage"]
+            }
+
         harness.until(f"{TOPIC} is told to move", lambda: self._move(storage, 60000))
         harness.until(lambda: f"{TOPIC} is in {storage}: {replicas()}", lambda: replicas() == {(storage, 0)})
 
     def finish(self):
-        """The cluster must be able to serve: the topic can still move, upload and commit. @return what is wrong, as sentences"""
-        harness.until(lambda: f"the local logs of {TOPIC} are trimmed: {self.cluster.partitions(TOPIC)}",
-                      lambda: self.errors or all(row["local_start"] > 0 for row in self.cluster.partitions(TOPIC)))
+        """The cluster must be able to serve: the topic can still move, upload and commit.
+        @return what is wrong, as sentences"""
+        harness.until(
+            lambda: f"the local logs of {TOPIC} are trimmed: {self.cluster.partitions(TOPIC)}",
+            lambda: self.errors or all(row["local_start"] > 0 for row in self.cluster.partitions(TOPIC)),
+        )
         self.stopping.set()
         for thread in self.threads:
             harness.until("the transactions and commands end", lambda thread=thread: not thread.is_alive())
@@ -163,17 +194,24 @@ class MixedLoad:
         self.cluster.wait_in_sync(TOPIC)
         self._wait_moved(STORAGES[0])
         if not self._count("plugin_replaced"):
-            harness.until("a node reloads", lambda: self._reload(self.cluster.running[0], 60000) and self._count("plugin_replaced"))
+            harness.until(
+                "a node reloads",
+                lambda: self._reload(self.cluster.running[0], 60000) and self._count("plugin_replaced"),
+            )
         self._commit_one()
         harness.until(f"{TOPIC} is uploaded", lambda: self.cluster.ask("upload", TOPIC))
-        wrong = self.history.check({"the reader": self._read_to_end(self.reader), "a later reader": self._read_to_end(self._reader())})
+        wrong = self.history.check(
+            {"the reader": self._read_to_end(self.reader), "a later reader": self._read_to_end(self._reader())}
+        )
         if self.cluster.ask("verify-remote", TOPIC, "--records") is None or self._count("remote_damage"):
             wrong.append("the object store has lost objects")
         self.close()
         return wrong
 
     def summary(self):
-        outcomes = ", ".join(f"{self.history.count(outcome)} {outcome}" for outcome in ("committed", "aborted", "unknown"))
+        outcomes = ", ".join(
+            f"{self.history.count(outcome)} {outcome}" for outcome in ("committed", "aborted", "unknown")
+        )
         return f"transactions: {outcomes}; {self._count('replica_moved')} replicas moved; {self._count('reloaded')} reloads"
 
     def close(self):

@@ -1,4 +1,5 @@
-"""For tests that move the topic `t` between storage instances: a second instance on disk, and a load that checks every record."""
+"""For tests that move the topic `t` between storage instances: a second instance on disk, and a load that checks every
+record."""
 
 import glob
 import os
@@ -28,11 +29,15 @@ def add_disk(node, present=True):
 
 def copies(node, topic="t"):
     """The instances in the node's data folder that have a partition of the topic."""
-    return {os.path.basename(os.path.dirname(path)) for path in glob.glob(os.path.join(node.data_dir, "*", f"{topic}-[0-9]"))}
+    return {
+        os.path.basename(os.path.dirname(path))
+        for path in glob.glob(os.path.join(node.data_dir, "*", f"{topic}-[0-9]"))
+    }
 
 
 class Stream:
-    """An idempotent producer of t-0, and a reader. Each record has its offset as value. Both continue after a restart of the node."""
+    """An idempotent producer of t-0, and a reader. Each record has its offset as value. Both continue after a restart
+    of the node."""
 
     def __init__(self, node):
         self.node = node
@@ -42,19 +47,30 @@ class Stream:
         self.errors, self.threads, self.stopping = [], [], threading.Event()
 
     def batch(self, first):
-        return record_batch.encode([value_of(i) for i in range(first, first + BATCH)], producer_id=self.producer, producer_epoch=0,
-                                   base_sequence=first)
+        return record_batch.encode(
+            [value_of(i) for i in range(first, first + BATCH)],
+            producer_id=self.producer,
+            producer_epoch=0,
+            base_sequence=first,
+        )
 
     def send(self, client):
         """A batch without an answer is sent again by the next call."""
         row = client.produce("t", 0, self.batch(self.acked))
-        assert row.error.code in (pb.OK, pb.IDEMPOTENT_REPLAY) and row.base_offset == self.acked, f"at {self.acked}: {row}"
+        assert (
+            row.error.code in (pb.OK, pb.IDEMPOTENT_REPLAY) and row.base_offset == self.acked
+        ), f"at {self.acked}: {row}"
         self.acked += BATCH
 
     def receive(self, client):
         row = client.fetch("t", 0, self.read, max_wait_ms=50)
         assert not row.HasField("error"), row
-        for record in (record for batch in record_batch.decode_all(row.batches) for record in batch.records if record.offset >= self.read):
+        for record in (
+            record
+            for batch in record_batch.decode_all(row.batches)
+            for record in batch.records
+            if record.offset >= self.read
+        ):
             assert (record.offset, record.value) == (self.read, value_of(self.read)), record
             self.read += 1
 
@@ -71,7 +87,9 @@ class Stream:
 
     def start(self):
         self.stopping.clear()
-        self.threads = [threading.Thread(target=self._repeat, args=(work,), daemon=True) for work in (self.send, self.receive)]
+        self.threads = [
+            threading.Thread(target=self._repeat, args=(work,), daemon=True) for work in (self.send, self.receive)
+        ]
         for thread in self.threads:
             thread.start()
         self.wait()
@@ -95,7 +113,9 @@ class Stream:
             self.send(client)
             assert client.list_offset("t", 0, -2).offset == start
             found = [(record.offset, record.value) for record in client.read("t", 0, start)]
-        assert found == [(i, value_of(i)) for i in range(start, self.acked)], f"{len(found)} records from {start} to {self.acked}"
+        assert found == [
+            (i, value_of(i)) for i in range(start, self.acked)
+        ], f"{len(found)} records from {start} to {self.acked}"
 
 
 class MoveCase(harness.TestCase):
@@ -117,16 +137,27 @@ class MoveCase(harness.TestCase):
         self.ask("alter-topic", "--defaults", f"--config={RATE}={value}")
 
     def replicas(self, topic="t"):
-        return [replica for row in self.ask("describe-topic", topic)["partitions"] for replica in row["replica_storage"]]
+        return [
+            replica for row in self.ask("describe-topic", topic)["partitions"] for replica in row["replica_storage"]
+        ]
 
     def wait_moved(self, storage, nodes=None, topic="t"):
         """Until the replicas of these nodes (default: all) are in the storage, and no other copy is left."""
         nodes = nodes or list(self.nodes)
         ids = {getattr(node, "id", 1) for node in nodes}
-        harness.until(lambda: f"{topic} is in {storage}: {self.replicas(topic)}", lambda: all(
-            (replica["storage"], replica["bytes_to_move"]) == (storage, 0) for replica in self.replicas(topic) if replica["node"] in ids))
+        harness.until(
+            lambda: f"{topic} is in {storage}: {self.replicas(topic)}",
+            lambda: all(
+                (replica["storage"], replica["bytes_to_move"]) == (storage, 0)
+                for replica in self.replicas(topic)
+                if replica["node"] in ids
+            ),
+        )
         for node in nodes:
-            harness.until(lambda node=node: f"one copy is left: {copies(node, topic)}", lambda node=node: copies(node, topic) <= {storage})
+            harness.until(
+                lambda node=node: f"one copy is left: {copies(node, topic)}",
+                lambda node=node: copies(node, topic) <= {storage},
+            )
 
     def begin_slowly(self, node, storage):
         """Begin a move that stops after its first batch."""

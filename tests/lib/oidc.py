@@ -1,4 +1,5 @@
-"""An identity provider for tests: keys and tokens from python3-jwt, and an HTTPS server for its discovery document and key set."""
+"""An identity provider for tests: keys and tokens from python3-jwt, and an HTTPS server for its discovery document and
+key set."""
 
 import functools
 import http.server
@@ -23,7 +24,11 @@ def private_key(name):
     """The start of the name gives the type: rsa, short (RSA with 1,024 bits), oct (symmetric), or else P-256."""
     if name.startswith(("rsa", "short")):
         return rsa.generate_private_key(65537, 2048 if name.startswith("rsa") else 1024)
-    return b"a secret that all readers of the key set know" if name.startswith("oct") else ec.generate_private_key(ec.SECP256R1())
+    return (
+        b"a secret that all readers of the key set know"
+        if name.startswith("oct")
+        else ec.generate_private_key(ec.SECP256R1())
+    )
 
 
 def jwk(name, **members):
@@ -34,15 +39,24 @@ def jwk(name, **members):
         public = json.loads(jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key()))
     else:  # python3-jwt 2.6 drops leading zeros, which RFC 7518 requires
         point = key.public_key().public_numbers()
-        public = {"kty": "EC", "crv": "P-256", "x": digits(point.x.to_bytes(32, "big")), "y": digits(point.y.to_bytes(32, "big"))}
+        public = {
+            "kty": "EC",
+            "crv": "P-256",
+            "x": digits(point.x.to_bytes(32, "big")),
+            "y": digits(point.y.to_bytes(32, "big")),
+        }
     return {**public, "kid": name, **members}
 
 
 def token(issuer, key="ec", algorithm="ES256", header=None, **claims):
     """A token of `app` for a day. A claim that is None is left out."""
     claims = {"iss": issuer, "aud": AUDIENCE, "sub": "app", "exp": int(time.time()) + 86400, **claims}
-    return jwt.encode({name: value for name, value in claims.items() if value is not None}, key and private_key(key), algorithm,
-                      {"kid": key or ""} if header is None else header)
+    return jwt.encode(
+        {name: value for name, value in claims.items() if value is not None},
+        key and private_key(key),
+        algorithm,
+        {"kid": key or ""} if header is None else header,
+    )
 
 
 def sasl_message(text, authorization_id=""):
@@ -54,7 +68,13 @@ def with_plugin(config, issuer, options=""):
     with open(config, "r+", encoding="utf-8") as file:
         text = file.read().replace('auth = "auth_acl"', 'auth = "auth_oidc"')
         file.seek(0)
-        file.write(text.replace("plugins: {", f'plugins: {{ auth_oidc: {{ issuer = "{issuer}"; audience = "{AUDIENCE}"; {options} }};', 1))
+        file.write(
+            text.replace(
+                "plugins: {",
+                f'plugins: {{ auth_oidc: {{ issuer = "{issuer}"; audience = "{AUDIENCE}"; {options} }};',
+                1,
+            )
+        )
     return config
 
 

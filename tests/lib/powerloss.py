@@ -8,12 +8,12 @@
 
 The rules, as nasty as POSIX lets ext4 and xfs be, and no nastier:
 - The data and size of a file last once a sync of that file that began after them has ended well. Its name does not.
-- Names last once their folder was synced. Of the changes of one folder since then a prefix lasts, since both file systems
-  journal names in order; different folders are cut at different places.
+- Names last once their folder was synced. Of the changes of one folder since then a prefix lasts, since both file
+  systems journal names in order; different folders are cut at different places.
 - Data written since the last sync lasts sector by sector (512 or 4096 bytes), each as of any moment since; a sector is
   never torn inside, and bytes that a write does not touch never change ("powersafe overwrite").
-- The size is that of any moment since. Below it, what did not last reads as before; where there was nothing as zeros, or
-  with `stale` as the bytes of some older file, unless the space was allocated ahead.
+- The size is that of any moment since. Below it, what did not last reads as before; where there was nothing as zeros,
+  or with `stale` as the bytes of some older file, unless the space was allocated ahead.
 - A cut of the file that did not last may come undone; one that lasted takes what stood behind it with it for good.
 - A sync that failed saves nothing, then or later: the kernel has dropped the pages.
 """
@@ -44,8 +44,20 @@ def read_journal(path):
     out, at = [], 0
     while at < len(data):
         record = Record()
-        (length, record.op, state, name_len, record.time_ns, record.id, record.other, record.pos, record.result, data_len,
-         name2_len, _) = _RECORD.unpack_from(data, at)
+        (
+            length,
+            record.op,
+            state,
+            name_len,
+            record.time_ns,
+            record.id,
+            record.other,
+            record.pos,
+            record.result,
+            data_len,
+            name2_len,
+            _,
+        ) = _RECORD.unpack_from(data, at)
         record.number, record.done = len(out), state == 1
         pos = at + _RECORD.size
         record.name = data[pos : pos + name_len].decode()
@@ -164,7 +176,8 @@ class File:
 
 
 class Folder:
-    """`entries` are the names that last; `pending` changes since: (number, removed name or None, added name or None, object)."""
+    """`entries` are the names that last; `pending` changes since: (number, removed name or None, added name or None,
+    object)."""
 
     def __init__(self):
         self.entries = {}
@@ -271,16 +284,22 @@ class Disk:
 
         def entries_of(folder):
             count = len(folder.pending)
-            return folder.cut({"nothing": 0, "everything": count}.get(mood, rng.choice([0, count, rng.randint(0, count)])))
+            return folder.cut(
+                {"nothing": 0, "everything": count}.get(mood, rng.choice([0, count, rng.randint(0, count)]))
+            )
 
-        return self._tree(entries_of, lambda f: f.crash(rng, rng.choice(["nothing", "everything", "mixed", "mixed"])
-                                                        if mood == "mixed" else mood, sector, stale))
+        return self._tree(
+            entries_of,
+            lambda f: f.crash(
+                rng, rng.choice(["nothing", "everything", "mixed", "mixed"]) if mood == "mixed" else mood, sector, stale
+            ),
+        )
 
 
 def settle(records, base, folder):
-    """The process may have been killed within its last call: make the last record say what that call has done. Returns the
-    disk after all records, and how it differs from the folder. A difference is listed for each possible outcome of that call,
-    and is followed by the last records."""
+    """The process may have been killed within its last call: make the last record say what that call has done. Returns
+    the disk after all records, and how it differs from the folder. A difference is listed for each possible outcome of
+    that call, and is followed by the last records."""
     tree = read_tree(folder)
     last = records[-1]
     full = last.data
@@ -295,7 +314,10 @@ def settle(records, base, folder):
         wrong = difference(disk.now(), tree)
         if not wrong:
             return disk, []
-        report += [f"{'without the last call' if cut is None else f'with {cut} bytes of the last call'}: {line}" for line in wrong]
+        report += [
+            f"{'without the last call' if cut is None else f'with {cut} bytes of the last call'}: {line}"
+            for line in wrong
+        ]
     last.data = full
     return disk, report + [repr(record) for record in records[-20:]]
 
@@ -315,7 +337,8 @@ def read_tree(folder):
 
 
 def write_tree(tree, folder):
-    """Make `folder` hold exactly that. Files that stay are the same files: a node takes others for a copy of its folder."""
+    """Make `folder` hold exactly that. Files that stay are the same files: a node takes others for a copy of its
+    folder."""
     os.makedirs(folder, exist_ok=True)
     found = read_tree(folder)
     for path in sorted(set(found) - set(tree), reverse=True):

@@ -7,9 +7,15 @@ DEAD_LETTER_TOPIC = "errors.deadletterqueue.topic.name"
 
 
 def half_done(case, server, kafka, group, topic, *settings):
-    """Produce the values 0 to 9 to partition 0 of an empty topic, and deliver six: 1 and 4 are released, 2 is rejected, the others are accepted.
+    """Produce the values 0 to 9 to partition 0 of an empty topic, and deliver six: 1 and 4 are released, 2 is rejected,
+    the others are accepted.
     The worker then leaves. @param server  as for case.cli  @param settings  KEY=VALUE"""
-    case.cli(server, "alter-group", group, *(f"--config={setting}" for setting in ("share.auto.offset.reset=earliest", *settings)))
+    case.cli(
+        server,
+        "alter-group",
+        group,
+        *(f"--config={setting}" for setting in ("share.auto.offset.reset=earliest", *settings)),
+    )
     case.cli(server, "produce", topic, "--partition", 0, data=b"".join(b"%d\n" % i for i in range(10)))
     with kafka_queue.Worker(kafka, group, [topic]) as worker:
         got = worker.take(6)
@@ -24,5 +30,6 @@ def wait_for(case, server, group, **expected):
     def described():
         seen.update(case.cli(server, "describe-group", group, "--json").json)
         return expected.items() <= seen["partitions"][0].items()
+
     harness.until(lambda: f"{seen.get('partitions')} has {expected}", described)
     return seen

@@ -25,12 +25,28 @@ def start(cluster, partitions=1):
 
 def consumer(cluster, node, partitions=1, offset=0):
     """A consumer of "t" in the rack of `node`, or without a rack. It reads only committed records."""
-    client = confluent_kafka.Consumer({"bootstrap.servers": cluster.kafka, "group.id": "unused", "enable.auto.commit": False,
-                                       "client.rack": rack(node) if node else "", "auto.offset.reset": "error", "log_level": 0})
+    client = confluent_kafka.Consumer(
+        {
+            "bootstrap.servers": cluster.kafka,
+            "group.id": "unused",
+            "enable.auto.commit": False,
+            "client.rack": rack(node) if node else "",
+            "auto.offset.reset": "error",
+            "log_level": 0,
+        }
+    )
     client.assign([confluent_kafka.TopicPartition("t", partition, offset) for partition in range(partitions)])
     return client
 
 
 def producer(node, **options):
-    return confluent_kafka.Producer({"bootstrap.servers": node.kafka, "linger.ms": 0, "enable.idempotence": True, "log_level": 0,
-                                     "socket.nagle.disable": True, **options})
+    return confluent_kafka.Producer(
+        {
+            "bootstrap.servers": node.kafka,
+            "linger.ms": 0,
+            "enable.idempotence": True,
+            "log_level": 0,
+            "socket.nagle.disable": True,
+            **options,
+        }
+    )

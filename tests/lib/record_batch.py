@@ -143,8 +143,17 @@ def _encode_record(record: Record, index: int, base_timestamp: int) -> bytes:
     return put_varint(len(body)) + body
 
 
-def encode(records, codec=NONE, base_offset=0, leader_epoch=-1, attributes=0, producer_id=-1, producer_epoch=-1,
-           base_sequence=-1, **wrong) -> bytes:
+def encode(
+    records,
+    codec=NONE,
+    base_offset=0,
+    leader_epoch=-1,
+    attributes=0,
+    producer_id=-1,
+    producer_epoch=-1,
+    base_sequence=-1,
+    **wrong,
+) -> bytes:
     """One batch. `wrong` overrides a header field by name (record_count, last_offset_delta, max_timestamp, magic, crc,
     length), the encoded records before they are compressed (plain), or after it (payload), to build the bad ones."""
     records = [r if isinstance(r, Record) else Record(value=r) for r in records]
@@ -152,9 +161,20 @@ def encode(records, codec=NONE, base_offset=0, leader_epoch=-1, attributes=0, pr
     max_timestamp = wrong.get("max_timestamp", max((r.timestamp for r in records), default=0))
     plain = wrong.get("plain", b"".join(_encode_record(r, i, base_timestamp) for i, r in enumerate(records)))
     payload = wrong["payload"] if "payload" in wrong else compress(codec, plain)
-    rest = struct.pack(">hiqqqhii", wrong.get("attributes", attributes | codec),
-                       wrong.get("last_offset_delta", len(records) - 1), base_timestamp, max_timestamp, producer_id,
-                       producer_epoch, base_sequence, wrong.get("record_count", len(records))) + payload
+    rest = (
+        struct.pack(
+            ">hiqqqhii",
+            wrong.get("attributes", attributes | codec),
+            wrong.get("last_offset_delta", len(records) - 1),
+            base_timestamp,
+            max_timestamp,
+            producer_id,
+            producer_epoch,
+            base_sequence,
+            wrong.get("record_count", len(records)),
+        )
+        + payload
+    )
     length = wrong.get("length", len(rest) + 9)
     crc = wrong.get("crc", crc32c(rest))
     return struct.pack(">qiibI", base_offset, length, leader_epoch, wrong.get("magic", 2), crc) + rest
@@ -191,12 +211,25 @@ def _decode_record(data: bytes, pos: int, base_offset: int, base_timestamp: int,
 
 
 def decode_one(data: bytes, pos: int = 0, records: bool = True, sparse: bool = False) -> Batch:
-    """The batch that begins at `pos`. With records=False the payload is checked by its CRC only. With sparse=True it may
-    lack records, as compaction leaves it."""
+    """The batch that begins at `pos`. With records=False the payload is checked by its CRC only. With sparse=True it
+    may lack records, as compaction leaves it."""
     if len(data) - pos < HEADER_LEN:
         raise BatchError(f"position {pos}: {len(data) - pos} bytes are no batch header")
-    (base_offset, length, epoch, magic, crc, attributes, last_delta, base_timestamp, max_timestamp, producer_id,
-     producer_epoch, sequence, count) = HEADER.unpack_from(data, pos)
+    (
+        base_offset,
+        length,
+        epoch,
+        magic,
+        crc,
+        attributes,
+        last_delta,
+        base_timestamp,
+        max_timestamp,
+        producer_id,
+        producer_epoch,
+        sequence,
+        count,
+    ) = HEADER.unpack_from(data, pos)
     end = pos + 12 + length
     if magic != 2:
         raise BatchError(f"position {pos}: magic {magic}")
@@ -218,8 +251,19 @@ def decode_one(data: bytes, pos: int = 0, records: bool = True, sparse: bool = F
             raise BatchError(f"position {pos}: {len(body) - at} bytes after the last record")
     if last_delta != count - 1 and not (sparse and last_delta >= count):
         raise BatchError(f"position {pos}: last offset delta {last_delta} with {count} records")
-    return Batch(base_offset, epoch, attributes, last_delta, base_timestamp, max_timestamp, producer_id, producer_epoch,
-                 sequence, out, 12 + length)
+    return Batch(
+        base_offset,
+        epoch,
+        attributes,
+        last_delta,
+        base_timestamp,
+        max_timestamp,
+        producer_id,
+        producer_epoch,
+        sequence,
+        out,
+        12 + length,
+    )
 
 
 def decode_all(data: bytes, records: bool = True, sparse: bool = False) -> List[Batch]:

@@ -23,7 +23,10 @@ import harness
 def write_credentials(path, key, secret, token=None):
     """Replace a credentials file atomically. Returns its path."""
     with open(path + ".new", "w", encoding="ascii") as file:
-        file.write(f"aws_access_key_id = {key}\naws_secret_access_key = {secret}\n" + (f"aws_session_token = {token}\n" if token else ""))
+        file.write(
+            f"aws_access_key_id = {key}\naws_secret_access_key = {secret}\n"
+            + (f"aws_session_token = {token}\n" if token else "")
+        )
     os.replace(path + ".new", path)
     return path
 
@@ -82,16 +85,42 @@ class Server:
 
     def config(self, **more):
         """The group of objects_s3 in a configuration file."""
-        return "objects_s3: { " + "".join(f"{key} = {json.dumps(value)}; " for key, value in self.options(**more).items()) + "};\n"
+        return (
+            "objects_s3: { "
+            + "".join(f"{key} = {json.dumps(value)}; " for key, value in self.options(**more).items())
+            + "};\n"
+        )
 
     def request(self, method, path="", data=None):
-        """A signed request that bypasses the plugin. `path` follows the bucket: "/key", or a sorted and escaped "?query".
-        Returns status and body; the status is 0 without a response."""
+        """A signed request that bypasses the plugin. `path` follows the bucket: "/key", or a sorted and escaped
+        "?query". Returns status and body; the status is 0 without a response."""
         body = [] if data is None else ["--data-binary", "@-", "-H", "Content-Type: application/octet-stream"]
-        out = subprocess.run(["curl", "-q", "-s", "--noproxy", "*", "-m", str(harness.WAIT_S), "-X", method, "-w", "%{http_code}",
-                              "--aws-sigv4", "aws:amz:us-east-1:s3", "-u", f"{self.key}:{self.secret}",
-                              "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD", *body, f"{self.endpoint}/{self.bucket}{path}"],
-                             input=data or b"", stdout=subprocess.PIPE, check=False).stdout
+        out = subprocess.run(
+            [
+                "curl",
+                "-q",
+                "-s",
+                "--noproxy",
+                "*",
+                "-m",
+                str(harness.WAIT_S),
+                "-X",
+                method,
+                "-w",
+                "%{http_code}",
+                "--aws-sigv4",
+                "aws:amz:us-east-1:s3",
+                "-u",
+                f"{self.key}:{self.secret}",
+                "-H",
+                "x-amz-content-sha256: UNSIGNED-PAYLOAD",
+                *body,
+                f"{self.endpoint}/{self.bucket}{path}",
+            ],
+            input=data or b"",
+            stdout=subprocess.PIPE,
+            check=False,
+        ).stdout
         return int(out[-3:]), out[:-3]
 
     def objects(self, prefix=""):
@@ -99,10 +128,14 @@ class Server:
         found, token = {}, ""
         while token is not None:
             query = {"continuation-token": token} if token else {}
-            status, body = self.request("GET", "?" + urllib.parse.urlencode({**query, "list-type": 2, "prefix": prefix}))
+            status, body = self.request(
+                "GET", "?" + urllib.parse.urlencode({**query, "list-type": 2, "prefix": prefix})
+            )
             assert status == 200, body
             page = ElementTree.fromstring(body)
-            found.update({entry.findtext("{*}Key"): int(entry.findtext("{*}Size")) for entry in page.findall("{*}Contents")})
+            found.update(
+                {entry.findtext("{*}Key"): int(entry.findtext("{*}Size")) for entry in page.findall("{*}Contents")}
+            )
             token = page.findtext("{*}NextContinuationToken") if page.findtext("{*}IsTruncated") == "true" else None
         return found
 
@@ -111,15 +144,20 @@ class Server:
 
     def _is_ready(self):
         assert self._front.poll() is None, f"{type(self).__name__} has ended\n{self._log()}"
-        return (self.request("PUT", data=b"")[0] in (200, 409) and self.request("PUT", "/ready", b"1")[0] == 200
-                and self.request("DELETE", "/ready")[0] == 204)
+        return (
+            self.request("PUT", data=b"")[0] in (200, 409)
+            and self.request("PUT", "/ready", b"1")[0] == 200
+            and self.request("DELETE", "/ready")[0] == 204
+        )
 
     def _log(self):
         return harness.read(os.path.join(self.folder, "output"))[-3000:].decode(errors="replace")
 
     def _spawn(self, *args):
         with open(os.path.join(self.folder, "output"), "ab") as log:
-            self._processes.append(harness.spawn(args, cwd=self.folder, env=self._env, stdin=subprocess.DEVNULL, stdout=log, stderr=log))
+            self._processes.append(
+                harness.spawn(args, cwd=self.folder, env=self._env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            )
         return self._processes[-1]
 
     def _run(self, *args):
@@ -141,20 +179,42 @@ class Radosgw(Server):
     def _prepare(self):
         monitor, osd = f"v2:127.0.0.1:{harness.reserve_port()}", uuid.uuid4()
         settings = {
-            "fsid": uuid.uuid4(), "mon_host": f"[{monitor}]", "public_addr": "127.0.0.1",
-            "auth_cluster_required": "none", "auth_service_required": "none", "auth_client_required": "none",
+            "fsid": uuid.uuid4(),
+            "mon_host": f"[{monitor}]",
+            "public_addr": "127.0.0.1",
+            "auth_cluster_required": "none",
+            "auth_service_required": "none",
+            "auth_client_required": "none",
             "ms_mon_client_mode": "crc",  # otherwise the gateway never connects to a monitor without authentication
-            "run_dir": self.folder, "crash_dir": self.folder, "rgw_data": self.folder, "admin_socket": "",
-            "log_file": f"{self.folder}/$name.log", "mon_cluster_log_file": f"{self.folder}/cluster.log",
-            "mon_data": f"{self.folder}/mon", "mon_data_avail_crit": 1,
-            "osd_data": f"{self.folder}/osd", "osd_objectstore": "memstore", "memstore_device_bytes": "4G",
-            "osd_pool_default_size": 1, "osd_pool_default_pg_num": 1, "osd_pool_default_pgp_num": 1,
-            "osd_pool_default_pg_autoscale_mode": "off", "osd_crush_chooseleaf_type": 0,
-            "rgw_frontends": f"beast endpoint=127.0.0.1:{self.port} tcp_nodelay=1", "rgw_dns_name": "localhost",
+            "run_dir": self.folder,
+            "crash_dir": self.folder,
+            "rgw_data": self.folder,
+            "admin_socket": "",
+            "log_file": f"{self.folder}/$name.log",
+            "mon_cluster_log_file": f"{self.folder}/cluster.log",
+            "mon_data": f"{self.folder}/mon",
+            "mon_data_avail_crit": 1,
+            "osd_data": f"{self.folder}/osd",
+            "osd_objectstore": "memstore",
+            "memstore_device_bytes": "4G",
+            "osd_pool_default_size": 1,
+            "osd_pool_default_pg_num": 1,
+            "osd_pool_default_pgp_num": 1,
+            "osd_pool_default_pg_autoscale_mode": "off",
+            "osd_crush_chooseleaf_type": 0,
+            "rgw_frontends": f"beast endpoint=127.0.0.1:{self.port} tcp_nodelay=1",
+            "rgw_dns_name": "localhost",
             # The rest shortens the start.
-            "paxos_propose_interval": 0.001, "paxos_min_wait": 0.001, "osd_class_update_on_start": "false",
-            "rgw_thread_pool_size": 16, "rgw_num_control_oids": 1, "rgw_gc_max_objs": 1, "rgw_lc_max_objs": 1,
-            "rgw_data_log_num_shards": 1, "rgw_reshard_num_logs": 1, "rgw_override_bucket_index_max_shards": 1,
+            "paxos_propose_interval": 0.001,
+            "paxos_min_wait": 0.001,
+            "osd_class_update_on_start": "false",
+            "rgw_thread_pool_size": 16,
+            "rgw_num_control_oids": 1,
+            "rgw_gc_max_objs": 1,
+            "rgw_lc_max_objs": 1,
+            "rgw_data_log_num_shards": 1,
+            "rgw_reshard_num_logs": 1,
+            "rgw_override_bucket_index_max_shards": 1,
         }
         self._env["CEPH_CONF"] = os.path.join(self.folder, "ceph.conf")
         with open(self._env["CEPH_CONF"], "w", encoding="utf-8") as file:
@@ -166,7 +226,19 @@ class Radosgw(Server):
         self._run("ceph-osd", "-i", "0", "--mkfs", "--no-mon-config", "--osd-uuid", osd)
         self._run("ceph", "osd", "new", osd)
         self._spawn("ceph-osd", "-i", "0", "-f")
-        self._run("radosgw-admin", "user", "create", "--uid", "test", "--display-name", "test", "--access-key", self.key, "--secret", self.secret)
+        self._run(
+            "radosgw-admin",
+            "user",
+            "create",
+            "--uid",
+            "test",
+            "--display-name",
+            "test",
+            "--access-key",
+            self.key,
+            "--secret",
+            self.secret,
+        )
 
     def _gateway(self):
         return ["radosgw", "-f"]
@@ -176,8 +248,14 @@ class Minio(Server):
     PROGRAMS = ("minio",)
 
     def _gateway(self):
-        self._env.update(MINIO_ROOT_USER=self.key, MINIO_ROOT_PASSWORD=self.secret, MINIO_BROWSER="off", MINIO_UPDATE="off",
-                         MINIO_SITE_REGION="us-east-1", HOME=self.folder)
+        self._env.update(
+            MINIO_ROOT_USER=self.key,
+            MINIO_ROOT_PASSWORD=self.secret,
+            MINIO_BROWSER="off",
+            MINIO_UPDATE="off",
+            MINIO_SITE_REGION="us-east-1",
+            HOME=self.folder,
+        )
         return ["minio", "server", "--quiet", "--address", f"127.0.0.1:{self.port}", os.path.join(self.folder, "data")]
 
 
@@ -185,13 +263,42 @@ class SeaweedFs(Server):
     PROGRAMS = ("weed",)
 
     def _prepare(self):
-        user = {"name": "test", "credentials": [{"accessKey": self.key, "secretKey": self.secret}], "actions": ["Admin", "Read", "Write", "List"]}
+        user = {
+            "name": "test",
+            "credentials": [{"accessKey": self.key, "secretKey": self.secret}],
+            "actions": ["Admin", "Read", "Write", "List"],
+        }
         with open(os.path.join(self.folder, "users.json"), "w", encoding="ascii") as file:
             json.dump({"identities": [user]}, file)
-        self._ports = [f"-{name}={harness.reserve_port()}" for name in ("master.port", "master.port.grpc", "volume.port", "volume.port.grpc",
-                                                                        "filer.port", "filer.port.grpc", "s3.port.grpc")]
+        self._ports = [
+            f"-{name}={harness.reserve_port()}"
+            for name in (
+                "master.port",
+                "master.port.grpc",
+                "volume.port",
+                "volume.port.grpc",
+                "filer.port",
+                "filer.port.grpc",
+                "s3.port.grpc",
+            )
+        ]
 
     def _gateway(self):
-        return ["weed", f"-logdir={self.folder}", "server", f"-dir={self.folder}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-volume.max=100",
-                "-master.volumeSizeLimitMB=256", "-master.telemetry=false", "-s3", f"-s3.port={self.port}", "-s3.port.iceberg=0",
-                "-s3.config=users.json", "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock", *self._ports]
+        return [
+            "weed",
+            f"-logdir={self.folder}",
+            "server",
+            f"-dir={self.folder}",
+            "-ip=127.0.0.1",
+            "-ip.bind=127.0.0.1",
+            "-volume.max=100",
+            "-master.volumeSizeLimitMB=256",
+            "-master.telemetry=false",
+            "-s3",
+            f"-s3.port={self.port}",
+            "-s3.port.iceberg=0",
+            "-s3.config=users.json",
+            "-filer.localSocket=filer.sock",
+            "-s3.localSocket=s3.sock",
+            *self._ports,
+        ]

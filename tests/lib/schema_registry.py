@@ -1,4 +1,5 @@
-"""A stand-in for a schema registry, with the few calls of Confluent's API that validator_schema_id and a serializer use."""
+"""A stand-in for a schema registry, with the few calls of Confluent's API that validator_schema_id and a serializer
+use."""
 
 import contextlib
 import http.server
@@ -45,7 +46,8 @@ class _Handler(http.server.BaseHTTPRequestHandler):
 
 
 class Registry(http.server.ThreadingHTTPServer):
-    """Lookups wait while `answering` is clear, and get the HTTP status `outage` while that is set. With a certificate and key it has TLS."""
+    """Lookups wait while `answering` is clear, and get the HTTP status `outage` while that is set. With a certificate
+    and key it has TLS."""
 
     def __init__(self, pair=None, authorization=None):
         super().__init__(("127.0.0.1", 0), _Handler)

@@ -111,9 +111,13 @@ class Transactions(unittest.TestCase):
     def expect(self, first, second, *rules, other=None):
         """Each letter of `first` and `second` is a record that is read from partition 0 or 1."""
         history = TransactionHistory()
-        history.transactions = [(outcome, [(0, outcome[0]), (1, outcome[0])]) for outcome in ("committed", "aborted", "unknown")]
+        history.transactions = [
+            (outcome, [(0, outcome[0]), (1, outcome[0])]) for outcome in ("committed", "aborted", "unknown")
+        ]
         read = {0: list(enumerate(first)), 1: list(enumerate(second))}
-        self.assertEqual([line.partition(":")[0] for line in history.check({"one": read, "other": other or read})], list(rules))
+        self.assertEqual(
+            [line.partition(":")[0] for line in history.check({"one": read, "other": other or read})], list(rules)
+        )
 
     def test_sound_histories(self):
         self.expect("c", "c")

@@ -10,9 +10,30 @@ sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 import record_batch as rb  # noqa: E402
 
 # One record (key k1, value hello, header h1=v1), as librdkafka puts it on the wire.
-GOLDEN = bytes.fromhex("0000000000000000" "00000045" "00000000" "02" "d7024025" "0000" "00000000" "000001a20549b234"
-                       "000001a20549b234" "ffffffffffffffff" "ffff" "ffffffff" "00000001"
-                       "2600000004" "6b31" "0a" "68656c6c6f" "02" "04" "6831" "04" "7631")
+GOLDEN = bytes.fromhex(
+    "0000000000000000"
+    "00000045"
+    "00000000"
+    "02"
+    "d7024025"
+    "0000"
+    "00000000"
+    "000001a20549b234"
+    "000001a20549b234"
+    "ffffffffffffffff"
+    "ffff"
+    "ffffffff"
+    "00000001"
+    "2600000004"
+    "6b31"
+    "0a"
+    "68656c6c6f"
+    "02"
+    "04"
+    "6831"
+    "04"
+    "7631"
+)
 
 
 class Oracle(unittest.TestCase):

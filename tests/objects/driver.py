@@ -23,20 +23,38 @@ class Store:
 
     def __init__(self, folder, plugin, options, env):
         self.folder, self.count, self.answers = folder, 0, {}
-        settings = "".join(f"{key} = {json.dumps(value)}; " for key, value in {"file": plugin_file(plugin), **options}.items())
+        settings = "".join(
+            f"{key} = {json.dumps(value)}; " for key, value in {"file": plugin_file(plugin), **options}.items()
+        )
         with open(f"{folder}/node.cfg", "w", encoding="utf-8") as file:
             file.write(f'node: {{ data_dir = "{folder}/data"; }};\nplugins: {{ store: {{ {settings}}}; }};\n')
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
         with open(f"{folder}/log", "wb") as log:
-            self.process = harness.spawn([os.path.join(harness.BUILD, "tests", "objects_driver"), f"{folder}/node.cfg"], text=True,
-                                         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env={**inherited, **env})
+            self.process = harness.spawn(
+                [os.path.join(harness.BUILD, "tests", "objects_driver"), f"{folder}/node.cfg"],
+                text=True,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                env={**inherited, **env},
+            )
         self.started = self.wait(0)
 
     def log(self):
         return harness.read(f"{self.folder}/log").decode(errors="replace")
 
     def _send(self, call, verb, key="", timeout_ms=0, pos=0, length=0):
-        print(call, verb, key or "-", timeout_ms, pos, length, f"{self.folder}/call-{call}", file=self.process.stdin, flush=True)
+        print(
+            call,
+            verb,
+            key or "-",
+            timeout_ms,
+            pos,
+            length,
+            f"{self.folder}/call-{call}",
+            file=self.process.stdin,
+            flush=True,
+        )
 
     def begin(self, verb, key="", data=b"", pos=0, length=1 << 20, timeout_ms=harness.WAIT_S * 1000):
         """Start a call, and return its number."""
@@ -88,4 +106,6 @@ class TestCase(harness.TestCase):
 
     def listed(self, store, folder=""):
         """The sorted pairs of key and size."""
-        return sorted((key, int(size)) for key, size in map(str.split, self.ok(store.call("list", folder)).decode().splitlines()))
+        return sorted(
+            (key, int(size)) for key, size in map(str.split, self.ok(store.call("list", folder)).decode().splitlines())
+        )

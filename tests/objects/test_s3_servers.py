@@ -48,10 +48,25 @@ class AnyServer:
 
     def test_conformance(self):
         wrong = s3.write_credentials(self.path("wrong"), self.server.key, "wrong")
-        sets = [f"--set={key}={value}" for key, value in self.server.options(prefix="suite/of", list_page_keys=25).items()]
+        sets = [
+            f"--set={key}={value}" for key, value in self.server.options(prefix="suite/of", list_page_keys=25).items()
+        ]
         outages = [f"endpoint=http://127.0.0.1:{harness.reserve_port()}", f"credentials_file={wrong}", *self.OUTAGES]
-        done = subprocess.run([os.path.join(harness.BUILD, "bin", "streamit-conform"), driver.plugin_file("objects_s3"), *sets, "--dir", self.folder,
-                               "--seed", str(harness.seed()), *(f"--outage={outage}" for outage in outages)], capture_output=True, text=True, check=False)
+        done = subprocess.run(
+            [
+                os.path.join(harness.BUILD, "bin", "streamit-conform"),
+                driver.plugin_file("objects_s3"),
+                *sets,
+                "--dir",
+                self.folder,
+                "--seed",
+                str(harness.seed()),
+                *(f"--outage={outage}" for outage in outages),
+            ],
+            capture_output=True,
+            text=True,
+            check=False,
+        )
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         self.assertRegex(done.stdout, r"SKIP objects.power_loss.*\n\d+ passed, 0 failed, 1 skipped\n$")
 
@@ -66,15 +81,21 @@ class AnyServer:
         self.assertEqual(self.listed(store), [("a/b", len(DATA))])
 
     def test_wrong_key(self):
-        for key, secret, text in ((self.server.key, self.server.secret + "x", "the secret key in `credentials_file` is wrong"),
-                                  ("UNKNOWN", self.server.secret, "the access key in `credentials_file` is unknown")):
+        for key, secret, text in (
+            (self.server.key, self.server.secret + "x", "the secret key in `credentials_file` is wrong"),
+            ("UNKNOWN", self.server.secret, "the access key in `credentials_file` is unknown"),
+        ):
             self.all_fail(self.start(credentials_file=s3.write_credentials(self.path(key), key, secret)), text)
 
     def test_faults_of_the_network(self):
         proxy = self.proxy()
         store = self.start(endpoint=proxy.endpoint)
         self.ok(store.call("put", "a", DATA))
-        for kind, text in (("flip_request", "HTTP 400"), ("cut_request", "connection broke"), ("status", "HTTP 503 SlowDown")):
+        for kind, text in (
+            ("flip_request", "HTTP 400"),
+            ("cut_request", "connection broke"),
+            ("status", "HTTP 503 SlowDown"),
+        ):
             proxy.fault(kind, method="PUT", times=None)
             self.fails(store.call("put", kind, DATA), text)
             proxy.clear()
@@ -83,7 +104,9 @@ class AnyServer:
             proxy.fault("cut_response")
             self.fails(store.call(verb, key), "connection broke")
         proxy.fault("flip_response")
-        self.assertNotEqual(self.ok(store.call("get", "a")), DATA[:1 << 20], "only the broker's checksums can find this")
+        self.assertNotEqual(
+            self.ok(store.call("get", "a")), DATA[: 1 << 20], "only the broker's checksums can find this"
+        )
         delay = proxy.fault("delay", method="PUT")
         late = store.begin("put", "late", b"1")
         harness.until("the put is delayed", lambda: delay.hits)
@@ -108,7 +131,12 @@ class Radosgw(AnyServer, driver.TestCase):
     def test_wrong_clock(self):
         library = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")[0]
         # Without the last two settings, libfaketime ends each timed wait at once, and the stop can miss its deadline.
-        clock = {"LD_PRELOAD": library, "FAKETIME": "-2h", "FAKETIME_DONT_FAKE_MONOTONIC": "1", "FAKETIME_FORCE_MONOTONIC_FIX": "0"}
+        clock = {
+            "LD_PRELOAD": library,
+            "FAKETIME": "-2h",
+            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+            "FAKETIME_FORCE_MONOTONIC_FIX": "0",
+        }
         self.all_fail(self.start(clock), "the clocks of this node and the server")
 
     def test_bucket_in_the_host_name(self):
@@ -123,10 +151,15 @@ class Radosgw(AnyServer, driver.TestCase):
         self.ok(store.call("put", "a", DATA))
         self.assertEqual(self.ok(store.call("get", "a", length=len(DATA))), DATA)
         self.assertEqual(proxy.connections, 1)
-        for more in ({"endpoint": proxy.endpoint, "tls_ca": other.file}, {"endpoint": proxy.endpoint},
-                     {"endpoint": self.proxy(ca.node(2, "elsewhere")).endpoint, "tls_ca": ca.file}):
+        for more in (
+            {"endpoint": proxy.endpoint, "tls_ca": other.file},
+            {"endpoint": proxy.endpoint},
+            {"endpoint": self.proxy(ca.node(2, "elsewhere")).endpoint, "tls_ca": ca.file},
+        ):
             self.fails(self.start(**more).call("get", "a"), "certificate is not trusted; check `tls_ca`")
-        self.fails(self.start(endpoint=self.server.endpoint.replace("http", "https")).call("get", "a"), "`endpoint` is wrong")
+        self.fails(
+            self.start(endpoint=self.server.endpoint.replace("http", "https")).call("get", "a"), "`endpoint` is wrong"
+        )
 
     def test_rotation_of_the_key(self):
         self.server.add_key("OLD", "old-secret")

@@ -28,7 +28,13 @@ DENIED, STRANGER = "PERMISSION_DENIED", "UNAUTHENTICATED"
 
 
 def rule(principal, operation, resource, name="", deny=False):
-    return pb.Acl(principal=principal, operation=f"ACL_{operation.upper()}", resource=f"RESOURCE_{resource.upper()}", name=name, deny=deny)
+    return pb.Acl(
+        principal=principal,
+        operation=f"ACL_{operation.upper()}",
+        resource=f"RESOURCE_{resource.upper()}",
+        name=name,
+        deny=deny,
+    )
 
 
 def records(topic):
@@ -64,7 +70,11 @@ CALLS = {
     "FetchOffsets": ({"group": "own", "partitions": ROW}, "describe", "secret"),
     "LeaveGroup": ({"group": "theirs", "member_id": "m"}, "read", "theirs"),
     "DescribeGroup": ({"group": "theirs"}, "describe", "theirs"),
-    "AlterGroup": ({"group": "own", "config": [{"key": "share.retry.backoff.ms", "value": "1"}]}, "alter_configs", "own"),
+    "AlterGroup": (
+        {"group": "own", "config": [{"key": "share.retry.backoff.ms", "value": "1"}]},
+        "alter_configs",
+        "own",
+    ),
     "ResetOffsets": ({"group": "theirs", "topic": "own"}, "reset offsets", "theirs"),
     "DeleteGroup": ({"group": "own"}, "delete", "own"),
     "DeleteOffsets": ({"group": "own", "topic": "own"}, "delete", "own"),
@@ -100,7 +110,10 @@ class Caller(grpc_client.Client):
 
     @property
     def options(self):
-        return {"timeout": harness.WAIT_S, "metadata": [("authorization", f"Bearer {self.token}")] if self.token else []}
+        return {
+            "timeout": harness.WAIT_S,
+            "metadata": [("authorization", f"Bearer {self.token}")] if self.token else [],
+        }
 
     def call(self, method, /, **fields):
         """The first answer."""
@@ -143,12 +156,16 @@ class Case(harness.TestCase):
 
     def secured(self, *sets, **kwargs):
         tls = self.ca.sets("transport_grpc", "metrics_prom", tls="accept", client_certificate="accept")
-        node = self.node(config=self.config(**kwargs), sets=[*tls, "plugins.metrics_prom.tls=require", *self.transport, *sets])
+        node = self.node(
+            config=self.config(**kwargs), sets=[*tls, "plugins.metrics_prom.tls=require", *self.transport, *sets]
+        )
         node.https = self.ca.context()
         return node
 
     def caller(self, node, certificate=None, tls=True):
-        caller = Caller(node, grpc_client.OWN_CONNECTION, self.ca.grpc(certificate and self.ca.client(certificate)) if tls else None)
+        caller = Caller(
+            node, grpc_client.OWN_CONNECTION, self.ca.grpc(certificate and self.ca.client(certificate)) if tls else None
+        )
         self.addCleanup(caller.close)
         return caller
 
@@ -157,8 +174,14 @@ class Case(harness.TestCase):
         node = self.secured(*sets, **kwargs).start()
         admin = self.caller(node).login("admin")
         admin.call("CreateUser", name="eve", password=PASSWORD)
-        admin.call("AddAcls", acls=[rule(who, *what, "own") for who in ("User:eve", "Cert:app")
-                                    for what in (("read", "topic"), ("write", "topic"), ("read", "group"))])
+        admin.call(
+            "AddAcls",
+            acls=[
+                rule(who, *what, "own")
+                for who in ("User:eve", "Cert:app")
+                for what in (("read", "topic"), ("write", "topic"), ("read", "group"))
+            ],
+        )
         for topic in ("own", "secret"):
             admin.call("CreateTopic", name=topic)
         return node, admin, self.caller(node).login("eve")
@@ -166,7 +189,9 @@ class Case(harness.TestCase):
     def with_groups(self, admin):
         rows = [{"topic": topic, "offset": 0} for topic in ("own", "secret")]
         for group in ("own", "theirs"):
-            harness.until("the offsets are committed", lambda: admin.code("CommitOffsets", group=group, partitions=rows) == "OK")
+            harness.until(
+                "the offsets are committed", lambda: admin.code("CommitOffsets", group=group, partitions=rows) == "OK"
+            )
         harness.until("the groups are loaded", lambda: admin.code("ListGroups") == "OK")
 
     def audit(self, node, **match):
@@ -190,8 +215,23 @@ class Case(harness.TestCase):
 class Wire(Case):
     def test_the_settings_of_a_group_have_their_own_rights(self):
         node, admin, eve = self.populated()
-        self.cli(node, "acl", "add", "--principal", "eve", "--allow", "alter_configs", "--group", "own",
-                 "--tls-ca", self.ca.file, "--user", "admin", "--password-file", self.password_file)
+        self.cli(
+            node,
+            "acl",
+            "add",
+            "--principal",
+            "eve",
+            "--allow",
+            "alter_configs",
+            "--group",
+            "own",
+            "--tls-ca",
+            self.ca.file,
+            "--user",
+            "admin",
+            "--password-file",
+            self.password_file,
+        )
         eve.call("AlterGroup", **CALLS["AlterGroup"][0])
         harness.until("the group exists", lambda: eve.code("ResetOffsets", group="own", topic="own", offset=0) == "OK")
         self.assertTrue(eve.call("DescribeGroup", group="own").config)
@@ -210,22 +250,35 @@ class Wire(Case):
                 self.assertEqual(caller.code(method, **CALLS.get(method, [{}])[0]), STRANGER, method)
         callers = {"User:eve": eve, "Cert:app": self.caller(node, "app")}
         for caller in callers.values():
-            self.assertEqual({method: caller.code(method, **row[0]) for method, row in CALLS.items()}, dict.fromkeys(CALLS, DENIED))
+            self.assertEqual(
+                {method: caller.code(method, **row[0]) for method, row in CALLS.items()}, dict.fromkeys(CALLS, DENIED)
+            )
             self.assertEqual(caller.code("Produce", partitions=records("own")), "OK")
         self.assertEqual(self.caller(node, "admin").code("ListUsers"), DENIED)  # a certificate is no user
         writer = self.caller(node, "writer")
         admin.call("AddAcls", acls=[rule("Cert:writer", "all", kind, "own") for kind in ("topic", "group")])
         theirs = {"id": "theirs", "producer_id": 1 << 52}
-        self.assertEqual([writer.code("InitProducer", transactional_id="theirs"),
-                          writer.code("Produce", transaction=theirs, partitions=records("own")),
-                          writer.code("ProduceStream", id=1, transaction=theirs, partitions=records("own")),
-                          writer.code("CommitOffsets", group="own", transaction=theirs, partitions=[{"topic": "own", "offset": 0}])], [DENIED] * 4)
+        self.assertEqual(
+            [
+                writer.code("InitProducer", transactional_id="theirs"),
+                writer.code("Produce", transaction=theirs, partitions=records("own")),
+                writer.code("ProduceStream", id=1, transaction=theirs, partitions=records("own")),
+                writer.code(
+                    "CommitOffsets", group="own", transaction=theirs, partitions=[{"topic": "own", "offset": 0}]
+                ),
+            ],
+            [DENIED] * 4,
+        )
         for principal in callers:
             lines = self.audit(node, result="denied", principal=principal, address="127.0.0.1")
-            self.assertCountEqual([(line["action"], line.get("name")) for line in lines for _ in range(line["count"])],
-                                  [row[1:] for row in CALLS.values()])
+            self.assertCountEqual(
+                [(line["action"], line.get("name")) for line in lines for _ in range(line["count"])],
+                [row[1:] for row in CALLS.values()],
+            )
             self.assertTrue(self.audit(node, result="allowed", principal=principal, action="write", name="own"))
-        self.assertCountEqual([line["name"] for line in self.audit(node, action="authenticate")], [*CALLS, *FOR_ALL] * 2)
+        self.assertCountEqual(
+            [line["name"] for line in self.audit(node, action="authenticate")], [*CALLS, *FOR_ALL] * 2
+        )
 
     def streams(self, caller):
         """A producing stream with its input, a fetching stream and a fetch, all waiting."""
@@ -234,8 +287,12 @@ class Wire(Case):
         producing = caller.api.ProduceStream(iter(requests.get, None), **caller.options)
         requests.put(pb.ProduceStreamRequest(id=1, partitions=records("own")))
         self.assertEqual(outcome(lambda: next(producing)), "OK")
-        waiting = caller.api.Fetch.future(pb.FetchRequest(max_wait_ms=300000, partitions=[{"topic": "own", "offset": 1}]), **caller.options)
-        fetching = caller.api.FetchStream(pb.FetchRequest(max_wait_ms=300000, partitions=[{"topic": "own"}]), **caller.options)
+        waiting = caller.api.Fetch.future(
+            pb.FetchRequest(max_wait_ms=300000, partitions=[{"topic": "own", "offset": 1}]), **caller.options
+        )
+        fetching = caller.api.FetchStream(
+            pb.FetchRequest(max_wait_ms=300000, partitions=[{"topic": "own"}]), **caller.options
+        )
         self.assertTrue(next(fetching).partitions[0].batches)
         return requests, lambda: [outcome(run) for run in (producing.__next__, fetching.__next__, waiting.result)]
 
@@ -277,16 +334,22 @@ class Rights(Case):
         node, admin, eve = self.populated()
         self.with_groups(admin)
         for who in (admin, eve, self.caller(node, "app")):
-            who.call("PollAssignment", group="own", topics=["own"], instance_id=str(id(who)), session_timeout_ms=1_800_000)
+            who.call(
+                "PollAssignment", group="own", topics=["own"], instance_id=str(id(who)), session_timeout_ms=1_800_000
+            )
         node.stop()
         admin = self.caller(node.start()).login("admin")
-        harness.until("the groups are loaded", lambda: {admin.code("FetchOffsets", group=chr(c)) for c in range(65, 91)} == {"OK"})
+        harness.until(
+            "the groups are loaded", lambda: {admin.code("FetchOffsets", group=chr(c)) for c in range(65, 91)} == {"OK"}
+        )
         self.assertEqual(len(admin.call("DescribeGroup", group="own").members), 3)
         admin.call("DeleteUser", name="eve")
         self.assertEqual(len(admin.call("DescribeGroup", group="own").members), 2)
         admin.call("RemoveAcls", acls=[rule("Cert:app", "read", "group", "own")])
-        harness.until("the timer removes the member",
-                      lambda: [g.members for g in admin.call("ListGroups").groups if g.group == "own"] == [1])
+        harness.until(
+            "the timer removes the member",
+            lambda: [g.members for g in admin.call("ListGroups").groups if g.group == "own"] == [1],
+        )
 
     def test_names_of_others_stay_hidden(self):
         _, admin, eve = self.populated()
@@ -298,7 +361,10 @@ class Rights(Case):
         for pattern in ("*", "s?cret", "own*"):
             self.assertEqual(eve.code("PollAssignment", group="own", topics=[pattern]), DENIED)
         admin.call("AddAcls", acls=[rule("User:eve", "delete", "group", "own")])
-        self.assertEqual([eve.code("DeleteOffsets", group="own", topic=topic) for topic in ("secret", "missing", "own")], [DENIED, DENIED, "OK"])
+        self.assertEqual(
+            [eve.code("DeleteOffsets", group="own", topic=topic) for topic in ("secret", "missing", "own")],
+            [DENIED, DENIED, "OK"],
+        )
         secret_id = admin.call("DescribeTopic", name="secret").topic.topic_id
         self.assertEqual(eve.code("Fetch", partitions=[{"topic": "own", "topic_id": secret_id}]), "UNKNOWN_TOPIC")
         admin.call("AddAcls", acls=[rule("User:eve", "all", "topic", "*"), rule("User:eve", "all", "cluster")])
@@ -314,15 +380,27 @@ class Rights(Case):
         transaction = eve.call("DescribeTransaction", id="shared").transaction.transaction
         for caller, text in ((admin, "User:admin would exceed"), (eve, "the owner of the transactional id")):
             with self.assertRaises(grpc.RpcError) as caught:
-                caller.call("CommitOffsets", group="own", transaction=transaction, partitions=[{"topic": "own", "offset": 0}])
+                caller.call(
+                    "CommitOffsets", group="own", transaction=transaction, partitions=[{"topic": "own", "offset": 0}]
+                )
             self.assertIn(text, caught.exception.details())
 
     def test_http(self):
         node, admin, eve = self.populated()
         app = self.ca.client("app")
-        for path in ("/metrics", "/version", "/%6detrics?node=2", "/console/node", "/console/cluster", "/console/topic?name=secret",
-                     "/console/records?topic=secret", "/console/group?name=theirs", "/console/record?topic=secret&offset=0",
-                     "/console/users", "/console/acls"):
+        for path in (
+            "/metrics",
+            "/version",
+            "/%6detrics?node=2",
+            "/console/node",
+            "/console/cluster",
+            "/console/topic?name=secret",
+            "/console/records?topic=secret",
+            "/console/group?name=theirs",
+            "/console/record?topic=secret&offset=0",
+            "/console/users",
+            "/console/acls",
+        ):
             for wrong in ({}, {"token": "x"}, {"user": "admin", "password": "wrong"}):
                 self.assertEqual(self.get(node, path, **wrong)[0], 401, (path, wrong))
             for few in ({"user": "eve"}, {"token": eve.token}, {"certificate": app}):
@@ -333,17 +411,26 @@ class Rights(Case):
         admin.call("AddAcls", acls=[rule("Cert:app", "describe", "cluster")])
         for right in ({"user": "admin"}, {"token": admin.token}, {"certificate": app}):
             self.assertIn("streamit_auth_users 2", self.get(node, "/metrics", **right)[1])
-        self.assertEqual(sum(line["count"] for line in self.audit(node, result="denied", listener="metrics_prom")), 11 * 6)
+        self.assertEqual(
+            sum(line["count"] for line in self.audit(node, result="denied", listener="metrics_prom")), 11 * 6
+        )
 
     def test_plain_http_refuses_credentials(self):
         node = self.secured("plugins.metrics_prom.tls=accept").start()
         for credentials in ({"user": "admin"}, {"token": self.caller(node).login("admin").token}):
-            self.assertEqual([self.get(node, path, scheme="http", **credentials)[0] for path in ("/metrics", "/console/node")], [401, 401])
+            self.assertEqual(
+                [self.get(node, path, scheme="http", **credentials)[0] for path in ("/metrics", "/console/node")],
+                [401, 401],
+            )
 
     def test_the_console_has_the_lag_of_all_groups_in_permitted_topics(self):
         node, admin, eve = self.populated("broker.metrics_topics_max=1")
         for topic, count in ("own", 1), ("secret", 2):
-            admin.call("Produce", acks=grpc_client.pb.ACKS_LEADER, partitions=[{"topic": topic, "partition": 0, "records": [{"value": b"x"}] * count}])
+            admin.call(
+                "Produce",
+                acks=grpc_client.pb.ACKS_LEADER,
+                partitions=[{"topic": topic, "partition": 0, "records": [{"value": b"x"}] * count}],
+            )
         self.with_groups(admin)
 
         def lag(caller, query=""):
@@ -356,7 +443,10 @@ class Rights(Case):
 
     def test_metrics_without_the_console(self):
         node = self.secured("plugins.metrics_prom.console=false").start()
-        self.assertEqual([self.get(node, *ask)[0] for ask in (["/metrics"], ["/metrics", "admin"], ["/console/node", "admin"])], [401, 200, 404])
+        self.assertEqual(
+            [self.get(node, *ask)[0] for ask in (["/metrics"], ["/metrics", "admin"], ["/console/node", "admin"])],
+            [401, 200, 404],
+        )
 
     def reload(self, node, condition, **kwargs):
         self.config(**kwargs)
@@ -367,10 +457,15 @@ class Rights(Case):
         node, admin, _ = self.populated("node.log_level=debug")
         plain = self.caller(node, tls=False)
         plain.token = admin.token
-        self.assertEqual((plain.code("Login", user="admin", password=PASSWORD), plain.code("ListUsers")), (STRANGER, STRANGER))
+        self.assertEqual(
+            (plain.code("Login", user="admin", password=PASSWORD), plain.code("ListUsers")), (STRANGER, STRANGER)
+        )
         self.reload(node, lambda: plain.code("ListUsers") == "OK", options="allow_plaintext = true;")
         self.assertEqual(node.stop(), 0)
-        for path in [node.log_file, *(os.path.join(at, name) for at, _, names in os.walk(node.data_dir) for name in names)]:
+        for path in [
+            node.log_file,
+            *(os.path.join(at, name) for at, _, names in os.walk(node.data_dir) for name in names),
+        ]:
             self.assertNotRegex(harness.read(path), f"{PASSWORD}|{admin.token[-32:]}".encode(), path)
 
     def test_tokens_expire(self):
@@ -384,7 +479,9 @@ class Rights(Case):
         nobody = self.caller(node, tls=False)
         node.wait_log("anonymous_allowed")
         self.assertEqual((nobody.code("Fetch", partitions=ROW), nobody.code("AddAcls", acls=ACLS)), ("OK", DENIED))
-        admin.call("AddAcls", acls=[rule("User:anonymous", "describe", "cluster"), rule("User:*", "read", "topic", "*")])
+        admin.call(
+            "AddAcls", acls=[rule("User:anonymous", "describe", "cluster"), rule("User:*", "read", "topic", "*")]
+        )
         self.reload(node, lambda: nobody.code("Fetch", partitions=ROW) == DENIED, options='anonymous = "rules";')
         self.assertEqual(self.get(node, "/metrics")[0], 200)
         self.reload(node, lambda: nobody.code("DescribeCluster") == STRANGER)
@@ -392,7 +489,10 @@ class Rights(Case):
     def test_guessing_delays_only_the_guesser(self):
         node = self.secured("broker.logins_waiting_max=40", options="password_iterations = 100000;").start()
         attacker, admin = self.caller(node), self.caller(node).login("admin")
-        guesses = [attacker.api.Login.future(pb.LoginRequest(user="admin" if i >= 40 else f"u{i}", password="guess")) for i in range(90)]
+        guesses = [
+            attacker.api.Login.future(pb.LoginRequest(user="admin" if i >= 40 else f"u{i}", password="guess"))
+            for i in range(90)
+        ]
         harness.until("50 guesses are answered", lambda: sum(guess.done() for guess in guesses) >= 50)
         self.assertEqual(admin.login("admin").code("ListUsers"), "OK")
         self.assertGreater(sum(not guess.done() for guess in guesses), 5)
@@ -425,11 +525,16 @@ class Rights(Case):
 
         def has_ended():
             wire.data(1, b"x")
-            return re.search(r"(?m)^streamit_grpc_calls_in_flight\S* 0$", self.get(node, "/metrics", token=admin.token)[1])
+            return re.search(
+                r"(?m)^streamit_grpc_calls_in_flight\S* 0$", self.get(node, "/metrics", token=admin.token)[1]
+            )
+
         harness.until("the call ends", has_ended)
 
     def test_a_certificate_cannot_take_all_connections(self):
-        node = self.secured("plugins.transport_grpc.connections_max=8", "plugins.transport_grpc.poller_threads=1").start()
+        node = self.secured(
+            "plugins.transport_grpc.connections_max=8", "plugins.transport_grpc.poller_threads=1"
+        ).start()
         idle = self.raw_call(node, f"/{SERVICE.full_name}/ListTopics", certificate=self.ca.client("bob"))
         idle.data(1, http2.message(b""), end=True)
         idle.ping()
@@ -446,19 +551,28 @@ class Rights(Case):
             unknown_fields = self.caller(node).channel.unary_stream(path)(b"\x78\1" * 1000, timeout=30)
             self.assertNotEqual(outcome(unknown_fields.__next__), "OK")
             with http2.Wire(node.server, timeout=harness.WAIT_S) as wire:  # refused for the length that it announces
-                wire.send(http2.PREFACE + http2.settings() + http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.request(path))
-                          + http2.frame(http2.DATA, 0, 1, http2.message(b"x", length=5000)))
+                wire.send(
+                    http2.PREFACE
+                    + http2.settings()
+                    + http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.request(path))
+                    + http2.frame(http2.DATA, 0, 1, http2.message(b"x", length=5000))
+                )
                 with wire.socket.makefile("rb") as frames:
                     while (head := frames.read(9))[3] != http2.HEADERS:
                         frames.read(int.from_bytes(head[:3], "big"))
                 self.assertTrue(head[4] & http2.END_STREAM)
 
     def test_guessing_does_not_block_metrics(self):
-        node = self.secured("plugins.metrics_prom.connections_max=200", "plugins.metrics_prom.tls=off",
-                            options="allow_plaintext = true; password_iterations = 100000;").start()
+        node = self.secured(
+            "plugins.metrics_prom.connections_max=200",
+            "plugins.metrics_prom.tls=off",
+            options="allow_plaintext = true; password_iterations = 100000;",
+        ).start()
         token = self.caller(node).login("admin").token
         for i in range(96):
-            guess = self.enterContext(socket.create_connection(node.http.split(":"), source_address=(f"127.0.1.{1 + i % 12}", 0)))
+            guess = self.enterContext(
+                socket.create_connection(node.http.split(":"), source_address=(f"127.0.1.{1 + i % 12}", 0))
+            )
             guess.sendall(b"GET /metrics HTTP/1.1\r\nHost: a\r\nAuthorization: Basic YTpi\r\n\r\n")
             time.sleep(0.005)
         self.assertEqual(self.get(node, "/metrics", token=token, scheme="http")[0], 200)
@@ -473,8 +587,15 @@ class Rights(Case):
         admin.call("DeleteUser", name="eve")
         admin.call("CreateUser", name="eve", password=PASSWORD)
         path = os.path.join(node.data_dir, "audit.log")
-        harness.until("three changes are audited", lambda: sum(json.loads(line)["count"] for line in harness.read(path).split(b"\n")[:-1]
-                               if b'"done"' in line and b'"user"' in line) == 3)
+        harness.until(
+            "three changes are audited",
+            lambda: sum(
+                json.loads(line)["count"]
+                for line in harness.read(path).split(b"\n")[:-1]
+                if b'"done"' in line and b'"user"' in line
+            )
+            == 3,
+        )
         node.kill()
         self.assertEqual({line["name"] for line in self.audit(node, result="done", resource="user")}, {"eve"})
         self.assertTrue(self.audit(node, result="denied", action="delete", name="secret"))
@@ -498,7 +619,9 @@ class Rights(Case):
     def test_the_audit_log_cannot_be_written(self):
         link = self.path("audit")
         os.symlink("/dev/full", link)
-        node = self.secured(f"node.audit_log={link}", "node.audit_entries_max=1000", options='anonymous = "allow";').start()
+        node = self.secured(
+            f"node.audit_log={link}", "node.audit_entries_max=1000", options='anonymous = "allow";'
+        ).start()
         self.caller(node).code("DescribeTopic", name="first")
         self.visible(node, "the audit log cannot be written")
         self.assertNotIn("written", self.get(node, "/ready")[1])  # no details for strangers
@@ -507,7 +630,9 @@ class Rights(Case):
         os.unlink(link)
         self.assertEqual(node.stop(), 0)
         named = {json.loads(line).get("name") for line in harness.read(link).splitlines()}
-        self.assertEqual(named, {"admin", "first", "*", None, *(row.topic for row in rows if row.error.code != pb.THROTTLED)})
+        self.assertEqual(
+            named, {"admin", "first", "*", None, *(row.topic for row in rows if row.error.code != pb.THROTTLED)}
+        )
 
 
 class Superuser(Case):
@@ -519,7 +644,10 @@ class Superuser(Case):
     def test_no_start_without_one(self):
         self.refused(self.secured(superusers=""), "superusers is empty")
         self.refused(self.secured(superusers='"User:*"'), "superusers[0]")
-        self.refused(self.secured("plugins.transport_grpc.tls_client_certificate=off", superusers='"Cert:a"'), "all need a certificate")
+        self.refused(
+            self.secured("plugins.transport_grpc.tls_client_certificate=off", superusers='"Cert:a"'),
+            "all need a certificate",
+        )
         self.write("password", "short")
         self.refused(self.secured(), "8 to 1024 bytes")
         os.unlink(self.password_file)
@@ -528,10 +656,16 @@ class Superuser(Case):
         self.refused(self.node(config=self.config()), "passwords need TLS")
 
     def test_check_reports_passwords_without_tls(self):
-        for node, status, text in [(lambda: self.node(config=self.config()), 2, "passwords need TLS"),
-                                   (lambda: self.node(config=self.config("allow_plaintext = true;")), 0, "accepted without TLS"),
-                                   (lambda: self.secured("plugins.transport_grpc.tls_client_certificate=off", superusers='"Cert:a"'), 2,
-                                    "all need a certificate"), (self.secured, 0, "")]:
+        for node, status, text in [
+            (lambda: self.node(config=self.config()), 2, "passwords need TLS"),
+            (lambda: self.node(config=self.config("allow_plaintext = true;")), 0, "accepted without TLS"),
+            (
+                lambda: self.secured("plugins.transport_grpc.tls_client_certificate=off", superusers='"Cert:a"'),
+                2,
+                "all need a certificate",
+            ),
+            (self.secured, 0, ""),
+        ]:
             result = self.daemon(*node().args()[1:], "--check")
             self.assertEqual((result.status, text in result.err), (status, True), result)
         self.assertNotIn("without TLS", result.err)
@@ -552,8 +686,10 @@ class Superuser(Case):
         node = self.populated()[0]
         self.config(superusers='"rescue", "admin"')
         rescue = self.caller(node.restart()).login("rescue")
-        self.assertEqual([(user.name, user.superuser) for user in rescue.call("ListUsers").users],
-                         [("admin", True), ("eve", False), ("rescue", True)])
+        self.assertEqual(
+            [(user.name, user.superuser) for user in rescue.call("ListUsers").users],
+            [("admin", True), ("eve", False), ("rescue", True)],
+        )
 
 
 if __name__ == "__main__":

@@ -27,7 +27,9 @@ class Case(ClusterCase):
         super().setUp()
         self.ca = certificates.Authority(self.path("ca"))
         self.password_file = self.file("admin.password", PASSWORD + "\n")
-        self.enterContext(mock.patch.dict(os.environ, STREAMIT_TLS_CA=self.ca.file, STREAMIT_USER="admin", STREAMIT_PASSWORD=PASSWORD))
+        self.enterContext(
+            mock.patch.dict(os.environ, STREAMIT_TLS_CA=self.ca.file, STREAMIT_USER="admin", STREAMIT_PASSWORD=PASSWORD)
+        )
 
     def file(self, name, text):
         with open(self.path(name), "w", encoding="utf-8") as file:
@@ -36,7 +38,9 @@ class Case(ClusterCase):
 
     def secure(self, node, **tls):
         plugin = f'auth_acl: {{ superusers = ["admin"]; superuser_password_file = "{self.password_file}"; password_iterations = 4096; }};'
-        node.config = self.file(f"{node.name}.cfg", harness.read(node.config).decode().replace("\nplugins: {", f"\nplugins: {{ {plugin}"))
+        node.config = self.file(
+            f"{node.name}.cfg", harness.read(node.config).decode().replace("\nplugins: {", f"\nplugins: {{ {plugin}")
+        )
         node.sets += ["broker.auth=auth_acl", *self.ca.sets("transport_grpc", **tls)]
         return node
 
@@ -51,7 +55,9 @@ class Case(ClusterCase):
             self.cli(server, "acl", "add", "--principal", user, "--topic", "t", "--allow", *rule)
 
     def driver(self, server, **identity):
-        driver = Driver(server, tls_ca=self.ca.file, **identity, **({"password": PASSWORD} if "user" in identity else {}))
+        driver = Driver(
+            server, tls_ca=self.ca.file, **identity, **({"password": PASSWORD} if "user" in identity else {})
+        )
         self.addCleanup(driver.kill)
         self.addCleanup(driver.end)
         return driver
@@ -69,30 +75,52 @@ class Commands(Case):
         self.cli(node, "user", "create", "eve", "--new-password-file", self.password_file)
         self.cli(node, "acl", "add", "--principal", "eve", "--topic", "t*", "--allow", "create")
         self.cli(node, "--user", "eve", "create-topic", "t1", "--partitions", "4")
-        self.assertIn("User:eve would exceed its share of partitions", self.refused("RESOURCE_EXHAUSTED", node, "--user", "eve", "create-topic", "t2",
-                                                                                    "--partitions", "2"))
+        self.assertIn(
+            "User:eve would exceed its share of partitions",
+            self.refused("RESOURCE_EXHAUSTED", node, "--user", "eve", "create-topic", "t2", "--partitions", "2"),
+        )
         report = self.cli(node, "doctor", "--json", status=None).json
-        self.assertIn({"node": 1, "resource": "topics", "what": "topics in use: 1, of which User:eve holds 1"}, report["holders"])
-        self.assertRegex(" ".join(h["what"] for h in report["holders"] if h["resource"] == "calls"), r"calls in flight in use: \d+, of which \S+ holds \d")
-        self.assertEqual([f["what"] for f in report["findings"] if f["name"] == "share_nearly_used:partitions"],
-                         ["User:eve holds 4 of the 4 partitions in use (broker.partitions_per_client_max = 5)"])
+        self.assertIn(
+            {"node": 1, "resource": "topics", "what": "topics in use: 1, of which User:eve holds 1"}, report["holders"]
+        )
+        self.assertRegex(
+            " ".join(h["what"] for h in report["holders"] if h["resource"] == "calls"),
+            r"calls in flight in use: \d+, of which \S+ holds \d",
+        )
+        self.assertEqual(
+            [f["what"] for f in report["findings"] if f["name"] == "share_nearly_used:partitions"],
+            ["User:eve holds 4 of the 4 partitions in use (broker.partitions_per_client_max = 5)"],
+        )
         self.assertNotIn("topics in use", self.cli(node, "doctor", status=None).out)
         self.assertNotIn("User:", node.get("/ready")[1])
 
     def test_a_secret_is_never_an_argument(self):
-        for args in (["--password", PASSWORD, "list-topics"], ["list-topics", f"--password={PASSWORD}"], ["produce", "--pass", PASSWORD],
-                     ["list-topics", "--token", PASSWORD], ["user", "create", "alice", "--new-password", PASSWORD],
-                     ["user", "create", "alice", PASSWORD], ["login", PASSWORD], ["list-topics", "--user", f"--password={PASSWORD}"]):
+        for args in (
+            ["--password", PASSWORD, "list-topics"],
+            ["list-topics", f"--password={PASSWORD}"],
+            ["produce", "--pass", PASSWORD],
+            ["list-topics", "--token", PASSWORD],
+            ["user", "create", "alice", "--new-password", PASSWORD],
+            ["user", "create", "alice", PASSWORD],
+            ["login", PASSWORD],
+            ["list-topics", "--user", f"--password={PASSWORD}"],
+        ):
             self.assertNotIn(PASSWORD, self.cli("127.0.0.1:1", *args, status=2).err)
 
     def test_credentials_that_cannot_be_used(self):
-        for env, args, why in [({"STREAMIT_PASSWORD": ""}, [], "password is missing"), ({"STREAMIT_TOKEN": "a\nb"}, [], "printable"),
-                               ({}, ["--password-file", "/dev/zero"], "larger than"), ({}, ["--token-file", self.path("no")], "No such file"),
-                               ({"STREAMIT_USER": ""}, ["--password-file", self.password_file], "needs --user"),
-                               ({}, ["--password-file", PASSWORD], "named by --password-file"),
-                               ({"STREAMIT_PASSWORD_FILE": self.password_file}, [], "both $STREAMIT_PASSWORD and"),
-                               ({"STREAMIT_TLS": "maybe"}, [], "$STREAMIT_TLS")]:
-            self.assertIn(why, self.refused("INVALID_ARGUMENT", "127.0.0.1:1", "list-topics", *args, env={**os.environ, **env}))
+        for env, args, why in [
+            ({"STREAMIT_PASSWORD": ""}, [], "password is missing"),
+            ({"STREAMIT_TOKEN": "a\nb"}, [], "printable"),
+            ({}, ["--password-file", "/dev/zero"], "larger than"),
+            ({}, ["--token-file", self.path("no")], "No such file"),
+            ({"STREAMIT_USER": ""}, ["--password-file", self.password_file], "needs --user"),
+            ({}, ["--password-file", PASSWORD], "named by --password-file"),
+            ({"STREAMIT_PASSWORD_FILE": self.password_file}, [], "both $STREAMIT_PASSWORD and"),
+            ({"STREAMIT_TLS": "maybe"}, [], "$STREAMIT_TLS"),
+        ]:
+            self.assertIn(
+                why, self.refused("INVALID_ARGUMENT", "127.0.0.1:1", "list-topics", *args, env={**os.environ, **env})
+            )
 
     def test_a_certificate_option_overrides_the_environment(self):
         node, app = self.start(client_certificate="accept"), self.ca.client("app")
@@ -116,7 +144,9 @@ class Commands(Case):
         del os.environ["STREAMIT_TLS_CA"]
         for env in {}, {"STREAMIT_TOKEN": "x"}, {"STREAMIT_USER": ""}, {"STREAMIT_ALLOW_PLAINTEXT": "0"}:
             env = dict(os.environ, STREAMIT_NEW_PASSWORD=PASSWORD, **env)
-            self.assertIn("--allow-plaintext", self.refused("INVALID_ARGUMENT", node, "user", "create", "alice", env=env))
+            self.assertIn(
+                "--allow-plaintext", self.refused("INVALID_ARGUMENT", node, "user", "create", "alice", env=env)
+            )
         self.cli(node, "user", "create", "alice", "--allow-plaintext", env=env)
         self.cli(node, "user", "delete", "alice", env=dict(env, STREAMIT_ALLOW_PLAINTEXT="1"))
 
@@ -124,8 +154,10 @@ class Commands(Case):
         node, create = self.start(), ["user", "create", "alice", "--new-password-file", "-"]
         self.cli(node, *create, data=PASSWORD.encode())
         self.assertIn("--replace", self.refused("ALREADY_EXISTS", node, *create, data=PASSWORD.encode()))
-        self.assertEqual(self.cli(node, "user", "list", "--json").json,
-                         {"users": [{"name": "admin", "superuser": True}, {"name": "alice", "superuser": False}]})
+        self.assertEqual(
+            self.cli(node, "user", "list", "--json").json,
+            {"users": [{"name": "admin", "superuser": True}, {"name": "alice", "superuser": False}]},
+        )
         self.assertEqual(self.cli(node, "login", "--user", "alice", "--json").json["principal"], "User:alice")
         token = ["--token-file", self.file("token", self.cli(node, "login", "--user", "alice").out)]
         self.cli(node, "list-topics", *token)
@@ -144,7 +176,12 @@ class Commands(Case):
         self.addCleanup(os.close, leader)
         self.addCleanup(os.close, follower)
         for answers, status in ([None], 130), ([PASSWORD, "a typing error"], 1), ([PASSWORD, PASSWORD], 0):
-            process = harness.spawn([harness.CLI, "--server", node.server, "user", "create", "alice"], stdin=follower, stdout=follower, stderr=follower)
+            process = harness.spawn(
+                [harness.CLI, "--server", node.server, "user", "create", "alice"],
+                stdin=follower,
+                stdout=follower,
+                stderr=follower,
+            )
             shown = b""
             for count, answer in enumerate(answers):
                 while shown.count(b"for alice: ") <= count:
@@ -164,9 +201,17 @@ class Commands(Case):
         rule = "--principal Cert:app --deny read,write,alter --topic a* --topic a* --group g --transactional-id p* --cluster".split()
         self.cli(node, "acl", "add", "--principal", "*", "--allow", "all", "--topic", "public")
         added = self.cli(node, "acl", "add", *rule, "--json").json["acls"]
-        self.assertCountEqual([f"{a['permission']} {a['operation']} {a['resource']} {a['name']}" for a in added],
-                              ["deny read topic a*", "deny write topic a*", "deny alter topic a*", "deny read group g", "deny alter cluster ",
-                               "deny write transactional-id p*"])
+        self.assertCountEqual(
+            [f"{a['permission']} {a['operation']} {a['resource']} {a['name']}" for a in added],
+            [
+                "deny read topic a*",
+                "deny write topic a*",
+                "deny alter topic a*",
+                "deny read group g",
+                "deny alter cluster ",
+                "deny write transactional-id p*",
+            ],
+        )
         self.assertCountEqual(self.cli(node, "acl", "list", "--principal", "Cert:app", "--json").json["acls"], added)
         self.cli(node, "acl", "remove", *rule)
         self.refused("NOT_FOUND", node, "acl", "remove", *rule)
@@ -184,33 +229,71 @@ class Commands(Case):
         self.assertEqual(self.cli(node, *copy).summary()["records"], 1)
 
     def test_wrong_rules_are_usage_errors(self):
-        for text, why in [("--allow read", "--topic"), ("--topic t", "--allow"), ("--allow read --deny write --topic t", "either"),
-                          ("--allow write --topic t --group g", "--group"), ("--allow read,write --group g", "write applies to none"),
-                          ("--allow read,,write --topic t", "expected one of"), ("--principal bob", "only once"),
-                          ("--allow read,write" + "".join(f" --topic t{i}" for i in range(501)), "more than 1000")]:
-            self.assertIn(why, self.cli("127.0.0.1:1", "acl", "add", "--principal", "alice", *text.split(), status=2).err)
+        for text, why in [
+            ("--allow read", "--topic"),
+            ("--topic t", "--allow"),
+            ("--allow read --deny write --topic t", "either"),
+            ("--allow write --topic t --group g", "--group"),
+            ("--allow read,write --group g", "write applies to none"),
+            ("--allow read,,write --topic t", "expected one of"),
+            ("--principal bob", "only once"),
+            ("--allow read,write" + "".join(f" --topic t{i}" for i in range(501)), "more than 1000"),
+        ]:
+            self.assertIn(
+                why, self.cli("127.0.0.1:1", "acl", "add", "--principal", "alice", *text.split(), status=2).err
+            )
 
     def test_commands_with_several_clients_read_the_password_once(self):
         node, piped = self.start(), ["--password-file", "-"]
         self.cli(node, "create-topic", "t")
-        self.cli(node, "bench", "produce", "t", "--producers", 2, "--clients", 2, "--count", 100, *piped, data=PASSWORD.encode())
+        self.cli(
+            node,
+            "bench",
+            "produce",
+            "t",
+            "--producers",
+            2,
+            "--clients",
+            2,
+            "--count",
+            100,
+            *piped,
+            data=PASSWORD.encode(),
+        )
         self.cli(node, "watch", "--interval-ms", 20, "--count", 1)
-        doctor = self.cli(node, "doctor", "--json", *piped, data=PASSWORD.encode(), status=None)  # it may dislike this machine
+        doctor = self.cli(
+            node, "doctor", "--json", *piped, data=PASSWORD.encode(), status=None
+        )  # it may dislike this machine
         self.assertNotIn("node_unreachable", str(doctor.json))
 
     def test_the_examples_of_the_help_and_the_guide(self):
         node = self.start()
         self.file("alice.password", PASSWORD)
         os.symlink(self.ca.file, self.path("ca.pem"))
-        script = "".join(self.cli(None, *name.split(), "--help").out.split("Example:\n")[1].split("\n\n")[0] + "\n"
-                         for name in ("login", "user create", "user list", "acl add", "acl list", "acl remove", "user delete"))
+        script = "".join(
+            self.cli(None, *name.split(), "--help").out.split("Example:\n")[1].split("\n\n")[0] + "\n"
+            for name in ("login", "user create", "user list", "acl add", "acl list", "acl remove", "user delete")
+        )
         guide = harness.read(os.path.join(harness.ROOT, "docs", "guides", "applications.md")).decode()
         self.file("app.py", re.search(r"## TLS and login.*?```python\n(.*?)```", guide, re.S)[1])
         script += f"""streamit create-topic greetings
             {sys.executable} -m grpc_tools.protoc -I "$PROTO" --python_out=. --grpc_python_out=. streamit/v1/streamit.proto
             {sys.executable} app.py {node.server}"""
-        env = dict(os.environ, PATH=os.path.dirname(harness.CLI), STREAMIT_SERVER=node.server, PROTO=os.path.join(harness.ROOT, "proto"))
-        done = subprocess.run(["/bin/sh", "-ec", script], cwd=self.folder, env=env, capture_output=True, text=True, timeout=120, check=False)
+        env = dict(
+            os.environ,
+            PATH=os.path.dirname(harness.CLI),
+            STREAMIT_SERVER=node.server,
+            PROTO=os.path.join(harness.ROOT, "proto"),
+        )
+        done = subprocess.run(
+            ["/bin/sh", "-ec", script],
+            cwd=self.folder,
+            env=env,
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
+        )
         self.assertIn("appended at offset 0", done.stdout, done.stderr)
 
 
@@ -232,7 +315,11 @@ class Applications(Case):
         self.prepare(node, "--partitions", 3)
         kinds = [{}, {"idempotence": 2}, {"acks": 1, "max_in_flight": 50}]
         producers = [self.producer(node.server, batch_bytes=100, window_records=200, **kind) for kind in kinds]
-        member, sent, end = self.member(node.server, timeout_ms=harness.EXPIRY_MS), [], time.monotonic() + harness.EXPIRY_MS / 1000 + 2
+        member, sent, end = (
+            self.member(node.server, timeout_ms=harness.EXPIRY_MS),
+            [],
+            time.monotonic() + harness.EXPIRY_MS / 1000 + 2,
+        )
         while time.monotonic() < end:
             for partition, producer in enumerate(producers):
                 producer.start("send", 500, partition, f"{len(sent)}.")
@@ -241,7 +328,9 @@ class Applications(Case):
             sent += [f"{len(sent)}.{i}" for i in range(500)]
         for partition, producer in enumerate(producers):
             producer.ok("flush", 30000)
-            self.assertEqual({(code, offset - number) for number, (code, _, offset, _) in producer.reports().items()}, {("OK", 0)})
+            self.assertEqual(
+                {(code, offset - number) for number, (code, _, offset, _) in producer.reports().items()}, {("OK", 0)}
+            )
             self.assertTrue(member.values(partition) == sent, f"partition {partition}")
         member.ok("commit")
         self.assertEqual(member.of("revoked") + member.of("removed"), [])
@@ -249,7 +338,20 @@ class Applications(Case):
     def test_large_batches_are_stored_once_without_idempotence(self):
         node = self.start(EXPIRING)
         self.prepare(node, "--config", "segment.bytes=16M", "--config", "flush.policy=commit")
-        sent = self.cli(node, "produce", "t", "--user", "writer", "--no-idempotence", "--size", "100k", "--rate", 500, "--count", 1600).summary()
+        sent = self.cli(
+            node,
+            "produce",
+            "t",
+            "--user",
+            "writer",
+            "--no-idempotence",
+            "--size",
+            "100k",
+            "--rate",
+            500,
+            "--count",
+            1600,
+        ).summary()
         self.assertEqual((sent["records"], sent["errors"]), (1600, 0))
         self.assertEqual(self.cli(node, "describe-topic", "t", "--json").json["partitions"][0]["high_watermark"], 1600)
 
@@ -257,21 +359,34 @@ class Applications(Case):
         node = self.start(EXPIRING)
         self.cli(node, "create-topic", "t")
         for command in ["produce", "--size", 10, "--rate", 100], ["consume"]:
-            self.refused("UNAUTHENTICATED", node, *command, "t", env=dict(os.environ, STREAMIT_TOKEN=self.cli(node, "login").out.strip()))
+            self.refused(
+                "UNAUTHENTICATED",
+                node,
+                *command,
+                "t",
+                env=dict(os.environ, STREAMIT_TOKEN=self.cli(node, "login").out.strip()),
+            )
 
     def test_the_clients_of_a_deleted_user_stop_until_it_is_back(self):
         node = self.start()
         self.prepare(node)
-        producer, member = self.producer(node.server, delivery_timeout_ms=600000), self.member(node.server, timeout_ms=600000)
+        producer, member = self.producer(node.server, delivery_timeout_ms=600000), self.member(
+            node.server, timeout_ms=600000
+        )
         producer.ok("send", 1, 0, "before")
         member.poll_until(Driver.values, "the first record")
         for user in "writer", "reader":
             self.cli(node, "user", "delete", user)
         producer.ok("send", 10, 0, "after")
         producer.ok("flush", 30000)
-        self.assertEqual([report[:2] for _, report in sorted(producer.reports().items())], [("OK", 0)] + [("UNAUTHENTICATED", 0)] * 10)
+        self.assertEqual(
+            [report[:2] for _, report in sorted(producer.reports().items())],
+            [("OK", 0)] + [("UNAUTHENTICATED", 0)] * 10,
+        )
         refusal = member("poll", 30000)
-        if refusal == "PERMISSION_DENIED":  # the end of the call that the coordinator held; the next call replaces this report
+        if (
+            refusal == "PERMISSION_DENIED"
+        ):  # the end of the call that the coordinator held; the next call replaces this report
             refusal = member("poll", 30000)
         self.assertEqual(refusal, "UNAUTHENTICATED")
         self.cli(node, "user", "create", "reader", "--new-password-file", self.password_file)
@@ -282,8 +397,13 @@ class Applications(Case):
     def test_a_missing_right_is_reported_at_once(self):
         node = self.start()
         self.prepare(node)
-        for user, *command in [("reader", "produce", "t"), ("reader", "produce", "t", "--no-idempotence"), ("writer", "consume", "t"),
-                               ("reader", "consume", "t", "--group", "other"), ("writer", "cluster")]:
+        for user, *command in [
+            ("reader", "produce", "t"),
+            ("reader", "produce", "t", "--no-idempotence"),
+            ("writer", "consume", "t"),
+            ("reader", "consume", "t", "--group", "other"),
+            ("writer", "cluster"),
+        ]:
             self.refused("PERMISSION_DENIED", node, "--user", user, *command, data=b"x\n")
 
     def test_failover_needs_no_right_on_the_cluster(self):
@@ -294,7 +414,10 @@ class Applications(Case):
         self.prepare(cluster.servers, "--partitions", 3, "--replication", 3)
         cluster.wait_in_sync("t")
         for node in cluster.running:
-            harness.until("the last rule is known", lambda node=node: cluster.ask("describe-topic", "t", "--user", "reader", server=node.server))
+            harness.until(
+                "the last rule is known",
+                lambda node=node: cluster.ask("describe-topic", "t", "--user", "reader", server=node.server),
+            )
         groups = ["g", *(f"g{i}" for i in range(6))]
         for group in *groups[1:], "hidden":
             self.cli(cluster.servers, "reset-offsets", "--group", group, "--topic", "t", "--to", "end")
@@ -305,11 +428,19 @@ class Applications(Case):
             member.poll_until(lambda d, count=count: len(set(d.values())) == 100 * count, "all records")
             member.ok("commit")
             for node in cluster.running:
-                self.assertEqual([g["group"] for g in self.cli(node, "list-groups", "--user", "reader", "--json").json["groups"]], groups)
+                self.assertEqual(
+                    [g["group"] for g in self.cli(node, "list-groups", "--user", "reader", "--json").json["groups"]],
+                    groups,
+                )
             if first.process:
                 first.kill()
         self.assertEqual(member.values(), [f"{prefix}{i}" for prefix in "ab" for i in range(100)])
-        for command in ["list-topics"], ["describe-topic", "t"], ["describe-group", "g"], ["watch", "--interval-ms", 20, "--count", 1]:
+        for command in (
+            ["list-topics"],
+            ["describe-topic", "t"],
+            ["describe-group", "g"],
+            ["watch", "--interval-ms", 20, "--count", 1],
+        ):
             self.assertRegex(self.cli(cluster.servers, *command, "--user", "reader").out, r"\bt\b")
 
 

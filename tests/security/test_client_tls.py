@@ -37,7 +37,12 @@ class Tls(harness.TestCase):
 
     def test_records_with_a_client_certificate(self):
         node, alice = self.start(client_certificate="require"), self.ca.client("alice")
-        env = dict(os.environ, STREAMIT_TLS_CA=self.ca.file, STREAMIT_TLS_CERTIFICATE=alice.certificate, STREAMIT_TLS_KEY=alice.key)
+        env = dict(
+            os.environ,
+            STREAMIT_TLS_CA=self.ca.file,
+            STREAMIT_TLS_CERTIFICATE=alice.certificate,
+            STREAMIT_TLS_KEY=alice.key,
+        )
         data = b"".join(b"%01000d\n" % i for i in range(3000))
         self.cli(node, *self.trust, "create-topic", "t", *presenting(alice))
         self.cli(node, "produce", "t", data=data, env=env)
@@ -56,7 +61,9 @@ class Tls(harness.TestCase):
 
         self.enterContext(futures.ThreadPoolExecutor(1)).submit(relay)
         self.addCleanup(listener.shutdown, socket.SHUT_RDWR)
-        self.assertEqual(self.cli(f"127.0.0.1:{listener.getsockname()[1]}", "list-topics", *self.trust, status=None).status, 0)
+        self.assertEqual(
+            self.cli(f"127.0.0.1:{listener.getsockname()[1]}", "list-topics", *self.trust, status=None).status, 0
+        )
 
     def test_only_trusted_cas_count(self):
         node, other = self.start(), certificates.Authority(self.path("other"))
@@ -71,8 +78,12 @@ class Tls(harness.TestCase):
         self.assertIn("not valid for this host name", self.fails(node, *self.trust))
 
     def test_an_expired_server_certificate(self):
-        old, server = self.ca.node(expires_in_s=-60), grpc.server(futures.ThreadPoolExecutor(1))  # a node would not start
-        port = server.add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials([(harness.read(old.key), harness.read(old.certificate))]))
+        old, server = self.ca.node(expires_in_s=-60), grpc.server(
+            futures.ThreadPoolExecutor(1)
+        )  # a node would not start
+        port = server.add_secure_port(
+            "127.0.0.1:0", grpc.ssl_server_credentials([(harness.read(old.key), harness.read(old.certificate))])
+        )
         server.start()
         self.addCleanup(server.stop, 0)
         self.assertIn("has expired", self.fails(f"127.0.0.1:{port}", *self.trust))
@@ -95,10 +106,15 @@ class Tls(harness.TestCase):
     def test_files_that_cannot_be_used(self):
         alice, old = self.ca.client("alice"), self.ca.client("old", expires_in_s=-60)
         os.mkfifo(self.path("fifo"))
-        for options, why in [(["--tls-ca", self.path("none")], "none: No such file"), (["--tls-ca", self.path("fifo")], "not a regular file"),
-                             (["--tls-ca", alice.key], "no certificate"), (["--tls-key", alice.key], "together"),
-                             (presenting(alice._replace(key=alice.certificate)), "no unencrypted private key"),
-                             (presenting(alice._replace(key=old.key)), "does not match"), (presenting(old), "has expired")]:
+        for options, why in [
+            (["--tls-ca", self.path("none")], "none: No such file"),
+            (["--tls-ca", self.path("fifo")], "not a regular file"),
+            (["--tls-ca", alice.key], "no certificate"),
+            (["--tls-key", alice.key], "together"),
+            (presenting(alice._replace(key=alice.certificate)), "no unencrypted private key"),
+            (presenting(alice._replace(key=old.key)), "does not match"),
+            (presenting(old), "has expired"),
+        ]:
             self.assertIn(why, self.fails("127.0.0.1:1", *options, code="INVALID_ARGUMENT"))
 
     def test_a_running_client_uses_renewed_files(self):

@@ -19,22 +19,34 @@ class Cluster(Case, cluster.ClusterCase):
         config = self.config(base=nodes[1].config)
         for node in nodes.nodes.values():
             node.config = config
-            node.sets += ["plugins.metadata_raft.snapshot_log_entries=16",
-                          *self.ca.sets("transport_grpc", "metrics_prom", "peer_grpc", pair=self.ca.node(node.id, node.host))]
+            node.sets += [
+                "plugins.metadata_raft.snapshot_log_entries=16",
+                *self.ca.sets("transport_grpc", "metrics_prom", "peer_grpc", pair=self.ca.node(node.id, node.host)),
+            ]
         admins = [self.caller(node) for node in nodes.start().running]
         for admin in admins:
-            harness.until("the superuser can log in", lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
+            harness.until(
+                "the superuser can log in", lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK"
+            )
             admin.token = admins[0].login("admin").token
         with concurrent.futures.ThreadPoolExecutor(9) as pool:
-            codes = list(pool.map(lambda i: admins[i % 3].code("CreateUser", name=f"u{i // 3}", password=PASSWORD), range(30)))
+            codes = list(
+                pool.map(lambda i: admins[i % 3].code("CreateUser", name=f"u{i // 3}", password=PASSWORD), range(30))
+            )
         for i in range(10):  # an election may have failed some calls
-            self.assertLessEqual(codes[3 * i:3 * i + 3].count("OK"), 1)
-            harness.until("the user exists", lambda: admins[0].code("CreateUser", name=f"u{i}", password=PASSWORD) == "ALREADY_EXISTS")
+            self.assertLessEqual(codes[3 * i : 3 * i + 3].count("OK"), 1)
+            harness.until(
+                "the user exists",
+                lambda: admins[0].code("CreateUser", name=f"u{i}", password=PASSWORD) == "ALREADY_EXISTS",
+            )
         self.assertIn("OK", codes)
         tokens = [self.caller(nodes[1]).login(name).token for name in ("u0", "u1")]
         nodes[3].kill()
         harness.until("the user is deleted", lambda: admins[0].code("DeleteUser", name="u0") in ("OK", "NOT_FOUND"))
-        harness.until("the rule is added", lambda: admins[1].code("AddAcls", acls=[rule("User:u1", "describe", "cluster")]) == "OK")
+        harness.until(
+            "the rule is added",
+            lambda: admins[1].code("AddAcls", acls=[rule("User:u1", "describe", "cluster")]) == "OK",
+        )
         nodes[3].wipe()
         late = self.caller(nodes[3].start())
         late.token = tokens[1]
@@ -43,39 +55,69 @@ class Cluster(Case, cluster.ClusterCase):
         late.token = tokens[0]
         self.assertEqual(late.code("ListTopics"), STRANGER)
         # The console of another node checks the rights of the same user.
-        harness.until("the console refuses the user", lambda: self.get(nodes[1], "/console/topic?name=t&node=2", "u1")[0] == 403)
+        harness.until(
+            "the console refuses the user", lambda: self.get(nodes[1], "/console/topic?name=t&node=2", "u1")[0] == 403
+        )
         self.assertTrue(self.audit(nodes[2], result="denied", principal="User:u1", name="t", address="127.0.0.1"))
 
     def test_a_forwarded_call_has_the_rights_and_the_share_of_its_user(self):
-        nodes = self.cluster(sets=["plugins.transport_grpc.forwarded_calls_max=8", "plugins.transport_grpc.tls=accept", *cluster.PATIENT])
+        nodes = self.cluster(
+            sets=["plugins.transport_grpc.forwarded_calls_max=8", "plugins.transport_grpc.tls=accept", *cluster.PATIENT]
+        )
         config = self.config(base=nodes[1].config)
         for node in nodes.nodes.values():
             node.config = config
-            node.sets += self.ca.sets("transport_grpc", "metrics_prom", "peer_grpc", pair=self.ca.node(node.id, node.host))
+            node.sets += self.ca.sets(
+                "transport_grpc", "metrics_prom", "peer_grpc", pair=self.ca.node(node.id, node.host)
+            )
         admin = self.caller(nodes.start()[1])
         harness.until("the superuser can log in", lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
         admin.login("admin").call("CreateUser", name="eve", password=PASSWORD)
         admin.call("AddAcls", acls=[rule("User:eve", "read", "topic", "t"), rule("User:eve", "read", "group", "g")])
-        harness.until("three nodes are up", lambda: sum(node.state == 0 for node in admin.call("DescribeCluster").nodes) == 3)
+        harness.until(
+            "three nodes are up", lambda: sum(node.state == 0 for node in admin.call("DescribeCluster").nodes) == 3
+        )
         for topic in ("secret", "t"):
             admin.call("CreateTopic", name=topic, partitions=3, replication=1)
-        (far,) = ({"topic": "t", "partition": row.partition} for row in admin.call("DescribeTopic", name="t").topic.partitions if row.leader == 2)
+        (far,) = (
+            {"topic": "t", "partition": row.partition}
+            for row in admin.call("DescribeTopic", name="t").topic.partitions
+            if row.leader == 2
+        )
         write = [{**far, "records": [{"value": b"x"}]}]
         self.assertEqual(admin.code("Produce", partitions=write), "OK")
         eve = self.caller(nodes[1]).login("eve")
         self.assertEqual([eve.code("Produce", partitions=write), eve.code("Fetch", partitions=[far])], [DENIED, "OK"])
-        (hidden,) = eve.call("Produce", partitions=[{"topic": "secret", "by_key": True, "records": [{"key": b"%d" % i} for i in range(20)]}]).partitions
+        (hidden,) = eve.call(
+            "Produce",
+            partitions=[{"topic": "secret", "by_key": True, "records": [{"key": b"%d" % i} for i in range(20)]}],
+        ).partitions
         self.assertEqual((pb.ErrorCode.Name(hidden.error.code), hidden.partition), (DENIED, -1))
-        waiting = [eve.api.Fetch.future(pb.FetchRequest(max_wait_ms=600000, partitions=[{**far, "offset": 1}]), **eve.options) for _ in range(4)]
-        harness.until("the fetches wait", lambda: "\nstreamit_fetch_parked 4\n" in self.get(nodes[2], "/metrics", "admin")[1])
-        self.assertEqual([eve.code("Fetch", partitions=[far]), admin.code("Fetch", partitions=[far])], ["THROTTLED", "OK"])
+        waiting = [
+            eve.api.Fetch.future(pb.FetchRequest(max_wait_ms=600000, partitions=[{**far, "offset": 1}]), **eve.options)
+            for _ in range(4)
+        ]
+        harness.until(
+            "the fetches wait", lambda: "\nstreamit_fetch_parked 4\n" in self.get(nodes[2], "/metrics", "admin")[1]
+        )
+        self.assertEqual(
+            [eve.code("Fetch", partitions=[far]), admin.code("Fetch", partitions=[far])], ["THROTTLED", "OK"]
+        )
         admin.call("DeleteUser", name="eve")
         self.assertEqual([outcome(call.result) for call in waiting], [STRANGER] * 4)
-        self.assertTrue(self.audit(nodes[2], result="denied", principal="User:eve", action="write", name="t", address="127.0.0.1"))
+        self.assertTrue(
+            self.audit(nodes[2], result="denied", principal="User:eve", action="write", name="t", address="127.0.0.1")
+        )
 
     def shell(self, nodes, script):
-        env = {**os.environ, "PATH": f"{os.path.dirname(harness.CLI)}:{os.environ['PATH']}", "STREAMIT_SERVER": nodes.servers}
-        result = subprocess.run(["sh", "-ec", script], cwd=self.folder, env=env, capture_output=True, text=True, timeout=120, check=False)
+        env = {
+            **os.environ,
+            "PATH": f"{os.path.dirname(harness.CLI)}:{os.environ['PATH']}",
+            "STREAMIT_SERVER": nodes.servers,
+        }
+        result = subprocess.run(
+            ["sh", "-ec", script], cwd=self.folder, env=env, capture_output=True, text=True, timeout=120, check=False
+        )
         self.assertEqual(result.returncode, 0, result)
         return result.stdout
 
@@ -105,7 +147,9 @@ class Cluster(Case, cluster.ClusterCase):
             create = create.replace(name, node.host)
             text = harness.read(node.config).decode().replace("plugins: {", "plugins: { auth_acl: { };")
             for group, added in re.findall(r"(\w+: \{)([^{}]*)\}", options):
-                added = added.replace("/etc/streamit/admin", self.path("admin")).replace("/etc/streamit", self.path("certificates"))
+                added = added.replace("/etc/streamit/admin", self.path("admin")).replace(
+                    "/etc/streamit", self.path("certificates")
+                )
                 text = text.replace(group, group + added.replace("node-1", f"node-{node.id}"))
             node.config = self.write(f"{node.name}.cfg", text)
         self.shell(nodes, create)
@@ -114,7 +158,13 @@ class Cluster(Case, cluster.ClusterCase):
         self.assertIn("orders.old", self.shell(nodes, grep.replace("/var/lib/streamit", nodes[1].data_dir)))
         ca = self.path("certificates", "ca.pem")
         nodes.options = ["--tls-ca", ca, "--user", "admin", "--password-file", self.path("admin.password")]
-        load = self.load(nodes, "orders.new", tls_ca=ca, user="shop", password=harness.read(self.path("shop.password")).decode().strip())
+        load = self.load(
+            nodes,
+            "orders.new",
+            tls_ca=ca,
+            user="shop",
+            password=harness.read(self.path("shop.password")).decode().strip(),
+        )
         self.shell(nodes, close.replace("/etc/streamit/streamit.cfg", "node?.cfg"))
         self.roll(nodes, load)
         for node in nodes.running:

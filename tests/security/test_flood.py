@@ -1,8 +1,8 @@
 #!/usr/bin/python3
 """One user floods a node with each call of the API, while another user produces, reads and commits.
 
-The calls and their shapes come from the protobuf descriptors, and the largest legal sizes from the node's answers. README.md describes
-the floods, the table that is printed, and the mode for measuring.
+The calls and their shapes come from the protobuf descriptors, and the largest legal sizes from the node's answers.
+README.md describes the floods, the table that is printed, and the mode for measuring.
 """
 
 import collections
@@ -35,8 +35,15 @@ ONLY = os.environ.get("STREAMIT_FLOOD_ONLY", "")
 MB = 1 << 20
 
 # The limits on the node's memory.
-LIMITS = {"plugins.transport_grpc.memory_bytes_max": 32 * MB, "broker.group_bytes_max": MB, "broker.group_query_bytes_max": 2 * MB,
-          "broker.producer_state_bytes_max": MB, "broker.transaction_bytes_max": MB, "broker.retained_bytes_max": 2 * MB, "broker.fetch_copy_bytes_max": MB}
+LIMITS = {
+    "plugins.transport_grpc.memory_bytes_max": 32 * MB,
+    "broker.group_bytes_max": MB,
+    "broker.group_query_bytes_max": 2 * MB,
+    "broker.producer_state_bytes_max": MB,
+    "broker.transaction_bytes_max": MB,
+    "broker.retained_bytes_max": 2 * MB,
+    "broker.fetch_copy_bytes_max": MB,
+}
 GROWTH_MAX = 1.25 * sum(LIMITS.values())
 SETTINGS = {
     **LIMITS,
@@ -48,7 +55,8 @@ SETTINGS = {
     "broker.offsets_partitions": 1,
 }
 CONNECTIONS = 4
-# The calls of a flood would hold this much if the node kept them all. A row counts as ROW_BYTES, and a call as at least CALL_BYTES.
+# The calls of a flood would hold this much if the node kept them all. A row counts as ROW_BYTES, and a call as at least
+# CALL_BYTES.
 FLOOD_BYTES = int(GROWTH_MAX * (0.2 if harness.SANITIZED else 1.5))
 ROW_BYTES, CALL_BYTES = 512, 512 << 10
 PARTITIONS = 4  # of the flooder's topics
@@ -61,27 +69,49 @@ def batch(count, size):
     return record_batch.encode([b"v" * size] * count)
 
 
-# Values that make a request valid, by "Message.field" or "field". A function gets the number of the row. A field without a value is
-# omitted. Rows of partitions that exist are large, and the others small.
+# Values that make a request valid, by "Message.field" or "field". A function gets the number of the row. A field
+# without a value is omitted. Rows of partitions that exist are large, and the others small.
 STORED_BATCH, LARGE_BATCH, SMALL_BATCH = batch(500, 1000), batch(16, 1000), batch(1, 0)
 VALUES = {
-    "topic": "eve", "ProducePartition.topic": "eve-sink", "name": "eve", "group": "eve", "partition": lambda row: row,
+    "topic": "eve",
+    "ProducePartition.topic": "eve-sink",
+    "name": "eve",
+    "group": "eve",
+    "partition": lambda row: row,
     "topics": lambda row: f"eve-{row}" if row else "eve",
-    "partitions": 1, "acls": 1, "ListOffsetsPartition.timestamp_ms": 1, "GroupPartition.offset": 0,
+    "partitions": 1,
+    "acls": 1,
+    "ListOffsetsPartition.timestamp_ms": 1,
+    "GroupPartition.offset": 0,
     "batch": lambda row: LARGE_BATCH if row < PARTITIONS else SMALL_BATCH,
     "GroupPartition.metadata": lambda row: "m" * 4096 if row < PARTITIONS else None,
-    "AlterTopicRequest.partitions": None, "ConfigEntry.key": "retention.ms", "ConfigEntry.value": "86400000",
-    "ChangeClusterRequest.operation": pb.CLUSTER_MOVE, "ChangeClusterRequest.replicas": None,
-    "LeaveGroupRequest.member_id": "m", "user": "eve", "password": PASSWORD,
-    "Acl.principal": lambda row: f"User:u{row}", "Acl.resource": pb.RESOURCE_TOPIC, "Acl.operation": pb.ACL_READ,
+    "AlterTopicRequest.partitions": None,
+    "ConfigEntry.key": "retention.ms",
+    "ConfigEntry.value": "86400000",
+    "ChangeClusterRequest.operation": pb.CLUSTER_MOVE,
+    "ChangeClusterRequest.replicas": None,
+    "LeaveGroupRequest.member_id": "m",
+    "user": "eve",
+    "password": PASSWORD,
+    "Acl.principal": lambda row: f"User:u{row}",
+    "Acl.resource": pb.RESOURCE_TOPIC,
+    "Acl.operation": pb.ACL_READ,
     "list_services": "*",
-    "EndTransactionRequest.transaction": 1, **{f"{name}.id": "eve" for name in ("Transaction", "DescribeTransactionRequest", "AbortTransactionRequest")},
+    "EndTransactionRequest.transaction": 1,
+    **{f"{name}.id": "eve" for name in ("Transaction", "DescribeTransactionRequest", "AbortTransactionRequest")},
 }
-# Fields that differ in each request of a flood, so that it leaves state behind. The function gets the number of the request.
+# Fields that differ in each request of a flood, so that it leaves state behind. The function gets the number of the
+# request.
 SERIAL = {
     "streamit.v1.ProduceStreamRequest.id": lambda n: n + 1,
-    **{f"streamit.v1.{call}Request.group": "eve-{}".format for call in ("PollAssignment", "CommitOffsets", "ResetOffsets", "Consume")},
-    **{f"streamit.v1.{call}Request.name": "eve-{}".format for call in ("CreateTopic", "DeleteTopic", "CreateUser", "DeleteUser")},
+    **{
+        f"streamit.v1.{call}Request.group": "eve-{}".format
+        for call in ("PollAssignment", "CommitOffsets", "ResetOffsets", "Consume")
+    },
+    **{
+        f"streamit.v1.{call}Request.name": "eve-{}".format
+        for call in ("CreateTopic", "DeleteTopic", "CreateUser", "DeleteUser")
+    },
 }
 
 
@@ -103,8 +133,8 @@ def waiting_value_of(field, row, path):
 
 REQUESTS, WAITING = flood.Requests(value_of), flood.Requests(waiting_value_of)
 Method = collections.namedtuple("Method", "name path input output client_streaming")
-# `path` is the field that is grown; None grows nothing, and () an unknown field. `more` is appended to the request; a function gets
-# the number of the request.
+# `path` is the field that is grown; None grows nothing, and () an unknown field. `more` is appended to the request; a
+# function gets the number of the request.
 Shape = collections.namedtuple("Shape", "name path more waits", defaults=(b"", False))
 Plan = collections.namedtuple("Plan", "user size count")
 
@@ -114,8 +144,13 @@ def methods():
         for service in descriptor_pb2.FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb).service:
             for row in service.method:
                 method = module.DESCRIPTOR.services_by_name[service.name].methods_by_name[row.name]
-                yield Method(row.name, f"/{method.containing_service.full_name}/{row.name}", method.input_type,
-                             getattr(module, method.output_type.name), row.client_streaming)
+                yield Method(
+                    row.name,
+                    f"/{method.containing_service.full_name}/{row.name}",
+                    method.input_type,
+                    getattr(module, method.output_type.name),
+                    row.client_streaming,
+                )
 
 
 @functools.cache
@@ -125,23 +160,43 @@ def inflating_batch():
 
 def produce_rows(method, batches):
     field = method.input.fields_by_name["partitions"]
-    return b"".join(flood.encode(field.number, pb.ProducePartition(topic="eve", partition=row % PARTITIONS, batch=records).SerializeToString())
-                    for row, records in enumerate(batches))
+    return b"".join(
+        flood.encode(
+            field.number,
+            pb.ProducePartition(topic="eve", partition=row % PARTITIONS, batch=records).SerializeToString(),
+        )
+        for row, records in enumerate(batches)
+    )
 
 
 def batch_shapes(method):
     """Costs that are inside a batch, where the descriptors do not show them."""
-    def producers(n):
-        return produce_rows(method, (record_batch.encode([b""], producer_id=n * PRODUCERS + row, producer_epoch=0, base_sequence=0)
-                                     for row in range(PRODUCERS)))
 
-    return [Shape("inflating", None, produce_rows(method, [inflating_batch()] * PARTITIONS)), Shape("producers", None, producers)]
+    def producers(n):
+        return produce_rows(
+            method,
+            (
+                record_batch.encode([b""], producer_id=n * PRODUCERS + row, producer_epoch=0, base_sequence=0)
+                for row in range(PRODUCERS)
+            ),
+        )
+
+    return [
+        Shape("inflating", None, produce_rows(method, [inflating_batch()] * PARTITIONS)),
+        Shape("producers", None, producers),
+    ]
 
 
 def shapes(method):
     out = [Shape("plain", None), Shape("padded", ())]
     if method.name == "InitProducer":
-        out.append(Shape("transactional", None, lambda n: pb.InitProducerRequest(transactional_id=f"eve-{n:0250}").SerializeToString()))
+        out.append(
+            Shape(
+                "transactional",
+                None,
+                lambda n: pb.InitProducerRequest(transactional_id=f"eve-{n:0250}").SerializeToString(),
+            )
+        )
     out += [Shape(f.name, None, flood.encode(f.number, 1)) for f in method.input.fields if f.type == f.TYPE_BOOL]
     for path in flood.paths(method.input):
         name = ".".join(field.name for field in path)
@@ -165,12 +220,15 @@ class OtherUser:
         offset = row.base_offset
         row = self.caller.call("Fetch", partitions=[{"topic": "shop", "offset": offset}]).partitions[0]
         assert len(row.batches) == len(records), f"Fetch: {row.error}"
-        row = self.caller.call("CommitOffsets", group="shop", partitions=[{"topic": "shop", "offset": row.next_offset}]).partitions[0]
+        row = self.caller.call(
+            "CommitOffsets", group="shop", partitions=[{"topic": "shop", "offset": row.next_offset}]
+        ).partitions[0]
         assert not row.HasField("error"), f"CommitOffsets: {row.error}"
 
 
 def other_user(pipe, parents_pipe, rounds, slowest):
-    """The process of the other user. A job from the pipe is a class like OtherUser, and its arguments. It works until the next message."""
+    """The process of the other user. A job from the pipe is a class like OtherUser, and its arguments. It works until
+    the next message."""
     parents_pipe.close()
     small = batch(10, 100)
     users = {}
@@ -203,7 +261,9 @@ class Other:
         context = multiprocessing.get_context("fork")  # before gRPC has threads
         self.counter, self.slowest = context.RawValue("q"), context.RawValue("d")
         self.pipe, theirs = context.Pipe()
-        self.process = context.Process(target=other_user, args=(theirs, self.pipe, self.counter, self.slowest), daemon=True)
+        self.process = context.Process(
+            target=other_user, args=(theirs, self.pipe, self.counter, self.slowest), daemon=True
+        )
         self.process.start()
         theirs.close()
 
@@ -248,31 +308,45 @@ class Flood(collections.namedtuple("Flood", "method shape role reading")):
 
 
 def readings(method, shape, role):
-    """Long texts and strangers are tried only without reading. A socket fills up only with the responses to fetches and to many rows."""
+    """Long texts and strangers are tried only without reading. A socket fills up only with the responses to fetches and
+    to many rows."""
     if role == "stranger" or shape.name.startswith("long"):
         return ["unread"]
-    large = method.name in ("Fetch", "FetchStream", "Consume") and shape.name in ("plain", "decode") or shape.name == "many partitions"
+    large = (
+        method.name in ("Fetch", "FetchStream", "Consume")
+        and shape.name in ("plain", "decode")
+        or shape.name == "many partitions"
+    )
     return ["unread", "read"] + ["deaf"] * (large and role == "allowed")
 
 
 def all_floods():
     """Strangers are tried only with the plain and the padded request."""
-    return [Flood(method, shape, role, reading) for method in methods() for shape in shapes(method)
-            for role in ("allowed", "denied", "stranger") if role != "stranger" or shape.name in ("plain", "padded")
-            for reading in readings(method, shape, role)]
+    return [
+        Flood(method, shape, role, reading)
+        for method in methods()
+        for shape in shapes(method)
+        for role in ("allowed", "denied", "stranger")
+        if role != "stranger" or shape.name in ("plain", "padded")
+        for reading in readings(method, shape, role)
+    ]
 
 
 def body_of(method, shape, size):
-    return (WAITING if shape.waits else REQUESTS).message(method.input, shape.path or (), size) + (b"" if callable(shape.more) else shape.more)
+    return (WAITING if shape.waits else REQUESTS).message(method.input, shape.path or (), size) + (
+        b"" if callable(shape.more) else shape.more
+    )
 
 
 class Target:
-    """A new node with its users and topics. A subclass for another protocol replaces `settings`, `other_job`, `body`, `plan`, `calls`
-    and `connect`."""
+    """A new node with its users and topics. A subclass for another protocol replaces `settings`, `other_job`, `body`,
+    `plan`, `calls` and `connect`."""
 
     def __init__(self, test):
         self.serial = itertools.count()
-        self.node = test.secured(*(f"{key}={value}" for key, value in self.settings().items()), base=harness.with_store(test.folder)).start()
+        self.node = test.secured(
+            *(f"{key}={value}" for key, value in self.settings().items()), base=harness.with_store(test.folder)
+        ).start()
         self.tls = test.ca.context()
         self.tls.set_alpn_protocols(["h2"])
         self.admin = admin = test.caller(self.node).login("admin")
@@ -280,12 +354,21 @@ class Target:
         for user in ("eve", "guest", "shop"):
             admin.call("CreateUser", name=user, password=PASSWORD)
             self.tokens[user] = admin.call("Login", user=user, password=PASSWORD).token
-        admin.call("AddAcls", acls=[rule(f"User:{user}", "all", kind, user + "*") for user in ("eve", "shop")
-                                    for kind in ("topic", "group", "transactional_id")])
+        admin.call(
+            "AddAcls",
+            acls=[
+                rule(f"User:{user}", "all", kind, user + "*")
+                for user in ("eve", "shop")
+                for kind in ("topic", "group", "transactional_id")
+            ],
+        )
         for topic, partitions in (("eve", PARTITIONS), ("eve-sink", PARTITIONS), ("eve-empty", 1), ("shop", 1)):
             admin.call("CreateTopic", name=topic, partitions=partitions)
         admin.call("Produce", partitions=[{"topic": "eve", "batch": STORED_BATCH}])
-        harness.until("groups work", lambda: admin.code("CommitOffsets", group="eve", partitions=[{"topic": "eve", "offset": 0}]) == "OK")
+        harness.until(
+            "groups work",
+            lambda: admin.code("CommitOffsets", group="eve", partitions=[{"topic": "eve", "offset": 0}]) == "OK",
+        )
         harness.until("transactions work", lambda: admin.code("InitProducer", transactional_id="eve") == "OK")
         self.job = self.other_job(test)
         OTHER.start(self.job)
@@ -308,7 +391,9 @@ class Target:
         return status
 
     def memory(self):
-        return int(re.search(rb"RssAnon:\s+(\d+)", harness.read(f"/proc/{self.node.process.pid}/status")).group(1)) << 10
+        return (
+            int(re.search(rb"RssAnon:\s+(\d+)", harness.read(f"/proc/{self.node.process.pid}/status")).group(1)) << 10
+        )
 
     def metadata(self, user):
         return [("authorization", f"Bearer {self.tokens[user]}")] if self.tokens[user] else []
@@ -317,13 +402,19 @@ class Target:
         """The SERIAL fields of the next request. The last value of a field counts."""
         n = next(self.serial)
         more = shape.more(n) if callable(shape.more) else b""
-        return more + b"".join(flood.encode(field.number, SERIAL[field.full_name](n)) for field in method.input.fields
-                               if field.full_name in SERIAL and shape.path != (field,))
+        return more + b"".join(
+            flood.encode(field.number, SERIAL[field.full_name](n))
+            for field in method.input.fields
+            if field.full_name in SERIAL and shape.path != (field,)
+        )
 
     def probe(self, user, method, shape, size):
-        """Make one call. Returns the name of its error or of the error of its first row, and the size of its first response."""
+        """Make one call. Returns the name of its error or of the error of its first row, and the size of its first
+        response."""
         request = body_of(method, shape._replace(waits=False), size) + self.tail(method, shape)
-        answers = self.admin.channel.stream_stream(method.path)(iter([request]), timeout=harness.WAIT_S, metadata=self.metadata(user))
+        answers = self.admin.channel.stream_stream(method.path)(
+            iter([request]), timeout=harness.WAIT_S, metadata=self.metadata(user)
+        )
         try:
             answer = next(answers, None)
         except grpc.RpcError as error:
@@ -339,7 +430,8 @@ class Target:
         return pb.ErrorCode.Name(error.code if error else pb.OK), len(answer)
 
     def plan(self, method, shape, role):
-        """The user of a flood, the largest size that the node does not refuse as too large or invalid, and the number of requests."""
+        """The user of a flood, the largest size that the node does not refuse as too large or invalid, and the number
+        of requests."""
         code, answer = self.probe("eve", method, Shape("plain", None), 0)
         assert code != "INVALID_ARGUMENT", f"the plain request of {method.name} is invalid: it needs a row in VALUES"
         user = {"allowed": "admin" if code == DENIED else "eve", "denied": "guest", "stranger": "stranger"}[role]
@@ -355,13 +447,18 @@ class Target:
         each, end = (1, [None]) if method.name == "Consume" else (4 if method.client_streaming else 1, [])
         for _ in range(0, count, each):
             tails = [self.tail(method, shape) for _ in range(each)]
-            yield headers, [piece for tail in tails for piece in (http2.message(b"", len(body) + len(tail)), body, tail)] + end
+            yield headers, [
+                piece for tail in tails for piece in (http2.message(b"", len(body) + len(tail)), body, tail)
+            ] + end
 
     def connect(self, calls, reading):
-        return [flood.Connection(self.node.server, self.tls, calls, reading, harness.WAIT_S) for _ in range(CONNECTIONS)]
+        return [
+            flood.Connection(self.node.server, self.tls, calls, reading, harness.WAIT_S) for _ in range(CONNECTIONS)
+        ]
 
     def finish(self, connections):
-        """Returns the growth of the node since its start, the other user's errors, and the number of calls that were begun."""
+        """Returns the growth of the node since its start, the other user's errors, and the number of calls that were
+        begun."""
         errors = OTHER.stop()  # the calls are still open
         growth = self.memory() - self.memory_before
         for connection in connections:
@@ -369,8 +466,8 @@ class Target:
         return growth, errors, sum(c.begun for c in connections)
 
     def measure(self, calls, reading):
-        """Flood three times, each after a time without a flood. Returns the median of the other user's rate as a part of its rate
-        before, and the results of `finish` for all three."""
+        """Flood three times, each after a time without a flood. Returns the median of the other user's rate as a part
+        of its rate before, and the results of `finish` for all three."""
         rounds = []
         for _ in range(3):
             OTHER.start(self.job)
@@ -381,8 +478,8 @@ class Target:
         return sorted(parts)[1], max(growths), sum(errors, []), sum(begun)
 
     def flood(self, calls, reading):
-        """Send the calls, until all have ended or the node no longer takes, sends or grows. A slow machine can only make the flood
-        weaker. Returns the results of `finish`, with the largest growth."""
+        """Send the calls, until all have ended or the node no longer takes, sends or grows. A slow machine can only
+        make the flood weaker. Returns the results of `finish`, with the largest growth."""
         connections = self.connect(calls, reading)
         OTHER.start(self.job)
         most, moved_at, rounds = 0, time.monotonic(), OTHER.rounds
@@ -406,20 +503,29 @@ class FloodCase(Case):
     def run_on_one_node(self, floods):
         """Print a row for each flood. Returns what was wrong."""
         target, wrong, reported = self.target_class(self), [], GROWTH_MAX
-        plans = {key: target.plan(*key) for key in dict.fromkeys(row[:3] for row in floods)}  # first: a flood can change the answers
+        plans = {
+            key: target.plan(*key) for key in dict.fromkeys(row[:3] for row in floods)
+        }  # first: a flood can change the answers
         for row in floods:
             plan = plans[row[:3]]
             if plan.count * len(target.body(row.method, row.shape, plan.size)) > self.sent_bytes_max:
                 print(f"{row!s:72} {plan.size:8} left out")
                 continue
             calls = target.calls(row.method, row.shape, *(plan._replace(count=sys.maxsize) if MEASURE else plan))
-            part, growth, errors, begun = target.measure(calls, row.reading) if MEASURE else (None, *target.flood(calls, row.reading))
+            part, growth, errors, begun = (
+                target.measure(calls, row.reading) if MEASURE else (None, *target.flood(calls, row.reading))
+            )
             faults = [f"the other user got {error}" for error in errors]
             if growth > reported and not harness.SANITIZED:
                 reported = growth + MB  # the node keeps freed memory, so later floods are not to blame for it
                 faults.append(f"the node has grown by {growth / MB:.1f} MB, over {GROWTH_MAX / MB:.1f} MB")
             rate = [f"{part:6.0%}"] if MEASURE else []
-            print(f"{row!s:72} {plan.size:8} {begun:6} {growth / MB:7.1f} {OTHER.slowest.value * 1000:6.0f}", *rate, *faults, flush=True)
+            print(
+                f"{row!s:72} {plan.size:8} {begun:6} {growth / MB:7.1f} {OTHER.slowest.value * 1000:6.0f}",
+                *rate,
+                *faults,
+                flush=True,
+            )
             wrong += [f"{row}: {fault}" for fault in faults]
         self.assertEqual(target.close(), 0)
         return wrong
@@ -439,7 +545,15 @@ def is_quick(row):
         return False
     if row.shape.name.startswith("many"):
         return row.role == "allowed" or len(row.shape.path) == 1
-    return row.role == "allowed" and row.shape.name in ("plain", "decode", "padded, waits", "inflating", "producers", "transactional", "all")
+    return row.role == "allowed" and row.shape.name in (
+        "plain",
+        "decode",
+        "padded, waits",
+        "inflating",
+        "producers",
+        "transactional",
+        "all",
+    )
 
 
 class Quick(FloodCase):
@@ -450,8 +564,12 @@ class Quick(FloodCase):
         target = Target(self)
         for _ in range(24):
             target.admin.call("Produce", partitions=[{"topic": "eve", "batch": STORED_BATCH}])
-        request = pb.FetchRequest(max_wait_ms=30000, max_bytes=16 * MB, partitions=[{"topic": "eve"}]).SerializeToString()
-        wires = [self.enterContext(http2.Wire(target.node.server, receive_buffer=4096, tls=target.tls)) for _ in range(6)]
+        request = pb.FetchRequest(
+            max_wait_ms=30000, max_bytes=16 * MB, partitions=[{"topic": "eve"}]
+        ).SerializeToString()
+        wires = [
+            self.enterContext(http2.Wire(target.node.server, receive_buffer=4096, tls=target.tls)) for _ in range(6)
+        ]
         for wire in wires:
             wire.begin(initial_window=http2.WINDOW_MOST)
             wire.headers(1, http2.request("/streamit.v1.StreamIt/FetchStream", target.metadata("eve")))
@@ -481,8 +599,9 @@ class Complete(FloodCase):
 
 
 class CompleteOnGrpcCore(Complete):
-    """gRPC's core buffers messages before their client is known, so they have no share. When its own quota is used up, it closes connections
-    of any client. So only floods that stay far below that quota can pass. See plugins/transport_grpc/core/README.md."""
+    """gRPC's core buffers messages before their client is known, so they have no share. When its own quota is used up,
+    it closes connections of any client. So only floods that stay far below that quota can pass. See
+    plugins/transport_grpc/core/README.md."""
 
     sent_bytes_max = math.inf if MEASURE else SETTINGS["plugins.transport_grpc.memory_bytes_max"] // 4
     transport = ["plugins.transport_grpc.file=transport_grpc_core.so", "plugins.transport_grpc.tls=require"]

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""One user keeps many partitions busy with valid writes, while another user writes to one. README.md describes the loads."""
+"""One user keeps many partitions busy with valid writes, while another user writes to one. README.md describes the
+loads."""
 
 import concurrent.futures
 import itertools
@@ -43,7 +44,9 @@ def encode_rows(rows):
 
 def produce(caller, request):
     """The request is encoded already, so that a flood takes little time of the machine."""
-    answer = pb.ProduceResponse.FromString(caller.channel.unary_unary("/streamit.v1.StreamIt/Produce")(request, **caller.options))
+    answer = pb.ProduceResponse.FromString(
+        caller.channel.unary_unary("/streamit.v1.StreamIt/Produce")(request, **caller.options)
+    )
     assert not answer.partitions[0].HasField("error"), f"Produce: {answer.partitions[0].error}"
 
 
@@ -65,6 +68,7 @@ def transactions(caller, name, places):
         transaction = {"id": name, "producer_id": producer.producer_id, "epoch": producer.producer_epoch}
         produce(caller, pb.ProduceRequest(transaction=transaction).SerializeToString() + rows)
         producer = caller.call("EndTransaction", transaction=transaction, commit=True)
+
     return commit
 
 
@@ -117,7 +121,10 @@ class Backlog(Case, cluster.ClusterCase):
         harness.until("the superuser can log in", lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
         admin.login("admin")
         for user in ("eve", "shop"):
-            harness.until("the user is created", lambda: admin.code("CreateUser", name=user, password=PASSWORD, replace=True) == "OK")
+            harness.until(
+                "the user is created",
+                lambda: admin.code("CreateUser", name=user, password=PASSWORD, replace=True) == "OK",
+            )
             acls = [rule(f"User:{user}", "all", kind, user + "*") for kind in ("topic", "group", "transactional_id")]
             harness.until("the rules are added", lambda: admin.code("AddAcls", acls=acls) == "OK")
         return [self.caller(node).login(user) for user in ("eve", "shop")]
@@ -139,11 +146,19 @@ class Backlog(Case, cluster.ClusterCase):
             return
         if MEASURE:
             rows = zip(*(self.measure(job, functions) for _ in range(3)))
-            print("\n{:36} other user {:4.0%} of {:5.0f}/s, flood {:4.0%} of {:5.0f}/s".format(name, *map(statistics.median, rows)), flush=True)
+            print(
+                "\n{:36} other user {:4.0%} of {:5.0f}/s, flood {:4.0%} of {:5.0f}/s".format(
+                    name, *map(statistics.median, rows)
+                ),
+                flush=True,
+            )
             return
         OTHER.start(job)
         with Flood(functions) as running:
-            harness.until("the flood goes on", lambda: min(running.rounds) >= 5 or any(future.done() for future in running.futures))
+            harness.until(
+                "the flood goes on",
+                lambda: min(running.rounds) >= 5 or any(future.done() for future in running.futures),
+            )
             OTHER.wait_rounds(50)
             self.assertEqual(OTHER.stop(), [])
 
@@ -152,10 +167,17 @@ class Backlog(Case, cluster.ClusterCase):
         eve, shop = self.users(node)
         eve.call("CreateTopic", name="eve", partitions=WIDE, config=COMMIT)
         shop.call("CreateTopic", name="shop", partitions=1, config=COMMIT)
-        harness.until("groups work", lambda: shop.code("CommitOffsets", group="shop", partitions=[{"topic": "shop", "offset": 0}]) == "OK")
+        harness.until(
+            "groups work",
+            lambda: shop.code("CommitOffsets", group="shop", partitions=[{"topic": "shop", "offset": 0}]) == "OK",
+        )
         writes(eve, "eve", range(WIDE))()
-        self.check("syncs of many partitions", OtherUser, node, shop, [writes(eve, "eve", range(i, WIDE, 8)) for i in range(8)])
-        self.check("syncs of 16 partitions", OtherUser, node, shop, [writes(eve, "eve", range(i, 16, 2)) for i in range(2)])
+        self.check(
+            "syncs of many partitions", OtherUser, node, shop, [writes(eve, "eve", range(i, WIDE, 8)) for i in range(8)]
+        )
+        self.check(
+            "syncs of 16 partitions", OtherUser, node, shop, [writes(eve, "eve", range(i, 16, 2)) for i in range(2)]
+        )
 
     def test_transactions(self):
         node = self.secured(*SETS).start()
@@ -175,7 +197,10 @@ class Backlog(Case, cluster.ClusterCase):
         config = self.config(base=nodes[1].config)
         for node in nodes.nodes.values():
             node.config = config
-            node.sets += [*SETS, *self.ca.sets("transport_grpc", "metrics_prom", "peer_grpc", pair=self.ca.node(node.id, node.host))]
+            node.sets += [
+                *SETS,
+                *self.ca.sets("transport_grpc", "metrics_prom", "peer_grpc", pair=self.ca.node(node.id, node.host)),
+            ]
         nodes.start()
         nodes.options = ["--tls-ca", self.ca.file, "--user", "admin", "--password-file", self.password_file]
         eve, shop = self.users(nodes[1])
@@ -194,7 +219,11 @@ class Backlog(Case, cluster.ClusterCase):
         for acks in ("QUORUM", "LEADER"):
             functions = [writes(*place, acks=f"ACKS_{acks}") for place in places]
             self.check(f"replication with acks={acks.lower()}", Writer, nodes.leader("shop", 0), shop, functions)
-        eve.call("AlterTopic", name="eve", config=[{"key": "flush.policy", "value": "interval"}, {"key": "flush.interval.ms", "value": "1"}])
+        eve.call(
+            "AlterTopic",
+            name="eve",
+            config=[{"key": "flush.policy", "value": "interval"}, {"key": "flush.interval.ms", "value": "1"}],
+        )
         self.check("replication with syncs", Writer, nodes.leader("shop", 0), shop, functions)
         eve.call("AlterTopic", name="eve", config=[{"key": "flush.policy", "reset": True}])
         caller, topic, led = places[0]

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""The floods of test_flood.py on the Kafka protocol. The requests and their shapes come from the tables of the codec."""
+"""The floods of test_flood.py on the Kafka protocol. The requests and their shapes come from the tables of the
+codec."""
 
 import collections
 import functools
@@ -17,7 +18,16 @@ import kafka_transactions  # noqa: E402
 import kafka_wire  # noqa: E402
 import test_flood  # noqa: E402
 from test_authorization import PASSWORD  # noqa: E402
-from test_flood import LARGE_BATCH, MB, PARTITIONS, SMALL_BATCH, Flood, Plan, setUpModule, tearDownModule  # noqa: E402, F401
+from test_flood import (
+    LARGE_BATCH,
+    MB,
+    PARTITIONS,
+    SMALL_BATCH,
+    Flood,
+    Plan,
+    setUpModule,
+    tearDownModule,
+)  # noqa: E402, F401
 
 INVALID, DENIED = {42}, {29, 30, 31, 53}  # error codes
 SESSION_LIMIT = 133
@@ -37,40 +47,99 @@ def first(value, others):
 
 TOPIC, NUMBER = first("eve", "eve-{}"), lambda row: row
 NEW_NAME, NEW_USER = (first(f"{prefix}-{SERIAL}", f"{prefix}-{SERIAL}-{{}}") for prefix in ("eve", "user"))
-# Values that make a request valid, by "Api.field", "parent.field" or "field". A function gets the number of the row. SERIAL becomes the
-# number of the request, so that a flood leaves state behind. Other fields have their defaults, and other arrays have one row.
+# Values that make a request valid, by "Api.field", "parent.field" or "field". A function gets the number of the row.
+# SERIAL becomes the number of the request, so that a flood leaves state behind. Other fields have their defaults, and
+# other arrays have one row.
 VALUES = {
-    "name": TOPIC, "topic": TOPIC, "resource_name": TOPIC, "subscribed_topic_names": TOPIC, "Produce.name": first("eve-sink", "eve-{}"),
-    "group_id": NEW_NAME, "OffsetFetch.group_id": TOPIC, "OffsetDelete.group_id": "eve", "key": "eve",
+    "name": TOPIC,
+    "topic": TOPIC,
+    "resource_name": TOPIC,
+    "subscribed_topic_names": TOPIC,
+    "Produce.name": first("eve-sink", "eve-{}"),
+    "group_id": NEW_NAME,
+    "OffsetFetch.group_id": TOPIC,
+    "OffsetDelete.group_id": "eve",
+    "key": "eve",
     **dict.fromkeys(["groups", "group_ids", "coordinator_keys"], TOPIC),
     **dict.fromkeys(["CreateTopics.name", "DeleteTopics.name", "topic_names", "groups_names"], NEW_NAME),
     **dict.fromkeys(["index", "partition", "partitions", "partition_index", "partition_indexes"], NUMBER),
-    "timeout_ms": 30000, "client_software_name": "flood", "client_software_version": "1", "mechanism": "PLAIN",
+    "timeout_ms": 30000,
+    "client_software_name": "flood",
+    "client_software_version": "1",
+    "mechanism": "PLAIN",
     "auth_bytes": b"\0eve\0a wrong password",
-    "acks": 1, "records": lambda row: LARGE_BATCH if row < PARTITIONS else SMALL_BATCH, "Produce.transactional_id": None,
-    **dict.fromkeys(["transactional_id", "v3_and_below_transactional_id"], NEW_NAME), "transactional_ids": TOPIC,
-    "transaction_timeout_ms": 30000, "state_filters": "Empty",
-    "partition_max_bytes": MB, "forgotten_topics_data": [], "replica_id": -1, "timestamp": 1, "Metadata.topic_id": kafka_wire.NO_UUID,
+    "acks": 1,
+    "records": lambda row: LARGE_BATCH if row < PARTITIONS else SMALL_BATCH,
+    "Produce.transactional_id": None,
+    **dict.fromkeys(["transactional_id", "v3_and_below_transactional_id"], NEW_NAME),
+    "transactional_ids": TOPIC,
+    "transaction_timeout_ms": 30000,
+    "state_filters": "Empty",
+    "partition_max_bytes": MB,
+    "forgotten_topics_data": [],
+    "replica_id": -1,
+    "timestamp": 1,
+    "Metadata.topic_id": kafka_wire.NO_UUID,
     "committed_metadata": lambda row: "m" * 4096 if row < PARTITIONS else None,
-    "session_timeout_ms": 30000, "rebalance_timeout_ms": 30000, "protocol_type": "consumer", "protocols.metadata": bytes(100),
-    "ConsumerGroupHeartbeat.member_id": "m", "ConsumerGroupHeartbeat.topic_partitions": [], "members.member_id": first("m", "m{}"),
+    "session_timeout_ms": 30000,
+    "rebalance_timeout_ms": 30000,
+    "protocol_type": "consumer",
+    "protocols.metadata": bytes(100),
+    "ConsumerGroupHeartbeat.member_id": "m",
+    "ConsumerGroupHeartbeat.topic_partitions": [],
+    "members.member_id": first("m", "m{}"),
     **dict.fromkeys(["ShareGroupHeartbeat.member_id", "ShareFetch.member_id", "ShareAcknowledge.member_id"], "m"),
-    **dict.fromkeys(["ShareFetch.group_id", "ShareAcknowledge.group_id", "DescribeShareGroupOffsets.group_id"], "eve-queue"),
-    "ShareFetch.acknowledgement_batches": [], "acknowledge_types": 1, "max_records": 500, "topic_name": TOPIC,
-    "ShareAcknowledge.share_session_epoch": 1, "first_offset": NUMBER, "last_offset": NUMBER,
-    "DescribeQuorum.topic_name": "__cluster_metadata", "resource_types": 2,
-    "states_filter": "Empty", "types_filter": "classic",
-    "num_partitions": 1, "replication_factor": 1, "CreateTopics.assignments": [], "CreatePartitions.assignments": None,
-    "count": PARTITIONS, "DeleteTopics.topic_id": kafka_wire.NO_UUID, "broker_ids": 1, "replicas": 1,
-    "resource_type": 2, "configs.name": first("retention.ms", "key{}"), "configs.value": "86400000", "configuration_keys": None,
-    "resource_type_filter": 1, "resource_name_filter": None, "pattern_type_filter": 1, "host_filter": None,
-    "resource_pattern_type": 3, "host": "*", "operation": 3, "permission_type": 3,
+    **dict.fromkeys(
+        ["ShareFetch.group_id", "ShareAcknowledge.group_id", "DescribeShareGroupOffsets.group_id"], "eve-queue"
+    ),
+    "ShareFetch.acknowledgement_batches": [],
+    "acknowledge_types": 1,
+    "max_records": 500,
+    "topic_name": TOPIC,
+    "ShareAcknowledge.share_session_epoch": 1,
+    "first_offset": NUMBER,
+    "last_offset": NUMBER,
+    "DescribeQuorum.topic_name": "__cluster_metadata",
+    "resource_types": 2,
+    "states_filter": "Empty",
+    "types_filter": "classic",
+    "num_partitions": 1,
+    "replication_factor": 1,
+    "CreateTopics.assignments": [],
+    "CreatePartitions.assignments": None,
+    "count": PARTITIONS,
+    "DeleteTopics.topic_id": kafka_wire.NO_UUID,
+    "broker_ids": 1,
+    "replicas": 1,
+    "resource_type": 2,
+    "configs.name": first("retention.ms", "key{}"),
+    "configs.value": "86400000",
+    "configuration_keys": None,
+    "resource_type_filter": 1,
+    "resource_name_filter": None,
+    "pattern_type_filter": 1,
+    "host_filter": None,
+    "resource_pattern_type": 3,
+    "host": "*",
+    "operation": 3,
+    "permission_type": 3,
     **dict.fromkeys(["principal", "principal_filter"], lambda row: "User:" + NEW_USER(row)),
-    "users.name": NEW_USER, "deletions.name": first("nobody", "nobody{}"), "upsertions.name": NEW_USER,
-    "AlterUserScramCredentials.mechanism": 1, "iterations": 4096, "salt": b"salt", "salted_password": bytes(32),
-    "entity_type": "user", "entity_name": NEW_USER, "match_type": 2, "match": None, "ops.key": "producer_byte_rate", "ops.value": 1e9,
+    "users.name": NEW_USER,
+    "deletions.name": first("nobody", "nobody{}"),
+    "upsertions.name": NEW_USER,
+    "AlterUserScramCredentials.mechanism": 1,
+    "iterations": 4096,
+    "salt": b"salt",
+    "salted_password": bytes(32),
+    "entity_type": "user",
+    "entity_name": NEW_USER,
+    "match_type": 2,
+    "match": None,
+    "ops.key": "producer_byte_rate",
+    "ops.value": 1e9,
 }
-# `path` is the field that is grown, to at most `most` rows; None grows nothing, and () an unknown tag. `values` override VALUES.
+# `path` is the field that is grown, to at most `most` rows; None grows nothing, and () an unknown tag. `values`
+# override VALUES.
 Shape = collections.namedtuple("Shape", "name version path values most", defaults=(None, (), ITEMS_MAX))
 Method = collections.namedtuple("Method", "name")
 
@@ -90,19 +159,34 @@ def shapes(api):
             out.append(Shape(f"null {name}", version, values=((f"{api.name}.{field.name}", None),)))
     if api.name in ("Fetch", "ShareFetch"):
         waits = (("min_bytes", 2**31 - 1), ("max_wait_ms", 300000))
-        out += [shape._replace(name=shape.name + ", waits", values=waits) for shape in out if shape.name.startswith(("plain", "padded", "some"))]
+        out += [
+            shape._replace(name=shape.name + ", waits", values=waits)
+            for shape in out
+            if shape.name.startswith(("plain", "padded", "some"))
+        ]
     if api.name == "ShareFetch":
         out.append(Shape("many groups", newest, values=(("ShareFetch.group_id", NEW_NAME),)))
     if api.name == "IncrementalAlterConfigs":
-        values = ("resource_type", kafka_queue.GROUP), ("resource_name", NEW_NAME), ("configs.name", "share.delivery.count.limit"), ("configs.value", "3")
+        values = (
+            ("resource_type", kafka_queue.GROUP),
+            ("resource_name", NEW_NAME),
+            ("configs.name", "share.delivery.count.limit"),
+            ("configs.value", "3"),
+        )
         out.append(Shape("many groups", newest, (api.request[0],), values, kafka_flood.ROWS_ENCODED))
     if api.name == "Produce":
-        out += [Shape("inflating", newest, values=(("Produce.records", test_flood.inflating_batch()),)),
-                Shape("no acks", newest, values=(("acks", 0),))]
+        out += [
+            Shape("inflating", newest, values=(("Produce.records", test_flood.inflating_batch()),)),
+            Shape("no acks", newest, values=(("acks", 0),)),
+        ]
     if api.name == "InitProducerId":
         out.append(Shape("idempotent", newest, values=(("transactional_id", None),)))
     if api.name == "FindCoordinator":
-        out += [shape._replace(name=shape.name + ", transaction", values=(("key_type", 1),)) for shape in out if shape.name.startswith("some")]
+        out += [
+            shape._replace(name=shape.name + ", transaction", values=(("key_type", 1),))
+            for shape in out
+            if shape.name.startswith("some")
+        ]
     if api.name == "ListTransactions":
         out.append(Shape("slow pattern", newest, values=(("transactional_id_pattern", "(.*.*.*.*)*[xy]"),)))
     return out
@@ -110,9 +194,15 @@ def shapes(api):
 
 def all_floods():
     """Strangers are tried only with the plain and the padded request, and long texts only without reading."""
-    return [Flood(Method(api.name), shape, role, reading) for api in kafka_wire.APIS.values() for shape in shapes(api)
-            for role in ("allowed", "denied", "stranger") if role != "stranger" or shape.name in ("plain", "padded")
-            for reading in ("unread", "read") if reading == "unread" or not shape.name.startswith("long")]
+    return [
+        Flood(Method(api.name), shape, role, reading)
+        for api in kafka_wire.APIS.values()
+        for shape in shapes(api)
+        for role in ("allowed", "denied", "stranger")
+        if role != "stranger" or shape.name in ("plain", "padded")
+        for reading in ("unread", "read")
+        if reading == "unread" or not shape.name.startswith("long")
+    ]
 
 
 def error_codes(answer):
@@ -121,7 +211,9 @@ def error_codes(answer):
 
 def connect(address, user):
     """Strangers have their own address, so that their failed logins do not slow down those of the users."""
-    wire = kafka_wire.Connection(address, timeout=harness.WAIT_S, source_address=("127.0.0.2", 0) if user == "stranger" else None)
+    wire = kafka_wire.Connection(
+        address, timeout=harness.WAIT_S, source_address=("127.0.0.2", 0) if user == "stranger" else None
+    )
     if user != "stranger":
         wire.call("SaslHandshake", 1, mechanism="PLAIN")
         answer = wire.call("SaslAuthenticate", 1, auth_bytes=f"\0{user}\0{PASSWORD}".encode())
@@ -138,14 +230,20 @@ class OtherUser:
         self.queue, self.key = kafka_queue.Session(self.wire, "shop-queue"), (topic_id, 0)
 
     def work(self, records):
-        answer = self.wire.call("Produce", 9, acks=-1, topic_data=[{"name": "shop", "partition_data": [{"records": records}]}])
+        answer = self.wire.call(
+            "Produce", 9, acks=-1, topic_data=[{"name": "shop", "partition_data": [{"records": records}]}]
+        )
         row = answer["responses"][0]["partition_responses"][0]
         assert row["error_code"] == 0, f"Produce: {row}"
         offset = row["base_offset"]
-        answer = self.wire.call("Fetch", 12, topics=[{"topic": "shop", "partitions": [{"fetch_offset": offset, "partition_max_bytes": MB}]}])
+        answer = self.wire.call(
+            "Fetch", 12, topics=[{"topic": "shop", "partitions": [{"fetch_offset": offset, "partition_max_bytes": MB}]}]
+        )
         row = answer["responses"][0]["partitions"][0]
         assert len(row["records"]) == len(records), f"Fetch: error {row['error_code']}, {len(row['records'])} bytes"
-        answer = self.wire.call("OffsetCommit", 8, group_id="shop", topics=[{"name": "shop", "partitions": [{"committed_offset": offset}]}])
+        answer = self.wire.call(
+            "OffsetCommit", 8, group_id="shop", topics=[{"name": "shop", "partitions": [{"committed_offset": offset}]}]
+        )
         assert error_codes(answer) == {0}, f"OffsetCommit: {answer}"
         answer = self.queue.fetch({self.key: []}, max_wait_ms=300000)
         locks = kafka_queue.locks_of(kafka_queue.rows_of(answer)[self.key]) if error_codes(answer) == {0} else {}
@@ -161,13 +259,23 @@ class Target(test_flood.Target):
 
     def settings(self):
         sets = {key.replace("transport_grpc", "transport_kafka"): value for key, value in super().settings().items()}
-        return {**sets, "plugins.auth_acl.allow_plaintext": "true", "broker.group_initial_rebalance_delay_ms": 0, "broker.auto_create_topics": "false"}
+        return {
+            **sets,
+            "plugins.auth_acl.allow_plaintext": "true",
+            "broker.group_initial_rebalance_delay_ms": 0,
+            "broker.auto_create_topics": "false",
+        }
 
     def other_job(self, test):
         with connect(self.node.kafka, "admin") as wire:
             self.topic_ids = {row["name"]: row["topic_id"] for row in wire.call("Metadata", 12, topics=None)["topics"]}
             for topic in "eve", "shop":
-                answer = wire.call("AlterShareGroupOffsets", 0, group_id=f"{topic}-queue", topics=[{"topic_name": topic, "partitions": [{}]}])
+                answer = wire.call(
+                    "AlterShareGroupOffsets",
+                    0,
+                    group_id=f"{topic}-queue",
+                    topics=[{"topic_name": topic, "partitions": [{}]}],
+                )
                 assert error_codes(answer) == {0}, answer
         self.frames, self.allowed_user = {}, functools.cache(self.find_allowed_user)
         return OtherUser, self.node.kafka, self.topic_ids["shop"]
@@ -201,7 +309,9 @@ class Target(test_flood.Target):
             with connect(self.node.kafka, user) as wire:
                 wire.socket.sendall(self.numbered(self.body(method, shape, 0)))
                 codes = error_codes(kafka_wire.decode_response(method.name, shape.version, wire.receive_frame())[1])
-            assert not codes & INVALID or method.name in ALWAYS_INVALID, f"the plain request of {method.name} is invalid: it needs a row in VALUES"
+            assert (
+                not codes & INVALID or method.name in ALWAYS_INVALID
+            ), f"the plain request of {method.name} is invalid: it needs a row in VALUES"
             if not codes & DENIED:
                 break
         return user
@@ -226,8 +336,12 @@ class Target(test_flood.Target):
 
     def connect(self, calls, reading):
         user, frames = calls
-        return [kafka_flood.Connection(lambda: connect(self.node.kafka, user), frames, reading, reconnects=user == "stranger")
-                for _ in range(self.connections)]
+        return [
+            kafka_flood.Connection(
+                lambda: connect(self.node.kafka, user), frames, reading, reconnects=user == "stranger"
+            )
+            for _ in range(self.connections)
+        ]
 
 
 class SmallTarget(Target):
@@ -241,8 +355,12 @@ class Quick(test_flood.FloodCase):
 
     def test_unread_requests_hurt_nobody(self):
         def is_quick(row):
-            has_array = any(path[-1].kind == "ARRAY" for path in kafka_flood.paths(kafka_wire.APIS[row.method.name].request))
-            return (row.role, row.reading) == ("allowed", "unread") and row.shape.name.startswith("many" if has_array else "padded")
+            has_array = any(
+                path[-1].kind == "ARRAY" for path in kafka_flood.paths(kafka_wire.APIS[row.method.name].request)
+            )
+            return (row.role, row.reading) == ("allowed", "unread") and row.shape.name.startswith(
+                "many" if has_array else "padded"
+            )
 
         self.check(filter(is_quick, all_floods()), node_of=lambda row: 0)
 
@@ -255,12 +373,17 @@ class Quick(test_flood.FloodCase):
             return kafka_queue.Session(self.enterContext(connect(target.node.kafka, "eve")), f"eve-{number}")
 
         def at_limit():
-            return target.node.events("limit_reached", client="User:eve", option="node.client_share_percent of broker.group_bytes_max")
+            return target.node.events(
+                "limit_reached", client="User:eve", option="node.client_share_percent of broker.group_bytes_max"
+            )
 
         def fragment(number):
-            """Leave every second record of a new group locked. A client without room for a lock gets an empty answer."""
+            """Leave every second record of a new group locked. A client without room for a lock gets an empty
+            answer."""
             worker, locks = session(number), []
-            answer = worker.wire.call("AlterShareGroupOffsets", 0, group_id=worker.group, topics=[{"topic_name": "eve", "partitions": [{}]}])
+            answer = worker.wire.call(
+                "AlterShareGroupOffsets", 0, group_id=worker.group, topics=[{"topic_name": "eve", "partitions": [{}]}]
+            )
 
             def fetch():
                 for row in kafka_queue.rows_of(worker.fetch({key: []}, max_records=LOCKS, max_wait_ms=100)).values():
@@ -275,7 +398,9 @@ class Quick(test_flood.FloodCase):
         test_flood.OTHER.start(target.job)
         self.assertTrue(any(map(fragment, range(20))), "the locks have no limit")
         partitions = {(key[0], number): [] for number in range(SOME)}
-        self.assertIn(SESSION_LIMIT, (session(number).fetch(partitions, max_records=0)["error_code"] for number in range(20)))
+        self.assertIn(
+            SESSION_LIMIT, (session(number).fetch(partitions, max_records=0)["error_code"] for number in range(20))
+        )
         test_flood.OTHER.wait_rounds(3)
         self.assertEqual(test_flood.OTHER.stop(), [])
 

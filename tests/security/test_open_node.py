@@ -15,14 +15,18 @@ class OpenNode(Case, cluster.ClusterCase):
         nodes = self.cluster()
         plain = nodes[1].config
         for node in nodes.nodes.values():
-            node.sets += self.ca.sets("transport_grpc", "metrics_prom", tls="accept", pair=self.ca.node(node.id, node.host))
+            node.sets += self.ca.sets(
+                "transport_grpc", "metrics_prom", tls="accept", pair=self.ca.node(node.id, node.host)
+            )
             node.sets.append("plugins.metrics_prom.tls=require")
             node.https = self.ca.context()
         nodes[1].config = nodes[2].config = self.config('anonymous = "allow";', base=plain)
         nodes.start().wait_formed()
         self.cli(nodes[1], "create-topic", "secret", "--partitions", 3, "--replication", 3)
         nodes.wait_in_sync("secret")
-        led = harness.until("node 3 leads", lambda: [row for row in nodes.partitions("secret") if row["leader"] == 3])[0]["partition"]
+        led = harness.until("node 3 leads", lambda: [row for row in nodes.partitions("secret") if row["leader"] == 3])[
+            0
+        ]["partition"]
         admin, stranger = self.caller(nodes[1]), self.caller(nodes[3])
         harness.until("the superuser can log in", lambda: admin.code("Login", user="admin", password=PASSWORD) == "OK")
         admin.login("admin").call("CreateUser", name="eve", password=PASSWORD)
@@ -47,7 +51,10 @@ class OpenNode(Case, cluster.ClusterCase):
             for node, user in (nodes[3], None), (nodes[1], "eve"):
                 for page in "topic?name=secret&", "topics?":
                     self.assertEqual(self.get(node, f"/console/{page}node=3", user)[0], 503)
-            harness.until("node 3 leads nothing", lambda: {row.leader for row in admin.call("DescribeTopic", name="secret").topic.partitions} <= {1, 2})
+            harness.until(
+                "node 3 leads nothing",
+                lambda: {row.leader for row in admin.call("DescribeTopic", name="secret").topic.partitions} <= {1, 2},
+            )
 
         self.assertEqual(produce(1), "OK")
         anonymous("refuse")
@@ -69,7 +76,9 @@ class OpenNode(Case, cluster.ClusterCase):
         admin.call("AddAcls", acls=[rule("User:anonymous", "alter", "cluster")])
         for policy in ("allow", 'anonymous_listeners = [ "metrics_prom" ];'), ("rules",):
             anonymous(*policy)
-            harness.until(f"node 3 refuses with {policy}", lambda: stranger.code("DescribeTopic", name="secret") == "UNAVAILABLE")
+            harness.until(
+                f"node 3 refuses with {policy}", lambda: stranger.code("DescribeTopic", name="secret") == "UNAVAILABLE"
+            )
             anonymous("allow")
             harness.until("node 3 serves", lambda: stranger.code("DescribeTopic", name="secret") == "OK")
 

@@ -42,16 +42,25 @@ class Small(Case):
             producer.produce("t", bytes(20000), on_delivery=lambda error, _: errors.append(error))
         producer.flush(harness.WAIT_S)
         self.assertEqual(errors, [None] * 3000)
-        with contextlib.closing(confluent_kafka.Consumer({**settings, "group.id": "g", "auto.offset.reset": "earliest"})) as consumer:
+        with contextlib.closing(
+            confluent_kafka.Consumer({**settings, "group.id": "g", "auto.offset.reset": "earliest"})
+        ) as consumer:
             consumer.subscribe(["t"])
             for _ in range(6000):
                 self.assertEqual(len(consumer.poll(harness.WAIT_S)), 20000)
-        self.assertEqual(len(self.cli(self.host, "consume", "t", "--from", "beginning", "--until-end", "--format", "%o").out.split()), 6000)
+        self.assertEqual(
+            len(
+                self.cli(self.host, "consume", "t", "--from", "beginning", "--until-end", "--format", "%o").out.split()
+            ),
+            6000,
+        )
 
     def produce_zeros(self, size, **options):
         partitions = [{"index": 0, "records": kafka_wire.batch([Record(bytes(size), key=b"k")], **options)}]
         with kafka_wire.Connection(self.host.kafka) as wire:
-            response = wire.call("Produce", 9, acks=-1, timeout_ms=60000, topic_data=[{"name": "t", "partition_data": partitions}])
+            response = wire.call(
+                "Produce", 9, acks=-1, timeout_ms=60000, topic_data=[{"name": "t", "partition_data": partitions}]
+            )
         return response["responses"][0]["partition_responses"][0]["error_code"]
 
     def test_the_memory_limits_a_decompressed_batch(self):
@@ -63,14 +72,21 @@ class Small(Case):
     def test_a_stored_batch_beyond_the_memory_is_readable_but_not_compacted(self):
         self.start(1024 * MB)
         self.cli(self.host, "create-topic", "t", "--config", "segment.bytes=1M")
-        self.assertEqual([self.produce_zeros(17 * MB, codec=ZSTD), self.produce_zeros(600000), self.produce_zeros(600000)], [0] * 3)
+        self.assertEqual(
+            [self.produce_zeros(17 * MB, codec=ZSTD), self.produce_zeros(600000), self.produce_zeros(600000)], [0] * 3
+        )
         self.host.stop()
 
         self.start(32 * MB, "broker.compaction_interval_ms=50")
         self.cli(self.host, "alter-topic", "t", "--config", "cleanup.policy=compact")
-        harness.until("a compaction ends", lambda: self.host.events("compaction_failed") or self.host.events("compacted"))
+        harness.until(
+            "a compaction ends", lambda: self.host.events("compaction_failed") or self.host.events("compacted")
+        )
         self.assertIn("node.memory_bytes_max", str(self.host.events("compaction_failed")))
-        self.assertEqual(self.cli(self.host, "consume", "t", "--from", "beginning", "--until-end", "--format", "%o").out.split(), ["0", "1", "2"])
+        self.assertEqual(
+            self.cli(self.host, "consume", "t", "--from", "beginning", "--until-end", "--format", "%o").out.split(),
+            ["0", "1", "2"],
+        )
 
     def test_the_memory_limits_the_connections(self):
         self.start(32 * MB)
@@ -78,7 +94,9 @@ class Small(Case):
             self.enterContext(kafka_wire.Connection(self.host.kafka, source_address=CLIENTS[0]))
         self.assertIn("node.memory_bytes_max", self.host.wait_log("limit_reached", client="127.0.0.2")["option"])
         self.cli(self.host, "create-topic", "t")
-        harness.until("512 connections, and a reserve", lambda: self.host.metric("streamit_client_connections") <= 512 + 32)
+        harness.until(
+            "512 connections, and a reserve", lambda: self.host.metric("streamit_client_connections") <= 512 + 32
+        )
 
     def test_a_limit_that_acts_is_visible(self):
         self.start(32 * MB, "plugins.transport_kafka.connections_per_address_max=1")
@@ -87,7 +105,9 @@ class Small(Case):
         self.host.wait_metric('streamit_limit_reached_total{transport_kafka,option="connections_per_address_max"}', 3)
         self.host.wait_log("limit_reached", client="127.0.0.2", option="connections_per_address_max")
         self.assertEqual(len(self.host.events("limit_reached")), 1)
-        self.assertIn("127.0.0.2 was limited by connections_per_address_max", self.cli(self.host, "doctor", status=None).out)
+        self.assertIn(
+            "127.0.0.2 was limited by connections_per_address_max", self.cli(self.host, "doctor", status=None).out
+        )
         self.assertNotIn("127.0.0.2", self.host.get("/ready")[1])
 
 
@@ -99,11 +119,15 @@ class Full(Case):
 
     def commit(self, client):
         rows = [{"partition_index": i, "committed_metadata": "m" * 2000} for i in range(PARTITIONS)]
-        self.wires[client].call("OffsetCommit", 7, group_id=f"g{next(self.serial)}", topics=[{"name": "t", "partitions": rows}])
+        self.wires[client].call(
+            "OffsetCommit", 7, group_id=f"g{next(self.serial)}", topics=[{"name": "t", "partitions": rows}]
+        )
 
     def transactional_ids(self, client):
         for _ in range(100):
-            self.wires[client].send("InitProducerId", 1, transactional_id=f"{next(self.serial):0250}", transaction_timeout_ms=60000)
+            self.wires[client].send(
+                "InitProducerId", 1, transactional_id=f"{next(self.serial):0250}", transaction_timeout_ms=60000
+            )
         for _ in range(100):
             self.wires[client].receive()
 
@@ -112,12 +136,21 @@ class Full(Case):
         self.transactional_ids(client)
 
     def member(self, client):
-        self.connect(client).send("JoinGroup", 3, group_id="members", session_timeout_ms=600000, rebalance_timeout_ms=600000,
-                                  protocol_type="other", protocols=[{"name": "p", "metadata": bytes(100000)}])
+        self.connect(client).send(
+            "JoinGroup",
+            3,
+            group_id="members",
+            session_timeout_ms=600000,
+            rebalance_timeout_ms=600000,
+            protocol_type="other",
+            protocols=[{"name": "p", "metadata": bytes(100000)}],
+        )
 
     def produce(self, client, records):
         rows = [{"index": i, "records": records} for i in range(PARTITIONS)]
-        self.wires[client].call("Produce", 7, acks=-1, timeout_ms=200, topic_data=[{"name": "t", "partition_data": rows}])
+        self.wires[client].call(
+            "Produce", 7, acks=-1, timeout_ms=200, topic_data=[{"name": "t", "partition_data": rows}]
+        )
 
     def producers(self, client):
         for _ in range(8):
@@ -155,12 +188,23 @@ class Full(Case):
         self.cli(self.host, "create-topic", "t", "--partitions", PARTITIONS)
         self.serial, self.wires = itertools.count(), {client: self.connect(client) for client in CLIENTS}
         for kind in 0, 1:
-            harness.until("a coordinator", lambda kind=kind: self.wires[CLIENTS[0]].call("FindCoordinator", 1, key="k", key_type=kind)["error_code"] == 0)
+            harness.until(
+                "a coordinator",
+                lambda kind=kind: self.wires[CLIENTS[0]].call("FindCoordinator", 1, key="k", key_type=kind)[
+                    "error_code"
+                ]
+                == 0,
+            )
         before = self.anonymous_bytes()
         self.produce(CLIENTS[0], kafka_wire.batch([bytes(29000)]))
-        pools = [("broker", "group_bytes", self.member), ("broker", "retained_bytes", self.offsets_and_ids),
-                 ("broker", "producer_state_bytes", self.producers), ("transport_kafka", "fetch_session_bytes", self.session),
-                 ("transport_kafka", "call_bytes", self.unfinished_request), ("transport_grpc", "call_bytes", self.unfinished_calls)]
+        pools = [
+            ("broker", "group_bytes", self.member),
+            ("broker", "retained_bytes", self.offsets_and_ids),
+            ("broker", "producer_state_bytes", self.producers),
+            ("transport_kafka", "fetch_session_bytes", self.session),
+            ("transport_kafka", "call_bytes", self.unfinished_request),
+            ("transport_grpc", "call_bytes", self.unfinished_calls),
+        ]
 
         def value(name, plugin, resource):
             return self.host.metric(f'streamit_resource_{name}{{plugin="{plugin}",resource="{resource}"}}')

@@ -19,7 +19,12 @@ from grpc_client import Client, pb, status_error
 
 PASSWORD = "a secret password"
 EXAMPLE = os.path.join(harness.ROOT, "etc", "quotas.cfg")
-RATES = {"producer_byte_rate": 1 << 20, "consumer_byte_rate": 12345678901, "request_percentage": 12.25, "controller_mutation_rate": 0.05}
+RATES = {
+    "producer_byte_rate": 1 << 20,
+    "consumer_byte_rate": 12345678901,
+    "request_percentage": 12.25,
+    "controller_mutation_rate": 0.05,
+}
 BATCH = kafka_wire.batch([bytes(2000)])
 THROTTLING_QUOTA_EXCEEDED = 89
 
@@ -27,10 +32,15 @@ THROTTLING_QUOTA_EXCEEDED = 89
 class Case(harness.TestCase):
     def config(self, base):
         """`base` with authentication."""
-        plugin = (f'auth_acl: {{ superusers = [ "admin" ]; superuser_password_file = "{self.path("password")}"; '
-                  "allow_plaintext = true; password_iterations = 4096; };")
+        plugin = (
+            f'auth_acl: {{ superusers = [ "admin" ]; superuser_password_file = "{self.path("password")}"; '
+            "allow_plaintext = true; password_iterations = 4096; };"
+        )
         text = harness.read(base).decode().replace("plugins: {", "plugins: { " + plugin, 1)
-        for name, content in (("password", PASSWORD), ("node.cfg", text.replace("broker: {", 'broker: { auth = "auth_acl";', 1))):
+        for name, content in (
+            ("password", PASSWORD),
+            ("node.cfg", text.replace("broker: {", 'broker: { auth = "auth_acl";', 1)),
+        ):
             with open(self.path(name), "w", encoding="utf-8") as file:
                 file.write(content)
         return self.path("node.cfg")
@@ -42,7 +52,12 @@ class Case(harness.TestCase):
         self.admin("acl", "add", "--principal", "User:*", "--allow", "all", "--topic", "*")
 
     def admin(self, *args, **options):
-        return self.cli(self.host, *args, options=["--allow-plaintext", "--user", "admin", "--password-file", self.path("password")], **options)
+        return self.cli(
+            self.host,
+            *args,
+            options=["--allow-plaintext", "--user", "admin", "--password-file", self.path("password")],
+            **options,
+        )
 
 
 class Commands(Case):
@@ -50,11 +65,17 @@ class Commands(Case):
         node = self.node().start()
 
         def stored(kind, name):
-            return {row["key"]: row["value"] for row in self.cli(node, "quota", "list", "--json").json["quotas"]
-                    if (row["type"], row["name"]) == (kind, name)}
+            return {
+                row["key"]: row["value"]
+                for row in self.cli(node, "quota", "list", "--json").json["quotas"]
+                if (row["type"], row["name"]) == (kind, name)
+            }
+
         self.cli(node, "quota", "set", "--principal", "alice", *(f"{key}={value}" for key, value in RATES.items()))
         self.assertEqual(stored("principal", "User:alice"), RATES)
-        self.assertRegex(self.cli(node, "quota", "list").out, r"principal +User:alice +controller_mutation_rate +0\.05\n")
+        self.assertRegex(
+            self.cli(node, "quota", "list").out, r"principal +User:alice +controller_mutation_rate +0\.05\n"
+        )
         with kafka_wire.Connection(node.kafka) as wire:
             [entry] = wire.call("DescribeClientQuotas", 1)["entries"]
         self.assertEqual({row["key"]: row["value"] for row in entry["values"]}, RATES)
@@ -67,14 +88,21 @@ class Commands(Case):
 
     def test_bad_input(self):
         node = self.node().start()
-        for line, text in (("set --principal a", "KEY=VALUE"), ("set --client-id a request_percentage=1", "--for-client-id"),
-                           ("set --principal a speed=1", '"speed"'), ("set --principal a request_percentage", "=VALUE"),
-                           ("set --principal a request_percentage=nan", "positive"), ("set --principal a producer_byte_rate=0", "positive"),
-                           ("remove --principal a producer_byte_rate=1", "without a value")):
+        for line, text in (
+            ("set --principal a", "KEY=VALUE"),
+            ("set --client-id a request_percentage=1", "--for-client-id"),
+            ("set --principal a speed=1", '"speed"'),
+            ("set --principal a request_percentage", "=VALUE"),
+            ("set --principal a request_percentage=nan", "positive"),
+            ("set --principal a producer_byte_rate=0", "positive"),
+            ("remove --principal a producer_byte_rate=1", "without a value"),
+        ):
             self.assertIn(text, self.cli(node, "quota", *line.split(), status=2).err)
         wrong = [({key: value}, key) for key in RATES for value in (-2, -0.5, float("nan"), float("inf"))]
         wrong += [({"producer_byte_rate": value}, "whole") for value in (1.5, 1e300)]
-        wrong += [({"name": name, "request_percentage": 1}, "matches nobody") for name in ("", "alice", "User:", "User:*")]
+        wrong += [
+            ({"name": name, "request_percentage": 1}, "matches nobody") for name in ("", "alice", "User:", "User:*")
+        ]
         with Client(node) as client:
             for fields, text in [*wrong, ({"name": "User:a\tb"}, "control characters")]:
                 with self.assertRaises(grpc.RpcError) as caught:
@@ -83,13 +111,22 @@ class Commands(Case):
 
     def test_doctor_suggests_the_example(self):
         def remedies():
-            return [row["remedy"] for row in self.admin("doctor", "--json", status=None).json["findings"] if row["name"] == "no_quotas"]
+            return [
+                row["remedy"]
+                for row in self.admin("doctor", "--json", status=None).json["findings"]
+                if row["name"] == "no_quotas"
+            ]
+
         self.start(harness.CONFIG)
         self.admin("quota", "set", "--principal", "*", "producer_byte_rate=1M")
         self.assertEqual(remedies(), [])
         self.admin("quota", "remove", "--principal", "*")
         self.assertIn("etc/quotas.cfg", remedies()[0])
-        text = harness.read(self.host.config).decode().replace("broker: {", 'broker: { quotas: ({ principal = "*"; fetch_bytes_per_s = 1; });', 1)
+        text = (
+            harness.read(self.host.config)
+            .decode()
+            .replace("broker: {", 'broker: { quotas: ({ principal = "*"; fetch_bytes_per_s = 1; });', 1)
+        )
         with open(self.host.config, "w", encoding="utf-8") as file:
             file.write(text)
         self.admin("reload")
@@ -107,22 +144,49 @@ class Commands(Case):
 
 class Slowed(Case):
     def test_commands_outlast_their_timeout(self):
-        """Each command has a client ID whose quota is used up for hours. It waits, and finishes when the quota is removed."""
+        """Each command has a client ID whose quota is used up for hours. It waits, and finishes when the quota is
+        removed."""
         node = self.node(sets=["broker.quota_window_ms=1"]).start()
         self.cli(node, "create-topic", "t")
         self.cli(node, "produce", "t", "--transactional-id", "first", data=bytes(10000))
         self.cli(node, "consume", "t", "--group", "first", "--from", "beginning", "--count", 1)
-        self.cli(node, "quota", "set", "--for-client-id", "*", "producer_byte_rate=1", "consumer_byte_rate=1", "controller_mutation_rate=0.0001")
+        self.cli(
+            node,
+            "quota",
+            "set",
+            "--for-client-id",
+            "*",
+            "producer_byte_rate=1",
+            "consumer_byte_rate=1",
+            "controller_mutation_rate=0.0001",
+        )
         write, read = "produce t --size 10000 --count 1", "consume t --from beginning --count 1"
-        commands = {"produce": (write, write), "transaction": (write, write + " --transactional-id x"), "consume": (read, read),
-                    "group": (write, read + " --group g"), "admin": ("create-topic a", "create-topic b"),
-                    "interrupted": (write, write)}
+        commands = {
+            "produce": (write, write),
+            "transaction": (write, write + " --transactional-id x"),
+            "consume": (read, read),
+            "group": (write, read + " --group g"),
+            "admin": ("create-topic a", "create-topic b"),
+            "interrupted": (write, write),
+        }
         running = {}
         for name, (first, second) in commands.items():
             self.cli(node, "--client-id", name, *first.split())
             with open(self.path(name), "wb") as err:
-                running[name] = harness.spawn([harness.CLI, "--server", node.server, "--client-id", name, "--timeout-ms", harness.EXPIRY_MS,
-                                               *second.split()], stdout=subprocess.DEVNULL, stderr=err)
+                running[name] = harness.spawn(
+                    [
+                        harness.CLI,
+                        "--server",
+                        node.server,
+                        "--client-id",
+                        name,
+                        "--timeout-ms",
+                        harness.EXPIRY_MS,
+                        *second.split(),
+                    ],
+                    stdout=subprocess.DEVNULL,
+                    stderr=err,
+                )
             self.addCleanup(running[name].wait)
             self.addCleanup(running[name].kill)
         for name in commands:
@@ -149,7 +213,9 @@ class Grpc:
     @staticmethod
     def served(error):
         assert error.code == pb.OK or error.over_quota, error
-        assert "request_percentage" not in error.message or error.retry_after_ms > 250, "the wait has a margin for the retry"
+        assert (
+            "request_percentage" not in error.message or error.retry_after_ms > 250
+        ), "the wait has a margin for the retry"
         return error.code == pb.OK
 
     def produce(self, batch):
@@ -157,7 +223,9 @@ class Grpc:
         return len(batch) * self.served(self.api.Produce(request, **self.options).partitions[0].error)
 
     def fetch(self):
-        row = self.api.Fetch(pb.FetchRequest(max_bytes=len(BATCH), partitions=[{"topic": "t"}]), **self.options).partitions[0]
+        row = self.api.Fetch(
+            pb.FetchRequest(max_bytes=len(BATCH), partitions=[{"topic": "t"}]), **self.options
+        ).partitions[0]
         return self.served(row.error) * len(row.batches)
 
     def create(self, name):
@@ -174,19 +242,27 @@ class Kafka:
     def __init__(self, case, user):
         self.wire = case.enterContext(kafka_wire.Connection(case.host.kafka))
         self.wire.call("SaslHandshake", 1, mechanism="PLAIN")
-        case.assertEqual(self.wire.call("SaslAuthenticate", 1, auth_bytes=f"\0{user}\0{PASSWORD}".encode())["error_code"], 0)
+        case.assertEqual(
+            self.wire.call("SaslAuthenticate", 1, auth_bytes=f"\0{user}\0{PASSWORD}".encode())["error_code"], 0
+        )
 
     def produce(self, batch):
-        answer = self.wire.call("Produce", 9, acks=1, timeout_ms=600000, topic_data=[{"name": "t", "partition_data": [{"records": batch}]}])
+        answer = self.wire.call(
+            "Produce", 9, acks=1, timeout_ms=600000, topic_data=[{"name": "t", "partition_data": [{"records": batch}]}]
+        )
         assert answer["responses"][0]["partition_responses"][0]["error_code"] == 0, answer
         return len(batch)
 
     def fetch(self):
-        answer = self.wire.call("Fetch", 11, replica_id=-1, topics=[{"topic": "t", "partitions": [{"partition_max_bytes": len(BATCH)}]}])
+        answer = self.wire.call(
+            "Fetch", 11, replica_id=-1, topics=[{"topic": "t", "partitions": [{"partition_max_bytes": len(BATCH)}]}]
+        )
         return sum(len(row["records"] or b"") for topic in answer["responses"] for row in topic["partitions"])
 
     def create(self, name):
-        [row] = self.wire.call("CreateTopics", 6, topics=[{"name": name, "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000)["topics"]
+        [row] = self.wire.call(
+            "CreateTopics", 6, topics=[{"name": name, "num_partitions": 1, "replication_factor": 1}], timeout_ms=600000
+        )["topics"]
         assert row["error_code"] in (0, THROTTLING_QUOTA_EXCEEDED), row
         return int(row["error_code"] == 0)
 
@@ -228,8 +304,13 @@ class Flood(Case):
                 samples = flood.result()
             self.assertNotIn(0, served)
             start, last = samples[0], samples[-1]
-            steady = next((row for row in samples[:-1] if row[0] > start[0] + self.SECONDS / 3), start)  # after the burst
-            print(f"{key}, {wire}: {(last[column] - steady[column]) / (last[0] - steady[0]) / rate:.2f} of the quota", file=sys.stderr)
+            steady = next(
+                (row for row in samples[:-1] if row[0] > start[0] + self.SECONDS / 3), start
+            )  # after the burst
+            print(
+                f"{key}, {wire}: {(last[column] - steady[column]) / (last[0] - steady[0]) / rate:.2f} of the quota",
+                file=sys.stderr,
+            )
             if not of_time:  # the last call may overdraw the quota
                 self.assertLessEqual(samples[-2][1], rate * (1.1 * (last[0] - start[0]) + self.WINDOW_S))
         self.assertEqual(self.host.events("quota_exceeded", principal="User:bob"), [])

@@ -30,7 +30,9 @@ class Secrets(harness.TestCase):
     def test_values_are_used_and_the_log_has_their_references(self):
         name = self.file("name", "orders\n")
         with mock.patch.dict(os.environ, DATA=self.path(SECRET)):
-            node = self.node(sets=["node.data_dir=env:DATA"], config=self.config(f'topics = ( {{ name = "file:{name}"; }} );')).start()
+            node = self.node(
+                sets=["node.data_dir=env:DATA"], config=self.config(f'topics = ( {{ name = "file:{name}"; }} );')
+            ).start()
         self.cli(node, "describe-topic", "orders")
         self.assertTrue(os.path.exists(self.path(SECRET, "identity")))
         self.assertEqual(node.stop(), 0)
@@ -43,8 +45,14 @@ class Secrets(harness.TestCase):
         port = harness.reserve_port()
         config = self.config('topics = ( { name = "t"; partitions = "env:COUNT"; } );')
         with mock.patch.dict(os.environ, COUNT="3", PORT=str(port), NO="false", VALUE=SECRET):
-            node = self.node(config=config, sets=["plugins.metrics_prom.port=env:PORT", "plugins.metrics_prom.console=env:NO",
-                                                  f"node.log_level=file:{self.file('level', 'debug')}"]).start()
+            node = self.node(
+                config=config,
+                sets=[
+                    "plugins.metrics_prom.port=env:PORT",
+                    "plugins.metrics_prom.console=env:NO",
+                    f"node.log_level=file:{self.file('level', 'debug')}",
+                ],
+            ).start()
             for option in "node.node_id", "node.log_level", "broker.auto_create_topics":
                 self.assertIn(f"{option} (env:VALUE): expected", self.refused(f"{option}=env:VALUE"))
             self.assertIn("(env:COUNT): 3 is out of range", self.refused("node.metrics_max=env:COUNT"))
@@ -65,12 +73,16 @@ class Secrets(harness.TestCase):
 
     def test_what_cannot_be_read_is_named(self):
         os.mkfifo(self.path("fifo"))
-        for reference, why in [(f"file:{self.path('none')}", "No such file"), ("file:", "No such file"),
-                               (f"file:{self.path('fifo')}", "not a regular file"), ("file:/dev/zero", "not a regular file"),
-                               (f"file:{self.folder}", "not a regular file"),
-                               (f"file:{self.file('huge', SECRET.ljust(65537))}", "the file is larger than 64 KiB"),
-                               (f"file:{self.file('nul', SECRET + chr(0))}", "the file contains a NUL byte"),
-                               ("env:STREAMIT_NOT_SET", "the environment variable is not set")]:
+        for reference, why in [
+            (f"file:{self.path('none')}", "No such file"),
+            ("file:", "No such file"),
+            (f"file:{self.path('fifo')}", "not a regular file"),
+            ("file:/dev/zero", "not a regular file"),
+            (f"file:{self.folder}", "not a regular file"),
+            (f"file:{self.file('huge', SECRET.ljust(65537))}", "the file is larger than 64 KiB"),
+            (f"file:{self.file('nul', SECRET + chr(0))}", "the file contains a NUL byte"),
+            ("env:STREAMIT_NOT_SET", "the environment variable is not set"),
+        ]:
             for option in "node.data_dir", "node.log_levels", "node.node_id":
                 self.assertIn(f"{option}: cannot read {reference}: {why}", self.refused(f"{option}={reference}"))
 
@@ -81,11 +93,21 @@ class Secrets(harness.TestCase):
                 self.assertIn("(env:VALUE)", self.refused(config=self.config('topics = ( { name = "env:VALUE"; } );')))
 
     def test_a_password_in_the_wrong_place_or_form_is_not_quoted(self):
-        for text in [f'password = "{SECRET}";', f'plugins = {{ password = "{SECRET}"; }};', f'node = {{ password = "{SECRET}"; }};',
-                     f"node = {{ password = {SECRET}; }};", f'node = {{ password = "{SECRET}; }};']:
+        for text in [
+            f'password = "{SECRET}";',
+            f'plugins = {{ password = "{SECRET}"; }};',
+            f'node = {{ password = "{SECRET}"; }};',
+            f"node = {{ password = {SECRET}; }};",
+            f'node = {{ password = "{SECRET}; }};',
+        ]:
             self.assertIn("wrong.cfg:1", self.refused(config=self.file("wrong.cfg", text)))
         self.assertNotIn("1234567890", self.refused(config=self.file("wrong.cfg", f"password = {'1234567890' * 3};")))
-        for text in f"password={SECRET}", f"node.password={SECRET}", f"node.password:{SECRET}=", f"node.password {SECRET}":
+        for text in (
+            f"password={SECRET}",
+            f"node.password={SECRET}",
+            f"node.password:{SECRET}=",
+            f"node.password {SECRET}",
+        ):
             self.assertIn("password", self.refused(text))
 
 

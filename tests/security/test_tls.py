@@ -30,7 +30,9 @@ import http2
 def client_hello():
     out = ssl.MemoryBIO()
     try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), out, server_hostname="localhost").do_handshake()
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(
+            ssl.MemoryBIO(), out, server_hostname="localhost"
+        ).do_handshake()
     except ssl.SSLWantReadError:
         pass
     return out.read()
@@ -38,23 +40,48 @@ def client_hello():
 
 def record_encoder(cipher, secret):
     """A function that encrypts the next TLS 1.3 record, of any content type (RFC 8446, 5.2 and 7.3)."""
-    algorithm, key_bytes, digest = {"TLS_AES_128_GCM_SHA256": (10, 16, "sha256"), "TLS_AES_256_GCM_SHA384": (11, 32, "sha384"),
-                                    "TLS_CHACHA20_POLY1305_SHA256": (23, 32, "sha256")}[cipher]  # gnutls_cipher_algorithm_t
-    key, iv = (hmac.digest(secret, bytes([0, size, len(label)]) + label + b"\0\1", digest)[:size]
-               for label, size in [(b"tls13 key", key_bytes), (b"tls13 iv", 12)])
+    algorithm, key_bytes, digest = {
+        "TLS_AES_128_GCM_SHA256": (10, 16, "sha256"),
+        "TLS_AES_256_GCM_SHA384": (11, 32, "sha384"),
+        "TLS_CHACHA20_POLY1305_SHA256": (23, 32, "sha256"),
+    }[
+        cipher
+    ]  # gnutls_cipher_algorithm_t
+    key, iv = (
+        hmac.digest(secret, bytes([0, size, len(label)]) + label + b"\0\1", digest)[:size]
+        for label, size in [(b"tls13 key", key_bytes), (b"tls13 iv", 12)]
+    )
 
     class Datum(ctypes.Structure):
         _fields_ = [("data", ctypes.c_char_p), ("size", ctypes.c_uint)]
 
-    gnutls, handle, numbers, size_t = ctypes.CDLL("libgnutls.so.30"), ctypes.c_void_p(), itertools.count(), ctypes.c_size_t
+    gnutls, handle, numbers, size_t = (
+        ctypes.CDLL("libgnutls.so.30"),
+        ctypes.c_void_p(),
+        itertools.count(),
+        ctypes.c_size_t,
+    )
     assert gnutls.gnutls_aead_cipher_init(ctypes.byref(handle), algorithm, ctypes.byref(Datum(key, key_bytes))) == 0
 
     def encode(content_type, content):
         plain, nonce = content + bytes([content_type]), (int.from_bytes(iv) ^ next(numbers)).to_bytes(12)
         out = ctypes.create_string_buffer(len(plain) + 16)
         header = b"\x17\3\3" + len(out).to_bytes(2)
-        assert gnutls.gnutls_aead_cipher_encrypt(handle, nonce, size_t(12), header, size_t(5), size_t(16), plain, size_t(len(plain)),
-                                                 out, ctypes.byref(size_t(len(out)))) == 0
+        assert (
+            gnutls.gnutls_aead_cipher_encrypt(
+                handle,
+                nonce,
+                size_t(12),
+                header,
+                size_t(5),
+                size_t(16),
+                plain,
+                size_t(len(plain)),
+                out,
+                ctypes.byref(size_t(len(out))),
+            )
+            == 0
+        )
         return header + out.raw
 
     return encode
@@ -63,7 +90,9 @@ def record_encoder(cipher, secret):
 def usage(node):
     """Seconds of CPU and resident MB."""
     fields = harness.read(f"/proc/{node.process.pid}/stat").rpartition(b")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK"), int(fields[21]) * resource.getpagesize() / 1e6
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK"), int(
+        fields[21]
+    ) * resource.getpagesize() / 1e6
 
 
 class Case(harness.TestCase):
@@ -90,7 +119,9 @@ class Case(harness.TestCase):
 
     def refused(self, node, reason):
         path = os.path.join(node.data_dir, "audit.log")
-        harness.until(f"the audit log has: {reason}", lambda: os.path.exists(path) and reason.encode() in harness.read(path))
+        harness.until(
+            f"the audit log has: {reason}", lambda: os.path.exists(path) and reason.encode() in harness.read(path)
+        )
 
     def check(self, *sets):
         """The error of --check with these options."""
@@ -102,8 +133,15 @@ class Case(harness.TestCase):
         """1,000 connections that stop before, within or after their first message, or send nonsense."""
         resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
         hello, (_, before_mb) = client_hello(), usage(node)
-        starts = [b"", hello[:1], hello[:100], hello, hello + b"\x17\3\3\x40\0x", hello[:5] + b"\1" * 600,
-                  b"\x16\3\1\x40\0\1\xff\xff\xff" + bytes(16380)]
+        starts = [
+            b"",
+            hello[:1],
+            hello[:100],
+            hello,
+            hello + b"\x17\3\3\x40\0x",
+            hello[:5] + b"\1" * 600,
+            b"\x16\3\1\x40\0\1\xff\xff\xff" + bytes(16380),
+        ]
         wires = []
         for i in range(1000):
             wires.append(self.enterContext(http2.Wire(node.listeners[self.instance], timeout=30)))
@@ -144,8 +182,10 @@ class GnuTls:
 
     def test_an_unfinished_handshake_message_is_limited(self):
         node = self.start()
-        self.assert_ends_connection(self.connect(node), itertools.chain([b"\x16\3\3\0\4\1\xff\xff\xff"],
-                                                                        itertools.repeat(b"\x16\3\3\x40\0" + bytes(1 << 14))))
+        self.assert_ends_connection(
+            self.connect(node),
+            itertools.chain([b"\x16\3\3\0\4\1\xff\xff\xff"], itertools.repeat(b"\x16\3\3\x40\0" + bytes(1 << 14))),
+        )
         self.refused(node, "40 KiB")
 
     def test_an_unfinished_message_after_the_handshake_is_limited(self):
@@ -153,31 +193,47 @@ class GnuTls:
         node, context, handshake, data = self.start(), self.ca.context(), 22, 23
         context.keylog_filename = self.path("secrets")
         context.set_alpn_protocols(["h2", "http/1.1"])
-        start = b"GET /ready HTTP/1.1\r\nX: " if self.instance == "metrics_prom" else b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0\0\x10\0\xee\0\0\0\0\0"
+        start = (
+            b"GET /ready HTTP/1.1\r\nX: "
+            if self.instance == "metrics_prom"
+            else b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0\0\x10\0\xee\0\0\0\0\0"
+        )
         for between in (0, 1):
-            with self.subTest(between=between), context.wrap_socket(self.connect(node), server_hostname="localhost") as sock:
+            with self.subTest(between=between), context.wrap_socket(
+                self.connect(node), server_hostname="localhost"
+            ) as sock:
                 secret = harness.read(self.path("secrets")).split(b"CLIENT_TRAFFIC_SECRET_0")[-1].split()[1]
                 encode = record_encoder(sock.cipher()[0], bytes.fromhex(secret.decode()))
-                parts = itertools.chain([[(data, start), (handshake, b"\x18\xff\xff\xff")]],  # KeyUpdate
-                                        itertools.repeat([(handshake, bytes(16000))] + [(data, b"x")] * between))
+                parts = itertools.chain(
+                    [[(data, start), (handshake, b"\x18\xff\xff\xff")]],  # KeyUpdate
+                    itertools.repeat([(handshake, bytes(16000))] + [(data, b"x")] * between),
+                )
                 self.assert_ends_connection(sock, (b"".join(encode(*record) for record in part) for part in parts))
         self.assertTrue(self.serves(node, self.ca))
 
     def test_key_purposes_are_limited(self):
         node = self.start(client_certificate="require")
-        most, more = (self.ca.custom(f"p{count}", "/CN=bob", "extendedKeyUsage=" + "serverAuth," * (count - 1) + "clientAuth") for count in (50, 51))
+        most, more = (
+            self.ca.custom(f"p{count}", "/CN=bob", "extendedKeyUsage=" + "serverAuth," * (count - 1) + "clientAuth")
+            for count in (50, 51)
+        )
         self.assertTrue(self.serves(node, self.ca, most))
         self.assertFalse(self.serves(node, self.ca, more))
         self.refused(node, "more than 512 bytes")
 
     def test_a_chain_can_have_any_order_and_needless_certificates(self):
         node = self.start(client_certificate="require")
-        upper, other = (self.ca.custom(name, "/CN=upper", is_ca=True) for name in ("upper", "other"))  # only their keys differ
+        upper, other = (
+            self.ca.custom(name, "/CN=upper", is_ca=True) for name in ("upper", "other")
+        )  # only their keys differ
         bob = self.ca.custom("bob", "/CN=bob", issuer=self.ca.custom("lower", "/CN=lower", issuer=upper, is_ca=True))
         own, lower_pem, upper_pem = re.findall(b"(?s)-----BEGIN.*?-----END.*?\n", harness.read(bob.certificate))
         root, needless = harness.read(self.ca.file), harness.read(other.certificate)
-        for chain, is_valid in [([own, upper_pem, lower_pem], True), ([own, own, root, needless, lower_pem, upper_pem], True),
-                                ([own, upper_pem, needless, root], False)]:
+        for chain, is_valid in [
+            ([own, upper_pem, lower_pem], True),
+            ([own, own, root, needless, lower_pem, upper_pem], True),
+            ([own, upper_pem, needless, root], False),
+        ]:
             with open(bob.certificate, "wb") as file:
                 file.write(b"".join(chain))
             self.assertEqual(self.serves(node, self.ca, bob), is_valid)
@@ -195,7 +251,11 @@ class GnuTls:
             received.write(sock.recv(1 << 16))
         secret = harness.read(self.path("secrets")).split(b"CLIENT_HANDSHAKE_TRAFFIC_SECRET")[-1].split()[1]
         body = b"\0\1\xff\xff\xff\0\0\1x"  # RFC 8879: zlib, 16 MiB, and one byte of it
-        sock.sendall(record_encoder(client.cipher()[0], bytes.fromhex(secret.decode()))(22, b"\x19" + len(body).to_bytes(3) + body))
+        sock.sendall(
+            record_encoder(client.cipher()[0], bytes.fromhex(secret.decode()))(
+                22, b"\x19" + len(body).to_bytes(3) + body
+            )
+        )
         self.refused(node, "the certificate is compressed")
 
 
@@ -211,22 +271,43 @@ class Port:
         good, old = self.ca.node(), self.ca.node(2, expires_in_s=-60)
         early = self.ca.node(3, expires_in_s=2 * certificates.DAY_S)
         os.mkfifo(self.path("pipe"))
-        for key, value, text in [("tls_key", "", "needs tls_certificate and tls_key"), ("tls_key", self.path("none"), "none: cannot read"),
-                                 ("tls_key", self.path("pipe"), "not a regular file"), ("tls_key", old.key, "does not match"),
-                                 ("tls_key", good.certificate, "no unencrypted private key"), ("tls_key", "-----BEGIN x", "not its content"),
-                                 ("tls_certificate", good.key, "no valid certificate"), ("tls_certificate", old.certificate, "expired on 2"),
-                                 ("tls_certificate", early.certificate, "not valid before"), ("tls_ca", good.key, "no valid certificate"),
-                                 ("tls_ca", "", "tls_ca is needed"), ("tls", "off", "tls_client_certificate")]:
-            self.assertIn(text, self.check(*self.ca.sets(self.instance, client_certificate="require"), f"plugins.{self.instance}.{key}={value}"))
+        for key, value, text in [
+            ("tls_key", "", "needs tls_certificate and tls_key"),
+            ("tls_key", self.path("none"), "none: cannot read"),
+            ("tls_key", self.path("pipe"), "not a regular file"),
+            ("tls_key", old.key, "does not match"),
+            ("tls_key", good.certificate, "no unencrypted private key"),
+            ("tls_key", "-----BEGIN x", "not its content"),
+            ("tls_certificate", good.key, "no valid certificate"),
+            ("tls_certificate", old.certificate, "expired on 2"),
+            ("tls_certificate", early.certificate, "not valid before"),
+            ("tls_ca", good.key, "no valid certificate"),
+            ("tls_ca", "", "tls_ca is needed"),
+            ("tls", "off", "tls_client_certificate"),
+        ]:
+            self.assertIn(
+                text,
+                self.check(
+                    *self.ca.sets(self.instance, client_certificate="require"), f"plugins.{self.instance}.{key}={value}"
+                ),
+            )
 
     def test_only_a_ca_can_be_an_intermediate(self):
         middle = self.ca.custom("middle", "/CN=middle", is_ca=True)
-        node = self.start(pair=self.ca.custom("own", "/CN=a", "subjectAltName=IP:127.0.0.1", issuer=middle), client_certificate="require")
+        node = self.start(
+            pair=self.ca.custom("own", "/CN=a", "subjectAltName=IP:127.0.0.1", issuer=middle),
+            client_certificate="require",
+        )
         self.assertTrue(self.serves(node, self.ca, self.ca.custom("bob", "/CN=bob", issuer=middle)))
-        self.assertFalse(self.serves(node, self.ca, self.ca.custom("admin", "/CN=admin", issuer=self.ca.client("alice"))))
+        self.assertFalse(
+            self.serves(node, self.ca, self.ca.custom("admin", "/CN=admin", issuer=self.ca.client("alice")))
+        )
 
     def test_rsa_keys(self):
-        node = self.start(pair=self.ca.custom("rsa", "/CN=a", "subjectAltName=IP:127.0.0.1", key="rsa:2048"), client_certificate="require")
+        node = self.start(
+            pair=self.ca.custom("rsa", "/CN=a", "subjectAltName=IP:127.0.0.1", key="rsa:2048"),
+            client_certificate="require",
+        )
         self.assertTrue(self.serves(node, self.ca, self.ca.custom("client", "/CN=Smith, Alice", key="rsa:2048")))
 
     def test_accept_serves_both(self):
@@ -238,11 +319,17 @@ class Port:
         node = self.start(client_certificate="require")
         other = certificates.Authority(self.path("other"))
         self.assertTrue(self.serves(node, self.ca, self.ca.client("alice")))
-        self.assertTrue(self.serves(node, self.ca, self.ca.custom("dns", "/O=x", "subjectAltName=IP:10.0.0.1,DNS:a.example.com")))
-        for pair, reason in [(None, "sent no certificate"), (other.client("alice"), "not signed by a CA"),
-                             (self.ca.client("old", expires_in_s=-60), "has expired"),
-                             (self.ca.custom("server", "/CN=server", "extendedKeyUsage=serverAuth"), "clientAuth"),
-                             (self.ca.custom("line", "/CN=alice\nbob"), "has no name"), (self.ca.custom("none", "/O=x"), "has no name")]:
+        self.assertTrue(
+            self.serves(node, self.ca, self.ca.custom("dns", "/O=x", "subjectAltName=IP:10.0.0.1,DNS:a.example.com"))
+        )
+        for pair, reason in [
+            (None, "sent no certificate"),
+            (other.client("alice"), "not signed by a CA"),
+            (self.ca.client("old", expires_in_s=-60), "has expired"),
+            (self.ca.custom("server", "/CN=server", "extendedKeyUsage=serverAuth"), "clientAuth"),
+            (self.ca.custom("line", "/CN=alice\nbob"), "has no name"),
+            (self.ca.custom("none", "/O=x"), "has no name"),
+        ]:
             self.assertFalse(self.serves(node, self.ca, pair), pair)
             self.refused(node, reason)
 
@@ -275,15 +362,22 @@ class Revoking:
         middle = self.ca.custom("middle", "/CN=middle", is_ca=True)
         carol = self.ca.custom("carol", "/CN=carol", issuer=middle)
         patient = "timeout_ms" if self.instance == "metrics_prom" else "stall_timeout_ms"
-        node = self.start(f"plugins.{self.instance}.tls_crl={self.ca.revoke()}", f"plugins.{self.instance}.{patient}=600000",
-                          client_certificate="require")
-        wires = [self.enterContext(http2.Wire(node.listeners[self.instance], timeout=30, tls=self.ca.context(pair)))
-                 for pair in (bob, first, alice, carol)]
+        node = self.start(
+            f"plugins.{self.instance}.tls_crl={self.ca.revoke()}",
+            f"plugins.{self.instance}.{patient}=600000",
+            client_certificate="require",
+        )
+        wires = [
+            self.enterContext(http2.Wire(node.listeners[self.instance], timeout=30, tls=self.ca.context(pair)))
+            for pair in (bob, first, alice, carol)
+        ]
         self.ca.revoke("alice", middle.certificate)
         self.assertEqual(node.wait_log("tls_crl_reloaded")["certificates"], 3)
         self.assertTrue(all(wire.ended(harness.WAIT_S) for wire in wires[1:]))
         self.assertFalse(wires[0].ended(0.05))
-        self.assertEqual([self.serves(node, self.ca, pair) for pair in (bob, first, alice, carol)], [True, False, False, False])
+        self.assertEqual(
+            [self.serves(node, self.ca, pair) for pair in (bob, first, alice, carol)], [True, False, False, False]
+        )
         self.refused(node, "has been revoked")
         with socket.create_connection(node.listeners[self.instance].rsplit(":", 1), timeout=30) as plain:
             with self.assertRaisesRegex(ssl.SSLError, "certificate revoked"):
@@ -374,15 +468,21 @@ class Core(Grpc, Case):
         self.assertIn("transport_grpc.so", self.check(*self.ca.sets(self.instance, tls="accept")))
 
     def test_a_revocation_list_is_refused(self):
-        self.assertIn("transport_grpc.so", self.check(*self.ca.sets(self.instance), f"plugins.transport_grpc.tls_crl={self.ca.revoke()}"))
+        self.assertIn(
+            "transport_grpc.so",
+            self.check(*self.ca.sets(self.instance), f"plugins.transport_grpc.tls_crl={self.ca.revoke()}"),
+        )
 
 
 class Http(GnuTls, Revoking, Port, Case):
     instance = "metrics_prom"
 
     def serves(self, node, ca, pair=None):
-        connection = (http.client.HTTPSConnection(node.http, timeout=30, context=ca.context(pair)) if ca else
-                      http.client.HTTPConnection(node.http, timeout=30))
+        connection = (
+            http.client.HTTPSConnection(node.http, timeout=30, context=ca.context(pair))
+            if ca
+            else http.client.HTTPConnection(node.http, timeout=30)
+        )
         try:
             connection.request("GET", "/ready")
             answer = connection.getresponse()
@@ -401,14 +501,23 @@ class Http(GnuTls, Revoking, Port, Case):
         node, alice = self.start(client_certificate="require"), self.ca.client("alice")
 
         def curl(*args):
-            return subprocess.run(["curl", "-s", "--noproxy", "*", "--cacert", self.ca.file, *args], capture_output=True, timeout=60, check=False).stdout
+            return subprocess.run(
+                ["curl", "-s", "--noproxy", "*", "--cacert", self.ca.file, *args],
+                capture_output=True,
+                timeout=60,
+                check=False,
+            ).stdout
 
         for version in ("1.2", "1.3"):
             args = ["--tls-max", version, f"https://{node.http}/metrics"]
-            self.assertIn(b"streamit_tls_handshakes_total", curl("--cert", alice.certificate, "--key", alice.key, *args))
+            self.assertIn(
+                b"streamit_tls_handshakes_total", curl("--cert", alice.certificate, "--key", alice.key, *args)
+            )
             self.assertEqual(curl(*args), b"")
         for group, served in ("X25519", True), ("ffdhe2048:ffdhe8192", False):  # finite-field groups are slow
-            self.assertEqual(bool(curl("--cert", alice.certificate, "--key", alice.key, "--curves", group, *args)), served)
+            self.assertEqual(
+                bool(curl("--cert", alice.certificate, "--key", alice.key, "--curves", group, *args)), served
+            )
         self.assertEqual(curl(f"http://{node.http}/metrics"), b"this port requires TLS: use https://\n")
 
     def trickle(self, node, address, length):
@@ -446,10 +555,16 @@ class Http(GnuTls, Revoking, Port, Case):
     def test_a_reload_switches_tls_on_and_off(self):
         def configure(mode):
             with open(self.path("node.cfg"), "w", encoding="utf-8") as file:
-                file.write(harness.read(harness.CONFIG).decode().replace("metrics_prom: {", f'metrics_prom: {{ tls = "{mode}";'))
+                file.write(
+                    harness.read(harness.CONFIG)
+                    .decode()
+                    .replace("metrics_prom: {", f'metrics_prom: {{ tls = "{mode}";')
+                )
 
         configure("off")
-        node = self.node(config=self.path("node.cfg"), sets=[item for item in self.ca.sets(self.instance) if ".tls=" not in item]).start()
+        node = self.node(
+            config=self.path("node.cfg"), sets=[item for item in self.ca.sets(self.instance) if ".tls=" not in item]
+        ).start()
         for count, (mode, ca) in enumerate([("require", self.ca), ("off", None)], 1):
             configure(mode)
             node.process.send_signal(signal.SIGHUP)
@@ -460,7 +575,10 @@ class Http(GnuTls, Revoking, Port, Case):
     def test_a_connection_carries_many_large_requests(self):
         node = self.start("plugins.metrics_prom.timeout_ms=60000")
         wire = self.enterContext(http2.Wire(node.http, timeout=30, tls=self.ca.context()))
-        wire.send(b"GET /live HTTP/1.1\r\nHost: localhost\r\nX: %s\r\n\r\n" % (b"x" * 4000) * 40 + b"GET /live HTTP/1.0\r\n\r\n")
+        wire.send(
+            b"GET /live HTTP/1.1\r\nHost: localhost\r\nX: %s\r\n\r\n" % (b"x" * 4000) * 40
+            + b"GET /live HTTP/1.0\r\n\r\n"
+        )
         with wire.socket.makefile("rb") as stream:
             self.assertEqual(stream.read().count(b"live\n"), 41)
 
@@ -513,12 +631,19 @@ class Reports(Case):
     def test_a_bad_revocation_list(self):
         alice, bob, option = self.ca.client("alice"), self.ca.client("bob"), "plugins.transport_grpc.tls_crl="
         other = certificates.Authority(self.path("other"))
-        for path, text in [(self.path("none"), "No such file"), (self.ca.file, "no valid revocation list"), (other.revoke(), "not signed by a CA")]:
+        for path, text in [
+            (self.path("none"), "No such file"),
+            (self.ca.file, "no valid revocation list"),
+            (other.revoke(), "not signed by a CA"),
+        ]:
             self.assertIn(text, self.check(*self.ca.sets(self.instance), option + path))
         crl = self.ca.revoke("alice", expires_in_s=-60)
         node = self.start(option + crl, client_certificate="require")
-        for problem, cause in [("has expired", lambda: None), ("No such file", lambda: os.remove(crl)),
-                               ("not signed by a CA", lambda: shutil.copy(other.revoke(), crl))]:
+        for problem, cause in [
+            ("has expired", lambda: None),
+            ("No such file", lambda: os.remove(crl)),
+            ("not signed by a CA", lambda: shutil.copy(other.revoke(), crl)),
+        ]:
             cause()
             node.process.send_signal(signal.SIGHUP)
             harness.until(problem, lambda problem=problem: problem in node.get("/ready")[1])
@@ -530,14 +655,18 @@ class Reports(Case):
         self.assertFalse(self.serves(node, self.ca, alice))
         self.ca.revoke("node-1")
         node.process.send_signal(signal.SIGHUP)
-        harness.until("it reports its own certificate", lambda: "of this node has been revoked" in node.get("/ready")[1])
+        harness.until(
+            "it reports its own certificate", lambda: "of this node has been revoked" in node.get("/ready")[1]
+        )
 
     def test_expiry(self):
         node = self.start()
         for seconds in 4, 12, 25:  # a slow node refuses a certificate that expires before it is loaded
             self.ca.node(expires_in_s=seconds)
             end = time.monotonic() + seconds + 1
-            harness.until("the certificate is loaded", lambda end=end: "tls_reloaded" in node.log_text() or time.monotonic() > end)
+            harness.until(
+                "the certificate is loaded", lambda end=end: "tls_reloaded" in node.log_text() or time.monotonic() > end
+            )
             if "tls_reloaded" in node.log_text():
                 break
         self.visible(node, "the certificate of the node has expired")
@@ -554,7 +683,11 @@ class Reports(Case):
 
         def found():
             findings = self.cli(node, "doctor", "--json", "--tls-ca", self.ca.file, status=None).json["findings"]
-            return {f["name"] for f in findings if f["what"].startswith("transport_grpc: ") and "OPERATIONS" not in f["remedy"]}
+            return {
+                f["name"]
+                for f in findings
+                if f["what"].startswith("transport_grpc: ") and "OPERATIONS" not in f["remedy"]
+            }
 
         os.chmod(pair.key, 0o644)
         os.remove(pair.certificate)
@@ -563,31 +696,60 @@ class Reports(Case):
         harness.until("no findings", lambda: not found())
 
     def test_doctor_names_a_listener_without_the_revocation_list(self):
-        node = self.start(*self.ca.sets("transport_kafka", client_certificate="accept"), *self.ca.sets("metrics_prom"),
-                          f"plugins.transport_grpc.tls_crl={self.ca.revoke()}", client_certificate="accept")
+        node = self.start(
+            *self.ca.sets("transport_kafka", client_certificate="accept"),
+            *self.ca.sets("metrics_prom"),
+            f"plugins.transport_grpc.tls_crl={self.ca.revoke()}",
+            client_certificate="accept",
+        )
 
         def found():
             findings = self.cli(node, "doctor", "--json", "--tls-ca", self.ca.file, status=None).json["findings"]
-            return [(f["what"].partition(":")[0], "tls_crl" in f["remedy"]) for f in findings if f["name"] == "tls_crl_missing"]
+            return [
+                (f["what"].partition(":")[0], "tls_crl" in f["remedy"])
+                for f in findings
+                if f["name"] == "tls_crl_missing"
+            ]
 
-        self.assertEqual(harness.until("a finding", found), [("transport_kafka", True)], "the HTTP port accepts no certificates")
+        self.assertEqual(
+            harness.until("a finding", found), [("transport_kafka", True)], "the HTTP port accepts no certificates"
+        )
 
     def test_one_warning_names_the_open_listeners(self):
         self.assertNotIn("no_authentication", self.node("local").start().log_text())
-        node = self.start("plugins.transport_grpc.host=0.0.0.0", "plugins.transport_kafka.host=0.0.0.0", "plugins.metrics_prom.host=0.0.0.0")
+        node = self.start(
+            "plugins.transport_grpc.host=0.0.0.0",
+            "plugins.transport_kafka.host=0.0.0.0",
+            "plugins.metrics_prom.host=0.0.0.0",
+        )
         [warning] = [line for line in node.logs() if line["event"] == "no_authentication"]
-        self.assertCountEqual(warning["addresses"].split(", "), [f"{address} ({name})" for name, address in node.listeners.items()])
+        self.assertCountEqual(
+            warning["addresses"].split(", "), [f"{address} ({name})" for name, address in node.listeners.items()]
+        )
 
 
 class Script(Case):
     def run_script(self, *args):
-        return subprocess.run([certificates.SCRIPT, "--dir", self.path("new"), *args], capture_output=True, text=True, timeout=60, check=False)
+        return subprocess.run(
+            [certificates.SCRIPT, "--dir", self.path("new"), *args],
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+        )
 
     def test_one_command_makes_the_ca_and_all_nodes(self):
         self.assertEqual(self.run_script("node", "1=a.example.com,10.0.0.1", "2=::1").returncode, 0)
         modes = {name: os.stat(self.path("new", name)).st_mode & 0o777 for name in os.listdir(self.path("new"))}
         del modes["issued.txt"]
-        self.assertEqual(modes, {name + end: mode for name in ("ca", "node-1", "node-2") for end, mode in ((".pem", 0o644), (".key", 0o600))})
+        self.assertEqual(
+            modes,
+            {
+                name + end: mode
+                for name in ("ca", "node-1", "node-2")
+                for end, mode in ((".pem", 0o644), (".key", 0o600))
+            },
+        )
         self.assertIn("already has a CA", self.run_script("ca").stderr)
 
     def test_a_mistake_revokes_nothing(self):
@@ -603,10 +765,22 @@ class Script(Case):
         self.assertEqual(["NEW CA" in self.run_script("node", "1=a").stdout for _ in range(2)], [True, False])
 
     def test_bad_arguments_create_nothing(self):
-        for args in (["client", "node-1"], ["client", "ca"], ["client", "a", "../b"], ["client", "a/CN=b"], ["node", "1"], ["node", "x=a"],
-                     ["node"], ["sign"], ["client", "a", "--days"], ["client", "a", "--days", "0"]):
+        for args in (
+            ["client", "node-1"],
+            ["client", "ca"],
+            ["client", "a", "../b"],
+            ["client", "a/CN=b"],
+            ["node", "1"],
+            ["node", "x=a"],
+            ["node"],
+            ["sign"],
+            ["client", "a", "--days"],
+            ["client", "a", "--days", "0"],
+        ):
             done = self.run_script(*args)
-            self.assertEqual((done.returncode, done.stderr[:7], os.path.exists(self.path("new"))), (2, "error: ", False), args)
+            self.assertEqual(
+                (done.returncode, done.stderr[:7], os.path.exists(self.path("new"))), (2, "error: ", False), args
+            )
 
 
 if __name__ == "__main__":

@@ -41,7 +41,9 @@ class Peers(Case, cluster_load.LoadCase):
     instance = "peer_grpc"
 
     def configure(self, nodes, node, *sets, pair=None, tls="require"):
-        node.configure(nodes, [*self.ca.sets("peer_grpc", tls=tls, pair=pair or self.ca.node(node.id, node.host)), *sets])
+        node.configure(
+            nodes, [*self.ca.sets("peer_grpc", tls=tls, pair=pair or self.ca.node(node.id, node.host)), *sets]
+        )
 
     def one(self, *sets, brokers=1, **options):
         """Node 1 alone."""
@@ -69,17 +71,25 @@ class Peers(Case, cluster_load.LoadCase):
     def test_only_the_node_that_a_certificate_names_gets_in(self):
         node, two = self.one()[1].start(), self.ca.node(2)
         self.assertTrue(self.greets(node, two, 2))
-        for pair, reason in [(None, "sent no certificate"), (two, "the certificate of node 2 cannot be used as node 3"),
-                             (certificates.Authority(self.path("other")).node(3), "not signed by a CA"),
-                             (self.ca.node(3, expires_in_s=-60), "has expired"), (self.ca.client("alice"), "for clients only"),
-                             (self.ca.custom("client", "/CN=node-3", "extendedKeyUsage=clientAuth"), '"node-3"'),
-                             (self.ca.custom("web", "/CN=node-3.example.com"), "names no node"),
-                             (self.ca.custom("wrap", f"/CN=node-{2**32 + 3}"), str(2**32 + 3))]:
+        for pair, reason in [
+            (None, "sent no certificate"),
+            (two, "the certificate of node 2 cannot be used as node 3"),
+            (certificates.Authority(self.path("other")).node(3), "not signed by a CA"),
+            (self.ca.node(3, expires_in_s=-60), "has expired"),
+            (self.ca.client("alice"), "for clients only"),
+            (self.ca.custom("client", "/CN=node-3", "extendedKeyUsage=clientAuth"), '"node-3"'),
+            (self.ca.custom("web", "/CN=node-3.example.com"), "names no node"),
+            (self.ca.custom("wrap", f"/CN=node-{2**32 + 3}"), str(2**32 + 3)),
+        ]:
             self.assertFalse(self.greets(node, pair, 3), pair)
             self.refused(node, reason)
         self.assertFalse(self.greets(node, None, 3, plain=True))
         self.refused(node, "TLS is required")
-        self.assertEqual(len(self.talk(node, two, hello(3), frame(2, 1, 1000, b"", b"cluster", b"ping"))), 1, "no call after a refusal")
+        self.assertEqual(
+            len(self.talk(node, two, hello(3), frame(2, 1, 1000, b"", b"cluster", b"ping"))),
+            1,
+            "no call after a refusal",
+        )
 
     def test_a_revoked_node_is_disconnected(self):
         node, two = self.one(f"plugins.peer_grpc.tls_crl={self.ca.revoke()}")[1].start(), self.ca.node(2)
@@ -111,15 +121,21 @@ class Peers(Case, cluster_load.LoadCase):
     def test_a_name_with_nul_is_refused(self):
         node = self.one()[1].start()
         self.assertTrue(self.greets(node, self.ca.patched(self.ca.custom("a", "/CN=node-2"), b"node-2", b"node-3"), 3))
-        self.assertFalse(self.greets(node, self.ca.patched(self.ca.custom("b", "/CN=node-3.x"), b"node-3.x", b"node-3\0x"), 3))
+        self.assertFalse(
+            self.greets(node, self.ca.patched(self.ca.custom("b", "/CN=node-3.x"), b"node-3.x", b"node-3\0x"), 3)
+        )
         self.refused(node, "has no name")
 
     def test_check_refuses_a_certificate_that_others_would_refuse(self):
         names = "plugins.peer_grpc.tls_node_names="
-        for pair, sets, text in [(self.ca.node(2), [], "names node 2, but this is node 1"), (self.ca.client("alice"), [], "for clients only"),
-                                 (certificates.Authority(self.path("other")).node(1), [], "not signed by a CA"),
-                                 (self.ca.custom("many", "/CN=node-1", "subjectAltName=DNS:a" + ",DNS:a" * 1024), [], "1024 ASN.1 elements"),
-                                 (None, [names + "a"], "is not ID=NAME"), (None, [names + "1=a,2=a"], "listed for two nodes")]:
+        for pair, sets, text in [
+            (self.ca.node(2), [], "names node 2, but this is node 1"),
+            (self.ca.client("alice"), [], "for clients only"),
+            (certificates.Authority(self.path("other")).node(1), [], "not signed by a CA"),
+            (self.ca.custom("many", "/CN=node-1", "subjectAltName=DNS:a" + ",DNS:a" * 1024), [], "1024 ASN.1 elements"),
+            (None, [names + "a"], "is not ID=NAME"),
+            (None, [names + "1=a,2=a"], "listed for two nodes"),
+        ]:
             out = self.daemon(*self.one(*sets, pair=pair)[1].args()[1:], "--check")
             self.assertEqual(out.status, 2, out)
             self.assertIn(text, out.err)
@@ -129,7 +145,9 @@ class Peers(Case, cluster_load.LoadCase):
         nodes.start().wait_formed()
 
         def call(node_id, method, payload):
-            return self.talk(node, self.ca.node(node_id), hello(node_id), frame(2, 1, 10000, payload, b"raft", method))[1]
+            return self.talk(node, self.ca.node(node_id), hello(node_id), frame(2, 1, 10000, payload, b"raft", method))[
+                1
+            ]
 
         raft_id, node_id = struct.unpack_from(">Qi", call(2, b"hello", card(2, 0)), 24 + 1 + 32)
         self.assertEqual(node_id, 1)
@@ -148,12 +166,19 @@ class Peers(Case, cluster_load.LoadCase):
             for _ in requests:
                 yield hello(2)
 
-        handler = grpc.method_handlers_generic_handler(SERVICE, {"Connect": grpc.stream_stream_rpc_method_handler(connect)})
-        for pair, reason in [(self.ca.node(3), "the certificate of node 3 cannot be used as node 2"), (self.ca.client("alice"), "for clients only"),
-                             (certificates.Authority(self.path("other")).node(2), "not signed by a CA")]:
+        handler = grpc.method_handlers_generic_handler(
+            SERVICE, {"Connect": grpc.stream_stream_rpc_method_handler(connect)}
+        )
+        for pair, reason in [
+            (self.ca.node(3), "the certificate of node 3 cannot be used as node 2"),
+            (self.ca.client("alice"), "for clients only"),
+            (certificates.Authority(self.path("other")).node(2), "not signed by a CA"),
+        ]:
             server = grpc.server(concurrent.futures.ThreadPoolExecutor(4), [handler])
-            server.add_secure_port(f"{nodes[2].host}:{cluster.PEERS}",
-                                   grpc.ssl_server_credentials([(harness.read(pair.key), harness.read(pair.certificate))]))
+            server.add_secure_port(
+                f"{nodes[2].host}:{cluster.PEERS}",
+                grpc.ssl_server_credentials([(harness.read(pair.key), harness.read(pair.certificate))]),
+            )
             server.start()
             try:
                 self.refused(node, reason)
@@ -162,7 +187,9 @@ class Peers(Case, cluster_load.LoadCase):
         nodes[2].start()  # without TLS
         nodes[2].wait_log("connection_refused_input")
         self.refused(node, "TLS is required")
-        self.assertEqual([line for line in node.logs() if line["event"] == "peer_connected" and line["node_id"] != 1], [])
+        self.assertEqual(
+            [line for line in node.logs() if line["event"] == "peer_connected" and line["node_id"] != 1], []
+        )
 
     def test_the_ca_is_replaced_without_a_restart(self):
         node, old, new = self.one()[1].start(), self.ca.node(2), certificates.Authority(self.path("new"))
@@ -182,7 +209,9 @@ class Peers(Case, cluster_load.LoadCase):
 
     def test_the_port_counts_as_open_until_tls_is_required(self):
         for mode in ("accept", "require"):
-            node = self.one("plugins.peer_grpc.host=0.0.0.0", "plugins.peer_grpc.port=0", tls=mode, brokers=2)[1].start()
+            node = self.one("plugins.peer_grpc.host=0.0.0.0", "plugins.peer_grpc.port=0", tls=mode, brokers=2)[
+                1
+            ].start()
             self.assertEqual("(peer_grpc)" in node.log_text(), mode == "accept")
             self.assertEqual(node.stop(), 0)
 

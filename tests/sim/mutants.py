@@ -67,20 +67,43 @@ DISKSPACE = "broker/limits/diskspace.c"
 # Number, file, text, replacement; the comment names the rule that is broken.
 MUTANTS = [
     # The high watermark is the smallest end in the ISR.
-    (1, ISR, "if (counts || (r->almost_in_sync && known)) {", "if (!MUTANT(1) && (counts || (r->almost_in_sync && known))) {"),
+    (
+        1,
+        ISR,
+        "if (counts || (r->almost_in_sync && known)) {",
+        "if (!MUTANT(1) && (counts || (r->almost_in_sync && known))) {",
+    ),
     # While a change of the ISR is pending, the old members count.
-    (2, ISR, "bool counts = r->in_isr || (part->next_count > 0 && r->in_next);",
-     "bool counts = MUTANT(2) && part->next_count > 0 ? r->in_next : r->in_isr || (part->next_count > 0 && r->in_next);"),
+    (
+        2,
+        ISR,
+        "bool counts = r->in_isr || (part->next_count > 0 && r->in_next);",
+        "bool counts = MUTANT(2) && part->next_count > 0 ? r->in_next : r->in_isr || (part->next_count > 0 && r->in_next);",
+    ),
     # The ends of a replica count when its log was found to agree with the leader's.
-    (3, ISR, "r->matched = false;\n        r->validate = true;", "r->matched = MUTANT(3);\n        r->validate = true;"),
+    (
+        3,
+        ISR,
+        "r->matched = false;\n        r->validate = true;",
+        "r->matched = MUTANT(3);\n        r->validate = true;",
+    ),
     # A replica joins when it has reached the high watermark and the end that the log had at the takeover.
-    (4, ISR, "end >= part->high_watermark && end >= part->takeover_end",
-     "(MUTANT(4) || (end >= part->high_watermark && end >= part->takeover_end))"),
+    (
+        4,
+        ISR,
+        "end >= part->high_watermark && end >= part->takeover_end",
+        "(MUTANT(4) || (end >= part->high_watermark && end >= part->takeover_end))",
+    ),
     # A leader compares the epoch before the position of a replica with its own log.
     (5, ROLES, "if (!diverges) {", "if (!diverges || MUTANT(5)) {"),
     # A node with another disk leaves every ISR and list of eligible replicas.
     (6, NODES, "start.unknown = old != NULL;", "start.unknown = old != NULL && !MUTANT(6);"),
-    (6, NODES, "&& may_be_snapshot(start->c) &&", "&& may_be_snapshot(start->c) && (start->same_disk || !MUTANT(6)) &&"),
+    (
+        6,
+        NODES,
+        "&& may_be_snapshot(start->c) &&",
+        "&& may_be_snapshot(start->c) && (start->same_disk || !MUTANT(6)) &&",
+    ),
     # A replica whose node lost power is doubtful.
     (7, NODES, "NODE_END__POWER_LOST && !synced", "NODE_END__POWER_LOST && !synced && !MUTANT(7)"),
     # Each election raises the leader epoch.
@@ -88,33 +111,78 @@ MUTANTS = [
     # The high watermark moves only while the ISR has min.insync.replicas members.
     (9, ISR, "int64_t min = part->min_insync;", "int64_t min = MUTANT(9) ? 1 : part->min_insync;"),
     # Only a replica that leaves too small an ISR is eligible, and only until the ISR is large enough again.
-    (10, ELECTIONS, "p->eligible |= count_of(p->isr) < rules->min_insync ? own : 0;",
-     "p->eligible |= count_of(p->isr) < rules->min_insync || MUTANT(10) ? own : 0;"),
-    (10, ELECTIONS, "if (p->leader >= 0 && count_of(p->isr) >= p->min_insync) {",
-     "if (p->leader >= 0 && count_of(p->isr) >= p->min_insync && !MUTANT(10)) {"),
+    (
+        10,
+        ELECTIONS,
+        "p->eligible |= count_of(p->isr) < rules->min_insync ? own : 0;",
+        "p->eligible |= count_of(p->isr) < rules->min_insync || MUTANT(10) ? own : 0;",
+    ),
+    (
+        10,
+        ELECTIONS,
+        "if (p->leader >= 0 && count_of(p->isr) >= p->min_insync) {",
+        "if (p->leader >= 0 && count_of(p->isr) >= p->min_insync && !MUTANT(10)) {",
+    ),
     # A new leader tells no high watermark before each member of the ISR has stated its position.
     (11, ISR, "if (counts && !known) {", "if (counts && !known && !MUTANT(11)) {"),
     # With flush.policy=commit the high watermark goes by synced ends.
-    (12, ISR, "return part->durable ? synced_end : written_end;", "return part->durable && !MUTANT(12) ? synced_end : written_end;"),
+    (
+        12,
+        ISR,
+        "return part->durable ? synced_end : written_end;",
+        "return part->durable && !MUTANT(12) ? synced_end : written_end;",
+    ),
     # A follower cuts what its leader has not.
-    (13, LOG_CHANGE, "rc = log->vt->truncate(log->store, offset, err);",
-     "rc = MUTANT(13) && change->reason == BROKER_CHANGE_LEADER ? STI_OK : log->vt->truncate(log->store, offset, err);"),
+    (
+        13,
+        LOG_CHANGE,
+        "rc = log->vt->truncate(log->store, offset, err);",
+        "rc = MUTANT(13) && change->reason == BROKER_CHANGE_LEADER ? STI_OK : log->vt->truncate(log->store, offset, err);",
+    ),
     # All replicas remember the same producers, and take no batch twice.
-    (14, SEQUENCES, "if (rc == STI_OK && !batch->replicated &&", "if (rc == STI_OK && !batch->replicated && !MUTANT(14) &&"),
+    (
+        14,
+        SEQUENCES,
+        "if (rc == STI_OK && !batch->replicated &&",
+        "if (rc == STI_OK && !batch->replicated && !MUTANT(14) &&",
+    ),
     # A leader that is replaced does not acknowledge what it has written.
-    (15, ROLE, "fail_with_leader_hint(written, role, &err);", "err.code = MUTANT(15) ? STI_OK : err.code;\n    fail_with_leader_hint(written, role, &err);"),
+    (
+        15,
+        ROLE,
+        "fail_with_leader_hint(written, role, &err);",
+        "err.code = MUTANT(15) ? STI_OK : err.code;\n    fail_with_leader_hint(written, role, &err);",
+    ),
     # A member of a consumer group commits offsets of its own partitions only.
-    (16, ASSIGN, "return partition->assignee == member && epoch >= partition->assign_epoch;",
-     "return MUTANT(16) || (partition->assignee == member && epoch >= partition->assign_epoch);"),
+    (
+        16,
+        ASSIGN,
+        "return partition->assignee == member && epoch >= partition->assign_epoch;",
+        "return MUTANT(16) || (partition->assignee == member && epoch >= partition->assign_epoch);",
+    ),
     # A commit is acknowledged when all in-sync replicas have it.
     (17, STATE_TOPIC, ".acks = STI_ACKS_QUORUM,", ".acks = MUTANT(17) ? STI_ACKS_LEADER : STI_ACKS_QUORUM,"),
     # The next coordinator of a group reads the log to its end.
-    (18, LOAD, "replay->end = snapshot.high_watermark;", "replay->end = snapshot.high_watermark - (MUTANT(18) && snapshot.high_watermark > 0);"),
+    (
+        18,
+        LOAD,
+        "replay->end = snapshot.high_watermark;",
+        "replay->end = snapshot.high_watermark - (MUTANT(18) && snapshot.high_watermark > 0);",
+    ),
     # And it waits until it knows what is safe of that log.
-    (19, LOAD, "!snapshot.high_known || snapshot.high_watermark < replay->awaited ||",
-     "(!MUTANT(19) && (!snapshot.high_known || snapshot.high_watermark < replay->awaited)) ||"),
+    (
+        19,
+        LOAD,
+        "!snapshot.high_known || snapshot.high_watermark < replay->awaited ||",
+        "(!MUTANT(19) && (!snapshot.high_known || snapshot.high_watermark < replay->awaited)) ||",
+    ),
     # Where a group begins is decided once.
-    (20, GROUPS, "topic->ready = is_started(topic, &all) || topic->ready;", "topic->ready = (is_started(topic, &all) && !MUTANT(20)) || topic->ready;"),
+    (
+        20,
+        GROUPS,
+        "topic->ready = is_started(topic, &all) || topic->ready;",
+        "topic->ready = (is_started(topic, &all) && !MUTANT(20)) || topic->ready;",
+    ),
     # A dead voter is removed before its replacement gets a vote.
     (21, VOTERS, "survey) || has_dead_voter(quorum)", "survey) || (has_dead_voter(quorum) && !MUTANT(21))"),
     # A restored member asks enough voters that one of them has every committed entry.
@@ -130,8 +198,12 @@ MUTANTS = [
     # The log of one restarted replica proves nothing.
     (27, RESTART, "(complete & online) >= 2", "(complete & online) >= (MUTANT(27) ? 1 : 2)"),
     # The longest log leads after a restart.
-    (28, RESTART, "broker_candidate_compare(p, &ends[i], &ends[best]) > 0",
-     "(!MUTANT(28) && broker_candidate_compare(p, &ends[i], &ends[best]) > 0)"),
+    (
+        28,
+        RESTART,
+        "broker_candidate_compare(p, &ends[i], &ends[best]) > 0",
+        "(!MUTANT(28) && broker_candidate_compare(p, &ends[i], &ends[best]) > 0)",
+    ),
     # A replica that is older than the removal of tombstones copies the log again. This bug needs --tombstones.
     (29, LOG_CHANGE, "bool stale = behind &&", "bool stale = !MUTANT(29) && behind &&"),
     # An election after a restart waits until each missing replica has been down for a session.
@@ -145,12 +217,21 @@ MUTANTS = [
     # A log that diverges below the leader's start begins again there.
     (36, ROLES, "bool restarts = keeps_nothing(", "bool restarts = !MUTANT(36) && keeps_nothing("),
     # A refused connection does not prove that a node leads nothing. This bug and the next seven need --gray.
-    (37, CONTROLLER, "return not_ahead ? member->responded_us : 0;",
-     "return MUTANT(37) && member->refused ? sti_now_us(member->broker->host) : not_ahead ? member->responded_us : 0;"),
+    (
+        37,
+        CONTROLLER,
+        "return not_ahead ? member->responded_us : 0;",
+        "return MUTANT(37) && member->refused ? sti_now_us(member->broker->host) : not_ahead ? member->responded_us : 0;",
+    ),
     # A node whose disk hangs is fenced.
     (38, CONTROLLER, "member->stalled = response->stalled;", "member->stalled = response->stalled && !MUTANT(38);"),
     # A leader without followers gives its partition to eligible replicas only.
-    (39, HANDOVER, ".successors = up & p->eligible & ~p->restarted}", ".successors = MUTANT(39) ? up : up & p->eligible & ~p->restarted}"),
+    (
+        39,
+        HANDOVER,
+        ".successors = up & p->eligible & ~p->restarted}",
+        ".successors = MUTANT(39) ? up : up & p->eligible & ~p->restarted}",
+    ),
     # And it does not keep the partition.
     (40, HANDOVER, "bool helps = handover.successors != 0", "bool helps = !MUTANT(40) && handover.successors != 0"),
     # Nodes that hang together are not fenced.
@@ -164,25 +245,58 @@ MUTANTS = [
     (44, WATCHDOG, "if (now < backoff->until_us) {", "if (now < backoff->until_us && !MUTANT(44)) {"),
     # The following need --transactions. No marker is sent before the decision is stored.
     (70, MARKERS, "|| list_is_linked(&txn->unstored)) {", "|| (list_is_linked(&txn->unstored) && !MUTANT(70))) {"),
-    (70, SHARD, "STI_ASSERT(rc == TXN_BLOCKED ||",
-     "if (MUTANT(70) && txn != NULL) { txn_send_markers(shard, txn); } STI_ASSERT(rc == TXN_BLOCKED ||"),
+    (
+        70,
+        SHARD,
+        "STI_ASSERT(rc == TXN_BLOCKED ||",
+        "if (MUTANT(70) && txn != NULL) { txn_send_markers(shard, txn); } STI_ASSERT(rc == TXN_BLOCKED ||",
+    ),
     # Each partition of a transaction is stored before it gets a batch.
-    (71, RULES, "coordinator_schedule(&shard->base, txn->due_us); }", "coordinator_schedule(&shard->base, txn->due_us); } else if (MUTANT(71)) { return STI_OK; }"),
+    (
+        71,
+        RULES,
+        "coordinator_schedule(&shard->base, txn->due_us); }",
+        "coordinator_schedule(&shard->base, txn->due_us); } else if (MUTANT(71)) { return STI_OK; }",
+    ),
     # The next transaction begins when all markers are acknowledged.
-    (72, MARKERS, "delivery->rows[i].written ? TXN_MARKER_WRITTEN", "delivery->rows[i].written || MUTANT(72) ? TXN_MARKER_WRITTEN"),
+    (
+        72,
+        MARKERS,
+        "delivery->rows[i].written ? TXN_MARKER_WRITTEN",
+        "delivery->rows[i].written || MUTANT(72) ? TXN_MARKER_WRITTEN",
+    ),
     # A marker must name the number of the open transaction.
     (73, VERIFICATION, "if (is_open && (entry == NULL ||", "if (is_open && !MUTANT(73) && (entry == NULL ||"),
     # With several replicas, each answer follows a write to the journal.
     (74, SHARD, "if (replicated ||", "if ((replicated && !MUTANT(74)) ||"),
     # A marker cancels the question of its producer.
-    (75, VERIFICATION, "if (has_delayed(part, entry)) {", "if (has_delayed(part, entry) && MUTANT(75)) { return STI_OK; } if (has_delayed(part, entry)) {"),
+    (
+        75,
+        VERIFICATION,
+        "if (has_delayed(part, entry)) {",
+        "if (has_delayed(part, entry) && MUTANT(75)) { return STI_OK; } if (has_delayed(part, entry)) {",
+    ),
     # A leader asks about the open transactions of its log.
-    (76, VERIFICATION, "if (entry->pending == NULL && entry->due_us <= now &&", "if (MUTANT(76)) { return; } if (entry->pending == NULL && entry->due_us <= now &&"),
+    (
+        76,
+        VERIFICATION,
+        "if (entry->pending == NULL && entry->due_us <= now &&",
+        "if (MUTANT(76)) { return; } if (entry->pending == NULL && entry->due_us <= now &&",
+    ),
     # While the ISR has one member, batches are synced. So are markers.
-    (77, ACKS, "part->isr_count_min == 1 &&",
-     "!MUTANT((batch->header.attributes & STI_BATCH_CONTROL) == 0 ? 77 : 78) && part->isr_count_min == 1 &&"),
+    (
+        77,
+        ACKS,
+        "part->isr_count_min == 1 &&",
+        "!MUTANT((batch->header.attributes & STI_BATCH_CONTROL) == 0 ? 77 : 78) && part->isr_count_min == 1 &&",
+    ),
     # The last stable offset moves when the marker is below the high watermark.
-    (79, SPANS, "int64_t first = at < index->ended.count ?", "int64_t first = at < index->ended.count && !MUTANT(79) ?"),
+    (
+        79,
+        SPANS,
+        "int64_t first = at < index->ended.count ?",
+        "int64_t first = at < index->ended.count && !MUTANT(79) ?",
+    ),
     # A producer with an open transaction is not evicted.
     (80, PRODUCERS, "age)->pinned) {", "age)->pinned && !MUTANT(80)) {"),
     # Without the state of the producers, the last stable offset is not known.
@@ -190,47 +304,119 @@ MUTANTS = [
     # A commit is refused if a partition has lost records.
     (82, RULES, "!has_loss(shard, txn);", "(MUTANT(82) || !has_loss(shard, txn));"),
     # In the old protocol, an END on another connection must be repeated.
-    (83, RULES, "if (keeps_epoch(call) && !broker_caller_admit(", "if (keeps_epoch(call) && !MUTANT(83) && !broker_caller_admit("),
+    (
+        83,
+        RULES,
+        "if (keeps_epoch(call) && !broker_caller_admit(",
+        "if (keeps_epoch(call) && !MUTANT(83) && !broker_caller_admit(",
+    ),
     # An aborted transaction is listed before its marker can be read. Here it is listed with the next batch.
-    (84, STABLE, "int64_t end = collect(&part->transactions.index.aborted, MAX(from, since), to, out);",
-     "struct txnindex_spans listed = part->transactions.index.aborted;"
-     "listed.count -= MUTANT(84) && listed.count > 0 && listed.spans[listed.count - 1].last + 1 == part->append.next_offset;"
-     "int64_t end = collect(&listed, MAX(from, since), to, out);"),
+    (
+        84,
+        STABLE,
+        "int64_t end = collect(&part->transactions.index.aborted, MAX(from, since), to, out);",
+        "struct txnindex_spans listed = part->transactions.index.aborted;"
+        "listed.count -= MUTANT(84) && listed.count > 0 && listed.spans[listed.count - 1].last + 1 == part->append.next_offset;"
+        "int64_t end = collect(&listed, MAX(from, since), to, out);",
+    ),
     # Compaction learns no key from an aborted batch.
-    (85, FILTER, "if (!is_visible(filter, header)) {", "if (MUTANT(85) ? is_marker(header) : !is_visible(filter, header)) {"),
+    (
+        85,
+        FILTER,
+        "if (!is_visible(filter, header)) {",
+        "if (MUTANT(85) ? is_marker(header) : !is_visible(filter, header)) {",
+    ),
     # A marker is removed only when all replicas are compacted up to it.
-    (86, FILTER, "return young || record->offset >= filter->markers_end;", "return young || (record->offset >= filter->markers_end && !MUTANT(86));"),
+    (
+        86,
+        FILTER,
+        "return young || record->offset >= filter->markers_end;",
+        "return young || (record->offset >= filter->markers_end && !MUTANT(86));",
+    ),
     # A partition with an offset in an open transaction goes to no member.
-    (87, ASSIGN, "commits_pending == 0 && has_start", "commits_pending == (MUTANT(87) ? p->txn_pending : 0) && has_start"),
+    (
+        87,
+        ASSIGN,
+        "commits_pending == 0 && has_start",
+        "commits_pending == (MUTANT(87) ? p->txn_pending : 0) && has_start",
+    ),
     # A transaction that is open across a loss of records does not get the outcome of a later one.
     (88, VERIFICATION, "*lost = first.leader_epoch <", "*lost = !MUTANT(88) && first.leader_epoch <"),
     # The following need --tiered. No key is written twice.
-    (90, PUBLISH, "commit->remote.nonce = (uint64_t)publish->attempt", "commit->remote.nonce = MUTANT(90) ? commit->remote.version : (uint64_t)publish->attempt"),
+    (
+        90,
+        PUBLISH,
+        "commit->remote.nonce = (uint64_t)publish->attempt",
+        "commit->remote.nonce = MUTANT(90) ? commit->remote.version : (uint64_t)publish->attempt",
+    ),
     # An upload ends at or below the high watermark.
-    (91, TIERING, "int64_t stable = broker_uploadable_end(log->part);",
-     "int64_t stable = MUTANT(91) ? atomic_load(&log->part->offsets.written_end) : broker_uploadable_end(log->part);"),
+    (
+        91,
+        TIERING,
+        "int64_t stable = broker_uploadable_end(log->part);",
+        "int64_t stable = MUTANT(91) ? atomic_load(&log->part->offsets.written_end) : broker_uploadable_end(log->part);",
+    ),
     # Only the present leader commits.
-    (92, COMMITS, "if (row->epoch != topic->partitions[c->partition].leader_epoch ||",
-     "if ((row->epoch != topic->partitions[c->partition].leader_epoch && !MUTANT(92)) ||"),
+    (
+        92,
+        COMMITS,
+        "if (row->epoch != topic->partitions[c->partition].leader_epoch ||",
+        "if ((row->epoch != topic->partitions[c->partition].leader_epoch && !MUTANT(92)) ||",
+    ),
     # A replica trims only below the remote end.
-    (93, RETENTION, "return tiered_start(part, log, state, limit.offset);", "return tiered_start(part, log, state, MUTANT(93) && broker_has_remote(part) ? INT64_MAX : limit.offset);"),
+    (
+        93,
+        RETENTION,
+        "return tiered_start(part, log, state, limit.offset);",
+        "return tiered_start(part, log, state, MUTANT(93) && broker_has_remote(part) ? INT64_MAX : limit.offset);",
+    ),
     # The epochs of a replica begin with those of its base. Only the unclean elections of --transactions show this.
     (94, EPOCHS, "if (snapshot == NULL) {", "if (snapshot == NULL || MUTANT(94)) {"),
     # So do its producers.
-    (95, BASE, "if (full != NULL && full->producers.len > 0) {", "if (full != NULL && full->producers.len > 0 && !MUTANT(95)) {"),
+    (
+        95,
+        BASE,
+        "if (full != NULL && full->producers.len > 0) {",
+        "if (full != NULL && full->producers.len > 0 && !MUTANT(95)) {",
+    ),
     # A garbage collection leaves the objects of later versions.
-    (96, SWEEP, "? object->version <= gc->view.committed.version", "? MUTANT(96) || object->version <= gc->view.committed.version"),
+    (
+        96,
+        SWEEP,
+        "? object->version <= gc->view.committed.version",
+        "? MUTANT(96) || object->version <= gc->view.committed.version",
+    ),
     # The following also need --transactions. A leader whose log ends below the remote end starts a new one there.
-    (97, REMOTE, "return match == BROKER_ENDS_EARLIER || match == BROKER_DIFFERS ?", "return !MUTANT(97) && (match == BROKER_ENDS_EARLIER || match == BROKER_DIFFERS) ?"),
+    (
+        97,
+        REMOTE,
+        "return match == BROKER_ENDS_EARLIER || match == BROKER_DIFFERS ?",
+        "return !MUTANT(97) && (match == BROKER_ENDS_EARLIER || match == BROKER_DIFFERS) ?",
+    ),
     # A log with another epoch before the remote end does not continue the remote log.
-    (98, BASE, "return header.leader_epoch == last_epoch ?", "return MUTANT(98) || header.leader_epoch == last_epoch ?"),
+    (
+        98,
+        BASE,
+        "return header.leader_epoch == last_epoch ?",
+        "return MUTANT(98) || header.leader_epoch == last_epoch ?",
+    ),
     # An index lists the aborted transactions of its object.
     (99, UPLOAD, "index.n_aborted = upload", "index.n_aborted = MUTANT(99) ? 0 : upload"),
-    # The following need --backups. A manifest that is one version ahead may be committed, and have the only copy of its records.
-    (100, PUBLISH, "bool is_ahead = publish->newest.version > row->version;", "bool is_ahead = publish->newest.version > row->version + MUTANT(100);"),
+    # The following need --backups. A manifest that is one version ahead may be committed, and have the only copy of its
+    # records.
+    (
+        100,
+        PUBLISH,
+        "bool is_ahead = publish->newest.version > row->version;",
+        "bool is_ahead = publish->newest.version > row->version + MUTANT(100);",
+    ),
     # A manifest that was never committed may be in use by a restored topic, even if the log has its records.
-    (101, PUBLISH, "if (adopts && !keeps_all) {",
-     "if (MUTANT(101) && adopts && publish->newest.version == view->committed.version + 1) { manifest_download(io); return; } if (adopts && !keeps_all) {"),
+    (
+        101,
+        PUBLISH,
+        "if (adopts && !keeps_all) {",
+        "if (MUTANT(101) && adopts && publish->newest.version == view->committed.version + 1) { manifest_download(io); return; } if (adopts && !keeps_all) {",
+    ),
     # A garbage collection leaves the versions that are kept.
     (102, SWEEP, "if (version > m->kept[i]->after &&", "if (!MUTANT(102) && version > m->kept[i]->after &&"),
     # Each history that is set aside gets a folder of its own.
@@ -239,25 +425,51 @@ MUTANTS = [
     (104, PUBLISH, "&& publish->next.version > 0) {", "&& publish->next.version > 0 && !MUTANT(104)) {"),
     (104, PUBLISH, "bool is_local = view->leads &&", "bool is_local = !MUTANT(104) && view->leads &&"),
     # The following need --conditional. The condition is checked where the offsets are assigned, not before the queue.
-    (64, APPEND, "bool run_inline = false;",
-     "bool run_inline = false; if (MUTANT(64) && batches->expected_offset == broker_log_end(part)) { batches->conditional = false; }"),
+    (
+        64,
+        APPEND,
+        "bool run_inline = false;",
+        "bool run_inline = false; if (MUTANT(64) && batches->expected_offset == broker_log_end(part)) { batches->conditional = false; }",
+    ),
     # The check for duplicates comes before the condition.
-    (65, SEQUENCES, "int64_t first = -1;", "int64_t first = -1; if (MUTANT(65) && broker_conditions_check(part, batch, err) != STI_OK) { return BROKER_UNWRITTEN; }"),
+    (
+        65,
+        SEQUENCES,
+        "int64_t first = -1;",
+        "int64_t first = -1; if (MUTANT(65) && broker_conditions_check(part, batch, err) != STI_OK) { return BROKER_UNWRITTEN; }",
+    ),
     # A conflict names only a log end that is committed.
-    (66, APPEND, "batch->duplicate = status ==", "batch->acks = MUTANT(66) && batch->conflicts ? STI_ACKS_NONE : batch->acks; batch->duplicate = status =="),
+    (
+        66,
+        APPEND,
+        "batch->duplicate = status ==",
+        "batch->acks = MUTANT(66) && batch->conflicts ? STI_ACKS_NONE : batch->acks; batch->duplicate = status ==",
+    ),
     # The following need --racks. A follower serves only below its high watermark.
-    (106, READERS, "reader->follows = range->until_us != 0;",
-     "reader->follows = range->until_us != 0; if (MUTANT(106) && reader->follows) { reader->end = range->high_watermark = range->written_end; }"),
+    (
+        106,
+        READERS,
+        "reader->follows = range->until_us != 0;",
+        "reader->follows = range->until_us != 0; if (MUTANT(106) && reader->follows) { reader->end = range->high_watermark = range->written_end; }",
+    ),
     # It serves only after it has compared its log with that of the present leader. This also needs --transactions.
-    (107, READERS, "if (!allows_follower_reads(part, now_us) || !is_in_sync(part)) {",
-     "if (MUTANT(107) && !part->offsets.high_known && broker_can_append(part) && is_in_sync(part)) { return now_us + 1000000; }"
-     "if (!allows_follower_reads(part, now_us) || !is_in_sync(part)) {"),
+    (
+        107,
+        READERS,
+        "if (!allows_follower_reads(part, now_us) || !is_in_sync(part)) {",
+        "if (MUTANT(107) && !part->offsets.high_known && broker_can_append(part) && is_in_sync(part)) { return now_us + 1000000; }"
+        "if (!allows_follower_reads(part, now_us) || !is_in_sync(part)) {",
+    ),
     # The following need --moves. The new copy is synced before the switch.
     (110, MOVE, "&& broker_is_durable(&move->to)) {", "&& !MUTANT(110) && broker_is_durable(&move->to)) {"),
     # The old copy is closed after its last read.
-    (111, MOVE, "if (broker_log_retire(old, &move->unused)) {",
-     "if (MUTANT(111) && old->refs > 1) { (void)old->vt->close(old->store, NULL); move->copy = NULL; }"
-     "if (move->copy == NULL || broker_log_retire(old, &move->unused)) {"),
+    (
+        111,
+        MOVE,
+        "if (broker_log_retire(old, &move->unused)) {",
+        "if (MUTANT(111) && old->refs > 1) { (void)old->vt->close(old->store, NULL); move->copy = NULL; }"
+        "if (move->copy == NULL || broker_log_retire(old, &move->unused)) {",
+    ),
     # Appends that a move holds do not count as a hung disk.
     (112, HUNG_DISK, "!now->paused_by_move", "(MUTANT(112) || !now->paused_by_move)"),
     # The following need --consumer-protocol. A member keeps a revoked partition while it lists it as owned.
@@ -265,48 +477,112 @@ MUTANTS = [
     # A heartbeat without that list releases nothing.
     (116, HEARTBEAT, ": call->owned == NULL ? 0", ": call->owned == NULL && !MUTANT(116) ? 0"),
     # The following need --full-disks. The sequence numbers of a batch that did not fit are not used up.
-    (120, APPEND, "broker_sequence_failed(part, batches);", "if (!MUTANT(120) || status != STI_E_DISK_FULL) { broker_sequence_failed(part, batches); }"),
+    (
+        120,
+        APPEND,
+        "broker_sequence_failed(part, batches);",
+        "if (!MUTANT(120) || status != STI_E_DISK_FULL) { broker_sequence_failed(part, batches); }",
+    ),
     # Appends resume when the disk has space again.
     (121, DISKSPACE, "&& free_bytes < limits->refuse_until)", "&& (MUTANT(121) || free_bytes < limits->refuse_until))"),
     # The following need --validator. A refusal takes effect after the check for duplicates.
-    (125, SEQUENCES, "rc = producers_check(producers, header, &first);",
-     "rc = MUTANT(125) && batch->refused ? STI_OK : producers_check(producers, header, &first);"),
+    (
+        125,
+        SEQUENCES,
+        "rc = producers_check(producers, header, &first);",
+        "rc = MUTANT(125) && batch->refused ? STI_OK : producers_check(producers, header, &first);",
+    ),
     # A leader without the validator accepts nothing.
-    (126, "broker/topics/validators.c", "} else if (rc != STI_OK) {", "} else if (rc != STI_OK && (call.found || !MUTANT(126))) {"),
+    (
+        126,
+        "broker/topics/validators.c",
+        "} else if (rc != STI_OK) {",
+        "} else if (rc != STI_OK && (call.found || !MUTANT(126))) {",
+    ),
     # No batch overtakes one of its connection that waits for the validator.
-    (127, "broker/requests/produce.c", "p->pause.task.run = pause_ended;",
-     "if (MUTANT(127)) { broker_produce_dequeue(p); broker_produce_hold(p); } p->pause.task.run = pause_ended;"),
+    (
+        127,
+        "broker/requests/produce.c",
+        "p->pause.task.run = pause_ended;",
+        "if (MUTANT(127)) { broker_produce_dequeue(p); broker_produce_hold(p); } p->pause.task.run = pause_ended;",
+    ),
     # An unknown schema id is not refused from the cache.
-    (128, "plugins/validator_schema_id/cache.c", "entry->began_us > batch->received_us",
-     "(entry->began_us > batch->received_us || (MUTANT(128) && entry->result == SCHEMA_UNKNOWN))"),
+    (
+        128,
+        "plugins/validator_schema_id/cache.c",
+        "entry->began_us > batch->received_us",
+        "(entry->began_us > batch->received_us || (MUTANT(128) && entry->result == SCHEMA_UNKNOWN))",
+    ),
     # The following need --queues. An accept is answered only when it is stored.
-    (130, QUEUE_STATE, "&& !only_renews &&", "&& !only_renews && !(MUTANT(130) && row->ack_count == 1 && applied[STI_QUEUE_ACCEPT] > 0) &&"),
+    (
+        130,
+        QUEUE_STATE,
+        "&& !only_renews &&",
+        "&& !only_renews && !(MUTANT(130) && row->ack_count == 1 && applied[STI_QUEUE_ACCEPT] > 0) &&",
+    ),
     # The coordinator refuses a write with an old leader epoch or version.
     (131, QUEUE_STORE, "} else if (check_leader(", "} else if ((MUTANT(131) && !request->loads) || check_leader("),
-    (131, QUEUE_STORE, "bool is_current =", "bool is_current = MUTANT(131) && record->version != stored.version ? true :"),
+    (
+        131,
+        QUEUE_STORE,
+        "bool is_current =",
+        "bool is_current = MUTANT(131) && record->version != stored.version ? true :",
+    ),
     # The state is cut where the log has lost its tail.
     (132, QUEUE_STATE, "if (range.diverges) {", "if (range.diverges && !MUTANT(132)) {"),
-    # The start is the stored one, and not the end of the log at the first fetch. The leader cuts a state that is beyond that end.
-    (133, QUEUE_STORE, "int rc = group_queue_get(p, record, &ranges);",
-     "int rc = group_queue_get(p, record, &ranges);"
-     "if (MUTANT(133) && record->version == 0 && p->offset > 0) { record->offset = record->state.end += 1000; record->state.last_epoch = -1; }"),
+    # The start is the stored one, and not the end of the log at the first fetch. The leader cuts a state that is beyond
+    # that end.
+    (
+        133,
+        QUEUE_STORE,
+        "int rc = group_queue_get(p, record, &ranges);",
+        "int rc = group_queue_get(p, record, &ranges);"
+        "if (MUTANT(133) && record->version == 0 && p->offset > 0) { record->offset = record->state.end += 1000; record->state.last_epoch = -1; }",
+    ),
     # A record is finished only when its dead letter is acknowledged.
-    (134, "broker/queues/jobs.c", "const struct queue_dead_letters *call = &job->letters;",
-     "struct queue_dead_letters *call = &job->letters; if (MUTANT(134) && call->status != STI_OK) { call->status = STI_OK; call->end = INT64_MAX; }"),
+    (
+        134,
+        "broker/queues/jobs.c",
+        "const struct queue_dead_letters *call = &job->letters;",
+        "struct queue_dead_letters *call = &job->letters; if (MUTANT(134) && call->status != STI_OK) { call->status = STI_OK; call->end = INT64_MAX; }",
+    ),
     # Only the holder of a lock can release it.
-    (135, QUEUE_RECORDS, "if (is_held_by(record, holder)) { held++;",
-     "if (is_held_by(record, MUTANT(135) && ack->type == STI_QUEUE_RELEASE ? record->holder : holder)) { held++;"),
+    (
+        135,
+        QUEUE_RECORDS,
+        "if (is_held_by(record, holder)) { held++;",
+        "if (is_held_by(record, MUTANT(135) && ack->type == STI_QUEUE_RELEASE ? record->holder : holder)) { held++;",
+    ),
     # The delivery count is stored.
-    (136, QUEUE_RECORDS, ".delivery_count = record->delivery_count,", ".delivery_count = MUTANT(136) ? 0 : record->delivery_count,"),
+    (
+        136,
+        QUEUE_RECORDS,
+        ".delivery_count = record->delivery_count,",
+        ".delivery_count = MUTANT(136) ? 0 : record->delivery_count,",
+    ),
     # A marker is finished without a delivery, also at the end of the log.
-    (137, DELIVERY, "if (header.record_count == 0 ||",
-     "if (MUTANT(137) && (header.attributes & STI_BATCH_CONTROL) != 0 && header.base_offset + 1 == row->high_watermark) { break; }"
-     "if (header.record_count == 0 ||"),
+    (
+        137,
+        DELIVERY,
+        "if (header.record_count == 0 ||",
+        "if (MUTANT(137) && (header.attributes & STI_BATCH_CONTROL) != 0 && header.base_offset + 1 == row->high_watermark) { break; }"
+        "if (header.record_count == 0 ||",
+    ),
     # Nothing beyond the last stable offset is delivered.
-    (138, QUEUE_STATE, "describe(queue, range.stable, view);", "describe(queue, MUTANT(138) ? range.high_watermark : range.stable, view);"),
+    (
+        138,
+        QUEUE_STATE,
+        "describe(queue, range.stable, view);",
+        "describe(queue, MUTANT(138) ? range.high_watermark : range.stable, view);",
+    ),
     (138, READERS, "return reader->committed ?", "return reader->committed && !MUTANT(138) ?"),
     # A new coordinator waits for the workers before it allows a reset.
-    (139, "broker/groups/queue_resets.c", "if (group->rejoin_us != 0) {", "if (group->rejoin_us != 0 && !MUTANT(139)) {"),
+    (
+        139,
+        "broker/groups/queue_resets.c",
+        "if (group->rejoin_us != 0) {",
+        "if (group->rejoin_us != 0 && !MUTANT(139)) {",
+    ),
 ]
 
 

@@ -10,8 +10,9 @@ PLUGINS = os.path.join(BUILD, "lib", "streamit")
 
 
 def simulate(*args):
-    return subprocess.run([os.path.join(BUILD, "tests", "sim_cluster"), *args], capture_output=True, text=True, timeout=500,
-                          check=False)
+    return subprocess.run(
+        [os.path.join(BUILD, "tests", "sim_cluster"), *args], capture_output=True, text=True, timeout=500, check=False
+    )
 
 
 class Loaded(unittest.TestCase):
@@ -22,7 +23,9 @@ class Loaded(unittest.TestCase):
         self.assertEqual(loaded.stdout, linked.stdout)
 
     def test_a_bug_of_the_file_is_found(self):
-        done = simulate("--seed", "1", "--replication", os.path.join(BUILD, "tests", "mutants", "replication_batch_short.so"))
+        done = simulate(
+            "--seed", "1", "--replication", os.path.join(BUILD, "tests", "mutants", "replication_batch_short.so")
+        )
         self.assertEqual(done.returncode, 1, done.stdout + done.stderr)
         self.assertIn("seed 1 FAILED at ", done.stdout)
 
@@ -32,8 +35,11 @@ class Loaded(unittest.TestCase):
         self.assertIn("the plugin starts a thread", done.stdout)
 
     def test_refusals(self):
-        for file, reason in (("replication_none.so", "STI_REPLICATION_MANY"), ("none.so", "No such file"),
-                             ("../libstreamit-batch.so.1", "not a StreamIt plugin")):
+        for file, reason in (
+            ("replication_none.so", "STI_REPLICATION_MANY"),
+            ("none.so", "No such file"),
+            ("../libstreamit-batch.so.1", "not a StreamIt plugin"),
+        ):
             done = simulate("--replication", os.path.join(PLUGINS, file))
             self.assertEqual(done.returncode, 2, done.stdout)
             self.assertIn(reason, done.stderr)

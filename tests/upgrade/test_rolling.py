@@ -1,8 +1,10 @@
 #!/usr/bin/python3
-"""A rolling upgrade under load: nodes of two versions work together, each can go back, and after finalize-upgrade none can.
+"""A rolling upgrade under load: nodes of two versions work together, each can go back, and after finalize-upgrade none
+can.
 
-The new version is the build with fault points, which takes its feature level from STREAMIT_FEATURE_LEVEL. The old one is the release build, or
-that of an earlier version: STREAMIT_OLD_BUILD is the build folder in its source tree. All nodes keep the configuration of the old version.
+The new version is the build with fault points, which takes its feature level from STREAMIT_FEATURE_LEVEL. The old one
+is the release build, or that of an earlier version: STREAMIT_OLD_BUILD is the build folder in its source tree. All
+nodes keep the configuration of the old version.
 """
 
 import os
@@ -19,7 +21,12 @@ import queue_states  # noqa: E402
 from cluster_load import LoadCase  # noqa: E402
 
 OLD_DAEMON = os.path.join(os.path.abspath(os.environ.get("STREAMIT_OLD_BUILD") or harness.BUILD), "bin", "streamitd")
-OLD_ETC = os.path.join(os.path.dirname(os.path.abspath(os.environ["STREAMIT_OLD_BUILD"])) if os.environ.get("STREAMIT_OLD_BUILD") else harness.ROOT, "etc")
+OLD_ETC = os.path.join(
+    os.path.dirname(os.path.abspath(os.environ["STREAMIT_OLD_BUILD"]))
+    if os.environ.get("STREAMIT_OLD_BUILD")
+    else harness.ROOT,
+    "etc",
+)
 QUEUES_LEVEL = 5
 UNSUPPORTED_VERSION, INVALID_CONFIG = 35, 40  # Kafka's error codes
 
@@ -48,7 +55,10 @@ class Upgrade(LoadCase):
         self.install(node, None).start(wait=False)
         node.process.wait(harness.WAIT_S)
         self.assertNotEqual(node.kill(), 0)
-        self.assertIn(f"the cluster uses feature level {old + 1}, but this version supports only levels up to {old}: upgrade StreamIt", node.log_text())
+        self.assertIn(
+            f"the cluster uses feature level {old + 1}, but this version supports only levels up to {old}: upgrade StreamIt",
+            node.log_text(),
+        )
 
     def finalize(self, server, status=0):
         return self.cli(server, "cluster", "finalize-upgrade", status=status)
@@ -64,17 +74,32 @@ class Upgrade(LoadCase):
         return self.cli(node, "cluster", options=["--json"]).json["feature_level"]
 
     def not_finalized(self, node):
-        return "not_finalized" in [finding["name"] for finding in self.cli(node, "doctor", options=["--json"], status=None).json["findings"]]
+        return "not_finalized" in [
+            finding["name"] for finding in self.cli(node, "doctor", options=["--json"], status=None).json["findings"]
+        ]
 
     def queues_refused(self, node):
         """A node of the new version says what to do, if the feature level is too low for queue groups."""
         if self.level(node) >= QUEUES_LEVEL:
             return
-        self.assertIn("finalize-upgrade", self.error(self.cli(node, "alter-group", "q", "--config", "share.retry.backoff.ms=1", status=1), "UNSUPPORTED"))
-        change = {"resource_type": kafka_queue.GROUP, "resource_name": "q", "configs": [{"name": "share.retry.backoff.ms", "value": "1"}]}
+        self.assertIn(
+            "finalize-upgrade",
+            self.error(
+                self.cli(node, "alter-group", "q", "--config", "share.retry.backoff.ms=1", status=1), "UNSUPPORTED"
+            ),
+        )
+        change = {
+            "resource_type": kafka_queue.GROUP,
+            "resource_name": "q",
+            "configs": [{"name": "share.retry.backoff.ms", "value": "1"}],
+        }
         with kafka_wire.Connection(node.kafka) as wire:
-            answers = [wire.call("IncrementalAlterConfigs", 1, resources=[change])["responses"][0],
-                       wire.call("ShareGroupHeartbeat", 1, group_id="q", member_id="m", member_epoch=0, subscribed_topic_names=["t"])]
+            answers = [
+                wire.call("IncrementalAlterConfigs", 1, resources=[change])["responses"][0],
+                wire.call(
+                    "ShareGroupHeartbeat", 1, group_id="q", member_id="m", member_epoch=0, subscribed_topic_names=["t"]
+                ),
+            ]
         self.assertEqual([answer["error_code"] for answer in answers], [INVALID_CONFIG, UNSUPPORTED_VERSION])
         for answer in answers:
             self.assertIn("finalize-upgrade", answer["error_message"])
@@ -118,7 +143,10 @@ class Upgrade(LoadCase):
         self.assertFalse(self.not_finalized(node))
         self.too_old(node, old)
         self.install(node, old + 1).start()
-        self.assertEqual([topic["name"] for topic in self.cli(node, "list-topics", options=["--json"]).json["topics"]], ["t2", "t3", "t4"])
+        self.assertEqual(
+            [topic["name"] for topic in self.cli(node, "list-topics", options=["--json"]).json["topics"]],
+            ["t2", "t3", "t4"],
+        )
         self.queues_work(node)
 
     def test_rolling(self):
@@ -142,8 +170,13 @@ class Upgrade(LoadCase):
         self.queues_refused(three)
         self.finalize(one)
         self.finalize(two)  # again: as it is
-        harness.until("every node has the new level", lambda: all(
-            self.servers.ask("cluster", server=node.server)["feature_level"] == self.new for node in self.servers.running))
+        harness.until(
+            "every node has the new level",
+            lambda: all(
+                self.servers.ask("cluster", server=node.server)["feature_level"] == self.new
+                for node in self.servers.running
+            ),
+        )
         self.queues_work(one)
         self.too_old(two, old)
         self.replace(two, self.new)

@@ -70,10 +70,16 @@ class Hardening(unittest.TestCase):
                 self.assertRegex(headers, expected, path)
 
     def test_compiler_options(self):
-        expected = {"-fstack-protector-strong"} | {flag for flag, check in (
-            ("-fstack-clash-protection", "STACK_CLASH"), ("-fcf-protection", "CF_PROTECTION"),
-            ("-mbranch-protection=standard", "BRANCH_PROTECTION"), ("-D_FORTIFY_SOURCE=3", "FORTIFY_3"))
-            if cached("STREAMIT_HAS_" + check)}
+        expected = {"-fstack-protector-strong"} | {
+            flag
+            for flag, check in (
+                ("-fstack-clash-protection", "STACK_CLASH"),
+                ("-fcf-protection", "CF_PROTECTION"),
+                ("-mbranch-protection=standard", "BRANCH_PROTECTION"),
+                ("-D_FORTIFY_SOURCE=3", "FORTIFY_3"),
+            )
+            if cached("STREAMIT_HAS_" + check)
+        }
         self.assertIn("-fstack-clash-protection", expected)
         with open(os.path.join(BUILD, "compile_commands.json"), encoding="utf-8") as file:
             for entry in json.load(file):
@@ -86,12 +92,21 @@ class Hardening(unittest.TestCase):
             self.assertIn("__snprintf_chk", imported)
 
     def test_no_fortified_call_bypasses_a_replaced_function(self):
-        fortified = {name: match[1] for name in symbols("--undefined-only", *PRODUCT) if (match := re.fullmatch(r"__(\w+)_(chk|2)", name))}
-        replacing = [os.path.join(BUILD, "tests", "libfaultfs.so"), os.path.join(BUILD, "bin", "streamit-conform"),
-                     *glob.glob(os.path.join(BUILD, "tests", "*_copies"))]
+        fortified = {
+            name: match[1]
+            for name in symbols("--undefined-only", *PRODUCT)
+            if (match := re.fullmatch(r"__(\w+)_(chk|2)", name))
+        }
+        replacing = [
+            os.path.join(BUILD, "tests", "libfaultfs.so"),
+            os.path.join(BUILD, "bin", "streamit-conform"),
+            *glob.glob(os.path.join(BUILD, "tests", "*_copies")),
+        ]
         for path in replacing:
             replaced = symbols("--defined-only", path)
-            self.assertEqual([name for name, plain in fortified.items() if plain in replaced and name not in replaced], [], path)
+            self.assertEqual(
+                [name for name, plain in fortified.items() if plain in replaced and name not in replaced], [], path
+            )
 
 
 if __name__ == "__main__":

@@ -26,7 +26,9 @@ class Selection(unittest.TestCase):
         self.addCleanup(folder.cleanup)
         self.folder = folder.name
         # As in the ordinary build folder, but the command that builds only leaves a mark.
-        custom = read(BUILD, "CTestCustom.cmake").replace(f"{ROOT}/tools/built-tests.sh {BUILD}", f"touch {self.folder}/built")
+        custom = read(BUILD, "CTestCustom.cmake").replace(
+            f"{ROOT}/tools/built-tests.sh {BUILD}", f"touch {self.folder}/built"
+        )
         self.write("CTestCustom.cmake", custom.replace(f'"{BUILD}"', f'"{ROOT}/build"'))
         self.write("CTestTestfile.cmake", f'subdirs("{BUILD}")\n')
 
@@ -35,9 +37,14 @@ class Selection(unittest.TestCase):
             file.write(text)
 
     def ctest(self, *args, **env):
-        inherited = {name: value for name, value in os.environ.items() if name not in ("STREAMIT_SEED", "STREAMIT_TEST_FULL", "STREAMIT_TESTS_BUILT")}
-        return subprocess.run(["ctest", *args], cwd=self.folder, env={**inherited, **env}, check=True, capture_output=True,
-                              text=True).stdout
+        inherited = {
+            name: value
+            for name, value in os.environ.items()
+            if name not in ("STREAMIT_SEED", "STREAMIT_TEST_FULL", "STREAMIT_TESTS_BUILT")
+        }
+        return subprocess.run(
+            ["ctest", *args], cwd=self.folder, env={**inherited, **env}, check=True, capture_output=True, text=True
+        ).stdout
 
     def select(self, *args):
         """The names of the selected tests, each with its command line."""
@@ -82,9 +89,19 @@ class Selection(unittest.TestCase):
 
     def test_each_class_of_a_divided_script_is_in_a_test(self):
         commands = [command.split() for command in self.select().values()]
-        for name in ("integration/test_console.py", "security/test_client.py", "security/test_tls.py", "chaos/test_fault_points.py"):
+        for name in (
+            "integration/test_console.py",
+            "security/test_client.py",
+            "security/test_tls.py",
+            "chaos/test_fault_points.py",
+        ):
             script = f"{ROOT}/tests/{name}"
-            named = {word.partition(".")[0] for words in commands if script in words for word in words[words.index(script) + 1:]}
+            named = {
+                word.partition(".")[0]
+                for words in commands
+                if script in words
+                for word in words[words.index(script) + 1 :]
+            }
             self.assertEqual(named, set(re.findall(r"^class (\w+)\(.*Case\):", read(script), re.M)) - {"Case"}, name)
 
     @unittest.skipIf(read(BUILD, "left-out.txt"), "this build lacks the tests of the plugins that it has left out")

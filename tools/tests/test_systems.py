@@ -20,13 +20,22 @@ class Systems(unittest.TestCase):
         self.build = self.folder / "build"
         self.modules = self.folder / "pkgconfig"  # a copy of what pkg-config knows, which a test changes
         self.modules.mkdir()
-        for folder in reversed(subprocess.check_output(["pkg-config", "--variable=pc_path", "pkg-config"], text=True).strip().split(":")):
+        for folder in reversed(
+            subprocess.check_output(["pkg-config", "--variable=pc_path", "pkg-config"], text=True).strip().split(":")
+        ):
             for path in filter(os.path.exists, glob.glob(f"{folder}/*.pc")):
                 shutil.copy(path, self.modules)
 
     def call(self, *command, status=0):
-        done = subprocess.run(command, env={**os.environ, "PKG_CONFIG_LIBDIR": str(self.modules)}, umask=0o002, check=False,
-                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        done = subprocess.run(
+            command,
+            env={**os.environ, "PKG_CONFIG_LIBDIR": str(self.modules)},
+            umask=0o002,
+            check=False,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
         self.assertEqual(done.returncode, status, done.stdout)
         return " ".join(done.stdout.split())
 
@@ -46,7 +55,14 @@ class Systems(unittest.TestCase):
         self.assertIn("metadata_raft is left out, because this system lacks raft>=0.22.1. A single node works.", out)
         commands = self.call("ninja", "-C", self.build, "-t", "commands", "programs")
         self.assertIn("transport_kafka.so", commands)
-        for plugin in ("metadata_raft", "objects_s3", "auth_oidc", "validator_schema_id", "metrics_prom", "transport_grpc_core"):
+        for plugin in (
+            "metadata_raft",
+            "objects_s3",
+            "auth_oidc",
+            "validator_schema_id",
+            "metrics_prom",
+            "transport_grpc_core",
+        ):
             self.assertIn(f"{plugin} is left out", out)
             self.assertNotIn(f"{plugin}.so", commands)
         self.assertNotIn("streamit-mirror", commands)

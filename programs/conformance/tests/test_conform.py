@@ -26,8 +26,9 @@ class Case(unittest.TestCase):
         self.addCleanup(shutil.rmtree, self.dir, True)
 
     def conform(self, *args):
-        done = subprocess.run([TOOL, *SEED, *args, "--dir", self.dir], capture_output=True, text=True, timeout=250,
-                              check=False)
+        done = subprocess.run(
+            [TOOL, *SEED, *args, "--dir", self.dir], capture_output=True, text=True, timeout=250, check=False
+        )
         if done.returncode != 1:
             self.assertEqual(glob.glob(self.dir + "/streamit-conform-*"), [], "no folder is left behind")
         return done
@@ -90,7 +91,9 @@ class Reports(Case):
         done = self.conform(MEMORY, "--seed", "7", "--repeat", "3", "--case", "trim")
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         self.assertEqual(re.findall(r"seed (\d+)", done.stdout), ["7", "8", "9"])
-        done = self.conform(MEMORY, "--seed", "7", "--repeat", "3", "--set", "bytes_max=1M", "--case", "many_partitions")
+        done = self.conform(
+            MEMORY, "--seed", "7", "--repeat", "3", "--set", "bytes_max=1M", "--case", "many_partitions"
+        )
         self.assertEqual(done.returncode, 1)
         self.assertEqual(re.findall(r"seed (\d+)", done.stdout), ["7"])
 

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""write_request.py kafka|grpc FILE: write the bytes with which a client produces one record, for streamit-conform --request."""
+"""write_request.py kafka|grpc FILE: write the bytes with which a client produces one record, for streamit-conform
+--request."""
 
 import os
 import sys
@@ -21,9 +22,12 @@ def grpc():
         return bytes([number << 3 | 2]) + kafka_wire.uvarint(len(data)) + data
 
     request = field(15, field(1, b"test") + field(15, BATCH))  # partitions { topic, batch }
-    return (http2.PREFACE + http2.settings()
-            + http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.request("/streamit.v1.StreamIt/Produce"))
-            + http2.frame(http2.DATA, http2.END_STREAM, 1, http2.message(request)))
+    return (
+        http2.PREFACE
+        + http2.settings()
+        + http2.frame(http2.HEADERS, http2.END_HEADERS, 1, http2.request("/streamit.v1.StreamIt/Produce"))
+        + http2.frame(http2.DATA, http2.END_STREAM, 1, http2.message(request))
+    )
 
 
 if __name__ == "__main__":

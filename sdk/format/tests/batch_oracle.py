@@ -81,8 +81,14 @@ def ours(codec, records):
 def theirs(codec, records):
     """A batch that kafka-python's builder made. It stores what does not shrink uncompressed."""
     builder = DefaultRecordBatchBuilder(
-        magic=2, compression_type=CODECS.index(codec), is_transactional=0,
-        producer_id=-1, producer_epoch=-1, base_sequence=-1, batch_size=1 << 30)
+        magic=2,
+        compression_type=CODECS.index(codec),
+        is_transactional=0,
+        producer_id=-1,
+        producer_epoch=-1,
+        base_sequence=-1,
+        batch_size=1 << 30,
+    )
     for offset, (timestamp, key, value, headers) in enumerate(records):
         assert builder.append(offset, timestamp, key, value, headers) is not None
     return bytes(builder.build())

@@ -12,9 +12,19 @@ HEADERS = [("name", b"value")]
 # kafka-python and aiokafka have the same options.
 OPTIONS = {"bootstrap_servers": SERVER}
 if MECHANISM:
-    OPTIONS.update(security_protocol="SASL_PLAINTEXT", sasl_mechanism=MECHANISM, sasl_plain_username="admin", sasl_plain_password=PASSWORD)
+    OPTIONS.update(
+        security_protocol="SASL_PLAINTEXT",
+        sasl_mechanism=MECHANISM,
+        sasl_plain_username="admin",
+        sasl_plain_password=PASSWORD,
+    )
 RACK = os.environ.get("RACK")
-COPIER = {"group_id": TOPIC, "auto_offset_reset": "earliest", "enable_auto_commit": False, "isolation_level": "read_committed"}
+COPIER = {
+    "group_id": TOPIC,
+    "auto_offset_reset": "earliest",
+    "enable_auto_commit": False,
+    "isolation_level": "read_committed",
+}
 
 
 def records():
@@ -32,16 +42,32 @@ def show(partition, offset, key, value):
 class Confluent:
     def __init__(self):
         import confluent_kafka.admin
+
         self.lib, self.options = confluent_kafka, {"bootstrap.servers": SERVER}
         if MECHANISM:
-            self.options.update({"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": MECHANISM, "sasl.username": "admin",
-                                 "sasl.password": PASSWORD})
+            self.options.update(
+                {
+                    "security.protocol": "SASL_PLAINTEXT",
+                    "sasl.mechanism": MECHANISM,
+                    "sasl.username": "admin",
+                    "sasl.password": PASSWORD,
+                }
+            )
         if MECHANISM == "OAUTHBEARER":
-            self.options.update({"sasl.oauthbearer.method": "oidc", "sasl.oauthbearer.token.endpoint.url": os.environ["TOKEN_URL"],
-                                 "sasl.oauthbearer.client.id": "app", "sasl.oauthbearer.client.secret": "secret"})
+            self.options.update(
+                {
+                    "sasl.oauthbearer.method": "oidc",
+                    "sasl.oauthbearer.token.endpoint.url": os.environ["TOKEN_URL"],
+                    "sasl.oauthbearer.client.id": "app",
+                    "sasl.oauthbearer.client.secret": "secret",
+                }
+            )
 
     def write(self, codec):
-        producer, errors = self.lib.Producer({**self.options, "compression.codec": codec, "enable.idempotence": True}), set()
+        producer, errors = (
+            self.lib.Producer({**self.options, "compression.codec": codec, "enable.idempotence": True}),
+            set(),
+        )
         for key, value in records():
             producer.produce(TOPIC, value, key, headers=HEADERS, on_delivery=lambda error, _: errors.add(error))
         producer.flush()
@@ -54,8 +80,15 @@ class Confluent:
             show(message.partition(), message.offset(), message.key(), message.value())
 
     def read(self, count):
-        consumer = self.lib.Consumer({**self.options, "group.id": "unused", "enable.auto.commit": False, "check.crcs": True,
-                                      "client.rack": RACK or ""})
+        consumer = self.lib.Consumer(
+            {
+                **self.options,
+                "group.id": "unused",
+                "enable.auto.commit": False,
+                "check.crcs": True,
+                "client.rack": RACK or "",
+            }
+        )
         consumer.assign([self.lib.TopicPartition(TOPIC, 0, self.lib.OFFSET_BEGINNING)])
         for _ in range(int(count)):
             self.show(consumer.consume(1))
@@ -64,8 +97,14 @@ class Confluent:
     def member(self, mode, name):
         options = {**self.options, "group.id": TOPIC, "auto.offset.reset": "earliest"}
         for word in mode.split():
-            options.update({"eager": {}, "cooperative": {"partition.assignment.strategy": "cooperative-sticky"},
-                            "static": {"group.instance.id": name}, "KIP-848": {"group.protocol": "consumer"}}[word])
+            options.update(
+                {
+                    "eager": {},
+                    "cooperative": {"partition.assignment.strategy": "cooperative-sticky"},
+                    "static": {"group.instance.id": name},
+                    "KIP-848": {"group.protocol": "consumer"},
+                }[word]
+            )
         consumer = self.lib.Consumer(options)
         consumer.subscribe([TOPIC])
         while running():
@@ -74,13 +113,25 @@ class Confluent:
 
     def worker(self):
         def answer(message):
-            kind = message.value().decode().split("-")[0].replace("retry", "release" if message.delivery_count() == 1 else "accept")
+            kind = (
+                message.value()
+                .decode()
+                .split("-")[0]
+                .replace("retry", "release" if message.delivery_count() == 1 else "accept")
+            )
             return self.lib.AcknowledgeType[kind.upper()]
 
         def report(kind, message, at):
-            print(kind, message.value().decode(), f"{message.partition()},{message.delivery_count()},{int(at * 1000)}", flush=True)
+            print(
+                kind,
+                message.value().decode(),
+                f"{message.partition()},{message.delivery_count()},{int(at * 1000)}",
+                flush=True,
+            )
 
-        with self.lib.ShareConsumer({**self.options, "group.id": TOPIC, "share.acknowledgement.mode": "explicit", "max.poll.records": 10}) as worker:
+        with self.lib.ShareConsumer(
+            {**self.options, "group.id": TOPIC, "share.acknowledgement.mode": "explicit", "max.poll.records": 10}
+        ) as worker:
             worker.subscribe([TOPIC])
             while running():
                 messages, polled = list(worker.poll(0.5)), time.time()
@@ -96,7 +147,9 @@ class Confluent:
 
     def copy(self, count):
         producer = self.lib.Producer({**self.options, "transactional.id": TOPIC})
-        consumer = self.lib.Consumer({**self.options, "group.id": TOPIC, "auto.offset.reset": "earliest", "enable.auto.commit": False})
+        consumer = self.lib.Consumer(
+            {**self.options, "group.id": TOPIC, "auto.offset.reset": "earliest", "enable.auto.commit": False}
+        )
         producer.init_transactions()
         consumer.subscribe([TOPIC])
         for message in consumer.consume(int(count)):
@@ -104,7 +157,9 @@ class Confluent:
                 producer.begin_transaction()
                 producer.produce("copy", message.value(), message.key())
                 producer.flush()
-                producer.send_offsets_to_transaction([self.lib.TopicPartition(TOPIC, 0, message.offset() + 1)], consumer.consumer_group_metadata())
+                producer.send_offsets_to_transaction(
+                    [self.lib.TopicPartition(TOPIC, 0, message.offset() + 1)], consumer.consumer_group_metadata()
+                )
                 end()
         consumer.close()
 
@@ -126,6 +181,7 @@ class KafkaPython:
     def __init__(self):
         import kafka.admin
         import kafka.coordinator.assignors.cooperative_sticky
+
         self.lib = kafka
 
     def write(self, codec):
@@ -142,8 +198,14 @@ class KafkaPython:
 
     def member(self, mode, name):
         cooperative = self.lib.coordinator.assignors.cooperative_sticky.CooperativeStickyAssignor
-        options = {"eager": {}, "cooperative": {"partition_assignment_strategy": [cooperative]}, "static": {"group_instance_id": name}}
-        consumer = self.lib.KafkaConsumer(TOPIC, **OPTIONS, **options[mode], group_id=TOPIC, auto_offset_reset="earliest")
+        options = {
+            "eager": {},
+            "cooperative": {"partition_assignment_strategy": [cooperative]},
+            "static": {"group_instance_id": name},
+        }
+        consumer = self.lib.KafkaConsumer(
+            TOPIC, **OPTIONS, **options[mode], group_id=TOPIC, auto_offset_reset="earliest"
+        )
         while running():
             for message in sum(consumer.poll(1000).values(), []):
                 show(message.partition, message.offset, message.key, message.value)
@@ -158,7 +220,9 @@ class KafkaPython:
                 producer.begin_transaction()
                 producer.send("copy", message.value, message.key).get()
                 offset = self.lib.OffsetAndMetadata(message.offset + 1, "", -1)
-                producer.send_offsets_to_transaction({self.lib.TopicPartition(TOPIC, 0): offset}, consumer.group_metadata())
+                producer.send_offsets_to_transaction(
+                    {self.lib.TopicPartition(TOPIC, 0): offset}, consumer.group_metadata()
+                )
                 end()
         consumer.close()
         producer.close()
@@ -168,7 +232,11 @@ class KafkaPython:
         client.create_topics({TOPIC: {"num_partitions": 2, "configs": {"retention.ms": "1000000"}}})
         client.create_partitions({TOPIC: 3})
         client.alter_configs([self.lib.admin.ConfigResource("topic", TOPIC, {"retention.ms": "2000000"})])
-        print(client.describe_configs([self.lib.admin.ConfigResource("topic", TOPIC)])["topic"][TOPIC]["retention.ms"]["value"])
+        print(
+            client.describe_configs([self.lib.admin.ConfigResource("topic", TOPIC)])["topic"][TOPIC]["retention.ms"][
+                "value"
+            ]
+        )
         client.delete_topics(["old"])
         for group in client.list_groups():
             print(group["group_id"])
@@ -178,6 +246,7 @@ class KafkaPython:
 class Aiokafka:
     def __init__(self):
         import aiokafka.admin.config_resource
+
         self.lib = aiokafka
 
         class Provider(aiokafka.abc.AbstractTokenProvider):
@@ -188,32 +257,45 @@ class Aiokafka:
             OPTIONS.update(sasl_oauth_token_provider=Provider())
 
     async def write(self, codec):
-        async with self.lib.AIOKafkaProducer(**OPTIONS, compression_type=None if codec == "none" else codec,
-                                             enable_idempotence=codec == "none") as producer:
+        async with self.lib.AIOKafkaProducer(
+            **OPTIONS, compression_type=None if codec == "none" else codec, enable_idempotence=codec == "none"
+        ) as producer:
             await asyncio.gather(*[await producer.send(TOPIC, value, key, headers=HEADERS) for key, value in records()])
 
     async def read(self, count):
-        async with self.lib.AIOKafkaConsumer(TOPIC, **OPTIONS, auto_offset_reset="earliest", client_rack=RACK) as consumer:
+        async with self.lib.AIOKafkaConsumer(
+            TOPIC, **OPTIONS, auto_offset_reset="earliest", client_rack=RACK
+        ) as consumer:
             for _ in range(int(count)):
                 message = await consumer.getone()
                 show(0, message.offset, message.key, message.value)
 
     async def member(self, mode, name):
-        async with self.lib.AIOKafkaConsumer(TOPIC, **OPTIONS, group_id=TOPIC, auto_offset_reset="earliest", session_timeout_ms=45000,
-                                             group_instance_id=name if mode == "static" else None) as consumer:
+        async with self.lib.AIOKafkaConsumer(
+            TOPIC,
+            **OPTIONS,
+            group_id=TOPIC,
+            auto_offset_reset="earliest",
+            session_timeout_ms=45000,
+            group_instance_id=name if mode == "static" else None,
+        ) as consumer:
             while running():
                 for message in sum((await consumer.getmany(timeout_ms=100)).values(), []):
                     show(message.partition, message.offset, message.key, message.value)
 
     async def copy(self, count):
-        async with (self.lib.AIOKafkaProducer(**OPTIONS, transactional_id=TOPIC) as producer,
-                    self.lib.AIOKafkaConsumer(TOPIC, **OPTIONS, **COPIER) as consumer):
+        async with (
+            self.lib.AIOKafkaProducer(**OPTIONS, transactional_id=TOPIC) as producer,
+            self.lib.AIOKafkaConsumer(TOPIC, **OPTIONS, **COPIER) as consumer,
+        ):
             for _ in range(int(count)):
                 message = await consumer.getone()
                 for end in producer.abort_transaction, producer.commit_transaction:
                     await producer.begin_transaction()
                     await producer.send_and_wait("copy", message.value, message.key)
-                    await producer.send_offsets_to_transaction({self.lib.TopicPartition(TOPIC, 0): message.offset + 1}, TOPIC)
+                    await producer.send_offsets_to_transaction(
+                        {self.lib.TopicPartition(TOPIC, 0): message.offset + 1}, TOPIC
+                    )
                     await end()
 
     async def admin(self):

@@ -1,4 +1,5 @@
-"""validated.py SERVER REGISTRY: confluent-kafka sends Avro, plain text and Avro to the topic t, and prints each offset or error."""
+"""validated.py SERVER REGISTRY: confluent-kafka sends Avro, plain text and Avro to the topic t, and prints each offset
+or error."""
 
 import json
 import sys
@@ -11,11 +12,19 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 
 def avro(field):
     schema = {"type": "record", "name": "Order", "fields": [{"name": field, "type": "int"}]}
-    serializer = AvroSerializer(SchemaRegistryClient({"url": sys.argv[2]}), json.dumps(schema), conf={"subject.name.strategy": topic_subject_name_strategy})
+    serializer = AvroSerializer(
+        SchemaRegistryClient({"url": sys.argv[2]}),
+        json.dumps(schema),
+        conf={"subject.name.strategy": topic_subject_name_strategy},
+    )
     return serializer({field: 1}, SerializationContext("t", MessageField.VALUE))
 
 
 producer = Producer({"bootstrap.servers": sys.argv[1], "enable.idempotence": True})
 for name in "id", None, "amount":
-    producer.produce("t", avro(name) if name else b"plain text", on_delivery=lambda error, message: print(error.name() if error else message.offset()))
+    producer.produce(
+        "t",
+        avro(name) if name else b"plain text",
+        on_delivery=lambda error, message: print(error.name() if error else message.offset()),
+    )
     producer.flush()

@@ -7,14 +7,26 @@ from .peer import UNKNOWN_ID, scenario
 TOPIC, BROKER = 2, 4
 SET, DELETE, APPEND, SUBTRACT = range(4)
 # Settings that both servers have, with the same default.
-KEYS = ["cleanup.policy", "retention.ms", "retention.bytes", "segment.bytes", "min.insync.replicas", "message.timestamp.type",
-        "min.cleanable.dirty.ratio", "unclean.leader.election.enable", "compression.type", "delete.retention.ms"]
+KEYS = [
+    "cleanup.policy",
+    "retention.ms",
+    "retention.bytes",
+    "segment.bytes",
+    "min.insync.replicas",
+    "message.timestamp.type",
+    "min.cleanable.dirty.ratio",
+    "unclean.leader.election.enable",
+    "compression.type",
+    "delete.retention.ms",
+]
 
 
 def own(peer, answer, array, key="name"):
     """Keep only the items of this scenario in an answer that lists everything."""
     if answer is not None:
-        answer[array] = [item for item in answer[array] if item[key].startswith(peer.prefix + ".") and ".barrier" not in item[key]]
+        answer[array] = [
+            item for item in answer[array] if item[key].startswith(peer.prefix + ".") and ".barrier" not in item[key]
+        ]
 
 
 def configs(settings):
@@ -23,8 +35,9 @@ def configs(settings):
 
 def show_overrides(peer, case, topic):
     peer.settle()
-    (result,) = peer.call("DescribeConfigs", 1, resources=[
-        {"resource_type": TOPIC, "resource_name": topic, "configuration_keys": None}])["results"]
+    (result,) = peer.call(
+        "DescribeConfigs", 1, resources=[{"resource_type": TOPIC, "resource_name": topic, "configuration_keys": None}]
+    )["results"]
     peer.record(case, {row["name"]: row["value"] for row in result["configs"] if row["config_source"] == 1})
 
 
@@ -32,15 +45,28 @@ def show_overrides(peer, case, topic):
 def api_versions(peer, version):
     answer = peer.ask("valid", client_software_name="oracle", client_software_version="1.0")
     theirs = {row["api_key"]: range(row["min_version"], row["max_version"] + 1) for row in answer["api_keys"]}
-    answer["api_keys"] = [name for name, api in kafka_wire.APIS.items() if set(api.versions) <= set(theirs.get(api.key, ()))]
+    answer["api_keys"] = [
+        name for name, api in kafka_wire.APIS.items() if set(api.versions) <= set(theirs.get(api.key, ()))
+    ]
     if version >= 3:
         peer.ask("invalid name", client_software_name="a b", client_software_version="1.0")
     if version >= 5:
         cluster = peer.call("DescribeCluster", 0)["cluster_id"]
-        for case, cluster_id, node_id in (("this node", cluster, 1), ("other node", cluster, 2), ("other cluster", "other", 1),
-                                          ("only a cluster", cluster, -1), ("only a node", None, 1)):
-            answer = peer.connect().call("ApiVersions", version, client_software_name="oracle", client_software_version="1.0",
-                                         cluster_id=cluster_id, node_id=node_id)
+        for case, cluster_id, node_id in (
+            ("this node", cluster, 1),
+            ("other node", cluster, 2),
+            ("other cluster", "other", 1),
+            ("only a cluster", cluster, -1),
+            ("only a node", None, 1),
+        ):
+            answer = peer.connect().call(
+                "ApiVersions",
+                version,
+                client_software_name="oracle",
+                client_software_version="1.0",
+                cluster_id=cluster_id,
+                node_id=node_id,
+            )
             peer.record(case, {"error_code": answer["error_code"], "api_keys": bool(answer["api_keys"])})
     peer.ask("unknown version", "ApiVersions", 99)
     peer.ask("unknown version", "Metadata", 99)
@@ -53,11 +79,20 @@ def metadata(peer, version):
     topic, topic_id = peer.topic()
     own(peer, peer.ask("all", topics=None if version else []), "topics")
     own(peer, peer.ask("empty list", topics=[]), "topics")
-    for case, names in {"one": [topic], "repeated": [topic, topic], "unknown": [peer.name("none")],
-                        "invalid": ["a b", "", ".", "x" * 250, topic + "\0"]}.items():
+    for case, names in {
+        "one": [topic],
+        "repeated": [topic, topic],
+        "unknown": [peer.name("none")],
+        "invalid": ["a b", "", ".", "x" * 250, topic + "\0"],
+    }.items():
         peer.ask(case, topics=[{"name": name} for name in names], allow_auto_topic_creation=False)
     peer.ask("creation is off", topics=[{"name": peer.name("new")}])
-    peer.ask("operations", topics=[{"name": topic}], include_topic_authorized_operations=True, include_cluster_authorized_operations=True)
+    peer.ask(
+        "operations",
+        topics=[{"name": topic}],
+        include_topic_authorized_operations=True,
+        include_cluster_authorized_operations=True,
+    )
     if version >= 10:
         peer.ask("by ID", topics=[{"topic_id": topic_id, "name": None}])
         peer.ask("by ID, with an empty name", topics=[{"topic_id": topic_id}])
@@ -71,9 +106,16 @@ def metadata(peer, version):
 def frames(peer, version):
     fields = {"topics": [{"name": peer.topic()[0], "_tags": {7: b"x"}}], "_tags": {0: b"", 900: b"unknown"}}
     body = kafka_wire.encode_request("Metadata", version, fields)[4:]
-    for case, frame in {"unknown tags": body, "bytes after the end": body + b"more", "truncated": body[:-1], "only a header": body[:14],
-                        "half a header": body[:6], "empty": b"", "negative version": body[:2] + b"\xff\xff" + body[4:],
-                        "no client ID": kafka_wire.encode_request("Metadata", version, fields, client_id=None)[4:]}.items():
+    for case, frame in {
+        "unknown tags": body,
+        "bytes after the end": body + b"more",
+        "truncated": body[:-1],
+        "only a header": body[:14],
+        "half a header": body[:6],
+        "empty": b"",
+        "negative version": body[:2] + b"\xff\xff" + body[4:],
+        "no client ID": kafka_wire.encode_request("Metadata", version, fields, client_id=None)[4:],
+    }.items():
         wire = peer.connect()
         wire.send_frame(frame)
         peer.record(f"frame: {case}", {"closed": wire.is_closed()})
@@ -90,7 +132,9 @@ def describe_cluster(peer, version):
 
 @scenario("DescribeQuorum")
 def describe_quorum(peer, version):
-    (row,) = peer.ask("metadata", topics=[{"topic_name": "__cluster_metadata", "partitions": [{}]}])["topics"][0]["partitions"]
+    (row,) = peer.ask("metadata", topics=[{"topic_name": "__cluster_metadata", "partitions": [{}]}])["topics"][0][
+        "partitions"
+    ]
     del row["leader_epoch"], row["high_watermark"], row["current_voters"][0]["log_end_offset"]
     peer.ask("other topic", topics=[{"topic_name": "none", "partitions": [{}]}])
     peer.ask("no topics")
@@ -99,8 +143,12 @@ def describe_quorum(peer, version):
 @scenario("DescribeTopicPartitions")
 def describe_topic_partitions(peer, version):
     def ask(case, *names, limit=2000, cursor=None):
-        return peer.ask(case, topics=[{"name": name} for name in names], response_partition_limit=limit,
-                        cursor=cursor and {"topic_name": cursor[0], "partition_index": cursor[1]})
+        return peer.ask(
+            case,
+            topics=[{"name": name} for name in names],
+            response_partition_limit=limit,
+            cursor=cursor and {"topic_name": cursor[0], "partition_index": cursor[1]},
+        )
 
     a, b = peer.topic("a")[0], peer.topic("b")[0]
     own(peer, ask("all", cursor=(peer.prefix, 0)), "topics")
@@ -108,7 +156,13 @@ def describe_topic_partitions(peer, version):
     ask("unknown", peer.name("none"), "a b")
     for limit in range(5):
         ask(f"limit {limit}", b, a, limit=limit)
-    for case, cursor in {"first": (a, 1), "second": (b, 0), "at the end": (a, 2), "negative": (a, -1), "not listed": ("none", 0)}.items():
+    for case, cursor in {
+        "first": (a, 1),
+        "second": (b, 0),
+        "at the end": (a, 2),
+        "negative": (a, -1),
+        "not listed": ("none", 0),
+    }.items():
         ask(f"cursor: {case}", a, b, cursor=cursor)
 
 
@@ -131,8 +185,12 @@ def alter_replica_log_dirs(peer, version):
 def describe_log_dirs(peer, version):
     topic, _ = peer.topic()
     peer.produce(topic, kafka_wire.batch([b"value"]))
-    for case, topics in {"all": None, "none": [], "some": [{"topic": topic, "partitions": [0, 2]}],
-                         "unknown": [{"topic": peer.name("none"), "partitions": [0]}]}.items():
+    for case, topics in {
+        "all": None,
+        "none": [],
+        "some": [{"topic": topic, "partitions": [0, 2]}],
+        "unknown": [{"topic": peer.name("none"), "partitions": [0]}],
+    }.items():
         answer = peer.ask(case, topics=topics)
         for folder in answer["results"]:
             own(peer, folder, "topics")
@@ -143,9 +201,17 @@ def describe_log_dirs(peer, version):
 def elect_leaders(peer, version):
     topic, _ = peer.topic()
     for kind in (0, 1):
-        own(peer, peer.ask(f"type {kind}, all", election_type=kind, topic_partitions=None), "replica_election_results", "topic")
-        peer.ask(f"type {kind}", election_type=kind,
-                 topic_partitions=[{"topic": topic, "partitions": [0, 2]}, {"topic": peer.name("none"), "partitions": [0]}])
+        own(
+            peer,
+            peer.ask(f"type {kind}, all", election_type=kind, topic_partitions=None),
+            "replica_election_results",
+            "topic",
+        )
+        peer.ask(
+            f"type {kind}",
+            election_type=kind,
+            topic_partitions=[{"topic": topic, "partitions": [0, 2]}, {"topic": peer.name("none"), "partitions": [0]}],
+        )
     peer.ask("none", topic_partitions=[])
     peer.ask("unknown type", election_type=9, topic_partitions=[{"topic": topic, "partitions": [0]}])
 
@@ -153,13 +219,22 @@ def elect_leaders(peer, version):
 @scenario("AlterPartitionReassignments")
 def alter_partition_reassignments(peer, version):
     topic, _ = peer.topic()
-    for case, name, index, replicas in (("no change", topic, 0, [1]), ("cancel", topic, 0, None), ("empty", topic, 0, []),
-                                        ("unknown node", topic, 0, [9]), ("repeated node", topic, 0, [1, 1]),
-                                        ("negative node", topic, 0, [-1]), ("unknown partition", topic, 2, [1]),
-                                        ("unknown topic", peer.name("none"), 0, [1])):
+    for case, name, index, replicas in (
+        ("no change", topic, 0, [1]),
+        ("cancel", topic, 0, None),
+        ("empty", topic, 0, []),
+        ("unknown node", topic, 0, [9]),
+        ("repeated node", topic, 0, [1, 1]),
+        ("negative node", topic, 0, [-1]),
+        ("unknown partition", topic, 2, [1]),
+        ("unknown topic", peer.name("none"), 0, [1]),
+    ):
         peer.ask(case, topics=[{"name": name, "partitions": [{"partition_index": index, "replicas": replicas}]}])
-        peer.ask(f"{case}, same number", topics=[{"name": name, "partitions": [{"partition_index": index, "replicas": replicas}]}],
-                 allow_replication_factor_change=False)
+        peer.ask(
+            f"{case}, same number",
+            topics=[{"name": name, "partitions": [{"partition_index": index, "replicas": replicas}]}],
+            allow_replication_factor_change=False,
+        )
     peer.ask("no topics")
 
 
@@ -167,7 +242,10 @@ def alter_partition_reassignments(peer, version):
 def list_partition_reassignments(peer, version):
     topic, _ = peer.topic()
     peer.ask("all")
-    peer.ask("some", topics=[{"name": topic, "partition_indexes": [0, 2]}, {"name": peer.name("none"), "partition_indexes": [0]}])
+    peer.ask(
+        "some",
+        topics=[{"name": topic, "partition_indexes": [0, 2]}, {"name": peer.name("none"), "partition_indexes": [0]}],
+    )
 
 
 @scenario("CreateTopics")
@@ -180,8 +258,12 @@ def create_topics(peer, version):
                 result["configs"] = [config for config in result["configs"] if config["name"] in KEYS]
 
     def assigned(case, replicas):
-        ask(case, num_partitions=-1, replication_factor=-1,
-            assignments=[{"partition_index": index, "broker_ids": nodes} for index, nodes in replicas])
+        ask(
+            case,
+            num_partitions=-1,
+            replication_factor=-1,
+            assignments=[{"partition_index": index, "broker_ids": nodes} for index, nodes in replicas],
+        )
 
     ask("new", num_partitions=3, configs=configs({"retention.ms": "60000", "cleanup.policy": "compact,delete"}))
     ask("exists", name=peer.name("new"))
@@ -197,10 +279,18 @@ def create_topics(peer, version):
         ask(f"{count} partitions", num_partitions=count)
     for count in (0, -2, 2):
         ask(f"{count} replicas", replication_factor=count)
-    for case, settings in {"unknown setting": {"none": "1"}, "not a number": {"retention.ms": "x"}, "null value": {"retention.ms": None},
-                           "out of range": {"min.insync.replicas": "0"}, "unknown policy": {"cleanup.policy": "x"},
-                           "Java spelling": {"unclean.leader.election.enable": "False", "min.cleanable.dirty.ratio": "1.0E-4",
-                                             "cleanup.policy": "compact, delete"}}.items():
+    for case, settings in {
+        "unknown setting": {"none": "1"},
+        "not a number": {"retention.ms": "x"},
+        "null value": {"retention.ms": None},
+        "out of range": {"min.insync.replicas": "0"},
+        "unknown policy": {"cleanup.policy": "x"},
+        "Java spelling": {
+            "unclean.leader.election.enable": "False",
+            "min.cleanable.dirty.ratio": "1.0E-4",
+            "cleanup.policy": "compact, delete",
+        },
+    }.items():
         ask(case, configs=configs(settings))
     assigned("assigned", [(0, [1]), (1, [1])])
     assigned("unknown node", [(0, [9])])
@@ -255,7 +345,9 @@ def describe_configs(peer, version):
     topic, _ = peer.topic(retention_ms="60000")
 
     def ask(case, kind, name, keys=None, **fields):
-        return peer.ask(case, resources=[{"resource_type": kind, "resource_name": name, "configuration_keys": keys}], **fields)
+        return peer.ask(
+            case, resources=[{"resource_type": kind, "resource_name": name, "configuration_keys": keys}], **fields
+        )
 
     ask("some", TOPIC, topic, [*KEYS, "none"])
     ask("synonyms", TOPIC, topic, ["retention.ms", "cleanup.policy"], include_synonyms=True, include_documentation=True)
@@ -265,7 +357,9 @@ def describe_configs(peer, version):
     result["configs"] = bool(result["configs"])
     ask("unknown topic", TOPIC, peer.name("none"))
     ask("invalid name", TOPIC, "a b")
-    (result,) = ask("broker", BROKER, "1", ["num.partitions", "auto.create.topics.enable", "log.cleanup.policy", "node.id"])["results"]
+    (result,) = ask(
+        "broker", BROKER, "1", ["num.partitions", "auto.create.topics.enable", "log.cleanup.policy", "node.id"]
+    )["results"]
     result["configs"] = [{key: row[key] for key in ("name", "value")} for row in result["configs"]]
     ask("default broker", BROKER, "", ["log.retention.ms"])
     ask("other broker", BROKER, "9")

@@ -15,20 +15,32 @@ def subscription(topic):
 
 
 def join_fields(group, metadata=b"metadata", **fields):
-    return {"group_id": group, "session_timeout_ms": LONG_MS, "rebalance_timeout_ms": LONG_MS, "protocol_type": "test",
-            "protocols": [{"name": "range", "metadata": metadata}], **fields}
+    return {
+        "group_id": group,
+        "session_timeout_ms": LONG_MS,
+        "rebalance_timeout_ms": LONG_MS,
+        "protocol_type": "test",
+        "protocols": [{"name": "range", "metadata": metadata}],
+        **fields,
+    }
 
 
 def join(peer, group, name="first", **fields):
     """Join an empty group. @return the fields that name the member in later requests"""
     answer = peer.call("JoinGroup", 5 if "group_instance_id" in fields else 3, **join_fields(group, **fields))
     assert answer["error_code"] == 0, answer
-    return {"group_id": group, "member_id": peer.alias(answer["member_id"], name), "generation_id": answer["generation_id"]}
+    return {
+        "group_id": group,
+        "member_id": peer.alias(answer["member_id"], name),
+        "generation_id": answer["generation_id"],
+    }
 
 
 def stable(peer, group, name="first", **fields):
     member = join(peer, group, name, **fields)
-    answer = peer.call("SyncGroup", 1, **member, assignments=[{"member_id": member["member_id"], "assignment": b"assignment"}])
+    answer = peer.call(
+        "SyncGroup", 1, **member, assignments=[{"member_id": member["member_id"], "assignment": b"assignment"}]
+    )
     assert answer["error_code"] == 0, answer
     return member
 
@@ -42,13 +54,21 @@ def start_rebalance(peer, member, version=3, **fields):
 
 
 def commit(peer, group, topic, **row):
-    answer = peer.call("OffsetCommit", 7, group_id=group, topics=[{"name": topic, "partitions": [{"committed_offset": 5, **row}]}])
+    answer = peer.call(
+        "OffsetCommit", 7, group_id=group, topics=[{"name": topic, "partitions": [{"committed_offset": 5, **row}]}]
+    )
     assert answer["topics"][0]["partitions"][0]["error_code"] == 0, answer
 
 
 def heartbeat_fields(group, topic, member="member-1", **fields):
-    return {"group_id": group, "member_id": member, "rebalance_timeout_ms": LONG_MS, "subscribed_topic_names": [topic],
-            "topic_partitions": [], **fields}
+    return {
+        "group_id": group,
+        "member_id": member,
+        "rebalance_timeout_ms": LONG_MS,
+        "subscribed_topic_names": [topic],
+        "topic_partitions": [],
+        **fields,
+    }
 
 
 def consumer(peer, group, topic, **fields):
@@ -61,7 +81,10 @@ def consumer(peer, group, topic, **fields):
         member["member_epoch"] = answer["member_epoch"]
         return answer["assignment"] and answer["assignment"]["topic_partitions"]
 
-    beat(topic_partitions=beat(**heartbeat_fields(group, topic, **fields)) or harness.until("the partitions are assigned", beat))
+    beat(
+        topic_partitions=beat(**heartbeat_fields(group, topic, **fields))
+        or harness.until("the partitions are assigned", beat)
+    )
     return member
 
 
@@ -79,15 +102,23 @@ def offset_commit(peer, version):
     (topic, _), group = peer.topic(), peer.group()
 
     def ask(case, *rows, name=topic, group_id=group, generation_id=-1, **fields):
-        peer.ask(case, group_id=group_id, generation_id_or_member_epoch=generation_id, **fields,
-                 topics=[{"name": name, "partitions": list(rows or [{"committed_offset": 1}])}])
+        peer.ask(
+            case,
+            group_id=group_id,
+            generation_id_or_member_epoch=generation_id,
+            **fields,
+            topics=[{"name": name, "partitions": list(rows or [{"committed_offset": 1}])}],
+        )
 
     def show(case):
         peer.record(case, peer.call("OffsetFetch", 7, group_id=group, topics=None))
 
     ask("unknown group, with a generation", generation_id=1, member_id="m")
-    ask("no member", {"committed_offset": 7, "committed_leader_epoch": 0, "committed_metadata": "a\0é"},
-        {"partition_index": 1, "committed_offset": -1, "committed_metadata": None})
+    ask(
+        "no member",
+        {"committed_offset": 7, "committed_leader_epoch": 0, "committed_metadata": "a\0é"},
+        {"partition_index": 1, "committed_offset": -1, "committed_metadata": None},
+    )
     show("after a commit")
     ask("repeated partition", {"committed_offset": 8}, {"committed_offset": 9})
     ask("negative offset", {"partition_index": 1, "committed_offset": -5})
@@ -122,7 +153,13 @@ def offset_fetch(peer, version):
     some = [{"name": topic, "partition_indexes": [0, 1, 2]}, {"name": peer.name("none"), "partition_indexes": [0]}]
 
     def ask(case, group_id=group, topics=some, **member):
-        peer.ask(case, group_id=group_id, topics=topics, require_stable=True, groups=[{"group_id": group_id, "topics": topics, **member}])
+        peer.ask(
+            case,
+            group_id=group_id,
+            topics=topics,
+            require_stable=True,
+            groups=[{"group_id": group_id, "topics": topics, **member}],
+        )
 
     ask("some")
     ask("none", topics=[])
@@ -132,7 +169,9 @@ def offset_fetch(peer, version):
         ask("all", topics=None)
         ask("all of an unknown group", peer.group("none"), None)
     if version >= 8:
-        peer.ask("two groups", groups=[{"group_id": group, "topics": None}, {"group_id": peer.group("none"), "topics": some}])
+        peer.ask(
+            "two groups", groups=[{"group_id": group, "topics": None}, {"group_id": peer.group("none"), "topics": some}]
+        )
     if version >= 9:
         member = consumer(peer, peer.group("consumer"), topic)
         ask("member", **member)
@@ -203,16 +242,25 @@ def join_group(peer, version):
 def sync_group(peer, version):
     member = join(peer, peer.group(), group_instance_id="instance")
     rows = [{"member_id": member["member_id"], "assignment": b"mine"}, {"member_id": "m", "assignment": b"unknown"}]
-    for case, fields in {"empty name": {"group_id": ""}, "unknown group": {"group_id": peer.group("none")},
-                         "unknown member": {"member_id": "m"}, "wrong generation": {"generation_id": 9},
-                         "fenced": {"member_id": "m", "group_instance_id": "instance"}, "leader": {"assignments": rows}, "again": {},
-                         "other type": {"protocol_type": "other"}, "other protocol": {"protocol_name": "other"},
-                         "no protocol": {"protocol_type": None, "protocol_name": None}}.items():
+    for case, fields in {
+        "empty name": {"group_id": ""},
+        "unknown group": {"group_id": peer.group("none")},
+        "unknown member": {"member_id": "m"},
+        "wrong generation": {"generation_id": 9},
+        "fenced": {"member_id": "m", "group_instance_id": "instance"},
+        "leader": {"assignments": rows},
+        "again": {},
+        "other type": {"protocol_type": "other"},
+        "other protocol": {"protocol_name": "other"},
+        "no protocol": {"protocol_type": None, "protocol_name": None},
+    }.items():
         peer.ask(case, **{**member, "protocol_type": "test", "protocol_name": "range", **fields})
     second = start_rebalance(peer, member)
     member.update(protocol_type="test", protocol_name="range")
     peer.ask("during a rebalance", **member)
-    peer.call("JoinGroup", 5, **join_fields(member["group_id"], member_id=member["member_id"], group_instance_id="instance"))
+    peer.call(
+        "JoinGroup", 5, **join_fields(member["group_id"], member_id=member["member_id"], group_instance_id="instance")
+    )
     member["generation_id"] = 2
     second.send("SyncGroup", version, **{**member, "member_id": second.receive()["member_id"]})
     peer.ask("leader of two", **member, assignments=rows)
@@ -224,10 +272,16 @@ def heartbeat(peer, version):
     member = join(peer, peer.group(), group_instance_id="instance")
     peer.ask("before SyncGroup", **member)
     peer.call("SyncGroup", 1, **member)
-    for case, fields in {"stable": {}, "empty name": {"group_id": ""}, "unknown group": {"group_id": peer.group("none")},
-                         "unknown member": {"member_id": "m"}, "wrong generation": {"generation_id": 9},
-                         "fenced": {"member_id": "m", "group_instance_id": "instance"}, "unknown instance": {"group_instance_id": "x"},
-                         "group of KIP-848": {"group_id": consumer(peer, peer.group("consumer"), peer.topic()[0])["group_id"]}}.items():
+    for case, fields in {
+        "stable": {},
+        "empty name": {"group_id": ""},
+        "unknown group": {"group_id": peer.group("none")},
+        "unknown member": {"member_id": "m"},
+        "wrong generation": {"generation_id": 9},
+        "fenced": {"member_id": "m", "group_instance_id": "instance"},
+        "unknown instance": {"group_instance_id": "x"},
+        "group of KIP-848": {"group_id": consumer(peer, peer.group("consumer"), peer.topic()[0])["group_id"]},
+    }.items():
         peer.ask(case, **{**member, **fields})
     start_rebalance(peer, member)
     peer.ask("during a rebalance", **member)
@@ -236,7 +290,12 @@ def heartbeat(peer, version):
 @scenario("LeaveGroup")
 def leave_group(peer, version):
     def ask(case, group_id, member_id, instance=None):
-        peer.ask(case, group_id=group_id, member_id=member_id, members=[{"member_id": member_id, "group_instance_id": instance}])
+        peer.ask(
+            case,
+            group_id=group_id,
+            member_id=member_id,
+            members=[{"member_id": member_id, "group_instance_id": instance}],
+        )
 
     member = stable(peer, peer.group())
     ask("empty name", "", "m")
@@ -257,7 +316,9 @@ def groups_of_each_kind(peer):
     commit(peer, peer.group("offsets"), topic)
     stable(peer, peer.group("stable"), "stable", group_instance_id="instance")
     join(peer, peer.group("completing"), "completing")
-    peer.call("LeaveGroup", 0, group_id=peer.name("left"), member_id=stable(peer, peer.group("left"), "left")["member_id"])
+    peer.call(
+        "LeaveGroup", 0, group_id=peer.name("left"), member_id=stable(peer, peer.group("left"), "left")["member_id"]
+    )
     consumer(peer, peer.group("consumer"), topic, instance_id="instance", rack_id="rack")
     return [peer.group(suffix) for suffix in ("offsets", "stable", "completing", "left", "consumer", "none")]
 
@@ -273,8 +334,13 @@ def describe_groups(peer, version):
 @scenario("ListGroups")
 def list_groups(peer, version):
     groups_of_each_kind(peer)
-    for case, fields in {"all": {}, "states": {"states_filter": ["stable", "Empty"]}, "unknown state": {"states_filter": ["x"]},
-                         "classic": {"types_filter": ["Classic"]}, "consumer": {"types_filter": ["consumer"]}}.items():
+    for case, fields in {
+        "all": {},
+        "states": {"states_filter": ["stable", "Empty"]},
+        "unknown state": {"states_filter": ["x"]},
+        "classic": {"types_filter": ["Classic"]},
+        "consumer": {"types_filter": ["consumer"]},
+    }.items():
         own(peer, peer.ask(case, **fields), "groups", "group_id")
 
 
@@ -298,13 +364,23 @@ def without_epochs(value):
 def consumer_group_heartbeat(peer, version):
     (topic, topic_id), group = peer.topic(), peer.group()
     for case, fields in {
-        "empty name": {"group_id": ""}, "no rebalance timeout": {"rebalance_timeout_ms": -1}, "no partitions": {"topic_partitions": None},
+        "empty name": {"group_id": ""},
+        "no rebalance timeout": {"rebalance_timeout_ms": -1},
+        "no partitions": {"topic_partitions": None},
         "joins with partitions": {"topic_partitions": [{"topic_id": topic_id, "partitions": [0]}]},
-        "no subscription": {"subscribed_topic_names": None}, "unknown assignor": {"server_assignor": "x"},
-        "empty instance": {"instance_id": ""}, "empty rack": {"rack_id": ""}, "unknown group": {"member_epoch": 1},
-        "epoch -3": {"member_epoch": -3}, "epoch -2 without an instance": {"member_epoch": -2},
+        "no subscription": {"subscribed_topic_names": None},
+        "unknown assignor": {"server_assignor": "x"},
+        "empty instance": {"instance_id": ""},
+        "empty rack": {"rack_id": ""},
+        "unknown group": {"member_epoch": 1},
+        "epoch -3": {"member_epoch": -3},
+        "epoch -2 without an instance": {"member_epoch": -2},
         "classic group": {"group_id": stable(peer, peer.group("classic"))["group_id"]},
-        **({"invalid expression": {"subscribed_topic_regex": "("}, "no member ID": {"member_id": ""}} if version else {}),
+        **(
+            {"invalid expression": {"subscribed_topic_regex": "("}, "no member ID": {"member_id": ""}}
+            if version
+            else {}
+        ),
     }.items():
         peer.ask(case, **{**heartbeat_fields(group, topic), **fields})
     answer = peer.ask("join", **heartbeat_fields(peer.group("new"), peer.name("none"), "member-1" if version else ""))
@@ -312,8 +388,15 @@ def consumer_group_heartbeat(peer, version):
         peer.alias(answer["member_id"], "new")
     member = consumer(peer, group, topic)
     peer.ask("nothing changes", **member)
-    peer.ask("everything repeated", **heartbeat_fields(group, topic, member_epoch=member["member_epoch"],
-                                                       topic_partitions=[{"topic_id": topic_id, "partitions": [0, 1]}]))
+    peer.ask(
+        "everything repeated",
+        **heartbeat_fields(
+            group,
+            topic,
+            member_epoch=member["member_epoch"],
+            topic_partitions=[{"topic_id": topic_id, "partitions": [0, 1]}],
+        ),
+    )
     peer.ask("unknown member", **{**member, "member_id": "m"})
     peer.ask("future epoch", **{**member, "member_epoch": 99})
     peer.ask("leave", **{**member, "member_epoch": -1})
@@ -332,5 +415,7 @@ def consumer_group_describe(peer, version):
     groups = groups_of_each_kind(peer)
     without_epochs(peer.ask("each kind", group_ids=groups))
     peer.call("ConsumerGroupHeartbeat", 1, group_id=peer.name("consumer"), member_id="member-1", member_epoch=-1)
-    without_epochs(peer.ask("empty, with operations", group_ids=[peer.name("consumer")], include_authorized_operations=True))
+    without_epochs(
+        peer.ask("empty, with operations", group_ids=[peer.name("consumer")], include_authorized_operations=True)
+    )
     peer.ask("empty name", group_ids=[""])

@@ -1,4 +1,5 @@
-"""One server under comparison: sends the requests of a scenario, and records the answers in a form that can be compared."""
+"""One server under comparison: sends the requests of a scenario, and records the answers in a form that can be
+compared."""
 
 import collections
 import itertools
@@ -11,17 +12,44 @@ PASSWORDS = {"admin": "admin-password", "alice": "alice-password"}  # alice has 
 UNKNOWN_ID = b"an unknown topic"
 SCENARIOS = []
 # These fields identify an item of an array. Kafka returns many arrays in the order of a hash table.
-IDENTITY = ("api_key", "resource_name", "name", "topic", "topic_name", "group_id", "key", "transactional_id", "user", "member_id", "index",
-            "partition", "partition_index", "topic_id", "mechanism", "entity_type")
+IDENTITY = (
+    "api_key",
+    "resource_name",
+    "name",
+    "topic",
+    "topic_name",
+    "group_id",
+    "key",
+    "transactional_id",
+    "user",
+    "member_id",
+    "index",
+    "partition",
+    "partition_index",
+    "topic_id",
+    "mechanism",
+    "entity_type",
+)
 # Free text, and figures that depend on time or on the machine.
-IGNORED = ("error_message", "acknowledge_error_message", "batch_index_error_message", "documentation", "log_dir", "total_bytes", "usable_bytes")
+IGNORED = (
+    "error_message",
+    "acknowledge_error_message",
+    "batch_index_error_message",
+    "documentation",
+    "log_dir",
+    "total_bytes",
+    "usable_bytes",
+)
 
 
 def scenario(api, secured=False):
-    """Run the function `(peer, version)` for every version of the API, or once for None. A `secured` server has users and rules."""
+    """Run the function `(peer, version)` for every version of the API, or once for None. A `secured` server has users
+    and rules."""
+
     def register(function):
         SCENARIOS.append((api, secured, function))
         return function
+
     return register
 
 
@@ -54,7 +82,8 @@ class Peer:
         return self.wire.call(api, version, **fields)
 
     def ask(self, case, api=None, version=None, /, **fields):
-        """A request whose answer is compared, by default of the scenario's API and version. None if the connection is closed."""
+        """A request whose answer is compared, by default of the scenario's API and version. None if the connection is
+        closed."""
         try:
             answer = self.wire.call(api or self.api, self.version if version is None else version, **fields)
         except kafka_wire.Closed:
@@ -79,32 +108,55 @@ class Peer:
     def topic(self, suffix="t", partitions=2, **configs):
         """Create a topic, and wait until it can be used. Underscores in the keys of `configs` stand for dots."""
         name = self.name(suffix)
-        (row,) = self.call("CreateTopics", 7, timeout_ms=60000, topics=[{
-            "name": name, "num_partitions": partitions, "replication_factor": 1,
-            "configs": [{"name": key.replace("_", "."), "value": value} for key, value in configs.items()]}])["topics"]
+        (row,) = self.call(
+            "CreateTopics",
+            7,
+            timeout_ms=60000,
+            topics=[
+                {
+                    "name": name,
+                    "num_partitions": partitions,
+                    "replication_factor": 1,
+                    "configs": [{"name": key.replace("_", "."), "value": value} for key, value in configs.items()],
+                }
+            ],
+        )["topics"]
         assert row["error_code"] == 0, row
         self.wait_topic(name, partitions)
         return name, self.alias(row["topic_id"], f"id of {suffix}")
 
     def wait_topic(self, name, partitions):
         rows = [{"name": name, "partitions": [{"partition_index": i, "timestamp": -1} for i in range(partitions)]}]
-        harness.until(f"{name} has its leaders", lambda: not any(
-            row["error_code"] for row in self.call("ListOffsets", 1, replica_id=-1, topics=rows)["topics"][0]["partitions"]))
+        harness.until(
+            f"{name} has its leaders",
+            lambda: not any(
+                row["error_code"]
+                for row in self.call("ListOffsets", 1, replica_id=-1, topics=rows)["topics"][0]["partitions"]
+            ),
+        )
 
     def settle(self):
         """Kafka's broker learns of a change after the controller has answered. It learns of changes in their order."""
         self.topic(f"barrier{len(self.aliases)}", 1)
 
     def produce(self, topic, records, partition=0):
-        answer = self.call("Produce", 8, acks=-1, timeout_ms=60000,
-                           topic_data=[{"name": topic, "partition_data": [{"index": partition, "records": records}]}])
+        answer = self.call(
+            "Produce",
+            8,
+            acks=-1,
+            timeout_ms=60000,
+            topic_data=[{"name": topic, "partition_data": [{"index": partition, "records": records}]}],
+        )
         assert answer["responses"][0]["partition_responses"][0]["error_code"] == 0, answer
 
     def group(self, suffix="g"):
         """The name of a group, once its coordinator is ready."""
         name = self.name(suffix)
-        harness.until("the coordinator is ready", lambda: self.call("FindCoordinator", 1, key=name)["error_code"] == 0
-                      and self.call("Heartbeat", 0, group_id=name, member_id="m")["error_code"] not in (14, 15, 16))
+        harness.until(
+            "the coordinator is ready",
+            lambda: self.call("FindCoordinator", 1, key=name)["error_code"] == 0
+            and self.call("Heartbeat", 0, group_id=name, member_id="m")["error_code"] not in (14, 15, 16),
+        )
         return name
 
     def _plain(self, value):
@@ -134,8 +186,16 @@ class Peer:
         elif isinstance(value, list):
             yield path, sorted(self._plain(item) for item in value)
         elif key == "records" and value:
-            yield path, [(batch.base_offset, batch.leader_epoch, batch.attributes, batch.attributes & TRANSACTIONAL or batch.max_timestamp, len(batch.records))
-                         for batch in kafka_wire.batches_of(value)]
+            yield path, [
+                (
+                    batch.base_offset,
+                    batch.leader_epoch,
+                    batch.attributes,
+                    batch.attributes & TRANSACTIONAL or batch.max_timestamp,
+                    len(batch.records),
+                )
+                for batch in kafka_wire.batches_of(value)
+            ]
         elif key == "producer_id" and value >= 0:
             yield path, f"<producer {self.producer_ids.setdefault(value, len(self.producer_ids))}>"
         elif key in ("last_timestamp", "transaction_start_time_ms") and value > 0:
@@ -147,4 +207,7 @@ class Peer:
 
     def results(self):
         """{(API, case): {path: value}}"""
-        return {key: {"connection": "closed"} if answer is None else dict(self.flatten(answer)) for key, answer in self.answers.items()}
+        return {
+            key: {"connection": "closed"} if answer is None else dict(self.flatten(answer))
+            for key, answer in self.answers.items()
+        }

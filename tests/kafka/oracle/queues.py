@@ -32,7 +32,8 @@ def leave(peer, member):
 
 
 class Queue:
-    """A group with a member, and a topic of one partition with three batches of ten records. `session` has locked the first batch."""
+    """A group with a member, and a topic of one partition with three batches of ten records. `session` has locked the
+    first batch."""
 
     def __init__(self, peer, version=2):
         self.group = peer.group()
@@ -47,9 +48,11 @@ class Queue:
 
     def fetch(self, **fields):
         """The first answer with records."""
+
         def attempt():
             answer = self.session.fetch({self.key: []}, max_wait_ms=500, **fields)
             return any(row["acquired_records"] for row in kafka_queue.rows_of(answer).values()) and answer
+
         return harness.until("records are delivered", attempt)
 
 
@@ -62,16 +65,29 @@ def share_group_heartbeat(peer, _):
     (topic, _), group = peer.topic(), peer.group()
     commit(peer, peer.group("offsets"), topic)
     for case, fields in {
-        "empty name": {"group_id": ""}, "no member ID": {"member_id": ""}, "long member ID": {"member_id": "m" * 37}, "empty rack": {"rack_id": ""},
-        "no subscription": {"subscribed_topic_names": None}, "no topics": {"subscribed_topic_names": []}, "epoch -2": {"member_epoch": -2},
-        "unknown group": {"member_epoch": 1}, "group with offsets": {"group_id": peer.name("offsets")},
+        "empty name": {"group_id": ""},
+        "no member ID": {"member_id": ""},
+        "long member ID": {"member_id": "m" * 37},
+        "empty rack": {"rack_id": ""},
+        "no subscription": {"subscribed_topic_names": None},
+        "no topics": {"subscribed_topic_names": []},
+        "epoch -2": {"member_epoch": -2},
+        "unknown group": {"member_epoch": 1},
+        "group with offsets": {"group_id": peer.name("offsets")},
         "consumer group": {"group_id": consumer(peer, peer.group("consumer"), topic)["group_id"]},
-        "unknown topic": {"group_id": peer.name("waits"), "subscribed_topic_names": [peer.name("none")]}, "join": {"group_id": peer.name("new")},
+        "unknown topic": {"group_id": peer.name("waits"), "subscribed_topic_names": [peer.name("none")]},
+        "join": {"group_id": peer.name("new")},
     }.items():
         peer.ask(case, **{"group_id": group, "member_id": "m", "subscribed_topic_names": [topic], **fields})
     member = worker(peer, group, topic)
-    for case, fields in {"nothing changes": {}, "everything repeated": {"subscribed_topic_names": [topic]}, "unknown member": {"member_id": "m"},
-                         "future epoch": {"member_epoch": 99}, "leave": {"member_epoch": -1}, "leave again": {"member_epoch": -1}}.items():
+    for case, fields in {
+        "nothing changes": {},
+        "everything repeated": {"subscribed_topic_names": [topic]},
+        "unknown member": {"member_id": "m"},
+        "future epoch": {"member_epoch": 99},
+        "leave": {"member_epoch": -1},
+        "leave again": {"member_epoch": -1},
+    }.items():
         peer.ask(case, **{**member, **fields})
     without_epochs(list(peer.answers.values()))
 
@@ -91,12 +107,19 @@ def consumer_requests_about_a_queue(peer, _):
     queue = Queue(peer)
     group, rows = queue.group, [{"name": queue.topic, "partitions": [{}]}]
     member = {"group_id": group, "member_id": "worker"}
-    for api, fields in {"OffsetCommit": {"group_id": group, "topics": rows}, "OffsetFetch": {"groups": [{"group_id": group, "topics": None}]},
-                        "OffsetDelete": {"group_id": group, "topics": rows}, "JoinGroup": join_fields(group), "Heartbeat": member,
-                        "SyncGroup": {**member, "protocol_type": "test", "protocol_name": "range"},
-                        "LeaveGroup": {"group_id": group, "members": [{"member_id": "worker"}]}, "DescribeGroups": {"groups": [group]},
-                        "ConsumerGroupHeartbeat": heartbeat_fields(group, queue.topic), "ConsumerGroupDescribe": {"group_ids": [group]},
-                        "DeleteGroups": {"groups_names": [group]}}.items():
+    for api, fields in {
+        "OffsetCommit": {"group_id": group, "topics": rows},
+        "OffsetFetch": {"groups": [{"group_id": group, "topics": None}]},
+        "OffsetDelete": {"group_id": group, "topics": rows},
+        "JoinGroup": join_fields(group),
+        "Heartbeat": member,
+        "SyncGroup": {**member, "protocol_type": "test", "protocol_name": "range"},
+        "LeaveGroup": {"group_id": group, "members": [{"member_id": "worker"}]},
+        "DescribeGroups": {"groups": [group]},
+        "ConsumerGroupHeartbeat": heartbeat_fields(group, queue.topic),
+        "ConsumerGroupDescribe": {"group_ids": [group]},
+        "DeleteGroups": {"groups_names": [group]},
+    }.items():
         peer.ask("queue group", api, kafka_wire.versions(api)[-1], **fields)
     for kind in "Share", "consumer":
         own(peer, peer.ask(f"queue group as {kind}", "ListGroups", 5, types_filter=[kind]), "groups", "group_id")
@@ -106,15 +129,33 @@ def consumer_requests_about_a_queue(peer, _):
 
 def acknowledgements(peer, queue, call):
     """What both requests of a session have in common. It leaves the offsets 8 and 9 locked."""
-    for case, fields in {"no group": {"group_id": None}, "no member": {"member_id": None}, "long member ID": {"member_id": "m" * 37},
-                         "other member": {"member_id": "m"}, "other group": {"group_id": peer.name("other")},
-                         "wrong epoch": {"share_session_epoch": 999}, "epoch -2": {"share_session_epoch": -2}, "epoch 0": {"share_session_epoch": 0}}.items():
+    for case, fields in {
+        "no group": {"group_id": None},
+        "no member": {"member_id": None},
+        "long member ID": {"member_id": "m" * 37},
+        "other member": {"member_id": "m"},
+        "other group": {"group_id": peer.name("other")},
+        "wrong epoch": {"share_session_epoch": 999},
+        "epoch -2": {"share_session_epoch": -2},
+        "epoch 0": {"share_session_epoch": 0},
+    }.items():
         peer.record(case, call({queue.key: [(0, 0, ACCEPT)]}, **fields))
-    for case, acks in {"no types": [(0, 0)], "too few types": [(0, 2, ACCEPT, ACCEPT)], "unknown type": [(0, 0, 5)], "negative type": [(0, 0, -1)],
-                       "reversed": [(1, 0, ACCEPT)], "descending": [(4, 5, ACCEPT), (0, 1, ACCEPT)], "negative offset": [(-5, 0, ACCEPT)],
-                       "renewal without the flag": [(0, 0, RENEW)], "not delivered": [(100, 100, ACCEPT)], "accept": [(1, 2, ACCEPT)],
-                       "accept again": [(1, 2, ACCEPT)], "release an accepted record": [(0, 1, RELEASE)],
-                       "each type": [(0, 0, ACCEPT), (3, 7, GAP, REJECT, ACCEPT, RELEASE, RELEASE)], "accept a released record": [(6, 6, ACCEPT)]}.items():
+    for case, acks in {
+        "no types": [(0, 0)],
+        "too few types": [(0, 2, ACCEPT, ACCEPT)],
+        "unknown type": [(0, 0, 5)],
+        "negative type": [(0, 0, -1)],
+        "reversed": [(1, 0, ACCEPT)],
+        "descending": [(4, 5, ACCEPT), (0, 1, ACCEPT)],
+        "negative offset": [(-5, 0, ACCEPT)],
+        "renewal without the flag": [(0, 0, RENEW)],
+        "not delivered": [(100, 100, ACCEPT)],
+        "accept": [(1, 2, ACCEPT)],
+        "accept again": [(1, 2, ACCEPT)],
+        "release an accepted record": [(0, 1, RELEASE)],
+        "each type": [(0, 0, ACCEPT), (3, 7, GAP, REJECT, ACCEPT, RELEASE, RELEASE)],
+        "accept a released record": [(6, 6, ACCEPT)],
+    }.items():
         peer.record(case, call({queue.key: acks}))
 
 
@@ -133,7 +174,11 @@ def share_fetch(peer, version):
     peer.record("second delivery", queue.fetch())
     peer.record("close", session.fetch({key: [(8, 8, ACCEPT)]}, share_session_epoch=-1))
     peer.record("closed", session.fetch())
-    for case, rows in {"no partitions": {}, "unknown topic": {(UNKNOWN_ID, 0): []}, "unknown partition": {(key[0], 1): [], (key[0], -1): []}}.items():
+    for case, rows in {
+        "no partitions": {},
+        "unknown topic": {(UNKNOWN_ID, 0): []},
+        "unknown partition": {(key[0], 1): [], (key[0], -1): []},
+    }.items():
         peer.record(case, Session(peer.connect(), queue.group, case, version).fetch(rows))
 
 
@@ -147,7 +192,10 @@ def share_acknowledge(peer, version):
     peer.record("unknown partition", session.acknowledge({(key[0], 1): [(0, 0, ACCEPT)]}))
     other.fetch()
     peer.record("lock of another", other.acknowledge({key: [(8, 8, ACCEPT)]}))
-    peer.record("other connection", Session(peer.connect(), queue.group, "other", version).acknowledge(share_session_epoch=other.epoch))
+    peer.record(
+        "other connection",
+        Session(peer.connect(), queue.group, "other", version).acknowledge(share_session_epoch=other.epoch),
+    )
     peer.record("unknown topic", session.acknowledge({(UNKNOWN_ID, 0): [(0, 0, ACCEPT)]}))
     peer.record("close", session.acknowledge({key: [(8, 8, ACCEPT)]}, share_session_epoch=-1))
     peer.record("closed", session.acknowledge(share_session_epoch=-1))
@@ -159,9 +207,14 @@ def describe_share_group_offsets(peer, _):
     commit(peer, peer.group("offsets"), queue.topic)
     for ack in (0, 1, ACCEPT), (5, 7, ACCEPT):
         queue.session.acknowledge({queue.key: [ack]})
-    for case, (group, topic) in {"all": (queue.group, None), "some": (queue.group, queue.topic), "other topic": (queue.group, other),
-                                 "unknown topic": (queue.group, peer.name("none")), "unknown group": (peer.name("none"), None),
-                                 "consumer group": (peer.name("offsets"), None)}.items():
+    for case, (group, topic) in {
+        "all": (queue.group, None),
+        "some": (queue.group, queue.topic),
+        "other topic": (queue.group, other),
+        "unknown topic": (queue.group, peer.name("none")),
+        "unknown group": (peer.name("none"), None),
+        "consumer group": (peer.name("offsets"), None),
+    }.items():
         peer.ask(case, groups=[{"group_id": group, "topics": topic and [{"topic_name": topic, "partitions": [0]}]}])
     peer.ask("no topics", groups=[{"group_id": queue.group, "topics": []}])
 
@@ -213,12 +266,24 @@ def group_settings(peer, _):
         peer.ask(case, "DescribeConfigs", 4, resources=[{**resource, "configuration_keys": keys}])
 
     show("group defaults", None)
-    for case, rows in {"unknown key": configs({"x": "1"}), "no number": configs({limit: "x"}), "out of range": configs({limit: "0"}),
-                       "no value": configs({limit: None}), "twice": configs({limit: "3"}) * 2, "append": [{"name": limit, "config_operation": 2, "value": "3"}],
-                       "uncommitted": configs({"share.isolation.level": "read_uncommitted"}),
-                       "valid": configs({limit: "3", "share.auto.offset.reset": "by_duration:PT1H"})}.items():
+    for case, rows in {
+        "unknown key": configs({"x": "1"}),
+        "no number": configs({limit: "x"}),
+        "out of range": configs({limit: "0"}),
+        "no value": configs({limit: None}),
+        "twice": configs({limit: "3"}) * 2,
+        "append": [{"name": limit, "config_operation": 2, "value": "3"}],
+        "uncommitted": configs({"share.isolation.level": "read_uncommitted"}),
+        "valid": configs({limit: "3", "share.auto.offset.reset": "by_duration:PT1H"}),
+    }.items():
         peer.ask(f"group, {case}", "IncrementalAlterConfigs", 1, resources=[{**resource, "configs": rows}])
-    peer.ask("group, validate", "IncrementalAlterConfigs", 1, resources=[{**resource, "configs": configs({limit: "4"})}], validate_only=True)
+    peer.ask(
+        "group, validate",
+        "IncrementalAlterConfigs",
+        1,
+        resources=[{**resource, "configs": configs({limit: "4"})}],
+        validate_only=True,
+    )
     show("group, changed", [limit, "share.auto.offset.reset"])
     own(peer, peer.ask("groups", "ListConfigResources", 1, resource_types=[GROUP]), "config_resources", "resource_name")
     peer.ask("group", "AlterConfigs", 2, resources=[{**resource, "configs": configs({limit: "6"})}])

@@ -16,6 +16,7 @@ def timed(*timestamps, **options):
 
 def new_producer(peer):
     """Kafka refuses the first request, while it gets a block of IDs."""
+
     def attempt():
         answer = peer.call("InitProducerId", 1, transactional_id=None)
         return answer["error_code"] == 0 and answer
@@ -36,8 +37,11 @@ def produce(peer, version):
     topic = peer.topic(max_message_bytes="1024", **FOREVER)
 
     def ask(case, records, to=topic, index=0, **fields):
-        return peer.ask(case, **{"acks": -1, "timeout_ms": 60000, **fields},
-                        topic_data=[{"name": to[0], "topic_id": to[1], "partition_data": [{"index": index, "records": records}]}])
+        return peer.ask(
+            case,
+            **{"acks": -1, "timeout_ms": 60000, **fields},
+            topic_data=[{"name": to[0], "topic_id": to[1], "partition_data": [{"index": index, "records": records}]}],
+        )
 
     good = timed(1000, 2000)
     ask("first", good)
@@ -55,30 +59,61 @@ def produce(peer, version):
     peer.ask("no topics", acks=1)
     peer.ask("no partitions", acks=1, topic_data=[{"name": topic[0], "topic_id": topic[1]}])
     for case, records in {  # Kafka never answers null records
-        "empty": b"", "truncated": good[:-1], "half a header": good[:30], "two batches": good + good,
-        "wrong checksum": timed(1000, crc=1), "magic 1": timed(1000, magic=1), "magic 3": timed(1000, magic=3),
-        "no records": batch([]), "wrong count": timed(1000, record_count=2, last_offset_delta=1),
-        "wrong last offset": timed(1000, last_offset_delta=5), "control batch": timed(1000, attributes=0x20),
-        "base offset": timed(1000, base_offset=7), "too large": batch([bytes(2000)]), "far future": timed(1 << 60),
-        "unknown codec": timed(1000, attributes=5), "bad gzip": timed(1000, codec=GZIP, payload=b"not gzip"),
+        "empty": b"",
+        "truncated": good[:-1],
+        "half a header": good[:30],
+        "two batches": good + good,
+        "wrong checksum": timed(1000, crc=1),
+        "magic 1": timed(1000, magic=1),
+        "magic 3": timed(1000, magic=3),
+        "no records": batch([]),
+        "wrong count": timed(1000, record_count=2, last_offset_delta=1),
+        "wrong last offset": timed(1000, last_offset_delta=5),
+        "control batch": timed(1000, attributes=0x20),
+        "base offset": timed(1000, base_offset=7),
+        "too large": batch([bytes(2000)]),
+        "far future": timed(1 << 60),
+        "unknown codec": timed(1000, attributes=5),
+        "bad gzip": timed(1000, codec=GZIP, payload=b"not gzip"),
         "transactional": timed(1000, attributes=0x10, producer_id=1 << 20, producer_epoch=0, base_sequence=0),
     }.items():
-        ask(case, records, to=peer.topic(case.replace(" ", "-"), 1, **FOREVER) if case in ("base offset", "far future") else topic)
+        ask(
+            case,
+            records,
+            to=peer.topic(case.replace(" ", "-"), 1, **FOREVER) if case in ("base offset", "far future") else topic,
+        )
     ask("compacted, no key", batch([b"value"]), to=peer.topic("compacted", 1, cleanup_policy="compact"))
     peer.group()
     ask("internal topic", good, to=("__consumer_offsets", UNKNOWN_ID))
 
     producer = new_producer(peer)
-    for case, epoch, sequence in (("sequence 0", 0, 0), ("next sequence", 0, 1), ("repeated", 0, 0), ("gap", 0, 5),
-                                  ("new epoch, not at 0", 1, 2), ("new epoch", 1, 0), ("old epoch", 0, 2), ("no sequence", 1, -1)):
+    for case, epoch, sequence in (
+        ("sequence 0", 0, 0),
+        ("next sequence", 0, 1),
+        ("repeated", 0, 0),
+        ("gap", 0, 5),
+        ("new epoch, not at 0", 1, 2),
+        ("new epoch", 1, 0),
+        ("old epoch", 0, 2),
+        ("no sequence", 1, -1),
+    ):
         ask(case, timed(1000, producer_id=producer, producer_epoch=epoch, base_sequence=sequence), index=1)
     producer = new_producer(peer)
     ask("unknown producer continues", timed(1000, producer_id=producer, producer_epoch=0, base_sequence=9), index=1)
 
     for case, index in (("acks 0", 0), ("acks 0, unknown partition", 2)):
-        peer.wire.send("Produce", version, acks=0, timeout_ms=60000,
-                       topic_data=[{"name": topic[0], "topic_id": topic[1], "partition_data": [{"index": index, "records": good}]}])
-        peer.record(case, {"closed": peer.wire.is_closed()} if index else {"next": peer.call("ApiVersions", 0)["error_code"]})
+        peer.wire.send(
+            "Produce",
+            version,
+            acks=0,
+            timeout_ms=60000,
+            topic_data=[
+                {"name": topic[0], "topic_id": topic[1], "partition_data": [{"index": index, "records": good}]}
+            ],
+        )
+        peer.record(
+            case, {"closed": peer.wire.is_closed()} if index else {"next": peer.call("ApiVersions", 0)["error_code"]}
+        )
 
 
 @scenario("Produce")
@@ -90,13 +125,25 @@ def log_append_time(peer, version):
     answer = peer.ask("append time", acks=1, topic_data=[{"name": name, "topic_id": topic_id, "partition_data": rows}])
     for row in answer["responses"][0]["partition_responses"]:
         time, row["log_append_time_ms"] = row["log_append_time_ms"], row["log_append_time_ms"] > 2000
-        fetched = peer.call("Fetch", 11, min_bytes=1, max_wait_ms=60000,
-                            topics=[{"topic": name, "partitions": [{"partition": row["index"], "partition_max_bytes": 1000}]}])
+        fetched = peer.call(
+            "Fetch",
+            11,
+            min_bytes=1,
+            max_wait_ms=60000,
+            topics=[{"topic": name, "partitions": [{"partition": row["index"], "partition_max_bytes": 1000}]}],
+        )
         (stored,) = kafka_wire.batches_of(fetched["responses"][0]["partitions"][0]["records"])
-        (found,) = peer.call("ListOffsets", 7, replica_id=-1, topics=[
-            {"name": name, "partitions": [{"partition_index": row["index"], "timestamp": -3}]}])["topics"][0]["partitions"]
-        row["stored"] = {"attributes": stored.attributes, "offset": found["offset"],
-                         "has that time": [stored.max_timestamp == time, found["timestamp"] == time]}
+        (found,) = peer.call(
+            "ListOffsets",
+            7,
+            replica_id=-1,
+            topics=[{"name": name, "partitions": [{"partition_index": row["index"], "timestamp": -3}]}],
+        )["topics"][0]["partitions"]
+        row["stored"] = {
+            "attributes": stored.attributes,
+            "offset": found["offset"],
+            "has that time": [stored.max_timestamp == time, found["timestamp"] == time],
+        }
 
 
 @scenario("Fetch")
@@ -185,11 +232,20 @@ def delete_records(peer, version):
     for offset in (3, 1, 7, -2):
         ask(f"offset {offset}", {"offset": offset})
     for offset in (2, 3):
-        peer.ask(f"offset {offset} after DeleteRecords", "Fetch", 11,
-                 topics=[{"topic": topic, "partitions": [{"fetch_offset": offset, "partition_max_bytes": 1 << 20}]}])
+        peer.ask(
+            f"offset {offset} after DeleteRecords",
+            "Fetch",
+            11,
+            topics=[{"topic": topic, "partitions": [{"fetch_offset": offset, "partition_max_bytes": 1 << 20}]}],
+        )
     for timestamp in (-2, 0):
-        peer.ask(f"timestamp {timestamp} after DeleteRecords", "ListOffsets", 7, replica_id=-1,
-                 topics=[{"name": topic, "partitions": [{"timestamp": timestamp}]}])
+        peer.ask(
+            f"timestamp {timestamp} after DeleteRecords",
+            "ListOffsets",
+            7,
+            replica_id=-1,
+            topics=[{"name": topic, "partitions": [{"timestamp": timestamp}]}],
+        )
     ask("all", {"offset": -1}, {"partition_index": 1, "offset": -1})
     ask("unknown partition", {"partition_index": 2})
     ask("unknown topic", {}, name=peer.name("none"))

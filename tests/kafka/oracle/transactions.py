@@ -20,8 +20,12 @@ def note(peer, case, producer, _codes, api=None):
 
 def strangers(producer):
     """Copies of a producer whose calls must be refused, by their cases. It has had an earlier epoch."""
-    for case, changes in {"old epoch": {"epoch": 0}, "future epoch": {"epoch": 99}, "unknown id": {"id": producer.id + ".none"},
-                          "other producer id": {"producer_id": producer.producer_id + 16000}}.items():
+    for case, changes in {
+        "old epoch": {"epoch": 0},
+        "future epoch": {"epoch": 99},
+        "unknown id": {"id": producer.id + ".none"},
+        "other producer id": {"producer_id": producer.producer_id + 16000},
+    }.items():
         other = copy.copy(producer)
         vars(other).update(changes)
         yield case, other
@@ -59,8 +63,14 @@ def init_transactional(peer, version):
 def add_partitions_to_txn(peer, version):
     topic, _ = peer.topic()
     producer = restarted(peer)
-    for case, rows in {"no partitions": [], "first": [(topic, 0)], "again": [(topic, 0)], "unknown partition": [(topic, 2)],
-                       "unknown topic": [(topic, 1), (peer.name("none"), 0)], "internal topic": [("__transaction_state", 0)]}.items():
+    for case, rows in {
+        "no partitions": [],
+        "first": [(topic, 0)],
+        "again": [(topic, 0)],
+        "unknown partition": [(topic, 2)],
+        "unknown topic": [(topic, 1), (peer.name("none"), 0)],
+        "internal topic": [("__transaction_state", 0)],
+    }.items():
         note(peer, case, producer, producer.add(*rows, version=version))
     for case, other in strangers(producer):
         note(peer, case, other, other.add((topic, 1), version=version))
@@ -83,7 +93,12 @@ def produce_transactional(peer, version):
     producer = restarted(peer, version >= 12)
 
     def ask(case, sender=producer, partition=0, **fields):
-        note(peer, f"transaction, {case}", sender, sender.produce(topic, partition, b"v", topic_id, version=version, **fields))
+        note(
+            peer,
+            f"transaction, {case}",
+            sender,
+            sender.produce(topic, partition, b"v", topic_id, version=version, **fields),
+        )
 
     ask("not added")
     producer.write(topic, 0, b"v")
@@ -143,8 +158,14 @@ def txn_offset_commit(peer, version):
 
     def fetch(case):
         for stable_only in (False, True):
-            peer.ask(f"{case}, require_stable {stable_only}", "OffsetFetch", 7, group_id=group, require_stable=stable_only,
-                     topics=[{"name": topic, "partition_indexes": [0, 1]}])
+            peer.ask(
+                f"{case}, require_stable {stable_only}",
+                "OffsetFetch",
+                7,
+                group_id=group,
+                require_stable=stable_only,
+                topics=[{"name": topic, "partition_indexes": [0, 1]}],
+            )
 
     ask("not added")
     for case, other in strangers(producer):
@@ -164,7 +185,11 @@ def txn_offset_commit(peer, version):
 def commit_as_members(peer, topic, ask):
     def member(case, names, **fields):
         epoch = names.get("generation_id", names.get("member_epoch"))
-        ask(case, group=names["group_id"], **{"member_id": names["member_id"], "generation_id_or_member_epoch": epoch, **fields})
+        ask(
+            case,
+            group=names["group_id"],
+            **{"member_id": names["member_id"], "generation_id_or_member_epoch": epoch, **fields},
+        )
 
     member("unknown group", {"group_id": peer.group("none"), "member_id": "m", "generation_id": 1})
     classic = stable(peer, peer.group("classic"), group_instance_id="i")
@@ -196,22 +221,38 @@ def fetch_transactions(peer, version):
     topic, topic_id, _ = mixed_log(peer)
     for level in (0, 1):
         for offset in (0, 3, 4, 5):
-            peer.ask(f"transactions, isolation {level}, offset {offset}", isolation_level=level, topics=[
-                {"topic": topic, "topic_id": topic_id, "partitions": [{"fetch_offset": offset, "partition_max_bytes": 1 << 20}]}])
+            peer.ask(
+                f"transactions, isolation {level}, offset {offset}",
+                isolation_level=level,
+                topics=[
+                    {
+                        "topic": topic,
+                        "topic_id": topic_id,
+                        "partitions": [{"fetch_offset": offset, "partition_max_bytes": 1 << 20}],
+                    }
+                ],
+            )
 
 
 @scenario("ListOffsets")
 def list_stable_offsets(peer, version):
     topic, _, _ = mixed_log(peer)
     for level in (0, 1):
-        peer.ask(f"transactions, isolation {level}", replica_id=-1, isolation_level=level,
-                 topics=[{"name": topic, "partitions": [{"timestamp": -1}]}])
+        peer.ask(
+            f"transactions, isolation {level}",
+            replica_id=-1,
+            isolation_level=level,
+            topics=[{"name": topic, "partitions": [{"timestamp": -1}]}],
+        )
 
 
 @scenario("DescribeProducers")
 def describe_producers(peer, _):
     topic, _, _ = mixed_log(peer)
-    peer.ask("topics", topics=[{"name": topic, "partition_indexes": [0, 1, 2]}, {"name": peer.name("none"), "partition_indexes": [0]}])
+    peer.ask(
+        "topics",
+        topics=[{"name": topic, "partition_indexes": [0, 1, 2]}, {"name": peer.name("none"), "partition_indexes": [0]}],
+    )
     peer.ask("no topics")
 
 
@@ -219,7 +260,9 @@ def describe_producers(peer, _):
 def describe_transactions(peer, _):
     topic, _, producer = mixed_log(peer)
     producer.write(topic, 1, b"open")
-    peer.ask("open, idle and unknown", transactional_ids=[producer.id, started(peer, suffix="idle").id, peer.name("none")])
+    peer.ask(
+        "open, idle and unknown", transactional_ids=[producer.id, started(peer, suffix="idle").id, peer.name("none")]
+    )
     peer.ask("empty ID", transactional_ids=[""])
     producer.end(True)
     producer.wait_ended()
@@ -231,12 +274,21 @@ def list_transactions(peer, version):
     _, _, producer = mixed_log(peer)
     started(peer, suffix="idle")
     settled(peer.wire, "ListTransactions", 0)
-    for case, fields in {"all": {}, "state": {"state_filters": ["Ongoing", "Dead"]}, "unknown state": {"state_filters": ["ongoing"]},
-                         "producer": {"producer_id_filters": [1 << 40, producer.producer_id]}, "duration": {"duration_filter": 3600000},
-                         "pattern": {"transactional_id_pattern": ".*idle"}, "part of an ID": {"transactional_id_pattern": "idle"},
-                         "empty pattern": {"transactional_id_pattern": ""}, "invalid pattern": {"transactional_id_pattern": "("}}.items():
+    for case, fields in {
+        "all": {},
+        "state": {"state_filters": ["Ongoing", "Dead"]},
+        "unknown state": {"state_filters": ["ongoing"]},
+        "producer": {"producer_id_filters": [1 << 40, producer.producer_id]},
+        "duration": {"duration_filter": 3600000},
+        "pattern": {"transactional_id_pattern": ".*idle"},
+        "part of an ID": {"transactional_id_pattern": "idle"},
+        "empty pattern": {"transactional_id_pattern": ""},
+        "invalid pattern": {"transactional_id_pattern": "("},
+    }.items():
         answer = peer.ask(case, **fields)
-        answer["transaction_states"] = sorted((row for row in answer["transaction_states"] if row["transactional_id"].startswith(peer.prefix)), key=str)
+        answer["transaction_states"] = sorted(
+            (row for row in answer["transaction_states"] if row["transactional_id"].startswith(peer.prefix)), key=str
+        )
 
 
 @scenario("WriteTxnMarkers")
@@ -244,11 +296,26 @@ def write_txn_markers(peer, version):
     topic, _, producer = mixed_log(peer)
 
     def ask(case, **fields):
-        return peer.ask(case, markers=[{"producer_id": producer.producer_id, "producer_epoch": producer.epoch,
-                                        "topics": [{"name": topic, "partition_indexes": [0]}], **fields}])
+        return peer.ask(
+            case,
+            markers=[
+                {
+                    "producer_id": producer.producer_id,
+                    "producer_epoch": producer.epoch,
+                    "topics": [{"name": topic, "partition_indexes": [0]}],
+                    **fields,
+                }
+            ],
+        )
 
     def stable_offset():
-        answer = peer.call("ListOffsets", 2, replica_id=-1, isolation_level=1, topics=[{"name": topic, "partitions": [{"timestamp": -1}]}])
+        answer = peer.call(
+            "ListOffsets",
+            2,
+            replica_id=-1,
+            isolation_level=1,
+            topics=[{"name": topic, "partitions": [{"timestamp": -1}]}],
+        )
         return answer["topics"][0]["partitions"][0]["offset"]
 
     ask("old epoch", producer_epoch=0)

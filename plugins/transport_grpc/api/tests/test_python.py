@@ -17,8 +17,12 @@ from grpc_tools import protoc
 
 PROGRAM, PLUGIN, PROTO = sys.argv[1:4]
 WAIT_S = 120  # a wait that takes this long is a hang
-FILES = ["streamit/v1/streamit.proto", "grpc/health/v1/health.proto",
-         "grpc/reflection/v1/reflection.proto", "grpc/reflection/v1alpha/reflection.proto"]
+FILES = [
+    "streamit/v1/streamit.proto",
+    "grpc/health/v1/health.proto",
+    "grpc/reflection/v1/reflection.proto",
+    "grpc/reflection/v1alpha/reflection.proto",
+]
 
 
 def generate(folder):
@@ -30,8 +34,16 @@ def generate(folder):
             text = source.read()
         with open(os.path.join(folder, "proto", moved), "w", encoding="utf-8") as target:
             target.write(text)
-        code = protoc.main(["protoc", "-I", os.path.join(folder, "proto"), "--python_out=" + folder,
-                            "--grpc_python_out=" + folder, moved])
+        code = protoc.main(
+            [
+                "protoc",
+                "-I",
+                os.path.join(folder, "proto"),
+                "--python_out=" + folder,
+                "--grpc_python_out=" + folder,
+                moved,
+            ]
+        )
         assert code == 0, name
     sys.path.insert(0, folder)
 
@@ -49,8 +61,7 @@ class Server(unittest.TestCase):
     """Starts the program for each test; at the end it must stop by itself with nothing held."""
 
     def setUp(self):
-        self.program = subprocess.Popen([PROGRAM, PLUGIN], stdin=subprocess.PIPE,
-                                        stdout=subprocess.PIPE, text=True)
+        self.program = subprocess.Popen([PROGRAM, PLUGIN], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.address = "127.0.0.1:" + self.line("port ").split()[1]
         self.channel = grpc.insecure_channel(self.address)
         self.api = streamit_pb2_grpc.StreamItStub(self.channel)
@@ -137,18 +148,30 @@ class Records(Server):
             failure, error = self.failure(self.api.FindLeader, find, metadata=header and bearer(header))
             self.assertEqual(failure.details(), "THROTTLED: %s is over its quota" % principal)
             self.assertEqual(error.retry_after_ms, 10)
-        for header, code in [("Bearer bad", grpc.StatusCode.UNAUTHENTICATED), ("Basic eDp5", grpc.StatusCode.UNIMPLEMENTED)]:
+        for header, code in [
+            ("Bearer bad", grpc.StatusCode.UNAUTHENTICATED),
+            ("Basic eDp5", grpc.StatusCode.UNIMPLEMENTED),
+        ]:
             for call, request in [(self.api.FindLeader, find), (self.api.Produce, pb.ProduceRequest())]:
                 failure, error = self.failure(call, request, metadata=bearer(header))
                 self.assertEqual(failure.code(), code)
                 self.assertEqual(error.retry_after_ms, 0)
-        self.assertIn("the token of 127.0.0.1:", self.failure(self.api.FindLeader, find, metadata=bearer("Bearer bad"))[0].details())
+        self.assertIn(
+            "the token of 127.0.0.1:",
+            self.failure(self.api.FindLeader, find, metadata=bearer("Bearer bad"))[0].details(),
+        )
 
     def test_retry_after(self):
         fetched = self.api.Fetch(pb.FetchRequest(partitions=[pb.FetchPartition(topic="throttled")]), timeout=WAIT_S)
-        self.assertEqual((fetched.partitions[0].error.code, fetched.partitions[0].error.retry_after_ms), (pb.THROTTLED, 8))
-        listed = self.api.ListOffsets(pb.ListOffsetsRequest(partitions=[pb.ListOffsetsPartition(topic="throttled")]), timeout=WAIT_S)
-        self.assertEqual((listed.partitions[0].error.code, listed.partitions[0].error.retry_after_ms), (pb.THROTTLED, 9))
+        self.assertEqual(
+            (fetched.partitions[0].error.code, fetched.partitions[0].error.retry_after_ms), (pb.THROTTLED, 8)
+        )
+        listed = self.api.ListOffsets(
+            pb.ListOffsetsRequest(partitions=[pb.ListOffsetsPartition(topic="throttled")]), timeout=WAIT_S
+        )
+        self.assertEqual(
+            (listed.partitions[0].error.code, listed.partitions[0].error.retry_after_ms), (pb.THROTTLED, 9)
+        )
 
     def test_errors(self):
         result = self.produce("not-leader", b"x")
@@ -195,7 +218,7 @@ class Records(Server):
                 bad[seed.randrange(len(bad))] = seed.randrange(256)
             for call in (produce, fetch):
                 try:
-                    call(bytes(bad[:seed.randrange(len(bad) + 1)]), timeout=WAIT_S)
+                    call(bytes(bad[: seed.randrange(len(bad) + 1)]), timeout=WAIT_S)
                 except grpc.RpcError as error:
                     self.assertIn(error.code(), allowed)
         self.assertFalse(self.produce("order", b"still here").HasField("error"))
@@ -205,8 +228,10 @@ class Records(Server):
         self.assertEqual((len(created.topic_id), created.partitions, created.replication), (16, 3, 1))
         names = [t.name for t in self.api.ListTopics(pb.ListTopicsRequest(), timeout=WAIT_S).topics]
         self.assertIn("b", names)
-        self.api.AlterTopic(pb.AlterTopicRequest(
-            name="b", partitions=5, config=[pb.ConfigEntry(key="k", value="v", reset=True)]), timeout=WAIT_S)
+        self.api.AlterTopic(
+            pb.AlterTopicRequest(name="b", partitions=5, config=[pb.ConfigEntry(key="k", value="v", reset=True)]),
+            timeout=WAIT_S,
+        )
         topic = self.api.DescribeTopic(pb.DescribeTopicRequest(name="b"), timeout=WAIT_S).topic
         self.assertEqual(len(topic.partitions), 5)
         self.assertEqual(topic.config[0].source, pb.CONFIG_NODE)
@@ -291,9 +316,10 @@ class Lifecycle(Server):
         thread = threading.Thread(target=follow)
         thread.start()
         self.assertEqual(states.get(timeout=WAIT_S), health_pb2.HealthCheckResponse.SERVING)
-        waiting = [self.api.Fetch.future(
-            pb.FetchRequest(max_wait_ms=3600000, partitions=[pb.FetchPartition(topic="order")]))
-            for _ in range(100)]
+        waiting = [
+            self.api.Fetch.future(pb.FetchRequest(max_wait_ms=3600000, partitions=[pb.FetchPartition(topic="order")]))
+            for _ in range(100)
+        ]
         self.assertEqual(self.produce("throttled", b"x").error.retry_after_ms, 7)
         self.assertEqual(self.tell("drain"), "drained OK")
         for call in waiting:
@@ -321,28 +347,34 @@ class Lifecycle(Server):
     def test_reflection(self):
         for messages, stubs in ((reflection_pb2, reflection_pb2_grpc), (alpha_pb2, alpha_pb2_grpc)):
             request = messages.ServerReflectionRequest
-            requests = [request(list_services=""),
-                        request(file_containing_symbol="streamit.v1.StreamIt.Produce"),
-                        request(file_by_filename="streamit/v1/streamit.proto"),
-                        request(file_containing_symbol="nothing.at.all"),
-                        request(all_extension_numbers_of_type="streamit.v1.Error"),
-                        request()]
+            requests = [
+                request(list_services=""),
+                request(file_containing_symbol="streamit.v1.StreamIt.Produce"),
+                request(file_by_filename="streamit/v1/streamit.proto"),
+                request(file_containing_symbol="nothing.at.all"),
+                request(all_extension_numbers_of_type="streamit.v1.Error"),
+                request(),
+            ]
             stub = stubs.ServerReflectionStub(self.channel)
             answers = list(stub.ServerReflectionInfo(iter(requests), timeout=WAIT_S))
             self.assertEqual(len(answers), len(requests))
             services = sorted(s.name for s in answers[0].list_services_response.service)
-            self.assertEqual(services, ["grpc.health.v1.Health",
-                                        "grpc.reflection.v1.ServerReflection",
-                                        "grpc.reflection.v1alpha.ServerReflection",
-                                        "streamit.v1.StreamIt"])
+            self.assertEqual(
+                services,
+                [
+                    "grpc.health.v1.Health",
+                    "grpc.reflection.v1.ServerReflection",
+                    "grpc.reflection.v1alpha.ServerReflection",
+                    "streamit.v1.StreamIt",
+                ],
+            )
             for answer in answers[1:3]:
                 data = answer.file_descriptor_response.file_descriptor_proto[0]
                 file = descriptor_pb2.FileDescriptorProto.FromString(data)
                 own = descriptor_pb2.FileDescriptorProto()
                 pb.DESCRIPTOR.CopyToProto(own)
                 self.assertEqual(file.package, "streamit.v1")
-                self.assertEqual([m.name for m in file.message_type],
-                                 [m.name for m in own.message_type])
+                self.assertEqual([m.name for m in file.message_type], [m.name for m in own.message_type])
             self.assertEqual([a.error_response.error_code for a in answers[3:]], [5, 5, 3])
             self.assertEqual(answers[3].original_request, requests[3])
 
@@ -359,7 +391,8 @@ class Lifecycle(Server):
         watch = health_pb2_grpc.HealthStub(self.channel).Watch(health_pb2.HealthCheckRequest())
         next(watch)
         fetch = self.api.Fetch.future(
-            pb.FetchRequest(max_wait_ms=3600000, partitions=[pb.FetchPartition(topic="order")]))
+            pb.FetchRequest(max_wait_ms=3600000, partitions=[pb.FetchPartition(topic="order")])
+        )
         self.produce("throttled", b"x")
         self.program.communicate(timeout=WAIT_S)
         self.assertEqual(self.program.returncode, 0)

@@ -166,8 +166,13 @@ def run(name, *args):
         if "transport" in name:
             args += ("--set", "port=0", "--request", os.path.join(folder, "request"))
             subprocess.run([sys.executable, WRITE_REQUEST, "kafka", args[-1]], timeout=60, check=True)
-        return subprocess.run([TOOL, os.path.join(MUTANTS, name + ".so"), "--seed", "1", "--dir", folder, *args],
-                              capture_output=True, text=True, timeout=500, check=False)
+        return subprocess.run(
+            [TOOL, os.path.join(MUTANTS, name + ".so"), "--seed", "1", "--dir", folder, *args],
+            capture_output=True,
+            text=True,
+            timeout=500,
+            check=False,
+        )
 
 
 class Mutants(unittest.TestCase):
@@ -178,8 +183,17 @@ class Mutants(unittest.TestCase):
         self.assertGreaterEqual(len(bugs), 10)
 
     def test_control(self):
-        for name in ("none", "none_memory", "none_peer", "none_metadata", "none_assignment", "none_objects", "none_replication",
-                     "none_transport", "none_validator"):
+        for name in (
+            "none",
+            "none_memory",
+            "none_peer",
+            "none_metadata",
+            "none_assignment",
+            "none_objects",
+            "none_replication",
+            "none_transport",
+            "none_validator",
+        ):
             done = run(name)
             self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
             self.assertRegex(done.stdout, r"\n\d+ passed, 0 failed, \d+ skipped\n$")
@@ -195,8 +209,9 @@ class Mutants(unittest.TestCase):
     def test_damage_without_descriptors(self):
         """Damage is tested in the files of an engine that hands none of them out."""
         self.assertIn("PASS storage.damage", run("journal_fdatasync", "--case", "damage").stdout)
-        self.assertIn("SKIP storage.damage: the plugin keeps no files",
-                      run("journal_elsewhere", "--case", "damage").stdout)
+        self.assertIn(
+            "SKIP storage.damage: the plugin keeps no files", run("journal_elsewhere", "--case", "damage").stdout
+        )
 
     def check(self, name):
         cases, reason, limit = CAUGHT_BY[name]
