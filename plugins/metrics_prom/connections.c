@@ -9,6 +9,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/xalloc.h"
+
 enum { FEW_PART = 8 }; /* up to this fraction of the connections, all holders are equal */
 
 struct prom_connection {
@@ -145,8 +147,9 @@ struct prom_connection *prom_connection_open(struct prom_connections *all, int f
     prom_peer_format(from, peer);
     client_name_of(&(struct sti_request){.peer = peer}, owner);
 
-    struct prom_connection *connection = calloc(1, sizeof *connection);
-    if (connection == NULL || (connection->address = pool_open(&all->pool, owner)) == NULL) {
+    struct prom_connection *connection = xcalloc(1, sizeof *connection);
+    connection->address = pool_open(&all->pool, owner);
+    if (connection->address == NULL) {
         free(connection);
         (void)shutdown(fd, SHUT_RDWR);
         return NULL;

@@ -11,6 +11,7 @@
 
 #include "connections.h"
 #include "host_names.h"
+#include "lib/base/xalloc.h"
 #include "pages.h"
 
 struct prom_query {
@@ -102,10 +103,7 @@ static void on_done(struct console_query *console)
 struct prom_query *prom_query_start(struct console *console, struct MHD_Connection *connection,
                                     const char *url, bool foreign, bool as_local)
 {
-    struct prom_query *q = calloc(1, sizeof *q);
-    if (q == NULL) {
-        return NULL;
-    }
+    struct prom_query *q = xcalloc(1, sizeof *q);
 
     const struct sockaddr *from =
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;

@@ -16,8 +16,7 @@ struct prom_query;
 /* Suspend the connection and start a query. The connection resumes when the result is ready.
  * @param url      begins with `/console/`, or is a private page
  * @param foreign  as in struct console_query
- * @param as_local treat the client as if it were on this machine
- * @return NULL if memory has run out; the connection is then not suspended */
+ * @param as_local treat the client as if it were on this machine */
 struct prom_query *prom_query_start(struct console *console, struct MHD_Connection *connection,
                                     const char *url, bool foreign, bool as_local);
 bool prom_query_succeeded(const struct prom_query *query);

@@ -6,6 +6,7 @@
 
 #include "exposition.h"
 #include "lib/base/option_row.h"
+#include "lib/base/xalloc.h"
 #include "lib/console/console.h"
 #include "lib/tls/options.h"
 #include "server.h"
@@ -69,22 +70,16 @@ static int tls_create(struct prom *prom, struct sti_err *err)
 static int prom_create(const struct sti_host *host, const void *conf, void **self,
                        struct sti_err *err)
 {
-    struct prom *prom = calloc(1, sizeof *prom);
-    bool asks = ((const struct prom_conf *)conf)->console || console_has_auth(host);
-
+    struct prom *prom = xcalloc(1, sizeof *prom);
     *self = prom;
-    if (prom != NULL) {
-        prom->host = host;
-        prom->conf = conf;
-        prom->console =
-            asks ? console_new(host, (uint64_t)prom->conf->queries_max,
-                               pool_client_limit(host, (uint64_t)prom->conf->queries_max))
-                 : NULL;
-    }
+    prom->host = host;
+    prom->conf = conf;
 
-    if (prom == NULL || (asks && prom->console == NULL)) {
-        free(prom);
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
+    /* Permission to read /metrics is checked by a query of the console too. */
+    if (prom->conf->console || console_has_auth(host)) {
+        uint64_t queries_max = (uint64_t)prom->conf->queries_max;
+        prom->console =
+            xcheck(console_new(host, queries_max, pool_client_limit(host, queries_max)));
     }
 
     int rc = tls_create(prom, err);

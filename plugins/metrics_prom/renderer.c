@@ -5,6 +5,8 @@
 #include <sys/param.h>
 #include <time.h>
 
+#include "lib/base/xalloc.h"
+
 enum {
     PAUSE_FACTOR = 3, /* the pause is this multiple of the CPU time of the page */
     PAUSE_MAX_US = 1000000
@@ -70,11 +72,9 @@ static void render(struct prom_renderer *renderer)
     uint64_t round = ++renderer->round, began_us = clock_us(CLOCK_THREAD_CPUTIME_ID);
     pthread_mutex_unlock(&renderer->mu);
 
-    struct prom_shared_page *shared = calloc(1, sizeof *shared);
-    if (shared != NULL) {
-        atomic_init(&shared->refs, 1);
-        prom_page_make(&shared->page, renderer->host, "GET", "/metrics", 0);
-    }
+    struct prom_shared_page *shared = xcalloc(1, sizeof *shared);
+    atomic_init(&shared->refs, 1);
+    prom_page_make(&shared->page, renderer->host, "GET", "/metrics", 0);
 
     uint64_t pause_us = (clock_us(CLOCK_THREAD_CPUTIME_ID) - began_us) * PAUSE_FACTOR;
     uint64_t until_us = clock_us(CLOCK_MONOTONIC) + MIN(pause_us, PAUSE_MAX_US);
@@ -130,10 +130,7 @@ bool prom_renderer_add(struct prom_renderer *renderer, struct prom_scrape *scrap
 
 struct prom_renderer *prom_renderer_start(const struct sti_host *host, uint32_t waiting_max)
 {
-    struct prom_renderer *renderer = malloc(sizeof *renderer);
-    if (renderer == NULL) {
-        return NULL;
-    }
+    struct prom_renderer *renderer = xmalloc(sizeof *renderer);
 
     *renderer = (struct prom_renderer){.host = host, .count_max = waiting_max};
     pthread_mutex_init(&renderer->mu, NULL);

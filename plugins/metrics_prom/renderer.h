@@ -28,14 +28,14 @@ struct prom_shared_page {
 struct prom_scrape {
     struct MHD_Connection *connection;
     const struct prom_connection *client;
-    struct prom_shared_page *result; /* NULL: the client has gone, or memory has run out */
+    struct prom_shared_page *result; /* NULL: the client has gone */
     /* used by the renderer */
     struct list_node node;
     uint64_t round; /* the number of the page that it waits for */
 };
 
 /* @param waiting_max  the number of connections that can be open
- * @return NULL if there is no memory or thread */
+ * @return NULL if the thread cannot be started */
 struct prom_renderer *prom_renderer_start(const struct sti_host *host, uint32_t waiting_max);
 /* Suspend the connection. It resumes when `result` is set.
  * @return false if the renderer is stopped; the connection is then not suspended */

@@ -15,6 +15,7 @@
 #include "connections.h"
 #include "console_http.h"
 #include "host_names.h"
+#include "lib/base/xalloc.h"
 #include "pages.h"
 #include "renderer.h"
 
@@ -390,9 +391,9 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     }
 
     if (request == NULL && !has_body(connection)) {
-        *context = calloc(1, sizeof *request);
-        server->active += *context != NULL;
-        return *context != NULL ? MHD_YES : MHD_NO;
+        *context = xcalloc(1, sizeof *request);
+        server->active++;
+        return MHD_YES;
     }
 
     /* A daemon that is stopping drops a response, and may ask again. It is charged only once. */
@@ -426,7 +427,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     } else if (needs_broker(server, method, url)) {
         request->query = prom_query_start(server->console, connection, url, foreign,
                                           counts_as_local(server, connection));
-        return request->query != NULL ? MHD_YES : MHD_NO;
+        return MHD_YES;
     }
 
     bool allowed = (flags & (PROM_UNAUTHORIZED | PROM_FOREIGN)) == 0;
@@ -520,10 +521,7 @@ int prom_server_start(struct prom_server **out, const struct sti_host *host,
     int fd = -1;
 
     *out = NULL;
-    struct prom_server *server = calloc(1, sizeof *server);
-    if (server == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: no memory to start", host->instance);
-    }
+    struct prom_server *server = xcalloc(1, sizeof *server);
 
     int rc = host->listen(host->ctx, conf->address, (uint16_t)conf->port, &fd, err);
     if (rc != STI_OK) {

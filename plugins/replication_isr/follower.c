@@ -377,10 +377,7 @@ static void heartbeat_done(struct sti_peer_call *call, int status, const struct 
 static void heartbeat_send(struct isr_fetcher *fetcher, uint64_t session)
 {
     struct isr *isr = fetcher->node->isr;
-    struct sti_peer_call *call = malloc(sizeof *call);
-    if (call == NULL) {
-        return;
-    }
+    struct sti_peer_call *call = xmalloc(sizeof *call);
 
     const struct isr_head head = {.version = ISR_WIRE_VERSION,
                                   .channel = channel_of(fetcher),

@@ -17,6 +17,7 @@
 #include "lib/base/cursor.h"
 #include "lib/base/hash_table.h"
 #include "lib/base/list.h"
+#include "lib/base/xalloc.h"
 #include "streamit/peer.h"
 #include "streamit/replication.h"
 #include "wire.h"
@@ -350,8 +351,8 @@ void isr_run_deferred(struct isr_partition *part, struct isr_deferred *deferred)
 void isr_tick(struct sti_task *task);
 
 /* ---- leader_fetch.c: responses to followers -------------------------------------------------- */
-/* Initialize a responder that is all zero. @return false if memory has run out */
-bool isr_responder_init(struct isr_responder *responder, struct isr_node *node);
+/* Initialize a responder that is all zero. */
+void isr_responder_init(struct isr_responder *responder, struct isr_node *node);
 /* Free the memory of a responder. */
 void isr_responder_fini(struct isr_responder *responder);
 /* The handler of the peer service "replica". */
@@ -423,7 +424,7 @@ int isr_fetch_range(struct sti_replication_partition *opaque, int32_t leader, in
 void isr_range_handle(struct isr *isr, struct sti_peer_incoming *incoming);
 
 /* ---- nodes.c --------------------------------------------------------------------------------- */
-/* Return the node with this id; create it if necessary. @return NULL if memory has run out */
+/* Return the node with this id; create it if necessary. */
 struct isr_node *isr_node(struct isr *isr, int32_t id);
 /* Record the addresses, incarnations and liveness of the cluster's nodes. */
 void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint32_t count);

@@ -237,17 +237,14 @@ static bool can_join_isr(const struct isr_partition *part, const struct isr_repl
 
 static void change_done(struct sti_isr_change *op, int status, const struct sti_err *err);
 
-/* Propose the ISR that in_next describes. If memory runs out, the next tick retries. */
+/* Propose the ISR that in_next describes. */
 static void propose_isr(struct isr_partition *part, struct isr_deferred *deferred)
 {
     STI_ASSERT(part->next_count > 0 && part->change == NULL);
     uint32_t count = part->next_count, lost_max = part->isr_count;
 
-    struct isr_change *change =
-        calloc(1, sizeof *change + count * sizeof(uint64_t) + (count + lost_max) * sizeof(int32_t));
-    if (change == NULL) {
-        return;
-    }
+    struct isr_change *change = xcalloc(1, sizeof *change + count * sizeof(uint64_t) +
+                                               (count + lost_max) * sizeof(int32_t));
 
     int32_t *nodes = (int32_t *)(void *)(change->incarnations + count), *lost = nodes + count;
     const struct sti_node *self = part->isr->host->node;
@@ -526,15 +523,7 @@ struct isr_replica *isr_replica_of(const struct isr_partition *part, int32_t nod
 static void replica_add(struct isr_partition *part, int32_t id)
 {
     struct isr_node *node = isr_node(part->isr, id);
-    struct isr_replica *r = node == NULL ? NULL : calloc(1, sizeof *r);
-    if (r == NULL) {
-        sti_log(part->isr->host, STI_LOG_ERROR, "replica_not_served",
-                "no memory for the state of a follower: it cannot join the in-sync replicas until "
-                "the next change",
-                STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
-                STI_F_INT("node", id));
-        return;
-    }
+    struct isr_replica *r = xcalloc(1, sizeof *r);
 
     r->part = part;
     r->node = node;

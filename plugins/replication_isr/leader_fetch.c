@@ -618,10 +618,9 @@ static void response_abandon(struct isr_responder *responder)
         return;
     }
 
-    struct isr_response *next = calloc(1, sizeof *next);
+    struct isr_response *next = xcalloc(1, sizeof *next);
     int pending = READ_PENDING;
-    if (next == NULL ||
-        !atomic_compare_exchange_strong(&responder->response->handoff, &pending, READ_ABANDONED)) {
+    if (!atomic_compare_exchange_strong(&responder->response->handoff, &pending, READ_ABANDONED)) {
         free(next);
         return;
     }
@@ -785,10 +784,10 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
         return;
     }
 
-    int rc = node == NULL ? STI_E_NO_MEMORY : STI_OK;
+    int rc = STI_OK;
     struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count), starts;
     bool parsed = request_parse(&cursor, &head, &starts);
-    if (!parsed || (node != NULL && head.channel >= node->channel_count)) {
+    if (!parsed || head.channel >= node->channel_count) {
         rc = STI_E_INVALID_ARGUMENT;
     }
 
@@ -842,12 +841,9 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
 
 /* ---- lifecycle ------------------------------------------------------------------------------- */
 
-bool isr_responder_init(struct isr_responder *responder, struct isr_node *node)
+void isr_responder_init(struct isr_responder *responder, struct isr_node *node)
 {
-    responder->response = calloc(1, sizeof *responder->response);
-    if (responder->response == NULL) {
-        return false;
-    }
+    responder->response = xcalloc(1, sizeof *responder->response);
 
     responder->response->responder = responder;
     responder->node = node;
@@ -855,15 +851,12 @@ bool isr_responder_init(struct isr_responder *responder, struct isr_node *node)
     pthread_mutex_init(&responder->mu, NULL);
     responder->task.run = responder_run;
     responder->timer.task.run = timer_run;
-    return true;
 }
 
 void isr_responder_fini(struct isr_responder *responder)
 {
-    if (responder->response != NULL) {
-        free(responder->response);
-        pthread_mutex_destroy(&responder->mu);
-    }
+    free(responder->response);
+    pthread_mutex_destroy(&responder->mu);
 }
 
 void isr_responder_stop(struct isr_responder *responder)

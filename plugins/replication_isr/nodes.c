@@ -92,23 +92,15 @@ static void node_free(struct isr_node *node)
 
 static struct isr_node *node_new(struct isr *isr, int32_t id)
 {
-    struct isr_node *node = calloc(1, sizeof *node);
-    if (node == NULL) {
-        return NULL;
-    }
+    struct isr_node *node = xcalloc(1, sizeof *node);
 
     uint32_t channels = count_live_channels(isr) + 1;
-    node->fetcher = calloc(channels, sizeof *node->fetcher);
-    node->responder = calloc(channels, sizeof *node->responder);
-    bool ok = node->fetcher != NULL && node->responder != NULL;
-    for (uint32_t i = 0; i < channels && ok; i++) {
+    node->fetcher = xcalloc(channels, sizeof *node->fetcher);
+    node->responder = xcalloc(channels, sizeof *node->responder);
+    node->channel_count = channels;
+    for (uint32_t i = 0; i < channels; i++) {
         isr_fetcher_init(&node->fetcher[i], node);
-        ok = isr_responder_init(&node->responder[i], node);
-        node->channel_count++;
-    }
-    if (!ok) {
-        node_free(node);
-        return NULL;
+        isr_responder_init(&node->responder[i], node);
     }
 
     node->isr = isr;
@@ -135,7 +127,7 @@ struct isr_node *isr_node(struct isr *isr, int32_t id)
     for (node = atomic_load(&isr->nodes); node != NULL && node->id != id; node = node->next) {
     }
 
-    if (node == NULL && created != NULL) {
+    if (node == NULL) {
         created->next = atomic_load(&isr->nodes);
         atomic_store(&isr->nodes, created);
         node = created;
@@ -170,7 +162,7 @@ void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint
     }
     for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
         const struct sti_replication_node *row = row_of(nodes, count, node->id);
-        char *address = row == NULL ? NULL : strdup(row->address);
+        char *address = row == NULL ? NULL : xstrdup(row->address);
         atomic_store(&node->incarnation, row == NULL ? 0 : row->incarnation);
         atomic_store(&node->up, row != NULL && row->up);
         size_channels(node);
@@ -181,12 +173,10 @@ void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint
 
         pthread_mutex_lock(&isr->mu);
         char *old = node->address;
-        node->address = row != NULL && address == NULL ? old : address; /* no memory: keep */
+        node->address = address;
         pthread_mutex_unlock(&isr->mu);
 
-        if (old != node->address) {
-            free(old);
-        }
+        free(old);
     }
     isr_connect(isr);
 }
@@ -265,7 +255,7 @@ static void connect_one(struct isr_fetcher *fetcher)
 
     pthread_mutex_lock(&isr->mu);
     const char *current = fetcher->node->address;
-    char *address = needed && current != NULL ? strdup(current) : NULL;
+    char *address = needed && current != NULL ? xstrdup(current) : NULL;
     pthread_mutex_unlock(&isr->mu);
 
     bool same = fetcher->dialed != NULL && address != NULL && strcmp(fetcher->dialed, address) == 0;

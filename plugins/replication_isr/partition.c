@@ -118,26 +118,22 @@ int isr_open(void *self, const struct sti_replication_open *args,
              struct sti_replication_partition **out, struct sti_err *err)
 {
     size_t topic_len = strlen(args->topic) + 1;
-    struct isr_partition *part = calloc(1, sizeof *part + topic_len);
+    struct isr_partition *part = xcalloc(1, sizeof *part + topic_len);
+
+    part->isr = self;
+    part->ops = args->ops;
+    part->ctx = args->ctx;
+    part->index = args->partition;
+    part->leader_epoch = part->partition_epoch = -1;
+    part->generation = part->early_generation = args->role->generation - 1;
+    memcpy(part->topic_id, args->topic_id, sizeof part->topic_id);
+    memcpy(part->topic, args->topic, topic_len);
+    atomic_init(&part->refs, 1);
+    pthread_mutex_init(&part->mu, NULL);
 
     *out = NULL;
-    if (part != NULL) {
-        part->isr = self;
-        part->ops = args->ops;
-        part->ctx = args->ctx;
-        part->index = args->partition;
-        part->leader_epoch = part->partition_epoch = -1;
-        part->generation = part->early_generation = args->role->generation - 1;
-        memcpy(part->topic_id, args->topic_id, sizeof part->topic_id);
-        memcpy(part->topic, args->topic, topic_len);
-        atomic_init(&part->refs, 1);
-        pthread_mutex_init(&part->mu, NULL);
-    }
-
-    if (part == NULL || !table_add(part)) {
-        if (part != NULL) {
-            isr_unref(part);
-        }
+    if (!table_add(part)) {
+        isr_unref(part);
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to open partition %s-%d", args->topic,
                            args->partition);
     }

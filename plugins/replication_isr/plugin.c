@@ -106,12 +106,10 @@ static void metrics_init(struct isr *isr)
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    struct isr *isr = calloc(1, sizeof *isr);
+    struct isr *isr = xcalloc(1, sizeof *isr);
+    (void)err;
 
     *self = isr;
-    if (isr == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for replication");
-    }
 
     isr->host = host;
     isr->conf = conf;

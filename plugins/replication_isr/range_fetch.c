@@ -126,10 +126,7 @@ int isr_fetch_range(struct sti_replication_partition *opaque, int32_t leader, in
     struct isr *isr = part->isr;
     struct isr_node *node = isr_node(isr, leader);
 
-    struct range_call *call = node == NULL ? NULL : calloc(1, sizeof *call);
-    if (call == NULL) {
-        return STI_E_NO_MEMORY;
-    }
+    struct range_call *call = xcalloc(1, sizeof *call);
 
     struct isr_fetcher *fetcher = call->fetcher = &node->fetcher[ISR_CATCH_UP];
     uint64_t bytes_max = MIN(op->max_bytes, isr->response_bytes_max);
@@ -261,8 +258,8 @@ static void respond_run(struct sti_task *task)
 
 void isr_range_handle(struct isr *isr, struct sti_peer_incoming *incoming)
 {
-    struct range_response *response = calloc(1, sizeof *response);
-    int rc = response == NULL ? STI_E_NO_MEMORY : STI_OK;
+    struct range_response *response = xcalloc(1, sizeof *response);
+    int rc = STI_OK;
 
     struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count);
     if (rc == STI_OK &&
