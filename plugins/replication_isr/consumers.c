@@ -30,8 +30,9 @@ bool isr_can_redirect(struct sti_replication_partition *opaque, int32_t node, in
 
     pthread_mutex_lock(&part->mu);
     const struct isr_replica *r = part->leads ? isr_replica_of(part, node) : NULL;
-    bool can = r != NULL && r->can_serve && r->matched && !r->lost && r->log_start <= offset &&
-               offset <= r->written_end && has_fetched_recently(r);
+    bool serves = r != NULL && r->can_serve && r->matched && !r->lost;
+    bool has_offset = serves && r->log_start <= offset && offset <= r->written_end;
+    bool can = has_offset && has_fetched_recently(r);
     pthread_mutex_unlock(&part->mu);
     return can;
 }
@@ -42,10 +43,12 @@ uint64_t isr_serve_until(struct sti_replication_partition *opaque, uint32_t gene
     uint64_t until_us = 0;
 
     pthread_mutex_lock(&part->mu);
-    if (part->fetcher != NULL && part->matched && generation == part->generation &&
-        !atomic_load(&part->isr->stopping)) {
+    bool follows = part->fetcher != NULL && part->matched && generation == part->generation;
+    if (follows && !atomic_load(&part->isr->stopping)) {
         until_us = atomic_load(&part->fetcher->heard_us) +
                    (uint64_t)part->isr->conf->fetch_wait_ms * 1000u + SERVE_GRACE_US;
+
+        /* Tell the leader about the first consumer, so that it sends watermarks at once. */
         if (part->consumers_until_us == 0) {
             isr_position_post(part);
         }

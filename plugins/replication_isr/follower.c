@@ -32,7 +32,7 @@ enum {
     RETRY_RESET_US = 1000000 /* the backoff is reset after this time without a retry */
 };
 
-/* An append or a truncation that a row has caused. */
+/* An append or a truncation that a result has caused. */
 struct isr_job {
     union {
         struct sti_replica_append append;
@@ -41,7 +41,7 @@ struct isr_job {
     struct isr_fetcher *fetcher;
     struct isr_partition *part; /* holds a reference */
     uint32_t generation;        /* the partition's generation at the start */
-    struct isr_fetch_result row;
+    struct isr_fetch_result result;
     uint8_t *joined; /* the batch, if it has arrived in pieces; the only slice borrows it */
     uint32_t slice_count;
     struct sti_slice slices[]; /* the records; each slice holds a reference */
@@ -98,6 +98,7 @@ static void leave_channel(struct isr_fetcher *fetcher)
     pthread_mutex_lock(&fetcher->mu);
     struct list_node *first;
     while ((first = list_first(&fetcher->members)) != NULL) {
+        /* part->mu comes first in the lock order. The reference keeps the partition meanwhile. */
         struct isr_partition *part = STI_CONTAINER_OF(first, struct isr_partition, member);
         (void)atomic_fetch_add(&part->refs, 1);
         pthread_mutex_unlock(&fetcher->mu);
@@ -146,8 +147,10 @@ static void retry_arm(struct isr_fetcher *fetcher)
     isr_arm(fetcher->node->isr, &fetcher->retry_timer, fetcher->retried_us);
 }
 
-/* Queue the position for the next call, or with `later` for a retry. @locks part->mu held */
-static void queue_position(struct isr_partition *part, bool later)
+enum send_time { SEND_NEXT, SEND_ON_RETRY };
+
+/* Queue the position for the next call, or for a retry. @locks part->mu held */
+static void queue_position(struct isr_partition *part, enum send_time when)
 {
     STI_ASSERT_LOCKED(&part->mu);
     struct isr_fetcher *fetcher = part->fetcher;
@@ -156,7 +159,7 @@ static void queue_position(struct isr_partition *part, bool later)
     }
 
     pthread_mutex_lock(&fetcher->mu);
-    if (!later) {
+    if (when == SEND_NEXT) {
         isr_move_to(&fetcher->changed, &part->link);
     } else if (!list_is_linked(&part->link)) {
         isr_move_to(&fetcher->retry, &part->link);
@@ -168,15 +171,17 @@ static void queue_position(struct isr_partition *part, bool later)
 void isr_position_changed(struct isr_partition *part, struct isr_deferred *deferred)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
+    /* A running job queues the position itself when it ends. */
     if (part->fetcher != NULL && !part->busy) {
-        queue_position(part, false);
+        queue_position(part, SEND_NEXT);
         deferred->fetcher = part->fetcher;
     }
 }
 
 void isr_position_post(struct isr_partition *part)
 {
-    queue_position(part, false);
+    queue_position(part, SEND_NEXT);
     pthread_mutex_lock(&part->fetcher->mu);
     schedule_send(part->fetcher);
     pthread_mutex_unlock(&part->fetcher->mu);
@@ -222,6 +227,7 @@ void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool ne
         pthread_mutex_unlock(&part->fetcher->mu);
     }
 
+    /* A stopped replica tries again after an election: the new leader may have its records. */
     if (newer || fetcher == NULL) {
         set_stopped(part, false);
     }
@@ -244,6 +250,7 @@ void isr_follow(struct isr_partition *part, struct isr_fetcher *fetcher, bool ne
         fetcher->retry_us = RETRY_MIN_US; /* the leader may not have its new role yet */
     }
 
+    /* A channel is dialed when it is first needed. */
     bool connect = !fetcher->needed;
     fetcher->needed = true;
     schedule_send(fetcher);
@@ -302,6 +309,8 @@ void isr_fetcher_on_state(void *ctx, struct sti_peer_connection *connection,
 
     if (fetcher->connected) {
         fetcher->connection = connection; /* `dial` may not have returned yet */
+
+        /* The leader may have been upgraded since it refused a version. */
         atomic_store(&fetcher->version, ISR_WIRE_STARTS);
         session_begin(fetcher);
     }
@@ -314,6 +323,7 @@ static void session_lost(struct isr_fetcher *fetcher, uint64_t session, int stat
 {
     STI_ASSERT_LOCKED(&fetcher->mu);
 
+    /* A late failure from an earlier session must not end the current one. */
     if (session == fetcher->session) {
         fetcher->ready = false;
         fetcher->timed_out = status == STI_E_TIMED_OUT;
@@ -402,10 +412,12 @@ static void heartbeat_run(struct sti_task *task)
     struct isr *isr = fetcher->node->isr;
 
     pthread_mutex_lock(&fetcher->mu);
-    uint64_t now_us = sti_now_us(isr->host), waited_us = now_us - fetcher->fetch_us;
-    bool waits = fetcher->ready && fetcher->records.in_flight && waited_us < ISR_SLOW_LAG_US &&
-                 !atomic_load(&isr->stopping);
+    uint64_t now_us = sti_now_us(isr->host);
+    uint64_t waited_us = now_us - fetcher->fetch_us;
+    bool fetching = fetcher->ready && fetcher->records.in_flight;
+    bool waits = fetching && waited_us < ISR_SLOW_LAG_US && !atomic_load(&isr->stopping);
     bool overdue = waited_us >= heartbeat_interval_us(isr);
+
     fetcher->heartbeat_armed = false;
     if (waits) {
         heartbeat_arm(fetcher, overdue ? now_us : fetcher->fetch_us);
@@ -422,6 +434,7 @@ static void heartbeat_run(struct sti_task *task)
     }
     pthread_mutex_unlock(&fetcher->mu);
 
+    /* Other threads have left their calls to this one while `sending` was set. */
     isr_fetcher_send(fetcher);
     isr_task_ended(isr);
 }
@@ -437,10 +450,14 @@ static bool position_fill(struct isr_partition *part, const struct isr_fetcher *
         return false;
     }
 
+    /* A partition has one open request. Only a validation replaces it. */
     bool validate = part->validate || part->session != session;
     bool requests = validate || !part->requested;
-    if (requests && ++part->request_id == 0) {
-        part->request_id = 1;
+    if (requests) {
+        part->request_id++;
+        if (part->request_id == 0) {
+            part->request_id = 1; /* 0 means that no records are requested */
+        }
     }
 
     part->validate = false;
@@ -451,8 +468,15 @@ static bool position_fill(struct isr_partition *part, const struct isr_fetcher *
         part->consumers_until_us = 0;
     }
 
-    uint32_t flags = ISR_CAN_SERVE | (validate ? ISR_VALIDATE : 0) |
-                     (part->consumers_until_us != 0 ? ISR_HAS_CONSUMERS : 0);
+    uint32_t flags = ISR_CAN_SERVE;
+    if (validate) {
+        flags |= ISR_VALIDATE;
+    }
+    if (part->consumers_until_us != 0) {
+        flags |= ISR_HAS_CONSUMERS;
+    }
+
+    /* A sync can be reported before append_done has advanced written_end. */
     *out = (struct isr_position){.partition = part->index,
                                  .leader_epoch = part->leader_epoch,
                                  .last_epoch = part->last_epoch,
@@ -472,6 +496,8 @@ static void call_fill(struct isr_fetcher *fetcher, struct isr_call *call)
                                    .channel = channel_of(fetcher),
                                    .session = call->session,
                                    .incarnation = fetcher->node->isr->host->node->incarnation};
+
+    /* One partition at a time, because part->mu cannot be taken under fetcher->mu. */
     while (call->head.count < ISR_PARTITIONS_MAX) {
         pthread_mutex_lock(&fetcher->mu);
         struct isr_partition *part =
@@ -508,8 +534,12 @@ static bool call_send(struct isr_fetcher *fetcher, struct isr_call *call, bool i
         request[slices++] = sti_slice_borrow(call->log_starts, count * sizeof *call->log_starts);
     }
 
-    uint32_t timeout_ms =
-        (uint32_t)(isr->conf->replica_lag_max_ms + (is_fetch ? isr->conf->fetch_wait_ms : 0));
+    /* An idle leader delays a fetch on purpose, so that time is added. */
+    uint32_t timeout_ms = (uint32_t)isr->conf->replica_lag_max_ms;
+    if (is_fetch) {
+        timeout_ms += (uint32_t)isr->conf->fetch_wait_ms;
+    }
+
     call->fetcher = fetcher;
     call->call = (struct sti_peer_call){.struct_size = sizeof call->call,
                                         .timeout_ms = timeout_ms,
@@ -543,6 +573,7 @@ uint64_t isr_fetcher_throttle(struct isr_fetcher *fetcher, uint64_t bytes)
     const struct isr *isr = fetcher->node->isr;
     int64_t throttle = atomic_load(&isr->throttle);
 
+    /* Live channels are never limited: producers wait for them. */
     uint64_t rate = (uint64_t)(throttle > 0 ? throttle : isr->conf->catch_up_bytes_per_s);
     if (rate > 0 && channel_of(fetcher) == ISR_CATCH_UP) {
         uint64_t now_us = sti_now_us(fetcher->node->isr->host);
@@ -555,8 +586,9 @@ void isr_fetcher_unthrottle(struct isr_fetcher *fetcher)
 {
     pthread_mutex_lock(&fetcher->mu);
     fetcher->due_us = 0;
-    fetcher->throttle_armed =
-        fetcher->throttle_armed && !isr_cancel(fetcher->node->isr, &fetcher->throttle_timer);
+    if (fetcher->throttle_armed) {
+        fetcher->throttle_armed = !isr_cancel(fetcher->node->isr, &fetcher->throttle_timer);
+    }
     schedule_send(fetcher);
     pthread_mutex_unlock(&fetcher->mu);
 }
@@ -575,22 +607,35 @@ static bool has_backlog(const struct isr_fetcher *fetcher)
 static struct isr_call *call_next(struct isr_fetcher *fetcher)
 {
     STI_ASSERT_LOCKED(&fetcher->mu);
-    if (!fetcher->ready || fetcher->processing || list_is_empty(&fetcher->members) ||
-        atomic_load(&fetcher->node->isr->stopping)) {
+    bool is_active = fetcher->ready && !list_is_empty(&fetcher->members);
+    if (!is_active || fetcher->processing || atomic_load(&fetcher->node->isr->stopping)) {
         return NULL;
     }
+
     if (!fetcher->records.in_flight && !has_backlog(fetcher)) {
-        return is_throttled(fetcher) ? NULL : &fetcher->records;
+        if (is_throttled(fetcher)) {
+            return NULL;
+        }
+        return &fetcher->records;
     }
-    return !fetcher->state.in_flight && !list_is_empty(&fetcher->changed) ? &fetcher->state : NULL;
+
+    /* Positions move the high watermark, so they must not wait for the next fetch. */
+    if (!fetcher->state.in_flight && !list_is_empty(&fetcher->changed)) {
+        return &fetcher->state;
+    }
+    return NULL;
 }
 
 void isr_fetcher_send(struct isr_fetcher *fetcher)
 {
-    struct isr_call *call;
-
+    /* If another thread is sending, its loop finds the call that is due. */
     pthread_mutex_lock(&fetcher->mu);
-    while (!fetcher->sending && (call = call_next(fetcher)) != NULL) {
+    while (!fetcher->sending) {
+        struct isr_call *call = call_next(fetcher);
+        if (call == NULL) {
+            break;
+        }
+
         bool is_fetch = call == &fetcher->records;
         fetcher->sending = true;
         call->in_flight = true;
@@ -602,19 +647,25 @@ void isr_fetcher_send(struct isr_fetcher *fetcher)
         }
         pthread_mutex_unlock(&fetcher->mu);
 
+        /* A fetch is useful without positions too: the leader remembers the open requests. */
         call_fill(fetcher, call);
-        bool sent = (is_fetch || call->head.count > 0) && call_send(fetcher, call, is_fetch);
+        bool is_needed = is_fetch || call->head.count > 0;
+        bool sent = false;
+        if (is_needed) {
+            sent = call_send(fetcher, call, is_fetch);
+        }
 
         pthread_mutex_lock(&fetcher->mu);
         if (!sent) {
             call->in_flight = false;
-            if (is_fetch || call->head.count > 0) {
+            if (is_needed) {
                 session_lost(fetcher, call->session, STI_E_UNAVAILABLE);
             }
         }
         fetcher->sending = false;
     }
 
+    /* The task that closes the connection has given up if it was in use. */
     bool connect = fetcher->closing && !fetcher->sending;
     pthread_mutex_unlock(&fetcher->mu);
 
@@ -658,16 +709,19 @@ static void job_end(struct isr_job *job, bool failed)
     pthread_mutex_lock(&part->mu);
     STI_ASSERT(part->busy); /* only one job at a time changes a log */
     part->busy = false;
-    part->validate = part->validate || failed;
+    if (failed) {
+        part->validate = true;
+    }
 
     if (!part->stopped) {
-        queue_position(part, failed);
+        queue_position(part, failed ? SEND_ON_RETRY : SEND_NEXT);
     }
 
     struct isr_fetcher *next = part->fetcher;
     pthread_mutex_unlock(&part->mu);
 
-    (void)atomic_fetch_sub(&fetcher->backlog, job->row.bytes);
+    /* The next fetch may have waited for this part of the backlog. */
+    (void)atomic_fetch_sub(&fetcher->backlog, job->result.bytes);
     isr_fetcher_send(fetcher);
 
     if (next != NULL && next != fetcher) { /* the leader or the channel has changed */
@@ -703,7 +757,7 @@ static void log_failure(const struct isr_job *job, const char *event, const char
 static void choose_channel(struct isr_partition *part, const struct isr_job *job)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    bool behind = part->written_end < job->row.high_watermark;
+    bool behind = part->written_end < job->result.high_watermark;
     struct isr_fetcher *fetcher = behind ? &job->fetcher->node->fetcher[ISR_CATCH_UP] : part->live;
     if (part->fetcher == job->fetcher && fetcher != part->fetcher) {
         isr_follow(part, fetcher, false);
@@ -721,6 +775,7 @@ static void append_done(struct sti_replica_append *op, int status, const struct 
                     err);
     }
 
+    /* A new generation has brought its own log end, which this append must not overwrite. */
     pthread_mutex_lock(&part->mu);
     if (status == STI_OK && job->generation == part->generation) {
         part->written_end = op->end_offset;
@@ -731,10 +786,10 @@ static void append_done(struct sti_replica_append *op, int status, const struct 
 
     /* A follower with a full disk gets space only by adopting the leader's log start. */
     if (status == STI_OK || status == STI_E_DISK_FULL) {
-        report_leader_offsets(part, job->generation, &job->row);
+        report_leader_offsets(part, job->generation, &job->result);
     }
     if (status == STI_OK) {
-        sti_metric_add(part->isr->metrics.fetched_bytes, job->row.bytes);
+        sti_metric_add(part->isr->metrics.fetched_bytes, job->result.bytes);
     }
 
     job_end(job, status != STI_OK);
@@ -765,44 +820,54 @@ static void truncate_done(struct sti_replica_truncate *op, int status, const str
     job_end(job, status != STI_OK);
 }
 
-/* Append the records of a row, or truncate the log if the row has none. */
+/* Append the records of a result, or truncate the log if the result has none. */
 static void job_begin(struct isr_job *job)
 {
     struct isr_partition *part = job->part;
-    int rc = STI_E_UNAVAILABLE;
-    bool append = job->row.bytes > 0;
-    (void)atomic_fetch_add(&job->fetcher->backlog, job->row.bytes);
+    bool append = job->result.bytes > 0;
+    (void)atomic_fetch_add(&job->fetcher->backlog, job->result.bytes);
 
     if (append) {
         job->append = (struct sti_replica_append){.struct_size = sizeof job->append,
-                                                  .leader_epoch = job->row.leader_epoch,
+                                                  .leader_epoch = job->result.leader_epoch,
                                                   .slices = job->slices,
                                                   .slice_count = job->slice_count,
                                                   .done = append_done,
                                                   .user = job};
     } else {
-        job->truncate = (struct sti_replica_truncate){.struct_size = sizeof job->truncate,
-                                                      .leader_epoch = job->row.leader_epoch,
-                                                      .diverging_offset = job->row.diverging_offset,
-                                                      .diverging_epoch = job->row.diverging_epoch,
-                                                      .log_start = job->row.log_start,
-                                                      .done = truncate_done,
-                                                      .user = job};
+        job->truncate =
+            (struct sti_replica_truncate){.struct_size = sizeof job->truncate,
+                                          .leader_epoch = job->result.leader_epoch,
+                                          .diverging_offset = job->result.diverging_offset,
+                                          .diverging_epoch = job->result.diverging_epoch,
+                                          .log_start = job->result.log_start,
+                                          .done = truncate_done,
+                                          .user = job};
     }
+
+    int rc = STI_E_UNAVAILABLE;
     if (isr_ops_begin(part)) {
-        rc = append ? part->ops->append(part->ctx, &job->append)
-                    : part->ops->truncate(part->ctx, &job->truncate);
+        if (append) {
+            rc = part->ops->append(part->ctx, &job->append);
+        } else {
+            rc = part->ops->truncate(part->ctx, &job->truncate);
+        }
         isr_ops_end(part);
     }
-    if (rc != STI_OK && append) {
+    if (rc == STI_OK) {
+        return;
+    }
+
+    /* The broker does not call `done` for an operation that it has not begun. */
+    if (append) {
         append_done(&job->append, rc, NULL);
-    } else if (rc != STI_OK) {
+    } else {
         truncate_done(&job->truncate, rc, NULL);
     }
 }
 
-/* What a follower does with a row. ROW_OFFSETS only reports high watermark and log start. */
-enum action { ROW_IGNORE, ROW_OFFSETS, ROW_REFUSED, ROW_CHANGE_LOG };
+/* What a follower does with a result. RESULT_OFFSETS only reports high watermark and log start. */
+enum action { RESULT_IGNORE, RESULT_OFFSETS, RESULT_REFUSED, RESULT_CHANGE_LOG };
 
 /* Store a piece of a batch. @return false if it does not continue the others, or memory has run out
  * @param records  points to the piece @locks part->mu held */
@@ -816,35 +881,49 @@ static bool piece_add(struct isr_partition *part, const struct isr_fetch_result 
     bool continues = result->request_id != 0 &&
                      result->piece_position == (int64_t)part->pieces.len &&
                      part->pieces.len + result->bytes <= result->batch_bytes;
-    uint8_t *piece = continues ? buffer_extend(&part->pieces, result->bytes) : NULL;
-    return piece != NULL && cursor_copy(&records, piece, result->bytes);
+    if (!continues) {
+        return false;
+    }
+
+    uint8_t *piece = buffer_extend(&part->pieces, result->bytes);
+    if (piece == NULL) {
+        return false;
+    }
+    return cursor_copy(&records, piece, result->bytes);
 }
 
-/* Classify a row, and update the partition's state for it. @locks part->mu held */
-static enum action row_action(struct isr_partition *part, const struct isr_fetcher *fetcher,
-                              uint64_t session, const struct isr_fetch_result *result,
-                              const struct cursor *records)
+/* Classify a result, and update the partition's state for it. @locks part->mu held */
+static enum action result_action(struct isr_partition *part, const struct isr_fetcher *fetcher,
+                                 uint64_t session, const struct isr_fetch_result *result,
+                                 const struct cursor *records)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
+    /* The role or the session may have changed while the response was in transit. */
     if (part->fetcher != fetcher || part->session != session ||
-        result->leader_epoch != part->leader_epoch ||
-        (result->request_id != 0 &&
-         (result->request_id != part->request_id || !part->requested || part->busy))) {
-        return ROW_IGNORE; /* a stale row */
+        result->leader_epoch != part->leader_epoch) {
+        return RESULT_IGNORE;
     }
+
+    /* Only the records of the open request are known to continue the log. */
     if (result->request_id != 0) {
+        if (result->request_id != part->request_id || !part->requested || part->busy) {
+            return RESULT_IGNORE;
+        }
         part->requested = false;
     }
 
-    if (result->status == STI_E_MESSAGE_TOO_LARGE && result->bytes > 0 &&
-        piece_add(part, result, *records)) {
+    /* A piece that cannot be added is a refusal below, so the batch starts again. */
+    bool is_piece = result->status == STI_E_MESSAGE_TOO_LARGE && result->bytes > 0;
+    if (is_piece && piece_add(part, result, *records)) {
         part->matched = true;
         if (part->pieces.len < result->batch_bytes) {
-            queue_position(part, false);
-            return ROW_IGNORE;
+            /* The same position requests the next piece. */
+            queue_position(part, SEND_NEXT);
+            return RESULT_IGNORE;
         }
         part->busy = true;
-        return ROW_CHANGE_LOG;
+        return RESULT_CHANGE_LOG;
     }
 
     if (result->request_id != 0) {
@@ -854,72 +933,74 @@ static enum action row_action(struct isr_partition *part, const struct isr_fetch
     part->matched = result->status == STI_OK && result->diverging_offset < 0;
     if (result->status != STI_OK) {
         part->validate = true;
-        queue_position(part, true);
-        return ROW_REFUSED;
+        queue_position(part, SEND_ON_RETRY);
+        return RESULT_REFUSED;
     }
 
     if (part->busy) {
-        return ROW_OFFSETS; /* a row without a request id must not end the running job */
+        return RESULT_OFFSETS; /* a result without a request id must not end the running job */
     }
 
     part->busy = result->bytes > 0 || result->diverging_offset >= 0;
-    return part->busy ? ROW_CHANGE_LOG : ROW_OFFSETS;
+    return part->busy ? RESULT_CHANGE_LOG : RESULT_OFFSETS;
 }
 
-/* Process one row. @param records  points to the row's records, and is advanced past them */
-static void process_row(struct isr_fetcher *fetcher, uint64_t session,
-                        const struct isr_fetch_result *result, struct cursor *records)
+/* Process one result. @param records  points to the result's records, and is advanced past them */
+static void process_result(struct isr_fetcher *fetcher, uint64_t session,
+                           const struct isr_fetch_result *result, struct cursor *records)
 {
     struct isr_partition *part = isr_find(fetcher->node->isr, result->topic_id, result->partition);
     uint32_t slices = (uint32_t)cursor_count_slices(records, result->bytes);
-    enum action action = ROW_IGNORE;
-    struct isr_job *job = NULL;
-    uint8_t *joined = NULL;
-    uint32_t generation = 0;
-
-    if (part != NULL) {
-        pthread_mutex_lock(&part->mu);
-        action = row_action(part, fetcher, session, result, records);
-        generation = part->generation;
-
-        if (action == ROW_CHANGE_LOG) {
-            job = malloc(sizeof *job + slices * sizeof(struct sti_slice));
-            if (job == NULL) { /* retry later, as after a refusal */
-                part->busy = false;
-                part->validate = true;
-                queue_position(part, true);
-            } else if (result->status != STI_OK) { /* the last piece */
-                joined = part->pieces.data;
-                part->pieces = (struct buffer){.data = NULL};
-            }
-        }
-        pthread_mutex_unlock(&part->mu);
-    }
-
-    if (job == NULL) {
+    if (part == NULL) {
         (void)cursor_copy(records, NULL, result->bytes);
-        if (action == ROW_OFFSETS ||
-            (action == ROW_REFUSED && result->status == STI_E_OFFSET_OUT_OF_RANGE)) {
-            report_leader_offsets(part, generation, result);
-        }
-        if (part != NULL) {
-            isr_unref(part);
-        }
         return;
     }
 
+    pthread_mutex_lock(&part->mu);
+    enum action action = result_action(part, fetcher, session, result, records);
+    uint32_t generation = part->generation;
+
+    struct isr_job *job = NULL;
+    uint8_t *joined = NULL;
+    if (action == RESULT_CHANGE_LOG) {
+        job = malloc(sizeof *job + slices * sizeof(struct sti_slice));
+        if (job == NULL) { /* retry later, as after a refusal */
+            part->busy = false;
+            part->validate = true;
+            queue_position(part, SEND_ON_RETRY);
+        } else if (result->status != STI_OK) { /* the last piece */
+            joined = part->pieces.data;
+            part->pieces = (struct buffer){.data = NULL};
+        }
+    }
+    pthread_mutex_unlock(&part->mu);
+
+    if (job == NULL) {
+        (void)cursor_copy(records, NULL, result->bytes);
+
+        /* A follower whose log ends before the leader's start needs that start to go on. */
+        if (action == RESULT_OFFSETS ||
+            (action == RESULT_REFUSED && result->status == STI_E_OFFSET_OUT_OF_RANGE)) {
+            report_leader_offsets(part, generation, result);
+        }
+        isr_unref(part);
+        return;
+    }
+
+    /* The job takes over the reference to the partition. */
     job->fetcher = fetcher;
     job->part = part;
     job->generation = generation;
-    job->row = *result;
+    job->result = *result;
 
     job->joined = joined;
     if (joined != NULL) {
         (void)cursor_copy(records, NULL, result->bytes);
-        job->row.bytes = result->batch_bytes;
+        job->result.bytes = result->batch_bytes;
         job->slices[0] = sti_slice_borrow(joined, result->batch_bytes);
         job->slice_count = 1;
     } else {
+        /* The append may outlive the response, so its slices take references. */
         job->slice_count =
             (uint32_t)cursor_get_slices(records, result->bytes, true, job->slices, slices);
     }
@@ -927,30 +1008,31 @@ static void process_row(struct isr_fetcher *fetcher, uint64_t session,
     job_begin(job);
 }
 
-/* Process all rows of a response. @return false if it is malformed */
+/* Process all results of a response. @return false if it is malformed */
 static bool process_response(struct isr_fetcher *fetcher, uint64_t session,
                              const struct sti_peer_call *call)
 {
-    struct cursor rows = cursor_of_slices(call->response, call->response_count);
+    struct cursor results = cursor_of_slices(call->response, call->response_count);
     struct isr_head head;
     struct isr_fetch_result result;
 
-    if (!cursor_copy(&rows, &head, sizeof head) || head.version != ISR_WIRE_VERSION ||
+    if (!cursor_copy(&results, &head, sizeof head) || head.version != ISR_WIRE_VERSION ||
         head.count > ISR_PARTITIONS_MAX) {
         return false;
     }
 
-    struct cursor records = rows;
+    /* The records follow the last result, so two cursors advance side by side. */
+    struct cursor records = results;
     if (!cursor_copy(&records, NULL, head.count * sizeof result)) {
         return false;
     }
 
     for (uint32_t i = 0; i < head.count; i++) {
-        (void)cursor_copy(&rows, &result, sizeof result);
+        (void)cursor_copy(&results, &result, sizeof result);
         if (result.bytes > records.left) {
             return false;
         }
-        process_row(fetcher, session, &result, &records);
+        process_result(fetcher, session, &result, &records);
     }
 
     return true;
@@ -960,20 +1042,30 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
 {
     struct isr_call *call = (struct isr_call *)(void *)op;
     struct isr_fetcher *fetcher = call->fetcher;
+    bool is_fetch = call == &fetcher->records;
     (void)err;
 
+    /* Appends may end at once. Collect their positions for the next fetch, instead of sending a
+     * state call for each. */
     pthread_mutex_lock(&fetcher->mu);
     STI_ASSERT(call->in_flight);
-    fetcher->processing = fetcher->processing || call == &fetcher->records;
+    if (is_fetch) {
+        fetcher->processing = true;
+    }
     pthread_mutex_unlock(&fetcher->mu);
 
-    if (status == STI_OK && call == &fetcher->records) {
+    if (status == STI_OK && is_fetch) {
         atomic_store_explicit(&fetcher->heard_us, sti_now_us(fetcher->node->isr->host),
                               memory_order_relaxed);
     }
 
-    bool ok = status == STI_OK && process_response(fetcher, call->session, op);
+    bool ok = false;
+    if (status == STI_OK) {
+        ok = process_response(fetcher, call->session, op);
+    }
 
+    /* A leader refuses an unknown channel and an unknown version with the same status. Every leader
+     * has the first two channels, so there it means the version. */
     bool lacks_channel = status == STI_E_INVALID_ARGUMENT && channel_of(fetcher) > ISR_CATCH_UP;
     if (lacks_channel) {
         leave_channel(fetcher);
@@ -981,11 +1073,11 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
 
     pthread_mutex_lock(&fetcher->mu);
     call->in_flight = false;
-    fetcher->processing = fetcher->processing && call != &fetcher->records;
     uint64_t bytes = sti_slices_len(op->response, op->response_count);
     (void)isr_fetcher_throttle(fetcher, bytes);
 
-    if (call == &fetcher->records) {
+    if (is_fetch) {
+        fetcher->processing = false;
         fetcher->streaming = bytes >= STREAMING_BYTES;
         list_move_all(&fetcher->changed, &fetcher->after_fetch);
     }
@@ -994,6 +1086,8 @@ static void call_done(struct sti_peer_call *op, int status, const struct sti_err
         call->head.version > ISR_WIRE_VERSION) {
         atomic_store(&fetcher->version, (uint16_t)(call->head.version - 1));
     }
+
+    /* It is unknown which positions the leader has seen, so all must be sent again. */
     if (!ok && !lacks_channel) {
         session_lost(fetcher, call->session, status);
     }

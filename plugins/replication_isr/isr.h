@@ -208,7 +208,7 @@ struct isr_responder {
     uint64_t incarnation;              /* the follower's process */
     struct list updates;               /* replicas whose updates cause a response */
     struct list watermarks;            /* replicas whose updates are not urgent */
-    struct sti_peer_incoming *waiting; /* the delayed fetch, answered by deadline_us */
+    struct sti_peer_incoming *waiting; /* the delayed fetch, which ends by deadline_us */
     uint64_t deadline_us;
     _Atomic uint64_t sent_us;    /* the time of the last response; 0: none yet */
     uint64_t round_trip_us;      /* the session's shortest time from a response to the next fetch */

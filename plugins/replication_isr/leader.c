@@ -51,8 +51,12 @@ static void count_copies(const struct isr_partition *part, struct isr_deferred *
 
     for (const struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         if (r->is_replica && position_counts(r)) {
-            deferred->replicas += r->written_end >= high ? 1 : 0;
-            deferred->synced += r->synced_end >= high ? 1 : 0;
+            if (r->written_end >= high) {
+                deferred->replicas++;
+            }
+            if (r->synced_end >= high) {
+                deferred->synced++;
+            }
         }
     }
 }
@@ -60,9 +64,12 @@ static void count_copies(const struct isr_partition *part, struct isr_deferred *
 static void advance_high_watermark(struct isr_partition *part, struct isr_deferred *deferred)
 {
     STI_ASSERT_LOCKED(&part->mu);
+
+    /* The leader itself is a member, but is not in the list of replicas. */
     int64_t low = end_of(part, part->written_end, part->synced_end);
     uint32_t members = 1;
     for (const struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
+        /* The controller may accept or refuse a pending change, so both sets must be safe. */
         bool counts = r->in_isr || (part->next_count > 0 && r->in_next);
         bool known = position_counts(r);
         if (counts && !known) {
@@ -73,7 +80,9 @@ static void advance_high_watermark(struct isr_partition *part, struct isr_deferr
             int64_t end = end_of(part, r->written_end, r->synced_end);
             low = MIN(low, end);
         }
-        members += r->in_isr ? 1 : 0;
+        if (r->in_isr) {
+            members++;
+        }
     }
 
     int64_t min = part->min_insync;
@@ -87,9 +96,11 @@ static void advance_high_watermark(struct isr_partition *part, struct isr_deferr
     /* With too few members, it is unknown which records the previous leader has acknowledged.
      * Report no watermark that could lie below them. */
     bool unclear = !moves && low > part->high_watermark;
-    if (members < part->isr_count || (!moves && part->watermark_reported) || unclear) {
+    bool unchanged = !moves && part->watermark_reported;
+    if (members < part->isr_count || unchanged || unclear) {
         return;
     }
+
     if (moves) {
         part->high_watermark = low;
     }
@@ -100,6 +111,7 @@ static void advance_high_watermark(struct isr_partition *part, struct isr_deferr
     deferred->offset = part->high_watermark;
     count_copies(part, deferred);
 
+    /* The watermark alone is worth a response only if consumers wait at the follower. */
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         if (position_counts(r)) {
             isr_queue_update(r, r->has_consumers ? ISR_RECORDS : ISR_WATERMARK, deferred);
@@ -113,10 +125,12 @@ static void advance_high_watermark(struct isr_partition *part, struct isr_deferr
  * start. */
 static bool is_joining(const struct isr_partition *part, const struct isr_replica *r)
 {
-    return r->is_replica && r->start_ticks <= 1 && position_counts(r) &&
-           atomic_load(&r->node->up) &&
-           (r->almost_in_sync ||
-            end_of(part, r->written_end, r->synced_end) >= part->high_watermark);
+    bool follows_start = r->is_replica && r->start_ticks <= 1;
+    if (!follows_start || !position_counts(r) || !atomic_load(&r->node->up)) {
+        return false;
+    }
+
+    return r->almost_in_sync || end_of(part, r->written_end, r->synced_end) >= part->high_watermark;
 }
 
 int64_t isr_lead_confirm_start(struct isr_partition *part)
@@ -131,7 +145,9 @@ int64_t isr_lead_confirm_start(struct isr_partition *part)
             /* Wait for it too. Otherwise continuous deletions would keep it out of the ISR. */
             start = MIN(start, MAX(r->log_start, part->confirmed_start));
         }
-        members += r->in_isr ? 1 : 0;
+        if (r->in_isr) {
+            members++;
+        }
     }
 
     /* Below min.insync.replicas, replicas outside the ISR may be eligible. */
@@ -157,6 +173,7 @@ void isr_note_progress(struct isr_responder *responder, uint64_t served_us)
 {
     responder = progress_channel(responder);
 
+    /* An atomic minimum: the threads of all live channels write here. */
     uint64_t oldest_us = atomic_load(&responder->progress_us);
     while (served_us < oldest_us &&
            !atomic_compare_exchange_weak(&responder->progress_us, &oldest_us, served_us)) {
@@ -182,7 +199,11 @@ static bool waits_behind_others(const struct isr_replica *r)
     uint64_t progress_us = atomic_load(&progress_channel(r->responder)->checked_progress_us);
     bool waits_for_response = r->served_us == 0 && r->wants_records;
 
-    return waits_for_response ? progress_us != UINT64_MAX : progress_us <= r->served_us;
+    /* Its own records are not sent yet, so every response is ahead of them. */
+    if (waits_for_response) {
+        return progress_us != UINT64_MAX;
+    }
+    return progress_us <= r->served_us;
 }
 
 /* Return why a member must leave the ISR, or NULL if it may stay. */
@@ -210,6 +231,7 @@ static uint64_t incarnation_of(const struct isr_replica *r)
         return 0;
     }
 
+    /* Check again under the lock: session and incarnation change together. */
     pthread_mutex_lock(&responder->mu);
     uint64_t incarnation = position_counts(r) ? responder->incarnation : 0;
     pthread_mutex_unlock(&responder->mu);
@@ -229,10 +251,19 @@ static bool can_join_isr(const struct isr_partition *part, const struct isr_repl
     bool is_needed = (int64_t)part->isr_count < part->min_insync && end > part->high_watermark;
     bool keeps_up = (is_needed ? r->stalled_ticks : r->ticks) <= 1;
 
-    return r->is_replica && incarnation != 0 && r->reported_epoch >= r->out_since && keeps_up &&
-           end >= part->high_watermark && end >= part->takeover_end &&
-           r->log_start >= part->confirmed_start && atomic_load(&r->node->up) &&
-           atomic_load(&r->node->incarnation) == incarnation;
+    bool knows_removal = incarnation != 0 && r->reported_epoch >= r->out_since;
+    if (!r->is_replica || !knows_removal || !keeps_up) {
+        return false;
+    }
+
+    /* A member can be elected, so it needs all that this leader or an earlier one may have
+     * acknowledged. It must not bring deleted records back either. */
+    bool has_records = end >= part->high_watermark && end >= part->takeover_end;
+    if (!has_records || r->log_start < part->confirmed_start) {
+        return false;
+    }
+
+    return atomic_load(&r->node->up) && atomic_load(&r->node->incarnation) == incarnation;
 }
 
 static void change_done(struct sti_isr_change *op, int status, const struct sti_err *err);
@@ -241,16 +272,20 @@ static void change_done(struct sti_isr_change *op, int status, const struct sti_
 static void propose_isr(struct isr_partition *part, struct isr_deferred *deferred)
 {
     STI_ASSERT(part->next_count > 0 && part->change == NULL);
-    uint32_t count = part->next_count, lost_max = part->isr_count;
+    uint32_t count = part->next_count;
+    uint32_t lost_max = part->isr_count;
 
     struct isr_change *change = xcalloc(1, sizeof *change + count * sizeof(uint64_t) +
                                                (count + lost_max) * sizeof(int32_t));
 
-    int32_t *nodes = (int32_t *)(void *)(change->incarnations + count), *lost = nodes + count;
+    int32_t *nodes = (int32_t *)(void *)(change->incarnations + count);
+    int32_t *lost = nodes + count;
+
     const struct sti_node *self = part->isr->host->node;
     uint32_t n = 1;
     nodes[0] = self->node_id;
     change->incarnations[0] = self->incarnation;
+
     change->op = (struct sti_isr_change){.struct_size = sizeof change->op,
                                          .partition_epoch = part->partition_epoch,
                                          .isr = nodes,
@@ -279,20 +314,29 @@ static void propose_isr(struct isr_partition *part, struct isr_deferred *deferre
 static void maybe_change_isr(struct isr_partition *part, struct isr_deferred *deferred)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    uint32_t count = 1;
-    bool differs = false;
 
     if (part->next_count > 0 || part->refused) {
         return;
     }
 
+    uint32_t count = 1;
+    bool differs = false;
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-        r->next_incarnation = r->in_isr ? atomic_load(&r->node->incarnation) : incarnation_of(r);
         r->leave_reason = reason_to_leave(r);
-        r->in_next =
-            r->in_isr ? r->leave_reason == NULL : can_join_isr(part, r, r->next_incarnation);
-        differs = differs || r->in_next != r->in_isr;
-        count += r->in_next ? 1 : 0;
+        if (r->in_isr) {
+            r->next_incarnation = atomic_load(&r->node->incarnation);
+            r->in_next = r->leave_reason == NULL;
+        } else {
+            r->next_incarnation = incarnation_of(r);
+            r->in_next = can_join_isr(part, r, r->next_incarnation);
+        }
+
+        if (r->in_next != r->in_isr) {
+            differs = true;
+        }
+        if (r->in_next) {
+            count++;
+        }
     }
 
     if (differs) {
@@ -306,9 +350,11 @@ static bool update_lag(const struct isr_partition *part, struct isr_replica *r)
 {
     int64_t own = end_of(part, part->written_end, part->synced_end);
     int64_t end = position_counts(r) ? end_of(part, r->written_end, r->synced_end) : -1;
+
+    /* Under steady load a follower is never at the log end, so reaching a past end counts. */
     if (r->lag_target >= 0 && end >= r->lag_target) {
-        r->almost_in_sync =
-            !r->in_isr && r->ticks <= 1 && end >= part->takeover_end && atomic_load(&r->node->up);
+        bool keeps_up = r->ticks <= 1 && end >= part->takeover_end;
+        r->almost_in_sync = !r->in_isr && keeps_up && atomic_load(&r->node->up);
         r->lag_target = -1;
         r->ticks = r->stalled_ticks = 0;
     }
@@ -349,7 +395,9 @@ static void reevaluate(struct isr_partition *part, struct isr_deferred *deferred
     STI_ASSERT(part->leads);
     bool needs_check = false;
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
-        needs_check = update_lag(part, r) || needs_check;
+        if (update_lag(part, r)) {
+            needs_check = true;
+        }
     }
 
     advance_high_watermark(part, deferred);
@@ -365,6 +413,9 @@ static void change_done(struct sti_isr_change *op, int status, const struct sti_
     struct isr_change *change = (struct isr_change *)(void *)op;
     struct isr_partition *part = change->part;
     struct isr_deferred deferred = {.change = NULL};
+
+    /* After any other error, such as a timeout, the controller may still apply the change. It then
+     * stays pending, and the next tick proposes it again. */
     bool refused = status == STI_E_INVALID_ARGUMENT || status == STI_E_PRECONDITION ||
                    status == STI_E_NOT_LEADER || status == STI_E_UNKNOWN_TOPIC;
     (void)err;
@@ -393,6 +444,7 @@ static void change_done(struct sti_isr_change *op, int status, const struct sti_
 void isr_run_deferred(struct isr_partition *part, struct isr_deferred *deferred)
 {
     while (deferred->responder != NULL) {
+        /* Unlink first: once it is flushed, another thread may put it in a chain of its own. */
         struct isr_responder *responder = deferred->responder;
         deferred->responder = responder->deferred_next;
         isr_responder_flush(responder);
@@ -447,11 +499,14 @@ static uint64_t check_lag(struct isr_partition *part, bool late)
 
             r->almost_in_sync = r->almost_in_sync && r->ticks <= 1 && atomic_load(&r->node->up);
             r->start_ticks = (uint8_t)MIN(r->start_ticks + 1, UINT8_MAX);
-            int64_t records = r->is_replica ? part->written_end - r->written_end : 0;
-            lag = MAX(lag, records);
+            if (r->is_replica) {
+                lag = MAX(lag, part->written_end - r->written_end);
+            }
         }
 
         part->refused = false;
+
+        /* The last proposal has ended, but no role has shown its outcome yet. */
         if (part->next_count > 0 && part->change == NULL) {
             propose_isr(part, &deferred);
         }
@@ -469,6 +524,7 @@ void isr_tick(struct sti_task *task)
     struct list todo = {0};
     uint64_t lag = 0;
 
+    /* Close the interval first, so that all partitions are judged by the same progress. */
     for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
         for (int channel = ISR_LIVE; channel <= ISR_CATCH_UP; channel++) {
             struct isr_responder *responder = &node->responder[channel];
@@ -480,6 +536,9 @@ void isr_tick(struct sti_task *task)
     pthread_mutex_lock(&isr->mu);
     bool late = sti_now_us(isr->host) > isr->tick.due_us + isr_tick_us(isr);
     isr->tick_armed = false;
+
+    /* check_lag adds partitions to `watched` again, and takes part->mu, which comes before isr->mu
+     * in the lock order. */
     list_move_all(&todo, &isr->watched);
     while (!list_is_empty(&todo)) {
         struct isr_partition *part =
@@ -548,11 +607,15 @@ static void log_isr_change(const struct isr_replica *r, const struct sti_replica
         reason = r->leave_reason;
     }
 
+    const char *event = "isr_expanded";
+    const char *message = "a follower has joined the in-sync replicas";
+    if (r->in_isr) {
+        event = "isr_shrunk";
+        message = "a follower has left the in-sync replicas";
+    }
+
     bool lagged = r->in_isr && reason == r->leave_reason;
-    sti_log(part->isr->host, lagged ? STI_LOG_WARN : STI_LOG_INFO,
-            r->in_isr ? "isr_shrunk" : "isr_expanded",
-            r->in_isr ? "a follower has left the in-sync replicas"
-                      : "a follower has joined the in-sync replicas",
+    sti_log(part->isr->host, lagged ? STI_LOG_WARN : STI_LOG_INFO, event, message,
             STI_F_STR("topic", part->topic), STI_F_INT("partition", part->index),
             STI_F_INT("follower", r->node->id), STI_F_STR("reason", reason),
             STI_F_UINT("in_sync", role->isr_count));
@@ -571,9 +634,12 @@ static void update_replicas(struct isr_partition *part, const struct sti_replica
     for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
         bool is_replica = isr_contains(role->replicas, role->replica_count, r->node->id);
         bool in_isr = isr_contains(role->isr, role->isr_count, r->node->id);
+
+        /* Positions from before this partition epoch must not bring it back: see can_join_isr. */
         if (!in_isr && (r->in_isr || newer)) {
             r->out_since = role->partition_epoch;
         }
+
         r->is_replica = is_replica;
         if (!newer && in_isr != r->in_isr) {
             log_isr_change(r, role);
@@ -590,6 +656,7 @@ static void update_replicas(struct isr_partition *part, const struct sti_replica
         }
     }
 
+    /* A pending change names an older partition epoch: it has been applied, or never will be. */
     part->isr_count = role->isr_count;
     part->next_count = 0;
     part->change = NULL;
@@ -616,6 +683,7 @@ void isr_lead(struct isr_partition *part, const struct sti_replication_role *rol
     part->confirmed_start = MIN(part->confirmed_start, part->log_start);
     part->partition_epoch = role->partition_epoch;
 
+    /* Followers may have truncated their logs under another leader, so forget their positions. */
     if (newer) {
         for (struct isr_replica *r = part->replicas; r != NULL; r = r->next) {
             reset_replica(r);
@@ -664,7 +732,9 @@ void isr_lead_progress(struct isr_partition *part, struct isr_deferred *deferred
         if (r->wants_records && r->written_end < part->written_end) {
             isr_queue_update(r, ISR_RECORDS, deferred);
         }
-        needs_check = update_lag(part, r) || needs_check;
+        if (update_lag(part, r)) {
+            needs_check = true;
+        }
     }
 
     advance_high_watermark(part, deferred);
@@ -683,6 +753,7 @@ static void on_position_changed(struct isr_replica *r, struct isr_deferred *defe
         on_progress(r);
     }
 
+    /* Every member has had all records below the high watermark. */
     r->lost = r->in_isr && r->written_end < r->part->high_watermark;
     reevaluate(r->part, deferred);
 }
@@ -697,7 +768,7 @@ void isr_lead_matched(struct isr_replica *r, struct isr_deferred *deferred)
 
 /* True if a position on the catch-up channel was overtaken by a later one on the live channel. A
  * follower returns to the live channel whenever its log is truncated or reset. But it leaves the
- * live channel only after its request there was answered. */
+ * live channel only after its request there has had its response. */
 static bool is_overtaken(const struct isr_replica *r, const struct isr_responder *responder)
 {
     return responder == &r->node->responder[ISR_CATCH_UP] && r->responder != responder &&
@@ -728,16 +799,25 @@ int isr_lead_position(struct isr_partition *part, struct isr_responder *responde
     if (atomic_load(&part->closed) || !part->leads) {
         return STI_E_NOT_LEADER;
     }
-    if (position->leader_epoch != part->leader_epoch) {
-        return position->leader_epoch < part->leader_epoch ? STI_E_STALE_EPOCH
-                                                           : STI_E_UNKNOWN_EPOCH;
+    if (position->leader_epoch < part->leader_epoch) {
+        return STI_E_STALE_EPOCH;
     }
-    if (r == NULL || !r->is_replica || session != atomic_load(&responder->session) ||
-        is_overtaken(r, responder) ||
-        (!validate && (r->responder != responder || r->session != session))) {
+    if (position->leader_epoch > part->leader_epoch) {
+        return STI_E_UNKNOWN_EPOCH;
+    }
+    if (r == NULL || !r->is_replica) {
+        return STI_E_PRECONDITION;
+    }
+    if (session != atomic_load(&responder->session) || is_overtaken(r, responder)) {
         return STI_E_PRECONDITION;
     }
 
+    /* The first position on a channel or in a session must ask for validation. */
+    if (!validate && (r->responder != responder || r->session != session)) {
+        return STI_E_PRECONDITION;
+    }
+
+    /* The follower may have truncated its log. Only here can its offsets go back. */
     if (validate) {
         isr_cancel_update(r);
         r->responder = responder;

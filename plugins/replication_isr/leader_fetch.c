@@ -1,16 +1,16 @@
-/* leader_fetch.c -- receives the positions of followers, and answers their fetches.
+/* leader_fetch.c -- receives the positions of followers, and responds to their fetches.
  *
  * A fetch is delayed until there are records for the follower, at most for fetch_wait_ms. Replicas
  * with pending updates are queued, so an idle partition costs nothing. An entry in `updates` causes
  * a response; an entry in `watermarks` is only added to the next one.
  *
  * A responder builds one response at a time. It takes replicas from the queues, reads the log for
- * those that want records, and adds their rows until the response is full. A read may complete
+ * those that want records, and adds their results until the response is full. A read may complete
  * during its call or later on any thread. Both sides set `handoff`, and the second one continues.
  *
  * A response starts on the thread that caused it, which may be a network thread or inside an
  * append: a thread switch costs more than reading what was just written. The response moves to the
- * executor if a read would block, or after INLINE_ROWS_MAX rows.
+ * executor if a read would block, or after INLINE_RESULTS_MAX results.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -18,7 +18,7 @@
 #include "isr.h"
 
 enum {
-    INLINE_ROWS_MAX = 16,
+    INLINE_RESULTS_MAX = 16,
     /* The limits of a response and of one partition in it, unless the link needs more. */
     USUAL_BYTES = 4 << 20,
     USUAL_PARTITION_BYTES = 1 << 20,
@@ -39,13 +39,13 @@ struct isr_response {
     int status;
     uint32_t request_id;
     uint64_t session;
-    uint32_t slice_count; /* slices of records, after the first slice for head and rows */
+    uint32_t slice_count; /* slices of records, after the first slice for head and results */
     uint64_t bytes;       /* the length of all records */
     uint64_t bytes_max, fetch_bytes; /* the hard and the soft limit for `bytes` */
     uint64_t partition_bytes;        /* the soft limit for one read */
     struct sti_slice slices[STI_PEER_SLICE_MAX];
-    struct isr_head head; /* `rows` follows without padding */
-    struct isr_fetch_result rows[ISR_PARTITIONS_MAX];
+    struct isr_head head; /* `results` follows without padding */
+    struct isr_fetch_result results[ISR_PARTITIONS_MAX];
 };
 
 enum read_state {
@@ -62,6 +62,12 @@ static bool response_on_read(struct isr_response *resp);
 static void response_send(struct isr_response *resp);
 
 /* ---- pending updates ------------------------------------------------------------------------- */
+
+/* True if a fetch is delayed, and no thread has taken on its response. @locks responder->mu held */
+static bool can_schedule(const struct isr_responder *responder)
+{
+    return responder->waiting != NULL && !responder->responding && !responder->posted;
+}
 
 void isr_queue_update(struct isr_replica *r, enum isr_update what, struct isr_deferred *deferred)
 {
@@ -83,10 +89,13 @@ void isr_queue_update(struct isr_replica *r, enum isr_update what, struct isr_de
     } else if (!list_is_linked(&r->link)) {
         isr_move_to(&responder->watermarks, &r->link);
     }
-    r->urgent = r->urgent || what != ISR_WATERMARK;
+    if (what != ISR_WATERMARK) {
+        r->urgent = true;
+    }
 
-    if (r->urgent && deferred != NULL && responder->waiting != NULL && !responder->responding &&
-        !responder->posted) {
+    /* A response takes part->mu, so the caller starts it after unlocking. `posted` keeps the
+     * responder out of the chains of other threads. */
+    if (r->urgent && deferred != NULL && can_schedule(responder)) {
         responder->posted = true;
         responder->deferred_next = deferred->responder;
         deferred->responder = responder;
@@ -105,13 +114,12 @@ void isr_cancel_update(struct isr_replica *r)
     pthread_mutex_unlock(&responder->mu);
 }
 
-/* Post a task if a delayed fetch can be answered. @locks responder->mu held */
+/* Post a task if a delayed fetch can get its response. @locks responder->mu held */
 static void schedule_response(struct isr_responder *responder)
 {
     STI_ASSERT_LOCKED(&responder->mu);
 
-    if (responder->waiting != NULL && !responder->responding && !responder->posted &&
-        !list_is_empty(&responder->updates)) {
+    if (can_schedule(responder) && !list_is_empty(&responder->updates)) {
         responder->posted = true;
         isr_post(responder->node->isr, &responder->task);
     }
@@ -182,8 +190,8 @@ static void response_set_limits(struct isr_response *resp)
 
 /* ---- building a response --------------------------------------------------------------------- */
 
-static void row_init(struct isr_fetch_result *result, const uint8_t topic_id[16], int32_t partition,
-                     int32_t leader_epoch, uint32_t request_id, int status)
+static void result_init(struct isr_fetch_result *result, const uint8_t topic_id[16],
+                        int32_t partition, int32_t leader_epoch, uint32_t request_id, int status)
 {
     *result = (struct isr_fetch_result){.partition = partition,
                                         .leader_epoch = leader_epoch,
@@ -194,15 +202,16 @@ static void row_init(struct isr_fetch_result *result, const uint8_t topic_id[16]
     memcpy(result->topic_id, topic_id, sizeof result->topic_id);
 }
 
-/* Add a row with the partition's high watermark and log start. @locks part->mu held */
-static struct isr_fetch_result *row_add(struct isr_response *resp, const struct isr_partition *part,
-                                        uint32_t request_id, int status)
+/* Add a result with the partition's high watermark and log start. @locks part->mu held */
+static struct isr_fetch_result *result_add(struct isr_response *resp,
+                                           const struct isr_partition *part, uint32_t request_id,
+                                           int status)
 {
     STI_ASSERT_LOCKED(&part->mu);
     STI_ASSERT(resp->head.count < ISR_PARTITIONS_MAX);
-    struct isr_fetch_result *result = &resp->rows[resp->head.count++];
+    struct isr_fetch_result *result = &resp->results[resp->head.count++];
 
-    row_init(result, part->topic_id, part->index, part->leader_epoch, request_id, status);
+    result_init(result, part->topic_id, part->index, part->leader_epoch, request_id, status);
     result->high_watermark = part->high_watermark;
     result->log_start = part->log_start;
     return result;
@@ -271,7 +280,7 @@ static void read_init(struct isr_response *resp, const struct isr_replica *r)
     }
 }
 
-/* Add rows for the queued replicas, up to the next one that wants records, and prepare its read.
+/* Add results for the queued replicas, up to the next one that wants records, and prepare its read.
  * @return false if the response is complete */
 static bool response_next_read(struct isr_response *resp)
 {
@@ -282,6 +291,8 @@ static bool response_next_read(struct isr_response *resp)
             return false;
         }
 
+        /* The role or the session may have changed since the replica was queued. A validation needs
+         * a read even at the log end, because the read compares the epochs. */
         struct isr_partition *part = r->part;
         pthread_mutex_lock(&part->mu);
         bool current =
@@ -296,11 +307,12 @@ static bool response_next_read(struct isr_response *resp)
             read_init(resp, r);
             resp->replica = r;
         } else if (current && r->matched) {
-            (void)row_add(resp, part, 0, STI_OK);
+            (void)result_add(resp, part, 0, STI_OK);
         }
         pthread_mutex_unlock(&part->mu);
 
         if (wants && !full) {
+            /* The reference to the partition stays until the read is processed. */
             return true;
         }
 
@@ -319,7 +331,8 @@ static void read_narrow(struct sti_storage_read *read, uint64_t position, uint64
     uint32_t kept = 0;
     for (uint32_t i = 0; i < read->slice_count; i++) {
         struct sti_slice slice = read->slices[i];
-        uint64_t skipped = MIN(position, slice.len), taken = MIN(len, slice.len - skipped);
+        uint64_t skipped = MIN(position, slice.len);
+        uint64_t taken = MIN(len, slice.len - skipped);
         position -= skipped;
         len -= taken;
 
@@ -355,31 +368,35 @@ static uint64_t piece_fill(struct isr_response *resp, struct isr_replica *r,
     return len;
 }
 
-/* Add the row for a completed read. @return false if its records do not fit @locks part->mu held */
+/* Add the result for a completed read. @return false if its records do not fit
+ * @locks part->mu held */
 static bool response_add_read(struct isr_response *resp, struct isr_replica *r,
                               struct isr_deferred *deferred)
 {
     STI_ASSERT_LOCKED(&r->part->mu);
     const struct sti_storage_read *read = &resp->records;
     bool diverges = resp->status == STI_OK && resp->read.diverging_offset >= 0;
-    uint64_t bytes = resp->status == STI_OK && !diverges ? read->bytes : 0;
+    bool agrees = resp->status == STI_OK && !diverges;
+    uint64_t bytes = agrees ? read->bytes : 0;
 
+    /* The first records always fit, in pieces if necessary. */
     if (resp->bytes > 0 && resp->bytes + bytes > resp->bytes_max) {
         return false;
     }
 
-    bool completes = resp->status != STI_OK || diverges || bytes > 0;
-    if (resp->status == STI_OK && !diverges && r->validate) {
+    if (agrees && r->validate) {
         isr_lead_matched(r, deferred);
     }
 
+    /* An empty read leaves the request open, so the next append is sent without a round trip. */
+    bool completes = !agrees || bytes > 0;
     r->wants_records = !completes;
     if (completes && r->served_us == 0) {
         r->served_us = resp->begun_us;
     }
 
     struct isr_fetch_result *result =
-        row_add(resp, r->part, completes ? resp->request_id : 0, resp->status);
+        result_add(resp, r->part, completes ? resp->request_id : 0, resp->status);
 
     if (diverges) {
         result->diverging_offset = resp->read.diverging_offset;
@@ -407,10 +424,12 @@ static bool response_on_read(struct isr_response *resp)
     uint32_t slice_count = resp->slice_count;
     bool fits = true;
 
+    /* The read ran without the lock. Drop its records unless the same request is still open. */
     pthread_mutex_lock(&part->mu);
-    if (part->leads && part->leader_epoch == resp->read.leader_epoch &&
-        r->responder == resp->responder && r->session == resp->session &&
-        r->request_id == resp->request_id && r->wants_records) {
+    bool same_epoch = part->leads && part->leader_epoch == resp->read.leader_epoch;
+    bool same_session = r->responder == resp->responder && r->session == resp->session;
+    bool same_request = r->request_id == resp->request_id && r->wants_records;
+    if (same_epoch && same_session && same_request) {
         fits = response_add_read(resp, r, &deferred);
         if (!fits) {
             isr_queue_update(r, ISR_FIRST, NULL);
@@ -435,9 +454,12 @@ static void response_send(struct isr_response *resp)
     struct isr *isr = responder->node->isr;
     resp->slices[0] = sti_slice_borrow(
         &resp->head, sizeof resp->head + resp->head.count * sizeof(struct isr_fetch_result));
+
+    /* Store these first: the next fetch measures the link by them, and can arrive at once. */
     atomic_store(&responder->sent_bytes, resp->bytes);
     atomic_store(&responder->sent_us, sti_now_us(isr->host));
     isr->peer->respond(resp->incoming, STI_OK, NULL, resp->slices, resp->slice_count + 1);
+
     for (uint32_t i = 1; i <= resp->slice_count; i++) {
         sti_slice_release(&resp->slices[i]);
     }
@@ -449,6 +471,7 @@ static void response_send(struct isr_response *resp)
         responder->responding = false;
         schedule_response(responder);
     } else {
+        /* A newer session has replaced this response: see response_abandon. */
         responder->abandoned--;
         free(resp);
     }
@@ -480,6 +503,7 @@ static void response_offload(struct isr_response *resp)
     pthread_mutex_lock(&responder->mu);
     responder->offloaded = true;
 
+    /* Otherwise a task or a flush is on its way, and will see `offloaded`. */
     if (!responder->posted) {
         responder->posted = true;
         isr_post(responder->node->isr, &responder->task);
@@ -495,7 +519,7 @@ static void response_continue(struct isr_response *resp)
         int called = READ_CALLED;
 
         atomic_store(&resp->handoff, READ_CALLED);
-        if (resp->is_inline && resp->head.count >= INLINE_ROWS_MAX) {
+        if (resp->is_inline && resp->head.count >= INLINE_RESULTS_MAX) {
             rc = STI_E_WOULD_BLOCK;
         } else if (isr_ops_begin(part)) {
             rc = part->ops->read(part->ctx, &resp->read);
@@ -507,6 +531,7 @@ static void response_continue(struct isr_response *resp)
             return;
         }
 
+        /* If the read has ended already, this loop goes on, so the stack does not grow. */
         if (rc != STI_OK) {
             resp->status = rc;
         } else if (atomic_compare_exchange_strong(&resp->handoff, &called, READ_PENDING)) {
@@ -521,32 +546,40 @@ static void response_continue(struct isr_response *resp)
     response_send(resp);
 }
 
-/* Start the response to the delayed fetch, if there are updates.
- * @param due  the fetch has waited long enough, so respond even without updates */
-static void response_begin(struct isr_responder *responder, bool due, bool is_inline)
+enum begin_mode {
+    BEGIN_INLINE,      /* on a thread that must not block */
+    BEGIN_ON_EXECUTOR, /* reads may block */
+    BEGIN_AT_DEADLINE  /* likewise, and respond even without updates */
+};
+
+/* Start the response to the delayed fetch, if there are updates. */
+static void response_begin(struct isr_responder *responder, enum begin_mode mode)
 {
     pthread_mutex_lock(&responder->mu);
     struct isr_response *resp = responder->response; /* owned by the thread that sets responding */
     bool begins = responder->waiting != NULL && !responder->responding &&
-                  (due || !list_is_empty(&responder->updates));
-    if (begins) {
-        resp->incoming = responder->waiting;
-        resp->session = atomic_load(&responder->session);
-        resp->head = (struct isr_head){.version = ISR_WIRE_VERSION, .session = responder->number};
-        resp->slice_count = 0;
-        resp->bytes = 0;
-        resp->is_inline = is_inline;
-        resp->begun_us = sti_now_us(responder->node->isr->host);
-        response_set_limits(resp);
-        responder->waiting = NULL;
-        responder->responding = true;
-        (void)atomic_fetch_add(&responder->node->isr->tasks, 1);
+                  (mode == BEGIN_AT_DEADLINE || !list_is_empty(&responder->updates));
+    if (!begins) {
+        pthread_mutex_unlock(&responder->mu);
+        return;
     }
+
+    resp->incoming = responder->waiting;
+    resp->session = atomic_load(&responder->session);
+    resp->head = (struct isr_head){.version = ISR_WIRE_VERSION, .session = responder->number};
+    resp->slice_count = 0;
+    resp->bytes = 0;
+    resp->is_inline = mode == BEGIN_INLINE;
+    resp->begun_us = sti_now_us(responder->node->isr->host);
+    response_set_limits(resp);
+
+    /* The response counts as a task until it is sent, so that `stop` waits for it. */
+    responder->waiting = NULL;
+    responder->responding = true;
+    (void)atomic_fetch_add(&responder->node->isr->tasks, 1);
     pthread_mutex_unlock(&responder->mu);
 
-    if (begins) {
-        response_continue(resp);
-    }
+    response_continue(resp);
 }
 
 static void responder_run(struct sti_task *task)
@@ -562,7 +595,7 @@ static void responder_run(struct sti_task *task)
         responder->response->is_inline = false;
         response_continue(responder->response);
     } else {
-        response_begin(responder, false, false);
+        response_begin(responder, BEGIN_ON_EXECUTOR);
     }
     isr_task_ended(responder->node->isr);
 }
@@ -579,7 +612,7 @@ void isr_responder_flush(struct isr_responder *responder)
     pthread_mutex_unlock(&responder->mu);
 
     if (!offloaded) {
-        response_begin(responder, false, true);
+        response_begin(responder, BEGIN_INLINE);
     }
 }
 
@@ -597,7 +630,7 @@ static void timer_run(struct sti_task *task)
     pthread_mutex_unlock(&responder->mu);
 
     if (due) {
-        response_begin(responder, true, false);
+        response_begin(responder, BEGIN_AT_DEADLINE);
     }
     isr_task_ended(isr);
 }
@@ -642,6 +675,9 @@ static int session_find(struct isr_responder *responder, const struct isr_head *
     if (head->incarnation != atomic_load(&responder->node->incarnation)) {
         return STI_E_UNAVAILABLE; /* an old process, or one that this node does not know yet */
     }
+
+    /* A follower's session numbers begin again when it restarts, so they compare only within one
+     * incarnation. */
     pthread_mutex_lock(&responder->mu);
     bool same = head->incarnation == responder->incarnation;
     if (same && head->session < responder->number) {
@@ -652,6 +688,8 @@ static int session_find(struct isr_responder *responder, const struct isr_head *
         responder->number = head->session;
         responder->round_trip_us = UINT64_MAX;
         responder->incarnation = head->incarnation;
+
+        /* From here on, no position of the old session counts. */
         (void)atomic_fetch_add(&responder->session, 1);
         response_abandon(responder);
     }
@@ -682,7 +720,7 @@ static int process_position(struct isr_responder *responder, uint64_t session,
     return rc;
 }
 
-/* Delay a fetch, or answer it at once if there are updates. */
+/* Delay a fetch, or respond at once if there are updates. */
 static void fetch_delay(struct isr_responder *responder, uint64_t session,
                         struct sti_peer_incoming *incoming)
 {
@@ -701,6 +739,7 @@ static void fetch_delay(struct isr_responder *responder, uint64_t session,
         responder->waiting = incoming;
         responder->deadline_us = now_us + (uint64_t)isr->conf->fetch_wait_ms * 1000u;
 
+        /* The timer is not moved for each fetch. If it fires early, it arms itself again. */
         if (!responder->armed) {
             responder->armed = true;
             isr_arm(isr, &responder->timer, responder->deadline_us);
@@ -714,7 +753,7 @@ static void fetch_delay(struct isr_responder *responder, uint64_t session,
     if (!current) {
         refuse(isr, incoming, STI_E_CANCELLED);
     } else if (updates) {
-        response_begin(responder, false, true);
+        response_begin(responder, BEGIN_INLINE);
     }
 }
 
@@ -735,8 +774,11 @@ static void on_heartbeat(struct isr_responder *responder)
  * @param starts  out: the log starts after the positions; empty if the request has none */
 static bool request_parse(struct cursor *cursor, struct isr_head *head, struct cursor *starts)
 {
-    if (!cursor_copy(cursor, head, sizeof *head) || head->count > ISR_PARTITIONS_MAX ||
-        head->version < ISR_WIRE_VERSION || head->version > ISR_WIRE_HOLD) {
+    if (!cursor_copy(cursor, head, sizeof *head)) {
+        return false;
+    }
+    if (head->count > ISR_PARTITIONS_MAX || head->version < ISR_WIRE_VERSION ||
+        head->version > ISR_WIRE_HOLD) {
         return false;
     }
 
@@ -765,34 +807,32 @@ static int64_t next_start(struct cursor *starts)
 /* A response that lists the refused positions. */
 struct refusals {
     struct isr_head head;
-    struct isr_fetch_result rows[];
+    struct isr_fetch_result results[];
 };
 
 void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
 {
     struct isr *isr = ctx;
     struct isr_node *node = isr_node(isr, incoming->from_node);
-    struct refusals *refused = NULL;
-    struct sti_peer_incoming *left;
-    struct isr_responder *responder;
-    struct isr_position position;
-    struct isr_head head;
-    uint64_t session = 0;
 
     if (strcmp(incoming->method, ISR_RANGE) == 0) {
         isr_range_handle(isr, incoming);
         return;
     }
 
-    int rc = STI_OK;
-    struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count), starts;
-    bool parsed = request_parse(&cursor, &head, &starts);
-    if (!parsed || head.channel >= node->channel_count) {
-        rc = STI_E_INVALID_ARGUMENT;
+    struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count);
+    struct cursor starts;
+    struct isr_head head;
+    if (!request_parse(&cursor, &head, &starts) || head.channel >= node->channel_count) {
+        refuse(isr, incoming, STI_E_INVALID_ARGUMENT);
+        return;
     }
 
-    if (rc != STI_OK || (rc = session_find(responder = &node->responder[head.channel], &head,
-                                           &session, &left)) != STI_OK) {
+    struct isr_responder *responder = &node->responder[head.channel];
+    struct sti_peer_incoming *left;
+    uint64_t session = 0;
+    int rc = session_find(responder, &head, &session, &left);
+    if (rc != STI_OK) {
         refuse(isr, incoming, rc);
         return;
     }
@@ -804,25 +844,30 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
         on_heartbeat(responder);
     }
 
-    for (uint32_t i = 0; i < head.count && rc == STI_OK; i++) {
+    struct refusals *refused = NULL;
+    for (uint32_t i = 0; i < head.count; i++) {
+        struct isr_position position;
         (void)cursor_copy(&cursor, &position, sizeof position);
         int status = process_position(responder, session, &position, next_start(&starts));
-        if (status != STI_OK && refused == NULL) {
-            refused = malloc(sizeof *refused + (head.count - i) * sizeof(struct isr_fetch_result));
-            rc = refused == NULL ? STI_E_NO_MEMORY : STI_OK;
-            if (refused != NULL) {
-                refused->head =
-                    (struct isr_head){.version = ISR_WIRE_VERSION, .session = head.session};
-            }
+        if (status == STI_OK) {
+            continue;
         }
 
-        if (status != STI_OK && refused != NULL) {
-            row_init(&refused->rows[refused->head.count++], position.topic_id, position.partition,
-                     position.leader_epoch, position.request_id, status);
+        /* Refusals are rare, so only the first one allocates, for all remaining positions. */
+        if (refused == NULL) {
+            refused = malloc(sizeof *refused + (head.count - i) * sizeof(struct isr_fetch_result));
+            if (refused == NULL) {
+                refuse(isr, incoming, STI_E_NO_MEMORY);
+                return;
+            }
+            refused->head = (struct isr_head){.version = ISR_WIRE_VERSION, .session = head.session};
         }
+        result_init(&refused->results[refused->head.count++], position.topic_id, position.partition,
+                    position.leader_epoch, position.request_id, status);
     }
 
-    if (rc == STI_OK && refused == NULL && strcmp(incoming->method, ISR_FETCH) == 0) {
+    /* A fetch with refusals is not delayed, so that the follower can retry them soon. */
+    if (refused == NULL && strcmp(incoming->method, ISR_FETCH) == 0) {
         fetch_delay(responder, session, incoming);
         return;
     }
@@ -835,7 +880,7 @@ void isr_handle_request(void *ctx, struct sti_peer_incoming *incoming)
                                                                    sizeof(struct isr_fetch_result));
     }
 
-    isr->peer->respond(incoming, rc, NULL, &response, rc == STI_OK ? 1 : 0);
+    isr->peer->respond(incoming, STI_OK, NULL, &response, 1);
     free(refused);
 }
 

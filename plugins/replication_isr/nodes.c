@@ -60,13 +60,15 @@ static uint32_t count_live_channels(const struct isr *isr)
 static void size_channels(struct isr_node *node)
 {
     const struct isr *isr = node->isr;
-    uint64_t share = memory_bytes(isr) / MEMORY_PART / count_others(isr) / node->channel_count;
+    uint64_t per_channel =
+        memory_bytes(isr) / MEMORY_PART / count_others(isr) / node->channel_count;
 
-    uint64_t fetch_bytes = MAX(share / BACKLOG_RESPONSES_MIN, FETCH_BYTES_MIN);
+    uint64_t fetch_bytes = MAX(per_channel / BACKLOG_RESPONSES_MIN, FETCH_BYTES_MIN);
     fetch_bytes = MIN(fetch_bytes, (uint64_t)isr->conf->fetch_bytes);
     atomic_store(&node->fetch_bytes, fetch_bytes);
 
-    uint64_t backlog = MIN(share, BACKLOG_BYTES);
+    /* The minimum wins over the memory limit: one response arrives while another is appended. */
+    uint64_t backlog = MIN(per_channel, BACKLOG_BYTES);
     backlog = MAX(backlog, BACKLOG_RESPONSES_MIN * fetch_bytes);
     backlog = MIN(backlog, BACKLOG_RESPONSES_MAX * fetch_bytes);
     atomic_store(&node->backlog_max, backlog);
@@ -94,6 +96,7 @@ static struct isr_node *node_new(struct isr *isr, int32_t id)
 {
     struct isr_node *node = xcalloc(1, sizeof *node);
 
+    /* The additional one is the catch-up channel. */
     uint32_t channels = count_live_channels(isr) + 1;
     node->fetcher = xcalloc(channels, sizeof *node->fetcher);
     node->responder = xcalloc(channels, sizeof *node->responder);
@@ -110,23 +113,28 @@ static struct isr_node *node_new(struct isr *isr, int32_t id)
     return node;
 }
 
-struct isr_node *isr_node(struct isr *isr, int32_t id)
+static struct isr_node *find_node(const struct isr *isr, int32_t id)
 {
     struct isr_node *node = atomic_load(&isr->nodes);
     while (node != NULL && node->id != id) {
         node = node->next;
     }
+    return node;
+}
 
+struct isr_node *isr_node(struct isr *isr, int32_t id)
+{
+    /* The list only grows, and only at its head, so a search needs no lock. */
+    struct isr_node *node = find_node(isr, id);
     if (node != NULL) {
         return node;
     }
 
     struct isr_node *created = node_new(isr, id);
 
+    /* Another thread may have added the same node meanwhile. */
     pthread_mutex_lock(&isr->mu);
-    for (node = atomic_load(&isr->nodes); node != NULL && node->id != id; node = node->next) {
-    }
-
+    node = find_node(isr, id);
     if (node == NULL) {
         created->next = atomic_load(&isr->nodes);
         atomic_store(&isr->nodes, created);
@@ -139,8 +147,8 @@ struct isr_node *isr_node(struct isr *isr, int32_t id)
     return node;
 }
 
-static const struct sti_replication_node *row_of(const struct sti_replication_node *const *nodes,
-                                                 uint32_t count, int32_t id)
+static const struct sti_replication_node *
+find_member(const struct sti_replication_node *const *nodes, uint32_t count, int32_t id)
 {
     for (uint32_t i = 0; i < count; i++) {
         if (nodes[i]->node_id == id) {
@@ -160,14 +168,17 @@ void isr_nodes(void *self, const struct sti_replication_node *const *nodes, uint
             (void)isr_node(isr, nodes[i]->node_id);
         }
     }
+
+    /* A node that has left the cluster loses its address, which closes its connections. */
     for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
-        const struct sti_replication_node *row = row_of(nodes, count, node->id);
-        char *address = row == NULL ? NULL : xstrdup(row->address);
-        atomic_store(&node->incarnation, row == NULL ? 0 : row->incarnation);
-        atomic_store(&node->up, row != NULL && row->up);
+        const struct sti_replication_node *member = find_member(nodes, count, node->id);
+        char *address = member == NULL ? NULL : xstrdup(member->address);
+        atomic_store(&node->incarnation, member == NULL ? 0 : member->incarnation);
+        atomic_store(&node->up, member != NULL && member->up);
         size_channels(node);
 
-        if (row == NULL) {
+        /* Its message limit must no longer restrict the size of batches. */
+        if (member == NULL) {
             atomic_store(&node->response_bytes_max, isr->response_bytes_max);
         }
 
@@ -207,6 +218,8 @@ static bool hang_up(struct isr_fetcher *fetcher)
     if (used) {
         return false;
     }
+
+    /* This waits for the connection's callbacks, and they take fetcher->mu. */
     if (connection != NULL) {
         fetcher->node->isr->peer->hang_up(connection);
     }
@@ -258,15 +271,18 @@ static void connect_one(struct isr_fetcher *fetcher)
     char *address = needed && current != NULL ? xstrdup(current) : NULL;
     pthread_mutex_unlock(&isr->mu);
 
-    bool same = fetcher->dialed != NULL && address != NULL && strcmp(fetcher->dialed, address) == 0;
-    if (fetcher->dialed != NULL && !same && !hang_up(fetcher)) {
-        same = true; /* dial after the old connection is closed */
+    if (fetcher->dialed != NULL) {
+        bool unchanged = address != NULL && strcmp(fetcher->dialed, address) == 0;
+
+        /* If the old connection is in use, its last user starts this task again. */
+        if (unchanged || !hang_up(fetcher)) {
+            free(address);
+            return;
+        }
     }
 
-    if (address != NULL && !same) {
+    if (address != NULL) {
         dial(fetcher, address);
-    } else {
-        free(address);
     }
 }
 
@@ -293,6 +309,7 @@ static void connect_run(struct sti_task *task)
 
 void isr_connect(struct isr *isr)
 {
+    /* A running task may have passed the fetcher that has changed, so it must repeat its loop. */
     pthread_mutex_lock(&isr->mu);
     isr->connect_again = isr->connecting;
 

@@ -91,6 +91,7 @@ void isr_unref(struct isr_partition *part)
 
 bool isr_ops_begin(struct isr_partition *part)
 {
+    /* Count first. isr_close sets `closed` before it reads the count, so one sees the other. */
     (void)atomic_fetch_add(&part->calls, 1);
     if (!atomic_load(&part->closed)) {
         return true;
@@ -124,8 +125,11 @@ int isr_open(void *self, const struct sti_replication_open *args,
     part->ops = args->ops;
     part->ctx = args->ctx;
     part->index = args->partition;
+
+    /* These values make isr_role treat the first role as new. */
     part->leader_epoch = part->partition_epoch = -1;
     part->generation = part->early_generation = args->role->generation - 1;
+
     memcpy(part->topic_id, args->topic_id, sizeof part->topic_id);
     memcpy(part->topic, args->topic, topic_len);
     atomic_init(&part->refs, 1);
@@ -161,9 +165,15 @@ static void update_ends(struct isr_partition *part, const struct sti_replication
 {
     STI_ASSERT_LOCKED(&part->mu);
     bool same = role->generation == part->generation;
-    bool early = role->generation == part->early_generation;
-    int64_t written = same ? part->written_end : early ? part->early_written : 0;
-    int64_t synced = same ? part->synced_end : early ? part->early_synced : 0;
+    int64_t written = 0;
+    int64_t synced = 0;
+    if (same) {
+        written = part->written_end;
+        synced = part->synced_end;
+    } else if (role->generation == part->early_generation) {
+        written = part->early_written;
+        synced = part->early_synced;
+    }
 
     part->synced_end = MAX(synced, role->synced_end);
     if (leads) {
@@ -186,8 +196,8 @@ void isr_role(struct sti_replication_partition *opaque, const struct sti_replica
 
     pthread_mutex_lock(&part->mu);
     bool newer = role->leader_epoch != part->leader_epoch;
-    bool moved = role->generation != part->generation ||
-                 leader != (part->fetcher == NULL ? NULL : part->fetcher->node);
+    const struct isr_node *old_leader = part->fetcher == NULL ? NULL : part->fetcher->node;
+    bool moved = role->generation != part->generation || leader != old_leader;
     update_ends(part, role, leads);
 
     if (part->leads && !leads) {
@@ -217,6 +227,7 @@ void isr_role(struct sti_replication_partition *opaque, const struct sti_replica
         } else if (out) {
             isr_revalidate(part);
         } else if (start_moved) {
+            /* The leader confirms a deletion only when it knows the followers' log starts. */
             isr_position_changed(part, &deferred);
         }
     }
@@ -232,11 +243,16 @@ void isr_progress(struct sti_replication_partition *opaque, uint32_t generation,
 
     pthread_mutex_lock(&part->mu);
     if (generation != part->generation) {
+        /* Ends can overtake the role of their generation; update_ends takes them from here. The
+         * signed difference allows the counter to wrap. */
         if ((int32_t)(generation - part->generation) > 0) {
-            bool same = generation == part->early_generation;
+            if (generation == part->early_generation) {
+                written_end = MAX(part->early_written, written_end);
+                synced_end = MAX(part->early_synced, synced_end);
+            }
             part->early_generation = generation;
-            part->early_written = same ? MAX(part->early_written, written_end) : written_end;
-            part->early_synced = same ? MAX(part->early_synced, synced_end) : synced_end;
+            part->early_written = written_end;
+            part->early_synced = synced_end;
         }
     } else if (part->leads) {
         part->written_end = MAX(part->written_end, written_end);
@@ -244,6 +260,8 @@ void isr_progress(struct sti_replication_partition *opaque, uint32_t generation,
         isr_lead_progress(part, &deferred);
     } else if (synced_end > part->synced_end) {
         part->synced_end = synced_end;
+
+        /* Only with flush.policy=commit does the leader wait for a follower's sync. */
         if (part->durable) {
             isr_position_changed(part, &deferred);
         }
@@ -265,6 +283,8 @@ void isr_close(struct sti_replication_partition *opaque)
 {
     struct isr_partition *part = partition_of(opaque);
     struct isr *isr = part->isr;
+
+    /* The lists of responders and fetchers hold no reference, so leave them first. */
     pthread_mutex_lock(&part->mu);
     atomic_store(&part->closed, true);
     isr_lead_end(part);
@@ -273,6 +293,7 @@ void isr_close(struct sti_replication_partition *opaque)
 
     table_remove(part);
 
+    /* The broker may free the context of `ops` as soon as this function returns. */
     pthread_mutex_lock(&isr->mu);
     list_remove(&part->watch);
     while (atomic_load(&part->calls) > 0) {

@@ -156,6 +156,8 @@ static int start(void *self, struct sti_err *err)
 
     isr->response_bytes_max = isr_records_max(info.message_bytes_max);
     isr->peer_threads = info.threads;
+
+    /* This comes last, because requests can arrive at once. */
     return isr->peer->serve(peer.self, &service, err);
 }
 
@@ -184,6 +186,7 @@ static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     }
     pthread_mutex_unlock(&isr->mu);
 
+    /* With `stopping` set, the task closes all connections. */
     isr_connect(isr);
     return STI_OK;
 }
@@ -211,6 +214,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 
     (void)drain(self, deadline_ms, err);
     while (late == 0 && (atomic_load(&isr->tasks) > 0 || is_connected(isr))) {
+        /* A connection that was in use has stayed open: try again. */
         if (atomic_load(&isr->tasks) == 0) {
             isr_connect(isr);
         }
@@ -222,9 +226,11 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
         pthread_mutex_unlock(&isr->mu);
     }
 
-    return late == 0 ? STI_OK
-                     : sti_err_set(err, STI_E_TIMED_OUT,
-                                   "replication: tasks did not end within %u ms", deadline_ms);
+    if (late != 0) {
+        return sti_err_set(err, STI_E_TIMED_OUT, "replication: tasks did not end within %u ms",
+                           deadline_ms);
+    }
+    return STI_OK;
 }
 
 static void destroy(void *self)
@@ -248,6 +254,8 @@ static void throttle(void *self, int64_t bytes_per_second)
 {
     struct isr *isr = self;
     atomic_store(&isr->throttle, bytes_per_second);
+
+    /* The current waits were computed from the old rate. */
     for (struct isr_node *node = atomic_load(&isr->nodes); node != NULL; node = node->next) {
         isr_fetcher_unthrottle(&node->fetcher[ISR_CATCH_UP]);
     }

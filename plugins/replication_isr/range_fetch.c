@@ -30,6 +30,8 @@ static void complete_run(struct sti_task *task)
 {
     struct range_call *call = STI_CONTAINER_OF(task, struct range_call, timer.task);
     struct sti_replica_part *op = call->op;
+
+    /* `done` may free or reuse the operation. */
     uint32_t count = op->slice_count;
 
     op->done(op, call->status, NULL);
@@ -79,13 +81,17 @@ static void call_done(struct sti_peer_call *peer_call, int status, const struct 
     (void)err;
 
     call->op->slice_count = 0;
-    call->status = status == STI_OK ? parse_response(call) : status;
+    if (status == STI_OK) {
+        status = parse_response(call);
+    }
+    call->status = status;
 
     pthread_mutex_lock(&fetcher->mu);
     uint64_t due_us = isr_fetcher_throttle(
         fetcher, sti_slices_len(peer_call->response, peer_call->response_count));
     pthread_mutex_unlock(&fetcher->mu);
 
+    /* The caller asks for the next range after this one, so a late completion limits its rate. */
     uint64_t latest_us = sti_now_us(isr->host) + PAUSE_MAX_US;
     call->timer.task.run = complete_run;
     isr_arm(isr, &call->timer, MIN(due_us, latest_us));
@@ -98,7 +104,9 @@ static bool connection_acquire(struct isr_fetcher *fetcher)
     bool connected = fetcher->connected && !atomic_load(&fetcher->node->isr->stopping);
     bool connect = !fetcher->needed;
     fetcher->needed = true;
-    fetcher->range_calls += connected ? 1u : 0u;
+    if (connected) {
+        fetcher->range_calls++;
+    }
     pthread_mutex_unlock(&fetcher->mu);
 
     if (connect) {
@@ -111,7 +119,8 @@ static void connection_release(struct isr_fetcher *fetcher)
 {
     pthread_mutex_lock(&fetcher->mu);
     STI_ASSERT(fetcher->range_calls > 0);
-    bool closes = --fetcher->range_calls == 0 && fetcher->closing;
+    fetcher->range_calls--;
+    bool closes = fetcher->range_calls == 0 && fetcher->closing;
     pthread_mutex_unlock(&fetcher->mu);
 
     if (closes) {
@@ -186,6 +195,7 @@ static void response_send(struct range_response *response, int status)
         status = STI_E_MESSAGE_TOO_LARGE;
     }
 
+    /* An error travels in the head, so that the follower also gets the log start. */
     response->head.status = status;
     response->slices[0] = sti_slice_borrow(&response->head, sizeof response->head);
     isr->peer->respond(response->incoming, STI_OK, NULL, response->slices,
@@ -210,7 +220,10 @@ static void read_done(struct sti_replica_read *op, int status, const struct sti_
 
     /* Serve only committed records. A new leader's high watermark may still be too low. */
     bool safe = response->request.end_offset <= op->high_watermark;
-    response_send(response, status == STI_OK && !safe ? STI_E_OFFSET_OUT_OF_RANGE : status);
+    if (status == STI_OK && !safe) {
+        status = STI_E_OFFSET_OUT_OF_RANGE;
+    }
+    response_send(response, status);
 }
 
 static void respond_run(struct sti_task *task)
@@ -250,36 +263,44 @@ static void respond_run(struct sti_task *task)
         isr_ops_end(part);
     }
 
+    /* A read that has begun responds in read_done. */
     if (digest || rc != STI_OK) {
         response_send(response, rc);
     }
     isr_unref(part);
 }
 
+/* Read a range request. @return false if it is malformed */
+static bool request_parse(const struct sti_peer_incoming *incoming,
+                          struct isr_range_request *request)
+{
+    struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count);
+    if (!cursor_copy(&cursor, request, sizeof *request) || cursor.left != 0) {
+        return false;
+    }
+
+    return request->version == ISR_WIRE_VERSION && request->offset >= 0 &&
+           request->end_offset > request->offset;
+}
+
 void isr_range_handle(struct isr *isr, struct sti_peer_incoming *incoming)
 {
-    struct range_response *response = xcalloc(1, sizeof *response);
-    int rc = STI_OK;
-
-    struct cursor cursor = cursor_of_slices(incoming->request, incoming->request_count);
-    if (rc == STI_OK &&
-        (!cursor_copy(&cursor, &response->request, sizeof response->request) || cursor.left != 0 ||
-         response->request.version != ISR_WIRE_VERSION || response->request.offset < 0 ||
-         response->request.end_offset <= response->request.offset)) {
-        rc = STI_E_INVALID_ARGUMENT;
-    }
-
-    if (rc == STI_OK) {
-        response->part = isr_find(isr, response->request.topic_id, response->request.partition);
-        rc = response->part == NULL ? STI_E_NOT_LEADER : STI_OK;
-    }
-
-    if (rc != STI_OK) {
-        free(response);
-        isr->peer->respond(incoming, rc, NULL, NULL, 0);
+    struct isr_range_request request;
+    if (!request_parse(incoming, &request)) {
+        isr->peer->respond(incoming, STI_E_INVALID_ARGUMENT, NULL, NULL, 0);
         return;
     }
 
+    struct isr_partition *part = isr_find(isr, request.topic_id, request.partition);
+    if (part == NULL) {
+        isr->peer->respond(incoming, STI_E_NOT_LEADER, NULL, NULL, 0);
+        return;
+    }
+
+    /* Reading old records can block, which a thread of the peer plugin must not do. */
+    struct range_response *response = xcalloc(1, sizeof *response);
+    response->request = request;
+    response->part = part;
     response->isr = isr;
     response->incoming = incoming;
     response->task.run = respond_run;

@@ -4,8 +4,8 @@
  *     state   changed positions -> the refused positions, at once
  *     part    a range of offsets -> its records, or their checksum
  *
- * A fetch or state request is a head and `count` positions. Its response is a head, `count` rows,
- * and then the records of all rows in order. The structs are the wire format: little-endian,
+ * A fetch or state request is a head and `count` positions. Its response is a head, `count`
+ * results, and then their records in order. The structs are the wire format: little-endian,
  * without padding. A range response is a struct isr_range_response and the records.
  *
  * The leader remembers a follower's positions for one session. After a failed call, the follower
@@ -13,8 +13,8 @@
  * session or leader epoch, or after a truncation, has the flag ISR_VALIDATE. It counts only after
  * the leader has checked that both logs agree up to that offset.
  *
- * A position with a request_id requests the records from its offset on. The row that answers it
- * repeats the id. A row with id 0 only reports the high watermark and the log start.
+ * A position with a request_id requests the records from its offset on. Its result repeats the id.
+ * A result with id 0 only reports the high watermark and the log start.
  *
  * Every leader has the channels 0 and 1. It refuses a higher one that it lacks with
  * STI_E_INVALID_ARGUMENT, and the follower moves those partitions to a lower channel.
@@ -27,7 +27,7 @@
  * the previous version until it reconnects.
  *
  * A batch that does not fit into a response is sent in pieces, one for each request of its offset.
- * The row of a piece has the status STI_E_MESSAGE_TOO_LARGE, so an older follower ignores its
+ * A piece's result has the status STI_E_MESSAGE_TOO_LARGE, so an older follower ignores its
  * bytes. A validation starts again with the first piece.
  */
 #ifndef REPLICATION_ISR_WIRE_H
