@@ -28,13 +28,16 @@
 
 enum { CHAIN_STEPS_MAX = 1 << 26 };
 
+/* The difference of two loads from which a move helps. At 1 it would only swap them. */
+enum { MOVE_GAP = 2 };
+
 /* The working memory. Arrays are indexed like the members or the topics of the input. */
 struct work {
     const struct sti_assignment_input *in;
     uint32_t *assignees;
-    uint32_t *order; /* the members, sorted by sti_assignment_compare */
-    uint32_t *load;  /* number of partitions of each member */
-    uint32_t *held;  /* for each member, its number of partitions of each topic */
+    uint32_t *order;  /* the members, sorted by sti_assignment_compare */
+    uint32_t *load;   /* number of partitions of each member */
+    uint32_t *counts; /* for each member, its number of partitions of each topic */
 
     uint32_t *subscribers;  /* number of members of each topic */
     uint32_t *unassigned;   /* number of free partitions of each topic */
@@ -58,7 +61,8 @@ static int compare(const void *a, const void *b, void *input)
 
 static int compare_topics(const void *a, const void *b)
 {
-    uint32_t x = *(const uint32_t *)a, y = *(const uint32_t *)b;
+    uint32_t x = *(const uint32_t *)a;
+    uint32_t y = *(const uint32_t *)b;
     return (x > y) - (x < y);
 }
 
@@ -68,29 +72,32 @@ static bool subscribes(const struct sti_assignment_member *member, uint32_t topi
            NULL;
 }
 
-static uint32_t *held_by(const struct work *w, uint32_t m)
+static uint32_t *counts_of(const struct work *w, uint32_t m)
 {
-    return w->held + (size_t)m * w->in->topic_count;
+    return w->counts + (size_t)m * w->in->topic_count;
 }
 
 /* Give a partition of topic `t` to a member. It must be free, or belong to `from`. */
 static void give(struct work *w, uint32_t t, uint32_t from, uint32_t to)
 {
     const struct sti_assignment_topic *topic = w->in->topics[t];
-    uint32_t *assignees = w->assignees + topic->first, at = w->partition_at[t];
+
+    /* Resume where the last search ended, so that many moves do not each scan the topic. */
+    uint32_t *assignees = w->assignees + topic->first;
+    uint32_t at = w->partition_at[t];
     while (assignees[at] != from) {
         at = (at + 1) % topic->partition_count;
     }
 
     w->partition_at[t] = at;
     assignees[at] = to;
-    held_by(w, to)[t]++;
+    counts_of(w, to)[t]++;
     w->load[to]++;
 
     if (from == NOBODY) {
         w->unassigned[t]--;
     } else {
-        held_by(w, from)[t]--;
+        counts_of(w, from)[t]--;
         w->load[from]--;
     }
 }
@@ -109,7 +116,7 @@ static void keep_current(struct work *w)
             w->assignees[p] = assignee;
             if (assignee != NOBODY) {
                 w->load[assignee]++;
-                held_by(w, assignee)[t]++;
+                counts_of(w, assignee)[t]++;
             } else {
                 w->unassigned[t]++;
             }
@@ -122,7 +129,7 @@ static void keep_current(struct work *w)
 static bool take_free(struct work *w, uint32_t m)
 {
     const struct sti_assignment_member *member = w->in->members[m];
-    const uint32_t *held = held_by(w, m);
+    const uint32_t *counts = counts_of(w, m);
     uint32_t best = NOBODY;
     int64_t best_lack = 0; /* in units of 1 / subscribers[best] partitions */
 
@@ -132,23 +139,28 @@ static bool take_free(struct work *w, uint32_t m)
             continue;
         }
 
-        int64_t lack = w->in->topics[t]->partition_count - (int64_t)held[t] * w->subscribers[t];
+        /* Compare the fractions by cross-multiplying, which needs no rounding. */
+        int64_t lack = w->in->topics[t]->partition_count - (int64_t)counts[t] * w->subscribers[t];
         if (best == NOBODY || lack * w->subscribers[best] > best_lack * w->subscribers[t]) {
             best = t;
             best_lack = lack;
         }
     }
 
-    if (best != NOBODY) {
-        give(w, best, NOBODY, m);
+    if (best == NOBODY) {
+        return false;
     }
-    return best != NOBODY;
+
+    give(w, best, NOBODY, m);
+    return true;
 }
 
 /* Step 2: in each round the members with the fewest partitions get one more. */
 static void assign_free(struct work *w)
 {
-    uint32_t *waiting = w->found, count = w->in->member_count;
+    /* The queue of step 3 is not in use yet. */
+    uint32_t *waiting = w->found;
+    uint32_t count = w->in->member_count;
 
     memcpy(waiting, w->order, count * sizeof *waiting);
     for (uint32_t m = 0; m < count; m++) {
@@ -158,16 +170,18 @@ static void assign_free(struct work *w)
     }
 
     while (count > 0) {
-        uint32_t least = UINT32_MAX, left = 0;
+        uint32_t least = UINT32_MAX;
+        uint32_t left = 0;
         for (uint32_t i = 0; i < count; i++) {
             least = MIN(least, w->load[waiting[i]]);
         }
 
         for (uint32_t i = 0; i < count; i++) {
             uint32_t m = waiting[i];
-            if (w->load[m] != least || take_free(w, m)) {
-                waiting[left++] = m;
+            if (w->load[m] == least && !take_free(w, m)) {
+                continue; /* its topics have no free partition, so it drops out */
             }
+            waiting[left++] = m;
         }
         count = left;
     }
@@ -180,15 +194,18 @@ static uint32_t find_donors(struct work *w, uint32_t m, uint32_t *count, uint32_
 {
     const struct sti_assignment_member *member = w->in->members[m];
     for (uint32_t i = 0; i < member->topic_count; i++) {
-        uint32_t at = (w->topic_at[m] + i) % member->topic_count, t = member->topics[at];
+        uint32_t at = (w->topic_at[m] + i) % member->topic_count;
+        uint32_t t = member->topics[at];
         const struct sti_assignment_topic *topic = w->in->topics[t];
 
+        /* SETTLED is above the number of every search, so this skips settled topics too. */
         if (w->topic_seen[t] >= w->search) {
             continue;
         }
 
         w->topic_seen[t] = w->search;
         for (uint32_t j = 0; j < topic->partition_count; j++) {
+            /* After step 2, each partition of a topic with a subscriber is assigned. */
             uint32_t p = topic->first + (w->partition_at[t] + j) % topic->partition_count;
             uint32_t donor = w->assignees[p];
             if (w->member_seen[donor] >= w->search) {
@@ -203,6 +220,7 @@ static uint32_t find_donors(struct work *w, uint32_t m, uint32_t *count, uint32_
                 best = donor;
             }
 
+            /* No donor can be better. The next search starts here, where it may find one again. */
             if (w->load[best] == most) {
                 w->partition_at[t] = p - topic->first;
                 w->topic_at[m] = at;
@@ -230,15 +248,16 @@ static void settle(struct work *w, uint32_t count)
 static void pass_on(struct work *w, uint32_t from, uint32_t to)
 {
     const struct sti_assignment_member *member = w->in->members[to];
-    const uint32_t *has = held_by(w, from), *held = held_by(w, to);
+    const uint32_t *has = counts_of(w, from);
+    const uint32_t *counts = counts_of(w, to);
     uint32_t best = 0;
     int64_t best_lead = INT64_MIN;
 
     for (uint32_t i = 0; i < member->topic_count; i++) {
         uint32_t t = member->topics[i];
-        if (has[t] > 0 && (int64_t)has[t] - held[t] > best_lead) {
+        if (has[t] > 0 && (int64_t)has[t] - counts[t] > best_lead) {
             best = t;
-            best_lead = (int64_t)has[t] - held[t];
+            best_lead = (int64_t)has[t] - counts[t];
         }
     }
     give(w, best, from, to);
@@ -248,28 +267,35 @@ static void pass_on(struct work *w, uint32_t from, uint32_t to)
  * @param most  the highest load of any unsettled member */
 static void balance_member(struct work *w, uint32_t receiver, uint32_t most)
 {
-    uint32_t count = 1, best = receiver;
+    uint32_t count = 1;
+    uint32_t best = receiver;
 
     w->search++;
     w->found[0] = receiver;
     w->member_seen[receiver] = w->search;
 
-    for (uint32_t i = 0, level = 1; i < count && w->load[best] < w->load[receiver] + 2;
-         level = count) {
+    /* Search level by level, and stop at the first one with a donor: each level costs a move. */
+    uint32_t i = 0;
+    while (i < count && w->load[best] < w->load[receiver] + MOVE_GAP) {
         if (i > 0 && w->chain_steps > CHAIN_STEPS_MAX) {
             break;
         }
-        for (; i < level && w->load[best] < most; i++) {
-            w->chain_steps += i == 0 ? 0 : w->in->members[w->found[i]]->topic_count;
+
+        uint32_t level_end = count;
+        for (; i < level_end && w->load[best] < most; i++) {
+            if (i > 0) {
+                w->chain_steps += w->in->members[w->found[i]]->topic_count;
+            }
             best = find_donors(w, w->found[i], &count, best, most);
         }
     }
 
-    if (w->load[best] < w->load[receiver] + 2) {
+    if (w->load[best] < w->load[receiver] + MOVE_GAP) {
         settle(w, count);
         return;
     }
 
+    /* Each member inside the chain gets one partition and gives one, so its load stays. */
     for (uint32_t m = best; m != receiver; m = w->moves_to[m]) {
         pass_on(w, m, w->moves_to[m]);
     }
@@ -279,18 +305,21 @@ static void balance_member(struct work *w, uint32_t receiver, uint32_t most)
 static void balance(struct work *w)
 {
     for (;;) {
-        uint32_t receiver = NOBODY, most = 0;
+        uint32_t receiver = NOBODY;
+        uint32_t most = 0;
         for (uint32_t i = 0; i < w->in->member_count; i++) {
             uint32_t m = w->order[i];
-            if (w->member_seen[m] != SETTLED) {
-                if (receiver == NOBODY || w->load[m] < w->load[receiver]) {
-                    receiver = m;
-                }
-                most = MAX(most, w->load[m]);
+            if (w->member_seen[m] == SETTLED) {
+                continue;
             }
+
+            if (receiver == NOBODY || w->load[m] < w->load[receiver]) {
+                receiver = m;
+            }
+            most = MAX(most, w->load[m]);
         }
 
-        if (receiver == NOBODY || most < w->load[receiver] + 2) {
+        if (receiver == NOBODY || most < w->load[receiver] + MOVE_GAP) {
             return;
         }
         balance_member(w, receiver, most);
@@ -306,7 +335,12 @@ int cst_assign(void *self, const struct sti_assignment_input *input, uint32_t *a
                                     &w.member_seen, &w.found, &w.moves_to};
     uint32_t **const by_topic[] = {&w.partition_at, &w.topic_seen, &w.subscribers, &w.unassigned};
 
-    enum { BY_MEMBER = sizeof by_member / sizeof by_member[0], BY_TOPIC = 4 };
+    enum {
+        BY_MEMBER = sizeof by_member / sizeof by_member[0],
+        BY_TOPIC = sizeof by_topic / sizeof by_topic[0]
+    };
+
+    /* All arrays share one block. The extra item keeps an empty input from getting NULL. */
     uint32_t *memory =
         calloc((size_t)input->member_count * BY_MEMBER +
                    (size_t)input->topic_count * (BY_TOPIC + (size_t)input->member_count) + 1,
@@ -325,15 +359,19 @@ int cst_assign(void *self, const struct sti_assignment_input *input, uint32_t *a
         *by_topic[i] = at;
     }
 
-    w.held = at;
+    w.counts = at;
+
+    /* Ties are broken in this order, and not in the order of the input. */
     for (uint32_t i = 0; i < input->member_count; i++) {
         w.order[i] = i;
     }
 
     qsort_r(w.order, input->member_count, sizeof *w.order, compare, (void *)(uintptr_t)input);
+
     keep_current(&w);
     assign_free(&w);
     balance(&w);
+
     free(memory);
     return STI_OK;
 }

@@ -38,7 +38,9 @@ static void track(struct prom_connections *all, struct prom_connection *connecti
     list_push_back(&all->list, &connection->node);
     pool_force(connection->address, 1);
     all->count++;
-    all->known_count += connection->known;
+    if (connection->known) {
+        all->known_count++;
+    }
     all->networks[connection->origin.network % PROM_NETWORKS]++;
 }
 
@@ -47,7 +49,9 @@ static void untrack(struct prom_connections *all, struct prom_connection *connec
     list_remove(&connection->node);
     pool_give(connection->address, 1);
     all->count--;
-    all->known_count -= connection->known;
+    if (connection->known) {
+        all->known_count--;
+    }
     all->networks[connection->origin.network % PROM_NETWORKS]--;
 }
 
@@ -55,6 +59,8 @@ static void cut(struct prom_connections *all, struct prom_connection *connection
 {
     untrack(all, connection);
     connection->cut = true;
+
+    /* libmicrohttpd owns the descriptor. It sees the end of the stream, and closes it. */
     (void)shutdown(connection->fd, SHUT_RDWR);
     sti_metric_add(all->cut, 1);
 }
@@ -63,14 +69,25 @@ static void cut(struct prom_connections *all, struct prom_connection *connection
 static uint64_t rank_of(const struct prom_connections *all,
                         const struct prom_connection *connection)
 {
-    uint64_t total = all->pool.limits.total, few = total / FEW_PART;
+    uint64_t total = all->pool.limits.total;
+    uint64_t few = total / FEW_PART;
     uint64_t network = all->networks[connection->origin.network % PROM_NETWORKS];
     uint64_t address = pool_held(connection->address);
 
+    /* Known addresses go last, but they must not be able to take all connections. */
     if (connection->known && all->known_count <= total / 2) {
         return 0;
     }
-    return 1 + (network > few ? network << 32 : 0) + (address > few ? address : 0);
+
+    /* The size of the network decides first, so many addresses do not help an attacker. */
+    uint64_t rank = 1;
+    if (network > few) {
+        rank += network << 32;
+    }
+    if (address > few) {
+        rank += address;
+    }
+    return rank;
 }
 
 /* If a limit is exceeded, cut the longest idle connection of those with the highest rank. */
@@ -81,10 +98,17 @@ static void enforce_limits(struct prom_connections *all, const struct prom_conne
         return;
     }
 
+    /* The list is ordered by idle time, so the first one of a rank wins. */
     struct prom_connection *victim = longest_idle(all);
     uint64_t highest = 0;
     LIST_FOR_EACH (at, &all->list, struct prom_connection, node) {
-        uint64_t rank = over_client ? at->address == newest->address : rank_of(all, at);
+        uint64_t rank = 0;
+        if (!over_client) {
+            rank = rank_of(all, at);
+        } else if (at->address == newest->address) {
+            rank = 1;
+        }
+
         if (rank > highest) {
             victim = at;
             highest = rank;
@@ -112,7 +136,8 @@ static void timer_run(struct sti_task *task)
     struct prom_connections *all = STI_CONTAINER_OF(task, struct prom_connections, timer.task);
 
     pthread_mutex_lock(&all->mu);
-    uint64_t now = sti_now_us(all->host), timeout_us = (uint64_t)all->conf->timeout_ms * 1000u;
+    uint64_t now = sti_now_us(all->host);
+    uint64_t timeout_us = (uint64_t)all->conf->timeout_ms * 1000u;
     while (longest_idle(all) != NULL && longest_idle(all)->since_us + timeout_us <= now) {
         cut(all, longest_idle(all));
     }
@@ -142,13 +167,14 @@ void prom_peer_format(const struct sockaddr *from, char out[PROM_PEER_SIZE])
 struct prom_connection *prom_connection_open(struct prom_connections *all, int fd,
                                              const struct sockaddr *from)
 {
-    char peer[PROM_PEER_SIZE], owner[CLIENT_NAME_SIZE];
+    char peer[PROM_PEER_SIZE];
+    char client_key[CLIENT_NAME_SIZE];
 
     prom_peer_format(from, peer);
-    client_name_of(&(struct sti_request){.peer = peer}, owner);
+    client_name_of(&(struct sti_request){.peer = peer}, client_key);
 
     struct prom_connection *connection = xcalloc(1, sizeof *connection);
-    connection->address = pool_open(&all->pool, owner);
+    connection->address = pool_open(&all->pool, client_key);
     if (connection->address == NULL) {
         free(connection);
         (void)shutdown(fd, SHUT_RDWR);
@@ -164,6 +190,7 @@ struct prom_connection *prom_connection_open(struct prom_connections *all, int f
     track(all, connection);
     enforce_limits(all, connection);
 
+    /* An armed timer is early enough, because all connections have the same timeout. */
     if (!all->armed) {
         arm(all);
     }
@@ -197,14 +224,20 @@ const char *prom_connection_address(const struct prom_connection *connection)
 
 bool prom_connection_is_gone(const struct prom_connection *connection)
 {
-    struct pollfd watch = {.fd = connection == NULL ? -1 : connection->fd, .events = POLLRDHUP};
-    return connection == NULL || poll(&watch, 1, 0) > 0;
+    if (connection == NULL) {
+        return true;
+    }
+
+    /* libmicrohttpd does not watch a suspended connection, so ask the socket. */
+    struct pollfd watch = {.fd = connection->fd, .events = POLLRDHUP};
+    return poll(&watch, 1, 0) > 0;
 }
 
 void prom_connection_progress(struct prom_connections *all, struct prom_connection *connection)
 {
     pthread_mutex_lock(&all->mu);
     if (connection != NULL && !connection->cut) {
+        /* Move it to the end, which keeps the list in the order of the timeouts. */
         untrack(all, connection);
         track(all, connection);
     }
@@ -219,7 +252,9 @@ void prom_connection_authenticated(struct prom_connections *all, struct prom_con
     pthread_mutex_lock(&all->mu);
     if (connection != NULL && !connection->cut) {
         (void)trusted_add(&all->known, user, connection->origin.address);
-        all->known_count += !connection->known;
+        if (!connection->known) {
+            all->known_count++;
+        }
         connection->known = true;
     }
     pthread_mutex_unlock(&all->mu);
@@ -270,6 +305,7 @@ void prom_connections_fini(struct prom_connections *all)
         all->armed = false;
     }
 
+    /* A timer that could not be cancelled is firing, and still uses `all`. */
     while (all->armed) {
         pthread_cond_wait(&all->idle, &all->mu);
     }

@@ -59,7 +59,7 @@ struct prom_connection *prom_connection_open(struct prom_connections *all, int f
 void prom_connection_encrypt(struct prom_connection *connection, struct tls *tls, void *gnutls);
 /* Its TLS session, valid while it is open; NULL if it is plain. `connection` may be NULL. */
 struct tls_session *prom_connection_tls(const struct prom_connection *connection);
-/* The client's address as the owner in a pool. `connection` may be NULL. */
+/* The client's address as its key in a pool. `connection` may be NULL. */
 const char *prom_connection_address(const struct prom_connection *connection);
 
 /* True if the connection was cut, or the client has closed its side. Any thread. */

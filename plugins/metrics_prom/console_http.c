@@ -22,24 +22,27 @@ struct prom_query {
     char peer[PROM_PEER_SIZE];
 };
 
-/* ---- who asks ------------------------------------------------------------------------------ */
+/* ---- credentials --------------------------------------------------------------------------- */
 
 bool prom_is_local(const struct sockaddr *from, const char *host, bool forwarded)
 {
-    char name[64] = "";
-    struct in_addr in;
-
     if (!prom_is_loopback(from) || host == NULL || forwarded) {
         return false;
     }
 
+    /* Drop the port. A name that is malformed or too long stays empty, and matches nothing. */
+    char name[64] = "";
     size_t len = host[0] == '[' ? strcspn(host, "]") + 1 : strcspn(host, ":");
     if (len < sizeof name && len <= strlen(host)) {
         memcpy(name, host, len);
     }
 
-    return strcasecmp(name, "localhost") == 0 || strcmp(name, "[::1]") == 0 ||
-           (inet_pton(AF_INET, name, &in) == 1 && ntohl(in.s_addr) >> 24 == 127);
+    if (strcasecmp(name, "localhost") == 0 || strcmp(name, "[::1]") == 0) {
+        return true;
+    }
+
+    struct in_addr in;
+    return inet_pton(AF_INET, name, &in) == 1 && ntohl(in.s_addr) >> 24 == IN_LOOPBACKNET;
 }
 
 static const char *header_of(struct MHD_Connection *connection, const char *name)
@@ -53,6 +56,7 @@ static void credentials_fill(struct prom_query *q, const char *url)
     const char *header = header_of(q->connection, MHD_HTTP_HEADER_AUTHORIZATION);
     struct sti_credentials *from = &q->console.from;
 
+    /* An Authorization header that is not understood must not pass as an anonymous request. */
     *from = (struct sti_credentials){.struct_size = sizeof *from,
                                      .mechanism = header == NULL ? "none" : "unknown",
                                      .identity = "",
@@ -80,7 +84,7 @@ static void credentials_fill(struct prom_query *q, const char *url)
     }
 }
 
-/* ---- questions ----------------------------------------------------------------------------- */
+/* ---- queries ------------------------------------------------------------------------------- */
 
 static enum MHD_Result on_argument(void *arg, enum MHD_ValueKind kind, const char *key,
                                    const char *value)
@@ -114,6 +118,8 @@ struct prom_query *prom_query_start(struct console *console, struct MHD_Connecti
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_SOCKET_CONTEXT)->socket_context;
     prom_peer_format(from, q->peer);
     credentials_fill(q, url);
+
+    /* For a private page, the console only checks the permission. */
     q->console.what = prom_page_is_private(url) ? "access" : strrchr(url, '/') + 1;
     q->console.args = json_object();
     q->console.local =
@@ -123,6 +129,8 @@ struct prom_query *prom_query_start(struct console *console, struct MHD_Connecti
     q->console.done = on_done;
     (void)MHD_get_connection_values(connection, MHD_GET_ARGUMENT_KIND, on_argument,
                                     q->console.args);
+
+    /* Suspend first: the query may end, and resume the connection, before its start returns. */
     MHD_suspend_connection(connection);
     console_query_start(console, &q->console);
     return q;
@@ -141,13 +149,15 @@ size_t prom_query_size(const struct prom_query *query)
 const char *prom_query_principal(const struct prom_query *query)
 {
     const char *principal = query->console.principal;
-    return principal[0] == '\0' || strcmp(principal, STI_PRINCIPAL_ANONYMOUS) == 0 ? NULL
-                                                                                   : principal;
+    if (principal[0] == '\0' || strcmp(principal, STI_PRINCIPAL_ANONYMOUS) == 0) {
+        return NULL;
+    }
+    return principal;
 }
 
-void prom_query_client(const struct prom_query *query, char owner[CLIENT_NAME_SIZE])
+void prom_query_client(const struct prom_query *query, char client_key[CLIENT_NAME_SIZE])
 {
-    client_name_of(&query->console.request, owner);
+    client_name_of(&query->console.request, client_key);
 }
 
 void prom_query_refuse(struct prom_query *query, const struct sti_err *err)
@@ -162,21 +172,21 @@ static unsigned http_status(int status)
 {
     switch (status) {
     case STI_OK:
-        return 200;
+        return MHD_HTTP_OK;
     case STI_E_INVALID_ARGUMENT:
-        return 400;
+        return MHD_HTTP_BAD_REQUEST;
     case STI_E_UNAUTHENTICATED:
-        return 401;
+        return MHD_HTTP_UNAUTHORIZED;
     case STI_E_PERMISSION_DENIED:
-        return 403;
+        return MHD_HTTP_FORBIDDEN;
     case STI_E_NOT_FOUND:
     case STI_E_UNKNOWN_TOPIC:
     case STI_E_UNKNOWN_PARTITION:
-        return 404;
+        return MHD_HTTP_NOT_FOUND;
     case STI_E_UNSUPPORTED:
-        return 501;
+        return MHD_HTTP_NOT_IMPLEMENTED;
     default:
-        return 503;
+        return MHD_HTTP_SERVICE_UNAVAILABLE;
     }
 }
 
@@ -216,10 +226,12 @@ struct MHD_Response *prom_query_response(struct prom_query *query, unsigned *sta
 
 void prom_query_free(struct prom_query *q)
 {
-    if (q != NULL) {
-        MHD_free(q->user);
-        MHD_free(q->password);
-        free(q->console.body);
-        free(q);
+    if (q == NULL) {
+        return;
     }
+
+    MHD_free(q->user);
+    MHD_free(q->password);
+    free(q->console.body);
+    free(q);
 }

@@ -24,7 +24,7 @@ bool prom_query_succeeded(const struct prom_query *query);
 const char *prom_query_principal(const struct prom_query *query);
 /* The bytes of the result, and the client that they are charged to. The query has succeeded. */
 size_t prom_query_size(const struct prom_query *query);
-void prom_query_client(const struct prom_query *query, char owner[CLIENT_NAME_SIZE]);
+void prom_query_client(const struct prom_query *query, char client_key[CLIENT_NAME_SIZE]);
 /* Replace the result by an error. */
 void prom_query_refuse(struct prom_query *query, const struct sti_err *err);
 /* Turn the result into an HTTP response. @return NULL if memory has run out */

@@ -16,7 +16,8 @@ struct walk {
 
 static bool ends_with(const char *str, const char *suffix)
 {
-    size_t len = strlen(str), suffix_len = strlen(suffix);
+    size_t len = strlen(str);
+    size_t suffix_len = strlen(suffix);
     return len >= suffix_len && strcmp(str + (len - suffix_len), suffix) == 0;
 }
 
@@ -44,10 +45,13 @@ static void family_begin(struct walk *walk, const char *name, const char *suffix
     if (help != NULL && help[0] != '\0') {
         (void)fprintf(walk->out, "# HELP %s%s ", name, suffix);
         for (; *help != '\0'; help++) {
-            (void)fputs(*help == '\\'   ? "\\\\"
-                        : *help == '\n' ? "\\n"
-                                        : (const char[]){*help, '\0'},
-                        walk->out);
+            if (*help == '\\') {
+                (void)fputs("\\\\", walk->out);
+            } else if (*help == '\n') {
+                (void)fputs("\\n", walk->out);
+            } else {
+                (void)fputc(*help, walk->out);
+            }
         }
         (void)fputc('\n', walk->out);
     }
@@ -61,8 +65,6 @@ static void family_begin(struct walk *walk, const char *name, const char *suffix
 static void put_labels(FILE *out, const char *at)
 {
     for (const char *end = at + strlen(at); at < end;) {
-        char shown[16];
-        uint32_t point;
         size_t len = 0;
         while (at[len] >= ' ' && at[len] <= '~' && at[len] != '\\') {
             len++;
@@ -71,10 +73,14 @@ static void put_labels(FILE *out, const char *at)
         if (len > 0) {
             (void)fwrite(at, 1, len, out);
         } else if (at[0] == '\\') {
+            /* The labels are escaped already, so a backslash and its successor stay together. */
             len = at[1] == '\0' ? 1 : 2;
             bool like_code = at[1] == '\\' && (at[2] == 'u' || at[2] == 'x');
             (void)fprintf(out, "%.*s%s", (int)len, at, like_code ? "u005c" : "");
         } else {
+            /* One character, or one byte if it is not valid UTF-8. */
+            char shown[16];
+            uint32_t point;
             len = utf8_decode((const uint8_t *)at, (size_t)(end - at), &point);
             len = escape_text(shown, sizeof shown, at, len == 0 ? 1 : len);
             (void)fprintf(out, "%s%s", shown[0] == '\\' ? "\\" : "", shown);
@@ -87,21 +93,29 @@ static void put_labels(FILE *out, const char *at)
 static void line_begin(FILE *out, const char *name, const char *suffix, const char *labels,
                        const char *le)
 {
-    bool some = labels != NULL && labels[0] != '\0';
+    bool has_labels = labels != NULL && labels[0] != '\0';
 
-    (void)fprintf(out, "%s%s%s", name, suffix, some || le != NULL ? "{" : "");
-    put_labels(out, some ? labels : "");
-
-    if (le != NULL) {
-        (void)fprintf(out, "%sle=\"%s\"", some ? "," : "", le);
+    if (!has_labels && le == NULL) {
+        (void)fprintf(out, "%s%s ", name, suffix);
+        return;
     }
-    (void)fputs(some || le != NULL ? "} " : " ", out);
+
+    (void)fprintf(out, "%s%s{", name, suffix);
+    if (has_labels) {
+        put_labels(out, labels);
+    }
+    if (le != NULL) {
+        (void)fprintf(out, "%sle=\"%s\"", has_labels ? "," : "", le);
+    }
+    (void)fputs("} ", out);
 }
 
 static void visit_value(void *arg, int type, const char *name, const char *labels, const char *help,
                         double value)
 {
     struct walk *walk = arg;
+
+    /* By the convention of Prometheus, the name of a counter ends with _total. */
     const char *suffix = type == STI_METRIC_COUNTER && !ends_with(name, "_total") ? "_total" : "";
 
     family_begin(walk, name, suffix, help, type);
@@ -118,10 +132,13 @@ static void visit_histogram(void *arg, const char *name, const char *labels, con
     uint64_t below = 0;
 
     family_begin(walk, name, "", help, STI_METRIC_HISTOGRAM);
+
+    /* The buckets of Prometheus are cumulative; those of the kernel are not. */
     for (unsigned i = 0; i < STI_HISTOGRAM_BUCKETS; i++) {
         char le[40] = "+Inf";
         below += totals->buckets[i];
 
+        /* Bucket i has the values below 2^i. Times are recorded in microseconds. */
         if (i + 1 < STI_HISTOGRAM_BUCKETS && seconds) {
             (void)snprintf(le, sizeof le, "%.9g", (double)(UINT64_C(1) << i) / 1e6);
         } else if (i + 1 < STI_HISTOGRAM_BUCKETS) {
@@ -135,6 +152,8 @@ static void visit_histogram(void *arg, const char *name, const char *labels, con
     line_begin(walk->out, name, "_sum", labels, NULL);
     prom_put_number(walk->out, (double)totals->sum / (seconds ? 1e6 : 1));
     (void)fputc('\n', walk->out);
+
+    /* The count must equal the bucket +Inf, so it is taken from the same sum. */
     line_begin(walk->out, name, "_count", labels, NULL);
     (void)fprintf(walk->out, "%" PRIu64 "\n", below);
 }

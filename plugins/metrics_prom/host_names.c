@@ -11,11 +11,16 @@ bool prom_is_loopback(const struct sockaddr *address)
     if (address->sa_family == AF_INET6) {
         const struct in6_addr *in6 =
             &((const struct sockaddr_in6 *)(const void *)address)->sin6_addr;
-        return IN6_IS_ADDR_LOOPBACK(in6) || (IN6_IS_ADDR_V4MAPPED(in6) && in6->s6_addr[12] == 127);
+        return IN6_IS_ADDR_LOOPBACK(in6) ||
+               (IN6_IS_ADDR_V4MAPPED(in6) && in6->s6_addr[12] == IN_LOOPBACKNET);
     }
 
-    return address->sa_family == AF_INET &&
-           ntohl(((const struct sockaddr_in *)(const void *)address)->sin_addr.s_addr) >> 24 == 127;
+    if (address->sa_family != AF_INET) {
+        return false;
+    }
+
+    const struct sockaddr_in *in = (const struct sockaddr_in *)(const void *)address;
+    return ntohl(in->sin_addr.s_addr) >> 24 == IN_LOOPBACKNET;
 }
 
 /* Copy a Host header without its port and its final dot. @return false if it is malformed */
@@ -24,6 +29,7 @@ static bool name_of(const char *host, char name[PROM_NAME_SIZE])
     static const char allowed[] =
         "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.";
 
+    /* An IPv6 address is in brackets. Without the closing one, `len` exceeds the string. */
     size_t len = host[0] == '[' ? strcspn(host, "]") + 1 : strspn(host, allowed);
     if (len == 0 || len >= PROM_NAME_SIZE || len > strlen(host)) {
         return false;
@@ -34,7 +40,9 @@ static bool name_of(const char *host, char name[PROM_NAME_SIZE])
         rest += 1 + strspn(rest + 1, "0123456789");
     }
 
-    len -= host[len - 1] == '.';
+    if (host[len - 1] == '.') {
+        len--;
+    }
     memcpy(name, host, len);
     name[len] = '\0';
     return len > 0 && *rest == '\0';
@@ -49,6 +57,7 @@ static bool is_ip_address(const char *name)
         return inet_pton(AF_INET, name, &address) == 1;
     }
 
+    /* name_of has checked that the name ends with the closing bracket. */
     memcpy(inner, name + 1, strlen(name) - 2);
     return inet_pton(AF_INET6, inner, &address) == 1;
 }
@@ -56,10 +65,14 @@ static bool is_ip_address(const char *name)
 /* Compare with a name, or with a pattern such as "*.example.com" or "*". */
 static bool matches(const char *name, const char *pattern)
 {
-    size_t len = strlen(name), suffix_len = strlen(pattern) - (pattern[0] == '*');
-    return pattern[0] == '*'
-               ? len > suffix_len && strcasecmp(name + (len - suffix_len), pattern + 1) == 0
-               : strcasecmp(name, pattern) == 0;
+    if (pattern[0] != '*') {
+        return strcasecmp(name, pattern) == 0;
+    }
+
+    const char *suffix = pattern + 1;
+    size_t len = strlen(name);
+    size_t suffix_len = strlen(suffix);
+    return len > suffix_len && strcasecmp(name + (len - suffix_len), suffix) == 0;
 }
 
 /* True for the names that Docker, Kubernetes and private networks give to a service. */
@@ -71,11 +84,13 @@ static bool is_private(const char *name)
 
 bool prom_names_accept(const struct prom_names *names, const char *host, bool remote_program)
 {
-    char name[PROM_NAME_SIZE];
+    /* DNS rebinding needs a browser, so by default a scraper may use any name. */
     bool lenient = !names->loopback && names->more.count == 0;
     if (lenient && remote_program) {
         return true;
     }
+
+    char name[PROM_NAME_SIZE];
     if (host == NULL || !name_of(host, name)) {
         return false;
     }
@@ -86,7 +101,12 @@ bool prom_names_accept(const struct prom_names *names, const char *host, bool re
         }
     }
 
-    return is_ip_address(name) || matches(name, "localhost") || matches(name, "*.localhost") ||
-           strcasecmp(name, names->machine) == 0 || strcasecmp(name, names->address) == 0 ||
-           (lenient && is_private(name));
+    /* An attacker's DNS server does not control any of the following names. */
+    if (is_ip_address(name) || matches(name, "localhost") || matches(name, "*.localhost")) {
+        return true;
+    }
+    if (strcasecmp(name, names->machine) == 0 || strcasecmp(name, names->address) == 0) {
+        return true;
+    }
+    return lenient && is_private(name);
 }

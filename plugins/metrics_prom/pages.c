@@ -72,8 +72,17 @@ static void visit_condition(void *arg, const char *instance, const char *conditi
     }
 
     conditions->worst = MAX(conditions->worst, level);
-    conditions->catching_up |= strcmp(condition, STI_CONDITION_CATCHING_UP) == 0;
-    (void)fputs(conditions->count++ > 0 ? ",{\"instance\":" : "{\"instance\":", out);
+    if (strcmp(condition, STI_CONDITION_CATCHING_UP) == 0) {
+        conditions->catching_up = true;
+    }
+
+    if (conditions->count > 0) {
+        (void)fputc(',', out);
+    }
+    conditions->count++;
+
+    /* Anybody may ask for readiness, so a protected port leaves out the detail. */
+    (void)fputs("{\"instance\":", out);
     prom_put_json(out, instance);
     (void)fputs(",\"condition\":", out);
     prom_put_json(out, condition);
@@ -82,29 +91,40 @@ static void visit_condition(void *arg, const char *instance, const char *conditi
     (void)fputc('}', out);
 }
 
-/* @param in_sync  the node counts as ready only after its replicas have caught up */
-static void readiness(struct prom_page *page, FILE *out, const struct sti_host *host, bool in_sync)
+/* NEEDS_IN_SYNC: the node counts as ready only after its replicas have caught up. */
+enum readiness_need { NEEDS_READY, NEEDS_IN_SYNC };
+
+static void readiness(struct prom_page *page, FILE *out, const struct sti_host *host,
+                      enum readiness_need need)
 {
+    /* The status precedes the conditions but depends on them, so they go to a buffer first. */
     char *list = NULL;
     size_t len = 0;
     struct conditions conditions = {.out = open_memstream(&list, &len), .brief = page->brief};
     int state = host->node_state(host->ctx);
 
-    if (conditions.out != NULL) {
-        host->health_visit(host->ctx, visit_condition, &conditions);
+    if (conditions.out == NULL) {
+        page->status = 500;
+        return;
     }
 
-    if (conditions.out == NULL || !prom_close(conditions.out)) {
+    host->health_visit(host->ctx, visit_condition, &conditions);
+    if (!prom_close(conditions.out)) {
         page->status = 500;
         free(list);
         return;
     }
 
-    bool ready = state == STI_NODE_READY && conditions.worst < STI_HEALTH_NOT_READY &&
-                 !(in_sync && conditions.catching_up);
-    const char *status = !ready                              ? "not_ready"
-                         : conditions.worst == STI_HEALTH_OK ? "ready"
-                                                             : "degraded";
+    bool lags = need == NEEDS_IN_SYNC && conditions.catching_up;
+    bool ready = state == STI_NODE_READY && conditions.worst < STI_HEALTH_NOT_READY && !lags;
+    const char *status = "ready";
+    if (!ready) {
+        status = "not_ready";
+    } else if (conditions.worst != STI_HEALTH_OK) {
+        status = "degraded";
+    }
+
+    /* A degraded node still serves clients, so it must stay in its load balancer. */
     page->status = ready ? 200 : 503;
     page->content_type = type_json;
     (void)fprintf(out, "{\"status\":\"%s\",\"state\":\"%s\",\"conditions\":[%s]}\n", status,
@@ -114,12 +134,12 @@ static void readiness(struct prom_page *page, FILE *out, const struct sti_host *
 
 static void page_ready(struct prom_page *page, FILE *out, const struct sti_host *host)
 {
-    readiness(page, out, host, false);
+    readiness(page, out, host, NEEDS_READY);
 }
 
 static void page_in_sync(struct prom_page *page, FILE *out, const struct sti_host *host)
 {
-    readiness(page, out, host, true);
+    readiness(page, out, host, NEEDS_IN_SYNC);
 }
 
 static void page_version(struct prom_page *page, FILE *out, const struct sti_host *host)
@@ -170,7 +190,7 @@ FILE_OF(cluster_js, js, "cluster.js")
 FILE_OF(records_js, js, "records.js")
 FILE_OF(pages_js, js, "pages.js")
 
-static const struct {
+static const struct route {
     const char *path;
     void (*make)(struct prom_page *page, FILE *out, const struct sti_host *host);
     bool console;
@@ -188,44 +208,55 @@ bool prom_page_is_private(const char *path)
     return strcmp(path, "/metrics") == 0 || strcmp(path, "/version") == 0;
 }
 
+/* Return the route of a path, or NULL. The console's files exist only with PROM_CONSOLE. */
+static const struct route *find_route(const char *path, unsigned flags)
+{
+    for (size_t i = 0; i < sizeof routes / sizeof routes[0]; i++) {
+        bool enabled = !routes[i].console || (flags & PROM_CONSOLE) != 0;
+        if (enabled && strcmp(path, routes[i].path) == 0) {
+            return &routes[i];
+        }
+    }
+    return NULL;
+}
+
 void prom_page_make(struct prom_page *page, const struct sti_host *host, const char *method,
                     const char *path, unsigned flags)
 {
-    size_t i = 0;
-    FILE *out;
-
     *page = (struct prom_page){.status = 200,
                                .content_type = type_text,
                                .brief = (flags & (PROM_UNAUTHORIZED | PROM_FOREIGN)) != 0};
-    if ((out = open_memstream(&page->body, &page->len)) == NULL) {
+    FILE *out = open_memstream(&page->body, &page->len);
+    if (out == NULL) {
         page->status = 500;
         return;
     }
 
-    while (
-        i < sizeof routes / sizeof routes[0] &&
-        (strcmp(path, routes[i].path) != 0 || (routes[i].console && (flags & PROM_CONSOLE) == 0))) {
-        i++;
-    }
+    const struct route *route = find_route(path, flags);
+    bool is_private = prom_page_is_private(path);
+
+    /* With authentication, credentials protect the data, and the host name need not. */
+    bool refuses_name = (flags & (PROM_UNAUTHORIZED | PROM_FOREIGN)) == PROM_FOREIGN;
 
     if (strcmp(method, "GET") != 0 && strcmp(method, "HEAD") != 0) {
         page->status = 405;
         page->allow = "GET, HEAD";
         (void)fputs("Only GET and HEAD are supported.\n", out);
-    } else if (i == sizeof routes / sizeof routes[0]) {
+    } else if (route == NULL) {
         page->status = 404;
         (void)fprintf(out, "Not found. %s", hint);
-    } else if ((flags & (PROM_UNAUTHORIZED | PROM_FOREIGN)) == PROM_FOREIGN &&
-               (routes[i].console || prom_page_is_private(path))) {
+    } else if (refuses_name && (route->console || is_private)) {
         page->status = 403;
         (void)fputs(CONSOLE_FOREIGN_TEXT "\n", out);
-    } else if ((page->brief || (flags & PROM_HAS_BODY) != 0) && prom_page_is_private(path)) {
+    } else if ((page->brief || (flags & PROM_HAS_BODY) != 0) && is_private) {
+        /* The server does not authorize a request with a body, so that one ends here. */
         page->status = 400;
         (void)fputs("A request for this page must not have a body.\n", out);
     } else {
-        routes[i].make(page, out, host);
+        route->make(page, out, host);
     }
 
+    /* A truncated page must not look like a complete one. */
     if (!prom_close(out) || page->status == 500) {
         free(page->body);
         page->body = NULL;

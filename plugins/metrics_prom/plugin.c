@@ -28,19 +28,20 @@ static int prom_export_now(void *self, void (*write)(void *arg, const char *text
     char *text = NULL;
     size_t len = 0;
 
+    bool whole = false;
     FILE *out = open_memstream(&text, &len);
     if (out != NULL) {
         prom_exposition(out, prom->host);
+        whole = prom_close(out);
+    }
+    if (!whole) {
+        free(text);
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for the export of metrics");
     }
 
-    bool whole = out != NULL && prom_close(out);
-    if (whole) {
-        write(arg, text, len);
-    }
-
+    write(arg, text, len);
     free(text);
-    return whole ? STI_OK
-                 : sti_err_set(err, STI_E_NO_MEMORY, "out of memory for the export of metrics");
+    return STI_OK;
 }
 
 static const struct sti_metrics prom_metrics = {.iface = {.struct_size = sizeof(struct sti_metrics),
@@ -99,9 +100,10 @@ static int prom_reload(void *self, const void *conf, struct sti_err *err)
 
 static int drain_console(struct prom *prom, uint32_t deadline_ms, struct sti_err *err)
 {
-    return prom->console == NULL || console_drain(prom->console, deadline_ms)
-               ? STI_OK
-               : sti_err_set(err, STI_E_TIMED_OUT, "questions to the console are still under way");
+    if (prom->console == NULL || console_drain(prom->console, deadline_ms)) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_TIMED_OUT, "questions to the console are still under way");
 }
 
 /* During a shutdown the server goes on, so that /ready reports it. */
@@ -117,21 +119,29 @@ static int prom_drain(void *self, uint32_t deadline_ms, struct sti_err *err)
 static int prom_start(void *self, struct sti_err *err)
 {
     struct prom *prom = self;
-    int rc =
-        prom->console == NULL ? STI_OK : console_start(prom->console, prom->conf->console, err);
+    int rc;
 
-    rc = rc == STI_OK ? prom_server_start(&prom->server, prom->host, prom->conf, prom->console,
-                                          prom->tls, err)
-                      : rc;
-    if (rc != STI_OK) {
-        (void)drain_console(prom, 0, NULL);
-    } else {
-        tls_start(prom->tls);
+    /* The console comes first, because the first request may need it. */
+    if (prom->console != NULL) {
+        rc = console_start(prom->console, prom->conf->console, err);
+        if (rc != STI_OK) {
+            goto fail;
+        }
     }
 
-    if (rc == STI_OK && prom->conf->console) {
+    rc = prom_server_start(&prom->server, prom->host, prom->conf, prom->console, prom->tls, err);
+    if (rc != STI_OK) {
+        goto fail;
+    }
+
+    tls_start(prom->tls);
+    if (prom->conf->console) {
         console_history_start(prom->console);
     }
+    return STI_OK;
+
+fail:
+    (void)drain_console(prom, 0, NULL);
     return rc;
 }
 
@@ -140,12 +150,14 @@ static int prom_stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 {
     struct prom *prom = self;
     int rc = drain_console(prom, deadline_ms, err);
-    if (rc == STI_OK) {
-        tls_stop(prom->tls);
-        prom_server_stop(prom->server);
-        prom->server = NULL;
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc;
+
+    tls_stop(prom->tls);
+    prom_server_stop(prom->server);
+    prom->server = NULL;
+    return STI_OK;
 }
 
 static void prom_destroy(void *self)

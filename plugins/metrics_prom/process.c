@@ -34,7 +34,9 @@ static bool find_number(const char *text, const char *key, double *out)
             return true;
         }
         line = strchr(line, '\n');
-        line = line == NULL ? NULL : line + 1;
+        if (line != NULL) {
+            line++;
+        }
     }
     return false;
 }
@@ -63,12 +65,15 @@ static void put_memory(FILE *out)
             kib * 1024);
     }
 
+    /* The resident size includes mapped segments, which the kernel can drop at any time. */
     if (find_number(status, "RssAnon:", &kib)) {
         put(out, "process_anonymous_memory_bytes", "gauge",
             "Resident memory that is not backed by files, in bytes.", kib * 1024);
     }
-    if (find_number(status, "Threads:", &kib)) {
-        put(out, "process_threads", "gauge", "Threads of the process.", kib);
+
+    double threads;
+    if (find_number(status, "Threads:", &threads)) {
+        put(out, "process_threads", "gauge", "Threads of the process.", threads);
     }
 }
 
@@ -104,7 +109,8 @@ static double seconds_of(struct timeval time)
 static double start_time(const struct sti_host *host)
 {
     static atomic_uint_fast64_t started_us;
-    uint64_t up_us = sti_now_us(host) - host->node->started_us, none = 0;
+    uint64_t up_us = sti_now_us(host) - host->node->started_us;
+    uint64_t none = 0;
     (void)atomic_compare_exchange_strong(&started_us, &none,
                                          host->clock_us(host->ctx, STI_CLOCK_REALTIME) - up_us);
     return (double)atomic_load(&started_us) / 1e6;

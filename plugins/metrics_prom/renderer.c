@@ -69,7 +69,8 @@ static uint64_t clock_us(clockid_t clock)
 /* Build a page, hand it out, and pause. @locks mu held, but released meanwhile */
 static void render(struct prom_renderer *renderer)
 {
-    uint64_t round = ++renderer->round, began_us = clock_us(CLOCK_THREAD_CPUTIME_ID);
+    uint64_t round = ++renderer->round;
+    uint64_t began_us = clock_us(CLOCK_THREAD_CPUTIME_ID);
     pthread_mutex_unlock(&renderer->mu);
 
     struct prom_shared_page *shared = xcalloc(1, sizeof *shared);
@@ -81,6 +82,8 @@ static void render(struct prom_renderer *renderer)
     const struct timespec until = {(time_t)(until_us / 1000000), (long)(until_us % 1000000) * 1000};
 
     pthread_mutex_lock(&renderer->mu);
+
+    /* Requests that arrived meanwhile wait for the next page: this one is older than they are. */
     LIST_FOR_EACH_SAFE (scrape, &renderer->waiting, struct prom_scrape, node) {
         if (scrape->round == round) {
             finish(renderer, scrape, shared);
@@ -88,6 +91,8 @@ static void render(struct prom_renderer *renderer)
     }
 
     prom_shared_page_unref(shared);
+
+    /* New requests signal the condition too, but only a stop ends the pause early. */
     int rc = 0;
     while (rc == 0 && !renderer->stopping) {
         rc = pthread_cond_clockwait(&renderer->changed, &renderer->mu, CLOCK_MONOTONIC, &until);
@@ -98,6 +103,7 @@ static void *run(void *arg)
 {
     struct prom_renderer *renderer = arg;
 
+    /* Finish the requests even when stopping: libmicrohttpd cannot stop with suspended ones. */
     pthread_mutex_lock(&renderer->mu);
     while (renderer->count > 0 || !renderer->stopping) {
         drop_gone(renderer, 0);
@@ -114,18 +120,22 @@ static void *run(void *arg)
 bool prom_renderer_add(struct prom_renderer *renderer, struct prom_scrape *scrape)
 {
     pthread_mutex_lock(&renderer->mu);
-    bool taken = !renderer->stopping;
-    if (taken) {
-        /* A suspended connection stays open after it was cut, so these must not pile up. */
-        drop_gone(renderer, renderer->count_max);
-        MHD_suspend_connection(scrape->connection);
-        scrape->round = renderer->round + 1;
-        list_push_back(&renderer->waiting, &scrape->node);
-        renderer->count++;
-        pthread_cond_signal(&renderer->changed);
+    if (renderer->stopping) {
+        pthread_mutex_unlock(&renderer->mu);
+        return false;
     }
+
+    /* A suspended connection stays open after it was cut, so these must not pile up. */
+    drop_gone(renderer, renderer->count_max);
+
+    /* Suspend under the lock, so that the renderer cannot resume the connection before that. */
+    MHD_suspend_connection(scrape->connection);
+    scrape->round = renderer->round + 1;
+    list_push_back(&renderer->waiting, &scrape->node);
+    renderer->count++;
+    pthread_cond_signal(&renderer->changed);
     pthread_mutex_unlock(&renderer->mu);
-    return taken;
+    return true;
 }
 
 struct prom_renderer *prom_renderer_start(const struct sti_host *host, uint32_t waiting_max)
@@ -147,13 +157,16 @@ struct prom_renderer *prom_renderer_start(const struct sti_host *host, uint32_t 
 
 void prom_renderer_stop(struct prom_renderer *renderer)
 {
-    if (renderer != NULL) {
-        pthread_mutex_lock(&renderer->mu);
-        renderer->stopping = true;
-        pthread_cond_signal(&renderer->changed);
-        pthread_mutex_unlock(&renderer->mu);
-        (void)pthread_join(renderer->thread, NULL);
+    if (renderer == NULL) {
+        return;
     }
+
+    pthread_mutex_lock(&renderer->mu);
+    renderer->stopping = true;
+    pthread_cond_signal(&renderer->changed);
+    pthread_mutex_unlock(&renderer->mu);
+
+    (void)pthread_join(renderer->thread, NULL);
 }
 
 void prom_renderer_free(struct prom_renderer *renderer)

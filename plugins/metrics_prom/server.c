@@ -40,10 +40,10 @@ struct prom_server {
     struct tls *tls; /* NULL: without TLS */
     struct prom_connections all;
     struct prom_renderer *renderer;
-    struct resource_pool answers; /* bytes that clients have not read yet */
+    struct resource_pool responses; /* bytes that clients have not read yet */
     struct sti_metric *requests, *errors;
     uint16_t port;
-    _Atomic unsigned active;  /* requests that have not been answered completely */
+    _Atomic unsigned active;  /* requests whose response is not sent completely */
     atomic_bool handing_over; /* the next accepted connection is the last one */
     _Atomic unsigned open;    /* connections */
     _Atomic int released;     /* the listener, once the daemon has given it back; else -1 */
@@ -92,27 +92,28 @@ static void on_connection(void *arg, struct MHD_Connection *connection, void **c
 {
     struct prom_server *server = arg;
 
-    if (what == MHD_CONNECTION_NOTIFY_STARTED) {
-        server->open++;
-
-        /* On any other thread, this call races with the daemon's own use of the listener. */
-        if (server->handing_over && server->released < 0) {
-            server->released = MHD_quiesce_daemon(server->daemon);
-        }
-
-        int fd = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
-        *context = prom_connection_open(
-            &server->all, fd,
-            MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr);
-        if (*context != NULL && server->tls != NULL) {
-            prom_connection_encrypt(
-                *context, server->tls,
-                MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION)
-                    ->tls_session);
-        }
-    } else {
+    if (what != MHD_CONNECTION_NOTIFY_STARTED) {
         prom_connection_close(&server->all, *context);
         server->open--;
+        return;
+    }
+
+    server->open++;
+
+    /* On any other thread, this call races with the daemon's own use of the listener. */
+    if (server->handing_over && server->released < 0) {
+        server->released = MHD_quiesce_daemon(server->daemon);
+    }
+
+    int fd = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD)->connect_fd;
+    const struct sockaddr *from =
+        MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
+    *context = prom_connection_open(&server->all, fd, from);
+
+    if (*context != NULL && server->tls != NULL) {
+        void *session =
+            MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION)->tls_session;
+        prom_connection_encrypt(*context, server->tls, session);
     }
 }
 
@@ -138,18 +139,20 @@ static void on_completed(void *arg, struct MHD_Connection *connection, void **co
     (void)how;
 
     prom_connection_progress(&server->all, client_of(connection));
-    if (request != NULL) {
-        if (request->charged > 0) {
-            pool_give(request->account, request->charged);
-        }
-
-        pool_close(request->account);
-        prom_shared_page_unref(request->scrape.result);
-        prom_query_free(request->query);
-        free(request);
-        *context = NULL;
-        server->active--;
+    if (request == NULL) {
+        return;
     }
+
+    if (request->charged > 0) {
+        pool_give(request->account, request->charged);
+    }
+
+    pool_close(request->account);
+    prom_shared_page_unref(request->scrape.result);
+    prom_query_free(request->query);
+    free(request);
+    *context = NULL;
+    server->active--;
 }
 
 /* ---- requests ------------------------------------------------------------------------------ */
@@ -166,12 +169,15 @@ static enum MHD_Result send_response(struct prom_server *server, struct MHD_Conn
     prom_connection_progress(&server->all, client_of(connection));
     sti_metric_add(server->requests, 1);
 
-    if (status >= 400 && status != 503) {
+    /* 503 is also the regular response of /ready on a node that is not ready. */
+    if (status >= MHD_HTTP_BAD_REQUEST && status != MHD_HTTP_SERVICE_UNAVAILABLE) {
         sti_metric_add(server->errors, 1);
     }
     if (response == NULL) {
         return MHD_NO;
     }
+
+    /* The client's next request must reach the server that replaces this one. */
     if (server->handing_over) {
         (void)MHD_add_response_header(response, MHD_HTTP_HEADER_CONNECTION, "close");
     }
@@ -184,6 +190,7 @@ static enum MHD_Result send_response(struct prom_server *server, struct MHD_Conn
     /* A page that has opened the console must not steer it to further searches. */
     (void)MHD_add_response_header(response, "Cross-Origin-Opener-Policy", "same-origin");
     (void)MHD_add_response_header(response, "Referrer-Policy", "no-referrer");
+
     enum MHD_Result result = MHD_queue_response(connection, status, response);
     MHD_destroy_response(response);
     return result;
@@ -213,21 +220,23 @@ static enum MHD_Result respond(struct prom_server *server, struct MHD_Connection
     return result;
 }
 
-/* Charge a response to its client until it is sent. One that is larger than a share costs a share.
+/* Charge a response to its client until it is sent. The charge is capped, so that a response that
+ * is larger than the limit can still be sent.
  * @return STI_OK, STI_E_THROTTLED, STI_E_NO_MEMORY */
 static int charge(struct prom_server *server, struct MHD_Connection *connection,
                   struct request *request, size_t len, struct sti_err *err)
 {
-    const struct pool_limits *limits = &server->answers.limits;
-    char owner[CLIENT_NAME_SIZE];
+    const struct pool_limits *limits = &server->responses.limits;
+    char client_key[CLIENT_NAME_SIZE];
 
     if (request->query != NULL) {
-        prom_query_client(request->query, owner);
+        prom_query_client(request->query, client_key);
     } else {
-        (void)snprintf(owner, sizeof owner, "%s", prom_connection_address(client_of(connection)));
+        (void)snprintf(client_key, sizeof client_key, "%s",
+                       prom_connection_address(client_of(connection)));
     }
 
-    request->account = pool_open(&server->answers, owner);
+    request->account = pool_open(&server->responses, client_key);
     if (request->account == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
@@ -242,7 +251,7 @@ static int charge(struct prom_server *server, struct MHD_Connection *connection,
     return STI_OK;
 }
 
-/* Queue a request for /metrics, and answer it when it is resumed. */
+/* Queue a request for /metrics, and respond when it is resumed. */
 static enum MHD_Result serve_metrics(struct prom_server *server, struct MHD_Connection *connection,
                                      struct request *request)
 {
@@ -257,14 +266,19 @@ static enum MHD_Result serve_metrics(struct prom_server *server, struct MHD_Conn
     if (scrape->result == NULL) {
         return MHD_NO;
     }
+
+    /* The page needs no copy: the request keeps its reference until on_completed. */
     if (charge(server, connection, request, scrape->result->page.len, &err) == STI_OK) {
         return send_page(server, connection, &scrape->result->page, MHD_RESPMEM_PERSISTENT);
     }
 
+    /* Release the page now, because nobody is charged for it while the refusal is unread. */
     prom_shared_page_unref(scrape->result);
     scrape->result = NULL;
-    const struct prom_page refusal = {
-        .status = 503, .content_type = "text/plain", .body = err.msg, .len = strlen(err.msg)};
+    const struct prom_page refusal = {.status = MHD_HTTP_SERVICE_UNAVAILABLE,
+                                      .content_type = "text/plain",
+                                      .body = err.msg,
+                                      .len = strlen(err.msg)};
     return send_page(server, connection, &refusal, MHD_RESPMEM_MUST_COPY);
 }
 
@@ -298,9 +312,12 @@ static bool is_query(const char *url)
 /* True if the request needs the broker: for data of the console, or to authorize a private page. */
 static bool needs_broker(const struct prom_server *server, const char *method, const char *url)
 {
-    unsigned needs = is_query(url)               ? PROM_CONSOLE
-                     : prom_page_is_private(url) ? PROM_UNAUTHORIZED
-                                                 : 0;
+    unsigned needs = 0;
+    if (is_query(url)) {
+        needs = PROM_CONSOLE;
+    } else if (prom_page_is_private(url)) {
+        needs = PROM_UNAUTHORIZED;
+    }
     return (server->flags & needs) != 0 && is_read(method);
 }
 
@@ -318,13 +335,17 @@ static enum MHD_Result on_header(void *arg, enum MHD_ValueKind kind, const char 
     (void)kind;
 
     if (strcasecmp(key, MHD_HTTP_HEADER_HOST) == 0) {
-        sender->host = sender->host_count++ == 0 ? value : NULL;
+        /* Several Host headers are ambiguous, and count as none. */
+        sender->host_count++;
+        sender->host = sender->host_count == 1 ? value : NULL;
     }
 
-    sender->browser |= strcasecmp(key, MHD_HTTP_HEADER_ACCEPT_LANGUAGE) == 0 ||
-                       strcasecmp(key, MHD_HTTP_HEADER_REFERER) == 0 ||
-                       (strcasecmp(key, MHD_HTTP_HEADER_USER_AGENT) == 0 && value != NULL &&
-                        strncmp(value, "Mozilla/", 8) == 0);
+    bool is_agent = strcasecmp(key, MHD_HTTP_HEADER_USER_AGENT) == 0 && value != NULL;
+    bool names_browser = is_agent && strncmp(value, "Mozilla/", strlen("Mozilla/")) == 0;
+    if (names_browser || strcasecmp(key, MHD_HTTP_HEADER_ACCEPT_LANGUAGE) == 0 ||
+        strcasecmp(key, MHD_HTTP_HEADER_REFERER) == 0) {
+        sender->browser = true;
+    }
     return MHD_YES;
 }
 
@@ -337,8 +358,12 @@ static bool is_foreign(const struct prom_server *server, struct MHD_Connection *
         MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CLIENT_ADDRESS)->client_addr;
 
     (void)MHD_get_connection_values(connection, MHD_HEADER_KIND, on_header, &sender);
-    return server->tls == NULL && !prom_names_accept(&server->names, sender.host,
-                                                     !sender.browser && !prom_is_loopback(from));
+    if (server->tls != NULL) {
+        return false;
+    }
+
+    bool remote_program = !sender.browser && !prom_is_loopback(from);
+    return !prom_names_accept(&server->names, sender.host, remote_program);
 }
 
 /* True if the option remote_records applies to a request. Records need one of the names that a port
@@ -359,9 +384,14 @@ static bool is_cross_site(struct MHD_Connection *connection, const char *url)
 {
     const char *site = MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "Sec-Fetch-Site");
     const char *mode = MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "Sec-Fetch-Mode");
+
+    /* Programs do not send the header. "none" means that the user has entered the address. */
+    if (site == NULL || strcmp(site, "same-origin") == 0 || strcmp(site, "none") == 0) {
+        return false;
+    }
+
     bool link = mode != NULL && strcmp(mode, "navigate") == 0;
-    return site != NULL && strcmp(site, "same-origin") != 0 && strcmp(site, "none") != 0 &&
-           (is_query(url) || (prom_page_is_private(url) && !link));
+    return is_query(url) || (prom_page_is_private(url) && !link);
 }
 
 static bool has_body(struct MHD_Connection *connection)
@@ -390,6 +420,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
         return MHD_NO;
     }
 
+    /* Respond only in the second call, so that the connection can be used again. */
     if (request == NULL && !has_body(connection)) {
         *context = xcalloc(1, sizeof *request);
         server->active++;
@@ -403,19 +434,23 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
 
     if (is_cross_site(connection, url)) {
         char text[] = "Requests from other sites are refused. Open the console of this node.\n";
-        const struct prom_page refusal = {
-            .status = 403, .content_type = "text/plain", .body = text, .len = sizeof text - 1};
+        const struct prom_page refusal = {.status = MHD_HTTP_FORBIDDEN,
+                                          .content_type = "text/plain",
+                                          .body = text,
+                                          .len = sizeof text - 1};
         return send_page(server, connection, &refusal, MHD_RESPMEM_MUST_COPY);
     }
 
     bool foreign = is_foreign(server, connection);
     unsigned flags = server->flags | (foreign ? PROM_FOREIGN : 0);
 
+    /* No page takes a body. Responding now avoids reading it. */
     if (request == NULL) {
         return respond(server, connection, method, url, flags | PROM_HAS_BODY);
     }
 
     if (request->query != NULL) {
+        /* The query has ended, and has resumed the connection. */
         const char *principal = prom_query_principal(request->query);
         if (principal != NULL) {
             prom_connection_authenticated(&server->all, client_of(connection), principal);
@@ -423,7 +458,7 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
         if (!prom_page_is_private(url) || !prom_query_succeeded(request->query)) {
             return serve_query(server, connection, request);
         }
-        flags = 0;
+        flags = 0; /* the client is authorized for the private page */
     } else if (needs_broker(server, method, url)) {
         request->query = prom_query_start(server->console, connection, url, foreign,
                                           counts_as_local(server, connection));
@@ -431,9 +466,10 @@ static enum MHD_Result on_request(void *arg, struct MHD_Connection *connection, 
     }
 
     bool allowed = (flags & (PROM_UNAUTHORIZED | PROM_FOREIGN)) == 0;
-    return allowed && is_read(method) && strcmp(url, "/metrics") == 0
-               ? serve_metrics(server, connection, request)
-               : respond(server, connection, method, url, flags);
+    if (allowed && is_read(method) && strcmp(url, "/metrics") == 0) {
+        return serve_metrics(server, connection, request);
+    }
+    return respond(server, connection, method, url, flags);
 }
 
 static void collect(struct sti_collector *collector, const struct sti_metrics_visitor *visitor,
@@ -471,8 +507,10 @@ static int no_certificate(void)
 static bool threads_start(struct prom_server *server, const struct prom_conf *conf, int fd)
 {
     /* With epoll, libmicrohttpd spins while a handshake waits for the client. */
-    unsigned flags = server->tls == NULL ? MHD_USE_EPOLL_INTERNAL_THREAD
-                                         : MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_TLS;
+    unsigned flags = MHD_USE_EPOLL_INTERNAL_THREAD;
+    if (server->tls != NULL) {
+        flags = MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_TLS;
+    }
 
     /* A connection that was cut stays open while the renderer or console has it. */
     unsigned limit =
@@ -483,6 +521,7 @@ static bool threads_start(struct prom_server *server, const struct prom_conf *co
         return false;
     }
 
+    /* Without TLS, the list of options ends before the certificate callback. */
     server->daemon = MHD_start_daemon(
         flags | MHD_ALLOW_SUSPEND_RESUME, 0, NULL, NULL, on_request, server,
         MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT, limit,
@@ -501,14 +540,16 @@ static void server_free(struct prom_server *server)
     if (server->daemon != NULL) {
         MHD_stop_daemon(server->daemon);
     }
+
+    /* The daemon closes the listener only if it has not given it back. */
     if (server->released >= 0) {
         (void)close(server->released);
     }
 
     prom_renderer_free(server->renderer);
     prom_connections_fini(&server->all);
-    pool_unpublish(&server->answers);
-    pool_fini(&server->answers);
+    pool_unpublish(&server->responses);
+    pool_fini(&server->responses);
     free(server);
 }
 
@@ -530,14 +571,19 @@ int prom_server_start(struct prom_server **out, const struct sti_host *host,
     }
 
     (void)setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent, sizeof unsent); /* inherited */
+
     server->host = host;
     server->released = -1;
     server->console = console;
     server->tls = tls;
 
     if (console != NULL) {
-        server->flags = (conf->console ? PROM_CONSOLE : 0) |
-                        (console_authenticates(console) ? PROM_UNAUTHORIZED : 0);
+        if (conf->console) {
+            server->flags |= PROM_CONSOLE;
+        }
+        if (console_authenticates(console)) {
+            server->flags |= PROM_UNAUTHORIZED;
+        }
         server->remote_records = conf->remote_records && !console_authenticates(console);
     }
 
@@ -545,18 +591,20 @@ int prom_server_start(struct prom_server **out, const struct sti_host *host,
                                     NULL, "Requests answered by the HTTP server.");
     server->errors = host->metric(host->ctx, STI_METRIC_COUNTER, "streamit_http_errors_total", NULL,
                                   "Requests answered with an error.");
+
     server->names = (struct prom_names){.address = conf->address,
                                         .more = conf->host_names,
                                         .loopback = address_show(fd, address, &server->port)};
     (void)gethostname(server->names.machine, sizeof server->names.machine - 1);
+
     prom_connections_init(&server->all, host, conf);
-    pool_init_shared(&server->answers, host,
+    pool_init_shared(&server->responses, host,
                      &(struct pool_limits){
                          .resource = "http_answer_bytes",
                          .what = "bytes of unread HTTP responses",
                          .total_option = "metrics_prom.response_bytes_max",
                          .total = pool_total(host, POOL_HTTP_RESPONSES, conf->response_bytes_max)});
-    pool_publish(&server->answers, host);
+    pool_publish(&server->responses, host);
 
     if (!threads_start(server, conf, fd)) {
         (void)close(fd);
@@ -598,9 +646,13 @@ void prom_server_hand_over(struct prom_server *server, uint32_t deadline_ms)
     daemon_wake(server);
 
     for (uint64_t ms = 0; ms < deadline_ms; ms = (sti_now_us(server->host) - began_us) / 1000) {
+        /* A request may be on its way on an idle connection, so those get some time too. */
         bool accepts = server->released < 0;
-        if (server->active == 0 && (ms >= IDLE_HANDOVER_MS || (!accepts && server->open == 0))) {
-            return;
+        if (server->active == 0) {
+            bool all_closed = !accepts && server->open == 0;
+            if (all_closed || ms >= IDLE_HANDOVER_MS) {
+                return;
+            }
         }
         (void)usleep(1000);
     }
@@ -609,6 +661,7 @@ void prom_server_hand_over(struct prom_server *server, uint32_t deadline_ms)
 void prom_server_stop(struct prom_server *server)
 {
     if (server != NULL) {
+        /* The collector uses the daemon, so it goes first. */
         server->host->collector_remove(server->host->ctx, &server->collector);
         server_free(server);
     }

@@ -14,7 +14,13 @@ void prom_put_json(FILE *out, const char *str)
     (void)fputc('"', out);
     for (; *str != '\0'; str++) {
         unsigned char c = (unsigned char)*str;
-        (void)fprintf(out, c == '"' || c == '\\' ? "\\%c" : c < 0x20 ? "\\u%04x" : "%c", c);
+        if (c == '"' || c == '\\') {
+            (void)fprintf(out, "\\%c", c);
+        } else if (c < ' ') {
+            (void)fprintf(out, "\\u%04x", c);
+        } else {
+            (void)fputc(c, out);
+        }
     }
     (void)fputc('"', out);
 }
@@ -25,9 +31,12 @@ void prom_put_number(FILE *out, double value)
 
     if (fabs(value) < 1e15 && fabs(value - trunc(value)) <= 0) { /* a fast path for whole numbers */
         (void)snprintf(number, sizeof number, "%lld", (long long)value);
-    } else if (isnan(value) || isinf(value)) {
-        (void)snprintf(number, sizeof number, isnan(value) ? "NaN" : value > 0 ? "+Inf" : "-Inf");
+    } else if (isnan(value)) {
+        (void)snprintf(number, sizeof number, "NaN");
+    } else if (isinf(value)) {
+        (void)snprintf(number, sizeof number, "%s", value > 0 ? "+Inf" : "-Inf");
     } else {
+        /* 15 digits show 0.1 as 0.1. Use 17 only if they do not give the same double back. */
         (void)snprintf(number, sizeof number, "%.15g", value);
         if (strtod(number, NULL) < value || strtod(number, NULL) > value) {
             (void)snprintf(number, sizeof number, "%.17g", value);
@@ -38,6 +47,7 @@ void prom_put_number(FILE *out, double value)
 
 bool prom_close(FILE *out)
 {
+    /* fclose does not report the errors of earlier writes. */
     bool whole = ferror(out) == 0;
     return fclose(out) == 0 && whole;
 }
