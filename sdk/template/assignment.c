@@ -13,6 +13,9 @@
 #include "streamit/assignment.h"
 #include "streamit/plugin.h"
 
+/* Different seeds keep equal names of different kinds apart. */
+enum { SEED_INSTANCE = 1, SEED_MEMBER = 2, SEED_TOPIC = 3 };
+
 /* FNV-1a */
 static uint64_t hash_text(uint64_t hash, const char *text)
 {
@@ -33,14 +36,18 @@ static uint64_t mix(uint64_t hash)
 /* Hash a static member by its instance ID, which stays the same after a restart. */
 static uint64_t hash_member(const struct sti_assignment_member *member)
 {
-    bool is_static = member->instance_id[0] != '\0';
-    return hash_text(is_static ? 1 : 2, is_static ? member->instance_id : member->member_id);
+    if (member->instance_id[0] != '\0') {
+        return hash_text(SEED_INSTANCE, member->instance_id);
+    }
+    return hash_text(SEED_MEMBER, member->member_id);
 }
 
-static int assign(void *self, const struct sti_assignment_input *input, uint32_t *owners,
+static int assign(void *self, const struct sti_assignment_input *input, uint32_t *assignees,
                   struct sti_err *err)
 {
     (void)self;
+
+    /* The highest hash so far for each partition. calloc may return NULL for 0 items. */
     uint64_t *best = (uint64_t *)calloc(input->partition_count + 1u, sizeof(uint64_t));
     if (best == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory to assign %u partitions",
@@ -48,7 +55,7 @@ static int assign(void *self, const struct sti_assignment_input *input, uint32_t
     }
 
     for (uint32_t p = 0; p < input->partition_count; p++) {
-        owners[p] = STI_ASSIGNMENT_NOBODY;
+        assignees[p] = STI_ASSIGNMENT_NOBODY;
     }
 
     for (uint32_t m = 0; m < input->member_count; m++) {
@@ -57,17 +64,18 @@ static int assign(void *self, const struct sti_assignment_input *input, uint32_t
 
         for (uint32_t i = 0; i < member->topic_count; i++) {
             const struct sti_assignment_topic *topic = input->topics[member->topics[i]];
-            uint64_t seed = mix(id ^ mix(hash_text(3, topic->name)));
+            uint64_t seed = mix(id ^ mix(hash_text(SEED_TOPIC, topic->name)));
 
             for (uint32_t p = 0; p < topic->partition_count; p++) {
                 uint32_t at = topic->first + p;
                 uint64_t hash = mix(seed + p);
 
-                bool better = owners[at] == STI_ASSIGNMENT_NOBODY || hash > best[at] ||
+                /* A tie must not depend on the order of the members in the input. */
+                bool better = assignees[at] == STI_ASSIGNMENT_NOBODY || hash > best[at] ||
                               (hash == best[at] &&
-                               sti_assignment_compare(member, input->members[owners[at]]) < 0);
+                               sti_assignment_compare(member, input->members[assignees[at]]) < 0);
                 if (better) {
-                    owners[at] = m;
+                    assignees[at] = m;
                     best[at] = hash;
                 }
             }

@@ -5,7 +5,7 @@
  * in broker.auth; otherwise the node does not start.
  *
  * streamit/auth.h has the contract. Many threads call both functions at once, for every request, so
- * the functions must answer from memory.
+ * the functions must decide from memory.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -24,6 +24,8 @@ static bool is_token(const struct conf *conf, const struct sti_credentials *from
 {
     const unsigned char *given = (const unsigned char *)from->secret;
     size_t len = conf->token == NULL ? 0 : strlen(conf->token);
+
+    /* Without a configured token nothing matches, not even an empty secret. */
     unsigned char differs = len > 0 && len == from->secret_len ? 0 : 1;
     for (size_t i = 0; i < from->secret_len; i++) {
         differs |= (unsigned char)(given[i] ^ (unsigned char)(i < len ? conf->token[i] : 0));
@@ -39,6 +41,7 @@ static int authenticate(void *self, const struct sti_credentials *from, char *pr
 
     if (strcmp(from->mechanism, "bearer") == 0) {
         if (!is_token(conf, from)) {
+            /* Do not quote the token: error messages reach clients and logs. */
             return sti_err_set(err, STI_E_UNAUTHENTICATED, "unknown token");
         }
         who = ADMIN;
@@ -58,9 +61,10 @@ static int authorize(void *self, const struct sti_request *request, int operatio
     bool harmless = operation != STI_OP_DELETE &&
                     (resource != STI_RESOURCE_CLUSTER || operation == STI_OP_DESCRIBE);
 
-    return harmless || strcmp(request->principal, ADMIN) == 0
-               ? STI_OK
-               : sti_err_set(err, STI_E_PERMISSION_DENIED, "this needs the token");
+    if (harmless || strcmp(request->principal, ADMIN) == 0) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_PERMISSION_DENIED, "this needs the token");
 }
 
 /* ---- lifecycle: an instance is its configuration */

@@ -55,11 +55,12 @@ static int write_items(struct engine *engine, const struct item *items)
         len += sizeof(struct head) + (size_t)i->proposal->len;
     }
 
-    uint8_t *bytes = (uint8_t *)malloc(len), *at = bytes;
+    uint8_t *bytes = (uint8_t *)malloc(len);
     if (bytes == NULL) {
         return ENOMEM;
     }
 
+    uint8_t *at = bytes;
     for (const struct item *i = items; i != NULL; i = i->next) {
         size_t command_len = (size_t)i->proposal->len;
         struct head head = {(uint32_t)command_len,
@@ -70,7 +71,12 @@ static int write_items(struct engine *engine, const struct item *items)
     }
 
     ssize_t n = pwrite(engine->fd, bytes, len, engine->end);
-    int rc = n < 0 ? errno : (size_t)n < len ? ENOSPC : 0;
+    int rc = 0;
+    if (n < 0) {
+        rc = errno;
+    } else if ((size_t)n < len) {
+        rc = ENOSPC; /* a short write sets no errno */
+    }
     free(bytes);
 
     if (rc != 0) {
@@ -82,14 +88,15 @@ static int write_items(struct engine *engine, const struct item *items)
     }
 
     if (fdatasync(engine->fd) != 0) {
-        return engine->failed = errno; /* the contents on disk are now unknown */
+        engine->failed = errno; /* the contents on disk are now unknown */
+        return engine->failed;
     }
 
     engine->end += (off_t)len;
     return 0;
 }
 
-static void answer(struct engine *engine, struct sti_proposal *proposal, int error)
+static void complete(struct engine *engine, struct sti_proposal *proposal, int error)
 {
     struct sti_err err;
     int verdict = STI_OK;
@@ -99,11 +106,15 @@ static void answer(struct engine *engine, struct sti_proposal *proposal, int err
         verdict =
             sti_err_set(&err, sti_errno_status(error), "write the command: %s", strerror(error));
     } else {
+        /* A command that the broker rejects uses up its index too, as it will in a replay. */
         proposal->index = ++engine->index;
         int rc = engine->fsm->apply(engine->fsm_ctx, engine->index, proposal->command,
                                     (size_t)proposal->len, &verdict, &err);
-        verdict = rc != STI_OK ? rc : verdict;
+        if (rc != STI_OK) {
+            verdict = rc;
+        }
     }
+
     proposal->done(proposal, verdict, verdict == STI_OK ? NULL : &err);
 }
 
@@ -114,6 +125,7 @@ static void run(struct sti_task *task)
     struct engine *engine = STI_CONTAINER_OF(task, struct engine, task);
 
     for (;;) {
+        /* Take the whole queue, so that its commands share one sync. */
         pthread_mutex_lock(&engine->mu);
         struct item *items = engine->queue;
         engine->queue = NULL;
@@ -125,11 +137,16 @@ static void run(struct sti_task *task)
             break;
         }
 
-        int error = engine->failed != 0 ? engine->failed : write_items(engine, items);
+        int error = engine->failed;
+        if (error == 0) {
+            error = write_items(engine, items);
+        }
+
+        /* Apply only after the sync: nobody may see a change that a crash could undo. */
         while (items != NULL) {
             struct item *item = items;
             items = item->next;
-            answer(engine, item->proposal, error);
+            complete(engine, item->proposal, error);
             free(item);
         }
     }
@@ -153,21 +170,22 @@ static int propose(void *self, struct sti_proposal *proposal, struct sti_err *er
     item->proposal = proposal;
 
     pthread_mutex_lock(&engine->mu);
-    bool open = engine->opened && !engine->closed, idle = !engine->busy;
-    if (open) {
-        *engine->queue_end = item;
-        engine->queue_end = &item->next;
-        engine->busy = true;
-        if (idle) {
-            sti_work_begin(engine->work);
-        }
-    }
-    pthread_mutex_unlock(&engine->mu);
-
-    if (!open) {
+    if (!engine->opened || engine->closed) {
+        pthread_mutex_unlock(&engine->mu);
         free(item);
         return sti_err_set(err, STI_E_UNAVAILABLE, "the metadata is not open");
     }
+
+    *engine->queue_end = item;
+    engine->queue_end = &item->next;
+
+    /* Count the task under the lock, so that close_log cannot miss it. */
+    bool idle = !engine->busy;
+    engine->busy = true;
+    if (idle) {
+        sti_work_begin(engine->work);
+    }
+    pthread_mutex_unlock(&engine->mu);
 
     if (idle) {
         engine->host->post(engine->host->ctx, &engine->task);
@@ -184,18 +202,19 @@ static int propose(void *self, struct sti_proposal *proposal, struct sti_err *er
 static int replay(struct engine *engine, struct sti_err *err)
 {
     char *bytes;
-    size_t len, pos = 0;
-
+    size_t len;
     int rc = sti_file_read(engine->dir_fd, "commands", SIZE_MAX / 2, &bytes, &len);
     if (rc != 0) {
         return sti_err_set(err, sti_errno_status(rc), "commands: %s", strerror(rc));
     }
 
+    size_t pos = 0;
     while (rc == STI_OK && len - pos >= sizeof(struct head)) {
         struct head head;
         int verdict;
         const char *command = bytes + pos + sizeof head;
 
+        /* A power failure can leave zeros at the end, and their checksum would be right. */
         memcpy(&head, bytes + pos, sizeof head);
         if (head.len == 0 || head.len > len - pos - sizeof head ||
             sti_crc32c(0, command, head.len) != head.crc) {
@@ -207,16 +226,21 @@ static int replay(struct engine *engine, struct sti_err *err)
     }
 
     free(bytes);
-    if (rc == STI_OK && pos < len) {
+    engine->end = (off_t)pos;
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    if (pos < len) {
         sti_log(engine->host, STI_LOG_WARN, "commands_cut", "the last commands were unfinished",
                 STI_F_UINT("bytes", len - pos));
     }
 
-    engine->end = (off_t)pos;
-    if (rc == STI_OK && (ftruncate(engine->fd, engine->end) != 0 || fdatasync(engine->fd) != 0)) {
-        rc = sti_err_set(err, sti_errno_status(errno), "commands: %s", strerror(errno));
+    /* Sync even if nothing is cut: the last process may have died before its own sync. */
+    if (ftruncate(engine->fd, engine->end) != 0 || fdatasync(engine->fd) != 0) {
+        return sti_err_set(err, sti_errno_status(errno), "commands: %s", strerror(errno));
     }
-    return rc;
+    return STI_OK;
 }
 
 static int open_log(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ctx,
@@ -231,14 +255,16 @@ static int open_log(void *self, const struct sti_metadata_fsm *fsm, void *fsm_ct
     engine->fsm_ctx = fsm_ctx;
 
     int rc = replay(engine, err);
-    if (rc == STI_OK) {
-        fsm->leadership(fsm_ctx, true, 1); /* the only node is always the leader */
-        pthread_mutex_lock(&engine->mu);
-        engine->opened = true;
-        pthread_mutex_unlock(&engine->mu);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    return rc;
+    fsm->leadership(fsm_ctx, true, 1); /* the only node is always the leader */
+
+    pthread_mutex_lock(&engine->mu);
+    engine->opened = true;
+    pthread_mutex_unlock(&engine->mu);
+    return STI_OK;
 }
 
 static void close_log(void *self)
@@ -249,6 +275,7 @@ static void close_log(void *self)
     engine->closed = true;
     pthread_mutex_unlock(&engine->mu);
 
+    /* There is no deadline: the state machine must not be called after this returns. */
     while (sti_work_wait(engine->work, 1000, NULL) != STI_OK) {
     }
 }
@@ -276,20 +303,28 @@ static int note_put(void *self, const char *name, const void *data, size_t len, 
 {
     char file[STI_METADATA_NOTE_MAX + 8];
     (void)snprintf(file, sizeof file, "note-%s", name);
-    int rc = sti_file_replace(((struct engine *)self)->dir_fd, file, data, len, true);
-    return rc == 0 ? STI_OK : sti_err_set(err, sti_errno_status(rc), "%s: %s", file, strerror(rc));
+
+    const bool durable = true;
+    int rc = sti_file_replace(((struct engine *)self)->dir_fd, file, data, len, durable);
+    if (rc != 0) {
+        return sti_err_set(err, sti_errno_status(rc), "%s: %s", file, strerror(rc));
+    }
+    return STI_OK;
 }
 
 static int note_get(void *self, const char *name, void **data, size_t *len, struct sti_err *err)
 {
-    char file[STI_METADATA_NOTE_MAX + 8], *text;
-
+    char file[STI_METADATA_NOTE_MAX + 8];
     (void)snprintf(file, sizeof file, "note-%s", name);
+
+    char *text;
     int rc = sti_file_read(((struct engine *)self)->dir_fd, file, SIZE_MAX / 2, &text, len);
     *data = text;
-    return rc == 0 ? STI_OK
-                   : sti_err_set(err, rc == ENOENT ? STI_E_NOT_FOUND : sti_errno_status(rc),
-                                 "%s: %s", file, strerror(rc));
+    if (rc != 0) {
+        int status = rc == ENOENT ? STI_E_NOT_FOUND : sti_errno_status(rc);
+        return sti_err_set(err, status, "%s: %s", file, strerror(rc));
+    }
+    return STI_OK;
 }
 
 /* ---- lifecycle */
@@ -300,7 +335,12 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     (void)conf;
 
     *self = engine;
-    if (engine == NULL || (engine->work = sti_work_new()) == NULL) {
+    if (engine == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
+    }
+
+    engine->work = sti_work_new();
+    if (engine->work == NULL) {
         free(engine);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
@@ -323,7 +363,12 @@ static int start(void *self, struct sti_err *err)
     (void)mkdirat(parent, host->instance, 0750);
     engine->dir_fd = openat(parent, host->instance, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     engine->fd = openat(engine->dir_fd, "commands", O_RDWR | O_CREAT | O_CLOEXEC, 0640);
-    int rc = engine->fd < 0 || fsync(engine->dir_fd) != 0 || fsync(parent) != 0 ? errno : 0;
+
+    /* If a folder could not be opened, opening the file has failed too. */
+    int rc = 0;
+    if (engine->fd < 0 || fsync(engine->dir_fd) != 0 || fsync(parent) != 0) {
+        rc = errno;
+    }
     (void)close(parent);
 
     if (rc != 0) {

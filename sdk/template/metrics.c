@@ -113,9 +113,13 @@ static void write_file(struct exporter *exporter)
 
     if (stream != NULL) {
         (void)export_now(exporter, add_text, stream, NULL);
-        rc = fclose(stream) != 0
-                 ? errno
-                 : sti_file_replace(exporter->dir_fd, "metrics.txt", text, len, false);
+        if (fclose(stream) != 0) {
+            rc = errno;
+        } else {
+            /* Readers never see half a file. It needs no sync: the next tick writes it again. */
+            const bool durable = false;
+            rc = sti_file_replace(exporter->dir_fd, "metrics.txt", text, len, durable);
+        }
     }
 
     if (rc != 0) {
@@ -130,6 +134,7 @@ static void arm(struct exporter *exporter)
 {
     const struct sti_host *host = exporter->host;
 
+    /* Check and arm under one lock. Otherwise `stop` could miss the timer. */
     pthread_mutex_lock(&exporter->mu);
     if (!exporter->stopping) {
         sti_work_begin(exporter->work);
@@ -144,6 +149,8 @@ static void tick(struct sti_task *task)
     struct exporter *exporter = STI_CONTAINER_OF(task, struct exporter, timer.task);
     write_file(exporter);
     arm(exporter);
+
+    /* This comes last, because the exporter may be destroyed right after it. */
     sti_work_end(exporter->work);
 }
 
@@ -156,7 +163,12 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     struct exporter *exporter = (struct exporter *)calloc(1, sizeof(struct exporter));
 
     *self = exporter;
-    if (exporter == NULL || (exporter->work = sti_work_new()) == NULL) {
+    if (exporter == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
+    }
+
+    exporter->work = sti_work_new();
+    if (exporter->work == NULL) {
         free(exporter);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
@@ -199,6 +211,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
         sti_work_end(exporter->work); /* the canceled tick will not run */
     }
 
+    /* After a timeout a tick still uses the folder, so it stays open. */
     int rc = sti_work_wait(exporter->work, deadline_ms, err);
     if (rc == STI_OK) {
         (void)close(exporter->dir_fd);

@@ -35,7 +35,9 @@ struct job {
     bool cancelled;
 };
 
-struct lane {
+enum { QUEUE_OTHERS, QUEUE_PUTS, QUEUE_COUNT };
+
+struct queue {
     struct store *store;
     struct job *first, **end;
     pthread_t thread;
@@ -44,9 +46,9 @@ struct lane {
 struct store {
     const struct sti_host *host;
     const char *path;
-    pthread_mutex_t mu; /* protects the lanes and `stopping` */
+    pthread_mutex_t mu; /* protects the queues and `stopping` */
     pthread_cond_t changed;
-    struct lane lanes[2];
+    struct queue queues[QUEUE_COUNT];
     int thread_count;
     bool stopping;
 };
@@ -67,10 +69,40 @@ static int sync_folders(int root, const char *key)
             return errno;
         }
 
-        error = fsync(fd) == 0 ? 0 : errno;
+        if (fsync(fd) != 0) {
+            error = errno;
+        }
         (void)close(fd);
     }
     return error;
+}
+
+/* Fill the open file `temp`, and rename it to the key. @return 0 or an errno value */
+static int write_object(int root, int fd, const char *temp, const struct sti_objects_call *call)
+{
+    for (uint32_t i = 0; i < call->slice_count; i++) {
+        ssize_t written = write(fd, call->slices[i].data, call->slices[i].len);
+        if (written < 0) {
+            return errno;
+        }
+        if ((uint64_t)written < call->slices[i].len) {
+            return ENOSPC;
+        }
+    }
+
+    int error = sync_folders(root, call->key);
+    if (error != 0) {
+        return error;
+    }
+
+    /* Sync before the rename, so that a power failure leaves no partial object. */
+    if (fdatasync(fd) != 0) {
+        return errno;
+    }
+    if (renameat(root, temp, root, call->key) != 0) {
+        return errno;
+    }
+    return 0;
 }
 
 static int store_put(const struct sti_host *host, int root, struct sti_objects_call *call)
@@ -86,20 +118,15 @@ static int store_put(const struct sti_host *host, int root, struct sti_objects_c
         return errno;
     }
 
-    int error = 0;
-    for (uint32_t i = 0; i < call->slice_count && error == 0; i++) {
-        ssize_t written = write(fd, call->slices[i].data, call->slices[i].len);
-        error = written < 0 ? errno : (uint64_t)written < call->slices[i].len ? ENOSPC : 0;
-    }
-
-    error = error != 0 ? error : sync_folders(root, call->key);
-    if (error == 0 && (fdatasync(fd) != 0 || renameat(root, temp, root, call->key) != 0)) {
-        error = errno;
-    }
-
+    int error = write_object(root, fd, temp, call);
     (void)close(fd);
-    (void)unlinkat(root, temp, 0);
-    return error != 0 ? error : sync_folders(root, call->key);
+    (void)unlinkat(root, temp, 0); /* it still exists after an error */
+    if (error != 0) {
+        return error;
+    }
+
+    /* The broker may delete its local copy next, so the new name must be durable too. */
+    return sync_folders(root, call->key);
 }
 
 /* @return also ENOENT if there is no such object, and ERANGE if it ends before the position */
@@ -113,11 +140,18 @@ static int store_get(const struct sti_host *host, int root, struct sti_objects_c
         return errno;
     }
 
-    int error = fstat(fd, &st) != 0 ? errno : call->pos >= (uint64_t)st.st_size ? ERANGE : 0;
-    if (error == 0) {
+    int error = 0;
+    if (fstat(fd, &st) != 0) {
+        error = errno;
+    } else if (call->pos >= (uint64_t)st.st_size) {
+        error = ERANGE;
+    } else {
         call->object_len = (uint64_t)st.st_size;
-        uint64_t left = call->object_len - call->pos, len = left < call->len ? left : call->len;
-        error = pread(fd, call->buffer, len, (off_t)call->pos) == (ssize_t)len ? 0 : EIO;
+        uint64_t left = call->object_len - call->pos;
+        uint64_t len = left < call->len ? left : call->len;
+        if (pread(fd, call->buffer, len, (off_t)call->pos) != (ssize_t)len) {
+            error = EIO;
+        }
     }
 
     (void)close(fd);
@@ -127,11 +161,13 @@ static int store_get(const struct sti_host *host, int root, struct sti_objects_c
 static int list_folder(int root, const char *folder, struct sti_objects_call *call)
 {
     struct dirent **entries;
-    int count = scandirat(root, folder[0] == '\0' ? "." : folder, &entries, NULL, NULL), error = 0;
+    int count = scandirat(root, folder[0] == '\0' ? "." : folder, &entries, NULL, NULL);
     if (count < 0) {
         return errno == ENOENT ? 0 : errno;
     }
 
+    /* The loop goes on after an error, because every entry must be freed. */
+    int error = 0;
     for (int i = 0; i < count; i++) {
         char key[2 * STI_OBJECTS_KEY_MAX];
         struct stat st;
@@ -143,6 +179,7 @@ static int list_folder(int root, const char *folder, struct sti_objects_call *ca
         }
 
         if (fstatat(root, key, &st, 0) != 0) {
+            /* Another node may have removed the object since the scan. */
             error = errno == ENOENT ? 0 : errno;
         } else if (S_ISDIR(st.st_mode)) {
             memcpy(key + len, "/", 2);
@@ -165,7 +202,12 @@ static int store_list(const struct sti_host *host, int root, struct sti_objects_
 static int store_remove(const struct sti_host *host, int root, struct sti_objects_call *call)
 {
     (void)host;
-    return unlinkat(root, call->key, 0) == 0 || errno == ENOENT ? 0 : errno;
+
+    /* A removal may be repeated, so a missing object is no error. */
+    if (unlinkat(root, call->key, 0) != 0 && errno != ENOENT) {
+        return errno;
+    }
+    return 0;
 }
 
 /* A missing store is UNAVAILABLE. NOT_FOUND would tell the broker that records are lost. */
@@ -176,45 +218,56 @@ static int run_job(const struct store *store, const struct job *job, struct sti_
         return sti_err_set(err, STI_E_UNAVAILABLE, "%s: %s", store->path, strerror(errno));
     }
 
-    int error = job->run(store->host, root, job->call), status = STI_E_UNAVAILABLE;
+    int error = job->run(store->host, root, job->call);
     (void)close(root);
-
-    if (job->run == store_get && (error == ENOENT || error == ERANGE)) {
-        status = error == ENOENT ? STI_E_NOT_FOUND : STI_E_OFFSET_OUT_OF_RANGE;
+    if (error == 0) {
+        return STI_OK;
     }
 
-    return error == 0 ? STI_OK
-                      : sti_err_set(err, status, "%s: %s: %s", store->path, job->call->key,
-                                    strerror(error));
+    int status = STI_E_UNAVAILABLE;
+    if (job->run == store_get && error == ENOENT) {
+        status = STI_E_NOT_FOUND;
+    } else if (job->run == store_get && error == ERANGE) {
+        status = STI_E_OFFSET_OUT_OF_RANGE;
+    }
+    return sti_err_set(err, status, "%s: %s: %s", store->path, job->call->key, strerror(error));
 }
 
 /* ---- the queues */
 
 static void *work(void *arg)
 {
-    struct lane *lane = (struct lane *)arg;
-    struct store *store = lane->store;
+    struct queue *queue = (struct queue *)arg;
+    struct store *store = queue->store;
 
+    /* Empty the queue even when stopping: each accepted call must get its `done`. */
     pthread_mutex_lock(&store->mu);
-    while (lane->first != NULL || !store->stopping) {
-        struct job *job = lane->first;
-        struct sti_err err;
-
+    while (queue->first != NULL || !store->stopping) {
+        struct job *job = queue->first;
         if (job == NULL) {
             pthread_cond_wait(&store->changed, &store->mu);
             continue;
         }
 
-        lane->first = job->next;
-        lane->end = lane->first == NULL ? &lane->first : lane->end;
+        queue->first = job->next;
+        if (queue->first == NULL) {
+            queue->end = &queue->first;
+        }
         bool cancelled = job->cancelled || store->stopping;
         pthread_mutex_unlock(&store->mu);
 
-        int rc = cancelled ? sti_err_set(&err, STI_E_CANCELLED, "the call was cancelled")
-                 : sti_now_us(store->host) >= job->due_us
-                     ? sti_err_set(&err, STI_E_TIMED_OUT, "%s: timed out", store->path)
-                     : run_job(store, job, &err);
-        job->call->done(job->call, rc, rc == STI_OK ? NULL : &err); /* without the lock */
+        struct sti_err err;
+        int rc;
+        if (cancelled) {
+            rc = sti_err_set(&err, STI_E_CANCELLED, "the call was cancelled");
+        } else if (sti_now_us(store->host) >= job->due_us) {
+            rc = sti_err_set(&err, STI_E_TIMED_OUT, "%s: timed out", store->path);
+        } else {
+            rc = run_job(store, job, &err);
+        }
+
+        /* The lock is not held, because the callback may start the next call. */
+        job->call->done(job->call, rc, rc == STI_OK ? NULL : &err);
         free(job);
 
         pthread_mutex_lock(&store->mu);
@@ -226,10 +279,12 @@ static void *work(void *arg)
 static int submit(void *self, operation *run, struct sti_objects_call *call, struct sti_err *err)
 {
     struct store *store = (struct store *)self;
-    struct lane *lane = &store->lanes[run == store_put ? 1 : 0];
+    struct queue *queue = &store->queues[run == store_put ? QUEUE_PUTS : QUEUE_OTHERS];
 
-    if (!sti_objects_key_ok(call->key, run == store_list) || (run == store_get && call->len == 0) ||
-        (run == store_put && sti_slices_len(call->slices, call->slice_count) == 0)) {
+    bool is_prefix = run == store_list;
+    bool empty_get = run == store_get && call->len == 0;
+    bool empty_put = run == store_put && sti_slices_len(call->slices, call->slice_count) == 0;
+    if (!sti_objects_key_ok(call->key, is_prefix) || empty_get || empty_put) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: a bad key, or no bytes", call->key);
     }
 
@@ -243,16 +298,19 @@ static int submit(void *self, operation *run, struct sti_objects_call *call, str
     job->due_us = sti_now_us(store->host) + (uint64_t)call->timeout_ms * 1000u;
 
     pthread_mutex_lock(&store->mu);
-    bool stopping = store->stopping;
-    if (stopping) {
+    if (store->stopping) {
         free(job);
-    } else {
-        *lane->end = job;
-        lane->end = &job->next;
-        pthread_cond_broadcast(&store->changed);
+        pthread_mutex_unlock(&store->mu);
+        return sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping");
     }
+
+    *queue->end = job;
+    queue->end = &job->next;
+
+    /* Both threads wait on this condition, so a signal could wake the wrong one. */
+    pthread_cond_broadcast(&store->changed);
     pthread_mutex_unlock(&store->mu);
-    return stopping ? sti_err_set(err, STI_E_UNAVAILABLE, "the node is stopping") : STI_OK;
+    return STI_OK;
 }
 
 static int start_put(void *self, struct sti_objects_call *call, struct sti_err *err)
@@ -281,9 +339,11 @@ static void cancel(void *self, const struct sti_objects_call *call)
     struct store *store = (struct store *)self;
 
     pthread_mutex_lock(&store->mu);
-    for (int i = 0; i < 2; i++) {
-        for (struct job *job = store->lanes[i].first; job != NULL; job = job->next) {
-            job->cancelled = job->cancelled || job->call == call;
+    for (int i = 0; i < QUEUE_COUNT; i++) {
+        for (struct job *job = store->queues[i].first; job != NULL; job = job->next) {
+            if (job->call == call) {
+                job->cancelled = true;
+            }
         }
     }
     pthread_mutex_unlock(&store->mu);
@@ -324,7 +384,7 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     pthread_mutex_unlock(&store->mu);
 
     for (int i = 0; i < store->thread_count; i++) {
-        (void)pthread_join(store->lanes[i].thread, NULL);
+        (void)pthread_join(store->queues[i].thread, NULL);
     }
     return STI_OK;
 }
@@ -333,11 +393,12 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
 static int start(void *self, struct sti_err *err)
 {
     struct store *store = (struct store *)self;
-    for (; store->thread_count < 2; store->thread_count++) {
-        struct lane *lane = &store->lanes[store->thread_count];
-        lane->store = store;
-        lane->end = &lane->first;
-        if (pthread_create(&lane->thread, NULL, work, lane) != 0) {
+    for (; store->thread_count < QUEUE_COUNT; store->thread_count++) {
+        struct queue *queue = &store->queues[store->thread_count];
+        queue->store = store;
+        queue->end = &queue->first;
+        if (pthread_create(&queue->thread, NULL, work, queue) != 0) {
+            /* The kernel does not call `stop` after a failed start. */
             (void)stop(store, 0, NULL);
             return sti_err_set(err, STI_E_NO_MEMORY, "cannot start a thread");
         }

@@ -24,11 +24,16 @@ static void progress(struct sti_replication_partition *part, uint32_t generation
 {
     bool durable = __atomic_load_n(&part->durable_ends, __ATOMIC_RELAXED);
     int64_t end = durable ? synced_end : written_end;
-    part->ops->set_high_watermark(part->ctx, generation, end, 1, synced_end >= end ? 1 : 0);
+
+    /* The broker also learns how many replicas have written, and have synced, up to `end`. */
+    const int32_t written_replicas = 1;
+    int32_t synced_replicas = synced_end >= end ? 1 : 0;
+    part->ops->set_high_watermark(part->ctx, generation, end, written_replicas, synced_replicas);
 }
 
 static void role(struct sti_replication_partition *part, const struct sti_replication_role *now)
 {
+    /* `progress` may run on another thread at the same time. */
     __atomic_store_n(&part->durable_ends, now->durable_ends, __ATOMIC_RELAXED);
     progress(part, now->generation, now->written_end, now->synced_end);
 }
@@ -54,6 +59,8 @@ static int open_partition(void *self, const struct sti_replication_open *args,
     part->ops = args->ops;
     part->ctx = args->ctx;
     *out = part;
+
+    /* Report the first high watermark now, so that existing records become readable. */
     role(part, args->role);
     return STI_OK;
 }

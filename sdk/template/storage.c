@@ -21,6 +21,7 @@
 #include "streamit/storage.h"
 
 #define SEGMENT_BYTES_MAX (1 << 20) /* a segment's buffer is allocated at full size */
+#define TOPIC_LEN_MAX     249       /* as in Kafka */
 
 struct engine {
     const struct sti_host *host;
@@ -50,7 +51,7 @@ struct sti_storage_partition {
     uint64_t bytes;
     bool open; /* guarded by engine->mu */
     struct sti_partition_id id;
-    char topic[250];
+    char topic[TOPIC_LEN_MAX + 1];
 };
 
 /* ---- segments */
@@ -190,40 +191,65 @@ static void copy_batch(struct segment *seg, uint64_t at, const struct sti_append
     }
 }
 
+/* Make room for `count` segments in the array. @return false if memory has run out */
+static bool reserve_segments(struct sti_storage_partition *part, uint32_t count)
+{
+    if (count <= part->capacity) {
+        return true;
+    }
+
+    /* The array may move, so readers must be locked out. */
+    uint32_t capacity = 2 * count;
+    pthread_mutex_lock(&part->mu);
+    void *segments = realloc(part->segments, capacity * sizeof(struct segment *));
+    if (segments != NULL) {
+        part->segments = (struct segment **)segments;
+        part->capacity = capacity;
+    }
+    pthread_mutex_unlock(&part->mu);
+    return segments != NULL;
+}
+
 /* Copy the batches past the end of the log, where readers do not see them. Then publish all of them
  * at once. */
 static int append_batches(struct sti_storage_partition *part, const struct sti_storage_append *op,
                           struct sti_err *err)
 {
     int64_t now_ms = sti_now_ms(part->engine->host);
+
+    /* At worst, each batch begins a segment. */
+    if (!reserve_segments(part, part->count + op->batch_count)) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->topic);
+    }
+
+    /* The broker makes one change of a partition at a time, so reading needs no lock here. */
     uint32_t last = part->count;
-    uint64_t total = 0, used = last == 0 ? 0 : part->segments[last - 1]->size, used_before = used;
-    struct segment *seg = last == 0 || part->closed ? NULL : part->segments[last - 1];
-
-    if (last + op->batch_count > part->capacity) {
-        uint32_t capacity = 2 * (last + op->batch_count);
-        pthread_mutex_lock(&part->mu);
-        void *segments = realloc(part->segments, capacity * sizeof(struct segment *));
-        if (segments != NULL) {
-            part->segments = (struct segment **)segments;
-            part->capacity = capacity;
-        }
-        pthread_mutex_unlock(&part->mu);
-
-        if (segments == NULL) {
-            return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->topic);
+    struct segment *seg = NULL;
+    uint64_t used = 0;
+    if (last > 0) {
+        used = part->segments[last - 1]->size;
+        if (!part->closed) {
+            seg = part->segments[last - 1];
         }
     }
+
+    uint64_t visible_size = used; /* the new size of the last segment that readers see */
+    uint64_t total = 0;
 
     for (uint32_t i = 0; i < op->batch_count; i++) {
         const struct sti_append_batch *batch = op->batches[i];
         if (seg == NULL || must_roll(part, seg, used, batch, now_ms)) {
             uint64_t capacity = (uint64_t)part->settings.segment_bytes;
-            capacity = capacity < SEGMENT_BYTES_MAX ? capacity : SEGMENT_BYTES_MAX;
-            capacity = capacity > batch->len ? capacity : batch->len;
+            if (capacity > SEGMENT_BYTES_MAX) {
+                capacity = SEGMENT_BYTES_MAX;
+            }
+            if (capacity < batch->len) {
+                capacity = batch->len; /* a batch is never split */
+            }
 
             seg = segment_new(part->engine, batch->base_offset, capacity);
             if (seg == NULL) {
+                /* An append stores all of its batches or none. */
                 while (last > part->count) {
                     sti_shared_unref(&part->segments[--last]->shared);
                 }
@@ -242,16 +268,18 @@ static int append_batches(struct sti_storage_partition *part, const struct sti_s
         if (last > part->count) {
             seg->size = used; /* a new segment is not visible yet */
         } else {
-            used_before = used;
+            visible_size = used;
         }
     }
 
     pthread_mutex_lock(&part->mu);
     if (part->count > 0) {
-        part->segments[part->count - 1]->size = used_before;
+        part->segments[part->count - 1]->size = visible_size;
     }
 
-    part->closed = part->closed && last == part->count;
+    if (last != part->count) {
+        part->closed = false;
+    }
     part->count = last;
     part->bytes += total;
     part->written_end = op->batches[op->batch_count - 1]->last_offset + 1;
@@ -270,6 +298,8 @@ static int engine_append(struct sti_storage_partition *part, struct sti_storage_
 
     op->written_end = part->written_end;
     op->bytes_needed = 0;
+
+    /* The result goes to `done`. Returning STI_OK only says that `done` is called. */
     op->done(op, rc, rc == STI_OK ? NULL : &err);
     return STI_OK;
 }
@@ -288,10 +318,6 @@ static int out_of_range(const struct sti_storage_partition *part, int64_t offset
 static int read_slices(struct sti_storage_partition *part, struct sti_storage_read *op,
                        struct sti_err *err)
 {
-    struct sti_batch_header header;
-    bool full = false;
-    int rc = STI_OK;
-
     op->slice_count = 0;
     op->bytes = 0;
     op->next_offset = op->offset;
@@ -299,31 +325,43 @@ static int read_slices(struct sti_storage_partition *part, struct sti_storage_re
 
     pthread_mutex_lock(&part->mu);
     if (op->offset < part->log_start || op->offset > part->written_end) {
-        rc = out_of_range(part, op->offset, err);
+        int rc = out_of_range(part, op->offset, err);
+        pthread_mutex_unlock(&part->mu);
+        return rc;
     }
 
-    for (uint32_t i = find_segment(part, op->offset);
-         rc == STI_OK && i < part->count && op->slice_count < op->slice_max && !full; i++) {
-        struct segment *seg = part->segments[i];
-        uint64_t from = find_batch(seg, op->next_offset, &header), to = from;
-        while (batch_at(seg, to, &header) && !full) {
-            full = op->next_offset >= op->end_offset ||
-                   (op->bytes > 0 && op->bytes + header.total_len > op->max_bytes);
-            if (!full) {
-                to += header.total_len;
-                op->bytes += header.total_len;
-                op->next_offset = sti_batch_last_offset(&header) + 1;
-                op->last_epoch = header.leader_epoch;
-            }
+    bool full = false;
+    for (uint32_t i = find_segment(part, op->offset); i < part->count; i++) {
+        if (full || op->slice_count >= op->slice_max) {
+            break;
         }
 
+        struct segment *seg = part->segments[i];
+        struct sti_batch_header header;
+        uint64_t from = find_batch(seg, op->next_offset, &header);
+        uint64_t to = from;
+        while (batch_at(seg, to, &header)) {
+            /* The first batch may exceed max_bytes. Otherwise a reader could never pass it. */
+            bool too_large = op->bytes > 0 && op->bytes + header.total_len > op->max_bytes;
+            full = op->next_offset >= op->end_offset || too_large;
+            if (full) {
+                break;
+            }
+
+            to += header.total_len;
+            op->bytes += header.total_len;
+            op->next_offset = sti_batch_last_offset(&header) + 1;
+            op->last_epoch = header.leader_epoch;
+        }
+
+        /* The slice's reference keeps the bytes valid, even if the segment is dropped. */
         if (to > from) {
             op->slices[op->slice_count++] =
                 sti_shared_slice(&seg->shared, seg->data + from, (size_t)(to - from));
         }
     }
     pthread_mutex_unlock(&part->mu);
-    return rc;
+    return STI_OK;
 }
 
 static int engine_read(struct sti_storage_partition *part, struct sti_storage_read *op)
@@ -351,13 +389,18 @@ static int engine_offset_for_time(struct sti_storage_partition *part, int64_t ti
     pthread_mutex_lock(&part->mu);
     for (uint32_t i = 0; i < part->count && *offset < 0; i++) {
         const struct segment *seg = part->segments[i];
-        uint64_t pos = seg->max_timestamp < timestamp_ms
-                           ? seg->size
-                           : find_batch(seg, part->log_start, &header);
+        if (seg->max_timestamp < timestamp_ms) {
+            continue;
+        }
+
+        uint64_t pos = find_batch(seg, part->log_start, &header);
         while (*offset < 0 && batch_at(seg, pos, &header)) {
             if (header.max_timestamp >= timestamp_ms) {
-                *offset =
-                    header.base_offset > part->log_start ? header.base_offset : part->log_start;
+                /* The log may start inside this batch. */
+                *offset = header.base_offset;
+                if (*offset < part->log_start) {
+                    *offset = part->log_start;
+                }
                 *found_ms = header.max_timestamp;
             }
             pos += header.total_len;
@@ -365,9 +408,11 @@ static int engine_offset_for_time(struct sti_storage_partition *part, int64_t ti
     }
     pthread_mutex_unlock(&part->mu);
 
-    return *offset >= 0 ? STI_OK
-                        : sti_err_set(err, STI_E_NOT_FOUND, "%s-%" PRId32 ": all records are older",
-                                      part->topic, part->id.partition);
+    if (*offset >= 0) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_NOT_FOUND, "%s-%" PRId32 ": all records are older", part->topic,
+                       part->id.partition);
 }
 
 /* ---- drop records */
@@ -380,6 +425,7 @@ static int engine_trim(struct sti_storage_partition *part, int64_t new_start, st
     if (new_start > part->written_end) {
         rc = out_of_range(part, new_start, err);
     } else if (new_start > part->log_start) {
+        /* Only whole segments are freed. log_start hides the other deleted records. */
         uint32_t count = 0;
         while (count < part->count && segment_end(part, count) <= new_start) {
             count++;
@@ -393,7 +439,7 @@ static int engine_trim(struct sti_storage_partition *part, int64_t new_start, st
 
 /* Recompute the largest timestamp of a segment after a truncation.
  * @return the leader epoch of its last batch, or -1 */
-static int32_t look_again(struct segment *seg)
+static int32_t rescan_segment(struct segment *seg)
 {
     struct sti_batch_header header;
     int32_t epoch = -1;
@@ -412,30 +458,43 @@ static int32_t look_again(struct segment *seg)
  * next append starts a new segment. */
 static int engine_truncate(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
 {
-    struct sti_batch_header header;
-    int rc = STI_OK;
-
     pthread_mutex_lock(&part->mu);
-    uint32_t i = find_segment(part, offset);
-    uint64_t size = part->count == 0 ? 0 : find_batch(part->segments[i], offset, &header);
-
     if (offset >= part->written_end) {
-        /* nothing to do */
-    } else if (header.base_offset != offset) {
-        rc = sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                         "%s-%" PRId32 ": no batch begins at offset %" PRId64, part->topic,
-                         part->id.partition, offset);
-    } else {
-        part->bytes -= part->segments[i]->size - size;
-        part->segments[i]->size = size;
-        drop_segments(part, size == 0 ? i : i + 1, part->count - i - (size == 0 ? 0 : 1));
-        part->last_epoch = part->count == 0 ? -1 : look_again(part->segments[part->count - 1]);
-        part->closed = true;
-        part->written_end = offset;
-        part->log_start = part->log_start < offset ? part->log_start : offset;
+        pthread_mutex_unlock(&part->mu);
+        return STI_OK;
+    }
+
+    struct sti_batch_header header;
+    uint32_t i = find_segment(part, offset);
+    uint64_t size = 0;
+    if (part->count > 0) {
+        size = find_batch(part->segments[i], offset, &header);
+    }
+    if (header.base_offset != offset) {
+        pthread_mutex_unlock(&part->mu);
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%s-%" PRId32 ": no batch begins at offset %" PRId64, part->topic,
+                           part->id.partition, offset);
+    }
+
+    part->bytes -= part->segments[i]->size - size;
+    part->segments[i]->size = size;
+
+    /* A segment that has become empty goes too. */
+    uint32_t kept = size == 0 ? i : i + 1;
+    drop_segments(part, kept, part->count - kept);
+
+    part->last_epoch = -1;
+    if (part->count > 0) {
+        part->last_epoch = rescan_segment(part->segments[part->count - 1]);
+    }
+    part->closed = true;
+    part->written_end = offset;
+    if (part->log_start > offset) {
+        part->log_start = offset;
     }
     pthread_mutex_unlock(&part->mu);
-    return rc;
+    return STI_OK;
 }
 
 static int engine_reset(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
@@ -456,12 +515,19 @@ static int engine_reset(struct sti_storage_partition *part, int64_t offset, stru
 static int engine_segment(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
                           uint64_t *bytes, int64_t *max_timestamp)
 {
+    *end_offset = -1;
+    *bytes = 0;
+    *max_timestamp = -1;
+
+    /* The last segment can still grow, so it is not reported. */
     pthread_mutex_lock(&part->mu);
     uint32_t i = find_segment(part, offset);
     bool closed = i + 1 < part->count;
-    *end_offset = closed ? segment_end(part, i) : -1;
-    *bytes = closed ? part->segments[i]->size : 0;
-    *max_timestamp = closed ? segment_time(part->segments[i]) : -1;
+    if (closed) {
+        *end_offset = segment_end(part, i);
+        *bytes = part->segments[i]->size;
+        *max_timestamp = segment_time(part->segments[i]);
+    }
     pthread_mutex_unlock(&part->mu);
     return closed ? STI_OK : STI_E_NOT_FOUND;
 }
@@ -480,6 +546,8 @@ static void engine_state(struct sti_storage_partition *part, struct sti_storage_
     state.bytes = part->bytes;
     state.segment_count = part->count == 0 ? 1 : part->count;
     pthread_mutex_unlock(&part->mu);
+
+    /* The caller's struct may be of another ABI version, and so of another size. */
     sti_result_copy(out, &state);
 }
 
@@ -553,23 +621,66 @@ static struct sti_storage_partition *partition_new(struct engine *engine,
 {
     struct sti_storage_partition *part =
         (struct sti_storage_partition *)calloc(1, sizeof(struct sti_storage_partition));
-    if (part != NULL) {
-        part->engine = engine;
-        part->last_epoch = -1;
-        part->id = *id;
-        memcpy(part->topic, id->topic, strlen(id->topic));
-        part->id.topic = part->topic;
-        pthread_mutex_init(&part->mu, NULL);
+    if (part == NULL) {
+        return NULL;
     }
+
+    part->engine = engine;
+    part->last_epoch = -1;
+
+    /* The caller's string is valid only during the call. */
+    part->id = *id;
+    memcpy(part->topic, id->topic, strlen(id->topic));
+    part->id.topic = part->topic;
+    pthread_mutex_init(&part->mu, NULL);
     return part;
 }
 
 static bool is_valid(const struct sti_partition_id *id)
 {
+    static const char allowed[] =
+        "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-";
+
     size_t len = strlen(id->topic);
-    return id->partition >= 0 && len >= 1 && len <= 249 &&
-           strspn(id->topic, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") ==
-               len;
+    if (id->partition < 0 || len == 0 || len > TOPIC_LEN_MAX) {
+        return false;
+    }
+    return strspn(id->topic, allowed) == len;
+}
+
+/* Configure the partition at `link`, or create it there. The caller holds engine->mu. */
+static int prepare_partition(struct engine *engine, struct sti_storage_partition **link,
+                             const struct sti_storage_open *args, struct sti_err *err)
+{
+    struct sti_storage_partition *part = *link;
+    if (part != NULL && part->open) {
+        return STI_E_IN_USE;
+    }
+
+    if ((args->flags & STI_STORAGE_CREATE) == 0) {
+        /* A deleted topic of the same name has another ID. Its records must not come back. */
+        if (part == NULL || !is_same_topic(part, args->id)) {
+            return STI_E_NOT_FOUND;
+        }
+        return engine_configure(part, args->settings, err);
+    }
+    if (part != NULL) {
+        return STI_E_ALREADY_EXISTS;
+    }
+
+    part = partition_new(engine, args->id);
+    if (part == NULL) {
+        return STI_E_NO_MEMORY;
+    }
+
+    int rc = engine_configure(part, args->settings, err);
+    if (rc != STI_OK) {
+        partition_free(part);
+        return rc;
+    }
+
+    *link = part;
+    return STI_OK;
 }
 
 static int engine_open(void *self, const struct sti_storage_open *args,
@@ -577,8 +688,6 @@ static int engine_open(void *self, const struct sti_storage_open *args,
                        struct sti_err *err)
 {
     struct engine *engine = (struct engine *)self;
-    bool create = (args->flags & STI_STORAGE_CREATE) != 0;
-    int rc = STI_OK;
 
     *out = NULL;
     if (!is_valid(args->id)) {
@@ -586,39 +695,25 @@ static int engine_open(void *self, const struct sti_storage_open *args,
     }
 
     pthread_mutex_lock(&engine->mu);
-    struct sti_storage_partition **link = find_partition(engine, args->id), *part = *link;
-    if (part != NULL && part->open) {
-        rc = STI_E_IN_USE;
-    } else if (part != NULL && create) {
-        rc = STI_E_ALREADY_EXISTS;
-    } else if (!create && (part == NULL || !is_same_topic(part, args->id))) {
-        rc = STI_E_NOT_FOUND;
-    } else if (part == NULL) {
-        part = partition_new(engine, args->id);
-        rc = part == NULL ? STI_E_NO_MEMORY : engine_configure(part, args->settings, err);
-        if (rc == STI_OK) {
-            *link = part;
-        } else if (part != NULL) {
-            partition_free(part);
-        }
-    } else {
-        rc = engine_configure(part, args->settings, err);
-    }
-
+    struct sti_storage_partition **link = find_partition(engine, args->id);
+    int rc = prepare_partition(engine, link, args, err);
+    struct sti_storage_partition *part = *link;
     if (rc == STI_OK) {
         part->open = true;
     }
     pthread_mutex_unlock(&engine->mu);
 
-    if (rc == STI_OK) {
-        engine_state(part, state);
-        *out = part;
-        return STI_OK;
+    if (rc == STI_E_UNSUPPORTED) {
+        return rc; /* engine_configure has set the message */
+    }
+    if (rc != STI_OK) {
+        return sti_err_set(err, rc, "%s-%" PRId32 ": %s", args->id->topic, args->id->partition,
+                           sti_status_text(rc));
     }
 
-    return rc == STI_E_UNSUPPORTED ? rc
-                                   : sti_err_set(err, rc, "%s-%" PRId32 ": %s", args->id->topic,
-                                                 args->id->partition, sti_status_text(rc));
+    engine_state(part, state);
+    *out = part;
+    return STI_OK;
 }
 
 static int engine_close(struct sti_storage_partition *part, struct sti_err *err)
@@ -626,6 +721,7 @@ static int engine_close(struct sti_storage_partition *part, struct sti_err *err)
     struct engine *engine = part->engine;
     (void)err;
 
+    /* The records stay, because the partition may be opened again. */
     pthread_mutex_lock(&engine->mu);
     part->open = false;
     pthread_mutex_unlock(&engine->mu);
@@ -637,19 +733,22 @@ static int engine_remove(void *self, const struct sti_partition_id *id, struct s
     struct engine *engine = (struct engine *)self;
 
     pthread_mutex_lock(&engine->mu);
-    struct sti_storage_partition **link = find_partition(engine, id), *part = *link;
-    part = part != NULL && is_same_topic(part, id) ? part : NULL;
+    struct sti_storage_partition **link = find_partition(engine, id);
+    struct sti_storage_partition *part = *link;
 
-    bool open = part != NULL && part->open;
-    if (part != NULL && !open) {
+    /* A removal may be repeated, so a missing partition is no error. */
+    bool exists = part != NULL && is_same_topic(part, id);
+    bool open = exists && part->open;
+    if (exists && !open) {
         *link = part->next;
         partition_free(part);
     }
     pthread_mutex_unlock(&engine->mu);
 
-    return !open
-               ? STI_OK
-               : sti_err_set(err, STI_E_IN_USE, "%s-%" PRId32 " is open", id->topic, id->partition);
+    if (open) {
+        return sti_err_set(err, STI_E_IN_USE, "%s-%" PRId32 " is open", id->topic, id->partition);
+    }
+    return STI_OK;
 }
 
 static int engine_list(void *self, int (*visit)(void *arg, const struct sti_partition_id *id),
@@ -677,7 +776,12 @@ static int engine_create(const struct sti_host *host, const void *conf, void **s
     (void)conf;
 
     *self = engine;
-    if (engine == NULL || (engine->work = sti_work_new()) == NULL) {
+    if (engine == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
+    }
+
+    engine->work = sti_work_new();
+    if (engine->work == NULL) {
         free(engine);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }

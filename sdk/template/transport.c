@@ -50,8 +50,8 @@ struct listener {
 /* One produce call in flight. It owns all memory that is passed to the broker. */
 struct call {
     struct sti_produce produce; /* `on_done` finds the call from this field */
-    struct sti_produce_row row;
-    struct sti_produce_row *rows[1];
+    struct sti_produce_row partition;
+    struct sti_produce_row *partitions[1];
     struct sti_request request;
     struct sti_slice slice;
     struct listener *listener;
@@ -60,16 +60,20 @@ struct call {
     uint8_t *batch;
 };
 
-/* ---- answers */
+/* ---- responses */
 
-static void reply(const struct listener *listener, const struct sockaddr_in *to, int status,
-                  const struct sti_err *err, int64_t offset)
+static void respond(const struct listener *listener, const struct sockaddr_in *to, int status,
+                    const struct sti_err *err, int64_t offset)
 {
     char text[400];
-    int len = status == STI_OK ? snprintf(text, sizeof text, "offset %" PRId64 "\n", offset)
-                               : snprintf(text, sizeof text, "error %s: %s\n",
-                                          sti_status_name(status), err->msg);
+    int len;
+    if (status == STI_OK) {
+        len = snprintf(text, sizeof text, "offset %" PRId64 "\n", offset);
+    } else {
+        len = snprintf(text, sizeof text, "error %s: %s\n", sti_status_name(status), err->msg);
+    }
 
+    /* This may run on a thread of the broker, which must not block. */
     (void)sendto(listener->fd, text, (size_t)len, MSG_DONTWAIT, (const struct sockaddr *)to,
                  sizeof *to);
 }
@@ -85,7 +89,8 @@ static void call_free(struct call *call)
 static void on_done(struct sti_produce *produce)
 {
     struct call *call = STI_CONTAINER_OF(produce, struct call, produce);
-    reply(call->listener, &call->from, call->row.status, &call->row.err, call->row.base_offset);
+    respond(call->listener, &call->from, call->partition.status, &call->partition.err,
+            call->partition.base_offset);
     call_free(call);
 }
 
@@ -95,23 +100,29 @@ static void on_done(struct sti_produce *produce)
 static int build(struct call *call, const char *value, size_t len, struct sti_err *err)
 {
     struct sti_batch_builder *builder = call->listener->builder;
-    const uint8_t *data;
-    size_t size;
 
     sti_batch_builder_reset(builder);
     int rc = sti_batch_builder_append(builder, sti_now_ms(call->listener->host), NULL, 0, value,
                                       len, NULL, 0, err);
-
-    rc = rc == STI_OK ? sti_batch_builder_finish(builder, &data, &size, err) : rc;
-    if (rc == STI_OK && (call->batch = (uint8_t *)malloc(size)) == NULL) {
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    if (rc == STI_OK) {
-        memcpy(call->batch, data, size); /* the builder is reused before the call ends */
-        call->slice = sti_slice_borrow(call->batch, size);
+    const uint8_t *data;
+    size_t size;
+    rc = sti_batch_builder_finish(builder, &data, &size, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc;
+
+    /* Copy the batch, because the builder is reused before the call ends. */
+    call->batch = (uint8_t *)malloc(size);
+    if (call->batch == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+    }
+    memcpy(call->batch, data, size);
+    call->slice = sti_slice_borrow(call->batch, size);
+    return STI_OK;
 }
 
 /* Identify and authenticate the client, for authorization, quotas and logs. */
@@ -119,7 +130,6 @@ static int fill_request(struct call *call, struct sti_err *err)
 {
     const struct listener *listener = call->listener;
     struct sti_request *request = &call->request;
-    struct sti_credentials from;
 
     (void)snprintf(call->peer, sizeof call->peer, "%s:%u", inet_ntoa(call->from.sin_addr),
                    ntohs(call->from.sin_port));
@@ -129,8 +139,13 @@ static int fill_request(struct call *call, struct sti_err *err)
     request->peer = call->peer;
     request->listener = listener->host->instance;
     request->trace_id = "";
+
+    /* UDP has no connections, so the sender's address and port stand for one. */
     request->connection = (uint64_t)ntohl(call->from.sin_addr.s_addr) << 16 | call->from.sin_port;
     request->received_us = sti_now_us(listener->host);
+
+    /* Ask even without credentials: the auth plugin may refuse anonymous clients. */
+    struct sti_credentials from;
     memset(&from, 0, sizeof from);
     from.struct_size = sizeof from;
     from.mechanism = "none";
@@ -152,22 +167,29 @@ static int send_record(struct call *call, const char *text, size_t len, struct s
 
     memcpy(call->topic, text, topic_len);
     int rc = fill_request(call, err);
-    rc = rc == STI_OK ? build(call, blank + 1, len - topic_len - 1, err) : rc;
     if (rc != STI_OK) {
         return rc;
     }
 
-    call->row.struct_size = sizeof call->row;
-    call->row.topic = call->topic;
-    call->row.slices = &call->slice;
-    call->row.slice_count = 1;
-    call->rows[0] = &call->row;
+    rc = build(call, blank + 1, len - topic_len - 1, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    call->partition.struct_size = sizeof call->partition;
+    call->partition.topic = call->topic;
+    call->partition.slices = &call->slice;
+    call->partition.slice_count = 1;
+    call->partitions[0] = &call->partition;
+
     call->produce.struct_size = sizeof call->produce;
     call->produce.acks = STI_ACKS_QUORUM;
     call->produce.row_count = 1;
     call->produce.request = &call->request;
-    call->produce.rows = call->rows;
+    call->produce.rows = call->partitions;
     call->produce.done = on_done;
+
+    /* `on_done` may free the call before `produce` returns. */
     return sti_broker_of(&call->listener->broker)
         ->produce(call->listener->broker.self, &call->produce, err);
 }
@@ -179,11 +201,13 @@ static void *serve(void *arg)
     while (!__atomic_load_n(&listener->stopping, __ATOMIC_ACQUIRE)) {
         struct sockaddr_in from;
         socklen_t from_len = sizeof from;
-        struct sti_err err;
         ssize_t len = recvfrom(listener->fd, text, DATAGRAM_MAX, 0, (struct sockaddr *)&from,
                                &from_len); /* waits at most 100 ms */
+        if (len < 0) {
+            continue;
+        }
 
-        struct call *call = len < 0 ? NULL : (struct call *)calloc(1, sizeof(struct call));
+        struct call *call = (struct call *)calloc(1, sizeof(struct call));
         if (call == NULL) {
             continue;
         }
@@ -192,9 +216,10 @@ static void *serve(void *arg)
         call->listener = listener;
         call->from = from;
 
+        struct sti_err err;
         int rc = send_record(call, text, (size_t)len, &err);
         if (rc != STI_OK) { /* after an error, `on_done` is not called */
-            reply(listener, &from, rc, &err, -1);
+            respond(listener, &from, rc, &err, -1);
             call_free(call);
         }
     }
@@ -209,7 +234,12 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
     struct listener *listener = (struct listener *)calloc(1, sizeof(struct listener));
 
     *self = listener;
-    if (listener == NULL || (listener->work = sti_work_new()) == NULL) {
+    if (listener == NULL) {
+        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
+    }
+
+    listener->work = sti_work_new();
+    if (listener->work == NULL) {
         free(listener);
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
     }
@@ -232,9 +262,20 @@ static int open_socket(struct listener *listener)
     at.sin_port = htons((uint16_t)listener->conf->port);
 
     listener->fd = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0);
-    if (listener->fd < 0 || bind(listener->fd, (const struct sockaddr *)&at, len) != 0 ||
-        getsockname(listener->fd, (struct sockaddr *)&at, &len) != 0 ||
-        setsockopt(listener->fd, SOL_SOCKET, SO_RCVTIMEO, &wait, sizeof wait) != 0) {
+    if (listener->fd < 0) {
+        return errno;
+    }
+    if (bind(listener->fd, (const struct sockaddr *)&at, len) != 0) {
+        return errno;
+    }
+
+    /* For port 0, the system has chosen one. */
+    if (getsockname(listener->fd, (struct sockaddr *)&at, &len) != 0) {
+        return errno;
+    }
+
+    /* The timeout lets the thread notice `stopping`. */
+    if (setsockopt(listener->fd, SOL_SOCKET, SO_RCVTIMEO, &wait, sizeof wait) != 0) {
         return errno;
     }
 
@@ -249,41 +290,66 @@ static uint32_t offers(void *self)
     return 0;
 }
 
-static int start(void *self, struct sti_err *err)
+static int port_error(const struct listener *listener, int error, struct sti_err *err)
 {
-    struct listener *listener = (struct listener *)self;
-    const struct sti_host *host = listener->host;
-    char address[32];
-    int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
-                        &listener->broker, err);
-    const struct sti_broker *broker = sti_broker_of(&listener->broker);
+    int status = error == EADDRINUSE ? STI_E_IN_USE : sti_errno_status(error);
+    return sti_err_set(err, status, "%s: port %" PRId64 ": %s", listener->host->instance,
+                       listener->conf->port, strerror(error));
+}
 
-    rc = rc == STI_OK ? broker->offer(listener->broker.self, offers(self), err) : rc;
-    rc = rc == STI_OK ? sti_batch_builder_new(&listener->builder, STI_CODEC_NONE, 0, err) : rc;
+/* Open the socket, and start the thread. After an error, the caller closes the socket. */
+static int start_serving(struct listener *listener, struct sti_err *err)
+{
+    int error = open_socket(listener);
+    if (error != 0) {
+        return port_error(listener, error, err);
+    }
+
+    /* Other nodes of a cluster send clients to this address. */
+    const struct sti_broker *broker = sti_broker_of(&listener->broker);
+    int rc = broker->listener(listener->broker.self, listener->host->instance, "127.0.0.1",
+                              listener->port, err);
     if (rc != STI_OK) {
         return rc;
     }
 
-    int error = open_socket(listener);
-    if (error == 0) { /* other nodes of a cluster send clients to this address */
-        rc = broker->listener(listener->broker.self, host->instance, "127.0.0.1", listener->port,
-                              err);
-    }
-    if (error == 0 && rc == STI_OK) {
-        error = pthread_create(&listener->thread, NULL, serve, listener);
-    }
+    error = pthread_create(&listener->thread, NULL, serve, listener);
     if (error != 0) {
-        rc = sti_err_set(err, error == EADDRINUSE ? STI_E_IN_USE : sti_errno_status(error),
-                         "%s: port %" PRId64 ": %s", host->instance, listener->conf->port,
-                         strerror(error));
+        return port_error(listener, error, err);
+    }
+    return STI_OK;
+}
+
+static int start(void *self, struct sti_err *err)
+{
+    struct listener *listener = (struct listener *)self;
+    const struct sti_host *host = listener->host;
+
+    int rc = host->bind(host->ctx, STI_BROKER_ID, NULL, STI_BROKER_MAJOR, STI_BROKER_MINOR_MIN,
+                        &listener->broker, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
+    rc = sti_broker_of(&listener->broker)->offer(listener->broker.self, offers(self), err);
     if (rc != STI_OK) {
+        return rc;
+    }
+
+    rc = sti_batch_builder_new(&listener->builder, STI_CODEC_NONE, 0, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    rc = start_serving(listener, err);
+    if (rc != STI_OK) {
+        /* The kernel does not call `stop` after a failed start. */
         (void)close(listener->fd);
         sti_batch_builder_free(listener->builder);
         return rc;
     }
 
+    char address[32];
     (void)snprintf(address, sizeof address, "127.0.0.1:%" PRId32, listener->port);
     host->announce(host->ctx, address);
     return STI_OK;
@@ -296,6 +362,7 @@ static int drain(void *self, uint32_t deadline_ms, struct sti_err *err)
     (void)deadline_ms;
     (void)err;
 
+    /* `stop` calls this again, and a thread may be joined only once. */
     if (!__atomic_exchange_n(&listener->stopping, true, __ATOMIC_ACQ_REL)) {
         (void)pthread_join(listener->thread, NULL);
     }
@@ -307,6 +374,8 @@ static int stop(void *self, uint32_t deadline_ms, struct sti_err *err)
     struct listener *listener = (struct listener *)self;
 
     (void)drain(self, deadline_ms, err);
+
+    /* After a timeout, calls in flight still need the socket, so it stays open. */
     int rc = sti_work_wait(listener->work, deadline_ms, err);
     if (rc == STI_OK) {
         (void)close(listener->fd);

@@ -31,7 +31,10 @@ static bool name_next(const char **list, char name[NAME_MAX_LEN + 1])
 
     memcpy(name, *list, len);
     name[len] = '\0';
-    *list += (*list)[len] == ',' ? len + 1 : len;
+    *list += len;
+    if (**list == ',') {
+        (*list)++;
+    }
     return true;
 }
 
@@ -94,14 +97,18 @@ static int headers_check(struct rules *rules, const struct sti_record *record, i
         return STI_OK;
     }
 
-    const uint8_t *pos = record->headers, *end = pos + record->headers_len, *value;
+    const uint8_t *pos = record->headers;
+    const uint8_t *end = pos + record->headers_len;
+    const uint8_t *value;
     const char *name;
     uint32_t len;
     int64_t value_len;
     while (sti_record_header_next(&pos, end, &name, &len, &value, &value_len) == STI_OK) {
+        /* No rule has such a name. Cut at a zero byte, it could pass for one. */
         if (len == 0 || len > NAME_MAX_LEN || memchr(name, 0, len) != NULL) {
             continue;
         }
+
         char key[NAME_MAX_LEN + 1];
         memcpy(key, name, len);
         key[len] = '\0';
@@ -121,11 +128,14 @@ static int headers_check(struct rules *rules, const struct sti_record *record, i
 /* This also counts inside strings, because it runs before the parser. */
 static bool is_too_large(const uint8_t *value, uint32_t len)
 {
-    uint32_t elements = 0;
-    if (len <= ELEMENTS_MAX || len > VALUE_BYTES_MAX) {
-        return len > VALUE_BYTES_MAX;
+    if (len > VALUE_BYTES_MAX) {
+        return true;
+    }
+    if (len <= ELEMENTS_MAX) {
+        return false; /* each element takes at least a byte */
     }
 
+    uint32_t elements = 0;
     for (uint32_t i = 0; i < len; i++) {
         elements += value[i] == ',' || value[i] == '[' || value[i] == '{';
     }
@@ -196,7 +206,13 @@ static int check(void *self, struct sti_validation *batch, struct sti_err *err)
     struct sti_record record;
     (void)self;
 
-    int rc = rules_parse(batch->config, &rules, err) == STI_OK ? STI_OK : STI_E_UNAVAILABLE;
+    /* Rules that cannot be read are not the fault of the records. */
+    if (rules_parse(batch->config, &rules, err) != STI_OK) {
+        rules_fini(&rules);
+        return STI_E_UNAVAILABLE;
+    }
+
+    int rc = STI_OK;
     while (rc == STI_OK && sti_validation_next(batch, &record)) {
         rc = headers_check(&rules, &record, batch->record, err);
         if (rc == STI_OK && record.value != NULL) {
