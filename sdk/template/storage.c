@@ -464,12 +464,15 @@ static int engine_truncate(struct sti_storage_partition *part, int64_t offset, s
         return STI_OK;
     }
 
+    if (part->count == 0) {
+        int rc = out_of_range(part, offset, err);
+        pthread_mutex_unlock(&part->mu);
+        return rc;
+    }
+
     struct sti_batch_header header;
     uint32_t i = find_segment(part, offset);
-    uint64_t size = 0;
-    if (part->count > 0) {
-        size = find_batch(part->segments[i], offset, &header);
-    }
+    uint64_t size = find_batch(part->segments[i], offset, &header);
     if (header.base_offset != offset) {
         pthread_mutex_unlock(&part->mu);
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
