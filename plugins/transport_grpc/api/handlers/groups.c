@@ -14,6 +14,7 @@
 
 #include "codec/protobuf_reader.h"
 #include "codec/status_map.h"
+#include "lib/base/xalloc.h"
 #include "rpc.h"
 
 enum {
@@ -219,8 +220,8 @@ static void member_returns(struct rpc_call *rpc, const char *group, const char *
     member_free(member);
 }
 
-/* Remember a member that is about to get its response. If memory or the client's share of it runs
- * out, only its session timeout detects that it is gone. */
+/* Remember a member that is about to get its response. If the client has reached its memory limit,
+ * only the session timeout detects that the member is gone. */
 static void member_answered(struct rpc_call *rpc, const struct sti_group_poll *call)
 {
     const struct sti_request *request = &rpc->request;
@@ -234,12 +235,7 @@ static void member_answered(struct rpc_call *rpc, const struct sti_group_poll *c
         return;
     }
 
-    struct rpc_member *member = malloc(bytes);
-    if (member == NULL) {
-        pool_give(account, bytes);
-        return;
-    }
-
+    struct rpc_member *member = xmalloc(bytes);
     *member = (struct rpc_member){
         .api = rpc->api, .account = pool_ref(account), .bytes = bytes, .request = *request};
     member->request.client_id = member->request.trace_id = "";

@@ -12,6 +12,7 @@
 
 #include "grpc/health/v1/health.pb-c.h"
 #include "lib/base/list.h"
+#include "lib/base/xalloc.h"
 #include "rpc.h"
 
 #define POLL_INTERVAL_US 250000u
@@ -194,11 +195,9 @@ void rpc_health_watch_handle(struct rpc_call *rpc)
 
 int rpc_watches_new(struct rpc_api *api, struct sti_err *err)
 {
-    struct rpc_watch_list *list = calloc(1, sizeof *list);
-    if (list == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the list of health watches");
-    }
+    (void)err; /* this never fails */
 
+    struct rpc_watch_list *list = xcalloc(1, sizeof *list);
     list->api = api;
     list->timer.task.run = poll_state;
     pthread_mutex_init(&list->mu, NULL);

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "lib/base/siphash.h"
+#include "lib/base/xalloc.h"
 
 enum { ENTRY_EXTRA_BYTES = 32 /* for malloc and the buckets */ };
 
@@ -68,10 +69,9 @@ static struct rpc_order *add(struct rpc_order_table *table, const struct sti_pro
                              uint64_t hash)
 {
     size_t len = strlen(row->topic);
-    struct rpc_order *order = calloc(1, sizeof *order + len + 1);
-    if (order == NULL || !hash_table_add(&table->entries, &order->node, hash)) {
-        free(order);
-        return NULL;
+    struct rpc_order *order = xcalloc(1, sizeof *order + len + 1);
+    if (!hash_table_add(&table->entries, &order->node, hash)) {
+        xalloc_fail();
     }
 
     order->partition = row->partition;
@@ -122,8 +122,8 @@ int rpc_order_table_take(struct rpc_order_table *table, struct rpc_produce *prod
                              "ProduceStreamRequest.partitions: more than %zu partitions of the "
                              "stream have requests in flight or unread failures",
                              count_max);
-        } else if (order == NULL && (order = add(table, row, hash)) == NULL) {
-            rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory for the order of a stream");
+        } else if (order == NULL) {
+            order = add(table, row, hash);
         }
 
         if (rc == STI_OK) {
