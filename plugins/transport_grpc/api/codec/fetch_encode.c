@@ -28,11 +28,13 @@ static uint64_t payload_len(const struct rpc_fetch_out *out)
     return out->decoded ? out->records.len : batches_len(out);
 }
 
-/* Encode the aborted transactions of a row. If `bytes` is NULL, only count. @return the length */
-static size_t aborted_put(uint8_t *bytes, const struct sti_fetch_row *row)
+/* Encode the aborted transactions of a partition. If `bytes` is NULL, only count. @return the
+ * length */
+static size_t aborted_put(uint8_t *bytes, const struct sti_fetch_row *part)
 {
-    size_t count, n = 0;
-    const struct sti_aborted *aborted = sti_fetch_aborted(row, &count);
+    size_t n = 0;
+    size_t count;
+    const struct sti_aborted *aborted = sti_fetch_aborted(part, &count);
 
     for (size_t i = 0; i < count; i++) {
         Streamit__V1__AbortedTransaction m = STREAMIT__V1__ABORTED_TRANSACTION__INIT;
@@ -40,7 +42,8 @@ static size_t aborted_put(uint8_t *bytes, const struct sti_fetch_row *row)
         m.first_offset = aborted[i].first_offset;
         m.last_offset = aborted[i].last_offset;
 
-        size_t len = streamit__v1__aborted_transaction__get_packed_size(&m); /* below 128 */
+        /* Three varints take less than 128 bytes, so the length fits into one byte. */
+        size_t len = streamit__v1__aborted_transaction__get_packed_size(&m);
         if (bytes != NULL) {
             bytes[n] = KEY_FIELD_10;
             bytes[n + 1] = (uint8_t)streamit__v1__aborted_transaction__pack(&m, bytes + n + 2);
@@ -56,7 +59,12 @@ static uint64_t body_len(const struct rpc_fetch_out *out)
 {
     uint64_t len = streamit__v1__fetch_result__get_packed_size(&out->result);
     uint64_t batches = batches_len(out);
-    return batches == 0 ? len : len + aborted_put(NULL, out->data) + 1 + uvarint_len(batches);
+
+    /* A client needs the aborted transactions only to filter batches. */
+    if (batches == 0) {
+        return len;
+    }
+    return len + aborted_put(NULL, out->data) + 1 + uvarint_len(batches);
 }
 
 static size_t header_put(uint8_t *bytes, const struct rpc_fetch_out *out)
@@ -76,11 +84,11 @@ static size_t header_put(uint8_t *bytes, const struct rpc_fetch_out *out)
     return n;
 }
 
-/* Move a row's payload to `slices`. @return how many */
+/* Move a partition's payload to `slices`. @return how many */
 static size_t payloads_take(struct rpc_fetch_out *out, struct sti_slice *slices)
 {
-    struct sti_fetch_row *row = out->data;
-    size_t n = row->slice_count;
+    struct sti_fetch_row *part = out->data;
+    size_t n = part->slice_count;
 
     if (out->decoded) {
         slices[0] = out->records;
@@ -88,14 +96,16 @@ static size_t payloads_take(struct rpc_fetch_out *out, struct sti_slice *slices)
         return 1;
     }
 
-    memcpy(slices, row->slices, n * sizeof *slices);
-    row->slice_count = 0;
+    /* The references move to the message, so sti_fetch_release must not find them. */
+    memcpy(slices, part->slices, n * sizeof *slices);
+    part->slice_count = 0;
     return n;
 }
 
 struct sti_slice *rpc_fetch_encode(struct net_arena *arena, struct rpc_fetch_out *outs,
                                    size_t count, size_t *slice_count)
 {
+    /* Measure and allocate first, so that nothing can fail once references have moved. */
     uint64_t header_len = 0;
     size_t slices_max = 1;
     for (size_t r = 0; r < count; r++) {
@@ -106,19 +116,24 @@ struct sti_slice *rpc_fetch_encode(struct net_arena *arena, struct rpc_fetch_out
 
     struct sti_slice *slices = net_arena_alloc(arena, slices_max, sizeof *slices);
     uint8_t *bytes = net_arena_alloc_raw(arena, (size_t)header_len);
-    size_t pos = 0, begin = 0, n = 0;
-
     if (slices == NULL || bytes == NULL) {
         return NULL;
     }
 
+    size_t pos = 0;
+    size_t begin = 0; /* of the header bytes that are in no slice yet */
+    size_t n = 0;
     for (size_t r = 0; r < count; r++) {
         pos += header_put(bytes + pos, &outs[r]);
+
         /* Without a payload, the next header extends this slice. */
-        if (payload_len(&outs[r]) > 0 || r + 1 == count) {
+        bool has_payload = payload_len(&outs[r]) > 0;
+        if (has_payload || r + 1 == count) {
             slices[n++] = sti_slice_borrow(bytes + begin, pos - begin);
             begin = pos;
-            n += payload_len(&outs[r]) > 0 ? payloads_take(&outs[r], slices + n) : 0;
+        }
+        if (has_payload) {
+            n += payloads_take(&outs[r], slices + n);
         }
     }
 

@@ -21,9 +21,13 @@ bool rpc_read_key(struct cursor *cur, uint32_t *number, uint32_t *type)
 
     *number = (uint32_t)(key >> 3);
     *type = (uint32_t)(key & 7u);
-    return key >> 3 >= 1 && key >> 3 <= FIELD_NUMBER_MAX &&
-           (*type == RPC_WIRE_VARINT || *type == RPC_WIRE_FIXED64 || *type == RPC_WIRE_BYTES ||
-            *type == RPC_WIRE_FIXED32);
+
+    /* Check all 64 bits of the key, because the cast above drops the highest ones. */
+    if (key >> 3 < 1 || key >> 3 > FIELD_NUMBER_MAX) {
+        return false;
+    }
+    return *type == RPC_WIRE_VARINT || *type == RPC_WIRE_FIXED64 || *type == RPC_WIRE_BYTES ||
+           *type == RPC_WIRE_FIXED32;
 }
 
 bool rpc_read_nested(struct cursor *cur, struct cursor *value)
@@ -60,8 +64,13 @@ bool rpc_skip_field(struct cursor *cur, uint32_t type)
 /* The length of the UTF-8 sequence at `data`; 0 if it is invalid or a zero byte. */
 static size_t utf8_step(const uint8_t *data, size_t len)
 {
-    uint32_t point;
-    return data[0] < 0x80 ? data[0] != 0 : utf8_decode(data, len, &point);
+    if (data[0] >= 0x80) {
+        uint32_t point;
+        return utf8_decode(data, len, &point);
+    }
+
+    /* A zero byte is valid UTF-8, but C code would see only the text before it. */
+    return data[0] == 0 ? 0 : 1;
 }
 
 bool rpc_text_valid(const uint8_t *data, size_t len)
@@ -82,7 +91,10 @@ void rpc_text_repair(uint8_t *data, size_t len)
     while (len > 0) {
         size_t n = utf8_step(data, len);
         if (n == 0) {
-            *data = *data == 0 ? 0 : '?';
+            /* Clients can parse a zero byte, so it stays. */
+            if (*data != 0) {
+                *data = '?';
+            }
             n = 1;
         }
         data += n;
@@ -138,31 +150,40 @@ static bool walk_message(struct walk *walk, const ProtobufCMessageDescriptor *ty
     struct cursor cur = cursor_of_slices(span, 1);
 
     walk->why = "it is truncated or malformed";
+
+    /* This walk and protobuf-c both recurse, so the depth must not be the client's choice. */
     if (depth > DEPTH_MAX) {
         walk->why = "it is nested too deeply";
         return false;
     }
 
     while (cur.left > 0) {
-        uint32_t number, wire_type;
+        uint32_t number;
+        uint32_t wire_type;
         if (!rpc_read_key(&cur, &number, &wire_type)) {
             return false;
         }
 
+        /* Two bytes of a message can become a whole struct, so the length alone is too weak a
+         * bound. */
         if (walk->fields_left == 0) {
             walk->why = "it has too many fields";
             return false;
         }
-
         walk->fields_left--;
+
         const ProtobufCFieldDescriptor *field =
             protobuf_c_message_descriptor_get_field(type, number);
-        if (field != NULL && wire_type != wire_type_of(field) &&
-            !(field->label == PROTOBUF_C_LABEL_REPEATED && wire_type == RPC_WIRE_BYTES)) {
-            walk->why = "a field has the wrong wire type";
-            return false;
+        if (field != NULL && wire_type != wire_type_of(field)) {
+            /* Repeated numbers may be packed into one field of bytes. */
+            bool packed = field->label == PROTOBUF_C_LABEL_REPEATED && wire_type == RPC_WIRE_BYTES;
+            if (!packed) {
+                walk->why = "a field has the wrong wire type";
+                return false;
+            }
         }
 
+        /* Only known strings and messages have content to check. */
         if (field == NULL || wire_type != RPC_WIRE_BYTES) {
             if (!rpc_skip_field(&cur, wire_type)) {
                 return false;
@@ -171,7 +192,10 @@ static bool walk_message(struct walk *walk, const ProtobufCMessageDescriptor *ty
         }
 
         struct sti_slice value;
-        if (!rpc_read_bytes(&cur, &value) || !walk_value(walk, field, &value, depth)) {
+        if (!rpc_read_bytes(&cur, &value)) {
+            return false;
+        }
+        if (!walk_value(walk, field, &value, depth)) {
             return false;
         }
         walk->why = "it is truncated or malformed";

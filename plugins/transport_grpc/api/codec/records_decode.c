@@ -15,6 +15,10 @@
 
 enum { KEY_RECORDS = (14 << 3) | 2, FIRST_BYTES = 4096 };
 
+/* The field numbers of FetchedRecord and Header. */
+enum { RECORD_OFFSET = 1, RECORD_TIMESTAMP, RECORD_KEY, RECORD_VALUE, RECORD_HEADERS };
+enum { HEADER_KEY = 1, HEADER_VALUE };
+
 /* ---- headers only ---- */
 
 /* Decode the header of the next batch, without consuming it. */
@@ -23,10 +27,12 @@ static int peek_header(const struct cursor *cur, struct sti_batch_header *out, s
     struct cursor at = *cur;
     uint8_t head[STI_BATCH_HEADER_LEN];
 
+    /* The header may straddle slices, so it is decoded from a copy. */
     if (!cursor_copy(&at, head, sizeof head)) {
         return sti_err_set(err, STI_E_DATA_LOSS, "a batch header is truncated");
     }
 
+    /* CORRUPT_BATCH would blame the client's request, but these bytes come from the log. */
     int rc = sti_batch_header_decode(head, sizeof head, out, err);
     if (rc == STI_E_CORRUPT_BATCH) {
         return sti_err_set(err, STI_E_DATA_LOSS, "a batch header is corrupted");
@@ -37,14 +43,20 @@ static int peek_header(const struct cursor *cur, struct sti_batch_header *out, s
 bool rpc_batches_compressed(const struct sti_slice *slices, size_t count)
 {
     struct sti_batch_header header = {0};
-    bool compressed = false;
-
     struct cursor cur = cursor_of_slices(slices, count);
-    while (!compressed && cur.left > 0 && peek_header(&cur, &header, NULL) == STI_OK &&
-           cursor_copy(&cur, NULL, header.total_len)) {
-        compressed = (header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE;
+
+    while (cur.left > 0) {
+        if (peek_header(&cur, &header, NULL) != STI_OK) {
+            return false;
+        }
+        if (!cursor_copy(&cur, NULL, header.total_len)) {
+            return false;
+        }
+        if ((header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE) {
+            return true;
+        }
     }
-    return compressed;
+    return false;
 }
 
 /* ---- records out ---- */
@@ -90,6 +102,7 @@ static bool reserve(struct writer *w, size_t more)
     return true;
 }
 
+/* The encoded size of a field with `len` bytes: its key, its length, and the bytes. */
 static size_t bytes_len(uint64_t len)
 {
     return 1 + uvarint_len(len) + (size_t)len;
@@ -123,16 +136,21 @@ static size_t header_len(uint32_t name_len, int64_t value_len)
 
 static size_t record_len(const struct sti_record *record)
 {
-    const uint8_t *pos = record->headers, *end = record->headers + record->headers_len;
+    const uint8_t *pos = record->headers;
+    const uint8_t *end = record->headers + record->headers_len;
     const uint8_t *value;
     const char *name;
     uint32_t name_len;
     int64_t value_len;
+
     size_t len =
         1 + uvarint_len((uint64_t)record->offset) + 1 + uvarint_len((uint64_t)record->timestamp);
-
-    len += record->key == NULL ? 0 : bytes_len(record->key_len);
-    len += record->value == NULL ? 0 : bytes_len(record->value_len);
+    if (record->key != NULL) {
+        len += bytes_len(record->key_len);
+    }
+    if (record->value != NULL) {
+        len += bytes_len(record->value_len);
+    }
 
     while (sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len) == STI_OK) {
         len += bytes_len(header_len(name_len, value_len));
@@ -143,33 +161,35 @@ static size_t record_len(const struct sti_record *record)
 /* Encode one record; the block must have space for it. @param len  the result of record_len() */
 static void put_record(struct writer *w, const struct sti_record *record, size_t len)
 {
-    const uint8_t *pos = record->headers, *end = record->headers + record->headers_len;
+    const uint8_t *pos = record->headers;
+    const uint8_t *end = record->headers + record->headers_len;
     const uint8_t *value;
     const char *name;
     uint32_t name_len;
     int64_t value_len;
 
     put_head(w, KEY_RECORDS, len);
-    put_varint(w, 1, (uint64_t)record->offset);
-    put_varint(w, 2, (uint64_t)record->timestamp);
+    put_varint(w, RECORD_OFFSET, (uint64_t)record->offset);
+    put_varint(w, RECORD_TIMESTAMP, (uint64_t)record->timestamp);
 
+    /* A missing field means null. That differs from empty: a null value is a tombstone. */
     if (record->key != NULL) {
-        put_bytes(w, 3, record->key, record->key_len);
+        put_bytes(w, RECORD_KEY, record->key, record->key_len);
     }
     if (record->value != NULL) {
-        put_bytes(w, 4, record->value, record->value_len);
+        put_bytes(w, RECORD_VALUE, record->value, record->value_len);
     }
 
     while (sti_record_header_next(&pos, end, &name, &name_len, &value, &value_len) == STI_OK) {
-        put_head(w, 5 << 3 | RPC_WIRE_BYTES, header_len(name_len, value_len));
-        put_bytes(w, 1, name, name_len);
+        put_head(w, RECORD_HEADERS << 3 | RPC_WIRE_BYTES, header_len(name_len, value_len));
+        put_bytes(w, HEADER_KEY, name, name_len);
 
         /* A header name may be any bytes. Invalid UTF-8 in a string field would make the whole
          * message unreadable for the client. */
         rpc_text_repair(w->bytes + w->len - name_len, name_len);
 
         if (value_len >= 0) {
-            put_bytes(w, 2, value, (uint64_t)value_len);
+            put_bytes(w, HEADER_VALUE, value, (uint64_t)value_len);
         }
     }
 }
@@ -186,6 +206,7 @@ static int decode_batch(struct rpc_decoding *d, struct writer *w, struct sti_bat
     size_t max = d->small_only ? STI_BATCH_SMALL_MAX : STI_BATCH_INFLATED_MAX;
     int rc = sti_batch_iter_init_slices(iter, &batch, 1, max, err);
 
+    /* A decompression that has failed took time too, so it counts with the size of its buffer. */
     bool compressed = (iter->header.attributes & STI_BATCH_CODEC_MASK) != STI_CODEC_NONE;
     if (compressed) {
         d->inflated += rc == STI_OK ? (size_t)(iter->end - iter->pos) : iter->inflated_capacity;
@@ -196,23 +217,35 @@ static int decode_batch(struct rpc_decoding *d, struct writer *w, struct sti_bat
         return RPC_FOUND_LARGE;
     }
 
-    while (rc == STI_OK && (rc = sti_batch_iter_next(iter, &record, err)) == STI_OK) {
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    while ((rc = sti_batch_iter_next(iter, &record, err)) == STI_OK) {
+        /* The log returns whole batches, so the first one can begin before the fetch offset. */
         if (record.offset < d->offset) {
             continue;
         }
 
         size_t size = record_len(&record);
         size_t whole = bytes_len(size);
-        bool must = w->len == 0 && d->allow_oversized;
-        if (!must && w->len + whole > d->bytes_max) {
+
+        /* As in Kafka, the first record ignores the limit. Otherwise a consumer could never pass
+         * it. */
+        bool ignores_limit = w->len == 0 && d->allow_oversized;
+        if (!ignores_limit && w->len + whole > d->bytes_max) {
             d->next_offset = record.offset;
             return STI_E_END;
         }
 
-        if (compressed && whole > d->bytes_max && d->admit != NULL &&
-            (rc = d->admit(d->arg, whole, err)) != STI_OK) {
-            return rc;
+        /* A small compressed batch can contain a huge record, for which nobody is charged yet. */
+        if (compressed && whole > d->bytes_max && d->admit != NULL) {
+            rc = d->admit(d->arg, whole, err);
+            if (rc != STI_OK) {
+                return rc;
+            }
         }
+
         if (!reserve(w, whole)) {
             return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a record of %zu bytes", whole);
         }
@@ -223,6 +256,7 @@ static int decode_batch(struct rpc_decoding *d, struct writer *w, struct sti_bat
         d->last_epoch = iter->header.leader_epoch;
     }
 
+    /* Here END is the end of the batch. For the caller it would mean a full message. */
     return rc == STI_E_END ? STI_OK : rc;
 }
 
@@ -244,11 +278,11 @@ static const uint8_t *one_piece(struct cursor *cur, size_t len, uint8_t **owned)
     return *owned;
 }
 
+/* Check and decode the batch at `cur`, and advance d->next_offset. @return as decode_batch */
 static int next_batch(struct rpc_decoding *d, struct writer *w, struct sti_batch_iter *iter,
                       struct cursor *cur, struct sti_err *err)
 {
     struct sti_batch_header header = {0};
-    uint8_t *owned;
     int64_t begin = d->next_offset;
 
     int rc = peek_header(cur, &header, err);
@@ -259,25 +293,32 @@ static int next_batch(struct rpc_decoding *d, struct writer *w, struct sti_batch
         return sti_err_set(err, STI_E_DATA_LOSS, "a batch is truncated");
     }
 
+    uint8_t *owned;
     const uint8_t *data = one_piece(cur, header.total_len, &owned);
     if (data == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a batch of %llu bytes",
                            (unsigned long long)header.total_len);
     }
+    if (owned != NULL) {
+        d->copied += header.total_len;
+    }
 
-    int64_t base = header.base_offset, after = sti_batch_last_offset(&header) + 1;
+    /* Take these first, because sti_batch_check overwrites the header. */
+    int64_t base = header.base_offset;
+    int64_t after = sti_batch_last_offset(&header) + 1;
     bool consistent = header.record_count == (int64_t)header.last_offset_delta + 1;
-    struct sti_slice batch = sti_slice_borrow(data, (size_t)header.total_len);
-    d->copied += owned == NULL ? 0 : header.total_len;
 
+    struct sti_slice batch = sti_slice_borrow(data, (size_t)header.total_len);
     rc = sti_batch_check(&batch, 1, STI_CHECK_CRC, header.total_len, &header, err);
     if (rc == STI_E_CORRUPT_BATCH) {
         rc = sti_err_set(err, STI_E_DATA_LOSS, "the batch at offset %lld has a wrong checksum",
                          (long long)base);
     }
 
-    for (; d->aborted_count > 0 && d->aborted->last_offset < base; d->aborted_count--) {
+    /* Transactions that ended before this batch cannot hide it or a later one. */
+    while (d->aborted_count > 0 && d->aborted->last_offset < base) {
         d->aborted++;
+        d->aborted_count--;
     }
 
     if (rc == STI_OK && sti_batch_is_visible(&header, d->aborted, d->aborted_count)) {
@@ -290,11 +331,13 @@ static int next_batch(struct rpc_decoding *d, struct writer *w, struct sti_batch
 
     /* After a checksum error, use the header only if its fields are consistent. */
     bool plausible = rc != STI_E_DATA_LOSS || consistent;
-    bool again = rc == RPC_FOUND_LARGE || rc == STI_E_END || rc == STI_E_NO_MEMORY ||
-                 rc == STI_E_THROTTLED || rc == STI_E_CANCELLED;
+    bool retries = rc == RPC_FOUND_LARGE || rc == STI_E_END || rc == STI_E_NO_MEMORY ||
+                   rc == STI_E_THROTTLED || rc == STI_E_CANCELLED;
 
-    bool passed = rc == STI_OK || (w->len == 0 && !again && plausible);
-    if (passed) {
+    /* The offset moves past a bad batch only together with its error, so that the client can choose
+     * to skip it. If records precede the batch, the next fetch reports the error. */
+    bool skippable = w->len == 0 && !retries && plausible;
+    if (rc == STI_OK || skippable) {
         d->next_offset = after > begin ? after : begin;
     }
     return rc;
@@ -308,6 +351,7 @@ int rpc_batches_decode(struct rpc_decoding *d, struct sti_err *err)
 
     memset(&iter, 0, sizeof iter);
     struct cursor cur = cursor_of_slices(d->slices, d->slice_count);
+
     d->records = sti_slice_borrow(NULL, 0);
     d->next_offset = d->offset;
     d->last_epoch = -1;
@@ -316,8 +360,10 @@ int rpc_batches_decode(struct rpc_decoding *d, struct sti_err *err)
     while (rc == STI_OK && cur.left > 0) {
         rc = next_batch(d, &writer, &iter, &cur, err);
     }
-
     sti_batch_iter_fini(&iter);
+
+    /* An error is reported only if there are no records. Otherwise the next fetch meets it
+     * again. */
     if (writer.len == 0) {
         free(writer.block);
         return rc == STI_E_END ? STI_OK : rc;
@@ -325,7 +371,10 @@ int rpc_batches_decode(struct rpc_decoding *d, struct sti_err *err)
 
     /* Only `len` bytes are charged to the client, so return the rest. */
     struct block *exact = realloc(writer.block, sizeof *exact + writer.len);
-    writer.block = exact != NULL ? exact : writer.block;
+    if (exact != NULL) {
+        writer.block = exact;
+    }
+
     sti_shared_init(&writer.block->shared, block_last);
     d->records = sti_slice_borrow(writer.block->bytes, writer.len);
     d->records.owner = &writer.block->shared.owner;

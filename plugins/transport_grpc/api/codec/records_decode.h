@@ -13,7 +13,7 @@
 /* True if one of the batches is compressed. It reads only headers, and stops at an invalid one. */
 bool rpc_batches_compressed(const struct sti_slice *slices, size_t count);
 
-enum { RPC_FOUND_LARGE = 1 }; /* a result: repeat the work in a turn of rpc_post_large */
+enum { RPC_FOUND_LARGE = 1 }; /* a result: repeat the work with rpc_post_large */
 
 /* The input and the result of rpc_batches_decode. */
 struct rpc_decoding {

@@ -25,6 +25,10 @@ enum {
     REQUEST_TIMES = 2 /* all batches of a request may have this many times bytes_max */
 };
 
+/* The field numbers of Record and Header. */
+enum { RECORD_KEY = 1, RECORD_VALUE, RECORD_TIMESTAMP, RECORD_HEADERS };
+enum { HEADER_KEY = 1, HEADER_VALUE };
+
 /* What the records of a request share. */
 struct encoder {
     struct sti_batch_builder *builder;
@@ -44,7 +48,7 @@ struct record {
     size_t header_count;
 };
 
-static int cut(struct sti_err *err, const char *field)
+static int malformed(struct sti_err *err, const char *field)
 {
     return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: it is truncated or malformed", field);
 }
@@ -56,8 +60,13 @@ static bool reserve(void **array, size_t *capacity, size_t wanted, size_t size)
         return true;
     }
 
+    /* Double the size, unless that would overflow. */
     size_t larger = wanted > SIZE_MAX / 2 / size ? wanted : wanted * 2;
-    void *grown = larger > SIZE_MAX / size ? NULL : realloc(*array, larger * size);
+    if (larger > SIZE_MAX / size) {
+        return false;
+    }
+
+    void *grown = realloc(*array, larger * size);
     if (grown == NULL) {
         return false;
     }
@@ -96,22 +105,26 @@ static bool read_value(struct cursor *cur, uint32_t type, struct sti_slice *out)
 static int read_header(const struct sti_slice *message, struct sti_record_header *out,
                        struct sti_err *err)
 {
-    struct sti_slice name = sti_slice_borrow("", 0), value = sti_slice_borrow(NULL, 0);
+    /* In Kafka's format a header's value can be null, but its name cannot. */
+    struct sti_slice name = sti_slice_borrow("", 0);
+    struct sti_slice value = sti_slice_borrow(NULL, 0);
+
     struct cursor cur = cursor_of_slices(message, 1);
     while (cur.left > 0) {
-        uint32_t number, type;
+        uint32_t number;
+        uint32_t type;
         if (!rpc_read_key(&cur, &number, &type)) {
-            return cut(err, "Header");
-        }
-        if (number == 1 && !read_value(&cur, type, &name)) {
-            return cut(err, "Header.key");
-        }
-        if (number == 2 && !read_value(&cur, type, &value)) {
-            return cut(err, "Header.value");
+            return malformed(err, "Header");
         }
 
-        if (number > 2 && !rpc_skip_field(&cur, type)) {
-            return cut(err, "Header");
+        if (number == HEADER_KEY && !read_value(&cur, type, &name)) {
+            return malformed(err, "Header.key");
+        }
+        if (number == HEADER_VALUE && !read_value(&cur, type, &value)) {
+            return malformed(err, "Header.value");
+        }
+        if (number > HEADER_VALUE && !rpc_skip_field(&cur, type)) {
+            return malformed(err, "Header");
         }
     }
 
@@ -132,8 +145,9 @@ static int add_header(struct encoder *enc, struct cursor *cur, uint32_t type, st
 {
     struct sti_slice header;
     if (!read_value(cur, type, &header)) {
-        return cut(err, "Record.headers");
+        return malformed(err, "Record.headers");
     }
+
     if (record->header_count == HEADERS_MAX) {
         return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE, "Record.headers: at most %d in one record",
                            HEADERS_MAX);
@@ -150,119 +164,139 @@ static int add_header(struct encoder *enc, struct cursor *cur, uint32_t type, st
 static int read_record(struct encoder *enc, const struct sti_slice *message, struct record *record,
                        struct sti_err *err)
 {
-    int rc = STI_OK;
-
     *record = (struct record){.timestamp_ms = 0};
-    struct cursor cur = cursor_of_slices(message, 1);
-    while (rc == STI_OK && cur.left > 0) {
-        uint32_t number, type;
-        uint64_t value = 0;
 
+    struct cursor cur = cursor_of_slices(message, 1);
+    while (cur.left > 0) {
+        uint32_t number;
+        uint32_t type;
         if (!rpc_read_key(&cur, &number, &type)) {
-            return cut(err, "Record");
+            return malformed(err, "Record");
         }
 
-        if (number == 1) {
-            rc = read_value(&cur, type, &record->key) ? STI_OK : cut(err, "Record.key");
-        } else if (number == 2) {
-            rc = read_value(&cur, type, &record->value) ? STI_OK : cut(err, "Record.value");
-        } else if (number == 3) {
-            bool ok = type == RPC_WIRE_VARINT && rpc_read_varint(&cur, &value);
-            rc = ok ? STI_OK : cut(err, "Record.timestamp_ms");
+        if (number == RECORD_KEY) {
+            if (!read_value(&cur, type, &record->key)) {
+                return malformed(err, "Record.key");
+            }
+        } else if (number == RECORD_VALUE) {
+            if (!read_value(&cur, type, &record->value)) {
+                return malformed(err, "Record.value");
+            }
+        } else if (number == RECORD_TIMESTAMP) {
+            uint64_t value = 0;
+            if (type != RPC_WIRE_VARINT || !rpc_read_varint(&cur, &value)) {
+                return malformed(err, "Record.timestamp_ms");
+            }
             record->timestamp_ms = (int64_t)value;
-        } else if (number == 4) {
-            rc = add_header(enc, &cur, type, record, err);
-        } else {
-            rc = rpc_skip_field(&cur, type) ? STI_OK : cut(err, "Record");
+        } else if (number == RECORD_HEADERS) {
+            int rc = add_header(enc, &cur, type, record, err);
+            if (rc != STI_OK) {
+                return rc;
+            }
+        } else if (!rpc_skip_field(&cur, type)) {
+            return malformed(err, "Record");
         }
     }
 
-    return rc;
+    return STI_OK;
 }
 
 static int encode_record(struct encoder *enc, struct cursor *cur, struct sti_err *err)
 {
-    struct sti_slice message = sti_slice_borrow("", 0);
-    struct record record = {.timestamp_ms = 0};
     struct cursor bytes;
-
     if (!rpc_read_nested(cur, &bytes)) {
-        return cut(err, "ProducePartition.records");
+        return malformed(err, "ProducePartition.records");
     }
 
+    struct sti_slice message = sti_slice_borrow("", 0);
     int rc = gather(enc, &bytes, &message, err);
-    if (rc == STI_OK) {
-        rc = read_record(enc, &message, &record, err);
-    }
     if (rc != STI_OK) {
         return rc;
     }
 
-    rc = sti_batch_builder_append(enc->builder,
-                                  record.timestamp_ms == 0 ? enc->now_ms : record.timestamp_ms,
-                                  record.key.data, (size_t)record.key.len, record.value.data,
+    struct record record = {.timestamp_ms = 0};
+    rc = read_record(enc, &message, &record, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    /* In proto3 a missing number reads as 0, so 0 means "now". */
+    int64_t timestamp_ms = record.timestamp_ms == 0 ? enc->now_ms : record.timestamp_ms;
+    rc = sti_batch_builder_append(enc->builder, timestamp_ms, record.key.data,
+                                  (size_t)record.key.len, record.value.data,
                                   (size_t)record.value.len, enc->headers, record.header_count, err);
     enc->copied += message.len;
+    if (rc != STI_OK) {
+        return rc;
+    }
 
+    /* Tiny records grow in a batch. Check after each one, before the memory is spent. */
     size_t batch_len = sti_batch_builder_len(enc->builder);
-    if (rc == STI_OK && batch_len > enc->bytes_max) {
-        rc = sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
-                         "ProducePartition.records: a batch of the first %u has %zu bytes, at most "
-                         "%llu before compression",
-                         sti_batch_builder_count(enc->builder), batch_len,
-                         (unsigned long long)enc->bytes_max);
+    if (batch_len > enc->bytes_max) {
+        return sti_err_set(
+            err, STI_E_MESSAGE_TOO_LARGE,
+            "ProducePartition.records: a batch of the first %u has %zu bytes, at most "
+            "%llu before compression",
+            sti_batch_builder_count(enc->builder), batch_len, (unsigned long long)enc->bytes_max);
     }
-    if (rc == STI_OK && enc->bytes + batch_len > REQUEST_TIMES * enc->bytes_max) {
-        rc = sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
-                         "ProducePartition.records: the batches of one request may have at most "
-                         "%llu bytes before compression",
-                         (unsigned long long)enc->bytes_max * REQUEST_TIMES);
+    if (enc->bytes + batch_len > REQUEST_TIMES * enc->bytes_max) {
+        return sti_err_set(err, STI_E_MESSAGE_TOO_LARGE,
+                           "ProducePartition.records: the batches of one request may have at most "
+                           "%llu bytes before compression",
+                           (unsigned long long)enc->bytes_max * REQUEST_TIMES);
     }
 
-    return rc;
+    return STI_OK;
 }
 
-static int encode_row(struct encoder *enc, struct rpc_produce_partition *partition,
-                      struct sti_slice *out, struct sti_err *err)
+static int encode_partition(struct encoder *enc, struct rpc_produce_partition *partition,
+                            struct sti_slice *out, struct sti_err *err)
 {
-    const struct sti_transaction *t = enc->transaction;
     struct cursor cur = partition->body;
-    const uint8_t *data;
-    size_t len;
-    int rc = STI_OK;
+    while (cur.left > 0) {
+        uint32_t number;
+        uint32_t type;
+        if (!rpc_read_key(&cur, &number, &type)) {
+            return malformed(err, "ProducePartition");
+        }
 
-    while (rc == STI_OK && cur.left > 0) {
-        uint32_t number, type;
-        bool ok = rpc_read_key(&cur, &number, &type);
-        if (ok && number == PARTITION_RECORDS) {
-            rc = encode_record(enc, &cur, err);
-        } else if (!ok || !rpc_skip_field(&cur, type)) {
-            return cut(err, "ProducePartition");
+        /* rpc_produce_decode has read the other fields. */
+        if (number == PARTITION_RECORDS) {
+            int rc = encode_record(enc, &cur, err);
+            if (rc != STI_OK) {
+                return rc;
+            }
+        } else if (!rpc_skip_field(&cur, type)) {
+            return malformed(err, "ProducePartition");
         }
     }
 
-    if (t != NULL) {
-        sti_batch_builder_producer(enc->builder, t->producer_id, t->epoch, partition->sequence);
+    const struct sti_transaction *transaction = enc->transaction;
+    if (transaction != NULL) {
+        sti_batch_builder_producer(enc->builder, transaction->producer_id, transaction->epoch,
+                                   partition->sequence);
     } else if (partition->has_producer) {
         sti_batch_builder_producer(enc->builder, partition->producer_id, partition->producer_epoch,
                                    partition->sequence);
     }
 
-    if (rc == STI_OK) {
-        rc = sti_batch_builder_finish(enc->builder, &data, &len, err);
+    const uint8_t *data;
+    size_t len;
+    int rc = sti_batch_builder_finish(enc->builder, &data, &len, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    if (rc == STI_OK && t != NULL) { /* the builder is ours, and is not used again */
+
+    /* The builder is not used again, so its bytes may be changed in place. */
+    if (transaction != NULL) {
         sti_batch_set_transactional((uint8_t *)(uintptr_t)data + STI_BATCH_PATCH_LEN, len, true);
     }
 
-    if (rc == STI_OK) {
-        *out = sti_slice_borrow(data, len);
-        partition->data.slices = out;
-        partition->data.slice_count = 1;
-        enc->bytes += sti_batch_builder_len(enc->builder);
-    }
-
-    return rc;
+    *out = sti_slice_borrow(data, len);
+    partition->data.slices = out;
+    partition->data.slice_count = 1;
+    enc->bytes += sti_batch_builder_len(enc->builder);
+    return STI_OK;
 }
 
 /* Move the batch of the last builder to the arena, and free the builder. */
@@ -279,7 +313,7 @@ static int move_batch(struct net_arena *arena, struct rpc_batches *batches, stru
     return STI_OK;
 }
 
-/* Charge the batches of a request, in addition to what is reserved for its rows. */
+/* Charge the batches of a request, in addition to what is reserved for its partitions. */
 static int reserve_batches(struct net_arena *arena, const struct rpc_produce *produce,
                            uint64_t bytes_max, struct sti_err *err)
 {
@@ -288,8 +322,9 @@ static int reserve_batches(struct net_arena *arena, const struct rpc_produce *pr
         bytes += (uint64_t)produce->partitions[i].record_count * RECORD_EXTRA_BYTES;
     }
 
-    uint64_t rows_bytes = (uint64_t)produce->call.row_count * STI_PRODUCE_ROW_COST;
-    return net_arena_reserve(arena, MIN(bytes, REQUEST_TIMES * bytes_max) + rows_bytes, err);
+    /* encode_record refuses a request that needs more than REQUEST_TIMES * bytes_max. */
+    uint64_t partitions_bytes = (uint64_t)produce->call.row_count * STI_PRODUCE_ROW_COST;
+    return net_arena_reserve(arena, MIN(bytes, REQUEST_TIMES * bytes_max) + partitions_bytes, err);
 }
 
 int rpc_records_encode(struct net_arena *arena, struct rpc_produce *produce, uint64_t bytes_max,
@@ -298,7 +333,7 @@ int rpc_records_encode(struct net_arena *arena, struct rpc_produce *produce, uin
 {
     struct encoder enc = {
         .bytes_max = bytes_max, .now_ms = now_ms, .transaction = produce->call.transaction};
-    uint32_t rows = produce->call.row_count;
+    uint32_t count = produce->call.row_count;
 
     *batches = (struct rpc_batches){.builders = NULL};
     *copied = 0;
@@ -308,28 +343,36 @@ int rpc_records_encode(struct net_arena *arena, struct rpc_produce *produce, uin
         return rc;
     }
 
-    batches->builders = (struct sti_batch_builder **)net_arena_alloc(arena, rows, sizeof(void *));
-    struct sti_slice *slices = net_arena_alloc(arena, rows, sizeof *slices);
+    batches->builders = (struct sti_batch_builder **)net_arena_alloc(arena, count, sizeof(void *));
+    struct sti_slice *slices = net_arena_alloc(arena, count, sizeof *slices);
     if (batches->builders == NULL || slices == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for the records of %u partitions",
-                           rows);
+                           count);
     }
 
-    for (uint32_t i = 0; rc == STI_OK && i < rows; i++) {
+    for (uint32_t i = 0; i < count; i++) {
         struct rpc_produce_partition *partition = &produce->partitions[i];
         if (partition->record_count == 0) {
             continue;
         }
 
         rc = sti_batch_builder_new(&enc.builder, partition->codec, 0, err);
-        if (rc == STI_OK) {
-            batches->builders[batches->count++] = enc.builder;
-            rc = encode_row(&enc, partition, &slices[i], err);
+        if (rc != STI_OK) {
+            break;
+        }
+        batches->builders[batches->count++] = enc.builder;
+
+        rc = encode_partition(&enc, partition, &slices[i], err);
+        if (rc != STI_OK) {
+            break;
         }
 
-        if (rc == STI_OK &&
-            (partition->codec != STI_CODEC_NONE || slices[i].len < SMALL_BATCH_BYTES)) {
+        /* Keep the builder only if the batch is most of its memory. That saves a large copy. */
+        if (partition->codec != STI_CODEC_NONE || slices[i].len < SMALL_BATCH_BYTES) {
             rc = move_batch(arena, batches, &slices[i], err);
+            if (rc != STI_OK) {
+                break;
+            }
         }
     }
 

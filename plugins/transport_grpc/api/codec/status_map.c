@@ -73,7 +73,8 @@ enum rpc_grpc_code rpc_grpc_status(int code)
     return (enum rpc_grpc_code)(table[number] - 1);
 }
 
-static int same_code(int code, const struct sti_err *err)
+/* True if `err` describes `code`. It may be empty, or left over from another error. */
+static bool same_code(int code, const struct sti_err *err)
 {
     return err != NULL && err->msg[0] != '\0' && err->code == code;
 }
@@ -86,10 +87,14 @@ Streamit__V1__Error *rpc_error_new(struct net_arena *arena, int code, const stru
     }
 
     streamit__v1__error__init(out);
-    bool same = same_code(code, err);
-    const char *text = same ? err->msg : sti_status_text(code);
-    uint32_t traits = same ? err->traits : sti_status_traits(code);
     out->code = (Streamit__V1__ErrorCode)(code < 0 ? -code : code);
+
+    const char *text = sti_status_text(code);
+    uint32_t traits = sti_status_traits(code);
+    if (same_code(code, err)) {
+        text = err->msg;
+        traits = err->traits;
+    }
 
     out->message = net_arena_strndup(arena, text, strlen(text));
     if (out->message == NULL) {
@@ -98,13 +103,15 @@ Streamit__V1__Error *rpc_error_new(struct net_arena *arena, int code, const stru
 
     /* A truncated name may end inside a character. */
     rpc_text_repair((uint8_t *)out->message, strlen(text));
+
     out->retriable = (traits & STI_TRAIT_RETRIABLE) != 0;
     out->refresh = (traits & STI_TRAIT_REFRESH) != 0;
     out->outcome_unknown = (traits & STI_TRAIT_INDEFINITE) != 0;
     out->over_quota = (traits & STI_TRAIT_OVER_QUOTA) != 0;
 
-    bool later = code == STI_E_THROTTLED || code == STI_E_UNAVAILABLE;
-    out->retry_after_ms = later ? RPC_RETRY_AFTER_MS : 0;
+    if (code == STI_E_THROTTLED || code == STI_E_UNAVAILABLE) {
+        out->retry_after_ms = RPC_RETRY_AFTER_MS;
+    }
     return out;
 }
 

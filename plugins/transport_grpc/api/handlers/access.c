@@ -19,7 +19,9 @@ static void on_login(struct sti_login *call)
     struct rpc_call *rpc = call->user;
     Streamit__V1__LoginResponse response = STREAMIT__V1__LOGIN_RESPONSE__INIT;
 
+    /* The password is in the call's arena, which is freed without being erased. */
     explicit_bzero((void *)(uintptr_t)rpc->credentials.secret, rpc->credentials.secret_len);
+
     if (call->status != STI_OK) {
         refuse(rpc, call->status, &call->err);
         return;
@@ -34,30 +36,26 @@ static void on_login(struct sti_login *call)
 
 void rpc_login_handle(struct rpc_call *rpc)
 {
+    RPC_REQUEST(LoginRequest, login_request)
+
     struct sti_err err = {0};
-    const Streamit__V1__LoginRequest *request =
-        rpc_unpack(rpc, &streamit__v1__login_request__descriptor);
-    if (request == NULL) {
-        rpc_unref(rpc);
+    struct sti_login *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
+    if (call == NULL) {
+        refuse(rpc, STI_E_NO_MEMORY, &err);
         return;
     }
 
-    struct sti_login *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
-    int rc = STI_E_NO_MEMORY;
     rpc->credentials.mechanism = "plain";
     rpc->credentials.identity = request->user;
     rpc->credentials.secret = request->password;
     rpc->credentials.secret_len = (uint32_t)strlen(request->password);
 
-    if (call != NULL) {
-        *call = (struct sti_login){.struct_size = sizeof *call,
-                                   .request = &rpc->request,
-                                   .credentials = &rpc->credentials,
-                                   .done = on_login,
-                                   .user = rpc};
-        rc = rpc_broker(rpc->api)->login(rpc->api->broker.self, call, &err);
-    }
-
+    *call = (struct sti_login){.struct_size = sizeof *call,
+                               .request = &rpc->request,
+                               .credentials = &rpc->credentials,
+                               .done = on_login,
+                               .user = rpc};
+    int rc = rpc_broker(rpc->api)->login(rpc->api->broker.self, call, &err);
     if (rc != STI_OK) {
         refuse(rpc, rc, &err);
     }
@@ -75,41 +73,48 @@ struct access {
 
 static void on_user(void *arg, const char *name, bool superuser)
 {
-    Streamit__V1__User *row = rpc_list_add(arg, sizeof *row);
-    if (row != NULL) {
-        streamit__v1__user__init(row);
-        row->name = rpc_list_text(arg, name);
-        row->superuser = superuser;
+    Streamit__V1__User *entry = rpc_list_add(arg, sizeof *entry);
+    if (entry == NULL) {
+        return;
     }
+
+    streamit__v1__user__init(entry);
+    entry->name = rpc_list_text(arg, name);
+    entry->superuser = superuser;
 }
 
 static void on_acl(void *arg, const struct sti_acl *acl)
 {
-    Streamit__V1__Acl *row = rpc_list_add(arg, sizeof *row);
-    if (row != NULL) {
-        streamit__v1__acl__init(row);
-        row->principal = rpc_list_text(arg, acl->principal);
-        row->resource = (Streamit__V1__AclResource)acl->resource;
-        row->name = rpc_list_text(arg, acl->name);
-        row->operation = (Streamit__V1__AclOperation)acl->operation;
-        row->deny = acl->deny;
+    Streamit__V1__Acl *entry = rpc_list_add(arg, sizeof *entry);
+    if (entry == NULL) {
+        return;
     }
+
+    streamit__v1__acl__init(entry);
+    entry->principal = rpc_list_text(arg, acl->principal);
+    entry->resource = (Streamit__V1__AclResource)acl->resource;
+    entry->name = rpc_list_text(arg, acl->name);
+    entry->operation = (Streamit__V1__AclOperation)acl->operation;
+    entry->deny = acl->deny;
 }
 
 static void on_quota(void *arg, const struct sti_quota *quota)
 {
-    Streamit__V1__Quota *row = rpc_list_add(arg, sizeof *row);
-    if (row != NULL) {
-        streamit__v1__quota__init(row);
-        row->name = rpc_list_text(arg, quota->name);
-        row->of_client_id = quota->of_client_id;
-        row->producer_byte_rate = (double)quota->produce_bytes_per_s;
-        row->consumer_byte_rate = (double)quota->fetch_bytes_per_s;
+    Streamit__V1__Quota *entry = rpc_list_add(arg, sizeof *entry);
+    if (entry == NULL) {
+        return;
+    }
 
-        if (quota->struct_size >= sizeof *quota) {
-            row->request_percentage = quota->request_percentage;
-            row->controller_mutation_rate = quota->controller_mutation_rate;
-        }
+    streamit__v1__quota__init(entry);
+    entry->name = rpc_list_text(arg, quota->name);
+    entry->of_client_id = quota->of_client_id;
+    entry->producer_byte_rate = (double)quota->produce_bytes_per_s;
+    entry->consumer_byte_rate = (double)quota->fetch_bytes_per_s;
+
+    /* An older plugin has a shorter struct, without these fields. */
+    if (quota->struct_size >= sizeof *quota) {
+        entry->request_percentage = quota->request_percentage;
+        entry->controller_mutation_rate = quota->controller_mutation_rate;
     }
 }
 
@@ -118,8 +123,12 @@ static void on_done(struct sti_access *call)
     struct access *access = (struct access *)(void *)call;
     Streamit__V1__AccessResponse response = STREAMIT__V1__ACCESS_RESPONSE__INIT;
 
-    if (call->status != STI_OK || access->list.no_memory) {
-        refuse(access->rpc, access->list.no_memory ? STI_E_NO_MEMORY : call->status, &call->err);
+    if (access->list.no_memory) {
+        refuse(access->rpc, STI_E_NO_MEMORY, &call->err);
+        return;
+    }
+    if (call->status != STI_OK) {
+        refuse(access->rpc, call->status, &call->err);
         return;
     }
 
@@ -130,6 +139,7 @@ static void on_done(struct sti_access *call)
         response.quotas = (Streamit__V1__Quota **)access->list.rows;
         response.n_quotas = access->list.count;
     } else {
+        /* This also serves the changes, whose list is empty. */
         response.acls = (Streamit__V1__Acl **)access->list.rows;
         response.n_acls = access->list.count;
     }
@@ -143,9 +153,14 @@ static bool acls_read(struct net_arena *arena, const Streamit__V1__AclsRequest *
                       struct sti_access_command *command)
 {
     struct sti_acl *acls = net_arena_alloc(arena, request->n_acls + 1, sizeof *acls);
-    const struct sti_acl **rows =
+    const struct sti_acl **pointers =
         (const struct sti_acl **)net_arena_alloc(arena, request->n_acls + 1, sizeof(void *));
-    for (size_t i = 0; acls != NULL && rows != NULL && i < request->n_acls; i++) {
+    if (acls == NULL || pointers == NULL) {
+        command->acls = pointers;
+        return request->n_acls == 0;
+    }
+
+    for (size_t i = 0; i < request->n_acls; i++) {
         const Streamit__V1__Acl *from = request->acls[i];
         acls[i] = (struct sti_acl){.struct_size = sizeof acls[i],
                                    .resource = (int32_t)from->resource,
@@ -153,15 +168,16 @@ static bool acls_read(struct net_arena *arena, const Streamit__V1__AclsRequest *
                                    .name = from->name,
                                    .operation = (int32_t)from->operation,
                                    .deny = from->deny};
-        rows[command->acl_count++] = &acls[i];
+        pointers[command->acl_count++] = &acls[i];
     }
 
-    command->acls = rows;
-    return command->acl_count == request->n_acls;
+    command->acls = pointers;
+    return true;
 }
 
 static int64_t whole_part(double rate)
 {
+    /* Converting a double that does not fit is undefined behaviour. */
     return rate < 0x1p63 ? (int64_t)rate : INT64_MAX;
 }
 
@@ -172,24 +188,34 @@ static int quota_read(const Streamit__V1__Quota *from, struct sti_quota *out, st
                                        "request_percentage", "controller_mutation_rate"};
     double rates[] = {from->producer_byte_rate, from->consumer_byte_rate, from->request_percentage,
                       from->controller_mutation_rate};
-    const char *colon = strchr(from->name, ':');
-    bool removes_only = true;
 
+    bool removes_only = true;
     for (size_t i = 0; i < sizeof rates / sizeof rates[0]; i++) {
-        bool whole = i < 2;
-        if (!isfinite(rates[i]) || (rates[i] < 0 && islessgreater(rates[i], -1.0)) ||
-            (whole && (double)whole_part(rates[i]) < rates[i])) {
+        bool whole = i < 2; /* the byte rates */
+        bool in_range = isfinite(rates[i]) && (rates[i] >= 0 || !islessgreater(rates[i], -1.0));
+        if (!in_range || (whole && (double)whole_part(rates[i]) < rates[i])) {
             return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                                "%s must be a positive %snumber, 0 to keep it, or -1 to remove it",
                                keys[i], whole ? "whole " : "");
         }
 
-        removes_only = removes_only && rates[i] <= 0;
-        rates[i] = rates[i] > 0 ? rates[i] : rates[i] < 0 ? 0 : STI_QUOTA_KEEP;
+        /* A field that the client leaves out is 0, and must keep the rate. For the broker, 0
+         * removes it. */
+        if (rates[i] > 0) {
+            removes_only = false;
+        } else if (rates[i] < 0) {
+            rates[i] = 0;
+        } else {
+            rates[i] = STI_QUOTA_KEEP;
+        }
     }
 
-    if (!removes_only && !from->of_client_id && strcmp(from->name, "*") != 0 &&
-        (colon == NULL || colon[1] == '\0' || strcmp(colon, ":*") == 0)) {
+    /* A quota for a malformed principal would silently have no effect. One that is already stored
+     * can still be removed. */
+    const char *colon = strchr(from->name, ':');
+    bool names_principal = colon != NULL && colon[1] != '\0' && strcmp(colon, ":*") != 0;
+    bool can_match = from->of_client_id || strcmp(from->name, "*") == 0 || names_principal;
+    if (!removes_only && !can_match) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "principal \"%.100s\" matches nobody: write User:NAME, Cert:NAME or *",
                            from->name);
@@ -219,15 +245,20 @@ static int command_read(struct access *access, int operation, const void *reques
                                            .visit_acl = on_acl,
                                            .visit_quota = on_quota,
                                            .arg = &access->list};
+
     if (operation == STI_ACCESS_CREATE_USER) {
         const Streamit__V1__CreateUserRequest *create = request;
-        command->operation = create->replace ? STI_ACCESS_REPLACE_USER : operation;
+        if (create->replace) {
+            command->operation = STI_ACCESS_REPLACE_USER;
+        }
         command->user = create->name;
         command->password = create->password;
     } else if (operation == STI_ACCESS_DELETE_USER) {
         command->user = ((const Streamit__V1__DeleteUserRequest *)request)->name;
     } else if (operation == STI_ACCESS_ADD_ACLS || operation == STI_ACCESS_REMOVE_ACLS) {
-        return acls_read(&access->rpc->arena, request, command) ? STI_OK : STI_E_NO_MEMORY;
+        if (!acls_read(&access->rpc->arena, request, command)) {
+            return STI_E_NO_MEMORY;
+        }
     } else if (operation == STI_ACCESS_SET_QUOTA) {
         command->quota = &access->quota;
         return quota_read(request, &access->quota, err);
@@ -256,22 +287,25 @@ void rpc_access_handle(struct rpc_call *rpc)
     }
 
     struct access *access = net_arena_alloc(&rpc->arena, 1, sizeof *access);
-    int rc = STI_E_NO_MEMORY;
-
-    if (access != NULL) {
-        access->rpc = rpc;
-        access->list.arena = &rpc->arena;
-        access->call = (struct sti_access){.struct_size = sizeof access->call,
-                                           .request = &rpc->request,
-                                           .command = &access->command,
-                                           .done = on_done};
-
-        rc = command_read(access, rpc->method->access, request, &err);
-        if (rc == STI_OK) {
-            rc = rpc_broker(rpc->api)->access(rpc->api->broker.self, &access->call, &err);
-        }
+    if (access == NULL) {
+        refuse(rpc, STI_E_NO_MEMORY, &err);
+        return;
     }
 
+    access->rpc = rpc;
+    access->list.arena = &rpc->arena;
+    access->call = (struct sti_access){.struct_size = sizeof access->call,
+                                       .request = &rpc->request,
+                                       .command = &access->command,
+                                       .done = on_done};
+
+    int rc = command_read(access, rpc->method->access, request, &err);
+    if (rc != STI_OK) {
+        refuse(rpc, rc, &err);
+        return;
+    }
+
+    rc = rpc_broker(rpc->api)->access(rpc->api->broker.self, &access->call, &err);
     if (rc != STI_OK) {
         refuse(rpc, rc, &err);
     }

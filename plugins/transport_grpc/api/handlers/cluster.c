@@ -16,50 +16,53 @@ _Static_assert((int)STREAMIT__V1__HEALTH_LEVEL__HEALTH_ADVICE == (int)STI_HEALTH
 
 /* ---- describe ---- */
 
-struct node_row {
+struct node_entry {
     Streamit__V1__NodeDescription node;
     Streamit__V1__NodeAddress address;
     char host[RPC_HOST_SIZE];
 };
 
 static void node_fill(const struct rpc_call *rpc, const struct sti_cluster_node *from,
-                      struct node_row *row)
+                      struct node_entry *entry)
 {
-    streamit__v1__node_description__init(&row->node);
-    streamit__v1__node_address__init(&row->address);
-    row->node.address = &row->address;
-    row->address.node_id = from->node_id;
+    streamit__v1__node_description__init(&entry->node);
+    streamit__v1__node_address__init(&entry->address);
+    entry->node.address = &entry->address;
+    entry->address.node_id = from->node_id;
 
-    row->address.host = row->host;
+    entry->address.host = entry->host;
     if (from->host == NULL || from->host[0] == '\0') {
-        (void)rpc_node_address(rpc, from->node_id, row->host, &row->address.port);
+        /* If this finds no address either, the node is still listed. */
+        (void)rpc_node_address(rpc, from->node_id, entry->host, &entry->address.port);
     } else {
-        row->address.host = (char *)from->host;
-        row->address.port = from->port;
+        entry->address.host = (char *)from->host;
+        entry->address.port = from->port;
     }
 
-    row->node.state = (Streamit__V1__NodeState)from->state;
-    row->node.rack = (char *)(from->rack == NULL ? "" : from->rack);
-    row->node.version = (char *)(from->version == NULL ? "" : from->version);
-    row->node.voter = from->voter;
-    row->node.leaders = from->leads;
-    row->node.replicas = from->replicas;
-    row->node.feature_level = from->feature_level;
-    row->node.impairment = (char *)from->impairment;
+    entry->node.state = (Streamit__V1__NodeState)from->state;
+    entry->node.rack = (char *)(from->rack == NULL ? "" : from->rack);
+    entry->node.version = (char *)(from->version == NULL ? "" : from->version);
+    entry->node.voter = from->voter;
+    entry->node.leaders = from->leads;
+    entry->node.replicas = from->replicas;
+    entry->node.feature_level = from->feature_level;
+    entry->node.impairment = (char *)from->impairment;
 }
 
 static void on_condition(void *arg, const char *instance, const char *name, int level,
                          const char *detail)
 {
-    Streamit__V1__NodeCondition *row = rpc_list_add(arg, sizeof *row);
     (void)instance;
 
-    if (row != NULL) {
-        streamit__v1__node_condition__init(row);
-        row->name = rpc_list_text(arg, name);
-        row->level = (Streamit__V1__HealthLevel)level;
-        row->detail = rpc_list_text(arg, detail); /* it may end inside a character of a client */
+    Streamit__V1__NodeCondition *entry = rpc_list_add(arg, sizeof *entry);
+    if (entry == NULL) {
+        return;
     }
+
+    streamit__v1__node_condition__init(entry);
+    entry->name = rpc_list_text(arg, name);
+    entry->level = (Streamit__V1__HealthLevel)level;
+    entry->detail = rpc_list_text(arg, detail); /* it may end inside a character of a client */
 }
 
 /* Add what only this node knows: its health conditions and its clock. */
@@ -72,7 +75,8 @@ static void self_fill(struct rpc_call *rpc, const struct sti_cluster_info *info,
 
     /* These depend on the caller's rights, so they are not among the conditions of the host. */
     for (size_t i = 0; STI_HAS(info, missing_topics) && info->missing_topics[i] != NULL; i++) {
-        char name[sizeof "topic_missing:" + STI_TOPIC_NAME_MAX], detail[STI_TOPIC_NAME_MAX + 64];
+        char name[sizeof "topic_missing:" + STI_TOPIC_NAME_MAX];
+        char detail[STI_TOPIC_NAME_MAX + 64];
         (void)snprintf(name, sizeof name, "topic_missing:%s", info->missing_topics[i]);
         (void)snprintf(detail, sizeof detail, "clients wait for the missing topic %s",
                        info->missing_topics[i]);
@@ -80,7 +84,10 @@ static void self_fill(struct rpc_call *rpc, const struct sti_cluster_info *info,
     }
 
     response->conditions = (Streamit__V1__NodeCondition **)list.rows;
+
+    /* After a failed allocation an entry may lack a text, so none is sent. */
     response->n_conditions = list.no_memory ? 0 : list.count;
+
     response->node_id = host->node->node_id;
     response->time_us = (int64_t)host->clock_us(host->ctx, STI_CLOCK_REALTIME);
 }
@@ -91,30 +98,32 @@ static void on_described(void *arg, const struct sti_cluster_info *info)
     struct rpc_call *rpc = arg;
     Streamit__V1__DescribeClusterResponse response = STREAMIT__V1__DESCRIBE_CLUSTER_RESPONSE__INIT;
     Streamit__V1__PartitionCounts counts = STREAMIT__V1__PARTITION_COUNTS__INIT;
-    struct node_row *rows = net_arena_alloc(&rpc->arena, info->node_count, sizeof *rows);
 
+    struct node_entry *entries = net_arena_alloc(&rpc->arena, info->node_count, sizeof *entries);
     response.nodes = (Streamit__V1__NodeDescription **)net_arena_alloc(
         &rpc->arena, info->node_count, sizeof(void *));
-    if (rows == NULL || response.nodes == NULL) {
+    if (entries == NULL || response.nodes == NULL) {
         rpc_no_memory(rpc);
         return;
     }
 
     for (uint32_t i = 0; i < info->node_count; i++) {
-        node_fill(rpc, info->nodes[i], &rows[i]);
-        response.nodes[i] = &rows[i].node;
+        node_fill(rpc, info->nodes[i], &entries[i]);
+        response.nodes[i] = &entries[i].node;
     }
 
     response.n_nodes = info->node_count;
     response.cluster_id = (char *)info->cluster_id;
     response.controller = info->controller;
     response.feature_level = info->feature_level;
+
     counts.total = info->partitions;
     counts.offline = info->offline;
     counts.under_replicated = info->under_replicated;
     counts.below_min_insync = info->below_min_insync;
     counts.moving = info->moving;
     response.partitions = &counts;
+
     self_fill(rpc, info, &response);
     rpc_respond(rpc, &response.base);
 }
@@ -157,8 +166,8 @@ static void on_changed(struct sti_cluster_change *change)
 static void change_fill(struct rpc_call *rpc, const Streamit__V1__ChangeClusterRequest *request,
                         struct sti_cluster_change *change)
 {
-    bool one = request->known_partition_case ==
-               STREAMIT__V1__CHANGE_CLUSTER_REQUEST__KNOWN_PARTITION_PARTITION;
+    bool has_partition = request->known_partition_case ==
+                         STREAMIT__V1__CHANGE_CLUSTER_REQUEST__KNOWN_PARTITION_PARTITION;
 
     *change = (struct sti_cluster_change){
         .struct_size = sizeof *change,
@@ -166,7 +175,7 @@ static void change_fill(struct rpc_call *rpc, const Streamit__V1__ChangeClusterR
         .request = &rpc->request,
         .topic = request->topic[0] == '\0' ? NULL : request->topic,
         .node_id = request->node_id,
-        .partition = one ? request->partition : -1,
+        .partition = has_partition ? request->partition : -1,
         .replication = request->replication,
         .flags = (request->accept_loss ? STI_CLUSTER_ACCEPT_LOSS : 0u) |
                  (request->validate_only ? STI_CLUSTER_VALIDATE_ONLY : 0u),
@@ -179,16 +188,9 @@ static void change_fill(struct rpc_call *rpc, const Streamit__V1__ChangeClusterR
 
 void rpc_change_cluster_handle(struct rpc_call *rpc)
 {
-    const struct sti_broker *broker = rpc_broker(rpc->api);
+    RPC_REQUEST(ChangeClusterRequest, change_cluster_request)
+
     struct sti_err err;
-
-    Streamit__V1__ChangeClusterRequest *request =
-        rpc_unpack(rpc, &streamit__v1__change_cluster_request__descriptor);
-    if (request == NULL) {
-        rpc_unref(rpc);
-        return;
-    }
-
     sti_err_clear(&err);
     struct sti_cluster_change *change = net_arena_alloc(&rpc->arena, 1, sizeof *change);
     int rc = STI_E_NO_MEMORY;
@@ -198,13 +200,19 @@ void rpc_change_cluster_handle(struct rpc_call *rpc)
         rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT,
                          "ChangeClusterRequest.operation: unknown operation %d",
                          (int)request->operation);
-    } else if (change != NULL) {
-        change_fill(rpc, request, change);
-        rc = broker->change_cluster(rpc->api->broker.self, change, &err);
+        goto fail;
+    }
+    if (change == NULL) {
+        goto fail;
     }
 
-    if (rc != STI_OK) {
-        rpc_finish(rpc, rc, &err);
-        rpc_unref(rpc);
+    change_fill(rpc, request, change);
+    rc = rpc_broker(rpc->api)->change_cluster(rpc->api->broker.self, change, &err);
+    if (rc == STI_OK) {
+        return; /* on_changed finishes the call */
     }
+
+fail:
+    rpc_finish(rpc, rc, &err);
+    rpc_unref(rpc);
 }

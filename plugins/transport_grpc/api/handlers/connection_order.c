@@ -1,10 +1,10 @@
 /* connection_order.c -- keeps the produce calls of one connection in the order of their messages.
  *
  * The transport delivers them one after another, so most are handled at once. A call that continues
- * on the executor, to encode records, becomes its connection's holder, and
- * later calls are queued. When it has reached the broker, the same thread handles the queued calls
- * in order, until one of them has to wait and stays the holder. After FAIR_SLICE_US the next one
- * waits for a new turn, because a client can keep the queue filled.
+ * on the executor, to encode records, becomes its connection's holder, and later calls are queued.
+ * When it has reached the broker, the same thread handles the queued calls in order, until one of
+ * them has to wait and stays the holder. After FAIR_SLICE_US the next one goes to the fair queue,
+ * because a client could otherwise keep the thread forever.
  *
  * order_node links a call either among the holders of its shard, or in the queue of its holder.
  */
@@ -14,8 +14,7 @@ bool rpc_conn_order_enter(struct rpc_call *rpc)
 {
     struct rpc_shard *shard = rpc_shard_of(rpc);
 
-    /* No lock is needed: a holder of this connection was counted before the next message arrived.
-     */
+    /* This needs no lock: a holder of this connection was counted before this message arrived. */
     if (rpc->nested || atomic_load_explicit(&shard->holder_count, memory_order_acquire) == 0) {
         return true;
     }
@@ -42,6 +41,7 @@ void rpc_conn_order_suspend(struct rpc_call *rpc)
 
     rpc->order_suspended = true;
 
+    /* A call that comes from the queue is already the holder; see pass_on. */
     pthread_mutex_lock(&shard->mu);
     if (!list_is_linked(&rpc->order_node)) {
         list_push_front(&shard->holders, &rpc->order_node);
@@ -63,6 +63,9 @@ static struct rpc_call *pass_on(struct rpc_shard *shard, struct rpc_call *holder
     } else {
         list_move_all(&next->order_queue, &holder->order_queue);
         list_push_front(&shard->holders, &next->order_node);
+
+        /* The handler consumes the call's own reference, and the caller uses the call after
+         * that. */
         rpc_ref(next);
     }
     pthread_mutex_unlock(&shard->mu);
@@ -75,7 +78,7 @@ struct postponed {
     struct rpc_call *rpc;
 };
 
-static void on_turn(struct sti_task *task)
+static void on_postponed(struct sti_task *task)
 {
     struct rpc_call *rpc = STI_CONTAINER_OF(task, struct postponed, task)->rpc;
     rpc->method->handle(rpc);
@@ -84,15 +87,17 @@ static void on_turn(struct sti_task *task)
     }
 }
 
-/* Handle a holder in the next turn of its client. @return false if memory has run out */
+/* Handle a holder later, through the fair queue. @return false if memory has run out */
 static bool postpone(struct rpc_call *rpc)
 {
     struct postponed *postponed = net_arena_alloc(&rpc->arena, 1, sizeof *postponed);
-    if (postponed != NULL) {
-        *postponed = (struct postponed){.task.run = on_turn, .rpc = rpc};
-        rpc_post(rpc, &postponed->task);
+    if (postponed == NULL) {
+        return false;
     }
-    return postponed != NULL;
+
+    *postponed = (struct postponed){.task.run = on_postponed, .rpc = rpc};
+    rpc_post(rpc, &postponed->task);
+    return true;
 }
 
 void rpc_conn_order_resume(struct rpc_call *rpc)
@@ -110,6 +115,8 @@ void rpc_conn_order_resume(struct rpc_call *rpc)
     while ((next = pass_on(shard, rpc)) != NULL) {
         rpc_unref(rpc);
         rpc = next;
+
+        /* If the call cannot be postponed, it is handled here: the queue must not stall. */
         if (sti_now_us(rpc->api->host) >= ends_us && postpone(rpc)) {
             break;
         }

@@ -32,28 +32,34 @@ extern const uint8_t rpc_descriptor_set_end[];
 
 enum { NAME_MAX_LEN = 512 };
 
+enum { FIELD_NAME = 1, FIELD_PACKAGE = 2 };
+
 enum kind { KIND_FILE, KIND_MESSAGE, KIND_ENUM, KIND_SERVICE, KIND_LEAF };
 
 /* The kind of descriptor in a field; KIND_FILE if the field is not needed. */
 static enum kind child_kind(enum kind kind, uint32_t number)
 {
-    switch (kind) {
-    case KIND_FILE:
-        return number == 4   ? KIND_MESSAGE
-               : number == 5 ? KIND_ENUM
-               : number == 6 ? KIND_SERVICE
-                             : KIND_FILE;
-    case KIND_MESSAGE:
-        return number == 2   ? KIND_LEAF
-               : number == 3 ? KIND_MESSAGE
-               : number == 4 ? KIND_ENUM
-                             : KIND_FILE;
-    case KIND_ENUM:
-    case KIND_SERVICE:
-        return number == 2 ? KIND_LEAF : KIND_FILE;
-    default:
-        return KIND_FILE;
+    static const struct {
+        enum kind parent;
+        uint32_t number;
+        enum kind child;
+    } fields[] = {
+        {KIND_FILE, 4, KIND_MESSAGE},    /* message_type */
+        {KIND_FILE, 5, KIND_ENUM},       /* enum_type */
+        {KIND_FILE, 6, KIND_SERVICE},    /* service */
+        {KIND_MESSAGE, 2, KIND_LEAF},    /* field */
+        {KIND_MESSAGE, 3, KIND_MESSAGE}, /* nested_type */
+        {KIND_MESSAGE, 4, KIND_ENUM},    /* enum_type */
+        {KIND_ENUM, 2, KIND_LEAF},       /* value */
+        {KIND_SERVICE, 2, KIND_LEAF},    /* method */
+    };
+
+    for (size_t i = 0; i < sizeof fields / sizeof fields[0]; i++) {
+        if (fields[i].parent == kind && fields[i].number == number) {
+            return fields[i].child;
+        }
     }
+    return KIND_FILE;
 }
 
 /* Read the next length-delimited field, and skip fields of other types. */
@@ -96,20 +102,19 @@ static bool defines(enum kind kind, const struct sti_slice *scope, const char *s
     struct cursor cur = cursor_of_slices(scope, 1);
     while (next_bytes(&cur, &number, &child)) {
         enum kind what = child_kind(kind, number);
-        char name[NAME_MAX_LEN];
-
         if (what == KIND_FILE) {
             continue;
         }
 
-        text_of(&child, 1, name);
-        size_t len = strlen(name);
-
+        char name[NAME_MAX_LEN];
+        text_of(&child, FIELD_NAME, name);
         if (strcmp(symbol, name) == 0) {
             return true;
         }
-        if (strncmp(symbol, name, len) == 0 && symbol[len] == '.' &&
-            defines(what, &child, symbol + len + 1)) {
+
+        size_t len = strlen(name);
+        bool in_child = strncmp(symbol, name, len) == 0 && symbol[len] == '.';
+        if (in_child && defines(what, &child, symbol + len + 1)) {
             return true;
         }
 
@@ -136,7 +141,7 @@ bool rpc_descriptor_by_name(const char *file, struct sti_slice *out)
 
     struct cursor cur = cursor_of_slices(&set, 1);
     while (next_bytes(&cur, &number, out)) {
-        text_of(out, 1, name);
+        text_of(out, FIELD_NAME, name);
         if (strcmp(name, file) == 0) {
             return true;
         }
@@ -152,10 +157,10 @@ bool rpc_descriptor_by_symbol(const char *symbol, struct sti_slice *out)
 
     struct cursor cur = cursor_of_slices(&set, 1);
     while (next_bytes(&cur, &number, out)) {
-        text_of(out, 2, package);
+        text_of(out, FIELD_PACKAGE, package);
         size_t len = strlen(package);
-        if (strncmp(symbol, package, len) == 0 && symbol[len] == '.' &&
-            defines(KIND_FILE, out, symbol + len + 1)) {
+        bool in_package = strncmp(symbol, package, len) == 0 && symbol[len] == '.';
+        if (in_package && defines(KIND_FILE, out, symbol + len + 1)) {
             return true;
         }
     }
@@ -167,13 +172,15 @@ static void services_of(const struct sti_slice *file, void (*visit)(void *arg, c
 {
     struct sti_slice child;
     uint32_t number;
-    char package[NAME_MAX_LEN], name[NAME_MAX_LEN], full[2 * NAME_MAX_LEN];
+    char package[NAME_MAX_LEN];
+    char name[NAME_MAX_LEN];
+    char full[2 * NAME_MAX_LEN];
 
-    text_of(file, 2, package);
+    text_of(file, FIELD_PACKAGE, package);
     struct cursor cur = cursor_of_slices(file, 1);
     while (next_bytes(&cur, &number, &child)) {
         if (child_kind(KIND_FILE, number) == KIND_SERVICE) {
-            text_of(&child, 1, name);
+            text_of(&child, FIELD_NAME, name);
             (void)snprintf(full, sizeof full, "%s.%s", package, name);
             visit(arg, full);
         }

@@ -1,6 +1,4 @@
-/* fetch.h -- what Fetch and FetchStream share: the call to the broker, and the encoding of its
- * rows.
- */
+/* fetch.h -- what Fetch and FetchStream share: the call to the broker, and its response. */
 #ifndef STREAMIT_GRPC_HANDLERS_FETCH_H
 #define STREAMIT_GRPC_HANDLERS_FETCH_H
 
@@ -18,21 +16,21 @@ struct rpc_fetch {
     struct rpc_call *rpc;
     struct sti_fetch call;
     struct sti_fetch_row *partitions;
-    /* The message that is being built. It is interrupted at a row with a large batch. */
+    /* The message that is being built. It is interrupted at a partition with a large batch. */
     struct rpc_fetch_message {
         struct net_arena arena;     /* FetchStream only */
-        struct rpc_fetch_out *outs; /* one for each row; NULL: the message has not begun */
+        struct rpc_fetch_out *outs; /* one for each partition; NULL: the message has not begun */
         uint32_t count;             /* of the filled ones */
         uint64_t bytes, inflated;   /* of its decoded records; decompressed for them */
-        bool large;                 /* the next row has a large batch */
+        bool large;                 /* the next partition has a large batch */
     } message;
     uint32_t max_bytes; /* of the request; see rpc_fetch_limit */
     bool decode;
     bool has_response; /* the broker's `done` has started. @locks rpc->mu */
-    bool queued;       /* the rows wait in rpc_fetch_post. @locks rpc->mu */
+    bool queued;       /* the partitions wait in rpc_fetch_post. @locks rpc->mu */
     /* FetchStream only */
     bool streamed;
-    uint32_t partitions_left; /* those in the watch; an error removes a row */
+    uint32_t partitions_left; /* those in the watch; an error removes a partition */
     bool epochs_wanted;       /* the first message reports epochs that the client did not send */
     uint32_t wait_ms;         /* longest time without a message */
     uint32_t min_bytes;       /* of the request */
@@ -45,7 +43,7 @@ struct rpc_fetch {
     uint64_t silent_since_us; /* see silence_ms; 0: no round or pause has begun yet */
 };
 
-/* One row of a message. */
+/* One partition of a message. */
 struct rpc_fetch_out {
     Streamit__V1__FetchResult result; /* without batches, records and aborted transactions */
     struct sti_fetch_row *data;       /* its slices are the batches */
@@ -65,35 +63,37 @@ struct rpc_fetch *rpc_fetch_new(struct rpc_call *rpc, uint32_t bytes_default,
                                 void (*done)(struct sti_fetch *call));
 /* Set call.max_bytes to what the client's pools allow now. */
 void rpc_fetch_limit(struct rpc_fetch *fetch);
-/* Cancel the fetch at the broker. If the call is closed, also release rows that wait for a turn:
+/* Cancel the fetch at the broker. If the call is closed, also release queued results:
  * nobody is charged for them any more. @locks rpc->mu held */
 void rpc_fetch_cancel(struct rpc_call *rpc);
 /* True if decoding the result is too much work for a network thread. That is always so for
  * compressed batches, which can grow to any size. */
 bool rpc_fetch_needs_executor(const struct rpc_fetch *fetch);
-/* Charge the files that the rows keep open, before they wait for a turn. If there are too many,
- * copy their small parts into `arena`.
+/* Charge the files that the partitions keep open, before they wait in the fair queue. If there are
+ * too many, copy their small parts into `arena`.
  * @return as rpc_client_charge */
 int rpc_fetch_charge_files(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_err *err);
-/* Run fetch->task in a turn of the client, to decode the rows or to continue at a large batch. The
- * task must begin with rpc_fetch_resume. */
+/* Run fetch->task through the fair queue, to decode the partitions or to continue at a large batch.
+ * The task must begin with rpc_fetch_resume. */
 void rpc_fetch_post(struct rpc_fetch *fetch);
-/* Take the rows back after rpc_fetch_post, if it was called. @return false if the call is closed */
+/* Take the partitions back after rpc_fetch_post, if it was called. @return false if the call is
+ * closed */
 bool rpc_fetch_resume(struct rpc_fetch *fetch);
-/* Charge the bytes of the response to the client's share. If it would keep too many files open,
+/* Charge the bytes of the response to the client. If it would keep too many files open,
  * copy their small parts into `arena`.
  * @return as rpc_client_charge */
 int rpc_fetch_charge(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_err *err);
 
-/* Add the next completed row to the message, and decode it if the client asked for that. The first
- * record is returned even if it exceeds max_bytes. The slices of a row with an error are released.
- * @return STI_OK, STI_E_NO_MEMORY, RPC_FOUND_LARGE (the row was not added) */
+/* Add the next completed partition to the message, and decode it if the client asked for that. The
+ * first record is returned even if it exceeds max_bytes. The slices of a partition with an error
+ * are released.
+ * @return STI_OK, STI_E_NO_MEMORY, RPC_FOUND_LARGE (the partition was not added) */
 int rpc_fetch_out(struct rpc_fetch *fetch, struct net_arena *arena, struct sti_err *err);
 /* Release the slices that rpc_fetch_encode has not taken over. */
 void rpc_fetch_out_free(struct rpc_fetch_out *outs, size_t count);
 
-/* Encode rows as one message, whose slices are in the arena. It takes over the references of the
- * rows' slices and decoded records.
+/* Encode partitions as one message, whose slices are in the arena. It takes over the references of
+ * the partitions' slices and decoded records.
  * @return NULL if memory has run out; the caller then keeps all references */
 struct sti_slice *rpc_fetch_encode(struct net_arena *arena, struct rpc_fetch_out *outs,
                                    size_t count, size_t *slice_count);

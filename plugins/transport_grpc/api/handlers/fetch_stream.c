@@ -2,14 +2,14 @@
  *
  *     fetch -> done -> [decode] -> message -> written -> fetch ...
  *
- * The steps never overlap, so a client that does not read pins only one message. A row is sent if
- * it has records, an error, or a diverging offset. After max_wait_ms without such a row, an empty
- * message shows that the stream is alive. An error ends the fetching of its partition. After
- * THROTTLED the stream waits and retries by itself, unless the wait is longer than max_wait_ms;
- * then the client gets the error.
+ * The steps never overlap, so a client that does not read pins only one message. A partition is
+ * sent if it has records, an error, or a diverging offset. After max_wait_ms without such a
+ * partition, an empty message shows that the stream is alive. An error ends the fetching of its
+ * partition. After THROTTLED the stream waits and retries by itself, unless the wait is longer than
+ * max_wait_ms; then the client gets the error.
  *
- * The rows are in a watch of the broker. So a round has only the rows with changes, and they take
- * turns: a partition with much data does not starve the others.
+ * The partitions are in a watch of the broker. So a round has only those with changes, in rotating
+ * order: a partition with much data does not starve the others.
  *
  * An idle stream needs no input from its client, so it must not repeat quickly. After an empty
  * message, a stream with a short max_wait_ms waits RPC_IDLE_MS_MIN instead. That wait ends at the
@@ -29,18 +29,18 @@ enum { ERROR_BYTES_FREE = 512 };
 
 static void begin(struct rpc_fetch *fetch);
 
-/* Turn a THROTTLED row into a pause of the stream. If the pause is longer than the stream may be
- * silent, the row keeps its error, so that the client learns the reason. */
-static void throttle(struct rpc_fetch *fetch, struct sti_fetch_row *row)
+/* Pause the stream because a partition is THROTTLED. If the pause is longer than the stream may
+ * be silent, the partition keeps its error, so that the client learns the reason. */
+static void throttle(struct rpc_fetch *fetch, struct sti_fetch_row *part)
 {
-    uint32_t ms = row->retry_after_ms == 0 ? RPC_RETRY_AFTER_MS : row->retry_after_ms;
+    uint32_t ms = part->retry_after_ms == 0 ? RPC_RETRY_AFTER_MS : part->retry_after_ms;
     if (ms > fetch->wait_ms) {
         return;
     }
 
     fetch->pause_ms = MAX(fetch->pause_ms, ms);
-    row->status = STI_OK;
-    row->high_watermark = -1;
+    part->status = STI_OK;
+    part->high_watermark = -1;
 }
 
 /* Return the time since the first round or pause after the last message began. */
@@ -57,7 +57,7 @@ static void on_begin_task(struct sti_task *task)
     begin((struct rpc_fetch *)(void *)task);
 }
 
-static void begin_in_turn(struct rpc_fetch *fetch)
+static void post_round(struct rpc_fetch *fetch)
 {
     fetch->task.run = on_begin_task;
     rpc_post(fetch->rpc, &fetch->task);
@@ -79,7 +79,7 @@ static void on_pause_over(struct sti_task *task)
     if (closed || rpc_context_continues(rpc, &err) != STI_OK) {
         rpc_stream_end(fetch->rpc, err.code, &err);
     } else {
-        begin_in_turn(fetch);
+        post_round(fetch);
     }
 }
 
@@ -88,8 +88,10 @@ static void begin_later(struct rpc_fetch *fetch)
 {
     struct rpc_call *rpc = fetch->rpc;
     const struct sti_host *host = rpc->api->host;
-    uint64_t now_us = sti_now_us(host), due_us = now_us + (uint64_t)fetch->pause_ms * 1000u;
+    uint64_t now_us = sti_now_us(host);
+    uint64_t due_us = now_us + (uint64_t)fetch->pause_ms * 1000u;
 
+    /* Start the clock: a pause counts as time without a message. */
     (void)silence_ms(fetch, now_us);
     fetch->pause_ms = 0;
 
@@ -104,9 +106,12 @@ static void begin_later(struct rpc_fetch *fetch)
 }
 
 /* End the current pause now. @locks rpc->mu held */
-static void pause_cut(struct rpc_fetch *fetch)
+static void end_pause(struct rpc_fetch *fetch)
 {
     const struct sti_host *host = fetch->rpc->api->host;
+
+    /* The timer's task ends the stream, so it must still run. If the timer cannot be cancelled, it
+     * has already fired. */
     if (fetch->pausing && host->timer_cancel(host->ctx, &fetch->pause)) {
         fetch->pause = (struct sti_timer){.task.run = on_pause_over};
         host->timer_arm(host->ctx, &fetch->pause, 0);
@@ -115,43 +120,53 @@ static void pause_cut(struct rpc_fetch *fetch)
 
 /* ---- a message ---- */
 
-/* Advance each row past what was sent, and remove the rows that have an error. */
-static void advance_rows(struct rpc_fetch *fetch, const struct rpc_fetch_out *outs, size_t count)
+/* Advance each partition past what was sent, and remove the partitions that have an error. */
+static void advance_partitions(struct rpc_fetch *fetch, const struct rpc_fetch_out *outs,
+                               size_t count)
 {
     struct rpc_api *api = fetch->rpc->api;
     for (size_t i = 0; i < count; i++) {
-        struct sti_fetch_row *row = outs[i].data;
-        bool moved = row->offset != outs[i].result.next_offset;
-        row->offset = outs[i].result.next_offset;
+        struct sti_fetch_row *part = outs[i].data;
+        bool moved = part->offset != outs[i].result.next_offset;
+        part->offset = outs[i].result.next_offset;
 
-        if (row->diverging_offset >= 0) {
-            row->last_epoch = row->diverging_epoch;
+        /* The next round uses this epoch to detect that the log was truncated. */
+        if (part->diverging_offset >= 0) {
+            part->last_epoch = part->diverging_epoch;
         } else if (outs[i].last_epoch >= 0) {
-            row->last_epoch = outs[i].last_epoch;
-        } else if (row->last_epoch < 0) {
-            row->last_epoch = row->current_leader_epoch;
+            part->last_epoch = outs[i].last_epoch;
+        } else if (part->last_epoch < 0) {
+            part->last_epoch = part->current_leader_epoch;
         }
 
-        if (row->status != STI_OK) {
-            rpc_broker(api)->watch_remove(api->broker.self, fetch->call.watch, row);
+        if (part->status != STI_OK) {
+            rpc_broker(api)->watch_remove(api->broker.self, fetch->call.watch, part);
             fetch->partitions_left--;
-        } else if (moved) { /* only a new row can fail */
-            (void)rpc_broker(api)->watch_update(api->broker.self, fetch->call.watch, row);
+        } else if (moved) { /* only a new partition can fail */
+            (void)rpc_broker(api)->watch_update(api->broker.self, fetch->call.watch, part);
         }
     }
 }
 
-/* Move the rows that must be sent to the front. @return their number */
+/* True if a partition has something to report to the client. */
+static bool has_update(const struct rpc_fetch *fetch, const struct rpc_fetch_out *out)
+{
+    const struct sti_fetch_row *part = out->data;
+
+    bool has_records = part->slice_count > 0 || out->records.len > 0;
+    if (has_records || part->status != STI_OK || part->diverging_offset >= 0) {
+        return true;
+    }
+    return fetch->epochs_wanted && part->last_epoch < 0 && part->current_leader_epoch >= 0;
+}
+
+/* Move the partitions that must be sent to `updates`. @return their number */
 static size_t collect_updates(const struct rpc_fetch *fetch, struct rpc_fetch_out *outs,
                               struct rpc_fetch_out *updates, size_t count)
 {
     size_t n = 0;
     for (size_t i = 0; i < count; i++) {
-        if (outs[i].data->status != STI_OK || outs[i].data->slice_count > 0 ||
-            outs[i].data->diverging_offset >= 0 ||
-            (fetch->epochs_wanted && outs[i].data->last_epoch < 0 &&
-             outs[i].data->current_leader_epoch >= 0) ||
-            outs[i].records.len > 0) {
+        if (has_update(fetch, &outs[i])) {
             updates[n++] = outs[i];
             outs[i].records = sti_slice_borrow(NULL, 0); /* moved */
         }
@@ -163,18 +178,22 @@ static int send_response(struct rpc_fetch *fetch, struct sti_slice *slices, size
 {
     struct rpc_call *rpc = fetch->rpc;
 
+    /* While `writing` is set, the stream continues in rpc_fetch_stream_sent, or ends in
+     * rpc_fetch_stream_closed. */
     pthread_mutex_lock(&rpc->mu);
     fetch->writing = !rpc->closed;
     int rc = rpc_send(rpc, slices, count);
-    fetch->writing = fetch->writing && rc == STI_OK;
+    if (rc != STI_OK) {
+        fetch->writing = false;
+    }
 
     bool closed = rpc->closed; /* a closed call gets no rpc_sent */
     pthread_mutex_unlock(&rpc->mu);
     return closed ? STI_E_CANCELLED : rc;
 }
 
-/* Fetch the rows again after the client has read other responses. */
-static void postpone_rows(struct rpc_fetch *fetch)
+/* Fetch the partitions again after the client has read other responses. */
+static void postpone_partitions(struct rpc_fetch *fetch)
 {
     sti_fetch_release(&fetch->call);
     fetch->pause_ms = MAX(fetch->pause_ms, RPC_RETRY_AFTER_MS);
@@ -192,8 +211,10 @@ static int message_fill(struct rpc_fetch *fetch, struct sti_err *err)
         if (message->outs == NULL) {
             return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
         }
+
+        /* A client at its limit gets the records later, instead of an error. */
         if (rpc_fetch_charge(fetch, &message->arena, err) != STI_OK) {
-            postpone_rows(fetch);
+            postpone_partitions(fetch);
         }
     }
 
@@ -214,10 +235,28 @@ static int check_errors(struct rpc_call *rpc, const struct rpc_fetch_message *me
 {
     size_t bytes = 0;
     for (size_t i = 0; i < message->count; i++) {
-        const struct sti_fetch_row *row = message->outs[i].data;
-        bytes += row->status != STI_OK ? strlen(row->topic) + strlen(row->err.msg) : 0;
+        const struct sti_fetch_row *part = message->outs[i].data;
+        if (part->status != STI_OK) {
+            bytes += strlen(part->topic) + strlen(part->err.msg);
+        }
     }
-    return bytes <= ERROR_BYTES_FREE ? STI_OK : net_arena_check(&rpc->arena, bytes, err);
+
+    if (bytes <= ERROR_BYTES_FREE) {
+        return STI_OK;
+    }
+    return net_arena_check(&rpc->arena, bytes, err);
+}
+
+/* True if a round without updates must send an empty message, to show that the stream is alive. */
+static bool needs_keepalive(struct rpc_fetch *fetch, bool progress)
+{
+    /* The round was not cut short by skipped batches or by a limit, so its wait is over. */
+    if (!progress && fetch->pause_ms == 0) {
+        return true;
+    }
+
+    uint64_t silent_ms = silence_ms(fetch, sti_now_us(fetch->rpc->api->host));
+    return silent_ms + fetch->pause_ms > fetch->wait_ms;
 }
 
 /* Send a filled message.
@@ -226,41 +265,46 @@ static int respond(struct rpc_fetch *fetch, struct rpc_fetch_message *message, b
                    struct sti_err *err)
 {
     struct rpc_fetch_out *outs = message->outs;
-    bool progress = false;
-    size_t count = message->count, slice_count = 0;
-    struct rpc_fetch_out *updates = net_arena_alloc(&message->arena, count, sizeof *updates);
-    int rc = STI_OK;
+    size_t count = message->count;
 
+    struct rpc_fetch_out *updates = net_arena_alloc(&message->arena, count, sizeof *updates);
     if (updates == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
     }
 
+    /* An offset can advance without records, because decoding skips control and aborted batches. */
+    bool progress = false;
     for (size_t i = 0; i < count; i++) {
         progress = progress || outs[i].result.next_offset != outs[i].data->offset;
     }
 
     size_t n = collect_updates(fetch, outs, updates, count);
-    *sent = n > 0 || (!progress && fetch->pause_ms == 0) ||
-            silence_ms(fetch, sti_now_us(fetch->rpc->api->host)) + fetch->pause_ms > fetch->wait_ms;
-    fetch->silent_since_us = *sent ? 0 : fetch->silent_since_us;
+    *sent = n > 0 || needs_keepalive(fetch, progress);
     fetch->idle = n == 0 && !progress && !fetch->epochs_wanted;
-    fetch->epochs_wanted = fetch->epochs_wanted && !*sent;
 
-    struct sti_slice *slices =
-        *sent ? rpc_fetch_encode(&message->arena, updates, n, &slice_count) : NULL;
-    if (*sent && slices == NULL) {
-        rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
+    int rc = STI_OK;
+    struct sti_slice *slices = NULL;
+    size_t slice_count = 0;
+    if (*sent) {
+        fetch->silent_since_us = 0;
+        fetch->epochs_wanted = false;
+        slices = rpc_fetch_encode(&message->arena, updates, n, &slice_count);
+        if (slices == NULL) {
+            rc = sti_err_set(err, STI_E_NO_MEMORY, "no memory for a response");
+        }
     }
     if (rc == STI_OK) {
-        advance_rows(fetch, outs, count);
+        advance_partitions(fetch, outs, count);
     }
 
+    /* Only what the message references stays charged. */
     rpc_fetch_out_free(updates, n);
     sti_fetch_release(&fetch->call);
     rpc_client_reduce_charge(fetch->rpc,
                              slices == NULL ? 0 : net_slices_weight(slices, slice_count));
 
-    if (rc == STI_OK && *sent) { /* the next round may begin at once */
+    /* This comes last: once the message is sent, another thread may begin the next round. */
+    if (rc == STI_OK && *sent) {
         rc = send_response(fetch, slices, slice_count);
     }
     return rc;
@@ -274,7 +318,10 @@ static void step(struct rpc_fetch *fetch)
     bool sent = false;
 
     sti_err_clear(&err);
-    int rc = rpc_fetch_resume(fetch) ? rpc_context_continues(rpc, &err) : STI_E_CANCELLED;
+    int rc = STI_E_CANCELLED;
+    if (rpc_fetch_resume(fetch)) {
+        rc = rpc_context_continues(rpc, &err);
+    }
     if (rc == STI_OK) {
         rc = message_fill(fetch, &err);
     }
@@ -284,7 +331,8 @@ static void step(struct rpc_fetch *fetch)
         return;
     }
 
-    struct rpc_fetch_message message = fetch->message; /* the next round may begin in `respond` */
+    /* Take the message out of `fetch`, because the next round may begin within `respond`. */
+    struct rpc_fetch_message message = fetch->message;
     fetch->message = (struct rpc_fetch_message){.outs = NULL};
 
     if (rc == STI_OK) {
@@ -297,13 +345,14 @@ static void step(struct rpc_fetch *fetch)
     rpc_fetch_out_free(message.outs, message.count);
     net_arena_fini(&message.arena);
 
+    /* After a message, rpc_fetch_stream_sent continues the stream. */
     if (rc != STI_OK) {
         sti_fetch_release(&fetch->call);
         rpc_stream_end(fetch->rpc, rc, &err);
     } else if (!sent && fetch->pause_ms > 0) {
         begin_later(fetch);
     } else if (!sent) {
-        begin_in_turn(fetch);
+        post_round(fetch);
     }
 }
 
@@ -328,7 +377,8 @@ static void on_fetched(struct sti_fetch *call)
         fetch->task.run = on_step_task;
         rpc_fetch_post(fetch);
     } else {
-        postpone_rows(fetch);
+        /* Without its batches the round has nothing to decode, so it can end on this thread. */
+        postpone_partitions(fetch);
         step(fetch);
     }
 }
@@ -371,10 +421,14 @@ static void begin(struct rpc_fetch *fetch)
     uint64_t round = ++fetch->round;
     pthread_mutex_unlock(&rpc->mu);
 
+    /* The struct is used again, so clear the broker's state of the last round. */
     fetch->call.state[0] = fetch->call.state[1] = NULL;
+
+    /* A client that has asked for epochs gets them at once, also without records. */
     uint32_t wait_ms = fetch->epochs_wanted ? 0 : fetch->wait_ms;
     fetch->call.min_bytes = fetch->min_bytes;
 
+    /* Keep an idle stream from spinning. The first record ends the longer wait. */
     if (fetch->idle && fetch->wait_ms < RPC_IDLE_MS_MIN) {
         wait_ms = RPC_IDLE_MS_MIN;
         fetch->call.min_bytes = 1;
@@ -382,15 +436,19 @@ static void begin(struct rpc_fetch *fetch)
 
     /* The arrival time is that of this round, not of the stream. */
     rpc->request.received_us = sti_now_us(api->host);
+
+    /* Rounds and pauses without a message have used up a part of the wait. */
     uint64_t silent_ms = silence_ms(fetch, rpc->request.received_us);
     fetch->call.max_wait_ms = wait_ms - (uint32_t)MIN(silent_ms, wait_ms);
     rpc_fetch_limit(fetch);
-    rpc_ref(rpc); /* the stream may end within the call */
 
+    rpc_ref(rpc); /* the stream may end within the call */
     int rc = rpc_broker(api)->fetch(api->broker.self, &fetch->call, &err);
     if (rc != STI_OK) {
         rpc_stream_end(fetch->rpc, rc, &err);
     } else {
+        /* This round may be over already, and the next one may have begun. If not, act on a close
+         * or a drain that came too early to cancel it. */
         pthread_mutex_lock(&rpc->mu);
         if (fetch->round == round && !fetch->has_response) {
             rpc->with_broker = true;
@@ -427,49 +485,54 @@ void rpc_fetch_stream_drain(struct rpc_call *rpc)
 {
     pthread_mutex_lock(&rpc->mu);
     rpc_fetch_cancel(rpc);
-    pause_cut(rpc->state);
+    end_pause(rpc->state);
     pthread_mutex_unlock(&rpc->mu);
 }
 
-/* Put the rows of the request into a watch, which lasts as long as the call.
+/* Put the partitions of the request into a watch, which lasts as long as the call.
  * @return false if memory has run out */
-static bool watch_rows(struct rpc_fetch *fetch)
+static bool watch_partitions(struct rpc_fetch *fetch)
 {
     struct rpc_api *api = fetch->rpc->api;
     struct sti_watch *watch = rpc_broker(api)->watch_open(api->broker.self);
 
     fetch->call.watch = fetch->rpc->watch = watch;
     fetch->partitions_left = fetch->call.row_count;
-
-    bool ok = watch != NULL;
-    for (uint32_t i = 0; ok && i < fetch->partitions_left; i++) {
-        ok =
-            rpc_broker(api)->watch_update(api->broker.self, watch, &fetch->partitions[i]) == STI_OK;
+    if (watch == NULL) {
+        return false;
     }
-    return ok;
+
+    for (uint32_t i = 0; i < fetch->partitions_left; i++) {
+        int rc = rpc_broker(api)->watch_update(api->broker.self, watch, &fetch->partitions[i]);
+        if (rc != STI_OK) {
+            return false;
+        }
+    }
+    return true;
 }
 
 void rpc_fetch_stream_handle(struct rpc_call *rpc)
 {
     struct rpc_fetch *fetch = rpc_fetch_new(rpc, RPC_STREAM_BYTES, on_fetched);
-    struct sti_err err;
-
     if (fetch == NULL) {
         rpc_unref(rpc);
         return;
     }
 
+    /* Each round overwrites the limits in `call`, so keep those of the request. */
     fetch->streamed = true;
     fetch->min_bytes = fetch->call.min_bytes;
     fetch->wait_ms = fetch->call.max_wait_ms == 0 ? RPC_STREAM_WAIT_MS : fetch->call.max_wait_ms;
-    sti_err_clear(&err);
 
+    /* A stream counts as one waiting fetch for as long as it is open. */
+    struct sti_err err;
+    sti_err_clear(&err);
     if (rpc_client_wait(rpc, &err) != STI_OK) {
         rpc_stream_end(rpc, STI_E_THROTTLED, &err);
         return;
     }
 
-    if (!watch_rows(fetch)) {
+    if (!watch_partitions(fetch)) {
         rpc_stream_end(rpc, sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a stream"), &err);
         return;
     }

@@ -10,9 +10,11 @@ static int settings_call(struct rpc_call *rpc, struct sti_group_settings *call, 
     call->struct_size = sizeof *call;
     call->request = &rpc->request;
     sti_err_clear(err);
-    return STI_IFACE_HAS(broker, group_settings)
-               ? broker->group_settings(rpc->api->broker.self, call, err)
-               : sti_err_set(err, STI_E_UNSUPPORTED, "this broker has no settings for groups");
+
+    if (!STI_IFACE_HAS(broker, group_settings)) {
+        return sti_err_set(err, STI_E_UNSUPPORTED, "this broker has no settings for groups");
+    }
+    return broker->group_settings(rpc->api->broker.self, call, err);
 }
 
 static void on_altered(struct sti_group_settings *call)
@@ -36,6 +38,7 @@ static void on_altered(struct sti_group_settings *call)
 void rpc_alter_group_handle(struct rpc_call *rpc)
 {
     RPC_REQUEST(AlterGroupRequest, alter_group_request)
+
     struct sti_group_settings *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
     const struct sti_config_entry **config =
         rpc_config_entries(rpc, request->n_config, request->config);
@@ -66,15 +69,19 @@ void rpc_alter_group_handle(struct rpc_call *rpc)
 static void on_setting(void *user, const struct sti_topic_config *config)
 {
     struct rpc_list *list = user;
-    Streamit__V1__TopicConfig *row = rpc_list_add(list, sizeof *row);
-    if (row != NULL) {
-        streamit__v1__topic_config__init(row);
-        row->key = rpc_list_text(list, config->key);
-        row->value = rpc_list_text(list, config->value);
-        row->help = rpc_list_text(list, config->help);
-        if (config->source == STI_CONFIG_TOPIC) {
-            row->source = STREAMIT__V1__CONFIG_SOURCE__CONFIG_GROUP;
-        }
+    Streamit__V1__TopicConfig *entry = rpc_list_add(list, sizeof *entry);
+    if (entry == NULL) {
+        return;
+    }
+
+    streamit__v1__topic_config__init(entry);
+    entry->key = rpc_list_text(list, config->key);
+    entry->value = rpc_list_text(list, config->value);
+    entry->help = rpc_list_text(list, config->help);
+
+    /* The broker uses the struct of topic settings, so TOPIC means "set for this group". */
+    if (config->source == STI_CONFIG_TOPIC) {
+        entry->source = STREAMIT__V1__CONFIG_SOURCE__CONFIG_GROUP;
     }
 }
 
@@ -106,5 +113,7 @@ int rpc_group_settings_describe(struct rpc_call *rpc, Streamit__V1__DescribeGrou
 
     response->config = (Streamit__V1__TopicConfig **)list.rows;
     response->n_config = list.count;
+
+    /* A client may have the right to describe a group, but not to see its settings. */
     return rc == STI_E_PERMISSION_DENIED ? STI_OK : rc;
 }

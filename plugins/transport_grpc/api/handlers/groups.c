@@ -18,9 +18,9 @@
 #include "rpc.h"
 
 enum {
-    INLINE_ROWS_MAX = 128, /* a response with more offsets is encoded on the executor */
-    ROW_EXTRA_BYTES = 384, /* memory for the broker's copy of a row, and for its result */
-    SURVEY_BYTES = 2 << 20 /* the broker's rows for all groups, or for all partitions of a group */
+    INLINE_OFFSETS_MAX = 128,    /* a response with more offsets is encoded on the executor */
+    PARTITION_EXTRA_BYTES = 384, /* for the broker's copy of a partition, and for its result */
+    LISTING_BYTES = 2 << 20 /* the broker's list of all groups, or of all partitions of a group */
 };
 
 /* Finish a call with an error, and with the address of the group's coordinator if it is known. */
@@ -40,52 +40,53 @@ static void fail(struct rpc_call *rpc, int status, const struct sti_err *err, in
 
 static const uint8_t no_id[16];
 
-static int row_in(const Streamit__V1__GroupPartition *from, struct sti_group_row *row,
-                  struct sti_err *err)
+static int partition_in(const Streamit__V1__GroupPartition *from, struct sti_group_row *part,
+                        struct sti_err *err)
 {
-    if (from->topic_id.len != 0 && from->topic_id.len != sizeof row->topic_id) {
+    if (from->topic_id.len != 0 && from->topic_id.len != sizeof part->topic_id) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "GroupPartition.topic_id: %zu bytes, expected 16", from->topic_id.len);
     }
 
-    *row = (struct sti_group_row){.struct_size = sizeof *row,
-                                  .partition = from->partition,
-                                  .topic = from->topic,
-                                  .offset = from->known_offset_case == 0 ? -1 : from->offset,
-                                  .last_epoch =
-                                      from->known_last_epoch_case == 0 ? -1 : from->last_epoch,
-                                  .metadata = from->metadata[0] == '\0' ? NULL : from->metadata,
-                                  .end = -1,
-                                  .lag_ms = -1};
+    *part = (struct sti_group_row){.struct_size = sizeof *part,
+                                   .partition = from->partition,
+                                   .topic = from->topic,
+                                   .offset = from->known_offset_case == 0 ? -1 : from->offset,
+                                   .last_epoch =
+                                       from->known_last_epoch_case == 0 ? -1 : from->last_epoch,
+                                   .metadata = from->metadata[0] == '\0' ? NULL : from->metadata,
+                                   .end = -1,
+                                   .lag_ms = -1};
 
     if (from->topic_id.len != 0) {
-        memcpy(row->topic_id, from->topic_id.data, sizeof row->topic_id);
+        memcpy(part->topic_id, from->topic_id.data, sizeof part->topic_id);
     }
     return STI_OK;
 }
 
 /* Convert the partitions of a request. Only the size of the message limits their number, because a
  * member must be able to list all of its partitions. @return NULL after an error; see `err` */
-static struct sti_group_row **rows_in(struct rpc_call *rpc, size_t count,
-                                      Streamit__V1__GroupPartition *const *from,
-                                      struct sti_err *err)
+static struct sti_group_row **partitions_in(struct rpc_call *rpc, size_t count,
+                                            Streamit__V1__GroupPartition *const *from,
+                                            struct sti_err *err)
 {
-    if (net_arena_reserve(&rpc->arena, count * (sizeof(struct sti_group_row) + ROW_EXTRA_BYTES),
+    if (net_arena_reserve(&rpc->arena,
+                          count * (sizeof(struct sti_group_row) + PARTITION_EXTRA_BYTES),
                           err) != STI_OK) {
         return NULL;
     }
 
-    struct sti_group_row *rows = net_arena_alloc(&rpc->arena, count + 1, sizeof *rows);
+    struct sti_group_row *parts = net_arena_alloc(&rpc->arena, count + 1, sizeof *parts);
     struct sti_group_row **pointers =
         (struct sti_group_row **)net_arena_alloc(&rpc->arena, count + 1, sizeof(void *));
-    if (rows == NULL || pointers == NULL) {
+    if (parts == NULL || pointers == NULL) {
         (void)sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions", count);
         return NULL;
     }
 
     for (size_t i = 0; i < count; i++) {
-        pointers[i] = &rows[i];
-        if (row_in(from[i], &rows[i], err) != STI_OK) {
+        pointers[i] = &parts[i];
+        if (partition_in(from[i], &parts[i], err) != STI_OK) {
             return NULL;
         }
     }
@@ -98,63 +99,68 @@ static bool is_utf8(const char *text)
     return rpc_text_valid((const uint8_t *)text, strlen(text));
 }
 
-/* Copy the offset of a row, and what is stored with it. */
-static void offset_out(const struct sti_group_row *row, Streamit__V1__GroupPartition *out)
+/* Copy the offset of a partition, and what is stored with it. */
+static void offset_out(const struct sti_group_row *part, Streamit__V1__GroupPartition *out)
 {
-    if (memcmp(row->topic_id, no_id, sizeof no_id) != 0) {
-        out->topic_id.len = sizeof row->topic_id;
-        out->topic_id.data = (uint8_t *)(uintptr_t)row->topic_id;
+    /* An id of zeros and negative numbers mean "unknown". The message leaves such fields out. */
+    if (memcmp(part->topic_id, no_id, sizeof no_id) != 0) {
+        out->topic_id.len = sizeof part->topic_id;
+        out->topic_id.data = (uint8_t *)(uintptr_t)part->topic_id;
     }
 
-    if (row->offset >= 0) {
+    if (part->offset >= 0) {
         out->known_offset_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_OFFSET_OFFSET;
-        out->offset = row->offset;
+        out->offset = part->offset;
     }
 
-    if (row->last_epoch >= 0) {
+    if (part->last_epoch >= 0) {
         out->known_last_epoch_case = STREAMIT__V1__GROUP_PARTITION__KNOWN_LAST_EPOCH_LAST_EPOCH;
-        out->last_epoch = row->last_epoch;
+        out->last_epoch = part->last_epoch;
     }
 
-    if (row->metadata != NULL && is_utf8(row->metadata)) { /* Kafka clients commit any bytes */
-        out->metadata = (char *)row->metadata;
+    if (part->metadata != NULL && is_utf8(part->metadata)) { /* Kafka clients commit any bytes */
+        out->metadata = (char *)part->metadata;
     }
 }
 
-/* Convert a row to a message. @return false if memory has run out */
-static bool row_out(struct rpc_call *rpc, const struct sti_group_row *row,
-                    Streamit__V1__GroupPartition *out)
+/* Convert a partition to a message. @return false if memory has run out */
+static bool partition_out(struct rpc_call *rpc, const struct sti_group_row *part,
+                          Streamit__V1__GroupPartition *out)
 {
     streamit__v1__group_partition__init(out);
-    out->topic = (char *)row->topic;
-    out->partition = row->partition;
+    out->topic = (char *)part->topic;
+    out->partition = part->partition;
 
-    if (row->status != STI_OK) {
+    if (part->status != STI_OK) {
         struct sti_err err;
-        const char *why = row->message != NULL ? row->message : sti_status_text(row->status);
-        (void)sti_err_set(&err, row->status, "%s", why);
-        out->error = rpc_error_new(&rpc->arena, row->status, &err);
+        const char *why = part->message != NULL ? part->message : sti_status_text(part->status);
+        (void)sti_err_set(&err, part->status, "%s", why);
+        out->error = rpc_error_new(&rpc->arena, part->status, &err);
         return out->error != NULL;
     }
 
-    offset_out(row, out);
+    offset_out(part, out);
     return true;
 }
 
-/* Convert rows to messages. @return NULL if memory has run out */
-static Streamit__V1__GroupPartition **rows_out(struct rpc_call *rpc, uint32_t count,
-                                               const struct sti_group_row *const *rows)
+/* Convert partitions to messages. @return NULL if memory has run out */
+static Streamit__V1__GroupPartition **partitions_out(struct rpc_call *rpc, uint32_t count,
+                                                     const struct sti_group_row *const *parts)
 {
     Streamit__V1__GroupPartition *out = net_arena_alloc(&rpc->arena, count + 1u, sizeof *out);
     Streamit__V1__GroupPartition **pointers =
         (Streamit__V1__GroupPartition **)net_arena_alloc(&rpc->arena, count + 1u, sizeof(void *));
-    bool complete = out != NULL && pointers != NULL;
+    if (out == NULL || pointers == NULL) {
+        return NULL;
+    }
 
-    for (uint32_t i = 0; complete && i < count; i++) {
-        complete = row_out(rpc, rows[i], &out[i]);
+    for (uint32_t i = 0; i < count; i++) {
+        if (!partition_out(rpc, parts[i], &out[i])) {
+            return NULL;
+        }
         pointers[i] = &out[i];
     }
-    return complete ? pointers : NULL;
+    return pointers;
 }
 
 /* ---- members between two calls ---- */
@@ -188,15 +194,25 @@ static char *text_put(char *at, const char *text, const char **out)
     return at + len;
 }
 
+static bool member_matches(const struct rpc_member *member, uint64_t connection, const char *group,
+                           const char *id)
+{
+    if (member->request.connection != connection) {
+        return false;
+    }
+    if (id == NULL) {
+        return true;
+    }
+    return strcmp(member->call.member_id, id) == 0 && strcmp(member->call.group, group) == 0;
+}
+
 /* Remove the first member of a connection from the list. If `id` is not NULL, it must match.
  * @locks shard->mu held */
 static struct rpc_member *member_take(struct rpc_shard *shard, uint64_t connection,
                                       const char *group, const char *id)
 {
     struct rpc_member **at = &shard->members;
-    while (*at != NULL && ((*at)->request.connection != connection ||
-                           (id != NULL && (strcmp((*at)->call.member_id, id) != 0 ||
-                                           strcmp((*at)->call.group, group) != 0)))) {
+    while (*at != NULL && !member_matches(*at, connection, group, id)) {
         at = &(*at)->next;
     }
 
@@ -209,35 +225,41 @@ static struct rpc_member *member_take(struct rpc_shard *shard, uint64_t connecti
 }
 
 /* Forget a member that polls again or leaves the group. */
-static void member_returns(struct rpc_call *rpc, const char *group, const char *id)
+static void member_forget(struct rpc_call *rpc, const char *group, const char *id)
 {
     struct rpc_shard *shard = rpc_shard_of(rpc);
 
     pthread_mutex_lock(&shard->mu);
-    struct rpc_member *member =
-        shard->members == NULL ? NULL : member_take(shard, rpc->request.connection, group, id);
+    struct rpc_member *member = member_take(shard, rpc->request.connection, group, id);
     pthread_mutex_unlock(&shard->mu);
     member_free(member);
 }
 
 /* Remember a member that is about to get its response. If the client has reached its memory limit,
  * only the session timeout detects that the member is gone. */
-static void member_answered(struct rpc_call *rpc, const struct sti_group_poll *call)
+static void member_remember(struct rpc_call *rpc, const struct sti_group_poll *call)
 {
     const struct sti_request *request = &rpc->request;
     struct rpc_shard *shard = rpc_shard_of(rpc);
-    struct rpc_member *oldest = NULL, **end = &shard->members;
     struct pool_account *account = rpc->arena.account;
 
+    /* Without rpc_connection_closed, the entry would never be used. */
+    if (!rpc->wire->reports_disconnect) {
+        return;
+    }
+
+    /* Each of the four texts ends with a zero byte. */
     size_t bytes = sizeof(struct rpc_member) + strlen(call->group) + strlen(call->member) +
                    strlen(request->principal) + strlen(request->peer) + 4;
-    if (!rpc->wire->reports_disconnect || pool_take(account, bytes) != POOL_OK) {
+    if (pool_take(account, bytes) != POOL_OK) {
         return;
     }
 
     struct rpc_member *member = xmalloc(bytes);
     *member = (struct rpc_member){
         .api = rpc->api, .account = pool_ref(account), .bytes = bytes, .request = *request};
+
+    /* The entry outlives the call, so its request must not point into the call. */
     member->request.client_id = member->request.trace_id = "";
     member->request.deadline_us = 0;
     member->request.retry_after_ms = NULL;
@@ -248,6 +270,7 @@ static void member_answered(struct rpc_call *rpc, const struct sti_group_poll *c
     at = text_put(at, request->principal, &member->request.principal);
     (void)text_put(at, request->peer, &member->request.peer);
 
+    struct rpc_member *oldest = NULL;
     pthread_mutex_lock(&shard->mu);
     if (shard->member_count == MEMBERS_MAX) {
         oldest = shard->members;
@@ -255,13 +278,14 @@ static void member_answered(struct rpc_call *rpc, const struct sti_group_poll *c
         shard->member_count--;
     }
 
+    struct rpc_member **end = &shard->members;
     while (*end != NULL) {
         end = &(*end)->next;
     }
-
     *end = member;
     shard->member_count++;
     pthread_mutex_unlock(&shard->mu);
+
     member_free(oldest);
 }
 
@@ -282,10 +306,17 @@ static void member_gone(struct rpc_member *member)
     member->call.request = &member->request;
     member->call.done = on_gone;
     member->call.user = member;
+
+    /* Count this as a call, so that the listener does not stop before on_gone has run. */
     (void)atomic_fetch_add(&api->active, 1);
 
-    if (atomic_load(&api->draining) ||
-        rpc_broker(api)->group_call(api->broker.self, &member->call, NULL) != STI_OK) {
+    /* During a drain, a closed connection does not show that the member is gone. */
+    if (atomic_load(&api->draining)) {
+        on_gone(&member->call);
+        return;
+    }
+
+    if (rpc_broker(api)->group_call(api->broker.self, &member->call, NULL) != STI_OK) {
         on_gone(&member->call);
     }
 }
@@ -308,6 +339,7 @@ static bool member_lost(struct rpc_api *api, uint64_t connection, const char *gr
 void rpc_connection_closed(struct rpc_api *api, uint64_t connection)
 {
     while (member_lost(api, connection, NULL, NULL)) {
+        /* Several members can use one connection. */
     }
 }
 
@@ -326,7 +358,7 @@ void rpc_members_free(struct rpc_api *api)
 
 struct waiting_member {
     struct sti_group_poll call;
-    bool answered; /* @locks rpc->mu */
+    bool has_response; /* @locks rpc->mu */
 };
 
 static void poll_respond(struct rpc_call *rpc, const struct sti_group_poll *call)
@@ -340,8 +372,13 @@ static void poll_respond(struct rpc_call *rpc, const struct sti_group_poll *call
     response.unchanged = call->unchanged;
     response.n_assigned = call->assigned_count;
 
-    response.assigned = rows_out(rpc, call->assigned_count, call->assigned);
-    if (response.assigned != NULL && rpc_charge(rpc, &response.base, &err) != STI_OK) {
+    response.assigned = partitions_out(rpc, call->assigned_count, call->assigned);
+    if (response.assigned == NULL) {
+        rpc_no_memory(rpc);
+        return;
+    }
+
+    if (rpc_charge(rpc, &response.base, &err) != STI_OK) {
         /* Act as if the response had been lost, so the next poll gets it. The member still needs
          * its id, or it would join a second time. */
         response.member_epoch = call->member_epoch;
@@ -349,7 +386,7 @@ static void poll_respond(struct rpc_call *rpc, const struct sti_group_poll *call
         response.n_assigned = 0;
     }
 
-    if (response.assigned != NULL && rpc_pack(&rpc->arena, &response.base, &packed)) {
+    if (rpc_pack(&rpc->arena, &response.base, &packed)) {
         rpc_respond_slices(rpc, &packed, 1);
     } else {
         rpc_no_memory(rpc);
@@ -362,6 +399,8 @@ static void poll_drained(struct rpc_call *rpc, const struct sti_group_poll *call
     const struct sti_host *host = rpc->api->host;
     struct sti_err err;
 
+    /* If the node stays ready, only this listener ends, and the coordinator is still here. A client
+     * that has no member id yet cannot be told "unchanged". */
     if (host->node_state(host->ctx) == STI_NODE_READY && call->member_id[0] != '\0') {
         poll_respond(rpc, &(struct sti_group_poll){.member = call->member_id,
                                                    .member_epoch = call->member_epoch,
@@ -378,17 +417,19 @@ static void on_polled(struct sti_group_poll *call)
     struct waiting_member *member = rpc->state;
 
     if (call->status == STI_OK) { /* before the check of `closed`, so no close is missed */
-        member_answered(rpc, call);
+        member_remember(rpc, call);
     }
 
     pthread_mutex_lock(&rpc->mu);
-    member->answered = true;
+    member->has_response = true;
     bool closed = rpc->closed;
     pthread_mutex_unlock(&rpc->mu);
 
     rpc_delayed_remove(rpc);
     if (closed) { /* the client is gone */
         rpc_metrics_count(rpc, STI_E_CANCELLED, 0);
+
+        /* The connection may have closed before the member was listed. */
         if (call->status == STI_OK) {
             (void)member_lost(rpc->api, rpc->request.connection, call->group, call->member);
         }
@@ -407,7 +448,8 @@ static void on_polled(struct sti_group_poll *call)
 static void poll_cancel(struct rpc_call *rpc)
 {
     struct waiting_member *member = rpc->state;
-    if (rpc->with_broker && !member->answered) {
+    if (rpc->with_broker && !member->has_response) {
+        /* A drain is not the member's fault, so it does not count as a lost client. */
         bool client_gone = rpc->closed || !atomic_load(&rpc->api->draining);
         rpc_broker(rpc->api)->group_poll_cancel(rpc->api->broker.self, &member->call, client_gone);
     }
@@ -424,15 +466,19 @@ static struct waiting_member *member_new(struct rpc_call *rpc,
                                          const Streamit__V1__PollAssignmentRequest *request,
                                          struct sti_err *err)
 {
-    struct sti_group_row **owned = rows_in(rpc, request->n_owned, request->owned, err);
+    struct sti_group_row **owned = partitions_in(rpc, request->n_owned, request->owned, err);
     struct waiting_member *member = net_arena_alloc(&rpc->arena, 1, sizeof *member);
     if (owned == NULL || member == NULL) {
         return NULL;
     }
 
+    /* A member reports the partitions that it cannot read. Codes are positive in the protocol, and
+     * negative in the broker. */
     for (size_t i = 0; i < request->n_owned; i++) {
         const Streamit__V1__Error *error = request->owned[i]->error;
-        owned[i]->status = error != NULL && (int)error->code > 0 ? -(int)error->code : STI_OK;
+        if (error != NULL && (int)error->code > 0) {
+            owned[i]->status = -(int)error->code;
+        }
     }
 
     member->call = (struct sti_group_poll){
@@ -459,21 +505,19 @@ static struct waiting_member *member_new(struct rpc_call *rpc,
 
 void rpc_poll_assignment_handle(struct rpc_call *rpc)
 {
+    RPC_REQUEST(PollAssignmentRequest, poll_assignment_request)
+
     struct rpc_api *api = rpc->api;
     const struct sti_broker *broker = rpc_broker(api);
     struct sti_err err;
 
-    Streamit__V1__PollAssignmentRequest *request =
-        rpc_unpack(rpc, &streamit__v1__poll_assignment_request__descriptor);
-    if (request == NULL) {
-        rpc_unref(rpc);
-        return;
-    }
-
+    /* member_new sets the error only if the partitions are the cause. */
     (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a request");
     struct waiting_member *member = member_new(rpc, request, &err);
-    member_returns(rpc, request->group, request->member_id);
     int rc = member == NULL ? err.code : STI_OK;
+
+    /* From now on, a closed connection ends this call, which notifies the broker. */
+    member_forget(rpc, request->group, request->member_id);
     rpc_delayed_add(rpc);
 
     if (rc == STI_OK) {
@@ -490,6 +534,7 @@ void rpc_poll_assignment_handle(struct rpc_call *rpc)
         rpc_finish(rpc, rc, &err);
         rpc_unref(rpc);
     } else {
+        /* A close or a drain before this point could not cancel the poll, so check for both. */
         pthread_mutex_lock(&rpc->mu);
         rpc->with_broker = true;
         if (rpc->closed || atomic_load(&api->draining)) {
@@ -504,13 +549,13 @@ void rpc_poll_assignment_handle(struct rpc_call *rpc)
 /* ---- responses of the other calls ---- */
 
 /* CommitOffsetsResponse, FetchOffsetsResponse and ResetOffsetsResponse have the same one field. */
-static void respond_rows(struct rpc_call *rpc, uint32_t count,
-                         const struct sti_group_row *const *rows)
+static void respond_partitions(struct rpc_call *rpc, uint32_t count,
+                               const struct sti_group_row *const *parts)
 {
     Streamit__V1__CommitOffsetsResponse response = STREAMIT__V1__COMMIT_OFFSETS_RESPONSE__INIT;
 
     response.n_partitions = count;
-    response.partitions = rows_out(rpc, count, rows);
+    response.partitions = partitions_out(rpc, count, parts);
     if (response.partitions != NULL) {
         rpc_respond(rpc, &response.base);
     } else {
@@ -521,8 +566,11 @@ static void respond_rows(struct rpc_call *rpc, uint32_t count,
 /* Return a name for a string field, which must be UTF-8. Kafka clients choose any bytes. */
 static char *text(struct rpc_call *rpc, const char *from)
 {
-    if (from == NULL || is_utf8(from)) {
-        return (char *)(from == NULL ? "" : from);
+    if (from == NULL) {
+        return (char *)"";
+    }
+    if (is_utf8(from)) {
+        return (char *)from;
     }
 
     size_t len = strlen(from);
@@ -537,8 +585,10 @@ static char *text(struct rpc_call *rpc, const char *from)
 
 static Streamit__V1__GroupType type_of(const struct sti_group_info *group)
 {
-    return group->kind == STI_GROUP_QUEUE ? STREAMIT__V1__GROUP_TYPE__GROUP_QUEUE
-                                          : STREAMIT__V1__GROUP_TYPE__GROUP_CONSUMER;
+    if (group->kind == STI_GROUP_QUEUE) {
+        return STREAMIT__V1__GROUP_TYPE__GROUP_QUEUE;
+    }
+    return STREAMIT__V1__GROUP_TYPE__GROUP_CONSUMER;
 }
 
 static void respond_list(struct rpc_call *rpc, const struct sti_group_call *call)
@@ -554,6 +604,8 @@ static void respond_list(struct rpc_call *rpc, const struct sti_group_call *call
         return;
     }
 
+    /* Each node lists only its own groups. Without the next node, the client's list would be
+     * incomplete. */
     response.next_node = rpc_leader_hint(rpc, &rpc->arena, call->leader_hint);
     if (response.next_node == NULL) {
         struct sti_err err;
@@ -603,7 +655,7 @@ static bool members_out(struct rpc_call *rpc, const struct sti_group_info *from,
     return true;
 }
 
-static bool progress_out(struct rpc_call *rpc, const struct sti_group_row *row,
+static bool progress_out(struct rpc_call *rpc, const struct sti_group_row *part,
                          Streamit__V1__GroupOffset *out)
 {
     out->queue = net_arena_alloc(&rpc->arena, 1, sizeof *out->queue);
@@ -612,19 +664,19 @@ static bool progress_out(struct rpc_call *rpc, const struct sti_group_row *row,
     }
 
     streamit__v1__queue_progress__init(out->queue);
-    out->queue->delivered_end = row->delivered_end;
-    out->queue->unfinished = row->unfinished;
-    out->queue->dead_waiting = row->dead_waiting;
-    out->queue->dead = row->dead;
-    out->queue->lag_known = sti_group_row_lag(row) >= 0;
-    out->queue->lag = sti_group_row_lag(row);
+    out->queue->delivered_end = part->delivered_end;
+    out->queue->unfinished = part->unfinished;
+    out->queue->dead_waiting = part->dead_waiting;
+    out->queue->dead = part->dead;
+    out->queue->lag_known = sti_group_row_lag(part) >= 0;
+    out->queue->lag = sti_group_row_lag(part);
     return true;
 }
 
 static bool offsets_out(struct rpc_call *rpc, const struct sti_group_info *from,
                         Streamit__V1__DescribeGroupResponse *response)
 {
-    Streamit__V1__GroupPartition **committed = rows_out(rpc, from->row_count, from->rows);
+    Streamit__V1__GroupPartition **committed = partitions_out(rpc, from->row_count, from->rows);
     Streamit__V1__GroupOffset *offsets =
         net_arena_alloc(&rpc->arena, from->row_count + 1u, sizeof *offsets);
 
@@ -663,19 +715,19 @@ static bool waits_out(struct rpc_call *rpc, const struct sti_group_info *from,
     struct rpc_list list = {.arena = &rpc->arena};
     for (uint32_t i = 0; STI_HAS(from, waits) && i < from->wait_count; i++) {
         const struct sti_group_wait *wait = from->waits[i];
-        Streamit__V1__GroupWait *row = rpc_list_add(&list, sizeof *row);
-        if (row == NULL) {
+        Streamit__V1__GroupWait *out = rpc_list_add(&list, sizeof *out);
+        if (out == NULL) {
             return false;
         }
 
-        streamit__v1__group_wait__init(row);
-        row->kind = (Streamit__V1__GroupWaitKind)wait->kind;
-        row->producer_id = wait->producer_id;
-        row->age_ms = wait->age_ms;
-        row->topic = text(rpc, wait->topic);
-        row->partition = wait->partition;
-        row->offset = wait->offset;
-        row->partitions = wait->partition_count;
+        streamit__v1__group_wait__init(out);
+        out->kind = (Streamit__V1__GroupWaitKind)wait->kind;
+        out->producer_id = wait->producer_id;
+        out->age_ms = wait->age_ms;
+        out->topic = text(rpc, wait->topic);
+        out->partition = wait->partition;
+        out->offset = wait->offset;
+        out->partitions = wait->partition_count;
     }
 
     response->waits = (Streamit__V1__GroupWait **)list.rows;
@@ -691,6 +743,8 @@ static void respond_description(struct rpc_call *rpc, const struct sti_group_inf
     response.state = (Streamit__V1__GroupState)from->state;
     response.epoch = from->epoch;
     response.type = type_of(from);
+
+    /* The struct of an older broker ends before these fields. */
     response.member_waits =
         from->struct_size > offsetof(struct sti_group_info, member_waits) && from->member_waits;
 
@@ -703,17 +757,30 @@ static void respond_description(struct rpc_call *rpc, const struct sti_group_inf
         response.rebalances = &rebalances;
     }
 
-    struct sti_err err;
-    int rc =
-        from->kind == STI_GROUP_QUEUE ? rpc_group_settings_describe(rpc, &response, &err) : STI_OK;
-    if (rc != STI_OK) {
-        rpc_finish(rpc, rc, &err);
-    } else if (members_out(rpc, from, &response) && offsets_out(rpc, from, &response) &&
-               waits_out(rpc, from, &response)) {
-        rpc_respond(rpc, &response.base);
-    } else {
-        rpc_no_memory(rpc);
+    if (from->kind == STI_GROUP_QUEUE) {
+        struct sti_err err;
+        int rc = rpc_group_settings_describe(rpc, &response, &err);
+        if (rc != STI_OK) {
+            rpc_finish(rpc, rc, &err);
+            return;
+        }
     }
+
+    if (!members_out(rpc, from, &response)) {
+        goto no_memory;
+    }
+    if (!offsets_out(rpc, from, &response)) {
+        goto no_memory;
+    }
+    if (!waits_out(rpc, from, &response)) {
+        goto no_memory;
+    }
+
+    rpc_respond(rpc, &response.base);
+    return;
+
+no_memory:
+    rpc_no_memory(rpc);
 }
 
 /* Describe a group that does not exist by its settings. Without any, the call fails. */
@@ -725,10 +792,12 @@ static void respond_missing(struct rpc_call *rpc, const struct sti_group_call *c
     response.group = (char *)call->group;
     response.type = STREAMIT__V1__GROUP_TYPE__GROUP_QUEUE;
 
+    /* Every name has the default settings, so only one that was set for this group counts. */
     int rc = rpc_group_settings_describe(rpc, &response, &err);
     for (size_t i = 0; rc == STI_OK && i < response.n_config; i++) {
-        response.settings_only |=
-            response.config[i]->source == STREAMIT__V1__CONFIG_SOURCE__CONFIG_GROUP;
+        if (response.config[i]->source == STREAMIT__V1__CONFIG_SOURCE__CONFIG_GROUP) {
+            response.settings_only = true;
+        }
     }
 
     if (response.settings_only) {
@@ -749,18 +818,25 @@ static void on_response_task(struct sti_task *task)
 {
     const struct sti_group_call *call = &STI_CONTAINER_OF(task, struct operation, response)->call;
     struct rpc_call *rpc = call->user;
-    respond_rows(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
+    respond_partitions(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
     rpc_unref(rpc);
 }
 
 /* Replace a borrowed string, which may be NULL, with a copy. @return false without memory */
 static bool keep_text(struct rpc_call *rpc, const char **borrowed)
 {
-    size_t len = *borrowed == NULL ? 0 : strlen(*borrowed);
-    const char *copy = len > 0 && net_arena_check(&rpc->arena, len, NULL) == STI_OK
-                           ? net_arena_strndup(&rpc->arena, *borrowed, len)
-                           : NULL;
-    if (len > 0 && copy == NULL) {
+    if (*borrowed == NULL || **borrowed == '\0') {
+        *borrowed = NULL;
+        return true;
+    }
+
+    size_t len = strlen(*borrowed);
+    if (net_arena_check(&rpc->arena, len, NULL) != STI_OK) {
+        return false;
+    }
+
+    const char *copy = net_arena_strndup(&rpc->arena, *borrowed, len);
+    if (copy == NULL) {
         return false;
     }
 
@@ -768,24 +844,26 @@ static bool keep_text(struct rpc_call *rpc, const char **borrowed)
     return true;
 }
 
-/* Copy the strings of the rows that are valid only during `done`: the error messages, and the
+/* Copy the strings of the partitions that are valid only during `done`: the error messages, and the
  * metadata of a read. Consecutive errors with one message share a copy.
  * @return false without memory */
-static bool keep_rows(struct rpc_call *rpc, const struct sti_group_call *call)
+static bool keep_partitions(struct rpc_call *rpc, const struct sti_group_call *call)
 {
-    const char *message = NULL, *copy = NULL;
+    const char *message = NULL;
+    const char *copy = NULL;
+
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_group_row *row = call->rows[i];
-        if (row->status != STI_OK && row->message != message) {
-            message = copy = row->message;
+        struct sti_group_row *part = call->rows[i];
+        if (part->status != STI_OK && part->message != message) {
+            message = copy = part->message;
             if (!keep_text(rpc, &copy)) {
                 return false;
             }
         }
 
-        if (row->status != STI_OK) {
-            row->message = copy;
-        } else if (call->operation == STI_GROUP_OFFSETS && !keep_text(rpc, &row->metadata)) {
+        if (part->status != STI_OK) {
+            part->message = copy;
+        } else if (call->operation == STI_GROUP_OFFSETS && !keep_text(rpc, &part->metadata)) {
             return false;
         }
     }
@@ -805,15 +883,17 @@ static void on_called(struct sti_group_call *call)
     } else if (call->status != STI_OK) {
         fail(rpc, call->status, &call->err, call->leader_hint, call->retry_after_ms);
     } else if (call->operation == STI_GROUP_COMMIT || call->operation == STI_GROUP_OFFSETS) {
-        if (call->row_count > INLINE_ROWS_MAX && keep_rows(rpc, call)) {
+        /* A long response would delay other clients on this thread. Without memory for the copies,
+         * it is encoded here all the same. */
+        if (call->row_count > INLINE_OFFSETS_MAX && keep_partitions(rpc, call)) {
             struct operation *op = STI_CONTAINER_OF(call, struct operation, call);
             op->response.run = on_response_task;
             rpc_post(rpc, &op->response);
             return;
         }
-        respond_rows(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
+        respond_partitions(rpc, call->row_count, (const struct sti_group_row *const *)call->rows);
     } else if (call->operation == STI_GROUP_RESET) {
-        respond_rows(rpc, call->groups[0]->row_count, call->groups[0]->rows);
+        respond_partitions(rpc, call->groups[0]->row_count, call->groups[0]->rows);
     } else if (call->operation == STI_GROUP_LIST) {
         respond_list(rpc, call);
     } else if (call->operation == STI_GROUP_DESCRIBE) {
@@ -836,40 +916,54 @@ static void call_begin(struct rpc_call *rpc, const struct sti_group_call *given,
 
     (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a request");
     struct sti_group_call *call = net_arena_alloc(&rpc->arena, 1, sizeof(struct operation));
-    struct sti_group_row **rows = call == NULL ? NULL : rows_in(rpc, count, partitions, &err);
-
-    bool surveys = given->operation == STI_GROUP_LIST || given->operation == STI_GROUP_DESCRIBE ||
-                   given->operation == STI_GROUP_RESET;
-    if (rows != NULL && surveys && net_arena_reserve(&rpc->arena, SURVEY_BYTES, &err) != STI_OK) {
-        rows = NULL;
+    if (call == NULL) {
+        goto refuse;
     }
 
-    int rc = err.code;
-    if (rows != NULL) {
-        *call = *given;
-        call->struct_size = sizeof *call;
-        call->request = &rpc->request;
-        call->rows = rows;
-        call->row_count = (uint32_t)count;
-        call->leader_hint = -1;
-        call->done = on_called;
-        call->user = rpc;
-        sti_err_clear(&err);
-        rc = broker->group_call(rpc->api->broker.self, call, &err);
+    struct sti_group_row **parts = partitions_in(rpc, count, partitions, &err);
+    if (parts == NULL) {
+        goto refuse;
     }
 
+    /* These requests are short, but the broker builds a long list for them. */
+    bool builds_list = given->operation == STI_GROUP_LIST ||
+                       given->operation == STI_GROUP_DESCRIBE ||
+                       given->operation == STI_GROUP_RESET;
+    if (builds_list && net_arena_reserve(&rpc->arena, LISTING_BYTES, &err) != STI_OK) {
+        goto refuse;
+    }
+
+    *call = *given;
+    call->struct_size = sizeof *call;
+    call->request = &rpc->request;
+    call->rows = parts;
+    call->row_count = (uint32_t)count;
+    call->leader_hint = -1;
+    call->done = on_called;
+    call->user = rpc;
+
+    sti_err_clear(&err);
+    int rc = broker->group_call(rpc->api->broker.self, call, &err);
     if (rc != STI_OK) {
         rpc_finish(rpc, rc, &err);
         rpc_unref(rpc);
     }
+    return;
+
+refuse:
+    rpc_finish(rpc, err.code, &err);
+    rpc_unref(rpc);
 }
 
 void rpc_commit_offsets_handle(struct rpc_call *rpc)
 {
     RPC_REQUEST(CommitOffsetsRequest, commit_offsets_request)
+
+    /* The broker uses the transaction after this function returns, so it is in the arena. */
     struct sti_transaction *transaction = NULL;
     if (request->transaction != NULL) {
-        if ((transaction = net_arena_alloc(&rpc->arena, 1, sizeof *transaction)) == NULL) {
+        transaction = net_arena_alloc(&rpc->arena, 1, sizeof *transaction);
+        if (transaction == NULL) {
             rpc_no_memory(rpc);
             rpc_unref(rpc);
             return;
@@ -889,6 +983,9 @@ void rpc_commit_offsets_handle(struct rpc_call *rpc)
 void rpc_fetch_offsets_handle(struct rpc_call *rpc)
 {
     RPC_REQUEST(FetchOffsetsRequest, fetch_offsets_request)
+
+    /* Wait for offsets in open transactions. With an older offset, the client would process records
+     * twice. */
     call_begin(rpc,
                &(struct sti_group_call){.operation = STI_GROUP_OFFSETS,
                                         .flags = STI_GROUP_AWAIT_STABLE,
@@ -899,7 +996,7 @@ void rpc_fetch_offsets_handle(struct rpc_call *rpc)
 void rpc_leave_group_handle(struct rpc_call *rpc)
 {
     RPC_REQUEST(LeaveGroupRequest, leave_group_request)
-    member_returns(rpc, request->group, request->member_id);
+    member_forget(rpc, request->group, request->member_id);
     call_begin(rpc,
                &(struct sti_group_call){.operation = STI_GROUP_LEAVE,
                                         .group = request->group,
@@ -924,10 +1021,12 @@ void rpc_describe_group_handle(struct rpc_call *rpc)
 void rpc_reset_offsets_handle(struct rpc_call *rpc)
 {
     RPC_REQUEST(ResetOffsetsRequest, reset_offsets_request)
+
     Streamit__V1__GroupPartition part = STREAMIT__V1__GROUP_PARTITION__INIT;
     Streamit__V1__GroupPartition *parts[] = {&part};
     part.topic = request->topic;
     part.partition = request->known_partition_case == 0 ? -1 : request->partition;
+
     call_begin(rpc,
                &(struct sti_group_call){
                    .operation = STI_GROUP_RESET,
@@ -941,9 +1040,11 @@ void rpc_reset_offsets_handle(struct rpc_call *rpc)
 void rpc_delete_offsets_handle(struct rpc_call *rpc)
 {
     RPC_REQUEST(DeleteOffsetsRequest, delete_offsets_request)
+
     Streamit__V1__GroupPartition part = STREAMIT__V1__GROUP_PARTITION__INIT;
     Streamit__V1__GroupPartition *parts[] = {&part};
     part.topic = request->topic;
+
     call_begin(
         rpc,
         &(struct sti_group_call){.operation = STI_GROUP_DELETE_OFFSETS, .group = request->group}, 1,

@@ -49,6 +49,7 @@ static serving_status current(const struct rpc_api *api)
 
 static bool known_service(const char *service)
 {
+    /* In gRPC's health protocol, the empty name means the whole server. */
     return service[0] == '\0' || strcmp(service, "streamit.v1.StreamIt") == 0;
 }
 
@@ -57,10 +58,15 @@ void rpc_health_check_handle(struct rpc_call *rpc)
     struct sti_err err;
     Grpc__Health__V1__HealthCheckRequest *request =
         rpc_unpack(rpc, &grpc__health__v1__health_check_request__descriptor);
-    if (request != NULL && !known_service(request->service)) {
+    if (request == NULL) {
+        rpc_unref(rpc);
+        return;
+    }
+
+    if (!known_service(request->service)) {
         (void)sti_err_set(&err, STI_E_NOT_FOUND, "unknown service %.128s", request->service);
         rpc_finish(rpc, STI_E_NOT_FOUND, &err);
-    } else if (request != NULL) {
+    } else {
         Grpc__Health__V1__HealthCheckResponse response =
             GRPC__HEALTH__V1__HEALTH_CHECK_RESPONSE__INIT;
         response.status = current(rpc->api);
@@ -74,12 +80,14 @@ static void watch_send(struct watch *watch)
 {
     struct rpc_call *rpc = watch->rpc;
     Grpc__Health__V1__HealthCheckResponse response = GRPC__HEALTH__V1__HEALTH_CHECK_RESPONSE__INIT;
-    uint8_t bytes[16]; /* a small number */
+    uint8_t bytes[16]; /* the message has only one small number */
 
+    /* Unlike Check, Watch does not fail for an unknown service: the protocol keeps it open. */
     response.status = watch->known ? current(rpc->api) : SERVICE_UNKNOWN;
 
     pthread_mutex_lock(&rpc->mu);
-    if (!rpc->closed && !rpc->finished && !watch->writing && watch->sent != (int)response.status) {
+    bool can_write = !rpc->closed && !rpc->finished && !watch->writing;
+    if (can_write && watch->sent != (int)response.status) {
         struct sti_slice message =
             sti_slice_borrow(bytes, protobuf_c_message_pack(&response.base, bytes));
         watch->writing = rpc_send(rpc, &message, 1) == STI_OK;
@@ -93,9 +101,12 @@ static void watch_send(struct watch *watch)
 void rpc_health_watch_sent(struct rpc_call *rpc)
 {
     struct watch *watch = rpc->state;
+
     pthread_mutex_lock(&rpc->mu);
     watch->writing = false;
     pthread_mutex_unlock(&rpc->mu);
+
+    /* The status may have changed during the write. */
     watch_send(watch);
 }
 
@@ -111,6 +122,7 @@ void rpc_health_watch_closed(struct rpc_call *rpc)
     }
     pthread_mutex_unlock(&list->mu);
 
+    /* Whoever removes the watch from the list ends the stream: this function or rpc_watches_end. */
     if (listed) {
         rpc_stream_end(rpc, STI_E_CANCELLED, NULL);
     }
@@ -169,21 +181,23 @@ void rpc_health_watch_handle(struct rpc_call *rpc)
     struct rpc_watch_list *list = rpc->api->watches;
     Grpc__Health__V1__HealthCheckRequest *request =
         rpc_unpack(rpc, &grpc__health__v1__health_check_request__descriptor);
-
-    struct watch *watch = request == NULL ? NULL : net_arena_alloc(&rpc->arena, 1, sizeof *watch);
-    if (request != NULL && watch == NULL) {
-        rpc_no_memory(rpc);
+    if (request == NULL) {
+        rpc_unref(rpc);
+        return;
     }
 
+    struct watch *watch = net_arena_alloc(&rpc->arena, 1, sizeof *watch);
     if (watch == NULL) {
+        rpc_no_memory(rpc);
         rpc_unref(rpc);
         return;
     }
 
     *watch = (struct watch){.rpc = rpc, .known = known_service(request->service), .sent = -1};
     rpc->state = watch;
-    rpc_ref(rpc); /* until this function is done with it */
 
+    /* Once the watch is listed, another thread can end it and drop the list's reference. */
+    rpc_ref(rpc);
     if (enlist(list, watch)) {
         watch_send(watch);
     } else {
@@ -213,10 +227,10 @@ void rpc_watches_end(struct rpc_api *api)
     pthread_mutex_lock(&list->mu);
     list->ended = true;
 
+    /* If the timer has fired, wait for poll_state, which uses the list. */
     if (list->armed && api->host->timer_cancel(api->host->ctx, &list->timer)) {
         list->armed = false;
     }
-
     while (list->armed) {
         pthread_cond_wait(&list->cond, &list->mu);
     }

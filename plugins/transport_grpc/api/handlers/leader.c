@@ -31,15 +31,19 @@ static bool dialed_address(const struct rpc_call *rpc, char host[RPC_HOST_SIZE],
     }
 
     memcpy(host, rpc->authority, len + 1);
+
+    /* The last colon begins the port, unless it is a part of an IPv6 address. */
     char *colon = strrchr(host, ':');
     bool bare_ipv6 = colon != NULL && host[0] != '[' && strchr(host, ':') != colon;
-
     bool has_port = colon != NULL && !bare_ipv6 && colon[1] != '\0' && strchr(colon, ']') == NULL;
     if (has_port) {
         char *end;
         long number = strtol(colon + 1, &end, 10);
-        if (*end == '\0' && number > 0 && number <= 65535) {
-            *port = rpc->api->conf->advertised_port > 0 ? *port : (int32_t)number;
+        if (*end == '\0' && number > 0 && number <= UINT16_MAX) {
+            /* A configured port overrides the dialed one. */
+            if (rpc->api->conf->advertised_port <= 0) {
+                *port = (int32_t)number;
+            }
             *colon = '\0';
         }
     }
@@ -50,6 +54,7 @@ static bool dialed_address(const struct rpc_call *rpc, char host[RPC_HOST_SIZE],
         host[len - 2] = '\0';
     }
 
+    /* The client has chosen these bytes, and they go into a string field. */
     return rpc_text_valid((const uint8_t *)host, strlen(host));
 }
 
@@ -59,6 +64,7 @@ bool rpc_node_address(const struct rpc_call *rpc, int32_t node_id, char host[RPC
     const struct rpc_api *api = rpc->api;
     const struct sti_broker *broker = rpc_broker(api);
     struct sti_node_info node = {.struct_size = sizeof node};
+
     if (node_id != api->host->node->node_id) {
         bool known =
             broker->find_node(api->broker.self, &rpc->request, node_id, host, &node) == STI_OK;
@@ -77,13 +83,14 @@ char *rpc_leader_hint(const struct rpc_call *rpc, struct net_arena *arena, int32
 {
     char host[RPC_HOST_SIZE];
     int32_t port;
-    char *out = NULL;
-
-    if (node_id >= 0 && rpc_node_address(rpc, node_id, host, &port)) {
-        out = net_arena_alloc(arena, 1, sizeof host + 16);
+    if (node_id < 0 || !rpc_node_address(rpc, node_id, host, &port)) {
+        return NULL;
     }
+
+    size_t size = sizeof host + 16; /* with room for brackets and the port */
+    char *out = net_arena_alloc(arena, 1, size);
     if (out != NULL) {
-        address_format(out, sizeof host + 16, host, port);
+        address_format(out, size, host, port);
     }
     return out;
 }
@@ -97,18 +104,13 @@ int rpc_locate(const struct rpc_api *api, struct sti_location *location)
 
 void rpc_find_leader_handle(struct rpc_call *rpc)
 {
+    RPC_REQUEST(FindLeaderRequest, find_leader_request)
+
     struct rpc_api *api = rpc->api;
     struct sti_node_info node = {.struct_size = sizeof node};
     Streamit__V1__FindLeaderResponse response = STREAMIT__V1__FIND_LEADER_RESPONSE__INIT;
     char host[RPC_HOST_SIZE];
     struct sti_err err;
-
-    Streamit__V1__FindLeaderRequest *request =
-        rpc_unpack(rpc, &streamit__v1__find_leader_request__descriptor);
-    if (request == NULL) {
-        rpc_unref(rpc);
-        return;
-    }
 
     sti_err_clear(&err);
     int rc = rpc_broker(api)->find_leader(api->broker.self, &rpc->request, request->topic,

@@ -43,31 +43,47 @@ int rpc_produce_read(struct rpc_call *rpc, struct net_arena *arena, enum rpc_pro
             (unsigned long long)len, (unsigned long long)max);
     }
 
-    /* A message may outlive its call only if it stays charged, which only a transport can do. */
-    bool may_share = count == 1 && payload->account == NULL;
     int rc = rpc_produce_decode(arena, kind, spans, count,
                                 (size_t)api->conf->partitions_per_call_max, out, err);
-    if (rc == STI_OK && (*out)->by_key &&
-        (rc = rpc_produce_split(rpc, arena, *out, err)) != STI_OK) {
-        *out = NULL;
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    for (uint32_t i = 0; rc == STI_OK && i < (*out)->call.row_count; i++) {
-        const struct rpc_produce_partition *partition = &(*out)->partitions[i];
-        (*out)->slow = (*out)->slow || (*out)->record_bytes > RPC_INLINE_BYTES ||
-                       (partition->record_count > 0 && partition->codec != STI_CODEC_NONE);
+    struct rpc_produce *produce = *out;
+    if (produce->by_key) {
+        rc = rpc_produce_split(rpc, arena, produce, err);
+        if (rc != STI_OK) {
+            *out = NULL;
+            return rc;
+        }
+    }
+
+    /* A message may outlive its call only if it stays charged, which only a transport can do. */
+    bool may_share = count == 1 && payload->account == NULL;
+    for (uint32_t i = 0; i < produce->call.row_count; i++) {
+        const struct rpc_produce_partition *partition = &produce->partitions[i];
+
+        bool compresses = partition->record_count > 0 && partition->codec != STI_CODEC_NONE;
+        if (compresses || produce->record_bytes > RPC_INLINE_BYTES) {
+            produce->slow = true;
+        }
+
+        /* This lets the broker replicate the batch straight from the receive buffer. */
         if (may_share && partition->data.slice_count == 1) {
             net_arena_share(arena, (struct sti_slice *)(uintptr_t)partition->data.slices, spans);
         }
     }
 
-    return rc;
+    return STI_OK;
 }
 
 int rpc_produce_check_ids(const struct rpc_produce *produce, uint64_t last_id, uint64_t through,
                           uint64_t last_answered, struct sti_err *err)
 {
-    unsigned long long id = produce->id, answered = produce->answered;
+    unsigned long long id = produce->id;
+    unsigned long long answered = produce->answered;
+
+    /* Responses are cumulative: `through` stands for all lower ids too. */
     if (id <= last_id) {
         return sti_err_set(
             err, STI_E_INVALID_ARGUMENT,
@@ -75,6 +91,8 @@ int rpc_produce_check_ids(const struct rpc_produce *produce, uint64_t last_id, u
             (unsigned long long)last_id);
     }
 
+    /* `answered` lets a partition continue after a failure (stream_order.c), so it must name a
+     * response that the client can have read. */
     if (answered > through) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT,
                            "ProduceStreamRequest.answered: %llu, but the last response was %llu",
@@ -110,24 +128,29 @@ static void on_response_task(struct sti_task *task)
 {
     struct rpc_produce *produce = STI_CONTAINER_OF(task, struct rpc_produce, fair_task.task);
     struct rpc_call *rpc = produce->rpc;
-    uint64_t owner = produce->fair_task.client_key, began_us = rpc_work_begin(rpc);
+    uint64_t client_key = produce->fair_task.client_key;
+    uint64_t began_us = rpc_work_begin(rpc);
 
     produce->respond(&produce->call); /* it may free `produce` */
     rpc_work_end(rpc, began_us);
-    fair_queue_leave(&rpc->api->fair_queue, owner);
+    fair_queue_leave(&rpc->api->fair_queue, client_key);
     rpc_unref(rpc);
 }
 
 /* This can run on the thread that replicates for all clients. A client can cause many errors
- * cheaply, and they take long to encode. So such a response waits for a turn of the client. */
+ * cheaply, and they take long to encode. So such a response waits in the fair queue. */
 static void on_done(struct sti_produce *call)
 {
     struct rpc_produce *produce = STI_CONTAINER_OF(call, struct rpc_produce, call);
+
     uint32_t errors = 0;
     for (uint32_t i = 0; i < call->row_count && errors <= INLINE_ERRORS_MAX; i++) {
-        errors += call->rows[i]->status != STI_OK;
+        if (call->rows[i]->status != STI_OK) {
+            errors++;
+        }
     }
 
+    /* Within rpc_produce_submit, this thread is already working for the same client. */
     if (errors <= INLINE_ERRORS_MAX || call == submitting) {
         produce->respond(call);
         return;
@@ -153,6 +176,8 @@ void rpc_produce_bind(struct rpc_call *rpc, struct rpc_produce *produce,
 int rpc_produce_submit(struct rpc_produce *produce, struct sti_err *err)
 {
     struct rpc_api *api = produce->rpc->api;
+
+    /* The broker may complete the call before it returns. on_done detects that by `submitting`. */
     submitting = &produce->call;
     int rc = rpc_broker(api)->produce(api->broker.self, &produce->call, err);
     submitting = NULL;
@@ -160,44 +185,46 @@ int rpc_produce_submit(struct rpc_produce *produce, struct sti_err *err)
 }
 
 static bool result_fill(struct rpc_call *rpc, struct net_arena *arena,
-                        const struct sti_produce_row *row, Streamit__V1__ProduceResult *out)
+                        const struct sti_produce_row *part, Streamit__V1__ProduceResult *out)
 {
     streamit__v1__produce_result__init(out);
-    out->topic = (char *)row->topic;
-    out->partition = row->partition;
-    out->base_offset = row->base_offset;
-    out->leader_epoch = row->leader_epoch;
-    out->replicas = row->replicas;
-    out->replicas_synced = row->replicas_synced;
-    out->log_start = row->log_start;
-    out->append_time_ms = row->append_time_ms;
+    out->topic = (char *)part->topic;
+    out->partition = part->partition;
+    out->base_offset = part->base_offset;
+    out->leader_epoch = part->leader_epoch;
+    out->replicas = part->replicas;
+    out->replicas_synced = part->replicas_synced;
+    out->log_start = part->log_start;
+    out->append_time_ms = part->append_time_ms;
 
-    bool plain = STI_CONTAINER_OF(row, const struct rpc_produce_partition, data)->has_producer;
-    if (row->status == STI_OK || (row->status == STI_E_IDEMPOTENT_REPLAY && plain)) {
+    /* A duplicate is already stored. For a producer of plain records, that is an ordinary
+     * success. */
+    bool plain = STI_CONTAINER_OF(part, const struct rpc_produce_partition, data)->has_producer;
+    if (part->status == STI_OK || (part->status == STI_E_IDEMPOTENT_REPLAY && plain)) {
         return true;
     }
 
-    out->error = rpc_error_new(arena, row->status, &row->err);
+    out->error = rpc_error_new(arena, part->status, &part->err);
     if (out->error == NULL) {
         return false;
     }
 
-    rpc_error_retry(out->error, row->retry_after_ms);
-    out->error->bytes_needed = row->bytes_needed;
+    rpc_error_retry(out->error, part->retry_after_ms);
+    out->error->bytes_needed = part->bytes_needed;
 
-    if (row->log_end >= 0) {
+    if (part->log_end >= 0) {
         out->known_log_end_case = STREAMIT__V1__PRODUCE_RESULT__KNOWN_LOG_END_LOG_END;
-        out->log_end = row->log_end;
+        out->log_end = part->log_end;
     }
 
-    if (row->refused_record >= 0) {
+    if (part->refused_record >= 0) {
         out->known_refused_record_case =
             STREAMIT__V1__PRODUCE_RESULT__KNOWN_REFUSED_RECORD_REFUSED_RECORD;
-        out->refused_record = row->refused_record;
+        out->refused_record = part->refused_record;
     }
 
-    if (row->status == STI_E_NOT_LEADER) {
-        char *hint = rpc_leader_hint(rpc, arena, row->leader_hint);
+    if (part->status == STI_E_NOT_LEADER) {
+        char *hint = rpc_leader_hint(rpc, arena, part->leader_hint);
         if (hint != NULL) {
             out->error->leader_hint = hint;
         }
@@ -244,8 +271,8 @@ static void on_produced(struct sti_produce *call)
      * the response. */
     rpc_payload_release(&rpc->payload);
     rpc_batches_free(&unary->batches);
-    response.n_partitions = call->row_count;
 
+    response.n_partitions = call->row_count;
     response.partitions = rpc_produce_results(rpc, &rpc->arena, call);
     if (response.partitions == NULL) { /* the batches may be stored, so report an unknown outcome */
         rpc_finish(rpc, STI_E_INTERNAL, NULL);
@@ -298,9 +325,13 @@ static void on_task(struct sti_task *task)
 {
     struct unary *unary = (struct unary *)(void *)task;
     struct rpc_call *rpc = unary->rpc;
+
+    /* A long message has not been decoded yet. */
     if (unary->produce != NULL || decode(rpc, unary)) {
         submit(rpc, unary);
     }
+
+    /* The broker has this call, or it has failed. Later calls can no longer overtake it. */
     rpc_conn_order_resume(rpc);
 }
 
@@ -320,6 +351,7 @@ void rpc_produce_handle(struct rpc_call *rpc)
     }
 
     if (is_long || unary->produce->slow) {
+        /* Suspend before posting, because the task may resume the connection at once. */
         unary->task.run = on_task;
         rpc_conn_order_suspend(rpc);
         rpc_post(rpc, &unary->task);

@@ -12,7 +12,7 @@
  *         max_message_bytes */
 int rpc_produce_read(struct rpc_call *rpc, struct net_arena *arena, enum rpc_produce_kind kind,
                      struct rpc_payload *payload, struct rpc_produce **out, struct sti_err *err);
-/* partitioner.c: replace each row with `by_key` by the rows of its partitions. rpc_produce_read
+/* partitioner.c: replace each entry with `by_key` by one for each partition. rpc_produce_read
  * calls it.
  * @return STI_OK, STI_E_RESOURCE_EXHAUSTED (partitions_per_call_max), STI_E_THROTTLED,
  *         STI_E_NO_MEMORY */
@@ -26,8 +26,8 @@ int rpc_produce_check_ids(const struct rpc_produce *produce, uint64_t last_id, u
  * this on the executor. @return as rpc_records_encode */
 int rpc_produce_encode(struct rpc_call *rpc, struct net_arena *arena, struct rpc_produce *produce,
                        struct rpc_batches *batches, struct sti_err *err);
-/* Build the result messages of a completed call. They point into its rows. @return NULL if memory
- * has run out */
+/* Build the result messages of a completed call. They point into its partitions. @return NULL if
+ * memory has run out */
 Streamit__V1__ProduceResult **rpc_produce_results(struct rpc_call *rpc, struct net_arena *arena,
                                                   const struct sti_produce *call);
 /* Fill in the rest of the call. `respond` runs after its `done`, at once or on the executor. */

@@ -2,24 +2,24 @@
  * responses.
  *
  *     received -> queued -> runner: decode, encode records, admission, sequence numbers
- *              -> broker -> done (any thread) -> answered -> written, one message at a time
+ *              -> broker -> done (any thread) -> completed -> written, one message at a time
  *
  * Order. Messages are queued as they are read. Only one thread at a time, the runner, takes them
  * from the queue, so they reach the broker in that order. If the runner would have to wait for
  * admission or do long work, it passes its role to the executor and returns; `busy` stays set.
  *
  * Responses. While a message is being written, further results are collected for the next one.
- * Results that arrive on a network thread wait for rpc_later, so requests that arrived together are
- * answered together. Another thread, such as one that has synced the log, writes its result itself
+ * Results that arrive on a network thread wait for rpc_later, so requests that arrived together get
+ * one response. Another thread, such as one that has synced the log, writes its result itself
  * if the transport allows that.
  *
  * Backpressure. A request counts from when it is read until its response is written. Reading stops
  * at stream_requests_max, when two requests wait for the runner, while the window is full
- * (produce_window.h), or while the broker admits nothing.
- * So a client that does not read its responses cannot send more. While the client holds
- * over half of its share of memory, a stream has one request at a time. A request for which the
- * share has no room is tried again after growing pauses. After about 5 s it ends the stream with
- * THROTTLED, because the memory may be held by other requests that wait too.
+ * (produce_window.h), or while the broker admits nothing. So a client that does not read its
+ * responses cannot send more. While the client uses over half of its memory limit, a stream has one
+ * request at a time. A request that does not fit within that limit is tried again after growing
+ * pauses. After about 5 s it ends the stream with THROTTLED, because the memory may belong to other
+ * requests that wait too.
  *
  * The end. `ended` is set by the client's half-close, an invalid message, a drain, or the loss of
  * the call. The stream always waits for the requests that the broker has. It then sends its status
@@ -40,9 +40,9 @@ enum { WINDOW_BASE_BYTES = 8 << 20 };
 /* One request. */
 struct item {
     struct stream *stream;
-    struct list_node node; /* in `queued`, `open` or `answered` */
+    struct list_node node; /* in `queued`, `open` or `completed` */
     struct net_arena arena;
-    struct rpc_payload payload; /* until answered */
+    struct rpc_payload payload; /* until the broker is done */
     struct rpc_produce *produce;
     struct rpc_batches batches;
     uint64_t bytes; /* its part of the window */
@@ -59,8 +59,10 @@ struct stream {
     struct item *current; /* the item that the runner has started; only the runner uses it */
     /* This and the next fields: @locks rpc->mu */
     struct sti_timer pause; /* continues the runner when `current` has waited for memory */
-    struct list queued, open, answered;
-    uint32_t queued_count, answered_count;
+    struct list queued;     /* wait for the runner */
+    struct list open;       /* decoded and without a result, in the order of their ids */
+    struct list completed;  /* have a result that is not sent yet */
+    uint32_t queued_count, completed_count;
     uint32_t count;         /* requests whose response is not written yet */
     uint32_t writing_count; /* those of them in the message that is being written */
     bool reading, busy, writing, ended, settled;
@@ -90,6 +92,9 @@ static struct item *item_of(struct list_node *node)
 static struct item *item_new(struct stream *stream)
 {
     struct rpc_call *rpc = stream->rpc;
+
+    /* Each request has its own arena. That of the call would grow for as long as the stream
+     * lasts. */
     struct net_arena arena = {.account = rpc->arena.account,
                               .message_bytes = rpc_payload_len(&rpc->payload)};
 
@@ -104,6 +109,8 @@ static struct item *item_new(struct stream *stream)
     item->payload = rpc->payload;
     item->bytes = rpc_payload_len(&item->payload);
     rpc->payload = (struct rpc_payload){.count = 0};
+
+    /* Requests overlap, so each needs its own arrival time and retry delay. */
     item->request = rpc->request;
     item->request.received_us = sti_now_us(rpc->api->host);
     item->request.retry_after_ms = &item->retry_after_ms;
@@ -120,6 +127,8 @@ static void item_release(struct item *item)
 static void item_free(struct item *item)
 {
     item_release(item);
+
+    /* The item is inside its arena, so free the arena through a copy. */
     struct net_arena arena = item->arena;
     net_arena_fini(&arena);
 }
@@ -146,7 +155,7 @@ static void drop_all(struct stream *stream, struct list *list, uint32_t *count)
     *count = 0;
 }
 
-/* Stop reading, and end with `code` once all requests are answered. The first reason counts.
+/* Stop reading, and end with `code` once all requests have a response. The first reason counts.
  * @locks rpc->mu held */
 static void end_locked(struct stream *stream, int code, const struct sti_err *err)
 {
@@ -159,50 +168,73 @@ static void end_locked(struct stream *stream, int code, const struct sti_err *er
     }
 }
 
+/* @locks rpc->mu held */
+static bool has_requests(const struct stream *stream)
+{
+    return !list_is_empty(&stream->queued) || !list_is_empty(&stream->open) ||
+           !list_is_empty(&stream->completed);
+}
+
 /* End the call when nothing is left to do. Unlocks rpc->mu; the stream may be gone afterwards. */
 static void settle_unlock(struct stream *stream)
 {
     struct rpc_call *rpc = stream->rpc;
-    bool settled = stream->ended && !stream->busy && !stream->writing && !stream->settled &&
-                   list_is_empty(&stream->queued) && list_is_empty(&stream->open) &&
-                   list_is_empty(&stream->answered);
-    if (settled) {
-        stream->settled = true;
-        rpc_order_table_fini(&stream->orders);
-        if (rpc->closed) { /* the client is gone */
-            rpc_metrics_count(rpc, STI_E_CANCELLED, 0);
-        } else {
-            rpc_finish(rpc, stream->end_code, &stream->end_err);
-        }
+
+    bool is_idle = !stream->busy && !stream->writing;
+    if (!stream->ended || !is_idle || stream->settled || has_requests(stream)) {
+        pthread_mutex_unlock(&rpc->mu);
+        return;
+    }
+
+    stream->settled = true;
+    rpc_order_table_fini(&stream->orders);
+    if (rpc->closed) { /* the client is gone */
+        rpc_metrics_count(rpc, STI_E_CANCELLED, 0);
+    } else {
+        rpc_finish(rpc, stream->end_code, &stream->end_err);
     }
     pthread_mutex_unlock(&rpc->mu);
 
-    if (settled) {
-        rpc_delayed_remove(rpc);
-        rpc_unref(rpc);
-    }
+    /* This may free the call with its lock, so it comes after the unlock. */
+    rpc_delayed_remove(rpc);
+    rpc_unref(rpc);
 }
 
 /* ---- reading ---- */
 
-/* @locks rpc->mu held */
+/* Read the next request, unless backpressure applies. @locks rpc->mu held */
 static void read_start(struct stream *stream)
 {
     struct rpc_call *rpc = stream->rpc;
-    if (!stream->reading && !stream->ended && stream->queued_count < QUEUED_MAX &&
-        (int64_t)stream->count < rpc->api->conf->stream_requests_max &&
-        !produce_window_is_full(&stream->window, WINDOW_BASE_BYTES) &&
-        (stream->count == 0 || !pool_is_tight(rpc->arena.account))) {
-        stream->reading = true;
-        rpc->wire->read(rpc);
+    if (stream->reading || stream->ended) {
+        return;
     }
+
+    bool too_many = stream->queued_count >= QUEUED_MAX ||
+                    (int64_t)stream->count >= rpc->api->conf->stream_requests_max;
+    if (too_many || produce_window_is_full(&stream->window, WINDOW_BASE_BYTES)) {
+        return;
+    }
+
+    /* A stream without requests always reads, because no response would make it read again. */
+    if (stream->count > 0 && pool_is_tight(rpc->arena.account)) {
+        return;
+    }
+
+    stream->reading = true;
+    rpc->wire->read(rpc);
 }
 
 void rpc_produce_stream_received(struct rpc_call *rpc)
 {
     struct stream *stream = rpc->state;
+
+    /* A stream can outlive its credentials, so each request checks them. */
     struct sti_err err;
-    int rc = rpc->payload.count == 0 ? STI_OK : rpc_context_recheck(rpc, &err);
+    int rc = STI_OK;
+    if (rpc->payload.count != 0) {
+        rc = rpc_context_recheck(rpc, &err);
+    }
 
     pthread_mutex_lock(&rpc->mu);
     stream->reading = false;
@@ -231,14 +263,16 @@ void rpc_produce_stream_received(struct rpc_call *rpc)
     }
 
     read_start(stream);
-    bool busy = stream->busy;
-    stream->busy = true;
-    if (busy) {
+
+    /* A runner that is active will find the request in the queue. */
+    if (stream->busy) {
         settle_unlock(stream);
-    } else {
-        pthread_mutex_unlock(&rpc->mu);
-        run_from(stream, ON_ARRIVAL);
+        return;
     }
+
+    stream->busy = true;
+    pthread_mutex_unlock(&rpc->mu);
+    run_from(stream, ON_ARRIVAL);
 }
 
 /* ---- responding ---- */
@@ -258,9 +292,9 @@ static bool pack_responses(struct stream *stream, struct net_arena *arena, uint6
     }
 
     size_t bytes = 0;
-    struct item *item = item_of(list_first(&stream->answered));
+    struct item *item = item_of(list_first(&stream->completed));
     for (; item != NULL && (response.n_results == 0 || bytes < RESPONSE_BYTES_MAX);
-         item = item_of(list_next(&stream->answered, &item->node))) {
+         item = item_of(list_next(&stream->completed, &item->node))) {
         Streamit__V1__ProduceStreamResult *result = &results[response.n_results];
         streamit__v1__produce_stream_result__init(result);
         result->id = item->produce->id;
@@ -275,13 +309,14 @@ static bool pack_responses(struct stream *stream, struct net_arena *arena, uint6
         response.results[response.n_results++] = result;
     }
 
-    /* Requests that do not fit are not reported as answered yet. */
-    for (; item != NULL; item = item_of(list_next(&stream->answered, &item->node))) {
+    /* `through` must stay below the requests whose results did not fit. */
+    for (; item != NULL; item = item_of(list_next(&stream->completed, &item->node))) {
         through = MIN(through, item->produce->id - 1);
     }
 
     *count = response.n_results;
-    response.through = stream->through = MAX(stream->through, through);
+    stream->through = MAX(stream->through, through);
+    response.through = stream->through;
     return rpc_pack(arena, &response.base, out);
 }
 
@@ -301,42 +336,46 @@ static void write_start(struct stream *stream)
     struct net_arena arena = {.blocks = NULL};
     struct sti_slice message;
 
-    if (stream->writing || rpc->flush_listed || list_is_empty(&stream->answered)) {
+    /* In the first two cases, rpc_produce_stream_sent or rpc_later calls this again. */
+    if (stream->writing || rpc->flush_listed || list_is_empty(&stream->completed)) {
         return;
     }
 
     if (rpc->closed) {
-        drop_all(stream, &stream->answered, &stream->answered_count);
+        drop_all(stream, &stream->completed, &stream->completed_count);
         return;
     }
 
-    size_t count = stream->answered_count;
-    uint64_t through = !list_is_empty(&stream->open)
-                           ? item_of(list_first(&stream->open))->produce->id - 1
-                           : stream->last_id;
+    /* Requests complete in any order, so `through` ends before the oldest open one. */
+    uint64_t through = stream->last_id;
+    if (!list_is_empty(&stream->open)) {
+        through = item_of(list_first(&stream->open))->produce->id - 1;
+    }
 
+    size_t count = stream->completed_count;
     bool packed = pack_responses(stream, &arena, through, &count, &message);
     if (!packed || rpc_send(rpc, &message, 1) != STI_OK) {
-        /* End the stream: the client must not count a request as answered whose result it never
+        /* End the stream: the client must not count a request as complete whose result it never
          * gets. */
         net_arena_fini(&arena);
-        drop_all(stream, &stream->answered, &stream->answered_count);
+        drop_all(stream, &stream->completed, &stream->completed_count);
         stream->ended = false; /* UNAUTHENTICATED would imply that they had no effect */
         end_locked(stream, STI_E_NO_MEMORY, NULL);
         return;
     }
 
     net_arena_fini(&arena);
-    uint64_t now_us = sti_now_us(rpc->api->host);
 
+    uint64_t now_us = sti_now_us(rpc->api->host);
     for (size_t i = 0; i < count; i++) {
-        struct item *item = item_of(list_pop_front(&stream->answered));
+        struct item *item = item_of(list_pop_front(&stream->completed));
         sti_histogram_record(rpc_metrics_of(rpc)->latency_us, now_us - item->request.received_us);
         produce_window_leave(&stream->window, item->bytes, now_us);
         item_free(item);
     }
 
-    stream->answered_count -= (uint32_t)count;
+    /* The requests still count against stream_requests_max until the message is written. */
+    stream->completed_count -= (uint32_t)count;
     stream->writing_count = (uint32_t)count;
     stream->writing = true;
 }
@@ -352,7 +391,7 @@ void rpc_produce_stream_sent(struct rpc_call *rpc)
     settle_unlock(stream);
 }
 
-/* @locks rpc->mu held */
+/* Ask the transport to call rpc_later. @return false if it will not. @locks rpc->mu held */
 static bool flush_later(struct rpc_call *rpc)
 {
     rpc->flush_listed = rpc->wire->later(rpc);
@@ -374,9 +413,10 @@ static void on_produced(struct sti_produce *call)
     pthread_mutex_lock(&rpc->mu);
     rpc_order_table_drop(item->produce);
     list_remove(&item->node);
-    list_push_back(&stream->answered, &item->node);
-    stream->answered_count++;
+    list_push_back(&stream->completed, &item->node);
+    stream->completed_count++;
 
+    /* Wait for rpc_later if possible, so that more results join this message. */
     if (stream->writing || rpc->flush_listed || !flush_later(rpc)) {
         write_start(stream);
     }
@@ -407,6 +447,7 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
     if (rc != STI_OK) {
         return rc;
     }
+
     if (item->produce->call.transaction != NULL) {
         atomic_store_explicit(&rpc->transactional, true, memory_order_relaxed);
     }
@@ -419,12 +460,16 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
     if (rc == STI_OK) {
         rc = rpc_order_table_take(&stream->orders, item->produce,
                                   (size_t)conf->stream_partitions_max, err);
+
+        /* The table lasts as long as the stream, so the call is charged for it, not the request. */
         net_arena_cover(&rpc->arena, stream->orders.bytes);
     }
 
     if (rc == STI_OK) {
         stream->last_id = item->produce->id;
         stream->last_answered = item->produce->answered;
+
+        /* rpc_produce_stream_closed has marked only the requests that were open then. */
         item->request.cancelled = rpc->closed;
         list_push_back(&stream->open, &item->node);
         item->opened = true;
@@ -434,7 +479,7 @@ static int decode(struct stream *stream, struct item *item, struct sti_err *err)
 }
 
 /* End the stream because of an invalid message, or for lack of memory. Neither it nor later
- * messages are answered. */
+ * messages get a response. */
 static void refuse(struct stream *stream, struct item *item, int rc, const struct sti_err *err)
 {
     struct rpc_call *rpc = stream->rpc;
@@ -443,7 +488,7 @@ static void refuse(struct stream *stream, struct item *item, int rc, const struc
 
     pthread_mutex_lock(&rpc->mu);
     if (stream->end_code == STI_OK) {
-        stream->ended = false; /* after a half-close, OK would imply that all were answered */
+        stream->ended = false; /* after a half-close, OK would imply that all got a response */
     }
 
     end_locked(stream, rc, err);
@@ -469,11 +514,13 @@ static void submit(struct item *item)
         return; /* the item may be gone */
     }
 
+    /* The broker has refused the whole request. Report that for each partition, so that the stream
+     * can continue. */
     for (uint32_t i = 0; i < call->row_count; i++) {
-        struct sti_produce_row *row = call->rows[i];
-        row->status = rc;
-        row->err = err;
-        row->retry_after_ms = item->retry_after_ms;
+        struct sti_produce_row *part = call->rows[i];
+        part->status = rc;
+        part->err = err;
+        part->retry_after_ms = item->retry_after_ms;
     }
 
     on_produced(call);
@@ -525,9 +572,12 @@ static bool wait_for_memory(struct stream *stream, struct item *item)
 }
 
 /* End a pause now. @locks rpc->mu held */
-static void pause_cut(struct stream *stream)
+static void end_pause(struct stream *stream)
 {
     const struct sti_host *host = stream->rpc->api->host;
+
+    /* The timer's task is the runner, so it must still run. If the timer cannot be cancelled, it
+     * has already fired. */
     if (stream->pause.task.run != NULL && host->timer_cancel(host->ctx, &stream->pause)) {
         stream->pause = (struct sti_timer){.task.run = on_pause_over};
         host->timer_arm(host->ctx, &stream->pause, 0);
@@ -542,13 +592,19 @@ static bool advance(struct stream *stream, struct item *item, enum place place)
     int rc = STI_OK;
 
     sti_err_clear(&err);
+
     bool is_long = place == ON_ARRIVAL &&
                    rpc_produce_is_long(rpc_payload_slices(&item->payload), item->payload.count);
-    if (!is_long && item->produce == NULL) {
-        rc = decode(stream, item, &err);
+    if (is_long) {
+        pass_on(stream, item);
+        return false;
     }
 
-    if (is_long || (rc == STI_OK && place == ON_ARRIVAL && item->produce->slow)) {
+    /* A request comes here again after each wait, and skips the steps that it has passed. */
+    if (item->produce == NULL) {
+        rc = decode(stream, item, &err);
+    }
+    if (rc == STI_OK && place == ON_ARRIVAL && item->produce->slow) {
         pass_on(stream, item);
         return false;
     }
@@ -572,6 +628,7 @@ static bool advance(struct stream *stream, struct item *item, enum place place)
     stream->admit.request = &item->request;
     stream->current = item; /* on_admitted may come before admit returns */
 
+    /* If the broker has no room now, it calls on_admitted later. */
     if (rpc_broker(api)->admit(api->broker.self, &stream->admit) != STI_OK) {
         return false;
     }
@@ -586,7 +643,11 @@ static void run_from(struct stream *stream, enum place place)
 {
     struct rpc_call *rpc = stream->rpc;
     struct item *item = stream->current;
-    uint64_t ends_us = place == ON_EXECUTOR ? sti_now_us(rpc->api->host) + FAIR_SLICE_US : 0;
+
+    uint64_t ends_us = 0;
+    if (place == ON_EXECUTOR) {
+        ends_us = sti_now_us(rpc->api->host) + FAIR_SLICE_US;
+    }
 
     stream->current = NULL;
     for (;;) {
@@ -608,12 +669,14 @@ static void run_from(struct stream *stream, enum place place)
         read_start(stream);
         pthread_mutex_unlock(&rpc->mu);
 
+        /* A client can keep the queue filled, so give the thread to others from time to time. */
         if (place == ON_EXECUTOR && sti_now_us(rpc->api->host) >= ends_us) {
             pass_on(stream, item);
             return;
         }
     }
 
+    /* The lock is still held, so the next request finds no runner and starts one. */
     stream->busy = false;
     settle_unlock(stream);
 }
@@ -629,14 +692,17 @@ void rpc_produce_stream_closed(struct rpc_call *rpc)
 
     pthread_mutex_lock(&rpc->mu);
     end_locked(stream, STI_E_CANCELLED, NULL);
-    pause_cut(stream);
+    end_pause(stream);
 
+    /* The broker still uses the open requests, so they are only marked. It reads the flag without
+     * this lock. */
     LIST_FOR_EACH (item, &stream->open, struct item, node) {
         __atomic_store_n(&item->request.cancelled, 1, __ATOMIC_RELAXED);
     }
 
+    /* A closed call gets no rpc_sent. */
     written(stream);
-    drop_all(stream, &stream->answered, &stream->answered_count);
+    drop_all(stream, &stream->completed, &stream->completed_count);
     settle_unlock(stream);
 }
 
@@ -648,7 +714,7 @@ void rpc_produce_stream_drain(struct rpc_call *rpc)
 
     pthread_mutex_lock(&rpc->mu);
     end_locked(stream, rc, &err);
-    pause_cut(stream);
+    end_pause(stream);
     settle_unlock(stream);
 }
 

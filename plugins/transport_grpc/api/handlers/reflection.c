@@ -1,6 +1,6 @@
 /* reflection.c -- grpc.reflection, v1 and v1alpha: which services are here, and their descriptors.
  *
- * One request is read, answered, and the response written before the next is read. The two versions
+ * The response to a request is written before the next request is read. The two versions
  * of the protocol have the same bytes, so the messages of v1 serve both.
  */
 #include <string.h>
@@ -29,14 +29,19 @@ struct response {
 static void write_response(struct response *response)
 {
     struct sti_slice message;
-    if (!rpc_pack(&response->arena, &response->response.base, &message) ||
-        rpc_send(response->rpc, &message, 1) != STI_OK) {
+    if (!rpc_pack(&response->arena, &response->response.base, &message)) {
+        rpc_stream_end(response->rpc, STI_E_NO_MEMORY, NULL);
+        return;
+    }
+
+    if (rpc_send(response->rpc, &message, 1) != STI_OK) {
         rpc_stream_end(response->rpc, STI_E_NO_MEMORY, NULL);
     }
 }
 
 static void respond_error(struct response *response, enum rpc_grpc_code code, const char *message)
 {
+    /* This protocol reports a failed lookup in a message, and the stream continues. */
     grpc__reflection__v1__error_response__init(&response->error);
     response->error.error_code = (int32_t)code;
     response->error.error_message = (char *)message;
@@ -58,6 +63,7 @@ static void respond_file(struct response *response, bool found, const struct sti
     grpc__reflection__v1__file_descriptor_response__init(&response->files);
     response->files.n_file_descriptor_proto = 1;
     response->files.file_descriptor_proto = &response->file;
+
     response->response.message_response_case =
         GRPC__REFLECTION__V1__SERVER_REFLECTION_RESPONSE__MESSAGE_RESPONSE_FILE_DESCRIPTOR_RESPONSE;
     response->response.file_descriptor_response = &response->files;
@@ -67,7 +73,7 @@ static void respond_file(struct response *response, bool found, const struct sti
 struct service_list {
     struct net_arena *arena;
     size_t count;
-    Grpc__Reflection__V1__ServiceResponse rows[SERVICES_MAX];
+    Grpc__Reflection__V1__ServiceResponse entries[SERVICES_MAX];
     Grpc__Reflection__V1__ServiceResponse *pointers[SERVICES_MAX];
 };
 
@@ -79,10 +85,10 @@ static void service_add(void *arg, const char *name)
         return;
     }
 
-    Grpc__Reflection__V1__ServiceResponse *row = &list->rows[list->count];
-    grpc__reflection__v1__service_response__init(row);
-    row->name = copy;
-    list->pointers[list->count++] = row;
+    Grpc__Reflection__V1__ServiceResponse *entry = &list->entries[list->count];
+    grpc__reflection__v1__service_response__init(entry);
+    entry->name = copy;
+    list->pointers[list->count++] = entry;
 }
 
 static void respond_services(struct response *response)
@@ -95,9 +101,11 @@ static void respond_services(struct response *response)
 
     list->arena = &response->arena;
     rpc_descriptor_services(service_add, list);
+
     grpc__reflection__v1__list_service_response__init(&response->services);
     response->services.n_service = list->count;
     response->services.service = list->pointers;
+
     response->response.message_response_case =
         GRPC__REFLECTION__V1__SERVER_REFLECTION_RESPONSE__MESSAGE_RESPONSE_LIST_SERVICES_RESPONSE;
     response->response.list_services_response = &response->services;
@@ -144,12 +152,15 @@ void rpc_reflection_received(struct rpc_call *rpc)
         return;
     }
 
-    request_type *request =
-        net_arena_check(&response.arena, RESPONSE_BYTES, &err) != STI_OK
-            ? NULL
-            : rpc_unpack_message(rpc, &response.arena,
-                                 &grpc__reflection__v1__server_reflection_request__descriptor,
-                                 &err);
+    /* A short request without credentials can ask for a large descriptor, so check the client's
+     * memory first. */
+    request_type *request = NULL;
+    if (net_arena_check(&response.arena, RESPONSE_BYTES, &err) == STI_OK) {
+        request =
+            rpc_unpack_message(rpc, &response.arena,
+                               &grpc__reflection__v1__server_reflection_request__descriptor, &err);
+    }
+
     if (request == NULL) {
         rpc_payload_release(&rpc->payload);
         rpc_stream_end(rpc, err.code, &err);

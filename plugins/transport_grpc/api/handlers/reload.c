@@ -3,37 +3,40 @@
 
 struct operation {
     struct sti_plugins_call call;
-    struct rpc_list rows;
+    struct rpc_list instances;
 };
 
 static void visit(struct sti_plugins_call *call, const struct sti_instance_info *info)
 {
-    struct rpc_list *rows = &STI_CONTAINER_OF(call, struct operation, call)->rows;
-    Streamit__V1__PluginInstance *row = rpc_list_add(rows, sizeof *row);
-    if (row != NULL) {
-        streamit__v1__plugin_instance__init(row);
-        row->name = rpc_list_text(rows, info->name);
-        row->plugin = rpc_list_text(rows, info->plugin);
-        row->file = rpc_list_text(rows, info->file);
-        row->version = rpc_list_text(rows, info->version);
-        row->generation = info->generation;
-        row->action = rpc_list_text(rows, info->action);
-        row->reason = rpc_list_text(rows, info->reason);
+    struct rpc_list *instances = &STI_CONTAINER_OF(call, struct operation, call)->instances;
+    Streamit__V1__PluginInstance *entry = rpc_list_add(instances, sizeof *entry);
+    if (entry == NULL) {
+        return;
+    }
 
-        if (STI_HAS(info, host)) {
-            row->host = rpc_list_text(rows, info->host);
-            row->port = info->port;
-        }
+    streamit__v1__plugin_instance__init(entry);
+    entry->name = rpc_list_text(instances, info->name);
+    entry->plugin = rpc_list_text(instances, info->plugin);
+    entry->file = rpc_list_text(instances, info->file);
+    entry->version = rpc_list_text(instances, info->version);
+    entry->generation = info->generation;
+    entry->action = rpc_list_text(instances, info->action);
+    entry->reason = rpc_list_text(instances, info->reason);
+
+    if (STI_HAS(info, host)) {
+        entry->host = rpc_list_text(instances, info->host);
+        entry->port = info->port;
     }
 }
 
 static void on_done(struct sti_plugins_call *call)
 {
-    const struct rpc_list *rows = &STI_CONTAINER_OF(call, struct operation, call)->rows;
+    const struct rpc_list *instances = &STI_CONTAINER_OF(call, struct operation, call)->instances;
     struct rpc_call *rpc = call->user;
     Streamit__V1__PluginsResponse response = STREAMIT__V1__PLUGINS_RESPONSE__INIT;
 
-    if (call->status == STI_OK && rows->no_memory) {
+    /* A reload has already taken effect, so the client must not assume that nothing changed. */
+    if (call->status == STI_OK && instances->no_memory) {
         call->status = sti_err_set(&call->err, STI_E_NO_MEMORY, "no memory for a response");
         call->err.traits = STI_TRAIT_INDEFINITE;
     }
@@ -42,8 +45,8 @@ static void on_done(struct sti_plugins_call *call)
         rpc_finish(rpc, call->status, &call->err);
     } else {
         response.node_id = rpc->api->host->node->node_id;
-        response.instances = (Streamit__V1__PluginInstance **)rows->rows;
-        response.n_instances = rows->count;
+        response.instances = (Streamit__V1__PluginInstance **)instances->rows;
+        response.n_instances = instances->count;
         rpc_respond(rpc, &response.base);
     }
 
@@ -55,18 +58,21 @@ static void begin(struct rpc_call *rpc, enum sti_plugins_operation operation)
     struct operation *op = net_arena_alloc(&rpc->arena, 1, sizeof *op);
     struct sti_err err;
     int rc = sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a call");
-
-    if (op != NULL) {
-        op->rows.arena = &rpc->arena;
-        op->call = (struct sti_plugins_call){.struct_size = sizeof op->call,
-                                             .operation = (int32_t)operation,
-                                             .request = &rpc->request,
-                                             .visit = visit,
-                                             .done = on_done,
-                                             .user = rpc};
-        rc = rpc_broker(rpc->api)->plugins(rpc->api->broker.self, &op->call, &err);
+    if (op == NULL) {
+        rpc_finish(rpc, rc, &err);
+        rpc_unref(rpc);
+        return;
     }
 
+    op->instances.arena = &rpc->arena;
+    op->call = (struct sti_plugins_call){.struct_size = sizeof op->call,
+                                         .operation = (int32_t)operation,
+                                         .request = &rpc->request,
+                                         .visit = visit,
+                                         .done = on_done,
+                                         .user = rpc};
+
+    rc = rpc_broker(rpc->api)->plugins(rpc->api->broker.self, &op->call, &err);
     if (rc != STI_OK) {
         rpc_finish(rpc, rc, &err);
         rpc_unref(rpc);

@@ -11,7 +11,7 @@
 struct operation {
     struct sti_remote_call call;
     struct rpc_list topics, partitions;
-    size_t len;         /* of the rows, when they are packed */
+    size_t len;         /* of the entries, when they are packed */
     struct sti_err err; /* why the lists are incomplete */
 };
 
@@ -20,23 +20,28 @@ void rpc_remote_drain(struct rpc_call *rpc)
     __atomic_store_n(&rpc->request.cancelled, 1, __ATOMIC_RELAXED);
 }
 
-/* Count a new row. If the response is too long, the rest of the work is useless. The response to a
- * restore is always sent; the limit on the partitions of a topic bounds it. */
-static void count_row(struct operation *op, const struct rpc_list *list,
-                      const ProtobufCMessage *row)
+/* Count a new entry. If the response is too long, the rest of the work is useless. The response to
+ * a restore is always sent; the limit on the partitions of a topic bounds it. */
+static void count_entry(struct operation *op, const struct rpc_list *list,
+                        const ProtobufCMessage *entry)
 {
     struct rpc_call *rpc = op->call.user;
 
     if (list->no_memory) {
         (void)sti_err_set(&op->err, STI_E_NO_MEMORY, "no memory for a response");
     } else if (!rpc->method->changes) {
-        op->len += protobuf_c_message_get_packed_size(row);
+        op->len += protobuf_c_message_get_packed_size(entry);
         (void)rpc_check_response(rpc, op->len, &op->err);
     }
 
-    if (op->err.code != STI_OK && rpc->method->changes) {
+    if (op->err.code == STI_OK) {
+        return;
+    }
+
+    /* A restore continues even if its response is lost, so its outcome is unknown to the client. */
+    if (rpc->method->changes) {
         op->err.traits = STI_TRAIT_INDEFINITE;
-    } else if (op->err.code != STI_OK) {
+    } else {
         rpc_remote_drain(rpc);
     }
 }
@@ -48,29 +53,30 @@ static void visit_topic(struct sti_remote_call *call, const struct sti_remote_to
         return;
     }
 
+    /* `info` is borrowed, so the entry has room for what its message points to. */
     struct {
         Streamit__V1__RemoteTopic topic; /* first */
         uint8_t id[16];
         char *settings[];
-    } *row = rpc_list_add(&op->topics, sizeof *row + info->setting_count * sizeof(char *));
-    if (row != NULL) {
-        streamit__v1__remote_topic__init(&row->topic);
-        memcpy(row->id, info->id, sizeof row->id);
-        row->topic.name = rpc_list_text(&op->topics, info->name);
-        row->topic.log_id = (ProtobufCBinaryData){.len = sizeof row->id, .data = row->id};
-        row->topic.partition_count = info->partition_count;
-        row->topic.bytes = info->bytes;
-        row->topic.uploaded_ms = info->uploaded_ms;
-        row->topic.use = (Streamit__V1__RemoteUse)info->use;
-        row->topic.n_settings = info->setting_count;
-        row->topic.settings = row->settings;
+    } *entry = rpc_list_add(&op->topics, sizeof *entry + info->setting_count * sizeof(char *));
+    if (entry != NULL) {
+        streamit__v1__remote_topic__init(&entry->topic);
+        memcpy(entry->id, info->id, sizeof entry->id);
+        entry->topic.name = rpc_list_text(&op->topics, info->name);
+        entry->topic.log_id = (ProtobufCBinaryData){.len = sizeof entry->id, .data = entry->id};
+        entry->topic.partition_count = info->partition_count;
+        entry->topic.bytes = info->bytes;
+        entry->topic.uploaded_ms = info->uploaded_ms;
+        entry->topic.use = (Streamit__V1__RemoteUse)info->use;
+        entry->topic.n_settings = info->setting_count;
+        entry->topic.settings = entry->settings;
 
         for (uint32_t i = 0; i < info->setting_count; i++) {
-            row->settings[i] = rpc_list_text(&op->topics, info->settings[i]);
+            entry->settings[i] = rpc_list_text(&op->topics, info->settings[i]);
         }
     }
 
-    count_row(op, &op->topics, (const ProtobufCMessage *)row);
+    count_entry(op, &op->topics, (const ProtobufCMessage *)entry);
 }
 
 static void visit_partition(struct sti_remote_call *call, const struct sti_remote_partition *info)
@@ -80,22 +86,22 @@ static void visit_partition(struct sti_remote_call *call, const struct sti_remot
         return;
     }
 
-    Streamit__V1__RemotePartition *row = rpc_list_add(&op->partitions, sizeof *row);
-    if (row != NULL) {
-        streamit__v1__remote_partition__init(row);
-        row->partition = info->partition;
-        row->log_start = info->start;
-        row->remote_end = info->end;
-        row->objects = info->objects;
-        row->bytes = info->bytes;
+    Streamit__V1__RemotePartition *entry = rpc_list_add(&op->partitions, sizeof *entry);
+    if (entry != NULL) {
+        streamit__v1__remote_partition__init(entry);
+        entry->partition = info->partition;
+        entry->log_start = info->start;
+        entry->remote_end = info->end;
+        entry->objects = info->objects;
+        entry->bytes = info->bytes;
 
         if (info->err.code != STI_OK) {
-            row->error = rpc_error_new(op->partitions.arena, info->err.code, &info->err);
-            op->partitions.no_memory |= row->error == NULL;
+            entry->error = rpc_error_new(op->partitions.arena, info->err.code, &info->err);
+            op->partitions.no_memory |= entry->error == NULL;
         }
     }
 
-    count_row(op, &op->partitions, (const ProtobufCMessage *)row);
+    count_entry(op, &op->partitions, (const ProtobufCMessage *)entry);
 }
 
 static void on_done(struct sti_remote_call *call)
@@ -121,6 +127,7 @@ static void on_done(struct sti_remote_call *call)
         response.partitions = (Streamit__V1__RemotePartition **)op->partitions.rows;
         response.n_partitions = op->partitions.count;
 
+        /* Only a real restore creates a topic. */
         if (call->operation == STI_REMOTE_RESTORE && (call->flags & STI_REMOTE_DRY_RUN) == 0) {
             response.topic_id = (ProtobufCBinaryData){sizeof call->topic_id, call->topic_id};
         }
@@ -145,31 +152,40 @@ static void begin(struct rpc_call *rpc, const struct sti_remote_call *given,
     if (id_len != 0 && id_len != sizeof given->id) {
         rc = sti_err_set(&err, STI_E_INVALID_ARGUMENT, "%s: log_id has %zu bytes, expected 16",
                          rpc->method->label, id_len);
-    } else if (op != NULL) {
-        op->topics.arena = op->partitions.arena = &rpc->arena;
-        op->call = *given;
-        op->call.struct_size = sizeof op->call;
-        op->call.request = &rpc->request;
-        op->call.visit_topic = visit_topic;
-        op->call.visit_partition = visit_partition;
-        op->call.done = on_done;
-        op->call.user = rpc;
-
-        if (id_len != 0) {
-            memcpy(op->call.id, id->data, id_len);
-        }
-
-        rpc_delayed_add(rpc); /* first, so that a drain either finds the call or is seen here */
-        rc = atomic_load(&rpc->api->draining)
-                 ? rpc_shutting_down(rpc->api, &err)
-                 : broker->remote(rpc->api->broker.self, &op->call, &err);
+        goto fail;
+    }
+    if (op == NULL) {
+        goto fail;
     }
 
-    if (rc != STI_OK) {
-        rpc_delayed_remove(rpc);
-        rpc_finish(rpc, rc, &err);
-        rpc_unref(rpc);
+    op->topics.arena = op->partitions.arena = &rpc->arena;
+    op->call = *given;
+    op->call.struct_size = sizeof op->call;
+    op->call.request = &rpc->request;
+    op->call.visit_topic = visit_topic;
+    op->call.visit_partition = visit_partition;
+    op->call.done = on_done;
+    op->call.user = rpc;
+
+    if (id_len != 0) {
+        memcpy(op->call.id, id->data, id_len);
     }
+
+    rpc_delayed_add(rpc); /* first, so that a drain either finds the call or is seen here */
+    if (atomic_load(&rpc->api->draining)) {
+        rc = rpc_shutting_down(rpc->api, &err);
+        goto fail;
+    }
+
+    rc = broker->remote(rpc->api->broker.self, &op->call, &err);
+    if (rc == STI_OK) {
+        return; /* on_done finishes the call */
+    }
+
+fail:
+    rpc_delayed_remove(rpc);
+    rpc_finish(rpc, rc, &err);
+    rpc_unref(rpc);
 }
 
 void rpc_list_remote_handle(struct rpc_call *rpc)

@@ -5,7 +5,7 @@
 #include "codec/status_map.h"
 #include "rpc.h"
 
-enum { RESULT_BYTES = 512 }; /* memory for the result of a row, with an error */
+enum { RESULT_BYTES = 512 }; /* memory for the result of a partition, with an error */
 
 /* ---- list offsets, delete and upload records ---- */
 
@@ -18,36 +18,40 @@ static void on_offsets(struct sti_list_offsets *call)
 
     response.partitions = (Streamit__V1__ListOffsetsResult **)net_arena_alloc(
         &rpc->arena, call->row_count, sizeof(void *));
+    if (results == NULL || response.partitions == NULL) {
+        goto no_memory;
+    }
 
-    bool complete = results != NULL && response.partitions != NULL;
-    for (uint32_t i = 0; complete && i < call->row_count; i++) {
-        const struct sti_list_offsets_row *row = call->rows[i];
+    for (uint32_t i = 0; i < call->row_count; i++) {
+        const struct sti_list_offsets_row *part = call->rows[i];
         streamit__v1__list_offsets_result__init(&results[i]);
-        results[i].topic = (char *)row->topic;
-        results[i].partition = row->partition;
-        results[i].offset = row->offset;
-        results[i].found_ms = row->found_ms;
-        results[i].leader_epoch = row->leader_epoch;
+        results[i].topic = (char *)part->topic;
+        results[i].partition = part->partition;
+        results[i].offset = part->offset;
+        results[i].found_ms = part->found_ms;
+        results[i].leader_epoch = part->leader_epoch;
 
-        if (row->status != STI_OK) {
-            results[i].error = rpc_error_new(&rpc->arena, row->status, &row->err);
-            complete = results[i].error != NULL;
-            rpc_error_retry(results[i].error, row->retry_after_ms);
+        if (part->status != STI_OK) {
+            results[i].error = rpc_error_new(&rpc->arena, part->status, &part->err);
+            if (results[i].error == NULL) {
+                goto no_memory;
+            }
+            rpc_error_retry(results[i].error, part->retry_after_ms);
         }
         response.partitions[i] = &results[i];
     }
 
     response.n_partitions = call->row_count;
-    if (complete) {
-        rpc_respond(rpc, &response.base);
-    } else {
-        rpc_no_memory(rpc);
-    }
+    rpc_respond(rpc, &response.base);
+    rpc_unref(rpc);
+    return;
 
+no_memory:
+    rpc_no_memory(rpc);
     rpc_unref(rpc);
 }
 
-/* Allocate a call with `count` rows, which row_set fills. */
+/* Allocate a call with `count` partitions, which partition_set fills. */
 static int offsets_new(struct rpc_call *rpc, size_t count, struct sti_list_offsets **out,
                        struct sti_err *err)
 {
@@ -60,22 +64,24 @@ static int offsets_new(struct rpc_call *rpc, size_t count, struct sti_list_offse
                            "%s: %zu partitions, at most %lld in one call", rpc->method->label,
                            count, (long long)rpc->api->conf->partitions_per_call_max);
     }
+
+    /* Charge the results now, while a refusal still means that nothing was changed. */
     if (net_arena_reserve(&rpc->arena, count * (sizeof(struct sti_list_offsets_row) + RESULT_BYTES),
                           err) != STI_OK) {
         return STI_E_THROTTLED;
     }
 
     struct sti_list_offsets *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
-    struct sti_list_offsets_row *rows = net_arena_alloc(&rpc->arena, count, sizeof *rows);
+    struct sti_list_offsets_row *parts = net_arena_alloc(&rpc->arena, count, sizeof *parts);
     struct sti_list_offsets_row **pointers =
         (struct sti_list_offsets_row **)net_arena_alloc(&rpc->arena, count, sizeof(void *));
-    if (call == NULL || rows == NULL || pointers == NULL) {
+    if (call == NULL || parts == NULL || pointers == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a request of %zu partitions",
                            count);
     }
 
     for (size_t i = 0; i < count; i++) {
-        pointers[i] = &rows[i];
+        pointers[i] = &parts[i];
     }
 
     *call = (struct sti_list_offsets){.struct_size = sizeof *call,
@@ -88,20 +94,22 @@ static int offsets_new(struct rpc_call *rpc, size_t count, struct sti_list_offse
     return STI_OK;
 }
 
-static int row_set(struct rpc_call *rpc, struct sti_list_offsets_row *row, const char *topic,
-                   int32_t partition, const ProtobufCBinaryData *topic_id, struct sti_err *err)
+static int partition_set(struct rpc_call *rpc, struct sti_list_offsets_row *part, const char *topic,
+                         int32_t partition, const ProtobufCBinaryData *topic_id,
+                         struct sti_err *err)
 {
-    *row = (struct sti_list_offsets_row){.struct_size = sizeof *row,
-                                         .partition = partition,
-                                         .topic = topic,
-                                         .offset = -1,
-                                         .found_ms = -1};
-    if (topic_id->len != 0 && topic_id->len != sizeof row->topic_id) {
+    *part = (struct sti_list_offsets_row){.struct_size = sizeof *part,
+                                          .partition = partition,
+                                          .topic = topic,
+                                          .offset = -1,
+                                          .found_ms = -1};
+
+    if (topic_id->len != 0 && topic_id->len != sizeof part->topic_id) {
         return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: topic_id has %zu bytes, expected 16",
                            rpc->method->label, topic_id->len);
     }
     if (topic_id->len != 0) {
-        memcpy(row->topic_id, topic_id->data, sizeof row->topic_id);
+        memcpy(part->topic_id, topic_id->data, sizeof part->topic_id);
     }
     return STI_OK;
 }
@@ -115,21 +123,16 @@ static void offsets_refused(struct rpc_call *rpc, int status, const struct sti_e
 
 void rpc_list_offsets_handle(struct rpc_call *rpc)
 {
+    RPC_REQUEST(ListOffsetsRequest, list_offsets_request)
+
     struct sti_list_offsets *call = NULL;
     struct sti_err err;
-
-    Streamit__V1__ListOffsetsRequest *request =
-        rpc_unpack(rpc, &streamit__v1__list_offsets_request__descriptor);
-    if (request == NULL) {
-        rpc_unref(rpc);
-        return;
-    }
-
     sti_err_clear(&err);
+
     int rc = offsets_new(rpc, request->n_partitions, &call, &err);
     for (size_t i = 0; rc == STI_OK && i < request->n_partitions; i++) {
         const Streamit__V1__ListOffsetsPartition *from = request->partitions[i];
-        rc = row_set(rpc, call->rows[i], from->topic, from->partition, &from->topic_id, &err);
+        rc = partition_set(rpc, call->rows[i], from->topic, from->partition, &from->topic_id, &err);
         call->rows[i]->timestamp_ms = from->timestamp_ms;
         call->rows[i]->flags = request->read_committed ? STI_OFFSETS_COMMITTED : 0;
     }
@@ -144,22 +147,17 @@ void rpc_list_offsets_handle(struct rpc_call *rpc)
 
 void rpc_delete_records_handle(struct rpc_call *rpc)
 {
+    RPC_REQUEST(DeleteRecordsRequest, delete_records_request)
+
     const struct sti_broker *broker = rpc_broker(rpc->api);
     struct sti_list_offsets *call = NULL;
     struct sti_err err;
-
-    Streamit__V1__DeleteRecordsRequest *request =
-        rpc_unpack(rpc, &streamit__v1__delete_records_request__descriptor);
-    if (request == NULL) {
-        rpc_unref(rpc);
-        return;
-    }
-
     sti_err_clear(&err);
+
     int rc = offsets_new(rpc, request->n_partitions, &call, &err);
     for (size_t i = 0; call != NULL && rc == STI_OK && i < request->n_partitions; i++) {
         const Streamit__V1__DeleteRecordsPartition *from = request->partitions[i];
-        rc = row_set(rpc, call->rows[i], from->topic, from->partition, &from->topic_id, &err);
+        rc = partition_set(rpc, call->rows[i], from->topic, from->partition, &from->topic_id, &err);
         call->rows[i]->offset = from->before_offset;
     }
 
@@ -174,6 +172,7 @@ void rpc_delete_records_handle(struct rpc_call *rpc)
 void rpc_upload_records_handle(struct rpc_call *rpc)
 {
     RPC_REQUEST(UploadRecordsRequest, upload_records_request)
+
     const struct sti_broker *broker = rpc_broker(rpc->api);
     struct sti_list_offsets *call = NULL;
     struct sti_err err;
@@ -182,7 +181,7 @@ void rpc_upload_records_handle(struct rpc_call *rpc)
     int rc = offsets_new(rpc, request->n_partitions, &call, &err);
     for (size_t i = 0; call != NULL && rc == STI_OK && i < request->n_partitions; i++) {
         const Streamit__V1__UploadRecordsPartition *from = request->partitions[i];
-        rc = row_set(rpc, call->rows[i], from->topic, from->partition, &from->topic_id, &err);
+        rc = partition_set(rpc, call->rows[i], from->topic, from->partition, &from->topic_id, &err);
         call->rows[i]->offset = STI_OFFSET_LATEST;
     }
 
@@ -229,6 +228,8 @@ const struct sti_config_entry **rpc_config_entries(struct rpc_call *rpc, size_t 
 
     for (size_t i = 0; i < count; i++) {
         config[i].key = entries[i]->key;
+
+        /* For the broker, a NULL value restores the default. */
         config[i].value = entries[i]->reset ? NULL : entries[i]->value;
         pointers[i] = &config[i];
     }
@@ -283,12 +284,7 @@ static void on_created(struct sti_topic_change *change)
 
 void rpc_create_topic_handle(struct rpc_call *rpc)
 {
-    Streamit__V1__CreateTopicRequest *request =
-        rpc_unpack(rpc, &streamit__v1__create_topic_request__descriptor);
-    if (request == NULL) {
-        rpc_unref(rpc);
-        return;
-    }
+    RPC_REQUEST(CreateTopicRequest, create_topic_request)
 
     struct sti_topic_change *change =
         change_new(rpc, request->name, request->timeout_ms, request->validate_only, on_created);
@@ -298,6 +294,7 @@ void rpc_create_topic_handle(struct rpc_call *rpc)
         return;
     }
 
+    /* A field that the client leaves out is 0. The broker takes -1 for its default. */
     change->partitions = request->partitions == 0 ? -1 : request->partitions;
     change->replication = request->replication == 0 ? -1 : request->replication;
 
@@ -319,12 +316,7 @@ static void on_altered(struct sti_topic_change *change)
 
 void rpc_alter_topic_handle(struct rpc_call *rpc)
 {
-    Streamit__V1__AlterTopicRequest *request =
-        rpc_unpack(rpc, &streamit__v1__alter_topic_request__descriptor);
-    if (request == NULL) {
-        rpc_unref(rpc);
-        return;
-    }
+    RPC_REQUEST(AlterTopicRequest, alter_topic_request)
 
     struct sti_topic_change *change =
         change_new(rpc, request->name, request->timeout_ms, request->validate_only, on_altered);
@@ -334,9 +326,16 @@ void rpc_alter_topic_handle(struct rpc_call *rpc)
         return;
     }
 
-    change->partitions = request->partitions == 0 ? -1 : request->partitions;
-    change->flags |= request->defaults ? STI_TOPIC_DEFAULTS : 0;
-    change->flags |= request->allow_data_loss ? STI_TOPIC_ALLOW_DATA_LOSS : 0;
+    if (request->partitions != 0) {
+        change->partitions = request->partitions;
+    }
+    if (request->defaults) {
+        change->flags |= STI_TOPIC_DEFAULTS;
+    }
+    if (request->allow_data_loss) {
+        change->flags |= STI_TOPIC_ALLOW_DATA_LOSS;
+    }
+
     change_begin(rpc, change, rpc_broker(rpc->api)->alter_topic);
 }
 
@@ -352,15 +351,11 @@ static void on_deleted(struct sti_topic_change *change)
 
 void rpc_delete_topic_handle(struct rpc_call *rpc)
 {
-    Streamit__V1__DeleteTopicRequest *request =
-        rpc_unpack(rpc, &streamit__v1__delete_topic_request__descriptor);
-    if (request == NULL) {
-        rpc_unref(rpc);
-        return;
-    }
+    RPC_REQUEST(DeleteTopicRequest, delete_topic_request)
 
+    const bool validate_only = false;
     struct sti_topic_change *change =
-        change_new(rpc, request->name, request->timeout_ms, false, on_deleted);
+        change_new(rpc, request->name, request->timeout_ms, validate_only, on_deleted);
     if (change == NULL) {
         rpc_no_memory(rpc);
         rpc_unref(rpc);
@@ -383,18 +378,22 @@ struct gather {
     size_t node_count;
 };
 
+/* Copy a text that is valid only during the visit. */
 static char *keep(struct gather *g, const char *text)
 {
-    char *out = net_arena_strndup(&g->rpc->arena, text == NULL ? "" : text,
-                                  text == NULL ? 0 : strlen(text));
-    g->failed = g->failed || out == NULL;
+    if (text == NULL) {
+        text = "";
+    }
+
+    char *out = net_arena_strndup(&g->rpc->arena, text, strlen(text));
+    g->failed |= out == NULL;
     return out;
 }
 
 static void *gather_alloc(struct gather *g, size_t count, size_t size)
 {
     void *out = net_arena_alloc(&g->rpc->arena, count, size);
-    g->failed = g->failed || out == NULL;
+    g->failed |= out == NULL;
     return out;
 }
 
@@ -412,10 +411,14 @@ static ProtobufCBinaryData keep_id(struct gather *g, const uint8_t id[16])
 static void gather_summary(void *arg, const struct sti_topic_info *topic)
 {
     struct gather *g = arg;
+
+    /* A visit cannot stop the listing, so the remaining topics are ignored. */
     if (g->failed) {
         return;
     }
 
+    /* An arena cannot resize. With doubling, the old arrays together are smaller than the new
+     * one. */
     if (g->count == g->capacity) {
         size_t capacity = g->capacity == 0 ? 64 : g->capacity * 2;
         Streamit__V1__TopicSummary **larger =
@@ -445,17 +448,17 @@ static void gather_summary(void *arg, const struct sti_topic_info *topic)
 }
 
 /* A call whose few bytes can ask for thousands of topics or partitions. One read of a connection
- * can bring many of them, so they run in the turns of their client. */
+ * can bring many of them, so they wait in the fair queue. */
 struct query {
     struct sti_task task;
-    void (*step)(struct query *query); /* runs in the next turn */
+    void (*step)(struct query *query); /* what `task` does next */
     struct rpc_call *rpc;
     const void *request;
     struct sti_await await; /* DescribeTopic waits for the partitions of its topic */
 };
 
 /* A client can leave thousands of queries behind. Those without a caller are dropped. */
-static void query_on_turn(struct sti_task *task)
+static void query_run(struct sti_task *task)
 {
     struct query *query = STI_CONTAINER_OF(task, struct query, task);
     struct rpc_call *rpc = query->rpc;
@@ -485,8 +488,7 @@ static void query_post(struct rpc_call *rpc, const ProtobufCMessageDescriptor *d
         return;
     }
 
-    *query =
-        (struct query){.task.run = query_on_turn, .step = step, .rpc = rpc, .request = request};
+    *query = (struct query){.task.run = query_run, .step = step, .rpc = rpc, .request = request};
     rpc_post(rpc, &query->task);
 }
 
@@ -531,14 +533,15 @@ static int32_t *keep_nodes(struct gather *g, const int32_t *nodes, size_t count)
 /* Add a node's address to the response, once. It is left out if it is unknown. */
 static void gather_node(struct gather *g, int32_t node_id)
 {
-    char host[RPC_HOST_SIZE];
-    int32_t port;
-    size_t i = 0;
-    while (i < g->node_count && g->nodes[i]->node_id != node_id) {
-        i++;
+    for (size_t i = 0; i < g->node_count; i++) {
+        if (g->nodes[i]->node_id == node_id) {
+            return;
+        }
     }
 
-    if (i < g->node_count || node_id < 0 || !rpc_node_address(g->rpc, node_id, host, &port)) {
+    char host[RPC_HOST_SIZE];
+    int32_t port;
+    if (node_id < 0 || !rpc_node_address(g->rpc, node_id, host, &port)) {
         return;
     }
 
@@ -573,17 +576,20 @@ static Streamit__V1__PartitionDescription *describe_partition(struct gather *g, 
     out->partition = info->partition;
     out->leader = info->leader;
     out->leader_epoch = info->leader_epoch;
+
     out->n_replicas = info->replica_count;
     out->replicas = keep_nodes(g, info->replicas, info->replica_count);
     out->n_isr = info->isr_count;
     out->isr = keep_nodes(g, info->isr, info->isr_count);
     out->n_target = info->target_count;
     out->target = out->replicas; /* the target replicas are the first ones */
+
     out->log_start = info->log_start;
     out->high_watermark = info->high_watermark;
     out->log_end = info->log_end;
     out->bytes = info->bytes;
 
+    /* 0 is a valid offset, so one that is unknown (negative) is left out of the message. */
     if (info->last_stable >= 0) {
         out->known_last_stable_case =
             STREAMIT__V1__PARTITION_DESCRIPTION__KNOWN_LAST_STABLE_LAST_STABLE;
@@ -614,7 +620,7 @@ static Streamit__V1__PartitionDescription *describe_partition(struct gather *g, 
                           (int)info->partition,
                           info->leader < 0 ? "it has no leader" : sti_status_text(info->status));
         out->error = rpc_error_new(&g->rpc->arena, info->status, &err);
-        g->failed = g->failed || out->error == NULL;
+        g->failed |= out->error == NULL;
     }
 
     return out;
@@ -642,6 +648,8 @@ static void gather_description(void *arg, const struct sti_topic_info *topic)
     for (size_t i = 0; !g->failed && i < partitions; i++) {
         const struct sti_partition_info *info = topic->partitions[i];
         out->partitions[i] = describe_partition(g, topic->name, info);
+
+        /* With these addresses, a client can route its requests without another call. */
         gather_node(g, info->leader);
         for (uint32_t r = 0; r < info->replica_count; r++) {
             gather_node(g, info->replicas[r]);
@@ -650,13 +658,15 @@ static void gather_description(void *arg, const struct sti_topic_info *topic)
 
     for (size_t i = 0; !g->failed && i < settings; i++) {
         Streamit__V1__TopicConfig *config = gather_alloc(g, 1, sizeof *config);
-        if (config != NULL) {
-            streamit__v1__topic_config__init(config);
-            config->key = keep(g, topic->config[i]->key);
-            config->value = keep(g, topic->config[i]->value);
-            config->help = keep(g, topic->config[i]->help);
-            config->source = (Streamit__V1__ConfigSource)topic->config[i]->source;
+        if (config == NULL) {
+            break;
         }
+
+        streamit__v1__topic_config__init(config);
+        config->key = keep(g, topic->config[i]->key);
+        config->value = keep(g, topic->config[i]->value);
+        config->help = keep(g, topic->config[i]->help);
+        config->source = (Streamit__V1__ConfigSource)topic->config[i]->source;
         out->config[i] = config;
     }
 
@@ -669,9 +679,12 @@ static void gather_description(void *arg, const struct sti_topic_info *topic)
  * cluster, even if `streamit cluster recover` has given it a new cluster id. */
 static bool is_known_topic(const struct gather *g, const ProtobufCBinaryData *known)
 {
-    const ProtobufCBinaryData *id = g->description == NULL ? NULL : &g->description->topic_id;
-    return !g->failed && id != NULL && known->len > 0 && known->len == id->len &&
-           memcmp(known->data, id->data, id->len) == 0;
+    if (g->failed || g->description == NULL || known->len == 0) {
+        return false;
+    }
+
+    const ProtobufCBinaryData *id = &g->description->topic_id;
+    return known->len == id->len && memcmp(known->data, id->data, id->len) == 0;
 }
 
 static void describe_topic(struct query *query)
@@ -686,6 +699,9 @@ static void describe_topic(struct query *query)
     sti_err_clear(&err);
     int rc = rpc_broker(api)->describe_topic(api->broker.self, &rpc->request, request->name,
                                              gather_description, &g, &err);
+
+    /* A client of another cluster must not mistake a topic of the same name for its own, or
+     * conclude that its topic was deleted. */
     if (rpc->other_cluster && (rc != STI_OK || !is_known_topic(&g, &request->known_topic_id))) {
         rc = rpc_other_cluster(rpc, &err);
     }
@@ -708,7 +724,7 @@ static void describe_topic(struct query *query)
     rpc_unref(rpc);
 }
 
-/* Take another turn: the waits of thousands of calls can end at once, on any thread. */
+/* Enter the fair queue again: the waits of thousands of calls can end at once, on any thread. */
 static void on_awaited(struct sti_await *await)
 {
     struct query *query = STI_CONTAINER_OF(await, struct query, await);

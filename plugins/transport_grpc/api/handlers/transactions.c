@@ -42,19 +42,22 @@ static void init_idempotent(struct rpc_call *rpc)
 
     sti_err_clear(&err);
     struct sti_init_producer *call = net_arena_alloc(&rpc->arena, 1, sizeof *call);
-    int rc = STI_E_NO_MEMORY;
-
     if (broker->init_producer == NULL) {
-        rc = sti_err_set(&err, STI_E_UNSUPPORTED, "this node does not support producer ids");
-    } else if (call != NULL) {
-        *call = (struct sti_init_producer){.struct_size = sizeof *call,
-                                           .request = &rpc->request,
-                                           .producer_id = -1,
-                                           .done = on_id,
-                                           .user = rpc};
-        rc = broker->init_producer(rpc->api->broker.self, call, &err);
+        (void)sti_err_set(&err, STI_E_UNSUPPORTED, "this node does not support producer ids");
+        fail(rpc, STI_E_UNSUPPORTED, &err);
+        return;
+    }
+    if (call == NULL) {
+        fail(rpc, STI_E_NO_MEMORY, &err);
+        return;
     }
 
+    *call = (struct sti_init_producer){.struct_size = sizeof *call,
+                                       .request = &rpc->request,
+                                       .producer_id = -1,
+                                       .done = on_id,
+                                       .user = rpc};
+    int rc = broker->init_producer(rpc->api->broker.self, call, &err);
     if (rc != STI_OK) {
         fail(rpc, rc, &err);
     }
@@ -66,32 +69,34 @@ struct operation {
     struct sti_transaction_call call; /* first */
     struct rpc_call *rpc;
     const char *topic; /* list only transactions with this topic; NULL: all */
-    struct sti_transaction_row row, *rows[1];
+    struct sti_transaction_row partition;
+    struct sti_transaction_row *partitions[1];
     struct rpc_list found;
-    size_t found_len;   /* of the rows, when they are packed */
+    size_t found_len;   /* of the entries, when they are packed */
     struct sti_err err; /* why `found` is incomplete */
 };
 
-/* Count a new row. A short request can ask for a million ids, so stop as soon as the response is
+/* Count a new entry. A short request can ask for a million ids, so stop as soon as the response is
  * too long, or the client has no memory left. */
-static void count_row(struct operation *op, const ProtobufCMessage *row)
+static void count_entry(struct operation *op, const ProtobufCMessage *entry)
 {
     if (op->found.no_memory) {
         (void)sti_err_set(&op->err, STI_E_NO_MEMORY, "no memory for a response");
         return;
     }
 
-    op->found_len += protobuf_c_message_get_packed_size(row);
+    op->found_len += protobuf_c_message_get_packed_size(entry);
     (void)rpc_check_response(op->rpc, op->found_len, &op->err);
 }
 
 static bool has_topic(const struct sti_transaction_info *info, const char *topic)
 {
-    uint32_t i = 0;
-    while (i < info->row_count && strcmp(info->rows[i]->topic, topic) != 0) {
-        i++;
+    for (uint32_t i = 0; i < info->row_count; i++) {
+        if (strcmp(info->rows[i]->topic, topic) == 0) {
+            return true;
+        }
     }
-    return i < info->row_count;
+    return false;
 }
 
 static void partitions_out(struct operation *op, const struct sti_transaction_info *info,
@@ -99,16 +104,19 @@ static void partitions_out(struct operation *op, const struct sti_transaction_in
 {
     struct rpc_list list = {.arena = op->found.arena};
     char *topic = NULL;
+
     for (uint32_t i = 0; i < info->row_count && !list.no_memory; i++) {
-        Streamit__V1__TransactionPartition *row = rpc_list_add(&list, sizeof *row);
+        Streamit__V1__TransactionPartition *entry = rpc_list_add(&list, sizeof *entry);
+
+        /* Consecutive partitions of one topic use one copy of its name. */
         if (topic == NULL || strcmp(topic, info->rows[i]->topic) != 0) {
             topic = rpc_list_text(&list, info->rows[i]->topic);
         }
 
-        if (row != NULL) {
-            streamit__v1__transaction_partition__init(row);
-            row->topic = topic;
-            row->partition = info->rows[i]->partition;
+        if (entry != NULL) {
+            streamit__v1__transaction_partition__init(entry);
+            entry->topic = topic;
+            entry->partition = info->rows[i]->partition;
         }
     }
 
@@ -128,21 +136,22 @@ static void visit_transaction(struct sti_transaction_call *call,
     struct {
         Streamit__V1__TransactionDescription description; /* first */
         Streamit__V1__Transaction name;
-    } *row = rpc_list_add(&op->found, sizeof *row);
-    if (row != NULL) {
-        streamit__v1__transaction__init(&row->name);
-        row->name.id = rpc_list_text(&op->found, info->id);
-        row->name.producer_id = info->producer_id;
-        row->name.epoch = info->epoch;
-        streamit__v1__transaction_description__init(&row->description);
-        row->description.transaction = &row->name;
-        row->description.state = (Streamit__V1__TransactionState)info->state;
-        row->description.age_ms = info->age_ms;
-        row->description.timeout_ms = info->timeout_ms;
-        partitions_out(op, info, &row->description);
+    } *entry = rpc_list_add(&op->found, sizeof *entry);
+    if (entry != NULL) {
+        streamit__v1__transaction__init(&entry->name);
+        entry->name.id = rpc_list_text(&op->found, info->id);
+        entry->name.producer_id = info->producer_id;
+        entry->name.epoch = info->epoch;
+
+        streamit__v1__transaction_description__init(&entry->description);
+        entry->description.transaction = &entry->name;
+        entry->description.state = (Streamit__V1__TransactionState)info->state;
+        entry->description.age_ms = info->age_ms;
+        entry->description.timeout_ms = info->timeout_ms;
+        partitions_out(op, info, &entry->description);
     }
 
-    count_row(op, (const ProtobufCMessage *)row);
+    count_entry(op, (const ProtobufCMessage *)entry);
 }
 
 static void visit_producer(struct sti_transaction_call *call, const struct sti_producer_info *info)
@@ -152,15 +161,15 @@ static void visit_producer(struct sti_transaction_call *call, const struct sti_p
         return;
     }
 
-    Streamit__V1__ProducerDescription *row = rpc_list_add(&op->found, sizeof *row);
-    if (row != NULL) {
-        streamit__v1__producer_description__init(row);
-        row->producer_id = info->producer_id;
-        row->epoch = info->epoch;
-        row->last_sequence = info->last_sequence;
-        row->first_offset = info->first_offset;
+    Streamit__V1__ProducerDescription *entry = rpc_list_add(&op->found, sizeof *entry);
+    if (entry != NULL) {
+        streamit__v1__producer_description__init(entry);
+        entry->producer_id = info->producer_id;
+        entry->epoch = info->epoch;
+        entry->last_sequence = info->last_sequence;
+        entry->first_offset = info->first_offset;
     }
-    count_row(op, (const ProtobufCMessage *)row);
+    count_entry(op, (const ProtobufCMessage *)entry);
 }
 
 /* ---- responses ---- */
@@ -174,6 +183,8 @@ static void respond_list(struct operation *op)
     response.transactions = (Streamit__V1__TransactionDescription **)op->found.rows;
     response.n_transactions = op->found.count;
 
+    /* Each node lists only its own transactions. Without the next node, the client's list would be
+     * incomplete. */
     response.next_node = rpc_leader_hint(rpc, &rpc->arena, op->call.leader_hint);
     if (response.next_node != NULL) {
         rpc_respond(rpc, &response.base);
@@ -216,6 +227,7 @@ static void on_called(struct sti_transaction_call *call)
     struct operation *op = call->user;
     struct rpc_call *rpc = op->rpc;
 
+    /* DescribeProducers goes to a partition's leader, and the other calls to a coordinator. */
     if (call->status == STI_E_COORDINATOR_MOVED || call->status == STI_E_NOT_LEADER) {
         rpc->leader_hint = rpc_leader_hint(rpc, &rpc->arena, call->leader_hint);
     }
@@ -236,13 +248,14 @@ static void on_called(struct sti_transaction_call *call)
 
 struct sti_transaction rpc_transaction_of(const Streamit__V1__Transaction *from)
 {
-    return from == NULL ? (struct sti_transaction){.id = "", .producer_id = -1, .epoch = -1}
-                        : (struct sti_transaction){.id = from->id,
-                                                   .producer_id = from->producer_id,
-                                                   .epoch = from->epoch};
+    if (from == NULL) {
+        return (struct sti_transaction){.id = "", .producer_id = -1, .epoch = -1};
+    }
+    return (struct sti_transaction){
+        .id = from->id, .producer_id = from->producer_id, .epoch = from->epoch};
 }
 
-/* Start an operation like `given`. It has a row if that has a topic. */
+/* Start an operation like `given`. Its `partition` is used only if that has a topic. */
 static void begin(struct rpc_call *rpc, const struct operation *given)
 {
     const struct sti_broker *broker = rpc_broker(rpc->api);
@@ -250,25 +263,27 @@ static void begin(struct rpc_call *rpc, const struct operation *given)
     struct sti_err err;
 
     sti_err_clear(&err);
-    int rc = STI_E_NO_MEMORY;
-
-    if (op != NULL) {
-        *op = *given;
-        op->rpc = rpc;
-        op->found.arena = &rpc->arena;
-        op->row.struct_size = sizeof op->row;
-        op->rows[0] = &op->row;
-        op->call.struct_size = sizeof op->call;
-        op->call.request = &rpc->request;
-        op->call.rows = op->rows;
-        op->call.row_count = op->row.topic != NULL;
-        op->call.visit = visit_transaction;
-        op->call.visit_producer = visit_producer;
-        op->call.done = on_called;
-        op->call.user = op;
-        rc = broker->transaction(rpc->api->broker.self, &op->call, &err);
+    if (op == NULL) {
+        fail(rpc, STI_E_NO_MEMORY, &err);
+        return;
     }
 
+    *op = *given;
+    op->rpc = rpc;
+    op->found.arena = &rpc->arena;
+    op->partition.struct_size = sizeof op->partition;
+    op->partitions[0] = &op->partition;
+
+    op->call.struct_size = sizeof op->call;
+    op->call.request = &rpc->request;
+    op->call.rows = op->partitions;
+    op->call.row_count = op->partition.topic != NULL ? 1 : 0;
+    op->call.visit = visit_transaction;
+    op->call.visit_producer = visit_producer;
+    op->call.done = on_called;
+    op->call.user = op;
+
+    int rc = broker->transaction(rpc->api->broker.self, &op->call, &err);
     if (rc != STI_OK) {
         fail(rpc, rc, &err);
     }
@@ -277,11 +292,13 @@ static void begin(struct rpc_call *rpc, const struct operation *given)
 void rpc_init_producer_handle(struct rpc_call *rpc)
 {
     RPC_REQUEST(InitProducerRequest, init_producer_request)
+
     struct operation op = {.call = {.operation = STI_TRANSACTION_INIT,
                                     .transaction = rpc_transaction_of(request->previous),
                                     .timeout_ms = request->timeout_ms}};
     op.call.transaction.id = request->transactional_id;
 
+    /* A producer without a transactional id needs no coordinator. */
     if (request->transactional_id[0] == '\0' && request->previous == NULL) {
         init_idempotent(rpc);
     } else {
@@ -300,12 +317,16 @@ void rpc_end_transaction_handle(struct rpc_call *rpc)
 void rpc_list_transactions_handle(struct rpc_call *rpc)
 {
     RPC_REQUEST(ListTransactionsRequest, list_transactions_request)
+
     int64_t age_ms = (int64_t)MIN(request->older_than_ms, (uint64_t)INT64_MAX);
-    begin(rpc,
-          &(struct operation){.call = {.operation = STI_TRANSACTION_LIST,
-                                       .transaction = rpc_transaction_of(NULL),
-                                       .age_min_ms = request->all && age_ms == 0 ? -1 : age_ms},
-                              .topic = request->topic[0] == '\0' ? NULL : request->topic});
+    if (request->all && age_ms == 0) {
+        age_ms = -1; /* also the ids without an open transaction */
+    }
+
+    begin(rpc, &(struct operation){.call = {.operation = STI_TRANSACTION_LIST,
+                                            .transaction = rpc_transaction_of(NULL),
+                                            .age_min_ms = age_ms},
+                                   .topic = request->topic[0] == '\0' ? NULL : request->topic});
 }
 
 void rpc_describe_transaction_handle(struct rpc_call *rpc)
@@ -325,8 +346,8 @@ void rpc_abort_transaction_handle(struct rpc_call *rpc)
 void rpc_describe_producers_handle(struct rpc_call *rpc)
 {
     RPC_REQUEST(DescribeProducersRequest, describe_producers_request)
-    begin(rpc,
-          &(struct operation){.call = {.operation = STI_TRANSACTION_PRODUCERS,
-                                       .transaction = rpc_transaction_of(NULL)},
-                              .row = {.topic = request->topic, .partition = request->partition}});
+    begin(rpc, &(struct operation){
+                   .call = {.operation = STI_TRANSACTION_PRODUCERS,
+                            .transaction = rpc_transaction_of(NULL)},
+                   .partition = {.topic = request->topic, .partition = request->partition}});
 }
