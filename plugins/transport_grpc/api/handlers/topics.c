@@ -548,7 +548,11 @@ static void gather_node(struct gather *g, int32_t node_id)
     if ((g->node_count & (g->node_count - 1)) == 0) { /* the array is full at each power of two */
         Streamit__V1__NodeAddress **larger =
             (Streamit__V1__NodeAddress **)gather_alloc(g, 2 * g->node_count + 1, sizeof(void *));
-        if (larger != NULL && g->node_count > 0) {
+        if (larger == NULL) {
+            return;
+        }
+
+        if (g->node_count > 0) {
             memcpy((void *)larger, (const void *)g->nodes, g->node_count * sizeof(void *));
         }
         g->nodes = larger;
