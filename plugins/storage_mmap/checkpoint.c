@@ -116,13 +116,13 @@ int seglog_checkpoint_write(struct sti_storage_partition *part, int64_t synced_e
     uint32_t capacity = part->seg_count;
     pthread_mutex_unlock(&part->mu);
 
-    struct sti_log_segment *rows = calloc(capacity + 1u, sizeof *rows);
+    struct sti_log_segment *rows = xcalloc(capacity, sizeof *rows);
 
     pthread_mutex_lock(&part->mu);
     uint32_t closed = part->seg_count == 0 ? 0 : part->seg_count - 1;
 
     /* A segment that was added meanwhile is left to a later checkpoint. */
-    for (uint32_t i = 0; rows != NULL && i < part->seg_count && i < capacity; i++) {
+    for (uint32_t i = 0; i < part->seg_count && i < capacity; i++) {
         struct sti_log_segment row = describe(part, i);
         if (i < closed ? row.end_offset <= synced_end && row.end_offset > part->log_start : clean) {
             rows[point.segment_count++] = row;
@@ -134,8 +134,8 @@ int seglog_checkpoint_write(struct sti_storage_partition *part, int64_t synced_e
     pthread_mutex_unlock(&part->mu);
 
     size_t size = STI_RECOVERY_HEAD_MAX + point.segment_count * (size_t)STI_RECOVERY_SEGMENT_MAX;
-    char *text = rows == NULL ? NULL : malloc(size);
-    int len = text == NULL ? -1 : sti_recovery_point_format(text, size, &point, rows);
+    char *text = xmalloc(size);
+    int len = sti_recovery_point_format(text, size, &point, rows);
     int rc = len < 0 ? ENOMEM : checkpoint_store(part, text, (size_t)len, clean, durable);
     free(text);
     free(rows);

@@ -104,14 +104,13 @@ bool seglog_corruption_skip(struct sti_storage_partition *part, int64_t base_off
 
 void seglog_corruption_save(struct sti_storage_partition *part)
 {
-    char *text = malloc(STI_DAMAGE_FILE_MAX);
+    char *text = xmalloc(STI_DAMAGE_FILE_MAX);
     size_t len = 0;
-    int rc = text == NULL ? ENOMEM : 0;
 
     pthread_mutex_lock(&part->side_mu);
     pthread_mutex_lock(&part->mu);
     uint32_t count = MIN(part->corruption_count, STI_DAMAGE_RANGES_MAX);
-    if (rc == 0 && count > 0) {
+    if (count > 0) {
         for (uint32_t i = 0; i < count; i++) {
             const struct seglog_corruption *d = &part->corruption[i];
             const struct sti_damage_range line = {.base_offset = d->base_offset,
@@ -126,12 +125,11 @@ void seglog_corruption_save(struct sti_storage_partition *part)
     }
     pthread_mutex_unlock(&part->mu);
 
-    int dir_fd = rc == 0 ? seglog_part_dir(part) : -1;
-    if (rc == 0 && dir_fd < 0) {
-        rc = errno;
-    } else if (rc == 0 && count > 0) {
+    int rc = 0;
+    int dir_fd = seglog_part_dir(part);
+    if (dir_fd >= 0 && count > 0) {
         rc = sti_file_replace(dir_fd, STI_FILE_DAMAGE, text, len, true);
-    } else if (rc == 0 && unlinkat(dir_fd, STI_FILE_DAMAGE, 0) != 0 && errno != ENOENT) {
+    } else if (dir_fd < 0 || (unlinkat(dir_fd, STI_FILE_DAMAGE, 0) != 0 && errno != ENOENT)) {
         rc = errno;
     }
 
@@ -169,16 +167,14 @@ static bool is_repaired(struct sti_storage_partition *part, const struct seglog_
     struct seglog_file *file;
     struct sti_log_walk walk;
     struct sti_batch_header header;
-    uint8_t *buf = malloc(CHECK_BUF);
     uint64_t pos = range->from_pos;
     int64_t next = range->from_offset;
 
-    if (buf == NULL ||
-        seglog_file_acquire(part, seg->base_offset, seg->serial, &file, NULL) != STI_OK) {
-        free(buf);
+    if (seglog_file_acquire(part, seg->base_offset, seg->serial, &file, NULL) != STI_OK) {
         return false;
     }
 
+    uint8_t *buf = xmalloc(CHECK_BUF);
     sti_log_walk_init(&walk, seglog_fd_read, &file->log_fd, buf, CHECK_BUF, seg->size);
     bool same = range->crc != 0 && fingerprint(range, file->log_fd, buf) == range->crc;
     while (!same && pos < range->to_pos &&
@@ -300,9 +296,9 @@ bool seglog_corruption_found(struct sti_storage_partition *part, uint64_t serial
 {
     struct sti_err err;
     struct seglog_corruption stored = *range;
-    uint8_t *buf = malloc(CHECK_BUF);
+    uint8_t *buf = xmalloc(CHECK_BUF);
 
-    stored.crc = buf == NULL || fd < 0 ? 0 : fingerprint(range, fd, buf);
+    stored.crc = fd < 0 ? 0 : fingerprint(range, fd, buf);
     free(buf);
 
     pthread_mutex_lock(&part->mu);

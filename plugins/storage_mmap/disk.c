@@ -106,11 +106,7 @@ int seglog_disk_read(struct sti_storage_partition *part, struct sti_storage_read
         return seglog_read(part, op);
     }
 
-    struct queued_read *queued = malloc(sizeof *queued);
-    if (queued == NULL) {
-        return seglog_read(part, op);
-    }
-
+    struct queued_read *queued = xmalloc(sizeof *queued);
     *queued = (struct queued_read){.entry.task.run = read_run, .part = part, .op = op};
     queued->entry.client_key = siphash_slot(0, part->topic_id, sizeof part->topic_id);
     sti_work_begin(store->work);

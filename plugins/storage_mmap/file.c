@@ -183,11 +183,11 @@ bool seglog_file_is_unshared(const struct seglog_segment *seg, struct seglog_fil
 struct seglog_file *seglog_file_new(struct sti_storage_partition *part, int log_fd,
                                     uint32_t size_max)
 {
-    struct seglog_file *file = lock_log(log_fd, F_RDLCK) ? calloc(1, sizeof *file) : NULL;
-    if (file == NULL) {
+    if (!lock_log(log_fd, F_RDLCK)) {
         return NULL;
     }
 
+    struct seglog_file *file = xcalloc(1, sizeof *file);
     sti_shared_init(&file->shared, file_on_last_unref);
     file->task.run = file_close;
     atomic_init(&file->map, NULL);
@@ -533,10 +533,8 @@ static void sweep_schedule(struct seglog_store *store)
         return;
     }
 
-    if (store->sweep != NULL) {
-        store->sweep_us = sweep_due_us(store, now);
-        seglog_job_arm(store->sweep, store->sweep_us);
-    }
+    store->sweep_us = sweep_due_us(store, now);
+    seglog_job_arm(store->sweep, store->sweep_us);
 }
 
 /* The segment with that base offset and serial (0: any) if it has files, or NULL.

@@ -75,12 +75,8 @@ static void leave_background(struct sti_storage_partition *part)
         return;
     }
 
-    struct seglog_job *job = seglog_job_new(part->store, part, seglog_flush_run);
-    if (job != NULL &&
-        atomic_compare_exchange_strong(&old->state, &expected, SEGLOG_JOB_ABANDONED)) {
-        part->sync_job = job;
-    } else {
-        free(job);
+    if (atomic_compare_exchange_strong(&old->state, &expected, SEGLOG_JOB_ABANDONED)) {
+        part->sync_job = seglog_job_new(part->store, part, seglog_flush_run);
     }
 }
 
@@ -573,10 +569,7 @@ int seglog_flush_group(struct sti_storage_partition *part, const struct sti_stor
 
 int seglog_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
 {
-    struct seglog_waiter *waiter = malloc(sizeof *waiter);
-    if (waiter == NULL) {
-        return STI_E_NO_MEMORY;
-    }
+    struct seglog_waiter *waiter = xmalloc(sizeof *waiter);
 
     pthread_mutex_lock(&part->mu);
     bool poisoned = part->poisoned;

@@ -339,8 +339,8 @@ static bool disk_hangs(const char *folder)
         TRIES = 10
     }; /* of a second each, so that a pause or a step of the clock costs only one */
     pthread_t thread;
-    char *path = strdup(folder);
-    if (path == NULL || pthread_create(&thread, NULL, first_probe_main, path) != 0) {
+    char *path = xstrdup(folder);
+    if (pthread_create(&thread, NULL, first_probe_main, path) != 0) {
         free(path);
         return false;
     }

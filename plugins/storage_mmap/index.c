@@ -68,16 +68,15 @@ bool seglog_index_full(const struct seglog_index *index)
     return index->pending == PENDING_MAX || index->time_pending == PENDING_MAX;
 }
 
-/* Add a pending entry for the caller to fill. @return NULL if the buffer is full or cannot grow */
+/* Add a pending entry for the caller to fill. @return NULL if the buffer is full */
 static uint8_t *next_slot(uint8_t **entries, uint16_t *count, uint16_t *capacity, size_t entry_len)
 {
     if (*count == *capacity) {
         uint16_t more = *capacity == 0 ? PENDING_FIRST : (uint16_t)(*capacity * 2);
-        uint8_t *grown = more > PENDING_MAX ? NULL : realloc(*entries, more * entry_len);
-        if (grown == NULL) {
+        if (more > PENDING_MAX) {
             return NULL;
         }
-        *entries = grown;
+        *entries = xrealloc(*entries, more * entry_len);
         *capacity = more;
     }
     return *entries + (*count)++ * entry_len;

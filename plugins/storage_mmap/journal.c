@@ -99,10 +99,8 @@ void seglog_journal_post(struct seglog_job *job)
 
 struct seglog_member *seglog_member_new(const char *name)
 {
-    struct seglog_member *member = calloc(1, sizeof *member + strlen(name) + 1);
-    if (member != NULL) {
-        memcpy(member->name, name, strlen(name) + 1);
-    }
+    struct seglog_member *member = xcalloc(1, sizeof *member + strlen(name) + 1);
+    memcpy(member->name, name, strlen(name) + 1);
     return member;
 }
 
@@ -111,14 +109,13 @@ void seglog_journal_join(struct sti_storage_partition *part)
     STI_ASSERT_LOCKED(&part->write_mu);
     const struct sti_host *host = part->store->host;
     bool joins = part->member == NULL && part->settings.flush_policy == STI_FLUSH_COMMIT &&
-                 seglog_journal_is_wanted(part->store->journal) && STI_FAULT("journal.join") == 0;
-    struct seglog_member *member = joins ? seglog_member_new(part->name) : NULL;
-    char marker[SEGLOG_NAME_LEN];
-
-    if (member == NULL) {
+                 seglog_journal_is_wanted(part->store->journal);
+    if (!joins || STI_FAULT("journal.join") != 0) {
         return;
     }
 
+    char marker[SEGLOG_NAME_LEN];
+    struct seglog_member *member = seglog_member_new(part->name);
     host->random(host->ctx, &member->token, sizeof member->token);
     member->token &= INT64_MAX;
     member->base_offset = seglog_segment_active(part)->base_offset;
@@ -327,11 +324,9 @@ static int create_file(struct seglog_journal *journal)
     host->random(host->ctx, &journal->id, sizeof journal->id);
     memcpy(first + SEGLOG_FRAME_HEAD, SEGLOG_JOURNAL_MAGIC, sizeof SEGLOG_JOURNAL_MAGIC);
     (void)seal(journal, first, SEGLOG_FRAME_HEAD + sizeof SEGLOG_JOURNAL_MAGIC);
-    journal->frame = malloc(sizeof *journal->frame);
+    journal->frame = xmalloc(sizeof *journal->frame);
 
-    int rc = journal->frame == NULL
-                 ? ENOMEM
-                 : sti_file_replace(store->dir_fd, SEGLOG_JOURNAL_FILE, first, sizeof first, true);
+    int rc = sti_file_replace(store->dir_fd, SEGLOG_JOURNAL_FILE, first, sizeof first, true);
     if (rc == 0) {
         rc = open_file(journal);
     }
@@ -612,10 +607,8 @@ static void on_timer(struct sti_task *task)
 
 int seglog_journal_start(struct seglog_store *store, struct sti_err *err)
 {
-    struct seglog_journal *journal = store->journal = calloc(1, sizeof *journal);
-    if (journal == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", store->host->instance);
-    }
+    struct seglog_journal *journal = xcalloc(1, sizeof *journal);
+    store->journal = journal;
 
     journal->store = store;
     journal->fd = -1;

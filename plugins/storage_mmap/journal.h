@@ -116,7 +116,7 @@ int seglog_journal_leave(struct sti_storage_partition *part, struct sti_err *err
 void seglog_journal_unpin(struct sti_storage_partition *part, int64_t base_offset);
 /* End the membership of a partition that is being closed, after its jobs have ended. */
 void seglog_journal_close(struct sti_storage_partition *part);
-/* Allocate a member for the folder `name`. @return NULL if memory has run out */
+/* Allocate a member for the folder `name`. */
 struct seglog_member *seglog_member_new(const char *name);
 /* The closed partition `name` no longer needs its entries: it was replayed or removed. */
 void seglog_journal_forget(struct seglog_journal *journal, const char *name);

@@ -228,11 +228,7 @@ int seglog_replay_all(struct seglog_journal *journal, struct sti_err *err)
         end = member_end(&r, i, name);
         if (replay_member(store, name, r.entries + i, end - i) != 0) {
             struct seglog_member *member = seglog_member_new(name);
-            if (member == NULL) {
-                rc = ENOMEM;
-            } else {
-                list_push_back(&journal->unreplayed, &member->node);
-            }
+            list_push_back(&journal->unreplayed, &member->node);
         }
     }
 

@@ -150,10 +150,6 @@ static int make_segment(struct sti_storage_partition *part, int64_t base_offset,
 
     widen_staged(part);
     struct seglog_segment *seg = seglog_segment_new(part, base_offset);
-    if (seg == NULL) {
-        sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
-        return STI_E_NO_MEMORY;
-    }
 
     seg->pinned = true;
     if (first_len > seg->size_max) {
@@ -231,22 +227,21 @@ int seglog_roll(struct sti_storage_partition *part, int64_t base_offset, struct 
     STI_ASSERT_LOCKED(&part->write_mu);
     struct seglog_segment *seg;
 
-    int rc = seglog_segments_grow(part, 1, err);
-    if (rc == STI_OK) {
-        rc = make_segment(part, base_offset, 0, &seg, err);
+    seglog_segments_grow(part, 1);
+    int rc = make_segment(part, base_offset, 0, &seg, err);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    if (rc == STI_OK) {
-        /* A trim may delete the old segment before its truncation is synced. The new segment
-         * inherits `cut`, so that the next sync still makes its name durable. Only that name keeps
-         * a power failure from restoring the old tail. */
-        pthread_mutex_lock(&part->mu);
-        seg->cut = seglog_segment_active(part)->cut;
-        pthread_mutex_unlock(&part->mu);
-        activate_segment(part, seg);
-    }
+    /* A trim may delete the old segment before its truncation is synced. The new segment
+  * inherits `cut`, so that the next sync still makes its name durable. Only that name keeps
+  * a power failure from restoring the old tail. */
+    pthread_mutex_lock(&part->mu);
+    seg->cut = seglog_segment_active(part)->cut;
+    pthread_mutex_unlock(&part->mu);
 
-    return rc;
+    activate_segment(part, seg);
+    return STI_OK;
 }
 
 /* ---- planning ------------------------------------------------------------------------------ */
@@ -505,9 +500,14 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
 
     for (;;) {
         int rc = write_run(part, op, run, err);
+        if (rc != STI_OK) {
+            return rc;
+        }
+
         uint32_t next = run->first + run->count;
-        if (rc != STI_OK || next == op->batch_count) {
-            return rc != STI_OK ? rc : seglog_segments_grow(part, fresh, err);
+        if (next == op->batch_count) {
+            seglog_segments_grow(part, fresh);
+            return STI_OK;
         }
 
         STI_CRASH_POINT("segment.append.between_runs");
@@ -516,11 +516,7 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
             return rc;
         }
 
-        run = calloc(1, sizeof *run);
-        if (run == NULL) {
-            return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
-        }
-
+        run = xcalloc(1, sizeof *run);
         list_push_back(more, &run->node);
         run->first = next;
         run->fresh = true;

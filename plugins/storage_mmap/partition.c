@@ -188,10 +188,7 @@ static void part_free(struct sti_storage_partition *part)
 static struct sti_storage_partition *part_new(struct seglog_store *store, const char *name,
                                               const struct sti_storage_open *args)
 {
-    struct sti_storage_partition *part = calloc(1, sizeof *part + strlen(name) + 1);
-    if (part == NULL) {
-        return NULL;
-    }
+    struct sti_storage_partition *part = xcalloc(1, sizeof *part + strlen(name) + 1);
 
     memcpy(part->name, name, strlen(name) + 1);
     part->store = store;
@@ -209,14 +206,9 @@ static struct sti_storage_partition *part_new(struct seglog_store *store, const 
     pthread_mutex_init(&part->side_mu, NULL);
     pthread_mutex_init(&part->mu, NULL);
     pthread_cond_init(&part->changed, NULL);
+
     part->sync_job = seglog_job_new(store, part, seglog_flush_run);
-
     part->tick_job = seglog_job_new(store, part, seglog_flush_tick);
-    if (part->sync_job == NULL || part->tick_job == NULL) {
-        part_free(part);
-        return NULL;
-    }
-
     return part;
 }
 
@@ -379,9 +371,6 @@ static int open_named(struct seglog_store *store, const char *name,
                       struct sti_storage_state *state, struct sti_err *err)
 {
     struct sti_storage_partition *part = part_new(store, name, args);
-    if (part == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", name);
-    }
 
     int rc = seglog_store_register(store, part, err);
     if (rc != STI_OK) {

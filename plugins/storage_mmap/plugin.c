@@ -159,14 +159,10 @@ static void destroy(void *self)
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    struct seglog_store *store = calloc(1, sizeof *store);
-
     *self = NULL;
-    if (store == NULL || (store->work = sti_work_new()) == NULL) {
-        free(store);
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", host->instance);
-    }
 
+    struct seglog_store *store = xcalloc(1, sizeof *store);
+    store->work = xcheck(sti_work_new());
     store->host = host;
     store->conf = conf;
     store->tail_bytes_max =

@@ -132,8 +132,7 @@ static int extent_walk(struct sti_storage_partition *part, struct seglog_view *v
 /* Extend the extent by whole batches, within `max_bytes` and below `end_offset`. Outside the
  * segment's checked range, every header is read and its offset is checked.
  * @param first_whole  include the first batch even if it exceeds `max_bytes`
- * @return STI_OK (to == from if nothing fits), STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO,
- * STI_E_NO_MEMORY */
+ * @return STI_OK (to == from if nothing fits), STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO */
 static int view_extent(struct sti_storage_partition *part, struct seglog_view *view,
                        int64_t end_offset, uint64_t max_bytes, bool first_whole,
                        struct extent *extent, struct sti_err *err)

@@ -71,11 +71,8 @@ static int add_segment(struct sti_storage_partition *part, int dir_fd, const cha
                            part->name, name);
     }
 
-    int rc = seglog_segments_grow(part, 1, err);
-    struct seglog_segment *seg = rc == STI_OK ? seglog_segment_new(part, base_offset) : NULL;
-    if (seg == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
-    }
+    seglog_segments_grow(part, 1);
+    struct seglog_segment *seg = seglog_segment_new(part, base_offset);
 
     seg->size = seg->write_size = seg->reserved_end = (uint32_t)st.st_size;
     seg->size_max = MAX(seg->size_max, seg->size);
@@ -277,10 +274,7 @@ static int open_segment(struct scan *s, const struct seglog_segment *seg, struct
     char name[SEGLOG_NAME_LEN];
 
     if (s->buf == NULL) { /* allocated late: most opens scan nothing */
-        s->buf = malloc(SCAN_BUF);
-        if (s->buf == NULL) {
-            return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", s->part->name);
-        }
+        s->buf = xmalloc(SCAN_BUF);
         seglog_epochs_read(s->dir_fd, &s->epochs);
         s->direct = faccessat(s->dir_fd, SEGLOG_FILE_SYNC_FAILED, F_OK, 0) == 0;
     }
@@ -828,7 +822,7 @@ static void drop_unlisted(struct scan *s)
 }
 
 /* Ensure that there is an active segment. An empty one may have no file. */
-static int ensure_active_segment(struct scan *s, struct sti_err *err)
+static void ensure_active_segment(struct scan *s)
 {
     struct sti_storage_partition *part = s->part;
     const struct sti_log_segment *row =
@@ -837,19 +831,12 @@ static int ensure_active_segment(struct scan *s, struct sti_err *err)
 
     if (part->seg_count > 0 &&
         (!empty_end || seglog_segment_active(part)->base_offset >= row->base_offset)) {
-        return STI_OK;
+        return;
     }
 
-    int rc = seglog_segments_grow(part, 1, err);
-    struct seglog_segment *seg =
-        rc == STI_OK ? seglog_segment_new(part, empty_end ? row->base_offset : part->log_start)
-                     : NULL;
-    if (seg == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
-    }
-
-    seglog_segment_append(part, seg);
-    return STI_OK;
+    int64_t base_offset = empty_end ? row->base_offset : part->log_start;
+    seglog_segments_grow(part, 1);
+    seglog_segment_append(part, seglog_segment_new(part, base_offset));
 }
 
 /* Recover all segments, and set the offsets of the partition. */
@@ -862,10 +849,7 @@ static int recover_log(struct scan *s, struct sti_err *err)
         drop_unlisted(s);
     }
 
-    int rc = ensure_active_segment(s, err);
-    if (rc != STI_OK) {
-        return rc;
-    }
+    ensure_active_segment(s);
 
     int64_t oldest = part->segs[0]->base_offset;
     if (!s->start_known) {
@@ -878,7 +862,7 @@ static int recover_log(struct scan *s, struct sti_err *err)
     }
 
     s->expected = MIN(part->log_start, oldest);
-    rc = scan_all(s, err);
+    int rc = scan_all(s, err);
     sti_metric_add(part->store->metrics.recovered_bytes, part->recovered_bytes);
     part->written_end = s->expected;
     part->synced_end = MIN(MAX(oldest, s->durable_end), part->written_end);

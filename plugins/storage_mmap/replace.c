@@ -343,23 +343,21 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
     }
 
     int rc = part->synced_end < to ? seglog_flush_now(part, to, err) : STI_OK;
-    if (rc == STI_OK) {
-        rc = seglog_segments_grow(part, x.new_count + x.old_count, err);
-    } else if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
-        seglog_poison(part, err); /* otherwise the sync job would retry, and might succeed */
-    }
-
     if (rc != STI_OK) {
+        if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
+            seglog_poison(part, err); /* otherwise the sync job would retry, and might succeed */
+        }
         return rc;
     }
 
-    struct seglog_segment **both = malloc((x.old_count + x.new_count) * sizeof(*both));
-    x.dir_fd = seglog_part_dir(part);
+    seglog_segments_grow(part, x.new_count + x.old_count);
+    struct seglog_segment **both = xmalloc((x.old_count + x.new_count) * sizeof(*both));
 
+    x.dir_fd = seglog_part_dir(part);
     int staged_fd = seglog_part_dir(staged);
-    if (both == NULL || x.dir_fd < 0 || staged_fd < 0) {
-        rc = sti_err_set(err, both == NULL ? STI_E_NO_MEMORY : sti_errno_status(errno),
-                         "%s: replace: no memory or file descriptors", part->name);
+    if (x.dir_fd < 0 || staged_fd < 0) {
+        rc = sti_err_set(err, sti_errno_status(errno), "%s: replace: no memory or file descriptors",
+                         part->name);
     } else {
         x.old = both;
         x.fresh = both + x.old_count;

@@ -354,15 +354,14 @@ static void recheck_batch(struct seglog_scrub *s)
     int64_t next_base;
     uint64_t found;
 
-    uint8_t *buf = malloc(SEGLOG_DIRECT_BYTES);
-    if (buf == NULL || !segment_exists(s, &next_base)) {
-        free(buf);
+    if (!segment_exists(s, &next_base)) {
         s->read_pos = s->limit; /* skip the rest of the segment */
         s->got = 0;
         s->whole = s->check_indexes = false;
         return;
     }
 
+    uint8_t *buf = xmalloc(SEGLOG_DIRECT_BYTES);
     seglog_direct_begin(&direct, s->part, s->base, s->fd);
     sti_log_walk_init(&walk, seglog_direct_read, &direct, buf, SEGLOG_DIRECT_BYTES, s->limit);
     int64_t next = s->expected;
@@ -622,10 +621,7 @@ static size_t read_some(struct seglog_scrub *s)
 
 void seglog_inspect(struct sti_storage_partition *part, int64_t offset)
 {
-    struct seglog_scrub *s = calloc(1, sizeof *s + STEP_BYTES);
-    if (s == NULL) {
-        return; /* the broker finds the batch again */
-    }
+    struct seglog_scrub *s = xcalloc(1, sizeof *s + STEP_BYTES);
 
     s->store = part->store;
     s->part = part;
@@ -796,11 +792,7 @@ static bool begin_pass(struct seglog_scrub *s)
         return false;
     }
 
-    s->buf = malloc(STEP_BYTES);
-    if (s->buf == NULL) {
-        return false;
-    }
-
+    s->buf = xmalloc(STEP_BYTES);
     s->begun = true;
     s->pass = s->pass + 1 == SEGLOG_SCRUB_NEVER ? 1 : s->pass + 1;
     s->bucket = s->first.bucket;
@@ -883,18 +875,14 @@ static void scrub_run(struct seglog_job *job)
 
 /* ---- start and stop ------------------------------------------------------------------------- */
 
-int seglog_scrub_start(struct seglog_store *store, struct sti_err *err)
+void seglog_scrub_start(struct seglog_store *store)
 {
     if (store->conf->scrub_bytes_per_s == 0) {
-        return STI_OK;
+        return;
     }
 
-    struct seglog_scrub *s = calloc(1, sizeof *s);
-    struct seglog_job *job = s == NULL ? NULL : seglog_job_new(store, NULL, scrub_run);
-    if (job == NULL) {
-        free(s);
-        return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", store->host->instance);
-    }
+    struct seglog_scrub *s = xcalloc(1, sizeof *s);
+    struct seglog_job *job = seglog_job_new(store, NULL, scrub_run);
 
     s->store = store;
     s->fd = s->index.fd = s->times.fd = -1;
@@ -902,7 +890,6 @@ int seglog_scrub_start(struct seglog_store *store, struct sti_err *err)
     s->job = job;
     store->scrub = s;
     seglog_job_arm(job, sti_now_us(store->host) + (uint64_t)store->conf->scrub_delay_ms * 1000u);
-    return STI_OK;
 }
 
 void seglog_scrub_drain(struct seglog_store *store)

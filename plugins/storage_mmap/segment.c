@@ -18,37 +18,30 @@ enum {
 
 struct seglog_segment *seglog_segment_new(struct sti_storage_partition *part, int64_t base_offset)
 {
-    struct seglog_segment *seg = calloc(1, sizeof *seg);
-    if (seg != NULL) {
-        seg->base_offset = base_offset;
-        seg->serial = ++part->serial_next;
-        seg->max_timestamp = -1;
-        seg->last_epoch = -1;
-        seg->checked_to = UINT32_MAX;
-        seg->size_max = (uint32_t)MIN(part->settings.segment_bytes, (int64_t)SEGLOG_POS_MAX);
-        seg->index_count = SEGLOG_INDEX_UNKNOWN;
-    }
+    struct seglog_segment *seg = xcalloc(1, sizeof *seg);
+
+    seg->base_offset = base_offset;
+    seg->serial = ++part->serial_next;
+    seg->max_timestamp = -1;
+    seg->last_epoch = -1;
+    seg->checked_to = UINT32_MAX;
+    seg->size_max = (uint32_t)MIN(part->settings.segment_bytes, (int64_t)SEGLOG_POS_MAX);
+    seg->index_count = SEGLOG_INDEX_UNKNOWN;
+
     return seg;
 }
 
-int seglog_segments_grow(struct sti_storage_partition *part, uint32_t more, struct sti_err *err)
+void seglog_segments_grow(struct sti_storage_partition *part, uint32_t more)
 {
     STI_ASSERT(!mutex_is_held(&part->mu));
-    int rc = STI_OK;
 
     pthread_mutex_lock(&part->mu);
     if (part->seg_count + more > part->seg_capacity) {
         uint32_t capacity = MAX(part->seg_capacity * 2, part->seg_count + more);
-        struct seglog_segment **segs = realloc(part->segs, capacity * sizeof(*segs));
-        if (segs == NULL) {
-            rc = sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
-        } else {
-            part->segs = segs;
-            part->seg_capacity = capacity;
-        }
+        part->segs = xrealloc(part->segs, capacity * sizeof(*part->segs));
+        part->seg_capacity = capacity;
     }
     pthread_mutex_unlock(&part->mu);
-    return rc;
 }
 
 void seglog_segment_append(struct sti_storage_partition *part, struct seglog_segment *seg)

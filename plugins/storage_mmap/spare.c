@@ -181,7 +181,7 @@ static void mark_fast(struct sti_storage_partition *part, uint32_t step, uint64_
         spare->job = seglog_job_new(part->store, part, spare_run);
     }
 
-    if (spare->job != NULL && (spare->step > 0 || take_place(part->store))) {
+    if (spare->step > 0 || take_place(part->store)) {
         spare->step = step;
         spare->until_us = now_us + MIN((uint64_t)FILL_US, idle_us);
         if (atomic_load(&spare->job->state) == SEGLOG_JOB_IDLE ||

@@ -33,6 +33,7 @@
 
 #include "lib/base/assert.h"
 #include "lib/base/list.h"
+#include "lib/base/xalloc.h"
 #include "lib/limits/descriptors.h"
 #include "lib/limits/fair_queue.h"
 #include "streamit/engine.h"
@@ -421,7 +422,7 @@ void seglog_store_deleted_name(struct seglog_store *store, const uint8_t topic_i
                                int32_t partition, char out[96]);
 /* Remove an unused folder on the executor. */
 void seglog_store_post_removal(struct seglog_store *store, const char *name);
-/* Allocate an idle job. `part` may be NULL. @return NULL if memory has run out */
+/* Allocate an idle job. `part` may be NULL. */
 struct seglog_job *seglog_job_new(struct seglog_store *store, struct sti_storage_partition *part,
                                   void (*fn)(struct seglog_job *job));
 /* Run a job of a partition in the turn of its topic. The job must be idle, or must be the
@@ -472,7 +473,7 @@ int seglog_fd_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got);
 /* The number of bytes that this thread has read with seglog_pread so far. */
 uint64_t seglog_pread_total(void);
 /* Create a file object that owns the descriptor. The caller has one reference.
- * @return NULL if the allocation or the file lock fails; the descriptor stays the caller's */
+ * @return NULL if the file lock fails; the descriptor stays the caller's */
 struct seglog_file *seglog_file_new(struct sti_storage_partition *part, int log_fd,
                                     uint32_t size_max);
 /* Give a new file to a segment that has none. The segment takes its own reference.
@@ -545,12 +546,11 @@ bool seglog_tail_copy(const struct seglog_file *file, uint8_t *out, uint32_t len
 void seglog_tail_free(struct seglog_file *file);
 
 /* ---- segment.c */
-/* Allocate a segment that has no files yet. @return NULL if memory has run out */
+/* Allocate a segment that has no files yet. */
 struct seglog_segment *seglog_segment_new(struct sti_storage_partition *part, int64_t base_offset);
 /* Ensure that part->segs can take `more` segments.
- * @return STI_OK, STI_E_NO_MEMORY
  * @locks part->mu not held */
-int seglog_segments_grow(struct sti_storage_partition *part, uint32_t more, struct sti_err *err);
+void seglog_segments_grow(struct sti_storage_partition *part, uint32_t more);
 /* Add the new active segment to part->segs, which must have the capacity. @locks part->mu held */
 void seglog_segment_append(struct sti_storage_partition *part, struct seglog_segment *seg);
 /* The subscript of the last segment that begins at or below `offset`; 0 if there is none.
@@ -855,8 +855,8 @@ void seglog_corruption_text(const struct sti_storage_partition *part,
                             const struct seglog_corruption *range, struct sti_err *err);
 
 /* ---- scrub.c */
-/* Arm the timer of the scrub, unless it is disabled. @return STI_OK, STI_E_NO_MEMORY */
-int seglog_scrub_start(struct seglog_store *store, struct sti_err *err);
+/* Arm the timer of the scrub, unless it is disabled. */
+void seglog_scrub_start(struct seglog_store *store);
 /* The bytes per second at which the scrub reads an instance that stores `log_bytes`. */
 uint64_t seglog_scrub_rate(const struct seglog_conf *conf, uint64_t log_bytes);
 /* Run no more steps. Call this before the partitions close: the scrub would

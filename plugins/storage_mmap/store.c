@@ -58,15 +58,15 @@ static void job_on_turn(struct sti_task *task)
 struct seglog_job *seglog_job_new(struct seglog_store *store, struct sti_storage_partition *part,
                                   void (*fn)(struct seglog_job *job))
 {
-    struct seglog_job *job = calloc(1, sizeof *job);
-    if (job != NULL) {
-        job->timer.task.run = job_on_timer;
-        job->fair_task.task.run = job_on_turn;
-        job->store = store;
-        job->part = part;
-        job->fn = fn;
-        atomic_init(&job->state, SEGLOG_JOB_IDLE);
-    }
+    struct seglog_job *job = xcalloc(1, sizeof *job);
+
+    job->timer.task.run = job_on_timer;
+    job->fair_task.task.run = job_on_turn;
+    job->store = store;
+    job->part = part;
+    job->fn = fn;
+    atomic_init(&job->state, SEGLOG_JOB_IDLE);
+
     return job;
 }
 
@@ -194,10 +194,7 @@ int seglog_store_set_aside(struct seglog_store *store, const char *name)
 
 void seglog_store_post_removal(struct seglog_store *store, const char *name)
 {
-    struct removal *job = calloc(1, sizeof *job);
-    if (job == NULL) {
-        return; /* the next startup removes the folder */
-    }
+    struct removal *job = xcalloc(1, sizeof *job);
 
     job->turn = (struct fair_task){.task.run = removal_run, .client_key = REMOVALS_OWNER};
     job->store = store;
@@ -463,9 +460,7 @@ int seglog_store_start(struct seglog_store *store, struct sti_err *err)
         rc = seglog_journal_start(store, err);
     }
     if (rc == STI_OK) {
-        rc = seglog_scrub_start(store, err);
-    }
-    if (rc == STI_OK) {
+        seglog_scrub_start(store);
         finish_removals(store);
     } else if (store->dir_fd >= 0) {
         (void)close(store->dir_fd);

@@ -25,7 +25,7 @@
 
 /* Remove the closed segments that end at or below `new_start` from part->segs.
  * @param gone  returned: an array of these segments, or NULL
- * @return their number; 0 if memory has run out */
+ * @return their number */
 static uint32_t detach_front(struct sti_storage_partition *part, int64_t new_start,
                              struct seglog_segment ***gone)
 {
@@ -36,10 +36,9 @@ static uint32_t detach_front(struct sti_storage_partition *part, int64_t new_sta
         count++;
     }
 
-    *gone = count == 0 ? NULL : malloc(count * sizeof(**gone));
-    if (*gone == NULL) {
-        count = 0;
-    } else {
+    *gone = NULL;
+    if (count > 0) {
+        *gone = xmalloc(count * sizeof(**gone));
         memcpy(*gone, part->segs, count * sizeof(**gone));
         memmove(part->segs, part->segs + count, (part->seg_count - count) * sizeof(*part->segs));
         part->seg_count -= count;
@@ -431,9 +430,9 @@ static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offse
                const struct sti_batch_header *last, struct seglog_file *file, struct sti_err *err)
 {
     struct seglog_segment *seg = part->segs[first];
-    struct seglog_segment **gone = calloc(part->seg_count, sizeof(*gone));
-    int swap_fd = -1, dir_fd = gone == NULL ? -1 : seglog_part_dir(part);
-    int rc = gone == NULL ? ENOMEM : dir_fd < 0 ? errno : 0;
+    struct seglog_segment **gone = xcalloc(part->seg_count, sizeof(*gone));
+    int swap_fd = -1, dir_fd = seglog_part_dir(part);
+    int rc = dir_fd < 0 ? errno : 0;
     uint32_t count = 0;
 
     pthread_mutex_lock(&part->mu);
@@ -591,9 +590,9 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
     }
 
     struct seglog_segment *seg = seglog_segment_new(part, offset);
-    struct seglog_segment **gone = calloc(part->seg_count, sizeof(*gone));
-    int rc = seg == NULL || gone == NULL ? ENOMEM : 0;
-    if (rc == 0 && part->recovery_point > oldest) {
+    struct seglog_segment **gone = xcalloc(part->seg_count, sizeof(*gone));
+    int rc = 0;
+    if (part->recovery_point > oldest) {
         pthread_mutex_lock(&part->side_mu);
         rc = seglog_checkpoint_write(part, oldest, false, true);
         pthread_mutex_unlock(&part->side_mu);

@@ -49,9 +49,9 @@ void seglog_direct_begin(struct seglog_direct *direct, const struct sti_storage_
     uint8_t probe[ALIGN] __attribute__((aligned(ALIGN)));
 
     *direct = (struct seglog_direct){.fd = fd, .direct_fd = -1};
-    direct->aligned = aligned_alloc(ALIGN, SEGLOG_DIRECT_BYTES + 2 * ALIGN);
+    direct->aligned = xcheck(aligned_alloc(ALIGN, SEGLOG_DIRECT_BYTES + 2 * ALIGN));
 
-    int dir_fd = direct->aligned == NULL ? -1 : seglog_part_dir(part);
+    int dir_fd = seglog_part_dir(part);
     if (dir_fd >= 0) {
         sti_log_name(name, base, ".log");
         direct->direct_fd = openat(dir_fd, name, O_RDONLY | O_DIRECT | O_CLOEXEC | O_NOFOLLOW);
@@ -189,13 +189,11 @@ static void verify_place(struct place *p)
     struct seglog_file *file;
     struct seglog_corruption range;
 
-    uint8_t *buf = malloc(SEGLOG_DIRECT_BYTES);
-    if (buf == NULL ||
-        seglog_file_acquire(p->part, p->base_offset, p->serial, &file, NULL) != STI_OK) {
-        free(buf); /* the scrub reports a missing file */
-        return;
+    if (seglog_file_acquire(p->part, p->base_offset, p->serial, &file, NULL) != STI_OK) {
+        return; /* the scrub reports a missing file */
     }
 
+    uint8_t *buf = xmalloc(SEGLOG_DIRECT_BYTES);
     if (walk_to_target(p, file->log_fd) == STI_OK) {
         seglog_direct_begin(&direct, p->part, p->base_offset, file->log_fd);
         sti_log_walk_init(&walk, seglog_direct_read, &direct, buf, SEGLOG_DIRECT_BYTES, p->size);

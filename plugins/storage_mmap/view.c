@@ -299,18 +299,14 @@ static bool next_batch_follows(struct sti_log_walk *walk, const struct seglog_vi
 
 /* Find the next batch at or after *pos that has a valid CRC, a base offset of at least `floor`, and
  * a matching successor.
- * @return STI_OK, STI_E_NOT_FOUND, STI_E_WOULD_BLOCK, STI_E_IO, STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_NOT_FOUND, STI_E_WOULD_BLOCK, STI_E_IO */
 static int find_valid_batch(struct seglog_view *view, int64_t floor, uint32_t *pos,
                             struct sti_batch_header *header, struct sti_err *err)
 {
     struct sti_log_walk walk;
-    uint8_t *buf = malloc(SEARCH_BUF);
+    uint8_t *buf = xmalloc(SEARCH_BUF);
     uint64_t at = *pos, found = 0;
     int rc;
-
-    if (buf == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
 
     sti_log_walk_init(&walk, view_pread, view, buf, SEARCH_BUF, view->size);
     do {
@@ -323,16 +319,13 @@ static int find_valid_batch(struct seglog_view *view, int64_t floor, uint32_t *p
     return rc;
 }
 
-/* Check the CRC of the batch at `pos`. @return as sti_log_walk_prove, or STI_E_NO_MEMORY */
+/* Check the CRC of the batch at `pos`. @return as sti_log_walk_prove */
 static int check_crc_at(struct seglog_view *view, uint32_t pos, struct sti_err *err)
 {
     struct sti_log_walk walk;
     struct sti_batch_header header;
 
-    uint8_t *buf = malloc(SEARCH_BUF);
-    if (buf == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
-    }
+    uint8_t *buf = xmalloc(SEARCH_BUF);
 
     sti_log_walk_init(&walk, view_pread, view, buf, SEARCH_BUF, view->size);
     int rc = sti_log_walk_prove(&walk, pos, &header, err);

@@ -103,24 +103,23 @@ int seglog_view_data_loss(const struct sti_storage_partition *part, const struct
                           int64_t from, int64_t to, uint32_t pos, struct sti_err *err);
 /* Find the corrupted batch when there is no valid header at s->pos. It is the previous batch if
  * that one fails its CRC, because a wrong length or offset there misleads the iterator.
- * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_IO, STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_IO */
 int seglog_iter_find_bad(struct seglog_view *view, const struct seglog_iter *s,
                          struct seglog_bad_batch *out, struct sti_err *err);
 /* Move to the first valid batch after `bad`, and return its header.
  * @return STI_OK; STI_E_DATA_LOSS (there is none, or `offset` was skipped); STI_E_WOULD_BLOCK;
- * STI_E_IO; STI_E_NO_MEMORY */
+ * STI_E_IO */
 int seglog_iter_skip_bad(struct sti_storage_partition *part, struct seglog_view *view,
                          struct seglog_iter *s, const struct seglog_bad_batch *bad, int64_t offset,
                          struct sti_batch_header *header, struct sti_err *err);
 /* Read the header of the next batch, skipping corrupted ranges.
  * @return STI_OK; STI_E_END; STI_E_DATA_LOSS (as seglog_iter_skip_bad); STI_E_WOULD_BLOCK;
- *         STI_E_IO;
- * STI_E_NO_MEMORY */
+ *         STI_E_IO */
 int seglog_iter_next(struct sti_storage_partition *part, struct seglog_view *view,
                      struct seglog_iter *s, int64_t offset, struct sti_batch_header *header,
                      struct sti_err *err);
 /* Find the position and header of the batch that contains `offset`, which is in the view.
- * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO, STI_E_NO_MEMORY */
+ * @return STI_OK, STI_E_WOULD_BLOCK, STI_E_DATA_LOSS, STI_E_IO */
 int seglog_view_locate(struct sti_storage_partition *part, struct seglog_view *view, int64_t offset,
                        uint32_t *pos, struct sti_batch_header *header, struct sti_err *err);
 
