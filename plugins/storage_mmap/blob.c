@@ -11,7 +11,8 @@ enum { BLOB_BYTES_MAX = 1 << 30, BLOB_NAME_MAX = 64 };
 
 static bool ends_with(const char *text, const char *suffix)
 {
-    size_t len = strlen(text), suffix_len = strlen(suffix);
+    size_t len = strlen(text);
+    size_t suffix_len = strlen(suffix);
     return len >= suffix_len && strcmp(text + len - suffix_len, suffix) == 0;
 }
 
@@ -52,15 +53,18 @@ int seglog_blob_put(struct sti_storage_partition *part, const char *name, const 
                            part->name, name);
     }
 
+    /* Two writers of one name would use the same temporary file. */
     pthread_mutex_lock(&part->side_mu);
     int dir_fd = seglog_part_dir(part);
-    int rc = dir_fd < 0 ? errno : sti_file_replace(dir_fd, name, data, len, true);
+    int rc = dir_fd < 0 ? errno : sti_file_replace(dir_fd, name, data, len, /* durable */ true);
     seglog_fd_close(dir_fd);
     pthread_mutex_unlock(&part->side_mu);
 
-    return rc == 0 ? STI_OK
-                   : sti_err_set(err, sti_errno_status(rc), "%s: write blob %s: %s", part->name,
-                                 name, strerror(rc));
+    if (rc != 0) {
+        return sti_err_set(err, sti_errno_status(rc), "%s: write blob %s: %s", part->name, name,
+                           strerror(rc));
+    }
+    return STI_OK;
 }
 
 int seglog_blob_get(struct sti_storage_partition *part, const char *name, void **data, size_t *len,
@@ -76,14 +80,20 @@ int seglog_blob_get(struct sti_storage_partition *part, const char *name, void *
                            part->name, name);
     }
 
+    /* No lock is needed: a rename replaces the file as a whole. */
     int dir_fd = seglog_part_dir(part);
     int rc = dir_fd < 0 ? errno : sti_file_read(dir_fd, name, BLOB_BYTES_MAX, &text, len);
     seglog_fd_close(dir_fd);
     *data = text;
-    return rc == 0 ? STI_OK
-                   : sti_err_set(err,
-                                 rc == ENOENT  ? STI_E_NOT_FOUND
-                                 : rc == EFBIG ? STI_E_IO
-                                               : sti_errno_status(rc),
-                                 "%s: read blob %s: %s", part->name, name, strerror(rc));
+    if (rc == 0) {
+        return STI_OK;
+    }
+
+    int status = sti_errno_status(rc);
+    if (rc == ENOENT) {
+        status = STI_E_NOT_FOUND;
+    } else if (rc == EFBIG) {
+        status = STI_E_IO; /* the file exceeds BLOB_BYTES_MAX; the disk is not full */
+    }
+    return sti_err_set(err, status, "%s: read blob %s: %s", part->name, name, strerror(rc));
 }

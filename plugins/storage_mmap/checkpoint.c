@@ -37,7 +37,7 @@ int seglog_meta_write(int dir_fd, const uint8_t topic_id[16])
 {
     char text[80];
     int n = sti_meta_format(text, sizeof text, topic_id);
-    return sti_file_replace(dir_fd, STI_FILE_META, text, (size_t)n, true);
+    return sti_file_replace(dir_fd, STI_FILE_META, text, (size_t)n, /* durable */ true);
 }
 
 int seglog_meta_read(int dir_fd, uint8_t topic_id[16])
@@ -52,7 +52,10 @@ int seglog_meta_read(int dir_fd, uint8_t topic_id[16])
 
     int parsed = sti_meta_parse(text, len, topic_id, NULL, NULL);
     free(text);
-    return parsed == STI_OK ? 0 : parsed == STI_E_UNSUPPORTED ? EPROTONOSUPPORT : EPROTO;
+    if (parsed == STI_OK) {
+        return 0;
+    }
+    return parsed == STI_E_UNSUPPORTED ? EPROTONOSUPPORT : EPROTO;
 }
 
 /* The checkpoint's entry for segment `i`. @locks part->mu held */
@@ -62,6 +65,7 @@ static struct sti_log_segment describe(const struct sti_storage_partition *part,
     const struct seglog_segment *seg = part->segs[i];
     bool active = i + 1 == part->seg_count;
 
+    /* A segment gets its own timestamp and epoch only at the roll. */
     return (struct sti_log_segment){.base_offset = seg->base_offset,
                                     .end_offset = seglog_segment_end(part, i),
                                     .max_timestamp =
@@ -103,9 +107,11 @@ static int checkpoint_store(const struct sti_storage_partition *part, const char
     return rc;
 }
 
-int seglog_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end, bool clean,
-                            bool durable)
+int seglog_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end,
+                            enum seglog_checkpoint_kind kind)
 {
+    bool clean = kind == SEGLOG_CHECKPOINT_CLEAN;
+    bool durable = kind != SEGLOG_CHECKPOINT_BOOT_ID;
     struct sti_recovery_point point = {.clean = clean, .has_log = true};
 
     memcpy(point.boot_id, part->store->boot_id, sizeof point.boot_id);
@@ -116,16 +122,18 @@ int seglog_checkpoint_write(struct sti_storage_partition *part, int64_t synced_e
     uint32_t capacity = part->seg_count;
     pthread_mutex_unlock(&part->mu);
 
-    struct sti_log_segment *rows = xcalloc(capacity, sizeof *rows);
+    struct sti_log_segment *entries = xcalloc(capacity, sizeof *entries);
 
     pthread_mutex_lock(&part->mu);
     uint32_t closed = part->seg_count == 0 ? 0 : part->seg_count - 1;
 
     /* A segment that was added meanwhile is left to a later checkpoint. */
     for (uint32_t i = 0; i < part->seg_count && i < capacity; i++) {
-        struct sti_log_segment row = describe(part, i);
-        if (i < closed ? row.end_offset <= synced_end && row.end_offset > part->log_start : clean) {
-            rows[point.segment_count++] = row;
+        struct sti_log_segment entry = describe(part, i);
+        bool synced_and_kept = entry.end_offset <= synced_end && entry.end_offset > part->log_start;
+        bool listed = i < closed ? synced_and_kept : clean;
+        if (listed) {
+            entries[point.segment_count++] = entry;
         }
     }
 
@@ -135,10 +143,10 @@ int seglog_checkpoint_write(struct sti_storage_partition *part, int64_t synced_e
 
     size_t size = STI_RECOVERY_HEAD_MAX + point.segment_count * (size_t)STI_RECOVERY_SEGMENT_MAX;
     char *text = xmalloc(size);
-    int len = sti_recovery_point_format(text, size, &point, rows);
+    int len = sti_recovery_point_format(text, size, &point, entries);
     int rc = len < 0 ? ENOMEM : checkpoint_store(part, text, (size_t)len, clean, durable);
     free(text);
-    free(rows);
+    free(entries);
 
     if (rc == 0) {
         part->recovery_point = synced_end;
@@ -151,7 +159,8 @@ void seglog_checkpoint_read(int dir_fd, struct sti_recovery_point *point,
                             struct sti_log_segment **segments)
 {
     char *text;
-    size_t len, at;
+    size_t len;
+    size_t at;
 
     *point = (struct sti_recovery_point){.boot_id = ""};
     *segments = NULL;
@@ -176,7 +185,7 @@ int seglog_offset_write(int dir_fd, const char *name, int64_t offset)
 {
     char text[40];
     int n = sti_offset_format(text, sizeof text, offset);
-    return sti_file_replace(dir_fd, name, text, (size_t)n, true);
+    return sti_file_replace(dir_fd, name, text, (size_t)n, /* durable */ true);
 }
 
 bool seglog_offset_read(int dir_fd, const char *name, int64_t *offset)

@@ -28,11 +28,13 @@ static bool add_range(struct sti_storage_partition *part, const struct seglog_co
     STI_ASSERT_LOCKED(&part->mu);
     uint32_t at = 0;
     for (uint32_t i = 0; i < part->corruption_count; i++) {
-        const struct seglog_corruption *d = &part->corruption[i];
-        if (d->base_offset == range->base_offset && d->from_pos == range->from_pos) {
+        const struct seglog_corruption *known = &part->corruption[i];
+        if (known->base_offset == range->base_offset && known->from_pos == range->from_pos) {
             return false;
         }
-        at += d->from_offset <= range->from_offset ? 1 : 0;
+        if (known->from_offset <= range->from_offset) {
+            at++;
+        }
     }
 
     struct seglog_corruption *grown =
@@ -83,16 +85,18 @@ bool seglog_corruption_skip(struct sti_storage_partition *part, int64_t base_off
                             int64_t *next_offset)
 {
     bool skipped = false;
+
+    /* The flag is atomic, so an intact log costs no lock. */
     if (!part->corrupt) {
         return false;
     }
 
     pthread_mutex_lock(&part->mu);
     for (uint32_t i = 0; i < part->corruption_count; i++) {
-        const struct seglog_corruption *d = &part->corruption[i];
-        if (d->base_offset == base_offset && d->from_pos == *pos && d->to_pos > *pos) {
-            *pos = d->to_pos;
-            *next_offset = d->to_offset;
+        const struct seglog_corruption *known = &part->corruption[i];
+        if (known->base_offset == base_offset && known->from_pos == *pos && known->to_pos > *pos) {
+            *pos = known->to_pos;
+            *next_offset = known->to_offset;
             skipped = true;
         }
     }
@@ -107,18 +111,20 @@ void seglog_corruption_save(struct sti_storage_partition *part)
     char *text = xmalloc(STI_DAMAGE_FILE_MAX);
     size_t len = 0;
 
+    /* side_mu covers both the snapshot and the write, so an older list never replaces a newer
+     * one. */
     pthread_mutex_lock(&part->side_mu);
     pthread_mutex_lock(&part->mu);
     uint32_t count = MIN(part->corruption_count, STI_DAMAGE_RANGES_MAX);
     if (count > 0) {
         for (uint32_t i = 0; i < count; i++) {
-            const struct seglog_corruption *d = &part->corruption[i];
-            const struct sti_damage_range line = {.base_offset = d->base_offset,
-                                                  .from_offset = d->from_offset,
-                                                  .to_offset = d->to_offset,
-                                                  .from_pos = d->from_pos,
-                                                  .to_pos = d->to_pos,
-                                                  .crc = d->crc};
+            const struct seglog_corruption *known = &part->corruption[i];
+            const struct sti_damage_range line = {.base_offset = known->base_offset,
+                                                  .from_offset = known->from_offset,
+                                                  .to_offset = known->to_offset,
+                                                  .from_pos = known->from_pos,
+                                                  .to_pos = known->to_pos,
+                                                  .crc = known->crc};
             (void)sti_damage_put(text, STI_DAMAGE_FILE_MAX, &len, &line);
         }
         (void)sti_damage_put(text, STI_DAMAGE_FILE_MAX, &len, NULL);
@@ -128,7 +134,7 @@ void seglog_corruption_save(struct sti_storage_partition *part)
     int rc = 0;
     int dir_fd = seglog_part_dir(part);
     if (dir_fd >= 0 && count > 0) {
-        rc = sti_file_replace(dir_fd, STI_FILE_DAMAGE, text, len, true);
+        rc = sti_file_replace(dir_fd, STI_FILE_DAMAGE, text, len, /* durable */ true);
     } else if (dir_fd < 0 || (unlinkat(dir_fd, STI_FILE_DAMAGE, 0) != 0 && errno != ENOENT)) {
         rc = errno;
     }
@@ -150,8 +156,9 @@ static uint32_t fingerprint(const struct seglog_corruption *range, int fd, uint8
 {
     uint32_t crc = 0;
     for (uint32_t pos = range->from_pos; pos < range->to_pos;) {
-        size_t got, want = MIN(range->to_pos - pos, (uint32_t)CHECK_BUF);
-        if (seglog_pread(fd, buf, want, pos, false, &got) != 0 || got == 0) {
+        size_t got;
+        size_t want = MIN(range->to_pos - pos, (uint32_t)CHECK_BUF);
+        if (seglog_pread(fd, buf, want, pos, SEGLOG_MAY_WAIT, &got) != 0 || got == 0) {
             return 0;
         }
         crc = sti_crc32c(crc, buf, got);
@@ -176,10 +183,16 @@ static bool is_repaired(struct sti_storage_partition *part, const struct seglog_
 
     uint8_t *buf = xmalloc(CHECK_BUF);
     sti_log_walk_init(&walk, seglog_fd_read, &file->log_fd, buf, CHECK_BUF, seg->size);
+
+    /* Unchanged bytes stay corrupted even with valid CRCs, which do not cover the leader epoch. */
     bool same = range->crc != 0 && fingerprint(range, file->log_fd, buf) == range->crc;
-    while (!same && pos < range->to_pos &&
-           sti_log_walk_prove(&walk, pos, &header, NULL) == STI_OK &&
-           seglog_follows(&next, header.base_offset, sti_batch_last_offset(&header))) {
+    while (!same && pos < range->to_pos) {
+        if (sti_log_walk_prove(&walk, pos, &header, NULL) != STI_OK) {
+            break;
+        }
+        if (!seglog_follows(&next, header.base_offset, sti_batch_last_offset(&header))) {
+            break;
+        }
         pos += header.total_len;
     }
 
@@ -194,6 +207,8 @@ static bool restore_range(struct sti_storage_partition *part, struct seglog_corr
 {
     uint32_t i = seglog_segment_find(part, range.from_offset);
     const struct seglog_segment *seg = part->segs[i];
+
+    /* A trim or a truncation may have removed the range. */
     if (range.to_offset <= part->log_start || range.from_offset >= part->written_end ||
         range.from_offset < seg->base_offset) {
         return false;
@@ -216,6 +231,7 @@ static bool restore_range(struct sti_storage_partition *part, struct seglog_corr
     bool added = add_range(part, &range);
     pthread_mutex_unlock(&part->mu);
 
+    /* If the range was known, recovery has found and logged it. */
     if (added) {
         seglog_corruption_log(part, &range);
     }
@@ -243,7 +259,9 @@ void seglog_corruption_load(struct sti_storage_partition *part, int dir_fd)
                                           .from_pos = line.from_pos,
                                           .to_pos = line.to_pos,
                                           .crc = line.crc};
-        stale = !restore_range(part, range) || stale;
+        if (!restore_range(part, range)) {
+            stale = true;
+        }
     }
 
     free(text);
@@ -283,7 +301,7 @@ void seglog_corruption_text(const struct sti_storage_partition *part,
 void seglog_corruption_log(struct sti_storage_partition *part,
                            const struct seglog_corruption *range)
 {
-    sti_metric_add(part->store->metrics.damaged, 1);
+    sti_metric_add(part->store->metrics.corrupt_ranges, 1);
     sti_log(part->store->host, STI_LOG_ERROR, "log_damaged",
             "stored data is corrupted: appends are refused, and reads skip the corrupted offsets",
             STI_F_STR("partition", part->name), STI_F_INT("segment", range->base_offset),
@@ -303,8 +321,12 @@ bool seglog_corruption_found(struct sti_storage_partition *part, uint64_t serial
 
     pthread_mutex_lock(&part->mu);
     uint32_t i = seglog_segment_find(part, range->base_offset);
-    bool added = part->segs[i]->serial == serial && !part->poisoned &&
-                 range->to_offset > part->log_start && add_range(part, &stored);
+    bool applies =
+        part->segs[i]->serial == serial && !part->poisoned && range->to_offset > part->log_start;
+    bool added = false;
+    if (applies) {
+        added = add_range(part, &stored);
+    }
     pthread_mutex_unlock(&part->mu);
 
     if (!added) {

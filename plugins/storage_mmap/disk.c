@@ -41,11 +41,14 @@ static void probe_if_due(struct seglog_store *store)
 {
     uint64_t now_us = sti_now_us(store->host);
     uint64_t due_us = store->probe.due_us;
+
+    /* Of concurrent callers, only the one that moves the due time counts this period. */
     if (now_us < due_us ||
         !atomic_compare_exchange_strong(&store->probe.due_us, &due_us, now_us + PROBE_PERIOD_US)) {
         return;
     }
 
+    /* While a probe hangs, only the count grows: another probe would block another thread. */
     if (atomic_fetch_add(&store->probe.periods, 1) == 0) {
         store->probe.task.run = probe_run;
         sti_work_begin(store->work);

@@ -12,9 +12,11 @@ enum { EPOCHS_FILE_MAX = 16 << 20 };
 
 void seglog_epochs_read(int dir_fd, struct seglog_epochs *out)
 {
-    struct sti_epoch_entry entry, *grown;
+    struct sti_epoch_entry entry;
+    struct sti_epoch_entry *grown;
     char *text;
-    size_t len, at = 0;
+    size_t len;
+    size_t at = 0;
     uint32_t capacity = 0;
 
     *out = (struct seglog_epochs){0};
@@ -43,6 +45,8 @@ void seglog_epochs_read(int dir_fd, struct seglog_epochs *out)
     }
 
     free(text);
+
+    /* A part of the list would make the later epochs look wrong. */
     if (rc != STI_E_END) {
         seglog_epochs_free(out);
     }
@@ -56,7 +60,8 @@ void seglog_epochs_free(struct seglog_epochs *epochs)
 
 const struct sti_epoch_entry *seglog_epochs_at(const struct seglog_epochs *epochs, int64_t offset)
 {
-    uint32_t low = 0, high = epochs->count; /* the entries before low start at or below `offset` */
+    uint32_t low = 0;
+    uint32_t high = epochs->count; /* the entries before low start at or below `offset` */
     while (low < high) {
         uint32_t mid = low + (high - low) / 2;
         if (epochs->entries[mid].start_offset <= offset) {
@@ -71,10 +76,19 @@ const struct sti_epoch_entry *seglog_epochs_at(const struct seglog_epochs *epoch
 bool seglog_epochs_may_begin(const struct seglog_epochs *epochs, int32_t epoch, int64_t offset,
                              int32_t epoch_end)
 {
-    bool found = epochs->count == 0 ||
-                 (epoch > epochs->entries[epochs->count - 1].epoch && epoch < epoch_end);
-    for (uint32_t i = 0; i < epochs->count && !found; i++) {
-        found = epochs->entries[i].epoch == epoch || epochs->entries[i].start_offset == offset;
+    if (epochs->count == 0) {
+        return true;
     }
-    return found;
+
+    /* The file is written late, so it may lack the newest epochs. */
+    if (epoch > epochs->entries[epochs->count - 1].epoch && epoch < epoch_end) {
+        return true;
+    }
+
+    for (uint32_t i = 0; i < epochs->count; i++) {
+        if (epochs->entries[i].epoch == epoch || epochs->entries[i].start_offset == offset) {
+            return true;
+        }
+    }
+    return false;
 }

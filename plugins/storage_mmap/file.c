@@ -12,7 +12,7 @@
  * write error together with the inode.
  *
  * The limit follows the descriptors that connections leave (lib/limits/descriptors.h). While many
- * files are open, the sweep checks it every LIMIT_CHECK_US. Eviction cannot close a file that is
+ * files are open, a timer checks it every LIMIT_CHECK_US. Eviction cannot close a file that is
  * lent to slices, so these files have a limit of their own. Beyond it, or beyond max_maps, reads
  * return copies.
  */
@@ -35,7 +35,7 @@ enum {
     RESIDENT_PAGES = 1024,
     COLD_APPENDS = 3,     /* appends to a reopened file before space is reserved in it */
     VICTIM_SCAN_MAX = 32, /* files looked at to find one to close */
-    SWEEP_MAX = 32,       /* files that are evicted at once */
+    EVICT_MAX = 32,       /* files that are evicted at once */
     FILES_MIN = 16,       /* may be open under any limit on descriptors */
     LIMIT_CHECK_US = 100000
 };
@@ -57,12 +57,18 @@ int seglog_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_
 
     while (*got < len) {
         struct iovec iov = {.iov_base = (char *)buf + *got, .iov_len = len - *got};
-        ssize_t n = nowait ? preadv2(fd, &iov, 1, (off_t)(pos + *got), RWF_NOWAIT)
-                           : pread(fd, iov.iov_base, iov.iov_len, (off_t)(pos + *got));
+        ssize_t n;
+        if (nowait) {
+            n = preadv2(fd, &iov, 1, (off_t)(pos + *got), RWF_NOWAIT);
+        } else {
+            n = pread(fd, iov.iov_base, iov.iov_len, (off_t)(pos + *got));
+        }
         if (n < 0) {
             if (errno == EINTR) {
                 continue;
             }
+
+            /* Without RWF_NOWAIT in the file system, any read may wait. */
             return errno == EOPNOTSUPP ? EAGAIN : errno;
         }
 
@@ -79,7 +85,7 @@ int seglog_pread(int fd, void *buf, size_t len, uint64_t pos, bool nowait, size_
 
 int seglog_fd_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got)
 {
-    return seglog_pread(*(const int *)ctx, buf, len, pos, false, got);
+    return seglog_pread(*(const int *)ctx, buf, len, pos, SEGLOG_MAY_WAIT, got);
 }
 
 /* ---- references ---------------------------------------------------------------------------- */
@@ -122,6 +128,8 @@ static void file_on_last_unref(struct sti_shared *shared)
     if (file->released) {
         sti_metric_sub(file->store->metrics.held_files, 1);
     }
+
+    /* This may be a network thread, and the close of a deleted file can wait for the disk. */
     file->store->host->post(file->store->host->ctx, &file->task);
 }
 
@@ -151,8 +159,9 @@ struct sti_slice_owner *seglog_file_lend(struct seglog_file *file)
 bool seglog_file_may_lend(const struct seglog_file *file)
 {
     const struct seglog_store *store = file->store;
-    int64_t fit =
-        descriptors_segments_min(&store->descriptors) / 2; /* each may have its index open */
+
+    /* Two descriptors for each file, because its index may be open too. */
+    int64_t fit = descriptors_segments_min(&store->descriptors) / 2;
     int64_t most = MIN(MAX(fit, FILES_MIN), 2 * store->conf->max_open_files);
     return file->slice_count > 0 || store->lent_count < most;
 }
@@ -173,8 +182,13 @@ static bool lock_log(int fd, short type)
 
 bool seglog_file_is_unshared(const struct seglog_segment *seg, struct seglog_file *file)
 {
-    if (seg->file != file || sti_shared_refs(&file->shared) != 2 ||
-        !lock_log(file->log_fd, F_WRLCK)) {
+    /* One reference is the segment's, and one is the caller's. */
+    if (seg->file != file || sti_shared_refs(&file->shared) != 2) {
+        return false;
+    }
+
+    /* A reader may still use an evicted descriptor, which only its file lock reveals. */
+    if (!lock_log(file->log_fd, F_WRLCK)) {
         return false;
     }
     return lock_log(file->log_fd, F_RDLCK);
@@ -272,6 +286,8 @@ static bool evict_one(struct seglog_file *file, struct list *evicted)
 {
     STI_ASSERT_LOCKED(&file->store->files_mu);
     struct sti_storage_partition *part = file->part;
+
+    /* write_mu comes before files_mu in the lock order, so waiting for it could deadlock. */
     bool writer = pthread_mutex_trylock(&part->write_mu) == 0;
     struct seglog_file *gone = NULL;
 
@@ -287,8 +303,8 @@ static bool evict_one(struct seglog_file *file, struct list *evicted)
         list_push_front(evicted, &gone->node);
     }
 
-    if (writer && gone != NULL && atomic_load(&part->opened) &&
-        (seg->reserved_end > seg->write_size || seg == seglog_segment_active(part))) {
+    bool may_shrink = writer && gone != NULL && atomic_load(&part->opened);
+    if (may_shrink && (seg->reserved_end > seg->write_size || seg == seglog_segment_active(part))) {
         gone->unreserve_seg = seg; /* write_mu keeps both alive */
         gone->unreserve_part = part;
     } else if (writer) {
@@ -337,8 +353,8 @@ static unsigned victim_cost(struct seglog_file *file)
 static struct seglog_file *pick_victim(struct seglog_store *store, const struct seglog_file *keep)
 {
     STI_ASSERT_LOCKED(&store->files_mu);
-    struct seglog_file *victim = NULL,
-                       *file = LIST_OBJECT(list_last(&store->files), struct seglog_file, node);
+    struct seglog_file *victim = NULL;
+    struct seglog_file *file = LIST_OBJECT(list_last(&store->files), struct seglog_file, node);
     uint64_t victim_us = 0;
     unsigned lowest_cost = 0;
 
@@ -347,8 +363,8 @@ static struct seglog_file *pick_victim(struct seglog_store *store, const struct 
         uint64_t used_us = atomic_load_explicit(&file->used_us, memory_order_relaxed);
 
         unsigned cost = victim_cost(file);
-        if (file != keep && (victim == NULL || cost < lowest_cost ||
-                             (cost == lowest_cost && used_us < victim_us))) {
+        bool better = cost < lowest_cost || (cost == lowest_cost && used_us < victim_us);
+        if (file != keep && (victim == NULL || better)) {
             victim = file;
             victim_us = used_us;
             lowest_cost = cost;
@@ -370,7 +386,8 @@ static bool has_excess(const struct seglog_store *store)
 {
     const struct sti_host *host = store->host;
     const struct descriptors *all = &store->descriptors;
-    int64_t own = store->file_count, most = descriptors_segments_max(all);
+    int64_t own = store->file_count;
+    int64_t most = descriptors_segments_max(all);
     int64_t used = all->segments != NULL ? gauge_value(all->segments) : own;
 
     if (own > store->conf->max_open_files) {
@@ -382,15 +399,18 @@ static bool has_excess(const struct seglog_store *store)
 
     int64_t instances =
         STI_HAS(host, provider_count) ? host->provider_count(host->ctx, STI_STORAGE_ID) : 1;
-    return instances <= 1 || own * instances > most ||
-           used > most + descriptors_segments_min(all) / 2;
+    bool above_equal_part = instances <= 1 || own * instances > most;
+
+    /* Far beyond the limit, every instance closes files. */
+    return above_equal_part || used > most + descriptors_segments_min(all) / 2;
 }
 
 /* If `victim` is an active segment, tell `streamit doctor` which limit closes it.
  * @locks files_mu held */
 static void report_crowded(struct seglog_store *store, const struct seglog_file *victim)
 {
-    char limit[128], detail[256];
+    char limit[128];
+    char detail[256];
 
     pthread_mutex_lock(&victim->part->mu);
     bool active = victim->part->opened && victim->seg == seglog_segment_active(victim->part);
@@ -415,10 +435,10 @@ static void report_crowded(struct seglog_store *store, const struct seglog_file 
         store->host->health(store->host->ctx, "open_segments", STI_HEALTH_ADVICE, detail);
     }
 
-    store->crowded_us = sti_now_us(store->host) + 1;
+    store->crowded_us = sti_now_us(store->host) + 1; /* 0 would mean "not lately" */
 }
 
-/* Evict up to SWEEP_MAX files other than `keep`, until the limits are met.
+/* Evict up to EVICT_MAX files other than `keep`, until the limits are met.
  * @return the number of evicted files
  * @locks files_mu held */
 static unsigned evict_excess(struct seglog_store *store, const struct seglog_file *keep,
@@ -426,12 +446,16 @@ static unsigned evict_excess(struct seglog_store *store, const struct seglog_fil
 {
     STI_ASSERT_LOCKED(&store->files_mu);
     unsigned count = 0;
-    struct seglog_file *victim;
 
-    while (count < SWEEP_MAX && has_excess(store) && (victim = pick_victim(store, keep)) != NULL) {
+    while (count < EVICT_MAX && has_excess(store)) {
+        struct seglog_file *victim = pick_victim(store, keep);
+        if (victim == NULL) {
+            break;
+        }
+
         report_crowded(store, victim);
         if (!evict_one(victim, evicted)) {
-            lru_touch(store, victim); /* the next open or sweep tries another one */
+            lru_touch(store, victim); /* the next open or timer tries another one */
             break;
         }
         count++;
@@ -451,22 +475,22 @@ void seglog_file_charge(struct seglog_store *store, int change)
     release_evicted(&evicted);
 }
 
-/* Evict up to SWEEP_MAX idle files. A dirty file is synced instead, and evicted by a later sweep.
+/* Evict up to EVICT_MAX idle files. A dirty file is synced instead, and evicted by a later call.
  * @return the number of evicted files
  * @locks files_mu held */
-static unsigned sweep_some(struct seglog_store *store, uint64_t now, uint64_t idle_us,
+static unsigned evict_idle(struct seglog_store *store, uint64_t now, uint64_t idle_us,
                            struct list *evicted)
 {
     STI_ASSERT_LOCKED(&store->files_mu);
     unsigned count = 0;
 
-    struct seglog_file *file = LIST_OBJECT(list_last(&store->files), struct seglog_file, node),
-                       *before;
-    for (; file != NULL && count < SWEEP_MAX; file = before) {
+    struct seglog_file *file = LIST_OBJECT(list_last(&store->files), struct seglog_file, node);
+    struct seglog_file *before;
+    for (; file != NULL && count < EVICT_MAX; file = before) {
         before = lru_prev(store, &file->node);
         if (atomic_load(&file->used_us) + idle_us > now) {
             if (file->queued_us + idle_us <= now) {
-                lru_touch(store, file); /* the next turn need not pass it again */
+                lru_touch(store, file); /* the next call need not pass it again */
             }
             continue;
         }
@@ -482,13 +506,15 @@ static unsigned sweep_some(struct seglog_store *store, uint64_t now, uint64_t id
 }
 
 /* @locks files_mu held */
-static uint64_t sweep_due_us(const struct seglog_store *store, uint64_t now)
+static uint64_t evict_due_us(const struct seglog_store *store, uint64_t now)
 {
-    return store->file_count > FILES_MIN ? MIN(store->idle_check_us, now + LIMIT_CHECK_US)
-                                         : store->idle_check_us;
+    if (store->file_count > FILES_MIN) {
+        return MIN(store->idle_check_us, now + LIMIT_CHECK_US);
+    }
+    return store->idle_check_us;
 }
 
-static void sweep_run(struct seglog_job *job)
+static void evict_run(struct seglog_job *job)
 {
     struct seglog_store *store = job->store;
     uint64_t idle_us = (uint64_t)store->conf->idle_close_ms * 1000u;
@@ -498,8 +524,8 @@ static void sweep_run(struct seglog_job *job)
     pthread_mutex_lock(&store->files_mu);
     unsigned count = evict_excess(store, NULL, &evicted);
     if (count == 0 && now >= store->idle_check_us) {
-        count = sweep_some(store, now, idle_us, &evicted);
-        store->idle_check_us = count == SWEEP_MAX ? now : now + idle_us / 2;
+        count = evict_idle(store, now, idle_us, &evicted);
+        store->idle_check_us = count == EVICT_MAX ? now : now + idle_us / 2;
     }
 
     if (store->crowded_us != 0 && (now > store->crowded_us + idle_us || store->file_count == 0)) {
@@ -508,33 +534,36 @@ static void sweep_run(struct seglog_job *job)
     }
 
     if (store->stopping || store->file_count == 0) {
-        store->sweep = NULL;
+        /* An idle instance has no timer. The next open creates one. */
+        store->evict_timer = NULL;
         free(job);
     } else {
-        store->sweep_us = count == SWEEP_MAX ? now + 1000u : sweep_due_us(store, now);
-        seglog_job_arm(job, store->sweep_us);
+        /* After a full batch more files may be due, so run again soon. */
+        store->evict_us = count == EVICT_MAX ? now + 1000u : evict_due_us(store, now);
+        seglog_job_arm(job, store->evict_us);
     }
     pthread_mutex_unlock(&store->files_mu);
     release_evicted(&evicted);
 }
 
-/* Start the sweep after a file was added, or bring it forward. @locks files_mu held */
-static void sweep_schedule(struct seglog_store *store)
+/* Arm the timer after a file was added, or bring it forward. @locks files_mu held */
+static void evict_schedule(struct seglog_store *store)
 {
     uint64_t now = sti_now_us(store->host);
     if (store->stopping) {
         return;
     }
 
-    if (store->sweep == NULL) {
-        store->sweep = seglog_job_new(store, NULL, sweep_run);
+    if (store->evict_timer == NULL) {
+        store->evict_timer = seglog_job_new(store, NULL, evict_run);
         store->idle_check_us = now + (uint64_t)store->conf->idle_close_ms * 1000u;
-    } else if (sweep_due_us(store, now) >= store->sweep_us || !seglog_job_cancel(store->sweep)) {
-        return;
+    } else if (evict_due_us(store, now) >= store->evict_us ||
+               !seglog_job_cancel(store->evict_timer)) {
+        return; /* it fires early enough, or has fired and will arm itself */
     }
 
-    store->sweep_us = sweep_due_us(store, now);
-    seglog_job_arm(store->sweep, store->sweep_us);
+    store->evict_us = evict_due_us(store, now);
+    seglog_job_arm(store->evict_timer, store->evict_us);
 }
 
 /* The segment with that base offset and serial (0: any) if it has files, or NULL.
@@ -544,16 +573,17 @@ static struct seglog_segment *segment_of(struct sti_storage_partition *part, int
 {
     STI_ASSERT_LOCKED(&part->mu);
     uint32_t i = seglog_segment_find(part, base_offset);
-    struct seglog_segment *seg = i < part->seg_count ? part->segs[i] : NULL;
+    if (i >= part->seg_count) {
+        return NULL;
+    }
 
-    return seg != NULL && seg->base_offset == base_offset &&
-                   (serial == 0 || seg->serial == serial) && seg->exists
-               ? seg
-               : NULL;
+    struct seglog_segment *seg = part->segs[i];
+    bool matches = seg->base_offset == base_offset && (serial == 0 || seg->serial == serial);
+    return matches && seg->exists ? seg : NULL;
 }
 
-/* Attach `file` to its segment, unless another thread has attached one first. Also start the idle
- * sweep and enforce the limit. The caller keeps its own reference to `file`.
+/* Attach `file` to its segment, unless another thread has attached one first. Also arm the eviction
+ * timer and enforce the limit. The caller keeps its own reference to `file`.
  * @param seg  NULL: look it up by base offset and serial
  * @return a new reference to the segment's file; NULL if the segment no longer exists
  * @locks part->mu and files_mu not held */
@@ -568,9 +598,10 @@ static struct seglog_file *attach(struct sti_storage_partition *part, struct seg
         seg = segment_of(part, base_offset, serial);
     }
 
-    struct seglog_file *now = seg == NULL         ? NULL
-                              : seg->file != NULL ? seglog_file_ref(seg->file)
-                                                  : seglog_file_ref(file);
+    struct seglog_file *now = NULL;
+    if (seg != NULL) {
+        now = seglog_file_ref(seg->file != NULL ? seg->file : file);
+    }
 
     bool attached = seg != NULL && now == file;
     if (attached) {
@@ -588,7 +619,7 @@ static struct seglog_file *attach(struct sti_storage_partition *part, struct seg
     lru_touch(store, file);
     store->file_count++;
     sti_metric_add(store->descriptors.segments, 1);
-    sweep_schedule(store);
+    evict_schedule(store);
 
     struct list evicted = {0};
     (void)evict_excess(store, file, &evicted);
@@ -633,10 +664,13 @@ int seglog_file_index(struct sti_storage_partition *part, int64_t base_offset, u
         pthread_mutex_unlock(&part->side_mu);
     }
 
+    /* Another reader may have opened the index meanwhile. The first descriptor stays. */
     pthread_mutex_lock(&store->files_mu);
     if (fd >= 0 && file->index_fd < 0) {
         file->index_fd = fd;
         fd = -1;
+
+        /* Only files in the LRU list count, because lru_remove subtracts them. */
         sti_metric_add(store->descriptors.segments, file->part != NULL ? 1 : 0);
         (void)evict_excess(store, file, &evicted);
     }
@@ -657,6 +691,7 @@ static int open_log(const struct sti_storage_partition *part, int64_t base_offse
 
     *fd = seglog_part_file(part, base_offset, ".log", O_RDWR);
     if (*fd < 0 && (errno == EROFS || errno == EACCES)) {
+        /* A disk that has become read-only can still serve readers. */
         *fd = seglog_part_file(part, base_offset, ".log", O_RDONLY);
     }
 
@@ -687,6 +722,7 @@ int seglog_file_acquire(struct sti_storage_partition *part, int64_t base_offset,
         return STI_OK;
     }
 
+    /* The open runs without the lock, so `seg` may be freed. The serial finds it again. */
     serial = seg->serial;
     uint32_t size_max = seg->size_max;
     bool dirty = seg->synced_size < seg->size;
@@ -694,10 +730,13 @@ int seglog_file_acquire(struct sti_storage_partition *part, int64_t base_offset,
 
     int log_fd = -1;
     int rc = open_log(part, base_offset, &log_fd);
-    struct seglog_file *file = rc == 0 ? seglog_file_new(part, log_fd, size_max) : NULL;
-    if (rc == 0 && file == NULL) {
-        (void)close(log_fd);
-        rc = ENOMEM;
+    struct seglog_file *file = NULL;
+    if (rc == 0) {
+        file = seglog_file_new(part, log_fd, size_max);
+        if (file == NULL) {
+            (void)close(log_fd);
+            rc = ENOMEM;
+        }
     }
 
     if (rc == 0) {
@@ -711,15 +750,17 @@ int seglog_file_acquire(struct sti_storage_partition *part, int64_t base_offset,
         pthread_mutex_unlock(&part->mu);
 
         if (!gone) {
+            /* The segment is still part of the log, so a missing file is a loss. */
             return sti_err_set(err, rc == ENOENT ? STI_E_DATA_LOSS : sti_errno_status(rc),
                                "%s: open segment %020lld: %s", part->name, (long long)base_offset,
                                strerror(rc));
         }
     }
 
-    return *out != NULL
-               ? STI_OK
-               : sti_err_set(err, STI_E_NOT_FOUND, "%s: the segment was retired", part->name);
+    if (*out == NULL) {
+        return sti_err_set(err, STI_E_NOT_FOUND, "%s: the segment was retired", part->name);
+    }
+    return STI_OK;
 }
 
 /* ---- memory -------------------------------------------------------------------------------- */
@@ -767,6 +808,7 @@ static int file_map(struct seglog_file *file, uint8_t **out)
         return rc;
     }
 
+    /* The map covers the size limit of the segment, so appends never need a new one. */
     uint8_t *map = mmap(NULL, file->map_len, PROT_READ, MAP_SHARED, file->log_fd, 0);
     if (map == MAP_FAILED) {
         return errno;
@@ -774,6 +816,7 @@ static int file_map(struct seglog_file *file, uint8_t **out)
 
     uint8_t *expected = NULL;
     if (!atomic_compare_exchange_strong(&file->map, &expected, map)) {
+        /* Another reader has mapped it first. */
         (void)munmap(map, file->map_len);
         *out = expected;
         return 0;
@@ -801,9 +844,12 @@ int seglog_file_memory(struct seglog_file *file, uint64_t pos, uint64_t len, boo
         return STI_E_WOULD_BLOCK;
     }
 
+    /* Load the pages now, so that a disk error is a status here and not SIGBUS in the reader. */
     rc = STI_FAULT("file.populate");
     while (rc == 0 && madvise(map + from, span, MADV_POPULATE_READ) != 0) {
-        rc = errno == EINTR || errno == EAGAIN ? 0 : errno;
+        if (errno != EINTR && errno != EAGAIN) {
+            rc = errno;
+        }
     }
 
     if (rc != 0) {
@@ -845,10 +891,11 @@ int seglog_file_copy(struct seglog_file *file, uint64_t pos, uint64_t len, bool 
     int rc = seglog_pread(file->log_fd, copy->data, (size_t)len, pos, nowait, &got);
     if (rc != 0 || got != len) {
         free(copy);
-        return rc == EAGAIN
-                   ? STI_E_WOULD_BLOCK
-                   : sti_err_set(err, STI_E_IO, "only %zu of %llu bytes of a segment could be read",
-                                 got, (unsigned long long)len);
+        if (rc == EAGAIN) {
+            return STI_E_WOULD_BLOCK;
+        }
+        return sti_err_set(err, STI_E_IO, "only %zu of %llu bytes of a segment could be read", got,
+                           (unsigned long long)len);
     }
 
     sti_shared_init(&copy->shared, copy_free);

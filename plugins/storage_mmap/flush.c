@@ -60,21 +60,24 @@ static struct fair_queue *sync_queue(const struct sti_storage_partition *part)
 {
     bool commits =
         part->settings.flush_policy == STI_FLUSH_COMMIT && part->synced_end < part->written_end;
-    return commits || part->waiters != NULL ? &part->store->awaited : &part->store->fair_queue;
+    return commits || part->waiters != NULL ? &part->store->urgent_syncs : &part->store->fair_queue;
 }
 
-/* If its sync is now awaited, replace a job that waits in the background with an idle one.
+/* If its sync is now urgent, replace a job that waits in the background with an idle one.
  * @locks part->mu held */
 static void leave_background(struct sti_storage_partition *part)
 {
     struct seglog_job *old = part->sync_job;
     int expected = SEGLOG_JOB_POSTED;
 
-    if (old == NULL || sync_queue(part) != &part->store->awaited ||
-        atomic_load(&old->state) != SEGLOG_JOB_POSTED || old->queue != &part->store->fair_queue) {
+    if (old == NULL || sync_queue(part) != &part->store->urgent_syncs) {
+        return;
+    }
+    if (atomic_load(&old->state) != SEGLOG_JOB_POSTED || old->queue != &part->store->fair_queue) {
         return;
     }
 
+    /* The old job stays in its queue and frees itself. If it has just started, it does the sync. */
     if (atomic_compare_exchange_strong(&old->state, &expected, SEGLOG_JOB_ABANDONED)) {
         part->sync_job = seglog_job_new(part->store, part, seglog_flush_run);
     }
@@ -84,9 +87,12 @@ static void leave_background(struct sti_storage_partition *part)
  * @locks part->mu held */
 static bool is_sync_due(const struct sti_storage_partition *part)
 {
-    return part->sync_target > part->synced_end || part->waiters != NULL ||
-           (part->member != NULL && part->member->pin != NULL && part->store->journal->draining &&
-            !part->poisoned);
+    if (part->sync_target > part->synced_end || part->waiters != NULL) {
+        return true;
+    }
+
+    bool pins_journal = part->member != NULL && part->member->pin != NULL;
+    return pins_journal && part->store->journal->draining && !part->poisoned;
 }
 
 /* @return false if the sync that is due cannot use the journal
@@ -110,8 +116,16 @@ static void request_locked(struct sti_storage_partition *part, int64_t until)
     part->sync_target = MAX(part->sync_target, MIN(until, part->written_end));
     leave_background(part);
 
-    if (is_sync_due(part) && !part->sync_paused && part->sync_job != NULL &&
-        atomic_load(&part->sync_job->state) == SEGLOG_JOB_IDLE && !post_to_journal(part)) {
+    if (!is_sync_due(part) || part->sync_paused || part->sync_job == NULL) {
+        return;
+    }
+
+    /* A posted or running job sees the new target before it becomes idle. */
+    if (atomic_load(&part->sync_job->state) != SEGLOG_JOB_IDLE) {
+        return;
+    }
+
+    if (!post_to_journal(part)) {
         seglog_job_post(part->sync_job, sync_queue(part));
     }
 }
@@ -139,21 +153,24 @@ static bool exceeds_unsynced_limit(const struct sti_storage_partition *part)
     return seg->size - seg->synced_size >= UNSYNCED_BYTES_MAX && !is_small(part);
 }
 
-bool seglog_flush_appended(struct sti_storage_partition *part, bool claim)
+bool seglog_flush_appended(struct sti_storage_partition *part, bool may_sync_inline)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    if (part->settings.flush_policy == STI_FLUSH_COMMIT) {
+
+    bool commits = part->settings.flush_policy == STI_FLUSH_COMMIT;
+    if (commits) {
         leave_background(part);
     }
 
-    if (part->settings.flush_policy == STI_FLUSH_COMMIT && claim && !part->sync_paused &&
-        part->waiters == NULL && atomic_load(&part->sync_job->state) == SEGLOG_JOB_IDLE) {
+    bool writer_syncs = commits && may_sync_inline && !part->sync_paused && part->waiters == NULL;
+    if (writer_syncs && atomic_load(&part->sync_job->state) == SEGLOG_JOB_IDLE) {
+        /* The writer takes the place of the job, so that no second sync can start. */
         part->sync_target = part->written_end;
         atomic_store(&part->sync_job->state, SEGLOG_JOB_RUNNING);
         return true;
     }
 
-    if (part->settings.flush_policy == STI_FLUSH_COMMIT || exceeds_unsynced_limit(part)) {
+    if (commits || exceeds_unsynced_limit(part)) {
         request_locked(part, part->written_end);
     } else if (part->settings.flush_policy == STI_FLUSH_INTERVAL && !part->sync_paused &&
                atomic_load(&part->tick_job->state) == SEGLOG_JOB_IDLE) {
@@ -176,9 +193,10 @@ void seglog_flush_opened(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     if (!part->corrupt && part->synced_end < part->written_end) {
+        /* Every policy syncs closed segments. */
         request_locked(part, seglog_segment_active(part)->base_offset);
         if (part->settings.flush_policy != STI_FLUSH_ONROLL) {
-            (void)seglog_flush_appended(part, false);
+            (void)seglog_flush_appended(part, /* may_sync_inline */ false);
         }
     }
     pthread_mutex_unlock(&part->mu);
@@ -212,13 +230,17 @@ static bool behind_range(const struct sti_storage_partition *part, uint32_t *fro
 
     *from = MAX(seg->synced_size, seg->behind_size);
     *to = seg->size - seg->size % BEHIND_BYTES;
-    return *from < *to && part->settings.flush_policy != STI_FLUSH_COMMIT &&
-           part->sync_target <= part->synced_end && part->waiters == NULL && !part->sync_paused;
+
+    /* A sync that is due writes these pages anyway. */
+    bool sync_due = part->settings.flush_policy == STI_FLUSH_COMMIT ||
+                    part->sync_target > part->synced_end || part->waiters != NULL;
+    return *from < *to && !sync_due && !part->sync_paused;
 }
 
 void seglog_flush_write_behind(struct sti_storage_partition *part, uint64_t len)
 {
-    uint32_t from, to;
+    uint32_t from;
+    uint32_t to;
     if (len >= BEHIND_BYTES || !behind_range(part, &from, &to) ||
         atomic_load(&part->sync_job->state) != SEGLOG_JOB_IDLE) {
         return;
@@ -237,14 +259,17 @@ void seglog_flush_write_behind(struct sti_storage_partition *part, uint64_t len)
 static void write_behind(struct sti_storage_partition *part)
 {
     struct seglog_file *file = NULL;
-    uint32_t from, to;
+    uint32_t from;
+    uint32_t to;
 
     pthread_mutex_lock(&part->mu);
     struct seglog_segment *seg = seglog_segment_active(part);
     int64_t base_offset = seg->base_offset;
     uint64_t serial = seg->serial;
     bool due = behind_range(part, &from, &to);
-    seg->behind_size = due ? to : seg->behind_size;
+    if (due) {
+        seg->behind_size = to;
+    }
     pthread_mutex_unlock(&part->mu);
 
     if (!due || seglog_file_acquire(part, base_offset, serial, &file, NULL) != STI_OK) {
@@ -254,6 +279,7 @@ static void write_behind(struct sti_storage_partition *part)
     int rc = sync_file_range(file->log_fd, from, to - from, SYNC_FILE_RANGE_WRITE) == 0 ? 0 : errno;
     seglog_file_unref(file);
 
+    /* The file system may have dropped the pages, and the next sync might still succeed. */
     if (rc == EIO || rc == ENOSPC || rc == EDQUOT || rc == EUCLEAN) {
         struct sti_err err;
         (void)sti_err_set(&err, STI_E_IO, "%s: write-back of segment %020lld failed: %s",
@@ -332,22 +358,28 @@ static int sync_segment(struct sti_storage_partition *part, const struct target 
     if (rc != STI_OK) {
         return rc;
     }
+
+    /* The roll leaves the reserved space to this sync, so that appends do not wait for its
+     * release. */
     if (target->closed && STI_FAULT("flush.give_back") == 0) {
         (void)seglog_segment_shrink(file->log_fd, target->size);
     }
 
     atomic_store(&file->dirty, false); /* a concurrent append sets it again */
 
+    /* Read `cut` before the sync, which does not cover a later truncation. */
     pthread_mutex_lock(&part->mu);
     uint64_t cut = part->segs[seglog_segment_find(part, target->base_offset)]->cut;
     bool commits = part->settings.flush_policy == STI_FLUSH_COMMIT; /* writers wait for the sync */
     bool drops = target->closed && atomic_load(&part->no_readers) && !commits;
     pthread_mutex_unlock(&part->mu);
 
+    /* The number of concurrent syncs decides whether the journal is used. */
     seglog_journal_count_sync(part->store->journal, commits ? 1 : 0);
     rc = sync_fd(part, file->log_fd);
     seglog_journal_count_sync(part->store->journal, commits ? -1 : 0);
 
+    /* Only clean pages can be dropped, so this follows the sync. */
     if (rc == 0 && drops) {
         (void)posix_fadvise(file->log_fd, 0, 0, POSIX_FADV_DONTNEED);
     }
@@ -384,13 +416,18 @@ int seglog_flush_active(struct sti_storage_partition *part, struct sti_err *err)
 /* Sync the folder if it has changed. Data in a new segment is durable only once its name is. */
 static int sync_folder(struct sti_storage_partition *part, struct sti_err *err)
 {
+    /* Clear the flag first, so that a file that is created during the sync sets it again. */
     pthread_mutex_lock(&part->mu);
     bool dirty = part->dir_dirty;
     part->dir_dirty = false;
     pthread_mutex_unlock(&part->mu);
 
-    int rc = dirty ? STI_FAULT("flush.before_dir_sync") : 0;
-    if (dirty && rc == 0) {
+    if (!dirty) {
+        return STI_OK;
+    }
+
+    int rc = STI_FAULT("flush.before_dir_sync");
+    if (rc == 0) {
         rc = seglog_part_dir_sync(part);
     }
     if (rc == 0) {
@@ -432,6 +469,7 @@ int seglog_flush_now(struct sti_storage_partition *part, int64_t until, struct s
         rc = sti_err_set(err, STI_E_IO, "%s: fault", part->name);
     }
 
+    /* If a write failed meanwhile, a successful sync proves nothing. */
     pthread_mutex_lock(&part->mu);
     if (rc == STI_OK && !part->poisoned && target.end_offset > part->synced_end) {
         part->synced_end = target.end_offset;
@@ -448,22 +486,23 @@ static void advance_recovery_point(struct sti_storage_partition *part)
     bool due = point > part->recovery_point && !part->corrupt && !part->poisoned;
     pthread_mutex_unlock(&part->mu);
 
-    if (due) {
-        pthread_mutex_lock(&part->side_mu);
-        int rc = STI_FAULT("flush.before_recovery_point");
-        if (rc == 0) {
-            rc = seglog_checkpoint_write(part, point, false, true);
-        }
+    if (!due) {
+        return;
+    }
 
-        STI_CRASH_POINT("flush.after_recovery_point");
-        pthread_mutex_unlock(&part->side_mu);
+    pthread_mutex_lock(&part->side_mu);
+    int rc = STI_FAULT("flush.before_recovery_point");
+    if (rc == 0) {
+        rc = seglog_checkpoint_write(part, point, SEGLOG_CHECKPOINT_DURABLE);
+    }
 
-        if (rc != 0) {
-            sti_log(
-                part->store->host, STI_LOG_WARN, "recovery_point_not_written",
+    STI_CRASH_POINT("flush.after_recovery_point");
+    pthread_mutex_unlock(&part->side_mu);
+
+    if (rc != 0) {
+        sti_log(part->store->host, STI_LOG_WARN, "recovery_point_not_written",
                 "the recovery point could not be stored: recovery after a crash would read more",
                 STI_F_STR("partition", part->name), STI_F_STR("error", strerror(rc)));
-        }
     }
 }
 
@@ -481,7 +520,8 @@ static void notify_synced(struct sti_storage_partition *part, int64_t end)
 static int64_t step_end(const struct sti_storage_partition *part, int64_t until)
 {
     STI_ASSERT_LOCKED(&part->mu);
-    uint32_t first = seglog_segment_find(part, part->synced_end), i = first;
+    uint32_t first = seglog_segment_find(part, part->synced_end);
+    uint32_t i = first;
     uint64_t bytes = 0;
     for (; i < part->seg_count && i - first < STEP_SEGMENTS && bytes < STEP_BYTES; i++) {
         bytes += part->segs[i]->size - part->segs[i]->synced_size;
@@ -496,7 +536,8 @@ static int sync_in_steps(struct sti_storage_partition *part, int64_t until, stru
 {
     for (;;) {
         pthread_mutex_lock(&part->mu);
-        int64_t before = part->synced_end, step = part->poisoned ? until : step_end(part, until);
+        int64_t before = part->synced_end;
+        int64_t step = part->poisoned ? until : step_end(part, until);
         pthread_mutex_unlock(&part->mu);
 
         int rc = seglog_flush_now(part, step, err);
@@ -539,7 +580,8 @@ bool seglog_flush_needed_after_cut(const struct sti_storage_partition *part,
 int seglog_flush_group(struct sti_storage_partition *part, const struct sti_storage_append *op,
                        uint64_t more, struct sti_err *err)
 {
-    uint64_t unsynced = 0, group_max = (uint64_t)part->store->conf->flush_group_bytes_max;
+    uint64_t unsynced = 0;
+    uint64_t group_max = (uint64_t)part->store->conf->flush_group_bytes_max;
 
     pthread_mutex_lock(&part->mu);
     bool applies = part->settings.flush_policy == STI_FLUSH_COMMIT && !part->poisoned;
@@ -553,13 +595,16 @@ int seglog_flush_group(struct sti_storage_partition *part, const struct sti_stor
     bool cut = seglog_flush_needed_after_cut(part, op) && !part->poisoned;
     pthread_mutex_unlock(&part->mu);
 
-    if (!cut && (!applies || unsynced == 0 || unsynced + more <= group_max)) {
+    /* An append that alone exceeds the limit syncs between its batches: see write_groups. */
+    bool group_full = applies && unsynced > 0 && unsynced + more > group_max;
+    if (!cut && !group_full) {
         return STI_OK;
     }
 
     seglog_flush_pause(part);
     int rc = sync_in_steps(part, INT64_MAX, err);
-    if (rc != STI_OK && rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
+    if (rc != STI_OK && !seglog_is_retriable(rc)) {
+        /* The job stays paused, so that it cannot retry before the caller poisons the partition. */
         return sti_err_wrap(err, STI_E_IO, "before an append");
     }
 
@@ -571,6 +616,7 @@ int seglog_sync(struct sti_storage_partition *part, struct sti_storage_sync *op)
 {
     struct seglog_waiter *waiter = xmalloc(sizeof *waiter);
 
+    /* A truncation needs a sync too, even if all records are synced. */
     pthread_mutex_lock(&part->mu);
     bool poisoned = part->poisoned;
     bool synced = part->synced_end >= part->written_end && seglog_segment_active(part)->cut == 0;
@@ -635,9 +681,13 @@ static int run_round(struct sti_storage_partition *part, int64_t until,
     bool poisoned = part->poisoned;
     pthread_mutex_unlock(&part->mu);
 
-    int rc = poisoned ? sti_err_set(&err, STI_E_POISONED, "%s: poisoned", part->name)
-                      : sync_in_steps(part, until, &err);
-    if (rc == STI_E_RESOURCE_EXHAUSTED || rc == STI_E_NO_MEMORY) {
+    int rc;
+    if (poisoned) {
+        rc = sti_err_set(&err, STI_E_POISONED, "%s: poisoned", part->name);
+    } else {
+        rc = sync_in_steps(part, until, &err);
+    }
+    if (seglog_is_retriable(rc)) {
         schedule_retry(part, waiters, &err);
         return STI_E_RESOURCE_EXHAUSTED;
     }
@@ -669,6 +719,7 @@ static void run_rounds(struct sti_storage_partition *part, int rounds_max)
             break;
         }
 
+        /* The journal takes the job over, and returns it in seglog_flush_journaled. */
         if (post_to_journal(part)) {
             break;
         }
@@ -678,6 +729,7 @@ static void run_rounds(struct sti_storage_partition *part, int rounds_max)
             break;
         }
 
+        /* Requests that arrive during this sync may need later data, so they wait for the next. */
         int64_t until = part->sync_target;
         struct seglog_waiter *waiters = part->waiters;
         part->waiters = NULL;
@@ -686,6 +738,7 @@ static void run_rounds(struct sti_storage_partition *part, int rounds_max)
         rc = run_round(part, until, waiters);
         pthread_mutex_lock(&part->mu);
         if (rc != STI_OK && rc != STI_E_RESOURCE_EXHAUSTED) {
+            /* The partition is poisoned. With a target, this loop would never end. */
             part->sync_target = part->synced_end;
         }
     }
@@ -700,7 +753,7 @@ void seglog_flush_run(struct seglog_job *job)
     run_rounds(job->part, ROUNDS_MAX);
 }
 
-void seglog_flush_claimed(struct sti_storage_partition *part)
+void seglog_flush_inline(struct sti_storage_partition *part)
 {
     run_rounds(part, 1);
 }
@@ -709,12 +762,22 @@ bool seglog_flush_may_journal(const struct sti_storage_partition *part, struct s
 {
     STI_ASSERT_LOCKED(&part->mu);
     const struct seglog_member *member = part->member;
-    struct target target;
 
-    if (member == NULL || member->refused || part->sync_paused || part->poisoned ||
-        part->dir_dirty || part->waiters != NULL ||
-        !seglog_journal_is_wanted(part->store->journal) ||
-        !next_target(part, part->sync_target, &target) || target.closed) {
+    if (member == NULL || member->refused || part->sync_paused || part->poisoned) {
+        return false;
+    }
+
+    /* The journal cannot make the name of a file durable, and completes no sync requests. */
+    if (part->dir_dirty || part->waiters != NULL) {
+        return false;
+    }
+    if (!seglog_journal_is_wanted(part->store->journal)) {
+        return false;
+    }
+
+    /* Only the active segment is a member, so all earlier ones must be synced. */
+    struct target target;
+    if (!next_target(part, part->sync_target, &target) || target.closed) {
         return false;
     }
 
@@ -735,6 +798,7 @@ void seglog_flush_journaled(struct sti_storage_partition *part,
         part->member->size = synced->pos + synced->len;
         part->synced_end = synced->end_offset;
     } else if (part->member != NULL) {
+        /* Otherwise the job would return to the journal at once. */
         part->member->refused = true;
     }
     pthread_mutex_unlock(&part->mu);
@@ -742,6 +806,8 @@ void seglog_flush_journaled(struct sti_storage_partition *part,
     if (moves) {
         notify_synced(part, synced->end_offset);
     }
+
+    /* Only post what is due: a sync on this thread would delay all other members. */
     run_rounds(part, 0);
 }
 
@@ -760,11 +826,13 @@ void seglog_flush_resume(struct sti_storage_partition *part)
 {
     pthread_mutex_lock(&part->mu);
     part->sync_paused = false;
+
+    /* The log may have been truncated during the pause. */
     part->sync_target = MIN(part->sync_target, part->written_end);
     request_locked(part, part->sync_target);
 
     if (part->synced_end < part->written_end) {
-        (void)seglog_flush_appended(part, false);
+        (void)seglog_flush_appended(part, /* may_sync_inline */ false);
     }
     pthread_mutex_unlock(&part->mu);
 }

@@ -53,21 +53,27 @@ static int open_dir(const char *path)
  * `foreign`, only an entry that lacks the metadata of a partition counts. */
 static bool has_partitions(int dir_fd, bool foreign)
 {
-    char meta[NAME_MAX + sizeof "/" STI_FILE_META];
     DIR *dir = seglog_dir_list(dir_fd, ".");
-    bool found = dir == NULL;
-    const struct dirent *entry;
+    if (dir == NULL) {
+        return true;
+    }
 
+    bool found = false;
+    const struct dirent *entry;
     while (!found && (entry = readdir(dir)) != NULL) {
         const char *dash = strrchr(entry->d_name, '-');
-        found = dash != NULL && dash[1] != '\0' && dash[1 + strspn(dash + 1, "0123456789")] == '\0';
+        bool ends_in_number =
+            dash != NULL && dash[1] != '\0' && dash[1 + strspn(dash + 1, "0123456789")] == '\0';
+        if (!ends_in_number) {
+            continue;
+        }
+
+        char meta[NAME_MAX + sizeof "/" STI_FILE_META];
         (void)snprintf(meta, sizeof meta, "%s/" STI_FILE_META, entry->d_name);
-        found = found && !(foreign && faccessat(dir_fd, meta, F_OK, 0) == 0);
+        found = !foreign || faccessat(dir_fd, meta, F_OK, 0) != 0;
     }
 
-    if (dir != NULL) {
-        (void)closedir(dir);
-    }
+    (void)closedir(dir);
     return found;
 }
 
@@ -75,19 +81,27 @@ static bool has_partitions(int dir_fd, bool foreign)
  * deletion of a topic there could remove it. */
 static bool is_nested(const char *path, const char *data_dir)
 {
-    char at[PATH_MAX], data[PATH_MAX], id[PATH_MAX + sizeof "/" ID_FILE];
+    char at[PATH_MAX];
+    char data[PATH_MAX];
+    char id[PATH_MAX + sizeof "/" ID_FILE];
     if (realpath(path, at) == NULL) {
         return false;
     }
 
-    bool has_data = realpath(data_dir, data) != NULL, nested = false;
-    for (char *slash; !nested && (slash = strrchr(at, '/')) != NULL;) {
-        nested = has_data && strcmp(at, data) == 0;
+    /* Walk up to the root. The id in the folder itself does not count. */
+    bool has_data = realpath(data_dir, data) != NULL;
+    for (char *slash = strrchr(at, '/'); slash != NULL; slash = strrchr(at, '/')) {
+        if (has_data && strcmp(at, data) == 0) {
+            return true;
+        }
+
         *slash = '\0';
         (void)snprintf(id, sizeof id, "%s/" ID_FILE, at);
-        nested = nested || access(id, F_OK) == 0;
+        if (access(id, F_OK) == 0) {
+            return true;
+        }
     }
-    return nested;
+    return false;
 }
 
 /* Read a file into *text, which the caller frees. It is NULL if the folder or the file is
@@ -96,46 +110,52 @@ static int read_text(int dir_fd, const char *dir, const char *name, char **text,
                      struct sti_err *err)
 {
     size_t len;
-    int rc = dir_fd < 0 ? ENOENT : sti_file_read(dir_fd, name, TEXT_MAX, text, &len);
-    return rc == 0 || rc == ENOENT
-               ? STI_OK
-               : sti_err_set(err, STI_E_IO, "%.150s/%s: %s", dir, name, strerror(rc));
+    int rc = ENOENT;
+    if (dir_fd >= 0) {
+        rc = sti_file_read(dir_fd, name, TEXT_MAX, text, &len);
+    }
+    if (rc != 0 && rc != ENOENT) {
+        return sti_err_set(err, STI_E_IO, "%.150s/%s: %s", dir, name, strerror(rc));
+    }
+    return STI_OK;
 }
 
 /* Check that the folder with the partitions belongs to the home. `link` and `id` may be NULL. */
 static int compare(const struct folders *f, const char *link, const char *id, struct sti_err *err)
 {
+    /* The partitions are on another disk. A start here would take them for lost. */
     if (link != NULL && (id == NULL || strncmp(link, id, ID_LEN) != 0)) {
         const char *was = link + strcspn(link, " ");
-        return f->path == NULL
-                   ? sti_err_set(err, STI_E_CONFIG,
-                                 "the partitions of %s are in%.*s: set plugins.%s.folder, or "
-                                 "remove %.90s/" LINK_FILE,
-                                 f->instance, (int)strcspn(was, "\n"), was, f->instance, f->home)
-                   : sti_err_set(
-                         err, STI_E_CONFIG,
-                         "%.70s is not the folder of %.30s: mount its disk. If that is lost, "
-                         "remove %.90s/" LINK_FILE,
-                         f->path, f->instance, f->home);
+        if (f->path == NULL) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "the partitions of %s are in%.*s: set plugins.%s.folder, or "
+                               "remove %.90s/" LINK_FILE,
+                               f->instance, (int)strcspn(was, "\n"), was, f->instance, f->home);
+        }
+        return sti_err_set(err, STI_E_CONFIG,
+                           "%.70s is not the folder of %.30s: mount its disk. If that is lost, "
+                           "remove %.90s/" LINK_FILE,
+                           f->path, f->instance, f->home);
     }
 
     if (f->path == NULL) {
         return STI_OK;
     }
-    if (f->home_fd >= 0 && has_partitions(f->home_fd, false)) {
+
+    if (f->home_fd >= 0 && has_partitions(f->home_fd, /* foreign */ false)) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%.80s has partitions: move its content to %.80s, or use the folder for "
                            "a new instance",
                            f->home, f->path);
     }
-    if (link == NULL && id != NULL && has_partitions(f->fd, false)) {
+    if (link == NULL && id != NULL && has_partitions(f->fd, /* foreign */ false)) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%.100s has partitions of another node or instance: choose another "
                            "folder, or remove its file " ID_FILE " to take them over",
                            f->path);
     }
 
-    if (link == NULL && has_partitions(f->fd, true)) {
+    if (link == NULL && has_partitions(f->fd, /* foreign */ true)) {
         return sti_err_set(err, STI_E_CONFIG,
                            "%.100s has other files with a name like TOPIC-NUMBER, which the node "
                            "could delete: choose an empty folder",
@@ -155,6 +175,7 @@ int seglog_folder_probe(int dir_fd)
         return EROFS; /* errors=remount-ro */
     }
 
+    /* The page cache would still serve the file after the disk has died. */
     int fd = openat(dir_fd, ID_FILE, O_RDONLY | O_DIRECT | O_CLOEXEC);
     int error = fd < 0 || pread(fd, block, sizeof block, 0) < 0 ? errno : 0;
     seglog_fd_close(fd);
@@ -180,6 +201,8 @@ static bool is_missing(const struct sti_host *host, const struct folders *f, int
     if (error == 0) {
         return seglog_folder_probe(f->fd) != 0;
     }
+
+    /* ENOENT means that the disk is not mounted. Only a cluster has other replicas to serve. */
     return error == EIO || (error == ENOENT && host->node->cluster_count > 0);
 }
 
@@ -188,13 +211,14 @@ static int folders_open(const struct seglog_store *store, struct folders *f, str
 {
     const struct sti_host *host = store->host;
     const char *path = store->conf->folder;
-    char *link = NULL, *id = NULL;
+
     *f = (struct folders){.instance = host->instance,
                           .path = path != NULL && path[0] != '\0' ? path : NULL};
     (void)snprintf(f->home, sizeof f->home, "%s/%s", host->node->data_dir, host->instance);
     f->home_fd = open_dir(f->home);
     f->fd = open_dir(f->path != NULL ? f->path : f->home);
     int open_error = f->fd < 0 ? errno : 0;
+
     if (f->path != NULL && f->path[0] != '/') {
         return sti_err_set(err, STI_E_CONFIG, "plugins.%s.folder must be an absolute path",
                            f->instance);
@@ -217,6 +241,9 @@ static int folders_open(const struct seglog_store *store, struct folders *f, str
                            "folder of another instance: choose another place",
                            f->instance, f->path);
     }
+
+    char *link = NULL;
+    char *id = NULL;
     int rc = read_text(f->home_fd, f->home, LINK_FILE, &link, err);
     if (rc == STI_OK) {
         rc = read_text(f->fd, f->path != NULL ? f->path : f->home, ID_FILE, &id, err);
@@ -224,6 +251,7 @@ static int folders_open(const struct seglog_store *store, struct folders *f, str
     if (rc == STI_OK) {
         rc = compare(f, link, id, err);
     }
+
     f->linked = link != NULL;
     free(link);
     free(id);
@@ -252,17 +280,20 @@ static int folders_link(struct seglog_store *store, const struct folders *f, str
         (void)close(parent);
     }
 
+    /* The link comes last: after a crash, a link without its id would look like a wrong disk. */
     int rc = seglog_store_sync_name(store);
     if (rc == 0) {
-        rc = sti_file_replace(f->fd, ID_FILE, text, (size_t)len, true);
+        rc = sti_file_replace(f->fd, ID_FILE, text, (size_t)len, /* durable */ true);
     }
     if (rc == 0) {
-        rc = sti_file_replace(f->home_fd, LINK_FILE, text, (size_t)len, true);
+        rc = sti_file_replace(f->home_fd, LINK_FILE, text, (size_t)len, /* durable */ true);
     }
 
-    return rc == 0 ? STI_OK
-                   : sti_err_set(err, sti_errno_status(rc), "%s cannot take the folder %.120s: %s",
-                                 f->instance, f->path, strerror(rc));
+    if (rc != 0) {
+        return sti_err_set(err, sti_errno_status(rc), "%s cannot take the folder %.120s: %s",
+                           f->instance, f->path, strerror(rc));
+    }
+    return STI_OK;
 }
 
 /* Check that the id can be written into a new folder. Permissions count only for the owner of the
@@ -272,8 +303,12 @@ static int check_writable(const struct seglog_store *store, const struct folders
 {
     struct stat data;
     bool is_owner = stat(store->host->node->data_dir, &data) == 0 && data.st_uid == geteuid();
-    if (f->linked || faccessat(AT_FDCWD, f->path, W_OK, AT_EACCESS) == 0 ||
-        !(errno == EROFS || (errno == EACCES && is_owner))) {
+    if (f->linked || faccessat(AT_FDCWD, f->path, W_OK, AT_EACCESS) == 0) {
+        return STI_OK;
+    }
+
+    bool node_would_fail = errno == EROFS || (errno == EACCES && is_owner);
+    if (!node_would_fail) {
         return STI_OK;
     }
 
@@ -335,9 +370,9 @@ static void *first_probe_main(void *path)
  * the executor, because a stop waits for those. */
 static bool disk_hangs(const char *folder)
 {
-    enum {
-        TRIES = 10
-    }; /* of a second each, so that a pause or a step of the clock costs only one */
+    /* Each try waits a second, so that a pause or a step of the clock costs only one. */
+    enum { TRIES = 10 };
+
     pthread_t thread;
     char *path = xstrdup(folder);
     if (pthread_create(&thread, NULL, first_probe_main, path) != 0) {
@@ -382,6 +417,7 @@ static int claim_hung(struct seglog_store *store, struct sti_err *err)
 
 int seglog_folder_claim(struct seglog_store *store, struct sti_err *err)
 {
+    /* This comes first, because every other call on such a disk would block the start. */
     if (store->conf->folder != NULL && disk_hangs(store->conf->folder)) {
         return claim_hung(store, err);
     }
@@ -419,32 +455,41 @@ int seglog_folder_open(struct seglog_store *store, struct sti_err *err)
         return sti_err_set(err, STI_E_IO, "create %.200s: %s", f.home, strerror(errno));
     }
     STI_CRASH_POINT("store.after_mkdir");
+
     int rc = folders_open(store, &f, err);
     store->separate = f.path != NULL;
     store->missing = f.missing;
-    if (f.missing) {
-        folders_close(&f);
-        return STI_OK;
+    if (rc != STI_OK || f.missing) {
+        goto done;
     }
 
-    if (rc == STI_OK && (f.home_fd < 0 || f.fd < 0)) {
+    if (f.home_fd < 0 || f.fd < 0) {
         rc = sti_err_set(err, STI_E_IO, "%.200s: %s", f.home,
                          access(f.home, R_OK) != 0 ? strerror(errno) : "it cannot be opened");
+        goto done;
     }
+
     /* The data folder is locked already, but this folder may be elsewhere, a link or a mount. */
-    if (rc == STI_OK && flock(f.fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) {
+    if (flock(f.fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) {
         rc = sti_err_set(err, STI_E_IN_USE,
                          "%.120s is in use by another node, through another data folder, or by "
                          "another instance: stop that node, or choose another folder",
                          f.path != NULL ? f.path : f.home);
+        goto done;
     }
-    if (rc == STI_OK && f.path != NULL && !f.linked) {
+
+    if (f.path != NULL && !f.linked) {
         rc = folders_link(store, &f, err);
+        if (rc != STI_OK) {
+            goto done;
+        }
     }
-    if (rc == STI_OK) {
-        store->dir_fd = f.fd;
-        f.fd = -1;
-    }
+
+    /* The lock lasts as long as this descriptor. */
+    store->dir_fd = f.fd;
+    f.fd = -1;
+
+done:
     folders_close(&f);
     return rc;
 }

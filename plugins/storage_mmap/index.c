@@ -84,18 +84,22 @@ static uint8_t *next_slot(uint8_t **entries, uint16_t *count, uint16_t *capacity
 
 static void add_time_entry(struct seglog_index *index, int64_t base_offset)
 {
-    if (index->max_timestamp > index->last_time) {
-        uint8_t *out = next_slot(&index->time_entries, &index->time_pending, &index->time_capacity,
-                                 SEGLOG_TIME_ENTRY);
-        if (out != NULL) {
-            sti_time_entry_put(out, index->max_timestamp,
-                               (uint32_t)(index->max_timestamp_offset - base_offset));
-            index->last_time = index->max_timestamp;
-        } else {
-            index->time_lost = true;
-            index->time_pending = 0;
-        }
+    /* Lookups bisect the entries, so their timestamps must increase. */
+    if (index->max_timestamp <= index->last_time) {
+        return;
     }
+
+    uint8_t *out = next_slot(&index->time_entries, &index->time_pending, &index->time_capacity,
+                             SEGLOG_TIME_ENTRY);
+    if (out == NULL) {
+        index->time_lost = true;
+        index->time_pending = 0;
+        return;
+    }
+
+    sti_time_entry_put(out, index->max_timestamp,
+                       (uint32_t)(index->max_timestamp_offset - base_offset));
+    index->last_time = index->max_timestamp;
 }
 
 void seglog_index_add(struct seglog_index *index, int64_t interval, int64_t base_offset,
@@ -106,6 +110,7 @@ void seglog_index_add(struct seglog_index *index, int64_t interval, int64_t base
         index->max_timestamp_offset = last_offset;
     }
 
+    /* As in Kafka, an entry has the last offset of a batch and the position of its start. */
     if (index->since > (uint64_t)interval) {
         uint8_t *out =
             next_slot(&index->entries, &index->pending, &index->capacity, SEGLOG_INDEX_ENTRY);
@@ -145,9 +150,12 @@ static int flush_index(struct sti_storage_partition *part, struct seglog_index *
     int rc = STI_FAULT("index.flush");
     if (rc == 0 && index->pending > 0) {
         int fd = seglog_part_file(part, base_offset, ".index", O_WRONLY | O_CREAT);
-        rc = fd < 0 ? errno
-                    : write_all(fd, index->entries, index->pending * SEGLOG_INDEX_ENTRY,
-                                (uint64_t)index->flushed * SEGLOG_INDEX_ENTRY);
+        if (fd < 0) {
+            rc = errno;
+        } else {
+            rc = write_all(fd, index->entries, index->pending * SEGLOG_INDEX_ENTRY,
+                           (uint64_t)index->flushed * SEGLOG_INDEX_ENTRY);
+        }
         seglog_fd_close(fd);
     }
 
@@ -160,15 +168,18 @@ static int flush_index(struct sti_storage_partition *part, struct seglog_index *
     if (time_rc == 0 && (index->time_pending > 0 || index->time_lost)) {
         int fd = seglog_part_file(part, base_offset, ".timeindex",
                                   O_WRONLY | O_CREAT | (index->time_lost ? O_TRUNC : 0));
-        time_rc = fd < 0
-                      ? errno
-                      : write_all(fd, index->time_entries, index->time_pending * SEGLOG_TIME_ENTRY,
-                                  (uint64_t)time_flushed * SEGLOG_TIME_ENTRY);
+        if (fd < 0) {
+            time_rc = errno;
+        } else {
+            time_rc = write_all(fd, index->time_entries, index->time_pending * SEGLOG_TIME_ENTRY,
+                                (uint64_t)time_flushed * SEGLOG_TIME_ENTRY);
+        }
         seglog_fd_close(fd);
     }
 
     STI_CRASH_POINT("index.flush.after");
 
+    /* Readers see the entries move from memory to the file in one step. */
     pthread_mutex_lock(&part->mu);
     index->flushed += flushed;
     index->time_flushed = time_rc == 0 ? time_flushed + index->time_pending : 0;
@@ -208,7 +219,7 @@ void seglog_index_shrink(struct sti_storage_partition *part)
         return;
     }
 
-    seglog_index_flush(part, seglog_segment_active(part)->base_offset, false);
+    seglog_index_flush(part, seglog_segment_active(part)->base_offset, /* closing */ false);
 
     pthread_mutex_lock(&part->mu);
     free(index->entries);
@@ -227,50 +238,99 @@ int seglog_index_restart(struct sti_storage_partition *part, int64_t base_offset
 
     for (int i = 0; i < 2 && rc == 0; i++) {
         sti_log_name(name, base_offset, i == 0 ? ".index" : ".timeindex");
-        int fd = dir_fd < 0 ? -1
-                            : openat(dir_fd, name,
-                                     O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0640);
-        rc = fd < 0 ? errno : close(fd) == 0 ? STI_FAULT("index.restart.between") : errno;
+        int flags = O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW;
+        int fd = -1;
+        if (dir_fd >= 0) {
+            fd = openat(dir_fd, name, flags, 0640);
+        }
+        if (fd < 0 || close(fd) != 0) {
+            rc = errno;
+        } else {
+            rc = STI_FAULT("index.restart.between");
+        }
     }
 
     seglog_fd_close(dir_fd);
-    return rc == 0
-               ? STI_OK
-               : sti_err_set(err, sti_errno_status(rc), "%s: index of segment %020" PRId64 ": %s",
-                             part->name, base_offset, strerror(rc));
+    if (rc != 0) {
+        return sti_err_set(err, sti_errno_status(rc), "%s: index of segment %020" PRId64 ": %s",
+                           part->name, base_offset, strerror(rc));
+    }
+    return STI_OK;
+}
+
+/* Read the entry of `len` bytes at `pos`. @return false unless all of it was read */
+static bool read_entry(int fd, uint8_t *entry, size_t len, uint64_t pos)
+{
+    size_t got;
+    int rc = seglog_pread(fd, entry, len, pos, SEGLOG_MAY_WAIT, &got);
+    return rc == 0 && got == len;
+}
+
+/* Continue the offset index `fd`, which may be -1. @return false if it does not match */
+static bool resume_offsets(struct seglog_index *index, const struct seglog_segment *seg, int fd)
+{
+    struct stat st;
+    if (fd < 0 || fstat(fd, &st) != 0 || st.st_size % SEGLOG_INDEX_ENTRY != 0) {
+        return false;
+    }
+
+    uint64_t len = (uint64_t)st.st_size;
+    index->flushed = (uint32_t)(len / SEGLOG_INDEX_ENTRY);
+    index->since = seg->size;
+    if (len == 0) {
+        return true;
+    }
+
+    uint8_t last[SEGLOG_INDEX_ENTRY];
+    if (!read_entry(fd, last, sizeof last, len - sizeof last)) {
+        return false;
+    }
+
+    uint32_t pos = sti_index_entry_get(last).pos;
+    if (pos >= seg->size) {
+        return false;
+    }
+    index->since = seg->size - pos;
+    return true;
+}
+
+/* Like resume_offsets, for the time index. */
+static bool resume_times(struct seglog_index *index, const struct seglog_segment *seg, int fd,
+                         int64_t max_timestamp)
+{
+    struct stat st;
+    if (fd < 0 || fstat(fd, &st) != 0 || st.st_size % SEGLOG_TIME_ENTRY != 0) {
+        return false;
+    }
+    if (st.st_size == 0) {
+        return max_timestamp < 0;
+    }
+
+    uint64_t len = (uint64_t)st.st_size;
+    uint8_t last[SEGLOG_TIME_ENTRY];
+    if (!read_entry(fd, last, sizeof last, len - sizeof last)) {
+        return false;
+    }
+
+    struct sti_time_entry entry = sti_time_entry_get(last);
+    index->time_flushed = (uint32_t)(len / SEGLOG_TIME_ENTRY);
+    index->max_timestamp = index->last_time = max_timestamp;
+    index->max_timestamp_offset = seg->base_offset + entry.rel_offset;
+
+    /* A clean close ends the file with the largest timestamp. */
+    return entry.timestamp == max_timestamp;
 }
 
 bool seglog_index_resume(struct sti_storage_partition *part, const struct seglog_segment *seg,
                          int64_t max_timestamp)
 {
-    uint8_t last[SEGLOG_TIME_ENTRY];
-    struct stat st;
-    size_t got;
-    bool ok = false;
-
     seglog_index_init(&part->index);
     int fd = seglog_part_file(part, seg->base_offset, ".index", O_RDONLY);
     int time_fd = seglog_part_file(part, seg->base_offset, ".timeindex", O_RDONLY);
 
-    if (fd >= 0 && fstat(fd, &st) == 0 && st.st_size % SEGLOG_INDEX_ENTRY == 0) {
-        uint64_t len = (uint64_t)st.st_size;
-        part->index.flushed = (uint32_t)(len / SEGLOG_INDEX_ENTRY);
-        ok = len == 0 || (seglog_pread(fd, last, SEGLOG_INDEX_ENTRY, len - SEGLOG_INDEX_ENTRY,
-                                       false, &got) == 0 &&
-                          got == SEGLOG_INDEX_ENTRY && sti_index_entry_get(last).pos < seg->size);
-        part->index.since = seg->size - (len == 0 || !ok ? 0 : sti_index_entry_get(last).pos);
-    }
-
-    ok = ok && time_fd >= 0 && fstat(time_fd, &st) == 0 && st.st_size % SEGLOG_TIME_ENTRY == 0;
-    if (ok && st.st_size > 0) {
-        ok = seglog_pread(time_fd, last, SEGLOG_TIME_ENTRY,
-                          (uint64_t)st.st_size - SEGLOG_TIME_ENTRY, false, &got) == 0 &&
-             got == SEGLOG_TIME_ENTRY && sti_time_entry_get(last).timestamp == max_timestamp;
-        part->index.time_flushed = (uint32_t)((uint64_t)st.st_size / SEGLOG_TIME_ENTRY);
-        part->index.max_timestamp = part->index.last_time = max_timestamp;
-        part->index.max_timestamp_offset = seg->base_offset + sti_time_entry_get(last).rel_offset;
-    } else {
-        ok = ok && max_timestamp < 0;
+    bool ok = resume_offsets(&part->index, seg, fd);
+    if (ok) {
+        ok = resume_times(&part->index, seg, time_fd, max_timestamp);
     }
 
     seglog_fd_close(fd);
@@ -291,12 +351,15 @@ int seglog_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool n
 {
     /* Entries are about evenly spaced, so interpolation needs 2 or 3 reads instead of 15. */
     uint8_t window[PROBE_ENTRIES * SEGLOG_INDEX_ENTRY];
-    uint32_t low = 0, high = count; /* keys before low are <= key; from high on, > key */
+    uint32_t low = 0;
+    uint32_t high = count; /* keys before low are <= key; from high on, > key */
     uint64_t guess = count / 2;
 
     *rel_offset = *pos = 0;
     for (unsigned probes = 1; low < high; probes++) {
-        uint32_t len = MIN(high - low, (uint32_t)PROBE_ENTRIES), i = 0;
+        /* Center the window on the guess, within the entries that are left. */
+        uint32_t len = MIN(high - low, (uint32_t)PROBE_ENTRIES);
+        uint32_t i = 0;
         uint32_t from = guess > low + len / 2 ? (uint32_t)(guess - len / 2) : low;
         from = MIN(from, high - len);
         size_t got;
@@ -322,9 +385,12 @@ int seglog_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool n
             high = from + i;
         }
 
-        guess = probes > PROBES_INTERPOLATED /* interpolation failed: bisect */
-                    ? low + (uint64_t)(high - low) / 2
-                    : (uint64_t)key * (from + 1u) / (key_of(window, by_pos) + UINT64_C(1));
+        if (probes > PROBES_INTERPOLATED) {
+            /* The entries are uneven after all. Bisection bounds the number of reads. */
+            guess = low + (uint64_t)(high - low) / 2;
+        } else {
+            guess = (uint64_t)key * (from + 1u) / (key_of(window, by_pos) + UINT64_C(1));
+        }
         guess = MIN(guess, high);
     }
 
@@ -334,7 +400,8 @@ int seglog_index_floor(int fd, uint32_t count, uint32_t key, bool by_pos, bool n
 bool seglog_index_floor_pending(const struct seglog_index *index, uint32_t key, bool by_pos,
                                 uint32_t *rel_offset, uint32_t *pos)
 {
-    uint32_t low = 0, high = index->pending; /* keys before low are <= key; from high on, > key */
+    uint32_t low = 0;
+    uint32_t high = index->pending; /* keys before low are <= key; from high on, > key */
     while (low < high) {
         uint32_t mid = low + (high - low) / 2;
         struct sti_index_entry at = sti_index_entry_get(index->entries + mid * SEGLOG_INDEX_ENTRY);
@@ -357,21 +424,26 @@ bool seglog_index_floor_pending(const struct seglog_index *index, uint32_t key, 
 static bool index_is_complete(struct seglog_file *file, uint64_t len, uint32_t size,
                               int64_t interval)
 {
-    uint8_t last[SEGLOG_INDEX_ENTRY] = {0};
-    size_t got = sizeof last;
-    struct seglog_walk walk;
-    struct sti_batch_header header;
+    if (len % SEGLOG_INDEX_ENTRY != 0) {
+        return false;
+    }
 
-    if (len % SEGLOG_INDEX_ENTRY != 0 ||
-        (len > 0 &&
-         seglog_pread(file->index_fd, last, sizeof last, len - sizeof last, false, &got)) ||
-        got != sizeof last || sti_index_entry_get(last).pos >= size) {
+    /* An empty index counts as one entry for position 0. */
+    uint8_t last[SEGLOG_INDEX_ENTRY] = {0};
+    if (len > 0 && !read_entry(file->index_fd, last, sizeof last, len - sizeof last)) {
         return false;
     }
 
     uint64_t pos = sti_index_entry_get(last).pos;
+    if (pos >= size) {
+        return false;
+    }
+
+    /* The distance alone proves nothing: one large batch can span many intervals. */
+    struct seglog_walk walk;
+    struct sti_batch_header header;
     uint64_t far = pos + MAX(SHORT_FACTOR * (uint64_t)interval, len > 0 ? TAIL_BYTES : 0u);
-    seglog_walk_init(&walk, file->log_fd, size, false);
+    seglog_walk_init(&walk, file->log_fd, size, SEGLOG_MAY_WAIT);
 
     while (pos < far && pos < size) {
         if (seglog_walk_header(&walk, pos, &header, NULL) != STI_OK) {
@@ -390,14 +462,16 @@ void seglog_index_fill(struct sti_storage_partition *part, struct seglog_index *
     struct sti_batch_header header;
     int64_t next = base_offset;
 
-    seglog_walk_init(&walk, fd, size, false);
-    for (uint64_t pos = 0;
-         seglog_walk_header(&walk, pos, &header, NULL) == STI_OK &&
-         seglog_follows(&next, header.base_offset, sti_batch_last_offset(&header));
+    seglog_walk_init(&walk, fd, size, SEGLOG_MAY_WAIT);
+    for (uint64_t pos = 0; seglog_walk_header(&walk, pos, &header, NULL) == STI_OK;
          pos += header.total_len) {
+        if (!seglog_follows(&next, header.base_offset, sti_batch_last_offset(&header))) {
+            break;
+        }
         if (seglog_index_full(index)) {
             (void)flush_index(part, index, base_offset);
         }
+
         pthread_mutex_lock(&part->mu);
         seglog_index_add(index, part->settings.index_interval_bytes, base_offset, next - 1,
                          (uint32_t)pos, header.total_len, header.max_timestamp);
@@ -439,6 +513,7 @@ int seglog_index_check(struct sti_storage_partition *part, int64_t base_offset, 
 
     *count = 0;
     if (seglog_file_index(part, base_offset, serial, file) < 0) {
+        /* Without an index, lookups start at the beginning of the segment. */
         return STI_OK;
     }
 
@@ -459,6 +534,7 @@ int seglog_index_check(struct sti_storage_partition *part, int64_t base_offset, 
         rc = rebuild(part, base_offset, file, size, count, err);
     }
 
+    /* A truncation may have changed the segment meanwhile. */
     pthread_mutex_lock(&part->mu);
     uint32_t i = seglog_segment_find(part, base_offset);
     if (part->segs[i]->serial == serial && part->segs[i] != seglog_segment_active(part)) {
@@ -478,7 +554,11 @@ static void time_find_pending(const struct seglog_index *index, int64_t base_off
 {
     for (uint32_t i = 0; i < index->time_pending && out->reached.timestamp < 0; i++) {
         struct sti_time_entry at = sti_time_entry_get(index->time_entries + i * SEGLOG_TIME_ENTRY);
-        *(at.timestamp < timestamp ? &out->older : &out->reached) = at;
+        if (at.timestamp < timestamp) {
+            out->older = at;
+        } else {
+            out->reached = at;
+        }
     }
 
     if (out->reached.timestamp < 0 && index->max_timestamp >= timestamp) {
@@ -492,7 +572,8 @@ void seglog_time_find(struct sti_storage_partition *part, int64_t base_offset, u
                       int64_t timestamp, struct seglog_time_range *out)
 {
     struct stat st;
-    struct sti_time_entry older = {.timestamp = -1}, reached = older;
+    struct sti_time_entry older = {.timestamp = -1};
+    struct sti_time_entry reached = older;
 
     *out = (struct seglog_time_range){.older = older, .reached = reached};
 
@@ -506,15 +587,13 @@ void seglog_time_find(struct sti_storage_partition *part, int64_t base_offset, u
 
     int fd = lost ? -1 : seglog_part_file(part, base_offset, ".timeindex", O_RDONLY);
     bool ok = fd >= 0 && fstat(fd, &st) == 0;
-    uint32_t low = 0, high = ok ? (uint32_t)((uint64_t)st.st_size / SEGLOG_TIME_ENTRY) : 0;
+    uint32_t low = 0;
+    uint32_t high = ok ? (uint32_t)((uint64_t)st.st_size / SEGLOG_TIME_ENTRY) : 0;
     while (low < high) {
         uint8_t entry[SEGLOG_TIME_ENTRY];
-        size_t got;
-
         uint32_t mid = low + (high - low) / 2;
-        if (seglog_pread(fd, entry, sizeof entry, (uint64_t)mid * SEGLOG_TIME_ENTRY, false, &got) !=
-                0 ||
-            got != sizeof entry) {
+        if (!read_entry(fd, entry, sizeof entry, (uint64_t)mid * SEGLOG_TIME_ENTRY)) {
+            /* Without any entry, the caller searches the whole segment. */
             *out = (struct seglog_time_range){.older.timestamp = -1, .reached.timestamp = -1};
             older = reached = out->older;
             break;
@@ -531,6 +610,8 @@ void seglog_time_find(struct sti_storage_partition *part, int64_t base_offset, u
     }
 
     seglog_fd_close(fd);
+
+    /* The entries of the file precede the pending ones, so a match there is the earlier one. */
     if (reached.timestamp >= 0) {
         *out = (struct seglog_time_range){.older = older, .reached = reached};
     } else if (out->older.timestamp < 0) {

@@ -22,7 +22,7 @@ enum {
     PAD_BYTES = 256 << 10, /* zeros after the last frame, so that a sync need not write the size */
     PAD_WRITE = 16384,     /* as in segment.c */
     PINS_MAX = 16384,      /* a quarter of the maps that Linux allows by default */
-    FREE_SHARE = 8,        /* the journal may take at most this part of the free space */
+    FREE_DIVISOR = 8,      /* the journal may take at most this part of the free space */
     BUSY_US = 100000,
     RESUME_US = 10000000
 };
@@ -53,10 +53,17 @@ void seglog_journal_count_sync(struct seglog_journal *journal, int change)
 bool seglog_journal_is_wanted(const struct seglog_journal *journal)
 {
     const struct seglog_store *store = journal->store;
-    uint64_t now_us = sti_now_us(store->host), most = (uint64_t)store->conf->journal_bytes_max;
-    return (now_us < journal->busy_until_us || store->conf->journal_min_partitions == 0) &&
-           most > 0 && most <= store->free_bytes / FREE_SHARE && !journal->draining &&
-           now_us >= journal->resume_us;
+    uint64_t now_us = sti_now_us(store->host);
+    uint64_t most = (uint64_t)store->conf->journal_bytes_max;
+
+    /* The journal writes each byte twice, which pays only while many partitions sync. */
+    bool busy = now_us < journal->busy_until_us || store->conf->journal_min_partitions == 0;
+    if (!busy || most == 0) {
+        return false;
+    }
+
+    bool has_space = most <= store->free_bytes / FREE_DIVISOR;
+    return has_space && !journal->draining && now_us >= journal->resume_us;
 }
 
 static bool may_delete(const struct seglog_journal *journal)
@@ -73,7 +80,9 @@ static void wake_and_unlock(struct seglog_journal *journal)
     bool post = !journal->posted &&
                 (!list_is_empty(&journal->jobs) || journal->expired || may_delete(journal));
 
-    journal->posted = journal->posted || post;
+    if (post) {
+        journal->posted = true;
+    }
     pthread_mutex_unlock(&journal->mu);
 
     if (post) {
@@ -117,13 +126,15 @@ void seglog_journal_join(struct sti_storage_partition *part)
     char marker[SEGLOG_NAME_LEN];
     struct seglog_member *member = seglog_member_new(part->name);
     host->random(host->ctx, &member->token, sizeof member->token);
-    member->token &= INT64_MAX;
+    member->token &= INT64_MAX; /* the marker is named like a segment, without a sign */
     member->base_offset = seglog_segment_active(part)->base_offset;
     sti_log_name(marker, member->token, SEGLOG_JOURNAL_SUFFIX);
 
     int dir_fd = seglog_part_dir(part);
-    int fd =
-        dir_fd < 0 ? -1 : openat(dir_fd, marker, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0640);
+    int fd = -1;
+    if (dir_fd >= 0) {
+        fd = openat(dir_fd, marker, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0640);
+    }
     seglog_fd_close(dir_fd);
 
     if (fd < 0) {
@@ -142,7 +153,8 @@ void seglog_journal_join(struct sti_storage_partition *part)
 /* Delete the marker of a member. @return 0 or an errno */
 static int unmark(const struct sti_storage_partition *part)
 {
-    char marker[SEGLOG_NAME_LEN], path[NAME_MAX + 1 + SEGLOG_NAME_LEN];
+    char marker[SEGLOG_NAME_LEN];
+    char path[NAME_MAX + 1 + SEGLOG_NAME_LEN];
     STI_ASSERT(part->member->pin == NULL);
     sti_log_name(marker, part->member->token, SEGLOG_JOURNAL_SUFFIX);
     (void)snprintf(path, sizeof path, "%s/%s", part->name, marker);
@@ -166,9 +178,17 @@ static int unmark_durably(const struct sti_storage_partition *part)
         return errno;
     }
 
-    bool done = unmark(part) == 0 && STI_FAULT("journal.leave") == 0 && fsync(dir_fd) == 0;
+    int rc = unmark(part);
+    if (rc == 0) {
+        rc = STI_FAULT("journal.leave");
+    }
+    if (rc == 0) {
+        rc = fsync(dir_fd);
+    }
     (void)close(dir_fd);
-    return done ? 0 : EIO;
+
+    /* The marker may be gone, so no failure here is safe to retry. */
+    return rc == 0 ? 0 : EIO;
 }
 
 int seglog_journal_leave(struct sti_storage_partition *part, struct sti_err *err)
@@ -178,7 +198,12 @@ int seglog_journal_leave(struct sti_storage_partition *part, struct sti_err *err
         return STI_OK;
     }
 
-    int rc = part->member->pin == NULL || part->poisoned ? STI_OK : seglog_flush_active(part, err);
+    /* Sync first: without the marker, the segment has the only copy that counts. */
+    int rc = STI_OK;
+    if (part->member->pin != NULL && !part->poisoned) {
+        rc = seglog_flush_active(part, err);
+    }
+
     if (rc == STI_OK) {
         int saved = part->poisoned ? EIO : unmark_durably(part);
         if (saved == 0) {
@@ -188,7 +213,7 @@ int seglog_journal_leave(struct sti_storage_partition *part, struct sti_err *err
         rc = sti_err_set(err, sti_errno_status(saved), "%s: %s", part->name, strerror(saved));
     }
 
-    if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
+    if (!seglog_is_retriable(rc)) {
         rc = sti_err_wrap(err, STI_E_IO, "leave the journal");
         seglog_poison(part, err);
     }
@@ -206,7 +231,12 @@ static bool pin(struct seglog_journal *journal, struct sti_storage_partition *pa
     bool full = journal->pins >= PINS_MAX;
     pthread_mutex_unlock(&journal->mu);
 
-    void *map = full ? MAP_FAILED : mmap(NULL, 1, PROT_NONE, MAP_PRIVATE, fd, 0);
+    if (full) {
+        return false;
+    }
+
+    /* The map is never read. It keeps the inode in memory, and with it any write error. */
+    void *map = mmap(NULL, 1, PROT_NONE, MAP_PRIVATE, fd, 0);
     if (map == MAP_FAILED) {
         return false;
     }
@@ -261,6 +291,7 @@ void seglog_journal_unpin(struct sti_storage_partition *part, int64_t base_offse
 void seglog_journal_close(struct sti_storage_partition *part)
 {
     if (part->member != NULL && part->member->pin != NULL) {
+        /* The segment is not synced, so the next open needs the entries. */
         struct seglog_member *member = take_member(part);
         release_pin(part->store->journal, member->pin, member);
     } else if (part->member != NULL) {
@@ -280,7 +311,9 @@ void seglog_journal_forget(struct seglog_journal *journal, const char *name)
     }
 
     /* An instance whose last partition was removed must be empty. */
-    journal->expired = journal->expired || (journal->size > 0 && journal->pins == 0);
+    if (!journal->expired && journal->size > 0 && journal->pins == 0) {
+        journal->expired = true;
+    }
     wake_and_unlock(journal);
 }
 
@@ -291,9 +324,9 @@ static uint32_t seal(const struct seglog_journal *journal, uint8_t *data, uint32
 {
     uint32_t aligned = roundup(len, (uint32_t)SEGLOG_FRAME_ALIGN);
 
-    store_be32(data + 4, len);
-    store_be64(data + 8, journal->id);
-    store_be32(data, sti_crc32c(0, data + 4, len - 4));
+    store_be32(data + SEGLOG_FRAME_LEN_AT, len);
+    store_be64(data + SEGLOG_FRAME_ID_AT, journal->id);
+    store_be32(data, sti_crc32c(0, data + SEGLOG_FRAME_LEN_AT, len - SEGLOG_FRAME_LEN_AT));
     memset(data + len, 0, aligned - len);
     return aligned;
 }
@@ -326,16 +359,18 @@ static int create_file(struct seglog_journal *journal)
     (void)seal(journal, first, SEGLOG_FRAME_HEAD + sizeof SEGLOG_JOURNAL_MAGIC);
     journal->frame = xmalloc(sizeof *journal->frame);
 
-    int rc = sti_file_replace(store->dir_fd, SEGLOG_JOURNAL_FILE, first, sizeof first, true);
+    /* SEGLOG_JOURNAL_IN_USE is created last and deleted first: alone, it means a lost journal. */
+    int rc = sti_file_replace(store->dir_fd, SEGLOG_JOURNAL_FILE, first, sizeof first,
+                              /* durable */ true);
     if (rc == 0) {
         rc = open_file(journal);
     }
     if (rc == 0) {
-        rc = seglog_journal_set_in_use(store, true);
+        rc = seglog_journal_set_in_use(store, /* in_use */ true);
     }
 
     if (rc != 0) {
-        if (seglog_journal_set_in_use(store, false) == 0) {
+        if (seglog_journal_set_in_use(store, /* in_use */ false) == 0) {
             (void)unlinkat(store->dir_fd, SEGLOG_JOURNAL_FILE, 0);
         }
         close_file(journal);
@@ -363,25 +398,49 @@ static void note_failure(struct seglog_journal *journal, int error)
             STI_F_STR("error", strerror(error)));
 }
 
+/* @return 0 or an errno */
+static int truncate_and_unlink(struct seglog_journal *journal)
+{
+    int rc = 0;
+    if (journal->fd < 0) {
+        rc = open_file(journal);
+    }
+    if (rc != 0) {
+        return rc;
+    }
+
+    rc = seglog_journal_set_in_use(journal->store, /* in_use */ false);
+    if (rc != 0) {
+        return rc;
+    }
+
+    rc = STI_FAULT("journal.delete");
+    if (rc != 0) {
+        return rc;
+    }
+
+    /* The first frame stays, because a file without it counts as corrupted. */
+    if (ftruncate(journal->fd, SEGLOG_FRAME_ALIGN) != 0 || fdatasync(journal->fd) != 0) {
+        return errno;
+    }
+    if (unlinkat(journal->store->dir_fd, SEGLOG_JOURNAL_FILE, 0) != 0) {
+        return errno;
+    }
+    return 0;
+}
+
 /* The entries are removed durably before the name. So a process that finds no file can be sure that
  * no power failure brings entries back. */
 static void delete_file(struct seglog_journal *journal)
 {
-    int rc = journal->fd < 0 ? open_file(journal) : 0;
-    if (rc == 0) {
-        rc = seglog_journal_set_in_use(journal->store, false);
-    }
-    if (rc == 0 && (rc = STI_FAULT("journal.delete")) == 0 &&
-        (ftruncate(journal->fd, SEGLOG_FRAME_ALIGN) != 0 || fdatasync(journal->fd) != 0 ||
-         unlinkat(journal->store->dir_fd, SEGLOG_JOURNAL_FILE, 0) != 0)) {
-        rc = errno;
-    }
-
+    int rc = truncate_and_unlink(journal);
     close_file(journal);
+
     if (rc == 0) {
         journal->size = 0;
         journal->draining = false;
     } else {
+        /* It stays draining, so partitions sync their own segments until the next start. */
         journal->undeletable = true;
         note_failure(journal, rc);
     }
@@ -400,6 +459,7 @@ static void drain(struct seglog_journal *journal)
         for (struct sti_storage_partition *part = store->table[i]; part != NULL;
              part = part->table_next) {
             if (atomic_load(&part->opened)) {
+                /* Offset 0 raises no target, so this adds a sync only where there is a pin. */
                 seglog_flush_request(part, 0);
             }
         }
@@ -414,14 +474,20 @@ static bool are_batches(const uint8_t *data, size_t len)
 {
     struct sti_batch_header header;
 
-    while (len > 0 && sti_batch_header_decode(data, len, &header, NULL) == STI_OK &&
-           header.total_len <= len &&
-           sti_crc32c(0, data + SEGLOG_CRC_FROM, header.total_len - SEGLOG_CRC_FROM) ==
-               header.crc) {
+    while (len > 0) {
+        if (sti_batch_header_decode(data, len, &header, NULL) != STI_OK || header.total_len > len) {
+            return false;
+        }
+
+        uint32_t crc = sti_crc32c(0, data + SEGLOG_CRC_FROM, header.total_len - SEGLOG_CRC_FROM);
+        if (crc != header.crc) {
+            return false;
+        }
+
         data += header.total_len;
         len -= header.total_len;
     }
-    return len == 0;
+    return true;
 }
 
 /* Copy the unsynced bytes of a partition into the frame. Its sync job is running.
@@ -431,10 +497,13 @@ static bool add_entry(struct seglog_journal *journal, struct sti_storage_partiti
     struct seglog_frame *frame = journal->frame;
     struct seglog_unsynced range;
     struct seglog_file *file;
-    size_t name_len = strlen(part->name), got;
-    uint8_t *entry = frame->data + frame->len, *bytes = entry + SEGLOG_ENTRY_HEAD + name_len;
+    size_t name_len = strlen(part->name);
+    size_t got;
+    uint8_t *entry = frame->data + frame->len;
+    uint8_t *bytes = entry + SEGLOG_ENTRY_HEAD + name_len;
     STI_ASSERT(frame->len + ENTRY_MAX <= FRAME_BYTES);
 
+    /* Check again: the partition may have changed while its job was queued. */
     pthread_mutex_lock(&part->mu);
     bool ok = seglog_flush_may_journal(part, &range);
     bool cached = ok && seglog_tail_copy(seglog_segment_active(part)->file, bytes, range.len);
@@ -444,24 +513,29 @@ static bool add_entry(struct seglog_journal *journal, struct sti_storage_partiti
         return false;
     }
 
-    ok = cached || (seglog_pread(file->log_fd, bytes, range.len, range.pos, false, &got) == 0 &&
-                    got == range.len && are_batches(bytes, got));
-    ok = ok && pin(journal, part, file->log_fd);
-    seglog_file_unref(file);
-
+    if (!cached) {
+        int rc = seglog_pread(file->log_fd, bytes, range.len, range.pos, SEGLOG_MAY_WAIT, &got);
+        ok = rc == 0 && got == range.len && are_batches(bytes, got);
+    }
     if (ok) {
-        store_be64(entry, (uint64_t)part->member->token);
-        store_be64(entry + 8, (uint64_t)part->member->base_offset);
-        store_be32(entry + 16, range.pos);
-        store_be32(entry + 20, range.len);
-        entry[24] = (uint8_t)name_len;
-        memcpy(entry + SEGLOG_ENTRY_HEAD, part->name, entry[24]);
-        frame->len = (uint32_t)(bytes + range.len - frame->data);
-        frame->parts[frame->count] = part;
-        frame->ranges[frame->count++] = range;
+        ok = pin(journal, part, file->log_fd);
+    }
+    seglog_file_unref(file);
+    if (!ok) {
+        return false;
     }
 
-    return ok;
+    store_be64(entry, (uint64_t)part->member->token);
+    store_be64(entry + SEGLOG_ENTRY_BASE_AT, (uint64_t)part->member->base_offset);
+    store_be32(entry + SEGLOG_ENTRY_POS_AT, range.pos);
+    store_be32(entry + SEGLOG_ENTRY_LEN_AT, range.len);
+    entry[SEGLOG_ENTRY_NAME_LEN_AT] = (uint8_t)name_len;
+    memcpy(entry + SEGLOG_ENTRY_HEAD, part->name, entry[SEGLOG_ENTRY_NAME_LEN_AT]);
+
+    frame->len = (uint32_t)(bytes + range.len - frame->data);
+    frame->parts[frame->count] = part;
+    frame->ranges[frame->count++] = range;
+    return true;
 }
 
 /* Write and sync the frame. Its bytes are undefined afterwards. @return 0 or an errno */
@@ -491,7 +565,8 @@ static int write_frame(struct seglog_journal *journal)
     }
 
     uint64_t begin_us = sti_now_us(store->host);
-    if ((rc = STI_FAULT("journal.sync")) == 0 && fdatasync(journal->fd) != 0) {
+    rc = STI_FAULT("journal.sync");
+    if (rc == 0 && fdatasync(journal->fd) != 0) {
         rc = errno;
     }
 
@@ -528,13 +603,17 @@ static struct sti_storage_partition *next_job(struct seglog_journal *journal)
 static void run_frame(struct seglog_journal *journal)
 {
     struct sti_storage_partition *part;
-    int rc = journal->size == 0 && seglog_journal_is_wanted(journal) ? create_file(journal) : 0;
-    struct seglog_frame *frame = journal->frame;
+    int rc = 0;
 
-    if (rc != 0) {
-        note_failure(journal, rc);
+    if (journal->size == 0 && seglog_journal_is_wanted(journal)) {
+        rc = create_file(journal);
+        if (rc != 0) {
+            note_failure(journal, rc);
+        }
     }
 
+    /* Without a file, each job syncs its own segment. */
+    struct seglog_frame *frame = journal->frame;
     if (frame == NULL) {
         while ((part = next_job(journal)) != NULL) {
             seglog_flush_journaled(part, NULL);
@@ -544,22 +623,30 @@ static void run_frame(struct seglog_journal *journal)
 
     frame->len = SEGLOG_FRAME_HEAD;
     frame->count = 0;
-    while (frame->count < FRAME_JOBS && frame->len + ENTRY_MAX <= FRAME_BYTES &&
-           (part = next_job(journal)) != NULL) {
+    while (frame->count < FRAME_JOBS && frame->len + ENTRY_MAX <= FRAME_BYTES) {
+        part = next_job(journal);
+        if (part == NULL) {
+            break;
+        }
         if (!add_entry(journal, part)) {
             seglog_flush_journaled(part, NULL);
         }
     }
 
-    if (frame->count > 0 && (rc = write_frame(journal)) != 0) {
-        note_failure(journal, rc);
+    if (frame->count > 0) {
+        rc = write_frame(journal);
+        if (rc != 0) {
+            note_failure(journal, rc);
+        }
     }
 
+    /* These partitions sync no segments now, so the frame must show that they are still busy. */
     note_syncs(journal, frame->count);
     for (uint32_t i = 0; i < frame->count; i++) {
         seglog_flush_journaled(frame->parts[i], rc == 0 ? &frame->ranges[i] : NULL);
     }
 
+    /* No frame may follow a failed one: a replay would take the gap for corruption. */
     if (rc != 0 || journal->size >= (uint64_t)journal->store->conf->journal_bytes_max) {
         drain(journal);
     }
@@ -571,11 +658,13 @@ static void run_task(struct sti_task *task)
     struct sti_work *work = journal->store->work;
 
     pthread_mutex_lock(&journal->mu);
-    bool has_jobs = !list_is_empty(&journal->jobs), deletes = may_delete(journal);
+    bool has_jobs = !list_is_empty(&journal->jobs);
+    bool deletes = may_delete(journal);
     bool drains = journal->expired || journal->stopping;
     journal->expired = false;
     pthread_mutex_unlock(&journal->mu);
 
+    /* Delete first, so that the waiting jobs can start a new file. */
     if (deletes) {
         delete_file(journal);
     }
@@ -622,6 +711,7 @@ int seglog_journal_start(struct seglog_store *store, struct sti_err *err)
         rc = seglog_replay_check_missing(store, err);
     }
 
+    /* The file of an earlier process takes no new frames. It stays only for a failed replay. */
     journal->draining = journal->size > 0;
     if (rc == STI_OK && journal->draining && list_is_empty(&journal->unreplayed)) {
         delete_file(journal);

@@ -36,8 +36,14 @@
 /* Frame:  0 CRC-32C of the rest | 4 length | 8 ID of the file | 16 entries
  * Entry:  0 token | 8 base offset | 16 position | 20 length | 24 length of name | 25 name, bytes */
 enum {
+    SEGLOG_FRAME_LEN_AT = 4,
+    SEGLOG_FRAME_ID_AT = 8,
     SEGLOG_FRAME_HEAD = 16,
     SEGLOG_FRAME_ALIGN = 512,
+    SEGLOG_ENTRY_BASE_AT = 8,
+    SEGLOG_ENTRY_POS_AT = 16,
+    SEGLOG_ENTRY_LEN_AT = 20,
+    SEGLOG_ENTRY_NAME_LEN_AT = 24,
     SEGLOG_ENTRY_HEAD = 25,
     SEGLOG_ENTRY_BYTES_MAX = 16 << 10, /* more is not worth writing twice */
     SEGLOG_JOURNAL_BYTES_MAX = 256 << 20
@@ -74,7 +80,7 @@ struct seglog_journal {
     pthread_mutex_t replay_mu;      /* held during a replay, to limit memory; taken alone */
 
     pthread_mutex_t mu;
-    struct list jobs;       /* posted sync jobs, by turn.node */
+    struct list jobs;       /* posted sync jobs, by fair_task.node */
     struct list unreplayed; /* members of closed partitions that need their entries */
     uint32_t pins;          /* of open partitions */
     bool posted, armed, expired, stopping;

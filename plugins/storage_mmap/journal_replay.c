@@ -58,11 +58,19 @@ static size_t frame_len(const struct replay *r, size_t pos)
     }
 
     const uint8_t *frame = r->data + pos;
-    size_t len = load_be32(frame + 4);
-    bool valid = len > SEGLOG_FRAME_HEAD && len <= r->len - pos &&
-                 (r->valid_len == 0 || load_be64(frame + 8) == load_be64(r->data + 8)) &&
-                 load_be32(frame) == sti_crc32c(0, frame + 4, len - 4);
-    return valid ? len : 0;
+    size_t len = load_be32(frame + SEGLOG_FRAME_LEN_AT);
+    if (len <= SEGLOG_FRAME_HEAD || len > r->len - pos) {
+        return 0;
+    }
+
+    /* The ID of the file is known only if the first frame is valid. */
+    if (r->valid_len > 0 &&
+        load_be64(frame + SEGLOG_FRAME_ID_AT) != load_be64(r->data + SEGLOG_FRAME_ID_AT)) {
+        return 0;
+    }
+
+    uint32_t crc = sti_crc32c(0, frame + SEGLOG_FRAME_LEN_AT, len - SEGLOG_FRAME_LEN_AT);
+    return load_be32(frame) == crc ? len : 0;
 }
 
 /* Add the entries between two positions. @return false if one is malformed */
@@ -70,15 +78,27 @@ static bool add_entries(struct replay *r, size_t pos, size_t end)
 {
     while (pos + SEGLOG_ENTRY_HEAD <= end) {
         const uint8_t *entry = r->data + pos;
-        uint64_t len = load_be32(entry + 20);
-        pos += SEGLOG_ENTRY_HEAD + entry[24] + len;
-        if (pos > end || len < STI_BATCH_HEADER_LEN ||
-            load_be32(entry + 16) + len > SEGLOG_POS_MAX ||
-            (load_be64(entry) | load_be64(entry + 8)) > INT64_MAX || entry[24] == 0 ||
-            entry[SEGLOG_ENTRY_HEAD] == '\0' ||
-            memchr(entry + SEGLOG_ENTRY_HEAD, '/', entry[24]) != NULL) {
+        uint64_t len = load_be32(entry + SEGLOG_ENTRY_LEN_AT);
+        pos += SEGLOG_ENTRY_HEAD + entry[SEGLOG_ENTRY_NAME_LEN_AT] + len;
+        if (pos > end || len < STI_BATCH_HEADER_LEN) {
             return false;
         }
+        if (load_be32(entry + SEGLOG_ENTRY_POS_AT) + len > SEGLOG_POS_MAX) {
+            return false;
+        }
+
+        /* The token and the base offset become file names, which have no sign. */
+        if ((load_be64(entry) | load_be64(entry + SEGLOG_ENTRY_BASE_AT)) > INT64_MAX) {
+            return false;
+        }
+
+        /* The name is opened in the folder of the instance, so it must not be a path. */
+        const uint8_t *name = entry + SEGLOG_ENTRY_HEAD;
+        size_t name_len = entry[SEGLOG_ENTRY_NAME_LEN_AT];
+        if (name_len == 0 || name[0] == '\0' || memchr(name, '/', name_len) != NULL) {
+            return false;
+        }
+
         r->entries[r->count++] = entry;
     }
 
@@ -87,8 +107,11 @@ static bool add_entries(struct replay *r, size_t pos, size_t end)
 
 static int by_token(const void *a, const void *b)
 {
-    const uint8_t *x = *(const uint8_t *const *)a, *y = *(const uint8_t *const *)b;
+    const uint8_t *x = *(const uint8_t *const *)a;
+    const uint8_t *y = *(const uint8_t *const *)b;
     int order = memcmp(x, y, 8);
+
+    /* qsort is not stable. The address keeps the entries of a member in their written order. */
     return order != 0 ? order : (x > y) - (x < y);
 }
 
@@ -105,12 +128,18 @@ static int parse(struct replay *r)
         r->valid_len = SEGLOG_FRAME_ALIGN;
     }
 
+    /* Search on after an invalid frame: a valid one behind it proves corruption. */
     for (size_t pos = SEGLOG_FRAME_ALIGN, next; pos < r->len; pos = next) {
         len = frame_len(r, pos);
         next = pos + roundup(MAX(len, 1), (size_t)SEGLOG_FRAME_ALIGN);
-        if (len > 0 && add_entries(r, pos + SEGLOG_FRAME_HEAD, pos + len) && pos == r->valid_len) {
+        if (len == 0) {
+            continue;
+        }
+
+        bool well_formed = add_entries(r, pos + SEGLOG_FRAME_HEAD, pos + len);
+        if (well_formed && pos == r->valid_len) {
             r->valid_len = next;
-        } else if (len > 0) {
+        } else {
             r->corrupted = true;
         }
     }
@@ -123,8 +152,10 @@ static int parse(struct replay *r)
 static void read_blocks(struct replay *r, int fd, size_t len)
 {
     while (r->len < len && r->bad_blocks < BAD_BLOCKS_MAX) {
-        size_t want = MIN(len - r->len, (size_t)BLOCK_BYTES), got;
-        if (seglog_pread(fd, r->data + r->len, want, r->len, false, &got) != 0 || got < want) {
+        size_t want = MIN(len - r->len, (size_t)BLOCK_BYTES);
+        size_t got;
+        if (seglog_pread(fd, r->data + r->len, want, r->len, SEGLOG_MAY_WAIT, &got) != 0 ||
+            got < want) {
             memset(r->data + r->len, 0, want);
             r->bad_blocks++;
         }
@@ -139,11 +170,15 @@ static int replay_init(struct replay *r, const struct seglog_store *store, uint6
 
     *r = (struct replay){0};
     int fd = openat(store->dir_fd, SEGLOG_JOURNAL_FILE, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
-    int rc = fd < 0 || fstat(fd, &st) != 0 ? errno : 0;
+    int rc = 0;
+    if (fd < 0 || fstat(fd, &st) != 0) {
+        rc = errno;
+    }
     if (rc == 0) {
         size_t len = MIN((uint64_t)st.st_size, most);
         r->data = malloc(len + 1);
 
+        /* Each entry has at least one batch, which bounds their number. */
         r->entries = malloc((len / STI_BATCH_HEADER_LEN + 1) * sizeof(*r->entries));
         if (r->data == NULL || r->entries == NULL) {
             rc = ENOMEM;
@@ -170,8 +205,8 @@ static size_t member_end(const struct replay *r, size_t first, char name[NAME_MA
     const uint8_t *entry = r->entries[first];
     size_t end = first + 1;
 
-    memcpy(name, entry + SEGLOG_ENTRY_HEAD, entry[24]);
-    name[entry[24]] = '\0';
+    memcpy(name, entry + SEGLOG_ENTRY_HEAD, entry[SEGLOG_ENTRY_NAME_LEN_AT]);
+    name[entry[SEGLOG_ENTRY_NAME_LEN_AT]] = '\0';
 
     while (end < r->count && memcmp(r->entries[end], entry, 8) == 0) {
         end++;
@@ -185,14 +220,18 @@ static size_t member_end(const struct replay *r, size_t first, char name[NAME_MA
 static int replay_member(const struct seglog_store *store, const char *name,
                          const uint8_t *const *entries, size_t count)
 {
-    char marker[SEGLOG_NAME_LEN], log[SEGLOG_NAME_LEN];
+    char marker[SEGLOG_NAME_LEN];
+    char log[SEGLOG_NAME_LEN];
 
     sti_log_name(marker, (int64_t)load_be64(entries[0]), SEGLOG_JOURNAL_SUFFIX);
-    sti_log_name(log, (int64_t)load_be64(entries[0] + 8), ".log");
+    sti_log_name(log, (int64_t)load_be64(entries[0] + SEGLOG_ENTRY_BASE_AT), ".log");
+
+    /* Without the marker the entries are outdated: the log may have been truncated since. */
     int dir_fd = openat(store->dir_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW);
-    int fd = dir_fd < 0 || faccessat(dir_fd, marker, F_OK, 0) != 0
-                 ? -1
-                 : openat(dir_fd, log, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
+    int fd = -1;
+    if (dir_fd >= 0 && faccessat(dir_fd, marker, F_OK, 0) == 0) {
+        fd = openat(dir_fd, log, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
+    }
     int rc = fd < 0 && errno != ENOENT ? errno : 0;
     seglog_fd_close(dir_fd);
 
@@ -200,10 +239,16 @@ static int replay_member(const struct seglog_store *store, const char *name,
         return rc;
     }
 
-    for (size_t i = 0; rc == 0 && i < count && (rc = STI_FAULT("journal.replay")) == 0; i++) {
+    for (size_t i = 0; rc == 0 && i < count; i++) {
+        rc = STI_FAULT("journal.replay");
+        if (rc != 0) {
+            break;
+        }
+
         const uint8_t *entry = entries[i];
-        rc = seglog_pwrite(fd, entry + SEGLOG_ENTRY_HEAD + entry[24], load_be32(entry + 20),
-                           load_be32(entry + 16));
+        rc = seglog_pwrite(fd, entry + SEGLOG_ENTRY_HEAD + entry[SEGLOG_ENTRY_NAME_LEN_AT],
+                           load_be32(entry + SEGLOG_ENTRY_LEN_AT),
+                           load_be32(entry + SEGLOG_ENTRY_POS_AT));
     }
 
     if (rc == 0 && fdatasync(fd) != 0) {
@@ -223,10 +268,12 @@ int seglog_replay_all(struct seglog_journal *journal, struct sti_err *err)
     char name[NAME_MAX + 1];
     struct replay r;
 
+    /* The last frame and the padding may lie beyond the size limit. */
     int rc = replay_init(&r, store, UINT64_C(2) * SEGLOG_JOURNAL_BYTES_MAX);
     for (size_t i = 0, end; rc == 0 && i < r.count; i = end) {
         end = member_end(&r, i, name);
         if (replay_member(store, name, r.entries + i, end - i) != 0) {
+            /* One partition must not stop the node. Its open tries again. */
             struct seglog_member *member = seglog_member_new(name);
             list_push_back(&journal->unreplayed, &member->node);
         }
@@ -268,7 +315,10 @@ int seglog_replay_partition(struct seglog_journal *journal, const char *name, st
 
     pthread_mutex_lock(&journal->mu);
     LIST_FOR_EACH (member, &journal->unreplayed, struct seglog_member, node) {
-        needed = needed || strcmp(member->name, name) == 0;
+        if (strcmp(member->name, name) == 0) {
+            needed = true;
+            break;
+        }
     }
     pthread_mutex_unlock(&journal->mu);
 
@@ -376,10 +426,11 @@ int seglog_replay_check_missing(struct seglog_store *store, struct sti_err *err)
         return STI_OK;
     }
 
+    /* Mark the partitions first, so that a crash in between does not hide the loss. */
     uint32_t count = 0;
     int rc = mark_all_lost(store, &count);
     if (rc == 0) {
-        rc = seglog_journal_set_in_use(store, false);
+        rc = seglog_journal_set_in_use(store, /* in_use */ false);
     }
     if (rc != 0) {
         return sti_err_set(err, STI_E_IO, "%s: %s; mark its partitions: %s", host->instance, text,

@@ -36,22 +36,33 @@ struct run {
 
 /* ---- writing ------------------------------------------------------------------------------- */
 
+/* Like pwritev, with fault points for an error and for a short write. */
+static ssize_t write_once(int fd, const struct iovec *iov, int count, uint64_t pos)
+{
+    int fault = STI_FAULT("segment.append.write");
+    if (fault != 0) {
+        errno = fault;
+        return -1;
+    }
+
+    if (STI_FAULT("segment.append.short") != 0) {
+        return pwrite(fd, iov->iov_base, (iov->iov_len + 1) / 2, (off_t)pos);
+    }
+    return pwritev(fd, iov, count, (off_t)pos);
+}
+
 static int write_all(int fd, struct iovec *iov, int count, uint64_t *pos)
 {
     while (count > 0) {
-        int fault = STI_FAULT("segment.append.write");
-        ssize_t n = fault != 0 ? -1
-                    : STI_FAULT("segment.append.short") != 0
-                        ? pwrite(fd, iov->iov_base, (iov->iov_len + 1) / 2, (off_t)*pos)
-                        : pwritev(fd, iov, count, (off_t)*pos);
+        ssize_t n = write_once(fd, iov, count, *pos);
+        if (n < 0 && errno == EINTR) {
+            continue;
+        }
         if (n <= 0) {
-            int rc = fault != 0 ? fault : n == 0 ? EIO : errno;
-            if (rc == EINTR) {
-                continue;
-            }
-            return rc;
+            return n == 0 ? EIO : errno;
         }
 
+        /* A short write can end in the middle of a buffer. */
         *pos += (uint64_t)n;
         while (count > 0 && (size_t)n >= iov->iov_len) {
             n -= (ssize_t)iov->iov_len;
@@ -73,15 +84,25 @@ static int write_batches(int fd, struct sti_append_batch *const *batches, uint32
                          uint64_t pos)
 {
     struct iovec iov[IOV_COUNT];
-    int used = 0, rc = 0;
+    int used = 0;
+    int rc = 0;
+
     for (uint32_t i = 0; i < count && rc == 0; i++) {
         struct sti_append_batch *batch = batches[i];
         for (uint32_t j = 0; j <= batch->slice_count && rc == 0; j++) {
-            const struct sti_slice *slice = j == 0 ? NULL : &batch->slices[j - 1];
-            iov[used].iov_base = slice == NULL ? batch->head : (uint8_t *)(uintptr_t)slice->data;
-            iov[used].iov_len = slice == NULL ? STI_BATCH_PATCH_LEN : (size_t)slice->len;
+            if (j == 0) {
+                /* The head has the offset and the epoch that the broker assigned. */
+                iov[used].iov_base = batch->head;
+                iov[used].iov_len = STI_BATCH_PATCH_LEN;
+            } else {
+                iov[used].iov_base = (uint8_t *)(uintptr_t)batch->slices[j - 1].data;
+                iov[used].iov_len = (size_t)batch->slices[j - 1].len;
+            }
 
-            used += iov[used].iov_len > 0 ? 1 : 0;
+            /* Skip empty slices, because a write of 0 bytes counts as an error. */
+            if (iov[used].iov_len > 0) {
+                used++;
+            }
             if (used == IOV_COUNT) {
                 rc = write_all(fd, iov, used, &pos);
                 used = 0;
@@ -92,7 +113,10 @@ static int write_batches(int fd, struct sti_append_batch *const *batches, uint32
     if (rc == 0 && used > 0) {
         rc = write_all(fd, iov, used, &pos);
     }
-    return rc == 0 ? STI_FAULT("segment.append.after_write") : rc;
+    if (rc != 0) {
+        return rc;
+    }
+    return STI_FAULT("segment.append.after_write");
 }
 
 /* ---- rolling ------------------------------------------------------------------------------- */
@@ -114,12 +138,17 @@ static int finish_active(struct sti_storage_partition *part, struct sti_err *err
     if (rc == STI_OK && seg->padded) {
         rc = seglog_segment_unpad(part, seg, &failure);
     }
+
+    /* Poison before the job resumes, so that it cannot retry the failed sync. */
     if (rc == STI_E_IO) {
         seglog_poison(part, &failure);
     }
 
     seglog_flush_resume(part);
-    return rc == STI_OK ? STI_OK : sti_err_set(err, rc, "%s", failure.msg);
+    if (rc != STI_OK) {
+        return sti_err_set(err, rc, "%s", failure.msg);
+    }
+    return STI_OK;
 }
 
 /* A replacement keeps all its new segments open, and a client can choose their size. So the size
@@ -151,7 +180,10 @@ static int make_segment(struct sti_storage_partition *part, int64_t base_offset,
     widen_staged(part);
     struct seglog_segment *seg = seglog_segment_new(part, base_offset);
 
+    /* The segment is not in part->segs yet, so an evicted file could not be opened again. */
     seg->pinned = true;
+
+    /* A batch is never split, even if it exceeds the segment size. */
     if (first_len > seg->size_max) {
         seg->size_max = (uint32_t)first_len;
     }
@@ -172,11 +204,20 @@ static bool discard_segment(struct sti_storage_partition *part, struct seglog_se
                             bool unlink_it)
 {
     seglog_file_drop(part, seg);
-    bool ok = !unlink_it || (STI_FAULT("segment.append.undo_segment") == 0 &&
-                             seglog_segment_unlink(part, seg->base_offset) == 0);
+
+    bool ok = true;
+    if (unlink_it) {
+        int rc = STI_FAULT("segment.append.undo_segment");
+        if (rc == 0) {
+            rc = seglog_segment_unlink(part, seg->base_offset);
+        }
+        ok = rc == 0;
+    }
 
     pthread_mutex_lock(&part->mu);
-    part->dir_dirty = part->dir_dirty || unlink_it; /* the deletion must become durable too */
+    if (unlink_it) {
+        part->dir_dirty = true; /* the deletion must become durable too */
+    }
     pthread_mutex_unlock(&part->mu);
 
     free(seg);
@@ -204,9 +245,10 @@ static void activate_segment(struct sti_storage_partition *part, struct seglog_s
         seglog_segment_unreserve(old, file->log_fd);
     }
 
-    seglog_index_flush(part, old->base_offset, true);
+    seglog_index_flush(part, old->base_offset, /* closing */ true);
     seglog_file_unref(file);
 
+    /* The partition keeps these values only for its active segment. */
     pthread_mutex_lock(&part->mu);
     old->index_count = part->index.flushed;
     old->max_timestamp = part->index.max_timestamp;
@@ -234,8 +276,8 @@ int seglog_roll(struct sti_storage_partition *part, int64_t base_offset, struct 
     }
 
     /* A trim may delete the old segment before its truncation is synced. The new segment
-  * inherits `cut`, so that the next sync still makes its name durable. Only that name keeps
-  * a power failure from restoring the old tail. */
+     * inherits `cut`, so that the next sync still makes its name durable. Only that name keeps
+     * a power failure from restoring the old tail. */
     pthread_mutex_lock(&part->mu);
     seg->cut = seglog_segment_active(part)->cut;
     pthread_mutex_unlock(&part->mu);
@@ -254,6 +296,8 @@ static bool is_due_to_roll(struct sti_storage_partition *part, const struct segl
     }
 
     int64_t now = sti_now_ms(part->store->host);
+
+    /* After an open or a truncation, only the first batch can tell the age. */
     if (part->first_ms < 0) {
         struct seglog_file *file;
         struct seglog_walk walk;
@@ -263,11 +307,12 @@ static bool is_due_to_roll(struct sti_storage_partition *part, const struct segl
             return false;
         }
 
-        seglog_walk_init(&walk, file->log_fd, seg->size, false);
-        part->first_ms = seglog_walk_header(&walk, 0, &header, NULL) == STI_OK &&
-                                 header.max_timestamp > 0 && header.max_timestamp < now
-                             ? header.max_timestamp
-                             : now;
+        seglog_walk_init(&walk, file->log_fd, seg->size, SEGLOG_MAY_WAIT);
+        int rc = seglog_walk_header(&walk, 0, &header, NULL);
+
+        /* The producer chooses the timestamp. One in the future would postpone the roll. */
+        bool plausible = rc == STI_OK && header.max_timestamp > 0 && header.max_timestamp < now;
+        part->first_ms = plausible ? header.max_timestamp : now;
         seglog_file_unref(file);
     }
 
@@ -280,7 +325,7 @@ static void record_boot(struct sti_storage_partition *part)
 {
     if (!part->boot_recorded) {
         pthread_mutex_lock(&part->side_mu);
-        (void)seglog_checkpoint_write(part, part->recovery_point, false, false);
+        (void)seglog_checkpoint_write(part, part->recovery_point, SEGLOG_CHECKPOINT_BOOT_ID);
         pthread_mutex_unlock(&part->side_mu);
     }
 }
@@ -304,9 +349,17 @@ int seglog_roll_expired(struct sti_storage_partition *part, struct sti_err *err)
 static bool fits(const struct sti_storage_partition *part, const struct seglog_segment *seg,
                  uint64_t used, const struct sti_append_batch *batch)
 {
+    /* The indexes store offsets in 32 bits, relative to the base offset. */
+    if (batch->last_offset - seg->base_offset > (int64_t)SEGLOG_POS_MAX) {
+        return false;
+    }
+    if (used == 0) {
+        return batch->len <= seg->size_max;
+    }
+
+    /* A lowered segment_bytes applies at once. A raised one would exceed the map. */
     uint64_t limit = MIN((uint64_t)part->settings.segment_bytes, seg->size_max);
-    return batch->last_offset - seg->base_offset <= (int64_t)SEGLOG_POS_MAX &&
-           (used == 0 ? batch->len <= seg->size_max : used + batch->len <= limit);
+    return used + batch->len <= limit;
 }
 
 /* Add as many batches to the run as fit into its segment. */
@@ -341,7 +394,10 @@ static int sync_group(struct sti_storage_partition *part, const struct run *run,
 {
     seglog_flush_pause(part);
     int fault = STI_FAULT("segment.append.sync_group");
-    if (fault != 0 || fdatasync(run->file->log_fd) != 0 || (dir_fd >= 0 && fsync(dir_fd) != 0)) {
+    if (fault != 0 || fdatasync(run->file->log_fd) != 0) {
+        return EIO;
+    }
+    if (dir_fd >= 0 && fsync(dir_fd) != 0) {
         return EIO;
     }
 
@@ -358,9 +414,11 @@ static int sync_before_roll(struct sti_storage_partition *part, const struct run
     int rc = dir_fd < 0 ? errno : sync_group(part, run, dir_fd);
 
     seglog_fd_close(dir_fd);
-    return rc == 0 ? STI_OK
-                   : sti_err_set(err, sti_errno_status(rc), "%s: sync between two segments: %s",
-                                 part->name, strerror(rc));
+    if (rc != 0) {
+        return sti_err_set(err, sti_errno_status(rc), "%s: sync between two segments: %s",
+                           part->name, strerror(rc));
+    }
+    return STI_OK;
 }
 
 /* Write the batches of a run. With the policy `commit`, sync between groups.
@@ -368,10 +426,13 @@ static int sync_before_roll(struct sti_storage_partition *part, const struct run
 static int write_groups(struct sti_storage_partition *part, const struct sti_storage_append *op,
                         const struct run *run)
 {
-    uint64_t pos = run->seg->write_size, group_max = UINT64_MAX;
-    uint32_t i = run->first, end = run->first + run->count;
+    uint64_t pos = run->seg->write_size;
+    uint64_t group_max = UINT64_MAX;
+    uint32_t i = run->first;
+    uint32_t end = run->first + run->count;
     int rc = 0;
 
+    /* With `commit`, recovery takes a hole further than this from the end for corruption. */
     if (part->settings.flush_policy == STI_FLUSH_COMMIT) {
         group_max = (uint64_t)part->store->conf->flush_group_bytes_max;
     }
@@ -387,6 +448,7 @@ static int write_groups(struct sti_storage_partition *part, const struct sti_sto
         i += count;
         pos += len;
 
+        /* The last group is left to the sync that follows the append. */
         if (rc == 0 && i < end) {
             rc = sync_group(part, run, -1);
         }
@@ -403,6 +465,7 @@ static int write_run(struct sti_storage_partition *part, const struct sti_storag
         return STI_OK;
     }
 
+    /* An empty log has no files until its first append. */
     if (!seg->exists) {
         int rc = seglog_segment_create(part, seg, err);
         if (rc != STI_OK) {
@@ -443,6 +506,8 @@ static int write_run(struct sti_storage_partition *part, const struct sti_storag
     }
 
     seg->write_size += (uint32_t)run->len;
+
+    /* Only the last segment may have padding, so an append that rolls writes none. */
     if (part->settings.flush_policy == STI_FLUSH_COMMIT && run->count == op->batch_count &&
         !run->fresh) {
         seglog_segment_pad(part, seg, run->file->log_fd, run->len);
@@ -492,6 +557,8 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
                       struct run *run, struct list *more, struct sti_err *err)
 {
     uint32_t fresh = 0;
+
+    /* If the segment is too old, its run stays empty, and the loop starts a new one. */
     run->seg = seglog_segment_active(part);
     if (!is_due_to_roll(part, run->seg)) {
         widen_empty(part, run->seg, op->batches[0]->len);
@@ -511,9 +578,11 @@ static int write_runs(struct sti_storage_partition *part, const struct sti_stora
         }
 
         STI_CRASH_POINT("segment.append.between_runs");
-        if (part->settings.flush_policy == STI_FLUSH_COMMIT && run->file != NULL &&
-            (rc = sync_before_roll(part, run, err)) != STI_OK) {
-            return rc;
+        if (part->settings.flush_policy == STI_FLUSH_COMMIT && run->file != NULL) {
+            rc = sync_before_roll(part, run, err);
+            if (rc != STI_OK) {
+                return rc;
+            }
         }
 
         run = xcalloc(1, sizeof *run);
@@ -543,17 +612,21 @@ static bool undo_runs(struct sti_storage_partition *part, const struct run *firs
     STI_CRASH_POINT("segment.append.before_undo");
     for (struct list_node *node = list_last(more); node != NULL; node = list_prev(more, node)) {
         struct run *run = STI_CONTAINER_OF(node, struct run, node);
-        if (run->seg != NULL) {
-            ok = discard_segment(part, run->seg, ok) && ok;
+        if (run->seg != NULL && !discard_segment(part, run->seg, ok)) {
+            ok = false;
         }
     }
 
     if (ok && first->file != NULL) {
         seg->write_size = seg->size;
-        ok = STI_FAULT("segment.append.undo_write") == 0 &&
-             ftruncate(first->file->log_fd, seg->size) == 0;
+        if (STI_FAULT("segment.append.undo_write") != 0 ||
+            ftruncate(first->file->log_fd, seg->size) != 0) {
+            ok = false;
+        }
         seg->reserved_end = seg->size;
 
+        /* A power failure could restore the bytes. So the next append syncs first, whatever its
+         * epoch. */
         pthread_mutex_lock(&part->mu);
         seg->cut = ++part->serial_next;
         part->cut_epoch = INT32_MAX;
@@ -609,9 +682,10 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
         part->first_ms = sti_now_ms(part->store->host);
     }
 
+    /* A full index buffer is written without part->mu, so a long run takes several rounds. */
     while (i < run->count) {
         if (seglog_index_full(&part->index)) {
-            seglog_index_flush(part, seg->base_offset, false);
+            seglog_index_flush(part, seg->base_offset, /* closing */ false);
         }
 
         pthread_mutex_lock(&part->mu);
@@ -624,6 +698,8 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
 
         if (i == run->count) {
             const struct sti_append_batch *last = op->batches[run->first + i - 1];
+
+            /* The checkpoint recognizes the file by the CRCs of its first and last batch. */
             if (seg->size == 0) {
                 seg->first_crc = crc_of(op->batches[run->first]);
             }
@@ -631,10 +707,12 @@ static void publish_run(struct sti_storage_partition *part, const struct sti_sto
             seg->last_crc = crc_of(last);
             seg->last_pos = (uint32_t)(pos - last->len);
 
+            /* check_op has checked these offsets, so readers need not. */
             if (seg->checked_to == seg->size) {
                 seg->checked_to = (uint32_t)pos;
             }
 
+            /* This needs the old size. */
             mark_fresh(part, seg);
             seglog_tail_append(seg->file, op->batches + run->first, run->count, run->len);
             seg->size = (uint32_t)pos;
@@ -654,10 +732,16 @@ static bool would_wait(struct sti_storage_partition *part, const struct sti_stor
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     const struct seglog_segment *seg = seglog_segment_active(part);
+
+    /* Each of these needs a sync, or a change in the folder. */
     if (part->settings.flush_policy == STI_FLUSH_COMMIT || !part->boot_recorded ||
-        part->journal_lost || !seg->exists ||
-        (part->settings.segment_ms > 0 && seg->write_size > 0 && part->first_ms < 0) ||
-        is_due_to_roll(part, seg) || (uint64_t)seg->write_size + len > UINT32_MAX) {
+        part->journal_lost || !seg->exists) {
+        return true;
+    }
+
+    /* If the age is unknown, is_due_to_roll would read the file. */
+    bool age_unknown = part->settings.segment_ms > 0 && seg->write_size > 0 && part->first_ms < 0;
+    if (age_unknown || is_due_to_roll(part, seg) || (uint64_t)seg->write_size + len > UINT32_MAX) {
         return true;
     }
 
@@ -695,18 +779,18 @@ static void forget_lost_journal(struct sti_storage_partition *part)
     pthread_mutex_unlock(&part->mu);
 }
 
-/* Append with write_mu held. If *claimed is set, the caller must call seglog_flush_claimed. */
+/* Append with write_mu held. If *syncs_inline is set, the caller must call seglog_flush_inline. */
 static int append_locked(struct sti_storage_partition *part, struct sti_storage_append *op,
-                         bool *claimed, struct sti_err *err)
+                         bool *syncs_inline, struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     struct run first = {0};
     struct list more = {0};
 
     if (part->poisoned || part->corrupt) {
-        return sti_err_set(err, STI_E_POISONED, "%s: %s", part->name,
-                           part->corrupt ? "the log is corrupted"
-                                         : "an earlier write or sync failed");
+        const char *reason =
+            part->corrupt ? "the log is corrupted" : "an earlier write or sync failed";
+        return sti_err_set(err, STI_E_POISONED, "%s: %s", part->name, reason);
     }
 
     int rc = check_op(part, op, err);
@@ -714,9 +798,12 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
         return rc;
     }
 
+    /* Recovery needs the boot ID to tell the holes of a power failure from corruption. */
     record_boot(part);
     forget_lost_journal(part);
     atomic_store(&part->no_readers, (op->flags & STI_APPEND_NO_READERS) != 0);
+
+    /* Readers see nothing until all is written, so that a failure can still be undone. */
     rc = write_runs(part, op, &first, &more, err);
 
     bool intact = true;
@@ -731,13 +818,14 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
         }
 
         STI_CRASH_POINT("segment.append.after_publish");
+
         if ((op->flags & STI_APPEND_MAY_JOURNAL) != 0 && rolled < 0 &&
             first.len <= SEGLOG_ENTRY_BYTES_MAX) {
             seglog_journal_join(part);
         }
 
         pthread_mutex_lock(&part->mu);
-        *claimed = seglog_flush_appended(part, true);
+        *syncs_inline = seglog_flush_appended(part, /* may_sync_inline */ true);
 
         if ((op->flags & STI_APPEND_SYNC_SOON) != 0) {
             seglog_flush_soon(part);
@@ -746,6 +834,7 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
         seglog_flush_write_behind(part, first.len);
         pthread_mutex_unlock(&part->mu);
 
+        /* Every policy syncs closed segments. */
         if (rolled >= 0) {
             seglog_flush_request(part, rolled);
         }
@@ -759,9 +848,10 @@ static int append_locked(struct sti_storage_partition *part, struct sti_storage_
         free(run);
     }
 
-    return intact
-               ? rc
-               : sti_err_set(err, STI_E_IO, "%s: a failed append could not be undone", part->name);
+    if (!intact) {
+        return sti_err_set(err, STI_E_IO, "%s: a failed append could not be undone", part->name);
+    }
+    return rc;
 }
 
 int seglog_append(struct sti_storage_partition *part, struct sti_storage_append *op)
@@ -772,7 +862,7 @@ int seglog_append(struct sti_storage_partition *part, struct sti_storage_append 
         len += op->batches[i]->len;
     }
 
-    bool claimed = false;
+    bool syncs_inline = false;
     int rc = STI_OK;
 
     if ((op->flags & STI_APPEND_NO_WAIT) != 0) {
@@ -784,12 +874,13 @@ int seglog_append(struct sti_storage_partition *part, struct sti_storage_append 
             return STI_E_WOULD_BLOCK;
         }
     } else {
+        /* This may raise the event `synced`, which must run without write_mu. */
         rc = seglog_flush_group(part, op, len, &err);
         pthread_mutex_lock(&part->write_mu);
     }
 
     if (rc == STI_OK) {
-        rc = append_locked(part, op, &claimed, &err);
+        rc = append_locked(part, op, &syncs_inline, &err);
     }
 
     int64_t end = part->written_end;
@@ -809,8 +900,8 @@ int seglog_append(struct sti_storage_partition *part, struct sti_storage_append 
     }
 
     op->done(op, rc, rc == STI_OK ? NULL : &err);
-    if (claimed) { /* a close runs on this strand, so `part` is still valid */
-        seglog_flush_claimed(part);
+    if (syncs_inline) { /* a close runs on this strand, so `part` is still valid */
+        seglog_flush_inline(part);
     }
     return STI_OK;
 }

@@ -20,18 +20,23 @@ enum { INDEX_INTERVAL_DEFAULT = 4096 };
 int seglog_name_format(char *out, size_t len, const struct sti_partition_id *id,
                        struct sti_err *err)
 {
+    /* Kafka's rules for topic names, which also keep a name from being a path. */
     size_t topic_len = strlen(id->topic);
-    bool ok = topic_len >= 1 && topic_len <= 249 && id->partition >= 0;
+    bool ok = topic_len >= 1 && topic_len <= SEGLOG_TOPIC_LEN_MAX && id->partition >= 0;
     for (const char *p = id->topic; ok && *p != '\0'; p++) {
         ok = isalnum((unsigned char)*p) || *p == '.' || *p == '_' || *p == '-';
     }
 
-    int n = ok ? snprintf(out, len, "%s-%" PRId32, id->topic, id->partition) : -1;
-    return n > 0 && (size_t)n < len && n <= NAME_MAX
-               ? STI_OK
-               : sti_err_set(err, STI_E_INVALID_ARGUMENT,
-                             "%.60s-%" PRId32 " is not a valid folder name", id->topic,
-                             id->partition);
+    int n = -1;
+    if (ok) {
+        n = snprintf(out, len, "%s-%" PRId32, id->topic, id->partition);
+    }
+    if (n <= 0 || (size_t)n >= len || n > NAME_MAX) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT,
+                           "%.60s-%" PRId32 " is not a valid folder name", id->topic,
+                           id->partition);
+    }
+    return STI_OK;
 }
 
 int seglog_part_dir(const struct sti_storage_partition *part)
@@ -42,7 +47,8 @@ int seglog_part_dir(const struct sti_storage_partition *part)
 int seglog_part_file(const struct sti_storage_partition *part, int64_t base_offset,
                      const char *suffix, int flags)
 {
-    char name[SEGLOG_NAME_LEN], path[NAME_MAX + 1 + SEGLOG_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
+    char path[NAME_MAX + 1 + SEGLOG_NAME_LEN];
     sti_log_name(name, base_offset, suffix);
     (void)snprintf(path, sizeof path, "%s/%s", part->name, name);
     return openat(part->store->dir_fd, path, flags | O_CLOEXEC | O_NOFOLLOW, 0640);
@@ -51,8 +57,15 @@ int seglog_part_file(const struct sti_storage_partition *part, int64_t base_offs
 int seglog_part_dir_sync(const struct sti_storage_partition *part)
 {
     int fd = seglog_part_dir(part);
-    int rc = fd < 0 || fsync(fd) != 0 ? errno : 0;
-    seglog_fd_close(fd);
+    if (fd < 0) {
+        return errno;
+    }
+
+    int rc = 0;
+    if (fsync(fd) != 0) {
+        rc = errno;
+    }
+    (void)close(fd);
     return rc;
 }
 
@@ -70,16 +83,18 @@ void seglog_poison(struct sti_storage_partition *part, const struct sti_err *err
     part->poisoned = true;
     pthread_mutex_unlock(&part->mu);
 
-    if (first) {
-        seglog_mark_sync_failed(part->store, part->name);
-        sti_metric_add(part->store->metrics.poisoned, 1);
-        sti_log(part->store->host, STI_LOG_ERROR, "partition_poisoned",
-                "a write or sync failed: no appends until the log was read again",
-                STI_F_STR("partition", part->name), STI_F_STR("error", err->msg));
+    if (!first) {
+        return;
+    }
 
-        if (part->events != NULL && part->events->failed != NULL) {
-            part->events->failed(part->events_ctx, err);
-        }
+    seglog_mark_sync_failed(part->store, part->name);
+    sti_metric_add(part->store->metrics.poisoned, 1);
+    sti_log(part->store->host, STI_LOG_ERROR, "partition_poisoned",
+            "a write or sync failed: no appends until the log was read again",
+            STI_F_STR("partition", part->name), STI_F_STR("error", err->msg));
+
+    if (part->events != NULL && part->events->failed != NULL) {
+        part->events->failed(part->events_ctx, err);
     }
 }
 
@@ -117,21 +132,24 @@ int seglog_configure(struct sti_storage_partition *part,
                      const struct sti_storage_settings *settings, struct sti_err *err)
 {
     int rc = check_settings(settings, err);
-    if (rc == STI_OK) {
-        pthread_mutex_lock(&part->write_mu);
-        pthread_mutex_lock(&part->side_mu);
-        pthread_mutex_lock(&part->mu);
-        apply_settings(part, settings);
-
-        if (part->synced_end < part->written_end && !part->poisoned) {
-            (void)seglog_flush_appended(part, false); /* apply the new policy to existing data */
-        }
-        pthread_mutex_unlock(&part->mu);
-        pthread_mutex_unlock(&part->side_mu);
-        pthread_mutex_unlock(&part->write_mu);
+    if (rc != STI_OK) {
+        return rc;
     }
 
-    return rc;
+    /* Take all three locks, so that any one of them is enough to read the settings. */
+    pthread_mutex_lock(&part->write_mu);
+    pthread_mutex_lock(&part->side_mu);
+    pthread_mutex_lock(&part->mu);
+    apply_settings(part, settings);
+
+    if (part->synced_end < part->written_end && !part->poisoned) {
+        /* Apply the new policy to existing data. */
+        (void)seglog_flush_appended(part, /* may_sync_inline */ false);
+    }
+    pthread_mutex_unlock(&part->mu);
+    pthread_mutex_unlock(&part->side_mu);
+    pthread_mutex_unlock(&part->write_mu);
+    return STI_OK;
 }
 
 /* ---- state --------------------------------------------------------------------------------- */
@@ -159,6 +177,7 @@ void seglog_state(struct sti_storage_partition *part, struct sti_storage_state *
     int64_t base_offset = active->base_offset;
     pthread_mutex_unlock(&part->mu);
 
+    /* This may ask the file system, so it runs without the lock. */
     if (!empty) {
         state.max_timestamp = seglog_segment_newest(part, base_offset, state.max_timestamp);
     }
@@ -202,6 +221,7 @@ static struct sti_storage_partition *part_new(struct seglog_store *store, const 
     memcpy(part->topic_id, args->id->topic_id, sizeof part->topic_id);
     apply_settings(part, args->settings);
     seglog_index_init(&part->index);
+
     pthread_mutex_init(&part->write_mu, NULL);
     pthread_mutex_init(&part->side_mu, NULL);
     pthread_mutex_init(&part->mu, NULL);
@@ -236,6 +256,7 @@ int seglog_part_probe(int dir_fd, uint8_t topic_id[16])
 {
     int rc = seglog_meta_read(dir_fd, topic_id);
     if (rc == ENOENT) {
+        /* Without a log, the folder is what an interrupted creation has left. */
         bool found;
         rc = find_log(dir_fd, &found);
         if (rc == 0) {
@@ -251,6 +272,8 @@ int seglog_part_probe(int dir_fd, uint8_t topic_id[16])
 static int make_folder(struct sti_storage_partition *part, bool set_aside, int *dir_fd)
 {
     int rc = 0;
+
+    /* The loop repeats only after a folder was set aside. */
     while (rc == 0) {
         uint8_t topic_id[16];
         if (mkdirat(part->store->dir_fd, part->name, 0750) != 0 && errno != EEXIST) {
@@ -258,7 +281,8 @@ static int make_folder(struct sti_storage_partition *part, bool set_aside, int *
         }
 
         STI_CRASH_POINT("partition.create.after_mkdir");
-        if ((*dir_fd = seglog_part_dir(part)) < 0) {
+        *dir_fd = seglog_part_dir(part);
+        if (*dir_fd < 0) {
             rc = errno;
             (void)unlinkat(part->store->dir_fd, part->name, AT_REMOVEDIR); /* only if it is empty */
             return rc;
@@ -271,19 +295,53 @@ static int make_folder(struct sti_storage_partition *part, bool set_aside, int *
 
         (void)close(*dir_fd);
         *dir_fd = -1;
-        bool is_own = rc == 0 && memcmp(topic_id, part->topic_id, sizeof topic_id) == 0;
 
-        if (rc == 0 || rc == EPROTO || rc == EPROTONOSUPPORT) {
-            rc = set_aside && !is_own ? seglog_store_set_aside(part->store, part->name) : EEXIST;
+        bool holds_partition = rc == 0 || rc == EPROTO || rc == EPROTONOSUPPORT;
+        if (!holds_partition) {
+            return rc;
         }
+
+        bool is_own = rc == 0 && memcmp(topic_id, part->topic_id, sizeof topic_id) == 0;
+        if (!set_aside || is_own) {
+            return EEXIST;
+        }
+        rc = seglog_store_set_aside(part->store, part->name);
     }
 
     return rc;
 }
 
+/* Make an empty folder a partition, durably. @return 0 or an errno */
+static int write_first_files(struct sti_storage_partition *part, int dir_fd)
+{
+    /* Record the boot ID at once: without it, recovery cannot detect a reboot. The folder sync for
+     * the metadata also makes the checkpoint's name durable. */
+    int rc = seglog_checkpoint_write(part, 0, SEGLOG_CHECKPOINT_BOOT_ID);
+    if (rc != 0) {
+        return rc;
+    }
+
+    rc = seglog_meta_write(dir_fd, part->topic_id);
+    if (rc != 0) {
+        return rc;
+    }
+
+    rc = STI_FAULT("partition.create.after_metadata");
+    if (rc != 0) {
+        return rc;
+    }
+
+    /* The name of the folder itself must be durable too. */
+    if (fsync(part->store->dir_fd) != 0) {
+        return errno;
+    }
+    return 0;
+}
+
 static int create_folder(struct sti_storage_partition *part, bool set_aside, struct sti_err *err)
 {
-    int dir_fd = -1, rc = seglog_store_sync_name(part->store);
+    int dir_fd = -1;
+    int rc = seglog_store_sync_name(part->store);
     if (rc == 0) {
         rc = make_folder(part, set_aside, &dir_fd);
     }
@@ -292,23 +350,15 @@ static int create_folder(struct sti_storage_partition *part, bool set_aside, str
                            part->name);
     }
 
-    /* Record the boot ID at once: without it, recovery cannot detect a reboot. The folder sync for
-     * the metadata also makes the checkpoint's name durable. */
     if (rc == 0) {
-        rc = seglog_checkpoint_write(part, 0, false, false);
-    }
-    if (rc == 0) {
-        rc = seglog_meta_write(dir_fd, part->topic_id);
-    }
-    if (rc == 0 && (rc = STI_FAULT("partition.create.after_metadata")) == 0 &&
-        fsync(part->store->dir_fd) != 0) {
-        rc = errno;
+        rc = write_first_files(part, dir_fd);
     }
 
     seglog_fd_close(dir_fd);
-    return rc == 0
-               ? STI_OK
-               : sti_err_set(err, sti_errno_status(rc), "%s: create: %s", part->name, strerror(rc));
+    if (rc != 0) {
+        return sti_err_set(err, sti_errno_status(rc), "%s: create: %s", part->name, strerror(rc));
+    }
+    return STI_OK;
 }
 
 static bool checkpoint_is_ours(const struct sti_storage_partition *part, int dir_fd)
@@ -328,9 +378,10 @@ static int check_folder(struct sti_storage_partition *part, struct sti_err *err)
     uint8_t topic_id[16];
     int dir_fd = seglog_part_dir(part);
     if (dir_fd < 0) {
-        return sti_err_set(err, errno == ENOENT ? STI_E_NOT_FOUND : sti_errno_status(errno),
-                           "%s: %s", part->name,
-                           errno == ENOENT ? "there is no such partition" : strerror(errno));
+        if (errno == ENOENT) {
+            return sti_err_set(err, STI_E_NOT_FOUND, "%s: there is no such partition", part->name);
+        }
+        return sti_err_set(err, sti_errno_status(errno), "%s: %s", part->name, strerror(errno));
     }
 
     int status = STI_OK;
@@ -348,9 +399,11 @@ static int check_folder(struct sti_storage_partition *part, struct sti_err *err)
                 "the file " STI_FILE_META " was missing or corrupted: wrote it again",
                 STI_F_STR("partition", part->name));
         rc = seglog_meta_write(dir_fd, part->topic_id);
-        status = rc == 0 || sti_errno_status(rc) == STI_E_DISK_FULL /* the next open retries */
-                     ? STI_OK
-                     : sti_err_set(err, sti_errno_status(rc), "%s: %s", part->name, strerror(rc));
+
+        /* A full disk must not keep the partition closed. The next open retries. */
+        if (rc != 0 && sti_errno_status(rc) != STI_E_DISK_FULL) {
+            status = sti_err_set(err, sti_errno_status(rc), "%s: %s", part->name, strerror(rc));
+        }
     } else if (rc != 0) {
         status = sti_err_set(err, sti_errno_status(rc), "%s/" STI_FILE_META ": %s", part->name,
                              strerror(rc));
@@ -372,22 +425,27 @@ static int open_named(struct seglog_store *store, const char *name,
 {
     struct sti_storage_partition *part = part_new(store, name, args);
 
+    /* Register first: that excludes a second open and a removal of the folder. */
     int rc = seglog_store_register(store, part, err);
     if (rc != STI_OK) {
         part_free(part);
         return rc;
     }
 
+    /* Recovery must see the records that only the journal has. */
     rc = seglog_replay_partition(store->journal, name, err);
     if (rc == STI_OK) {
-        rc = (args->flags & STI_STORAGE_CREATE) != 0
-                 ? create_folder(part, (args->flags & STI_STORAGE_SET_ASIDE) != 0, err)
-                 : check_folder(part, err);
+        if ((args->flags & STI_STORAGE_CREATE) != 0) {
+            rc = create_folder(part, (args->flags & STI_STORAGE_SET_ASIDE) != 0, err);
+        } else {
+            rc = check_folder(part, err);
+        }
     }
     if (rc == STI_OK) {
         rc = seglog_recover(part, err);
     }
 
+    /* A corrupt log opens too, so that it can be read and repaired. */
     if (rc != STI_OK && rc != STI_E_DATA_LOSS) {
         for (uint32_t i = 0; i < part->seg_count; i++) {
             seglog_file_drop(part, part->segs[i]);
@@ -408,23 +466,31 @@ static int open_named(struct seglog_store *store, const char *name,
 int seglog_open(void *self, const struct sti_storage_open *args, struct sti_storage_partition **out,
                 struct sti_storage_state *state, struct sti_err *err)
 {
-    char name[300];
+    char name[SEGLOG_FOLDER_NAME_LEN];
 
     *out = NULL;
     int rc = seglog_name_format(name, sizeof name, args->id, err);
-    if (rc == STI_OK) {
-        rc = check_settings(args->settings, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    if (rc == STI_OK) {
-        rc = seglog_disk_check_present(self, err);
+
+    rc = check_settings(args->settings, err);
+    if (rc != STI_OK) {
+        return rc;
     }
-    return rc == STI_OK ? open_named(self, name, args, out, state, err) : rc;
+
+    rc = seglog_disk_check_present(self, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    return open_named(self, name, args, out, state, err);
 }
 
 int seglog_open_staged(struct sti_storage_partition *part, struct sti_storage_partition **out,
                        struct sti_err *err)
 {
-    char name[96];
+    char name[SEGLOG_DELETED_NAME_LEN];
     struct sti_storage_state state = {.struct_size = sizeof state};
     struct sti_partition_id id = {.struct_size = sizeof id, .partition = part->partition};
 
@@ -438,6 +504,8 @@ int seglog_open_staged(struct sti_storage_partition *part, struct sti_storage_pa
     settings.segment_ms = 0; /* a slow rewrite must not produce small segments */
     const struct sti_storage_open args = {
         .struct_size = sizeof args, .flags = STI_STORAGE_CREATE, .id = &id, .settings = &settings};
+
+    /* With this name, the startup after a crash removes the folder. */
     seglog_store_deleted_name(part->store, id.topic_id, id.partition, name);
 
     int rc = open_named(part->store, name, &args, out, &state, err);
@@ -464,10 +532,11 @@ static int write_clean_state(struct sti_storage_partition *part, struct sti_err 
         return rc;
     }
 
+    /* The next open uses the indexes only if the time index ends with the largest timestamp. */
     bool pending = part->index.pending > 0 || part->index.time_pending > 0 ||
                    part->index.time_lost || part->index.max_timestamp > part->index.last_time;
     if (seg->exists && pending) {
-        seglog_index_flush(part, seg->base_offset, true);
+        seglog_index_flush(part, seg->base_offset, /* closing */ true);
     }
 
     if (seg->exists && seg->reserved_end > seg->write_size &&
@@ -476,9 +545,10 @@ static int write_clean_state(struct sti_storage_partition *part, struct sti_err 
         seglog_file_unref(file);
     }
 
+    /* The records are synced, so a failure from here on costs only time at the next open. */
     int saved = STI_FAULT("partition.close.before_mark");
     if (saved == 0) {
-        saved = seglog_checkpoint_write(part, part->written_end, true, true);
+        saved = seglog_checkpoint_write(part, part->written_end, SEGLOG_CHECKPOINT_CLEAN);
     }
 
     STI_CRASH_POINT("partition.close.after_mark");
@@ -513,13 +583,17 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
     } else if (part->poisoned) {
         rc = sti_err_set(&failure, STI_E_IO, "%s: an earlier write or sync failed", part->name);
     } else if (!untouched) { /* a corrupt log gets no clean checkpoint */
-        rc = part->corrupt ? seglog_flush_now(part, INT64_MAX, &failure)
-                           : write_clean_state(part, &failure);
+        if (part->corrupt) {
+            rc = seglog_flush_now(part, INT64_MAX, &failure);
+        } else {
+            rc = write_clean_state(part, &failure);
+        }
         if (rc != STI_OK) {
             seglog_mark_sync_failed(part->store, part->name);
         }
     }
 
+    /* This follows the last sync, which releases the pin of the journal. */
     seglog_journal_close(part);
     seglog_flush_complete(waiters, keep ? rc : STI_E_CANCELLED, part->synced_end, &failure);
 
@@ -546,10 +620,10 @@ static int close_partition(struct sti_storage_partition *part, bool keep, struct
 
 int seglog_close(struct sti_storage_partition *part, struct sti_err *err)
 {
-    return close_partition(part, true, err);
+    return close_partition(part, /* keep */ true, err);
 }
 
 int seglog_discard(struct sti_storage_partition *part, struct sti_err *err)
 {
-    return close_partition(part, false, err);
+    return close_partition(part, /* keep */ false, err);
 }

@@ -71,8 +71,9 @@ static void make_metrics(struct seglog_store *store)
     const struct {
         struct sti_metric **out;
         int type;
-        const char *name, *help;
-    } rows[] = {
+        const char *name;
+        const char *help;
+    } metrics[] = {
         {&m->appended_bytes, STI_METRIC_COUNTER, "streamit_storage_appended_bytes_total",
          "Bytes of batches appended."},
         {&m->appends, STI_METRIC_COUNTER, "streamit_storage_appends_total", "Appends."},
@@ -93,7 +94,7 @@ static void make_metrics(struct seglog_store *store)
          "Indexes rebuilt from the log."},
         {&m->poisoned, STI_METRIC_COUNTER, "streamit_storage_poisoned_total",
          "Partitions that take no more appends after a failed write or sync."},
-        {&m->damaged, STI_METRIC_COUNTER, "streamit_storage_damaged_ranges_total",
+        {&m->corrupt_ranges, STI_METRIC_COUNTER, "streamit_storage_damaged_ranges_total",
          "Corrupted ranges found when a partition was opened, by a reader or by the scrub."},
         {&m->disk_full, STI_METRIC_COUNTER, "streamit_storage_disk_full_total",
          "Appends refused because the disk is full."},
@@ -123,8 +124,9 @@ static void make_metrics(struct seglog_store *store)
         {&m->memory_bytes, STI_METRIC_GAUGE, "streamit_storage_memory_bytes",
          "Bytes of memory used for partitions, without mapped files."},
     };
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        *rows[i].out = host->metric(host->ctx, rows[i].type, rows[i].name, labels, rows[i].help);
+    for (size_t i = 0; i < sizeof metrics / sizeof *metrics; i++) {
+        *metrics[i].out =
+            host->metric(host->ctx, metrics[i].type, metrics[i].name, labels, metrics[i].help);
     }
 
     m->tail_bytes =
@@ -135,7 +137,7 @@ static void make_metrics(struct seglog_store *store)
 }
 
 /* The limit on background syncs and removals: half of the executor's default number of threads. */
-static uint32_t turns_max(void)
+static uint32_t background_jobs_max(void)
 {
     enum { LEAST = 8 };
     int32_t cores = cores_available();
@@ -151,7 +153,7 @@ static void destroy(void *self)
     sti_work_free(store->work);
     fair_queue_fini(&store->fair_queue);
     fair_queue_fini(&store->reads);
-    fair_queue_fini(&store->awaited);
+    fair_queue_fini(&store->urgent_syncs);
     pthread_mutex_destroy(&store->files_mu);
     pthread_mutex_destroy(&store->table_mu);
     free(store);
@@ -169,11 +171,12 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
         (int64_t)pool_total(host, POOL_TAIL_CACHE, store->conf->tail_cache_bytes);
     store->dir_fd = -1;
     atomic_init(&store->free_bytes, UINT64_MAX);
+
     pthread_mutex_init(&store->table_mu, NULL);
     pthread_mutex_init(&store->files_mu, NULL);
-    fair_queue_init(&store->fair_queue, host, turns_max(), FAIR_SLOTS_MAX);
-    fair_queue_init(&store->awaited, host, turns_max() / 2, FAIR_SLOTS_MAX);
-    fair_queue_init(&store->reads, host, turns_max(), FAIR_SLOTS_MAX);
+    fair_queue_init(&store->fair_queue, host, background_jobs_max(), FAIR_SLOTS_MAX);
+    fair_queue_init(&store->urgent_syncs, host, background_jobs_max() / 2, FAIR_SLOTS_MAX);
+    fair_queue_init(&store->reads, host, background_jobs_max(), FAIR_SLOTS_MAX);
 
     int rc = seglog_folder_claim(store, err);
     if (rc != STI_OK) {

@@ -34,14 +34,17 @@ struct extent {
 static int jump(struct sti_storage_partition *part, struct seglog_view *view,
                 struct seglog_walk *walk, uint32_t limit, int64_t end_offset, uint32_t *pos)
 {
-    uint32_t rel, at;
-    int rc = seglog_view_floor(part, view, limit, true, &rel, &at);
+    uint32_t rel;
+    uint32_t at;
+    int rc = seglog_view_floor(part, view, limit, SEGLOG_BY_POSITION, &rel, &at);
     if (rc == STI_OK && at > *pos && view->base_offset + (int64_t)rel >= end_offset) {
-        rc = seglog_view_floor(part, view, (uint32_t)(end_offset - 1 - view->base_offset), false,
-                               &rel, &at);
+        /* The end offset is the tighter of the two bounds. */
+        rc = seglog_view_floor(part, view, (uint32_t)(end_offset - 1 - view->base_offset),
+                               SEGLOG_BY_OFFSET, &rel, &at);
     }
 
     if (rc == STI_OK && at > *pos) {
+        /* A wrong entry is ignored: the caller then walks over more headers. */
         bool valid;
         rc = seglog_view_check_entry(walk, view, rel, at, &valid);
         if (rc == STI_OK && valid) {
@@ -68,9 +71,12 @@ static int extent_end_at_bad(struct sti_storage_partition *part, struct seglog_v
     extent->to = bad.pos;
     extent->next_offset = bad.from;
     extent->last_epoch = EPOCH_UNKNOWN;
-    return bad.pos > extent->from
-               ? STI_OK /* the next read reports the corruption */
-               : seglog_iter_skip_bad(part, view, s, &bad, bad.from, &header, err);
+    if (bad.pos > extent->from) {
+        return STI_OK; /* the next read reports the corruption */
+    }
+
+    /* No valid batch precedes it. Find the end of the range, which the error names. */
+    return seglog_iter_skip_bad(part, view, s, &bad, bad.from, &header, err);
 }
 
 /* Set extent->checked if the batch at the cursor's position has the expected base offset.
@@ -99,19 +105,29 @@ static int extent_walk(struct sti_storage_partition *part, struct seglog_view *v
                        struct extent *extent, struct sti_err *err)
 {
     struct sti_batch_header header;
-    int rc = STI_OK;
-    while (rc == STI_OK) {
+    int rc;
+    for (;;) {
         rc = seglog_walk_header(&s->walk, s->pos, &header, err);
-        if (rc == STI_E_DATA_LOSS || (rc == STI_OK && !seglog_iter_follows(s, &header)) ||
-            (rc == STI_E_END && bounds->checks_end && s->expected != view->end_offset)) {
+        bool wrong_offset = rc == STI_OK && !seglog_iter_follows(s, &header);
+        bool wrong_end = rc == STI_E_END && bounds->checks_end && s->expected != view->end_offset;
+        if (rc == STI_E_DATA_LOSS || wrong_offset || wrong_end) {
             return extent_end_at_bad(part, view, s, extent, err);
         }
-        if (rc == STI_OK && s->pos > extent->from) {
+        if (rc != STI_OK) {
+            break;
+        }
+
+        /* After a jump, only this header tells at which offset the skipped batches end. */
+        if (s->pos > extent->from) {
             extent->next_offset = header.base_offset;
         }
-        if (rc != STI_OK || header.base_offset >= bounds->end_offset ||
-            (s->pos + header.total_len > bounds->limit &&
-             !(bounds->first_whole && s->pos == extent->from))) {
+        if (header.base_offset >= bounds->end_offset) {
+            break;
+        }
+
+        /* As in Kafka, the first batch may exceed the limit, so that a reader always advances. */
+        bool exempt = bounds->first_whole && s->pos == extent->from;
+        if (s->pos + header.total_len > bounds->limit && !exempt) {
             break;
         }
 
@@ -140,27 +156,42 @@ static int view_extent(struct sti_storage_partition *part, struct seglog_view *v
     uint32_t clip;
     struct seglog_iter s;
 
+    /* A slice must end before the next known corruption. */
     (void)seglog_view_skip_corruption(part, view, extent->from, &clip);
     uint64_t available = clip - extent->from;
     bool all = available <= max_bytes && end_offset >= view->end_offset && clip == view->size;
     uint32_t limit = available < max_bytes ? clip : extent->from + (uint32_t)max_bytes;
     bool checked = extent->from >= view->checked_from && limit <= view->checked_to;
+
     extent->to = extent->from;
     extent->last_epoch = EPOCH_UNKNOWN;
     seglog_iter_init(&s, view, extent->from, clip);
     s.expected = extent->base_offset;
 
+    /* One header confirms the cursor, unless the batches have just been written. */
     bool trusted = all && view->fresh;
-    int rc = checked && !extent->checked && !trusted ? extent_check(&s, extent) : STI_OK;
-    if (rc == STI_OK && all && checked && (extent->checked || trusted)) {
+    if (checked && !extent->checked && !trusted) {
+        int rc = extent_check(&s, extent);
+        if (rc != STI_OK) {
+            return rc;
+        }
+    }
+
+    /* The usual case for a reader that keeps up: the rest of the segment fits. */
+    if (all && checked && (extent->checked || trusted)) {
         extent->to = view->size;
         extent->next_offset = view->end_offset;
         extent->last_epoch = view->last_epoch;
         return STI_OK;
     }
 
-    if (rc == STI_OK && checked && extent->checked) {
-        rc = jump(part, view, &s.walk, limit, end_offset, &s.pos);
+    /* Headers may be skipped only where their offsets were checked before. */
+    if (checked && extent->checked) {
+        int rc = jump(part, view, &s.walk, limit, end_offset, &s.pos);
+        if (rc != STI_OK) {
+            return rc;
+        }
+
         if (s.pos > extent->from) {
             s.expected = -1;
         }
@@ -171,7 +202,7 @@ static int view_extent(struct sti_storage_partition *part, struct seglog_view *v
                                          .limit = limit,
                                          .first_whole = first_whole,
                                          .checks_end = !checked && clip == view->size};
-    return rc == STI_OK ? extent_walk(part, view, &s, &bounds, extent, err) : rc;
+    return extent_walk(part, view, &s, &bounds, extent, err);
 }
 
 /* Read the headers of the extent to find the epoch of its last batch. This is needed only if an
@@ -185,7 +216,12 @@ static int extent_epoch(struct seglog_view *view, struct extent *extent, struct 
     int rc = STI_OK;
 
     seglog_walk_init(&walk, view->file->log_fd, extent->to, view->nowait);
-    while (pos < extent->to && (rc = seglog_walk_header(&walk, pos, &header, err)) == STI_OK) {
+    while (pos < extent->to) {
+        rc = seglog_walk_header(&walk, pos, &header, err);
+        if (rc != STI_OK) {
+            break;
+        }
+
         pos += (uint32_t)header.total_len;
         next = sti_batch_last_offset(&header) + 1;
         extent->last_epoch = header.leader_epoch;
@@ -236,6 +272,7 @@ static int view_slice(struct seglog_view *view, const struct extent *extent, uin
     /* For a small read, a map costs more than a copy. */
     bool small = view->nowait && (flags & STI_READ_MEMORY) != 0 && len <= STI_READ_COPY_MAX;
 
+    /* A large copy takes too long for a thread that must not wait. */
     if (view->copied && view->nowait && len > STI_READ_COPY_MAX) {
         return STI_E_WOULD_BLOCK;
     }
@@ -247,6 +284,7 @@ static int view_slice(struct seglog_view *view, const struct extent *extent, uin
     if ((flags & STI_READ_MEMORY) != 0) {
         rc = seglog_file_memory(view->file, extent->from, len, view->nowait, &data, err);
     } else if (!view->fresh) {
+        /* A network thread will send this range, and must not wait for the disk. */
         rc = view_load(view, extent->from, len, err);
     }
 
@@ -284,6 +322,7 @@ static void record_checked(struct sti_storage_partition *part, const struct segl
 static void save_cursor(struct sti_storage_partition *part, int64_t offset,
                         struct seglog_cursor next)
 {
+    /* A reader reuses its own cursor, so that it does not displace those of the others. */
     struct seglog_cursor *cursor = NULL;
     for (uint32_t i = 0; i < SEGLOG_CURSORS; i++) {
         if (part->cursors[i].serial == next.serial && part->cursors[i].offset == offset) {
@@ -327,22 +366,52 @@ static bool read_cached(struct sti_storage_partition *part, struct sti_storage_r
     return served;
 }
 
+/* Find the batches from `offset` on. The other parameters and the result are as in view_extent. */
+static int find_extent(struct sti_storage_partition *part, struct seglog_view *view, int64_t offset,
+                       int64_t end_offset, uint64_t max_bytes, bool first_whole,
+                       struct extent *extent, struct sti_err *err)
+{
+    if (view->cursor_hit) {
+        extent->from = view->cursor_pos;
+        extent->base_offset = offset;
+        int rc = view_extent(part, view, end_offset, max_bytes, first_whole, extent, err);
+
+        /* The cursor may point at corrupted bytes that cover no offset. The batch lies after
+         * them. */
+        bool at_corruption = rc == STI_OK && first_whole && extent->to == extent->from;
+        if (!at_corruption) {
+            return rc;
+        }
+    }
+
+    struct sti_batch_header header = {0};
+    int rc = seglog_view_locate(part, view, offset, &extent->from, &header, err);
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    extent->base_offset = header.base_offset;
+    extent->first_epoch = header.leader_epoch;
+    extent->checked = true;
+    return view_extent(part, view, end_offset, max_bytes, first_whole, extent, err);
+}
+
 /* Read one slice and advance *offset. *offset is unchanged if nothing more fits. */
 static int read_one(struct sti_storage_partition *part, struct sti_storage_read *op, int64_t end,
                     int64_t *offset, struct sti_err *err)
 {
     struct seglog_view view;
-    struct extent extent = {.next_offset = *offset};
-    struct sti_batch_header header = {0};
-    bool first = op->slice_count == 0;
     int rc = seglog_view_open(part, *offset, (op->flags & STI_READ_NO_WAIT) != 0, &view, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     if (view.at_end) { /* the log was truncated meanwhile */
         seglog_file_unref(view.file);
         return STI_OK;
     }
+
+    /* Even cached pages can start read-ahead, which may wait. */
     if (view.cold && view.nowait) {
         seglog_file_unref(view.file);
         return STI_E_WOULD_BLOCK;
@@ -351,52 +420,45 @@ static int read_one(struct sti_storage_partition *part, struct sti_storage_read 
     long blocks_before = view.nowait ? 0 : thread_blocks_read();
     uint64_t bytes_max = op->max_bytes - op->bytes;
     view.keeps_index = true;
+
+    /* At the limits of files and maps, a reader gets a bounded copy instead of an error. */
     view.copied = !seglog_file_may_lend(view.file) ||
                   ((op->flags & STI_READ_MEMORY) != 0 && !seglog_file_may_map(view.file));
     if (view.copied && bytes_max > COPY_MAX) {
         bytes_max = COPY_MAX;
     }
 
-    if (view.cursor_hit) {
-        extent.from = view.cursor_pos;
-        extent.base_offset = *offset;
-    } else {
-        rc = seglog_view_locate(part, &view, *offset, &extent.from, &header, err);
-        extent.base_offset = rc == STI_OK ? header.base_offset : -1;
-        extent.first_epoch = header.leader_epoch;
-        extent.checked = true;
+    struct extent extent = {.next_offset = *offset};
+    bool first = op->slice_count == 0;
+    rc = find_extent(part, &view, *offset, end, bytes_max, first, &extent, err);
+    if (rc != STI_OK || extent.to <= extent.from) {
+        goto done;
     }
-    if (rc == STI_OK) {
-        rc = view_extent(part, &view, end, bytes_max, first, &extent, err);
-    }
-    if (rc == STI_OK && extent.to == extent.from && view.cursor_hit && first) {
-        /* The cursor points at corrupted bytes that cover no offset. The batch lies after them. */
-        rc = seglog_view_locate(part, &view, *offset, &extent.from, &header, err);
-        if (rc == STI_OK) {
-            extent.base_offset = header.base_offset;
-            extent.first_epoch = header.leader_epoch;
-            extent.checked = true;
-            rc = view_extent(part, &view, end, bytes_max, first, &extent, err);
-        }
-    }
-    if (rc == STI_OK && extent.to > extent.from && extent.last_epoch == EPOCH_UNKNOWN) {
+
+    if (extent.last_epoch == EPOCH_UNKNOWN) {
         rc = extent_epoch(&view, &extent, err);
-    }
-
-    if (rc == STI_OK && extent.to > extent.from) {
-        int64_t from_offset = *offset;
-        rc = view_slice(&view, &extent, op->flags, &op->slices[op->slice_count], err);
-        if (rc == STI_OK) {
-            op->slice_count++;
-            op->bytes += extent.to - extent.from;
-            op->next_offset = *offset = extent.next_offset;
-            op->last_epoch = extent.last_epoch;
-
-            bool used_disk = !view.nowait && thread_blocks_read() > blocks_before;
-            view.cold = (view.cold || used_disk) && extent.next_offset < end;
-            record_read(part, &view, from_offset, &extent);
+        if (rc != STI_OK) {
+            goto done;
         }
     }
+
+    rc = view_slice(&view, &extent, op->flags, &op->slices[op->slice_count], err);
+    if (rc != STI_OK) {
+        goto done;
+    }
+
+    op->slice_count++;
+    op->bytes += extent.to - extent.from;
+    op->next_offset = extent.next_offset;
+    op->last_epoch = extent.last_epoch;
+
+    /* A reader that has needed the disk stays cold until it has caught up. */
+    bool used_disk = !view.nowait && thread_blocks_read() > blocks_before;
+    view.cold = (view.cold || used_disk) && extent.next_offset < end;
+    record_read(part, &view, *offset, &extent);
+    *offset = extent.next_offset;
+
+done:
     seglog_file_unref(view.file);
     return rc;
 }
@@ -412,14 +474,19 @@ int seglog_read(struct sti_storage_partition *part, struct sti_storage_read *op)
     int64_t offset = op->offset;
     uint64_t copied = seglog_pread_total();
     int64_t end = op->end_offset;
+
     op->slice_count = 0;
     op->bytes = 0;
     op->next_offset = offset;
     op->last_epoch = -1;
 
     int rc = seglog_read_bounds(part, offset, &end, &err);
-    while (rc == STI_OK && offset < end && op->slice_count < op->slice_max &&
-           (op->bytes < op->max_bytes || op->slice_count == 0)) {
+    while (rc == STI_OK && offset < end && op->slice_count < op->slice_max) {
+        /* The first batch is returned even if max_bytes is 0. */
+        if (op->bytes >= op->max_bytes && op->slice_count > 0) {
+            break;
+        }
+
         int64_t before = offset;
         rc = read_one(part, op, end, &offset, &err);
         if (offset == before) {
@@ -433,6 +500,7 @@ int seglog_read(struct sti_storage_partition *part, struct sti_storage_read *op)
 
     sti_metric_add(part->store->metrics.read_bytes, seglog_pread_total() - copied);
     if (rc == STI_E_WOULD_BLOCK) {
+        /* `done` is not called: the caller repeats the read on a thread that may wait. */
         return rc;
     }
 
@@ -465,11 +533,13 @@ static int visit_headers(struct sti_storage_partition *part, struct seglog_view 
         *next = s.expected;
 
         rc = seglog_iter_next(part, view, &s, *next, &header, err);
-        if (rc == STI_OK ? header.base_offset != *next
-                         : rc == STI_E_END && *next != view->end_offset) {
-            return seglog_view_data_loss(part, view, *next,
-                                         rc == STI_OK ? header.base_offset : view->end_offset,
-                                         s.pos, err);
+
+        /* The iterator skips corruption, but the visitor must not miss batches silently. */
+        if (rc == STI_OK && header.base_offset != *next) {
+            return seglog_view_data_loss(part, view, *next, header.base_offset, s.pos, err);
+        }
+        if (rc == STI_E_END && *next != view->end_offset) {
+            return seglog_view_data_loss(part, view, *next, view->end_offset, s.pos, err);
         }
     }
 
@@ -491,6 +561,7 @@ static int visit_cached(struct sti_storage_partition *part, int64_t *next, int64
     uint32_t end_pos;
     int rc = STI_OK;
 
+    /* Take a copy, so that `visit` runs without the lock. */
     pthread_mutex_lock(&part->mu);
     bool cached = seglog_tail_read(part, &op, &end_pos);
     pthread_mutex_unlock(&part->mu);
@@ -499,10 +570,11 @@ static int visit_cached(struct sti_storage_partition *part, int64_t *next, int64
         return STI_OK;
     }
 
-    for (size_t pos = 0;
-         rc == STI_OK && pos < copy.len &&
-         sti_batch_header_decode(copy.data + pos, copy.len - pos, &header, NULL) == STI_OK;
-         pos += header.total_len) {
+    for (size_t pos = 0; rc == STI_OK && pos < copy.len; pos += header.total_len) {
+        if (sti_batch_header_decode(copy.data + pos, copy.len - pos, &header, NULL) != STI_OK) {
+            break;
+        }
+
         *next = sti_batch_last_offset(&header) + 1;
         rc = visit(arg, &header);
     }
@@ -522,7 +594,7 @@ int seglog_headers(struct sti_storage_partition *part, int64_t offset, int64_t e
 
     while (rc == STI_OK && offset < end_offset) {
         struct seglog_view view;
-        rc = seglog_view_open(part, offset, false, &view, err);
+        rc = seglog_view_open(part, offset, SEGLOG_MAY_WAIT, &view, err);
         if (rc == STI_OK && view.at_end) { /* the log was truncated meanwhile */
             end_offset = offset;
         } else if (rc == STI_OK) {

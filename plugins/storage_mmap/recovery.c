@@ -34,7 +34,10 @@
 #include "lib/base/torn_write.h"
 #include "storage_mmap.h"
 
-enum { SCAN_BUF = 256 * 1024 };
+enum {
+    SCAN_BUF = 256 * 1024,
+    ALLOCATION_SLACK = 64 * 1024 /* a file may occupy this much more without a reservation */
+};
 
 /* The state of one recovery. */
 struct scan {
@@ -79,7 +82,7 @@ static int add_segment(struct sti_storage_partition *part, int dir_fd, const cha
 
     /* The block count reveals space that was still reserved at a crash. */
     uint64_t allocated = (uint64_t)st.st_blocks * 512u;
-    if (allocated > (uint64_t)st.st_size + 65536u) {
+    if (allocated > (uint64_t)st.st_size + ALLOCATION_SLACK) {
         seg->reserved_end = (uint32_t)MIN(allocated, SEGLOG_POS_MAX);
     }
 
@@ -125,15 +128,23 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
         if (strncmp(entry->d_name, STI_FILE_SPARE, strlen(STI_FILE_SPARE)) == 0) {
             seglog_spare_unlink(dir_fd);
         }
+
+        /* The replay is over. A marker that stayed would let old entries overwrite later
+         * changes. */
         if (sti_log_name_parse(entry->d_name, SEGLOG_JOURNAL_SUFFIX, &base_offset) &&
             unlinkat(dir_fd, entry->d_name, 0) != 0 && part->store->journal->size > 0) {
             rc = sti_err_set(err, STI_E_IO, "%s: delete %s: %s", part->name, entry->d_name,
                              strerror(errno));
         }
 
-        part->journal_lost |= strcmp(entry->d_name, SEGLOG_JOURNAL_LOST) == 0;
-        *swaps = *swaps || sti_log_name_parse(entry->d_name, ".log.swap", &base_offset);
+        if (strcmp(entry->d_name, SEGLOG_JOURNAL_LOST) == 0) {
+            part->journal_lost = true;
+        }
+        if (!*swaps && sti_log_name_parse(entry->d_name, ".log.swap", &base_offset)) {
+            *swaps = true;
+        }
 
+        /* A crash can leave two markers, because the new one is created first. */
         if (sti_log_name_parse(entry->d_name, SEGLOG_START_SUFFIX, &base_offset) &&
             base_offset > part->start_marker) {
             part->start_marker = base_offset;
@@ -143,10 +154,11 @@ static int load_segments(struct sti_storage_partition *part, int dir_fd, bool *s
     (void)closedir(dir);
 
     /* The journal may have old entries. Their marker must not return after the log has changed. */
-    if (rc == STI_OK && part->seg_count > 0 && part->store->journal->size > 0 &&
-        fsync(dir_fd) != 0) {
+    bool may_have_entries = rc == STI_OK && part->seg_count > 0 && part->store->journal->size > 0;
+    if (may_have_entries && fsync(dir_fd) != 0) {
         rc = sti_err_set(err, STI_E_IO, "%s: sync the folder: %s", part->name, strerror(errno));
     }
+
     if (part->seg_count > 1) {
         qsort(part->segs, part->seg_count, sizeof(*part->segs), by_base);
     }
@@ -159,10 +171,18 @@ static int scan_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *got
     struct scan *s = ctx;
     const struct sti_storage_events *events = s->part->events;
 
-    int rc = s->direct ? seglog_direct_read(&s->reader, buf, len, pos, got)
-                       : seglog_pread(s->fd, buf, len, pos, false, got);
-    if (rc == 0 && events != NULL && STI_HAS(events, recovering) &&
-        events->recovering(s->part->events_ctx, *got) != 0) {
+    int rc;
+    if (s->direct) {
+        rc = seglog_direct_read(&s->reader, buf, len, pos, got);
+    } else {
+        rc = seglog_pread(s->fd, buf, len, pos, SEGLOG_MAY_WAIT, got);
+    }
+    if (rc != 0 || events == NULL || !STI_HAS(events, recovering)) {
+        return rc;
+    }
+
+    /* A scan can take long, so the broker sees its progress and may cancel it. */
+    if (events->recovering(s->part->events_ctx, *got) != 0) {
         s->cancelled = true;
         rc = ECANCELED;
     }
@@ -175,20 +195,20 @@ static int record_corruption(struct scan *s, int64_t base_offset, uint64_t from_
                              uint64_t to_pos, int64_t to_offset, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
-    struct seglog_corruption *damage =
+    struct seglog_corruption *ranges =
         realloc(part->corruption, (part->corruption_count + 1) * sizeof(*part->corruption));
-    if (damage == NULL) {
+    if (ranges == NULL) {
         return sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", part->name);
     }
 
-    part->corruption = damage;
-    damage[part->corruption_count++] = (struct seglog_corruption){.base_offset = base_offset,
+    part->corruption = ranges;
+    ranges[part->corruption_count++] = (struct seglog_corruption){.base_offset = base_offset,
                                                                   .from_offset = s->expected,
                                                                   .to_offset = to_offset,
                                                                   .from_pos = (uint32_t)from_pos,
                                                                   .to_pos = (uint32_t)to_pos};
     part->corrupt = true;
-    sti_metric_add(part->store->metrics.damaged, 1);
+    sti_metric_add(part->store->metrics.corrupt_ranges, 1);
     sti_log(part->store->host, STI_LOG_ERROR, "log_damaged",
             "a batch is corrupted although intact ones follow, or synced data is missing: appends "
             "are refused",
@@ -204,6 +224,8 @@ static int cut_tail(struct scan *s, uint32_t i, uint32_t pos, struct sti_err *er
 {
     struct sti_storage_partition *part = s->part;
     struct seglog_segment *seg = part->segs[i];
+
+    /* Padding at the end is no loss. */
     uint64_t lost = sti_log_walk_padding(&s->walk, pos) - pos;
     int rc = 0;
 
@@ -213,8 +235,10 @@ static int cut_tail(struct scan *s, uint32_t i, uint32_t pos, struct sti_err *er
         rc = seglog_segment_unlink(part, part->segs[k - 1]->base_offset);
     }
 
-    if (rc == 0 && (rc = STI_FAULT("recover.before_cut")) == 0 && pos < seg->size &&
-        ftruncate(s->fd, pos) != 0) {
+    if (rc == 0) {
+        rc = STI_FAULT("recover.before_cut");
+    }
+    if (rc == 0 && pos < seg->size && ftruncate(s->fd, pos) != 0) {
         rc = errno;
     }
     if (rc != 0) {
@@ -222,24 +246,27 @@ static int cut_tail(struct scan *s, uint32_t i, uint32_t pos, struct sti_err *er
     }
 
     STI_CRASH_POINT("recover.after_cut");
-    bool names = part->seg_count > i + 1, bytes = pos < seg->size;
+    bool deleted = part->seg_count > i + 1;
+    bool shortened = pos < seg->size;
     drop_segments(part, i + 1);
     seg->size = seg->write_size = seg->reserved_end = pos;
     part->dir_dirty = true;
 
     /* Sync the truncation. Otherwise a power failure could restore old data in place of records
      * that have been acknowledged since. */
-    if ((names && fsync(s->dir_fd) != 0) || (bytes && fdatasync(s->fd) != 0)) {
+    if ((deleted && fsync(s->dir_fd) != 0) || (shortened && fdatasync(s->fd) != 0)) {
         return sti_err_set(err, STI_E_IO, "%s: cut the tail: %s", part->name, strerror(errno));
     }
 
     if (lost > 0) {
         part->truncated_bytes += lost;
         sti_metric_add(part->store->metrics.truncated_bytes, lost);
-        sti_log(part->store->host, STI_LOG_WARN, "tail_cut",
-                part->journal_lost
-                    ? "cut off the end of the log, which the missing journal may have had"
-                    : "cut off an unfinished write at the end of the log",
+
+        const char *text = "cut off an unfinished write at the end of the log";
+        if (part->journal_lost) {
+            text = "cut off the end of the log, which the missing journal may have had";
+        }
+        sti_log(part->store->host, STI_LOG_WARN, "tail_cut", text,
                 STI_F_STR("partition", part->name), STI_F_UINT("bytes", lost),
                 STI_F_INT("end_offset", s->expected));
     }
@@ -254,7 +281,7 @@ static void accept_batch(struct scan *s, struct seglog_segment *seg, uint64_t po
 {
     struct sti_storage_partition *part = s->part;
     if (seglog_index_full(&part->index)) {
-        seglog_index_flush(part, seg->base_offset, false);
+        seglog_index_flush(part, seg->base_offset, /* closing */ false);
     }
 
     seglog_index_add(&part->index, part->settings.index_interval_bytes, seg->base_offset,
@@ -276,6 +303,8 @@ static int open_segment(struct scan *s, const struct seglog_segment *seg, struct
     if (s->buf == NULL) { /* allocated late: most opens scan nothing */
         s->buf = xmalloc(SCAN_BUF);
         seglog_epochs_read(s->dir_fd, &s->epochs);
+
+        /* After a failed sync, the page cache may have data that the disk has not. */
         s->direct = faccessat(s->dir_fd, SEGLOG_FILE_SYNC_FAILED, F_OK, 0) == 0;
     }
 
@@ -284,16 +313,17 @@ static int open_segment(struct scan *s, const struct seglog_segment *seg, struct
     sti_log_walk_init(&s->walk, scan_read, s, s->buf, s->direct ? SEGLOG_DIRECT_BYTES : SCAN_BUF,
                       seg->size);
 
-    if (s->fd >= 0 && s->direct) {
-        seglog_direct_begin(&s->reader, s->part, seg->base_offset, s->fd);
-    } else if (s->fd >= 0) { /* doubles the read-ahead */
-        (void)posix_fadvise(s->fd, 0, 0, POSIX_FADV_SEQUENTIAL);
+    if (s->fd < 0) {
+        return sti_err_set(err, sti_errno_status(errno), "%s: open segment %020" PRId64 ": %s",
+                           s->part->name, seg->base_offset, strerror(errno));
     }
 
-    return s->fd >= 0
-               ? STI_OK
-               : sti_err_set(err, sti_errno_status(errno), "%s: open segment %020" PRId64 ": %s",
-                             s->part->name, seg->base_offset, strerror(errno));
+    if (s->direct) {
+        seglog_direct_begin(&s->reader, s->part, seg->base_offset, s->fd);
+    } else {
+        (void)posix_fadvise(s->fd, 0, 0, POSIX_FADV_SEQUENTIAL); /* doubles the read-ahead */
+    }
+    return STI_OK;
 }
 
 static void close_segment(struct scan *s)
@@ -320,17 +350,30 @@ static int measure_valid_after(struct scan *s, uint32_t i, uint64_t pos, uint64_
     struct sti_batch_header header;
     uint64_t before = 0; /* bytes from `pos` to the start of segment k */
     int rc = STI_OK;
+
     *reach = 0;
     for (uint32_t k = i; k < s->part->seg_count && *reach <= enough && rc == STI_OK; k++) {
         close_segment(s);
         rc = open_segment(s, s->part->segs[k], err);
-        uint64_t at = k == i && rc == STI_OK ? unfinished_skip(&s->walk, pos, s->expected) : 0;
+        if (rc != STI_OK) {
+            break;
+        }
 
-        uint64_t from = k == i ? pos : 0, found;
-        while (rc == STI_OK && *reach <= enough) {
+        uint64_t from = 0;
+        uint64_t at = 0;
+        if (k == i) {
+            /* Batches that a client has put into the records of the invalid one do not count. */
+            from = pos;
+            at = unfinished_skip(&s->walk, pos, s->expected);
+        }
+
+        while (*reach <= enough) {
+            uint64_t found;
             int hit = sti_log_walk_find(&s->walk, at, s->expected, &found, &header, NULL);
             if (hit != STI_OK) {
-                rc = hit == STI_E_NOT_FOUND ? STI_OK : read_error(s, err);
+                if (hit != STI_E_NOT_FOUND) {
+                    rc = read_error(s, err);
+                }
                 break;
             }
             at = found + header.total_len;
@@ -340,21 +383,33 @@ static int measure_valid_after(struct scan *s, uint32_t i, uint64_t pos, uint64_
     }
 
     close_segment(s);
-    return rc == STI_OK ? open_segment(s, s->part->segs[i], err) : rc;
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return open_segment(s, s->part->segs[i], err);
 }
 
 /* Set *cut if the log may be truncated at position `pos` of segment `i`; otherwise it is corrupted
  * there. The rules are at the top of this file. */
 static int may_cut(struct scan *s, uint32_t i, uint64_t pos, bool *cut, struct sti_err *err)
 {
-    uint64_t reach = 0;
-    int rc = STI_OK;
-    *cut = s->expected >= s->durable_end;
-    if (*cut && !(s->rebooted && s->group == UINT64_MAX)) {
-        uint64_t reach_max = s->rebooted ? s->group : 0;
-        rc = measure_valid_after(s, i, pos, reach_max, &reach, err);
-        *cut = reach <= reach_max;
+    /* Synced data cannot be an unfinished write. */
+    if (s->expected < s->durable_end) {
+        *cut = false;
+        return STI_OK;
     }
+
+    /* Without the policy `commit`, a power failure can leave holes anywhere in the rest. */
+    if (s->rebooted && s->group == UINT64_MAX) {
+        *cut = true;
+        return STI_OK;
+    }
+
+    /* With it, they are within one group of the end. A crash of the process alone leaves none. */
+    uint64_t reach_max = s->rebooted ? s->group : 0;
+    uint64_t reach = 0;
+    int rc = measure_valid_after(s, i, pos, reach_max, &reach, err);
+    *cut = reach <= reach_max;
     return rc;
 }
 
@@ -385,11 +440,18 @@ static int find_next_valid(struct scan *s, uint64_t pos, uint64_t *next,
  * file of another segment. No crash causes that, so it is never truncated. */
 static bool is_misplaced_segment(struct scan *s)
 {
-    struct sti_batch_header first, second;
-    return sti_log_walk_prove(&s->walk, 0, &first, NULL) == STI_OK &&
-           first.base_offset != s->expected &&
-           sti_log_walk_prove(&s->walk, first.total_len, &second, NULL) == STI_OK &&
-           second.base_offset == sti_batch_last_offset(&first) + 1;
+    struct sti_batch_header first;
+    if (sti_log_walk_prove(&s->walk, 0, &first, NULL) != STI_OK ||
+        first.base_offset == s->expected) {
+        return false;
+    }
+
+    /* The CRC does not cover the base offset, so one batch is no proof. */
+    struct sti_batch_header second;
+    if (sti_log_walk_prove(&s->walk, first.total_len, &second, NULL) != STI_OK) {
+        return false;
+    }
+    return second.base_offset == sti_batch_last_offset(&first) + 1;
 }
 
 /* Handle the invalid batch at *pos: record it as corrupted and advance *pos, or end the log.
@@ -399,9 +461,6 @@ static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *end
 {
     struct sti_storage_partition *part = s->part;
     struct seglog_segment *seg = part->segs[i];
-    struct sti_batch_header header;
-    uint64_t next, reach = 0;
-    bool cut;
 
     *ended = false;
     if (*pos == 0 && is_misplaced_segment(s)) {
@@ -409,7 +468,7 @@ static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *end
 
         /* The whole segment counts as corrupt, up to the next segment. If it is the last one, its
          * true end is unknown: use the durable end, and cover at least one offset. */
-        int64_t least = s->expected + (s->expected < INT64_MAX);
+        int64_t least = s->expected < INT64_MAX ? s->expected + 1 : INT64_MAX;
         int64_t to = !last ? part->segs[i + 1]->base_offset : MAX(s->durable_end, least);
         int recorded = record_corruption(s, seg->base_offset, 0, seg->size, to, err);
 
@@ -418,25 +477,33 @@ static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *end
         return recorded;
     }
 
+    bool cut;
     int rc = may_cut(s, i, *pos, &cut, err);
-    if (rc == STI_OK && cut) {
+    if (rc != STI_OK) {
+        return rc;
+    }
+    if (cut) {
         *ended = true;
         return cut_tail(s, i, (uint32_t)*pos, err);
     }
 
+    /* It is corruption. Keep the range small, so that the later batches stay readable. */
+    struct sti_batch_header header;
+    uint64_t next;
+    rc = find_next_valid(s, *pos, &next, &header);
     if (rc == STI_OK) {
-        rc = find_next_valid(s, *pos, &next, &header);
-        if (rc == STI_OK) {
-            rc = record_corruption(s, seg->base_offset, *pos, next, header.base_offset, err);
-            s->expected = header.base_offset;
-            *pos = next;
-            return rc;
-        }
-
-        rc = rc == STI_E_NOT_FOUND ? measure_valid_after(s, i, seg->size, 0, &reach, err)
-                                   : read_error(s, err);
+        rc = record_corruption(s, seg->base_offset, *pos, next, header.base_offset, err);
+        s->expected = header.base_offset;
+        *pos = next;
+        return rc;
+    }
+    if (rc != STI_E_NOT_FOUND) {
+        return read_error(s, err);
     }
 
+    /* The rest of this segment is lost, but the log may continue in a later one. */
+    uint64_t reach = 0;
+    rc = measure_valid_after(s, i, seg->size, 0, &reach, err);
     if (rc != STI_OK) {
         return rc;
     }
@@ -448,6 +515,7 @@ static int handle_bad_batch(struct scan *s, uint32_t i, uint64_t *pos, bool *end
         return rc;
     }
 
+    /* Nothing valid follows: all offsets up to the durable end are lost. */
     *ended = true;
     drop_segments(part, i + 1); /* their files stay on disk, unused */
     rc = record_corruption(s, seg->base_offset, *pos, seg->size, s->durable_end, err);
@@ -473,10 +541,16 @@ static bool read_next_header(struct scan *s, uint32_t *i, uint64_t *pos, int64_t
 
     sti_log_name(name, s->part->segs[*i]->base_offset, ".log");
     int fd = openat(s->dir_fd, name, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
-    bool found = fd >= 0 && seglog_pread(fd, raw, sizeof raw, *pos, false, &got) == 0 &&
-                 sti_batch_header_decode(raw, got, header, NULL) == STI_OK;
-    seglog_fd_close(fd);
-    return found && header->base_offset == offset;
+    if (fd < 0) {
+        return false;
+    }
+
+    int rc = seglog_pread(fd, raw, sizeof raw, *pos, SEGLOG_MAY_WAIT, &got);
+    (void)close(fd);
+    if (rc != 0 || sti_batch_header_decode(raw, got, header, NULL) != STI_OK) {
+        return false;
+    }
+    return header->base_offset == offset;
 }
 
 /* Find the epoch of the batch after the one at `pos` of segment `i`. If only that batch has a lower
@@ -486,7 +560,8 @@ static bool read_next_header(struct scan *s, uint32_t *i, uint64_t *pos, int64_t
 static bool read_next_epoch(struct scan *s, uint32_t i, uint64_t pos,
                             const struct sti_batch_header *header, int32_t *epoch, bool *begins)
 {
-    struct sti_batch_header next, after;
+    struct sti_batch_header next;
+    struct sti_batch_header after;
 
     *begins = false;
     pos += header->total_len;
@@ -500,9 +575,14 @@ static bool read_next_epoch(struct scan *s, uint32_t i, uint64_t pos,
     *begins = recorded != NULL && recorded->epoch == next.leader_epoch &&
               recorded->start_offset == next.base_offset;
 
-    if (*epoch < header->leader_epoch && s->epochs.count == 0 && /* else the file decides */
-        read_next_header(s, &i, &pos, sti_batch_last_offset(&next) + 1, &after) &&
-        after.leader_epoch >= header->leader_epoch) {
+    if (*epoch >= header->leader_epoch || s->epochs.count > 0) {
+        return true;
+    }
+
+    /* The epoch decreases, and there is no file to say which batch is wrong. A third one
+     * decides. */
+    bool has_third = read_next_header(s, &i, &pos, sti_batch_last_offset(&next) + 1, &after);
+    if (has_third && after.leader_epoch >= header->leader_epoch) {
         *epoch = after.leader_epoch;
     }
 
@@ -517,8 +597,10 @@ static bool epoch_is_plausible(struct scan *s, uint32_t i, uint64_t pos,
                                const struct sti_batch_header *header)
 {
     const struct sti_epoch_entry *recorded = seglog_epochs_at(&s->epochs, header->base_offset);
-    int32_t epoch = header->leader_epoch, next;
-    bool first = s->epoch < 0, rises = !first && epoch > s->epoch;
+    int32_t epoch = header->leader_epoch;
+    int32_t next;
+    bool first = s->epoch < 0;
+    bool rises = !first && epoch > s->epoch;
     if (!first && epoch < s->epoch) {
         return false;
     }
@@ -528,6 +610,7 @@ static bool epoch_is_plausible(struct scan *s, uint32_t i, uint64_t pos,
     bool too_low = recorded != NULL && epoch < recorded->epoch &&
                    (first || recorded->start_offset == header->base_offset);
 
+    /* The usual cases, which need no further read. */
     bool as_before = !first && !rises;
     if (!too_low && (as_before || (recorded != NULL && epoch == recorded->epoch))) {
         return true;
@@ -542,7 +625,11 @@ static bool epoch_is_plausible(struct scan *s, uint32_t i, uint64_t pos,
         return false; /* the next batch confirms the file */
     }
 
-    return too_low ? next < recorded->epoch : next >= epoch && (epoch >= 0 || next < 0);
+    /* If the next batch is below the recorded epoch too, it is the file that is wrong. */
+    if (too_low) {
+        return next < recorded->epoch;
+    }
+    return next >= epoch && (epoch >= 0 || next < 0);
 }
 
 /* Scan segment `i`: check every batch, and rebuild the indexes. */
@@ -569,6 +656,7 @@ static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err 
             accept_batch(s, seg, pos, &header);
             pos += header.total_len;
         } else if (rc == STI_E_IO) {
+            /* A read error says nothing about the data, so it must not cause a truncation. */
             (void)sti_err_set(err, STI_E_IO, "%s: segment %020" PRId64 ": read error at %" PRIu64,
                               part->name, seg->base_offset, pos);
         } else {
@@ -581,8 +669,9 @@ static int scan_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err 
     seg->max_timestamp = part->index.max_timestamp;
     seg->last_epoch = part->last_epoch;
 
+    /* The last segment keeps its pending entries, because appends continue there. */
     if (rc == STI_OK && i + 1 < part->seg_count) {
-        seglog_index_flush(part, seg->base_offset, true);
+        seglog_index_flush(part, seg->base_offset, /* closing */ true);
         seg->index_count = part->index.flushed;
     }
 
@@ -599,6 +688,7 @@ static int handle_gap(struct scan *s, uint32_t i, bool *ended, struct sti_err *e
     bool cut = false;
     int rc = STI_OK;
 
+    /* The oldest files are missing, which no unfinished write can cause. */
     if (i == 0) {
         rc = record_corruption(s, s->expected, 0, 0, next, err);
         s->expected = next;
@@ -624,53 +714,59 @@ static int handle_gap(struct scan *s, uint32_t i, bool *ended, struct sti_err *e
 }
 
 /* The checkpoint's entry for segment `i`, or NULL. */
-static const struct sti_log_segment *checkpoint_row(struct scan *s, uint32_t i)
+static const struct sti_log_segment *checkpoint_entry(struct scan *s, uint32_t i)
 {
     if (s->point.segment_count == 0) {
         return NULL;
     }
 
     const struct seglog_segment *seg = s->part->segs[i];
-    const struct sti_log_segment *row = &s->listed[s->listed_next];
+    const struct sti_log_segment *entry = &s->listed[s->listed_next];
     const struct sti_log_segment *end = s->listed + s->point.segment_count;
-    while (row < end && row->base_offset < seg->base_offset) {
-        row++;
+    while (entry < end && entry->base_offset < seg->base_offset) {
+        entry++;
     }
 
-    s->listed_next = (uint32_t)(row - s->listed);
-    return row < end && row->base_offset == seg->base_offset && row->size > 0 ? row : NULL;
+    s->listed_next = (uint32_t)(entry - s->listed);
+    return entry < end && entry->base_offset == seg->base_offset && entry->size > 0 ? entry : NULL;
 }
 
 /* Take the state of segment `i` from the checkpoint, without reading the file.
  * @return false if the file is shorter than listed, or may have been appended to since */
-static bool trust_checkpoint(struct scan *s, uint32_t i, const struct sti_log_segment *row)
+static bool trust_checkpoint(struct scan *s, uint32_t i, const struct sti_log_segment *entry)
 {
     struct sti_storage_partition *part = s->part;
     struct seglog_segment *seg = part->segs[i];
     bool last = i + 1 == part->seg_count;
 
     /* The last segment of a clean checkpoint was active, so it may have grown. */
-    bool grows = last || (s->point.clean && row + 1 == s->listed + s->point.segment_count);
-    if (seg->size < row->size || (grows && seg->size != row->size) || (last && !s->point.clean)) {
+    bool grows = last || (s->point.clean && entry + 1 == s->listed + s->point.segment_count);
+    if (seg->size < entry->size || (grows && seg->size != entry->size)) {
+        return false;
+    }
+    if (last && !s->point.clean) {
         return false;
     }
 
-    seg->size = seg->write_size = seg->synced_size = row->size; /* ignore extra bytes */
-    seg->max_timestamp = row->max_timestamp;
-    seg->last_epoch = row->last_epoch;
-    seg->first_crc = row->first_crc;
-    seg->last_crc = row->last_crc;
-    seg->last_pos = row->last_pos;
+    seg->size = seg->write_size = seg->synced_size = entry->size; /* ignore extra bytes */
+    seg->max_timestamp = entry->max_timestamp;
+    seg->last_epoch = entry->last_epoch;
+    seg->first_crc = entry->first_crc;
+    seg->last_crc = entry->last_crc;
+    seg->last_pos = entry->last_pos;
+
+    /* Nothing was read, so readers must check the identity of the file and its offsets. */
     seg->checked_to = 0;
-    seg->unverified = row->size > 0;
-    s->expected = row->end_offset;
-    s->epoch = part->last_epoch = row->last_epoch;
+    seg->unverified = entry->size > 0;
+
+    s->expected = entry->end_offset;
+    s->epoch = part->last_epoch = entry->last_epoch;
     return true;
 }
 
 /* Check whether a listed segment of the wrong size is a different file: its first and its last
  * batch both differ from the checkpoint. If so, set *foreign and record all of it as corrupted. */
-static int check_origin(struct scan *s, uint32_t i, const struct sti_log_segment *row,
+static int check_origin(struct scan *s, uint32_t i, const struct sti_log_segment *entry,
                         bool *foreign, struct sti_err *err)
 {
     struct sti_storage_partition *part = s->part;
@@ -680,17 +776,17 @@ static int check_origin(struct scan *s, uint32_t i, const struct sti_log_segment
     *foreign = false;
     int rc = open_segment(s, seg, err);
     if (rc == STI_OK && sti_log_walk_prove(&s->walk, 0, &header, NULL) == STI_OK &&
-        header.crc != row->first_crc) {
-        *foreign = sti_log_walk_header(&s->walk, row->last_pos, &header, NULL) != STI_OK ||
-                   header.crc != row->last_crc;
+        header.crc != entry->first_crc) {
+        *foreign = sti_log_walk_header(&s->walk, entry->last_pos, &header, NULL) != STI_OK ||
+                   header.crc != entry->last_crc;
     }
 
     close_segment(s);
     if (rc == STI_OK && *foreign) {
-        rc = record_corruption(s, seg->base_offset, 0, seg->size, row->end_offset, err);
-        seg->max_timestamp = row->max_timestamp;
-        seg->last_epoch = s->epoch = part->last_epoch = row->last_epoch;
-        s->expected = row->end_offset;
+        rc = record_corruption(s, seg->base_offset, 0, seg->size, entry->end_offset, err);
+        seg->max_timestamp = entry->max_timestamp;
+        seg->last_epoch = s->epoch = part->last_epoch = entry->last_epoch;
+        s->expected = entry->end_offset;
     }
 
     return rc;
@@ -699,15 +795,21 @@ static int check_origin(struct scan *s, uint32_t i, const struct sti_log_segment
 /* Take segment `i` from the checkpoint, or scan it. */
 static int recover_segment(struct scan *s, uint32_t i, bool *ended, struct sti_err *err)
 {
-    const struct sti_log_segment *row = checkpoint_row(s, i);
-    bool foreign = false;
+    const struct sti_log_segment *entry = checkpoint_entry(s, i);
+    if (entry != NULL) {
+        if (trust_checkpoint(s, i, entry)) {
+            return STI_OK;
+        }
 
-    if (row != NULL && trust_checkpoint(s, i, row)) {
-        return STI_OK;
+        /* A scan would accept the valid batches of another log. */
+        bool foreign = false;
+        int rc = check_origin(s, i, entry, &foreign, err);
+        if (rc != STI_OK || foreign) {
+            return rc;
+        }
     }
 
-    int rc = row == NULL ? STI_OK : check_origin(s, i, row, &foreign, err);
-    return rc != STI_OK || foreign ? rc : scan_segment(s, i, ended, err);
+    return scan_segment(s, i, ended, err);
 }
 
 /* Record data that is missing after the last segment as corrupted. */
@@ -722,8 +824,9 @@ static int check_missing_end(struct scan *s, struct sti_err *err)
     }
 
     uint32_t count = s->point.segment_count;
-    if (count > 0 && last->base_offset < s->listed[count - 1].end_offset && !s->point.clean &&
-        !s->rebooted && s->expected < INT64_MAX) {
+    bool last_is_listed = count > 0 && last->base_offset < s->listed[count - 1].end_offset;
+    bool process_crashed = !s->point.clean && !s->rebooted;
+    if (last_is_listed && process_crashed && s->expected < INT64_MAX) {
         /* A segment is listed only after the next one was created, so that file is missing. Its
          * contents are unknown; one offset is marked as lost. */
         int rc = record_corruption(s, s->expected, 0, 0, s->expected + 1, err);
@@ -750,9 +853,14 @@ static int scan_all(struct scan *s, struct sti_err *err)
         }
     }
 
-    return s->cancelled ? sti_err_set(err, STI_E_CANCELLED, "%s: recovery was given up", part->name)
-           : rc == STI_OK ? check_missing_end(s, err)
-                          : rc;
+    /* To the scan, a cancellation looks like a read error. */
+    if (s->cancelled) {
+        return sti_err_set(err, STI_E_CANCELLED, "%s: recovery was given up", part->name);
+    }
+    if (rc != STI_OK) {
+        return rc;
+    }
+    return check_missing_end(s, err);
 }
 
 /* ---- the whole log -------------------------------------------------------------------------- */
@@ -798,15 +906,16 @@ static void drop_unlisted(struct scan *s)
     }
 
     struct sti_storage_partition *part = s->part;
-    const struct sti_log_segment *row = s->listed, *end = s->listed + s->point.segment_count;
+    const struct sti_log_segment *entry = s->listed;
+    const struct sti_log_segment *end = s->listed + s->point.segment_count;
     uint32_t kept = 0;
     for (uint32_t i = 0; i < part->seg_count; i++) {
         struct seglog_segment *seg = part->segs[i];
-        while (row < end && row->base_offset < seg->base_offset) {
-            row++;
+        while (entry < end && entry->base_offset < seg->base_offset) {
+            entry++;
         }
 
-        if (row == end || row->base_offset == seg->base_offset ||
+        if (entry == end || entry->base_offset == seg->base_offset ||
             seg->base_offset >= end[-1].end_offset) {
             part->segs[kept++] = seg;
             continue;
@@ -825,16 +934,18 @@ static void drop_unlisted(struct scan *s)
 static void ensure_active_segment(struct scan *s)
 {
     struct sti_storage_partition *part = s->part;
-    const struct sti_log_segment *row =
+    const struct sti_log_segment *entry =
         s->point.segment_count == 0 ? NULL : &s->listed[s->point.segment_count - 1];
-    bool empty_end = s->point.clean && row != NULL && row->size == 0;
+
+    /* A clean checkpoint lists the active segment even if that has no file. */
+    bool empty_end = s->point.clean && entry != NULL && entry->size == 0;
 
     if (part->seg_count > 0 &&
-        (!empty_end || seglog_segment_active(part)->base_offset >= row->base_offset)) {
+        (!empty_end || seglog_segment_active(part)->base_offset >= entry->base_offset)) {
         return;
     }
 
-    int64_t base_offset = empty_end ? row->base_offset : part->log_start;
+    int64_t base_offset = empty_end ? entry->base_offset : part->log_start;
     seglog_segments_grow(part, 1);
     seglog_segment_append(part, seglog_segment_new(part, base_offset));
 }
@@ -861,30 +972,37 @@ static int recover_log(struct scan *s, struct sti_err *err)
         }
     }
 
+    /* A log start below the oldest file makes the scan find a gap. */
     s->expected = MIN(part->log_start, oldest);
     int rc = scan_all(s, err);
     sti_metric_add(part->store->metrics.recovered_bytes, part->recovered_bytes);
     part->written_end = s->expected;
     part->synced_end = MIN(MAX(oldest, s->durable_end), part->written_end);
 
+    if (rc != STI_OK) {
+        return rc;
+    }
+
     const struct seglog_segment *seg = seglog_segment_active(part);
-    if (rc == STI_OK && seg->checked_to == 0) { /* it was not scanned */
+    if (seg->checked_to == 0) { /* it was not scanned */
         seglog_index_fini(&part->index);
         if (seg->size > 0 && !seglog_index_resume(part, seg, seg->max_timestamp)) {
             index_from_headers(s);
         }
     }
 
-    if (rc == STI_OK && part->log_start > part->written_end) {
+    /* A trim is durable at once, but a power failure may have lost the records below it. */
+    if (part->log_start > part->written_end) {
         /* Store it too, or the next open would hide the records that are appended now. */
         part->log_start = part->written_end;
         int saved = seglog_start_write(part, part->log_start);
-        rc = saved == 0 ? STI_OK
-                        : sti_err_set(err, sti_errno_status(saved), "%s: start of the log: %s",
-                                      part->name, strerror(saved));
+        if (saved != 0) {
+            return sti_err_set(err, sti_errno_status(saved), "%s: start of the log: %s", part->name,
+                               strerror(saved));
+        }
     }
 
-    return rc;
+    return STI_OK;
 }
 
 bool seglog_recover_is_ours(const struct sti_storage_partition *part,
@@ -902,29 +1020,35 @@ static int read_checkpoints(struct scan *s, struct sti_err *err)
 
     seglog_checkpoint_read(s->dir_fd, &s->point, &s->listed);
     if (!seglog_recover_is_ours(part, &s->point)) {
-        return sti_err_set(
-            err, STI_E_NOT_FOUND, "%s: the folder holds the files of %s %" PRId32, part->name,
-            memcmp(s->point.topic_id, part->topic_id, 16) == 0 ? "partition"
-                                                               : "another topic's partition",
-            s->point.partition);
+        bool same_topic = memcmp(s->point.topic_id, part->topic_id, sizeof part->topic_id) == 0;
+        return sti_err_set(err, STI_E_NOT_FOUND, "%s: the folder holds the files of %s %" PRId32,
+                           part->name, same_topic ? "partition" : "another topic's partition",
+                           s->point.partition);
     }
 
     s->durable_end = s->point.recovery_point;
+
+    /* A clean checkpoint must be replaced before the first append, whatever its boot ID. */
     const char *boot = part->store->boot_id;
     part->boot_recorded =
         s->point.boot_id[0] != '\0' && strcmp(s->point.boot_id, boot) == 0 && !s->point.clean;
-    s->rebooted =
-        boot[0] != '\0' && strlen(s->point.boot_id) == 36 && strcmp(s->point.boot_id, boot) != 0;
-    s->group = part->settings.flush_policy == STI_FLUSH_COMMIT
-                   ? (uint64_t)part->store->conf->flush_group_bytes_max
-                   : UINT64_MAX;
+
+    /* In doubt, assume no reboot: a hole is then reported instead of truncated. */
+    s->rebooted = boot[0] != '\0' && strlen(s->point.boot_id) == SEGLOG_BOOT_ID_LEN &&
+                  strcmp(s->point.boot_id, boot) != 0;
+
+    s->group = UINT64_MAX;
+    if (part->settings.flush_policy == STI_FLUSH_COMMIT) {
+        s->group = (uint64_t)part->store->conf->flush_group_bytes_max;
+    }
+
     part->recovery_point = s->point.recovery_point;
     part->log_start = 0;
-    s->start_known =
-        seglog_offset_read(s->dir_fd, STI_FILE_LOG_START, &part->log_start) || s->point.has_log;
+    s->start_known = seglog_offset_read(s->dir_fd, STI_FILE_LOG_START, &part->log_start);
 
     if (s->point.has_log) { /* preferred, because only the checkpoint has a checksum */
         part->log_start = s->point.log_start;
+        s->start_known = true;
     }
     return STI_OK;
 }
@@ -943,11 +1067,15 @@ int seglog_recover(struct sti_storage_partition *part, struct sti_err *err)
         rc = load_segments(part, s.dir_fd, &swaps, err);
     }
 
+    /* Installing swap files changes the segments, so they are loaded again. */
     if (rc == STI_OK && swaps) {
         int saved = seglog_swaps_recover(part, s.dir_fd, s.listed, s.point.segment_count);
-        rc = saved == 0 ? load_segments(part, s.dir_fd, &swaps, err)
-                        : sti_err_set(err, STI_E_IO, "%s: finish a replacement: %s", part->name,
-                                      strerror(saved));
+        if (saved == 0) {
+            rc = load_segments(part, s.dir_fd, &swaps, err);
+        } else {
+            rc = sti_err_set(err, STI_E_IO, "%s: finish a replacement: %s", part->name,
+                             strerror(saved));
+        }
     }
 
     STI_CRASH_POINT("recover.after_load");
@@ -960,8 +1088,8 @@ int seglog_recover(struct sti_storage_partition *part, struct sti_err *err)
         rc = recover_log(&s, err);
     }
     if (rc == STI_OK && s.direct) {
-        (void)unlinkat(s.dir_fd, SEGLOG_FILE_SYNC_FAILED,
-                       0); /* the log has been checked on the disk */
+        /* The log has been checked on the disk. */
+        (void)unlinkat(s.dir_fd, SEGLOG_FILE_SYNC_FAILED, 0);
     }
 
     seglog_epochs_free(&s.epochs);

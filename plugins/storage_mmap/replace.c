@@ -28,9 +28,11 @@ int seglog_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
     *staged = NULL;
 
     pthread_mutex_lock(&part->mu);
-    uint32_t i = seglog_segment_find(part, *from), end = i;
+    uint32_t i = seglog_segment_find(part, *from);
+    uint32_t end = i;
     bool found = *from >= part->segs[i]->base_offset && i + 1 < part->seg_count && *to > *from;
 
+    /* Only whole closed segments can be replaced, so the range moves to their bounds. */
     while (end + 1 < part->seg_count && part->segs[end]->base_offset < *to) {
         end++;
     }
@@ -47,7 +49,12 @@ int seglog_stage(struct sti_storage_partition *part, int64_t *from, int64_t *to,
     }
 
     int rc = seglog_open_staged(part, staged, err);
-    if (rc == STI_OK && (rc = seglog_reset(*staged, *from, err)) != STI_OK) {
+    if (rc != STI_OK) {
+        return rc;
+    }
+
+    rc = seglog_reset(*staged, *from, err);
+    if (rc != STI_OK) {
         (void)seglog_close(*staged, NULL);
         *staged = NULL;
     }
@@ -96,13 +103,44 @@ static void splice_segments(struct sti_storage_partition *part, uint32_t first, 
     memset(part->cursors, 0, sizeof part->cursors);
 }
 
+/* Make the log of a staged segment a swap file, and open it. @return 0 or an errno */
+static int move_in_log(struct sti_storage_partition *part, struct seglog_segment *seg,
+                       int staged_fd, int dir_fd)
+{
+    char name[SEGLOG_NAME_LEN];
+    char swap[SEGLOG_NAME_LEN];
+    sti_log_name(name, seg->base_offset, ".log");
+    sti_log_name(swap, seg->base_offset, ".log.swap");
+    if (renameat(staged_fd, name, dir_fd, swap) != 0) {
+        return errno;
+    }
+
+    /* Readers will see the segment while its name still belongs to the old file. */
+    int fd = openat(dir_fd, swap, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
+    if (fd < 0) {
+        return errno;
+    }
+
+    struct seglog_file *file = seglog_file_new(part, fd, seg->size_max);
+    if (file == NULL) {
+        (void)close(fd);
+        return ENOMEM;
+    }
+
+    seglog_file_attach(part, seg, file);
+    seglog_file_unref(file);
+    return 0;
+}
+
 /* Move the staged logs into the partition's folder as swap files, and open them.
  * @return 0 or an errno */
 static int move_in_swap_files(struct sti_storage_partition *part, const struct exchange *x,
                               int staged_fd)
 {
-    char name[SEGLOG_NAME_LEN], swap[SEGLOG_NAME_LEN];
+    char swap[SEGLOG_NAME_LEN];
     int rc = STI_FAULT("replace.before_move");
+
+    /* An empty swap file tells recovery to delete the old segment. */
     for (uint32_t i = 0; rc == 0 && i < x->old_count; i++) {
         if (!has_successor(x, x->old[i]->base_offset)) {
             sti_log_name(swap, x->old[i]->base_offset, ".log.swap");
@@ -112,26 +150,15 @@ static int move_in_swap_files(struct sti_storage_partition *part, const struct e
     }
 
     for (uint32_t i = 0; rc == 0 && i < x->new_count; i++) {
-        struct seglog_segment *seg = x->fresh[i];
-        sti_log_name(name, seg->base_offset, ".log");
-        sti_log_name(swap, seg->base_offset, ".log.swap");
-        int fd = renameat(staged_fd, name, x->dir_fd, swap) != 0
-                     ? -1
-                     : openat(x->dir_fd, swap, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
-        rc = fd < 0 ? errno : 0;
-
-        struct seglog_file *file = rc == 0 ? seglog_file_new(part, fd, seg->size_max) : NULL;
-        if (file != NULL) {
-            seglog_file_attach(part, seg, file);
-            seglog_file_unref(file);
-        } else if (rc == 0) {
-            (void)close(fd);
-            rc = ENOMEM;
-        }
+        rc = move_in_log(part, x->fresh[i], staged_fd, x->dir_fd);
         STI_CRASH_POINT("replace.between_moves");
     }
 
-    return rc == 0 && fsync(x->dir_fd) != 0 ? errno : rc;
+    /* The swap files must be durable before the checkpoint refers to them. */
+    if (rc == 0 && fsync(x->dir_fd) != 0) {
+        return errno;
+    }
+    return rc;
 }
 
 static void remove_swap_files(const struct exchange *x)
@@ -151,18 +178,24 @@ static void remove_swap_files(const struct exchange *x)
 static int commit_swap_file(struct sti_storage_partition *part, int dir_fd, int64_t base_offset,
                             bool empty)
 {
-    char name[SEGLOG_NAME_LEN], swap[SEGLOG_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
+    char swap[SEGLOG_NAME_LEN];
 
     sti_log_name(swap, base_offset, ".log.swap");
     int rc = seglog_segment_unlink(part, base_offset); /* and its indexes */
     STI_CRASH_POINT("replace.between_settled");
-    sti_log_name(name, base_offset, ".log");
-
-    if (rc == 0 &&
-        (empty ? unlinkat(dir_fd, swap, 0) : renameat(dir_fd, swap, dir_fd, name)) != 0) {
-        rc = errno;
+    if (rc != 0) {
+        return rc;
     }
-    return rc;
+
+    /* The swap file goes last: while it exists, the next open repeats these steps. */
+    if (empty) {
+        rc = unlinkat(dir_fd, swap, 0);
+    } else {
+        sti_log_name(name, base_offset, ".log");
+        rc = renameat(dir_fd, swap, dir_fd, name);
+    }
+    return rc != 0 ? errno : 0;
 }
 
 /* Move the indexes of a staged segment. An index that is missing after a failure is rebuilt. */
@@ -182,25 +215,29 @@ static int commit_swap_files(struct sti_storage_partition *part, const struct ex
     int rc = STI_FAULT("replace.before_settle");
     for (uint32_t i = 0; rc == 0 && i < x->old_count; i++) {
         if (!has_successor(x, x->old[i]->base_offset)) {
-            rc = commit_swap_file(part, x->dir_fd, x->old[i]->base_offset, true);
+            rc = commit_swap_file(part, x->dir_fd, x->old[i]->base_offset, /* empty */ true);
         }
     }
 
     for (uint32_t i = 0; rc == 0 && i < x->new_count; i++) {
-        rc = commit_swap_file(part, x->dir_fd, x->fresh[i]->base_offset, false);
+        rc = commit_swap_file(part, x->dir_fd, x->fresh[i]->base_offset, /* empty */ false);
         if (rc == 0) {
             move_in_indexes(x, staged_fd, x->fresh[i]->base_offset);
         }
     }
-    return rc == 0 && fsync(x->dir_fd) != 0 ? errno : rc;
+    if (rc == 0 && fsync(x->dir_fd) != 0) {
+        return errno;
+    }
+    return rc;
 }
 
-/* True if the swap file is the segment that the checkpoint entry `row` describes. A client can
+/* True if the swap file is the segment that the checkpoint `entry` describes. A client can
  * choose sizes and CRCs, so the end offset must match too. */
-static bool matches_checkpoint(int dir_fd, const char *swap, const struct sti_log_segment *row)
+static bool matches_checkpoint(int dir_fd, const char *swap, const struct sti_log_segment *entry)
 {
     struct seglog_walk walk;
-    struct sti_batch_header first, last;
+    struct sti_batch_header first;
+    struct sti_batch_header last;
     struct stat st;
 
     int fd = openat(dir_fd, swap, O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
@@ -208,12 +245,21 @@ static bool matches_checkpoint(int dir_fd, const char *swap, const struct sti_lo
         return false;
     }
 
-    seglog_walk_init(&walk, fd, row->size, false);
-    bool matches = row->size > 0 && fstat(fd, &st) == 0 && st.st_size == (off_t)row->size &&
-                   seglog_walk_header(&walk, 0, &first, NULL) == STI_OK &&
-                   first.crc == row->first_crc &&
-                   seglog_walk_header(&walk, row->last_pos, &last, NULL) == STI_OK &&
-                   last.crc == row->last_crc && sti_batch_last_offset(&last) + 1 == row->end_offset;
+    bool matches = false;
+    if (entry->size == 0 || fstat(fd, &st) != 0 || st.st_size != (off_t)entry->size) {
+        goto done;
+    }
+
+    seglog_walk_init(&walk, fd, entry->size, SEGLOG_MAY_WAIT);
+    if (seglog_walk_header(&walk, 0, &first, NULL) != STI_OK || first.crc != entry->first_crc) {
+        goto done;
+    }
+    if (seglog_walk_header(&walk, entry->last_pos, &last, NULL) != STI_OK) {
+        goto done;
+    }
+    matches = last.crc == entry->last_crc && sti_batch_last_offset(&last) + 1 == entry->end_offset;
+
+done:
     (void)close(fd);
     return matches;
 }
@@ -222,11 +268,15 @@ int seglog_swaps_recover(struct sti_storage_partition *part, int dir_fd,
                          const struct sti_log_segment *listed, uint32_t count)
 {
     DIR *dir = seglog_dir_list(dir_fd, ".");
-    int rc = dir == NULL ? errno : 0;
+    if (dir == NULL) {
+        return errno;
+    }
+
+    int rc = 0;
     struct dirent *entry;
     int64_t base;
 
-    while (dir != NULL && rc == 0 && (entry = readdir(dir)) != NULL) {
+    while (rc == 0 && (entry = readdir(dir)) != NULL) {
         struct stat st;
         uint32_t i = 0;
 
@@ -241,19 +291,26 @@ int seglog_swaps_recover(struct sti_storage_partition *part, int dir_fd,
 
         /* The swap file of a truncation lies after all listed segments. */
         bool inside = i < count && listed[i].base_offset <= base;
-        if (inside && listed[i].base_offset == base
-                ? matches_checkpoint(dir_fd, entry->d_name, &listed[i])
-                : inside && st.st_size == 0) {
+        bool committed = false;
+        if (inside && listed[i].base_offset == base) {
+            committed = matches_checkpoint(dir_fd, entry->d_name, &listed[i]);
+        } else if (inside) {
+            /* A listed segment covers this base offset, so the old one was merged into it. */
+            committed = st.st_size == 0;
+        }
+
+        if (committed) {
             rc = commit_swap_file(part, dir_fd, base, st.st_size == 0);
         } else {
             (void)unlinkat(dir_fd, entry->d_name, 0);
         }
     }
 
-    if (dir != NULL) {
-        (void)closedir(dir);
+    (void)closedir(dir);
+    if (rc == 0 && fsync(dir_fd) != 0) {
+        return errno;
     }
-    return rc == 0 && fsync(dir_fd) != 0 ? errno : rc;
+    return rc;
 }
 
 /* Run the three steps of a replacement. @locks part->write_mu held; the sync job is paused */
@@ -262,42 +319,48 @@ static int exchange(struct sti_storage_partition *part, struct exchange *x, int 
 {
     STI_ASSERT_LOCKED(&part->write_mu);
     int rc = move_in_swap_files(part, x, staged_fd);
-    if (rc == 0) {
-        pthread_mutex_lock(&part->mu);
-        splice_segments(part, x->first, x->old_count, x->fresh, x->new_count);
-        pthread_mutex_unlock(&part->mu);
-
-        pthread_mutex_lock(&part->side_mu);
-        rc = seglog_checkpoint_write(part, MAX(part->recovery_point, to), false, true);
-        pthread_mutex_unlock(&part->side_mu);
-
-        if (rc != 0 && sti_errno_status(rc) != STI_E_IO) { /* the old checkpoint is intact */
-            pthread_mutex_lock(&part->mu);
-            splice_segments(part, x->first, x->new_count, x->old, x->old_count);
-            pthread_mutex_unlock(&part->mu);
-        } else {
-            if (rc == 0) {
-                rc = commit_swap_files(part, x, staged_fd);
-            }
-
-            if (rc != 0) { /* the next open follows the checkpoint */
-                sti_err_set(err, STI_E_IO, "%s: replace: %s", part->name, strerror(rc));
-                seglog_poison(part, err);
-                return STI_E_IO;
-            }
-
-            pthread_mutex_lock(&part->mu);
-            bool damaged = part->corrupt;
-            seglog_corruption_drop(part, from, to);
-            pthread_mutex_unlock(&part->mu);
-
-            if (damaged) {
-                seglog_corruption_save(part);
-            }
-            return STI_OK;
-        }
+    if (rc != 0) {
+        goto undo;
     }
 
+    /* The checkpoint is made from part->segs, so that changes first. */
+    pthread_mutex_lock(&part->mu);
+    splice_segments(part, x->first, x->old_count, x->fresh, x->new_count);
+    pthread_mutex_unlock(&part->mu);
+
+    pthread_mutex_lock(&part->side_mu);
+    rc = seglog_checkpoint_write(part, MAX(part->recovery_point, to), SEGLOG_CHECKPOINT_DURABLE);
+    pthread_mutex_unlock(&part->side_mu);
+
+    if (rc != 0 && sti_errno_status(rc) != STI_E_IO) { /* the old checkpoint is intact */
+        pthread_mutex_lock(&part->mu);
+        splice_segments(part, x->first, x->new_count, x->old, x->old_count);
+        pthread_mutex_unlock(&part->mu);
+        goto undo;
+    }
+
+    if (rc == 0) {
+        rc = commit_swap_files(part, x, staged_fd);
+    }
+    if (rc != 0) {
+        /* Either checkpoint may be on the disk. The swap files stay, and the next open decides. */
+        sti_err_set(err, STI_E_IO, "%s: replace: %s", part->name, strerror(rc));
+        seglog_poison(part, err);
+        return STI_E_IO;
+    }
+
+    /* A replacement is also how a corrupted range is repaired. */
+    pthread_mutex_lock(&part->mu);
+    bool was_corrupt = part->corrupt;
+    seglog_corruption_drop(part, from, to);
+    pthread_mutex_unlock(&part->mu);
+
+    if (was_corrupt) {
+        seglog_corruption_save(part);
+    }
+    return STI_OK;
+
+undo:
     remove_swap_files(x);
     return sti_err_set(err, sti_errno_status(rc), "%s: replace: %s", part->name, strerror(rc));
 }
@@ -319,7 +382,9 @@ static bool find_range(const struct sti_storage_partition *part, int64_t from, i
                        struct exchange *x)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    uint32_t end = x->first = seglog_segment_find(part, from);
+
+    x->first = seglog_segment_find(part, from);
+    uint32_t end = x->first;
     while (end < part->seg_count && part->segs[end]->base_offset < to) {
         end++;
     }
@@ -333,18 +398,28 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
                           struct sti_err *err)
 {
     struct exchange x = {.new_count = staged->seg_count - 1};
-    int64_t from = staged->log_start, to = staged->written_end;
+    int64_t from = staged->log_start;
+    int64_t to = staged->written_end;
 
     bool whole = x.new_count > 0 && find_range(part, from, to, &x);
-    if (part->poisoned || !whole) {
-        return sti_err_set(err, whole ? STI_E_IO : STI_E_PRECONDITION,
-                           "%s: replace %" PRId64 " to %" PRId64 ": %s", part->name, from, to,
-                           whole ? "poisoned" : "not a range of whole closed segments");
+    if (!whole) {
+        return sti_err_set(err, STI_E_PRECONDITION,
+                           "%s: replace %" PRId64 " to %" PRId64
+                           ": not a range of whole closed segments",
+                           part->name, from, to);
+    }
+    if (part->poisoned) {
+        return sti_err_set(err, STI_E_IO, "%s: replace %" PRId64 " to %" PRId64 ": poisoned",
+                           part->name, from, to);
     }
 
-    int rc = part->synced_end < to ? seglog_flush_now(part, to, err) : STI_OK;
+    /* The new checkpoint declares all offsets below `to` synced. */
+    int rc = STI_OK;
+    if (part->synced_end < to) {
+        rc = seglog_flush_now(part, to, err);
+    }
     if (rc != STI_OK) {
-        if (rc != STI_E_RESOURCE_EXHAUSTED && rc != STI_E_NO_MEMORY) {
+        if (!seglog_is_retriable(rc)) {
             seglog_poison(part, err); /* otherwise the sync job would retry, and might succeed */
         }
         return rc;
@@ -358,35 +433,45 @@ static int replace_locked(struct sti_storage_partition *part, struct sti_storage
     if (x.dir_fd < 0 || staged_fd < 0) {
         rc = sti_err_set(err, sti_errno_status(errno), "%s: replace: no memory or file descriptors",
                          part->name);
+        goto done;
+    }
+
+    x.old = both;
+    x.fresh = both + x.old_count;
+    memcpy(x.old, part->segs + x.first, x.old_count * sizeof(*both));
+    memcpy(x.fresh, staged->segs, x.new_count * sizeof(*both));
+
+    /* The staged log keeps only its empty active segment, so that its close frees no others. */
+    pthread_mutex_lock(&staged->mu);
+    staged->segs[0] = staged->segs[x.new_count];
+    staged->seg_count = 1;
+    pthread_mutex_unlock(&staged->mu);
+
+    /* Pin them: until the swap files are installed, their names belong to the old segments. */
+    for (uint32_t i = 0; i < x.new_count; i++) {
+        unpin_and_close(staged, x.fresh[i]);
+        x.fresh[i]->serial = ++part->serial_next;
+        x.fresh[i]->index_count = SEGLOG_INDEX_UNKNOWN;
+        x.fresh[i]->pinned = true;
+    }
+
+    rc = exchange(part, &x, staged_fd, from, to, err);
+    for (uint32_t i = 0; i < x.new_count; i++) { /* the next user reopens it by name */
+        unpin_and_close(part, x.fresh[i]);
+    }
+
+    /* Free the segments that are not in part->segs. A poisoned partition has kept the new ones. */
+    if (rc == STI_OK || part->poisoned) {
+        for (uint32_t i = 0; i < x.old_count; i++) {
+            seglog_segment_retire(part, x.old[i]);
+        }
     } else {
-        x.old = both;
-        x.fresh = both + x.old_count;
-        memcpy(x.old, part->segs + x.first, x.old_count * sizeof(*both));
-        memcpy(x.fresh, staged->segs, x.new_count * sizeof(*both));
-
-        pthread_mutex_lock(&staged->mu);
-        staged->segs[0] = staged->segs[x.new_count];
-        staged->seg_count = 1;
-        pthread_mutex_unlock(&staged->mu);
-
         for (uint32_t i = 0; i < x.new_count; i++) {
-            unpin_and_close(staged, x.fresh[i]);
-            x.fresh[i]->serial = ++part->serial_next;
-            x.fresh[i]->index_count = SEGLOG_INDEX_UNKNOWN;
-            x.fresh[i]->pinned = true;
-        }
-
-        rc = exchange(part, &x, staged_fd, from, to, err);
-        for (uint32_t i = 0; i < x.new_count; i++) { /* the next user reopens it by name */
-            unpin_and_close(part, x.fresh[i]);
-        }
-
-        bool done = rc == STI_OK || part->poisoned;
-        for (uint32_t i = 0; i < (done ? x.old_count : x.new_count); i++) {
-            seglog_segment_retire(part, done ? x.old[i] : x.fresh[i]);
+            seglog_segment_retire(part, x.fresh[i]);
         }
     }
 
+done:
     free(both);
     seglog_fd_close(x.dir_fd);
     seglog_fd_close(staged_fd);
@@ -401,10 +486,15 @@ int seglog_replace(struct sti_storage_partition *part, struct sti_storage_partit
     pthread_mutex_lock(&staged->write_mu);
     seglog_flush_pause(staged);
 
-    int rc = staged->poisoned
-                 ? sti_err_set(&failure, STI_E_IO,
-                               "%s: an earlier write or sync of the staged log failed", part->name)
-                 : seglog_flush_now(staged, INT64_MAX, &failure);
+    int rc;
+    if (staged->poisoned) {
+        rc = sti_err_set(&failure, STI_E_IO,
+                         "%s: an earlier write or sync of the staged log failed", part->name);
+    } else {
+        rc = seglog_flush_now(staged, INT64_MAX, &failure);
+    }
+
+    /* Only closed segments move, and the roll completes the indexes of the last one. */
     if (rc == STI_OK && seglog_segment_active(staged)->size > 0) {
         rc = seglog_roll(staged, staged->written_end, &failure);
     }

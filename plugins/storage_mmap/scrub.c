@@ -51,6 +51,7 @@ enum {
     RATE_MIN = 16 << 20, /* the default rate in bytes per second, */
     PASS_S = 3 * 86400,  /* unless a pass would take longer than this */
     OPEN_WAITS_MAX = 10, /* seconds that a saved position waits for its partition to open */
+    OPEN_WAIT_US = 1000000,
     SAVE_INTERVAL_US = 10000000,
     POSITION_FILE_MAX = NAME_MAX + 64
 };
@@ -84,7 +85,7 @@ struct seglog_scrub {
     /* Only the running step uses the remaining fields. */
     uint32_t pass, bucket;
     bool begun; /* a pass is in progress */
-    uint64_t begun_us, parts, segments, bytes, damaged, indexes;
+    uint64_t begun_us, parts, segments, bytes, corrupt_ranges, indexes;
     struct position first, current; /* where this process has entered the pass, and where it is */
     uint32_t open_waits;
     uint64_t saved_us;
@@ -128,10 +129,12 @@ static int read_keeping_cache(int fd, uint8_t *buf, size_t len, uint64_t pos, si
 {
     size_t page = (size_t)sysconf(_SC_PAGESIZE);
     uint64_t from = pos - pos % page;
-    size_t span = (size_t)(pos + len - from), pages = (span + page - 1) / page;
+    size_t span = (size_t)(pos + len - from);
+    size_t pages = (span + page - 1) / page;
     unsigned char present[PAGES_MAX];
     bool known = false;
 
+    /* The map is only for mincore, and loads no page. */
     if (pages <= sizeof present) {
         void *map = mmap(NULL, span, PROT_READ, MAP_SHARED, fd, (off_t)from);
         if (map != MAP_FAILED) {
@@ -142,7 +145,7 @@ static int read_keeping_cache(int fd, uint8_t *buf, size_t len, uint64_t pos, si
 
     int rc = STI_FAULT("scrub.read");
     if (rc == 0) {
-        rc = seglog_pread(fd, buf, len, pos, false, got);
+        rc = seglog_pread(fd, buf, len, pos, SEGLOG_MAY_WAIT, got);
     }
 
     for (size_t i = 0; known && i < pages;) {
@@ -182,8 +185,11 @@ static const uint8_t *entries_peek(struct entries *entries, bool *bad)
     if (entries->fd >= 0 && entries->at == entries->len) {
         size_t got = 0;
         size_t want = sizeof entries->buf / entries->entry_len * entries->entry_len;
-        int rc = seglog_pread(entries->fd, entries->buf, want, entries->pos, false, &got);
-        *bad = *bad || rc != 0 || got % entries->entry_len != 0;
+        int rc = seglog_pread(entries->fd, entries->buf, want, entries->pos, SEGLOG_MAY_WAIT, &got);
+        if (rc != 0 || got % entries->entry_len != 0) {
+            *bad = true;
+        }
+
         entries->at = 0;
         entries->len = *bad ? 0 : (uint32_t)got;
         entries->pos += entries->len;
@@ -201,24 +207,30 @@ static void check_entries(struct seglog_scrub *s)
     if (raw != NULL) {
         struct sti_index_entry entry = sti_index_entry_get(raw);
         if (entry.pos == s->pos) {
-            s->index_bad = s->index_bad || entry.rel_offset != rel;
+            if (entry.rel_offset != rel) {
+                s->index_bad = true;
+            }
             s->entry_pos = s->pos;
             s->index.at += s->index.entry_len;
         } else if (entry.pos < s->pos) {
-            s->index_bad = true;
+            s->index_bad = true; /* it points at no batch */
         }
     }
 
+    /* Look for lost entries. One large batch explains a long distance, but two batches do not. */
     uint64_t far = (uint64_t)s->entry_pos + HOLE_FACTOR * (uint64_t)s->interval;
-    s->index_bad = s->index_bad || (s->batch_before > far && s->pos > far);
+    if (s->batch_before > far && s->pos > far) {
+        s->index_bad = true;
+    }
     s->batch_before = s->pos;
 
     raw = entries_peek(&s->times, &s->index_bad);
     if (raw != NULL) {
         struct sti_time_entry entry = sti_time_entry_get(raw);
         if (entry.rel_offset == rel) {
-            s->index_bad = s->index_bad || entry.timestamp != header->max_timestamp ||
-                           entry.timestamp <= s->time_last;
+            if (entry.timestamp != header->max_timestamp || entry.timestamp <= s->time_last) {
+                s->index_bad = true;
+            }
             s->time_last = entry.timestamp;
             s->times.at += s->times.entry_len;
         } else if (entry.rel_offset < rel) {
@@ -250,6 +262,7 @@ static void repair_indexes(struct seglog_scrub *s)
     uint32_t count;
     bool missing = s->index.fd < 0 || s->times.fd < 0;
 
+    /* Each entry must have met its batch, and the last one must have the largest timestamp. */
     bool left = entries_peek(&s->index, &s->index_bad) != NULL ||
                 entries_peek(&s->times, &s->index_bad) != NULL;
     if (!missing && !left && !s->index_bad && s->time_last == s->time_max) {
@@ -269,7 +282,8 @@ static void repair_indexes(struct seglog_scrub *s)
         return; /* deleted meanwhile, or the next pass retries */
     }
 
-    if (seglog_index_check(part, s->base, s->serial, file, s->size, true, &count, NULL) == STI_OK) {
+    if (seglog_index_check(part, s->base, s->serial, file, s->size, /* rebuild */ true, &count,
+                           NULL) == STI_OK) {
         s->indexes++;
         sti_metric_add(part->store->metrics.scrub_indexes, 1);
     }
@@ -318,7 +332,7 @@ static void report_corruption(struct seglog_scrub *s, uint32_t to_pos, int64_t t
 
     if (range.to_offset > range.from_offset &&
         seglog_corruption_found(s->part, s->serial, s->fd, &range)) {
-        s->damaged++;
+        s->corrupt_ranges++;
         sti_metric_add(s->store->metrics.scrub_corrupt, 1);
     }
     resume_at(s, to_pos, to_offset);
@@ -334,6 +348,7 @@ static bool report_previous(struct seglog_scrub *s, const struct sti_batch_heade
         return false;
     }
 
+    /* report_corruption reports from the current batch on, so step back for it. */
     struct seglog_corruption range = s->before;
     uint32_t pos = s->pos;
     int64_t expected = s->expected;
@@ -361,6 +376,7 @@ static void recheck_batch(struct seglog_scrub *s)
         return;
     }
 
+    /* Bypass the page cache, which would return the same bytes again. */
     uint8_t *buf = xmalloc(SEGLOG_DIRECT_BYTES);
     seglog_direct_begin(&direct, s->part, s->base, s->fd);
     sti_log_walk_init(&walk, seglog_direct_read, &direct, buf, SEGLOG_DIRECT_BYTES, s->limit);
@@ -412,9 +428,11 @@ static bool pick_segment(struct seglog_scrub *s)
     uint32_t i = seglog_segment_find(part, s->next_base);
     for (; i < part->seg_count && !found && !part->poisoned; i++) {
         const struct seglog_segment *seg = part->segs[i];
-        if (seg->base_offset < s->next_base || !seg->exists || seg->synced_size == 0 ||
-            seg->pinned) { /* the old file may still have its name */
+        if (seg->base_offset < s->next_base || !seg->exists || seg->synced_size == 0) {
             continue;
+        }
+        if (seg->pinned) {
+            continue; /* the old file may still have its name */
         }
 
         s->base = seg->base_offset;
@@ -470,6 +488,7 @@ static bool open_segment(struct seglog_scrub *s)
         }
         s->segments++;
     } else if (dir_fd >= 0 && saved == ENOENT) {
+        /* Retention may have deleted the segment since it was picked. */
         int64_t next_base;
         if (segment_exists(s, &next_base)) {
             report_corruption(s, s->size, next_base); /* the file is missing */
@@ -488,15 +507,24 @@ static bool open_segment(struct seglog_scrub *s)
 /* Decode the complete header, and start the CRC. @return false if the header is invalid here */
 static bool header_is_valid(struct seglog_scrub *s)
 {
-    int64_t next = s->expected;
-    bool ok = sti_batch_header_decode(s->head, sizeof s->head, &s->header, NULL) == STI_OK &&
-              s->header.total_len <= s->limit - s->pos &&
-              seglog_follows(&next, s->header.base_offset, sti_batch_last_offset(&s->header)) &&
-              epoch_fits(s, &s->header);
-    if (ok) {
-        s->crc = sti_crc32c(0, s->head + SEGLOG_CRC_FROM, sizeof s->head - SEGLOG_CRC_FROM);
+    if (sti_batch_header_decode(s->head, sizeof s->head, &s->header, NULL) != STI_OK) {
+        return false;
     }
-    return ok;
+
+    /* The CRC covers neither the length, nor the base offset, nor the epoch. */
+    int64_t next = s->expected;
+    if (s->header.total_len > s->limit - s->pos) {
+        return false;
+    }
+    if (!seglog_follows(&next, s->header.base_offset, sti_batch_last_offset(&s->header))) {
+        return false;
+    }
+    if (!epoch_fits(s, &s->header)) {
+        return false;
+    }
+
+    s->crc = sti_crc32c(0, s->head + SEGLOG_CRC_FROM, sizeof s->head - SEGLOG_CRC_FROM);
+    return true;
 }
 
 /* Detect a different file with valid batches: its first and its last batch both differ. */
@@ -506,9 +534,13 @@ static void check_ends(struct seglog_scrub *s)
         s->first_differs = s->header.crc != s->first_crc;
     }
 
-    if (s->first_differs && s->pos == s->last_pos && s->header.crc != s->last_crc &&
-        seglog_segment_verify(s->part, s->base, s->serial, s->fd, NULL) == STI_E_DATA_LOSS) {
-        s->damaged++;
+    bool both_differ = s->first_differs && s->pos == s->last_pos && s->header.crc != s->last_crc;
+    if (!both_differ) {
+        return;
+    }
+
+    if (seglog_segment_verify(s->part, s->base, s->serial, s->fd, NULL) == STI_E_DATA_LOSS) {
+        s->corrupt_ranges++;
         sti_metric_add(s->store->metrics.scrub_corrupt, 1);
     }
 }
@@ -521,6 +553,7 @@ static void accept_batch(struct seglog_scrub *s)
         check_entries(s);
     }
 
+    /* An epoch that is too high shows only at the next batch, so remember this one. */
     s->before = (struct seglog_corruption){.base_offset = s->base,
                                            .from_offset = s->expected,
                                            .to_offset = sti_batch_last_offset(&s->header) + 1,
@@ -539,6 +572,7 @@ static bool feed(struct seglog_scrub *s, const uint8_t *data, size_t len)
     while (len > 0) {
         size_t take;
         if (s->got < sizeof s->head) {
+            /* A header can span two reads, so it is collected first. */
             take = MIN(sizeof s->head - s->got, len);
             memcpy(s->head + s->got, data, take);
             s->got += (uint32_t)take;
@@ -574,9 +608,10 @@ static bool feed(struct seglog_scrub *s, const uint8_t *data, size_t len)
 /* Finish a segment that has been read completely, or no longer exists. */
 static void end_segment(struct seglog_scrub *s, bool present, int64_t next_base)
 {
-    if (present && s->whole && s->pos == s->size && s->expected != next_base) {
+    bool read_all = present && s->pos == s->size;
+    if (read_all && s->whole && s->expected != next_base) {
         report_corruption(s, s->limit, next_base); /* offsets are missing at its end */
-    } else if (present && s->check_indexes && s->pos == s->size) {
+    } else if (read_all && s->check_indexes) {
         repair_indexes(s);
     }
     close_segment(s);
@@ -588,6 +623,7 @@ static size_t read_some(struct seglog_scrub *s)
     size_t got = 0;
     int64_t next_base;
 
+    /* feed skips known corruption only after a valid batch. */
     if (s->read_pos == 0 && seglog_corruption_skip(s->part, s->base, &s->pos, &s->expected)) {
         resume_at(s, s->pos, s->expected);
     }
@@ -610,17 +646,26 @@ static size_t read_some(struct seglog_scrub *s)
     int rc = read_keeping_cache(s->fd, s->buf, want, from, &got);
     if (rc != 0 && want > ALIGN) {
         s->by_page_until = from + want; /* find the unreadable page */
-    } else if (rc != 0 || !feed(s, s->buf, got) || (got < want && s->read_pos == from + got)) {
+    } else if (rc != 0) {
         recheck_batch(s);
+    } else {
+        bool valid = feed(s, s->buf, got);
+        bool file_too_short = got < want && s->read_pos == from + got;
+        if (!valid || file_too_short) {
+            recheck_batch(s);
+        }
     }
 
     s->bytes += got;
     sti_metric_add(s->store->metrics.scrub_bytes, got);
+
+    /* A failed read costs budget too, or a bad disk would be read without a pause. */
     return got > 0 ? got : SEGMENT_COST;
 }
 
 void seglog_inspect(struct sti_storage_partition *part, int64_t offset)
 {
+    /* A private scrub of one segment, without a limit on the rate. */
     struct seglog_scrub *s = xcalloc(1, sizeof *s + STEP_BYTES);
 
     s->store = part->store;
@@ -651,13 +696,14 @@ static void position_save(const struct seglog_scrub *s)
     int len = snprintf(text, sizeof text, "%" PRIu32 " %" PRId64 " %s", s->current.bucket,
                        s->current.base, s->current.name);
 
-    (void)sti_file_replace(s->store->dir_fd, POSITION_FILE, text, (size_t)len, false);
+    (void)sti_file_replace(s->store->dir_fd, POSITION_FILE, text, (size_t)len, /* durable */ false);
 }
 
 static struct position position_load(const struct seglog_store *store)
 {
     struct position position = {0};
-    char *text, *at;
+    char *text;
+    char *at;
     size_t len;
     if (sti_file_read(store->dir_fd, POSITION_FILE, POSITION_FILE_MAX, &text, &len) != 0) {
         return position;
@@ -701,6 +747,7 @@ static struct sti_storage_partition *next_in_bucket(const struct seglog_scrub *s
     const char *from = s->bucket == s->first.bucket ? s->first.name : "";
     struct sti_storage_partition *next = NULL;
 
+    /* The order of the list depends on the opens. A saved position needs that of the names. */
     for (struct sti_storage_partition *part = s->store->table[s->bucket]; part != NULL;
          part = part->table_next) {
         bool skipped = part->scrub_pass == SEGLOG_SCRUB_NEVER || part->scrub_pass == s->pass ||
@@ -739,7 +786,9 @@ static bool acquire_partition(struct seglog_scrub *s)
         bool resumes = found && strcmp(s->part->name, s->first.name) == 0;
         s->next_base = resumes ? s->first.base : -1;
         s->epoch = s->before_epoch = -1;
-        s->parts += found ? 1 : 0;
+        if (found) {
+            s->parts++;
+        }
     }
 
     return found;
@@ -786,7 +835,13 @@ static bool first_is_closed(struct seglog_scrub *s)
 /* @return false if the pass cannot begin yet */
 static bool begin_pass(struct seglog_scrub *s)
 {
-    s->first = s->current = s->pass == 0 ? position_load(s->store) : (struct position){0};
+    /* Only the first pass of a process can continue an interrupted one. */
+    s->current = (struct position){0};
+    if (s->pass == 0) {
+        s->current = position_load(s->store);
+    }
+    s->first = s->current;
+
     if (s->open_waits < OPEN_WAITS_MAX && first_is_closed(s)) {
         s->open_waits++;
         return false;
@@ -796,7 +851,7 @@ static bool begin_pass(struct seglog_scrub *s)
     s->begun = true;
     s->pass = s->pass + 1 == SEGLOG_SCRUB_NEVER ? 1 : s->pass + 1;
     s->bucket = s->first.bucket;
-    s->parts = s->segments = s->bytes = s->damaged = s->indexes = 0;
+    s->parts = s->segments = s->bytes = s->corrupt_ranges = s->indexes = 0;
     s->begun_us = s->saved_us = sti_now_us(s->store->host);
     s->bytes_per_s = seglog_scrub_rate(s->store->conf, seglog_measure(s->store));
 
@@ -815,12 +870,17 @@ static void end_pass(struct seglog_scrub *s)
     (void)unlinkat(s->store->dir_fd, POSITION_FILE, 0);
 
     sti_metric_add(s->store->metrics.scrub_passes, 1);
-    sti_log(s->store->host, s->damaged > 0 ? STI_LOG_ERROR : STI_LOG_INFO, "scrub_end",
-            s->damaged > 0 ? "scrub finished: some stored data is corrupted"
-                           : "scrub finished: all stored data is intact",
-            STI_F_UINT("pass", s->pass), STI_F_UINT("partitions", s->parts),
-            STI_F_UINT("segments", s->segments), STI_F_UINT("bytes", s->bytes),
-            STI_F_UINT("damaged", s->damaged), STI_F_UINT("indexes_rebuilt", s->indexes),
+
+    int level = STI_LOG_INFO;
+    const char *text = "scrub finished: all stored data is intact";
+    if (s->corrupt_ranges > 0) {
+        level = STI_LOG_ERROR;
+        text = "scrub finished: some stored data is corrupted";
+    }
+    sti_log(s->store->host, level, "scrub_end", text, STI_F_UINT("pass", s->pass),
+            STI_F_UINT("partitions", s->parts), STI_F_UINT("segments", s->segments),
+            STI_F_UINT("bytes", s->bytes), STI_F_UINT("damaged", s->corrupt_ranges),
+            STI_F_UINT("indexes_rebuilt", s->indexes),
             STI_F_UINT("ms", (sti_now_us(s->store->host) - s->begun_us) / 1000u));
 }
 
@@ -830,16 +890,20 @@ static uint64_t scrub_step(struct seglog_scrub *s)
     const struct seglog_conf *conf = s->store->conf;
     uint64_t spent = 0;
     if (!s->begun && !begin_pass(s)) {
-        return 1000000u;
+        return OPEN_WAIT_US;
     }
 
     uint64_t began_us = sti_now_us(s->store->host);
     while (spent < STEP_BYTES && acquire_partition(s)) {
         bool more = scrub_part(s, STEP_BYTES, &spent);
         release_partition(s, !more);
-        spent += more ? 0 : PART_COST;
+        if (!more) {
+            spent += PART_COST;
+        }
     }
     sti_metric_set(s->store->metrics.scrub_progress, (uint64_t)(sti_now_ms(s->store->host) / 1000));
+
+    /* If the budget was not spent, the pass has visited every partition. */
     if (spent < STEP_BYTES) {
         end_pass(s);
         return (uint64_t)conf->scrub_interval_ms * 1000u;
@@ -902,6 +966,7 @@ void seglog_scrub_drain(struct seglog_store *store)
     pthread_mutex_lock(&store->table_mu);
     s->stopping = true;
 
+    /* A job that cannot be cancelled sees `stopping` after its step, and frees itself. */
     if (s->job != NULL && seglog_job_cancel(s->job)) {
         free(s->job);
         s->job = NULL;
@@ -953,6 +1018,7 @@ void seglog_scrub_remove(struct sti_storage_partition *part)
     }
 
     if (s != NULL && s->part == part) {
+        /* The next step closes the descriptors, and picks another partition. */
         s->part = NULL;
     }
     pthread_mutex_unlock(&part->store->table_mu);

@@ -54,7 +54,8 @@ void seglog_segment_append(struct sti_storage_partition *part, struct seglog_seg
 uint32_t seglog_segment_find(const struct sti_storage_partition *part, int64_t offset)
 {
     STI_ASSERT(!part->opened || mutex_is_held(&part->mu) || mutex_is_held(&part->write_mu));
-    uint32_t low = 0, high = part->seg_count;
+    uint32_t low = 0;
+    uint32_t high = part->seg_count;
     while (high - low > 1) {
         uint32_t mid = low + (high - low) / 2;
         if (part->segs[mid]->base_offset <= offset) {
@@ -69,7 +70,8 @@ uint32_t seglog_segment_find(const struct sti_storage_partition *part, int64_t o
 int64_t seglog_segment_newest(const struct sti_storage_partition *part, int64_t base_offset,
                               int64_t max_timestamp)
 {
-    char name[SEGLOG_NAME_LEN], path[300 + SEGLOG_NAME_LEN];
+    char name[SEGLOG_NAME_LEN];
+    char path[SEGLOG_FOLDER_NAME_LEN + SEGLOG_NAME_LEN];
     struct stat st;
 
     if (max_timestamp >= STI_TIMESTAMP_MS_MIN) {
@@ -78,9 +80,10 @@ int64_t seglog_segment_newest(const struct sti_storage_partition *part, int64_t 
 
     sti_log_name(name, base_offset, ".log");
     (void)snprintf(path, sizeof path, "%s/%s", part->name, name);
-    return fstatat(part->store->dir_fd, path, &st, AT_SYMLINK_NOFOLLOW) != 0
-               ? max_timestamp
-               : (int64_t)st.st_mtim.tv_sec * 1000 + st.st_mtim.tv_nsec / 1000000;
+    if (fstatat(part->store->dir_fd, path, &st, AT_SYMLINK_NOFOLLOW) != 0) {
+        return max_timestamp;
+    }
+    return (int64_t)st.st_mtim.tv_sec * 1000 + st.st_mtim.tv_nsec / 1000000;
 }
 
 struct seglog_segment *seglog_segment_active(const struct sti_storage_partition *part)
@@ -103,7 +106,8 @@ void seglog_segment_record_batch(struct seglog_segment *seg, uint32_t pos,
  * @return STI_OK, STI_E_DATA_LOSS (a different file), STI_E_IO */
 static int check_first_and_last(const struct seglog_segment *seg, sti_log_read_fn *read, void *ctx)
 {
-    const uint32_t pos[] = {0, seg->last_pos}, crc[] = {seg->first_crc, seg->last_crc};
+    const uint32_t pos[] = {0, seg->last_pos};
+    const uint32_t crc[] = {seg->first_crc, seg->last_crc};
     struct sti_log_walk walk;
     struct sti_batch_header header;
     uint8_t buf[STI_BATCH_HEADER_LEN];
@@ -111,7 +115,8 @@ static int check_first_and_last(const struct seglog_segment *seg, sti_log_read_f
     sti_log_walk_init(&walk, read, ctx, buf, sizeof buf, seg->size);
     for (int i = 0; i < 2; i++) {
         int rc = sti_log_walk_header(&walk, pos[i], &header, NULL);
-        if (rc != STI_E_DATA_LOSS && (rc != STI_OK || header.crc == crc[i])) {
+        bool differs = rc == STI_E_DATA_LOSS || (rc == STI_OK && header.crc != crc[i]);
+        if (!differs) {
             return rc;
         }
     }
@@ -121,6 +126,7 @@ static int check_first_and_last(const struct seglog_segment *seg, sti_log_read_f
 int seglog_segment_verify(struct sti_storage_partition *part, int64_t base_offset, uint64_t serial,
                           int fd, struct sti_err *err)
 {
+    /* Work on a copy, because the segment may be freed during the reads. */
     pthread_mutex_lock(&part->mu);
     uint32_t i = seglog_segment_find(part, base_offset);
     struct seglog_segment seg = *part->segs[i];
@@ -156,49 +162,88 @@ int seglog_segment_verify(struct sti_storage_partition *part, int64_t base_offse
 
     pthread_mutex_lock(&part->mu);
     i = seglog_segment_find(part, base_offset);
-    part->segs[i]->unverified = part->segs[i]->unverified && part->segs[i]->serial != serial;
+    if (part->segs[i]->serial == serial) {
+        part->segs[i]->unverified = false;
+    }
     pthread_mutex_unlock(&part->mu);
     return STI_OK;
+}
+
+/* The descriptors of a new segment; -1: not open. */
+struct segment_fds {
+    int log;
+    int index;
+    int time_index;
+};
+
+/* Create and open the files. The caller closes `fds`, also after an error.
+ * @return 0; EEXIST (the log has data); another errno */
+static int open_files(int dir_fd, int64_t base_offset, struct segment_fds *fds)
+{
+    char name[SEGLOG_NAME_LEN];
+    int flags = O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW;
+
+    /* The log comes first, so that a crash leaves no orphaned index. */
+    sti_log_name(name, base_offset, ".log");
+    fds->log = openat(dir_fd, name, flags, 0640);
+    if (fds->log < 0) {
+        return errno;
+    }
+    if (lseek(fds->log, 0, SEEK_END) != 0) {
+        return EEXIST;
+    }
+
+    int rc = STI_FAULT("segment.create.after_log");
+    if (rc != 0) {
+        return rc;
+    }
+
+    sti_log_name(name, base_offset, ".index");
+    fds->index = openat(dir_fd, name, flags | O_TRUNC, 0640);
+    STI_CRASH_POINT("segment.create.after_index");
+    if (fds->index < 0) {
+        return errno;
+    }
+
+    sti_log_name(name, base_offset, ".timeindex");
+    fds->time_index = openat(dir_fd, name, flags | O_TRUNC, 0640);
+    if (fds->time_index < 0) {
+        return errno;
+    }
+    return STI_FAULT("segment.create.after_timeindex");
 }
 
 int seglog_segment_create(struct sti_storage_partition *part, struct seglog_segment *seg,
                           struct sti_err *err)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    char name[SEGLOG_NAME_LEN];
-    int log_fd = -1, index_fd = -1, time_fd = -1;
+    struct segment_fds fds = {.log = -1, .index = -1, .time_index = -1};
+    struct seglog_file *file = NULL;
+    uint32_t spare = 0;
+
     int dir_fd = seglog_part_dir(part);
     int rc = dir_fd < 0 ? errno : STI_FAULT("segment.create");
-    uint32_t spare = rc == 0 ? seglog_spare_take(part, dir_fd, seg->base_offset) : 0;
-
     if (rc == 0) {
-        sti_log_name(name, seg->base_offset, ".log");
-        log_fd = openat(dir_fd, name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0640);
-        rc = log_fd < 0 ? errno : lseek(log_fd, 0, SEEK_END) != 0 ? EEXIST : 0;
+        spare = seglog_spare_take(part, dir_fd, seg->base_offset);
+        rc = open_files(dir_fd, seg->base_offset, &fds);
+    }
+    if (rc == 0) {
+        file = seglog_file_new(part, fds.log, seg->size_max);
+        if (file == NULL) {
+            rc = ENOMEM;
+        }
     }
 
-    if (rc == 0 && (rc = STI_FAULT("segment.create.after_log")) == 0) {
-        int flags = O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW;
-        sti_log_name(name, seg->base_offset, ".index");
-        index_fd = openat(dir_fd, name, flags, 0640);
-        STI_CRASH_POINT("segment.create.after_index");
-        sti_log_name(name, seg->base_offset, ".timeindex");
-        time_fd = index_fd < 0 ? -1 : openat(dir_fd, name, flags, 0640);
-        rc = time_fd < 0 ? errno : STI_FAULT("segment.create.after_timeindex");
-    }
-
-    struct seglog_file *file = rc == 0 ? seglog_file_new(part, log_fd, seg->size_max) : NULL;
-    if (rc == 0 && file == NULL) {
-        rc = ENOMEM;
-    }
-
-    seglog_fd_close(index_fd);
-    seglog_fd_close(time_fd);
+    /* An active segment keeps one descriptor. The indexes are opened for each write. */
+    seglog_fd_close(fds.index);
+    seglog_fd_close(fds.time_index);
     seglog_fd_close(dir_fd);
 
     if (rc != 0) {
-        seglog_fd_close(log_fd);
-        if (rc != EEXIST && (log_fd >= 0 || spare > 0)) {
+        seglog_fd_close(fds.log);
+
+        /* After EEXIST the log has data that this call did not write, so it stays. */
+        if (rc != EEXIST && (fds.log >= 0 || spare > 0)) {
             (void)seglog_segment_unlink(part, seg->base_offset);
         }
         return sti_err_set(err, sti_errno_status(rc), "%s: create segment %020" PRId64 ": %s",
@@ -232,6 +277,8 @@ int seglog_segment_unlink(struct sti_storage_partition *part, int64_t base_offse
     pthread_mutex_lock(&part->side_mu); /* excludes an index rebuild */
     for (size_t i = 0; i < sizeof suffixes / sizeof *suffixes; i++) {
         sti_log_name(name, base_offset, suffixes[i]);
+
+        /* Only the result for the log counts, which is the last. */
         rc = unlinkat(dir_fd, name, 0) != 0 && errno != ENOENT ? errno : 0;
         STI_CRASH_POINT("segment.unlink.between");
     }
@@ -264,10 +311,12 @@ int seglog_segment_reserve(struct sti_storage_partition *part, struct seglog_seg
     step = seglog_space_step(part->store, MAX(MIN(step, (uint64_t)step_max), part->spare.step));
     uint64_t want = MAX(end, MIN(end + step, seg->size_max));
 
+    /* If the extra space is not available, a second attempt asks only for the append itself. */
     int rc = STI_FAULT("segment.reserve");
     for (int attempt = 0; rc == 0 && attempt < 2; attempt++) {
-        if (fallocate(fd, FALLOC_FL_KEEP_SIZE, seg->write_size, (off_t)(want - seg->write_size)) ==
-            0) {
+        /* The size of the file stays, because recovery takes it for the end of the data. */
+        off_t more = (off_t)(want - seg->write_size);
+        if (fallocate(fd, FALLOC_FL_KEEP_SIZE, seg->write_size, more) == 0) {
             seg->reserved_end = (uint32_t)want;
             return 0;
         }
@@ -288,8 +337,9 @@ int seglog_segment_reserve(struct sti_storage_partition *part, struct seglog_seg
 
         if (part->spare.step > 0) { /* the failed call may have taken all free space */
             seglog_spare_drop(part);
-            seg->reserved_end =
-                seglog_segment_shrink(fd, seg->write_size) ? seg->write_size : seg->reserved_end;
+            if (seglog_segment_shrink(fd, seg->write_size)) {
+                seg->reserved_end = seg->write_size;
+            }
         }
         want = end;
     }
@@ -306,7 +356,8 @@ void seglog_segment_pad(struct sti_storage_partition *part, struct seglog_segmen
     STI_ASSERT_LOCKED(&part->write_mu);
 
     /* Never pad more than was written since the last pause, so that a rare append pays nothing. */
-    uint32_t pos = seg->write_size, step = MIN(pos - seg->busy_from, STI_LOG_PADDING_MAX);
+    uint32_t pos = seg->write_size;
+    uint32_t step = MIN(pos - seg->busy_from, STI_LOG_PADDING_MAX);
 
     uint32_t end = MIN(pos + step, seg->reserved_end);
     if (pos < seg->padded_end || end < pos + PAD_APPENDS_MIN * len) {
@@ -318,8 +369,12 @@ void seglog_segment_pad(struct sti_storage_partition *part, struct seglog_segmen
     seg->padded = true;
     seg->padded_end = end;
 
-    for (ssize_t n = 1; pos < end && n > 0; pos += (uint32_t)MAX(n, 0)) {
-        n = pwrite(fd, padding, MIN(end - pos, PAD_WRITE - pos % PAD_WRITE), pos);
+    while (pos < end) {
+        ssize_t n = pwrite(fd, padding, MIN(end - pos, PAD_WRITE - pos % PAD_WRITE), pos);
+        if (n <= 0) {
+            break;
+        }
+        pos += (uint32_t)n;
     }
 }
 
@@ -348,6 +403,7 @@ int seglog_segment_unpad(struct sti_storage_partition *part, struct seglog_segme
 
 bool seglog_segment_shrink(int fd, uint32_t size)
 {
+    /* A truncation frees the blocks after the end, even if the size does not change. */
     struct stat st;
     if (fstat(fd, &st) != 0 || ftruncate(fd, size) != 0) {
         return false;
@@ -360,8 +416,11 @@ bool seglog_segment_shrink(int fd, uint32_t size)
 
 void seglog_segment_unreserve(struct seglog_segment *seg, int fd)
 {
-    if (seg->reserved_end > seg->write_size && STI_FAULT("segment.give_back") == 0 &&
-        seglog_segment_shrink(fd, seg->write_size)) {
+    if (seg->reserved_end <= seg->write_size || STI_FAULT("segment.give_back") != 0) {
+        return;
+    }
+
+    if (seglog_segment_shrink(fd, seg->write_size)) {
         seg->reserved_end = seg->write_size;
     }
 }

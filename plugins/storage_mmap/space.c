@@ -20,8 +20,8 @@
 #include "storage_mmap.h"
 
 enum {
-    SCARCE_SHARE = 8,               /* space is scarce if less than 1/8 and SCARCE_BYTES are free */
-    STEP_SHARE = 64,                /* a reservation takes at most 1/64 of the free space */
+    SCARCE_DIVISOR = 8,             /* space is scarce if less than 1/8 and SCARCE_BYTES are free */
+    STEP_DIVISOR = 64,              /* a reservation takes at most 1/64 of the free space */
     IDLE_US = 1000000,              /* a file that was unused for this long counts as idle */
     UNRESERVE_INTERVAL_US = 2000000 /* the least time between two releases */
 };
@@ -29,7 +29,7 @@ enum {
 
 uint64_t seglog_space_step(const struct seglog_store *store, uint64_t step)
 {
-    uint64_t limit = atomic_load_explicit(&store->free_bytes, memory_order_relaxed) / STEP_SHARE;
+    uint64_t limit = atomic_load_explicit(&store->free_bytes, memory_order_relaxed) / STEP_DIVISOR;
     return MIN(step, limit);
 }
 
@@ -41,6 +41,7 @@ void seglog_space_unreserve(struct sti_storage_partition *part)
         return;
     }
 
+    /* The file may be closed, and seglog_file_acquire could evict another one for it. */
     int fd = seglog_part_file(part, seg->base_offset, ".log", O_RDWR);
     if (fd >= 0) {
         seglog_segment_unreserve(seg, fd);
@@ -110,13 +111,15 @@ static int read_free_space(struct seglog_store *store, struct sti_storage_space 
         atomic_store(&store->counts_inodes, true);
     }
 
-    bool few_inodes = atomic_load(&store->counts_inodes) && st.f_favail < st.f_files / SCARCE_SHARE;
+    bool few_inodes =
+        atomic_load(&store->counts_inodes) && st.f_favail < st.f_files / SCARCE_DIVISOR;
     if (few_inodes) {
         double part = (double)st.f_favail / (double)st.f_files;
         out->free_bytes = MIN(out->free_bytes, (uint64_t)(part * (double)out->total_bytes));
     }
 
-    if (atomic_exchange(&store->few_inodes, few_inodes) != few_inodes && few_inodes) {
+    bool had_few_inodes = atomic_exchange(&store->few_inodes, few_inodes);
+    if (few_inodes && !had_few_inodes) {
         sti_log(store->host, STI_LOG_WARN, "inodes_low",
                 "the file system has few free inodes: its free space counts as equally low",
                 STI_F_UINT("free_inodes", st.f_favail), STI_F_UINT("inodes", st.f_files));
@@ -135,11 +138,15 @@ int seglog_space(void *self, struct sti_storage_space *out, struct sti_err *err)
     if (rc == STI_OK) {
         rc = read_free_space(store, &space, err);
     }
-    if (rc == STI_OK && space.free_bytes < SCARCE_BYTES &&
-        space.free_bytes < space.total_bytes / SCARCE_SHARE) {
+
+    /* Measure again after the release, so that reservations do not make the disk look full. */
+    bool scarce =
+        space.free_bytes < SCARCE_BYTES && space.free_bytes < space.total_bytes / SCARCE_DIVISOR;
+    if (rc == STI_OK && scarce) {
         unreserve_all(store);
         rc = read_free_space(store, &space, err);
     }
+
     sti_result_copy(out, &space);
     return rc;
 }

@@ -7,7 +7,7 @@
  *
  * A partition is fast while it writes at a rate that fills a segment within FILL_US. When it has
  * not been fast for that long, the job deletes the spare files and frees the reserved space of the
- * active segment. At most FAST_MAX partitions are fast, and each reserves at most two FREE_SHAREs
+ * active segment. At most FAST_MAX partitions are fast, and each reserves at most 2/FREE_DIVISOR
  * of the free space.
  *
  * The spare files never have data. While part->spare.bytes is 0, only the job touches them;
@@ -25,7 +25,7 @@ enum {
     FILL_US = 10000000,
     SAMPLES = 16, /* measurements of the rate in one segment */
     FAST_MAX = 8,
-    FREE_SHARE = 128,
+    FREE_DIVISOR = 128,
     RETRY_US = 100000 /* delay if the writer is busy when the space is to be freed */
 };
 
@@ -50,14 +50,21 @@ void seglog_spare_unlink(int dir_fd)
 static bool create_files(const struct sti_storage_partition *part, uint32_t len)
 {
     int dir_fd = seglog_part_dir(part);
-    bool ok = dir_fd >= 0;
+    if (dir_fd < 0) {
+        return false;
+    }
+
+    bool ok = true;
     for (size_t i = 0; ok && i < FILE_COUNT; i++) {
         int fd = openat(dir_fd, files[i].name, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0640);
-        ok = fd >= 0 && (i > 0 || fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, len) == 0);
+        ok = fd >= 0;
+        if (ok && i == 0) { /* the log */
+            ok = fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, len) == 0;
+        }
         seglog_fd_close(fd);
     }
 
-    if (!ok && dir_fd >= 0) {
+    if (!ok) {
         seglog_spare_unlink(dir_fd);
     }
 
@@ -98,6 +105,7 @@ uint32_t seglog_spare_take(struct sti_storage_partition *part, int dir_fd, int64
         }
     }
 
+    /* The log is enough: the caller creates an index that is missing. */
     atomic_store(&part->spare.bytes, 0);
     return renamed > 0 ? bytes : 0;
 }
@@ -105,7 +113,11 @@ uint32_t seglog_spare_take(struct sti_storage_partition *part, int dir_fd, int64
 void seglog_spare_drop(struct sti_storage_partition *part)
 {
     STI_ASSERT_LOCKED(&part->write_mu);
-    int dir_fd = atomic_load(&part->spare.bytes) == 0 ? -1 : seglog_part_dir(part);
+    if (atomic_load(&part->spare.bytes) == 0) {
+        return;
+    }
+
+    int dir_fd = seglog_part_dir(part);
     if (dir_fd >= 0) {
         seglog_spare_unlink(dir_fd);
         (void)close(dir_fd);
@@ -139,14 +151,18 @@ static void spare_run(struct seglog_job *job)
     uint32_t len = spare->step;
     pthread_mutex_unlock(&part->mu);
 
-    if (fast && atomic_load(&spare->bytes) == 0 && create_files(part, len)) {
-        atomic_store(&spare->bytes, len);
-    } else if (!fast && pthread_mutex_trylock(&part->write_mu) == 0) { /* a close may hold it */
+    if (fast && atomic_load(&spare->bytes) == 0) {
+        if (create_files(part, len)) {
+            atomic_store(&spare->bytes, len);
+        }
+    } else if (!fast && pthread_mutex_trylock(&part->write_mu) == 0) {
+        /* Waiting for the lock could deadlock: a close holds it while it waits for this job. */
         seglog_space_unreserve(part);
         seglog_spare_end(part);
         pthread_mutex_unlock(&part->write_mu);
     }
 
+    /* The timer frees the space even if no append ever follows. */
     pthread_mutex_lock(&part->mu);
     if (spare->step > 0 && !part->closing) {
         seglog_job_arm(job, MAX(spare->until_us, now_us + RETRY_US));
@@ -184,8 +200,13 @@ static void mark_fast(struct sti_storage_partition *part, uint32_t step, uint64_
     if (spare->step > 0 || take_place(part->store)) {
         spare->step = step;
         spare->until_us = now_us + MIN((uint64_t)FILL_US, idle_us);
-        if (atomic_load(&spare->job->state) == SEGLOG_JOB_IDLE ||
-            (atomic_load(&spare->bytes) == 0 && seglog_job_cancel(spare->job))) {
+
+        /* If the spare files are used up, an armed job runs now instead of at its time. */
+        bool idle = atomic_load(&spare->job->state) == SEGLOG_JOB_IDLE;
+        if (!idle && atomic_load(&spare->bytes) == 0) {
+            idle = seglog_job_cancel(spare->job);
+        }
+        if (idle) {
             seglog_job_post(spare->job, &part->store->fair_queue);
         }
     }
@@ -210,11 +231,16 @@ void seglog_spare_count(struct sti_storage_partition *part, uint64_t len)
     }
 
     uint64_t now_us = sti_now_us(store->host);
-    uint64_t step = MIN(segment, atomic_load(&store->free_bytes) / FREE_SHARE);
+    uint64_t step = MIN(segment, atomic_load(&store->free_bytes) / FREE_DIVISOR);
     bool fast = now_us - spare->sample_us <= FILL_US * spare->sample_bytes / segment;
     spare->sample_bytes = 0;
 
-    if (fast && step > usual && usual > 0 && !part->staged && !atomic_load(&store->no_fallocate)) {
+    if (!fast || part->staged) {
+        return;
+    }
+
+    bool reserves_more = usual > 0 && step > usual;
+    if (reserves_more && !atomic_load(&store->no_fallocate)) {
         mark_fast(part, (uint32_t)step, now_us);
     }
 }

@@ -1,7 +1,7 @@
 /* storage_mmap.h -- the structures and functions that the files of this plugin share.
  *
  * Terms. The "checkpoint" is the file recovery-point, which lists the segments that were closed and
- * synced. A partition is "poisoned" after a failed write or sync, and "damaged" while it has a
+ * synced. A partition is "poisoned" after a failed write or sync, and "corrupt" while it has a
  * corrupted range; both refuse appends. Data is "published" when readers can see it. The "writer"
  * is the thread that holds part->write_mu.
  *
@@ -50,6 +50,11 @@
 #define SEGLOG_INDEX_UNKNOWN 0xffffffffu /* the index has not been checked yet */
 #define SEGLOG_CURSORS       4u
 
+#define SEGLOG_TOPIC_LEN_MAX    249 /* as in Kafka */
+#define SEGLOG_FOLDER_NAME_LEN  300 /* a buffer for "<topic>-<partition>" */
+#define SEGLOG_DELETED_NAME_LEN 96  /* a buffer for seglog_store_deleted_name */
+#define SEGLOG_BOOT_ID_LEN      36
+
 #define SEGLOG_DELETED_SUFFIX   ".deleted"
 #define SEGLOG_START_SUFFIX     ".start"      /* <20 digits>.start: an empty log start marker */
 #define SEGLOG_FILE_SYNC_FAILED "sync-failed" /* empty marker: bypass the page cache at open */
@@ -57,6 +62,11 @@
 
 #define SEGLOG_CRC_FROM    21u         /* the first byte of a batch that its CRC covers */
 #define SEGLOG_SCRUB_NEVER 0xffffffffu /* the scrub skips the partition */
+
+/* Values of the parameters `nowait` and `by_pos`. */
+#define SEGLOG_MAY_WAIT    false
+#define SEGLOG_BY_OFFSET   false
+#define SEGLOG_BY_POSITION true
 
 struct seglog_store;
 struct sti_storage_partition;
@@ -75,7 +85,7 @@ struct seglog_conf {
 
 struct seglog_metrics {
     struct sti_metric *appended_bytes, *appends, *rolls, *syncs, *sync_errors, *open_files, *maps,
-        *recovered_bytes, *truncated_bytes, *index_rebuilds, *poisoned, *damaged, *disk_full,
+        *recovered_bytes, *truncated_bytes, *index_rebuilds, *poisoned, *corrupt_ranges, *disk_full,
         *held_files, *read_bytes, *slice_bytes, *scrub_bytes, *scrub_passes, *scrub_corrupt,
         *scrub_indexes, *scrub_differs, *scrub_progress, *log_bytes, *memory_bytes, *segments;
     struct sti_metric *tail_bytes; /* of all instances */
@@ -108,19 +118,19 @@ struct seglog_store {
     const struct seglog_conf *conf;
     struct seglog_metrics metrics;
     struct sti_collector collector;
-    struct seglog_journal *journal; /* NULL before start */
-    struct list_node claim;         /* in the list of folder.c */
-    char *claimed;                  /* the real path of the option `folder`, or NULL */
-    int dir_fd;                     /* <data_dir>/<instance>, -1 before start */
-    _Atomic bool no_fallocate;      /* the file system does not support fallocate */
-    _Atomic bool name_synced;       /* this process has synced the folder's name */
-    _Atomic bool counts_inodes;     /* the file system has reported a free inode */
-    _Atomic bool few_inodes;        /* the last result of seglog_space had few free inodes */
-    char boot_id[37];               /* the kernel's boot ID; "" if unknown */
-    _Atomic uint64_t free_bytes;    /* the last result of seglog_space; UINT64_MAX: none */
-    _Atomic uint64_t unreserved_us; /* last release of idle reservations; 0: never */
-    _Atomic uint64_t behind_us;     /* the earliest time for the next write-behind */
-    _Atomic uint32_t fast_count;    /* fast partitions: see spare.c */
+    struct seglog_journal *journal;       /* NULL before start */
+    struct list_node claim;               /* in the list of folder.c */
+    char *claimed;                        /* the real path of the option `folder`, or NULL */
+    int dir_fd;                           /* <data_dir>/<instance>, -1 before start */
+    _Atomic bool no_fallocate;            /* the file system does not support fallocate */
+    _Atomic bool name_synced;             /* this process has synced the folder's name */
+    _Atomic bool counts_inodes;           /* the file system has reported a free inode */
+    _Atomic bool few_inodes;              /* the last result of seglog_space had few free inodes */
+    char boot_id[SEGLOG_BOOT_ID_LEN + 1]; /* the kernel's boot ID; "" if unknown */
+    _Atomic uint64_t free_bytes;          /* the last result of seglog_space; UINT64_MAX: none */
+    _Atomic uint64_t unreserved_us;       /* last release of idle reservations; 0: never */
+    _Atomic uint64_t behind_us;           /* the earliest time for the next write-behind */
+    _Atomic uint32_t fast_count;          /* fast partitions: see spare.c */
 
     bool separate; /* the option `folder` is set */
     bool missing;  /* the instance has started without its disk; dir_fd stays -1 */
@@ -140,18 +150,18 @@ struct seglog_store {
     _Atomic int64_t map_count;
     int64_t tail_bytes_max;
     struct descriptors descriptors;
-    _Atomic int64_t lent_count; /* files that slices keep open */
-    uint64_t sweep_us;          /* when the sweep runs next */
-    uint64_t idle_check_us;     /* when the sweep next looks for idle files */
-    uint64_t crowded_us;        /* when a limit last closed an active segment; 0: not lately */
-    struct seglog_scrub *scrub; /* NULL if the scrub is disabled */
-    struct seglog_job *sweep;   /* the timer that closes idle and excess files */
+    _Atomic int64_t lent_count;     /* files that slices keep open */
+    uint64_t evict_us;              /* when the timer fires next */
+    uint64_t idle_check_us;         /* when the timer next looks for idle files */
+    uint64_t crowded_us;            /* when a limit last closed an active segment; 0: not lately */
+    struct seglog_scrub *scrub;     /* NULL if the scrub is disabled */
+    struct seglog_job *evict_timer; /* the timer that closes idle and excess files */
     bool stopping;
 
-    struct fair_queue fair_queue; /* of background jobs, by topic, and of removals */
-    struct fair_queue awaited;    /* of the syncs that acknowledgements wait for, by topic */
-    struct fair_queue reads;      /* of reads that may wait for a separate disk, by topic */
-    struct sti_work *work;        /* counts posted tasks and open files */
+    struct fair_queue fair_queue;   /* of background jobs, by topic, and of removals */
+    struct fair_queue urgent_syncs; /* of the syncs that acknowledgements wait for, by topic */
+    struct fair_queue reads;        /* of reads that may wait for a separate disk, by topic */
+    struct sti_work *work;          /* counts posted tasks and open files */
 };
 
 /* The last `len` published bytes of an active segment (tail_cache.c). */
@@ -324,6 +334,12 @@ struct sti_storage_partition {
     char name[];         /* the folder's name: "<topic>-<partition>" */
 };
 
+/* True if descriptors or memory ran out. No sync has failed then, so a retry is safe. */
+static inline bool seglog_is_retriable(int status)
+{
+    return status == STI_E_RESOURCE_EXHAUSTED || status == STI_E_NO_MEMORY;
+}
+
 /* Return true if a batch begins at offset *next (-1 accepts any offset). In that case, advance
  * *next to the offset after the batch. */
 static inline bool seglog_follows(int64_t *next, int64_t base_offset, int64_t last_offset)
@@ -419,13 +435,13 @@ void seglog_store_unregister(struct seglog_store *store, struct sti_storage_part
 int seglog_store_set_aside(struct seglog_store *store, const char *name);
 /* Make a random name for a folder that the next startup will remove. */
 void seglog_store_deleted_name(struct seglog_store *store, const uint8_t topic_id[16],
-                               int32_t partition, char out[96]);
+                               int32_t partition, char out[SEGLOG_DELETED_NAME_LEN]);
 /* Remove an unused folder on the executor. */
 void seglog_store_post_removal(struct seglog_store *store, const char *name);
 /* Allocate an idle job. `part` may be NULL. */
 struct seglog_job *seglog_job_new(struct seglog_store *store, struct sti_storage_partition *part,
                                   void (*fn)(struct seglog_job *job));
-/* Run a job of a partition in the turn of its topic. The job must be idle, or must be the
+/* Run a job of a partition in a fair queue, by topic. The job must be idle, or must be the
  * caller. */
 void seglog_job_post(struct seglog_job *job, struct fair_queue *queue);
 /* Run a job at the time `due_us`. The job must be idle, or must be the caller. */
@@ -702,10 +718,10 @@ void seglog_flush_run(struct seglog_job *job);
 /* The function of part->tick_job: the timer of the policy `interval`, and of retries. */
 void seglog_flush_tick(struct seglog_job *job);
 /* Apply the flush policy to data that has been published.
- * @param claim  the caller offers to sync on its own thread
- * @return true if the caller must call seglog_flush_claimed
+ * @param may_sync_inline  the caller offers to sync on its own thread
+ * @return true if the caller must call seglog_flush_inline
  * @locks part->mu held */
-bool seglog_flush_appended(struct sti_storage_partition *part, bool claim);
+bool seglog_flush_appended(struct sti_storage_partition *part, bool may_sync_inline);
 /* Apply STI_APPEND_SYNC_SOON after an append. @locks part->mu held */
 void seglog_flush_soon(struct sti_storage_partition *part);
 /* Post a write-behind if one is due after an append of `len` bytes; see flush.c.
@@ -715,7 +731,7 @@ void seglog_flush_write_behind(struct sti_storage_partition *part, uint64_t len)
  * fast disk. Appends that arrive meanwhile wait on the strand and share the next sync.
  * @thread strand
  * @locks none */
-void seglog_flush_claimed(struct sti_storage_partition *part);
+void seglog_flush_inline(struct sti_storage_partition *part);
 /* After open, apply the flush policy to the data that a crash left unsynced. */
 void seglog_flush_opened(struct sti_storage_partition *part);
 /* Request a background sync up to offset `until`, unless the partition is poisoned. */
@@ -783,14 +799,17 @@ int seglog_meta_write(int dir_fd, const uint8_t topic_id[16]);
 /* Read the topic ID from partition.metadata.
  * @return 0; EPROTO (invalid text); EPROTONOSUPPORT (a newer format); ENOENT or another errno */
 int seglog_meta_read(int dir_fd, uint8_t topic_id[16]);
+enum seglog_checkpoint_kind {
+    SEGLOG_CHECKPOINT_BOOT_ID, /* only the boot ID is new: a power failure may undo the write */
+    SEGLOG_CHECKPOINT_DURABLE, /* the file is synced */
+    SEGLOG_CHECKPOINT_CLEAN    /* durable, at the close of a synced log: lists the active segment */
+};
 /* Replace the checkpoint. It lists the closed segments that end above the log start and at or below
  * `synced_end`.
- * @param clean  the partition is fully synced and being closed: list the active segment too
- * @param durable  false if only the boot ID is new: a power failure may restore the old file
  * @return 0 or an errno
  * @locks part->side_mu held, except during open and close */
-int seglog_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end, bool clean,
-                            bool durable);
+int seglog_checkpoint_write(struct sti_storage_partition *part, int64_t synced_end,
+                            enum seglog_checkpoint_kind kind);
 /* Read the checkpoint. If it is missing or invalid, *point is all zero.
  * @param segments  returned: an array of point->segment_count entries, which the caller frees */
 void seglog_checkpoint_read(int dir_fd, struct sti_recovery_point *point,

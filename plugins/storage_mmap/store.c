@@ -5,7 +5,7 @@
  * the removal. Other files in the instance's folder are never touched.
  *
  * One request can cause a sync or a removal in thousands of partitions. So these jobs use only a
- * part of the executor's threads, and topics take turns at them.
+ * part of the executor's threads, through a queue that is fair to topics.
  */
 #include <ctype.h>
 #include <dirent.h>
@@ -31,7 +31,7 @@ static void job_run(struct seglog_job *job)
     if (atomic_compare_exchange_strong(&job->state, &expected, SEGLOG_JOB_RUNNING)) {
         job->fn(job); /* may free the job */
     } else {
-        free(job);
+        free(job); /* abandoned: its partition may be gone */
     }
 }
 
@@ -43,15 +43,17 @@ static void job_on_timer(struct sti_task *task)
     sti_work_end(store->work);
 }
 
-static void job_on_turn(struct sti_task *task)
+static void job_on_dequeue(struct sti_task *task)
 {
     struct seglog_job *job = STI_CONTAINER_OF(task, struct seglog_job, fair_task.task);
+
+    /* Copy these first, because the job may be freed or posted again while it runs. */
     struct seglog_store *store = job->store;
     struct fair_queue *queue = job->queue;
-    uint64_t owner = job->fair_task.client_key;
+    uint64_t client_key = job->fair_task.client_key;
 
     job_run(job);
-    fair_queue_leave(queue, owner);
+    fair_queue_leave(queue, client_key);
     sti_work_end(store->work);
 }
 
@@ -61,7 +63,7 @@ struct seglog_job *seglog_job_new(struct seglog_store *store, struct sti_storage
     struct seglog_job *job = xcalloc(1, sizeof *job);
 
     job->timer.task.run = job_on_timer;
-    job->fair_task.task.run = job_on_turn;
+    job->fair_task.task.run = job_on_dequeue;
     job->store = store;
     job->part = part;
     job->fn = fn;
@@ -102,12 +104,12 @@ bool seglog_job_cancel(struct seglog_job *job)
 
 /* ---- removal ------------------------------------------------------------------------------- */
 
-enum { REMOVALS_OWNER = 0 }; /* all removals share one turn */
+enum { REMOVALS_CLIENT_KEY = 0 }; /* all removals count as one client of the fair queue */
 
 struct removal {
-    struct fair_task turn;
+    struct fair_task fair_task;
     struct seglog_store *store;
-    char name[96];
+    char name[SEGLOG_DELETED_NAME_LEN];
 };
 
 /* Delete a partition's folder and its files. A folder with a subfolder is not removed. */
@@ -138,39 +140,47 @@ static void remove_folder(struct seglog_store *store, const char *name)
 
 static void removal_run(struct sti_task *task)
 {
-    struct removal *job = STI_CONTAINER_OF(task, struct removal, turn.task);
+    struct removal *job = STI_CONTAINER_OF(task, struct removal, fair_task.task);
     struct seglog_store *store = job->store;
 
     remove_folder(store, job->name);
     free(job);
-    fair_queue_leave(&store->fair_queue, REMOVALS_OWNER);
+    fair_queue_leave(&store->fair_queue, REMOVALS_CLIENT_KEY);
     sti_work_end(store->work);
 }
+
+enum { TOPIC_ID_DIGITS = 32, SALT_DIGITS = 16 };
 
 /* True for a name from seglog_store_deleted_name: 32 hex, '-', digits, '.', 16 hex, ".deleted". */
 static bool is_deleted_name(const char *name)
 {
-    size_t i = strspn(name, "0123456789abcdef");
-    if (i != 32 || name[i] != '-') {
+    if (strspn(name, "0123456789abcdef") != TOPIC_ID_DIGITS || name[TOPIC_ID_DIGITS] != '-') {
         return false;
     }
 
-    size_t digits = strspn(name + 33, "0123456789");
-    const char *rest = name + 33 + digits;
-    return digits > 0 && rest[0] == '.' && strspn(rest + 1, "0123456789abcdef") == 16 &&
-           strcmp(rest + 17, SEGLOG_DELETED_SUFFIX) == 0;
+    const char *partition = name + TOPIC_ID_DIGITS + 1;
+    size_t digits = strspn(partition, "0123456789");
+    if (digits == 0 || partition[digits] != '.') {
+        return false;
+    }
+
+    const char *salt = partition + digits + 1;
+    return strspn(salt, "0123456789abcdef") == SALT_DIGITS &&
+           strcmp(salt + SALT_DIGITS, SEGLOG_DELETED_SUFFIX) == 0;
 }
 
 /* True for a name from seglog_store_set_aside: a name, '.', 16 hex, ".aside". */
 static bool is_aside_name(const char *name)
 {
-    size_t len = strlen(name), tail = 17 + strlen(SEGLOG_ASIDE_SUFFIX);
+    size_t len = strlen(name);
+    size_t tail = 1 + SALT_DIGITS + strlen(SEGLOG_ASIDE_SUFFIX);
     if (len <= tail || name[len - tail] != '.') {
         return false;
     }
 
     const char *salt = name + len - tail + 1;
-    return strspn(salt, "0123456789abcdef") == 16 && strcmp(salt + 16, SEGLOG_ASIDE_SUFFIX) == 0;
+    return strspn(salt, "0123456789abcdef") == SALT_DIGITS &&
+           strcmp(salt + SALT_DIGITS, SEGLOG_ASIDE_SUFFIX) == 0;
 }
 
 int seglog_store_set_aside(struct seglog_store *store, const char *name)
@@ -196,11 +206,11 @@ void seglog_store_post_removal(struct seglog_store *store, const char *name)
 {
     struct removal *job = xcalloc(1, sizeof *job);
 
-    job->turn = (struct fair_task){.task.run = removal_run, .client_key = REMOVALS_OWNER};
+    job->fair_task = (struct fair_task){.task.run = removal_run, .client_key = REMOVALS_CLIENT_KEY};
     job->store = store;
-    (void)snprintf(job->name, sizeof job->name, "%s", name);
+    (void)snprintf(job->name, sizeof job->name, "%.*s", (int)sizeof job->name - 1, name);
     sti_work_begin(store->work);
-    fair_queue_enter(&store->fair_queue, &job->turn);
+    fair_queue_enter(&store->fair_queue, &job->fair_task);
 }
 
 /* ---- the table of open partitions ---------------------------------------------------------- */
@@ -232,8 +242,10 @@ int seglog_store_register(struct seglog_store *store, struct sti_storage_partiti
     }
     pthread_mutex_unlock(&store->table_mu);
 
-    return taken ? sti_err_set(err, STI_E_IN_USE, "%s: the partition is open already", part->name)
-                 : STI_OK;
+    if (taken) {
+        return sti_err_set(err, STI_E_IN_USE, "%s: the partition is open already", part->name);
+    }
+    return STI_OK;
 }
 
 void seglog_store_unregister(struct seglog_store *store, struct sti_storage_partition *part)
@@ -275,24 +287,44 @@ static int belongs_to(struct seglog_store *store, const char *name, const uint8_
 }
 
 void seglog_store_deleted_name(struct seglog_store *store, const uint8_t topic_id[16],
-                               int32_t partition, char out[96])
+                               int32_t partition, char out[SEGLOG_DELETED_NAME_LEN])
 {
     uint64_t salt;
     int n = 0;
 
     store->host->random(store->host->ctx, &salt, sizeof salt);
     for (unsigned i = 0; i < 16; i++) {
-        n += snprintf(out + n, 96 - (size_t)n, "%02x", topic_id[i]);
+        n += snprintf(out + n, SEGLOG_DELETED_NAME_LEN - (size_t)n, "%02x", topic_id[i]);
     }
 
-    (void)snprintf(out + n, 96 - (size_t)n, "-%" PRId32 ".%016" PRIx64 SEGLOG_DELETED_SUFFIX,
-                   partition, salt);
+    (void)snprintf(out + n, SEGLOG_DELETED_NAME_LEN - (size_t)n,
+                   "-%" PRId32 ".%016" PRIx64 SEGLOG_DELETED_SUFFIX, partition, salt);
+}
+
+/* Rename the folder `name` if it belongs to the topic. @return as belongs_to */
+static int rename_for_removal(struct seglog_store *store, const char *name,
+                              const uint8_t topic_id[16], const char *deleted)
+{
+    int rc = belongs_to(store, name, topic_id);
+    if (rc != 0) {
+        return rc;
+    }
+
+    rc = STI_FAULT("remove.before_rename");
+    if (rc != 0) {
+        return rc;
+    }
+    if (renameat(store->dir_fd, name, store->dir_fd, deleted) != 0) {
+        return errno;
+    }
+    return 0;
 }
 
 int seglog_store_remove(void *self, const struct sti_partition_id *id, struct sti_err *err)
 {
     struct seglog_store *store = self;
-    char name[300], deleted[96];
+    char name[SEGLOG_FOLDER_NAME_LEN];
+    char deleted[SEGLOG_DELETED_NAME_LEN];
 
     int rc = seglog_name_format(name, sizeof name, id, err);
     if (rc == STI_OK) {
@@ -305,14 +337,13 @@ int seglog_store_remove(void *self, const struct sti_partition_id *id, struct st
     seglog_store_deleted_name(store, id->topic_id, id->partition, deleted);
     int saved = 0;
 
+    /* The lock stays held during the rename, so that nobody opens the partition meanwhile. */
     pthread_mutex_lock(&store->table_mu);
     const struct sti_storage_partition *part = find_open(store, name);
     bool open = part != NULL && memcmp(part->topic_id, id->topic_id, sizeof id->topic_id) == 0;
 
-    if (part == NULL && (saved = belongs_to(store, name, id->topic_id)) == 0 &&
-        (saved = STI_FAULT("remove.before_rename")) == 0 &&
-        renameat(store->dir_fd, name, store->dir_fd, deleted) != 0) {
-        saved = errno;
+    if (part == NULL) {
+        saved = rename_for_removal(store, name, id->topic_id, deleted);
     }
     pthread_mutex_unlock(&store->table_mu);
 
@@ -330,8 +361,11 @@ int seglog_store_remove(void *self, const struct sti_partition_id *id, struct st
         return STI_OK;
     }
 
-    if (saved == 0 && (saved = STI_FAULT("remove.after_rename")) == 0 &&
-        fsync(store->dir_fd) != 0) {
+    /* Sync the rename before any file is deleted, or a power failure could restore half a log. */
+    if (saved == 0) {
+        saved = STI_FAULT("remove.after_rename");
+    }
+    if (saved == 0 && fsync(store->dir_fd) != 0) {
         saved = errno;
     }
     if (saved != 0) {
@@ -347,14 +381,23 @@ int seglog_store_remove(void *self, const struct sti_partition_id *id, struct st
 static bool parse_name(char *name, struct sti_partition_id *id)
 {
     char *dash = strrchr(name, '-');
-    if (dash == NULL || dash == name || dash - name > 249 || !isdigit((unsigned char)dash[1]) ||
-        (dash[1] == '0' && dash[2] != '\0')) {
+    if (dash == NULL || dash == name || dash - name > SEGLOG_TOPIC_LEN_MAX) {
+        return false;
+    }
+
+    /* seglog_name_format writes no leading zero, so it would not find such a folder again. */
+    if (!isdigit((unsigned char)dash[1]) || (dash[1] == '0' && dash[2] != '\0')) {
         return false;
     }
 
     int64_t value = 0;
     for (const char *p = dash + 1; *p != '\0'; p++) {
-        if (!isdigit((unsigned char)*p) || (value = value * 10 + (*p - '0')) > INT32_MAX) {
+        if (!isdigit((unsigned char)*p)) {
+            return false;
+        }
+
+        value = value * 10 + (*p - '0');
+        if (value > INT32_MAX) {
             return false;
         }
     }
@@ -377,6 +420,7 @@ int seglog_store_list(void *self, int (*visit)(void *arg, const struct sti_parti
     if (dir == NULL) {
         return sti_err_set(err, STI_E_IO, "list partitions: %s", strerror(errno));
     }
+
     int rc = STI_OK;
     struct dirent *entry;
     while (rc == STI_OK && (entry = readdir(dir)) != NULL) {
@@ -390,14 +434,16 @@ int seglog_store_list(void *self, int (*visit)(void *arg, const struct sti_parti
         int probed = seglog_part_probe(part_fd, id.topic_id);
         (void)close(part_fd);
 
+        /* A partition with invalid metadata is listed too, without a topic ID. */
         if (probed != 0) {
             memset(id.topic_id, 0, sizeof id.topic_id);
         }
-        if ((probed == 0 || probed == EPROTO || probed == EPROTONOSUPPORT) &&
-            parse_name(entry->d_name, &id)) {
+        bool is_partition = probed == 0 || probed == EPROTO || probed == EPROTONOSUPPORT;
+        if (is_partition && parse_name(entry->d_name, &id)) {
             rc = visit(arg, &id);
         }
     }
+
     (void)closedir(dir);
     return rc;
 }
@@ -430,9 +476,9 @@ static void finish_removals(struct seglog_store *store)
 static void read_boot_id(struct seglog_store *store)
 {
     int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
-    ssize_t n = fd < 0 ? 0 : read(fd, store->boot_id, 36);
+    ssize_t n = fd < 0 ? 0 : read(fd, store->boot_id, SEGLOG_BOOT_ID_LEN);
     seglog_fd_close(fd);
-    store->boot_id[n == 36 ? 36 : 0] = '\0';
+    store->boot_id[n == SEGLOG_BOOT_ID_LEN ? SEGLOG_BOOT_ID_LEN : 0] = '\0';
 }
 
 int seglog_store_sync_name(struct seglog_store *store)
@@ -442,7 +488,10 @@ int seglog_store_sync_name(struct seglog_store *store)
     }
 
     int parent = open(store->host->node->data_dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    int rc = parent < 0 || fsync(parent) != 0 ? errno : 0;
+    int rc = 0;
+    if (parent < 0 || fsync(parent) != 0) {
+        rc = errno;
+    }
     seglog_fd_close(parent);
     atomic_store(&store->name_synced, rc == 0);
     return rc;
@@ -451,22 +500,21 @@ int seglog_store_sync_name(struct seglog_store *store)
 int seglog_store_start(struct seglog_store *store, struct sti_err *err)
 {
     int rc = seglog_folder_open(store, err);
-    if (store->missing) {
+    if (rc != STI_OK || store->missing) {
         return rc;
     }
 
-    if (rc == STI_OK) {
-        read_boot_id(store);
-        rc = seglog_journal_start(store, err);
-    }
-    if (rc == STI_OK) {
-        seglog_scrub_start(store);
-        finish_removals(store);
-    } else if (store->dir_fd >= 0) {
+    read_boot_id(store);
+    rc = seglog_journal_start(store, err);
+    if (rc != STI_OK) {
         (void)close(store->dir_fd);
         store->dir_fd = -1;
+        return rc;
     }
-    return rc;
+
+    seglog_scrub_start(store);
+    finish_removals(store);
+    return STI_OK;
 }
 
 int seglog_store_stop(struct seglog_store *store, uint32_t deadline_ms, struct sti_err *err)
@@ -477,17 +525,22 @@ int seglog_store_stop(struct seglog_store *store, uint32_t deadline_ms, struct s
 
     seglog_scrub_stop(store);
     seglog_journal_stop(store->journal);
+
+    /* A timer that cannot be cancelled sees `stopping`, and frees itself. */
     pthread_mutex_lock(&store->files_mu);
     store->stopping = true;
-    if (store->sweep != NULL && seglog_job_cancel(store->sweep)) {
-        free(store->sweep);
-        store->sweep = NULL;
+    if (store->evict_timer != NULL && seglog_job_cancel(store->evict_timer)) {
+        free(store->evict_timer);
+        store->evict_timer = NULL;
     }
     pthread_mutex_unlock(&store->files_mu);
+
+    /* After a timeout the folder stays open, because tasks still use it. */
     int rc = sti_work_wait(store->work, deadline_ms, err);
     if (rc != STI_OK) {
         return rc;
     }
+
     (void)close(store->dir_fd);
     store->dir_fd = -1;
     return STI_OK;

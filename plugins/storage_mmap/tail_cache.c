@@ -54,8 +54,12 @@ void seglog_tail_missed(struct sti_storage_partition *part, uint64_t serial, uin
     STI_ASSERT_LOCKED(&part->mu);
     const struct seglog_segment *seg = seglog_segment_active(part);
     struct sti_metric *used = part->store->metrics.tail_bytes;
-    if (seg->serial != serial || seg->file == NULL || seg->size - pos > CAPACITY_MAX / 2 ||
-        used == NULL) {
+    if (seg->serial != serial || seg->file == NULL || used == NULL) {
+        return;
+    }
+
+    /* A full cache drops half of its bytes, so a reader further back would still miss it. */
+    if (seg->size - pos > CAPACITY_MAX / 2) {
         return;
     }
 
@@ -65,11 +69,14 @@ void seglog_tail_missed(struct sti_storage_partition *part, uint64_t serial, uin
         return;
     }
 
+    /* Add before the check, so that two partitions cannot both take the last bytes. */
     uint32_t more = capacity - tail->capacity;
     sti_metric_add(used, more);
 
-    uint8_t *data =
-        gauge_value(used) <= part->store->tail_bytes_max ? realloc(tail->data, capacity) : NULL;
+    uint8_t *data = NULL;
+    if (gauge_value(used) <= part->store->tail_bytes_max) {
+        data = realloc(tail->data, capacity);
+    }
     if (data == NULL) {
         sti_metric_sub(used, more);
         return;
@@ -82,7 +89,8 @@ void seglog_tail_missed(struct sti_storage_partition *part, uint64_t serial, uin
 /* Make room for `len` bytes. A full cache drops about half, so that few appends move bytes. */
 static void make_room(struct seglog_tail *tail, uint32_t len)
 {
-    uint32_t at = 0, kept_max = MIN(tail->capacity / 2, tail->capacity - len);
+    uint32_t at = 0;
+    uint32_t kept_max = MIN(tail->capacity / 2, tail->capacity - len);
     if (tail->len + len <= tail->capacity) {
         return;
     }
@@ -119,6 +127,7 @@ void seglog_tail_append(struct seglog_file *file, struct sti_append_batch *const
 
     tail->unread += (uint32_t)len;
     if (len > tail->capacity) {
+        /* The cache must end where the segment does, so the older batches go too. */
         tail->len = 0;
         return;
     }
@@ -139,18 +148,25 @@ bool seglog_tail_read(struct sti_storage_partition *part, struct sti_storage_rea
     const struct seglog_segment *seg = seglog_segment_active(part);
 
     int64_t end = MIN(op->end_offset, part->written_end);
-    if (seg->file == NULL || part->corrupt || op->offset < part->log_start || op->offset >= end ||
-        op->offset < offset_at(part, &seg->file->tail, 0)) {
+    if (seg->file == NULL || part->corrupt) {
+        return false;
+    }
+
+    /* Errors and empty reads are left to the path through the file. */
+    bool in_log = op->offset >= part->log_start && op->offset < end;
+    if (!in_log || op->offset < offset_at(part, &seg->file->tail, 0)) {
         return false;
     }
 
     struct seglog_tail *tail = &seg->file->tail;
-    uint32_t from = 0, to = batch_len(tail, 0);
+    uint32_t from = 0;
+    uint32_t to = batch_len(tail, 0);
     while (offset_at(part, tail, to) <= op->offset) {
         from = to;
         to += batch_len(tail, to);
     }
 
+    /* The first batch is returned whatever its size. The others must fit. */
     uint32_t last = from;
     while (offset_at(part, tail, to) < end && to + batch_len(tail, to) - from <= op->max_bytes) {
         last = to;

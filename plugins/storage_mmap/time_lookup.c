@@ -9,9 +9,14 @@ static bool time_entry_is_valid(struct sti_storage_partition *part, struct seglo
                                 struct sti_batch_header *header)
 {
     int64_t offset = view->base_offset + entry->rel_offset;
-    return entry->timestamp >= 0 && offset < view->end_offset &&
-           seglog_view_locate(part, view, offset, pos, header, NULL) == STI_OK &&
-           sti_batch_last_offset(header) == offset && header->max_timestamp == entry->timestamp;
+    if (entry->timestamp < 0 || offset >= view->end_offset) {
+        return false;
+    }
+
+    if (seglog_view_locate(part, view, offset, pos, header, NULL) != STI_OK) {
+        return false;
+    }
+    return sti_batch_last_offset(header) == offset && header->max_timestamp == entry->timestamp;
 }
 
 /* The position at which to start the search for `timestamp`: that of the last older time entry.
@@ -26,30 +31,35 @@ static uint32_t time_start(struct sti_storage_partition *part, struct seglog_vie
     struct seglog_time_range range;
     struct sti_batch_header header = {0};
     struct seglog_walk walk;
-    uint32_t pos = 0, at = 0;
+    uint32_t pos = 0;
+    uint32_t at = 0;
 
     seglog_time_find(part, view->base_offset, view->serial, timestamp, &range);
     if (!time_entry_is_valid(part, view, &range.older, &pos, &header)) {
         return 0;
     }
 
-    if (view->checked_to == UINT32_MAX &&
-        time_entry_is_valid(part, view, &range.reached, &at, &header) &&
-        header.base_offset > view->base_offset) {
-        seglog_walk_init(&walk, view->file->log_fd, view->size, false);
-        struct seglog_time_range again;
-        int rc = seglog_view_index_start(part, view, &walk, header.base_offset - 1, &at);
-
-        /* The lookup may have rebuilt both indexes, with different entries. */
-        seglog_time_find(part, view->base_offset, view->serial, timestamp, &again);
-
-        if (rc == STI_OK && at > pos && again.older.rel_offset == range.older.rel_offset &&
-            again.reached.rel_offset == range.reached.rel_offset) {
-            pos = at;
-        }
+    bool own_indexes = view->checked_to == UINT32_MAX;
+    if (!own_indexes || !time_entry_is_valid(part, view, &range.reached, &at, &header)) {
+        return pos;
+    }
+    if (header.base_offset <= view->base_offset) {
+        return pos;
     }
 
-    return pos;
+    seglog_walk_init(&walk, view->file->log_fd, view->size, SEGLOG_MAY_WAIT);
+    struct seglog_time_range again;
+    int rc = seglog_view_index_start(part, view, &walk, header.base_offset - 1, &at);
+
+    /* The lookup may have rebuilt both indexes, with different entries. */
+    seglog_time_find(part, view->base_offset, view->serial, timestamp, &again);
+
+    bool unchanged = again.older.rel_offset == range.older.rel_offset &&
+                     again.reached.rel_offset == range.reached.rel_offset;
+    if (rc != STI_OK || !unchanged) {
+        return pos;
+    }
+    return MAX(at, pos);
 }
 
 /* Find the first batch of the view's segment with a timestamp at or after `timestamp`. */
@@ -84,7 +94,9 @@ static bool next_segment(struct sti_storage_partition *part, int64_t after, stru
 {
     pthread_mutex_lock(&part->mu);
     uint32_t i = seglog_segment_find(part, after);
-    i += part->segs[i]->base_offset <= after ? 1 : 0;
+    if (part->segs[i]->base_offset <= after) {
+        i++;
+    }
 
     bool found = i < part->seg_count && part->written_end > part->log_start;
     if (found) {
@@ -104,6 +116,7 @@ int seglog_offset_for_time(struct sti_storage_partition *part, int64_t timestamp
 {
     struct candidate seg;
 
+    /* Timestamps need not increase along the log, so the segments cannot be bisected. */
     *offset = *found_ms = -1;
     for (int64_t after = -1; next_segment(part, after, &seg); after = seg.base_offset) {
         if (seg.newest < timestamp_ms) {
@@ -114,7 +127,7 @@ int seglog_offset_for_time(struct sti_storage_partition *part, int64_t timestamp
         struct sti_batch_header header;
         int64_t at = MAX(seg.base_offset, seg.log_start);
 
-        int rc = seglog_view_open(part, at, false, &view, err);
+        int rc = seglog_view_open(part, at, SEGLOG_MAY_WAIT, &view, err);
         if (rc == STI_OK && view.size > 0) {
             rc = scan_time(part, &view, timestamp_ms, seg.log_start, &header, err);
         } else if (rc == STI_OK) {
@@ -128,6 +141,7 @@ int seglog_offset_for_time(struct sti_storage_partition *part, int64_t timestamp
             return STI_OK;
         }
 
+        /* After a concurrent trim, the search goes on in the next segment. */
         if (rc != STI_E_NOT_FOUND && rc != STI_E_OFFSET_OUT_OF_RANGE) {
             return rc;
         }

@@ -70,7 +70,7 @@ int seglog_start_write(struct sti_storage_partition *part, int64_t start)
     }
 
     pthread_mutex_lock(&part->side_mu);
-    int rc = seglog_checkpoint_write(part, part->recovery_point, false, true);
+    int rc = seglog_checkpoint_write(part, part->recovery_point, SEGLOG_CHECKPOINT_DURABLE);
     pthread_mutex_unlock(&part->side_mu);
 
     if (rc == 0) {
@@ -93,8 +93,14 @@ static int start_mark(struct sti_storage_partition *part, int64_t start)
 
     sti_log_name(name, start, SEGLOG_START_SUFFIX);
     int dir_fd = seglog_part_dir(part);
-    int fd = dir_fd < 0 ? -1 : openat(dir_fd, name, O_WRONLY | O_CREAT | O_CLOEXEC, 0640);
-    int rc = fd < 0 || fsync(dir_fd) != 0 ? errno : 0;
+    int fd = -1;
+    if (dir_fd >= 0) {
+        fd = openat(dir_fd, name, O_WRONLY | O_CREAT | O_CLOEXEC, 0640);
+    }
+    int rc = 0;
+    if (fd < 0 || fsync(dir_fd) != 0) {
+        rc = errno;
+    }
     seglog_fd_close(fd);
 
     if (rc == 0) {
@@ -152,11 +158,13 @@ static int trim_locked(struct sti_storage_partition *part, int64_t new_start, st
         }
     }
 
-    if (new_start == part->written_end && seglog_segment_active(part)->size > 0 &&
-        !part->poisoned && !part->corrupt) {
+    /* The active segment is never deleted, so close it if all its records are trimmed. */
+    bool trims_active = new_start == part->written_end && seglog_segment_active(part)->size > 0;
+    if (trims_active && !part->poisoned && !part->corrupt) {
         (void)seglog_roll(part, part->written_end, NULL);
     }
 
+    /* Errors are ignored: the next open deletes what is left below the log start. */
     struct seglog_segment **gone;
     uint32_t count = detach_front(part, part->log_start, &gone);
     for (uint32_t i = 0; i < count; i++) {
@@ -185,20 +193,56 @@ int seglog_closed_segment(struct sti_storage_partition *part, int64_t offset, in
 {
     pthread_mutex_lock(&part->mu);
     uint32_t i = seglog_segment_find(part, offset);
-    bool closed = i + 1 < part->seg_count;
+    if (i + 1 >= part->seg_count) {
+        pthread_mutex_unlock(&part->mu);
+        *end_offset = -1;
+        *bytes = 0;
+        *max_timestamp = -1;
+        return STI_E_NOT_FOUND;
+    }
+
     int64_t base_offset = part->segs[i]->base_offset;
-    *end_offset = closed ? part->segs[i + 1]->base_offset : -1;
-    *bytes = closed ? part->segs[i]->size : 0;
-    *max_timestamp = closed ? part->segs[i]->max_timestamp : -1;
+    *end_offset = part->segs[i + 1]->base_offset;
+    *bytes = part->segs[i]->size;
+    *max_timestamp = part->segs[i]->max_timestamp;
     pthread_mutex_unlock(&part->mu);
 
-    if (closed) {
-        *max_timestamp = seglog_segment_newest(part, base_offset, *max_timestamp);
-    }
-    return closed ? STI_OK : STI_E_NOT_FOUND;
+    /* This may ask the file system, so it runs without the lock. */
+    *max_timestamp = seglog_segment_newest(part, base_offset, *max_timestamp);
+    return STI_OK;
 }
 
 /* ---- truncate ------------------------------------------------------------------------------- */
+
+/* The position of a batch that ends below `offset`, from the index; 0 if that does not help. */
+static uint32_t position_before(struct sti_storage_partition *part,
+                                const struct seglog_segment *seg, struct seglog_file *file,
+                                struct seglog_walk *walk, int64_t offset)
+{
+    if (offset <= seg->base_offset || seg->index_count == 0 ||
+        seg->index_count == SEGLOG_INDEX_UNKNOWN) {
+        return 0;
+    }
+    if (seglog_file_index(part, seg->base_offset, seg->serial, file) < 0) {
+        return 0;
+    }
+
+    uint32_t key = (uint32_t)(offset - 1 - seg->base_offset);
+    uint32_t rel;
+    uint32_t pos;
+    int rc = seglog_index_floor(file->index_fd, seg->index_count, key, SEGLOG_BY_OFFSET,
+                                SEGLOG_MAY_WAIT, &rel, &pos);
+    if (rc != STI_OK) {
+        return pos;
+    }
+
+    /* The index is only a hint, and a wrong position would truncate the wrong records. */
+    struct sti_batch_header header;
+    if (seglog_walk_header(walk, pos, &header, NULL) != STI_OK) {
+        return 0;
+    }
+    return sti_batch_last_offset(&header) == seg->base_offset + (int64_t)rel ? pos : 0;
+}
 
 /* Find the position of the batch that begins at `offset`, and the header `last` before it. */
 static int cut_position(struct sti_storage_partition *part, const struct seglog_segment *seg,
@@ -207,22 +251,10 @@ static int cut_position(struct sti_storage_partition *part, const struct seglog_
 {
     struct seglog_walk walk;
     struct sti_batch_header header;
-    uint32_t rel;
 
-    *pos = 0;
     last->total_len = 0;
-    seglog_walk_init(&walk, file->log_fd, seg->size, false);
-
-    if (offset > seg->base_offset && seg->index_count > 0 &&
-        seg->index_count != SEGLOG_INDEX_UNKNOWN &&
-        seglog_file_index(part, seg->base_offset, seg->serial, file) >= 0 &&
-        seglog_index_floor(file->index_fd, seg->index_count,
-                           (uint32_t)(offset - 1 - seg->base_offset), false, false, &rel,
-                           pos) == STI_OK &&
-        (seglog_walk_header(&walk, *pos, &header, NULL) != STI_OK ||
-         sti_batch_last_offset(&header) != seg->base_offset + (int64_t)rel)) {
-        *pos = 0;
-    }
+    seglog_walk_init(&walk, file->log_fd, seg->size, SEGLOG_MAY_WAIT);
+    *pos = position_before(part, seg, file, &walk, offset);
 
     /* The batch at `offset` is not read: it may be the corrupted one that is being removed. */
     for (int64_t next = seg->base_offset; next != offset; next = sti_batch_last_offset(last) + 1) {
@@ -255,22 +287,26 @@ static int cut_position(struct sti_storage_partition *part, const struct seglog_
 
 static int copy_bytes(int from, int to, uint64_t len)
 {
-    off_t in = 0, out = 0;
-    char buf[16384];
-    bool plain = false;
+    off_t in = 0;
+    off_t out = 0;
+
     while ((uint64_t)in < len) {
-        ssize_t n =
-            plain ? -1 : copy_file_range(from, &in, to, &out, (size_t)(len - (uint64_t)in), 0);
-        if (n > 0 || (!plain && n < 0 && errno == EINTR)) {
+        ssize_t n = copy_file_range(from, &in, to, &out, (size_t)(len - (uint64_t)in), 0);
+        if (n > 0 || (n < 0 && errno == EINTR)) {
             continue;
         }
-        if (!plain && n < 0 && (errno == ENOSPC || errno == EDQUOT || errno == EIO)) {
+        if (n < 0 && (errno == ENOSPC || errno == EDQUOT || errno == EIO)) {
             return errno;
         }
-        plain = true; /* copy_file_range is not supported */
+        break;
+    }
+
+    /* Bytes are left if the file system does not support copy_file_range. */
+    char buf[16384];
+    while ((uint64_t)in < len) {
         size_t want = (size_t)MIN(len - (uint64_t)in, sizeof buf);
         size_t got;
-        int rc = seglog_pread(from, buf, want, (uint64_t)in, false, &got);
+        int rc = seglog_pread(from, buf, want, (uint64_t)in, SEGLOG_MAY_WAIT, &got);
         if (rc != 0 || got == 0) {
             return rc != 0 ? rc : EIO;
         }
@@ -286,6 +322,26 @@ static int copy_bytes(int from, int to, uint64_t len)
     return 0;
 }
 
+/* @return 0 or an errno */
+static int fill_swap(int log_fd, int swap_fd, uint32_t len)
+{
+    int rc = STI_FAULT("truncate.before_copy");
+    if (rc != 0) {
+        return rc;
+    }
+
+    rc = copy_bytes(log_fd, swap_fd, len);
+    if (rc != 0) {
+        return rc;
+    }
+
+    /* The copy replaces synced records, so it must be durable before the rename. */
+    if (fdatasync(swap_fd) != 0) {
+        return errno;
+    }
+    return STI_FAULT("truncate.after_copy");
+}
+
 /* Copy the first `len` bytes of a segment to its swap file, and sync that file.
  * @param fd  returned: the swap file, or -1
  * @return 0 or an errno */
@@ -296,16 +352,7 @@ static int make_swap(int dir_fd, int64_t base_offset, int log_fd, uint32_t len, 
     sti_log_name(name, base_offset, ".log.swap");
     *fd = openat(dir_fd, name, O_RDWR | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0640);
 
-    int rc = *fd < 0 ? errno : STI_FAULT("truncate.before_copy");
-    if (rc == 0) {
-        rc = copy_bytes(log_fd, *fd, len);
-    }
-    if (rc == 0 && fdatasync(*fd) != 0) {
-        rc = errno;
-    }
-    if (rc == 0) {
-        rc = STI_FAULT("truncate.after_copy");
-    }
+    int rc = *fd < 0 ? errno : fill_swap(log_fd, *fd, len);
 
     if (rc != 0) {
         (void)unlinkat(dir_fd, name, 0);
@@ -332,6 +379,7 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
 
     part->bytes -= seg->size - pos;
     part->seg_count = first + 1;
+
     seg->serial = ++part->serial_next; /* invalidates views of the old size */
     seg->size = seg->write_size = seg->reserved_end = pos;
     seg->synced_size = MIN(seg->synced_size, pos);
@@ -345,17 +393,24 @@ static uint32_t cut_list(struct sti_storage_partition *part, uint32_t first, int
     seg->cut = seg->exists ? seg->serial : 0;
     seg->unverified = false;
     seglog_tail_free(seg->file);
-    seg->pinned = true;
+    seg->pinned = true; /* until finish_cut has changed the file */
 
     /* The tail from an earlier, unsynced truncation could also reappear. */
     part->cut_epoch = MAX(part->cut_epoch, part->last_epoch);
+
     part->written_end = offset;
     part->synced_end = MIN(part->synced_end, offset);
     part->sync_target = MIN(part->sync_target, offset);
     part->log_start = MIN(part->log_start, offset);
-    part->last_epoch = last->total_len > 0 ? last->leader_epoch
-                       : first > 0         ? part->segs[first - 1]->last_epoch
-                                           : -1;
+
+    if (last->total_len > 0) {
+        part->last_epoch = last->leader_epoch;
+    } else if (first > 0) {
+        part->last_epoch = part->segs[first - 1]->last_epoch;
+    } else {
+        part->last_epoch = -1;
+    }
+
     memset(part->cursors, 0, sizeof part->cursors);
     seglog_corruption_drop(part, offset, INT64_MAX);
     seglog_index_fini(&part->index);
@@ -368,28 +423,45 @@ static int cut_files(struct sti_storage_partition *part, int dir_fd,
                      const struct seglog_segment *seg, const struct seglog_file *file, bool swapped,
                      struct seglog_segment **gone, uint32_t count)
 {
-    char swap[SEGLOG_NAME_LEN], name[SEGLOG_NAME_LEN];
+    /* Delete from the end backwards, so that a crash leaves a prefix of the log. */
     int rc = STI_FAULT("truncate.before_unlink");
     for (uint32_t i = count; rc == 0 && i > 0; i--) {
         rc = seglog_segment_unlink(part, gone[i - 1]->base_offset);
         STI_CRASH_POINT("truncate.between_unlinks");
     }
+    if (rc != 0) {
+        return rc;
+    }
 
     /* Sync the deletions first. Otherwise a power failure could bring the deleted segments back
      * after the shortened one, and leave a gap in the offsets. */
-    if (rc == 0 && count > 0 && fsync(dir_fd) != 0) {
-        rc = errno;
+    if (count > 0 && fsync(dir_fd) != 0) {
+        return errno;
+    }
+    if (file == NULL) {
+        return 0;
     }
 
-    if (rc == 0 && file != NULL && (rc = STI_FAULT("truncate.before_cut")) == 0) {
+    rc = STI_FAULT("truncate.before_cut");
+    if (rc != 0) {
+        return rc;
+    }
+
+    if (swapped) {
+        /* Readers still use the old file, so it must keep its size. */
+        char swap[SEGLOG_NAME_LEN];
+        char name[SEGLOG_NAME_LEN];
         sti_log_name(swap, seg->base_offset, ".log.swap");
         sti_log_name(name, seg->base_offset, ".log");
-        rc = (swapped ? renameat(dir_fd, swap, dir_fd, name) : ftruncate(file->log_fd, seg->size))
-                 ? errno
-                 : STI_FAULT("truncate.after_cut");
+        rc = renameat(dir_fd, swap, dir_fd, name);
+    } else {
+        rc = ftruncate(file->log_fd, seg->size);
+    }
+    if (rc != 0) {
+        return errno;
     }
 
-    return rc;
+    return STI_FAULT("truncate.after_cut");
 }
 
 /* Apply the result of cut_list to the files, rebuild the indexes, and free the removed segments.
@@ -431,17 +503,21 @@ static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offse
 {
     struct seglog_segment *seg = part->segs[first];
     struct seglog_segment **gone = xcalloc(part->seg_count, sizeof(*gone));
-    int swap_fd = -1, dir_fd = seglog_part_dir(part);
+    int swap_fd = -1;
+    int dir_fd = seglog_part_dir(part);
     int rc = dir_fd < 0 ? errno : 0;
     uint32_t count = 0;
 
+    /* Check and truncate under one lock, so that no reader gets the old size in between. */
     pthread_mutex_lock(&part->mu);
-    bool damaged = part->corrupt, alone = file == NULL || seglog_file_is_unshared(seg, file);
+    bool was_corrupt = part->corrupt;
+    bool alone = file == NULL || seglog_file_is_unshared(seg, file);
     if (rc == 0 && alone) {
         count = cut_list(part, first, offset, pos, last, gone);
     }
     pthread_mutex_unlock(&part->mu);
 
+    /* A truncation in place would change the slices of readers, or cause SIGBUS in their maps. */
     if (rc == 0 && !alone) {
         rc = make_swap(dir_fd, seg->base_offset, file->log_fd, pos, &swap_fd);
         if (rc == 0) {
@@ -453,13 +529,19 @@ static int cut(struct sti_storage_partition *part, uint32_t first, int64_t offse
 
     if (rc != 0) { /* nothing has changed */
         rc = sti_err_set(err, sti_errno_status(rc), "%s: truncate: %s", part->name, strerror(rc));
-    } else if ((rc = finish_cut(part, dir_fd, seg, file, swap_fd, gone, count)) != 0) {
+        goto done;
+    }
+
+    rc = finish_cut(part, dir_fd, seg, file, swap_fd, gone, count);
+    if (rc != 0) {
+        /* The files no longer match the state in memory. */
         rc = sti_err_set(err, STI_E_IO, "%s: truncate: %s", part->name, strerror(rc));
         seglog_poison(part, err);
-    } else if (damaged) {
+    } else if (was_corrupt) {
         seglog_corruption_save(part);
     }
 
+done:
     seglog_fd_close(swap_fd);
     seglog_fd_close(dir_fd);
     free(gone);
@@ -491,35 +573,43 @@ static int truncate_locked(struct sti_storage_partition *part, int64_t offset, s
     int rc = STI_OK;
     if (seg->exists) {
         rc = seglog_file_acquire(part, seg->base_offset, seg->serial, &file, err);
-        if (rc == STI_OK && seg->unverified && offset > seg->base_offset) {
+        if (rc != STI_OK) {
+            goto done;
+        }
+
+        /* The truncation replaces the last CRC, after which a foreign file would pass as ours. */
+        if (seg->unverified && offset > seg->base_offset) {
             rc = seglog_segment_verify(part, seg->base_offset, seg->serial, file->log_fd, err);
             if (rc != STI_OK) {
                 rc = sti_err_wrap(err, STI_E_IO, "truncate");
+                goto done;
             }
         }
 
-        if (rc == STI_OK) {
-            rc = cut_position(part, seg, file, offset, &pos, &last, err);
+        rc = cut_position(part, seg, file, offset, &pos, &last, err);
+        if (rc != STI_OK) {
+            goto done;
         }
     }
 
     /* Update the checkpoint first: recovery reports listed data that is missing as corrupted. */
-    if (rc == STI_OK && part->recovery_point > offset) {
+    if (part->recovery_point > offset) {
         int64_t was = part->recovery_point;
         pthread_mutex_lock(&part->side_mu);
-        int saved = seglog_checkpoint_write(part, MIN(was, seg->base_offset), false, true);
+        int saved =
+            seglog_checkpoint_write(part, MIN(was, seg->base_offset), SEGLOG_CHECKPOINT_DURABLE);
         pthread_mutex_unlock(&part->side_mu);
 
         if (saved != 0) {
             rc = sti_err_set(err, sti_errno_status(saved), "%s: truncate: %s", part->name,
                              strerror(saved));
+            goto done;
         }
     }
 
-    if (rc == STI_OK) {
-        rc = cut(part, first, offset, pos, &last, file, err);
-    }
+    rc = cut(part, first, offset, pos, &last, file, err);
 
+done:
     seglog_file_unref(file);
     return rc;
 }
@@ -533,6 +623,7 @@ static int run_locked(int (*fn)(struct sti_storage_partition *, int64_t, struct 
     pthread_mutex_lock(&part->write_mu);
     seglog_flush_pause(part);
 
+    /* A replay of the journal would bring the removed records back. */
     int rc = seglog_journal_leave(part, &failure);
     if (rc == STI_OK) {
         rc = fn(part, offset, &failure);
@@ -577,6 +668,24 @@ static uint32_t restart_log(struct sti_storage_partition *part, struct seglog_se
     return count;
 }
 
+/* Store the start of a log whose segments have all been deleted. @return 0 or an errno */
+static int store_reset(struct sti_storage_partition *part, int64_t offset)
+{
+    int rc = STI_FAULT("reset.before_start");
+    if (rc != 0) {
+        return rc;
+    }
+
+    /* Sync the deletions first, so that no old segment returns next to the new checkpoint. */
+    rc = seglog_part_dir_sync(part);
+    if (rc != 0) {
+        return rc;
+    }
+
+    part->recovery_point = offset;
+    return seglog_start_write(part, offset);
+}
+
 /* Empty the checkpoint, delete the segments, and then store the new log start offset. A crash in
  * between leaves a prefix of the old log. */
 static int reset_locked(struct sti_storage_partition *part, int64_t offset, struct sti_err *err)
@@ -584,17 +693,22 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
     STI_ASSERT_LOCKED(&part->write_mu);
     int64_t oldest = part->segs[0]->base_offset;
 
-    if (part->poisoned || offset < 0) {
-        return sti_err_set(err, offset < 0 ? STI_E_INVALID_ARGUMENT : STI_E_IO, "%s: %s",
-                           part->name, offset < 0 ? "a log cannot start below 0" : "poisoned");
+    if (offset < 0) {
+        return sti_err_set(err, STI_E_INVALID_ARGUMENT, "%s: a log cannot start below 0",
+                           part->name);
+    }
+    if (part->poisoned) {
+        return sti_err_set(err, STI_E_IO, "%s: poisoned", part->name);
     }
 
     struct seglog_segment *seg = seglog_segment_new(part, offset);
     struct seglog_segment **gone = xcalloc(part->seg_count, sizeof(*gone));
+
+    /* Recovery would report the listed segments as missing. */
     int rc = 0;
     if (part->recovery_point > oldest) {
         pthread_mutex_lock(&part->side_mu);
-        rc = seglog_checkpoint_write(part, oldest, false, true);
+        rc = seglog_checkpoint_write(part, oldest, SEGLOG_CHECKPOINT_DURABLE);
         pthread_mutex_unlock(&part->side_mu);
     }
 
@@ -605,10 +719,11 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
     }
 
     pthread_mutex_lock(&part->mu);
-    bool damaged = part->corrupt;
+    bool was_corrupt = part->corrupt;
     uint32_t count = restart_log(part, seg, gone);
     pthread_mutex_unlock(&part->mu);
 
+    /* After an error, the earlier files stay too, so that the log has no gap. */
     for (uint32_t i = count; i > 0; i--) {
         if (rc == 0) {
             rc = seglog_segment_unlink(part, gone[i - 1]->base_offset);
@@ -618,10 +733,8 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
     }
 
     free(gone);
-    if (rc == 0 && (rc = STI_FAULT("reset.before_start")) == 0 &&
-        (rc = seglog_part_dir_sync(part)) == 0) {
-        part->recovery_point = offset;
-        rc = seglog_start_write(part, offset);
+    if (rc == 0) {
+        rc = store_reset(part, offset);
     }
 
     if (rc != 0) {
@@ -631,7 +744,7 @@ static int reset_locked(struct sti_storage_partition *part, int64_t offset, stru
         return err->code;
     }
 
-    if (damaged) {
+    if (was_corrupt) {
         seglog_corruption_save(part);
     }
     return STI_OK;

@@ -23,7 +23,9 @@ static void memory_usage(struct sti_storage_partition *part, struct sti_storage_
         const struct seglog_file *file = part->segs[i]->file;
         if (file != NULL) {
             usage->open_files += file->index_fd >= 0 ? 2 : 1;
-            usage->maps += atomic_load(&file->map) != NULL ? 1 : 0;
+            if (atomic_load(&file->map) != NULL) {
+                usage->maps++;
+            }
             usage->memory_bytes += sizeof *file + file->tail.capacity;
         }
     }
@@ -43,6 +45,7 @@ void seglog_usage(struct sti_storage_partition *part, struct sti_storage_usage *
         struct stat st;
         if (fstatat(dirfd(dir), entry->d_name, &st, AT_SYMLINK_NOFOLLOW) == 0 &&
             S_ISREG(st.st_mode)) {
+            /* Unlike the size, the blocks include reserved space. */
             usage.disk_bytes += (uint64_t)st.st_blocks * 512u;
         }
     }
@@ -55,8 +58,11 @@ void seglog_usage(struct sti_storage_partition *part, struct sti_storage_usage *
 
 uint64_t seglog_measure(struct seglog_store *store)
 {
-    uint64_t bytes = 0, memory = sizeof *store, segments = 0;
+    uint64_t bytes = 0;
+    uint64_t memory = sizeof *store;
+    uint64_t segments = 0;
 
+    /* The lock is released after each bucket, so that opens and closes wait only briefly. */
     for (uint32_t i = 0; i < SEGLOG_BUCKETS; i++) {
         pthread_mutex_lock(&store->table_mu);
         for (struct sti_storage_partition *part = store->table[i]; part != NULL;
@@ -64,6 +70,7 @@ uint64_t seglog_measure(struct seglog_store *store)
             struct sti_storage_usage usage = {.struct_size = sizeof usage};
             uint32_t count = 0;
 
+            /* Recovery changes the segments without locks. */
             if (atomic_load(&part->opened)) {
                 memory_usage(part, &usage, &count);
             }
@@ -74,6 +81,7 @@ uint64_t seglog_measure(struct seglog_store *store)
         }
         pthread_mutex_unlock(&store->table_mu);
     }
+
     sti_metric_set(store->metrics.log_bytes, bytes);
     sti_metric_set(store->metrics.memory_bytes, memory);
     sti_metric_set(store->metrics.segments, segments);

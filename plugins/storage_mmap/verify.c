@@ -27,13 +27,17 @@ int seglog_direct_read(void *ctx, void *buf, size_t len, uint64_t pos, size_t *g
 
     *got = 0;
     if (direct->direct_fd < 0) {
+        /* The next best thing. Pages that are dirty or mapped stay in the cache. */
         (void)posix_fadvise(direct->fd, (off_t)pos, (off_t)len, POSIX_FADV_DONTNEED);
-        return seglog_pread(direct->fd, buf, len, pos, false, got);
+        return seglog_pread(direct->fd, buf, len, pos, SEGLOG_MAY_WAIT, got);
     }
 
+    /* O_DIRECT needs an aligned position, length and buffer. */
     uint64_t from = pos - pos % ALIGN;
-    size_t span = ((size_t)(pos + len - from) + ALIGN - 1) / ALIGN * ALIGN, read_len;
-    int rc = seglog_pread(direct->direct_fd, direct->aligned, span, from, false, &read_len);
+    size_t span = ((size_t)(pos + len - from) + ALIGN - 1) / ALIGN * ALIGN;
+    size_t read_len;
+    int rc =
+        seglog_pread(direct->direct_fd, direct->aligned, span, from, SEGLOG_MAY_WAIT, &read_len);
     if (rc == 0 && read_len > pos - from) {
         *got = MIN(read_len - (size_t)(pos - from), len);
         memcpy(buf, direct->aligned + (pos - from), *got);
@@ -58,6 +62,7 @@ void seglog_direct_begin(struct seglog_direct *direct, const struct sti_storage_
         (void)close(dir_fd);
     }
 
+    /* A file system may accept O_DIRECT at the open, and refuse only the read. */
     if (direct->direct_fd >= 0 && pread(direct->direct_fd, probe, sizeof probe, 0) < 0 &&
         errno == EINVAL) {
         (void)close(direct->direct_fd); /* direct reads are not supported */
@@ -109,7 +114,7 @@ static int walk_to_target(struct place *p, int fd)
     struct seglog_walk walk;
     struct sti_batch_header header;
 
-    seglog_walk_init(&walk, fd, p->size, false);
+    seglog_walk_init(&walk, fd, p->size, SEGLOG_MAY_WAIT);
     for (;;) {
         if (seglog_corruption_skip(p->part, p->base_offset, &p->pos, &p->expected)) {
             p->prev = p->pos;
@@ -121,13 +126,14 @@ static int walk_to_target(struct place *p, int fd)
         }
 
         int rc = seglog_walk_header(&walk, p->pos, &header, NULL);
-        if (rc == STI_E_DATA_LOSS ||
-            (rc == STI_OK &&
-             !seglog_follows(&p->expected, header.base_offset, sti_batch_last_offset(&header)))) {
+        if (rc == STI_E_DATA_LOSS) {
             return STI_OK;
         }
         if (rc != STI_OK) {
             return STI_E_IO;
+        }
+        if (!seglog_follows(&p->expected, header.base_offset, sti_batch_last_offset(&header))) {
+            return STI_OK;
         }
 
         p->prev = p->pos;
@@ -146,6 +152,7 @@ static bool is_corrupted(struct place *p, struct sti_log_walk *walk,
     uint64_t found;
     int rc = STI_OK;
 
+    /* A wrong length or offset in the previous batch makes an intact one look invalid. */
     if (p->prev < p->pos) {
         rc = sti_log_walk_prove(walk, p->prev, &header, NULL);
         if (rc == STI_E_DATA_LOSS) {
@@ -153,6 +160,7 @@ static bool is_corrupted(struct place *p, struct sti_log_walk *walk,
             p->expected = p->prev_base;
         } else if (rc != STI_OK || header.base_offset != p->prev_base ||
                    sti_batch_last_offset(&header) + 1 != p->expected) {
+            /* The disk does not confirm the header that led here. */
             return false;
         }
     }
@@ -169,10 +177,12 @@ static bool is_corrupted(struct place *p, struct sti_log_walk *walk,
     if (rc == STI_OK) {
         rc = sti_log_walk_prove(walk, p->pos, &header, NULL);
     }
-    if (rc != STI_E_DATA_LOSS && (rc != STI_OK || header.base_offset == p->expected)) {
+    bool invalid = rc == STI_E_DATA_LOSS || (rc == STI_OK && header.base_offset != p->expected);
+    if (!invalid) {
         return false;
     }
 
+    /* Without a later valid batch, the range reaches the end of the segment. */
     rc = sti_log_walk_find(walk, (uint64_t)p->pos + 1, p->expected, &found, &header, NULL);
     if (rc == STI_OK) {
         range->to_pos = (uint32_t)found;
@@ -236,9 +246,11 @@ void seglog_verify_schedule(struct sti_storage_partition *part, int64_t base_off
         part->verify_job = seglog_job_new(part->store, part, verify_run);
     }
 
-    if (part->verify_job != NULL && atomic_load(&part->verify_job->state) == SEGLOG_JOB_IDLE &&
-        !part->closing && !part->poisoned &&
-        (part->verify_us == 0 || now - part->verify_us >= PAUSE_US)) {
+    bool idle =
+        part->verify_job != NULL && atomic_load(&part->verify_job->state) == SEGLOG_JOB_IDLE;
+    bool may_start = idle && !part->closing && !part->poisoned;
+    bool too_soon = part->verify_us != 0 && now - part->verify_us < PAUSE_US;
+    if (may_start && !too_soon) {
         part->verify_base = base_offset;
         part->verify_serial = serial;
         part->verify_pos = pos;

@@ -24,11 +24,12 @@ static int check_range(const struct sti_storage_partition *part, int64_t offset,
 {
     STI_ASSERT_LOCKED(&part->mu);
 
-    return offset >= part->log_start && offset <= part->written_end
-               ? STI_OK
-               : sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
-                             "%s: offset %" PRId64 " is outside the log, %" PRId64 "..%" PRId64,
-                             part->name, offset, part->log_start, part->written_end);
+    if (offset < part->log_start || offset > part->written_end) {
+        return sti_err_set(err, STI_E_OFFSET_OUT_OF_RANGE,
+                           "%s: offset %" PRId64 " is outside the log, %" PRId64 "..%" PRId64,
+                           part->name, offset, part->log_start, part->written_end);
+    }
+    return STI_OK;
 }
 
 int seglog_read_bounds(struct sti_storage_partition *part, int64_t offset, int64_t *end_offset,
@@ -56,9 +57,9 @@ static int take_view(struct sti_storage_partition *part, int64_t offset, bool no
     }
 
     for (uint32_t i = 0; i < part->corruption_count; i++) {
-        const struct seglog_corruption *d = &part->corruption[i];
-        if (offset >= d->from_offset && offset < d->to_offset) {
-            seglog_corruption_text(part, d, err);
+        const struct seglog_corruption *known = &part->corruption[i];
+        if (offset >= known->from_offset && offset < known->to_offset) {
+            seglog_corruption_text(part, known, err);
             return STI_E_DATA_LOSS;
         }
     }
@@ -124,6 +125,7 @@ int seglog_view_open(struct sti_storage_partition *part, int64_t offset, bool no
             return STI_OK;
         }
 
+        /* Both the open and the verification may need the disk. */
         if (nowait) {
             seglog_file_unref(view->file);
             view->file = NULL;
@@ -143,8 +145,13 @@ int seglog_view_open(struct sti_storage_partition *part, int64_t offset, bool no
             view->file = NULL;
         }
 
-        if (rc != STI_E_NOT_FOUND || attempt == RETRIES) {
-            return rc == STI_E_NOT_FOUND ? STI_E_OFFSET_OUT_OF_RANGE : rc;
+        if (rc != STI_E_NOT_FOUND) {
+            return rc;
+        }
+
+        /* The segment was replaced or deleted meanwhile. Another one may have the offset now. */
+        if (attempt == RETRIES) {
+            return STI_E_OFFSET_OUT_OF_RANGE;
         }
     }
 }
@@ -159,16 +166,18 @@ uint32_t seglog_view_skip_corruption(struct sti_storage_partition *part,
 
     pthread_mutex_lock(&part->mu);
     for (uint32_t i = 0; i < part->corruption_count; i++) {
-        const struct seglog_corruption *d = &part->corruption[i];
-        if (d->base_offset == view->base_offset && pos >= d->from_pos && pos < d->to_pos) {
-            pos = d->to_pos;
+        const struct seglog_corruption *known = &part->corruption[i];
+        if (known->base_offset == view->base_offset && pos >= known->from_pos &&
+            pos < known->to_pos) {
+            pos = known->to_pos;
         }
     }
 
     for (uint32_t i = 0; i < part->corruption_count; i++) {
-        const struct seglog_corruption *d = &part->corruption[i];
-        if (d->base_offset == view->base_offset && d->from_pos >= pos && d->from_pos < *clip) {
-            *clip = d->from_pos;
+        const struct seglog_corruption *known = &part->corruption[i];
+        if (known->base_offset == view->base_offset && known->from_pos >= pos &&
+            known->from_pos < *clip) {
+            *clip = known->from_pos;
         }
     }
     pthread_mutex_unlock(&part->mu);
@@ -182,11 +191,13 @@ int seglog_view_floor(struct sti_storage_partition *part, struct seglog_view *vi
 {
     *rel_offset = *pos = 0;
     if (view->active) {
+        /* After a roll, the pending entries belong to another segment. */
         pthread_mutex_lock(&part->mu);
         bool same = seglog_segment_active(part)->serial == view->serial;
         bool found = same && seglog_index_floor_pending(&part->index, key, by_pos, rel_offset, pos);
 
         if (same) {
+            /* Entries may have moved to the file since the view was taken. */
             view->index_count = part->index.flushed;
         }
         pthread_mutex_unlock(&part->mu);
@@ -199,29 +210,35 @@ int seglog_view_floor(struct sti_storage_partition *part, struct seglog_view *vi
             return STI_E_WOULD_BLOCK;
         }
         (void)seglog_index_check(part, view->base_offset, view->serial, view->file, view->size,
-                                 false, &view->index_count, NULL);
+                                 /* rebuild */ false, &view->index_count, NULL);
     }
 
     if (view->index_count == 0) {
         return STI_OK;
     }
 
-    int fd = view->file->index_fd, own_fd = -1;
+    int fd = view->file->index_fd;
+    int own_fd = -1;
     if (fd < 0 && view->nowait) {
         return STI_E_WOULD_BLOCK;
     }
 
     if (fd < 0 && view->active && !view->keeps_index) {
+        /* A single lookup must not leave an active partition with a second descriptor. */
         fd = own_fd = seglog_part_file(part, view->base_offset, ".index", O_RDONLY);
     } else if (fd < 0) {
         fd = seglog_file_index(part, view->base_offset, view->serial, view->file);
     }
 
-    int rc = fd < 0 ? STI_E_IO
-                    : seglog_index_floor(fd, view->index_count, key, by_pos, view->nowait,
-                                         rel_offset, pos);
+    int rc;
+    if (fd < 0) {
+        rc = STI_E_IO;
+    } else {
+        rc = seglog_index_floor(fd, view->index_count, key, by_pos, view->nowait, rel_offset, pos);
+    }
     seglog_fd_close(own_fd);
 
+    /* An unreadable index only makes the search start at the beginning. */
     if (rc == STI_E_IO) {
         *rel_offset = *pos = 0;
     }
@@ -247,7 +264,7 @@ int seglog_view_index_start(struct sti_storage_partition *part, struct seglog_vi
     uint32_t rel;
     uint32_t key = (uint32_t)(offset - view->base_offset);
 
-    int rc = seglog_view_floor(part, view, key, false, &rel, pos);
+    int rc = seglog_view_floor(part, view, key, SEGLOG_BY_OFFSET, &rel, pos);
     if (rc == STI_OK && *pos > 0) {
         rc = seglog_view_check_entry(walk, view, rel, *pos, &valid);
     }
@@ -255,15 +272,16 @@ int seglog_view_index_start(struct sti_storage_partition *part, struct seglog_vi
         return rc;
     }
 
+    /* The entry is wrong. A rebuild needs the disk, and the active index belongs to the writer. */
     *pos = 0;
     if (view->active || view->nowait) {
         return STI_OK;
     }
 
-    (void)seglog_index_check(part, view->base_offset, view->serial, view->file, view->size, true,
-                             &view->index_count, NULL);
+    (void)seglog_index_check(part, view->base_offset, view->serial, view->file, view->size,
+                             /* rebuild */ true, &view->index_count, NULL);
 
-    rc = seglog_view_floor(part, view, key, false, &rel, pos);
+    rc = seglog_view_floor(part, view, key, SEGLOG_BY_OFFSET, &rel, pos);
     if (rc == STI_OK && *pos > 0) {
         rc = seglog_view_check_entry(walk, view, rel, *pos, &valid);
         if (!valid) {
@@ -294,7 +312,10 @@ static bool next_batch_follows(struct sti_log_walk *walk, const struct seglog_vi
     struct sti_batch_header next;
     int64_t after = sti_batch_last_offset(header) + 1;
     int rc = sti_log_walk_header(walk, pos + header->total_len, &next, NULL);
-    return rc == STI_E_END ? after == view->end_offset : rc == STI_OK && next.base_offset == after;
+    if (rc == STI_E_END) {
+        return after == view->end_offset;
+    }
+    return rc == STI_OK && next.base_offset == after;
 }
 
 /* Find the next batch at or after *pos that has a valid CRC, a base offset of at least `floor`, and
@@ -305,9 +326,11 @@ static int find_valid_batch(struct seglog_view *view, int64_t floor, uint32_t *p
 {
     struct sti_log_walk walk;
     uint8_t *buf = xmalloc(SEARCH_BUF);
-    uint64_t at = *pos, found = 0;
+    uint64_t at = *pos;
+    uint64_t found = 0;
     int rc;
 
+    /* A valid CRC is not enough: it does not cover the offset, and a record may contain a batch. */
     sti_log_walk_init(&walk, view_pread, view, buf, SEARCH_BUF, view->size);
     do {
         rc = sti_log_walk_find(&walk, at, floor, &found, header, err);
@@ -382,14 +405,16 @@ int seglog_iter_next(struct sti_storage_partition *part, struct seglog_view *vie
                      struct seglog_iter *s, int64_t offset, struct sti_batch_header *header,
                      struct sti_err *err)
 {
-    uint32_t clip, at = seglog_view_skip_corruption(part, view, s->pos, &clip);
+    uint32_t clip;
+    uint32_t at = seglog_view_skip_corruption(part, view, s->pos, &clip);
     if (at != s->pos) { /* a known corrupted range was skipped */
         s->pos = s->prev = at;
         s->expected = -1;
     }
 
     int rc = seglog_walk_header(&s->walk, s->pos, header, err);
-    if (rc != STI_E_DATA_LOSS && (rc != STI_OK || seglog_iter_follows(s, header))) {
+    bool invalid = rc == STI_E_DATA_LOSS || (rc == STI_OK && !seglog_iter_follows(s, header));
+    if (!invalid) {
         return rc;
     }
 
@@ -447,6 +472,8 @@ int seglog_view_locate(struct sti_storage_partition *part, struct seglog_view *v
         if (rc == STI_OK && sti_batch_last_offset(header) >= offset) {
             rc = confirm_batch(part, view, &s, offset, header, err);
         }
+
+        /* Compare again, because confirm_batch may have moved on to another batch. */
         if (rc != STI_OK || sti_batch_last_offset(header) >= offset) {
             break;
         }
@@ -455,10 +482,11 @@ int seglog_view_locate(struct sti_storage_partition *part, struct seglog_view *v
 
     *pos = s.pos;
     if (rc == STI_E_END || (rc == STI_OK && header->base_offset > offset)) {
+        /* The offset is in the view, but no batch has it. */
         seglog_verify_schedule(part, view->base_offset, view->serial, s.pos);
-        rc = seglog_view_data_loss(
-            part, view, s.expected >= 0 && s.expected <= offset ? s.expected : offset,
-            rc == STI_OK ? header->base_offset : view->end_offset, s.pos, err);
+        int64_t from = s.expected >= 0 && s.expected <= offset ? s.expected : offset;
+        int64_t to = rc == STI_OK ? header->base_offset : view->end_offset;
+        rc = seglog_view_data_loss(part, view, from, to, s.pos, err);
     }
 
     return rc;

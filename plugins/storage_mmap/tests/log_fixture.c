@@ -62,7 +62,7 @@ static void empty_folder(const char *path)
 static void list_adopt(const struct fixture *fx, const char *topic, const char *boot_id)
 {
     struct sti_recovery_point point;
-    struct sti_log_segment rows[64];
+    struct sti_log_segment entries[64];
     char path[600], text[8192];
     size_t len, at;
 
@@ -74,9 +74,9 @@ static void list_adopt(const struct fixture *fx, const char *topic, const char *
     uint8_t *data = fixture_slurp(path, &len);
     data[len] = '\0';
     if (sti_recovery_point_parse((char *)data, len, &point, &at, NULL, NULL) == STI_OK) {
-        assert_true(point.segment_count <= sizeof rows / sizeof *rows);
+        assert_true(point.segment_count <= sizeof entries / sizeof *entries);
         for (uint32_t i = 0; i < point.segment_count; i++) {
-            assert_true(sti_recovery_segment_next((char *)data, &at, &rows[i]));
+            assert_true(sti_recovery_segment_next((char *)data, &at, &entries[i]));
         }
 
         memset(point.topic_id, topic[0], sizeof point.topic_id); /* as fixture_open gives them */
@@ -84,7 +84,7 @@ static void list_adopt(const struct fixture *fx, const char *topic, const char *
             (void)snprintf(point.boot_id, sizeof point.boot_id, "%s", boot_id);
         }
 
-        int n = sti_recovery_point_format(text, sizeof text, &point, rows);
+        int n = sti_recovery_point_format(text, sizeof text, &point, entries);
         assert_true(n > 0);
         fixture_spill(path, text, (size_t)n);
     }

@@ -256,7 +256,7 @@ int fixture_append_epoch(struct fixture *fx, struct sti_storage_partition *part,
 {
     size_t len = STI_BATCH_HEADER_LEN + payload;
     uint8_t *bytes = malloc(len * batches);
-    struct sti_append_batch *rows = calloc(batches, sizeof *rows);
+    struct sti_append_batch *entries = calloc(batches, sizeof *entries);
     struct sti_append_batch **ptrs = calloc(batches, sizeof(*ptrs));
     struct sti_slice *slices = calloc(batches, 2 * sizeof *slices);
     struct append_call call = {.op = {.struct_size = sizeof call.op,
@@ -266,7 +266,7 @@ int fixture_append_epoch(struct fixture *fx, struct sti_storage_partition *part,
                                       .flags = fx->append_flags}};
 
     assert_non_null(bytes);
-    assert_non_null(rows);
+    assert_non_null(entries);
     assert_non_null(ptrs);
     assert_non_null(slices);
 
@@ -277,21 +277,21 @@ int fixture_append_epoch(struct fixture *fx, struct sti_storage_partition *part,
         size_t half = STI_BATCH_PATCH_LEN + (len - STI_BATCH_PATCH_LEN) / 2;
         slices[2 * i] = sti_slice_borrow(data + STI_BATCH_PATCH_LEN, half - STI_BATCH_PATCH_LEN);
         slices[2 * i + 1] = sti_slice_borrow(data + half, len - half);
-        rows[i] = (struct sti_append_batch){.struct_size = sizeof *rows,
-                                            .slice_count = 2,
-                                            .slices = &slices[2 * i],
-                                            .len = len,
-                                            .base_offset = base,
-                                            .last_offset = base + count - 1,
-                                            .max_timestamp = timestamp + i,
-                                            .leader_epoch = epoch};
-        memcpy(rows[i].head, data, STI_BATCH_PATCH_LEN);
-        ptrs[i] = &rows[i];
+        entries[i] = (struct sti_append_batch){.struct_size = sizeof *entries,
+                                               .slice_count = 2,
+                                               .slices = &slices[2 * i],
+                                               .len = len,
+                                               .base_offset = base,
+                                               .last_offset = base + count - 1,
+                                               .max_timestamp = timestamp + i,
+                                               .leader_epoch = epoch};
+        memcpy(entries[i].head, data, STI_BATCH_PATCH_LEN);
+        ptrs[i] = &entries[i];
     }
 
     int rc = fx->api->append(part, &call.op);
     if (rc == STI_OK) {
-        assert_true(call.responded); /* both engines answer before they return */
+        assert_true(call.responded); /* both engines respond before they return */
         rc = call.status;
     } else {
         assert_false(call.responded);
@@ -306,7 +306,7 @@ int fixture_append_epoch(struct fixture *fx, struct sti_storage_partition *part,
 
     free(slices);
     free(ptrs);
-    free(rows);
+    free(entries);
     free(bytes);
     return rc;
 }
@@ -417,7 +417,7 @@ int64_t fixture_read_check(const struct fixture_read *read, int64_t offset)
 struct sync_call {
     struct sti_storage_sync op;
     pthread_mutex_t mu;
-    pthread_cond_t answered_cond;
+    pthread_cond_t responded_cond;
     bool responded;
     int status;
 };
@@ -430,7 +430,7 @@ static void sync_done(struct sti_storage_sync *op, int status, const struct sti_
     pthread_mutex_lock(&call->mu);
     call->responded = true;
     call->status = status;
-    pthread_cond_signal(&call->answered_cond);
+    pthread_cond_signal(&call->responded_cond);
     pthread_mutex_unlock(&call->mu);
 }
 
@@ -439,13 +439,13 @@ int fixture_sync(struct fixture *fx, struct sti_storage_partition *part, int64_t
     struct sync_call call = {.op = {.struct_size = sizeof call.op, .done = sync_done}};
 
     pthread_mutex_init(&call.mu, NULL);
-    pthread_cond_init(&call.answered_cond, NULL);
+    pthread_cond_init(&call.responded_cond, NULL);
 
     int rc = fx->api->sync(part, &call.op);
     if (rc == STI_OK) {
         pthread_mutex_lock(&call.mu);
         while (!call.responded) {
-            pthread_cond_wait(&call.answered_cond, &call.mu);
+            pthread_cond_wait(&call.responded_cond, &call.mu);
         }
         pthread_mutex_unlock(&call.mu);
         rc = call.status;
@@ -456,7 +456,7 @@ int fixture_sync(struct fixture *fx, struct sti_storage_partition *part, int64_t
     }
 
     pthread_mutex_destroy(&call.mu);
-    pthread_cond_destroy(&call.answered_cond);
+    pthread_cond_destroy(&call.responded_cond);
     return rc;
 }
 

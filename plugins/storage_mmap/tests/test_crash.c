@@ -331,7 +331,7 @@ static void in_recovery_at_every_point(void **state)
 }
 
 /* The cut that a hole asks for, over several segments, may itself be interrupted as often as it
- * likes: it never turns into damage. */
+ * likes: it never becomes corruption. */
 static void a_cut_after_a_reboot(void **state)
 {
     (void)state;

@@ -376,27 +376,27 @@ static void test_a_cut_is_synced_before_an_append(void **unused)
     (void)unused;
     static const struct {
         int32_t policy, epoch, syncs;
-    } rows[] = {{STI_FLUSH_ONROLL, 0, 1}, {STI_FLUSH_ONROLL, 1, 0}, {STI_FLUSH_COMMIT, 1, 1}};
+    } cases[] = {{STI_FLUSH_ONROLL, 0, 1}, {STI_FLUSH_ONROLL, 1, 0}, {STI_FLUSH_COMMIT, 1, 1}};
 
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
+    for (size_t i = 0; i < sizeof cases / sizeof cases[0]; i++) {
         struct sti_storage_partition *part = filled("t", BATCHES, NULL);
         struct sti_storage_settings settings = fx.settings;
         assert_int_equal(fixture_sync(&fx, part, NULL), STI_OK);
 
-        settings.flush_policy = rows[i].policy;
+        settings.flush_policy = cases[i].policy;
         assert_int_equal(fx.api->configure(part, &settings, NULL), STI_OK);
         faults.count = "flush.before_sync";
         faults.counted = 0;
         assert_int_equal(fx.api->truncate(part, 10, NULL), STI_OK);
         assert_int_equal(faults.counted, 0); /* nobody waits for the disk */
         assert_int_equal(
-            fixture_append_epoch(&fx, part, 10, 2, PAYLOAD, 9000, 1, rows[i].epoch, NULL), STI_OK);
+            fixture_append_epoch(&fx, part, 10, 2, PAYLOAD, 9000, 1, cases[i].epoch, NULL), STI_OK);
 
-        int own = rows[i].policy == STI_FLUSH_COMMIT; /* of the append itself */
-        assert_int_equal(faults.counted, rows[i].syncs + own);
+        int own = cases[i].policy == STI_FLUSH_COMMIT; /* of the append itself */
+        assert_int_equal(faults.counted, cases[i].syncs + own);
         assert_int_equal(
-            fixture_append_epoch(&fx, part, 12, 2, PAYLOAD, 9000, 1, rows[i].epoch, NULL), STI_OK);
-        assert_int_equal(faults.counted, rows[i].syncs + 2 * own); /* once */
+            fixture_append_epoch(&fx, part, 12, 2, PAYLOAD, 9000, 1, cases[i].epoch, NULL), STI_OK);
+        assert_int_equal(faults.counted, cases[i].syncs + 2 * own); /* once */
 
         close_part(part);
         assert_int_equal(fixture_remove(&fx, "t"), STI_OK);

@@ -679,11 +679,12 @@ static void test_truncation_interrupted(void **unused)
         const char *point;
         bool read; /* somebody reads the segment that is cut */
         int64_t least, most;
-    } rows[] = {{"truncate.after_copy", true, 240, 240}, {"truncate.before_unlink", true, 240, 240},
-                {"truncate.before_cut", true, 31, 239},  {"truncate.before_cut", false, 31, 239},
-                {"truncate.after_cut", true, 30, 30},    {"truncate.after_cut", false, 30, 30}};
+    } cases[] = {
+        {"truncate.after_copy", true, 240, 240}, {"truncate.before_unlink", true, 240, 240},
+        {"truncate.before_cut", true, 31, 239},  {"truncate.before_cut", false, 31, 239},
+        {"truncate.after_cut", true, 30, 30},    {"truncate.after_cut", false, 30, 30}};
 
-    for (size_t p = 0; p < sizeof rows / sizeof rows[0]; p++) {
+    for (size_t p = 0; p < sizeof cases / sizeof cases[0]; p++) {
         struct sti_storage_partition *part, *copy;
         struct sti_storage_state state = {.struct_size = sizeof state};
         struct fixture_read read;
@@ -697,24 +698,24 @@ static void test_truncation_interrupted(void **unused)
         test_host_settle(fx.th, NULL);
         assert_int_equal(fixture_read(&fx, part, 30, 32, 1, STI_READ_MEMORY, &read), STI_OK);
 
-        if (!rows[p].read) {
+        if (!cases[p].read) {
             fixture_read_release(&read);
         }
 
-        arm(rows[p].point, EIO, 0);
+        arm(cases[p].point, EIO, 0);
         assert_int_not_equal(fx.api->truncate(part, 30, NULL), STI_OK);
         sti_fault_set_hook(NULL);
         fixture_copy_folder(&fx, "t", "k");
 
         int rc = fixture_open(&fx, "k", 0, &copy, &state);
         assert_int_equal(rc, STI_OK);
-        assert_in_range(state.written_end, rows[p].least, rows[p].most);
+        assert_in_range(state.written_end, cases[p].least, cases[p].most);
         check_reads(copy, state.written_end);
         assert_int_equal(fixture_append(&fx, copy, state.written_end, 1, 10, 1, 1), STI_OK);
         check_reads(copy, state.written_end + 1);
         assert_int_equal(fx.api->close(copy, NULL), STI_OK);
 
-        if (rows[p].read) {
+        if (cases[p].read) {
             assert_int_equal(fixture_read_check(&read, 30), 32);
             fixture_read_release(&read);
         }
