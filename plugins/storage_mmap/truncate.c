@@ -233,7 +233,7 @@ static uint32_t position_before(struct sti_storage_partition *part,
     int rc = seglog_index_floor(file->index_fd, seg->index_count, key, SEGLOG_BY_OFFSET,
                                 SEGLOG_MAY_WAIT, &rel, &pos);
     if (rc != STI_OK) {
-        return pos;
+        return 0;
     }
 
     /* The index is only a hint, and a wrong position would truncate the wrong records. */
