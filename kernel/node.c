@@ -19,6 +19,7 @@
 #include "kernel/node_internal.h"
 #include "lib/base/cores.h"
 #include "lib/base/option_row.h"
+#include "lib/base/xalloc.h"
 #include "lib/datadir/clean_shutdown.h"
 #include "lib/datadir/plugin_marker.h"
 #include "lib/datadir/system_limits.h"
@@ -151,12 +152,11 @@ static void log_stages(const struct kernel_node *node)
 
 /* ---- open ---------------------------------------------------------------------------------- */
 
-/* The configuration is small and is allocated at the start. Without memory for it, the node aborts.
- */
+/* APR calls this when a pool cannot grow. The kernel's pools have only the configuration. */
 static int out_of_memory(int status)
 {
     (void)status;
-    abort();
+    xalloc_fail();
 }
 
 static int absolute(apr_pool_t *pool, const char *path, const char **out, struct sti_err *err)
@@ -230,8 +230,7 @@ int kernel_node_folder(const char *config_path, char **data_dir, int32_t *node_i
 
     if (status == STI_OK) {
         *node_id = (int32_t)((struct kernel_node_conf *)conf)->node_id;
-        *data_dir = strdup(path);
-        status = *data_dir != NULL ? STI_OK : sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
+        *data_dir = xstrdup(path);
     }
 
     apr_pool_destroy(pool);
@@ -359,13 +358,12 @@ int kernel_node_variables(const struct kernel_node *node, struct kernel_config *
 
 static int open_inner(struct kernel_node *node, struct sti_err *err)
 {
+    kernel_services_init(&node->services);
+
     struct kernel_config *config;
-    int status = kernel_services_init(&node->services, err);
-    if (status == STI_OK) {
-        status = kernel_config_read(node->pool, node->args.config_path, node->args.sets,
+    int status = kernel_config_read(node->pool, node->args.config_path, node->args.sets,
                                     node->args.set_count, node->builtin_names, node->root_keys,
                                     &config, err);
-    }
     if (status == STI_OK) {
         status = read_node_group(node, config, err);
     }
@@ -481,9 +479,6 @@ static int prepare(struct kernel_node *node, struct sti_err *err)
     }
 
     s->metrics = kernel_metrics_new((size_t)node->conf.metrics_max);
-    if (s->metrics == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "kernel: out of memory");
-    }
 
     int status = kernel_executor_new(&s->executor, (uint32_t)threads, err);
     if (status == STI_OK) {
@@ -499,9 +494,6 @@ static int prepare(struct kernel_node *node, struct sti_err *err)
     }
 
     s->audit = kernel_audit_new(&audit, s->executor, s->log);
-    if (s->audit == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "kernel: out of memory");
-    }
 
     kernel_strand_init(s->urgent_executor, &s->urgent);
     kernel_executor_measure(

@@ -11,6 +11,7 @@
 #include "kernel/config/option.h"
 #include "kernel/node_internal.h"
 #include "kernel/plugin/loader.h"
+#include "lib/base/xalloc.h"
 
 static json_t *version_text(unsigned major, unsigned minor)
 {
@@ -186,26 +187,21 @@ static void check_visit(void *arg, const struct kernel_plugin *plugin)
 
     if (check->json) {
         json_t *row = plugin_json(NULL, plugin);
-        check->text = json_dumps(row, JSON_INDENT(2));
+        check->text = xcheck(json_dumps(row, JSON_INDENT(2)));
         json_decref(row);
         return;
     }
 
-    FILE *out = open_memstream(&check->text, &size);
-    if (out != NULL) {
-        describe_text(plugin, out);
-        (void)fclose(out);
-    }
+    FILE *out = xcheck(open_memstream(&check->text, &size));
+    describe_text(plugin, out);
+    (void)fclose(out);
+    (void)xcheck(check->text);
 }
 
 int kernel_plugin_check(const char *path, bool json, char **text, struct sti_err *err)
 {
     struct check check = {.json = json};
     int status = with_plugin(path, check_visit, &check, err);
-    if (status == STI_OK && check.text == NULL) {
-        status = sti_err_set(err, STI_E_NO_MEMORY, "%s: out of memory", path);
-    }
-
     *text = check.text;
     return status;
 }

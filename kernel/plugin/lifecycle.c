@@ -17,6 +17,7 @@
 #include "kernel/services/log.h"
 #include "kernel/services/sockets.h"
 #include "lib/base/shutdown.h"
+#include "lib/base/xalloc.h"
 #include "streamit/storage.h"
 
 enum {
@@ -580,12 +581,8 @@ void kernel_lifecycle_retire(struct kernel_lifecycle *life, const struct kernel_
                              void *arg)
 {
     uint64_t now = kernel_clock_us(STI_CLOCK_MONOTONIC);
-    struct retirement *all = calloc(1, sizeof *all + list->count * sizeof *all->rows);
+    struct retirement *all = xcalloc(1, sizeof *all + list->count * sizeof *all->rows);
     bool joined = true;
-
-    if (all == NULL) {
-        return;
-    }
 
     *all = (struct retirement){.life = *life,
                                .drain_due_us = now + (uint64_t)deadline_ms * 750u,

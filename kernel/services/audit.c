@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "kernel/services/host.h"
+#include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 
 enum {
@@ -211,22 +212,20 @@ static struct entry *entry_new(struct kernel_audit *audit, const struct key *key
     uint64_t hash = hash_of(audit->seed, key->text, key->client_len);
     uint32_t client = (uint32_t)client_key_slot(usage->keys, CLIENTS, hash);
     uint32_t line_len = line_len_of(key);
-
-    struct entry *entry = has_room(audit, key->kind, client, line_len, room)
-                              ? calloc(1, sizeof *entry + key->len)
-                              : NULL;
-    if (entry != NULL) {
-        entry->hash = key->hash;
-        entry->client = client;
-        entry->len = key->len;
-        entry->line_len = line_len;
-        entry->kind = key->kind;
-        memcpy(entry->text, key->text, key->len);
-        usage->all++;
-        usage->clients[client]++;
-        usage->client_bytes[client] += line_len;
+    if (!has_room(audit, key->kind, client, line_len, room)) {
+        return NULL;
     }
 
+    struct entry *entry = xcalloc(1, sizeof *entry + key->len);
+    entry->hash = key->hash;
+    entry->client = client;
+    entry->len = key->len;
+    entry->line_len = line_len;
+    entry->kind = key->kind;
+    memcpy(entry->text, key->text, key->len);
+    usage->all++;
+    usage->clients[client]++;
+    usage->client_bytes[client] += line_len;
     return entry;
 }
 
@@ -484,7 +483,7 @@ static void file_rotate(struct kernel_audit *audit)
 
     char *old;
     if (asprintf(&old, "%s.old", conf->path) < 0) {
-        return;
+        xalloc_fail();
     }
     if (rename(conf->path, old) == 0) {
         kernel_log_event(
@@ -588,19 +587,17 @@ static void writer_run(struct sti_task *task)
 struct kernel_audit *kernel_audit_new(const struct kernel_audit_conf *conf,
                                       struct kernel_executor *executor, struct kernel_log *log)
 {
-    struct kernel_audit *audit = calloc(1, sizeof *audit);
-    if (audit != NULL) {
-        audit->timer.task.run = writer_run;
-        audit->conf = *conf;
-        audit->executor = executor;
-        audit->log = log;
-        kernel_host_random(NULL, &audit->seed, sizeof audit->seed);
-        pthread_mutex_init(&audit->timer_mu, NULL);
-        pthread_mutex_init(&audit->write_mu, NULL);
+    struct kernel_audit *audit = xcalloc(1, sizeof *audit);
+    audit->timer.task.run = writer_run;
+    audit->conf = *conf;
+    audit->executor = executor;
+    audit->log = log;
+    kernel_host_random(NULL, &audit->seed, sizeof audit->seed);
+    pthread_mutex_init(&audit->timer_mu, NULL);
+    pthread_mutex_init(&audit->write_mu, NULL);
 
-        for (size_t i = 0; i < SHARDS; i++) {
-            pthread_mutex_init(&audit->shards[i].mu, NULL);
-        }
+    for (size_t i = 0; i < SHARDS; i++) {
+        pthread_mutex_init(&audit->shards[i].mu, NULL);
     }
 
     return audit;

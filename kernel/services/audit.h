@@ -46,8 +46,7 @@ struct kernel_audit_stats {
     int error;        /* errno of the last write; 0: it succeeded */
 };
 
-/* Create an audit log. The file is not touched before the first event. @return NULL: out of memory
- */
+/* Create an audit log. The file is not touched before the first event. Never NULL. */
 struct kernel_audit *kernel_audit_new(const struct kernel_audit_conf *conf,
                                       struct kernel_executor *executor, struct kernel_log *log);
 /* Check that the file can be opened. A full disk is no error. @return STI_OK, STI_E_CONFIG */

@@ -11,6 +11,7 @@
 
 #include "lib/base/list.h"
 #include "lib/base/strand.h"
+#include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 
 enum {
@@ -235,17 +236,8 @@ static void *worker_main(void *arg)
 int kernel_executor_new(struct kernel_executor **out, uint32_t threads_max, struct sti_err *err)
 {
     *out = NULL;
-    struct kernel_executor *ex = calloc(1, sizeof *ex);
-    if (ex == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "executor: out of memory");
-    }
-
-    ex->threads = calloc(threads_max, sizeof *ex->threads);
-    if (ex->threads == NULL) {
-        free(ex);
-        return sti_err_set(err, STI_E_NO_MEMORY, "executor: out of memory");
-    }
-
+    struct kernel_executor *ex = xcalloc(1, sizeof *ex);
+    ex->threads = xcalloc(threads_max, sizeof *ex->threads);
     ex->threads_max = threads_max;
     pthread_mutex_init(&ex->mu, NULL);
     pthread_mutex_init(&ex->timer_mu, NULL);
@@ -300,12 +292,8 @@ int kernel_executor_for_disk(struct kernel_executor *ex, const char *instance,
     if (child == NULL) {
         return rc;
     }
-    child->disk = strdup(instance);
-    if (child->disk == NULL) {
-        kernel_executor_free(child);
-        return sti_err_set(err, STI_E_NO_MEMORY, "executor: out of memory");
-    }
 
+    child->disk = xstrdup(instance);
     kernel_executor_measure(child, ex->wait_us, ex->run_us);
     child->next = ex->next;
     ex->next = child;
@@ -615,9 +603,7 @@ static void *timer_main(void *arg)
     return NULL;
 }
 
-/* Make space for one more timer, by doubling the heap. Arming a timer cannot fail, so the process
- * aborts if memory runs out.
- * @locks ex->timer_mu held */
+/* Make space for one more timer, by doubling the heap. @locks ex->timer_mu held */
 static void heap_reserve(struct kernel_executor *ex)
 {
     STI_ASSERT_LOCKED(&ex->timer_mu);
@@ -626,12 +612,7 @@ static void heap_reserve(struct kernel_executor *ex)
     }
 
     size_t capacity = ex->heap_capacity == 0 ? 64 : ex->heap_capacity * 2;
-    struct sti_timer **heap = realloc(ex->heap, capacity * sizeof(*heap));
-    if (heap == NULL) {
-        abort();
-    }
-
-    ex->heap = heap;
+    ex->heap = xrealloc(ex->heap, capacity * sizeof *ex->heap);
     ex->heap_capacity = capacity;
 }
 

@@ -49,7 +49,7 @@ void kernel_executor_measure(struct kernel_executor *executor, struct sti_histog
 
 /* Create an executor and start its first thread.
  * @param threads_max  1 to 1024
- * @return STI_OK, STI_E_NO_MEMORY, STI_E_RESOURCE_EXHAUSTED */
+ * @return STI_OK, STI_E_RESOURCE_EXHAUSTED */
 int kernel_executor_new(struct kernel_executor **out, uint32_t threads_max, struct sti_err *err);
 /* Run the queued tasks, drop armed timers, and end the threads. Only its own tasks may still post.
  */

@@ -11,6 +11,7 @@
 #include "kernel/services/sockets.h"
 #include "lib/base/assert.h"
 #include "lib/base/escape.h"
+#include "lib/base/xalloc.h"
 #include "lib/datadir/system_limits.h"
 #include "streamit/auth.h"
 #include "streamit/peer.h"
@@ -448,10 +449,10 @@ static void host_health_visit(void *ctx,
 
     pthread_mutex_lock(&s->mu);
     size_t count = s->condition_count;
-    struct kernel_condition *copy = count == 0 ? NULL : malloc(count * sizeof *copy);
+    struct kernel_condition *copy = xmalloc(count * sizeof *copy);
 
     size_t shown = 0;
-    for (size_t i = 0; copy != NULL && i < count; i++) {
+    for (size_t i = 0; i < count; i++) {
         if (kernel_instance_is_shown(s->conditions[i].owner)) {
             copy[shown++] = s->conditions[i];
         }
@@ -461,11 +462,6 @@ static void host_health_visit(void *ctx,
     for (size_t i = 0; i < shown; i++) {
         visit(arg, copy[i].owner == NULL ? "kernel" : copy[i].owner->name, copy[i].name,
               copy[i].level, copy[i].detail);
-    }
-
-    if (copy == NULL && count > 0) {
-        visit(arg, "kernel", "memory", STI_HEALTH_DEGRADED,
-              "out of memory: the health conditions are unknown");
     }
 
     free(copy);
@@ -491,28 +487,20 @@ static int host_node_state(void *ctx)
 
 /* ---- the table ----------------------------------------------------------------------------- */
 
-int kernel_services_init(struct kernel_services *s, struct sti_err *err)
+void kernel_services_init(struct kernel_services *s)
 {
-    s->conditions = calloc(KERNEL_CONDITIONS_MAX, sizeof *s->conditions);
-    if (s->conditions == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "kernel: out of memory");
-    }
-
+    s->conditions = xcalloc(KERNEL_CONDITIONS_MAX, sizeof *s->conditions);
     pthread_mutex_init(&s->mu, NULL);
     pthread_mutex_init(&s->resources.mu, NULL);
     pthread_mutex_init(&s->resources.limits_mu, NULL);
-    return STI_OK;
 }
 
 void kernel_services_fini(struct kernel_services *s)
 {
-    if (s->conditions != NULL) {
-        pthread_mutex_destroy(&s->mu);
-        pthread_mutex_destroy(&s->resources.mu);
-        pthread_mutex_destroy(&s->resources.limits_mu);
-        free(s->conditions);
-        s->conditions = NULL;
-    }
+    pthread_mutex_destroy(&s->mu);
+    pthread_mutex_destroy(&s->resources.mu);
+    pthread_mutex_destroy(&s->resources.limits_mu);
+    free(s->conditions);
 }
 
 void kernel_host_fill(struct kernel_services *services, struct kernel_instance *instance)

@@ -55,8 +55,8 @@ struct kernel_services {
     size_t listener_count;
 };
 
-/* Initialize the mutexes and allocate the conditions. @return STI_OK, STI_E_NO_MEMORY */
-int kernel_services_init(struct kernel_services *services, struct sti_err *err);
+/* Initialize the mutexes and allocate the conditions. */
+void kernel_services_init(struct kernel_services *services);
 void kernel_services_fini(struct kernel_services *services);
 /* Implements host->random. `ctx` is not used. */
 void kernel_host_random(void *ctx, void *buf, size_t len);

@@ -25,6 +25,7 @@
 #include "lib/base/hash.h"
 #include "lib/base/secret.h"
 #include "lib/base/timespec.h"
+#include "lib/base/xalloc.h"
 #include "lib/limits/client_key.h"
 #include "streamit/auth.h"
 
@@ -187,16 +188,14 @@ static bool sink_close(struct kernel_log *log)
 
 struct kernel_log *kernel_log_new(int fd, int format, int level)
 {
-    struct kernel_log *log = calloc(1, sizeof *log);
-    if (log != NULL) {
-        pthread_cond_init(&log->relayed, NULL);
-        pthread_mutex_init(&log->mu, NULL);
-        log->format = format;
-        log->clock_us = kernel_clock_us;
-        atomic_init(&log->level, level);
-        atomic_init(&log->least, level);
-        sink_open(log, fd);
-    }
+    struct kernel_log *log = xcalloc(1, sizeof *log);
+    pthread_cond_init(&log->relayed, NULL);
+    pthread_mutex_init(&log->mu, NULL);
+    log->format = format;
+    log->clock_us = kernel_clock_us;
+    atomic_init(&log->level, level);
+    atomic_init(&log->least, level);
+    sink_open(log, fd);
     return log;
 }
 
@@ -602,17 +601,15 @@ static void emit(struct kernel_log *log, char *text)
 
     if (text != NULL) {
         size_t len = strlen(text);
-        char *line = malloc(len + 2);
-        if (line != NULL) {
-            line[0] = '\n'; /* ends the partly written line */
-            memcpy(line + 1, text, len);
-            line[len + 1] = '\n';
-            size_t skip = log->torn ? 0 : 1;
-            log->torn = false;
-            written = write_all(log, line + skip, len + 2 - skip);
-            through = written && (log->relay_from < 0 || relay_wait(log, len + 2 - skip));
-            free(line);
-        }
+        char *line = xmalloc(len + 2);
+        line[0] = '\n'; /* ends the partly written line */
+        memcpy(line + 1, text, len);
+        line[len + 1] = '\n';
+        size_t skip = log->torn ? 0 : 1;
+        log->torn = false;
+        written = write_all(log, line + skip, len + 2 - skip);
+        through = written && (log->relay_from < 0 || relay_wait(log, len + 2 - skip));
+        free(line);
     }
 
     log->stuck = !through;
@@ -625,7 +622,7 @@ static void emit(struct kernel_log *log, char *text)
 static void keep(struct kernel_log *log, json_t *line, const char *text)
 {
     char *kept = log->format != KERNEL_LOG_JSON ? render(line, KERNEL_LOG_JSON)
-                 : text != NULL                 ? strdup(text)
+                 : text != NULL                 ? xstrdup(text)
                                                 : NULL;
     if (kept != NULL) {
         pthread_mutex_lock(&log->mu);
@@ -646,14 +643,12 @@ void kernel_log_visit(struct kernel_log *log, uint64_t after,
     uint64_t end = log->recent_count,
              oldest = end > KERNEL_LOG_RECENT ? end - KERNEL_LOG_RECENT : 0;
     for (uint64_t n = after > oldest ? after : oldest; n < end; n++) {
-        lines[count++] = strdup(log->recent[n % KERNEL_LOG_RECENT]);
+        lines[count++] = xstrdup(log->recent[n % KERNEL_LOG_RECENT]);
     }
     pthread_mutex_unlock(&log->mu);
 
     for (size_t i = 0; i < count; i++) {
-        if (lines[i] != NULL) {
-            visit(arg, end - count + i + 1, lines[i]);
-        }
+        visit(arg, end - count + i + 1, lines[i]);
         free(lines[i]);
     }
 }

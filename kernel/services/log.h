@@ -55,7 +55,7 @@ struct kernel_log_stats {
     uint64_t written, dropped, suppressed;
 };
 
-/* Create a log that writes to `fd`, which the caller keeps open. @return NULL: out of memory */
+/* Create a log that writes to `fd`, which the caller keeps open. Never NULL. */
 struct kernel_log *kernel_log_new(int fd, int format, int level);
 void kernel_log_free(struct kernel_log *log);
 void kernel_log_level_set(struct kernel_log *log, int level);

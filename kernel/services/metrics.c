@@ -9,6 +9,7 @@
 
 #include "lib/base/assert.h"
 #include "lib/base/hash.h"
+#include "lib/base/xalloc.h"
 
 enum { BUCKETS = 1024, CACHE_LINE = 64, TEXT_MAX = 512, OWNERS = 3 };
 
@@ -51,13 +52,11 @@ struct kernel_metrics {
 
 struct kernel_metrics *kernel_metrics_new(size_t values_max)
 {
-    struct kernel_metrics *m = calloc(1, sizeof *m);
-    if (m != NULL) {
-        pthread_mutex_init(&m->mu, NULL);
-        pthread_mutex_init(&m->collect_mu, NULL);
-        pthread_cond_init(&m->collect_idle, NULL);
-        m->values_max = values_max;
-    }
+    struct kernel_metrics *m = xcalloc(1, sizeof *m);
+    pthread_mutex_init(&m->mu, NULL);
+    pthread_mutex_init(&m->collect_mu, NULL);
+    pthread_cond_init(&m->collect_idle, NULL);
+    m->values_max = values_max;
     return m;
 }
 
@@ -68,19 +67,15 @@ static void *cells_of(struct value *v)
 
 static void value_free(struct value *v)
 {
-    if (v != NULL) {
-        free(v->labels);
-        free(v);
-    }
+    free(v->labels);
+    free(v);
 }
 
 static void family_free(struct family *f)
 {
-    if (f != NULL) {
-        free(f->name);
-        free(f->help);
-        free(f);
-    }
+    free(f->name);
+    free(f->help);
+    free(f);
 }
 
 void kernel_metrics_free(struct kernel_metrics *m)
@@ -136,14 +131,11 @@ static struct family *family_get(struct kernel_metrics *m, int type, const char 
         }
     }
 
-    struct family *f = calloc(1, sizeof *f);
-    if (f == NULL || (f->name = strdup(name)) == NULL ||
-        (f->help = strdup(help == NULL ? "" : help)) == NULL) {
-        family_free(f);
-        return NULL;
-    }
-
+    struct family *f = xcalloc(1, sizeof *f);
+    f->name = xstrdup(name);
+    f->help = xstrdup(help == NULL ? "" : help);
     f->type = type;
+
     if (m->last == NULL) {
         atomic_store_explicit(&m->first, f, memory_order_release);
     } else {
@@ -164,21 +156,16 @@ static struct value *value_add(struct kernel_metrics *m, int type, const char *n
     }
 
     struct family *f = family_get(m, type, name, help);
-    size_t size = CACHE_LINE + (type == STI_METRIC_HISTOGRAM ? sizeof(struct sti_histogram)
-                                                             : sizeof(struct sti_metric));
-
-    struct value *v = f == NULL ? NULL : aligned_alloc(CACHE_LINE, size);
-    if (v == NULL) {
-        return NULL;
+    if (f == NULL) {
+        return NULL; /* the name exists with another type */
     }
 
+    bool is_histogram = type == STI_METRIC_HISTOGRAM;
+    size_t cells = is_histogram ? sizeof(struct sti_histogram) : sizeof(struct sti_metric);
+    size_t size = CACHE_LINE + cells;
+    struct value *v = xcheck(aligned_alloc(CACHE_LINE, size));
     memset(v, 0, size);
-    v->labels = strdup(labels);
-    if (v->labels == NULL) {
-        value_free(v);
-        return NULL;
-    }
-
+    v->labels = xstrdup(labels);
     v->family = f;
     v->hash_next = m->buckets[bucket];
     m->buckets[bucket] = v;

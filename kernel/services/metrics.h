@@ -15,7 +15,7 @@
 
 struct kernel_metrics;
 
-/* Create a registry. @return NULL: out of memory */
+/* Create a registry. Never NULL. */
 struct kernel_metrics *kernel_metrics_new(size_t values_max);
 void kernel_metrics_free(struct kernel_metrics *metrics);
 

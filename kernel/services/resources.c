@@ -1,6 +1,7 @@
 /* resources.c -- measures the resources of all plugins, and turns them into metrics and health
  * conditions. */
 #include "kernel/services/resources.h"
+#include "lib/base/xalloc.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -144,7 +145,7 @@ static void row_fill(struct row *row, struct sti_meter *resource)
     owner_copy(row->owner, usage->top_owner);
 }
 
-/* Measure all resources. The caller frees the rows. There are none if memory has run out. */
+/* Measure all resources. The caller frees the result. */
 static struct row *measure_all(struct kernel_resources *all, size_t *count)
 {
     size_t listed = 0;
@@ -154,10 +155,10 @@ static struct row *measure_all(struct kernel_resources *all, size_t *count)
         listed++;
     }
 
-    struct row *rows = calloc(listed + 1, sizeof *rows);
+    struct row *rows = xcalloc(listed, sizeof *rows);
     *count = 0;
 
-    for (struct sti_meter *r = all->first; rows != NULL && r != NULL; r = r->next) {
+    for (struct sti_meter *r = all->first; r != NULL; r = r->next) {
         if (kernel_instance_is_shown(r->owner)) {
             row_fill(&rows[(*count)++], r);
         }

@@ -9,6 +9,7 @@
 
 #include "kernel/services/host.h"
 #include "lib/base/listen.h"
+#include "lib/base/xalloc.h"
 
 struct kernel_socket {
     struct kernel_socket *next;
@@ -78,11 +79,7 @@ int kernel_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd
         return sti_err_set(err, STI_E_PRECONDITION, "listen: only allowed inside start");
     }
 
-    struct kernel_socket *own = calloc(1, sizeof *own);
-    if (own == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "listen: out of memory");
-    }
-
+    struct kernel_socket *own = xcalloc(1, sizeof *own);
     own->fd = -1;
     int status = listen_resolve(address, port, &own->wanted, err);
     if (status == STI_OK) {
