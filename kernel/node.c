@@ -110,7 +110,7 @@ const char *kernel_commit(void)
     return STREAMIT_COMMIT;
 }
 
-/* ---- what a start takes -------------------------------------------------------------------- */
+/* ---- duration of the start ----------------------------------------------------------------- */
 
 static struct kernel_stage_time stage_now(void)
 {
@@ -159,7 +159,7 @@ static int out_of_memory(int status)
     xalloc_fail();
 }
 
-static int absolute(apr_pool_t *pool, const char *path, const char **out, struct sti_err *err)
+static int absolute_path(apr_pool_t *pool, const char *path, const char **out, struct sti_err *err)
 {
     char here[PATH_MAX];
 
@@ -186,6 +186,8 @@ static int read_node_group(struct kernel_node *node, struct kernel_config *confi
     }
 
     node->conf = *(struct kernel_node_conf *)conf;
+
+    /* The option's range cannot express "0, or at least the minimum". */
     if (node->conf.memory_bytes_max != 0 && node->conf.memory_bytes_max < MEMORY_BYTES_MIN) {
         return sti_err_set(err, STI_E_CONFIG,
                            "node.memory_bytes_max: %" PRId64
@@ -193,46 +195,58 @@ static int read_node_group(struct kernel_node *node, struct kernel_config *confi
                            node->conf.memory_bytes_max);
     }
 
+    /* The levels of single components follow later, when their names can be checked. */
     kernel_log_level_set(node->args.log, node->conf.log_level);
-    status = absolute(node->pool, node->conf.data_dir, &node->data_dir, err);
-    if (status == STI_OK && node->conf.plugin_dir == NULL) {
-        status = kernel_loader_default_dir(node->pool, &node->plugin_dir, err);
-    } else if (status == STI_OK) {
-        status = absolute(node->pool, node->conf.plugin_dir, &node->plugin_dir, err);
+
+    status = absolute_path(node->pool, node->conf.data_dir, &node->data_dir, err);
+    if (status != STI_OK) {
+        return status;
     }
 
-    return status;
+    if (node->conf.plugin_dir == NULL) {
+        return kernel_loader_default_dir(node->pool, &node->plugin_dir, err);
+    }
+    return absolute_path(node->pool, node->conf.plugin_dir, &node->plugin_dir, err);
 }
 
 int kernel_node_folder(const char *config_path, char **data_dir, int32_t *node_id,
                        struct sti_err *err)
 {
-    static const char *const groups[] = {"broker", NULL}, *const roots[] = {"topics", NULL};
-    struct kernel_config *config;
-    apr_pool_t *pool;
-    void *conf = NULL;
-    const char *path;
+    /* No plugin is loaded here, so the broker's top-level names must be listed to be accepted. */
+    static const char *const groups[] = {"broker", NULL};
+    static const char *const roots[] = {"topics", NULL};
 
     *data_dir = NULL;
+    apr_pool_t *pool;
     if (apr_initialize() != APR_SUCCESS ||
         apr_pool_create_ex(&pool, NULL, out_of_memory, NULL) != APR_SUCCESS) {
         return sti_err_set(err, STI_E_NO_MEMORY, "out of memory");
     }
 
+    struct kernel_config *config;
     int status = kernel_config_read(pool, config_path, NULL, 0, groups, roots, &config, err);
-    if (status == STI_OK) {
-        status = kernel_config_section(config, pool, "node", "node", kernel_node_options,
-                                       sizeof(struct kernel_node_conf), &conf, err);
-    }
-    if (status == STI_OK) {
-        status = absolute(pool, ((struct kernel_node_conf *)conf)->data_dir, &path, err);
+    if (status != STI_OK) {
+        goto done;
     }
 
-    if (status == STI_OK) {
-        *node_id = (int32_t)((struct kernel_node_conf *)conf)->node_id;
-        *data_dir = xstrdup(path);
+    void *section = NULL;
+    status = kernel_config_section(config, pool, "node", "node", kernel_node_options,
+                                   sizeof(struct kernel_node_conf), &section, err);
+    if (status != STI_OK) {
+        goto done;
     }
 
+    const struct kernel_node_conf *conf = section;
+    const char *path;
+    status = absolute_path(pool, conf->data_dir, &path, err);
+    if (status != STI_OK) {
+        goto done;
+    }
+
+    *node_id = (int32_t)conf->node_id;
+    *data_dir = xstrdup(path);
+
+done:
     apr_pool_destroy(pool);
     apr_terminate();
     return status;
@@ -241,6 +255,7 @@ int kernel_node_folder(const char *config_path, char **data_dir, int32_t *node_i
 struct kernel_instance *kernel_instance_new(struct kernel_node *node, apr_pool_t *pool,
                                             const char *name, const char *section)
 {
+    /* The struct outlives the instance's own pool: other threads read it without a lock. */
     struct kernel_instance *item = apr_pcalloc(pool, sizeof *item);
 
     apr_pool_create(&item->pool, node->pool);
@@ -255,8 +270,9 @@ struct kernel_instance *kernel_instance_new(struct kernel_node *node, apr_pool_t
 static struct kernel_instance *add_instance(struct kernel_node *node, const char *name,
                                             const char *section)
 {
-    return node->registry->items[node->registry->count++] =
-               kernel_instance_new(node, node->pool, name, section);
+    struct kernel_instance *item = kernel_instance_new(node, node->pool, name, section);
+    node->registry->items[node->registry->count++] = item;
+    return item;
 }
 
 static int fill_section(struct kernel_config *config, struct kernel_instance *item,
@@ -275,9 +291,11 @@ static int load_builtins(struct kernel_node *node, struct kernel_config *config,
         struct kernel_instance *item = add_instance(node, name, name);
 
         int status = kernel_loader_builtin(item->pool, node->args.builtins[i], &item->plugin, err);
-        if (status == STI_OK) {
-            status = fill_section(config, item, err);
+        if (status != STI_OK) {
+            return status;
         }
+
+        status = fill_section(config, item, err);
         if (status != STI_OK) {
             return status;
         }
@@ -289,7 +307,8 @@ static int load_one(struct kernel_node *node, struct kernel_config *config, cons
                     struct sti_err *err)
 {
     const char *section = apr_pstrcat(node->pool, "plugins.", name, NULL);
-    const char *file, *where;
+    const char *file;
+    const char *where;
 
     int status = kernel_config_instance_file(config, node->pool, name, &file, &where, err);
     if (status != STI_OK) {
@@ -309,6 +328,8 @@ static int load_one(struct kernel_node *node, struct kernel_config *config, cons
         kernel_log_event(node->args.log, STI_LOG_WARN, "plugin_left_out",
                          "an optional plugin was refused and is not loaded",
                          STI_F_STR("instance", name), STI_F_STR("error", cause.msg));
+
+        /* A --set for this instance must not fail the start as unused. */
         kernel_config_skip(config, section);
         node->registry->count--;
         apr_pool_destroy(item->pool);
@@ -320,7 +341,8 @@ static int load_one(struct kernel_node *node, struct kernel_config *config, cons
 
 static int load_all(struct kernel_node *node, struct kernel_config *config, struct sti_err *err)
 {
-    size_t builtins = 0, count = kernel_config_instance_count(config);
+    size_t builtins = 0;
+    size_t count = kernel_config_instance_count(config);
     while (node->builtin_names[builtins] != NULL) {
         builtins++;
     }
@@ -332,28 +354,39 @@ static int load_all(struct kernel_node *node, struct kernel_config *config, stru
     }
 
     if (status == STI_OK) {
+        /* Only after all sections can we tell that a --set belongs to none. */
         status = kernel_config_finish(config, err);
     }
 
+    /* Retired options are reported also if the start fails. */
     for (int i = 0; kernel_config_warning(config, i) != NULL; i++) {
         kernel_log_event(node->args.log, STI_LOG_WARN | STI_LOG_EVERY, "option_retired",
                          kernel_config_warning(config, i));
     }
 
-    for (size_t i = 0; i < node->registry->count && status == STI_OK; i++) {
+    if (status != STI_OK) {
+        return status;
+    }
+
+    /* These checks compare instances with each other, so all must be loaded. */
+    for (size_t i = 0; i < node->registry->count; i++) {
         struct kernel_instance *item = node->registry->items[i];
         status = kernel_check_providers(node->registry, config, item->pool, item, item->conf, err);
+        if (status != STI_OK) {
+            return status;
+        }
     }
-    return status == STI_OK ? kernel_check_ports(node->registry, err) : status;
+    return kernel_check_ports(node->registry, err);
 }
 
 int kernel_node_variables(const struct kernel_node *node, struct kernel_config *config,
                           struct kernel_log *log, struct sti_err *err)
 {
     int32_t mode = node->conf.kafka_variables;
-    return mode == KERNEL_VARIABLES_IGNORE || node->args.kafka_variables == NULL
-               ? STI_OK
-               : node->args.kafka_variables(config, mode == KERNEL_VARIABLES_APPLY, log, err);
+    if (mode == KERNEL_VARIABLES_IGNORE || node->args.kafka_variables == NULL) {
+        return STI_OK;
+    }
+    return node->args.kafka_variables(config, mode == KERNEL_VARIABLES_APPLY, log, err);
 }
 
 static int open_inner(struct kernel_node *node, struct sti_err *err)
@@ -364,27 +397,35 @@ static int open_inner(struct kernel_node *node, struct sti_err *err)
     int status = kernel_config_read(node->pool, node->args.config_path, node->args.sets,
                                     node->args.set_count, node->builtin_names, node->root_keys,
                                     &config, err);
-    if (status == STI_OK) {
-        status = read_node_group(node, config, err);
+    if (status != STI_OK) {
+        return status;
     }
 
-    if (status == STI_OK) {
-        status = kernel_node_variables(node, config, node->args.log, err);
+    /* The group `node` comes first: it says where the plugins are, and whether Kafka's variables
+     * override their options. */
+    status = read_node_group(node, config, err);
+    if (status != STI_OK) {
+        return status;
     }
 
+    status = kernel_node_variables(node, config, node->args.log, err);
+    if (status != STI_OK) {
+        return status;
+    }
     stage_end(node, KERNEL_STAGE_CONFIG);
-    if (status == STI_OK) {
-        status = load_all(node, config, err);
-    }
-    if (status == STI_OK) {
-        status = kernel_log_levels_check(config, node->builtin_names, &node->conf, err);
+
+    status = load_all(node, config, err);
+    if (status != STI_OK) {
+        return status;
     }
 
-    if (status == STI_OK) {
-        kernel_log_levels_apply(node->args.log, &node->conf);
-        status = kernel_lifecycle_order(&node->life, node->pool, node->registry, err);
+    status = kernel_log_levels_check(config, node->builtin_names, &node->conf, err);
+    if (status != STI_OK) {
+        return status;
     }
+    kernel_log_levels_apply(node->args.log, &node->conf);
 
+    status = kernel_lifecycle_order(&node->life, node->pool, node->registry, err);
     stage_end(node, KERNEL_STAGE_LOAD);
     return status;
 }
@@ -435,11 +476,14 @@ int kernel_node_open(const struct kernel_node_args *args, struct kernel_node **o
 
     node->root_keys = find_roots(pool, args->builtins);
     node->services.log = args->log;
+
+    /* An empty registry lets kernel_node_free run after a failure at any step. */
     node->registry = kernel_registry_new(pool, 0);
     node->mapped = apr_hash_make(pool);
     node->life = (struct kernel_lifecycle){
         .log = args->log, .missed = args->missed, .missed_arg = args->missed_arg};
     pthread_mutex_init(&node->reloads.mu, NULL);
+
     node->services.node = (struct sti_node){.struct_size = sizeof(struct sti_node),
                                             .version = kernel_version(),
                                             .disk_id = node->identity.disk_id,
@@ -455,21 +499,25 @@ int kernel_node_open(const struct kernel_node_args *args, struct kernel_node **o
         return status;
     }
 
+    /* Plugins see these values as host->node. No instance has been created yet. */
     node->services.node.node_id = (int32_t)node->conf.node_id;
-    node->services.node.memory_bytes_max = node->conf.memory_bytes_max != 0
-                                               ? (uint64_t)node->conf.memory_bytes_max
-                                               : system_limits_memory() / 2;
+    node->services.node.memory_bytes_max = (uint64_t)node->conf.memory_bytes_max;
+    if (node->conf.memory_bytes_max == 0) {
+        node->services.node.memory_bytes_max = system_limits_memory() / 2;
+    }
     node->services.node.client_share_percent = (uint64_t)node->conf.client_share_percent;
     node->services.node.data_dir = node->data_dir;
     node->services.node.cluster = node->conf.cluster.items;
     node->services.node.cluster_count = (uint32_t)node->conf.cluster.count;
+
     *out = node;
     return STI_OK;
 }
 
 /* ---- check, start -------------------------------------------------------------------------- */
 
-static int prepare(struct kernel_node *node, struct sti_err *err)
+/* Create the services that instances use. After an error, kernel_node_free releases them. */
+static int services_create(struct kernel_node *node, struct sti_err *err)
 {
     struct kernel_services *s = &node->services;
     int64_t threads = node->conf.executor_threads;
@@ -481,9 +529,12 @@ static int prepare(struct kernel_node *node, struct sti_err *err)
     s->metrics = kernel_metrics_new((size_t)node->conf.metrics_max);
 
     int status = kernel_executor_new(&s->executor, (uint32_t)threads, err);
-    if (status == STI_OK) {
-        status = kernel_executor_new(&s->urgent_executor, 1, err);
+    if (status != STI_OK) {
+        return status;
     }
+
+    /* Urgent tasks have their own thread, because all others may be blocked on a disk. */
+    status = kernel_executor_new(&s->urgent_executor, 1, err);
     if (status != STI_OK) {
         return status;
     }
@@ -496,6 +547,7 @@ static int prepare(struct kernel_node *node, struct sti_err *err)
     s->audit = kernel_audit_new(&audit, s->executor, s->log);
 
     kernel_strand_init(s->urgent_executor, &s->urgent);
+
     kernel_executor_measure(
         s->executor,
         kernel_metrics_histogram(s->metrics, "streamit_executor_wait_seconds", NULL,
@@ -513,15 +565,19 @@ static int prepare(struct kernel_node *node, struct sti_err *err)
 
 int kernel_node_check(struct kernel_node *node, struct sti_err *err)
 {
-    int status = prepare(node, err);
-    if (status == STI_OK) {
-        status = kernel_lifecycle_create(&node->life, err);
+    int status = services_create(node, err);
+    if (status != STI_OK) {
+        return status;
     }
 
-    if (status == STI_OK) {
-        status = kernel_check_start(node, err);
-        kernel_lifecycle_destroy(&node->life);
+    /* Plugins check their options in `create`, so the check goes that far, but starts nothing. */
+    status = kernel_lifecycle_create(&node->life, err);
+    if (status != STI_OK) {
+        return status;
     }
+
+    status = kernel_check_start(node, err);
+    kernel_lifecycle_destroy(&node->life);
     return status;
 }
 
@@ -533,6 +589,7 @@ static void log_ready(struct kernel_node *node)
     struct kernel_log_pair pairs[KERNEL_LISTENERS_MAX];
     size_t count = 0;
 
+    /* An instance is one JSON key, so its addresses are joined with commas. */
     pthread_mutex_lock(&s->mu);
     for (size_t i = 0; i < s->listener_count; i++) {
         const struct kernel_listener *l = &s->listeners[i];
@@ -573,20 +630,27 @@ static int take_data_dir(struct kernel_node *node, struct sti_err *err)
 
     node->services.identity = &node->identity;
     node->services.node.last_end = clean_shutdown_read(node->data_dir);
+
+    /* A failed start puts these bytes back. */
     node->last_end_len = clean_shutdown_keep(node->data_dir, node->last_end);
     return STI_OK;
 }
 
-static void settle_run(struct sti_task *task)
+static void datadir_sync_run(struct sti_task *task)
 {
     struct kernel_datadir_sync *s = (struct kernel_datadir_sync *)(void *)task;
-    s->status = s->identity == NULL ? STI_OK : datadir_identity_sync(s->identity, &s->err);
-    (void)sem_post(&s->over);
+
+    s->status = STI_OK;
+    if (s->identity != NULL) {
+        s->status = datadir_identity_sync(s->identity, &s->err);
+    }
+    (void)sem_post(&s->step_done);
+
     clean_shutdown_running(s->data_dir);
-    (void)sem_post(&s->over);
+    (void)sem_post(&s->step_done);
 }
 
-static void await(sem_t *sem)
+static void semaphore_wait(sem_t *sem)
 {
     while (sem_wait(sem) != 0 && errno == EINTR) {
     }
@@ -604,25 +668,31 @@ static bool keeps_last_end(const struct kernel_node *node)
  * `last-end`, which only the stop waits for. */
 static void datadir_sync_begin(struct kernel_node *node)
 {
-    struct kernel_datadir_sync *s = &node->settling;
-    if ((node->identity.created != 0 || !keeps_last_end(node)) && sem_init(&s->over, 0, 0) == 0) {
-        s->task.run = settle_run;
-        s->identity = node->identity.created != 0 ? &node->identity : NULL;
-        s->data_dir = node->data_dir;
-        s->posted = true;
-        kernel_executor_post(node->services.executor, &s->task);
+    struct kernel_datadir_sync *s = &node->sync;
+    bool new_identity = node->identity.created != 0;
+    if (!new_identity && keeps_last_end(node)) {
+        return;
     }
+    if (sem_init(&s->step_done, 0, 0) != 0) {
+        return;
+    }
+
+    s->task.run = datadir_sync_run;
+    s->identity = new_identity ? &node->identity : NULL;
+    s->data_dir = node->data_dir;
+    s->posted = true;
+    kernel_executor_post(node->services.executor, &s->task);
 }
 
 /* Wait until the identity is durable. @return STI_OK, STI_E_IO */
 static int datadir_sync_wait(struct kernel_node *node, struct sti_err *err)
 {
-    struct kernel_datadir_sync *s = &node->settling;
+    struct kernel_datadir_sync *s = &node->sync;
     if (!s->posted) {
         return STI_OK;
     }
 
-    await(&s->over);
+    semaphore_wait(&s->step_done);
     if (s->status == STI_OK && s->identity != NULL) {
         kernel_log_event(node->args.log, STI_LOG_INFO, "identity_created",
                          "created an identity for the data folder",
@@ -638,10 +708,10 @@ static int datadir_sync_wait(struct kernel_node *node, struct sti_err *err)
 /* Wait until the background task no longer writes to `last-end`. */
 static void datadir_sync_join(struct kernel_node *node)
 {
-    if (node->settling.posted) {
-        await(&node->settling.over);
-        (void)sem_destroy(&node->settling.over);
-        node->settling.posted = false;
+    if (node->sync.posted) {
+        semaphore_wait(&node->sync.step_done);
+        (void)sem_destroy(&node->sync.step_done);
+        node->sync.posted = false;
     }
 }
 
@@ -661,37 +731,58 @@ void kernel_node_write_markers(struct kernel_node *node, apr_pool_t *scratch)
     }
 }
 
-static int start(struct kernel_node *node, struct sti_err *err)
+/* Lock the data folder, and check that the instances can run on it. */
+static int open_data_dir(struct kernel_node *node, struct sti_err *err)
 {
-    int status = prepare(node, err);
-    if (status == STI_OK) {
-        status = kernel_lifecycle_create(&node->life, err);
+    int status = take_data_dir(node, err);
+    if (status != STI_OK) {
+        return status;
     }
 
+    status = kernel_check_engines(node, err);
+    if (status != STI_OK) {
+        return status;
+    }
+
+    /* A node with an auth plugin must not serve without its audit log. */
+    for (size_t i = 0; i < node->registry->count; i++) {
+        if (kernel_registry_provides(node->registry->items[i], STI_AUTH_ID) == NULL) {
+            continue;
+        }
+
+        status = kernel_audit_check(node->services.audit, err);
+        if (status != STI_OK) {
+            return status;
+        }
+    }
+    return STI_OK;
+}
+
+static int start(struct kernel_node *node, struct sti_err *err)
+{
+    int status = services_create(node, err);
+    if (status != STI_OK) {
+        return status;
+    }
+
+    /* Create first: options that a plugin refuses then leave the data folder untouched. */
+    status = kernel_lifecycle_create(&node->life, err);
     stage_end(node, KERNEL_STAGE_CREATE);
     if (status != STI_OK) {
         return status;
     }
 
-    status = take_data_dir(node, err);
-    if (status == STI_OK) {
-        status = kernel_check_engines(node, err);
-    }
-
-    for (size_t i = 0; status == STI_OK && i < node->registry->count; i++) {
-        if (kernel_registry_provides(node->registry->items[i], STI_AUTH_ID) != NULL) {
-            status = kernel_audit_check(node->services.audit, err);
-        }
-    }
-
+    status = open_data_dir(node, err);
     if (status != STI_OK) {
         kernel_lifecycle_destroy(&node->life);
         return status;
     }
 
+    /* Syncs are slow, so they run while the instances start. */
     datadir_sync_begin(node);
     kernel_reloads_start(node);
     stage_end(node, KERNEL_STAGE_DATA_DIR);
+
     status = kernel_lifecycle_start(&node->life, err);
     stage_end(node, KERNEL_STAGE_START);
 
@@ -701,6 +792,7 @@ static int start(struct kernel_node *node, struct sti_err *err)
         return status;
     }
 
+    /* The node is not ready while a power failure could still take its identity. */
     status = datadir_sync_wait(node, err);
     stage_end(node, KERNEL_STAGE_SYNC);
 
@@ -709,6 +801,7 @@ static int start(struct kernel_node *node, struct sti_err *err)
         return status;
     }
 
+    /* The plugins have now stored how the last run ended, so the file may change. */
     if (keeps_last_end(node)) {
         clean_shutdown_running(node->data_dir);
     }
@@ -724,7 +817,8 @@ static int start(struct kernel_node *node, struct sti_err *err)
 int kernel_node_start(struct kernel_node *node, struct sti_err *err)
 {
     int status = start(node, err);
-    if (status != STI_OK && node->settling.posted) {
+    if (status != STI_OK && node->sync.posted) {
+        /* The next start must see how the last real run ended, not a crash of this one. */
         datadir_sync_join(node);
         clean_shutdown_restore(node->data_dir, node->last_end, node->last_end_len);
     }
@@ -743,6 +837,7 @@ int kernel_node_stop(struct kernel_node *node, struct sti_err *err)
                      "shutting down: new requests are refused",
                      STI_F_INT("deadline_ms", node->conf.drain_timeout_ms));
 
+    /* The audit log is flushed also after a failed stop, because nothing is freed then. */
     int status = kernel_lifecycle_stop(&node->life, (uint32_t)node->conf.drain_timeout_ms, err);
     kernel_audit_flush(node->services.audit);
 
@@ -756,9 +851,12 @@ int kernel_node_stop(struct kernel_node *node, struct sti_err *err)
     }
 
     kernel_lifecycle_destroy(&node->life);
+
+    /* Wait for the task of the start, or its "running" could overwrite the clean shutdown. */
     datadir_sync_join(node);
     clean_shutdown_stopped(node->data_dir);
     datadir_identity_close(&node->identity);
+
     atomic_store(&node->services.state, STI_NODE_STOPPED);
     kernel_log_event(node->args.log, STI_LOG_INFO, "stopped", "the node has stopped",
                      STI_F_UINT("us", kernel_clock_us(STI_CLOCK_MONOTONIC) - since));
@@ -783,6 +881,7 @@ void kernel_node_free(struct kernel_node *node)
         return;
     }
 
+    /* The threads end first: their last tasks use the audit log and the code of plugins. */
     kernel_executor_free(node->services.executor);
     kernel_executor_free(node->services.urgent_executor);
     kernel_audit_free(node->services.audit);
@@ -809,6 +908,7 @@ const char *kernel_node_address(struct kernel_node *node, const char *instance)
     struct kernel_services *s = &node->services;
     const char *address = "";
 
+    /* Go backwards, so that the address that was announced first wins. */
     pthread_mutex_lock(&s->mu);
     for (size_t i = s->listener_count; i-- > 0;) {
         const struct kernel_instance *owner = s->listeners[i].owner;
@@ -843,7 +943,10 @@ static void pulse_run(struct sti_task *task)
 bool kernel_node_responds(struct kernel_node *node)
 {
     struct kernel_pulse *pulse = &node->pulse;
-    if (pulse->task.run != NULL && !atomic_exchange(&pulse->ran, false)) {
+
+    /* A task that is still queued must not be posted again. */
+    bool was_posted = pulse->task.run != NULL;
+    if (was_posted && !atomic_exchange(&pulse->ran, false)) {
         return false;
     }
 

@@ -53,7 +53,7 @@ struct kernel_datadir_sync {
     struct sti_task task;              /* first */
     struct datadir_identity *identity; /* NULL: it is durable */
     const char *data_dir;
-    sem_t over;
+    sem_t step_done; /* posted twice: after the identity, and after `last-end` */
     bool posted;
     int status;
     struct sti_err err;
@@ -91,7 +91,7 @@ struct kernel_node {
     apr_hash_t *mapped; /* for kernel_loader_note */
     struct kernel_lifecycle life;
     struct datadir_identity identity;
-    struct kernel_datadir_sync settling;
+    struct kernel_datadir_sync sync;
     char last_end[CLEAN_SHUTDOWN_MAX]; /* the file `last-end` as this start found it */
     size_t last_end_len;
     struct kernel_pulse pulse;

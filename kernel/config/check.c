@@ -39,12 +39,20 @@ static struct providers providers_of(const struct kernel_registry *registry, apr
     struct providers found = {.names = "none"};
     for (size_t i = 0; i < registry->count; i++) {
         const struct kernel_instance *item = registry->items[i];
-        if (kernel_registry_provides(item, iface) != NULL) {
-            found.first = found.count == 0 ? item->name : found.first;
-            found.names = found.count++ == 0
-                              ? item->name
-                              : apr_pstrcat(pool, found.names, ", ", item->name, NULL);
-            found.has_wanted |= wanted != NULL && strcmp(item->name, wanted) == 0;
+        if (kernel_registry_provides(item, iface) == NULL) {
+            continue;
+        }
+
+        if (found.count == 0) {
+            found.first = item->name;
+            found.names = item->name;
+        } else {
+            found.names = apr_pstrcat(pool, found.names, ", ", item->name, NULL);
+        }
+        found.count++;
+
+        if (wanted != NULL && strcmp(item->name, wanted) == 0) {
+            found.has_wanted = true;
         }
     }
     return found;
@@ -60,15 +68,19 @@ static int check_named(const struct kernel_registry *registry, struct kernel_con
     const char *where = kernel_config_where(config, pool, item->section, opt->key);
 
     struct providers found = providers_of(registry, pool, opt->iface, *name);
-    if (*name == NULL || found.has_wanted || (where == NULL && found.count == 0)) {
+    if (*name == NULL || found.has_wanted) {
         return STI_OK;
     }
 
+    /* A name that the operator has written is never replaced. */
     if (where != NULL) {
         return sti_err_set(err, STI_E_CONFIG, "%s: no instance '%s' provides %s; this node has %s",
                            where, *name, opt->iface, found.names);
     }
 
+    if (found.count == 0) {
+        return STI_OK; /* the check of the requirements decides whether one is needed */
+    }
     if (found.count > 1) {
         return sti_err_set(err, STI_E_CONFIG,
                            "this node has no instance '%s': set %s.%s to one of %s", *name,
@@ -85,12 +97,21 @@ static int check_choice(const struct kernel_registry *registry, apr_pool_t *pool
                         struct sti_err *err)
 {
     const struct kernel_interface *known = kernel_interface_find(iface);
-    const struct sti_option *opt = kernel_registry_chooser(item, iface);
-    if (known == NULL || !known->single || (opt != NULL && *string_of(opt, conf) != NULL) ||
-        providers_of(registry, pool, iface, NULL).count < 2 ||
-        kernel_registry_provides(item, iface) != NULL) { /* a wrapper chooses by itself */
+    if (known == NULL || !known->single) {
         return STI_OK;
     }
+
+    const struct sti_option *opt = kernel_registry_chooser(item, iface);
+    bool is_chosen = opt != NULL && *string_of(opt, conf) != NULL;
+    if (is_chosen || providers_of(registry, pool, iface, NULL).count < 2) {
+        return STI_OK;
+    }
+
+    /* A wrapper provides the interface that it needs, and chooses by itself. */
+    if (kernel_registry_provides(item, iface) != NULL) {
+        return STI_OK;
+    }
+
     return kernel_registry_refuse_several(registry, item, iface, STI_E_CONFIG, err);
 }
 
@@ -101,10 +122,16 @@ int kernel_check_providers(const struct kernel_registry *registry, struct kernel
     const struct sti_plugin *desc = item->plugin.desc;
     int status = STI_OK;
     for (size_t i = 0; desc->options != NULL && desc->options[i] != NULL; i++) {
-        if (desc->options[i]->iface != NULL && desc->options[i]->type == STI_OPT_STRING) {
-            int found = check_named(registry, config, pool, item, desc->options[i], conf,
-                                    status == STI_OK ? err : NULL);
-            status = status == STI_OK ? found : status; /* later defaults are still replaced */
+        const struct sti_option *opt = desc->options[i];
+        if (opt->iface == NULL || opt->type != STI_OPT_STRING) {
+            continue;
+        }
+
+        if (status == STI_OK) {
+            status = check_named(registry, config, pool, item, opt, conf, err);
+        } else {
+            /* A reload may ignore the error, and then needs the later defaults replaced too. */
+            (void)check_named(registry, config, pool, item, opt, conf, NULL);
         }
     }
 
@@ -118,9 +145,13 @@ int kernel_check_providers(const struct kernel_registry *registry, struct kernel
 
 int kernel_check_logins(const struct kernel_registry *registry, struct sti_err *err)
 {
-    const struct kernel_instance *owner = NULL;
+    const struct kernel_instance *auth_instance = NULL;
     const struct sti_auth *auth = NULL;
-    uint32_t offers = 0, transports = 0, auths = 0;
+    uint32_t offers = 0;
+    uint32_t transports = 0;
+    uint32_t auths = 0;
+
+    /* An administrator may use any listener, so their ways to log in are added up. */
     for (size_t i = 0; i < registry->count; i++) {
         const struct kernel_instance *item = registry->items[i];
         if (item->state != KERNEL_CREATED && item->state != KERNEL_STARTED) {
@@ -137,60 +168,82 @@ int kernel_check_logins(const struct kernel_registry *registry, struct sti_err *
         const struct sti_auth *found = (const void *)kernel_registry_provides(item, STI_AUTH_ID);
         if (found != NULL && kernel_registry_chooser(item, STI_AUTH_ID) == NULL) { /* no wrapper */
             auth = found;
-            owner = item;
+            auth_instance = item;
             auths++;
         }
     }
 
-    if (transports == 0 || auths != 1 || (auth->iface.caps & STI_AUTH_MANAGED) == 0 ||
-        !STI_IFACE_HAS(auth, reachable)) {
+    if (transports == 0 || auths != 1) {
         return STI_OK;
     }
 
-    int status = auth->reachable(owner->self, offers, err);
-    return status == STI_OK ? status : sti_err_wrap(err, STI_E_CONFIG, "%s", owner->section);
+    /* Only a plugin that manages its users can tell who could log in. */
+    if ((auth->iface.caps & STI_AUTH_MANAGED) == 0 || !STI_IFACE_HAS(auth, reachable)) {
+        return STI_OK;
+    }
+
+    int status = auth->reachable(auth_instance->self, offers, err);
+    if (status != STI_OK) {
+        return sti_err_wrap(err, STI_E_CONFIG, "%s", auth_instance->section);
+    }
+    return STI_OK;
 }
 
 /* Where an instance listens, by its options `port`, and `host` or `address`. Port 0: unknown. */
-struct place {
+struct endpoint {
     const char *host;
     int64_t port;
 };
 
-static struct place place_of(const struct kernel_instance *item)
+static struct endpoint endpoint_of(const struct kernel_instance *item)
 {
-    struct place place = {.host = NULL};
-    const struct sti_option *const *opt = item->plugin.desc->options;
+    const struct endpoint unknown = {.host = ""};
 
-    bool listens =
-        !item->plugin.optional && (kernel_registry_provides(item, STI_TRANSPORT_ID) != NULL ||
-                                   kernel_registry_provides(item, STI_PEER_ID) != NULL ||
-                                   kernel_registry_provides(item, STI_METRICS_ID) != NULL);
-    for (; listens && opt != NULL && *opt != NULL; opt++) {
+    /* An optional plugin whose port is taken is left out, and does not fail the start. */
+    if (item->plugin.optional) {
+        return unknown;
+    }
+
+    /* In other plugins, `port` may be that of a server to connect to. */
+    bool listens = kernel_registry_provides(item, STI_TRANSPORT_ID) != NULL ||
+                   kernel_registry_provides(item, STI_PEER_ID) != NULL ||
+                   kernel_registry_provides(item, STI_METRICS_ID) != NULL;
+    if (!listens) {
+        return unknown;
+    }
+
+    struct endpoint endpoint = {.host = NULL};
+    const struct sti_option *const *opt = item->plugin.desc->options;
+    for (; opt != NULL && *opt != NULL; opt++) {
         const char *key = (*opt)->key;
         if ((*opt)->type == STI_OPT_INT && strcmp(key, "port") == 0) {
-            memcpy(&place.port, (const char *)item->conf + (*opt)->offset, sizeof place.port);
+            memcpy(&endpoint.port, (const char *)item->conf + (*opt)->offset, sizeof endpoint.port);
         } else if ((*opt)->type == STI_OPT_STRING &&
                    (strcmp(key, "host") == 0 || strcmp(key, "address") == 0)) {
-            place.host = *string_of(*opt, item->conf);
+            endpoint.host = *string_of(*opt, item->conf);
         }
     }
 
-    return place.host != NULL ? place : (struct place){.host = ""};
+    return endpoint.host != NULL ? endpoint : unknown;
 }
 
+/* True if a listener on `host` also takes the port on `other`, as a wildcard address does. */
 static bool covers(const char *host, const char *other)
 {
-    return strcmp(host, other) == 0 || strcmp(host, "::") == 0 ||
-           (strcmp(host, "0.0.0.0") == 0 && strchr(other, ':') == NULL);
+    if (strcmp(host, other) == 0 || strcmp(host, "::") == 0) {
+        return true;
+    }
+
+    bool other_is_ipv6 = strchr(other, ':') != NULL;
+    return strcmp(host, "0.0.0.0") == 0 && !other_is_ipv6;
 }
 
 int kernel_check_ports(const struct kernel_registry *registry, struct sti_err *err)
 {
     for (size_t i = 0; i < registry->count; i++) {
-        struct place one = place_of(registry->items[i]);
+        struct endpoint one = endpoint_of(registry->items[i]);
         for (size_t k = 0; one.port != 0 && k < i; k++) {
-            struct place other = place_of(registry->items[k]);
+            struct endpoint other = endpoint_of(registry->items[k]);
             if (one.port == other.port &&
                 (covers(one.host, other.host) || covers(other.host, one.host))) {
                 return sti_err_set(
@@ -207,15 +260,15 @@ int kernel_check_ports(const struct kernel_registry *registry, struct sti_err *e
 const struct plugin_marker **kernel_markers_of(const struct kernel_node *node, apr_pool_t *pool)
 {
     size_t count = node->registry->count;
-    const struct plugin_marker **engines = apr_pcalloc(pool, (count + 1) * sizeof *engines);
+    const struct plugin_marker **markers = apr_pcalloc(pool, (count + 1) * sizeof *markers);
 
     for (size_t i = 0; i < count; i++) {
         const struct kernel_instance *item = node->registry->items[i];
-        struct plugin_marker *engine = apr_pcalloc(pool, sizeof *engine);
-        *engine = (struct plugin_marker){.instance = item->name, .engine = item->plugin.desc->name};
-        engines[i] = engine;
+        struct plugin_marker *marker = apr_pcalloc(pool, sizeof *marker);
+        *marker = (struct plugin_marker){.instance = item->name, .engine = item->plugin.desc->name};
+        markers[i] = marker;
     }
-    return engines;
+    return markers;
 }
 
 int kernel_check_engines(const struct kernel_node *node, struct sti_err *err)
@@ -226,6 +279,7 @@ int kernel_check_engines(const struct kernel_node *node, struct sti_err *err)
 
 static int check_data_dir(const struct kernel_node *node, struct sti_err *err)
 {
+    /* With "/." the call also fails for a file, and for a folder that we may not enter. */
     if (access(apr_pstrcat(node->pool, node->data_dir, "/.", NULL), R_OK) != 0) {
         if (errno == EACCES) {
             kernel_log_event(node->args.log, STI_LOG_WARN, "data_dir_not_checked",
@@ -235,35 +289,56 @@ static int check_data_dir(const struct kernel_node *node, struct sti_err *err)
             return STI_OK;
         }
 
-        return errno == ENOENT ? STI_OK
-                               : sti_err_set(err, STI_E_IO, "data folder %s: %s", node->data_dir,
-                                             strerror(errno));
+        if (errno == ENOENT) {
+            return STI_OK; /* a start creates it */
+        }
+        return sti_err_set(err, STI_E_IO, "data folder %s: %s", node->data_dir, strerror(errno));
     }
 
     int status = datadir_identity_check(node->data_dir, (int32_t)node->conf.node_id, err);
-    return status == STI_OK ? kernel_check_engines(node, err) : status;
+    if (status != STI_OK) {
+        return status;
+    }
+    return kernel_check_engines(node, err);
 }
 
 /* A node with an auth plugin does not start without its audit log. */
 static int check_audit_folder(const struct kernel_node *node, struct sti_err *err)
 {
-    const char *path = node->conf.audit.path;
+    if (providers_of(node->registry, node->pool, STI_AUTH_ID, NULL).count == 0) {
+        return STI_OK;
+    }
 
-    path = path[0] == '/' ? path : apr_pstrcat(node->pool, node->data_dir, "/", path, NULL);
+    const char *path = node->conf.audit.path;
+    if (path[0] != '/') {
+        path = apr_pstrcat(node->pool, node->data_dir, "/", path, NULL);
+    }
+
+    /* A start creates the data folder and those above it. */
     const char *folder = dirname(apr_pstrdup(node->pool, path));
-    bool missing = providers_of(node->registry, node->pool, STI_AUTH_ID, NULL).count > 0 &&
-                   strncmp(node->data_dir, folder, strlen(folder)) != 0 && /* a start creates it */
-                   access(folder, F_OK) != 0 && errno != EACCES;
-    return missing ? sti_err_set(err, STI_E_CONFIG, "node.audit_log: cannot open %s: %s", path,
-                                 strerror(errno))
-                   : STI_OK;
+    if (strncmp(node->data_dir, folder, strlen(folder)) == 0) {
+        return STI_OK;
+    }
+
+    /* The node's user may have rights that the user of this check lacks. */
+    if (access(folder, F_OK) == 0 || errno == EACCES) {
+        return STI_OK;
+    }
+    return sti_err_set(err, STI_E_CONFIG, "node.audit_log: cannot open %s: %s", path,
+                       strerror(errno));
 }
 
 int kernel_check_start(const struct kernel_node *node, struct sti_err *err)
 {
     int status = check_data_dir(node, err);
-    if (status == STI_OK) {
-        status = check_audit_folder(node, err);
+    if (status != STI_OK) {
+        return status;
     }
-    return status == STI_OK ? kernel_check_logins(node->registry, err) : status;
+
+    status = check_audit_folder(node, err);
+    if (status != STI_OK) {
+        return status;
+    }
+
+    return kernel_check_logins(node->registry, err);
 }

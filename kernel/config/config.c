@@ -35,12 +35,15 @@ struct kernel_config {
     apr_array_header_t *warnings; /* of const char * */
 };
 
+enum { INSTANCE_NAME_MAX = 64 };
+
 static const char file_key[] = "file";
 static const char path_letters[] =
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-*.[]";
 
 /* ---- places and types ---------------------------------------------------------------------- */
 
+/* "FILE:LINE: PATH" of a setting, with which messages begin. */
 static const char *place(struct kernel_config *config, apr_pool_t *pool, const config_setting_t *at,
                          const char *path)
 {
@@ -59,13 +62,25 @@ static const char *found_text(apr_pool_t *pool, const struct sti_option *opt,
     case CONFIG_TYPE_GROUP:
         return "a group";
     case CONFIG_TYPE_INT:
-        return secret ? "an integer" : apr_psprintf(pool, "the integer %d", at->value.ival);
+        if (secret) {
+            return "an integer";
+        }
+        return apr_psprintf(pool, "the integer %d", at->value.ival);
     case CONFIG_TYPE_INT64:
-        return secret ? "an integer" : apr_psprintf(pool, "the integer %lld", at->value.llval);
+        if (secret) {
+            return "an integer";
+        }
+        return apr_psprintf(pool, "the integer %lld", at->value.llval);
     case CONFIG_TYPE_FLOAT:
-        return secret ? "a fraction" : apr_psprintf(pool, "the fraction %g", at->value.fval);
+        if (secret) {
+            return "a fraction";
+        }
+        return apr_psprintf(pool, "the fraction %g", at->value.fval);
     case CONFIG_TYPE_STRING:
-        return secret ? "a string" : apr_psprintf(pool, "the string '%s'", at->value.sval);
+        if (secret) {
+            return "a string";
+        }
+        return apr_psprintf(pool, "the string '%s'", at->value.sval);
     case CONFIG_TYPE_BOOL:
         return at->value.ival ? "true" : "false";
     default:
@@ -79,8 +94,11 @@ static int wrong_type(apr_pool_t *pool, const struct sti_option *opt, const char
     const char *expected = kernel_option_type_text(opt->type);
 
     for (size_t i = 0; opt->type == STI_OPT_ENUM && opt->choices[i] != NULL; i++) {
-        expected = i == 0 ? apr_psprintf(pool, "one of \"%s\"", opt->choices[i])
-                          : apr_psprintf(pool, "%s, \"%s\"", expected, opt->choices[i]);
+        if (i == 0) {
+            expected = apr_psprintf(pool, "one of \"%s\"", opt->choices[i]);
+        } else {
+            expected = apr_psprintf(pool, "%s, \"%s\"", expected, opt->choices[i]);
+        }
     }
 
     return sti_err_set(err, STI_E_CONFIG, "%s: expected %s, found %s", where, expected,
@@ -89,9 +107,10 @@ static int wrong_type(apr_pool_t *pool, const struct sti_option *opt, const char
 
 static int unknown_key(const char *where, const char *what, const char *meant, struct sti_err *err)
 {
-    return sti_err_set(err, STI_E_CONFIG, "%s: unknown %s%s%s%s", where, what,
-                       meant == NULL ? "" : "; did you mean '", meant == NULL ? "" : meant,
-                       meant == NULL ? "" : "'?");
+    if (meant == NULL) {
+        return sti_err_set(err, STI_E_CONFIG, "%s: unknown %s", where, what);
+    }
+    return sti_err_set(err, STI_E_CONFIG, "%s: unknown %s; did you mean '%s'?", where, what, meant);
 }
 
 /* ---- one group by its table ---------------------------------------------------------------- */
@@ -105,6 +124,8 @@ static int fill_strings(struct kernel_config *config, apr_pool_t *pool,
                         void *conf, struct sti_err *err)
 {
     const char *where = place(config, pool, at, path);
+
+    /* libconfig calls ( ... ) a list and [ ... ] an array. Both are accepted. */
     if (!config_setting_is_list(at) && !config_setting_is_array(at)) {
         return wrong_type(pool, opt, where, at, err);
     }
@@ -125,17 +146,17 @@ static int fill_strings(struct kernel_config *config, apr_pool_t *pool,
 }
 
 /* Fill the STI_OPT_PLACE options of one group of a list. */
-static void fill_places(const struct sti_option *const *table, const char *where, void *row)
+static void fill_places(const struct sti_option *const *table, const char *where, void *group)
 {
     for (; *table != NULL; table++) {
         if ((*table)->type == STI_OPT_PLACE) {
-            memcpy((char *)row + (*table)->offset, &where, sizeof where);
+            memcpy((char *)group + (*table)->offset, &where, sizeof where);
         }
     }
 }
 
-static int fill_rows(struct kernel_config *config, apr_pool_t *pool, const struct sti_option *opt,
-                     const char *path, config_setting_t *at, void *conf, struct sti_err *err)
+static int fill_groups(struct kernel_config *config, apr_pool_t *pool, const struct sti_option *opt,
+                       const char *path, config_setting_t *at, void *conf, struct sti_err *err)
 {
     const char *where = place(config, pool, at, path);
     if (!config_setting_is_list(at)) {
@@ -148,26 +169,27 @@ static int fill_rows(struct kernel_config *config, apr_pool_t *pool, const struc
                            where, count, opt->min, opt->max);
     }
 
-    const void **rows = apr_pcalloc(pool, (count + 1) * sizeof *rows);
+    const void **groups = apr_pcalloc(pool, (count + 1) * sizeof *groups);
     for (unsigned i = 0; i < count; i++) {
         config_setting_t *item = config_setting_get_elem(at, i);
-        const char *row_path = apr_psprintf(pool, "%s[%u]", path, i);
+        const char *group_path = apr_psprintf(pool, "%s[%u]", path, i);
 
         if (!config_setting_is_group(item)) {
-            return wrong_type(pool, opt, place(config, pool, item, row_path), item, err);
+            return wrong_type(pool, opt, place(config, pool, item, group_path), item, err);
         }
 
-        void *row = apr_pcalloc(pool, opt->nested_size);
-        fill_places(opt->nested, place(config, pool, item, row_path), row);
+        void *group = apr_pcalloc(pool, opt->nested_size);
+        fill_places(opt->nested, place(config, pool, item, group_path), group);
 
-        int status = fill_group(config, pool, row_path, item, opt->nested, false, row, err);
+        const bool has_file = false; /* only the section of an instance has that key */
+        int status = fill_group(config, pool, group_path, item, opt->nested, has_file, group, err);
         if (status != STI_OK) {
             return status;
         }
-        rows[i] = row;
+        groups[i] = group;
     }
 
-    struct sti_option_rows value = {.count = count, .rows = rows};
+    struct sti_option_rows value = {.count = count, .rows = groups};
     memcpy((char *)conf + opt->offset, &value, sizeof value);
     return STI_OK;
 }
@@ -176,6 +198,8 @@ static int fill_int(struct kernel_config *config, apr_pool_t *pool, const struct
                     const char *path, config_setting_t *at, void *conf, struct sti_err *err)
 {
     const char *where = place(config, pool, at, path);
+
+    /* A number with a unit, such as "8M", is a string for libconfig. */
     if (at->type == CONFIG_TYPE_STRING && opt->unit != NULL) {
         return kernel_option_store_number(opt, where, at->value.sval, conf, err);
     }
@@ -183,14 +207,16 @@ static int fill_int(struct kernel_config *config, apr_pool_t *pool, const struct
         return wrong_type(pool, opt, where, at, err);
     }
 
-    return kernel_option_store_int(
-        opt, where, at->type == CONFIG_TYPE_INT ? at->value.ival : at->value.llval, conf, err);
+    int64_t value = at->type == CONFIG_TYPE_INT ? at->value.ival : at->value.llval;
+    return kernel_option_store_int(opt, where, value, conf, err);
 }
 
 static int fill_value(struct kernel_config *config, apr_pool_t *pool, const struct sti_option *opt,
                       const char *path, config_setting_t *at, void *conf, struct sti_err *err)
 {
     const char *where = place(config, pool, at, path);
+
+    /* A reference to a variable or a file is a string, whatever the type of the option. */
     if (at->type == CONFIG_TYPE_STRING && kernel_option_is_scalar_reference(opt, at->value.sval)) {
         return kernel_option_store_text(pool, opt, where, at->value.sval, conf, err);
     }
@@ -217,7 +243,7 @@ static int fill_value(struct kernel_config *config, apr_pool_t *pool, const stru
     case STI_OPT_STRINGS:
         return fill_strings(config, pool, opt, path, at, conf, err);
     default:
-        return fill_rows(config, pool, opt, path, at, conf, err);
+        return fill_groups(config, pool, opt, path, at, conf, err);
     }
 }
 
@@ -237,28 +263,40 @@ static const struct sti_option *resolve_key(struct kernel_config *config,
                                             const struct sti_option *const *table, const char *key,
                                             const char *where, bool *removed)
 {
+    *removed = false;
     const struct sti_option *opt = find_option(table, key);
-    const struct kernel_retired *old =
-        opt == NULL ? kernel_retired_find(config->reader, key) : NULL;
-
-    *removed = old != NULL && old->successor == NULL;
-    if (old == NULL) {
+    if (opt != NULL) {
         return opt;
     }
 
+    /* The file of an earlier release must still start the node after an upgrade. */
+    const struct kernel_retired *old = kernel_retired_find(config->reader, key);
+    if (old == NULL) {
+        return NULL;
+    }
+
+    if (old->successor == NULL) {
+        APR_ARRAY_PUSH(config->warnings, const char *) = apr_psprintf(
+            config->pool, "%s has no effect: remove it, and see %s", where, old->instead);
+        *removed = true;
+        return NULL;
+    }
+
     APR_ARRAY_PUSH(config->warnings, const char *) =
-        *removed ? apr_psprintf(config->pool, "%s has no effect: remove it, and see %s", where,
-                                old->instead)
-                 : apr_psprintf(config->pool, "%s has a new name: write %s", where, old->successor);
-    return *removed ? NULL : find_option(table, old->successor);
+        apr_psprintf(config->pool, "%s has a new name: write %s", where, old->successor);
+    return find_option(table, old->successor);
 }
 
 static const char *suggest_option(const char *key, const struct sti_option *const *table,
                                   bool has_file)
 {
-    const char *meant = kernel_option_suggest_key(key, table);
     static const char *const file_words[] = {file_key, NULL};
-    return meant == NULL && has_file ? kernel_option_suggest(key, file_words) : meant;
+
+    const char *meant = kernel_option_suggest_key(key, table);
+    if (meant == NULL && has_file) {
+        meant = kernel_option_suggest(key, file_words);
+    }
+    return meant;
 }
 
 /* Apply the overrides of one section. @return STI_OK, STI_E_CONFIG */
@@ -280,7 +318,9 @@ static int apply_sets(struct kernel_config *config, apr_pool_t *pool, const char
         const struct sti_option *opt = resolve_key(config, table, key, where, &removed);
         set->used = true;
 
-        if (removed || (opt == NULL && has_file && strcmp(key, file_key) == 0)) {
+        /* `file` is in no table: kernel_config_instance_file has read it. */
+        bool is_file = opt == NULL && has_file && strcmp(key, file_key) == 0;
+        if (removed || is_file) {
             continue;
         }
 
@@ -317,61 +357,88 @@ static int fill_group(struct kernel_config *config, apr_pool_t *pool, const char
                       void *conf, struct sti_err *err)
 {
     int status = kernel_option_defaults(pool, table, path, conf, err);
+    if (status != STI_OK) {
+        return status;
+    }
+
+    /* A section that the file lacks is read like an empty one. */
     int count = group == NULL ? 0 : config_setting_length(group);
-    for (int i = 0; i < count && status == STI_OK; i++) {
+    for (int i = 0; i < count; i++) {
         config_setting_t *at = config_setting_get_elem(group, (unsigned)i);
         const char *at_path = apr_pstrcat(pool, path, ".", at->name, NULL);
         const char *where = place(config, pool, at, at_path);
+
         bool removed;
-
         const struct sti_option *opt = resolve_key(config, table, at->name, where, &removed);
-        if (opt != NULL && (opt->flags & STI_OPT_ROOT) != 0) {
-            status = sti_err_set(
-                err, STI_E_CONFIG,
-                "%s: '%s' belongs at the top level of the file, outside the groups: move it there",
-                where, at->name);
-        } else if (opt != NULL) {
-            status = fill_value(config, pool, opt, at_path, at, conf, err);
-        } else if (!removed && (!has_file || strcmp(at->name, file_key) != 0)) {
-            const char *what =
-                apr_psprintf(pool, "option '%s'%s", at->name,
-                             table == NULL || *table == NULL ? " (it takes no options)" : "");
-            status = unknown_key(where, what, suggest_option(at->name, table, has_file), err);
-        }
-    }
-
-    for (size_t i = 0; status == STI_OK && table != NULL && table[i] != NULL; i++) {
-        const struct sti_option *opt = table[i];
-        if ((opt->flags & STI_OPT_REQUIRED) == 0 || has_set(config, path, opt->key) ||
-            (group != NULL && config_setting_get_member(group, opt->key) != NULL)) {
+        bool is_file = opt == NULL && has_file && strcmp(at->name, file_key) == 0;
+        if (removed || is_file) {
             continue;
         }
 
-        const char *where = group == NULL ? apr_psprintf(pool, "%s: %s", config->path, path)
-                                          : place(config, pool, group, path);
+        if (opt == NULL) {
+            const char *hint = table == NULL || *table == NULL ? " (it takes no options)" : "";
+            const char *what = apr_psprintf(pool, "option '%s'%s", at->name, hint);
+            return unknown_key(where, what, suggest_option(at->name, table, has_file), err);
+        }
+        if ((opt->flags & STI_OPT_ROOT) != 0) {
+            return sti_err_set(
+                err, STI_E_CONFIG,
+                "%s: '%s' belongs at the top level of the file, outside the groups: move it there",
+                where, at->name);
+        }
+
+        status = fill_value(config, pool, opt, at_path, at, conf, err);
+        if (status != STI_OK) {
+            return status;
+        }
+    }
+
+    /* A required option may also come from a --set, which is applied later. */
+    for (size_t i = 0; table != NULL && table[i] != NULL; i++) {
+        const struct sti_option *opt = table[i];
+        if ((opt->flags & STI_OPT_REQUIRED) == 0 || has_set(config, path, opt->key)) {
+            continue;
+        }
+        if (group != NULL && config_setting_get_member(group, opt->key) != NULL) {
+            continue;
+        }
+
+        const char *where;
+        if (group != NULL) {
+            where = place(config, pool, group, path);
+        } else {
+            where = apr_psprintf(pool, "%s: %s", config->path, path);
+        }
         return sti_err_set(err, STI_E_CONFIG, "%s: missing option '%s': expected %s, found nothing",
                            where, opt->key, kernel_option_type_text(opt->type));
     }
 
-    return status;
+    return STI_OK;
 }
 
 /* Read the top-level options of a built-in plugin. */
 static int fill_roots(struct kernel_config *config, apr_pool_t *pool,
                       const struct sti_option *const *table, void *conf, struct sti_err *err)
 {
-    int status = STI_OK;
-    for (; status == STI_OK && table != NULL && *table != NULL; table++) {
+    config_setting_t *root = config_root_setting(&config->cfg);
+
+    for (; table != NULL && *table != NULL; table++) {
         const struct sti_option *opt = *table;
-        config_setting_t *at =
-            (opt->flags & STI_OPT_ROOT) == 0
-                ? NULL
-                : config_setting_get_member(config_root_setting(&config->cfg), opt->key);
-        if (at != NULL) {
-            status = fill_value(config, pool, opt, opt->key, at, conf, err);
+        if ((opt->flags & STI_OPT_ROOT) == 0) {
+            continue;
+        }
+
+        config_setting_t *at = config_setting_get_member(root, opt->key);
+        if (at == NULL) {
+            continue;
+        }
+
+        int status = fill_value(config, pool, opt, opt->key, at, conf, err);
+        if (status != STI_OK) {
+            return status;
         }
     }
-    return status;
+    return STI_OK;
 }
 
 /* ---- the whole file ------------------------------------------------------------------------ */
@@ -408,9 +475,11 @@ static size_t word_count(const char *const *words)
     return count;
 }
 
+/* The names that may stand at the top level of the file, NULL-terminated. */
 static const char **top_words(const struct kernel_config *config)
 {
-    size_t count = word_count(config->builtins), root_count = word_count(config->roots);
+    size_t count = word_count(config->builtins);
+    size_t root_count = word_count(config->roots);
     const char **words = apr_pcalloc(config->pool, (count + root_count + 3) * sizeof *words);
 
     words[0] = "node";
@@ -467,9 +536,16 @@ static int check_top(struct kernel_config *config, struct sti_err *err)
             return sti_err_set(err, STI_E_CONFIG, "%s: expected a group, found %s", where,
                                found_text(config->pool, NULL, at));
         }
-        if (is_word(at->name, words) || strlen(at->name) > 64) {
-            return sti_err_set(err, STI_E_CONFIG, "%s: the name is %s: rename the instance", where,
-                               is_word(at->name, words) ? "taken" : "longer than 64 bytes");
+
+        /* Built-in plugins are instances too, and instances are found by name. */
+        if (is_word(at->name, words)) {
+            return sti_err_set(err, STI_E_CONFIG, "%s: the name is taken: rename the instance",
+                               where);
+        }
+        if (strlen(at->name) > INSTANCE_NAME_MAX) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "%s: the name is longer than %d bytes: rename the instance", where,
+                               INSTANCE_NAME_MAX);
         }
     }
 
@@ -499,10 +575,12 @@ int kernel_config_read(apr_pool_t *pool, const char *path, const char *const *se
         return status;
     }
 
+    /* libconfig allocates outside the pool, so its tree is freed by a cleanup. */
     config_init(&config->cfg);
     apr_pool_cleanup_register(pool, &config->cfg, destroy_cfg, apr_pool_cleanup_null);
 
     if (config_read_string(&config->cfg, config->text.text) != CONFIG_TRUE) {
+        /* libconfig counts the lines of the text in which each @include is expanded. */
         struct kernel_config_line origin =
             kernel_config_text_origin(&config->text, (unsigned)config_error_line(&config->cfg));
         return sti_err_set(err, STI_E_CONFIG, "%s:%u: %s", origin.file, origin.line,
@@ -510,14 +588,17 @@ int kernel_config_read(apr_pool_t *pool, const char *path, const char *const *se
     }
 
     status = check_top(config, err);
-    if (status == STI_OK) {
-        status = parse_sets(config, sets, set_count, err);
-    }
-    if (status == STI_OK) {
-        *out = config;
+    if (status != STI_OK) {
+        return status;
     }
 
-    return status;
+    status = parse_sets(config, sets, set_count, err);
+    if (status != STI_OK) {
+        return status;
+    }
+
+    *out = config;
+    return STI_OK;
 }
 
 size_t kernel_config_instance_count(const struct kernel_config *config)
@@ -540,16 +621,18 @@ int kernel_config_instance_file(struct kernel_config *config, apr_pool_t *pool,
     const char *file_path = apr_pstrcat(pool, path, ".", file_key, NULL);
 
     *file = apr_pstrcat(pool, instance, ".so", NULL);
-    *where = place(config, pool, at == NULL ? group : at, at == NULL ? path : file_path);
-
-    if (at != NULL && at->type != CONFIG_TYPE_STRING) {
-        return sti_err_set(err, STI_E_CONFIG, "%s: expected a string, found %s", *where,
-                           found_text(pool, NULL, at));
-    }
-    if (at != NULL) {
+    if (at == NULL) {
+        *where = place(config, pool, group, path);
+    } else {
+        *where = place(config, pool, at, file_path);
+        if (at->type != CONFIG_TYPE_STRING) {
+            return sti_err_set(err, STI_E_CONFIG, "%s: expected a string, found %s", *where,
+                               found_text(pool, NULL, at));
+        }
         *file = apr_pstrdup(pool, at->value.sval);
     }
 
+    /* As for options, the last --set wins. */
     for (size_t i = 0; i < config->set_count; i++) {
         if (strcmp(config->sets[i].path, file_path) == 0) {
             *file = config->sets[i].value;
@@ -571,6 +654,7 @@ void kernel_config_override(struct kernel_config *config, const char *path, cons
     struct set *sets = apr_pcalloc(config->pool, (config->set_count + 1) * sizeof *sets);
     size_t at = config->override_count++;
 
+    /* Later entries win, so an override goes before every --set of the command line. */
     memcpy(sets, config->sets, at * sizeof *sets);
     memcpy(sets + at + 1, config->sets + at, (config->set_count - at) * sizeof *sets);
     sets[at] = (struct set){
@@ -607,17 +691,32 @@ int kernel_config_section(struct kernel_config *config, apr_pool_t *pool, const 
     }
 
     config->reader = plugin;
-    void *filled = table == NULL || *table == NULL ? NULL : apr_pcalloc(pool, conf_size);
-    int status = fill_group(config, pool, section, group, table, is_instance, filled, err);
-    if (status == STI_OK && !is_instance) {
-        status = fill_roots(config, pool, table, filled, err);
-    }
-    if (status == STI_OK) {
-        status = apply_sets(config, pool, section, table, is_instance, filled, err);
+    *conf = NULL;
+    void *filled = NULL;
+    if (table != NULL && *table != NULL) {
+        filled = apr_pcalloc(pool, conf_size);
     }
 
-    *conf = status == STI_OK ? filled : NULL;
-    return status;
+    int status = fill_group(config, pool, section, group, table, is_instance, filled, err);
+    if (status != STI_OK) {
+        return status;
+    }
+
+    if (!is_instance) {
+        status = fill_roots(config, pool, table, filled, err);
+        if (status != STI_OK) {
+            return status;
+        }
+    }
+
+    /* The overrides come last, so that they win over the file. */
+    status = apply_sets(config, pool, section, table, is_instance, filled, err);
+    if (status != STI_OK) {
+        return status;
+    }
+
+    *conf = filled;
+    return STI_OK;
 }
 
 const char *kernel_config_where(struct kernel_config *config, apr_pool_t *pool, const char *section,
@@ -656,6 +755,8 @@ int kernel_config_finish(struct kernel_config *config, struct sti_err *err)
             continue;
         }
 
+        /* No section has taken this override. The rest only finds the most helpful message. Every
+         * path has a dot: see parse_sets. */
         const char *where = set->where;
         char *head = apr_pstrdup(config->pool, set->path);
         char *dot = strchr(head, '.');
@@ -672,6 +773,7 @@ int kernel_config_finish(struct kernel_config *config, struct sti_err *err)
             return unknown_key(where, what, kernel_option_suggest(head, top_words(config)), err);
         }
 
+        /* The path is plugins.NAME or plugins.NAME.OPTION. */
         char *end = strchr(dot + 1, '.');
         if (end != NULL) {
             *end = '\0';

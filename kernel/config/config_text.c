@@ -91,17 +91,18 @@ static int copy_to(struct builder *b, struct reader *r, const char *to)
         const char *newline = memchr(r->at, '\n', (size_t)(to - r->at));
         const char *stop = newline == NULL ? to : newline + 1;
         int status = put(b, r->at, (size_t)(stop - r->at));
+        if (status != STI_OK) {
+            return status;
+        }
 
         r->at = stop;
         r->line_start = newline != NULL;
-
-        if (status == STI_OK && newline != NULL) {
+        if (newline != NULL) {
             r->line++;
             status = mark_line(b, r);
-        }
-
-        if (status != STI_OK) {
-            return status;
+            if (status != STI_OK) {
+                return status;
+            }
         }
     }
 
@@ -112,7 +113,10 @@ static const char *end_of_string(const struct reader *r)
 {
     const char *p = r->at + 1;
     while (p < r->end && *p != '"') {
-        p += *p == '\\' && p + 1 < r->end ? 2 : 1;
+        if (*p == '\\' && p + 1 < r->end) {
+            p++; /* an escaped quote does not end the string */
+        }
+        p++;
     }
     return p < r->end ? p + 1 : r->end;
 }
@@ -138,12 +142,27 @@ static bool is_name(char c)
     return isalnum((unsigned char)c) || c == '_' || c == '-' || c == '*';
 }
 
+/* Skip the rest of a number that is no plain integer, such as 1.5e-3 or 7L. */
+static const char *end_of_number(const struct reader *r, const char *p)
+{
+    for (; p < r->end; p++) {
+        bool is_sign = *p == '-' || *p == '+';
+        bool is_exponent_sign = is_sign && (p[-1] == 'e' || p[-1] == 'E');
+        if (!isalnum((unsigned char)*p) && *p != '.' && !is_exponent_sign) {
+            break;
+        }
+    }
+    return p;
+}
+
 /* Copy a number, and append L to an integer that does not fit into 32 bits. */
 static int copy_number(struct builder *b, struct reader *r)
 {
     const char *p = r->at;
+    if (*p == '-' || *p == '+') {
+        p++;
+    }
 
-    p += *p == '-' || *p == '+' ? 1 : 0;
     bool hex = p + 1 < r->end && p[0] == '0' && (p[1] == 'x' || p[1] == 'X');
     const char *digits = p + (hex ? 2 : 0);
 
@@ -152,15 +171,12 @@ static int copy_number(struct builder *b, struct reader *r)
         p++;
     }
 
-    bool integer = p > digits && (p == r->end || (!is_name(*p) && *p != '.'));
+    bool ends_here = p == r->end || (!is_name(*p) && *p != '.');
+    bool integer = p > digits && ends_here;
     char number[72];
     size_t len = (size_t)(p - r->at);
     if (!integer || len >= sizeof number) {
-        while (p < r->end && (isalnum((unsigned char)*p) || *p == '.' ||
-                              ((*p == '-' || *p == '+') && (p[-1] == 'e' || p[-1] == 'E')))) {
-            p++;
-        }
-        return copy_to(b, r, p);
+        return copy_to(b, r, end_of_number(r, p));
     }
 
     memcpy(number, r->at, len);
@@ -175,10 +191,15 @@ static int copy_number(struct builder *b, struct reader *r)
     }
 
     int status = copy_to(b, r, p);
-    if (status == STI_OK && (value > INT32_MAX || value < INT32_MIN)) {
-        status = put(b, "L", 1);
+    if (status != STI_OK) {
+        return status;
     }
-    return status;
+
+    /* Without the suffix, libconfig would silently truncate the value. */
+    if (value > INT32_MAX || value < INT32_MIN) {
+        return put(b, "L", 1);
+    }
+    return STI_OK;
 }
 
 static int read_file(struct builder *b, const char *path, const struct reader *from, int level);
@@ -191,19 +212,23 @@ static int copy_include(struct builder *b, struct reader *r, const char *word, i
         p++;
     }
 
-    const char *close =
-        p < r->end && *p == '"' ? memchr(p + 1, '"', (size_t)(r->end - p - 1)) : NULL;
+    const char *close = NULL;
+    if (p < r->end && *p == '"') {
+        close = memchr(p + 1, '"', (size_t)(r->end - p - 1));
+    }
     if (close == NULL || memchr(p, '\n', (size_t)(close - p)) != NULL) {
         return sti_err_set(b->err, STI_E_CONFIG, "%s:%u: @include: expected a file name in quotes",
                            r->file, r->line);
     }
 
+    /* A relative name starts at the folder of the including file. */
     char *name = apr_pstrndup(b->pool, p + 1, (apr_size_t)(close - p - 1));
     const char *slash = strrchr(r->file, '/');
     if (name[0] != '/' && slash != NULL) {
         name = apr_pstrcat(
             b->pool, apr_pstrndup(b->pool, r->file, (apr_size_t)(slash - r->file + 1)), name, NULL);
     }
+
     if (level + 1 >= LEVELS_MAX) {
         return sti_err_set(
             b->err, STI_E_CONFIG,
@@ -215,10 +240,16 @@ static int copy_include(struct builder *b, struct reader *r, const char *word, i
     r->line_start = false;
 
     int status = read_file(b, name, r, level + 1);
-    if (status == STI_OK) {
-        status = put(b, "\n", 1);
+    if (status != STI_OK) {
+        return status;
     }
-    return status == STI_OK ? mark_line(b, r) : status;
+
+    /* The included file may lack its last newline, and a line can have only one origin. */
+    status = put(b, "\n", 1);
+    if (status != STI_OK) {
+        return status;
+    }
+    return mark_line(b, r);
 }
 
 static const char *include_here(const struct reader *r)
@@ -227,15 +258,23 @@ static const char *include_here(const struct reader *r)
     while (p < r->end && (*p == ' ' || *p == '\t')) {
         p++;
     }
-    return (size_t)(r->end - p) > 8 && strncmp(p, "@include", 8) == 0 ? p : NULL;
+
+    size_t len = strlen("@include");
+    bool found = (size_t)(r->end - p) > len && strncmp(p, "@include", len) == 0;
+    return found ? p : NULL;
 }
 
 static int scan(struct builder *b, struct reader *r, int level)
 {
     int status = mark_line(b, r);
+
+    /* Strings, comments and names are copied whole, so that digits or an @include inside them stay
+     * as they are. */
     while (status == STI_OK && r->at < r->end) {
         const char *word = r->line_start ? include_here(r) : NULL;
-        char c = *r->at, next = r->at + 1 < r->end ? r->at[1] : '\0';
+        char c = *r->at;
+        char next = r->at + 1 < r->end ? r->at[1] : '\0';
+        bool is_sign = c == '-' || c == '+';
 
         if (word != NULL) {
             status = copy_include(b, r, word, level);
@@ -245,8 +284,7 @@ static int scan(struct builder *b, struct reader *r, int level)
             status = copy_to(b, r, end_of_line(r));
         } else if (c == '/' && next == '*') {
             status = copy_to(b, r, end_of_comment(r));
-        } else if (isdigit((unsigned char)c) ||
-                   ((c == '-' || c == '+') && isdigit((unsigned char)next))) {
+        } else if (isdigit((unsigned char)c) || (is_sign && isdigit((unsigned char)next))) {
             status = copy_number(b, r);
         } else if (isalpha((unsigned char)c) || c == '*') {
             const char *p = r->at;
@@ -262,35 +300,51 @@ static int scan(struct builder *b, struct reader *r, int level)
     return status;
 }
 
-/* Read a whole file. @return its bytes, which the caller frees; NULL with *status set */
-static char *read_bytes(struct builder *b, const char *path, const struct reader *from, size_t *len,
-                        int *status)
+/* Read a whole file. @return its bytes, which the caller frees; NULL with b->err set */
+static char *read_bytes(struct builder *b, const char *path, const struct reader *from, size_t *len)
 {
     char where[160] = "";
     if (from != NULL) {
         (void)snprintf(where, sizeof where, "%s:%u: @include: ", from->file, from->line);
     }
 
+    char *bytes = NULL;
+    const char *problem;
     FILE *file = fopen(path, "re");
-    char *bytes = file == NULL ? NULL : malloc(BYTES_MAX + 1);
-    *status = STI_E_CONFIG;
-
-    if (bytes == NULL) {
-        sti_err_set(b->err, STI_E_CONFIG, "%scannot read %s: %s", where, path, strerror(errno));
-    } else {
-        *len = fread(bytes, 1, BYTES_MAX + 1, file);
-        if (ferror(file) || *len > BYTES_MAX || memchr(bytes, '\0', *len) != NULL) {
-            sti_err_set(b->err, STI_E_CONFIG, "%scannot read %s: %s", where, path,
-                        ferror(file) ? strerror(errno) : "not a text file of at most 4 MB");
-            free(bytes);
-            bytes = NULL;
-        }
+    if (file == NULL) {
+        problem = strerror(errno);
+        goto fail;
     }
 
+    /* One byte more than the limit shows that a file is too long. */
+    bytes = malloc(BYTES_MAX + 1);
+    if (bytes == NULL) {
+        problem = strerror(errno);
+        goto fail;
+    }
+
+    *len = fread(bytes, 1, BYTES_MAX + 1, file);
+    if (ferror(file)) {
+        problem = strerror(errno);
+        goto fail;
+    }
+
+    /* libconfig would silently ignore everything after a zero byte. */
+    if (*len > BYTES_MAX || memchr(bytes, '\0', *len) != NULL) {
+        problem = "not a text file of at most 4 MB";
+        goto fail;
+    }
+
+    (void)fclose(file);
+    return bytes;
+
+fail:
+    sti_err_set(b->err, STI_E_CONFIG, "%scannot read %s: %s", where, path, problem);
+    free(bytes);
     if (file != NULL) {
         (void)fclose(file);
     }
-    return bytes;
+    return NULL;
 }
 
 static int read_file(struct builder *b, const char *path, const struct reader *from, int level)
@@ -300,11 +354,11 @@ static int read_file(struct builder *b, const char *path, const struct reader *f
     }
 
     size_t len = 0;
-    int status = STI_OK;
-    char *bytes = read_bytes(b, path, from, &len, &status);
+    char *bytes = read_bytes(b, path, from, &len);
     if (bytes == NULL) {
-        return status;
+        return STI_E_CONFIG;
     }
+
     if (b->line_count > 0) {
         b->line_count--; /* the included file starts on the line of the @include */
     }
@@ -314,7 +368,7 @@ static int read_file(struct builder *b, const char *path, const struct reader *f
                        .end = bytes + len,
                        .line = 1,
                        .line_start = true};
-    status = scan(b, &r, level);
+    int status = scan(b, &r, level);
     free(bytes);
     return status;
 }
@@ -325,17 +379,22 @@ int kernel_config_text_read(apr_pool_t *pool, const char *path, struct kernel_co
     *out = (struct kernel_config_text){0};
     struct builder b = {.pool = pool, .err = err};
     int status = read_file(&b, path, NULL, 0);
-    if (status == STI_OK) {
-        status = put(&b, "", 0);
+    if (status != STI_OK) {
+        goto done;
     }
 
-    if (status == STI_OK) {
-        out->text = apr_pmemdup(pool, b.text, b.len + 1);
-        out->len = b.len;
-        out->origin = apr_pmemdup(pool, b.origin, b.line_count * sizeof *b.origin);
-        out->line_count = b.line_count;
+    /* An empty file has not allocated any text yet. */
+    status = put(&b, "", 0);
+    if (status != STI_OK) {
+        goto done;
     }
 
+    out->text = apr_pmemdup(pool, b.text, b.len + 1);
+    out->len = b.len;
+    out->origin = apr_pmemdup(pool, b.origin, b.line_count * sizeof *b.origin);
+    out->line_count = b.line_count;
+
+done:
     free(b.text);
     free(b.origin);
     return status;

@@ -80,20 +80,28 @@ int kernel_option_store_int(const struct sti_option *opt, const char *where, int
                             void *conf, struct sti_err *err)
 {
     bool bounded = opt->min != 0 || opt->max != 0;
-    if (bounded && (value < opt->min || value > opt->max)) {
-        char is[UNITS_TEXT_MAX], least[UNITS_TEXT_MAX], most[UNITS_TEXT_MAX];
-        units_text(opt->unit, value, is);
-        units_text(opt->unit, opt->min, least);
-        units_text(opt->unit, opt->max, most);
-        return (opt->flags & STI_OPT_SECRET) != 0
-                   ? sti_err_set(err, STI_E_CONFIG, "%s: out of range", where)
-                   : sti_err_set(err, STI_E_CONFIG, "%s: %s is out of range: expected %s %s%s",
-                                 where, is, least, opt->max == INT64_MAX ? "or more" : "to ",
-                                 opt->max == INT64_MAX ? "" : most);
+    if (!bounded || (value >= opt->min && value <= opt->max)) {
+        memcpy(slot_of(opt, conf), &value, sizeof value);
+        return STI_OK;
     }
 
-    memcpy(slot_of(opt, conf), &value, sizeof value);
-    return STI_OK;
+    if ((opt->flags & STI_OPT_SECRET) != 0) {
+        return sti_err_set(err, STI_E_CONFIG, "%s: out of range", where);
+    }
+
+    char found[UNITS_TEXT_MAX];
+    char least[UNITS_TEXT_MAX];
+    char most[UNITS_TEXT_MAX];
+    units_text(opt->unit, value, found);
+    units_text(opt->unit, opt->min, least);
+    units_text(opt->unit, opt->max, most);
+
+    if (opt->max == INT64_MAX) {
+        return sti_err_set(err, STI_E_CONFIG, "%s: %s is out of range: expected %s or more", where,
+                           found, least);
+    }
+    return sti_err_set(err, STI_E_CONFIG, "%s: %s is out of range: expected %s to %s", where, found,
+                       least, most);
 }
 
 int kernel_option_store_number(const struct sti_option *opt, const char *where, const char *text,
@@ -125,6 +133,7 @@ int kernel_option_store_string(apr_pool_t *pool, const struct sti_option *opt, c
         return status;
     }
 
+    /* The limits apply to the value, not to a reference that names it. */
     int64_t len = (int64_t)strlen(value);
     if (opt->max > 0 && (len < opt->min || len > opt->max)) {
         return sti_err_set(err, STI_E_CONFIG,
@@ -147,15 +156,22 @@ int kernel_option_store_enum(const struct sti_option *opt, const char *where, co
             memcpy(slot_of(opt, conf), &i, sizeof i);
             return STI_OK;
         }
+
+        /* Collect the choices for the message, in case none matches. */
         int n =
             snprintf(list + used, sizeof list - used, "%s%s", i == 0 ? "" : ", ", opt->choices[i]);
-        used += n > 0 && (size_t)n < sizeof list - used ? (size_t)n : 0;
+        if (n > 0 && (size_t)n < sizeof list - used) {
+            used += (size_t)n;
+        }
     }
 
     const char *meant = kernel_option_suggest(word, opt->choices);
-    return sti_err_set(err, STI_E_CONFIG, "%s: expected one of %s, found '%s'%s%s%s", where, list,
-                       shown(opt, word), meant == NULL ? "" : "; did you mean '",
-                       meant == NULL ? "" : meant, meant == NULL ? "" : "'?");
+    if (meant == NULL) {
+        return sti_err_set(err, STI_E_CONFIG, "%s: expected one of %s, found '%s'", where, list,
+                           shown(opt, word));
+    }
+    return sti_err_set(err, STI_E_CONFIG, "%s: expected one of %s, found '%s'; did you mean '%s'?",
+                       where, list, shown(opt, word), meant);
 }
 
 int kernel_option_store_strings(apr_pool_t *pool, const struct sti_option *opt, const char *where,
@@ -201,8 +217,11 @@ static const char *trimmed(apr_pool_t *pool, const char *from, const char *to)
 
 static struct sti_option_strings split(apr_pool_t *pool, const char *text)
 {
-    const char *from = text, *end = text + strlen(text);
-    if (end - from >= 2 && ((*from == '[' && end[-1] == ']') || (*from == '(' && end[-1] == ')'))) {
+    const char *from = text;
+    const char *end = text + strlen(text);
+    bool in_brackets = end - from >= 2 && *from == '[' && end[-1] == ']';
+    bool in_parentheses = end - from >= 2 && *from == '(' && end[-1] == ')';
+    if (in_brackets || in_parentheses) {
         from++;
         end--;
     }
@@ -213,6 +232,8 @@ static struct sti_option_strings split(apr_pool_t *pool, const char *text)
         const char *comma = memchr(from, ',', (size_t)(end - from));
         const char *stop = comma == NULL ? end : comma;
         const char *item = trimmed(pool, from, stop);
+
+        /* An empty last item is none: "" is an empty list, and a comma may end a list. */
         if (*item != '\0' || comma != NULL) {
             items[out.count++] = item;
         }
@@ -224,8 +245,9 @@ static struct sti_option_strings split(apr_pool_t *pool, const char *text)
 
 bool kernel_option_is_scalar_reference(const struct sti_option *opt, const char *text)
 {
-    return (opt->type == STI_OPT_INT || opt->type == STI_OPT_BOOL || opt->type == STI_OPT_ENUM) &&
-           secret_is_reference(text);
+    bool is_scalar =
+        opt->type == STI_OPT_INT || opt->type == STI_OPT_BOOL || opt->type == STI_OPT_ENUM;
+    return is_scalar && secret_is_reference(text);
 }
 
 int kernel_option_store_text(apr_pool_t *pool, const struct sti_option *opt, const char *where,
@@ -234,19 +256,22 @@ int kernel_option_store_text(apr_pool_t *pool, const struct sti_option *opt, con
     /* A mistaken reference may lead to a password, so only a number is quoted. Such values are not
      * masked like strings: that would replace every "1" or "true" in the log. */
     struct sti_option hidden = *opt;
-
     hidden.flags |= STI_OPT_SECRET;
+
     if (kernel_option_is_scalar_reference(opt, text)) {
         const char *reference = text;
-        int64_t number;
-
         int status = secret_resolve(pool, &hidden, where, reference, &text, err);
         if (status != STI_OK) {
             return status;
         }
 
         where = apr_psprintf(pool, "%s (%.120s)", where, reference);
-        opt = opt->type == STI_OPT_INT && units_parse(opt->unit, text, &number) ? opt : &hidden;
+
+        int64_t number;
+        bool is_number = opt->type == STI_OPT_INT && units_parse(opt->unit, text, &number);
+        if (!is_number) {
+            opt = &hidden;
+        }
     }
 
     switch (opt->type) {
@@ -281,6 +306,7 @@ int kernel_option_defaults(apr_pool_t *pool, const struct sti_option *const *tab
             continue;
         }
 
+        /* A default may be written in quotes, as in the file. */
         const char *text = opt->def;
         if (opt->type == STI_OPT_STRING || opt->type == STI_OPT_ENUM) {
             text = trimmed(pool, text, text + strlen(text));
@@ -324,12 +350,16 @@ static size_t value_align(const struct sti_option *opt)
 
 static bool same_text(const char *a, const char *b)
 {
-    return a == b || (a != NULL && b != NULL && strcmp(a, b) == 0);
+    if (a == NULL || b == NULL) {
+        return a == b;
+    }
+    return strcmp(a, b) == 0;
 }
 
-static bool same_rows(const struct sti_option *opt, const void *slot_a, const void *slot_b)
+static bool same_groups(const struct sti_option *opt, const void *slot_a, const void *slot_b)
 {
-    struct sti_option_rows a, b;
+    struct sti_option_rows a;
+    struct sti_option_rows b;
 
     memcpy(&a, slot_a, sizeof a);
     memcpy(&b, slot_b, sizeof b);
@@ -339,8 +369,8 @@ static bool same_rows(const struct sti_option *opt, const void *slot_a, const vo
     }
 
     for (size_t i = 0; i < a.count; i++) {
-        for (const struct sti_option *const *row = opt->nested; *row != NULL; row++) {
-            if (!kernel_option_equal(*row, a.rows[i], b.rows[i])) {
+        for (const struct sti_option *const *nested = opt->nested; *nested != NULL; nested++) {
+            if (!kernel_option_equal(*nested, a.rows[i], b.rows[i])) {
                 return false;
             }
         }
@@ -351,29 +381,37 @@ static bool same_rows(const struct sti_option *opt, const void *slot_a, const vo
 
 bool kernel_option_equal(const struct sti_option *opt, const void *conf_a, const void *conf_b)
 {
-    const void *slot_a = slot_of_const(opt, conf_a), *slot_b = slot_of_const(opt, conf_b);
+    const void *slot_a = slot_of_const(opt, conf_a);
+    const void *slot_b = slot_of_const(opt, conf_b);
 
     if (opt->type == STI_OPT_STRING) {
-        const char *a, *b;
+        const char *a;
+        const char *b;
         memcpy(&a, slot_a, sizeof a);
         memcpy(&b, slot_b, sizeof b);
         return same_text(a, b);
     }
 
     if (opt->type == STI_OPT_STRINGS) {
-        struct sti_option_strings a, b;
+        struct sti_option_strings a;
+        struct sti_option_strings b;
         memcpy(&a, slot_a, sizeof a);
         memcpy(&b, slot_b, sizeof b);
 
-        bool same = a.count == b.count;
-        for (size_t i = 0; same && i < a.count; i++) {
-            same = same_text(a.items[i], b.items[i]);
+        if (a.count != b.count) {
+            return false;
         }
-        return same;
+
+        for (size_t i = 0; i < a.count; i++) {
+            if (!same_text(a.items[i], b.items[i])) {
+                return false;
+            }
+        }
+        return true;
     }
 
     if (opt->type == STI_OPT_TABLE) {
-        return same_rows(opt, slot_a, slot_b);
+        return same_groups(opt, slot_a, slot_b);
     }
     if (opt->type == STI_OPT_PLACE) {
         return true; /* a group that only moved in the file has not changed */
@@ -389,7 +427,7 @@ void kernel_option_copy(const struct sti_option *opt, void *to, const void *from
 
 /* ---- checking a table ---------------------------------------------------------------------- */
 
-static bool key_is_sound(const char *key)
+static bool key_is_valid(const char *key)
 {
     size_t len = key == NULL ? 0 : strnlen(key, KEY_MAX + 1);
     if (len == 0 || len > KEY_MAX || !islower((unsigned char)key[0])) {
@@ -404,7 +442,7 @@ static bool key_is_sound(const char *key)
     return true;
 }
 
-/* Check size, key and type of a row. These must be valid before any other field is read. */
+/* Check size, key and type of an option. These must be valid before any other field is read. */
 static int check_head(const struct sti_option *const *table, size_t index, struct sti_err *err)
 {
     const struct sti_option *opt = table[index];
@@ -415,7 +453,7 @@ static int check_head(const struct sti_option *const *table, size_t index, struc
                            "plugin",
                            index, opt->struct_size, sizeof *opt);
     }
-    if (!key_is_sound(opt->key)) {
+    if (!key_is_valid(opt->key)) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "option %zu: key '%.64s', expected 1 to 64 lower-case letters, digits "
                            "and '_': rename it",
@@ -442,6 +480,7 @@ static int check_head(const struct sti_option *const *table, size_t index, struc
 
 static int check_body(const struct sti_option *opt, uint64_t conf_size, struct sti_err *err)
 {
+    /* The kernel writes the value at this offset, so a wrong table would corrupt memory. */
     size_t size = value_size(opt);
     if (opt->offset > conf_size || size > conf_size - opt->offset) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
@@ -488,9 +527,28 @@ static int check_body(const struct sti_option *opt, uint64_t conf_size, struct s
     return STI_OK;
 }
 
+/* Check a default by storing it in a scratch struct. */
+static int check_default(apr_pool_t *scratch, const struct sti_option *opt, uint64_t conf_size,
+                         struct sti_err *err)
+{
+    const struct sti_option *const table[] = {opt, NULL};
+    const char *where = apr_psprintf(scratch, "option '%s': default", opt->key);
+    void *conf = apr_pcalloc(scratch, conf_size);
+    if (kernel_option_defaults(scratch, table, where, conf, err) == STI_OK) {
+        return STI_OK;
+    }
+
+    /* The mistake is in the plugin, not in the operator's configuration. */
+    if (err != NULL) {
+        err->code = STI_E_PLUGIN_REFUSED;
+    }
+    return STI_E_PLUGIN_REFUSED;
+}
+
 static int check_level(apr_pool_t *scratch, const struct sti_option *const *table,
                        uint64_t conf_size, int depth, struct sti_err *err)
 {
+    /* The limit also ends the recursion for a table that contains itself. */
     if (depth > KERNEL_OPTION_DEPTH_MAX) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "options: nested %d deep, expected at most %d", depth,
@@ -507,11 +565,16 @@ static int check_level(apr_pool_t *scratch, const struct sti_option *const *tabl
 
     for (size_t i = 0; table[i] != NULL; i++) {
         int status = check_head(table, i, err);
-        if (status == STI_OK) {
-            status = check_body(table[i], conf_size, err);
+        if (status != STI_OK) {
+            return status;
         }
 
-        if (status == STI_OK && table[i]->type == STI_OPT_TABLE) {
+        status = check_body(table[i], conf_size, err);
+        if (status != STI_OK) {
+            return status;
+        }
+
+        if (table[i]->type == STI_OPT_TABLE) {
             if (table[i]->nested == NULL || table[i]->nested[0] == NULL) {
                 return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                                    "option '%s': nested is empty, expected at least 1 row",
@@ -524,18 +587,9 @@ static int check_level(apr_pool_t *scratch, const struct sti_option *const *tabl
             }
         }
 
-        if (status == STI_OK) {
-            const struct sti_option *const row[] = {table[i], NULL};
-            const char *where = apr_psprintf(scratch, "option '%s': default", table[i]->key);
-            void *conf = apr_pcalloc(scratch, conf_size);
-            status = kernel_option_defaults(scratch, row, where, conf, err);
-        }
-
+        status = check_default(scratch, table[i], conf_size, err);
         if (status != STI_OK) {
-            if (err != NULL) {
-                err->code = STI_E_PLUGIN_REFUSED;
-            }
-            return STI_E_PLUGIN_REFUSED;
+            return status;
         }
     }
 

@@ -17,7 +17,7 @@
 
 enum { KERNEL_OPTION_DEPTH_MAX = 4 }; /* tables within tables */
 
-/* Check every row of a table: size, key, type, offset within conf_size, and default.
+/* Check every option of a table: size, key, type, offset within conf_size, and default.
  * @return STI_OK, STI_E_PLUGIN_REFUSED (the message starts with the option's name) */
 int kernel_option_check_table(apr_pool_t *scratch, const struct sti_option *const *table,
                               uint64_t conf_size, struct sti_err *err);

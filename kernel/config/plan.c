@@ -14,13 +14,17 @@
 #include "streamit/metrics.h"
 #include "streamit/transport.h"
 
+/* Record that the option or instance at `path` changes only with a restart. */
 static void needs_restart(struct kernel_plan *plan, struct kernel_change *change, const char *path,
                           const char *reason)
 {
     APR_ARRAY_PUSH(plan->waiting, const char *) = path;
-    change->reason = change->action != KERNEL_RESTART
-                         ? reason
-                         : apr_pstrcat(plan->scratch, change->reason, "; ", reason, NULL);
+
+    /* An instance can have several reasons, and the operator should see all of them. */
+    if (change->action == KERNEL_RESTART) {
+        reason = apr_pstrcat(plan->scratch, change->reason, "; ", reason, NULL);
+    }
+    change->reason = reason;
     change->action = KERNEL_RESTART;
 }
 
@@ -47,12 +51,14 @@ static const char *plugin_obstacle(const struct kernel_plan *plan,
     static const char *const verbs[] = {
         [KERNEL_ADDED] = "add", [KERNEL_REMOVED] = "remove", [KERNEL_REPLACED] = "replace"};
 
-    const char *iface = kernel_interface_below(
-        plugin->desc, action == KERNEL_REPLACED ? KERNEL_SWAP_ALL : KERNEL_SWAP_ADD_REMOVE);
+    enum kernel_swap swap = action == KERNEL_REPLACED ? KERNEL_SWAP_ALL : KERNEL_SWAP_ADD_REMOVE;
+    const char *iface = kernel_interface_below(plugin->desc, swap);
     if (iface != NULL) {
         return apr_psprintf(plan->scratch, "only a restart can %s an instance of %s", verbs[action],
                             iface);
     }
+
+    /* Any plugin can start late, but it must declare that it can stop while the node runs. */
     if (action != KERNEL_ADDED && (plugin->desc->flags & STI_PLUGIN_LIVE) == 0) {
         return apr_psprintf(plan->scratch, "%s does not support being %sd while the node runs",
                             plugin->file, verbs[action]);
@@ -64,22 +70,26 @@ static const char *plugin_obstacle(const struct kernel_plan *plan,
 static const char *obstacle(const struct kernel_plan *plan, const struct kernel_change *change,
                             enum kernel_action action)
 {
-    const char *reason = NULL;
-
     if (action != KERNEL_ADDED) {
         const struct kernel_instance *user = user_of(plan->node->registry, change->old);
-        reason = plugin_obstacle(plan, &change->old->plugin, action);
-        if (reason == NULL && user != NULL && plan->renew == NULL) {
-            reason = apr_psprintf(plan->scratch, "the instance %s may use it", user->name);
+        const char *reason = plugin_obstacle(plan, &change->old->plugin, action);
+        if (reason != NULL) {
+            return reason;
+        }
+
+        /* That user would keep calling the old instance after its destruction. */
+        if (user != NULL && plan->replace == NULL) {
+            return apr_psprintf(plan->scratch, "the instance %s may use it", user->name);
         }
     }
 
-    if (reason == NULL && change->plugin.desc != NULL) {
-        reason = plugin_obstacle(plan, &change->plugin, action);
+    if (change->plugin.desc != NULL) {
+        return plugin_obstacle(plan, &change->plugin, action);
     }
-    return reason;
+    return NULL;
 }
 
+/* Plan an action, or a restart if the running node cannot take that action. */
 static void propose(struct kernel_plan *plan, struct kernel_change *change,
                     enum kernel_action action, const char *reason)
 {
@@ -92,6 +102,7 @@ static void propose(struct kernel_plan *plan, struct kernel_change *change,
     }
 }
 
+/* True if the new or the old plugin of a change provides an interface. */
 static bool provides(const struct kernel_change *change, const char *iface)
 {
     const struct kernel_instance loaded = {.plugin = change->plugin};
@@ -101,20 +112,23 @@ static bool provides(const struct kernel_change *change, const char *iface)
 
 /* A file that adds authentication may also open a listener to the network. Without the first
  * change, the second one would expose the node. */
-static void hold_listeners(struct kernel_plan *plan)
+static void postpone_listeners(struct kernel_plan *plan)
 {
     bool auth_waits = false;
     for (size_t i = 0; i < plan->count; i++) {
         const struct kernel_change *change = &plan->changes[i];
-        bool unknown = i > 0 && change->old == NULL && change->plugin.desc == NULL; /* not loaded */
-        auth_waits |=
-            change->action == KERNEL_RESTART && (unknown || provides(change, STI_AUTH_ID));
+
+        /* A plugin that was not loaded may be an auth plugin. Change 0 is the group `node`. */
+        bool unknown = i > 0 && change->old == NULL && change->plugin.desc == NULL;
+        if (change->action == KERNEL_RESTART && (unknown || provides(change, STI_AUTH_ID))) {
+            auth_waits = true;
+        }
     }
 
     for (size_t i = 0; auth_waits && i < plan->count; i++) {
         struct kernel_change *change = &plan->changes[i];
-        if ((change->action == KERNEL_ADDED || kernel_change_drops(change)) &&
-            (provides(change, STI_TRANSPORT_ID) || provides(change, STI_METRICS_ID))) {
+        bool swaps = change->action == KERNEL_ADDED || kernel_change_drops(change);
+        if (swaps && (provides(change, STI_TRANSPORT_ID) || provides(change, STI_METRICS_ID))) {
             needs_restart(plan, change, change->section,
                           "listeners do not change while authentication waits for a restart");
         }
@@ -131,9 +145,10 @@ static bool is_reloadable(const struct sti_option *opt, bool can_reload)
 static const char *path_of(const struct kernel_plan *plan, const struct kernel_change *change,
                            const struct sti_option *opt)
 {
-    return (opt->flags & STI_OPT_ROOT) != 0
-               ? opt->key
-               : apr_pstrcat(plan->scratch, change->section, ".", opt->key, NULL);
+    if ((opt->flags & STI_OPT_ROOT) != 0) {
+        return opt->key;
+    }
+    return apr_pstrcat(plan->scratch, change->section, ".", opt->key, NULL);
 }
 
 /* The first changed option that the running instance cannot reload, or NULL. */
@@ -162,6 +177,7 @@ static void merge(struct kernel_plan *plan, struct kernel_change *change,
             continue;
         }
 
+        /* Equal values are copied too: the new strings of `node` are in the scratch pool. */
         kernel_option_copy(opt, change->conf, running);
         if (!equal) {
             const char *path = path_of(plan, change, opt);
@@ -180,10 +196,13 @@ static int read_options(struct kernel_plan *plan, struct kernel_change *change, 
 {
     const struct sti_plugin *desc = change->old->plugin.desc;
 
+    /* Options that an instance has seen must stay valid until it is destroyed. */
     apr_pool_create(&change->pool, change->old->pool);
     int status = kernel_config_section(plan->config, change->pool, change->section, desc->name,
                                        desc->options, desc->conf_size, &change->conf, err);
-    change->conf = status == STI_OK ? change->conf : NULL;
+    if (status != STI_OK) {
+        change->conf = NULL;
+    }
     return status;
 }
 
@@ -198,13 +217,19 @@ static struct kernel_change *change_add(struct kernel_plan *plan, const char *na
     return change;
 }
 
+/* Plan an instance whose plugin file has not changed. */
 static int compare_options(struct kernel_plan *plan, struct kernel_change *change,
                            struct sti_err *err)
 {
     int status = read_options(plan, change, err);
-    const struct sti_option *opt = status == STI_OK ? fixed_change(change) : NULL;
+    if (status != STI_OK) {
+        return status;
+    }
 
-    if (status == STI_OK && plan->renew != NULL && strcmp(plan->renew, change->name) == 0) {
+    /* An option that cannot be reloaded still changes if a new instance can take over. Otherwise
+     * merge() reports it later. */
+    const struct sti_option *opt = fixed_change(change);
+    if (plan->replace != NULL && strcmp(plan->replace, change->name) == 0) {
         propose(plan, change, KERNEL_REPLACED, "");
     } else if (opt != NULL && obstacle(plan, change, KERNEL_REPLACED) == NULL) {
         propose(plan, change, KERNEL_REPLACED,
@@ -212,7 +237,7 @@ static int compare_options(struct kernel_plan *plan, struct kernel_change *chang
     } else if (kernel_instance_state(change->old) == KERNEL_FAILED) {
         change->reason = "it is optional and has failed to start; a restart tries again";
     }
-    return status;
+    return STI_OK;
 }
 
 /* Plan an instance whose file is not the one that it runs with. */
@@ -223,6 +248,8 @@ static int compare_plugins(struct kernel_plan *plan, struct kernel_change *chang
     struct sti_err cause = {0};
 
     kernel_config_skip(plan->config, change->section); /* the new code may have other options */
+
+    /* For a path that is still mapped, dlopen would return the old code. */
     if (kernel_loader_is_stale(node->mapped, path)) {
         char real[PATH_MAX];
         if (change->old != NULL && realpath(path, real) != NULL &&
@@ -239,25 +266,31 @@ static int compare_plugins(struct kernel_plan *plan, struct kernel_change *chang
     int status = kernel_loader_open(plan->scratch, node->plugin_dir, file, &change->plugin, &cause);
     kernel_loader_note(node->mapped, &change->plugin);
 
-    if (status == STI_OK && change->old != NULL &&
-        strcmp(change->old->plugin.desc->name, change->plugin.desc->name) == 0) {
+    if (status != STI_OK) {
+        /* As in a start, a new optional plugin may fail to load. A replacement may not. */
+        if (change->plugin.optional && change->old == NULL) {
+            change->reason = apr_pstrcat(plan->scratch, "it is left out: ", cause.msg, NULL);
+            return STI_OK;
+        }
+        return sti_err_set(err, status, "%s", cause.msg);
+    }
+
+    if (change->old == NULL) {
+        propose(plan, change, KERNEL_ADDED, "");
+        return STI_OK;
+    }
+
+    if (strcmp(change->old->plugin.desc->name, change->plugin.desc->name) == 0) {
         (void)read_options(plan, change, NULL); /* in case the old instance stays */
     }
-
-    if (status == STI_OK) {
-        propose(plan, change, change->old == NULL ? KERNEL_ADDED : KERNEL_REPLACED,
-                change->old == NULL ? "" : apr_psprintf(plan->scratch, "its file is now %s", file));
-    } else if (change->plugin.optional && change->old == NULL) {
-        change->reason = apr_pstrcat(plan->scratch, "it is left out: ", cause.msg, NULL);
-        status = STI_OK;
-    }
-
-    return status == STI_OK ? status : sti_err_set(err, status, "%s", cause.msg);
+    propose(plan, change, KERNEL_REPLACED, apr_psprintf(plan->scratch, "its file is now %s", file));
+    return STI_OK;
 }
 
 static int compare_instance(struct kernel_plan *plan, const char *name, struct sti_err *err)
 {
-    const char *file, *where;
+    const char *file;
+    const char *where;
     struct kernel_change *change =
         change_add(plan, name, apr_pstrcat(plan->scratch, "plugins.", name, NULL));
 
@@ -266,20 +299,25 @@ static int compare_instance(struct kernel_plan *plan, const char *name, struct s
         return status;
     }
 
-    const char *path =
-        file[0] == '/' ? file : apr_pstrcat(plan->scratch, plan->node->plugin_dir, "/", file, NULL);
-    return change->old != NULL && kernel_loader_is_loaded(&change->old->plugin, path)
-               ? compare_options(plan, change, err)
-               : compare_plugins(plan, change, file, path, err);
+    const char *path = file;
+    if (file[0] != '/') {
+        path = apr_pstrcat(plan->scratch, plan->node->plugin_dir, "/", file, NULL);
+    }
+
+    if (change->old != NULL && kernel_loader_is_loaded(&change->old->plugin, path)) {
+        return compare_options(plan, change, err);
+    }
+    return compare_plugins(plan, change, file, path, err);
 }
 
 static bool is_planned(const struct kernel_plan *plan, const struct kernel_instance *item)
 {
-    bool found = false;
     for (size_t i = 0; i < plan->count; i++) {
-        found |= plan->changes[i].old == item;
+        if (plan->changes[i].old == item) {
+            return true;
+        }
     }
-    return found;
+    return false;
 }
 
 static int compare_all(struct kernel_plan *plan, struct sti_err *err)
@@ -288,6 +326,7 @@ static int compare_all(struct kernel_plan *plan, struct sti_err *err)
     const char **builtin = plan->node->builtin_names;
     size_t count = kernel_config_instance_count(plan->config);
 
+    /* At most: the group `node`, every running instance removed, and all in the file added. */
     plan->changes =
         apr_pcalloc(plan->scratch, (1 + running->count + count) * sizeof *plan->changes);
     plan->changes[plan->count++] =
@@ -297,23 +336,34 @@ static int compare_all(struct kernel_plan *plan, struct sti_err *err)
         kernel_config_section(plan->config, plan->scratch, "node", "node", kernel_node_options,
                               sizeof *plan->node_conf, &plan->changes[0].conf, err);
     plan->node_conf = plan->changes[0].conf;
+    if (status != STI_OK) {
+        return status;
+    }
 
-    for (; status == STI_OK && *builtin != NULL; builtin++) {
+    /* Built-in plugins have no file, so only their options can change. */
+    for (; *builtin != NULL; builtin++) {
         status = read_options(plan, change_add(plan, *builtin, *builtin), err);
+        if (status != STI_OK) {
+            return status;
+        }
     }
 
-    for (size_t i = 0; status == STI_OK && i < count; i++) {
+    for (size_t i = 0; i < count; i++) {
         status = compare_instance(plan, kernel_config_instance(plan->config, i), err);
+        if (status != STI_OK) {
+            return status;
+        }
     }
 
-    for (size_t i = 0; status == STI_OK && i < running->count; i++) {
+    /* A running instance without a change so far is missing in the file. */
+    for (size_t i = 0; i < running->count; i++) {
         const struct kernel_instance *item = running->items[i];
         if (!is_planned(plan, item)) {
             propose(plan, change_add(plan, item->name, item->section), KERNEL_REMOVED, "");
         }
     }
 
-    return status;
+    return STI_OK;
 }
 
 /* ---- the new registry ----------------------------------------------------------------------- */
@@ -326,9 +376,14 @@ static int instance_make(struct kernel_plan *plan, apr_pool_t *pool,
         kernel_instance_new(plan->node, pool, change->name, change->section);
 
     registry->items[registry->count++] = change->next = item;
+
+    /* A replacement for changed options runs the old code. The names are copied, because those of a
+     * new file are in the scratch pool. */
     item->plugin = change->plugin.desc != NULL ? change->plugin : change->old->plugin;
     item->plugin.file = apr_pstrdup(pool, item->plugin.file);
     item->plugin.path = apr_pstrdup(pool, item->plugin.path);
+
+    /* Until the switch it binds to the new registry, and its reports are not shown. */
     item->role = KERNEL_PLANNED;
     item->planned = registry;
 
@@ -344,12 +399,11 @@ static int instance_make(struct kernel_plan *plan, apr_pool_t *pool,
 
 static int registry_make(struct kernel_plan *plan, struct sti_err *err)
 {
-    apr_pool_t *pool = plan->dry_run ? plan->scratch : plan->node->pool;
     bool swaps = false;
-    int status = STI_OK;
-
     for (size_t i = 0; i < plan->count; i++) {
-        swaps |= plan->changes[i].action == KERNEL_ADDED || kernel_change_drops(&plan->changes[i]);
+        if (plan->changes[i].action == KERNEL_ADDED || kernel_change_drops(&plan->changes[i])) {
+            swaps = true;
+        }
     }
 
     plan->life = plan->node->life;
@@ -357,17 +411,23 @@ static int registry_make(struct kernel_plan *plan, struct sti_err *err)
         return STI_OK;
     }
 
+    /* Other threads read a registry without a lock. So it is replaced instead of changed, and stays
+     * until the node ends. */
+    apr_pool_t *pool = plan->dry_run ? plan->scratch : plan->node->pool;
     struct kernel_registry *registry = kernel_registry_new(pool, plan->count);
-    for (size_t i = 0; status == STI_OK && i < plan->count; i++) {
+    for (size_t i = 0; i < plan->count; i++) {
         struct kernel_change *change = &plan->changes[i];
         if (change->action == KERNEL_ADDED || change->action == KERNEL_REPLACED) {
-            status = instance_make(plan, pool, registry, change, err);
+            int status = instance_make(plan, pool, registry, change, err);
+            if (status != STI_OK) {
+                return status;
+            }
         } else if (change->old != NULL && change->action != KERNEL_REMOVED) {
             registry->items[registry->count++] = change->old;
         }
     }
 
-    return status == STI_OK ? kernel_lifecycle_order(&plan->life, pool, registry, err) : status;
+    return kernel_lifecycle_order(&plan->life, pool, registry, err);
 }
 
 /* Complete the options of an instance, now that all instances are known. */
@@ -375,7 +435,8 @@ static int options_finish(struct kernel_plan *plan, struct kernel_change *change
                           struct sti_err *err)
 {
     const struct kernel_registry *registry = plan->life.registry;
-    const struct kernel_instance *next = change->next, *old = change->old;
+    const struct kernel_instance *next = change->next;
+    const struct kernel_instance *old = change->old;
     if (next != NULL) {
         return kernel_check_providers(registry, plan->config, plan->scratch, next, next->conf, err);
     }
@@ -398,33 +459,55 @@ int kernel_plan_make(struct kernel_plan *plan, struct sti_err *err)
     int status = kernel_config_read(plan->scratch, node->args.config_path, node->args.sets,
                                     node->args.set_count, node->builtin_names, node->root_keys,
                                     &plan->config, err);
-    if (status == STI_OK) {
-        status = kernel_node_variables(node, plan->config, NULL, err);
-    }
-    if (status == STI_OK) {
-        status = compare_all(plan, err);
+    if (status != STI_OK) {
+        return status;
     }
 
-    if (status == STI_OK) {
-        hold_listeners(plan);
-        merge(plan, &plan->changes[0], kernel_node_options, &node->conf, true);
-        status = registry_make(plan, err);
+    status = kernel_node_variables(node, plan->config, NULL, err);
+    if (status != STI_OK) {
+        return status;
     }
 
-    for (size_t i = 0; status == STI_OK && i < plan->count; i++) {
+    status = compare_all(plan, err);
+    if (status != STI_OK) {
+        return status;
+    }
+
+    /* This can still withdraw actions, so it comes before the new registry. */
+    postpone_listeners(plan);
+
+    const bool can_reload = true; /* the kernel itself applies the group `node` */
+    merge(plan, &plan->changes[0], kernel_node_options, &node->conf, can_reload);
+
+    status = registry_make(plan, err);
+    if (status != STI_OK) {
+        return status;
+    }
+
+    for (size_t i = 0; i < plan->count; i++) {
         status = options_finish(plan, &plan->changes[i], err);
+        if (status != STI_OK) {
+            return status;
+        }
     }
 
-    if (status == STI_OK) {
-        status = kernel_log_levels_check(plan->config, node->builtin_names, plan->node_conf, err);
+    status = kernel_log_levels_check(plan->config, node->builtin_names, plan->node_conf, err);
+    if (status != STI_OK) {
+        return status;
     }
-    return status == STI_OK ? kernel_config_finish(plan->config, err) : status;
+    return kernel_config_finish(plan->config, err);
 }
 
 static void pool_end(const struct kernel_instance *item)
 {
-    int state = item == NULL ? KERNEL_STARTED : kernel_instance_state(item);
-    if (state != KERNEL_STARTED && state != KERNEL_STOPPED && item->role != KERNEL_CURRENT) {
+    if (item == NULL) {
+        return;
+    }
+
+    /* An instance that hangs, or whose stop has failed, may still read its options. */
+    int state = kernel_instance_state(item);
+    bool may_run = state == KERNEL_STARTED || state == KERNEL_STOPPED;
+    if (!may_run && item->role != KERNEL_CURRENT) {
         apr_pool_destroy(item->pool);
     }
 }
@@ -433,9 +516,13 @@ void kernel_plan_clear(struct kernel_plan *plan)
 {
     for (size_t i = 0; i < plan->count; i++) {
         const struct kernel_change *change = &plan->changes[i];
-        if (change->pool != NULL && !(change->called && change->differs)) {
+
+        /* An instance may keep pointers to options that it has accepted, even after an undo. */
+        bool was_accepted = change->called && change->differs;
+        if (change->pool != NULL && !was_accepted) {
             apr_pool_destroy(change->pool);
         }
+
         pool_end(change->old);
         pool_end(change->next);
     }

@@ -41,16 +41,15 @@ struct kernel_plan {
     struct kernel_node *node;
     apr_pool_t *scratch;
     bool dry_run;
-    const char *renew; /* NULL, or an instance to replace although it has not changed */
+    const char *replace; /* NULL, or an instance to replace although it has not changed */
     /* results */
     struct kernel_config *config;
     struct kernel_node_conf *node_conf;
-    struct kernel_change
-        *changes; /* the group `node`, the file's instances, then the removed ones */
+    /* The group `node`, the file's instances, then the removed ones. */
+    struct kernel_change *changes;
     size_t count;
-    apr_array_header_t
-        *waiting; /* of const char *: the options and instances that need a restart */
-    bool offered; /* the auth plugin was told what the new listeners offer */
+    apr_array_header_t *waiting;  /* of const char *: the paths that need a restart */
+    bool offered;                 /* the auth plugin was told what the new listeners offer */
     struct kernel_lifecycle life; /* with the new registry */
 };
 

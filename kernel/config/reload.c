@@ -1,13 +1,13 @@
 /* reload.c -- applies a changed configuration file, for SIGHUP and `streamit reload`.
  *
  *     check the file as a start does -> plan -> create the new instances -> reload the options of
- *     the others -> start the new ones -> switch -> answer -> stop the old instances
+ *     the others -> start the new ones -> switch -> respond -> stop the old instances
  *
  * A failure before the switch undoes the earlier steps in reverse order, so a new listener never
  * serves under the old options of the auth plugin. The switch cannot fail. Changes that need a
  * restart are reported until the next reload.
  *
- * A client's call is answered before the old instances drain, because one of them may carry it. For
+ * A client's call completes before the old instances drain, because one of them may carry it. For
  * the same reason, no call waits during a reload: it is refused, and the client retries.
  */
 #include <string.h>
@@ -26,12 +26,17 @@ static const char *const action_words[] = {
 
 /* ---- options -------------------------------------------------------------------------------- */
 
+/* True if an option names a file, whose content may have changed under the same name. */
 static bool names_file(const struct sti_option *const *table, const void *conf)
 {
     for (; table != NULL && *table != NULL; table++) {
         const struct sti_option *opt = *table;
-        if ((opt->flags & STI_OPT_FILE) != 0 && opt->type == STI_OPT_STRING &&
-            *(const char *const *)(const void *)((const char *)conf + opt->offset) != NULL) {
+        if ((opt->flags & STI_OPT_FILE) == 0 || opt->type != STI_OPT_STRING) {
+            continue;
+        }
+
+        const char *const *path = (const void *)((const char *)conf + opt->offset);
+        if (*path != NULL) {
             return true;
         }
     }
@@ -48,8 +53,6 @@ static void *conf_of(const struct kernel_change *change)
 static int options_apply(struct kernel_change *change, struct sti_err *err)
 {
     const struct kernel_instance *item = change->old;
-    struct sti_err cause = {0};
-
     if (item == NULL || kernel_change_drops(change) ||
         kernel_instance_state(item) != KERNEL_STARTED) {
         return STI_OK;
@@ -60,16 +63,20 @@ static int options_apply(struct kernel_change *change, struct sti_err *err)
         return STI_OK;
     }
 
+    struct sti_err cause = {0};
     int status = desc->life->reload(item->self, conf_of(change), &cause);
     change->called = status == STI_OK;
-    return status == STI_OK ? status
-                            : sti_err_set(err, status, "%s (%s): reload: %s", item->section,
-                                          item->plugin.file, cause.msg);
+    if (status != STI_OK) {
+        return sti_err_set(err, status, "%s (%s): reload: %s", item->section, item->plugin.file,
+                           cause.msg);
+    }
+    return STI_OK;
 }
 
+/* Give the instances their old options back. `err` has the failure, and may be extended. */
 static void options_undo(struct kernel_plan *plan, struct sti_err *err)
 {
-    struct sti_err cause;
+    /* The auth plugin must check its old options against the old listeners. */
     if (plan->offered) {
         (void)kernel_check_logins(plan->node->registry, NULL);
     }
@@ -77,8 +84,13 @@ static void options_undo(struct kernel_plan *plan, struct sti_err *err)
     for (size_t i = 0; i < plan->count; i++) {
         const struct kernel_change *change = &plan->changes[i];
         struct kernel_instance *item = change->old;
-        if (change->called && change->differs &&
-            item->plugin.desc->life->reload(item->self, item->conf, &cause) != STI_OK) {
+        if (!change->called || !change->differs) {
+            continue;
+        }
+
+        struct sti_err cause;
+        if (item->plugin.desc->life->reload(item->self, item->conf, &cause) != STI_OK) {
+            /* The next reload must compare the file with the options that are really in use. */
             item->conf = change->conf;
             sti_err_wrap(err, err->code, "%s refuses its old options, and keeps the new ones",
                          item->name);
@@ -98,74 +110,96 @@ static int broker_prepare(struct kernel_plan *plan, struct sti_err *err)
 {
     const struct kernel_reloads *reloads = &plan->node->reloads;
     const struct kernel_registry *registry = plan->life.registry;
-    apr_array_header_t *rows = apr_array_make(plan->scratch, 16, sizeof(struct sti_binding));
-    const void *conf = NULL;
+    apr_array_header_t *bindings = apr_array_make(plan->scratch, 16, sizeof(struct sti_binding));
 
     for (size_t i = 0; i < registry->count; i++) {
         const struct kernel_instance *item = registry->items[i];
         const struct sti_iface *const *vtable = item->plugin.desc->provides;
         for (; item->state != KERNEL_FAILED && vtable != NULL && *vtable != NULL; vtable++) {
-            APR_ARRAY_PUSH(rows, struct sti_binding) = kernel_registry_binding(item, *vtable);
+            APR_ARRAY_PUSH(bindings, struct sti_binding) = kernel_registry_binding(item, *vtable);
         }
     }
 
-    for (size_t i = 0; reloads->broker != NULL && i < plan->count; i++) {
-        conf = plan->changes[i].old == reloads->broker ? conf_of(&plan->changes[i]) : conf;
+    if (reloads->broker == NULL) {
+        return STI_OK;
     }
 
-    const struct reload_bindings planned = {.bindings = (const void *)rows->elts,
-                                            .count = (size_t)rows->nelts};
-    return reloads->broker == NULL
-               ? STI_OK
-               : reloads->provider->prepare(reloads->broker->self, conf, planned, err);
+    const void *conf = NULL;
+    for (size_t i = 0; i < plan->count; i++) {
+        if (plan->changes[i].old == reloads->broker) {
+            conf = conf_of(&plan->changes[i]);
+        }
+    }
+
+    const struct reload_bindings planned = {.bindings = (const void *)bindings->elts,
+                                            .count = (size_t)bindings->nelts};
+    return reloads->provider->prepare(reloads->broker->self, conf, planned, err);
 }
 
 /* Reload the options of the instances that stay, and start the new ones. */
 static int start_all(struct kernel_plan *plan, struct sti_err *err)
 {
-    int status = STI_OK;
     plan->offered = has_swaps(plan);
     if (plan->offered) { /* the auth plugin checks its new options against the new listeners */
         (void)kernel_check_logins(plan->life.registry, NULL);
     }
 
-    for (size_t i = 0; status == STI_OK && i < plan->count; i++) {
-        status = options_apply(&plan->changes[i], err);
+    /* Options first: a new listener must never serve under the old rules of the auth plugin. */
+    for (size_t i = 0; i < plan->count; i++) {
+        int status = options_apply(&plan->changes[i], err);
+        if (status != STI_OK) {
+            return status;
+        }
     }
 
-    if (status != STI_OK || !has_swaps(plan)) {
+    if (!has_swaps(plan)) {
+        return STI_OK;
+    }
+
+    /* The new listeners must not lock the administrators out. */
+    int status = kernel_check_logins(plan->life.registry, err);
+    if (status != STI_OK) {
         return status;
     }
 
-    status = kernel_check_logins(plan->life.registry, err);
-    if (status == STI_OK) {
-        status = kernel_lifecycle_start(&plan->life, err);
+    status = kernel_lifecycle_start(&plan->life, err);
+    if (status != STI_OK) {
+        return status;
     }
-    return status == STI_OK ? broker_prepare(plan, err) : status; /* again: a start takes time */
+
+    /* Ask again: the broker has kept serving while the instances started. */
+    return broker_prepare(plan, err);
 }
 
+/* Take all steps of a reload that can fail. After an error, the caller undoes them. */
 static int prepare(struct kernel_plan *plan, struct sti_err *err)
 {
     struct kernel_node *node = plan->node;
     struct sti_err unchecked = {0};
 
-    int status = node->args.precheck == NULL ? STI_OK : node->args.precheck(&node->args, err);
-    if (status == STI_E_UNAVAILABLE) { /* a node that lacks resources must still change quotas */
+    int status = STI_OK;
+    if (node->args.precheck != NULL) {
+        status = node->args.precheck(&node->args, err);
+    }
+    if (status == STI_E_UNAVAILABLE) {
+        /* A node that lacks the resources for the check must still be able to change quotas. */
         unchecked = *err;
         kernel_log_event(node->args.log, STI_LOG_WARN, "reload_not_checked", err->msg);
-        status = STI_OK;
+    } else if (status != STI_OK) {
+        return status;
     }
 
-    if (status == STI_OK) {
-        status = kernel_plan_make(plan, err);
-    }
-    if (status == STI_OK && unchecked.code != STI_OK && has_swaps(plan)) {
-        status = sti_err_set(err, unchecked.code, "%s", unchecked.msg);
-    }
+    status = kernel_plan_make(plan, err);
     if (status != STI_OK) {
         return status;
     }
 
+    /* Without the check, only options may change. */
+    if (unchecked.code != STI_OK && has_swaps(plan)) {
+        return sti_err_set(err, unchecked.code, "%s", unchecked.msg);
+    }
+
+    /* New instances may take over the listening sockets of those that leave. */
     for (size_t i = 0; i < plan->count; i++) {
         if (plan->changes[i].old != NULL) {
             plan->changes[i].old->leaving = kernel_change_drops(&plan->changes[i]);
@@ -173,16 +207,24 @@ static int prepare(struct kernel_plan *plan, struct sti_err *err)
     }
 
     status = kernel_lifecycle_create(&plan->life, err);
-    if (status == STI_OK) {
-        status = broker_prepare(plan, err);
-    }
-    if (status == STI_OK && !plan->dry_run) {
-        status = start_all(plan, err);
-    }
-    if (status != STI_OK || plan->dry_run) {
-        kernel_lifecycle_destroy(&plan->life);
+    if (status != STI_OK) {
+        goto discard;
     }
 
+    status = broker_prepare(plan, err);
+    if (status != STI_OK || plan->dry_run) {
+        goto discard;
+    }
+
+    status = start_all(plan, err);
+    if (status != STI_OK) {
+        goto discard;
+    }
+    return STI_OK;
+
+discard:
+    /* This skips instances that have started. The caller retires the new ones among them. */
+    kernel_lifecycle_destroy(&plan->life);
     return status;
 }
 
@@ -191,7 +233,8 @@ static int prepare(struct kernel_plan *plan, struct sti_err *err)
 static void log_change(struct kernel_node *node, const struct kernel_change *change)
 {
     static const struct {
-        const char *event, *msg;
+        const char *event;
+        const char *msg;
     } lines[] = {[KERNEL_ADDED] = {"plugin_added", "started a new plugin instance"},
                  [KERNEL_REMOVED] = {"plugin_removed", "removed a plugin instance"},
                  [KERNEL_REPLACED] = {"plugin_replaced", "replaced a plugin instance"}};
@@ -210,11 +253,13 @@ static void log_change(struct kernel_node *node, const struct kernel_change *cha
     }
 }
 
+/* Make the plan the state of the node. Nothing here can fail. */
 static void switch_all(struct kernel_plan *plan)
 {
     struct kernel_node *node = plan->node;
     bool swaps = has_swaps(plan);
 
+    /* From here on, other threads find the new instances. */
     node->life = plan->life;
     node->services.registry = node->registry = plan->life.registry;
 
@@ -236,6 +281,7 @@ static void switch_all(struct kernel_plan *plan)
         }
     }
 
+    /* Change 0 is the group `node`. Its new log levels are still in the scratch pool. */
     if (plan->changes[0].differs) {
         node->conf = *plan->node_conf;
         kernel_log_levels_keep(node);
@@ -340,26 +386,40 @@ static void report_failure(struct kernel_node *node, const struct sti_err *err)
 static void call_end(struct kernel_node *node, struct sti_plugins_call *call, int status,
                      const char *msg)
 {
+    /* The message goes to a client, and a plugin may have quoted a secret in it. */
     char masked[sizeof call->err.msg];
     secret_mask(msg, masked, sizeof masked);
+
     sti_err_clear(&call->err);
-    call->status = status == STI_OK ? status : sti_err_set(&call->err, status, "%s", masked);
+    call->status = status;
+    if (status != STI_OK) {
+        sti_err_set(&call->err, status, "%s", masked);
+    }
+
     node->reloads.provider->finish(node->reloads.broker->self, call);
 }
 
 static void respond(const struct kernel_plan *plan, struct sti_plugins_call *call, int status,
                     const struct sti_err *err)
 {
-    for (size_t i = 0; status == STI_OK && i < plan->count; i++) {
+    if (status != STI_OK) {
+        call_end(plan->node, call, STI_E_CONFIG, err->msg);
+        return;
+    }
+
+    for (size_t i = 0; i < plan->count; i++) {
         const struct kernel_change *change = &plan->changes[i];
+        const struct kernel_instance *item = change->next != NULL ? change->next : change->old;
         const struct sti_instance_info info =
-            info_of(change->name, change->next != NULL ? change->next : change->old, change->action,
-                    change->reason);
+            info_of(change->name, item, change->action, change->reason);
+
+        /* The group `node` is no instance, so it is listed only if it has changed. */
         if (i > 0 || change->action != KERNEL_UNCHANGED) {
             call->visit(call, &info);
         }
     }
-    call_end(plan->node, call, status == STI_OK ? STI_OK : STI_E_CONFIG, err->msg);
+
+    call_end(plan->node, call, STI_OK, err->msg);
 }
 
 /* ---- after the switch ----------------------------------------------------------------------- */
@@ -368,29 +428,52 @@ static void respond(const struct kernel_plan *plan, struct sti_plugins_call *cal
 static bool is_used(void *arg, const struct kernel_instance *item)
 {
     const struct kernel_reloads *reloads = arg;
-    const struct sti_iface *const *vtable = item->plugin.desc->provides;
-    bool used = item->visitors > 0 || (item->leaving && item->bound_by != NULL);
-
-    for (; item->leaving && reloads->broker != NULL && vtable != NULL && *vtable != NULL;
-         vtable++) {
-        const struct sti_binding binding = kernel_registry_binding(item, *vtable);
-        used = used || reloads->provider->uses(reloads->broker->self, &binding);
+    if (item->visitors > 0) {
+        return true;
     }
-    return used;
+
+    /* The new instances of a failed reload were never in the node's registry. */
+    if (!item->leaving) {
+        return false;
+    }
+    if (item->bound_by != NULL) {
+        return true;
+    }
+    if (reloads->broker == NULL) {
+        return false;
+    }
+
+    const struct sti_iface *const *vtable = item->plugin.desc->provides;
+    for (; vtable != NULL && *vtable != NULL; vtable++) {
+        const struct sti_binding binding = kernel_registry_binding(item, *vtable);
+        if (reloads->provider->uses(reloads->broker->self, &binding)) {
+            return true;
+        }
+    }
+    return false;
 }
 
+enum retire_which { RETIRE_OLD, RETIRE_NEW };
+
 /* Stop the old instances, or after a failure the new ones. */
-static void retire(const struct kernel_plan *plan, bool switched)
+static void retire(const struct kernel_plan *plan, enum retire_which which)
 {
     struct kernel_node *node = plan->node;
-    char detail[160];
     struct kernel_registry *list = kernel_registry_new(plan->scratch, plan->count);
 
     for (size_t i = 0; i < plan->count; i++) {
         const struct kernel_change *change = &plan->changes[i];
-        struct kernel_instance *item = switched ? change->old : change->next;
-        if (item != NULL &&
-            (switched ? kernel_change_drops(change) : item->state == KERNEL_STARTED)) {
+        struct kernel_instance *item;
+        bool ends;
+        if (which == RETIRE_OLD) {
+            item = change->old;
+            ends = item != NULL && kernel_change_drops(change);
+        } else {
+            item = change->next;
+            ends = item != NULL && item->state == KERNEL_STARTED;
+        }
+
+        if (ends) {
             item->role = KERNEL_RETIRED;
             list->items[list->count++] = item;
         }
@@ -406,7 +489,10 @@ static void retire(const struct kernel_plan *plan, bool switched)
             continue;
         }
 
+        /* It may still call other instances, so the shutdown must not destroy them. */
         node->reloads.stuck = item;
+
+        char detail[160];
         (void)snprintf(
             detail, sizeof detail,
             "the old instance %.64s did not stop, and keeps its resources until a restart",
@@ -418,15 +504,16 @@ static void retire(const struct kernel_plan *plan, bool switched)
     }
 }
 
-static int reload(struct kernel_node *node, struct sti_plugins_call *call, const char *renew,
+static int reload(struct kernel_node *node, struct sti_plugins_call *call, const char *replace,
                   struct sti_err *err)
 {
     struct kernel_plan plan = {.node = node,
                                .dry_run = call != NULL && call->operation == STI_PLUGINS_DRY_RUN,
-                               .renew = renew};
+                               .replace = replace};
 
     apr_pool_create(&plan.scratch, node->pool);
     sti_err_clear(err);
+
     int status = prepare(&plan, err);
     bool switched = status == STI_OK && !plan.dry_run;
     const char *needs_restart = NULL;
@@ -435,12 +522,14 @@ static int reload(struct kernel_node *node, struct sti_plugins_call *call, const
         switch_all(&plan);
         needs_restart = report(&plan);
     } else if (!plan.dry_run) {
-        retire(&plan, false);
+        /* Undo in reverse order: the new listeners end before the old options return. */
+        retire(&plan, RETIRE_NEW);
         options_undo(&plan, err);
         kernel_node_write_markers(node, plan.scratch); /* a new instance may have linked a folder */
         report_failure(node, err);
     }
 
+    /* Respond before the old instances drain, because one of them may carry this call. */
     if (call != NULL) {
         respond(&plan, call, status, err);
     }
@@ -448,7 +537,7 @@ static int reload(struct kernel_node *node, struct sti_plugins_call *call, const
     if (switched) {
         /* An old listener accepts connections, with its old options, until it drains. Whoever
          * waits for the log line must get the new one. */
-        retire(&plan, true);
+        retire(&plan, RETIRE_OLD);
         log_reloaded(node, needs_restart);
     }
 
@@ -465,14 +554,14 @@ static void list(struct kernel_node *node, struct sti_plugins_call *call)
     const struct kernel_registry *registry = node->services.registry;
 
     pthread_mutex_lock(&reloads->mu);
-    const apr_array_header_t *rows = apr_table_elts(reloads->waiting);
-    const apr_table_entry_t *waiting = (const void *)rows->elts;
+    const apr_array_header_t *entries = apr_table_elts(reloads->waiting);
+    const apr_table_entry_t *waiting = (const void *)entries->elts;
 
     for (size_t i = 0; i < registry->count; i++) {
         const struct kernel_instance *item = registry->items[i];
         struct sti_instance_info info = info_of(item->name, item, KERNEL_UNCHANGED, "");
 
-        for (int k = 0; k < rows->nelts; k++) {
+        for (int k = 0; k < entries->nelts; k++) {
             if (strcmp(waiting[k].key, item->name) == 0) {
                 info = info_of(item->name, item, KERNEL_RESTART, waiting[k].val);
             }
@@ -480,7 +569,8 @@ static void list(struct kernel_node *node, struct sti_plugins_call *call)
         call->visit(call, &info);
     }
 
-    for (int k = 0; k < rows->nelts; k++) {
+    /* Add what has no running instance: the group `node`, and instances that a restart adds. */
+    for (int k = 0; k < entries->nelts; k++) {
         const struct sti_instance_info info =
             info_of(waiting[k].key, NULL, KERNEL_RESTART, waiting[k].val);
         if (kernel_registry_find(registry, info.name) == NULL) {
@@ -488,6 +578,7 @@ static void list(struct kernel_node *node, struct sti_plugins_call *call)
         }
     }
     pthread_mutex_unlock(&reloads->mu);
+
     call_end(node, call, STI_OK, "");
 }
 
@@ -497,18 +588,22 @@ static int submit(void *ctx, struct sti_plugins_call *call, struct sti_err *err)
     struct kernel_node *node = ctx;
     struct kernel_reloads *reloads = &node->reloads;
 
+    /* A list changes nothing, so it needs no main thread, and works during a reload. */
     if (call->operation == STI_PLUGINS_LIST) {
         list(node, call);
         return STI_OK;
     }
 
+    /* No queue: a call that waits during a reload could keep its listener from draining. */
     pthread_mutex_lock(&reloads->mu);
-    bool idle = !reloads->busy && reloads->call == NULL && node->args.wake != NULL &&
-                node->services.state == STI_NODE_READY;
-    reloads->call = idle ? call : reloads->call;
+    bool is_free = !reloads->busy && reloads->call == NULL;
+    bool accepted = is_free && node->args.wake != NULL && node->services.state == STI_NODE_READY;
+    if (accepted) {
+        reloads->call = call;
+    }
     pthread_mutex_unlock(&reloads->mu);
 
-    if (!idle) {
+    if (!accepted) {
         return sti_err_set(err, STI_E_UNAVAILABLE,
                            "node %d has not finished its start or an earlier reload",
                            node->services.node.node_id);
@@ -518,46 +613,59 @@ static int submit(void *ctx, struct sti_plugins_call *call, struct sti_err *err)
     return STI_OK;
 }
 
-/* Begin or end the time in which calls are refused. @return the call that has waited, or NULL */
-static struct sti_plugins_call *set_busy(struct kernel_node *node, bool busy)
+/* Refuse calls from now on. @return the call that has waited, or NULL */
+static struct sti_plugins_call *refuse_calls(struct kernel_node *node)
 {
     struct kernel_reloads *reloads = &node->reloads;
 
     pthread_mutex_lock(&reloads->mu);
     struct sti_plugins_call *call = reloads->call;
     reloads->call = NULL;
-    reloads->busy = busy;
+    reloads->busy = true;
     pthread_mutex_unlock(&reloads->mu);
     return call;
 }
 
-/* Run the call that waits, if there is one, and then a reload if `own` is set. */
-static int run(struct kernel_node *node, bool own, const char *renew, struct sti_err *err)
+static void accept_calls(struct kernel_node *node)
 {
-    struct sti_plugins_call *call = set_busy(node, true);
+    pthread_mutex_lock(&node->reloads.mu);
+    node->reloads.busy = false;
+    pthread_mutex_unlock(&node->reloads.mu);
+}
+
+/* Refuse further calls, and run the one that waits: it could keep an instance from draining. */
+static void finish_calls(struct kernel_node *node, struct sti_err *err)
+{
+    struct sti_plugins_call *call = refuse_calls(node);
     if (call != NULL) {
         (void)reload(node, call, NULL, err);
     }
+}
 
-    int status = own ? reload(node, NULL, renew, err) : STI_OK;
-    (void)set_busy(node, false);
+/* Reload for the program itself, not for a client. `replace` may be NULL. */
+static int reload_local(struct kernel_node *node, const char *replace, struct sti_err *err)
+{
+    finish_calls(node, err);
+    int status = reload(node, NULL, replace, err);
+    accept_calls(node);
     return status;
 }
 
 int kernel_node_reload(struct kernel_node *node, struct sti_err *err)
 {
-    return run(node, true, NULL, err);
+    return reload_local(node, NULL, err);
 }
 
 int kernel_node_replace(struct kernel_node *node, const char *instance, struct sti_err *err)
 {
-    return run(node, true, instance, err);
+    return reload_local(node, instance, err);
 }
 
 void kernel_node_serve_call(struct kernel_node *node)
 {
     struct sti_err err;
-    (void)run(node, false, NULL, &err);
+    finish_calls(node, &err);
+    accept_calls(node);
 }
 
 void kernel_reloads_start(struct kernel_node *node)
@@ -570,6 +678,7 @@ void kernel_reloads_start(struct kernel_node *node)
         node->services.metrics, STI_METRIC_GAUGE, "streamit_restart_needed_changes", NULL,
         "Changes that the last reload has found, and that need a restart.");
 
+    /* The broker is a built-in plugin, and those come first in the registry. */
     for (size_t i = 0; node->builtin_names[i] != NULL; i++) {
         const struct kernel_instance *item = node->registry->items[i];
         const struct reload_provider *provider =
@@ -584,7 +693,7 @@ void kernel_reloads_start(struct kernel_node *node)
 
 void kernel_reloads_stop(struct kernel_node *node)
 {
-    struct sti_plugins_call *call = set_busy(node, true);
+    struct sti_plugins_call *call = refuse_calls(node);
     if (call != NULL) {
         call_end(node, call, STI_E_UNAVAILABLE, "the node is shutting down");
     }

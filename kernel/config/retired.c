@@ -4,7 +4,7 @@
 #include <fnmatch.h>
 #include <string.h>
 
-static const struct kernel_retired rows[] = {
+static const struct kernel_retired retired[] = {
     {"metrics_prom", "address", .successor = "host"},
     {"metrics_prom", "answer_bytes_max", .successor = "response_bytes_max"},
     {"metrics_prom", "connections_per_ip_max", .successor = "connections_per_address_max"},
@@ -37,9 +37,9 @@ static const struct kernel_retired rows[] = {
 
 const struct kernel_retired *kernel_retired_find(const char *plugin, const char *key)
 {
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        if (strcmp(rows[i].key, key) == 0 && fnmatch(rows[i].plugins, plugin, 0) == 0) {
-            return &rows[i];
+    for (size_t i = 0; i < sizeof retired / sizeof *retired; i++) {
+        if (strcmp(retired[i].key, key) == 0 && fnmatch(retired[i].plugins, plugin, 0) == 0) {
+            return &retired[i];
         }
     }
     return NULL;

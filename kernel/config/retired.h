@@ -12,7 +12,7 @@ struct kernel_retired {
     const char *instead;   /* without a successor: what serves its purpose now */
 };
 
-/* Find the static row of an option of this plugin. NULL: there is none. Any thread. */
+/* Find the static entry of an option of this plugin. NULL: there is none. Any thread. */
 const struct kernel_retired *kernel_retired_find(const char *plugin, const char *key);
 
 #endif /* STREAMIT_KERNEL_CONFIG_RETIRED_H */

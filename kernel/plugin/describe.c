@@ -22,43 +22,46 @@ static json_t *version_text(unsigned major, unsigned minor)
 
 static json_t *interface_json(const char *id, unsigned major, unsigned minor, uint64_t caps)
 {
-    json_t *row = json_object();
-    (void)json_object_set_new(row, "id", json_string(id));
-    (void)json_object_set_new(row, "version", version_text(major, minor));
-    (void)json_object_set_new(row, "caps", json_integer((json_int_t)caps));
-    return row;
+    json_t *object = json_object();
+    (void)json_object_set_new(object, "id", json_string(id));
+    (void)json_object_set_new(object, "version", version_text(major, minor));
+    (void)json_object_set_new(object, "caps", json_integer((json_int_t)caps));
+    return object;
 }
 
 static json_t *option_json(const struct sti_option *opt)
 {
-    json_t *row = json_object();
+    json_t *object = json_object();
 
-    (void)json_object_set_new(row, "key", json_string(opt->key));
-    (void)json_object_set_new(row, "type", json_string(kernel_option_type_text(opt->type)));
-    (void)json_object_set_new(row, "default",
+    (void)json_object_set_new(object, "key", json_string(opt->key));
+    (void)json_object_set_new(object, "type", json_string(kernel_option_type_text(opt->type)));
+    (void)json_object_set_new(object, "default",
                               opt->def == NULL ? json_null() : json_string(opt->def));
-    (void)json_object_set_new(row, "help", json_string(opt->help));
-    return row;
+    (void)json_object_set_new(object, "help", json_string(opt->help));
+    return object;
 }
 
 /* Describe one plugin as a JSON object. */
 static json_t *plugin_json(const char *instance, const struct kernel_plugin *plugin)
 {
     const struct sti_plugin *desc = plugin->desc;
-    json_t *row = json_object(), *ids = json_array(), *provides = json_array(),
-           *needs = json_array(), *options = json_array();
+    json_t *object = json_object();
+    json_t *ids = json_array();
+    json_t *provides = json_array();
+    json_t *needs = json_array();
+    json_t *options = json_array();
 
     if (instance != NULL) {
-        (void)json_object_set_new(row, "instance", json_string(instance));
+        (void)json_object_set_new(object, "instance", json_string(instance));
     }
 
-    (void)json_object_set_new(row, "file", json_string(plugin->file));
-    (void)json_object_set_new(row, "path", json_string(plugin->path));
-    (void)json_object_set_new(row, "name", json_string(desc->name));
-    (void)json_object_set_new(row, "version", json_string(desc->version));
-    (void)json_object_set_new(row, "abi", version_text(desc->abi_major, desc->abi_minor));
-    (void)json_object_set_new(row, "license", json_string(desc->license));
-    (void)json_object_set_new(row, "summary", json_string(desc->summary));
+    (void)json_object_set_new(object, "file", json_string(plugin->file));
+    (void)json_object_set_new(object, "path", json_string(plugin->path));
+    (void)json_object_set_new(object, "name", json_string(desc->name));
+    (void)json_object_set_new(object, "version", json_string(desc->version));
+    (void)json_object_set_new(object, "abi", version_text(desc->abi_major, desc->abi_minor));
+    (void)json_object_set_new(object, "license", json_string(desc->license));
+    (void)json_object_set_new(object, "summary", json_string(desc->summary));
 
     for (size_t i = 0; desc->provides != NULL && desc->provides[i] != NULL; i++) {
         const struct sti_iface *f = desc->provides[i];
@@ -75,11 +78,11 @@ static json_t *plugin_json(const char *instance, const struct kernel_plugin *plu
         (void)json_array_append_new(options, option_json(desc->options[i]));
     }
 
-    (void)json_object_set_new(row, "interfaces", ids);
-    (void)json_object_set_new(row, "provides", provides);
-    (void)json_object_set_new(row, "needs", needs);
-    (void)json_object_set_new(row, "options", options);
-    return row;
+    (void)json_object_set_new(object, "interfaces", ids);
+    (void)json_object_set_new(object, "provides", provides);
+    (void)json_object_set_new(object, "needs", needs);
+    (void)json_object_set_new(object, "options", options);
+    return object;
 }
 
 /* `storage_mmap.so  storage_mmap 0.1.0  ABI 1.0  streamit.storage 1.0` */
@@ -103,23 +106,24 @@ static void plugin_line(const char *instance, const struct kernel_plugin *plugin
 
 int kernel_node_list(struct kernel_node *node, FILE *out, bool json, struct sti_err *err)
 {
-    json_t *rows = json ? json_array() : NULL;
+    json_t *plugins = json ? json_array() : NULL;
 
     for (size_t i = 0; i < node->registry->count; i++) {
         const struct kernel_instance *item = node->registry->items[i];
         if (json) {
-            (void)json_array_append_new(rows, plugin_json(item->name, &item->plugin));
+            (void)json_array_append_new(plugins, plugin_json(item->name, &item->plugin));
         } else {
             plugin_line(item->name, &item->plugin, out);
         }
     }
 
     if (json) {
-        (void)json_dumpf(rows, out, JSON_INDENT(2));
+        (void)json_dumpf(plugins, out, JSON_INDENT(2));
         fputc('\n', out);
-        json_decref(rows);
+        json_decref(plugins);
     }
 
+    /* The output is buffered, so a write error may show only now. */
     if (fflush(out) != 0) {
         return sti_err_set(err, STI_E_IO, "cannot write the list: %s", strerror(errno));
     }
@@ -151,12 +155,13 @@ static int with_plugin(const char *path,
                        void (*visit)(void *arg, const struct kernel_plugin *plugin), void *arg,
                        struct sti_err *err)
 {
-    apr_pool_t *pool;
+    /* The loader takes no relative path, but a user on the command line expects one to work. */
     char *full = realpath(path, NULL);
     if (full == NULL) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED, "%s: %s", path, strerror(errno));
     }
 
+    apr_pool_t *pool;
     if (apr_initialize() != APR_SUCCESS || apr_pool_create(&pool, NULL) != APR_SUCCESS) {
         free(full);
         return sti_err_set(err, STI_E_NO_MEMORY, "kernel: cannot set up memory pools");
@@ -183,15 +188,15 @@ struct check {
 static void check_visit(void *arg, const struct kernel_plugin *plugin)
 {
     struct check *check = arg;
-    size_t size = 0;
 
     if (check->json) {
-        json_t *row = plugin_json(NULL, plugin);
-        check->text = xcheck(json_dumps(row, JSON_INDENT(2)));
-        json_decref(row);
+        json_t *object = plugin_json(NULL, plugin);
+        check->text = xcheck(json_dumps(object, JSON_INDENT(2)));
+        json_decref(object);
         return;
     }
 
+    size_t size = 0;
     FILE *out = xcheck(open_memstream(&check->text, &size));
     describe_text(plugin, out);
     (void)fclose(out);

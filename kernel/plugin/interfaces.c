@@ -98,27 +98,29 @@ static const struct kernel_slot auth_slots[] = {SLOT(sti_auth, authenticate),
                                                 SLOT_WITH(sti_auth, reachable, STI_AUTH_MANAGED),
                                                 SLOT_WITH(sti_auth, exchange, STI_AUTH_SCRAM)};
 
+enum { ONE, MANY }; /* ONE: a plugin that needs the interface must choose one provider */
+
 /* `last` is the last slot of the vtable in the minor `oldest`. Later slots are optional, so older
  * plugins still load. */
-#define ROW(name, lower, oldest, last, single, swap)                                               \
+#define INTERFACE(name, lower, oldest, last, binds, swap)                                          \
     {                                                                                              \
         STI_##name##_ID, STI_##name##_MAJOR, STI_##name##_MINOR, (oldest),                         \
             offsetof(struct sti_##lower, last) + sizeof(void *), lower##_slots,                    \
-            COUNT(lower##_slots), (single), KERNEL_SWAP_##swap                                     \
+            COUNT(lower##_slots), (binds) == ONE, KERNEL_SWAP_##swap                               \
     }
 
 static const struct kernel_interface interfaces[] = {
-    ROW(STORAGE, storage, 0, blob_get, false, ADD_REMOVE),
-    ROW(BROKER, broker, STI_BROKER_MINOR_MIN, plugins, false, NEVER),
-    ROW(METADATA, metadata, 0, remove, true, NEVER),
-    ROW(REPLICATION, replication, 0, close, true, NEVER),
-    ROW(PEER, peer, 0, info, false, NEVER), /* one may wrap another */
-    ROW(TRANSPORT, transport, 0, offers, false, ALL),
-    ROW(METRICS, metrics, 0, export_now, false, ALL),
-    ROW(ASSIGNMENT, assignment, 0, assign, true, ALL),
-    ROW(AUTH, auth, STI_AUTH_MINOR_MIN, exchange, false, NEVER),
-    ROW(OBJECTS, objects, 0, location, true, ADD_REMOVE),
-    ROW(VALIDATOR, validator, 0, check, false, ALL),
+    INTERFACE(STORAGE, storage, 0, blob_get, MANY, ADD_REMOVE),
+    INTERFACE(BROKER, broker, STI_BROKER_MINOR_MIN, plugins, MANY, NEVER),
+    INTERFACE(METADATA, metadata, 0, remove, ONE, NEVER),
+    INTERFACE(REPLICATION, replication, 0, close, ONE, NEVER),
+    INTERFACE(PEER, peer, 0, info, MANY, NEVER), /* one may wrap another */
+    INTERFACE(TRANSPORT, transport, 0, offers, MANY, ALL),
+    INTERFACE(METRICS, metrics, 0, export_now, MANY, ALL),
+    INTERFACE(ASSIGNMENT, assignment, 0, assign, ONE, ALL),
+    INTERFACE(AUTH, auth, STI_AUTH_MINOR_MIN, exchange, MANY, NEVER),
+    INTERFACE(OBJECTS, objects, 0, location, ONE, ADD_REMOVE),
+    INTERFACE(VALIDATOR, validator, 0, check, MANY, ALL),
 };
 
 const struct kernel_interface *kernel_interface_at(size_t index)
@@ -161,6 +163,7 @@ const char *kernel_interface_below(const struct sti_plugin *desc, enum kernel_sw
 
 static bool slot_is_null(const struct sti_iface *iface, size_t offset)
 {
+    /* The vtable of an older plugin may end before this slot. */
     void *slot = NULL;
     if (offset + sizeof slot <= iface->struct_size) {
         memcpy(&slot, (const char *)iface + offset, sizeof slot);
@@ -171,19 +174,21 @@ static bool slot_is_null(const struct sti_iface *iface, size_t offset)
 static int check_slots(const struct sti_iface *iface, const struct kernel_interface *known,
                        struct sti_err *err)
 {
-    for (int paired = 0; paired < 2; paired++) {
-        for (size_t i = 0; i < known->slot_count; i++) {
-            const struct kernel_slot *slot = &known->slots[i];
-            bool wanted = paired == 0 ? slot->caps == 0 : (slot->caps & iface->caps) != 0;
-            if (!wanted || !slot_is_null(iface, slot->offset)) {
-                continue;
-            }
-            if (paired == 0) {
-                return sti_err_set(err, STI_E_PLUGIN_REFUSED,
-                                   "%s: slot %s is null, expected a function: fill it in",
-                                   iface->id, slot->name);
-            }
+    /* The slots that every provider needs are reported first. */
+    for (size_t i = 0; i < known->slot_count; i++) {
+        const struct kernel_slot *slot = &known->slots[i];
+        if (slot->caps == 0 && slot_is_null(iface, slot->offset)) {
+            return sti_err_set(err, STI_E_PLUGIN_REFUSED,
+                               "%s: slot %s is null, expected a function: fill it in", iface->id,
+                               slot->name);
+        }
+    }
 
+    /* Callers test a capability, and then call its slots without a test for NULL. */
+    for (size_t i = 0; i < known->slot_count; i++) {
+        const struct kernel_slot *slot = &known->slots[i];
+        bool is_promised = (slot->caps & iface->caps) != 0;
+        if (is_promised && slot_is_null(iface, slot->offset)) {
             return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                                "%s: caps 0x%" PRIx64 " promise 0x%" PRIx64
                                ", which needs slot %s, and that is null: fill it in or withdraw "
@@ -210,10 +215,12 @@ int kernel_interface_check(const struct sti_iface *iface, struct sti_err *err)
                            ID_MAX);
     }
 
+    /* Plugins may define interfaces among themselves, which the kernel cannot check. */
     const struct kernel_interface *known = kernel_interface_find(iface->id);
     if (known == NULL) {
         return STI_OK;
     }
+
     if (iface->major != known->major) {
         return sti_err_set(
             err, STI_E_ABI_MISMATCH,
@@ -241,12 +248,16 @@ int kernel_interface_check(const struct sti_iface *iface, struct sti_err *err)
                            "against this SDK",
                            iface->id, iface->struct_size, known->size_min);
     }
-    if (strcmp(iface->id, STI_STORAGE_ID) == 0 &&
-        slot_is_null(iface, offsetof(struct sti_storage, stage)) !=
-            slot_is_null(iface, offsetof(struct sti_storage, replace))) {
-        return sti_err_set(err, STI_E_PLUGIN_REFUSED,
-                           "%s: one of the slots stage and replace is null: fill in both, or none",
-                           iface->id);
+
+    /* Compaction needs both steps, so neither is of use alone. */
+    if (strcmp(iface->id, STI_STORAGE_ID) == 0) {
+        bool has_stage = !slot_is_null(iface, offsetof(struct sti_storage, stage));
+        bool has_replace = !slot_is_null(iface, offsetof(struct sti_storage, replace));
+        if (has_stage != has_replace) {
+            return sti_err_set(
+                err, STI_E_PLUGIN_REFUSED,
+                "%s: one of the slots stage and replace is null: fill in both, or none", iface->id);
+        }
     }
 
     return check_slots(iface, known, err);

@@ -19,7 +19,7 @@ struct kernel_slot {
 /* What a reload may do with an instance that provides an interface. */
 enum kernel_swap {
     KERNEL_SWAP_NEVER,      /* it holds the state of every partition, or others have relied on it */
-    KERNEL_SWAP_ADD_REMOVE, /* it holds data, so two instances cannot take turns */
+    KERNEL_SWAP_ADD_REMOVE, /* it holds data, so no other instance can take over */
     KERNEL_SWAP_ALL
 };
 

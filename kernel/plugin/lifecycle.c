@@ -33,60 +33,67 @@ static bool fits(const struct sti_iface *vtable, const struct sti_requirement *n
            (vtable->caps & need->caps) == need->caps;
 }
 
-/* Check that some instance meets a requirement. With `running`, that instance must be started. */
+enum providers { PROVIDERS_ANY, PROVIDERS_STARTED };
+
+/* Check that some instance among `providers` meets a requirement. */
 static int check_need(const struct kernel_registry *registry, const struct kernel_instance *who,
-                      const struct sti_requirement *need, bool running, struct sti_err *err)
+                      const struct sti_requirement *need, enum providers providers,
+                      struct sti_err *err)
 {
-    const struct kernel_instance *near = NULL;
+    const struct kernel_instance *unfit = NULL;
     for (size_t i = 0; i < registry->count; i++) {
         const struct kernel_instance *item = registry->items[i];
         const struct sti_iface *vtable = kernel_registry_provides(item, need->iface);
 
         int state = kernel_instance_state(item);
-        if (vtable == NULL || item == who || state == KERNEL_FAILED ||
-            (running && state != KERNEL_STARTED)) {
+        if (vtable == NULL || item == who || state == KERNEL_FAILED) {
             continue;
         }
+        if (providers == PROVIDERS_STARTED && state != KERNEL_STARTED) {
+            continue;
+        }
+
         if (fits(vtable, need)) {
             return STI_OK;
         }
-        if (near == NULL) {
-            near = item;
+        if (unfit == NULL) {
+            unfit = item;
         }
     }
 
-    if (near == NULL) {
-        return (need->flags & STI_NEED_OPTIONAL) != 0
-                   ? STI_OK
-                   : sti_err_set(err, STI_E_PLUGIN_REFUSED,
-                                 "'%s' (%s) needs %s %u.%u, and no instance provides it: add one "
-                                 "to plugins",
-                                 who->name, who->plugin.file, need->iface, need->major,
-                                 need->minor);
+    if (unfit == NULL) {
+        if ((need->flags & STI_NEED_OPTIONAL) != 0) {
+            return STI_OK;
+        }
+        return sti_err_set(
+            err, STI_E_PLUGIN_REFUSED,
+            "'%s' (%s) needs %s %u.%u, and no instance provides it: add one to plugins", who->name,
+            who->plugin.file, need->iface, need->major, need->minor);
     }
 
-    const struct sti_iface *has = kernel_registry_provides(near, need->iface);
+    /* A provider that does not fit is an error, even if the requirement is optional. */
+    const struct sti_iface *has = kernel_registry_provides(unfit, need->iface);
     if (has->major != need->major || has->minor < need->minor) {
         return sti_err_set(err, STI_E_ABI_MISMATCH,
                            "'%s' (%s) needs %s %u.%u or later, '%s' (%s) provides %u.%u: rebuild "
                            "the older of the two",
                            who->name, who->plugin.file, need->iface, need->major, need->minor,
-                           near->name, near->plugin.file, has->major, has->minor);
+                           unfit->name, unfit->plugin.file, has->major, has->minor);
     }
 
     return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                        "'%s' (%s) needs %s with caps 0x%" PRIx64 ", '%s' (%s) provides 0x%" PRIx64
                        ": choose another plugin",
-                       who->name, who->plugin.file, need->iface, need->caps, near->name,
-                       near->plugin.file, has->caps);
+                       who->name, who->plugin.file, need->iface, need->caps, unfit->name,
+                       unfit->plugin.file, has->caps);
 }
 
 static int check_needs(const struct kernel_registry *registry, const struct kernel_instance *who,
-                       bool running, struct sti_err *err)
+                       enum providers providers, struct sti_err *err)
 {
     const struct sti_plugin *desc = who->plugin.desc;
     for (size_t i = 0; desc->needs != NULL && desc->needs[i] != NULL; i++) {
-        int status = check_need(registry, who, desc->needs[i], running, err);
+        int status = check_need(registry, who, desc->needs[i], providers, err);
         if (status != STI_OK) {
             return status;
         }
@@ -135,6 +142,7 @@ static struct kernel_instance *waits_for(const struct kernel_lifecycle *life, si
 static int print_cycle(const struct kernel_lifecycle *life, size_t placed, apr_pool_t *pool,
                        const struct kernel_instance *who, struct sti_err *err)
 {
+    /* `who` may only lead to the cycle. After one step for each instance, we are inside it. */
     for (size_t step = 0; step < life->registry->count && who != NULL; step++) {
         who = waits_for(life, placed, who);
     }
@@ -160,22 +168,28 @@ int kernel_lifecycle_order(struct kernel_lifecycle *life, apr_pool_t *pool,
     life->order = apr_pcalloc(pool, (registry->count + 1) * sizeof(struct kernel_instance *));
 
     for (size_t i = 0; i < registry->count; i++) {
-        int status = check_needs(registry, registry->items[i], false, err);
+        int status = check_needs(registry, registry->items[i], PROVIDERS_ANY, err);
         if (status != STI_OK) {
             return status;
         }
     }
 
+    /* Always take the first instance whose providers are placed. This keeps the order of the file
+     * wherever the requirements allow it. */
     size_t placed = 0;
     while (placed < registry->count) {
-        struct kernel_instance *next = NULL, *stuck = NULL;
-        for (size_t i = 0; i < registry->count && next == NULL; i++) {
+        struct kernel_instance *next = NULL;
+        struct kernel_instance *stuck = NULL;
+        for (size_t i = 0; i < registry->count; i++) {
             struct kernel_instance *item = registry->items[i];
             if (is_placed(life, placed, item)) {
                 continue;
             }
+            if (waits_for(life, placed, item) == NULL) {
+                next = item;
+                break;
+            }
             stuck = item;
-            next = waits_for(life, placed, item) == NULL ? item : NULL;
         }
 
         if (next == NULL) {
@@ -188,6 +202,12 @@ int kernel_lifecycle_order(struct kernel_lifecycle *life, apr_pool_t *pool,
 }
 
 /* ---- create and start ---------------------------------------------------------------------- */
+
+/* A plugin may return an error without a message. */
+static const char *cause_text(const struct sti_err *cause, int status)
+{
+    return cause->msg[0] != '\0' ? cause->msg : sti_status_text(status);
+}
 
 /* If the failed instance is optional, log that, mark it FAILED, and return true. */
 static bool skip_if_optional(struct kernel_lifecycle *life, struct kernel_instance *item,
@@ -223,12 +243,13 @@ int kernel_lifecycle_create(struct kernel_lifecycle *life, struct sti_err *err)
 {
     for (size_t i = 0; i < life->registry->count; i++) {
         struct kernel_instance *item = life->order[i];
-        struct sti_err cause = {0};
 
+        /* In a reload, the registry also has the instances that already run. */
         if (kernel_instance_state(item) != KERNEL_LOADED) {
             continue;
         }
 
+        struct sti_err cause = {0};
         uint64_t since = kernel_clock_us(STI_CLOCK_MONOTONIC);
         int status = item->plugin.desc->life->create(&item->host, item->conf, &item->self, &cause);
         if (status == STI_OK) {
@@ -237,6 +258,7 @@ int kernel_lifecycle_create(struct kernel_lifecycle *life, struct sti_err *err)
             continue;
         }
 
+        /* The plugin may have reported health conditions before it failed. */
         kernel_host_forget(item->services, item);
         if (skip_if_optional(life, item, "create", &cause)) {
             continue;
@@ -248,7 +270,7 @@ int kernel_lifecycle_create(struct kernel_lifecycle *life, struct sti_err *err)
         }
 
         return sti_err_set(err, status, "%s (%s): create: %s", item->section, item->plugin.file,
-                           cause.msg[0] == '\0' ? sti_status_text(status) : cause.msg);
+                           cause_text(&cause, status));
     }
 
     return STI_OK;
@@ -278,23 +300,34 @@ static int start_one(struct kernel_lifecycle *life, struct kernel_instance *item
     struct sti_err cause = {0};
     uint64_t since = kernel_clock_us(STI_CLOCK_MONOTONIC);
 
-    int status = check_needs(life->registry, item, true, &cause);
-    if (status == STI_OK && has_separate_disk(item)) {
+    /* Check again: an optional provider may have failed since the order was made. */
+    int status = check_needs(life->registry, item, PROVIDERS_STARTED, &cause);
+    if (status != STI_OK) {
+        goto fail;
+    }
+
+    /* A disk that hangs must not take the threads of the other disks. */
+    if (has_separate_disk(item)) {
         status = kernel_executor_for_disk(item->services->executor, item->name,
                                           &item->disk_executor, &cause);
+        if (status != STI_OK) {
+            goto fail;
+        }
     }
 
-    if (status == STI_OK) {
-        kernel_instance_set(item, KERNEL_STARTING);
-        status = item->plugin.desc->life->start(item->self, &cause);
+    /* This state allows the plugin to bind and to listen. */
+    kernel_instance_set(item, KERNEL_STARTING);
+    status = item->plugin.desc->life->start(item->self, &cause);
+    if (status != STI_OK) {
+        goto fail;
     }
 
-    if (status == STI_OK) {
-        kernel_instance_set(item, KERNEL_STARTED);
-        log_transition(life, item, "plugin_started", "started a plugin instance", since);
-        return STI_OK;
-    }
+    kernel_instance_set(item, KERNEL_STARTED);
+    log_transition(life, item, "plugin_started", "started a plugin instance", since);
+    return STI_OK;
 
+fail:
+    /* An instance that has not started gets no `stop`, only `destroy`. */
     kernel_instance_set(item, KERNEL_CREATED);
     kernel_host_forget(item->services, item);
 
@@ -305,7 +338,7 @@ static int start_one(struct kernel_lifecycle *life, struct kernel_instance *item
     }
 
     return sti_err_set(err, status, "%s (%s): start: %s", item->section, item->plugin.file,
-                       cause.msg[0] == '\0' ? sti_status_text(status) : cause.msg);
+                       cause_text(&cause, status));
 }
 
 void kernel_lifecycle_unwind(struct kernel_lifecycle *life)
@@ -316,6 +349,7 @@ void kernel_lifecycle_unwind(struct kernel_lifecycle *life)
         return;
     }
 
+    /* Nothing is destroyed: an instance that has not stopped may still call the others. */
     kernel_log_event(life->log, STI_LOG_ERROR, "unwind_failed",
                      "plugins that were started before the failure did not stop",
                      STI_F_STR("error", later.msg));
@@ -352,7 +386,10 @@ struct watchdog {
 /* The deadline of the stop. It moves as long as the broker makes progress. */
 static uint64_t watchdog_due_us(const struct watchdog *dog)
 {
-    uint64_t progress_us = dog->broker == NULL ? 0 : dog->shutdown->progress_us(dog->broker->self);
+    uint64_t progress_us = 0;
+    if (dog->broker != NULL) {
+        progress_us = dog->shutdown->progress_us(dog->broker->self);
+    }
     return MAX(dog->started_us, progress_us) + dog->timeout_us;
 }
 
@@ -362,6 +399,7 @@ static void *watchdog_main(void *arg)
 
     pthread_mutex_lock(&dog->mu);
     while (!dog->over) {
+        /* Progress does not wake this thread, so the deadline is read again after each wait. */
         uint64_t due_us = watchdog_due_us(dog);
         if (kernel_clock_us(STI_CLOCK_MONOTONIC) >= due_us) {
             break;
@@ -373,8 +411,10 @@ static void *watchdog_main(void *arg)
     }
 
     bool missed = !dog->over;
-    const char *instance = dog->instance, *phase = dog->phase;
+    const char *instance = dog->instance;
+    const char *phase = dog->phase;
     pthread_mutex_unlock(&dog->mu);
+
     if (missed && dog->life->missed != NULL) {
         dog->life->missed(dog->life->missed_arg, instance, phase);
     }
@@ -393,7 +433,9 @@ static void watchdog_start(struct watchdog *dog, struct kernel_lifecycle *life, 
         const struct kernel_instance *item = life->order[i];
         if (kernel_instance_state(item) == KERNEL_STARTED && dog->broker == NULL) {
             dog->shutdown = (const void *)kernel_registry_provides(item, SHUTDOWN_ID);
-            dog->broker = dog->shutdown == NULL ? NULL : item;
+            if (dog->shutdown != NULL) {
+                dog->broker = item;
+            }
         }
     }
 
@@ -436,6 +478,7 @@ static void drain_one(struct kernel_lifecycle *life, struct kernel_instance *ite
     struct sti_err cause = {0};
     uint64_t since = kernel_clock_us(STI_CLOCK_MONOTONIC);
 
+    /* The kernel's descriptor would keep the port open after the plugin has closed its own. */
     kernel_sockets_release(item);
     if (item->plugin.desc->life->drain == NULL) {
         return;
@@ -468,7 +511,7 @@ static int stop_one(struct kernel_lifecycle *life, struct kernel_instance *item,
                          STI_F_STR("status", sti_status_name(status)),
                          STI_F_STR("error", cause.msg));
         return sti_err_set(err, status, "'%s' (%s): stop: %s", item->name, item->plugin.file,
-                           cause.msg[0] == '\0' ? sti_status_text(status) : cause.msg);
+                           cause_text(&cause, status));
     }
 
     log_transition(life, item, "plugin_stopped", "stopped a plugin instance", since);
@@ -478,15 +521,18 @@ static int stop_one(struct kernel_lifecycle *life, struct kernel_instance *item,
 int kernel_lifecycle_stop(struct kernel_lifecycle *life, uint32_t deadline_ms, struct sti_err *err)
 {
     struct watchdog dog;
-    int first = STI_OK;
     watchdog_start(&dog, life, deadline_ms);
 
+    /* The last quarter of the time is kept for `stop`. */
     uint64_t drain_due = dog.started_us + dog.timeout_us * 3 / 4;
+
+    /* The broker hands its work to other nodes first, while all plugins still serve. */
     if (dog.broker != NULL) {
         watchdog_set_phase(&dog, dog.broker->name, "drain");
         dog.shutdown->hand_over(dog.broker->self, left_ms(drain_due) / 2);
     }
 
+    /* All instances drain before any stops, because the work in progress needs its providers. */
     for (size_t i = life->registry->count; i > 0; i--) {
         struct kernel_instance *item = life->order[i - 1];
         if (kernel_instance_state(item) == KERNEL_STARTED) {
@@ -494,6 +540,9 @@ int kernel_lifecycle_stop(struct kernel_lifecycle *life, uint32_t deadline_ms, s
             drain_one(life, item, drain_due);
         }
     }
+
+    /* After an error the others are still stopped, so that they can sync their data. */
+    int first = STI_OK;
     for (size_t i = life->registry->count; i > 0; i--) {
         struct kernel_instance *item = life->order[i - 1];
         if (kernel_instance_state(item) == KERNEL_STARTED) {
@@ -504,6 +553,7 @@ int kernel_lifecycle_stop(struct kernel_lifecycle *life, uint32_t deadline_ms, s
             }
         }
     }
+
     watchdog_end(&dog);
     return first;
 }
@@ -533,41 +583,46 @@ struct retirement {
         struct kernel_instance *item;
         pthread_t thread;
         bool started, stopped;
-    } rows[];
+    } retirees[];
 };
 
+/* True while `item` may still be called, also by an instance that retires with it. */
 static bool must_wait(const struct retirement *all, const struct kernel_instance *item)
 {
-    bool needed = false;
     for (size_t i = 0; i < all->count; i++) {
-        const struct kernel_instance *other = all->rows[i].item;
-        needed |= kernel_instance_state(other) == KERNEL_STARTED &&
-                  kernel_lifecycle_needs(other, item) != NULL;
+        const struct kernel_instance *other = all->retirees[i].item;
+        if (kernel_instance_state(other) == KERNEL_STARTED &&
+            kernel_lifecycle_needs(other, item) != NULL) {
+            return true;
+        }
     }
-    return needed || all->is_used(all->arg, item);
+    return all->is_used(all->arg, item);
 }
 
 static void *retiree_main(void *arg)
 {
-    struct retiree *row = arg;
-    struct retirement *all = row->all;
-    while (must_wait(all, row->item)) {
+    struct retiree *retiree = arg;
+    struct retirement *all = retiree->all;
+
+    /* An instance that stays in use keeps running. The reload reports it as not stopped. */
+    while (must_wait(all, retiree->item)) {
         if (left_ms(all->drain_due_us) == 0) {
             return NULL;
         }
         (void)usleep(POLL_US);
     }
 
-    drain_one(&all->life, row->item, all->drain_due_us);
-    row->stopped = stop_one(&all->life, row->item, all->stop_due_us, NULL) == STI_OK;
+    drain_one(&all->life, retiree->item, all->drain_due_us);
+    retiree->stopped = stop_one(&all->life, retiree->item, all->stop_due_us, NULL) == STI_OK;
     return NULL;
 }
 
-static bool retiree_join(struct retiree *row)
+/* Wait for the thread of an instance. @return false if it still runs at the deadline */
+static bool retiree_join(struct retiree *retiree)
 {
-    while (row->started && pthread_tryjoin_np(row->thread, NULL) != 0) {
-        if (left_ms(row->all->stop_due_us) == 0) {
-            (void)pthread_detach(row->thread);
+    while (retiree->started && pthread_tryjoin_np(retiree->thread, NULL) != 0) {
+        if (left_ms(retiree->all->stop_due_us) == 0) {
+            (void)pthread_detach(retiree->thread);
             return false;
         }
         (void)usleep(POLL_US);
@@ -581,9 +636,9 @@ void kernel_lifecycle_retire(struct kernel_lifecycle *life, const struct kernel_
                              void *arg)
 {
     uint64_t now = kernel_clock_us(STI_CLOCK_MONOTONIC);
-    struct retirement *all = xcalloc(1, sizeof *all + list->count * sizeof *all->rows);
-    bool joined = true;
+    struct retirement *all = xcalloc(1, sizeof *all + list->count * sizeof *all->retirees);
 
+    /* As in a shutdown, draining gets three quarters of the time. */
     *all = (struct retirement){.life = *life,
                                .drain_due_us = now + (uint64_t)deadline_ms * 750u,
                                .stop_due_us = now + (uint64_t)deadline_ms * 1000u,
@@ -592,25 +647,29 @@ void kernel_lifecycle_retire(struct kernel_lifecycle *life, const struct kernel_
 
     for (size_t i = 0; i < list->count; i++) {
         if (kernel_instance_state(list->items[i]) == KERNEL_STARTED) {
-            all->rows[all->count++] = (struct retiree){.all = all, .item = list->items[i]};
+            all->retirees[all->count++] = (struct retiree){.all = all, .item = list->items[i]};
         }
     }
 
-    for (struct retiree *row = all->rows; row < all->rows + all->count; row++) {
-        row->started = pthread_create(&row->thread, NULL, retiree_main, row) == 0;
-        if (!row->started) {
-            (void)retiree_main(row);
+    /* Each instance gets a thread, so that one that hangs blocks neither the others nor the main
+     * thread. */
+    for (struct retiree *retiree = all->retirees; retiree < all->retirees + all->count; retiree++) {
+        retiree->started = pthread_create(&retiree->thread, NULL, retiree_main, retiree) == 0;
+        if (!retiree->started) {
+            (void)retiree_main(retiree);
         }
     }
 
-    for (struct retiree *row = all->rows; row < all->rows + all->count; row++) {
-        bool ended = retiree_join(row);
-        if (ended && row->stopped) {
-            destroy_one(row->item);
+    bool joined = true;
+    for (struct retiree *retiree = all->retirees; retiree < all->retirees + all->count; retiree++) {
+        if (!retiree_join(retiree)) {
+            joined = false;
+        } else if (retiree->stopped) {
+            destroy_one(retiree->item);
         }
-        joined = joined && ended;
     }
 
+    /* A thread that hangs may wake up later, and then uses `all`. */
     if (joined) {
         free(all);
     }

@@ -26,6 +26,7 @@ enum { HEAD_BYTES = 16, NAME_MAX_BYTES = 64, INTERFACES_MAX = 32, LINKS_MAX = 40
 /* Check the first 16 bytes of a descriptor, and its size. */
 static int check_head(const struct sti_plugin *desc, size_t known, struct sti_err *err)
 {
+    /* `known` is the size of the symbol. No field is read before it is known to exist. */
     if (known < HEAD_BYTES) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "symbol sti_plugin has %zu bytes, expected at least %d: not a StreamIt "
@@ -48,16 +49,18 @@ static int check_head(const struct sti_plugin *desc, size_t known, struct sti_er
     }
 
     if (desc->abi_major != STI_ABI_MAJOR) {
+        const char *remedy = "rebuild the plugin against this SDK";
+        if (desc->abi_major > STI_ABI_MAJOR) {
+            remedy = "upgrade StreamIt or rebuild the plugin";
+        }
         return sti_err_set(err, STI_E_ABI_MISMATCH,
                            "plugin ABI %u.%u, kernel provides %u.%u (abi_major %u, expected %u): "
                            "%s",
                            desc->abi_major, desc->abi_minor, STI_ABI_MAJOR, STI_ABI_MINOR,
-                           desc->abi_major, STI_ABI_MAJOR,
-                           desc->abi_major > STI_ABI_MAJOR
-                               ? "upgrade StreamIt or rebuild the plugin"
-                               : "rebuild the plugin against this SDK");
+                           desc->abi_major, STI_ABI_MAJOR, remedy);
     }
 
+    /* An older plugin works, but a newer one could call services that this kernel lacks. */
     if (desc->abi_minor > STI_ABI_MINOR) {
         return sti_err_set(
             err, STI_E_ABI_MISMATCH,
@@ -77,15 +80,20 @@ static int check_head(const struct sti_plugin *desc, size_t known, struct sti_er
     return STI_OK;
 }
 
-static bool name_is_sound(const char *name)
+static bool name_is_valid(const char *name)
 {
     size_t len = name == NULL ? 0 : strnlen(name, NAME_MAX_BYTES + 1);
-    bool sound = len >= 1 && len <= NAME_MAX_BYTES;
-    for (size_t i = 0; sound && i < len; i++) {
-        unsigned char c = (unsigned char)name[i];
-        sound = islower(c) || isdigit(c) || c == '_';
+    if (len == 0 || len > NAME_MAX_BYTES) {
+        return false;
     }
-    return sound;
+
+    for (size_t i = 0; i < len; i++) {
+        unsigned char c = (unsigned char)name[i];
+        if (!islower(c) && !isdigit(c) && c != '_') {
+            return false;
+        }
+    }
+    return true;
 }
 
 static int check_identity(const struct sti_plugin *desc, bool *optional, struct sti_err *err)
@@ -97,8 +105,10 @@ static int check_identity(const struct sti_plugin *desc, bool *optional, struct 
                            desc->flags, STI_PLUGIN_FLAGS);
     }
 
+    /* Set this early: it decides whether one of the later errors fails the start. */
     *optional = (desc->flags & STI_PLUGIN_OPTIONAL) != 0;
-    if (!name_is_sound(desc->name)) {
+
+    if (!name_is_valid(desc->name)) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "name '%.80s', expected 1 to %d lower-case letters, digits and '_': "
                            "rename the plugin",
@@ -129,11 +139,17 @@ static int check_lifecycle(const struct sti_lifecycle *life, struct sti_err *err
                            life->struct_size, sizeof *life);
     }
 
-    const char *missing = life->create == NULL    ? "create"
-                          : life->start == NULL   ? "start"
-                          : life->stop == NULL    ? "stop"
-                          : life->destroy == NULL ? "destroy"
-                                                  : NULL;
+    /* `drain` and `reload` are optional. */
+    const char *missing = NULL;
+    if (life->create == NULL) {
+        missing = "create";
+    } else if (life->start == NULL) {
+        missing = "start";
+    } else if (life->stop == NULL) {
+        missing = "stop";
+    } else if (life->destroy == NULL) {
+        missing = "destroy";
+    }
     if (missing != NULL) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "life: slot %s is null, expected a function: fill it in", missing);
@@ -145,13 +161,18 @@ static int check_lifecycle(const struct sti_lifecycle *life, struct sti_err *err
 static int check_options(apr_pool_t *scratch, const struct sti_plugin *desc, struct sti_err *err)
 {
     int status = kernel_option_check_table(scratch, desc->options, desc->conf_size, err);
-    for (size_t i = 0; status == STI_OK && desc->options != NULL && desc->options[i] != NULL; i++) {
+    if (status != STI_OK) {
+        return status;
+    }
+
+    /* In the section of an instance, `file` names the plugin's library. */
+    for (size_t i = 0; desc->options != NULL && desc->options[i] != NULL; i++) {
         if (strcmp(desc->options[i]->key, "file") == 0) {
             return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                                "option 'file': the kernel reserves this key: rename the option");
         }
     }
-    return status;
+    return STI_OK;
 }
 
 static int check_provides(const struct sti_plugin *desc, struct sti_err *err)
@@ -218,21 +239,34 @@ int kernel_loader_check(apr_pool_t *scratch, const struct sti_plugin *desc, size
                         bool *optional, struct sti_err *err)
 {
     *optional = false;
+
+    /* The head comes first: it proves that the other fields exist. */
     int status = check_head(desc, known, err);
-    if (status == STI_OK) {
-        status = check_identity(desc, optional, err);
-    }
-    if (status == STI_OK) {
-        status = check_lifecycle(desc->life, err);
-    }
-    if (status == STI_OK) {
-        status = check_options(scratch, desc, err);
+    if (status != STI_OK) {
+        return status;
     }
 
-    if (status == STI_OK) {
-        status = check_provides(desc, err);
+    status = check_identity(desc, optional, err);
+    if (status != STI_OK) {
+        return status;
     }
-    return status == STI_OK ? check_needs(desc, err) : status;
+
+    status = check_lifecycle(desc->life, err);
+    if (status != STI_OK) {
+        return status;
+    }
+
+    status = check_options(scratch, desc, err);
+    if (status != STI_OK) {
+        return status;
+    }
+
+    status = check_provides(desc, err);
+    if (status != STI_OK) {
+        return status;
+    }
+
+    return check_needs(desc, err);
 }
 
 /* ---- the file ------------------------------------------------------------------------------ */
@@ -245,8 +279,9 @@ int kernel_loader_default_dir(apr_pool_t *pool, const char **dir, struct sti_err
         return sti_err_set(err, STI_E_IO, "cannot find the program's own folder: %s",
                            strerror(errno));
     }
-
     program[len] = '\0';
+
+    /* From PREFIX/bin/streamitd to PREFIX, so that an installation can be moved. */
     for (int up = 0; up < 2; up++) {
         char *slash = strrchr(program, '/');
         if (slash != NULL) {
@@ -262,16 +297,21 @@ int kernel_loader_default_dir(apr_pool_t *pool, const char **dir, struct sti_err
  * the program, who could replace the program anyway. */
 static bool owner_is_trusted(uid_t owner)
 {
+    if (owner == 0 || owner == geteuid()) {
+        return true;
+    }
+
     struct stat program;
-    return owner == 0 || owner == geteuid() ||
-           (stat("/proc/self/exe", &program) == 0 && owner == program.st_uid);
+    return stat("/proc/self/exe", &program) == 0 && owner == program.st_uid;
 }
 
-/* Refuse a file or folder that an untrusted user can change.
- * @param above  it is a folder further up. Its group may write to it, as is usual for /usr/local,
- * and others may too if it has the sticky bit. */
-static int check_writers(const char *what, const char *path, bool above, struct sti_err *err)
+enum path_part { PART_FILE, PART_FOLDER, PART_FOLDER_ABOVE };
+
+/* Refuse a file or folder that an untrusted user can change. */
+static int check_writers(const char *path, enum path_part part, struct sti_err *err)
 {
+    const char *what = part == PART_FILE ? "file" : "folder";
+
     struct stat st;
     if (stat(path, &st) != 0) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED, "%s %s: %s", what, path, strerror(errno));
@@ -288,8 +328,14 @@ static int check_writers(const char *what, const char *path, bool above, struct 
                            what, path, (unsigned)st.st_uid, (unsigned)geteuid());
     }
 
-    mode_t others = !above ? S_IWGRP | S_IWOTH : (st.st_mode & S_ISVTX) != 0 ? 0 : S_IWOTH;
-    if ((st.st_mode & others) != 0) {
+    mode_t forbidden = S_IWGRP | S_IWOTH;
+    if (part == PART_FOLDER_ABOVE) {
+        /* Its group may write to it, as is usual for /usr/local. With the sticky bit others may
+     * too, because they cannot rename what is not theirs. */
+        bool is_sticky = (st.st_mode & S_ISVTX) != 0;
+        forbidden = is_sticky ? 0 : S_IWOTH;
+    }
+    if ((st.st_mode & forbidden) != 0) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "%s %s may be written by others (mode %04o, expected %04o): chmod go-w "
                            "it",
@@ -303,7 +349,8 @@ static int check_writers(const char *what, const char *path, bool above, struct 
 static bool contains(const char *dir, const char *path)
 {
     size_t len = strlen(dir);
-    return len == 1 || (strncmp(path, dir, len) == 0 && path[len] == '/');
+    bool is_root = len == 1;
+    return is_root || (strncmp(path, dir, len) == 0 && path[len] == '/');
 }
 
 /* Check the file, its folder, and the folders above it, up to one that also contains the program.
@@ -312,18 +359,27 @@ static int check_path(apr_pool_t *pool, const char *path, struct sti_err *err)
 {
     char program[PATH_MAX];
     ssize_t len = readlink("/proc/self/exe", program, sizeof program - 1);
-
     program[len < 0 ? 0 : len] = '\0';
-    char *dir = dirname(apr_pstrdup(pool, path));
-    int status = check_writers("file", path, false, err);
-    if (status == STI_OK) {
-        status = check_writers("folder", dir, false, err);
+
+    int status = check_writers(path, PART_FILE, err);
+    if (status != STI_OK) {
+        return status;
     }
 
-    while (status == STI_OK && !contains(dir = dirname(dir), program)) {
-        status = check_writers("folder", dir, true, err);
+    char *dir = dirname(apr_pstrdup(pool, path));
+    status = check_writers(dir, PART_FOLDER, err);
+    if (status != STI_OK) {
+        return status;
     }
-    return status;
+
+    /* Whoever can change a folder above the program could replace the program anyway. */
+    for (dir = dirname(dir); !contains(dir, program); dir = dirname(dir)) {
+        status = check_writers(dir, PART_FOLDER_ABOVE, err);
+        if (status != STI_OK) {
+            return status;
+        }
+    }
+    return STI_OK;
 }
 
 /* Check the given path, every symbolic link on the way, and the file at the end. The owner of a
@@ -335,32 +391,47 @@ static int check_rights(apr_pool_t *pool, const char **path, struct sti_err *err
     const char *step = *path;
 
     int status = check_path(pool, step, err);
-    for (int i = 0; i < LINKS_MAX && status == STI_OK; i++) {
+    if (status != STI_OK) {
+        return status;
+    }
+
+    for (int i = 0; i < LINKS_MAX; i++) {
         ssize_t len = readlink(step, target, sizeof target - 1);
         if (len <= 0) {
             break;
         }
 
         target[len] = '\0';
-        step = target[0] == '/'
-                   ? apr_pstrdup(pool, target)
-                   : apr_pstrcat(pool, dirname(apr_pstrdup(pool, step)), "/", target, NULL);
+        if (target[0] == '/') {
+            step = apr_pstrdup(pool, target);
+        } else {
+            step = apr_pstrcat(pool, dirname(apr_pstrdup(pool, step)), "/", target, NULL);
+        }
+
         status = check_path(pool, step, err);
+        if (status != STI_OK) {
+            return status;
+        }
     }
 
-    if (status == STI_OK && realpath(*path, target) != NULL && strcmp(*path, target) != 0) {
-        *path = apr_pstrdup(pool, target);
-        status = check_path(pool, target, err);
+    /* The loop follows only the last part of a path, but folders can be links too. */
+    if (realpath(*path, target) == NULL || strcmp(*path, target) == 0) {
+        return STI_OK;
     }
-    return status;
+    *path = apr_pstrdup(pool, target);
+    return check_path(pool, target, err);
 }
 
 /* Map the library, and get the size of its descriptor from the symbol table. */
 static int map_library(struct kernel_plugin *plugin, size_t *known, struct sti_err *err)
 {
+    /* RTLD_NOW finds a missing symbol here, and not in the middle of a request. Sanitizers need the
+     * code for their reports at exit. */
     int mode = RTLD_NOW | RTLD_LOCAL | (STREAMIT_SANITIZED ? RTLD_NODELETE : 0);
 
+    /* A reload compares with this, to see whether the file has changed. */
     (void)stat(plugin->path, &plugin->loaded);
+
     plugin->library = dlopen(plugin->path, mode);
     if (plugin->library == NULL) {
         return sti_err_set(err, STI_E_PLUGIN_REFUSED, "cannot be loaded: %s", dlerror());
@@ -399,6 +470,7 @@ int kernel_loader_open(apr_pool_t *pool, const char *dir, const char *file,
         return sti_err_set(err, STI_E_PLUGIN_REFUSED,
                            "file '%s': expected a bare name or an absolute path", file);
     }
+
     if (slash == NULL) {
         out->path = apr_pstrcat(pool, dir, "/", file, NULL);
     }
@@ -409,18 +481,24 @@ int kernel_loader_open(apr_pool_t *pool, const char *dir, const char *file,
                            file, out->path, strerror(ENOENT));
     }
 
-    size_t known = 0;
+    /* The permissions come first, because mapping a library already runs its constructors. */
     int status = check_rights(pool, &out->path, err);
-    if (status == STI_OK) {
-        status = map_library(out, &known, err);
-    }
-    if (status == STI_OK) {
-        status = kernel_loader_check(pool, out->desc, known, &out->optional, err);
-    }
     if (status != STI_OK) {
         return refuse(out, status, err);
     }
 
+    size_t known = 0;
+    status = map_library(out, &known, err);
+    if (status != STI_OK) {
+        return refuse(out, status, err);
+    }
+
+    status = kernel_loader_check(pool, out->desc, known, &out->optional, err);
+    if (status != STI_OK) {
+        return refuse(out, status, err);
+    }
+
+    /* The flag can be read only after dlopen. A second dlopen adds RTLD_NODELETE for good. */
     if ((out->desc->flags & STI_PLUGIN_RESIDENT) != 0) {
         void *again = dlopen(out->path, RTLD_NOW | RTLD_LOCAL | RTLD_NOLOAD | RTLD_NODELETE);
         if (again != NULL) {
@@ -436,16 +514,25 @@ int kernel_loader_builtin(apr_pool_t *pool, const struct sti_plugin *desc,
 {
     *out = (struct kernel_plugin){.desc = desc, .file = "built in", .path = ""};
     int status = kernel_loader_check(pool, desc, sizeof *desc, &out->optional, err);
-    return status == STI_OK ? STI_OK : refuse(out, status, err);
+    if (status != STI_OK) {
+        return refuse(out, status, err);
+    }
+    return STI_OK;
 }
 
 bool kernel_loader_is_loaded(const struct kernel_plugin *plugin, const char *path)
 {
-    const struct stat *then = &plugin->loaded;
     struct stat now;
-    return stat(path, &now) == 0 && now.st_dev == then->st_dev && now.st_ino == then->st_ino &&
-           now.st_mtim.tv_sec == then->st_mtim.tv_sec &&
-           now.st_mtim.tv_nsec == then->st_mtim.tv_nsec;
+    if (stat(path, &now) != 0) {
+        return false;
+    }
+
+    /* A file that was overwritten in place keeps its inode. */
+    const struct stat *then = &plugin->loaded;
+    bool same_file = now.st_dev == then->st_dev && now.st_ino == then->st_ino;
+    bool same_time =
+        now.st_mtim.tv_sec == then->st_mtim.tv_sec && now.st_mtim.tv_nsec == then->st_mtim.tv_nsec;
+    return same_file && same_time;
 }
 
 void kernel_loader_note(apr_hash_t *mapped, const struct kernel_plugin *plugin)
@@ -462,16 +549,22 @@ void kernel_loader_note(apr_hash_t *mapped, const struct kernel_plugin *plugin)
 bool kernel_loader_is_stale(apr_hash_t *mapped, const char *path)
 {
     char real[PATH_MAX];
-    const struct kernel_plugin *known =
-        realpath(path, real) == NULL ? NULL : apr_hash_get(mapped, real, APR_HASH_KEY_STRING);
-
-    void *library = known == NULL || kernel_loader_is_loaded(known, real)
-                        ? NULL
-                        : dlopen(real, RTLD_NOW | RTLD_LOCAL | RTLD_NOLOAD);
-    if (library != NULL) {
-        (void)dlclose(library);
+    if (realpath(path, real) == NULL) {
+        return false;
     }
-    return library != NULL;
+
+    const struct kernel_plugin *known = apr_hash_get(mapped, real, APR_HASH_KEY_STRING);
+    if (known == NULL || kernel_loader_is_loaded(known, real)) {
+        return false;
+    }
+
+    /* The file has changed. That matters only if its old code is still mapped. */
+    void *library = dlopen(real, RTLD_NOW | RTLD_LOCAL | RTLD_NOLOAD);
+    if (library == NULL) {
+        return false;
+    }
+    (void)dlclose(library);
+    return true;
 }
 
 void kernel_loader_close(struct kernel_plugin *plugin)

@@ -59,9 +59,12 @@ static const struct kernel_instance *find(const struct kernel_registry *registry
     *several = NULL;
     for (size_t i = 0; i < registry->count; i++) {
         const struct kernel_instance *item = registry->items[i];
-        if (kernel_registry_provides(item, iface) == NULL ||
-            (name != NULL && strcmp(item->name, name) != 0) ||
-            kernel_instance_state(item) == KERNEL_FAILED) {
+        if (kernel_registry_provides(item, iface) == NULL) {
+            continue;
+        }
+
+        bool name_matches = name == NULL || strcmp(item->name, name) == 0;
+        if (!name_matches || kernel_instance_state(item) == KERNEL_FAILED) {
             continue;
         }
 
@@ -92,7 +95,8 @@ int kernel_registry_refuse_several(const struct kernel_registry *registry,
                                    const struct kernel_instance *who, const char *iface, int status,
                                    struct sti_err *err)
 {
-    const struct kernel_instance *second, *first = find(registry, iface, NULL, &second);
+    const struct kernel_instance *second;
+    const struct kernel_instance *first = find(registry, iface, NULL, &second);
     const struct sti_option *opt = kernel_registry_chooser(who, iface);
 
     if (first == NULL || second == NULL) { /* one of them has failed meanwhile */
@@ -112,10 +116,12 @@ int kernel_registry_refuse_several(const struct kernel_registry *registry,
 static bool is_needed(const struct kernel_instance *who, const char *iface)
 {
     const struct sti_requirement *const *need = who->plugin.desc->needs;
-    while (need != NULL && *need != NULL && strcmp((*need)->iface, iface) != 0) {
-        need++;
+    for (; need != NULL && *need != NULL; need++) {
+        if (strcmp((*need)->iface, iface) == 0) {
+            return true;
+        }
     }
-    return need != NULL && *need != NULL;
+    return false;
 }
 
 int kernel_registry_bind(const struct kernel_registry *registry, const struct kernel_instance *who,
@@ -131,9 +137,10 @@ int kernel_registry_bind(const struct kernel_registry *registry, const struct ke
     const struct kernel_instance *second;
     const struct kernel_instance *found = find(registry, iface, instance, &second);
     if (found == NULL) {
-        return sti_err_set(err, STI_E_NOT_FOUND, "no instance%s%s%s provides %s",
-                           instance == NULL ? "" : " '", instance == NULL ? "" : instance,
-                           instance == NULL ? "" : "'", iface);
+        if (instance == NULL) {
+            return sti_err_set(err, STI_E_NOT_FOUND, "no instance provides %s", iface);
+        }
+        return sti_err_set(err, STI_E_NOT_FOUND, "no instance '%s' provides %s", instance, iface);
     }
     if (second != NULL) {
         return kernel_registry_refuse_several(registry, who, iface, STI_E_PRECONDITION, err);
@@ -156,15 +163,33 @@ int kernel_registry_bind(const struct kernel_registry *registry, const struct ke
                            who->name);
     }
 
-    if (who->plugin.path[0] != '\0' && !is_needed(who, iface)) {
+    /* A reload finds the users of an instance by their requirements. A binding without one must be
+     * recorded, or a reload could destroy the provider while it is in use. */
+    bool is_builtin = who->plugin.path[0] == '\0';
+    if (!is_builtin && !is_needed(who, iface)) {
         kernel_registry_find(registry, found->name)->bound_by = who;
     }
-    if (found->role == KERNEL_RETIRED) { /* last, so that a retirement either waits or is seen */
+
+    /* This test comes after that record: either a retirement sees the record and waits, or we see
+     * the retirement. */
+    if (found->role == KERNEL_RETIRED) {
         return sti_err_set(err, STI_E_NOT_FOUND, "a reload has just dropped '%s'", found->name);
     }
 
     *out = kernel_registry_binding(found, vtable);
     return STI_OK;
+}
+
+/* True if host->each lists an instance. @param creating  the caller is inside its `create` */
+static bool is_listed(const struct kernel_instance *item, bool creating)
+{
+    if (item->role == KERNEL_RETIRED) {
+        return false;
+    }
+    if (creating) {
+        return kernel_instance_state(item) != KERNEL_FAILED;
+    }
+    return is_serving(item);
 }
 
 void kernel_registry_each(const struct kernel_registry *registry, const struct kernel_instance *who,
@@ -180,11 +205,13 @@ void kernel_registry_each(const struct kernel_registry *registry, const struct k
             continue;
         }
 
-        item->visitors++; /* first, so that a retirement either waits for this visit or is seen */
-        if (item->role != KERNEL_RETIRED &&
-            (creating ? kernel_instance_state(item) != KERNEL_FAILED : is_serving(item))) {
+        /* Count first: either a retirement sees this visit and waits, or we see the retirement. */
+        item->visitors++;
+        if (is_listed(item, creating)) {
             struct sti_binding binding = kernel_registry_binding(item, vtable);
-            binding.self = creating ? NULL : binding.self;
+            if (creating) {
+                binding.self = NULL; /* it may not have started, so it must not be called */
+            }
             visit(arg, &binding);
         }
         item->visitors--;

@@ -24,14 +24,13 @@ enum {
 
 enum field { PRINCIPAL, ACTION, RESOURCE, ADDRESS, LISTENER, NAME, REASON, FIELDS };
 
-/* Each kind of event has its own share of the table, so a flood of one kind cannot hide the others.
- */
+/* Each kind of event has its own part of the table, so a flood of one cannot hide the others. */
 enum kind { ALLOWED, DONE, DENIED, UNAUTHENTICATED, KINDS };
 
 static const struct {
     const char *result;
-    int part, client_part; /* shares of entries_max: in total, and for one client */
-    int bytes_part;        /* share of bytes_per_client_max; 0: no limit */
+    int part, client_part; /* divisors of entries_max: in total, and for one client */
+    int bytes_part;        /* divisor of bytes_per_client_max; 0: no limit */
     int client;            /* the fields up to this one identify a client */
     size_t name_max;
 } kinds[KINDS] = {[ALLOWED] = {"allowed", 1, 1, 1, PRINCIPAL, 256},
@@ -40,7 +39,7 @@ static const struct {
                   [UNAUTHENTICATED] = {"denied", 50, 1000, 64, ADDRESS, 64}};
 
 /* How much of the limits an entry may use. Summaries get more room than the events that they stand
- * for. The first four differ only in the part of the client's shares that they allow. */
+ * for. The first four differ only in the part of the client's limits that they allow. */
 enum room { ROOM_HALF, ROOM_MOST, ROOM_NORMAL, ROOM_RESERVE, ROOM_DOUBLE, ROOM_UNLIMITED };
 
 struct entry {
@@ -98,6 +97,11 @@ struct kernel_audit {
     struct entry *buckets[BUCKETS * SHARDS]; /* bucket i belongs to shard i % SHARDS */
 };
 
+enum flush_mode {
+    FLUSH_DUE,  /* write what is due, and retry after a failure */
+    FLUSH_FINAL /* write everything; there will be no retry */
+};
+
 /* A line that is due. */
 struct line {
     const struct entry *entry;
@@ -129,7 +133,9 @@ static enum kind kind_of(const struct sti_audit *event)
     if (event->allowed) {
         return event->done ? DONE : ALLOWED;
     }
-    return event->principal == NULL || event->principal[0] == '\0' ? UNAUTHENTICATED : DENIED;
+
+    bool has_principal = event->principal != NULL && event->principal[0] != '\0';
+    return has_principal ? DENIED : UNAUTHENTICATED;
 }
 
 static void key_fill(struct key *key, uint64_t seed, const struct sti_audit *event)
@@ -145,6 +151,7 @@ static void key_fill(struct key *key, uint64_t seed, const struct sti_audit *eve
         const char *text = fields[i] == NULL ? "" : fields[i];
         size_t len = strnlen(text, i == NAME ? kinds[key->kind].name_max : FIELD_MAX);
 
+        /* With the port, each connection of a client would need its own entry. */
         const char *port = i == ADDRESS ? memrchr(text, ':', len) : NULL;
         if (port != NULL) {
             len = (size_t)(port - text);
@@ -168,6 +175,8 @@ static void schedule_writer(struct kernel_audit *audit, uint64_t due_us)
     pthread_mutex_lock(&audit->timer_mu);
     if (audit->wanted_us == 0 || due_us < audit->wanted_us) {
         audit->wanted_us = due_us;
+
+        /* If the timer cannot be cancelled, its task is queued or runs, and arms it again. */
         if (!audit->running || kernel_timer_cancel(audit->executor, &audit->timer)) {
             audit->running = true;
             kernel_timer_arm(audit->executor, &audit->timer, due_us);
@@ -182,7 +191,8 @@ static uint32_t line_len_of(const struct key *key)
     uint32_t len = LINE_BYTES;
     for (uint32_t i = 0; i < key->len; i++) {
         uint8_t c = (uint8_t)key->text[i];
-        len += c >= 0x7f || c == '"' || c == '\\' ? 6 : 1;
+        bool is_escaped = c >= 0x7f || c == '"' || c == '\\';
+        len += is_escaped ? 6 : 1;
     }
     return len;
 }
@@ -191,18 +201,33 @@ static uint32_t line_len_of(const struct key *key)
 static bool has_room(const struct kernel_audit *audit, enum kind kind, uint32_t client,
                      uint32_t line_len, enum room room)
 {
-    static const int share_eighths[] = {
+    static const int client_eighths[] = {
         [ROOM_HALF] = 4, [ROOM_MOST] = 6, [ROOM_NORMAL] = 8, [ROOM_RESERVE] = 9};
+
+    if (room == ROOM_UNLIMITED) {
+        return true;
+    }
+
     const struct usage *usage = &audit->usage[kind];
     int64_t factor = room == ROOM_DOUBLE ? 2 : 1;
-    int64_t eighths = room <= ROOM_RESERVE ? share_eighths[room] : 8;
+    int64_t eighths = room <= ROOM_RESERVE ? client_eighths[room] : 8;
     int64_t max = audit->conf.entries_max * factor;
+
+    /* The client's usage is scaled up, instead of scaling each of its limits down. */
     int64_t own = (int64_t)usage->clients[client] * 8 / eighths;
     int64_t bytes = (usage->client_bytes[client] + line_len) * kinds[kind].bytes_part * 8 / eighths;
 
-    return room == ROOM_UNLIMITED ||
-           (own < max / kinds[kind].client_part && own < max / kinds[kind].part - usage->all &&
-            bytes <= audit->conf.bytes_per_client_max * factor);
+    if (own >= max / kinds[kind].client_part) {
+        return false;
+    }
+
+    /* A client may have only as many entries as are still free, which leaves room for others. */
+    int64_t free_entries = max / kinds[kind].part - usage->all;
+    if (own >= free_entries) {
+        return false;
+    }
+
+    return bytes <= audit->conf.bytes_per_client_max * factor;
 }
 
 /* Create an entry. @return NULL if there is no room for it */
@@ -223,32 +248,44 @@ static struct entry *entry_new(struct kernel_audit *audit, const struct key *key
     entry->line_len = line_len;
     entry->kind = key->kind;
     memcpy(entry->text, key->text, key->len);
+
     usage->all++;
     usage->clients[client]++;
     usage->client_bytes[client] += line_len;
     return entry;
 }
 
+static bool entry_matches(const struct entry *entry, const struct key *key)
+{
+    if (entry->hash != key->hash || entry->kind != key->kind) {
+        return false;
+    }
+    return entry->len == key->len && memcmp(entry->text, key->text, key->len) == 0;
+}
+
 /* Count an event in its entry. @return false if it needs a new entry and the table is full */
 static bool count(struct kernel_audit *audit, const struct sti_audit *event, enum room room)
 {
     struct key key;
-
     key_fill(&key, audit->seed, event);
+
     struct shard *shard = &audit->shards[key.hash % SHARDS];
     struct entry **at = &audit->buckets[key.hash % (BUCKETS * SHARDS)];
     uint64_t now_us = kernel_clock_us(STI_CLOCK_REALTIME);
 
     pthread_mutex_lock(&shard->mu);
-    while (*at != NULL && ((*at)->hash != key.hash || (*at)->kind != key.kind ||
-                           (*at)->len != key.len || memcmp((*at)->text, key.text, key.len) != 0)) {
+    while (*at != NULL && !entry_matches(*at, &key)) {
         at = &(*at)->chain;
     }
 
-    bool is_new = *at == NULL && (*at = entry_new(audit, &key, room)) != NULL;
     struct entry *entry = *at;
-
+    bool is_new = false;
+    if (entry == NULL) {
+        entry = entry_new(audit, &key, room);
+        is_new = entry != NULL;
+    }
     if (is_new) {
+        *at = entry;
         entry->next = shard->entries;
         shard->entries = entry;
     }
@@ -261,6 +298,7 @@ static bool count(struct kernel_audit *audit, const struct sti_audit *event, enu
     }
     pthread_mutex_unlock(&shard->mu);
 
+    /* Repeats wait for `repeat_ms`, except those of a completed change. */
     if (is_new || key.kind == DONE) {
         schedule_writer(audit, kernel_clock_us(STI_CLOCK_MONOTONIC) + SOON_US);
     }
@@ -271,11 +309,16 @@ static bool count(struct kernel_audit *audit, const struct sti_audit *event, enu
  * application then need an entry each, and not one for each name that they use. */
 static bool count_apart(struct kernel_audit *audit, const struct sti_audit *event, enum room room)
 {
-    struct sti_audit by_name = *event, by_address = *event;
+    struct sti_audit by_name = *event;
     by_name.peer = "*";
+    if (!count(audit, &by_name, room)) {
+        return false;
+    }
+
+    struct sti_audit by_address = *event;
     by_address.name = "*";
     by_address.reason = "the names are in the lines with the address *";
-    return count(audit, &by_name, room) && count(audit, &by_address, room);
+    return count(audit, &by_address, room);
 }
 
 static bool begins_with(const char *text, const char *prefix)
@@ -284,7 +327,7 @@ static bool begins_with(const char *text, const char *prefix)
 }
 
 /* The room for an allowed event. A monitor describes names that other clients have chosen, so
- * descriptions must not use up its share. A superuser must always be able to lock a client out. */
+ * descriptions must not use up its limit. A superuser must always be able to lock a client out. */
 static enum room room_of(const struct sti_audit *event)
 {
     if (begins_with(event->resource, "user") || begins_with(event->resource, "acl")) {
@@ -295,9 +338,12 @@ static enum room room_of(const struct sti_audit *event)
 
 int kernel_audit_add(struct kernel_audit *audit, const struct sti_audit *event)
 {
+    /* Each step records less detail than the one before, and so needs fewer entries. */
     enum kind kind = kind_of(event);
-    if (count(audit, event, kind == ALLOWED ? ROOM_HALF : ROOM_NORMAL) ||
-        (kind == ALLOWED && count_apart(audit, event, room_of(event)))) {
+    if (count(audit, event, kind == ALLOWED ? ROOM_HALF : ROOM_NORMAL)) {
+        return STI_OK;
+    }
+    if (kind == ALLOWED && count_apart(audit, event, room_of(event))) {
         return STI_OK;
     }
 
@@ -305,18 +351,24 @@ int kernel_audit_add(struct kernel_audit *audit, const struct sti_audit *event)
     bool refused = kind == ALLOWED && (room_of(event) != ROOM_MOST || audit->error != 0);
     struct sti_audit rest = *event;
     rest.allowed = event->allowed && !refused;
-    rest.peer = kind == ALLOWED && !refused ? "*" : rest.peer; /* addresses must not multiply it */
+    if (kind == ALLOWED && !refused) {
+        rest.peer = "*"; /* addresses must not multiply it */
+    }
     rest.name = "*";
     rest.reason = "too many different events to list";
 
     if (!count(audit, &rest, ROOM_DOUBLE)) {
+        /* Without the texts that a client chooses, there are too few keys to need a limit. */
         rest.principal = kind == UNAUTHENTICATED ? NULL : "*";
         rest.peer = "*";
         (void)count(audit, &rest, ROOM_UNLIMITED);
     }
 
-    audit->refused += refused;
-    return refused ? STI_E_THROTTLED : STI_OK;
+    if (refused) {
+        audit->refused++;
+        return STI_E_THROTTLED;
+    }
+    return STI_OK;
 }
 
 /* ---- lines --------------------------------------------------------------------------------- */
@@ -337,7 +389,7 @@ static void entry_free(struct kernel_audit *audit, struct entry *entry)
 }
 
 /* Collect the entries that are due, or all, and remove idle ones. @return the number of lines */
-static size_t shard_take(struct kernel_audit *audit, struct shard *shard, bool all,
+static size_t shard_take(struct kernel_audit *audit, struct shard *shard, enum flush_mode mode,
                          struct line *lines, size_t max)
 {
     uint64_t now_us = kernel_clock_us(STI_CLOCK_MONOTONIC);
@@ -349,12 +401,14 @@ static size_t shard_take(struct kernel_audit *audit, struct shard *shard, bool a
         if (entry->seen != entry->count) {
             entry->seen_us = now_us;
         }
-
         entry->seen = entry->count;
+
+        /* When repeated denials pause, their count is written early. This happens only once for an
+         * entry, so that a client cannot force a line with each pause. */
         bool stopped =
             entry->kind >= DENIED && !entry->stopped && now_us - entry->seen_us >= TICK_US;
 
-        bool due = all || entry->written_us == 0 ||
+        bool due = mode == FLUSH_FINAL || entry->written_us == 0 ||
                    now_us - entry->written_us >= (uint64_t)audit->conf.repeat_ms * 1000u;
         if (entry->count > 0 && (due || stopped || entry->kind == DONE)) {
             entry->stopped |= stopped;
@@ -362,6 +416,7 @@ static size_t shard_take(struct kernel_audit *audit, struct shard *shard, bool a
             entry->count = entry->seen = 0;
             entry->written_us = now_us;
         } else if (due) {
+            /* It has had no event since its last line. */
             *at = entry->next;
             entry_free(audit, entry);
             continue;
@@ -383,17 +438,20 @@ static void line_print(FILE *out, const struct line *line)
     fprintf(out, "{\"time\":\"%s\",\"result\":\"%s\"", when, kinds[line->entry->kind].result);
 
     for (int i = 0; i < FIELDS; i++, text += strlen(text) + 1) {
-        if (text[0] != '\0') {
-            fprintf(out, ",\"%s\":", names[i]);
-            char shown[FIELD_MAX + 1]; /* an escape would take six bytes */
-            size_t len = 0;
-            for (; text[len] != '\0'; len++) {
-                shown[len] = (uint8_t)text[len] < ' ' ? '?' : text[len];
-            }
-
-            shown[len] = '\0';
-            kernel_log_quote(out, shown);
+        if (text[0] == '\0') {
+            continue;
         }
+
+        /* Control characters become '?': an escape takes six bytes, and line_len_of counts one. */
+        char shown[FIELD_MAX + 1];
+        size_t len = 0;
+        for (; text[len] != '\0'; len++) {
+            shown[len] = (uint8_t)text[len] < ' ' ? '?' : text[len];
+        }
+        shown[len] = '\0';
+
+        fprintf(out, ",\"%s\":", names[i]);
+        kernel_log_quote(out, shown);
     }
 
     if (line->count > 1) {
@@ -405,7 +463,8 @@ static void line_print(FILE *out, const struct line *line)
 
 static int by_time(const void *a, const void *b)
 {
-    const struct line *one = a, *other = b;
+    const struct line *one = a;
+    const struct line *other = b;
     return (one->first_us > other->first_us) - (one->first_us < other->first_us);
 }
 
@@ -421,43 +480,63 @@ static size_t entry_count(const struct kernel_audit *audit)
 /* After a crash or a full disk, the file can end in the middle of a line. */
 static bool last_line_is_cut(const char *path)
 {
+    /* The path may be a pipe, which must not be opened for reading. */
     struct stat st;
-    int fd = stat(path, &st) == 0 && S_ISREG(st.st_mode) ? open(path, O_RDONLY | O_CLOEXEC) : -1;
+    if (stat(path, &st) != 0 || !S_ISREG(st.st_mode)) {
+        return false;
+    }
+
+    int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0) {
         return false;
     }
 
     char last;
-    bool cut = st.st_size > 0 && pread(fd, &last, 1, st.st_size - 1) == 1 && last != '\n';
+    bool cut = false;
+    if (st.st_size > 0 && pread(fd, &last, 1, st.st_size - 1) == 1) {
+        cut = last != '\n';
+    }
     (void)close(fd);
     return cut;
 }
 
 /* Format the due lines into `unwritten`, which must be empty. */
-static void lines_make(struct kernel_audit *audit, bool all)
+static void lines_make(struct kernel_audit *audit, enum flush_mode mode)
 {
-    size_t max = entry_count(audit), taken = 0;
-    struct line *lines = max == 0 ? NULL : malloc(max * sizeof *lines);
-
-    FILE *out = lines == NULL ? NULL : open_memstream(&audit->unwritten, &audit->len);
-    if (out != NULL) {
-        for (size_t i = 0; i < SHARDS; i++) {
-            taken += shard_take(audit, &audit->shards[i], all, lines + taken, max - taken);
-        }
-
-        qsort(lines, taken, sizeof *lines, by_time);
-        if (audit->lines == 0 && last_line_is_cut(audit->conf.path)) {
-            fputc('\n', out);
-        }
-
-        for (size_t i = 0; i < taken; i++) {
-            line_print(out, &lines[i]);
-        }
-
-        (void)fclose(out);
-        audit->lines += taken;
+    size_t max = entry_count(audit);
+    if (max == 0) {
+        return;
     }
 
+    /* Clients can make this large. Without memory, the counts stay for the next run. */
+    struct line *lines = malloc(max * sizeof *lines);
+    if (lines == NULL) {
+        return;
+    }
+    FILE *out = open_memstream(&audit->unwritten, &audit->len);
+    if (out == NULL) {
+        free(lines);
+        return;
+    }
+
+    size_t taken = 0;
+    for (size_t i = 0; i < SHARDS; i++) {
+        taken += shard_take(audit, &audit->shards[i], mode, lines + taken, max - taken);
+    }
+    qsort(lines, taken, sizeof *lines, by_time);
+
+    /* Our first line must not continue a partial line of the previous process. */
+    if (audit->lines == 0 && last_line_is_cut(audit->conf.path)) {
+        fputc('\n', out);
+    }
+
+    /* No shard is locked here: texts never change, and only the writer frees entries. */
+    for (size_t i = 0; i < taken; i++) {
+        line_print(out, &lines[i]);
+    }
+
+    (void)fclose(out);
+    audit->lines += taken;
     free(lines);
 }
 
@@ -465,6 +544,7 @@ static void lines_make(struct kernel_audit *audit, bool all)
 
 static int file_open(const struct kernel_audit *audit)
 {
+    /* Without O_NONBLOCK, a pipe that nobody reads would block this thread. */
     return open(audit->conf.path, O_WRONLY | O_APPEND | O_CREAT | O_NONBLOCK | O_CLOEXEC, 0600);
 }
 
@@ -505,15 +585,23 @@ static int file_append(struct kernel_audit *audit)
         file_rotate(audit);
     }
 
-    int fd = file_open(audit), error = 0;
+    /* The file is opened each time, so that an operator can rotate it by renaming it. */
+    int fd = file_open(audit);
     if (fd < 0) {
         return errno;
     }
-    while (error == 0 && audit->sent < audit->len) {
+
+    int error = 0;
+    while (audit->sent < audit->len) {
         ssize_t n = write(fd, audit->unwritten + audit->sent, audit->len - audit->sent);
-        audit->sent += n > 0 ? (size_t)n : 0;
-        error = n < 0 && errno != EINTR ? errno : 0;
+        if (n >= 0) {
+            audit->sent += (size_t)n;
+        } else if (errno != EINTR) {
+            error = errno;
+            break;
+        }
     }
+
     if (error == 0 && fdatasync(fd) != 0 && errno != EINVAL) { /* a pipe has no sync */
         error = errno;
     }
@@ -521,26 +609,32 @@ static int file_append(struct kernel_audit *audit)
     return error;
 }
 
-/* Write `unwritten` to the file.
- * @param last  there will be no retry
- * @return false if lines remain */
-static bool lines_write(struct kernel_audit *audit, bool last)
+/* Write `unwritten` to the file. @return false if lines remain */
+static bool lines_write(struct kernel_audit *audit, enum flush_mode mode)
 {
-    int error = audit->len == 0 ? 0 : file_append(audit);
-    if (atomic_exchange(&audit->error, error) != error && error != 0) {
+    int error = 0;
+    if (audit->len > 0) {
+        error = file_append(audit);
+    }
+
+    /* An error is logged once, and not with each retry. */
+    int previous = atomic_exchange(&audit->error, error);
+    if (error != 0 && error != previous) {
         kernel_log_event(audit->log, STI_LOG_ERROR, "audit_log_failed",
                          "cannot write the audit log; its lines are kept and retried",
                          STI_F_STR("file", audit->conf.path), STI_F_STR("error", strerror(error)));
     }
 
-    if (error != 0 && !last) {
+    if (error != 0 && mode == FLUSH_DUE) {
         return false;
     }
 
+    /* Lines that will never reach the file go to the node's log. */
     char *rest = audit->unwritten;
     while (error != 0 && rest != NULL && *rest != '\0') {
         const char *line = strsep(&rest, "\n");
-        if (line[0] != '\0' && (rest == NULL || rest > audit->unwritten + audit->sent)) {
+        bool is_unsent = rest == NULL || rest > audit->unwritten + audit->sent;
+        if (line[0] != '\0' && is_unsent) {
             kernel_log_event(audit->log, STI_LOG_ERROR | STI_LOG_EVERY, "audit_line", line);
         }
     }
@@ -551,12 +645,14 @@ static bool lines_write(struct kernel_audit *audit, bool last)
     return true;
 }
 
-static void flush(struct kernel_audit *audit, bool all)
+static void flush(struct kernel_audit *audit, enum flush_mode mode)
 {
+    /* New lines are made only after the old ones are written. While the file fails, events then
+     * stay in the table, which has a limit. */
     pthread_mutex_lock(&audit->write_mu);
-    if (lines_write(audit, all)) {
-        lines_make(audit, all);
-        (void)lines_write(audit, all);
+    if (lines_write(audit, mode)) {
+        lines_make(audit, mode);
+        (void)lines_write(audit, mode);
     }
     pthread_mutex_unlock(&audit->write_mu);
 }
@@ -569,11 +665,12 @@ static void writer_run(struct sti_task *task)
     audit->wanted_us = 0;
     pthread_mutex_unlock(&audit->timer_mu);
 
-    flush(audit, false);
+    flush(audit, FLUSH_DUE);
     if (entry_count(audit) > 0) {
         schedule_writer(audit, kernel_clock_us(STI_CLOCK_MONOTONIC) + TICK_US);
     }
 
+    /* While this task runs, schedule_writer only records the time, and cannot arm the timer. */
     pthread_mutex_lock(&audit->timer_mu);
     audit->running = audit->wanted_us != 0;
     if (audit->running) {
@@ -605,6 +702,7 @@ struct kernel_audit *kernel_audit_new(const struct kernel_audit_conf *conf,
 
 int kernel_audit_check(const struct kernel_audit *audit, struct sti_err *err)
 {
+    /* A full disk is no mistake in the configuration, and must not prevent a start. */
     int fd = file_open(audit);
     if (fd >= 0) {
         (void)close(fd);
@@ -625,7 +723,7 @@ void kernel_audit_stats(struct kernel_audit *audit, struct kernel_audit_stats *o
 
 void kernel_audit_flush(struct kernel_audit *audit)
 {
-    flush(audit, true);
+    flush(audit, FLUSH_FINAL);
 }
 
 void kernel_audit_free(struct kernel_audit *audit)
@@ -634,7 +732,7 @@ void kernel_audit_free(struct kernel_audit *audit)
         return;
     }
 
-    flush(audit, true);
+    flush(audit, FLUSH_FINAL);
     for (size_t i = 0; i < SHARDS; i++) {
         for (struct entry *next, *entry = audit->shards[i].entries; entry != NULL; entry = next) {
             next = entry->next;

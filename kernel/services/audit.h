@@ -8,10 +8,10 @@
  * Nothing is dropped, and the table is limited. If there is no room for an entry,
  *   - a denied event is counted in an entry of its client and action, without the name;
  *   - a description is served, and counted without name and address, while the file can be written.
- *     Descriptions may use three quarters of a principal's share;
+ *     Descriptions may use three quarters of a principal's limit;
  *   - any other allowed event is refused, and counted as denied. So nothing is read or changed
  *     without a line that names it. One principal gets about half of the free entries.
- * From half of a principal's share on, its allowed events are counted twice: by name without the
+ * From half of a principal's limit on, its allowed events are counted twice: by name without the
  * address, and by address without the name.
  *
  * Growth. An entry is charged the length of its line, and stays for `repeat_ms` after each line. So

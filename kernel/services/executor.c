@@ -15,26 +15,25 @@
 #include "lib/limits/client_key.h"
 
 enum {
-    STRAND_BURST = 64,  /* tasks of one strand before others get their turn */
+    STRAND_BURST = 64,  /* tasks of one strand before it is queued again */
     PROBE_EVERY = 32,   /* one in this number of tasks is measured                 */
-    SUBQUEUES = 2048,   /* for owners */
-    RESERVE_DIVISOR = 8 /* this part of the threads is kept from owners that have one */
+    SUBQUEUES = 2048,   /* for clients */
+    RESERVE_DIVISOR = 8 /* this part of the threads is kept from clients that have one */
 };
 
-/* The queued work of one owner. */
+/* The queued work of one client. */
 struct subqueue {
     struct sti_task *head, *tail;
-    struct list_node
-        node; /* in `waiting` while the subqueue has tasks, except for the node's subqueue */
-    uint32_t running; /* threads that run its tasks */
+    struct list_node node; /* of a client: in `waiting` while it has tasks */
+    uint32_t running;      /* threads that run its tasks */
 };
 
 struct kernel_executor {
     pthread_mutex_t mu;            /* protects the queue and the thread counts */
     sem_t wakes;                   /* posted once for each idle thread that must wake up */
-    struct subqueue node_subqueue; /* tasks and strands without an owner */
-    struct list waiting;           /* subqueues of owners, in the order of their turns */
-    bool owners_next;              /* `waiting` goes before node_subqueue */
+    struct subqueue node_subqueue; /* tasks and strands without a client */
+    struct list waiting;           /* subqueues of clients, in round-robin order */
+    bool clients_next;             /* `waiting` goes before node_subqueue */
     uint64_t queued;
     uint32_t thread_count, idle, running, threads_max;
     bool waking; /* a woken or new thread has not checked the queue yet */
@@ -53,11 +52,11 @@ struct kernel_executor {
     pthread_t timer_thread;
 
     char *disk; /* in a child: the name of its storage instance */
-    struct kernel_executor
-        *_Atomic next; /* the list of children; it starts at the parent, and only grows */
+    /* The list of children. It starts at the parent, and only grows. */
+    struct kernel_executor *_Atomic next;
 
-    _Atomic uint64_t owners[SUBQUEUES];   /* of the subqueues: see client_key_slot */
-    struct subqueue subqueues[SUBQUEUES]; /* @locks mu */
+    _Atomic uint64_t client_keys[SUBQUEUES]; /* of the subqueues: see client_key_slot */
+    struct subqueue subqueues[SUBQUEUES];    /* @locks mu */
 };
 
 /* The layout of the words of a struct sti_strand. */
@@ -85,15 +84,17 @@ uint64_t kernel_clock_us(int clock_id)
 
 /* ---- subqueues ----------------------------------------------------------------------------- */
 
-/* Return the subqueue whose turn it is, or NULL if no task may start. @locks ex->mu held */
+/* Return the subqueue to serve next, or NULL if no task may start. @locks ex->mu held */
 static struct subqueue *subqueue_next(struct kernel_executor *ex)
 {
     STI_ASSERT_LOCKED(&ex->mu);
     struct subqueue *node_subqueue = ex->node_subqueue.head != NULL ? &ex->node_subqueue : NULL;
-    if (node_subqueue != NULL && !ex->owners_next) {
+    if (node_subqueue != NULL && !ex->clients_next) {
         return node_subqueue;
     }
 
+    /* The last threads are kept for clients that have none, so that the blocking tasks of one
+     * client cannot stop the others. */
     bool plenty = ex->running < ex->threads_max - ex->threads_max / RESERVE_DIVISOR;
     LIST_FOR_EACH (subqueue, &ex->waiting, struct subqueue, node) {
         if (plenty || subqueue->running == 0) {
@@ -103,7 +104,7 @@ static struct subqueue *subqueue_next(struct kernel_executor *ex)
     return node_subqueue;
 }
 
-/* Take the first task of a subqueue, and end the subqueue's turn. @locks ex->mu held */
+/* Take the first task of a subqueue, and move the subqueue to the back. @locks ex->mu held */
 static struct sti_task *subqueue_take(struct kernel_executor *ex, struct subqueue *subqueue)
 {
     STI_ASSERT_LOCKED(&ex->mu);
@@ -111,7 +112,9 @@ static struct sti_task *subqueue_take(struct kernel_executor *ex, struct subqueu
 
     subqueue->head = task->next;
     ex->queued--;
-    ex->owners_next = subqueue == &ex->node_subqueue;
+
+    /* The node's own work alternates with that of all clients together. */
+    ex->clients_next = subqueue == &ex->node_subqueue;
 
     if (subqueue != &ex->node_subqueue) {
         list_remove(&subqueue->node);
@@ -123,21 +126,28 @@ static struct sti_task *subqueue_take(struct kernel_executor *ex, struct subqueu
 }
 
 /* @locks ex->mu held */
-static void subqueue_add(struct kernel_executor *ex, uint64_t owner, struct sti_task *task)
+static void subqueue_add(struct kernel_executor *ex, uint64_t client, struct sti_task *task)
 {
     STI_ASSERT_LOCKED(&ex->mu);
-    struct subqueue *subqueue = owner == 0
-                                    ? &ex->node_subqueue
-                                    : &ex->subqueues[client_key_slot(ex->owners, SUBQUEUES, owner)];
-    if (subqueue->head == NULL && owner != 0) {
-        list_push_back(&ex->waiting, &subqueue->node);
+
+    struct subqueue *subqueue = &ex->node_subqueue;
+    if (client != 0) {
+        subqueue = &ex->subqueues[client_key_slot(ex->client_keys, SUBQUEUES, client)];
+        if (subqueue->head == NULL) {
+            list_push_back(&ex->waiting, &subqueue->node);
+        }
     }
+
     if (ex->queued == 0) {
-        ex->owners_next = owner != 0; /* the first to come is served first */
+        ex->clients_next = client != 0; /* the first to come is served first */
     }
 
     task->next = NULL;
-    *(subqueue->head != NULL ? &subqueue->tail->next : &subqueue->head) = task;
+    if (subqueue->head == NULL) {
+        subqueue->head = task;
+    } else {
+        subqueue->tail->next = task;
+    }
     subqueue->tail = task;
     ex->queued++;
 }
@@ -171,8 +181,12 @@ static bool wake_thread(struct kernel_executor *ex)
         return true;
     }
 
-    if (ex->thread_count < ex->threads_max &&
-        pthread_create(&ex->threads[ex->thread_count], NULL, worker_main, ex) == 0) {
+    if (ex->thread_count >= ex->threads_max) {
+        return false;
+    }
+
+    /* If this fails, the existing threads do the work. */
+    if (pthread_create(&ex->threads[ex->thread_count], NULL, worker_main, ex) == 0) {
         ex->thread_count++;
         ex->waking = true;
     }
@@ -190,7 +204,7 @@ static void *worker_main(void *arg)
     for (;;) {
         struct subqueue *subqueue;
         while ((subqueue = subqueue_next(ex)) == NULL && !ex->stopping) {
-            ex->idle++;
+            ex->idle++; /* wake_thread counts it down */
             pthread_mutex_unlock(&ex->mu);
             while (sem_wait(&ex->wakes) != 0) {
             }
@@ -205,12 +219,14 @@ static void *worker_main(void *arg)
         struct sti_task *task = subqueue_take(ex, subqueue);
         subqueue->running++;
         ex->running++;
-        uint64_t posted_us = task == ex->probe ? ex->probe_us : 0;
 
+        uint64_t posted_us = 0;
         if (task == ex->probe) {
+            posted_us = ex->probe_us;
             ex->probe = NULL;
         }
 
+        /* This task may block, so another thread must take over the rest of the queue. */
         bool wake = wake_thread(ex);
         pthread_mutex_unlock(&ex->mu);
 
@@ -244,15 +260,15 @@ int kernel_executor_new(struct kernel_executor **out, uint32_t threads_max, stru
     (void)sem_init(&ex->wakes, 0, 0);
     pthread_cond_init(&ex->timer_wake, NULL);
 
+    /* With one thread from the start, a post never depends on starting another. */
     int rc = pthread_create(&ex->threads[0], NULL, worker_main, ex);
-    ex->thread_count = rc == 0 ? 1 : 0; /* the thread reads this only after a post */
-
     if (rc != 0) {
         kernel_executor_free(ex);
         return sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "executor: cannot start a thread: %s",
                            strerror(rc));
     }
 
+    ex->thread_count = 1; /* the thread reads this only after a post */
     *out = ex;
     return STI_OK;
 }
@@ -295,6 +311,8 @@ int kernel_executor_for_disk(struct kernel_executor *ex, const char *instance,
 
     child->disk = xstrdup(instance);
     kernel_executor_measure(child, ex->wait_us, ex->run_us);
+
+    /* Other threads walk the list without a lock, so the child is linked when it is complete. */
     child->next = ex->next;
     ex->next = child;
     *out = child;
@@ -303,6 +321,7 @@ int kernel_executor_for_disk(struct kernel_executor *ex, const char *instance,
 
 static void threads_join(struct kernel_executor *ex)
 {
+    /* The timer thread ends first, because it posts tasks. */
     pthread_mutex_lock(&ex->timer_mu);
     ex->timer_stopping = true;
     pthread_cond_signal(&ex->timer_wake);
@@ -313,6 +332,7 @@ static void threads_join(struct kernel_executor *ex)
         pthread_join(ex->timer_thread, NULL);
     }
 
+    /* No thread is started after `stopping` is set, so the count is final. */
     pthread_mutex_lock(&ex->mu);
     ex->stopping = true;
     uint32_t count = ex->thread_count;
@@ -358,19 +378,24 @@ void kernel_executor_free(struct kernel_executor *ex)
     }
 }
 
-static void post_for(struct kernel_executor *ex, uint64_t owner, struct sti_task *task)
+static void post_for(struct kernel_executor *ex, uint64_t client, struct sti_task *task)
 {
     pthread_mutex_lock(&ex->mu);
-    subqueue_add(ex, owner, task);
+    subqueue_add(ex, client, task);
 
-    if (ex->wait_us != NULL && ex->posts++ % PROBE_EVERY == 0 && ex->probe == NULL) {
-        ex->probe = task;
-        ex->probe_us = kernel_clock_us(STI_CLOCK_MONOTONIC);
+    /* Only a sample is measured, to keep the clock out of most posts. */
+    if (ex->wait_us != NULL) {
+        bool is_sampled = ex->posts++ % PROBE_EVERY == 0;
+        if (is_sampled && ex->probe == NULL) {
+            ex->probe = task;
+            ex->probe_us = kernel_clock_us(STI_CLOCK_MONOTONIC);
+        }
     }
 
     bool wake = wake_thread(ex);
     pthread_mutex_unlock(&ex->mu);
 
+    /* After the unlock, or the woken thread would at once block on the mutex. */
     if (wake) {
         (void)sem_post(&ex->wakes);
     }
@@ -399,6 +424,7 @@ static void strand_queue(struct strand *s)
 /* Move the inbox to the ready list, oldest first. */
 static void strand_gather(struct strand *s)
 {
+    /* BUSY stays in the inbox, so that a post does not queue the strand a second time. */
     struct sti_task *task = atomic_exchange_explicit(&s->inbox, BUSY, memory_order_acquire);
     struct sti_task *ready = NULL;
     while (task != BUSY) {
@@ -442,6 +468,7 @@ static void strand_run(struct sti_task *self)
         }
 
         if (s->ready == NULL) {
+            /* The exchange fails if a task was posted since the inbox was emptied. */
             struct sti_task *expected = BUSY;
             if (atomic_compare_exchange_strong_explicit(
                     &s->inbox, &expected, IDLE, memory_order_acq_rel, memory_order_acquire)) {
@@ -450,6 +477,7 @@ static void strand_run(struct sti_task *self)
             continue;
         }
 
+        /* Unlink first: the task may free itself, or post itself again. */
         struct sti_task *task = s->ready;
         s->ready = task->next;
 
@@ -458,6 +486,7 @@ static void strand_run(struct sti_task *self)
         }
     }
 
+    /* Go to the back of the queue, so that a busy strand does not keep its thread. */
     strand_queue(s);
 }
 
@@ -480,6 +509,7 @@ void kernel_strand_post(struct sti_strand *strand, struct sti_task *task)
     } while (!atomic_compare_exchange_weak_explicit(&s->inbox, &old, task, memory_order_acq_rel,
                                                     memory_order_relaxed));
 
+    /* Exactly one post finds the strand idle, so no two threads ever run it. */
     if (old == IDLE) {
         strand_queue(s);
     }
@@ -495,9 +525,14 @@ bool kernel_strand_try_run(struct sti_strand *strand, struct sti_task *task)
     }
 
     bool alive = strand_run_task(s, task);
+    if (!alive) {
+        return true;
+    }
+
+    /* Tasks that were posted meanwhile go to the executor: the caller's thread runs only one. */
     expected = BUSY;
-    if (alive && !atomic_compare_exchange_strong_explicit(
-                     &s->inbox, &expected, IDLE, memory_order_acq_rel, memory_order_relaxed)) {
+    if (!atomic_compare_exchange_strong_explicit(&s->inbox, &expected, IDLE, memory_order_acq_rel,
+                                                 memory_order_relaxed)) {
         strand_queue(s);
     }
     return true;
@@ -505,6 +540,7 @@ bool kernel_strand_try_run(struct sti_strand *strand, struct sti_task *task)
 
 void kernel_strand_fini(struct sti_strand *strand)
 {
+    /* This tells strand_run_task not to touch the strand again. */
     if (running_strand == strand_of(strand)) {
         running_strand = NULL;
     }
@@ -557,6 +593,8 @@ static void heap_remove(struct kernel_executor *ex, struct sti_timer *timer)
 
     timer->words[0] = 0;
     if (last != timer) {
+        /* The last timer fills the gap. It may come from another branch, so it can move either
+         * way. */
         heap_place(ex, pos, last);
         heap_up(ex, pos);
         heap_down(ex, (size_t)last->words[0]);
@@ -624,6 +662,7 @@ void kernel_timer_arm(struct kernel_executor *ex, struct sti_timer *timer, uint6
     ex->heap[++ex->heap_count] = timer;
     heap_up(ex, ex->heap_count);
 
+    /* The thread starts with the first timer. It must wake up only for a new earliest one. */
     if (!ex->timer_started && !ex->timer_stopping) {
         ex->timer_started = pthread_create(&ex->timer_thread, NULL, timer_main, ex) == 0;
     } else if (timer->words[0] == 1) {

@@ -10,10 +10,10 @@
  * then queues the strand again, so a busy strand does not block others. A caller may also run one
  * task of an idle strand on its own thread.
  *
- * A strand may have an owner (lib/base/strand.h). Each owner has its own subqueue. Owners take
- * turns, and together they alternate with the work that has no owner. An owner that has a thread
- * gets none of the last eighth of the threads. So nobody waits for the backlog of another owner,
- * even if its tasks block.
+ * A strand may belong to a client (lib/base/strand.h). Each client has its own subqueue. Clients
+ * are served round-robin, and together they alternate with the node's own work. A client that has a
+ * thread gets none of the last eighth of the threads. So nobody waits for the backlog of another
+ * client, even if its tasks block.
  *
  * A disk that hangs keeps every thread that touches it. So each separate disk has a child executor
  * of the same size, for its storage instance and for the strands that name it (strand_set_disk).
@@ -43,7 +43,7 @@ struct kernel_executor_stats {
 };
 
 /* Record for one in PROBE_EVERY queued tasks how long it waits for a thread and how long it runs,
- * in microseconds. One turn of a strand counts as one task. Call this before the first post. */
+ * in microseconds. One burst of a strand counts as one task. Call this before the first post. */
 void kernel_executor_measure(struct kernel_executor *executor, struct sti_histogram *wait_us,
                              struct sti_histogram *run_us);
 

@@ -65,8 +65,10 @@ void kernel_host_random(void *ctx, void *buf, size_t len)
         if (n < 0 && errno != EINTR) {
             abort(); /* without random numbers, secrets would be predictable */
         }
-        at += n > 0 ? n : 0;
-        len -= n > 0 ? (size_t)n : 0;
+        if (n > 0) {
+            at += n;
+            len -= (size_t)n;
+        }
     }
 }
 
@@ -123,6 +125,8 @@ static struct sti_metric *host_metric(void *ctx, int type, const char *name, con
 {
     struct kernel_metrics *all = services_of(ctx)->metrics;
     struct sti_metric *metric = kernel_metrics_value(all, type, name, labels, help);
+
+    /* A gauge is hidden when a reload drops its instance: its last value could raise alerts. */
     if (metric != NULL && type == STI_METRIC_GAUGE) {
         kernel_metrics_own(all, metric, ctx);
     }
@@ -153,9 +157,11 @@ static void visit_own(struct kernel_services *s, const struct sti_metrics_visito
 
     const struct {
         int type;
-        const char *name, *labels, *help;
+        const char *name;
+        const char *labels;
+        const char *help;
         double value;
-    } rows[] = {
+    } metrics[] = {
         {STI_METRIC_GAUGE, "streamit_build_info", labels,
          "Always 1; version details are in the labels.", 1},
         {STI_METRIC_GAUGE, "streamit_node_state", "",
@@ -195,9 +201,10 @@ static void visit_own(struct kernel_services *s, const struct sti_metrics_visito
          "different.",
          (double)kernel_metrics_refused(s->metrics)},
     };
-    for (size_t i = 0; i < sizeof rows / sizeof rows[0]; i++) {
-        visitor->value(arg, rows[i].type, rows[i].name, rows[i].labels, rows[i].help,
-                       rows[i].value);
+
+    for (size_t i = 0; i < sizeof metrics / sizeof metrics[0]; i++) {
+        visitor->value(arg, metrics[i].type, metrics[i].name, metrics[i].labels, metrics[i].help,
+                       metrics[i].value);
     }
 }
 
@@ -225,8 +232,11 @@ static void host_resource_remove(void *ctx, struct sti_meter *resource)
 static void host_limit_reached(void *ctx, const char *option, const char *client)
 {
     const struct kernel_instance *instance = ctx;
-    if (kernel_resources_limit_reached(&instance->services->resources, instance->name, option,
-                                       client, kernel_clock_us(STI_CLOCK_MONOTONIC))) {
+    uint64_t now_us = kernel_clock_us(STI_CLOCK_MONOTONIC);
+
+    bool log_is_due = kernel_resources_limit_reached(&instance->services->resources, instance->name,
+                                                     option, client, now_us);
+    if (log_is_due) {
         sti_log(&instance->host, STI_LOG_WARN, "limit_reached",
                 "a client has reached a limit: it gets less, waits, or is refused",
                 STI_F_STR("client", client), STI_F_STR("option", option));
@@ -247,6 +257,7 @@ static void host_collector_remove(void *ctx, struct sti_collector *collector)
 
 static const struct kernel_registry *registry_of(void *ctx)
 {
+    /* The new instances of a reload must find each other before the switch. */
     const struct kernel_instance *who = instance_of(ctx);
     return who->role == KERNEL_PLANNED ? who->planned : who->services->registry;
 }
@@ -269,7 +280,9 @@ static uint32_t host_provider_count(void *ctx, const char *iface)
     const struct kernel_registry *registry = registry_of(ctx);
     uint32_t count = 0;
     for (size_t i = 0; i < registry->count; i++) {
-        count += kernel_registry_provides(registry->items[i], iface) != NULL;
+        if (kernel_registry_provides(registry->items[i], iface) != NULL) {
+            count++;
+        }
     }
     return count;
 }
@@ -330,39 +343,38 @@ find_condition(struct kernel_services *s, const struct kernel_instance *owner, c
 void kernel_host_health(struct kernel_services *s, const struct kernel_instance *owner,
                         const char *condition, int level, const char *detail)
 {
+    /* Stored names are truncated, so the search must use the truncated name too. */
     char name[sizeof s->conditions->name];
-
     (void)snprintf(name, sizeof name, "%s", condition == NULL ? "" : condition);
-    bool full = false;
 
     pthread_mutex_lock(&s->mu);
     struct kernel_condition *c = find_condition(s, owner, name);
 
+    /* The list has only problems, in no order. */
     if (level == STI_HEALTH_OK) {
         if (c != NULL) {
             *c = s->conditions[--s->condition_count];
         }
-    } else {
-        if (c == NULL && s->condition_count < KERNEL_CONDITIONS_MAX) {
-            c = &s->conditions[s->condition_count++];
-        }
-
-        full = c == NULL;
-        if (c != NULL) {
-            c->owner = owner;
-            (void)snprintf(c->name, sizeof c->name, "%s", name);
-            (void)escape_text(c->detail, sizeof c->detail, detail,
-                              detail == NULL ? 0 : strlen(detail));
-            c->level = level;
-        }
+        pthread_mutex_unlock(&s->mu);
+        return;
     }
-    pthread_mutex_unlock(&s->mu);
 
-    if (full) {
+    if (c == NULL && s->condition_count < KERNEL_CONDITIONS_MAX) {
+        c = &s->conditions[s->condition_count++];
+    }
+    if (c == NULL) {
+        pthread_mutex_unlock(&s->mu);
         kernel_log_event(s->log, STI_LOG_ERROR, "health_not_listed",
                          "too many health conditions: this one is missing in the list",
                          STI_F_STR("condition", condition), STI_F_STR("detail", detail));
+        return;
     }
+
+    c->owner = owner;
+    (void)snprintf(c->name, sizeof c->name, "%s", name);
+    (void)escape_text(c->detail, sizeof c->detail, detail, detail == NULL ? 0 : strlen(detail));
+    c->level = level;
+    pthread_mutex_unlock(&s->mu);
 }
 
 static void host_health(void *ctx, const char *condition, int level, const char *detail)
@@ -380,7 +392,9 @@ static bool is_local(const char *address)
  * without an auth plugin. With one, an open peer port lets local users bypass all rules. */
 static bool is_open(const struct kernel_registry *registry, const struct kernel_listener *l)
 {
-    bool auth = false, for_peers = false, peers_verified = false;
+    bool auth = false;
+    bool for_peers = false;
+    bool peers_verified = false;
     for (size_t i = 0; i < registry->count; i++) {
         const struct kernel_instance *item = registry->items[i];
         const struct sti_peer *peer = (const void *)kernel_registry_provides(item, STI_PEER_ID);
@@ -389,9 +403,18 @@ static bool is_open(const struct kernel_registry *registry, const struct kernel_
             for_peers = true;
             peers_verified = peer->info(item->self, &info, NULL) == STI_OK && info.authenticated;
         }
-        auth = auth || kernel_registry_provides(item, STI_AUTH_ID) != NULL;
+        if (kernel_registry_provides(item, STI_AUTH_ID) != NULL) {
+            auth = true;
+        }
     }
-    return !peers_verified && (auth ? for_peers : !is_local(l->address));
+
+    if (peers_verified) {
+        return false;
+    }
+    if (auth) {
+        return for_peers; /* the auth plugin protects only the listeners for clients */
+    }
+    return !is_local(l->address);
 }
 
 void kernel_host_warn_open(struct kernel_services *s)
@@ -399,6 +422,7 @@ void kernel_host_warn_open(struct kernel_services *s)
     struct kernel_listener listeners[KERNEL_LISTENERS_MAX];
     char open[sizeof s->open] = "";
 
+    /* Work on a copy, because is_open calls plugins. */
     pthread_mutex_lock(&s->mu);
     size_t count = s->listener_count;
     memcpy(listeners, s->listeners, count * sizeof *listeners);
@@ -447,6 +471,7 @@ static void host_health_visit(void *ctx,
 {
     struct kernel_services *s = services_of(ctx);
 
+    /* Work on a copy, so that no visitor runs under the lock. */
     pthread_mutex_lock(&s->mu);
     size_t count = s->condition_count;
     struct kernel_condition *copy = xmalloc(count * sizeof *copy);
@@ -463,8 +488,9 @@ static void host_health_visit(void *ctx,
         visit(arg, copy[i].owner == NULL ? "kernel" : copy[i].owner->name, copy[i].name,
               copy[i].level, copy[i].detail);
     }
-
     free(copy);
+
+    /* The remaining conditions are not in the list. They are computed for each visit. */
     struct kernel_audit_stats audit;
     kernel_audit_stats(s->audit, &audit);
 
@@ -560,6 +586,7 @@ void kernel_host_forget(struct kernel_services *s, struct kernel_instance *insta
         }
     }
 
+    /* Listeners keep their order, because kernel_node_address returns the first one. */
     size_t kept = 0;
     for (size_t i = 0; i < s->listener_count; i++) {
         if (s->listeners[i].owner != instance) {

@@ -95,16 +95,18 @@ static void *relay_run(void *arg)
         ssize_t done = 0;
         while (done < len) {
             ssize_t n = write(log->relay_to, buf + done, (size_t)(len - done));
-            done += n > 0 ? n : 0;
-
-            if (n < 0 && errno == EAGAIN) { /* another process has set O_NONBLOCK */
+            if (n >= 0) {
+                done += n;
+            } else if (errno == EAGAIN) {
+                /* Another process has set O_NONBLOCK. */
                 struct pollfd room = {.fd = log->relay_to, .events = POLLOUT};
                 (void)poll(&room, 1, -1);
-            } else if (n < 0 && errno != EINTR) {
+            } else if (errno != EINTR) {
                 break;
             }
         }
 
+        /* Bytes that could not be written count too, so that nobody keeps waiting for them. */
         pthread_mutex_lock(&log->mu);
         log->relay_done += (uint64_t)len;
         pthread_cond_broadcast(&log->relayed);
@@ -117,19 +119,25 @@ static void *relay_run(void *arg)
 static void relay_start(struct kernel_log *log, int fd)
 {
     int ends[2];
-    sigset_t all, before;
-
     if (pipe2(ends, O_CLOEXEC) != 0) {
         return;
     }
 
     log->relay_from = ends[0];
     log->relay_to = fd;
+
+    /* The thread inherits this mask. It must not take the signals of the process. */
+    sigset_t all;
+    sigset_t before;
     (void)sigfillset(&all);
     (void)pthread_sigmask(SIG_BLOCK, &all, &before);
 
-    if (fcntl(ends[1], F_SETFL, O_NONBLOCK) == 0 &&
-        pthread_create(&log->relay, NULL, relay_run, log) == 0) {
+    int rc = fcntl(ends[1], F_SETFL, O_NONBLOCK);
+    if (rc == 0) {
+        rc = pthread_create(&log->relay, NULL, relay_run, log);
+    }
+
+    if (rc == 0) {
         log->fd = ends[1];
         log->is_own = true;
     } else {
@@ -153,6 +161,7 @@ static void sink_open(struct kernel_log *log, int fd)
     log->fd = fd;
     log->relay_from = -1;
 
+    /* A socket needs no descriptor of our own: send takes MSG_DONTWAIT. */
     if (fstat(fd, &st) != 0 || S_ISREG(st.st_mode) || S_ISSOCK(st.st_mode)) {
         log->is_socket = S_ISSOCK(st.st_mode);
         return;
@@ -201,14 +210,21 @@ struct kernel_log *kernel_log_new(int fd, int format, int level)
 
 void kernel_log_free(struct kernel_log *log)
 {
-    if (log != NULL && sink_close(log)) { /* else the relay keeps it until the process ends */
-        for (size_t i = 0; i < KERNEL_LOG_RECENT; i++) {
-            free(log->recent[i]);
-        }
-        pthread_cond_destroy(&log->relayed);
-        pthread_mutex_destroy(&log->mu);
-        free(log);
+    if (log == NULL) {
+        return;
     }
+
+    /* A relay thread that is still blocked uses the log until the process ends. */
+    if (!sink_close(log)) {
+        return;
+    }
+
+    for (size_t i = 0; i < KERNEL_LOG_RECENT; i++) {
+        free(log->recent[i]);
+    }
+    pthread_cond_destroy(&log->relayed);
+    pthread_mutex_destroy(&log->mu);
+    free(log);
 }
 
 void kernel_log_level_set(struct kernel_log *log, int level)
@@ -217,15 +233,15 @@ void kernel_log_level_set(struct kernel_log *log, int level)
 }
 
 void kernel_log_levels_set(struct kernel_log *log, int level,
-                           const struct kernel_log_component *rows, size_t count)
+                           const struct kernel_log_component *components, size_t count)
 {
     int least = level;
 
     pthread_mutex_lock(&log->mu);
     count = MIN(count, KERNEL_LOG_COMPONENTS_MAX);
     for (size_t i = 0; i < count; i++) {
-        log->components[i] = rows[i];
-        least = MIN(least, rows[i].level);
+        log->components[i] = components[i];
+        least = MIN(least, components[i].level);
     }
 
     atomic_store_explicit(&log->component_count, count, memory_order_relaxed);
@@ -237,6 +253,8 @@ void kernel_log_levels_set(struct kernel_log *log, int level,
 bool kernel_log_enabled(struct kernel_log *log, const char *component, int level)
 {
     level &= ~STI_LOG_EVERY;
+
+    /* Disabled debug lines are on hot paths, and end here without the lock. */
     if (level < atomic_load_explicit(&log->least, memory_order_relaxed)) {
         return false;
     }
@@ -266,7 +284,8 @@ void kernel_log_clock_set(struct kernel_log *log, uint64_t (*clock_us)(int clock
 /* Copy a text as valid UTF-8, and truncate it. `out` has 3 * TEXT_BYTES_MAX + 8 bytes. */
 static size_t clean(const char *text, char *out)
 {
-    size_t left = strnlen(text, TEXT_BYTES_MAX + 1), used = 0;
+    size_t left = strnlen(text, TEXT_BYTES_MAX + 1);
+    size_t used = 0;
     const unsigned char *p = (const unsigned char *)text;
     bool cut = left > TEXT_BYTES_MAX;
 
@@ -274,15 +293,24 @@ static size_t clean(const char *text, char *out)
     while (left > 0) {
         uint32_t point;
         size_t len = utf8_decode(p, left, &point);
-        if (len == 0 && cut && left < 4 && (p[0] & 0xc0) == 0xc0) {
+        if (len > 0) {
+            memcpy(out + used, p, len);
+            used += len;
+            p += len;
+            left -= len;
+            continue;
+        }
+
+        bool starts_sequence = (p[0] & 0xc0) == 0xc0;
+        if (cut && left < 4 && starts_sequence) {
             break; /* the truncation has split this sequence */
         }
 
-        memcpy(out + used, len == 0 ? (const void *)"\xef\xbf\xbd" : (const void *)p,
-               len == 0 ? 3 : len);
-        used += len == 0 ? 3 : len;
-        p += len == 0 ? 1 : len;
-        left -= len == 0 ? 1 : len;
+        /* JSON must be valid UTF-8, so the byte becomes the replacement character U+FFFD. */
+        memcpy(out + used, "\xef\xbf\xbd", 3);
+        used += 3;
+        p++;
+        left--;
     }
 
     if (cut) {
@@ -325,10 +353,17 @@ static json_t *field_value(const struct sti_field *field)
     case STI_FIELD_INT:
         return json_integer(field->value.i);
     case STI_FIELD_UINT:
-        return field->value.u > INT64_MAX ? json_real((double)field->value.u)
-                                          : json_integer((json_int_t)field->value.u);
+        /* The integers of jansson are signed. */
+        if (field->value.u > INT64_MAX) {
+            return json_real((double)field->value.u);
+        }
+        return json_integer((json_int_t)field->value.u);
     case STI_FIELD_DOUBLE:
-        return isfinite(field->value.d) ? json_real(field->value.d) : json_null();
+        /* JSON has no NaN and no infinity. */
+        if (!isfinite(field->value.d)) {
+            return json_null();
+        }
+        return json_real(field->value.d);
     case STI_FIELD_BOOL:
         return json_boolean(field->value.u != 0);
     default:
@@ -339,7 +374,12 @@ static json_t *field_value(const struct sti_field *field)
 static const char *level_name(int level)
 {
     static const char *const names[] = {"debug", "info", "warn", "error"};
-    return names[level < STI_LOG_DEBUG ? 0 : level > STI_LOG_ERROR ? 3 : level];
+
+    /* A plugin may pass any number. */
+    if (level < STI_LOG_DEBUG) {
+        return names[STI_LOG_DEBUG];
+    }
+    return names[MIN(level, STI_LOG_ERROR)];
 }
 
 void kernel_log_quote(FILE *out, const char *text)
@@ -368,11 +408,13 @@ void kernel_log_time(uint64_t us, char *out, size_t size)
 /* Add a field. One that has the name of a standard field gets a "_" in front. */
 static void set_field(json_t *line, const char *key, json_t *value)
 {
-    char own[KEY_BYTES_MAX + 1], name[3 * KEY_BYTES_MAX + 9]; /* "_" before the cleaned name */
-
+    char own[KEY_BYTES_MAX + 1];
     (void)snprintf(own, sizeof own, "%s", key == NULL ? "" : key);
+
+    char name[3 * KEY_BYTES_MAX + 9]; /* "_" before the cleaned name */
     name[0] = '_';
     (void)clean(own, name + 1);
+
     bool taken = json_object_get(line, name + 1) != NULL;
     (void)json_object_set_new_nocheck(line, taken ? name : name + 1, value);
 }
@@ -381,8 +423,8 @@ static json_t *build(struct kernel_log *log, int level, const char *component, c
                      const char *msg, const struct sti_field *const *fields, uint64_t suppressed)
 {
     char when[64];
-
     kernel_log_time(log->clock_us(STI_CLOCK_REALTIME), when, sizeof when);
+
     json_t *line = json_object();
     (void)json_object_set_new_nocheck(line, "time", json_string_nocheck(when));
     (void)json_object_set_new_nocheck(line, "level", json_string_nocheck(level_name(level)));
@@ -404,9 +446,10 @@ static json_t *build(struct kernel_log *log, int level, const char *component, c
 static char *render_text(json_t *line)
 {
     static const char *const head[] = {"time", "level", "component", "event", "message"};
-    const char *part[5];
+    enum { HEAD_FIELDS = sizeof head / sizeof *head };
+    const char *part[HEAD_FIELDS];
 
-    for (size_t i = 0; i < 5; i++) {
+    for (size_t i = 0; i < HEAD_FIELDS; i++) {
         const char *text = json_string_value(json_object_get(line, head[i]));
         part[i] = text == NULL ? "" : text;
     }
@@ -421,17 +464,19 @@ static char *render_text(json_t *line)
     const char *clock_part = strchr(part[0], 'T');
     fprintf(stream, "%.15s %-5s %s %s: %s", clock_part == NULL ? "" : clock_part + 1, part[1],
             part[2], part[3], part[4]);
+
+    /* jansson keeps the order of insertion, so the fields printed above come first. */
     const char *key;
     json_t *value;
     size_t index = 0;
     json_object_foreach(line, key, value)
-
     {
-        if (index++ < 5) {
+        if (index++ < HEAD_FIELDS) {
             continue;
         }
         char *text = json_dumps(value, JSON_ENCODE_ANY | DUMP_FLAGS);
-        fprintf(stream, "%s%s=%s", index == 6 ? "  " : " ", key, text == NULL ? "" : text);
+        fprintf(stream, "%s%s=%s", index == HEAD_FIELDS + 1 ? "  " : " ", key,
+                text == NULL ? "" : text);
         free(text);
     }
 
@@ -442,7 +487,13 @@ static char *render_text(json_t *line)
 /* Format a line. All of it is escaped, because any part may come from a client. */
 static char *render(json_t *line, int format)
 {
-    char *raw = format == KERNEL_LOG_TEXT ? render_text(line) : json_dumps(line, DUMP_FLAGS);
+    char *raw;
+    if (format == KERNEL_LOG_TEXT) {
+        raw = render_text(line);
+    } else {
+        raw = json_dumps(line, DUMP_FLAGS);
+    }
+
     char *text = escape_copy(raw);
     free(raw);
     return text;
@@ -455,8 +506,8 @@ static const char *field_text(const struct sti_field *const *fields, const char 
 {
     for (size_t i = 0; fields != NULL && fields[i] != NULL; i++) {
         const struct sti_field *field = fields[i];
-        if (field->type == STI_FIELD_STR && field->key != NULL && field->value.str != NULL &&
-            strcmp(field->key, key) == 0) {
+        bool has_text = field->type == STI_FIELD_STR && field->value.str != NULL;
+        if (has_text && field->key != NULL && strcmp(field->key, key) == 0) {
             return field->value.str;
         }
     }
@@ -468,9 +519,14 @@ static struct slot *slot_find(struct slot *table, uint64_t key, uint64_t now_us)
 {
     struct slot *slot = NULL;
     key |= 1u; /* 0 is a free slot */
-    for (size_t i = 0; i < PROBES && (slot == NULL || slot->key != key); i++) {
+
+    for (size_t i = 0; i < PROBES; i++) {
         struct slot *next = &table[((key >> 7) + i) % SLOTS];
-        if (slot == NULL || next->key == key || next->used_us < slot->used_us) {
+        if (next->key == key) {
+            slot = next;
+            break;
+        }
+        if (slot == NULL || next->used_us < slot->used_us) {
             slot = next;
         }
     }
@@ -499,6 +555,16 @@ static uint64_t slot_pass(struct slot *slot)
     return suppressed;
 }
 
+/* True if a client has used up its lines of an event. */
+static bool client_is_over(const struct slot *own, bool every)
+{
+    if (every) {
+        return own->minute.count >= KERNEL_LOG_CHANGES_PER_MINUTE;
+    }
+    return own->second.count >= KERNEL_LOG_BURST ||
+           own->minute.count >= KERNEL_LOG_CLIENT_PER_MINUTE;
+}
+
 /* True if the limits in log.h let this line pass. *suppressed is the number of lines dropped before
  * it. @locks log->mu held */
 static bool rate_limit_allows(struct kernel_log *log, const char *component, const char *event,
@@ -506,7 +572,8 @@ static bool rate_limit_allows(struct kernel_log *log, const char *component, con
                               uint64_t *suppressed)
 {
     STI_ASSERT_LOCKED(&log->mu);
-    const char *name = field_text(fields, "principal"), *peer = field_text(fields, "peer");
+    const char *name = field_text(fields, "principal");
+    const char *peer = field_text(fields, "peer");
     bool known = name[0] != '\0' && strcmp(name, STI_PRINCIPAL_ANONYMOUS) != 0;
 
     *suppressed = 0;
@@ -516,18 +583,23 @@ static bool rate_limit_allows(struct kernel_log *log, const char *component, con
 
     uint64_t now_us = log->clock_us(STI_CLOCK_MONOTONIC);
     uint64_t key = hash64_text(hash64_step(hash64_text(HASH64_INIT, component), 0xff), event);
-    struct slot *own = NULL, *full = NULL;
+    struct slot *own = NULL;
+    struct slot *full = NULL;
 
+    /* The client's limit comes first, so that its flood does not use up the lines of others. */
     if (known || peer[0] != '\0') {
-        const char *client = known ? name : peer, *port = known ? NULL : strrchr(peer, ':');
+        /* The port is left out, or each new connection would get new limits. */
+        const char *client = known ? name : peer;
+        const char *port = known ? NULL : strrchr(peer, ':');
         size_t len = port == NULL ? strlen(client) : (size_t)(port - client);
+
+        /* The lines of clients are counted apart from the node's own lines of this event. */
         key = hash64_step(key, 0xfe);
         own = slot_find(log->clients, hash64_step(key, client_key(client, len)), now_us);
 
-        bool over = every ? own->minute.count >= KERNEL_LOG_CHANGES_PER_MINUTE
-                          : own->second.count >= KERNEL_LOG_BURST ||
-                                own->minute.count >= KERNEL_LOG_CLIENT_PER_MINUTE;
-        full = over ? own : NULL;
+        if (client_is_over(own, every)) {
+            full = own;
+        }
     }
 
     struct slot *all = slot_find(log->events, key, now_us);
@@ -542,7 +614,10 @@ static bool rate_limit_allows(struct kernel_log *log, const char *component, con
         return false;
     }
 
-    *suppressed = slot_pass(all) + (own == NULL ? 0 : slot_pass(own));
+    *suppressed = slot_pass(all);
+    if (own != NULL) {
+        *suppressed += slot_pass(own);
+    }
     return true;
 }
 
@@ -550,7 +625,10 @@ static bool rate_limit_allows(struct kernel_log *log, const char *component, con
 static int wait_ms(const struct kernel_log *log, uint64_t since_us)
 {
     uint64_t ms = (kernel_clock_us(STI_CLOCK_MONOTONIC) - since_us) / 1000u;
-    return log->stuck || ms >= WAIT_MS ? 0 : WAIT_MS - (int)ms;
+    if (log->stuck || ms >= WAIT_MS) {
+        return 0;
+    }
+    return WAIT_MS - (int)ms;
 }
 
 /* Write a whole line.
@@ -560,19 +638,33 @@ static bool write_all(struct kernel_log *log, const char *text, size_t len)
 {
     STI_ASSERT_LOCKED(&log->mu);
     uint64_t since_us = kernel_clock_us(STI_CLOCK_MONOTONIC);
+
     size_t done = 0;
     while (done < len) {
-        size_t part = len - done < CHUNK_BYTES ? len - done : CHUNK_BYTES;
-        ssize_t n = log->is_socket ? send(log->fd, text + done, part, MSG_DONTWAIT | MSG_NOSIGNAL)
-                                   : write(log->fd, text + done, part);
-        struct pollfd room = {.fd = log->fd, .events = POLLOUT};
+        size_t part = MIN(len - done, CHUNK_BYTES);
+        ssize_t n;
+        if (log->is_socket) {
+            n = send(log->fd, text + done, part, MSG_DONTWAIT | MSG_NOSIGNAL);
+        } else {
+            n = write(log->fd, text + done, part);
+        }
+        if (n >= 0) {
+            done += (size_t)n;
+            continue;
+        }
+        if (errno == EINTR) {
+            continue;
+        }
 
-        int left = n < 0 && errno == EAGAIN ? wait_ms(log, since_us) : 0;
-        if (n < 0 && errno != EINTR && (left == 0 || poll(&room, 1, left) == 0)) {
-            log->torn = log->torn || done > 0;
+        /* Wait only briefly for a slow reader: every thread that logs waits with us. */
+        struct pollfd room = {.fd = log->fd, .events = POLLOUT};
+        int left = errno == EAGAIN ? wait_ms(log, since_us) : 0;
+        if (left == 0 || poll(&room, 1, left) == 0) {
+            if (done > 0) {
+                log->torn = true;
+            }
             return false;
         }
-        done += n > 0 ? (size_t)n : 0;
     }
 
     return true;
@@ -584,9 +676,10 @@ static bool relay_wait(struct kernel_log *log, size_t len)
 {
     STI_ASSERT_LOCKED(&log->mu);
     const struct timespec until = timespec_in_ms(CLOCK_MONOTONIC, WAIT_MS);
-    uint64_t end = log->relay_given += len;
-    int rc = 0;
+    log->relay_given += len;
+    uint64_t end = log->relay_given;
 
+    int rc = 0;
     while (log->relay_done < end && !log->stuck && rc == 0) {
         rc = pthread_cond_clockwait(&log->relayed, &log->mu, CLOCK_MONOTONIC, &until);
     }
@@ -597,40 +690,61 @@ static bool relay_wait(struct kernel_log *log, size_t len)
 static void emit(struct kernel_log *log, char *text)
 {
     STI_ASSERT_LOCKED(&log->mu);
-    bool written = false, through = false;
-
-    if (text != NULL) {
-        size_t len = strlen(text);
-        char *line = xmalloc(len + 2);
-        line[0] = '\n'; /* ends the partly written line */
-        memcpy(line + 1, text, len);
-        line[len + 1] = '\n';
-        size_t skip = log->torn ? 0 : 1;
-        log->torn = false;
-        written = write_all(log, line + skip, len + 2 - skip);
-        through = written && (log->relay_from < 0 || relay_wait(log, len + 2 - skip));
-        free(line);
+    if (text == NULL) {
+        log->stuck = true;
+        log->stats.dropped++;
+        return;
     }
 
-    log->stuck = !through;
-    log->stats.written += written ? 1 : 0;
-    log->stats.dropped += written ? 0 : 1;
+    /* One buffer: a pipe keeps a write of up to CHUNK_BYTES apart from other writers. */
+    size_t len = strlen(text);
+    char *line = xmalloc(len + 2);
+    line[0] = '\n';
+    memcpy(line + 1, text, len);
+    line[len + 1] = '\n';
+
+    /* The first newline is needed only to end a partly written line. */
+    size_t skip = log->torn ? 0 : 1;
+    log->torn = false;
+    bool written = write_all(log, line + skip, len + 2 - skip);
+
+    /* With a relay, the line has so far reached only our own pipe. */
+    bool delivered = written;
+    if (written && log->relay_from >= 0) {
+        delivered = relay_wait(log, len + 2 - skip);
+    }
+    free(line);
+
+    log->stuck = !delivered;
+    if (written) {
+        log->stats.written++;
+    } else {
+        log->stats.dropped++;
+    }
 }
 
 /* Add a line to the recent lines; `text` is the line in the format of the log, or NULL. They are
  * kept as text, because threads cannot safely share the reference count of a JSON value. */
 static void keep(struct kernel_log *log, json_t *line, const char *text)
 {
-    char *kept = log->format != KERNEL_LOG_JSON ? render(line, KERNEL_LOG_JSON)
-                 : text != NULL                 ? xstrdup(text)
-                                                : NULL;
-    if (kept != NULL) {
-        pthread_mutex_lock(&log->mu);
-        char **place = &log->recent[log->recent_count++ % KERNEL_LOG_RECENT], *old = *place;
-        *place = kept;
-        pthread_mutex_unlock(&log->mu);
-        free(old);
+    /* Visitors always get JSON, whatever the format of the output. */
+    char *kept = NULL;
+    if (log->format != KERNEL_LOG_JSON) {
+        kept = render(line, KERNEL_LOG_JSON);
+    } else if (text != NULL) {
+        kept = xstrdup(text);
     }
+    if (kept == NULL) {
+        return;
+    }
+
+    pthread_mutex_lock(&log->mu);
+    char **place = &log->recent[log->recent_count++ % KERNEL_LOG_RECENT];
+    char *old = *place;
+    *place = kept;
+    pthread_mutex_unlock(&log->mu);
+
+    free(old);
 }
 
 void kernel_log_visit(struct kernel_log *log, uint64_t after,
@@ -639,10 +753,11 @@ void kernel_log_visit(struct kernel_log *log, uint64_t after,
     char *lines[KERNEL_LOG_RECENT];
     size_t count = 0;
 
+    /* Work on copies: a visitor that logs needs the lock. */
     pthread_mutex_lock(&log->mu);
-    uint64_t end = log->recent_count,
-             oldest = end > KERNEL_LOG_RECENT ? end - KERNEL_LOG_RECENT : 0;
-    for (uint64_t n = after > oldest ? after : oldest; n < end; n++) {
+    uint64_t end = log->recent_count;
+    uint64_t oldest = end > KERNEL_LOG_RECENT ? end - KERNEL_LOG_RECENT : 0;
+    for (uint64_t n = MAX(after, oldest); n < end; n++) {
         lines[count++] = xstrdup(log->recent[n % KERNEL_LOG_RECENT]);
     }
     pthread_mutex_unlock(&log->mu);
@@ -659,14 +774,16 @@ void kernel_log_write_object(struct kernel_log *log, int level, const char *comp
                              const struct kernel_log_pair *pairs, size_t pair_count)
 {
     bool every = (level & STI_LOG_EVERY) != 0;
-
     level &= ~STI_LOG_EVERY;
-    uint64_t suppressed = 0;
-    const char *who = component == NULL ? "" : component, *what = event == NULL ? "" : event;
+
+    const char *who = component == NULL ? "" : component;
+    const char *what = event == NULL ? "" : event;
     if (!kernel_log_enabled(log, who, level)) {
         return;
     }
 
+    /* The limit comes before the formatting, so that a flood of suppressed lines costs little. */
+    uint64_t suppressed = 0;
     pthread_mutex_lock(&log->mu);
     bool pass = rate_limit_allows(log, who, what, every, fields, &suppressed);
     pthread_mutex_unlock(&log->mu);

@@ -61,7 +61,7 @@ void kernel_log_free(struct kernel_log *log);
 void kernel_log_level_set(struct kernel_log *log, int level);
 /* Set the general level, and replace the levels of single components. */
 void kernel_log_levels_set(struct kernel_log *log, int level,
-                           const struct kernel_log_component *rows, size_t count);
+                           const struct kernel_log_component *components, size_t count);
 bool kernel_log_enabled(struct kernel_log *log, const char *component, int level);
 /* Replace the clock (enum sti_clock -> microseconds), for tests. */
 void kernel_log_clock_set(struct kernel_log *log, uint64_t (*clock_us)(int clock_id));

@@ -1,7 +1,7 @@
 /* log_levels.c -- the option node.log_levels, which sets the log level of single components.
  *
- * A row is `component=level`. A component is "kernel", a built-in plugin or an instance. All rows
- * are checked before any is applied.
+ * An entry is `component=level`. A component is "kernel", a built-in plugin or an instance. All
+ * entries are checked before any is applied.
  */
 #include <string.h>
 
@@ -14,28 +14,34 @@ const char *const kernel_level_words[] = {"debug", "info", "warn", "error", NULL
 static bool is_component(const struct kernel_config *config, const char *const *builtins,
                          const char *name)
 {
-    bool found = strcmp(name, "kernel") == 0;
+    if (strcmp(name, "kernel") == 0) {
+        return true;
+    }
 
     for (; *builtins != NULL; builtins++) {
-        found = found || strcmp(*builtins, name) == 0;
+        if (strcmp(*builtins, name) == 0) {
+            return true;
+        }
     }
 
     for (size_t i = 0; i < kernel_config_instance_count(config); i++) {
-        found = found || strcmp(kernel_config_instance(config, i), name) == 0;
+        if (strcmp(kernel_config_instance(config, i), name) == 0) {
+            return true;
+        }
     }
-    return found;
+    return false;
 }
 
-static int parse(const char *row, struct kernel_log_component *out, struct sti_err *err)
+static int parse(const char *text, struct kernel_log_component *out, struct sti_err *err)
 {
-    const char *equals = strchr(row, '=');
-    size_t len = equals == NULL ? 0 : (size_t)(equals - row);
+    const char *equals = strchr(text, '=');
+    size_t len = equals == NULL ? 0 : (size_t)(equals - text);
     if (len == 0 || len >= sizeof out->name) {
         return sti_err_set(err, STI_E_CONFIG,
-                           "node.log_levels: expected COMPONENT=LEVEL, found \"%.80s\"", row);
+                           "node.log_levels: expected COMPONENT=LEVEL, found \"%.80s\"", text);
     }
 
-    memcpy(out->name, row, len);
+    memcpy(out->name, text, len);
     out->name[len] = '\0';
 
     for (out->level = 0; kernel_level_words[out->level] != NULL; out->level++) {
@@ -52,36 +58,37 @@ static int parse(const char *row, struct kernel_log_component *out, struct sti_e
 int kernel_log_levels_check(const struct kernel_config *config, const char *const *builtins,
                             const struct kernel_node_conf *conf, struct sti_err *err)
 {
-    struct kernel_log_component row;
     size_t count = conf->log_levels.count;
-    int status = STI_OK;
-
     if (count > KERNEL_LOG_COMPONENTS_MAX) {
         return sti_err_set(err, STI_E_CONFIG, "node.log_levels: %zu rows, expected at most %d",
                            count, KERNEL_LOG_COMPONENTS_MAX);
     }
 
-    for (size_t i = 0; status == STI_OK && i < count; i++) {
-        status = parse(conf->log_levels.items[i], &row, err);
-        if (status == STI_OK && !is_component(config, builtins, row.name)) {
-            status =
-                sti_err_set(err, STI_E_CONFIG,
-                            "node.log_levels: there is no component \"%s\": expected kernel, or "
-                            "the name of an instance",
-                            row.name);
+    for (size_t i = 0; i < count; i++) {
+        struct kernel_log_component component;
+        int status = parse(conf->log_levels.items[i], &component, err);
+        if (status != STI_OK) {
+            return status;
+        }
+
+        if (!is_component(config, builtins, component.name)) {
+            return sti_err_set(err, STI_E_CONFIG,
+                               "node.log_levels: there is no component \"%s\": expected kernel, or "
+                               "the name of an instance",
+                               component.name);
         }
     }
 
-    return status;
+    return STI_OK;
 }
 
 void kernel_log_levels_apply(struct kernel_log *log, const struct kernel_node_conf *conf)
 {
-    struct kernel_log_component rows[KERNEL_LOG_COMPONENTS_MAX];
+    struct kernel_log_component components[KERNEL_LOG_COMPONENTS_MAX];
     for (size_t i = 0; i < conf->log_levels.count; i++) {
-        (void)parse(conf->log_levels.items[i], &rows[i], NULL);
+        (void)parse(conf->log_levels.items[i], &components[i], NULL);
     }
-    kernel_log_levels_set(log, conf->log_level, rows, conf->log_levels.count);
+    kernel_log_levels_set(log, conf->log_level, components, conf->log_levels.count);
 }
 
 void kernel_log_levels_keep(struct kernel_node *node)

@@ -104,13 +104,19 @@ void kernel_metrics_free(struct kernel_metrics *m)
     free(m);
 }
 
-static bool name_is_sound(const char *name)
+/* True if Prometheus accepts the name. One invalid name would fail the whole scrape. */
+static bool name_is_valid(const char *name)
 {
-    bool sound = name != NULL && (isalpha((unsigned char)name[0]) || name[0] == '_');
-    for (const char *c = name; sound && *c != '\0'; c++) {
-        sound = isalnum((unsigned char)*c) || *c == '_' || *c == ':';
+    if (name == NULL || (!isalpha((unsigned char)name[0]) && name[0] != '_')) {
+        return false;
     }
-    return sound && strlen(name) <= TEXT_MAX;
+
+    for (const char *c = name; *c != '\0'; c++) {
+        if (!isalnum((unsigned char)*c) && *c != '_' && *c != ':') {
+            return false;
+        }
+    }
+    return strlen(name) <= TEXT_MAX;
 }
 
 static size_t hash(const char *name, const char *labels)
@@ -136,6 +142,7 @@ static struct family *family_get(struct kernel_metrics *m, int type, const char 
     f->help = xstrdup(help == NULL ? "" : help);
     f->type = type;
 
+    /* Visits take no lock, so the family is linked only when it is complete. */
     if (m->last == NULL) {
         atomic_store_explicit(&m->first, f, memory_order_release);
     } else {
@@ -170,6 +177,7 @@ static struct value *value_add(struct kernel_metrics *m, int type, const char *n
     v->hash_next = m->buckets[bucket];
     m->buckets[bucket] = v;
 
+    /* From here on a visit can see the value. */
     if (f->last == NULL) {
         atomic_store_explicit(&f->first, v, memory_order_release);
     } else {
@@ -186,7 +194,7 @@ static struct value *value_get(struct kernel_metrics *m, int type, const char *n
                                const char *labels, const char *help)
 {
     const char *text = labels == NULL ? "" : labels;
-    if (!name_is_sound(name) || strlen(text) > TEXT_MAX) {
+    if (!name_is_valid(name) || strlen(text) > TEXT_MAX) {
         atomic_fetch_add(&m->refused, 1);
         return NULL;
     }
@@ -230,16 +238,21 @@ void kernel_metrics_own(struct kernel_metrics *m, struct sti_metric *gauge,
     struct value *v = (struct value *)(void *)((char *)gauge - CACHE_LINE);
     size_t at = OWNERS;
 
+    /* An instance and its successor use the same gauge, so it can have several owners. */
     pthread_mutex_lock(&m->mu);
     for (size_t i = 0; i < OWNERS; i++) {
-        at = v->owners[i] == owner || (v->owners[i] == NULL && at == OWNERS) ? i : at;
+        bool is_first_free = v->owners[i] == NULL && at == OWNERS;
+        if (v->owners[i] == owner || is_first_free) {
+            at = i;
+        }
     }
 
     if (at < OWNERS) {
         v->owners[at] = owner;
+    } else {
+        /* We cannot tell when its last owner goes, so it is never hidden. */
+        v->shared = true;
     }
-
-    v->shared |= at == OWNERS;
     v->hidden = false;
     pthread_mutex_unlock(&m->mu);
 }
@@ -249,13 +262,20 @@ void kernel_metrics_disown(struct kernel_metrics *m, const struct kernel_instanc
     pthread_mutex_lock(&m->mu);
     for (size_t bucket = 0; bucket < BUCKETS; bucket++) {
         for (struct value *v = m->buckets[bucket]; v != NULL; v = v->hash_next) {
-            bool owned = false, kept = v->shared;
+            bool owned = false;
+            bool kept = v->shared;
             for (size_t i = 0; i < OWNERS; i++) {
-                owned |= v->owners[i] == owner;
-                v->owners[i] = v->owners[i] == owner ? NULL : v->owners[i];
-                kept |= v->owners[i] != NULL;
+                if (v->owners[i] == owner) {
+                    v->owners[i] = NULL;
+                    owned = true;
+                } else if (v->owners[i] != NULL) {
+                    kept = true;
+                }
             }
-            v->hidden = v->hidden || (owned && !kept);
+
+            if (owned && !kept) {
+                v->hidden = true;
+            }
         }
     }
     pthread_mutex_unlock(&m->mu);
@@ -312,6 +332,7 @@ void kernel_metrics_collector_add(struct kernel_metrics *m, struct sti_collector
 
 void kernel_metrics_collector_remove(struct kernel_metrics *m, struct sti_collector *collector)
 {
+    /* The caller may free the collector afterwards, so no visit may still use it. */
     pthread_mutex_lock(&m->collect_mu);
     while (m->collecting) {
         pthread_cond_wait(&m->collect_idle, &m->collect_mu);
@@ -326,7 +347,7 @@ void kernel_metrics_collector_remove(struct kernel_metrics *m, struct sti_collec
     pthread_mutex_unlock(&m->collect_mu);
 }
 
-/* Run the collectors. Concurrent visits wait for their turn. */
+/* Run the collectors. Concurrent visits run one after another. */
 static void collect(struct kernel_metrics *m, const struct sti_metrics_visitor *visitor, void *arg)
 {
     pthread_mutex_lock(&m->collect_mu);
@@ -338,6 +359,7 @@ static void collect(struct kernel_metrics *m, const struct sti_metrics_visitor *
     struct sti_collector *c = m->collectors;
     pthread_mutex_unlock(&m->collect_mu);
 
+    /* No lock is needed: removals wait for us, and additions change only the head. */
     for (; c != NULL; c = c->next) {
         if (kernel_instance_is_shown(c->owner)) {
             c->collect(c, visitor, arg);

@@ -1,12 +1,13 @@
 /* resources.c -- measures the resources of all plugins, and turns them into metrics and health
  * conditions. */
 #include "kernel/services/resources.h"
-#include "lib/base/xalloc.h"
 
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+
+#include "lib/base/xalloc.h"
 
 enum {
     WARN_PERCENT = 80,
@@ -16,10 +17,10 @@ enum {
 };
 
 /* One measurement. It borrows nothing, because the resource may be removed during a visit. */
-struct row {
+struct sample {
     struct sti_meter_reading usage; /* its pointers are not used */
-    char instance[72], name[48], what[96], total_option[128], share_option[128];
-    char owner[KERNEL_CLIENT_SIZE];
+    char instance[72], name[48], what[96], total_option[128], per_client_option[128];
+    char client[KERNEL_CLIENT_SIZE];
 };
 
 void kernel_resources_add(struct kernel_resources *all, struct sti_meter *resource,
@@ -51,7 +52,7 @@ void kernel_resources_remove(struct kernel_resources *all, struct sti_meter *res
 }
 
 /* Copy the name of a client. Bytes that are unsafe in a label or a terminal are written as %XX. */
-static void owner_copy(char to[KERNEL_CLIENT_SIZE], const char *from)
+static void client_copy(char to[KERNEL_CLIENT_SIZE], const char *from)
 {
     size_t len = 0;
     for (; *from != '\0' && len + sizeof "%XX" <= KERNEL_CLIENT_SIZE; from++) {
@@ -100,10 +101,12 @@ bool kernel_resources_limit_reached(struct kernel_resources *all, const char *in
     pthread_mutex_lock(&all->limits_mu);
     struct kernel_limit *limit = limit_find(all, instance, or_empty(option));
     if (limit != NULL) {
-        owner_copy(limit->client, or_empty(client));
+        client_copy(limit->client, or_empty(client));
+
+        /* Another client is logged sooner than a repeat, but many clients cannot flood the log. */
         bool is_same = strcmp(limit->client, limit->logged_client) == 0;
-        is_due =
-            limit->count == 0 || now_us >= limit->logged_us + (is_same ? LOG_AGAIN_US : SECOND_US);
+        uint64_t interval_us = is_same ? LOG_AGAIN_US : SECOND_US;
+        is_due = limit->count == 0 || now_us >= limit->logged_us + interval_us;
         limit->count++;
         limit->acted_us = now_us;
 
@@ -128,43 +131,44 @@ static bool limit_copy(struct kernel_resources *all, size_t index, struct kernel
     return exists;
 }
 
-static void row_fill(struct row *row, struct sti_meter *resource)
+static void sample_fill(struct sample *sample, struct sti_meter *resource)
 {
-    struct sti_meter_reading *usage = &row->usage;
+    struct sti_meter_reading *usage = &sample->usage;
     const struct kernel_instance *instance = resource->owner;
 
     usage->struct_size = sizeof *usage;
     resource->measure(resource, usage);
-    (void)snprintf(row->instance, sizeof row->instance, "%s", instance->name);
-    (void)snprintf(row->name, sizeof row->name, "%s", or_empty(usage->name));
-    (void)snprintf(row->what, sizeof row->what, "%s", or_empty(usage->what));
-    (void)snprintf(row->total_option, sizeof row->total_option, "%s",
+    (void)snprintf(sample->instance, sizeof sample->instance, "%s", instance->name);
+    (void)snprintf(sample->name, sizeof sample->name, "%s", or_empty(usage->name));
+    (void)snprintf(sample->what, sizeof sample->what, "%s", or_empty(usage->what));
+    (void)snprintf(sample->total_option, sizeof sample->total_option, "%s",
                    or_empty(usage->total_option));
-    (void)snprintf(row->share_option, sizeof row->share_option, "%s",
+    (void)snprintf(sample->per_client_option, sizeof sample->per_client_option, "%s",
                    or_empty(usage->share_option));
-    owner_copy(row->owner, usage->top_owner);
+    client_copy(sample->client, usage->top_owner);
 }
 
 /* Measure all resources. The caller frees the result. */
-static struct row *measure_all(struct kernel_resources *all, size_t *count)
+static struct sample *measure_all(struct kernel_resources *all, size_t *count)
 {
     size_t listed = 0;
 
+    /* The lock keeps a plugin from removing and freeing a resource while it is measured. */
     pthread_mutex_lock(&all->mu);
     for (const struct sti_meter *r = all->first; r != NULL; r = r->next) {
         listed++;
     }
 
-    struct row *rows = xcalloc(listed, sizeof *rows);
+    struct sample *samples = xcalloc(listed, sizeof *samples);
     *count = 0;
 
     for (struct sti_meter *r = all->first; r != NULL; r = r->next) {
         if (kernel_instance_is_shown(r->owner)) {
-            row_fill(&rows[(*count)++], r);
+            sample_fill(&samples[(*count)++], r);
         }
     }
     pthread_mutex_unlock(&all->mu);
-    return rows;
+    return samples;
 }
 
 void kernel_resources_visit_metrics(struct kernel_resources *all,
@@ -174,7 +178,8 @@ void kernel_resources_visit_metrics(struct kernel_resources *all,
     static const struct {
         int type;
         size_t at;
-        const char *name, *help;
+        const char *name;
+        const char *help;
     } families[] = {
         {STI_METRIC_GAUGE, AT(used), "streamit_resource_used",
          "How much of a limited resource is in use."},
@@ -187,25 +192,28 @@ void kernel_resources_visit_metrics(struct kernel_resources *all,
         {STI_METRIC_COUNTER, AT(refusals), "streamit_resource_refusals_total",
          "Times that a client has met its share or the limit of a resource."},
     };
-    size_t count;
-    struct row *rows = measure_all(all, &count);
 
+    size_t count;
+    struct sample *samples = measure_all(all, &count);
+
+    /* Families are the outer loop, so that the values of each reach the exporter together. */
     for (size_t f = 0; f < sizeof families / sizeof families[0]; f++) {
         bool named = families[f].at == AT(top_used);
         for (size_t i = 0; i < count; i++) {
             char labels[320];
             uint64_t value;
-            memcpy(&value, (const char *)&rows[i].usage + families[f].at, sizeof value);
+            memcpy(&value, (const char *)&samples[i].usage + families[f].at, sizeof value);
             (void)snprintf(labels, sizeof labels, "plugin=\"%s\",resource=\"%s%s%s\"",
-                           rows[i].instance, rows[i].name, named ? "\",owner=\"" : "",
-                           named ? rows[i].owner : "");
+                           samples[i].instance, samples[i].name, named ? "\",owner=\"" : "",
+                           named ? samples[i].client : "");
             visitor->value(arg, families[f].type, families[f].name, labels, families[f].help,
                            (double)value);
         }
     }
 
-    free(rows);
+    free(samples);
 #undef AT
+
     struct kernel_limit limit;
     for (size_t i = 0; limit_copy(all, i, &limit); i++) {
         char labels[320];
@@ -222,50 +230,56 @@ static bool is_nearly_used(uint64_t used, uint64_t limit)
     return limit != 0 && (double)used * 100 >= (double)limit * WARN_PERCENT;
 }
 
-static void row_report(const struct row *row, system_limits_visit *visit, void *arg)
+static void sample_report(const struct sample *sample, system_limits_visit *visit, void *arg)
 {
-    const struct sti_meter_reading *usage = &row->usage;
-    bool total = is_nearly_used(usage->used, usage->total);
-    bool share = is_nearly_used(usage->top_used, usage->share);
-    char name[80], holder[KERNEL_CLIENT_SIZE + 32] = "no client holds any", limit[160] = "",
-                                               detail[512];
-
-    if (usage->top_used > 0) {
-        (void)snprintf(holder, sizeof holder, "%s holds %" PRIu64, row->owner, usage->top_used);
-    } else if (!total) {
+    const struct sti_meter_reading *usage = &sample->usage;
+    bool near_total = is_nearly_used(usage->used, usage->total);
+    bool near_per_client = is_nearly_used(usage->top_used, usage->share);
+    if (usage->top_used == 0 && !near_total) {
         return;
     }
 
-    if (total || share) {
-        (void)snprintf(limit, sizeof limit, " (%s = %" PRIu64 ")",
-                       total ? row->total_option : row->share_option,
-                       total ? usage->total : usage->share);
-    } else if (strcmp(row->instance, "broker") != 0) { /* each listener has the same resources */
-        (void)snprintf(limit, sizeof limit, " (%.100s)", row->instance);
+    char holder[KERNEL_CLIENT_SIZE + 32] = "no client holds any";
+    if (usage->top_used > 0) {
+        (void)snprintf(holder, sizeof holder, "%s holds %" PRIu64, sample->client, usage->top_used);
     }
 
-    (void)snprintf(name, sizeof name, "%s:%s",
-                   total   ? "limit_nearly_used"
-                   : share ? "share_nearly_used"
-                           : "largest_holder",
-                   row->name);
+    /* The total limit is named first, because it affects all clients. */
+    const char *condition = "largest_holder";
+    char limit[160] = "";
+    if (near_total) {
+        condition = "limit_nearly_used";
+        (void)snprintf(limit, sizeof limit, " (%s = %" PRIu64 ")", sample->total_option,
+                       usage->total);
+    } else if (near_per_client) {
+        condition = "share_nearly_used";
+        (void)snprintf(limit, sizeof limit, " (%s = %" PRIu64 ")", sample->per_client_option,
+                       usage->share);
+    } else if (strcmp(sample->instance, "broker") != 0) {
+        /* Each listener has the same resources, so say which one this is. */
+        (void)snprintf(limit, sizeof limit, " (%.100s)", sample->instance);
+    }
 
-    if (total || share) {
+    char name[80];
+    (void)snprintf(name, sizeof name, "%s:%s", condition, sample->name);
+
+    char detail[512];
+    if (near_total || near_per_client) {
         (void)snprintf(detail, sizeof detail, "%s of the %" PRIu64 " %s in use%s", holder,
-                       usage->used, row->what, limit);
-    } else { /* "7 of the 7" would read like a limit that is reached */
-        (void)snprintf(detail, sizeof detail, "%s in use: %" PRIu64 ", of which %s%s", row->what,
+                       usage->used, sample->what, limit);
+        visit(arg, sample->instance, name, STI_HEALTH_ADVICE, detail);
+    } else {
+        /* "7 of the 7" would read like a limit that is reached. */
+        (void)snprintf(detail, sizeof detail, "%s in use: %" PRIu64 ", of which %s%s", sample->what,
                        usage->used, holder, limit);
+        visit(arg, sample->instance, name, STI_HEALTH_OK, detail);
     }
-
-    visit(arg, row->instance, name, total || share ? STI_HEALTH_ADVICE : STI_HEALTH_OK, detail);
 }
 
 void kernel_resources_visit_health(struct kernel_resources *all, uint64_t now_us,
                                    system_limits_visit *visit, void *arg)
 {
     struct kernel_limit limit;
-
     for (size_t i = 0; limit_copy(all, i, &limit); i++) {
         if (now_us < limit.acted_us + RECENT_US) {
             char detail[512];
@@ -277,10 +291,10 @@ void kernel_resources_visit_health(struct kernel_resources *all, uint64_t now_us
     }
 
     size_t count;
-    struct row *rows = measure_all(all, &count);
+    struct sample *samples = measure_all(all, &count);
 
     for (size_t i = 0; i < count; i++) {
-        row_report(&rows[i], visit, arg);
+        sample_report(&samples[i], visit, arg);
     }
-    free(rows);
+    free(samples);
 }

@@ -43,8 +43,12 @@ static int socket_get(const struct kernel_instance *who, struct kernel_socket *o
     int beside = -1;
     for (size_t i = 0; i < running->count; i++) {
         const struct kernel_instance *owner = running->items[i];
-        for (struct kernel_socket *old = owner->sockets; owner->leaving && old != NULL;
-             old = old->next) {
+        if (!owner->leaving) {
+            continue;
+        }
+
+        for (struct kernel_socket *old = owner->sockets; old != NULL; old = old->next) {
+            /* One reload passes a socket on only once, or two new instances would share a port. */
             if (old->taken == who->planned) {
                 continue;
             }
@@ -54,7 +58,11 @@ static int socket_get(const struct kernel_instance *who, struct kernel_socket *o
                 out->fd = fcntl(old->fd, F_DUPFD_CLOEXEC, 0);
                 return STI_OK;
             }
-            beside = old->port == out->wanted.v4.sin_port ? old->fd : beside;
+
+            /* Same port, other address: the new socket must bind while the old one is open. */
+            if (old->port == out->wanted.v4.sin_port) {
+                beside = old->fd;
+            }
         }
     }
 
@@ -71,8 +79,6 @@ int kernel_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd
                           struct sti_err *err)
 {
     struct kernel_instance *who = ctx;
-    union listen_address bound = {.v4.sin_port = 0};
-    socklen_t len = sizeof bound;
 
     *fd = -1;
     if (kernel_instance_state(who) != KERNEL_STARTING) {
@@ -82,27 +88,41 @@ int kernel_sockets_listen(void *ctx, const char *address, uint16_t port, int *fd
     struct kernel_socket *own = xcalloc(1, sizeof *own);
     own->fd = -1;
     int status = listen_resolve(address, port, &own->wanted, err);
-    if (status == STI_OK) {
-        status = socket_get(who, own, err);
+    if (status != STI_OK) {
+        goto fail;
     }
-    if (status == STI_OK && (own->fd < 0 || (*fd = fcntl(own->fd, F_DUPFD_CLOEXEC, 0)) < 0)) {
+
+    status = socket_get(who, own, err);
+    if (status != STI_OK) {
+        goto fail;
+    }
+
+    /* The plugin gets a duplicate. The kernel keeps its own descriptor for a successor. */
+    if (own->fd >= 0) {
+        *fd = fcntl(own->fd, F_DUPFD_CLOEXEC, 0);
+    }
+    if (*fd < 0) {
         status = sti_err_set(err, STI_E_RESOURCE_EXHAUSTED, "cannot listen on %.100s:%u: %s",
                              address, port, strerror(errno));
+        goto fail;
     }
 
-    if (status != STI_OK) {
-        if (own->fd >= 0) {
-            (void)close(own->fd);
-        }
-        free(own);
-        return status;
-    }
-
+    /* For port 0 the system has chosen one, which a successor may ask for by number. */
+    union listen_address bound = {.v4.sin_port = 0};
+    socklen_t len = sizeof bound;
     (void)getsockname(own->fd, &bound.any, &len);
     own->port = bound.v4.sin_port;
+
     own->next = who->sockets;
     who->sockets = own;
     return STI_OK;
+
+fail:
+    if (own->fd >= 0) {
+        (void)close(own->fd);
+    }
+    free(own);
+    return status;
 }
 
 void kernel_sockets_release(struct kernel_instance *instance)

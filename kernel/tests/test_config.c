@@ -14,7 +14,7 @@
 #include "kernel/config/config.h"
 #include "test_host.h"
 
-struct row {
+struct topic {
     const char *name;
     int64_t partitions;
 };
@@ -34,12 +34,12 @@ struct conf {
         __VA_ARGS__                                                                                \
     }
 static const char *const modes[] = {"commit", "interval", "onroll", NULL};
-static const struct sti_option row_name =
-    OPT("name", STI_OPT_STRING, .offset = offsetof(struct row, name), .flags = STI_OPT_REQUIRED);
-static const struct sti_option row_partitions =
-    OPT("partitions", STI_OPT_INT, .offset = offsetof(struct row, partitions), .def = "1", .min = 1,
-        .max = 100);
-static const struct sti_option *const row_options[] = {&row_name, &row_partitions, NULL};
+static const struct sti_option topic_name =
+    OPT("name", STI_OPT_STRING, .offset = offsetof(struct topic, name), .flags = STI_OPT_REQUIRED);
+static const struct sti_option topic_partitions =
+    OPT("partitions", STI_OPT_INT, .offset = offsetof(struct topic, partitions), .def = "1",
+        .min = 1, .max = 100);
+static const struct sti_option *const topic_options[] = {&topic_name, &topic_partitions, NULL};
 static const struct sti_option o_port =
     OPT("port", STI_OPT_INT, .def = "8080", .max = 65535, .offset = offsetof(struct conf, port));
 static const struct sti_option o_bytes =
@@ -57,7 +57,7 @@ static const struct sti_option o_mode =
 static const struct sti_option o_tags =
     OPT("tags", STI_OPT_STRINGS, .def = "[ \"a\", \"b\" ]", .offset = offsetof(struct conf, tags));
 static const struct sti_option o_topics =
-    OPT("topics", STI_OPT_TABLE, .nested = row_options, .nested_size = sizeof(struct row),
+    OPT("topics", STI_OPT_TABLE, .nested = topic_options, .nested_size = sizeof(struct topic),
         .offset = offsetof(struct conf, topics));
 static const struct sti_option *const options[] = {
     &o_port, &o_bytes, &o_tls, &o_host, &o_password, &o_mode, &o_tags, &o_topics, NULL};
@@ -158,12 +158,12 @@ static void test_every_type(void **state)
     assert_int_equal(conf.tags.count, 1);
     assert_int_equal(conf.topics.count, 2);
 
-    const struct row *row = conf.topics.rows[0];
-    assert_string_equal(row->name, "t");
-    assert_int_equal(row->partitions, 6);
+    const struct topic *topic = conf.topics.rows[0];
+    assert_string_equal(topic->name, "t");
+    assert_int_equal(topic->partitions, 6);
 
-    row = conf.topics.rows[1];
-    assert_int_equal(row->partitions, 1);
+    topic = conf.topics.rows[1];
+    assert_int_equal(topic->partitions, 1);
 }
 
 static void test_bytes_suffixes(void **state)

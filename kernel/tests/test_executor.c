@@ -359,7 +359,7 @@ static void test_free_runs_what_is_queued(void **state)
 }
 
 /* A strand with one task. */
-struct owned {
+struct client_task {
     struct sti_task task;
     struct sti_strand strand;
 };
@@ -367,13 +367,13 @@ struct owned {
 static pthread_rwlock_t disk = PTHREAD_RWLOCK_INITIALIZER;
 static char order[16];
 
-static void owned_post(struct kernel_executor *ex, struct owned *owned, uint64_t owner,
-                       void (*run)(struct sti_task *task))
+static void client_post(struct kernel_executor *ex, struct client_task *work, uint64_t client,
+                        void (*run)(struct sti_task *task))
 {
-    owned->task.run = run;
-    kernel_strand_init(ex, &owned->strand);
-    strand_set_client_key(&owned->strand, owner);
-    kernel_strand_post(&owned->strand, &owned->task);
+    work->task.run = run;
+    kernel_strand_init(ex, &work->strand);
+    strand_set_client_key(&work->strand, client);
+    kernel_strand_post(&work->strand, &work->task);
 }
 
 static void wait_for_disk(struct sti_task *task)
@@ -384,28 +384,28 @@ static void wait_for_disk(struct sti_task *task)
     pthread_rwlock_unlock(&disk);
 }
 
-static void note_owner(struct sti_task *task)
+static void note_client(struct sti_task *task)
 {
-    uint64_t owner = strand_client_key(&((struct owned *)(void *)task)->strand);
-    order[strlen(order)] = (char)('0' + owner);
+    uint64_t client = strand_client_key(&((struct client_task *)(void *)task)->strand);
+    order[strlen(order)] = (char)('0' + client);
     gate_open();
 }
 
-static void test_owners_take_turns(void **state)
+static void test_clients_are_served_round_robin(void **state)
 {
     (void)state;
     static const char posted[] = "1111220000";
-    struct owned blocker, strands[sizeof posted - 1];
+    struct client_task blocker, strands[sizeof posted - 1];
     struct kernel_executor *ex;
 
     assert_int_equal(kernel_executor_new(&ex, 1, NULL), STI_OK);
 
     pthread_rwlock_wrlock(&disk);
-    owned_post(ex, &blocker, 0, wait_for_disk);
+    client_post(ex, &blocker, 0, wait_for_disk);
     gate_wait(1);
 
     for (size_t i = 0; posted[i] != '\0'; i++) {
-        owned_post(ex, &strands[i], (uint64_t)(posted[i] - '0'), note_owner);
+        client_post(ex, &strands[i], (uint64_t)(posted[i] - '0'), note_client);
         assert_true(strand_is_queued(&strands[i].strand));
     }
     pthread_rwlock_unlock(&disk);
@@ -416,23 +416,23 @@ static void test_owners_take_turns(void **state)
     assert_false(strand_is_queued(&strands[0].strand));
 }
 
-static void test_an_owner_leaves_threads_to_others(void **state)
+static void test_a_client_leaves_threads_to_others(void **state)
 {
     (void)state;
 
     enum { THREADS = 8, STRANDS = 20 };
-    struct owned other, strands[STRANDS];
+    struct client_task other, strands[STRANDS];
     struct kernel_executor *ex;
     memset(order, 0, sizeof order);
     assert_int_equal(kernel_executor_new(&ex, THREADS, NULL), STI_OK);
 
     pthread_rwlock_wrlock(&disk);
     for (int i = 0; i < STRANDS; i++) {
-        owned_post(ex, &strands[i], 1, wait_for_disk);
+        client_post(ex, &strands[i], 1, wait_for_disk);
     }
 
     gate_wait(THREADS - 1);
-    owned_post(ex, &other, 2, note_owner);
+    client_post(ex, &other, 2, note_client);
     gate_wait(1);
     assert_string_equal(order, "2");
     assert_true(strand_is_queued(&strands[THREADS - 1].strand));
@@ -467,8 +467,8 @@ int main(void)
         cmocka_unit_test(test_many_timers_cancel_anywhere),
         cmocka_unit_test(test_threads_grow_when_tasks_block),
         cmocka_unit_test(test_free_runs_what_is_queued),
-        cmocka_unit_test(test_owners_take_turns),
-        cmocka_unit_test(test_an_owner_leaves_threads_to_others),
+        cmocka_unit_test(test_clients_are_served_round_robin),
+        cmocka_unit_test(test_a_client_leaves_threads_to_others),
     };
     return cmocka_run_group_tests(tests, setup, teardown);
 }

@@ -154,9 +154,9 @@ static const struct sti_iface if_b = {
 static const struct sti_iface *const provides_a[] = {&if_a, NULL};
 static const struct sti_iface *const provides_b[] = {&if_b, NULL};
 #define NEED(name, id, ...)                                                                        \
-    static const struct sti_requirement name##_row = {                                             \
+    static const struct sti_requirement name##_need = {                                            \
         .struct_size = sizeof(struct sti_requirement), .iface = id, __VA_ARGS__};                  \
-    static const struct sti_requirement *const name[] = {&name##_row, NULL}
+    static const struct sti_requirement *const name[] = {&name##_need, NULL}
 NEED(need_a, "test.a", .minor = 0);
 NEED(need_b, "test.b", .minor = 1);
 NEED(need_b_later, "test.b", .minor = 4);

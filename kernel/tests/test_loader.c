@@ -179,7 +179,7 @@ static void test_owner(void **state)
     assert_int_equal(rmdir(top), 0);
 }
 
-/* A link that leads to a file of root's through a folder of another user, who can turn it. */
+/* A link that leads to a file of root's through a folder of another user, who can redirect it. */
 static void test_links_through_a_folder_of_another_user(void **state)
 {
     (void)state;

@@ -56,10 +56,11 @@ static void test_components_have_levels(void **state)
 {
     (void)state;
     char buf[4096];
-    const struct kernel_log_component rows[] = {{"loud", STI_LOG_DEBUG}, {"quiet", STI_LOG_ERROR}};
+    const struct kernel_log_component components[] = {{"loud", STI_LOG_DEBUG},
+                                                      {"quiet", STI_LOG_ERROR}};
 
     open_log(KERNEL_LOG_JSON, STI_LOG_INFO);
-    kernel_log_levels_set(log_, STI_LOG_INFO, rows, 2);
+    kernel_log_levels_set(log_, STI_LOG_INFO, components, 2);
     assert_true(kernel_log_enabled(log_, "loud", STI_LOG_DEBUG));
     assert_false(kernel_log_enabled(log_, "quiet", STI_LOG_WARN));
     assert_true(kernel_log_enabled(log_, "quiet", STI_LOG_ERROR));
