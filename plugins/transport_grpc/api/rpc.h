@@ -405,7 +405,7 @@ void rpc_advertised_init(struct rpc_api *api);
 
 /* ---- forward/peer_connections.c ---- */
 /* Begin to forward calls, and to serve those of other nodes.
- * @return STI_OK, STI_E_NO_MEMORY, or an error of the peer plugin */
+ * @return STI_OK, or an error of the peer plugin */
 int rpc_links_start(struct rpc_api *api, struct sti_err *err);
 /* Ask the client to connect again if this node is not ready. @thread within rpc_begin */
 void rpc_links_dismiss_if_unready(struct rpc_call *rpc);

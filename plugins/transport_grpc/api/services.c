@@ -6,6 +6,7 @@
 
 #include "lib/base/address.h"
 #include "lib/base/timespec.h"
+#include "lib/base/xalloc.h"
 #include "plugin.h"
 #include "rpc.h"
 #include "streamit/peer.h"
@@ -15,14 +16,10 @@ enum { SWEEP_US = 1000000, WAIT_SLICE_MS = 20 };
 int rpc_new(const struct sti_host *host, const struct rpc_conf *conf, const struct rpc_wire *wire,
             struct rpc_api **out, struct sti_err *err)
 {
-    struct rpc_api *api = calloc(1, sizeof *api);
-
     *out = NULL;
-    if (api == NULL || (api->sweeping = sti_work_new()) == NULL) {
-        free(api);
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a listener");
-    }
 
+    struct rpc_api *api = xcalloc(1, sizeof *api);
+    api->sweeping = xcheck(sti_work_new());
     api->host = host;
     api->conf = conf;
     api->wire = wire;

@@ -6,6 +6,7 @@
  */
 #include <stdlib.h>
 
+#include "lib/base/xalloc.h"
 #include "rpc.h"
 
 void rpc_delayed_add(struct rpc_call *rpc)
@@ -35,10 +36,8 @@ static void list_each(struct rpc_shard *shard, struct list *list, size_t node_po
         count++;
     }
 
-    /* Without memory no call is visited. Fetches then end by their own max_wait. */
-    struct rpc_call **rpcs = count == 0 ? NULL : (struct rpc_call **)calloc(count, sizeof(void *));
-    for (struct list_node *node = list_first(list); rpcs != NULL && n < count;
-         node = list_next(list, node)) {
+    struct rpc_call **rpcs = count == 0 ? NULL : (struct rpc_call **)xcalloc(count, sizeof(void *));
+    for (struct list_node *node = list_first(list); n < count; node = list_next(list, node)) {
         rpcs[n] = (struct rpc_call *)(void *)((char *)node - node_pos);
         rpc_ref(rpcs[n++]);
     }

@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "lib/base/xalloc.h"
 #include "streamit/engine.h"
 #include "thread_check.h"
 #include "transport.h"
@@ -19,14 +20,13 @@ enum { CORE_CALL_BYTES = 12 << 10 }; /* about what gRPC allocates for a call */
 
 struct grpccore_call *grpccore_call_new(struct grpccore_transport *t, enum grpccore_slot slot)
 {
-    struct grpccore_call *call = calloc(1, sizeof *call);
-    if (call != NULL) {
-        call->t = t;
-        call->slot = slot;
-        pthread_mutex_init(&call->mu, NULL);
-        grpc_metadata_array_init(&call->metadata);
-        grpc_call_details_init(&call->details);
-    }
+    struct grpccore_call *call = xcalloc(1, sizeof *call);
+
+    call->t = t;
+    call->slot = slot;
+    pthread_mutex_init(&call->mu, NULL);
+    grpc_metadata_array_init(&call->metadata);
+    grpc_call_details_init(&call->details);
     return call;
 }
 

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "../api/plugin.h"
+#include "lib/base/xalloc.h"
 #include "lib/tls/options.h"
 #include "transport.h"
 
@@ -29,11 +30,7 @@ static int create(const struct sti_host *host, const void *conf, void **self, st
         return refuse_crl(err);
     }
 
-    struct grpccore_transport *t = calloc(1, sizeof *t);
-    if (t == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
-    }
-
+    struct grpccore_transport *t = xcalloc(1, sizeof *t);
     t->host = host;
     t->conf = conf;
 

@@ -25,10 +25,6 @@ static int post(struct grpccore_transport *t, enum grpccore_slot slot)
     struct grpccore_call *call = grpccore_call_new(t, slot);
     grpc_call_error rc;
 
-    if (call == NULL) {
-        return STI_E_NO_MEMORY;
-    }
-
     call->tag_new = (struct grpccore_tag){.fn = on_new, .call = call};
     grpccore_thread_release(&call->tag_new);
 

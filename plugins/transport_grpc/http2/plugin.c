@@ -8,6 +8,7 @@
 
 #include "../api/plugin.h"
 #include "lib/base/cores.h"
+#include "lib/base/xalloc.h"
 #include "lib/tls/options.h"
 #include "streamit/metrics.h"
 
@@ -129,15 +130,9 @@ static const struct rpc_wire wire = {.read = wire_read,
 static void on_begin(void *ctx, struct h2_call *h2, const struct h2_request *request)
 {
     struct listener *listener = ctx;
-    struct call *call = calloc(1, sizeof *call);
 
+    struct call *call = xcalloc(1, sizeof *call);
     h2_call_set_user(h2, call);
-    if (call == NULL) {
-        h2_call_abort(h2, &(struct h2_status){.code = H2_GRPC_RESOURCE_EXHAUSTED,
-                                              .message = "NO_MEMORY: out of memory for a call"});
-        return;
-    }
-
     h2_call_ref(h2);
     call->h2 = h2;
     rpc_begin(listener->api, &call->rpc, request);
@@ -315,13 +310,9 @@ static void destroy(void *self)
 
 static int create(const struct sti_host *host, const void *conf, void **self, struct sti_err *err)
 {
-    struct listener *listener = calloc(1, sizeof *listener);
-
     *self = NULL;
-    if (listener == NULL) {
-        return sti_err_set(err, STI_E_NO_MEMORY, "out of memory for a listener");
-    }
 
+    struct listener *listener = xcalloc(1, sizeof *listener);
     listener->host = host;
     listener->conf = conf;
     conf_fill(&listener->h2_conf, host, listener->conf);

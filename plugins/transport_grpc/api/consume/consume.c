@@ -13,6 +13,7 @@
 
 #include "codec/status_map.h"
 #include "handlers/fetch.h"
+#include "lib/base/xalloc.h"
 
 enum {
     POLL_INTERVAL_MS_DEFAULT = 300000,
@@ -73,15 +74,14 @@ static void deliver(struct rpc_consume *consume, struct rpc_owned *owned,
         fields = rpc_builder_finish(&builder, account);
     }
 
-    struct delivery *delivery = has_message && fields == NULL ? NULL : malloc(sizeof *delivery);
-    if (delivery == NULL) {
+    if (has_message && fields == NULL) {
         struct sti_err err;
         (void)sti_err_set(&err, STI_E_NO_MEMORY, "no memory for a response");
-        rpc_message_unref(fields);
         rpc_consume_end(consume, &err);
         return;
     }
 
+    struct delivery *delivery = xmalloc(sizeof *delivery);
     *delivery = (struct delivery){.owned = owned,
                                   .end = {row->offset, row->last_epoch},
                                   .fields = fields,

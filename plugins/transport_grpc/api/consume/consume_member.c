@@ -7,6 +7,7 @@
 
 #include "codec/status_map.h"
 #include "consume.h"
+#include "lib/base/xalloc.h"
 
 enum {
     SESSION_MS_DEFAULT = 10000,
@@ -88,13 +89,7 @@ static void owned_add(struct rpc_consume *consume, const Streamit__V1__GroupPart
         return;
     }
 
-    struct rpc_owned *owned = calloc(1, size);
-    if (owned == NULL) {
-        pool_give(account, size);
-        end_without_memory(consume);
-        return;
-    }
-
+    struct rpc_owned *owned = xcalloc(1, size);
     Streamit__V1__FetchPartition *row = &owned->position.request;
     streamit__v1__fetch_partition__init(row);
     row->topic = memcpy(owned->topic, from->topic, size - sizeof *owned);

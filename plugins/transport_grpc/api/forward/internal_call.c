@@ -3,6 +3,8 @@
 
 #include <stdlib.h>
 
+#include "lib/base/xalloc.h"
+
 static void on_closed(struct rpc_nested *nested)
 {
     struct rpc_subcall *sub = nested->user;
@@ -31,13 +33,7 @@ void rpc_subcall_start(struct rpc_subcall *sub, struct rpc_message *request)
         return;
     }
 
-    struct rpc_nested *nested = sub->nested = calloc(1, sizeof *nested);
-    if (nested == NULL) {
-        (void)sti_err_set(&sub->outcome.err, STI_E_NO_MEMORY, "no memory for a call");
-        rpc_subcall_complete(sub);
-        return;
-    }
-
+    struct rpc_nested *nested = sub->nested = xcalloc(1, sizeof *nested);
     const struct sti_request client = {.principal = rpc->request.principal,
                                        .client_id = rpc->request.client_id,
                                        .peer = rpc->request.peer,

@@ -66,7 +66,7 @@ struct rpc_nested {
     bool has_ended;    /* @locks rpc.mu */
 };
 
-/* Admit a nested call, which the creator has allocated with calloc. It frees itself.
+/* Admit a nested call, which the creator has allocated with xcalloc. It frees itself.
  * @param address  as in struct h2_request
  * @param own      a job of this node makes it, so a change is served also during a drain */
 void rpc_nested_begin(struct rpc_api *api, struct rpc_nested *nested,

@@ -20,6 +20,7 @@
 #include "codec/status_map.h"
 #include "internal_call.h"
 #include "lib/base/peer_claim.h"
+#include "lib/base/xalloc.h"
 #include "streamit/peer/forward.pb-c.h"
 
 enum {
@@ -224,12 +225,15 @@ static struct rpc_link *link_get(struct rpc_links *links, const struct sti_locat
         }
     }
 
+    if (!links->serving) {
+        return NULL;
+    }
+
     size_t size = strlen(at->peer) + 1;
-    struct rpc_link *link = links->serving ? calloc(1, sizeof *link + size) : NULL;
+    struct rpc_link *link = xcalloc(1, sizeof *link + size);
     const struct sti_peer_dial dial = {
         .struct_size = sizeof dial, .node_id = at->node_id, .address = at->peer};
-    if (link == NULL ||
-        peer_of(links)->dial(links->peer.self, &dial, &link->connection, NULL) != STI_OK) {
+    if (peer_of(links)->dial(links->peer.self, &dial, &link->connection, NULL) != STI_OK) {
         free(link);
         return NULL;
     }
@@ -410,12 +414,9 @@ void rpc_links_cancel(struct rpc_subcall *sub)
     Streamit__Peer__ForwardedCall header = STREAMIT__PEER__FORWARDED_CALL__INIT;
     struct net_arena arena = {.blocks = NULL};
 
-    struct sti_peer_call *call = malloc(sizeof *call);
-    if (call == NULL) {
-        return;
-    }
-
     header.id = sub->id;
+
+    struct sti_peer_call *call = xmalloc(sizeof *call);
     *call = (struct sti_peer_call){.struct_size = sizeof *call,
                                    .service = links->service,
                                    .method = "cancel",
@@ -554,7 +555,6 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
     struct rpc_links *links = ctx;
     struct net_arena arena = {.blocks = NULL};
     struct rpc_builder held = {.slices = NULL};
-    struct rpc_nested *nested = NULL;
     struct cursor body = cursor_of_slices(incoming->request, incoming->request_count);
     const Streamit__Peer__ForwardedCall *header =
         unframe(&arena, &streamit__peer__forwarded_call__descriptor, &body);
@@ -564,10 +564,10 @@ static void on_incoming(void *ctx, struct sti_peer_incoming *incoming)
     if (header != NULL && strcmp(incoming->method, "cancel") == 0) {
         serve_cancel(links, of_node(incoming, header->id));
         peer_of(links)->respond(incoming, STI_OK, NULL, NULL, 0);
-    } else if (header == NULL || method == NULL || held.failed ||
-               (nested = calloc(1, sizeof *nested)) == NULL) {
+    } else if (header == NULL || method == NULL || held.failed) {
         peer_of(links)->respond(incoming, STI_E_UNAVAILABLE, NULL, NULL, 0);
     } else {
+        struct rpc_nested *nested = xcalloc(1, sizeof *nested);
         nested->user = incoming;
         serve_call(links, nested, method, header, cursor_of_slices(held.slices, held.count));
     }
@@ -636,12 +636,9 @@ static void links_free(struct rpc_links *links)
 int rpc_links_start(struct rpc_api *api, struct sti_err *err)
 {
     const struct sti_host *host = api->host;
-    struct rpc_links *links = calloc(1, sizeof *links);
-    if (links == NULL || (links->watching = sti_work_new()) == NULL) {
-        free(links);
-        return sti_err_set(err, STI_E_NO_MEMORY, "no memory for a listener");
-    }
 
+    struct rpc_links *links = xcalloc(1, sizeof *links);
+    links->watching = xcheck(sti_work_new());
     links->api = api;
     links->watch.task.run = on_watch;
     links->serving = true;
